@@ -83,6 +83,10 @@ mvn_quiet() {
     mvn_once "$@"
 }
 
+# A build is too short for the JVM's optimizing compiler, which took more processor time than Maven itself. The user's
+# MAVEN_OPTS come later and win.
+export MAVEN_OPTS="-XX:TieredStopAtLevel=1 ${MAVEN_OPTS:-}"
+
 # (POSIX sh has no pipefail: the status goes through a file.)
 mvn_once() {
     mvn_log=$1

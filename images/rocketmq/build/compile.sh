@@ -51,8 +51,10 @@ if [ "$kind" != central ]; then
 fi
 
 say "RocketMQ: mvn -Prelease-all -DskipTests clean install -U"
-# spotbugs (later 5.x) is a check of their CI and does not finish on every JDK 8.
-(cd "$ROOT"/src/rocketmq && mvn_quiet "$ROOT"/out/rocketmq-build.log -Prelease-all -DskipTests clean install -U -Dspotbugs.skip=true) ||
+# The checks of RocketMQ's own CI do not change the jars, and spotbugs does not finish on every JDK 8.
+skip="-Dspotbugs.skip=true -Dcheckstyle.skip=true -Djacoco.skip=true"
+# shellcheck disable=SC2086
+(cd "$ROOT"/src/rocketmq && mvn_quiet "$ROOT"/out/rocketmq-build.log -Prelease-all -DskipTests clean install -U $skip) ||
     die "RocketMQ does not build" "the last lines of Maven's output:" "$(tail -n 40 "$ROOT"/out/rocketmq-build.log)"
 
 broker=$(find "$ROOT"/src/rocketmq/distribution/target -path '*/lib/rocketmq-broker-*.jar' | head -n 1)

@@ -13,7 +13,7 @@ def printable(text: str) -> str:
 
     Line breaks and tabs stay. The escapes are those of JSON.
     """
-    return _CONTROL.sub(lambda found: f"\\u{ord(found[0]):04x}", text)
+    return _CONTROL.sub(lambda match: f"\\u{ord(match[0]):04x}", text)
 
 
 class RmqkitError(Exception):

@@ -277,10 +277,10 @@ def _listeners(
     if not plan.consume:
         yield None
         return
-    how: dict[str, Any] = {"topic": topic, "history": history, "access": cluster.access}
-    listeners = Listeners(cluster.nameservers, queues=plan.queues, **how)
+    options: dict[str, Any] = {"topic": topic, "history": history, "access": cluster.access}
+    listeners = Listeners(cluster.nameservers, queues=plan.queues, **options)
     try:
-        with CommittedOffsets(cluster.nameservers, group=listeners.group, **how), listeners:
+        with CommittedOffsets(cluster.nameservers, group=listeners.group, **options), listeners:
             yield listeners
     finally:
         delete_topic(cluster, retry_topic(listeners.group), group=group)
@@ -322,14 +322,16 @@ def _left_behind(cluster: Cluster, group: str) -> dict[str, str]:
         cluster.wait_caught_up(group)
     except NotReadyError:
         status = cluster.status(figures=True)
-        found = status.group(group)
-        if found.leader is None:
+        group_status = status.group(group)
+        if group_status.leader is None:
             raise
-        reasons = dict(reversed(absences(group, found.peers, status.nameservers)))
+        reasons = dict(reversed(absences(group, group_status.peers, status.nameservers)))
         behind = {
             view.peer.id: reasons.get(view.peer.id, f"{view.peer.id} has not stored and dispatched everything")
-            for view in found.peers
-            if view.raft_leader != found.leader.id or view.in_sync is False or (view.usable_position or 0) < found.end
+            for view in group_status.peers
+            if view.raft_leader != group_status.leader.id
+            or view.in_sync is False
+            or (view.usable_position or 0) < group_status.end
         }
         if not behind:
             raise

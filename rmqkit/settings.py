@@ -93,38 +93,38 @@ class Settings:
         ini: Mapping[str, str] | None = None,
     ) -> Settings:
         """Merge options, environment and ini file. Raises UsageError, which names the source, for an invalid value."""
-        chosen: dict[str, tuple[str, object]] = {}
+        values: dict[str, tuple[str, object]] = {}
         for key, text in (ini or {}).items():
             if text:
-                chosen[key] = (f"ini option rmq_{key.removesuffix('_s')}", text)
+                values[key] = (f"ini option rmq_{key.removesuffix('_s')}", text)
         for key in cls.__dataclass_fields__:
             name = f"RMQKIT_{key.removesuffix('_s').upper()}"
             if environ.get(name):
-                chosen[key] = (f"environment variable {name}", environ[name])
+                values[key] = (f"environment variable {name}", environ[name])
         for key, value in (options or {}).items():
             if value is not None:
-                chosen[key] = (f"option {key.removesuffix('_s').replace('_', '-')}", value)
-        _check_access(chosen, by_option=bool((options or {}).get("client_config")))
-        if "ca_bundle" not in chosen:
+                values[key] = (f"option {key.removesuffix('_s').replace('_', '-')}", value)
+        _check_access(values, by_option=bool((options or {}).get("client_config")))
+        if "ca_bundle" not in values:
             for name in ("SSL_CERT_FILE", "REQUESTS_CA_BUNDLE", "CURL_CA_BUNDLE"):
                 # These variables belong to other tools: requests also accepts a folder, which is ignored here.
                 if environ.get(name) and Path(environ[name]).is_file():
-                    chosen["ca_bundle"] = (f"environment variable {name}", environ[name])
+                    values["ca_bundle"] = (f"environment variable {name}", environ[name])
                     break
-        return cls(**{name: _converted(name, *given) for name, given in chosen.items()})
+        return cls(**{name: _converted(name, *value) for name, value in values.items()})
 
 
 _ACCOUNT = ("access_key", "secret_key", "security_token")
 _TLS = ("tls", "tls_ca", "tls_cert", "tls_key", "tls_key_password", "tls_verify", "tls_server_name")
 
 
-def _check_access(chosen: dict[str, tuple[str, object]], *, by_option: bool) -> None:
+def _check_access(values: dict[str, tuple[str, object]], *, by_option: bool) -> None:
     """Let a client configuration file replace the single settings.
 
     Raises UsageError if the environment has both, or only one of the two keys.
     """
-    single = [name for name in (*_ACCOUNT, *_TLS) if name in chosen]
-    if "client_config" in chosen:
+    single = [name for name in (*_ACCOUNT, *_TLS) if name in values]
+    if "client_config" in values:
         if single and not by_option:
             shown = " and ".join(f"RMQKIT_{name.upper()}" for name in ("client_config", *single))
             raise UsageError(
@@ -132,11 +132,11 @@ def _check_access(chosen: dict[str, tuple[str, object]], *, by_option: bool) -> 
                 hint="write everything into the file, or unset RMQKIT_CLIENT_CONFIG",
             )
         for name in single:
-            del chosen[name]
+            del values[name]
         return
-    keys = [name for name in _ACCOUNT if name in chosen]
+    keys = [name for name in _ACCOUNT if name in values]
     if keys and not {"access_key", "secret_key"} <= set(keys):
-        missing = " and ".join(f"RMQKIT_{name.upper()}" for name in ("access_key", "secret_key") if name not in chosen)
+        missing = " and ".join(f"RMQKIT_{name.upper()}" for name in ("access_key", "secret_key") if name not in values)
         raise UsageError(
             f"environment variable {missing} is not set, but RMQKIT_{keys[0].upper()} is",
             hint="set both the access key and the secret key, or name a file that has them: RMQKIT_CLIENT_CONFIG",

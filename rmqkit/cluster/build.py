@@ -138,8 +138,8 @@ class BuildRequest:
                 f"{self.checkout} is not a checkout of RocketMQ: it has no pom.xml",
                 hint="name the folder that holds RocketMQ's top pom.xml",
             )
-        if self._means_a_release and (why := why_not_available(self.version)):
-            raise UsageError(why, hint=f"to try it all the same: rmqkit build {self.version} --source release")
+        if self._means_a_release and (reason := why_not_available(self.version)):
+            raise UsageError(reason, hint=f"to try it all the same: rmqkit build {self.version} --source release")
 
     @property
     def from_image(self) -> str:
@@ -149,8 +149,8 @@ class BuildRequest:
     @property
     def _means_a_release(self) -> bool:
         """Whether an official release is built: the version is a release number, and nothing else is specified."""
-        chosen = (self.source, self.checkout, self.rocketmq_url, self.rocketmq_ref, self.dledger_url, self.dledger_ref)
-        return release(self.version) is not None and not any(chosen)
+        sources = (self.source, self.checkout, self.rocketmq_url, self.rocketmq_ref, self.dledger_url, self.dledger_ref)
+        return release(self.version) is not None and not any(sources)
 
     @property
     def image(self) -> str:
@@ -204,24 +204,28 @@ def check_git_ref(request: BuildRequest, *, within_s: float = 20) -> None:
     quiet = {"GIT_TERMINAL_PROMPT": "0", "LC_ALL": "C"}
     command = ["git", "ls-remote", "--heads", "--tags", url]
     try:
-        done = subprocess.run(
+        result = subprocess.run(
             command, env=os.environ | quiet, capture_output=True, text=True, timeout=within_s, check=False
         )
     except (FileNotFoundError, subprocess.TimeoutExpired):
         return
-    if done.returncode != 0:
-        reason = re.sub(r"^fatal: (unable to access '.*': )?", "", (done.stderr.strip() or "no answer").splitlines()[0])
+    if result.returncode != 0:
+        reason = re.sub(
+            r"^fatal: (unable to access '.*': )?", "", (result.stderr.strip() or "no answer").splitlines()[0]
+        )
         raise UsageError(
             f"{ref} is not a release number, and branches cannot be built, because git cannot read {url}: {reason}",
             hint=f"use a release, such as 4.9.8, or a checkout: rmqkit build {ref} --checkout DIR. To try it all the "
             f"same: rmqkit build {ref} --source git",
         )
-    names = re.findall(r"refs/(?:heads|tags)/(\S+?)(?:\^\{\})?$", done.stdout, re.MULTILINE)
+    names = re.findall(r"refs/(?:heads|tags)/(\S+?)(?:\^\{\})?$", result.stdout, re.MULTILINE)
     if ref not in names:
-        near = difflib.get_close_matches(ref, names, n=1)
+        similar = difflib.get_close_matches(ref, names, n=1)
         raise UsageError(
             f"{ref} is neither a release number nor a branch or tag of {url}",
-            hint=f"did you mean {near[0]}?" if near else "use a release, such as 4.9.8, or a branch, such as develop",
+            hint=f"did you mean {similar[0]}?"
+            if similar
+            else "use a release, such as 4.9.8, or a branch, such as develop",
         )
 
 
@@ -250,7 +254,9 @@ def stage_checkout(checkout: Path, folder: Path) -> None:
             ignore=shutil.ignore_patterns("target", ".idea"),
         )
     except OSError as error:
-        failures = [f"{source}: {why}" for source, _, why in error.args[0]] if isinstance(error, shutil.Error) else []
+        failures = (
+            [f"{source}: {reason}" for source, _, reason in error.args[0]] if isinstance(error, shutil.Error) else []
+        )
         raise ImageError(
             f"the checkout {checkout} could not be copied into the build",
             details=failures[:10] or [str(error)],
@@ -268,16 +274,16 @@ def failure_causes(lines: Sequence[str]) -> list[str]:
     """
     # BuildKit adds the step and the time to each line, and repeats the last lines of a failed step.
     plain = list(dict.fromkeys(re.sub(r"^(#\d+ +)?(\d+\.\d+ )?", "", line) for line in lines if line.strip()))
-    found = [line for line in plain if line.startswith("[ERROR]") and not _MAVENS_ADVICE.match(line)][:5]
+    causes = [line for line in plain if line.startswith("[ERROR]") and not _MAVENS_ADVICE.match(line)][:5]
     for number, line in enumerate(plain):
         if line.startswith("[rmqkit] ERROR: "):
             # Leave out "the last lines of Maven's output:", because Maven's errors are in the list already.
             more = takewhile(
-                lambda each: each.startswith("[rmqkit]   ") and not each.endswith("output:"), plain[number + 1 :]
+                lambda text: text.startswith("[rmqkit]   ") and not text.endswith("output:"), plain[number + 1 :]
             )
-            found += [each.removeprefix("[rmqkit] ") for each in (line, *more)]
+            causes += [text.removeprefix("[rmqkit] ") for text in (line, *more)]
             break
-    return found or plain[-10:]
+    return causes or plain[-10:]
 
 
 DISK_FULL: Final = (
@@ -362,8 +368,8 @@ def own_message(line: str) -> str:
 
 def module_of(line: str) -> tuple[str, int, int] | None:
     """Return the name, number and total of the Maven module that starts with this line; None for any other line."""
-    found = _MODULE.match(line)
-    return (found[1], int(found[2] or 1), int(found[3] or 1)) if found else None
+    match = _MODULE.match(line)
+    return (match[1], int(match[2] or 1), int(match[3] or 1)) if match else None
 
 
 @contextmanager
@@ -377,7 +383,7 @@ def build_progress(say: Callable[[str], None], *, verbose: bool = False, bar: bo
         yield say
         return
     if not (bar and sys.stderr.isatty()):
-        yield _now_and_then(say)
+        yield _print_progress(say)
         return
     from rich.console import Console  # noqa: PLC0415 - costs 80 ms
     from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeElapsedColumn  # noqa: PLC0415
@@ -399,7 +405,7 @@ def build_progress(say: Callable[[str], None], *, verbose: bool = False, bar: bo
         yield see
 
 
-def _now_and_then(say: Callable[[str], None]) -> OnLine:
+def _print_progress(say: Callable[[str], None]) -> OnLine:
     last = time.monotonic()
 
     def see(line: str) -> None:

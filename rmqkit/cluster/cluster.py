@@ -138,11 +138,11 @@ class Cluster:
                 spec = ClusterSpec.pod(base_port=block.base, version=version, image=image_name(version), **pod)
             # Two clusters in one Compose project would take over each other's containers.
             spec = backend.placed(spec.replace(name=run))
-            spoken = access_for(spec) if access is None else access
+            access = access_for(spec) if access is None else access
             began = time.monotonic()
             containers = stack.enter_context(backend.running(spec, run=run, keep=keep))
             up_s = time.monotonic() - began
-            pool = stack.enter_context(ChannelPool(access=spoken))
+            pool = stack.enter_context(ChannelPool(access=access))
             cluster = cls._of_spec(spec, pool, backend=backend, run=run, containers=containers, timeout_s=timeout_s)
             written: list[float] = []
             cluster.expected_down.add(PROXY_SERVICE)  # it exits if no master is registered yet, so it starts last
@@ -182,18 +182,18 @@ class Cluster:
             )
         nameservers = split_addresses(namesrv if isinstance(namesrv, str) else ";".join(namesrv))
         with ChannelPool(access=access) as pool:
-            found = Project(discover(pool, nameservers), {}, ())
+            layout = Project(discover(pool, nameservers), {}, ())
             if backend is not None:
-                found = find_project(backend.project_containers(project), project, found.members, nameservers)
+                layout = find_project(backend.project_containers(project), project, layout.members, nameservers)
             yield cls(
-                members=found.members,
+                members=layout.members,
                 nameservers=nameservers,
                 pool=pool,
                 backend=backend,
-                containers=found.containers,
+                containers=layout.containers,
                 timeout_s=timeout_s,
                 out_of_reach=out_of_reach,
-                unnamed_nameservers=found.unnamed_nameservers,
+                unnamed_nameservers=layout.unnamed_nameservers,
             )
 
     @classmethod
@@ -361,17 +361,17 @@ class Cluster:
 
         Raises NotFoundError if its address is unknown, because it was down when the cluster was attached to.
         """
-        found = self.peer(peer) if isinstance(peer, str) else peer
-        if found.address is None:
+        peer = self.peer(peer) if isinstance(peer, str) else peer
+        if peer.address is None:
             raise NotFoundError(
-                f"the address of {found.group}/{found.id} is not known: it is not registered",
+                f"the address of {peer.group}/{peer.id} is not known: it is not registered",
                 hint="it was down when you connected to the cluster; connect again when it is up",
             )
-        return BrokerClient(self.pool, found.address)
+        return BrokerClient(self.pool, peer.address)
 
     def raft(self, peer: Peer | str) -> RaftClient:
-        found = self.peer(peer) if isinstance(peer, str) else peer
-        return RaftClient(self.pool, found.raft_address, group=found.group, peer_id=found.id)
+        peer = self.peer(peer) if isinstance(peer, str) else peer
+        return RaftClient(self.pool, peer.raft_address, group=peer.group, peer_id=peer.id)
 
     def status(self, *, timeout_s: float = 2.0, figures: bool = False) -> ClusterStatus:
         """Ask every peer, broker and NameServer for its current view.
@@ -433,19 +433,19 @@ class Cluster:
             write=self.spec is not None,
             alive=self.check_alive,
             on_written=on_written,
-            describe=self._last_words,
+            describe=self._last_log_lines,
             restart=self._restart_out_of_sync if self.spec is not None else None,
             proxy=self.spec.grpc_endpoint if self.spec is not None and has_proxy else "",
         )
 
-    def _last_words(self) -> list[str]:
+    def _last_log_lines(self) -> list[str]:
         """Return the last log line of each process, because a cluster that fails to start is removed with its logs."""
         lines: list[str] = []
         for service, container in self._containers.items():
             if self.backend is None or service == NET_SERVICE:
                 continue
             try:
-                lines += [f"{service} last said: {line.strip()}" for line in self._logs(container, tail=1)]
+                lines += [f"{service} last logged: {line.strip()}" for line in self._logs(container, tail=1)]
             except EngineError as error:
                 lines.append(f"{service}: {error.what}")
         return lines

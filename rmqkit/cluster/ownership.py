@@ -132,8 +132,8 @@ class Owner:
     @property
     def before_reboot(self) -> bool:
         """Whether the process seems to have run on this machine before the last boot."""
-        mine = machine_id()
-        return self.host != mine and self.host.rpartition("-")[0] == mine.rpartition("-")[0]
+        this_host = machine_id()
+        return self.host != this_host and self.host.rpartition("-")[0] == this_host.rpartition("-")[0]
 
     def labels(self, run: str, *, kept: bool) -> dict[str, str]:
         """Return the labels for every container, network and volume of a run."""
@@ -237,11 +237,11 @@ def reserve_block(size: int, *, seed: int | None = None, taken: Set[int] = froze
     bases = list(range(FIRST_PORT, LAST_PORT - size, size))
     random.Random(seed).shuffle(bases)
     for base in bases:
-        with ExitStack() as held:
+        with ExitStack() as locks:
             try:
                 # One lock for every ten ports, so that blocks of different sizes exclude each other too.
                 for decade in range(base // 10, (base + size - 1) // 10 + 1):
-                    held.enter_context(_locked(f"ports {decade}"))
+                    locks.enter_context(_locked(f"ports {decade}"))
             except OSError:
                 continue
             ports = range(base, base + size)
@@ -278,8 +278,8 @@ LOCK_WAIT_S: Final = 3600.0
 @contextmanager
 def locked_on_this_machine(name: str, *, on_wait: Callable[[], None] = lambda: None) -> Iterator[None]:
     """Hold a lock that excludes all other processes of this machine, of any user. It needs no file."""
-    with ExitStack() as held:
-        take_lock(lambda: held.enter_context(_locked(name)), label=name, on_wait=on_wait)
+    with ExitStack() as locks:
+        take_lock(lambda: locks.enter_context(_locked(name)), label=name, on_wait=on_wait)
         yield
 
 

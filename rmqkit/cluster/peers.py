@@ -45,12 +45,12 @@ class Members:
                     hint="name one with group= (--group)",
                 )
             group = self.groups[0]
-        found = tuple(peer for peer in self.peers if peer.group == group)
-        if not found:
+        peers = tuple(peer for peer in self.peers if peer.group == group)
+        if not peers:
             raise NotFoundError(
                 f"there is no group {group!r}", hint=f"groups of this cluster: {', '.join(self.groups) or 'none'}"
             )
-        return found
+        return peers
 
     def one(self, peer_id: str, *, group: str | None = None) -> Peer:
         """Return a peer by id. Raises NotFoundError with the ids that exist."""
@@ -80,10 +80,10 @@ def from_configs(configs: Iterable[tuple[Mapping[str, str], str]]) -> Members:
     replication: Replication = DLEDGER
     peers = []
     for config, service in configs:
-        found = recognize(config)
-        if found is None or found[1].id not in found[1].peers:
+        recognized = recognize(config)
+        if recognized is None or recognized[1].id not in recognized[1].peers:
             continue
-        replication, own = found
+        replication, own = recognized
         address = f"{config.get('brokerIP1')}:{config.get('listenPort')}"
         peers.append(Peer(own.group, own.id, address, _seen_from(address, own.peers[own.id]), service))
     return Members(tuple(peers), replication)
@@ -92,7 +92,7 @@ def from_configs(configs: Iterable[tuple[Mapping[str, str], str]]) -> Members:
 def _seen_from(address: str, raft_addresses: str) -> str:
     """Return Raft addresses for clients. 127.0.0.1 in broker.conf is the network of the broker at ``address``."""
     host = address.rpartition(":")[0]
-    seen = (f"{host}:{each.rpartition(':')[2]}" if each.startswith("127.") else each for each in _parts(raft_addresses))
+    seen = (f"{host}:{raft.rpartition(':')[2]}" if raft.startswith("127.") else raft for raft in _parts(raft_addresses))
     return ";".join(seen)
 
 
@@ -120,11 +120,11 @@ def discover(pool: ChannelPool, nameservers: Sequence[str], *, timeout_s: float 
             errors.append(f"{address}: {brief(config)}")
             refused = config.hint if isinstance(config, RemoteError) else refused
             continue
-        found = recognize(config)
-        if found is None:
+        recognized = recognize(config)
+        if recognized is None:
             errors.append(f"{address}: its configuration does not tell its replication mode")
             continue
-        replication, own = found
+        replication, own = recognized
         configured |= {(own.group, name): _seen_from(address, raft) for name, raft in own.peers.items()}
         known[(own.group, own.id)] = Peer(own.group, own.id, address, configured.get((own.group, own.id), ""))
     for (group, name), raft in configured.items():
@@ -147,7 +147,7 @@ def _add_registered(
         registered: Set[str] = frozenset()
         with suppress(RmqkitError):  # the status will show that it does not answer
             registered = replication.registered(pool, peer, timeout_s=timeout_s)
-        for address in registered - {each.address for each in known.values()}:
+        for address in registered - {member.address for member in known.values()}:
             known[peer.group, address] = Peer(peer.group, address, address, peer.raft_address)
 
 
@@ -207,7 +207,7 @@ class Project:
 
 
 def find_project(
-    found: Sequence[ProjectContainer], project: str, members: Members, nameservers: Sequence[str]
+    containers: Sequence[ProjectContainer], project: str, members: Members, nameservers: Sequence[str]
 ) -> Project:
     """Find the processes of a cluster among the containers of a Compose project.
 
@@ -216,31 +216,33 @@ def find_project(
     NotFoundError if none of the peers runs in the project.
     """
     services: dict[tuple[str, str, str], tuple[str, str]] = {}
-    for container in found:
+    for container in containers:
         labels = container.labels
         if LABEL_GROUP in labels and LABEL_PEER in labels and LABEL_SERVICE in labels:
-            which = (labels[LABEL_GROUP], labels[LABEL_PEER], _address(container))
-            services[which] = (labels[LABEL_SERVICE], container.id)
+            key = (labels[LABEL_GROUP], labels[LABEL_PEER], _address(container))
+            services[key] = (labels[LABEL_SERVICE], container.id)
     wanted = {peer: (peer.group, peer.id, peer.address or "") for peer in members.peers}
-    here = {peer: services[which] for peer, which in wanted.items() if which in services}
-    if not here:
-        brokers = ", ".join(_said(*which) for which in sorted(services)) or "none"
+    local = {peer: services[key] for peer, key in wanted.items() if key in services}
+    if not local:
+        brokers = ", ".join(_describe_broker(*key) for key in sorted(services)) or "none"
         raise NotFoundError(
             f"no container of Compose project {project!r} is a broker of this cluster",
             details=[
-                f"the cluster's brokers: {', '.join(_said(*which) for which in wanted.values())}",
-                f"the project has {len(found)} containers; brokers among them: {brokers}",
+                f"the cluster's brokers: {', '.join(_describe_broker(*key) for key in wanted.values())}",
+                f"the project has {len(containers)} containers; brokers among them: {brokers}",
             ],
             hint=f"`docker compose ls` names projects; a broker has the labels {LABEL_GROUP} and {LABEL_PEER}, and its "
             "address as RMQ_CONF_brokerIP1 and RMQ_CONF_listenPort in its environment",
         )
-    peers = tuple(replace(peer, service=here[peer][0]) if peer in here else peer for peer in members.peers)
+    peers = tuple(replace(peer, service=local[peer][0]) if peer in local else peer for peer in members.peers)
     servers = [
-        each for each in found if each.labels.get(LABEL_ROLE) == ROLE_NAMESERVER and LABEL_SERVICE in each.labels
+        server
+        for server in containers
+        if server.labels.get(LABEL_ROLE) == ROLE_NAMESERVER and LABEL_SERVICE in server.labels
     ]
-    named = {each.labels[LABEL_SERVICE]: each.id for each in servers if _is_one_of(each, nameservers)}
-    unnamed = {each.labels[LABEL_SERVICE] for each in servers} - named.keys()
-    return Project(replace(members, peers=peers), {**named, **dict(here.values())}, tuple(sorted(unnamed)))
+    named = {server.labels[LABEL_SERVICE]: server.id for server in servers if _is_one_of(server, nameservers)}
+    unnamed = {server.labels[LABEL_SERVICE] for server in servers} - named.keys()
+    return Project(replace(members, peers=peers), {**named, **dict(local.values())}, tuple(sorted(unnamed)))
 
 
 def _is_one_of(container: ProjectContainer, nameservers: Sequence[str]) -> bool:
@@ -250,7 +252,7 @@ def _is_one_of(container: ProjectContainer, nameservers: Sequence[str]) -> bool:
     """
     port = container.environment.get("RMQ_CONF_listenPort")
     addresses = (address.rpartition(":") for address in nameservers)
-    return any(there == port and container.host in ("", host) for host, _, there in addresses)
+    return any(server_port == port and container.host in ("", host) for host, _, server_port in addresses)
 
 
 def _address(container: ProjectContainer) -> str:
@@ -259,5 +261,5 @@ def _address(container: ProjectContainer) -> str:
     return f"{host}:{port}" if host and port else ""
 
 
-def _said(group: str, peer: str, address: str) -> str:
+def _describe_broker(group: str, peer: str, address: str) -> str:
     return f"{group}/{peer} at {address or 'an address that it does not say'}"

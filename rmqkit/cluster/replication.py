@@ -270,27 +270,27 @@ class Controller(Replication):
     def registered(self, pool: Requester, replica: Peer, *, timeout_s: float) -> Set[str]:
         """Return the addresses of the replicas that have ever registered with the controllers."""
         state = _controllers(pool, replica, timeout_s=timeout_s).state(replica.group)
-        return {each.address for each in state.replicas}
+        return {replica.address for replica in state.replicas}
 
     def voters(self, group: Sequence[Peer]) -> Mapping[str, Peer]:
         """Return the controllers as one voter: only the one that leads them answers."""
         return {"controller": group[0]}
 
     def controllers(self, pool: Requester, group: Sequence[Peer], *, timeout_s: float) -> Mapping[str, str]:
-        found: dict[str, str] = {}
+        leaders: dict[str, str] = {}
         for address in (address for replica in group for address in replica.raft_address.split(";")):
-            if address not in found:
-                found[address] = ""
+            if address not in leaders:
+                leaders[address] = ""
                 with suppress(RmqkitError):
-                    found[address] = ControllerClient(pool, [address], timeout_s=timeout_s).leader()
-        return found
+                    leaders[address] = ControllerClient(pool, [address], timeout_s=timeout_s).leader()
+        return leaders
 
     def view(
         self, pool: Requester, replica: Peer, group: Sequence[Peer], *, term: bool = False, timeout_s: float
     ) -> View:
         state = _controllers(pool, replica, timeout_s=timeout_s).state(replica.group)
-        found = state.replica(replica.address)
-        return View(_master_id(state, group), state.epoch if term else None, found is not None and found.in_sync)
+        member = state.replica(replica.address)
+        return View(_master_id(state, group), state.epoch if term else None, member is not None and member.in_sync)
 
     def try_transfer(self, pool: Requester, leader: Peer, target: Peer) -> bool | Pending:
         """Have the controller elect ``target``."""
@@ -298,13 +298,13 @@ class Controller(Replication):
         controllers = _controllers(pool, target)
         try:
             state = controllers.state(target.group)
-            found = state.replica(target.address)
+            member = state.replica(target.address)
             if state.master == target.address:
                 return True
-            if found is None:
+            if member is None:
                 return Pending(f"{target} has not registered with the controller")
             cluster = BrokerClient(pool, leader.address).config().get("brokerClusterName", "")
-            controllers.elect(target.group, found.number, cluster=cluster)
+            controllers.elect(target.group, member.number, cluster=cluster)
         except RemoteError as error:
             if error.code not in (*NO_CANDIDATE, NOT_LEADING):
                 raise

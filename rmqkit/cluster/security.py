@@ -41,11 +41,11 @@ def secret_files(spec: ClusterSpec) -> tuple[SecretFile, ...]:
         _check_acl(spec, acl)
     tls = {} if spec.tls is None else {path: _read("tls", source) for path, source in spec.tls.files().items()}
     brokers = {spec.service_of(group, peer): peer.uid for group, peer in spec.all_peers()}
-    everybody = {**{server.name: server.uid for server in spec.nameservers}, **brokers}
-    found = [SecretFile(name, path, uid, data) for name, uid in everybody.items() for path, data in tls.items()]
+    users = {**{server.name: server.uid for server in spec.nameservers}, **brokers}
+    files = [SecretFile(name, path, uid, data) for name, uid in users.items() for path, data in tls.items()]
     if spec.acl is not None:
-        found += [SecretFile(name, ACL_PATH, uid, acl) for name, uid in brokers.items()]
-    return tuple(found)
+        files += [SecretFile(name, ACL_PATH, uid, acl) for name, uid in brokers.items()]
+    return tuple(files)
 
 
 def access_for(spec: ClusterSpec) -> Access:
@@ -81,13 +81,13 @@ def redact(secrets: Sequence[str], text: str) -> str:
 
 
 def _credentials(acl: AclFile, account: str, source: str) -> Credentials:
-    found = acl.account(account)
-    if found is None:
+    entry = acl.account(account)
+    if entry is None:
         raise SpecError(
             f"{source} has no account {account!r}" if account else f"{source} has no account with admin: true",
             hint="rmqkit needs an admin account to create topics: name one with AclSpec(account=…)",
         )
-    return Credentials(found.access_key, Secret(found.secret_key))
+    return Credentials(entry.access_key, Secret(entry.secret_key))
 
 
 def _tls(spec: ClusterSpec) -> Tls | None:
@@ -126,5 +126,5 @@ def _read(what: str, path: str) -> bytes:
     try:
         return Path(path).read_bytes()
     except OSError as error:
-        why = error.strerror or type(error).__name__
-        raise SpecError(f"{what}: {path} cannot be read: {why}", hint="use a file on this machine") from None
+        reason = error.strerror or type(error).__name__
+        raise SpecError(f"{what}: {path} cannot be read: {reason}", hint="use a file on this machine") from None

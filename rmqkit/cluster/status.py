@@ -120,8 +120,8 @@ class GroupStatus:
         """A line that says whether the views agree."""
         if self.disagreements:
             return f"{self.name}: DISAGREE: " + "; ".join(self.disagreements)
-        wrong = [*self.absent, *describe_behind(self.behind)]
-        tail = f"; but {'; '.join(wrong)}" if wrong else ""
+        problems = [*self.absent, *describe_behind(self.behind)]
+        tail = f"; but {'; '.join(problems)}" if problems else ""
         return f"{self.name}: all agree, {self.raft_leader} leads{tail}"
 
 
@@ -157,8 +157,8 @@ class ClusterStatus:
     @property
     def healthy(self) -> bool:
         """Whether every group is healthy, every NameServer answers, and all controllers follow one leader."""
-        away = self.stray_controllers or any(nameserver.error for nameserver in self.nameservers)
-        return bool(self.groups) and all(group.healthy for group in self.groups) and not away
+        degraded = self.stray_controllers or any(nameserver.error for nameserver in self.nameservers)
+        return bool(self.groups) and all(group.healthy for group in self.groups) and not degraded
 
     def group(self, name: str) -> GroupStatus:
         return next(group for group in self.groups if group.name == name)
@@ -317,11 +317,11 @@ def ask(
     full: bool = True,
 ) -> ClusterStatus:
     """Ask all peers and NameServers at once, so several that do not answer cost one ``timeout_s`` together."""
-    how: dict[str, Any] = {"members": members, "timeout_s": timeout_s, "full": full}
+    options: dict[str, Any] = {"members": members, "timeout_s": timeout_s, "full": full}
     with ThreadPoolExecutor(2 * len(members.peers) + len(nameservers) + 1, thread_name_prefix="rmqkit-ask") as threads:
         controllers = threads.submit(members.replication.controllers, pool, members.peers, timeout_s=timeout_s)
-        leaders = threads.map(lambda peer: _ask_leader(pool, peer, **how), members.peers)
-        brokers = threads.map(lambda peer: _ask_broker(pool, peer, **how), members.peers)
+        leaders = threads.map(lambda peer: _ask_leader(pool, peer, **options), members.peers)
+        brokers = threads.map(lambda peer: _ask_broker(pool, peer, **options), members.peers)
         tables = list(threads.map(lambda address: ask_nameserver(pool, address, timeout_s=timeout_s), nameservers))
         views = [replace(broker, **leader) for broker, leader in zip(brokers, leaders, strict=True)]
     groups = tuple(
@@ -389,29 +389,31 @@ def join_views(
     raft_leader = majority_leader(views)
     serving = tuple(view.peer for view in views if view.leads)
     registered = {ns.address: ns.table.get(name, {}).get(0) for ns in nameservers if not ns.error}
-    wrong: list[str] = []
+    problems: list[str] = []
     if raft_leader is None:
         leaders = ", ".join(f"{v.peer.id}→{v.raft_leader or ('?' if v.raft_error else 'none')}" for v in views)
-        wrong.append(f"{members.replication.no_leader} ({leaders})")
+        problems.append(f"{members.replication.no_leader} ({leaders})")
     if not serving:
-        wrong.append("no broker serves as master (SYNC_MASTER with brokerId 0)")
+        problems.append("no broker serves as master (SYNC_MASTER with brokerId 0)")
     elif len(serving) > 1:
-        wrong.append(f"{' and '.join(map(str, serving))} both serve as master")
+        problems.append(f"{' and '.join(map(str, serving))} both serve as master")
     elif raft_leader is not None and serving[0] != raft_leader:
-        wrong.append(f"{members.replication.authority} says {raft_leader} leads, but {serving[0]} serves as master")
-    wrong += _wrong_masters(registered, raft_leader or (serving[0] if len(serving) == 1 else None), members)
+        problems.append(f"{members.replication.authority} says {raft_leader} leads, but {serving[0]} serves as master")
+    problems += _wrong_masters(registered, raft_leader or (serving[0] if len(serving) == 1 else None), members)
     absent = [text for _, text in absences(name, views, nameservers)]
-    return GroupStatus(name, views, raft_leader, serving, registered, tuple(wrong), tuple(absent))
+    return GroupStatus(name, views, raft_leader, serving, registered, tuple(problems), tuple(absent))
 
 
 def _wrong_masters(registered: Mapping[str, str | None], leader: Peer | None, members: Members) -> list[str]:
-    wrong = [] if registered else ["no NameServer answers"]
+    problems = [] if registered else ["no NameServer answers"]
     for address, master in registered.items():
         if master is None:
-            wrong.append(f"NameServer {address} has no broker 0")
+            problems.append(f"NameServer {address} has no broker 0")
         elif leader is not None and master != leader.address:
-            wrong.append(f"NameServer {address} names {members.by_address(master) or master} as broker 0, not {leader}")
-    return wrong
+            problems.append(
+                f"NameServer {address} names {members.by_address(master) or master} as broker 0, not {leader}"
+            )
+    return problems
 
 
 def absences(name: str, views: Sequence[PeerStatus], nameservers: Sequence[NameServerStatus]) -> list[tuple[str, str]]:

@@ -25,12 +25,12 @@ def create_topic(
     groups = cluster.members.groups if group is None else (group,)
     leaders = [
         wait_until(
-            partial(cluster.leader, each),
-            label=f"group {each} has a leader",
+            partial(cluster.leader, group_name),
+            label=f"group {group_name} has a leader",
             timeout_s=cluster.timeout_s,
             tolerate=(NoLeaderError,),
         )
-        for each in groups
+        for group_name in groups
     ]
     if queues is None:  # fewer queues would cut off the messages in the others
         configs = [cluster.broker(leader).topic_configs().get(name) for leader in leaders]
@@ -44,9 +44,9 @@ def create_topic(
                 route = cluster.nameserver(index).topic_route(name)
             except NotFoundError:
                 return Pending(f"NameServer {address} has no route of it")
-            there = {queue.broker_name for queue in route.queues}
-            if not there.issuperset(groups):
-                return Pending(f"NameServer {address} routes only to {', '.join(sorted(there))}")
+            routed_to = {queue.broker_name for queue in route.queues}
+            if not routed_to.issuperset(groups):
+                return Pending(f"NameServer {address} routes only to {', '.join(sorted(routed_to))}")
         return True
 
     wait_until(routed, label=f"topic {name} has a route", timeout_s=cluster.timeout_s, every_s=0.02)
@@ -84,9 +84,9 @@ def wait_topic_everywhere(
 
 def delete_topic(cluster: Cluster, name: str, *, group: str | None = None) -> None:
     """Delete a topic from every leader and NameServer that answers; skip the others."""
-    for each in cluster.members.groups if group is None else (group,):
+    for group_name in cluster.members.groups if group is None else (group,):
         try:
-            cluster.broker(cluster.leader(each)).delete_topic(name)
+            cluster.broker(cluster.leader(group_name)).delete_topic(name)
         except RmqkitError:
             continue
     for index in range(len(cluster.nameservers)):

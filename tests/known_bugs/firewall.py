@@ -10,7 +10,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 
 from rmqkit.cluster import Cluster
-from rmqkit.cluster.backends.docker import translated
+from rmqkit.cluster.backends.docker import engine_errors
 from rmqkit.cluster.ownership import Owner
 from rmqkit.spec.broker_conf import DATA_DIR
 from rmqkit.spec.spec import NET_SERVICE
@@ -20,7 +20,7 @@ def in_network(cluster: Cluster, script: str) -> str:
     """Run a shell script, as root with NET_ADMIN, in the pod's network. Returns what it printed."""
     assert cluster.backend is not None
     assert cluster.spec is not None
-    with translated("run a helper in the pod's network"):
+    with engine_errors("run a helper in the pod's network"):
         said: bytes = cluster.backend.client.containers.run(
             cluster.spec.image_ref,
             entrypoint=["sh", "-euc"],

@@ -48,7 +48,7 @@ class BackendChoice:
         EngineError (docker), JavaError (process) or BackendError (auto, if neither is available).
         """
         with ExitStack() as stack:
-            yield self._chosen(version, stack)
+            yield self._choose(version, stack)
 
     @contextmanager
     def connected_to(self, run: str) -> Iterator[Backend]:
@@ -56,16 +56,16 @@ class BackendChoice:
 
         Raises EngineError if Docker does not answer.
         """
-        processes = {found.name for _, found in process_runs(self.processes_cache)}
+        processes = {record.name for _, record in process_runs(self.processes_cache)}
         if self.settings.backend == PROCESS or (self.settings.backend != DOCKER and run in processes):
             yield self.processes()
         else:
             with DockerBackend.connect() as engine:
                 yield engine
 
-    def _chosen(self, version: str, stack: ExitStack) -> Backend:
+    def _choose(self, version: str, stack: ExitStack) -> Backend:
         if self.settings.backend == PROCESS:
-            return self._fitting(version)
+            return self._processes_for(version)
         # Do not fall back to processes if the user chose that engine, or if they need another system.
         named = os.environ.get("DOCKER_HOST") or os.environ.get("DOCKER_CONTEXT")
         fixed = bool(self.settings.backend == DOCKER or named or sys.platform != "linux")
@@ -77,17 +77,17 @@ class BackendChoice:
         except EngineError as error:
             if fixed:
                 raise
-            return self._instead(version, error)
+            return self._fall_back(version, error)
 
-    def _fitting(self, version: str) -> ProcessBackend:
+    def _processes_for(self, version: str) -> ProcessBackend:
         check_linux()
         processes = self.processes()
         pick_java(processes.javas, fit_of(version))
         return processes
 
-    def _instead(self, version: str, no_engine: EngineError) -> ProcessBackend:
+    def _fall_back(self, version: str, no_engine: EngineError) -> ProcessBackend:
         try:
-            return self._fitting(version)
+            return self._processes_for(version)
         except MachineError as no_java:
             java = no_java.hint.removesuffix(OR_DOCKER)
             maven = "" if shutil.which("mvn") else "; most versions also need Maven (apt-get install maven)"
@@ -98,18 +98,18 @@ class BackendChoice:
             ) from no_engine
 
 
-def build_if_missing(chosen: Settings, *, backend: Backend, say: Callable[[str], None], bar: bool = True) -> None:
+def build_if_missing(settings: Settings, *, backend: Backend, say: Callable[[str], None], bar: bool = True) -> None:
     """Build the version that the settings name, unless it is built already or the settings forbid it.
 
     ``say`` and ``bar`` are those of :func:`~rmqkit.cluster.build.build_progress`. Raises UsageError for a version that
     does not exist, and the errors of :meth:`Backend.build`.
     """
-    version = chosen.version
-    if chosen.build == BUILD_NEVER or backend.is_built(version):
+    version = settings.version
+    if settings.build == BUILD_NEVER or backend.is_built(version):
         return
-    request = BuildRequest(version=version, ca_bundle=chosen.ca_bundle, maven_settings=chosen.maven_settings)
+    request = BuildRequest(version=version, ca_bundle=settings.ca_bundle, maven_settings=settings.maven_settings)
     if not backend.unsupported_reason(Feature.CONTAINERS):
-        request = replace(request, build_image=chosen.build_image, runtime_image=chosen.runtime_image)
+        request = replace(request, build_image=settings.build_image, runtime_image=settings.runtime_image)
     say(f"RocketMQ {version} is not built yet: this takes up to three minutes")
     started = time.monotonic()
     with sigterm_as_exception(), build_progress(say, bar=bar) as on_line:

@@ -162,19 +162,19 @@ class Distribution:
 
         Raises DistributionError if it is missing.
         """
-        found = self.folder / "launcher.jar"
-        if not found.is_file():
+        jar = self.folder / "launcher.jar"
+        if not jar.is_file():
             raise DistributionError(
                 f"this build of {self.version} cannot change DLedger's heartbeats",
                 details=[f"launcher: {self.info.facts['launcher']}"],
                 hint=f"build it again: {_command(self.version)}; or use RocketMQ's own timers (timing stock)",
             )
-        return found
+        return jar
 
 
 def find_distribution(cache: Cache, version: str) -> Distribution:
     """Return the newest distribution of a version. Raises DistributionError if it was not built yet."""
-    folders = _built(cache, version)
+    folders = _folders_of(cache, version)
     if not folders:
         raise DistributionError(
             f"there is no distribution of version {version} for processes",
@@ -188,10 +188,10 @@ def find_distribution(cache: Cache, version: str) -> Distribution:
 
 
 def has_distribution(cache: Cache, version: str) -> bool:
-    return bool(_built(cache, version))
+    return bool(_folders_of(cache, version))
 
 
-def _built(cache: Cache, version: str) -> list[Path]:
+def _folders_of(cache: Cache, version: str) -> list[Path]:
     """Return the folders of a version, the newest last."""
     return sorted(cache.distributions.glob(f"{tag_of(version)}@*"))
 
@@ -207,7 +207,7 @@ def publish(cache: Cache, version: str, folder: Path) -> Distribution:
     """
     now = datetime.now(tz=UTC).strftime("%Y%m%dT%H%M%S%fZ")
     folder.rename(cache.made(cache.distributions) / f"{tag_of(version)}@{now}")
-    for older in _built(cache, version)[:-1]:
+    for older in _folders_of(cache, version)[:-1]:
         with suppress(OSError), (older / IN_USE).open("w", encoding="utf-8") as file:
             fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
             shutil.rmtree(older, ignore_errors=True)
@@ -217,7 +217,7 @@ def publish(cache: Cache, version: str, folder: Path) -> Distribution:
 BUILT_FROM: Final = "BUILT-FROM"
 LEAST_FREE_BYTES: Final = 32 << 20
 """If a build fails with less free space than this, the full disk is reported as the reason."""
-_NOT_HERE = ("build_image", "runtime_image", "network", "tag")
+_IMAGE_OPTIONS = ("build_image", "runtime_image", "network", "tag")
 
 
 def build_distribution(
@@ -237,7 +237,7 @@ def build_distribution(
     or git is missing or the build fails. A failed build changes nothing, and the error names a file with its whole
     output.
     """
-    for name in _NOT_HERE:
+    for name in _IMAGE_OPTIONS:
         if getattr(request, name):
             raise UsageError(
                 f"--{name.replace('_', '-')} only applies to Docker images",
@@ -249,7 +249,7 @@ def build_distribution(
     if arguments["SOURCE"] == "auto" and release_number(arguments["ROCKETMQ_REF"]) and not _needs_git(arguments):
         arguments |= {"SOURCE": "release", "RELEASE": arguments["ROCKETMQ_REF"]}  # as in fetch.sh
     javas = find_javas() if javas is None else javas
-    published, why = _published(arguments, javas)
+    published, note = _published(arguments, javas)
     java = pick_java(javas, fit_of(request.version, published or _version(arguments)), build=not published)
     maven = "" if published else _program("mvn", "apt-get install maven")
     if not published and _needs_git(arguments):
@@ -260,17 +260,17 @@ def build_distribution(
         _remove(cache.staging)  # of a build that was killed
         if only_if_missing and has_distribution(cache, request.version):
             return find_distribution(cache, request.version)
-        if (there := _built_before(cache, request, key)) is not None:
-            on_line(f"[rmqkit] nothing has changed since {there.folder.name} was built")
-            return there
+        if (existing := _built_before(cache, request, key)) is not None:
+            on_line(f"[rmqkit] nothing has changed since {existing.folder.name} was built")
+            return existing
         check_git_ref(request)
         try:
             if published:
-                done = _from_jars(published, request, why=why, cache=cache, java=java, on_line=on_line)
+                folder = _from_jars(published, request, why=note, cache=cache, java=java, on_line=on_line)
             else:
-                done = _from_source(request, arguments, cache=cache, java=java, maven=maven, on_line=on_line)
-            (done / BUILT_FROM).write_text(f"{key}\n", encoding="ascii")
-            return publish(cache, request.version, done)
+                folder = _from_source(request, arguments, cache=cache, java=java, maven=maven, on_line=on_line)
+            (folder / BUILT_FROM).write_text(f"{key}\n", encoding="ascii")
+            return publish(cache, request.version, folder)
         finally:
             _remove(cache.staging)
 
@@ -295,13 +295,13 @@ def _from_jars(
     release: str,
     request: BuildRequest,
     *,
-    why: str,
+    note: str,
     cache: Cache,
     java: Java,
     on_line: OnLine,
 ) -> Path:
-    done = cache.staging / "distribution"
-    home, downloads = done / "rocketmq", cache.made(cache.downloads)
+    folder = cache.staging / "distribution"
+    home, downloads = folder / "rocketmq", cache.made(cache.downloads)
     facts = unpack_jars(
         release,
         home,
@@ -310,14 +310,16 @@ def _from_jars(
         ca_bundle=request.ca_bundle,
         on_line=on_line,
     )
-    launcher = compile_launcher(home, downloads=downloads, java=java, jar=done / "launcher.jar")
+    launcher = compile_launcher(home, downloads=downloads, java=java, jar=folder / "launcher.jar")
     # The script needs sed and awk, which may be missing in the PATH of a service or a test.
     path = os.pathsep.join([os.environ.get("PATH", ""), os.defpath])
-    _finish("sh", images_dir() / "rocketmq" / "build" / "logs-utc-stdout.sh", home / "conf", environment={"PATH": path})
-    notes = "; ".join(filter(None, (why, facts.get("note"))))
+    _run_script(
+        "sh", images_dir() / "rocketmq" / "build" / "logs-utc-stdout.sh", home / "conf", environment={"PATH": path}
+    )
+    notes = "; ".join(filter(None, (note, facts.get("note"))))
     info = {"version": request.version, **facts, "launcher": launcher, "note": notes}
-    (done / INFO).write_text(json.dumps(info, indent=2), encoding="utf-8")
-    return done
+    (folder / INFO).write_text(json.dumps(info, indent=2), encoding="utf-8")
+    return folder
 
 
 def _maven_settings(request: BuildRequest) -> Path:
@@ -325,13 +327,13 @@ def _maven_settings(request: BuildRequest) -> Path:
     return request.maven_settings or Path(own)
 
 
-def _finish(*command: str | Path, environment: Mapping[str, str]) -> str:
-    done = subprocess.run(command, capture_output=True, encoding="utf-8", env=environment, timeout=60, check=False)
-    if done.returncode != 0:
+def _run_script(*command: str | Path, environment: Mapping[str, str]) -> str:
+    result = subprocess.run(command, capture_output=True, encoding="utf-8", env=environment, timeout=60, check=False)
+    if result.returncode != 0:
         raise DistributionError(
-            f"{Path(command[1]).name} failed", details=done.stderr.splitlines()[-10:], hint="is the disk full?"
+            f"{Path(command[1]).name} failed", details=result.stderr.splitlines()[-10:], hint="is the disk full?"
         )
-    return done.stdout
+    return result.stdout
 
 
 def _key(request: BuildRequest, arguments: Mapping[str, str], java: Java) -> str:
@@ -342,15 +344,15 @@ def _key(request: BuildRequest, arguments: Mapping[str, str], java: Java) -> str
     """
     if request.checkout is not None:
         return ""
-    found = hashlib.sha256()
-    given = {**dockerfile_defaults(), **arguments, "JAVA": java.version}
-    given.pop("REFRESH", None)
-    for name, value in sorted(given.items()):
-        found.update(f"{name}={value}\n".encode())
+    digest = hashlib.sha256()
+    inputs = {**dockerfile_defaults(), **arguments, "JAVA": java.version}
+    inputs.pop("REFRESH", None)
+    for name, value in sorted(inputs.items()):
+        digest.update(f"{name}={value}\n".encode())
     for folder in ("build", "jars", "launcher"):
         for path in sorted((images_dir() / "rocketmq" / folder).iterdir()):
-            found.update(path.name.encode() + b"\n" + path.read_bytes())
-    return found.hexdigest()
+            digest.update(path.name.encode() + b"\n" + path.read_bytes())
+    return digest.hexdigest()
 
 
 def _built_before(cache: Cache, request: BuildRequest, key: str) -> Distribution | None:
@@ -358,11 +360,11 @@ def _built_before(cache: Cache, request: BuildRequest, key: str) -> Distribution
     if request.refresh or not key:
         return None
     try:
-        found = find_distribution(cache, request.version)
+        distribution = find_distribution(cache, request.version)
     except DistributionError:
         return None
-    built_from = found.folder / BUILT_FROM
-    return found if built_from.is_file() and built_from.read_text(encoding="ascii").strip() == key else None
+    built_from = distribution.folder / BUILT_FROM
+    return distribution if built_from.is_file() and built_from.read_text(encoding="ascii").strip() == key else None
 
 
 def _version(arguments: Mapping[str, str]) -> str:
@@ -383,14 +385,14 @@ def _needs_git(arguments: Mapping[str, str]) -> bool:
 
 
 def _program(name: str, fix: str) -> str:
-    found = shutil.which(name)
-    if found is None:
+    path = shutil.which(name)
+    if path is None:
         raise DistributionError(
             f"there is no `{name}` in the PATH, which the build needs",
             hint=f"install it (Debian and Ubuntu: {fix}), use a version that does not need it "
             f"({', '.join(without_jdk())}), or build an image (--backend docker)",
         )
-    return found
+    return path
 
 
 def _remove(folder: Path) -> None:
@@ -418,15 +420,15 @@ def _from_source(
             (staging / name).symlink_to(target)
     # javac cannot compile for Java 6 since version 12, nor for Java 7 since 20, but old poms of DLedger ask for them. A
     # property on the command line overrides the pom.
-    more = "" if java.major < 12 else "-Dmaven.compiler.source=8 -Dmaven.compiler.target=8 "
+    options = "" if java.major < 12 else "-Dmaven.compiler.source=8 -Dmaven.compiler.target=8 "
     wrapper = staging / "bin" / "mvn"
-    wrapper.write_text(f'#!/bin/sh\nexec {shlex.quote(maven)} {more}"$@"\n', encoding="utf-8")
+    wrapper.write_text(f'#!/bin/sh\nexec {shlex.quote(maven)} {options}"$@"\n', encoding="utf-8")
     wrapper.chmod(0o755)
     if request.checkout is not None:
         stage_checkout(request.checkout, staging / "checkout")
-    with tempfile.TemporaryDirectory(prefix=temp_prefix()) as near, BuildLog(on_line) as log:
+    with tempfile.TemporaryDirectory(prefix=temp_prefix()) as link_folder, BuildLog(on_line) as log:
         # The scripts reach the folder through a link, because they need a path without spaces.
-        root = Path(near) / "work"
+        root = Path(link_folder) / "work"
         root.symlink_to(staging, target_is_directory=True)
         environment = {
             **os.environ,
@@ -443,7 +445,7 @@ def _from_source(
                     log.add("[ERROR] No space left on device")
                 what = f"RocketMQ {request.version}"
                 raise build_failure(DistributionError, what, log.last_lines, log=log.keep())
-    return _collected(staging, request.version, environment=environment)
+    return _collect(staging, request.version, environment=environment)
 
 
 def _run_stage(name: str, root: Path, on_line: OnLine, *, environment: Mapping[str, str]) -> int:
@@ -463,21 +465,23 @@ def _run_stage(name: str, root: Path, on_line: OnLine, *, environment: Mapping[s
     )
 
 
-def _collected(staging: Path, version: str, *, environment: Mapping[str, str]) -> Path:
+def _collect(staging: Path, version: str, *, environment: Mapping[str, str]) -> Path:
     """Collect the files of the distribution in one folder, write its build information, and return the folder."""
     out, build = staging / "out", images_dir() / "rocketmq" / "build"
-    done = staging / "distribution"
-    done.mkdir()
-    (out / "rocketmq").rename(done / "rocketmq")
+    folder = staging / "distribution"
+    folder.mkdir()
+    (out / "rocketmq").rename(folder / "rocketmq")
     with suppress(FileNotFoundError):  # it may not compile against this version
-        (out / "driver" / "launcher.jar").rename(done / "launcher.jar")
+        (out / "driver" / "launcher.jar").rename(folder / "launcher.jar")
     own = staging / "meta" / "own.env"
     own.write_text(f"version={version}\n", encoding="utf-8")
     notes = [staging / "meta" / "source.env", out / "build.env", out / "driver" / "driver.env", own]
-    _finish("sh", build / "logs-utc-stdout.sh", done / "rocketmq" / "conf", environment=environment)
-    text = _finish("sh", build / "build-info.sh", *(note for note in notes if note.is_file()), environment=environment)
-    (done / INFO).write_text(text, encoding="utf-8")
-    return done
+    _run_script("sh", build / "logs-utc-stdout.sh", folder / "rocketmq" / "conf", environment=environment)
+    text = _run_script(
+        "sh", build / "build-info.sh", *(note for note in notes if note.is_file()), environment=environment
+    )
+    (folder / INFO).write_text(text, encoding="utf-8")
+    return folder
 
 
 # ---- published jars: for releases without sources, and for machines without Maven or a JDK
@@ -489,9 +493,9 @@ COMPILER: Final = (
 )
 """The checksum and path of Eclipse's compiler, which compiles the launcher where there is no javac. Later releases
 need Java 11."""
-_AT_ONCE: Final = 8
+_PARALLEL_DOWNLOADS: Final = 8
 _TRIES: Final = 3
-_SILENCE_S: Final = 30.0
+_DOWNLOAD_TIMEOUT_S: Final = 30.0
 
 
 def jar_list(release: str) -> Path:
@@ -536,7 +540,7 @@ class Repository:
 
 def _text(element: ET.Element, name: str) -> str:
     text = (element.findtext(f"{{*}}{name}") or "").strip()
-    return re.sub(r"\$\{env\.(\w+)\}", lambda found: os.environ.get(found[1], ""), text)
+    return re.sub(r"\$\{env\.(\w+)\}", lambda match: os.environ.get(match[1], ""), text)
 
 
 def download(
@@ -557,12 +561,12 @@ def download(
         context.load_verify_locations(ca_bundle)
     opener = urllib.request.build_opener(urllib.request.HTTPSHandler(context=context))
     missing = [path for path, digest in files.items() if not _has(into / path, digest)]
-    with ThreadPoolExecutor(_AT_ONCE) as pool:
+    with ThreadPoolExecutor(_PARALLEL_DOWNLOADS) as pool:
         waiting = {pool.submit(_download, opener, repository, path, files[path], into): path for path in missing}
         try:
-            for number, done in enumerate(as_completed(waiting), len(files) - len(missing) + 1):
-                done.result()
-                on_file(Path(waiting[done]).name, number)
+            for number, future in enumerate(as_completed(waiting), len(files) - len(missing) + 1):
+                future.result()
+                on_file(Path(waiting[future]).name, number)
         except BaseException:
             pool.shutdown(wait=False, cancel_futures=True)
             raise
@@ -579,7 +583,7 @@ def _download(
     request = urllib.request.Request(url, headers=dict(repository.headers))  # noqa: S310 - Maven's URLs may be files
     for attempt in range(1, _TRIES + 1):
         try:
-            with opener.open(request, timeout=_SILENCE_S) as answer:
+            with opener.open(request, timeout=_DOWNLOAD_TIMEOUT_S) as answer:
                 content = answer.read()
             break
         except (OSError, HTTPException) as error:
@@ -664,7 +668,7 @@ def compile_launcher(home: Path, *, downloads: Path, java: Java, jar: Path) -> s
     libraries = os.pathsep.join(map(str, sorted((home / "lib").glob("*.jar"))))
     with tempfile.TemporaryDirectory(prefix=temp_prefix()) as folder:
         options = ("-8", "-nowarn", "-encoding", "UTF-8", "-cp", libraries, "-d", folder)
-        done = subprocess.run(
+        result = subprocess.run(
             [str(java.executable), "-XX:TieredStopAtLevel=1", "-jar", str(downloads / COMPILER[1]), *options, *sources],
             capture_output=True,
             encoding="utf-8",
@@ -672,8 +676,8 @@ def compile_launcher(home: Path, *, downloads: Path, java: Java, jar: Path) -> s
             timeout=120,
             check=False,
         )
-        if done.returncode != 0:
-            errors = [line for line in done.stderr.splitlines() if "error" in line.lower()]
+        if result.returncode != 0:
+            errors = [line for line in result.stderr.splitlines() if "error" in line.lower()]
             return f"no: {(errors or ['the compiler failed'])[0]}"
         with zipfile.ZipFile(jar, "w") as packed:
             for file in sorted(Path(folder).rglob("*.class")):

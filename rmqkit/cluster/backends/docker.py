@@ -174,7 +174,7 @@ exit 1
 
 
 @contextmanager
-def translated(doing: str) -> Iterator[None]:
+def engine_errors(doing: str) -> Iterator[None]:
     """Turn the errors of docker-py into an EngineError that says what was attempted (``doing``)."""
     import docker.errors  # noqa: PLC0415 - costs 0.25 s, so not at start
     import requests  # noqa: PLC0415
@@ -215,27 +215,27 @@ class DockerBackend(Backend):
             address = ("context", "inspect", "--format", "{{.Endpoints.docker.Host}}")
             os.environ["DOCKER_HOST"] = LOCAL.done(*address, doing="find the engine of DOCKER_CONTEXT").strip()
             del os.environ["DOCKER_CONTEXT"]
-        named = os.environ.get("DOCKER_HOST")
+        own_host = os.environ.get("DOCKER_HOST")
         try:
-            with translated("connect"), ExitStack() as undo:
-                found = docker_client.DockerClient(timeout=60)
-                undo.callback(found.client.close)
-                found.client.ping()
+            with engine_errors("connect"), ExitStack() as undo:
+                engine = docker_client.DockerClient(timeout=60)
+                undo.callback(engine.client.close)
+                engine.client.ping()
                 undo.pop_all()
         except EngineError as error:
-            asked = os.environ.get("DOCKER_HOST")
-            if not named:
+            host = os.environ.get("DOCKER_HOST")
+            if not own_host:
                 # testcontainers has set it. Without an engine, it must not look like the user's choice.
                 os.environ.pop("DOCKER_HOST", None)
-            seen = error.what.partition(": connect: ")[2]
+            reason = error.what.partition(": connect: ")[2]
             # Extract the readable part of "('Connection aborted.', FileNotFoundError(2, 'No such file or directory'))".
-            if system := re.search(r"Error\(\d+, '([^']+)'\)", seen):
-                seen = system[1]
+            if system := re.search(r"Error\(\d+, '([^']+)'\)", reason):
+                reason = system[1]
             raise EngineError(
-                f"no Docker engine answers at {asked or 'the default socket'}: {seen}",
-                hint=_HINT_SSH if "paramiko" in seen else _HINT_NAMED if named else _HINT,
+                f"no Docker engine answers at {host or 'the default socket'}: {reason}",
+                hint=_HINT_SSH if "paramiko" in reason else _HINT_NAMED if own_host else _HINT,
             ) from error
-        return cls(found.client, host=found.host())
+        return cls(engine.client, host=engine.host())
 
     def close(self) -> None:
         self.client.close()
@@ -245,21 +245,22 @@ class DockerBackend(Backend):
     def containers(self, labels: Mapping[str, str | None]) -> list[Container]:
         """Return every container, running or not, that has all ``labels`` (value None: any value)."""
         wanted = [key if value is None else f"{key}={value}" for key, value in labels.items()]
-        with translated("list containers"):
+        with engine_errors("list containers"):
             return list(self.client.containers.list(all=True, filters={"label": wanted}, ignore_removed=True))
 
     def project_containers(self, project: str) -> list[ProjectContainer]:
-        found = self.containers({LABEL_PROJECT: project})
+        containers = self.containers({LABEL_PROJECT: project})
         return [
-            ProjectContainer(str(each.id), each.labels, _environment(each.attrs["Config"]["Env"])) for each in found
+            ProjectContainer(str(container.id), container.labels, _environment(container.attrs["Config"]["Env"]))
+            for container in containers
         ]
 
     def state(self, container_id: str) -> ProcessState:
-        with translated(f"inspect container {container_id}"):
+        with engine_errors(f"inspect container {container_id}"):
             return ProcessState.inspected(self.client.api.inspect_container(container_id))
 
     def kill(self, container_id: str, *, signal: str = "SIGKILL") -> None:
-        with translated(f"send {signal} to {container_id}"):
+        with engine_errors(f"send {signal} to {container_id}"):
             self.client.api.kill(container_id, signal=signal)
 
     def start(self, container_id: str) -> None:
@@ -267,19 +268,19 @@ class DockerBackend(Backend):
         if holder := self._disks_holder(labels.get(LABEL_RUN, "")):
             name = labels[LABEL_SERVICE]
             self._use_disks(holder, _WAIT_FOR_DISK.replace("{name}", name), f"the disk of {name} is not ready")
-        with translated(f"start {container_id}"):
+        with engine_errors(f"start {container_id}"):
             self.client.api.start(container_id)
 
     def pause(self, container_id: str) -> None:
-        with translated(f"pause {container_id}"):
+        with engine_errors(f"pause {container_id}"):
             self.client.api.pause(container_id)
 
     def unpause(self, container_id: str) -> None:
-        with translated(f"unpause {container_id}"):
+        with engine_errors(f"unpause {container_id}"):
             self.client.api.unpause(container_id)
 
     def logs(self, container_id: str, *, tail: int | None = 40) -> list[str]:
-        with translated(f"read the log of {container_id}"):
+        with engine_errors(f"read the log of {container_id}"):
             raw = self.client.api.logs(container_id, tail="all" if tail is None else tail)
         return bytes(raw).decode("utf-8", "replace").splitlines()
 
@@ -289,7 +290,7 @@ class DockerBackend(Backend):
         """Return the id of a local image, or None if there is no such image."""
         import docker.errors  # noqa: PLC0415
 
-        with translated(f"look for image {image}"):
+        with engine_errors(f"look for image {image}"):
             try:
                 return str(self.client.images.get(image).id)
             except docker.errors.ImageNotFound:
@@ -301,10 +302,10 @@ class DockerBackend(Backend):
         ``labels`` identify the container's owner, in case this process is killed before it removes the container.
         """
         with (
-            translated(f"read {path} from image {image}"),
-            self._container(image, ["true"], labels=dict(labels), host={}) as made,
+            engine_errors(f"read {path} from image {image}"),
+            self._container(image, ["true"], labels=dict(labels), host={}) as container,
         ):
-            chunks, _ = self.client.api.get_archive(made, path)
+            chunks, _ = self.client.api.get_archive(container, path)
             archive = b"".join(chunks)
         with tarfile.open(fileobj=io.BytesIO(archive)) as tar:
             member = tar.extractfile(tar.getmembers()[0])
@@ -326,14 +327,14 @@ class DockerBackend(Backend):
         import requests  # noqa: PLC0415
 
         filters = {"label": [f"{LABEL_RUN}={run}"]}
-        looks = 4 if interrupted else 1
+        checks = 4 if interrupted else 1
         empty = 0
 
         def probe() -> bool | Pending:
             nonlocal empty
-            there, errors = self._remove_once(filters)
-            empty = 0 if there else empty + 1
-            return empty == looks or Pending(f"{len(there)} things were still there", details=tuple(errors))
+            remaining, errors = self._remove_once(filters)
+            empty = 0 if remaining else empty + 1
+            return empty == checks or Pending(f"{len(remaining)} things were still there", details=tuple(errors))
 
         try:
             wait_until(
@@ -387,7 +388,7 @@ class DockerBackend(Backend):
 
         host = self.host
         if host == "localhost" and inside_container():
-            with translated("read its host name"):
+            with engine_errors("read its host name"):
                 elsewhere = self.client.api.info()["Name"] != socket.gethostname()
             # Then the socket of the engine is mounted here, and the engine runs on the machine of this container.
             host = (elsewhere and _gateway()) or host
@@ -418,14 +419,14 @@ class DockerBackend(Backend):
         return next(free, spec)
 
     def published_ports(self) -> set[int]:
-        with translated("list published ports"):
-            found = self.client.api.containers()
-        return {port["PublicPort"] for entry in found for port in entry["Ports"] or () if "PublicPort" in port}
+        with engine_errors("list published ports"):
+            containers = self.client.api.containers()
+        return {port["PublicPort"] for entry in containers for port in entry["Ports"] or () if "PublicPort" in port}
 
     def exposure_warning(self, run: str) -> str:
-        with translated(f"list the ports of {run}"):
-            found = self.client.api.containers(filters={"label": [f"{LABEL_RUN}={run}"]})
-        published = {port.get("IP", LOOPBACK) for entry in found for port in entry["Ports"] or ()} - {LOOPBACK}
+        with engine_errors(f"list the ports of {run}"):
+            containers = self.client.api.containers(filters={"label": [f"{LABEL_RUN}={run}"]})
+        published = {port.get("IP", LOOPBACK) for entry in containers for port in entry["Ports"] or ()} - {LOOPBACK}
         if not published:
             return ""
         where = "all addresses" if "0.0.0.0" in published else " and ".join(sorted(published))  # noqa: S104
@@ -477,7 +478,7 @@ class DockerBackend(Backend):
     def _make_disks(self, spec: ClusterSpec, *, run: str, kept: bool) -> dict[str, str]:
         """Start the container that makes and holds the brokers' disks; return the device of each service."""
         brokers = [spec.service_of(group, peer) for group, peer in spec.all_peers()]
-        with translated(f"make the disks of {run}"):
+        with engine_errors(f"make the disks of {run}"):
             container = self._start(
                 spec.image_ref,
                 ["sh", "-c", _MAKE_DISKS, ROLE_DISKS, store_limit(spec.store), *brokers],
@@ -533,10 +534,10 @@ class DockerBackend(Backend):
 
         Raises EngineError if that container has ended. The kernel may then have given the loop devices to others.
         """
-        found = self.containers({LABEL_RUN: run, LABEL_ROLE: ROLE_DISKS})
-        if not found:
+        holders = self.containers({LABEL_RUN: run, LABEL_ROLE: ROLE_DISKS})
+        if not holders:
             return None
-        (holder,) = found
+        (holder,) = holders
         if holder.status != "running":
             raise EngineError(
                 f"the disks of {run} are gone: container {holder.name}, which held them, is {holder.status}",
@@ -548,25 +549,25 @@ class DockerBackend(Backend):
         """Copy the secret files into the containers, which were created but not started."""
         for service, container in self._services(run).items():
             if own := [file for file in files if file.service == service]:
-                with translated(f"put files into {service}"):
+                with engine_errors(f"put files into {service}"):
                     self.client.api.put_archive(container, "/", _archive(own))
 
     def _services(self, run: str) -> dict[str, str]:
         """Return the containers of a run by Compose service, without its sidecars and clients."""
-        with translated(f"list the containers of {run}"):
-            found = self.client.api.containers(all=True, filters={"label": [f"{LABEL_RUN}={run}"]})
-        services = {entry["Labels"].get(LABEL_SERVICE): entry["Id"] for entry in found}
+        with engine_errors(f"list the containers of {run}"):
+            containers = self.client.api.containers(all=True, filters={"label": [f"{LABEL_RUN}={run}"]})
+        services = {entry["Labels"].get(LABEL_SERVICE): entry["Id"] for entry in containers}
         return {service: container for service, container in services.items() if service}
 
     def find(self, run: str) -> tuple[ClusterSpec, Mapping[str, str]]:
-        found = self.containers({LABEL_RUN: run, LABEL_SPEC: None})
-        if not found:
+        containers = self.containers({LABEL_RUN: run, LABEL_SPEC: None})
+        if not containers:
             raise NotFoundError(f"no cluster of run {run!r} is up", hint="`rmqkit status --list` shows those that are")
-        return ClusterSpec.from_json(found[0].labels[LABEL_SPEC]), self._services(run)
+        return ClusterSpec.from_json(containers[0].labels[LABEL_SPEC]), self._services(run)
 
     def runs(self) -> list[OwnedRun]:
         filters = {"label": [LABEL_RUN]}
-        with translated("list rmqkit's clusters"):
+        with engine_errors("list rmqkit's clusters"):
             containers = self.client.api.containers(all=True, filters=filters)
             networks = self.client.api.networks(filters=filters)
             volumes = self.client.api.volumes(filters=filters)["Volumes"] or []
@@ -618,7 +619,7 @@ class DockerBackend(Backend):
     def _build(self, request: BuildRequest, on_line: OnLine) -> None:
         from testcontainers.core.config import testcontainers_config  # noqa: PLC0415 - costs 0.25 s, so not at start
 
-        with translated("ask for its version"):
+        with engine_errors("ask for its version"):
             parts = self.client.version().get("Components") or ()
         if any("Podman" in str(part.get("Name")) for part in parts):
             # `docker build` runs BuildKit in a container there, and leaves the image in its cache.
@@ -660,8 +661,8 @@ class DockerBackend(Backend):
         image = image or image_name(version)
         if self.image_id(image) is None:
             raise missing_image(image)
-        mine = Owner.myself().labels(f"rmqkit-look-{os.getpid()}-{secrets.token_hex(3)}", kept=False)
-        return BuildInfo.parse(self.file_from_image(image, BUILD_INFO_PATH, labels=mine))
+        labels = Owner.myself().labels(f"rmqkit-look-{os.getpid()}-{secrets.token_hex(3)}", kept=False)
+        return BuildInfo.parse(self.file_from_image(image, BUILD_INFO_PATH, labels=labels))
 
     def missing_tool(self, tool: str, info: BuildInfo | None) -> tuple[str, str]:
         if info is None or info.facts.get(tool) == "yes":
@@ -671,13 +672,13 @@ class DockerBackend(Backend):
     # ---- helpers beside a cluster -----------------------------------------------------------------------
 
     def start_helper(self, task: Helper, script: str, *, beside: str, network: str) -> str:
-        with translated(f"start a sidecar to {task.what}"):
-            found = self.client.api.inspect_container(beside)
+        with engine_errors(f"start a sidecar to {task.what}"):
+            attributes = self.client.api.inspect_container(beside)
             # With the labels of the cluster's owner, the helper is removed with the cluster.
-            labels = {key: found["Config"]["Labels"][key] for key in OWNERSHIP}
+            labels = {key: attributes["Config"]["Labels"][key] for key in OWNERSHIP}
             labels |= {LABEL_ROLE: ROLE_SIDECAR, LABEL_CREATOR: Owner.myself().creator, LABEL_PURPOSE: task.what}
             return self._start(
-                found["Image"],
+                attributes["Image"],
                 ["sh", "-c", script],
                 working_dir="/",
                 user=task.user,
@@ -699,7 +700,7 @@ class DockerBackend(Backend):
         """
         api: Any = self.client.api
         host = {"network_mode": "none", "cap_drop": ["ALL"], "security_opt": ["no-new-privileges:true"], **host}
-        made = api.create_container(
+        container = api.create_container(
             image,
             entrypoint=list(command),
             command=[],
@@ -707,7 +708,7 @@ class DockerBackend(Backend):
             host_config=api.create_host_config(**host),
             **{"user": "0:0", **options},
         )
-        return str(made["Id"])
+        return str(container["Id"])
 
     def _start(self, image: str, command: Sequence[str], **options: Any) -> str:
         """Create and start a container; return its id. ``options`` are those of :meth:`_create`."""
@@ -730,29 +731,29 @@ class DockerBackend(Backend):
             yield container
 
     def execute(self, container_id: str, script: str, *, user: str) -> tuple[int, list[str]]:
-        with translated(f"run a command in {container_id[:12]}"):
-            made = self.client.api.exec_create(container_id, ["sh", "-ec", script], user=user)
-            output = self.client.api.exec_start(made["Id"])
-            code = self.client.api.exec_inspect(made["Id"])["ExitCode"]
+        with engine_errors(f"run a command in {container_id[:12]}"):
+            process = self.client.api.exec_create(container_id, ["sh", "-ec", script], user=user)
+            output = self.client.api.exec_start(process["Id"])
+            code = self.client.api.exec_inspect(process["Id"])["ExitCode"]
         return code, bytes(output).decode("utf-8", "replace").splitlines()
 
     def remove_helper(self, container_id: str) -> None:
         """Remove a container, running or not. Does nothing if it does not exist. Named volumes are kept."""
         import docker.errors  # noqa: PLC0415
 
-        with signals_deferred(), translated(f"remove {container_id[:12]}"), suppress(docker.errors.NotFound):
+        with signals_deferred(), engine_errors(f"remove {container_id[:12]}"), suppress(docker.errors.NotFound):
             self.client.api.remove_container(container_id, force=True, v=True)
 
     def orphaned_helpers(self, run: str) -> dict[str, str]:
-        found = self.containers({LABEL_RUN: run, LABEL_ROLE: ROLE_SIDECAR, LABEL_CREATOR: None})
+        helpers = self.containers({LABEL_RUN: run, LABEL_ROLE: ROLE_SIDECAR, LABEL_CREATOR: None})
         return {
-            str(each.id): each.labels[LABEL_PURPOSE]
-            for each in found
-            if not Owner.of_creator(each.labels[LABEL_CREATOR]).alive
+            str(helper.id): helper.labels[LABEL_PURPOSE]
+            for helper in helpers
+            if not Owner.of_creator(helper.labels[LABEL_CREATOR]).alive
         }
 
     def store_volume(self, container_id: str) -> str:
-        with translated(f"inspect the store of {container_id[:12]}"):
+        with engine_errors(f"inspect the store of {container_id[:12]}"):
             mounts = self.client.api.inspect_container(container_id)["Mounts"]
         for mount in mounts:
             if mount["Destination"] == DATA_DIR:
@@ -774,13 +775,13 @@ class DockerBackend(Backend):
 
         api = self.client.api
         errors = bytearray()
-        with translated(f"run a container beside {container_id[:12]}"), ExitStack() as undo:
-            found = api.inspect_container(container_id)
-            owned = found["Config"]["Labels"] or {}
+        with engine_errors(f"run a container beside {container_id[:12]}"), ExitStack() as undo:
+            attributes = api.inspect_container(container_id)
+            owned = attributes["Config"]["Labels"] or {}
             beside = self._container(
-                found["Image"],
+                attributes["Image"],
                 command,
-                user=found["Config"]["User"],
+                user=attributes["Config"]["User"],
                 # If this process is killed, the container is removed with the cluster.
                 labels={key: owned[key] for key in (*OWNERSHIP, LABEL_PEER) if key in owned},
                 host={
@@ -810,7 +811,7 @@ class DockerBackend(Backend):
 
         A running process continues to write, so a file that grew while it was copied is cut off.
         """
-        with translated(f"copy the log files of {container_id[:12]}"):
+        with engine_errors(f"copy the log files of {container_id[:12]}"):
             chunks, _ = self.client.api.get_archive(container_id, f"{DATA_DIR}/logs")
             with tempfile.TemporaryFile() as packed:
                 packed.writelines(chunks)

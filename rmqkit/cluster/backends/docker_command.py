@@ -23,14 +23,14 @@ LABEL_HASH: Final = "com.docker.compose.config-hash"
 REACHED_WITHIN_S: Final = 30.0
 """Time limit for the first answer of an engine. Over ssh, this includes the login."""
 ACTS_WITHIN_S: Final = 300.0
-_SAID: Final = 12
+_LAST_LINES: Final = 12
 
 
 def docker_environment() -> dict[str, str]:
     """Return the environment without variables that select another engine or override a rendered ``.env`` file."""
-    kept = os.environ.items()
-    chosen = ("DOCKER_HOST", "DOCKER_CONTEXT")
-    return {key: value for key, value in kept if key not in chosen and not key.startswith(("RMQ_", "COMPOSE_"))}
+    variables = os.environ.items()
+    selectors = ("DOCKER_HOST", "DOCKER_CONTEXT")
+    return {key: value for key, value in variables if key not in selectors and not key.startswith(("RMQ_", "COMPOSE_"))}
 
 
 def _testcontainers_host() -> str:
@@ -196,18 +196,18 @@ class DockerCommand:
         except EngineError as error:
             if "PATH" in error.what:
                 raise
-            raise self._unreached([f"no answer within {REACHED_WITHIN_S:g} s"]) from error
+            raise self._unreachable([f"no answer within {REACHED_WITHIN_S:g} s"]) from error
         after = time.time()
         try:
             info = json.loads(result.stdout)
             if result.returncode != 0 or info.get("ServerErrors"):
-                raise self._unreached(info.get("ServerErrors") or last_lines(result.stderr))
+                raise self._unreachable(info.get("ServerErrors") or last_lines(result.stderr))
             now = datetime.fromisoformat(info["SystemTime"]).timestamp()
             return EngineFacts(info["ServerVersion"], info["DockerRootDir"], (now - after, now - before))
         except (ValueError, KeyError, TypeError) as error:
-            raise self._unreached(last_lines(result.stderr or result.stdout)) from error
+            raise self._unreachable(last_lines(result.stderr or result.stdout)) from error
 
-    def _unreached(self, details: Sequence[str]) -> EngineError:
+    def _unreachable(self, details: Sequence[str]) -> EngineError:
         tried = " ".join(self.command("info"))
         hints = {"ssh": "that ssh logs in by key without a question, and that docker runs there for that user"}
         check = hints.get(self.reference.partition("://")[0], "that the engine runs, and that this user may use it")
@@ -231,15 +231,17 @@ class DockerCommand:
     def containers(self, project: str) -> tuple[Container, ...]:
         """Return every container of a Compose project, running or not, in the order of services."""
         doing = f"list the containers of Compose project {project}"
-        found = self.done(
+        output = self.done(
             "ps", "--all", "--quiet", "--no-trunc", "--filter", f"label={LABEL_PROJECT}={project}", doing=doing
         )
-        ids = found.split()
+        ids = output.split()
         if not ids:
             return ()
         inspected = json.loads(self.done("inspect", "--type", "container", *ids, doing=doing))
-        read = (_container(self.host, each) for each in inspected)
-        return tuple(sorted((each for each in read if each.service), key=lambda each: each.service))
+        read = (_container(self.host, container) for container in inspected)
+        return tuple(
+            sorted((container for container in read if container.service), key=lambda container: container.service)
+        )
 
     def volumes(self, project: str) -> frozenset[str]:
         doing = f"list the volumes of Compose project {project}"
@@ -277,7 +279,7 @@ def compose_error(engine: DockerCommand, what: str, output: str) -> ComposeError
     return ComposeError(f"{engine}: {what}", details=last_lines(output), hint=hint)
 
 
-def last_lines(text: str, *, most: int = _SAID) -> list[str]:
+def last_lines(text: str, *, most: int = _LAST_LINES) -> list[str]:
     return [line.rstrip() for line in text.splitlines() if line.strip()][-most:]
 
 

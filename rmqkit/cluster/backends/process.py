@@ -92,10 +92,10 @@ def process_runs(cache: Cache) -> Iterator[tuple[Path, RunRecord]]:
 
 def find_run(cache: Cache, run: str) -> tuple[Path, RunRecord]:
     """Return a run's folder and record. Raises NotFoundError with the names that exist."""
-    for folder, found in process_runs(cache):
-        if found.name == run:
-            return folder, found
-    names = ", ".join(found.name for _, found in process_runs(cache))
+    for folder, record in process_runs(cache):
+        if record.name == run:
+            return folder, record
+    names = ", ".join(record.name for _, record in process_runs(cache))
     raise NotFoundError(f"no run {run!r} of processes is here", hint=f"there are: {names or 'none'}")
 
 
@@ -118,13 +118,15 @@ def start_supervisor(folder: Path, plan: Mapping[str, Any]) -> None:
         line = process.stdout.readline()
     answer = json.loads(line) if line else {}
     if "ready" not in answer:
-        why = answer.get("error", "it ended")
+        reason = answer.get("error", "it ended")
         lines = (folder / "supervisor.log").read_text(encoding="utf-8", errors="replace").splitlines()[-5:]
         locked = "stop the run that uses this store: rmqkit status --list"
         raise EngineError(
-            f"the supervisor of the processes did not start: {why}",
+            f"the supervisor of the processes did not start: {reason}",
             details=lines,
-            hint=locked if "is locked by another run" in why else "is the disk full, or a port taken by now? Try again",
+            hint=locked
+            if "is locked by another run" in reason
+            else "is the disk full, or a port taken by now? Try again",
         )
 
 
@@ -200,9 +202,9 @@ def isolation_unsupported_reason(advertise: str = LOOPBACK) -> str:
         return "its owner is not root"
     if advertise != LOOPBACK:
         return f"it advertises {advertise}, which a network of its own does not have"
-    done = subprocess.run(TRIED, capture_output=True, text=True, errors="replace", check=False)
-    if done.returncode != 0:
-        reason = (done.stderr.strip().splitlines() or [f"exit code {done.returncode}"])[-1]
+    result = subprocess.run(TRIED, capture_output=True, text=True, errors="replace", check=False)
+    if result.returncode != 0:
+        reason = (result.stderr.strip().splitlines() or [f"exit code {result.returncode}"])[-1]
         return f"its owner is root, but may not make networks and change users ({reason})"
     return ""
 
@@ -221,7 +223,7 @@ STORE_LOCK: Final = "rmqkit.lock"
 OPEN_FILES: Final = 65_536
 """The limit of open files for each process: every queue is a file, and every connection needs a descriptor. If the
 user's hard limit is lower, that applies."""
-BESIDE_THE_HEAP_MB: Final = 3072
+NON_HEAP_MB: Final = 3072
 """The limit of private memory in addition to heap and direct memory: for code, classes, and the stacks of some hundred
 threads. The kernel counts each stack as 1 MiB, although little of it is used. A broker of a test cluster uses 0.2 to
 0.6 GiB in total."""
@@ -272,7 +274,7 @@ def plan_processes(
     ]
     for group, peer in spec.all_peers():
         name = spec.service_of(group, peer)
-        values = _adapted(broker_config(spec, group, peer), folders[name]) | bound
+        values = _adapt_config(broker_config(spec, group, peer), folders[name]) | bound
         roles.append((name, "broker", spec.broker_heap, values, peer.uid))
     if spec.proxy_port is not None:
         roles.append((PROXY_SERVICE, "proxy", spec.nameserver_heap, proxy_config(spec), PROXY_UID))
@@ -280,8 +282,8 @@ def plan_processes(
     locks = [{"path": str(distribution.folder / IN_USE), "shared": True, "what": "the distribution"}]
     for name, role, heap, values, uid in roles:
         data = Path(folders[name])
-        for each in ("conf", "logs", "store"):
-            (data / each).mkdir(parents=True, exist_ok=True)
+        for subfolder in ("conf", "logs", "store"):
+            (data / subfolder).mkdir(parents=True, exist_ok=True)
         locks.append({"path": str(data / STORE_LOCK), "shared": False, "what": f"the store {data}"})
         conf = data / "conf" / ("rmq-proxy.json" if role == "proxy" else f"{role}.conf")
         launched = role == "broker" and spec.heartbeat_ms is not None
@@ -304,7 +306,7 @@ def plan_processes(
             "files": {str(conf): json.dumps(values) if role == "proxy" else properties_text(values)},
             "uid": uid if isolated else None,
             "timer_slack_ns": spec.timer_slack_ms * 1_000_000,
-            "limits": {"NOFILE": OPEN_FILES, "CORE": 0, "DATA": (limited_mb(argv) + BESIDE_THE_HEAP_MB) << 20},
+            "limits": {"NOFILE": OPEN_FILES, "CORE": 0, "DATA": (limited_mb(argv) + NON_HEAP_MB) << 20},
         }
     disks = {}
     if size := rules.store_limit(spec.store):
@@ -330,7 +332,7 @@ def can_bind(version: str) -> bool:
     return int(version.partition(".")[0]) >= 5
 
 
-def _adapted(values: Mapping[str, str], data: str) -> dict[str, str]:
+def _adapt_config(values: Mapping[str, str], data: str) -> dict[str, str]:
     """Replace the container's paths in a broker's configuration, and ``auto`` as the image's entrypoint does."""
     threads = values.get("sendMessageThreadPoolNums", "16")
     return {
@@ -373,8 +375,8 @@ class ProcessBackend(Backend):
             return isolation_unsupported_reason() or disks_unsupported_reason()
         if feature is not Feature.SIDECARS:
             return "this needs a container, but the cluster runs as plain processes"
-        found = RunRecord.read(self.cache.runs / run)
-        return "its run is gone" if found is None else found.not_isolated
+        record = RunRecord.read(self.cache.runs / run)
+        return "its run is gone" if record is None else record.not_isolated
 
     # ---- one process ------------------------------------------------------------------------------------
 
@@ -456,14 +458,14 @@ class ProcessBackend(Backend):
         return {f"{run}/{path.name}" for path in folder.iterdir()} if folder.is_dir() else set()
 
     def orphaned_helpers(self, run: str) -> dict[str, str]:
-        found = {}
+        orphans = {}
         for helper in self.helpers(run):
             with suppress(FileNotFoundError):  # its creator is just starting or removing it
                 text = (self.cache.runs / run / HELPERS / Path(helper).name / CREATOR).read_text(encoding="utf-8")
                 creator, _, purpose = text.partition("\n")
                 if creator and not Owner.of_creator(creator).alive:
-                    found[helper] = purpose
-        return found
+                    orphans[helper] = purpose
+        return orphans
 
     def remove_helper(self, container_id: str) -> None:
         """Kill a helper if it still runs, and remove its output. Does nothing if it does not exist."""
@@ -489,8 +491,10 @@ class ProcessBackend(Backend):
         root = f"/proc/{self._ask(container_id, 'state')['supervisor']}/root"
         store = shlex.quote(f"{root}{self.data_of(container_id)}/store")
         command = ["sh", "-c", script.format(store=store)]
-        done = subprocess.run(command, stdout=output, stderr=subprocess.PIPE, text=True, errors="replace", check=False)
-        return done.stderr.splitlines()[-5:] if done.returncode != 0 else None
+        result = subprocess.run(
+            command, stdout=output, stderr=subprocess.PIPE, text=True, errors="replace", check=False
+        )
+        return result.stderr.splitlines()[-5:] if result.returncode != 0 else None
 
     def log_files(self, container_id: str) -> Iterator[tuple[str, IO[bytes]]]:
         for path in sorted((self.data_of(container_id) / "logs").rglob("*")):
@@ -503,16 +507,16 @@ class ProcessBackend(Backend):
 
         Brokers before 5.0, and the port for replication in every version, listen on all addresses.
         """
-        found = RunRecord.read(self.cache.runs / run)
-        if found is None or not found.not_isolated:
+        record = RunRecord.read(self.cache.runs / run)
+        if record is None or not record.not_isolated:
             return ""
-        version = run_info(found).rocketmq_version
-        which = "the ports on which brokers replicate" if can_bind(version) else "it"
-        if PROXY_SERVICE in found.services:
-            which += " and its proxy"
+        version = run_info(record).rocketmq_version
+        exposed = "the ports on which brokers replicate" if can_bind(version) else "it"
+        if PROXY_SERVICE in record.services:
+            exposed += " and its proxy"
         return (
-            f"note: RocketMQ {version} cannot be limited to the loopback address: other machines may reach {which} "
-            f"(no network of its own: {found.not_isolated})"
+            f"note: RocketMQ {version} cannot be limited to the loopback address: other machines may reach {exposed} "
+            f"(no network of its own: {record.not_isolated})"
         )
 
     def _locate(self, container_id: str) -> tuple[Path, str]:
@@ -533,8 +537,8 @@ class ProcessBackend(Backend):
         """
         check_linux()
         check_spec(spec)
-        found = find_distribution(self.cache, spec.version)
-        java = self.java_for(found)
+        distribution = find_distribution(self.cache, spec.version)
+        java = self.java_for(distribution)
         self.remove_stale()
         check_ports(spec.ports(), (spec.advertise, EVERY_ADDRESS))
         not_isolated = isolation_unsupported_reason(spec.advertise)
@@ -550,7 +554,7 @@ class ProcessBackend(Backend):
             kept=False,
             spec_json=spec.to_json(),
             version=spec.version,
-            distribution=str(found.folder),
+            distribution=str(distribution.folder),
             java_version=java.version,
             services=service_folders(spec, folder),
             not_isolated=not_isolated,
@@ -564,7 +568,7 @@ class ProcessBackend(Backend):
                 record.write(folder)
                 plan = plan_processes(
                     spec,
-                    distribution=found,
+                    distribution=distribution,
                     java=java,
                     folder=folder,
                     folders=record.services,
@@ -585,8 +589,8 @@ class ProcessBackend(Backend):
                     end_run(folder)
 
     def find(self, run: str) -> tuple[ClusterSpec, Mapping[str, str]]:
-        _, found = find_run(self.cache, run)
-        return ClusterSpec.from_json(found.spec_json), {name: f"{run}/{name}" for name in found.services}
+        _, record = find_run(self.cache, run)
+        return ClusterSpec.from_json(record.spec_json), {name: f"{run}/{name}" for name in record.services}
 
     def runs(self) -> list[OwnedRun]:
         return [OwnedRun(run.name, run.owner, run.kept) for _, run in process_runs(self.cache)]
@@ -602,10 +606,10 @@ class ProcessBackend(Backend):
         """
         removed = []
         for folder, run in process_runs(self.cache):
-            ours = run.owner.host == machine_id() or run.owner.before_reboot
+            same_machine = run.owner.host == machine_id() or run.owner.before_reboot
             gone = kept if run.kept else not run.owner.alive or run.owner.before_reboot
             # If the owner has just exited, the supervisor still runs and is about to remove the cluster itself.
-            if ours and gone and not supervisor_answers(folder):
+            if same_machine and gone and not supervisor_answers(folder):
                 end_run(folder)
                 removed.append(run.name)
         remove_stale_files()
@@ -626,13 +630,15 @@ class ProcessBackend(Backend):
         """Return what a distribution was built from, and the version of the Java that runs it."""
         if run:
             return run_info(find_run(self.cache, run)[1])
-        found = find_distribution(self.cache, version)
-        return _with_java(found.info, self.java_for(found).version)
+        distribution = find_distribution(self.cache, version)
+        return _with_java(distribution.info, self.java_for(distribution).version)
 
-    def java_for(self, found: Distribution) -> Java:
+    def java_for(self, distribution: Distribution) -> Java:
         """Return the Java that runs a distribution on this machine. Raises JavaError."""
-        built_by = str(found.info.facts.get("build_jdk", ""))
-        return pick_java(self.javas, fit_of(found.version, found.info.rocketmq_version, built_by=built_by))
+        built_by = str(distribution.info.facts.get("build_jdk", ""))
+        return pick_java(
+            self.javas, fit_of(distribution.version, distribution.info.rocketmq_version, built_by=built_by)
+        )
 
 
 def run_info(run: RunRecord) -> BuildInfo:

@@ -103,10 +103,10 @@ def bound_to_parent(
         if timer_slack_ns:  # an error only costs processor time
             _LIBC.prctl(_PR_SET_TIMERSLACK, ctypes.c_ulong(timer_slack_ns), 0, 0, 0)
         for name, value in limits.items():
-            which = getattr(resource, f"RLIMIT_{name}")
-            hard = resource.getrlimit(which)[1]
-            most = value if hard == resource.RLIM_INFINITY else min(value, hard)
-            resource.setrlimit(which, (most, most if name == "CORE" else hard))
+            kind = getattr(resource, f"RLIMIT_{name}")
+            hard = resource.getrlimit(kind)[1]
+            limit = value if hard == resource.RLIM_INFINITY else min(value, hard)
+            resource.setrlimit(kind, (limit, limit if name == "CORE" else hard))
 
     return prepare
 
@@ -129,12 +129,12 @@ def _become(uid: int) -> None:
         raise OSError(ctypes.get_errno(), "prctl(PR_CAP_AMBIENT)")
 
 
-def _own_file(path: str, how: int) -> IO[bytes]:
+def _own_file(path: str, flags: int) -> IO[bytes]:
     """Open a file for writing, but do not follow a link.
 
     The folder may belong to a broker's user, who could place a link there, and this process runs as root.
     """
-    return open(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_NOFOLLOW | how, 0o644), "wb")  # noqa: PTH123
+    return open(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_NOFOLLOW | flags, 0o644), "wb")  # noqa: PTH123
 
 
 def _given_to(uid: int, folder: str) -> None:
@@ -170,9 +170,9 @@ def enter_own_mounts() -> None:
 
 
 def _run(*command: str) -> None:
-    done = subprocess.run(command, capture_output=True, text=True, errors="replace", check=False)
-    if done.returncode != 0:
-        raise OSError(f"{command[0]}: {done.stderr.strip() or f'exit code {done.returncode}'}")
+    result = subprocess.run(command, capture_output=True, text=True, errors="replace", check=False)
+    if result.returncode != 0:
+        raise OSError(f"{command[0]}: {result.stderr.strip() or f'exit code {result.returncode}'}")
 
 
 class Disk:
@@ -310,7 +310,7 @@ class Supervisor:
         self.folder = folder
         self.disks = disks
         self.owner: tuple[int, str] | None = (int(plan["owner"][0]), str(plan["owner"][1]))
-        self.children = {name: Child(each) for name, each in plan["services"].items()}
+        self.children = {name: Child(service) for name, service in plan["services"].items()}
         self.locks = list(locks)
         self.over = False
 
@@ -548,8 +548,8 @@ def forward(client: socket.socket, host: str, port: int, free: threading.Semapho
     """Forward one connection until both sides have ended it."""
     try:
         with client, socket.socket(socket.AF_INET, socket.SOCK_STREAM) as server:
-            for each in (client, server):
-                each.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            for connection in (client, server):
+                connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             if server.connect_ex((host, port)) == 0:
                 answers = threading.Thread(target=copy, args=(server, client), daemon=True)
                 answers.start()
@@ -568,10 +568,10 @@ def copy(source: socket.socket, target: socket.socket) -> None:
             target.sendall(data)
         target.shutdown(socket.SHUT_WR)
     except OSError:
-        for each in (source, target):
+        for connection in (source, target):
             with contextlib.suppress(OSError):
-                each.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _RESET)
-                each.shutdown(socket.SHUT_RD)  # ends the thread of the other direction
+                connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _RESET)
+                connection.shutdown(socket.SHUT_RD)  # ends the thread of the other direction
 
 
 def main(argv: Sequence[str]) -> int:

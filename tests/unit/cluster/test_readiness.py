@@ -125,10 +125,10 @@ def test_a_leader_that_acknowledges_nothing_is_not_ready(group: ScriptedGroup) -
 def test_a_failure_shows_every_view_and_the_logs(group: ScriptedGroup) -> None:
     group.votes["n1"] = group.votes["n2"] = None
     with pytest.raises(NotReadyError) as caught:
-        ready(group, describe=lambda: ["n0 last said: x"])
+        ready(group, describe=lambda: ["n0 last logged: x"])
     details = caught.value.details
     assert details[1] == f"{GROUP}/n1 {N1.address}: raft leader=None; broker id=2 SLAVE"
-    assert details[-1] == "n0 last said: x"
+    assert details[-1] == "n0 last logged: x"
     assert len(details) == 3 + 1 + 1 + 1
 
 

@@ -34,7 +34,6 @@ final class BoundedVotes extends DLedgerRpcNettyService {
     private static final ExecutorService REQUESTS = Executors.newCachedThreadPool(BrokerLauncher::daemon);
     private static final int DLEDGER_WAITS_MS = 2000;
     private static final int DLEDGER_MAX_VOTE_INTERVAL_MS = 1000;
-    private static final int FORGOTTEN_AFTER_MS = 10_000; // a broker that has just started is slow
 
     private DLedgerConfig config;
     private int maxVoteIntervalMs;
@@ -57,8 +56,13 @@ final class BoundedVotes extends DLedgerRpcNettyService {
         }
         copy.config = config;
         copy.maxVoteIntervalMs = config.getMaxVoteIntervalMs();
-        copy.adaptTo(0);
+        copy.reset();
         return copy;
+    }
+
+    /** Returns to the shortest intervals. The slow answers of brokers that were starting must not delay the next election. */
+    void reset() {
+        adaptTo(0);
     }
 
     /** The elector reads its configuration again before each step. */
@@ -74,7 +78,6 @@ final class BoundedVotes extends DLedgerRpcNettyService {
         CompletableFuture<VoteResponse> vote = inBackground(() -> super.vote(request).whenComplete((answer, error) -> {
             if (answer != null && answer.getVoteResult() != VoteResponse.RESULT.UNKNOWN) {
                 adaptTo(TimeUnit.NANOSECONDS.toMillis(System.nanoTime() - asked));
-                TIMER.schedule(() -> adaptTo(0), FORGOTTEN_AFTER_MS, TimeUnit.MILLISECONDS);
             }
         }));
         TIMER.schedule(() -> vote.complete(new VoteResponse()), longestMs, TimeUnit.MILLISECONDS);

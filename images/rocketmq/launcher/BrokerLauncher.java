@@ -35,11 +35,13 @@ public final class BrokerLauncher {
 
     private final BrokerController broker;
     private final MemberState raft;
+    private final BoundedVotes votes;
     private final int heartbeatMs;
 
-    private BrokerLauncher(BrokerController broker, MemberState raft, int heartbeatMs) {
+    private BrokerLauncher(BrokerController broker, MemberState raft, BoundedVotes votes, int heartbeatMs) {
         this.broker = broker;
         this.raft = raft;
+        this.votes = votes;
         this.heartbeatMs = heartbeatMs;
     }
 
@@ -63,7 +65,7 @@ public final class BrokerLauncher {
         DLedgerServer dledger =
             ((DLedgerCommitLog) ((DefaultMessageStore) broker.getMessageStore()).getCommitLog()).getdLedgerServer();
         configure(dledger.getdLedgerConfig(), heartbeatMs);
-        boundVotes(dledger.getdLedgerLeaderElector(), dledger.getdLedgerConfig());
+        BoundedVotes votes = boundVotes(dledger.getdLedgerLeaderElector(), dledger.getdLedgerConfig());
         // A new leader must not wait behind a registration with a NameServer that is frozen.
         broker.getBrokerConfig().setRegisterBrokerTimeoutMills(LONGEST_REGISTRATION_MS);
         // Shown by "mqadmin getBrokerConfig" and by rmqkit's status.
@@ -71,7 +73,7 @@ public final class BrokerLauncher {
         shown.setProperty("heartBeatTimeIntervalMs", String.valueOf(heartbeatMs));
         broker.getConfiguration().registerConfig(shown);
         BrokerStartup.start(broker);
-        daemon(new BrokerLauncher(broker, dledger.getMemberState(), heartbeatMs)::run).start();
+        daemon(new BrokerLauncher(broker, dledger.getMemberState(), votes, heartbeatMs)::run).start();
     }
 
     /** DLedger's own values are 2000, 3, 300 and 1000. Candidates never wait longer than that for their next vote. */
@@ -82,12 +84,14 @@ public final class BrokerLauncher {
         config.setMaxVoteIntervalMs(Math.min(heartbeatMs, 1000));
     }
 
-    /** Has the elector ask its peers by way of {@link BoundedVotes}. It offers no other way in than reflection. */
-    private static void boundVotes(DLedgerLeaderElector elector, DLedgerConfig config)
+    /** Makes the elector ask its peers through {@link BoundedVotes}. This is only possible by reflection. */
+    private static BoundedVotes boundVotes(DLedgerLeaderElector elector, DLedgerConfig config)
         throws ReflectiveOperationException {
         Field field = DLedgerLeaderElector.class.getDeclaredField("dLedgerRpcService");
         field.setAccessible(true);
-        field.set(elector, BoundedVotes.of((DLedgerRpcNettyService) field.get(elector), config));
+        BoundedVotes votes = BoundedVotes.of((DLedgerRpcNettyService) field.get(elector), config);
+        field.set(elector, votes);
+        return votes;
     }
 
     static Thread daemon(Runnable work) {
@@ -98,6 +102,9 @@ public final class BrokerLauncher {
 
     private void run() {
         for (long round = 0; ; round++) {
+            if (!raft.isCandidate()) {
+                votes.reset();
+            }
             try {
                 if (round % REGISTER_EVERY == 0 || leader() == null && follows()) {
                     register();

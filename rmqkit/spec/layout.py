@@ -83,6 +83,9 @@ TEST_CONFIG: Final[Mapping[str, str]] = {
     # (TimerMessageStore.TimerFlushService). That takes a sixth of a core when idle. A killed broker recovers later
     # changes when it starts.
     "timerFlushIntervalMs": "10000",
+    # Brokers of 5.x keep a core busy for this long after their start, because TransactionMetricsFlushService waits for
+    # its first flush in an empty loop. The default is 3000.
+    "transactionMetricFlushInterval": "200",
 }
 
 TEST_JAVA_OPTS: Final = (

@@ -23,9 +23,10 @@ PROBE_TOPIC = "rmqkit_probe"
 
 POLL_S = 0.02
 """How often a surviving peer is asked during a failover. Limits the precision of the measured times."""
-START_POLL_S = 0.1
-"""How often a starting cluster is asked. Asking every 20 ms takes processor time from it: a start on two cores takes
-0.7 s longer."""
+START_POLL_S = 0.2
+"""How often a cluster is asked while brokers start. Each round of questions takes processor time from them."""
+ALIVE_EVERY_S = 1.0
+"""How often a wait checks that no process has exited. In Docker, this takes a request for each container."""
 
 RESTART_AFTER_S = 45.0
 """How long a slave may take to get into the SyncStateSet. Usually it takes six seconds."""
@@ -140,7 +141,7 @@ def wait_ready(
 ) -> ClusterStatus:
     """Wait until every group is ready, and the ``proxy`` at this address, if there is one; return the last status.
 
-    ``alive`` is called every half second and raises an error if a container has exited. ``on_written`` is called with
+    ``alive`` is called every second and raises an error if a container has exited. ``on_written`` is called with
     the name of each group whose probe write was acknowledged. ``describe`` returns further lines for the error.
     ``restart``: see :class:`OutOfSync`. Raises NotReadyError with the condition that failed and the last view of each
     peer.
@@ -148,7 +149,7 @@ def wait_ready(
     out_of_sync = OutOfSync(restart)
     written: set[str] = set()
     last: list[ClusterStatus] = []
-    check_alive = throttled(alive, every_s=0.5)
+    check_alive = throttled(alive, every_s=ALIVE_EVERY_S)
 
     def probe() -> ClusterStatus | Pending:
         check_alive()
@@ -213,10 +214,11 @@ def wait_caught_up(
     positions, out_of_sync = Positions(), OutOfSync(restart)
     written = False
     hint = "see `rmqkit status` and `rmqkit logs PEER`"
+    check_alive = throttled(alive, every_s=ALIVE_EVERY_S)
 
     def probe() -> GroupStatus | Pending:
         nonlocal written, hint
-        alive()
+        check_alive()
         # The figures last: they cost a broker of 5.x 80 ms of processor time, while others may still be starting.
         for full in (False, True):
             status = ask(pool, members, nameservers, timeout_s=FIGURES_WITHIN_S, full=full).group(group)
@@ -233,8 +235,9 @@ def wait_caught_up(
         return Pending("; ".join(describe_behind(behind)))
 
     try:
-        return wait_until(probe, label=f"every peer of {group} has caught up", timeout_s=timeout_s, every_s=0.1)
+        return wait_until(probe, label=f"every peer of {group} has caught up", timeout_s=timeout_s, every_s=START_POLL_S)
     except WaitTimeoutError as error:
+        alive()
         raise NotReadyError(
             f"{group} did not catch up within {error.waited_s:.0f} s: {error.last_seen}", hint=hint
         ) from error

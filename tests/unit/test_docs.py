@@ -300,6 +300,11 @@ def test_the_readme_names_every_command() -> None:
     assert named >= set(cli_commands()) - {""}
 
 
+def test_the_index_lists_every_page() -> None:
+    linked = set(LINK.findall((ROOT / "docs" / "README.md").read_text(encoding="utf-8")))
+    assert {page.name for page in (ROOT / "docs").glob("*.md")} - linked == {"README.md"}
+
+
 def test_the_fixtures_page_names_every_fixture_option_and_ini_entry() -> None:
     page = (ROOT / "docs" / "fixtures.md").read_text(encoding="utf-8")
     parser = plugin_names()
@@ -308,9 +313,9 @@ def test_the_fixtures_page_names_every_fixture_option_and_ini_entry() -> None:
 
 
 def test_every_fault_and_every_violation_is_described() -> None:
-    faults = "".join((ROOT / "docs" / name).read_text(encoding="utf-8") for name in ("faults.md", "faults-network.md"))
-    missing = [kind for kind in FAULTS if f"### {kind}\n" not in faults and f"| `{kind}` |" not in faults]
-    assert not missing, "describe them in docs/faults.md or docs/faults-network.md"
+    faults = (ROOT / "docs" / "faults.md").read_text(encoding="utf-8")
+    missing = [kind for kind in FAULTS if f"| `{kind}` |" not in faults]
+    assert not missing, "describe them in docs/faults.md"
     rules = (ROOT / "docs" / "verdict.md").read_text(encoding="utf-8")
     missing = [rule.kind for rule in RULES if rule.severity is VIOLATION and f"| **{rule.kind}** |" not in rules]
     assert not missing, "describe them in docs/verdict.md, under Rules"

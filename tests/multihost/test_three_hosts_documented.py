@@ -56,7 +56,7 @@ def printed(text: str) -> str:
 
 def test_each_step_does_what_the_document_says(desk: Desk) -> None:
     steps = commands("Step by step", of=DOCUMENT)
-    check, reach, prepare, deploy, look, cluster_list, use, change, break_it, down = steps
+    check, reach, prepare, deploy, look, create_topic, use, change, break_it, down = steps
     (example,) = blocks("Step by step", "text", of=DOCUMENT)
 
     assert " 0 errors" in desk.type(check).err
@@ -68,9 +68,11 @@ def test_each_step_does_what_the_document_says(desk: Desk) -> None:
     assert made.code == 0, str(made)
     assert re.search(printed(desk.own(example)), made.err), f"the document shows\n{example}\nand this came:\n{made.err}"
 
-    desk.until_well(look)
-    brokers = re.findall(r"^RaftCluster\s+(RaftNode\d\d)\s", desk.done(cluster_list), re.MULTILINE)
+    brokers = re.findall(r"^(RaftNode\d\d) +n\d ", desk.until_well(look), re.MULTILINE)
     assert sorted(brokers) == ["RaftNode00"] * 3 + ["RaftNode01"] * 3
+    created = desk.type(create_topic)
+    assert created.code == 0, str(created)
+    assert "topic TopicTest: 8 queues in RaftNode00 and RaftNode01" in created.err
     desk.done(use)
 
     desk.edit("environment: production", "environment: staging")

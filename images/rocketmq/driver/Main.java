@@ -10,7 +10,7 @@ import org.apache.rocketmq.common.MQVersion;
 import org.apache.rocketmq.remoting.protocol.RemotingSerializable;
 
 /**
- * Runs the official Java client for rmqkit, which sends commands and reads answers as lines of JSON (docs/java-driver.md).
+ * Runs the official Java client for rmqkit, which sends commands and reads answers as lines of JSON (../README.md).
  * The program ends when its standard input is closed, so it never outlives rmqkit.
  */
 public final class Main {

@@ -271,7 +271,7 @@ def _waits_for_others(member: Member) -> bool:
     what="a broker acknowledges messages that are neither on its disk nor on another broker",
     why="with ASYNC_FLUSH, the default, it writes to its disk every 500 ms, or every 10 s if there are few messages "
     "(CommitLog.FlushRealTimeService). A power failure loses all messages since then",
-    fix="if you must not lose them, set flushDiskType=SYNC_FLUSH; docs/power-failures.md compares the settings",
+    fix="if you must not lose them, set flushDiskType=SYNC_FLUSH; see docs/replication-modes.md",
 )
 @wrong_value("flushDiskType")
 def _power(member: Member) -> bool:

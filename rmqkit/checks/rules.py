@@ -2,8 +2,8 @@
 
 Queries read the tables of the history (``rmqkit/history/database.py``) and those made from them (:data:`TABLES`). Every
 row of a result is something that was found. ``about`` says what it concerns, such as a replica: rows with the same
-``about`` become one finding, with their number and the first ten values of ``example``. ``$names`` are the fields of
-:class:`Thresholds`.
+``about`` become one finding, with their number and the first ten values of ``example``. A row with an ``amount`` counts
+that many times, which may be 0. ``$names`` are the fields of :class:`Thresholds`.
 """
 
 from __future__ import annotations
@@ -896,12 +896,10 @@ RULES = (
         NOTE,
         """
         -- The outcome of sends was unknown. The messages of some are there, which is allowed.
-        SELECT format('{} sends of unknown outcome; {} of them are there (recovered)',
-          (SELECT count(*) FROM sends WHERE outcome = 'UNKNOWN'), count(*)) AS about
-        FROM messages WHERE possible AND NOT acknowledged AND found(replicas)
+        SELECT '' AS about, count(*) AS amount FROM messages WHERE possible AND NOT acknowledged AND found(replicas)
         HAVING (SELECT count(*) FROM sends WHERE outcome = 'UNKNOWN') > 0
         """,
-        text="{about}",
+        text="{unknown} sends of unknown outcome; {count} of them are there (recovered)",
     ),
     Rule(
         "lost-at-power-cut",

@@ -160,7 +160,8 @@ def _findings_of(
     examples = "NULL"
     if "AS example" in rule.sql:
         examples = "list(example)" if all_examples else f"min(example, {_SHOWN})"
-    sql = f"SELECT about, count(*), {examples} FROM ({rule.sql}) GROUP BY about ORDER BY about"
+    counted = "sum(amount)" if "AS amount" in rule.sql else "count(*)"
+    sql = f"SELECT about, {counted}, {examples} FROM ({rule.sql}) GROUP BY about ORDER BY about"
     values = {**asdict(thresholds), **numbers}
     return [
         Finding(rule.kind, count, rule.text.format(about=about, count=count, **values), tuple(ids or ()))

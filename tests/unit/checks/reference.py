@@ -239,7 +239,7 @@ class Reference:
 def as_set(found: Iterable[Finding]) -> set[tuple[str, int, tuple[str, ...]]]:
     """Kinds, counts and examples. The examples of divergent places also name replicas, which the reference does not."""
     return {
-        (each.kind, 1, (each.text,))
+        (each.kind, each.count, (each.text,))
         if each.kind == "recovered"
         else (each.kind, each.count, () if each.kind == "divergent" else each.ids)
         for each in found

@@ -103,6 +103,14 @@ def test_a_stored_message_with_unknown_outcome_is_recovered() -> None:
     assert note.text == "1 sends of unknown outcome; 1 of them are there (recovered)"
 
 
+def test_the_count_of_the_note_is_the_number_of_recovered_messages() -> None:
+    run = plain_run()
+    run = replace(run, sends=[*run.sends, send("another", Outcome.UNKNOWN, at_s=11.5)])
+    assert [(note.kind, note.count) for note in verdict(run).notes] == [("recovered", 0)]
+    both = also(also(run, "unknown"), "another", offset=100)
+    assert [(note.kind, note.count) for note in verdict(both).notes] == [("recovered", 2)]
+
+
 def test_two_replicas_with_different_messages_at_one_place_diverge() -> None:
     run = plain_run()
     reads = [replace(r, message_id="unknown") if (r.replica, r.message_id) == ("n2", "b9") else r for r in run.reads]

@@ -23,13 +23,13 @@ from rmqkit.cluster.ownership import sigterm_as_exception
 from rmqkit.errors import StoppedError, UsageError
 from rmqkit.ops import kubernetes
 from rmqkit.ops.changes import Standing, UpgradePlan, way_back
-from rmqkit.ops.deployment import Environment, Plan, load_deployment
-from rmqkit.ops.diagnosis import Diagnosis, examine_paths, local_facts, network_facts, read_text
+from rmqkit.ops.deployment import Environment, Plan, load_deployment, read_deployment, read_text
+from rmqkit.ops.diagnosis import Diagnosis, examine_paths, local_facts, network_facts
 from rmqkit.ops.doctor.model import About, Finding, Severity
 from rmqkit.ops.host_files import deployment_files, write_folder
 from rmqkit.ops.rollout import WITHIN_S, Deployed, Options
 from rmqkit.ops.rollout import deploy as roll_out
-from rmqkit.ops.site import Overview, Site, attached, engine_map, overview, take_down
+from rmqkit.ops.site import Overview, Site, attached, overview, parse_engines, take_down
 from rmqkit.resources import temp_prefix
 from rmqkit.settings import Settings
 from rmqkit.spec.versions import with_version
@@ -58,7 +58,7 @@ def render(
     """For each host these are a Compose file, an .env and the broker.conf files."""
     if target not in ("hosts", "kubernetes"):
         raise UsageError(f"--for {target} is unknown", hint="give one of hosts, kubernetes")
-    plan = load_deployment(read_text(spec), source=str(spec))
+    plan = read_deployment(spec)
     if target == "kubernetes":
         write_folder(output, kubernetes.kubernetes_files(plan), force=force)
         servers = f"NameServers, for clients: {kubernetes.namesrv_addr(plan)}"
@@ -190,7 +190,7 @@ def deploy(
 ) -> int:
     """Copies the image to each host, starts what is missing or has changed, and waits until the cluster is healthy."""
     options = Options(pull=pull, remove=remove, dry_run=dry_run, timeout_s=timeout or WITHIN_S)
-    plan = load_deployment(read_text(spec), source=str(spec))
+    plan = read_deployment(spec)
     folder = None if dry_run else output
     with _site(plan, engines=engine, client_config=client_config, folder=folder, force=force) as site:
         try:
@@ -208,7 +208,7 @@ def deploy(
 
 def status(spec: Path, *, engines: Sequence[str], client_config: Path | None, wide: bool, as_json: bool) -> int:
     """``rmqkit status cluster.yaml``: every process on every host, and who leads."""
-    plan = load_deployment(read_text(spec), source=str(spec))
+    plan = read_deployment(spec)
     with _site(plan, engines=engines, client_config=client_config) as site:
         seen = overview(site)
     if as_json:
@@ -221,7 +221,7 @@ def status(spec: Path, *, engines: Sequence[str], client_config: Path | None, wi
 
 def down(spec: Path, *, engines: Sequence[str], volumes: bool) -> int:
     """``rmqkit down cluster.yaml``: stop the deployment on every host."""
-    plan = load_deployment(read_text(spec), source=str(spec))
+    plan = read_deployment(spec)
     with _site(plan, engines=engines) as site:
         gone = take_down(site, volumes=volumes, on_step=say)
     name = plan.deployment.name
@@ -231,8 +231,8 @@ def down(spec: Path, *, engines: Sequence[str], volumes: bool) -> int:
 
 def deployed(spec: Path, *, engines: Sequence[str], chosen: Settings) -> AbstractContextManager[Cluster]:
     """The running deployment of a cluster.yaml, with permission to break it if it is for staging."""
-    plan = load_deployment(read_text(spec), source=str(spec))
-    return attached(plan, engines=engine_map(engines), timeout_s=chosen.timeout_s, access=access_of(chosen))
+    plan = read_deployment(spec)
+    return attached(plan, engines=parse_engines(engines), timeout_s=chosen.timeout_s, access=access_of(chosen))
 
 
 def processes(seen: Overview) -> list[str]:
@@ -260,7 +260,7 @@ def _site(
     access = access_of(settings(client_config=client_config))
     with sigterm_as_exception(), tempfile.TemporaryDirectory(prefix=temp_prefix()) as temporary:
         yield Site.rendered(
-            plan, folder or Path(temporary), engines=engine_map(engines or ()), force=force, access=access
+            plan, folder or Path(temporary), engines=parse_engines(engines or ()), force=force, access=access
         )
 
 

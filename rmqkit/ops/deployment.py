@@ -7,11 +7,12 @@ import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import MISSING, dataclass, field, fields
 from enum import StrEnum
+from pathlib import Path
 from typing import Any, Final, TypeVar
 
 import yaml
 
-from rmqkit.errors import SpecError
+from rmqkit.errors import SpecError, UsageError
 from rmqkit.spec import layout, rules
 from rmqkit.spec.layout import CONTROLLER, DLEDGER
 from rmqkit.spec.rules import Config, checked_config
@@ -483,6 +484,35 @@ class ParsedDeployment:
     plan: Plan | None
     problems: tuple[Problem, ...]
     lines: Mapping[str, int]
+
+
+LARGEST_BYTES = 1024 * 1024
+
+
+def read_text(path: Path) -> str:
+    """Read a text file. Raises :class:`UsageError` if it is too large or cannot be read."""
+    return read_with_encoding(path)[0]
+
+
+def read_with_encoding(path: Path) -> tuple[str, str]:
+    """Return the text of a file and its encoding."""
+    try:
+        if path.stat().st_size > LARGEST_BYTES:
+            raise UsageError(f"{path} is larger than {LARGEST_BYTES} bytes", hint="name a configuration file")
+        content = path.read_bytes()
+    except OSError as error:
+        raise UsageError(f"{path}: {error.strerror or error}", hint="name a file that exists and can be read") from None
+    encoding = "utf-16" if content.startswith((b"\xff\xfe", b"\xfe\xff")) else "utf-8"
+    try:
+        return content.decode(encoding), encoding
+    except UnicodeDecodeError:
+        # Java reads properties as Latin-1, in which every byte is valid.
+        return content.decode("latin-1"), "latin-1"
+
+
+def read_deployment(path: Path) -> Plan:
+    """Read a ``cluster.yaml`` and place its processes. Raises :class:`UsageError` if it is unreadable or invalid."""
+    return load_deployment(read_text(path), source=str(path))
 
 
 def load_deployment(text: str, *, source: str) -> Plan:

@@ -19,6 +19,7 @@ from typing import Any, Final
 from rmqkit.client.broker import BrokerClient
 from rmqkit.cluster.backends.docker_command import DockerCommand, EngineFacts, last_lines
 from rmqkit.errors import MachineError, RmqkitError, UsageError
+from rmqkit.ops.deployment import LARGEST_BYTES, read_text, read_with_encoding
 from rmqkit.ops.doctor.containers import BROKER_KEYS, CONTROLLER_KEYS
 from rmqkit.ops.doctor.files import Document, FileKind, build_case, diagnose
 from rmqkit.ops.doctor.machine import whole
@@ -26,30 +27,6 @@ from rmqkit.ops.doctor.model import Finding, MachineFacts, Member, NetworkFacts,
 from rmqkit.spec.security import AclFile
 from rmqkit.transport.connect import OPEN, Access, parse_address
 from rmqkit.transport.pool import ChannelPool
-
-LARGEST_BYTES = 1024 * 1024
-
-
-def read_text(path: Path) -> str:
-    """Read a text file. Raises :class:`UsageError` if it is too large or cannot be read."""
-    return _decoded(path)[0]
-
-
-def _decoded(path: Path) -> tuple[str, str]:
-    """Return the text of a file and its encoding."""
-    try:
-        if path.stat().st_size > LARGEST_BYTES:
-            raise UsageError(f"{path} is larger than {LARGEST_BYTES} bytes", hint="name a configuration file")
-        content = path.read_bytes()
-    except OSError as error:
-        raise UsageError(f"{path}: {error.strerror or error}", hint="name a file that exists and can be read") from None
-    encoding = "utf-16" if content.startswith((b"\xff\xfe", b"\xfe\xff")) else "utf-8"
-    try:
-        return content.decode(encoding), encoding
-    except UnicodeDecodeError:
-        # Java reads properties as Latin-1, in which every byte is valid.
-        return content.decode("latin-1"), "latin-1"
-
 
 DEEPEST: Final = 8
 _ENDINGS: Final = (".env", ".yaml", ".yml", ".conf", ".properties", ".key", ".pem", ".p12", ".jks")
@@ -90,7 +67,7 @@ def _document(file: Path, kind: FileKind) -> Document:
     if file.name == "plain_acl.yml":
         with suppress(RmqkitError):
             acl = AclFile.parse(read_text(file), where=str(file))
-    text, encoding = ("", "utf-8") if kind is FileKind.SECRET else _decoded(file)
+    text, encoding = ("", "utf-8") if kind is FileKind.SECRET else read_with_encoding(file)
     return Document(
         path=str(file),
         kind=kind,

@@ -37,8 +37,8 @@ from rmqkit.errors import (
     WaitTimeoutError,
 )
 from rmqkit.ops.changes import Act, Batch, Change, Standing, batches, compare, refusals
-from rmqkit.ops.deployment import Environment
-from rmqkit.ops.diagnosis import engine_facts, read_text
+from rmqkit.ops.deployment import Environment, read_text
+from rmqkit.ops.diagnosis import engine_facts
 from rmqkit.ops.doctor.files import Document, FileKind, build_case, diagnose
 from rmqkit.ops.doctor.model import ConfigSnapshot, Finding, MachineFacts, NetworkFacts, Severity
 from rmqkit.ops.site import (

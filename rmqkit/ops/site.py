@@ -49,10 +49,10 @@ SHIPPED_WITHIN_S: Final = 1800.0
 """Enough for a few hundred megabytes over a slow connection."""
 
 
-def engine_map(given: Sequence[str]) -> dict[str, str]:
+def parse_engines(given: Sequence[str] | None) -> dict[str, str]:
     """Parse ``HOST=ENGINE`` options. Raises UsageError for any other form."""
     found = {}
-    for each in given:
+    for each in given or ():
         host, equals, reference = each.partition("=")
         if not (host and equals and reference):
             raise UsageError(

@@ -15,7 +15,7 @@ from rmqkit.cluster import Cluster
 from rmqkit.cluster.ownership import reserve_block
 from rmqkit.drivers import GRPC
 from rmqkit.fixtures.helpers import RmqAdmin
-from rmqkit.fixtures.hooks import read_settings
+from rmqkit.fixtures.plugin import read_settings
 from rmqkit.settings import DEFAULT_MODE
 from rmqkit.spec.spec import ClusterSpec, pod_ports_needed
 

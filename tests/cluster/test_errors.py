@@ -34,7 +34,7 @@ from rmqkit.errors import (
     RmqkitError,
 )
 from rmqkit.faults import kill_leader
-from rmqkit.fixtures.hooks import versions
+from rmqkit.fixtures.plugin import versions
 from rmqkit.settings import Settings
 from rmqkit.spec.spec import ClusterSpec, pod_ports_needed
 from rmqkit.waiting import Pending, wait_until

@@ -19,7 +19,7 @@ from leftovers import things_of
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.ownership import reserve_block
 from rmqkit.errors import PortInUseError
-from rmqkit.fixtures.hooks import versions
+from rmqkit.fixtures.plugin import versions
 from rmqkit.spec.spec import ClusterSpec
 from rmqkit.waiting import Pending, wait_until
 

@@ -24,7 +24,7 @@ import pytest
 from leftovers import things_of
 
 from rmqkit.cluster.ownership import ports_in_use, reserve_block
-from rmqkit.fixtures.hooks import versions
+from rmqkit.fixtures.plugin import versions
 from rmqkit.spec.spec import pod_ports_needed
 from rmqkit.waiting import Pending, wait_until
 

@@ -6,14 +6,15 @@ import os
 
 import pytest
 
+from rmqkit.cluster.backends.choice import BackendChoice
 from rmqkit.cluster.backends.process import ProcessBackend
-from rmqkit.fixtures.hooks import backend_of
+from rmqkit.fixtures.plugin import read_settings
 
 
 @pytest.fixture(scope="session")
 def machine(pytestconfig: pytest.Config) -> ProcessBackend:
     """The machine's Javas, and the user's own cache with its distributions."""
-    return backend_of(pytestconfig).processes()
+    return BackendChoice(read_settings(pytestconfig)).processes()
 
 
 @pytest.fixture(autouse=True)

@@ -20,8 +20,8 @@ import yaml
 from rmqkit.checks.rules import RULES, VIOLATION
 from rmqkit.cli.app import app
 from rmqkit.faults import FAULTS
-from rmqkit.fixtures import fixtures as plugin
-from rmqkit.fixtures.hooks import pytest_addoption
+from rmqkit.fixtures import plugin
+from rmqkit.fixtures.plugin import pytest_addoption
 from rmqkit.settings import Settings
 
 ROOT = Path(__file__).resolve().parents[2]

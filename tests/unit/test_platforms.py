@@ -18,7 +18,7 @@ from rmqkit.settings import Settings
 WITHOUT_UNIX = """
 import sys
 sys.modules.update(dict.fromkeys(("fcntl", "grp", "pwd", "resource", "termios")))
-import rmqkit.fixtures.fixtures
+import rmqkit.fixtures.plugin
 """
 
 

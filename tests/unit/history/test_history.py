@@ -136,7 +136,7 @@ def test_what_only_starts_up_does_not_pay_for_duckdb() -> None:
     """`rmqkit status` and the plugin's start; a history that was only begun."""
     code = """
 import sys
-import rmqkit.cli.app, rmqkit.cli.status, rmqkit.cli.runs, rmqkit.fixtures.fixtures, rmqkit.scenario
+import rmqkit.cli.app, rmqkit.cli.status, rmqkit.cli.runs, rmqkit.fixtures.plugin, rmqkit.scenario
 from rmqkit.history import History, Outcome, SendRecord
 history = History()
 history.add_fault("kill", "injected", "n0")

@@ -7,7 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from rmqkit.ops.diagnosis import LARGEST_BYTES, Diagnosis, examine_paths
+from rmqkit.ops.deployment import LARGEST_BYTES
+from rmqkit.ops.diagnosis import Diagnosis, examine_paths
 
 COMPOSE = """\
 services:

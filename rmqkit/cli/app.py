@@ -15,6 +15,7 @@ import typer
 from typer.core import TyperGroup
 
 from rmqkit import __version__
+from rmqkit.cli.options import with_option_groups
 from rmqkit.cli.output import EXIT_CODES, EXIT_INTERRUPTED, EXIT_OK, EXIT_USAGE
 
 
@@ -85,8 +86,6 @@ class LazyGroup(TyperGroup):
 
 def _imported(name: str, command: Command) -> Any:
     """The command with its options, in the form that typer runs."""
-    from rmqkit.cli.options import with_option_groups  # noqa: PLC0415 - the help of rmqkit itself needs none
-
     try:
         found = getattr(import_module(f"rmqkit.cli.{command.module}"), command.function)
     except ImportError:

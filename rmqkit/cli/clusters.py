@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Mapping
-from contextlib import ExitStack
+from collections.abc import Iterator, Mapping
+from contextlib import AbstractContextManager, ExitStack, contextmanager
 from dataclasses import replace
 from pathlib import Path
 from typing import Annotated
@@ -27,26 +27,59 @@ from rmqkit.cli.options import (
     Version,
     Yes,
     broker_keys,
-    settings,
+    read_settings,
 )
-from rmqkit.cli.output import EXIT_OK, confirm, say, show, show_json, show_text
-from rmqkit.cli.target import announce, backend_of, choose_run, never_docker, own, own_cluster
+from rmqkit.cli.output import EXIT_OK, say, show, show_json, show_text
+from rmqkit.cli.status import announce, choose_run, confirm, docker_is_absent, started_here
 from rmqkit.client.access import access_of
 from rmqkit.cluster import topics
 from rmqkit.cluster.backends.backend import DOCKER, PROCESS, Backend, Feature
-from rmqkit.cluster.backends.choice import build_if_missing
+from rmqkit.cluster.backends.choice import BackendChoice, build_if_missing
 from rmqkit.cluster.backends.docker import DockerBackend
 from rmqkit.cluster.backends.process import ProcessBackend
 from rmqkit.cluster.build import BuildRequest, build_progress, image_name
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.ownership import FIRST_PORT, OwnedRun, reserve_block, signals_deferred, sigterm_as_exception
+from rmqkit.cluster.sidecar import revert_orphaned
 from rmqkit.errors import EngineError, NotFoundError, UsageError
 from rmqkit.faults import kill_leader as kill_leader_of
 from rmqkit.history import History
-from rmqkit.settings import DEFAULT_VERSION
+from rmqkit.ops.deployment import read_deployment
+from rmqkit.ops.site import attached, open_site, parse_engines, take_down
+from rmqkit.settings import DEFAULT_VERSION, Settings
 from rmqkit.spec.layout import USUAL_PEERS
 from rmqkit.spec.spec import NET_SERVICE, AclSpec, ClusterSpec, TlsSpec, pod_ports_needed
 from rmqkit.spec.timing import FAST, explained
+from rmqkit.transport.connect import OPEN
+
+
+@contextmanager
+def own_cluster(
+    run: str | None, settings: Settings, *, question: str = "", revert_faults: bool = True
+) -> Iterator[Cluster]:
+    """Attach to the cluster of :func:`choose_run`, with permission to break it.
+
+    ``revert_faults`` first reverts faults that a killed run left, because they would distort the result.
+    """
+    found = choose_run(run, question=question)
+    access = access_of(settings)
+    with (
+        BackendChoice(read_settings()).connected_to(found.run) as engine,
+        # If nothing was said about access, it is as in the cluster's own specification.
+        Cluster.attach_run(
+            found.run, backend=engine, timeout_s=settings.timeout_s, access=None if access == OPEN else access
+        ) as cluster,
+    ):
+        for fault in revert_orphaned(cluster) if revert_faults else ():
+            say(f"reverted a fault that a killed run had left: {fault}")
+        yield cluster
+
+
+def connect(run: str | None, settings: Settings) -> AbstractContextManager[Cluster]:
+    """Attach to the NameServers in the settings, or else to rmqkit's cluster ``run``. Changes nothing."""
+    if settings.namesrv is None:
+        return own_cluster(run, settings, revert_faults=False)
+    return Cluster.attach(settings.namesrv, timeout_s=settings.timeout_s, access=access_of(settings))
 
 
 def build(
@@ -75,7 +108,7 @@ def build(
     """Makes a Docker image or, with --backend process, a distribution for plain Java processes. Other commands build a
     missing version by themselves.
     """
-    chosen = settings(
+    settings = read_settings(
         version=version,
         backend=backend,
         build_image=build_image,
@@ -84,21 +117,21 @@ def build(
         maven_settings=maven_settings,
     )
     request = BuildRequest(
-        version=chosen.version or DEFAULT_VERSION,
+        version=settings.version or DEFAULT_VERSION,
         source=source,
         checkout=checkout,
         rocketmq_url=rocketmq_url,
         rocketmq_ref=rocketmq_ref,
         dledger_url=dledger_url,
         dledger_ref=dledger_ref,
-        build_image=chosen.build_image,
-        runtime_image=chosen.runtime_image,
-        ca_bundle=chosen.ca_bundle,
-        maven_settings=chosen.maven_settings,
+        build_image=settings.build_image,
+        runtime_image=settings.runtime_image,
+        ca_bundle=settings.ca_bundle,
+        maven_settings=settings.maven_settings,
         network=network,
         refresh=str(time.time_ns()) if refresh else None,
     )
-    with sigterm_as_exception(), backend_of(chosen).connected(request.version) as engine:
+    with sigterm_as_exception(), BackendChoice(settings).connected(request.version) as engine:
         plain = bool(engine.unsupported_reason(Feature.CONTAINERS))
         what = f"RocketMQ {request.version} for plain processes" if plain else request.image
         say(f"building {what}; a first build takes up to three minutes")
@@ -133,35 +166,35 @@ def up(
     as_json: AsJson = False,
 ) -> int:
     """The cluster uses free ports, by default on 127.0.0.1, and runs until `rmqkit down`."""
-    chosen = settings(version=version, backend=backend, mode=mode, timing=timing, timeout_s=timeout)
-    peers = USUAL_PEERS.get(chosen.mode, 1) if peers is None else peers
+    settings = read_settings(version=version, backend=backend, mode=mode, timing=timing, timeout_s=timeout)
+    peers = USUAL_PEERS.get(settings.mode, 1) if peers is None else peers
     with ExitStack() as stack:
 
         def spec_at(base_port: int) -> ClusterSpec:
             return ClusterSpec.pod(
                 base_port=base_port,
-                version=chosen.version,
-                image=image_name(chosen.version),
-                mode=chosen.mode,
+                version=settings.version,
+                image=image_name(settings.version),
+                mode=settings.mode,
                 config=broker_keys(config),
                 peers=peers,
                 groups=groups,
                 nameservers=nameservers,
-                timing=chosen.timing or FAST,
+                timing=settings.timing or FAST,
                 acl=None if acl is None else AclSpec(file=str(acl.absolute())),
                 tls=TlsSpec() if tls else None,
                 proxy=proxy,
             )
 
         spec_at(FIRST_PORT)  # an impossible cluster is refused as such, not because ports are missing
-        engine = stack.enter_context(backend_of(chosen).connected(chosen.version))
-        build_if_missing(chosen, backend=engine, say=say)
+        engine = stack.enter_context(BackendChoice(settings).connected(settings.version))
+        build_if_missing(settings, backend=engine, say=say)
         started = time.monotonic()
         needed = pod_ports_needed(peers=peers, groups=groups)
         spec = spec_at(stack.enter_context(reserve_block(needed)).base)
         what = engine.describe(spec.version)
         say(f"starting {nameservers} NameServer(s) and {groups} group(s) of {peers} brokers of {what}")
-        cluster = stack.enter_context(Cluster.start(spec, backend=engine, timeout_s=chosen.timeout_s, keep=True))
+        cluster = stack.enter_context(Cluster.start(spec, backend=engine, timeout_s=settings.timeout_s, keep=True))
         ready_s = time.monotonic() - started
         if note := engine.exposure_warning(cluster.run):
             say(note)
@@ -208,12 +241,7 @@ def create_topic(
     """The topic is created in every broker group. If there is one of this name, --queues changes its number of queues.
     The command ends when every NameServer knows the topic.
     """
-    chosen = cluster.settings(timeout_s=timeout)
-    with (
-        own_cluster(cluster.run, chosen, revert_faults=False)
-        if chosen.namesrv is None
-        else Cluster.attach(chosen.namesrv, timeout_s=chosen.timeout_s, access=access_of(chosen))
-    ) as target:
+    with connect(cluster.run, cluster.settings(timeout_s=timeout)) as target:
         queues = topics.create_topic(target, name, queues=queues, message_type=message_type)
         say(f"topic {name}: {queues} queues in {' and '.join(target.members.groups)}")
     return EXIT_OK
@@ -240,28 +268,25 @@ def kill_leader(
         raise UsageError("cluster.yaml and --namesrv, --project or --run name two clusters", hint="give one of them")
     if engine and spec is None:
         raise UsageError("--engine needs a cluster.yaml", hint="rmqkit kill-leader cluster.yaml --engine …")
-    chosen = cluster.settings(timeout_s=timeout)
-    if project is not None and chosen.namesrv is None:
+    settings = cluster.settings(timeout_s=timeout)
+    if project is not None and settings.namesrv is None:
         raise UsageError("--project needs --namesrv", hint="give the NameServers of that project, too")
     with ExitStack() as stack:
         stack.enter_context(sigterm_as_exception())
         if spec is not None:
-            from rmqkit.cli.deployments import deployed  # noqa: PLC0415 - other clusters need none of it
-
-            target = stack.enter_context(deployed(spec, engines=engine or (), chosen=chosen))
-        elif chosen.namesrv is not None:
-            target = stack.enter_context(
-                Cluster.attach(
-                    chosen.namesrv,
-                    backend=stack.enter_context(DockerBackend.connect()) if project is not None else None,
-                    project=project or "",
-                    timeout_s=chosen.timeout_s,
-                    access=access_of(chosen),
-                )
+            plan, engines = read_deployment(spec), parse_engines(engine)
+            context = attached(plan, engines=engines, timeout_s=settings.timeout_s, access=access_of(settings))
+        elif settings.namesrv is not None:
+            context = Cluster.attach(
+                settings.namesrv,
+                backend=stack.enter_context(DockerBackend.connect()) if project is not None else None,
+                project=project or "",
+                timeout_s=settings.timeout_s,
+                access=access_of(settings),
             )
         else:
-            question = "" if yes else "Kill its leader?"
-            target = stack.enter_context(own_cluster(cluster.run, chosen, question=question))
+            context = own_cluster(cluster.run, settings, question="" if yes else "Kill its leader?")
+        target = stack.enter_context(context)
         history = History()
         with kill_leader_of(target, group=group, history=history) as failover:
             say(f"{failover.victim} is dead, {failover.successor} leads; starting {failover.victim} again")
@@ -291,18 +316,18 @@ def logs(
     tail: Annotated[int, typer.Option(help="number of lines from the end of each log")] = 50,
 ) -> int:
     """Works for clusters that rmqkit started."""
-    with own_cluster(run, settings(), revert_faults=False) as cluster:
+    with own_cluster(run, read_settings(), revert_faults=False) as cluster:
         services = cluster.services
         if target is not None:
             peers = [peer for peer in cluster.peers if target in (peer.id, f"{peer.group}/{peer.id}")]
-            chosen = [peer.service for peer in peers] or [name for name in services if name == target]
-            if not chosen:
+            selected = [peer.service for peer in peers] or [name for name in services if name == target]
+            if not selected:
                 raise NotFoundError(f"there is no process {target!r}", hint=f"processes: {', '.join(services)}")
         else:
-            chosen = [name for name in services if name != NET_SERVICE]
-        for service in chosen:
+            selected = [name for name in services if name != NET_SERVICE]
+        for service in selected:
             lines = cluster.logs(service, tail=tail)
-            show([*([f"==> {service}"] if len(chosen) > 1 else []), *lines])
+            show([*([f"==> {service}"] if len(selected) > 1 else []), *lines])
     return EXIT_OK
 
 
@@ -331,25 +356,27 @@ def down(
     if sum((everything, stale, run is not None)) > 1:
         raise UsageError("give one of NAME, --all and --stale", hint="rmqkit down --help")
     if run is not None and Path(run).suffix in (".yaml", ".yml"):
-        from rmqkit.cli import deployments  # noqa: PLC0415 - other clusters need none of it
-
-        return deployments.down(Path(run), engines=engine or (), volumes=volumes)
+        plan = read_deployment(Path(run))
+        with open_site(plan, engines=engine, access=access_of(read_settings())) as site:
+            hosts = take_down(site, volumes=volumes, on_step=say)
+        show_text([f"removed {site.project} from {', '.join(hosts)}" if hosts else f"{site.project} is not running"])
+        return EXIT_OK
     if engine or volumes:
         raise UsageError("--engine and --volumes need a cluster.yaml", hint="rmqkit down cluster.yaml --volumes")
     return _down(run, everything=everything, stale=stale, yes=yes)
 
 
 def _down(run: str | None, *, everything: bool, stale: bool, yes: bool) -> int:
-    chosen = settings()
-    cache = backend_of(chosen).processes_cache
-    backends: list[Backend] = [] if chosen.backend == DOCKER else [ProcessBackend(cache=cache, javas=())]
+    settings = read_settings()
+    cache = BackendChoice(settings).processes_cache
+    backends: list[Backend] = [] if settings.backend == DOCKER else [ProcessBackend(cache=cache, javas=())]
     with ExitStack() as stack:
-        if chosen.backend != PROCESS:
+        if settings.backend != PROCESS:
             try:
                 backends.append(stack.enter_context(DockerBackend.connect()))
             except EngineError:
                 # If there never was an engine, all clusters are processes.
-                if not cache.runs.is_dir() and not never_docker(chosen):
+                if not cache.runs.is_dir() and not docker_is_absent(settings):
                     raise
         if stale:
             with signals_deferred():
@@ -376,7 +403,7 @@ def _to_remove(run: str | None, known: Mapping[str, OwnedRun], *, everything: bo
         return list(known)
     if run is None:
         question = "" if yes else "Remove it?"
-        mine = own((name, found.owner.started_from, found.kept) for name, found in known.items())
+        mine = started_here((name, found.owner.started_from, found.kept) for name, found in known.items())
         if len(mine) != 1:
             return [choose_run(None, question=question).run]  # the only one that is up, or an error that lists them
         announce(mine[0], question=question)

@@ -4,22 +4,18 @@ from __future__ import annotations
 
 import os
 import shutil
-import tempfile
 from collections import Counter
-from collections.abc import Iterator, Mapping, Sequence
-from contextlib import AbstractContextManager, contextmanager
+from collections.abc import Mapping, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Annotated, Final
 
 import typer
 
-from rmqkit.cli.options import AsJson, ClientConfig, Engines, Version, duration, settings
-from rmqkit.cli.output import EXIT_FAILED, EXIT_OK, EXIT_USAGE, columns, say, show, show_json, show_text
-from rmqkit.cli.status_screen import show_status
+from rmqkit.cli.options import AsJson, ClientConfig, Engines, Version, duration, read_settings
+from rmqkit.cli.output import EXIT_FAILED, EXIT_OK, EXIT_USAGE, say, show_json, show_text
+from rmqkit.cli.status import show_overview
 from rmqkit.client.access import access_of
-from rmqkit.cluster.cluster import Cluster
-from rmqkit.cluster.ownership import sigterm_as_exception
 from rmqkit.errors import StoppedError, UsageError
 from rmqkit.ops import kubernetes
 from rmqkit.ops.changes import Standing, UpgradePlan, way_back
@@ -29,9 +25,7 @@ from rmqkit.ops.doctor.model import About, Finding, Severity
 from rmqkit.ops.host_files import deployment_files, write_folder
 from rmqkit.ops.rollout import WITHIN_S, Deployed, Options
 from rmqkit.ops.rollout import deploy as roll_out
-from rmqkit.ops.site import Overview, Site, attached, overview, parse_engines, take_down
-from rmqkit.resources import temp_prefix
-from rmqkit.settings import Settings
+from rmqkit.ops.site import Overview, open_site, overview
 from rmqkit.spec.versions import with_version
 
 Spec = Annotated[Path, typer.Argument(metavar="SPEC", help="the cluster.yaml")]
@@ -97,7 +91,9 @@ def doctor(
         paths,
         version=version,
         machine=local_facts if machine or host is not None else None,
-        network=partial(network_facts, access=access_of(settings(client_config=client_config))) if network else None,
+        network=partial(network_facts, access=access_of(read_settings(client_config=client_config)))
+        if network
+        else None,
         host=host,
     )
     if as_json:
@@ -192,7 +188,8 @@ def deploy(
     options = Options(pull=pull, remove=remove, dry_run=dry_run, timeout_s=timeout or WITHIN_S)
     plan = read_deployment(spec)
     folder = None if dry_run else output
-    with _site(plan, engines=engine, client_config=client_config, folder=folder, force=force) as site:
+    access = access_of(read_settings(client_config=client_config))
+    with open_site(plan, engines=engine, access=access, folder=folder, force=force) as site:
         try:
             done = roll_out(site, spec, options=options, on_step=say)
         except KeyboardInterrupt as error:
@@ -206,72 +203,13 @@ def deploy(
     return _answer(done, seen, _deployed_lines(done), {"changes": changes, "left": left}, as_json=as_json)
 
 
-def status(spec: Path, *, engines: Sequence[str], client_config: Path | None, wide: bool, as_json: bool) -> int:
-    """``rmqkit status cluster.yaml``: every process on every host, and who leads."""
-    plan = read_deployment(spec)
-    with _site(plan, engines=engines, client_config=client_config) as site:
-        seen = overview(site)
-    if as_json:
-        show_json(seen.as_dict())
-    else:
-        show(processes(seen))
-        show_status(seen.status, wide=wide)
-    return EXIT_OK if seen.healthy else EXIT_FAILED
-
-
-def down(spec: Path, *, engines: Sequence[str], volumes: bool) -> int:
-    """``rmqkit down cluster.yaml``: stop the deployment on every host."""
-    plan = read_deployment(spec)
-    with _site(plan, engines=engines) as site:
-        gone = take_down(site, volumes=volumes, on_step=say)
-    name = plan.deployment.name
-    show_text([f"removed {name} from {', '.join(gone)}" if gone else f"{name} is not running"])
-    return EXIT_OK
-
-
-def deployed(spec: Path, *, engines: Sequence[str], chosen: Settings) -> AbstractContextManager[Cluster]:
-    """The running deployment of a cluster.yaml, with permission to break it if it is for staging."""
-    plan = read_deployment(spec)
-    return attached(plan, engines=parse_engines(engines), timeout_s=chosen.timeout_s, access=access_of(chosen))
-
-
-def processes(seen: Overview) -> list[str]:
-    """A table with a row for each process of each host, and a blank line."""
-    rows = [("Host", "Process", "State", "Since", "Image", "A deploy would")]
-    for row in seen.rows:
-        container = row.container
-        since = container.started_at[:19].replace("T", " ") if container else "-"
-        image = container.image_id.removeprefix("sha256:")[:12] if container else "-"
-        change = "-" if row.change is None else f"{row.change.act} it"
-        rows.append((row.host, row.service, row.state, since, image, change))
-    return [*columns(rows), ""]
-
-
-@contextmanager
-def _site(
-    plan: Plan,
-    *,
-    engines: Sequence[str] | None,
-    client_config: Path | None = None,
-    folder: Path | None = None,
-    force: bool = False,
-) -> Iterator[Site]:
-    """The deployment, rendered into ``folder`` or a temporary one."""
-    access = access_of(settings(client_config=client_config))
-    with sigterm_as_exception(), tempfile.TemporaryDirectory(prefix=temp_prefix()) as temporary:
-        yield Site.rendered(
-            plan, folder or Path(temporary), engines=parse_engines(engines or ()), force=force, access=access
-        )
-
-
 def _answer(done: Deployed, seen: Overview, lines: Sequence[str], facts: Mapping[str, object], *, as_json: bool) -> int:
     """Print the result of a deploy or an upgrade, and return the exit code."""
     if as_json:
         show_json({"dry_run": done.status is None, "shipped": list(done.shipped), **facts, **seen.as_dict()})
     else:
         if done.status is not None:
-            show(processes(seen))
-            show_status(seen.status)
+            show_overview(seen)
         show_text(lines)
     return EXIT_OK if done.status is None or seen.status.healthy else EXIT_FAILED
 
@@ -313,7 +251,7 @@ def upgrade(
     """Followers first, leaders last. Prints the plan, and the command that reverts the upgrade."""
     options = Options(pull=pull, dry_run=dry_run, timeout_s=timeout or WITHIN_S)
     upgrade = _Upgrade(spec, version, untried=untried, engines=tuple(engine or ()))
-    with _site(upgrade.plan, engines=engine, client_config=client_config) as site:
+    with open_site(upgrade.plan, engines=engine, access=access_of(read_settings(client_config=client_config))) as site:
         try:
             done = roll_out(
                 site,

@@ -22,6 +22,7 @@ from rich.text import Text
 
 from rmqkit.artifacts.collect import ArtifactCollector, artifact_folder, collecting_artifacts
 from rmqkit.checks import Timeline, timeline_lines, timelines
+from rmqkit.cli.clusters import own_cluster
 from rmqkit.cli.options import (
     AsJson,
     ClusterOptions,
@@ -33,22 +34,21 @@ from rmqkit.cli.options import (
     with_option_groups,
 )
 from rmqkit.cli.output import EXIT_FAILED, EXIT_INCONCLUSIVE, EXIT_INTERRUPTED, EXIT_OK, say, show_json, show_text
-from rmqkit.cli.recording import stamped, write_anywhere, write_run
-from rmqkit.cli.target import own_cluster
+from rmqkit.cli.results import stamped, write_anywhere, write_run
 from rmqkit.client.access import access_of
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.ownership import sigterm_as_exception
 from rmqkit.cluster.topics import wait_topic_everywhere
-from rmqkit.drivers import BUILT_IN, JAVA, DriverProducer, Target, open_producer
+from rmqkit.drivers import BUILT_IN, JAVA, Target, open_producer
 from rmqkit.errors import MachineError, ReadOnlyClusterError, RmqkitError, UsageError, printable
 from rmqkit.history import History, record_history, save_history
-from rmqkit.load.plan import LONGEST_S, ClusterFacts, ReceivePlan, SendPlan, survey
+from rmqkit.load.plan import LONGEST_S, ReceivePlan, SendPlan, survey
 from rmqkit.load.runner import Load, LoadParts, Progress
 from rmqkit.load.statistics import Consumption, Percentiles, Production, Summary, Traffic
 from rmqkit.report import prepare_report
 from rmqkit.scenario import kill_leader_during
 from rmqkit.settings import Settings
-from rmqkit.transport.connect import Access, split_addresses
+from rmqkit.transport.connect import split_addresses
 from rmqkit.transport.pool import ChannelPool
 
 _MOST_SEED = 1 << 31
@@ -260,29 +260,38 @@ def _run(
     timeout: float | None = None,
 ) -> int:
     """Check, run and report. Raises the error that made the load impossible, or ended it."""
-    chosen = options.settings(timeout_s=timeout)
+    settings = options.settings(timeout_s=timeout)
     output.check()
     drivers = send.drivers if send is not None else ()
     topic = send.topic if send is not None else receive.topic if receive is not None else ""
     with artifact_folder() as collector:
         with ExitStack() as stack:
             stack.enter_context(sigterm_as_exception())
-            cluster, nameservers = _meant(stack, run=options.run, chosen=chosen, drivers=drivers, kill=kill, yes=yes)
-            spoken = cluster.access if cluster is not None else access_of(chosen)
+            cluster, nameservers = _meant(
+                stack, run=options.run, settings=settings, drivers=drivers, kill=kill, yes=yes
+            )
+            spoken = cluster.access if cluster is not None else access_of(settings)
             with ChannelPool(access=spoken) as pool:
                 ground = survey(pool, nameservers, topic=topic, plan=send)
             if cluster is not None and kill is not None:
                 say(f"waiting until every follower has copied {topic}")
                 wait_topic_everywhere(cluster, topic, group=kill.group)
             target = Target(nameservers=nameservers, cluster=cluster, access=spoken)
+            # A missing client library is found here, before anything is sent.
+            threads = max(send.threads if send is not None else 0, _LEAST_UNDER_WAY)
+            producers = {
+                name: stack.enter_context(open_producer(name, target, threads=threads))
+                for name in drivers
+                if name != BUILT_IN
+            }
             parts = LoadParts(
                 nameservers=nameservers,
                 command=command,
                 send=send,
                 receive=receive,
                 queues=sum(ground.queues.values()),
-                producers=_producers(stack, drivers, target, threads=send.threads if send is not None else 0),
-                cluster=_facts(ground, cluster),
+                producers=producers,
+                cluster={**ground.as_dict(), **_describe_cluster(cluster)},
                 access=spoken,
             )
             show_progress = stack.enter_context(screen(sends=send is not None, receives=receive is not None))
@@ -295,7 +304,7 @@ def _run(
                     history.add_peer(address, group)
             load = Load(parts, history=history, on_progress=show_progress, alongside=alongside)
             if output.report is not None:
-                _watch(stack, cluster, nameservers, collector, access=spoken)
+                _collect_artifacts(stack, target, collector)
             summary = load.run()
         found = timelines(load.history)
         plain = {**summary.as_dict(), "timelines": [each.as_dict() for each in found]}
@@ -311,12 +320,12 @@ def _run(
 
 
 def _meant(
-    stack: ExitStack, *, run: str | None, chosen: Settings, drivers: tuple[str, ...], kill: Kill | None, yes: bool
+    stack: ExitStack, *, run: str | None, settings: Settings, drivers: tuple[str, ...], kill: Kill | None, yes: bool
 ) -> tuple[Cluster | None, tuple[str, ...]]:
     """The cluster (None if --namesrv names one that rmqkit did not start) and its NameServers."""
-    if chosen.namesrv is None:
+    if settings.namesrv is None:
         question = "Kill its leader during the load?" if kill is not None and not yes else ""
-        cluster = stack.enter_context(own_cluster(run, chosen, question=question))
+        cluster = stack.enter_context(own_cluster(run, settings, question=question))
         return cluster, tuple(cluster.nameservers)
     if kill is not None or JAVA in drivers:
         raise ReadOnlyClusterError(
@@ -324,40 +333,23 @@ def _meant(
             " but --namesrv names another one",
             hint="start one with `rmqkit up`, and name it with --run",
         )
-    return None, tuple(split_addresses(chosen.namesrv))
+    return None, tuple(split_addresses(settings.namesrv))
 
 
-def _watch(
-    stack: ExitStack,
-    cluster: Cluster | None,
-    nameservers: Sequence[str],
-    collector: ArtifactCollector,
-    *,
-    access: Access,
-) -> None:
+def _collect_artifacts(stack: ExitStack, target: Target, collector: ArtifactCollector) -> None:
     """Collect the cluster's logs and status until the stack ends; only the status if rmqkit did not start it."""
     try:
-        seen = cluster if cluster is not None else stack.enter_context(Cluster.attach(nameservers, access=access))
+        cluster = target.cluster or stack.enter_context(Cluster.attach(target.nameservers, access=target.access))
     except RmqkitError as error:
-        collector.trouble.append(
-            f"the cluster could not be attached to, so nothing of its status is kept: {error.what}"
-        )
-        return
-    stack.enter_context(collecting_artifacts(seen, collector))
+        collector.trouble.append(f"cannot attach to the cluster, so its status is not recorded: {error.what}")
+    else:
+        stack.enter_context(collecting_artifacts(cluster, collector))
 
 
-def _producers(stack: ExitStack, names: tuple[str, ...], target: Target, *, threads: int) -> dict[str, DriverProducer]:
-    """The producers of the other drivers. A missing client library is found before anything is sent."""
-    under_way = max(threads, _LEAST_UNDER_WAY)
-    return {
-        name: stack.enter_context(open_producer(name, target, threads=under_way)) for name in names if name != BUILT_IN
-    }
-
-
-def _facts(ground: ClusterFacts, cluster: Cluster | None) -> Mapping[str, Any]:
-    build = cluster.build_info() if cluster is not None else None
-    known = {"run": cluster.run, "timing": cluster.timing} if cluster is not None else {"run": ""}
-    return {**ground.as_dict(), **known, "build": str(build or "")}
+def _describe_cluster(cluster: Cluster | None) -> dict[str, Any]:
+    if cluster is None:
+        return {"run": "", "build": ""}
+    return {"run": cluster.run, "timing": cluster.timing, "build": str(cluster.build_info() or "")}
 
 
 # ---- progress --------------------------------------------------------------------------------------------------------

@@ -6,7 +6,7 @@ import os
 import shlex
 import time
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from itertools import product
@@ -16,7 +16,6 @@ from typing import Annotated, Final
 import typer
 
 from rmqkit.artifacts.run_folder import environment
-from rmqkit.checks import Verdict
 from rmqkit.cli.options import (
     AsJson,
     BrokerConfig,
@@ -27,36 +26,23 @@ from rmqkit.cli.options import (
     Timing,
     broker_keys,
     check_max_outage,
+    check_traffic,
     duration,
-    settings,
+    read_settings,
 )
 from rmqkit.cli.output import columns, exit_code, live, say, show, show_json, show_text
-from rmqkit.cli.recording import RunReport, stamped, write_anywhere
+from rmqkit.cli.results import RunReport, stamped, write_anywhere
 from rmqkit.cli.runs import new_cluster, option_words
-from rmqkit.cli.target import backend_of
 from rmqkit.cluster.backends.backend import DOCKER, PROCESS
-from rmqkit.cluster.backends.choice import build_if_missing
+from rmqkit.cluster.backends.choice import BackendChoice, build_if_missing
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.ownership import sigterm_as_exception
 from rmqkit.errors import MachineError, RmqkitError, UsageError
 from rmqkit.faults import Schedule, Step
 from rmqkit.faults.schedule import scenarios, step_of
 from rmqkit.history import History
-from rmqkit.report import matrix as matrix_folder
-from rmqkit.report.matrix import (
-    ERROR,
-    FAILED,
-    IMPOSSIBLE,
-    PASSED,
-    Cell,
-    Matrix,
-    Run,
-    costs,
-    figures_of,
-    phases,
-    remarks,
-    speeds,
-)
+from rmqkit.report import matrix as matrix_report
+from rmqkit.report.matrix import ERROR, FAILED, IMPOSSIBLE, PASSED, Cell, Matrix, Run
 from rmqkit.resources import Closing
 from rmqkit.scenario import DrillPlan, full_speed
 from rmqkit.settings import DEFAULT_HOLD_S, DEFAULT_MODE, DEFAULT_RATE, DEFAULT_THREADS, Settings
@@ -107,19 +93,23 @@ def matrix(
         rate=rate,
         threads=threads,
         max_outage_s=max_outage or 0.0,
-        timing=settings(timing=timing).timing or STOCK,
+        timing=read_settings(timing=timing).timing or STOCK,
         timeout_s=timeout,
     )
     names, wanted = scenarios(scenario), _words("--versions", versions)
-    modes, keys = _words("--mode", settings(mode=mode).mode), tuple(config or ())
-    _check(how, repeat)
+    modes, keys = _words("--mode", read_settings(mode=mode).mode), tuple(config or ())
+    check_traffic(rate, threads)
+    if not 1 <= hold <= 250:
+        raise UsageError(f"--hold {hold:g} is not between 1 and 250 seconds", hint="20 s are enough for a new leader")
+    if not 1 <= repeat <= 1000:
+        raise UsageError(f"--repeat {repeat} is not between 1 and 1000", hint="for example --repeat 5")
     broker_keys(keys)
     for version, each in product(wanted, modes):
         check_mode(each, version=version)
     with sigterm_as_exception():
         backends = _backends(backend, wanted[0])
         cells = tuple(Cell(*each, config=keys) for each in product(names, wanted, backends, modes))
-        found = matrix_folder.open_matrix(report, cells=cells, repeat=repeat, options=how.as_dict())
+        found = matrix_report.open_matrix(report, cells=cells, repeat=repeat, options=how.as_dict())
         found = _carry_out(found.retry_impossible(cells), cells, how, report)
     if as_json:
         show_json(found.as_dict())
@@ -141,7 +131,7 @@ class How:
 
     def settings(self, cell: Cell) -> Settings:
         """The settings of a cell's cluster."""
-        return settings(
+        return read_settings(
             version=cell.version, mode=cell.mode, timing=self.timing, timeout_s=self.timeout_s, backend=cell.backend
         )
 
@@ -164,28 +154,16 @@ def _words(option: str, text: str) -> tuple[str, ...]:
     return words
 
 
-def _check(how: How, repeat: int) -> None:
-    """Raise UsageError for options that no run can have."""
-    if not how.rate > 0 or how.threads < 1:
-        raise UsageError("--rate and --threads must be positive", hint="for example --rate 200 --threads 4")
-    if not 1 <= how.hold_s <= 250:
-        raise UsageError(
-            f"--hold {how.hold_s:g} is not between 1 and 250 seconds", hint="20 s are enough for a new leader"
-        )
-    if not 1 <= repeat <= 1000:
-        raise UsageError(f"--repeat {repeat} is not between 1 and 1000", hint="for example --repeat 5")
-
-
 def _backends(asked: str | None, version: str) -> tuple[str, ...]:
     """The chosen backends; ``auto`` is the one that works here. Raises BackendError if none does."""
     found = []
     for name in _words("--backend", asked) if asked is not None else (None,):
-        chosen = settings(backend=name)
-        if chosen.backend not in (DOCKER, PROCESS):
-            with backend_of(chosen).connected(version) as engine:
+        settings = read_settings(backend=name)
+        if settings.backend not in (DOCKER, PROCESS):
+            with BackendChoice(settings).connected(version) as engine:
                 found.append(engine.name)
         else:
-            found.append(chosen.backend)
+            found.append(settings.backend)
     return tuple(dict.fromkeys(found))
 
 
@@ -233,7 +211,7 @@ def _save(matrix: Matrix, directory: Path) -> Path:
     """Save it to ``directory``, or elsewhere if that fails; returns the folder, which the next runs use, too."""
 
     def save(folder: Path) -> Path:
-        matrix_folder.save(matrix, folder)
+        matrix_report.save(matrix, folder)
         return folder
 
     return write_anywhere(save, directory, name=stamped("matrix", time.time())) or directory
@@ -241,7 +219,7 @@ def _save(matrix: Matrix, directory: Path) -> Path:
 
 def _draw(matrix: Matrix, directory: Path) -> None:
     try:
-        say(f"the page is {matrix_folder.draw(matrix, directory)}")
+        say(f"the page is {matrix_report.draw(matrix, directory)}")
     except MachineError as error:
         say(f"rmqkit: the page could not be drawn: {error.what}; the same command draws it again")
 
@@ -271,9 +249,9 @@ def _commands(matrix: Matrix, how: How) -> Iterator[str]:
 
 def _ensure_built(version: str, *, backend: str) -> None:
     """Build the version if it is missing. Raises what a build raises."""
-    chosen = settings(version=version, backend=backend)
-    with backend_of(chosen).connected(version) as engine:
-        build_if_missing(chosen, backend=engine, say=say)
+    settings = read_settings(version=version, backend=backend)
+    with BackendChoice(settings).connected(version) as engine:
+        build_if_missing(settings, backend=engine, say=say)
 
 
 def _run(cell: Cell, number: int, how: How, *, directory: Path, shared: SharedCluster, name: str) -> Run:
@@ -283,7 +261,7 @@ def _run(cell: Cell, number: int, how: How, *, directory: Path, shared: SharedCl
     except MachineError as error:
         return Run(cell=cell, number=number, status=ERROR, exit_code=exit_code(error), why=error.what, error=str(error))
     with live(name) as on_step:
-        folder = matrix_folder.artifacts_folder(directory, cell, number)
+        folder = matrix_report.artifacts_folder(directory, cell, number)
         return do_run(cell, number, how, shared=shared, folder=folder, on_step=on_step)
 
 
@@ -303,10 +281,9 @@ def _to_go(matrix: Matrix, left: int) -> str:
 
 def _show(matrix: Matrix) -> None:
     """The page's tables on a terminal."""
-    for found in (costs(matrix), phases(matrix), speeds(matrix)):
-        if found is not None:
-            show(["", *columns([found.columns, *found.rows], words=found.words)])
-    if said := list(remarks(matrix)):
+    for found in matrix_report.tables(matrix):
+        show(["", *columns([found.columns, *found.rows], words=found.words)])
+    if said := list(matrix_report.remarks(matrix)):
         show_text(["", *said])
 
 
@@ -333,9 +310,9 @@ class SharedCluster(Closing):
         key = (cell.cluster, step.fault.pod)
         if self._cluster is None or key != self._key:
             self.close()
-            chosen = how.settings(cell)
+            settings = how.settings(cell)
             self._cluster = self._stack.enter_context(
-                new_cluster(chosen, on_step, pod=step.fault.pod, config=broker_keys(cell.config))
+                new_cluster(settings, on_step, pod=step.fault.pod, config=broker_keys(cell.config))
             )
             self._key = key
         return self._cluster
@@ -392,24 +369,13 @@ def _on_a_cluster(
         result = report.run(cluster, Schedule((step,)), group=group, plan=plan, on_step=on_step)
         if not shared.used:
             on_step("measuring how fast it takes messages")
-            run = replace(run, sends_per_s=_speed(cluster, group))
+            # After the fault, because brokers are slower just after their start.
+            with suppress(RmqkitError):
+                run = replace(run, sends_per_s=full_speed(cluster, group=group, threads=SPEED_THREADS))
         return replace(
             run,
             status=str(result.verdict.status),
             exit_code=result.verdict.exit_code,
-            why=_against(result.verdict),
-            figures=figures_of(record, result.verdict),
+            why="; ".join(finding.text for finding in (*result.verdict.violations, *result.verdict.doubts)),
+            figures=matrix_report.figures_of(record, result.verdict),
         )
-
-
-def _speed(cluster: Cluster, group: str) -> float | None:
-    """Measured after the fault, because brokers are slower just after their start. None if it fails."""
-    try:
-        return full_speed(cluster, group=group, threads=SPEED_THREADS)
-    except RmqkitError:
-        return None
-
-
-def _against(verdict: Verdict) -> str:
-    """The reasons of a verdict that is not PASSED."""
-    return "; ".join(each.text for each in (*verdict.violations, *verdict.doubts))

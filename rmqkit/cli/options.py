@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import functools
 import inspect
+import math
 import os
 import re
 from collections.abc import Callable, Iterable
@@ -128,7 +129,7 @@ class ClusterOptions:
         """The settings of this command. Their ``namesrv`` is None if rmqkit runs the cluster."""
         if self.namesrv is not None and self.run is not None:
             raise UsageError("--namesrv and --run name two clusters", hint="give one of them")
-        found = settings(namesrv=self.namesrv, client_config=self.client_config, **others)
+        found = read_settings(namesrv=self.namesrv, client_config=self.client_config, **others)
         return found if self.run is None else replace(found, namesrv=None)
 
 
@@ -192,7 +193,7 @@ def with_option_groups(command: Callable[..., int]) -> Callable[..., int]:
     return called
 
 
-def settings(**options: object) -> Settings:
+def read_settings(**options: object) -> Settings:
     """Settings from this command's options and the environment."""
     found = Settings.read(environ=os.environ, options=options)
     if found.timing is not None:
@@ -209,6 +210,12 @@ def broker_keys(options: Iterable[str] | None) -> dict[str, str]:
             raise UsageError(f"--config {option!r} has no value", hint="for example --config minInSyncReplicas=1")
         keys[key] = value
     return keys
+
+
+def check_traffic(rate: float, threads: int) -> None:
+    """Raise UsageError unless ``--rate`` and ``--threads`` are positive."""
+    if not 0 < rate < math.inf or threads < 1:
+        raise UsageError("--rate and --threads must be positive", hint="for example --rate 200 --threads 4")
 
 
 def check_max_outage(seconds: float | None) -> None:

@@ -9,15 +9,10 @@ import shutil
 import sys
 import textwrap
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
-from typing import TYPE_CHECKING
 
-from rmqkit.checks import Outage, Timeline, Verdict, VerdictStatus
 from rmqkit.errors import MachineError, RmqkitError, StoppedError, UsageError, printable
-
-if TYPE_CHECKING:
-    from rmqkit.artifacts.locate import LocationReport
 
 EXIT_OK = 0
 EXIT_FAILED = 1
@@ -109,81 +104,3 @@ def columns(rows: Sequence[Sequence[str]], *, words: int = 1000) -> list[str]:
     aligned = ("<" if place < words else ">" for place in range(len(widths)))
     form = "  ".join(f"{{:{side}{width}}}" for side, width in zip(aligned, widths, strict=True))
     return [form.format(*row).rstrip() for row in rows]
-
-
-def confirm(question: str, *, default: bool = True) -> None:
-    """Ask on a terminal, and only there. Raises StoppedError if the answer is no."""
-    if sys.stdin is None or not sys.stdin.isatty():
-        return
-    import typer  # noqa: PLC0415 - most commands ask nothing
-
-    if not typer.confirm(question, default=default, err=True):
-        raise StoppedError("nothing was done")
-
-
-HEADER = ("Fault", "Target", "Outage", "Election", "Recovery")
-
-
-def result_lines(verdict: Verdict, timelines: Sequence[Timeline]) -> list[str]:
-    """What matters: the verdict and its reason, a row for each fault, and further reasons if there are any."""
-    reasons = [finding.text for finding in verdict.violations or verdict.doubts]
-    if verdict.status is VerdictStatus.PASSED:
-        first = f"none of the {verdict.numbers['acknowledged']} acknowledged messages was lost"
-    else:
-        first = reasons[0]
-    faults = ["", *columns([HEADER, *map(_row, timelines)])] if timelines else []
-    others = ["", *(f"also: {reason}" for reason in reasons[1:])] if reasons[1:] else []
-    return [f"{verdict.status}: {first}", *faults, *others]
-
-
-def _row(timeline: Timeline) -> Sequence[str]:
-    """One fault: the longest time without an acknowledgement, from the fault to the election of a new leader, and from
-    the end of the fault until every replica has caught up.
-    """
-    first = {event.step: timeline.since_s(event) for event in reversed(timeline.events)}
-    gaps = [event.took_ns / 1e9 for event in timeline.events if event.step == "first-ack"]
-    restored, healed = first.get("restored"), first.get("healed")
-    recovery = restored - (healed or 0.0) if restored is not None else None
-    return [timeline.fault, timeline.target, *map(_seconds, (max(gaps, default=None), first.get("elected"), recovery))]
-
-
-def _seconds(seconds: float | None) -> str:
-    return "-" if seconds is None else f"{seconds:.1f} s"
-
-
-def detail_lines(
-    verdict: Verdict,
-    timelines: Sequence[Timeline],
-    outages: Sequence[Outage],
-    *,
-    places: LocationReport | None = None,
-    unread: Mapping[str, str] | None = None,
-) -> list[str]:
-    """Every phase of every fault, the traffic in numbers, each finding with examples, and where lost messages are."""
-    numbers = verdict.numbers
-    phases = ", ".join(f"{numbers[f'acknowledged_{when}_fault']} {when}" for when in ("before", "during", "after"))
-    return [
-        *(line for timeline in timelines for line in ("", *timeline.lines())),
-        "",
-        (
-            f"{numbers['sent']} sends: {numbers['acknowledged']} acknowledged ({phases} the faults), "
-            f"{numbers['refused']} refused, {numbers['unknown']} unknown"
-        ),
-        *map(_bounds, outages),
-        f"{numbers['read']} messages read back from {numbers['replicas']} replicas",
-        *(f"{replica} was not read to its end: {why}" for replica, why in (unread or {}).items()),
-        "",
-        *str(verdict).splitlines(),
-        *(["", *places.lines()] if places is not None else []),
-    ]
-
-
-def _bounds(outage: Outage) -> str:
-    """How long the service was unavailable around one fault."""
-    if outage.upper_s is None:
-        return f"{outage.fault} of {outage.target}: too little was sent to know how long the service was unavailable"
-    return (
-        f"{outage.fault} of {outage.target}: the service was unavailable for "
-        f"{outage.lower_s:.2f} to {outage.upper_s:.2f} s "
-        f"({outage.refused} sends refused in between, {outage.unknown} with unknown outcome)"
-    )

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 import secrets
 import shlex
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -18,6 +17,7 @@ from rmqkit import scenario
 from rmqkit.artifacts.collect import SCHEDULE, SPEC
 from rmqkit.artifacts.run_folder import SavedRun, load
 from rmqkit.checks import Verdict
+from rmqkit.cli.clusters import own_cluster
 from rmqkit.cli.options import (
     AsJson,
     BackendName,
@@ -30,14 +30,14 @@ from rmqkit.cli.options import (
     broker_keys,
     check_max_outage,
     check_new,
+    check_traffic,
     duration,
-    settings,
+    read_settings,
 )
-from rmqkit.cli.output import detail_lines, result_lines, say, show_json, show_text, steps
-from rmqkit.cli.recording import RunReport, export_history
-from rmqkit.cli.target import backend_of, own_cluster
+from rmqkit.cli.output import say, show_json, show_text, steps
+from rmqkit.cli.results import RunReport, detail_lines, export_history, result_lines
 from rmqkit.cluster.backends.backend import Feature
-from rmqkit.cluster.backends.choice import build_if_missing
+from rmqkit.cluster.backends.choice import BackendChoice, build_if_missing
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.ownership import reserve_block, sigterm_as_exception
 from rmqkit.errors import FaultError, SpecError, UsageError
@@ -74,7 +74,7 @@ def drill(
     """
     if acked < 1:
         raise UsageError("--acked must be positive", hint="for example --acked 200")
-    if options.run is None and (mode := settings(mode=options.mode).mode) in {MASTER_SLAVE, SINGLE}:
+    if options.run is None and (mode := read_settings(mode=options.mode).mode) in {MASTER_SLAVE, SINGLE}:
         raise UsageError(
             f"a drill needs an election, and there is none in the mode {mode}",
             hint=f"break such a cluster with `rmqkit chaos --mode {mode}`",
@@ -115,11 +115,11 @@ def _run(
     again: str = "",
 ) -> int:
     """``spec`` describes the new cluster, if it is not the usual one. ``again`` is the command for a repetition."""
-    chosen = _check_options(options)
-    if acked / options.rate > chosen.timeout_s / 2:
+    settings = _check_options(options)
+    if acked / options.rate > settings.timeout_s / 2:
         raise UsageError(
             f"{acked} messages at --rate {options.rate:g} take {acked / options.rate:.0f} s; a wait ends after "
-            f"{chosen.timeout_s:g} s",
+            f"{settings.timeout_s:g} s",
             hint="send faster, or allow more time with --timeout",
         )
     step, history = steps(), History()
@@ -127,16 +127,18 @@ def _run(
     def repeat() -> str:
         """What the cluster does not support is left out of the command later."""
         return again or shlex.join(
-            ["rmqkit", command, *option_words({**source.options(), **_changed_options(options, chosen)})]
+            ["rmqkit", command, *option_words({**source.options(), **_changed_options(options, settings)})]
         )
 
     with ExitStack() as stack:
-        report = stack.enter_context(_record_run(options, chosen, history, command=command, source=source, acked=acked))
+        report = stack.enter_context(
+            _record_run(options, settings, history, command=command, source=source, acked=acked)
+        )
         if command == "chaos":
             step(f"to repeat this run: {repeat()}")
             # Errors have it, too.
             stack.push(lambda _, error, __: error.add_note(f"To repeat this run: {repeat()}") if error else None)
-        cluster, group = stack.enter_context(_target(options, chosen, step, spec=spec, pod=source.pod()))
+        cluster, group = stack.enter_context(_target(options, settings, step, spec=spec, pod=source.pod()))
         planned = source.schedule or _draw_schedule(source, cluster, group, rate=options.rate, step=step)
         if command == "chaos":
             for line in planned.lines():
@@ -245,7 +247,7 @@ def _without_elections(drawn: Schedule, *, alone: bool) -> Schedule:
     return replace(drawn, steps=tuple(map(adapt, drawn.steps)))
 
 
-def _changed_options(options: RunOptions, chosen: Settings) -> dict[str, object]:
+def _changed_options(options: RunOptions, settings: Settings) -> dict[str, object]:
     """The other options that make a run what it is, without those that have their default value."""
     usual = RunOptions()
     names = ("backend", "config", "run", "group", "rate", "threads", "max_outage", "timeout", "no_consume")
@@ -254,7 +256,9 @@ def _changed_options(options: RunOptions, chosen: Settings) -> dict[str, object]
         return changed
     # Those of a new cluster may also come from the environment.
     of_cluster = (("version", DEFAULT_VERSION), ("mode", DEFAULT_MODE), ("timing", None))
-    return {name: getattr(chosen, name) for name, default in of_cluster if getattr(chosen, name) != default} | changed
+    return {
+        name: getattr(settings, name) for name, default in of_cluster if getattr(settings, name) != default
+    } | changed
 
 
 def option_words(options: Mapping[str, object]) -> Iterator[str]:
@@ -329,11 +333,13 @@ class RecordedRun:
 
         Prints no result.
         """
-        history, chosen, source = History(), _check_options(self.options), _Source(schedule=schedule)
+        history, settings, source = History(), _check_options(self.options), _Source(schedule=schedule)
         with (
-            _record_run(self.options, chosen, history, command=self.command, source=source, acked=self.acked) as report,
+            _record_run(
+                self.options, settings, history, command=self.command, source=source, acked=self.acked
+            ) as report,
             self.on_free_ports() as spec,
-            _target(self.options, chosen, on_step, spec=spec) as (cluster, group),
+            _target(self.options, settings, on_step, spec=spec) as (cluster, group),
         ):
             plan = _plan(self.options, self.acked)
             result = report.run(cluster, schedule, group=group, plan=plan, on_step=on_step)
@@ -393,7 +399,7 @@ def _recorded_options(directory: Path, saved: SavedRun) -> tuple[RunOptions, int
 
 def _say_what_differs(saved: SavedRun, spec: ClusterSpec, backend: str | None) -> None:
     """The same name may mean another commit now. Raises ImageError or DistributionError if it is not built."""
-    with backend_of(settings(backend=backend)).connected(spec.version) as engine:
+    with BackendChoice(read_settings(backend=backend)).connected(spec.version) as engine:
         what, info = engine.artifact, engine.build_info(spec.version, image=spec.image_ref)
     recorded = (saved.summary.get("cluster") or {}).get("build")
     if recorded and str(info) != recorded:
@@ -405,8 +411,7 @@ def _say_what_differs(saved: SavedRun, spec: ClusterSpec, backend: str | None) -
 
 def _check_options(options: RunOptions) -> Settings:
     """The settings. Raises UsageError for options that no run can have, before anything starts."""
-    if not 0 < options.rate < math.inf or options.threads < 1:
-        raise UsageError("--rate and --threads must be positive", hint="for example --rate 200 --threads 4")
+    check_traffic(options.rate, options.threads)
     check_max_outage(options.max_outage)
     broker_keys(options.config)
     for name, value in (("timing", options.timing), ("mode", options.mode), ("config", options.config)):
@@ -417,7 +422,7 @@ def _check_options(options: RunOptions) -> Settings:
             )
     if options.history is not None:
         check_new(options.history)
-    return settings(
+    return read_settings(
         version=options.version,
         mode=options.mode,
         timing=options.timing,
@@ -440,16 +445,16 @@ def _plan(options: RunOptions, acked: int) -> DrillPlan:
 
 @contextmanager
 def _record_run(
-    options: RunOptions, chosen: Settings, history: History, *, command: str, source: _Source, acked: int
+    options: RunOptions, settings: Settings, history: History, *, command: str, source: _Source, acked: int
 ) -> Iterator[RunReport]:
     """Write ``history`` and a report where the options say so, even if the run fails."""
     recorded = {
         "faults": " ".join(option_words(source.options())),
-        "version": chosen.version,
+        "version": settings.version,
         "rate": options.rate,
         "threads": options.threads,
         "acked": acked,
-        "timeout_s": chosen.timeout_s,
+        "timeout_s": settings.timeout_s,
         "consume": not options.no_consume,
     }
     fault = "Leader kill" if command == "drill" else "Scheduled faults"
@@ -466,7 +471,7 @@ def _record_run(
 @contextmanager
 def _target(
     options: RunOptions,
-    chosen: Settings,
+    settings: Settings,
     step: Step,
     *,
     spec: ClusterSpec | None = None,
@@ -475,10 +480,10 @@ def _target(
     """The chosen group of a new cluster, or of the running one that ``--run`` names. Raises NotFoundError."""
     with ExitStack() as stack:
         if options.run is not None:
-            cluster = stack.enter_context(own_cluster(options.run, chosen))
+            cluster = stack.enter_context(own_cluster(options.run, settings))
         else:
             keys = broker_keys(options.config)
-            cluster = stack.enter_context(new_cluster(chosen, step, spec=spec, pod=pod, config=keys))
+            cluster = stack.enter_context(new_cluster(settings, step, spec=spec, pod=pod, config=keys))
         group = cluster.members.of(options.group)[0].group
         step(f"{cluster.status().group(group).summary} ({cluster.build_info()})")
         yield cluster, group
@@ -486,7 +491,7 @@ def _target(
 
 @contextmanager
 def new_cluster(
-    chosen: Settings,
+    settings: Settings,
     step: Step,
     *,
     spec: ClusterSpec | None = None,
@@ -499,12 +504,12 @@ def new_cluster(
     more keys of broker.conf.
     """
     if spec is None:
-        check_mode(chosen.mode, version=chosen.version)  # now, and not after the minutes of a build
+        check_mode(settings.mode, version=settings.version)  # now, and not after the minutes of a build
     with ExitStack() as stack:
-        engine = stack.enter_context(backend_of(chosen).connected(chosen.version))
+        engine = stack.enter_context(BackendChoice(settings).connected(settings.version))
         if spec is None:  # a specification may name an image of its own
-            build_if_missing(chosen, backend=engine, say=say)
-        step(f"starting a cluster of {engine.describe(chosen.version)}")
+            build_if_missing(settings, backend=engine, say=say)
+        step(f"starting a cluster of {engine.describe(settings.version)}")
         # Processes have no clocks of their own, and disks only as root. The faults that need them say so themselves.
         needs = {"store": Feature.DISKS}
         made_with = {
@@ -515,10 +520,10 @@ def new_cluster(
         cluster = stack.enter_context(
             Cluster.start(
                 spec,
-                version=chosen.version,
+                version=settings.version,
                 backend=engine,
-                timeout_s=chosen.timeout_s,
-                pod={**made_with, "mode": chosen.mode, "config": config, "timing": chosen.timing or STOCK},
+                timeout_s=settings.timeout_s,
+                pod={**made_with, "mode": settings.mode, "config": config, "timing": settings.timing or STOCK},
             )
         )
         if note := engine.exposure_warning(cluster.run):

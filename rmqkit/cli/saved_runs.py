@@ -13,21 +13,10 @@ from rmqkit.artifacts.locate import Kind, LocationReport
 from rmqkit.artifacts.locate import locate as locate_messages
 from rmqkit.artifacts.run_folder import HISTORY
 from rmqkit.checks import lost_ids
+from rmqkit.cli.clusters import connect
 from rmqkit.cli.options import AsJson, ClusterOptions, Group, MaxOutage, Timeout, Verbose, check_max_outage
-from rmqkit.cli.output import (
-    EXIT_FAILED,
-    EXIT_INCONCLUSIVE,
-    EXIT_OK,
-    columns,
-    detail_lines,
-    result_lines,
-    say,
-    show,
-    show_json,
-    show_text,
-)
-from rmqkit.cli.target import own_cluster
-from rmqkit.client.access import access_of
+from rmqkit.cli.output import EXIT_FAILED, EXIT_INCONCLUSIVE, EXIT_OK, columns, say, show, show_json, show_text
+from rmqkit.cli.results import detail_lines, result_lines
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.ownership import sigterm_as_exception
 from rmqkit.errors import EngineError, NotFoundError, RmqkitError, UsageError
@@ -165,9 +154,11 @@ def locate(
                 show(["no message of this history is lost"])
             say(f"rmqkit: {result_lines(checked.verdict, ())[0]}")
             return checked.verdict.exit_code
-    chosen = cluster.settings(timeout_s=timeout)
+    settings = cluster.settings(timeout_s=timeout)
     with sigterm_as_exception():
-        found = _search(wanted, checked, chosen, run=cluster.run, group=group, topic=topic, stores=stores, limit=limit)
+        found = _search(
+            wanted, checked, settings, run=cluster.run, group=group, topic=topic, stores=stores, limit=limit
+        )
     if as_json:
         show_json(found.as_dict())
     else:
@@ -180,7 +171,7 @@ def locate(
 def _search(
     wanted: Sequence[str],
     checked: Checked | None,
-    chosen: Settings,
+    settings: Settings,
     *,
     run: str | None,
     group: str | None,
@@ -191,16 +182,12 @@ def _search(
     """Search the cluster of the run, or the one that the options name."""
     recorded = _run_of(checked)
     with ExitStack() as stack:
-        if chosen.namesrv is not None:
-            attached = Cluster.attach(chosen.namesrv, timeout_s=chosen.timeout_s, access=access_of(chosen))
-            target = stack.enter_context(attached)
-        else:
-            try:
-                target = stack.enter_context(own_cluster(run or recorded, chosen, revert_faults=False))
-            except (NotFoundError, EngineError) as error:
-                if checked is None or recorded is None or run not in (None, recorded):
-                    raise
-                return _found_by_the_run(checked, wanted, error, stores=stores)
+        try:
+            target = stack.enter_context(connect(run or recorded, settings))
+        except (NotFoundError, EngineError) as error:
+            if settings.namesrv is not None or checked is None or recorded is None or run not in (None, recorded):
+                raise
+            return _found_by_the_run(checked, wanted, error, stores=stores)
         known = sorted(peer.id for peer in target.members.of(group))
         if unknown := stores.keys() - set(known):  # it would be ignored
             raise UsageError(

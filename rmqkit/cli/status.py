@@ -1,31 +1,47 @@
-"""``rmqkit status``, once or every second (``--watch``)."""
+"""``rmqkit status``: find running clusters, and show the status of one, once or every second."""
 
 from __future__ import annotations
 
 import io
+import shutil
+import sys
 import tarfile
+import time
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
-from typing import Annotated
+from typing import TYPE_CHECKING, Annotated, TypeVar
 
 import typer
 
-from rmqkit.cli.options import AsJson, ClusterOptions, Engines
-from rmqkit.cli.output import EXIT_FAILED, EXIT_OK, show, show_json, show_text
-from rmqkit.cli.status_screen import show_status, watch_status
-from rmqkit.cli.target import RunningCluster, choose_run, running_clusters
+from rmqkit.cli.options import AsJson, ClusterOptions, Engines, read_settings
+from rmqkit.cli.output import EXIT_FAILED, EXIT_OK, columns, say, show, show_json, show_text, terminal_width
 from rmqkit.client.access import access_of
+from rmqkit.client.broker import RuntimeInfo
+from rmqkit.cluster.backends.docker_command import LOCAL
 from rmqkit.cluster.build import BUILD_INFO_PATH, BuildInfo
-from rmqkit.cluster.peers import Members, discover, from_spec
+from rmqkit.cluster.ownership import started_from
+from rmqkit.cluster.peers import discover, from_spec
 from rmqkit.cluster.security import access_for
-from rmqkit.cluster.status import Positions, ask, ask_and_compare
-from rmqkit.errors import EngineError, UsageError
+from rmqkit.cluster.status import ClusterStatus, PeerStatus, Positions, ask, ask_and_compare, refill_hint
+from rmqkit.errors import EngineError, NotFoundError, StoppedError, UsageError, printable
 from rmqkit.settings import Settings
+from rmqkit.spec.layout import LABEL_KEPT, LABEL_RUN, LABEL_SPEC, LABEL_STARTED_FROM, LABEL_VERSION
 from rmqkit.spec.spec import ClusterSpec
+from rmqkit.spec.timing import explained
 from rmqkit.transport.connect import OPEN, split_addresses
 from rmqkit.transport.pool import ChannelPool
+
+if TYPE_CHECKING:
+    from rich.console import Console
+
+    from rmqkit.ops.site import Overview
+
+T = TypeVar("T")
 
 
 def status(
@@ -52,11 +68,7 @@ def status(
                 "with a cluster.yaml, status only takes --engine, --client-config, --wide and --json",
                 hint="to watch a deployment, name its NameServers: rmqkit status --namesrv host:port --watch",
             )
-        from rmqkit.cli import deployments  # noqa: PLC0415 - other clusters need none of it
-
-        return deployments.status(
-            spec, engines=engine or (), client_config=cluster.client_config, wide=wide, as_json=as_json
-        )
+        return _deployment_status(spec, engine, cluster, wide=wide, as_json=as_json)
     if engine:
         raise UsageError("--engine needs a cluster.yaml", hint="rmqkit status cluster.yaml --engine host=ssh://…")
     if list_runs:
@@ -64,86 +76,394 @@ def status(
             raise UsageError("--list takes no other option", hint="rmqkit status --list")
         show([str(found) for found in running_clusters()] or ["no cluster of rmqkit is running"])
         return EXIT_OK
-    return _status(cluster, watch=watch, wide=wide, as_json=as_json)
+    return _cluster_status(cluster, watch=watch, wide=wide, as_json=as_json)
 
 
-def _status(cluster: ClusterOptions, *, watch: bool, wide: bool, as_json: bool) -> int:
-    chosen = cluster.settings()
+def _cluster_status(options: ClusterOptions, *, watch: bool, wide: bool, as_json: bool) -> int:
+    settings = options.settings()
+    access, grpc_endpoint = access_of(settings), ""
     with ExitStack() as stack:
-        target, pool = _target(stack, chosen, cluster.run)
+        if settings.namesrv is not None:
+            running, nameservers = None, split_addresses(settings.namesrv)
+            pool = stack.enter_context(ChannelPool(access=access))
+            members = discover(pool, nameservers)
+        else:
+            running = choose_run(options.run)
+            spec = ClusterSpec.from_json(running.spec_json)
+            pool = stack.enter_context(ChannelPool(access=access_for(spec) if access == OPEN else access))
+            members, grpc_endpoint = from_spec(spec), spec.grpc_endpoint
+            nameservers = [nameserver.address for nameserver in spec.nameservers]
         if watch:
             positions = Positions()
-            return watch_status(lambda: positions.compared(ask(pool, target.members, target.nameservers)), wide=wide)
-        # Copying the file takes as long as the cluster's answers.
-        background = stack.enter_context(ThreadPoolExecutor()).submit(_build_of, target.run)
-        found = ask_and_compare(lambda: ask(pool, target.members, target.nameservers))
-        proxy = _proxy_status(target.grpc_endpoint)
-        build = background.result()
-        if as_json:
-            show_json({"build": build, **found.as_dict(), **proxy})
-        else:
-            show_status(found, wide=wide)
-            if build:
-                show_text([f"build: {build}"])
-            for each in proxy.values():
-                state = f"does not answer gRPC clients: {each['error']}" if each["error"] else "answers gRPC clients"
-                show_text([f"proxy {each['address']} {state}"])
-    healthy = found.healthy and not any(each["error"] for each in proxy.values())
-    return EXIT_OK if healthy else EXIT_FAILED
+            return watch_status(lambda: positions.compared(ask(pool, members, nameservers)), wide=wide)
+        # Reading the build takes as long as the cluster's answers.
+        pending_build = stack.enter_context(ThreadPoolExecutor()).submit(running.read_build) if running else None
+        result = ask_and_compare(lambda: ask(pool, members, nameservers))
+        proxy_error = _proxy_error(grpc_endpoint) if grpc_endpoint else ""
+        build = pending_build.result() if pending_build else ""
+    if as_json:
+        proxy = {"proxy": {"address": grpc_endpoint, "error": proxy_error or None}} if grpc_endpoint else {}
+        show_json({"build": build, **result.as_dict(), **proxy})
+    else:
+        show_status(result, wide=wide)
+        if build:
+            show_text([f"build: {build}"])
+        if grpc_endpoint:
+            state = f"does not answer gRPC clients: {proxy_error}" if proxy_error else "answers gRPC clients"
+            show_text([f"proxy {grpc_endpoint} {state}"])
+    return EXIT_OK if result.healthy and not proxy_error else EXIT_FAILED
 
 
-def _proxy_status(grpc_endpoint: str) -> dict[str, dict[str, str | None]]:
-    """Return the entry of a cluster's proxy for ``--json``; empty without a proxy."""
-    if not grpc_endpoint:
-        return {}
+def _proxy_error(grpc_endpoint: str) -> str:
     from rmqkit.cluster.readiness import proxy_error  # noqa: PLC0415 - most clusters have no proxy
 
-    return {"proxy": {"address": grpc_endpoint, "error": proxy_error(grpc_endpoint) or None}}
+    return proxy_error(grpc_endpoint)
+
+
+def _deployment_status(
+    spec: Path, engines: list[str] | None, options: ClusterOptions, *, wide: bool, as_json: bool
+) -> int:
+    from rmqkit.ops import deployment, site  # noqa: PLC0415 - other clusters need none of it
+
+    plan = deployment.read_deployment(spec)
+    with site.open_site(plan, engines=engines, access=access_of(options.settings())) as hosts:
+        overview = site.overview(hosts)
+    if as_json:
+        show_json(overview.as_dict())
+    else:
+        show_overview(overview, wide=wide)
+    return EXIT_OK if overview.healthy else EXIT_FAILED
+
+
+# ---- running clusters ------------------------------------------------------------------------------------------------
 
 
 @dataclass(frozen=True, slots=True)
-class StatusTarget:
-    """The cluster whose status is asked for. ``run`` is None if rmqkit did not start it."""
+class RunningCluster:
+    """A running cluster that rmqkit started.
 
-    members: Members
-    nameservers: list[str]
-    grpc_endpoint: str = ""
-    run: RunningCluster | None = None
+    ``started_from`` is ``user@host:/folder``. A ``kept`` cluster stays until it is taken down; others end with the
+    process that owns them. ``read_build`` returns what the cluster was built from, or "" if that is unknown.
+    """
 
+    run: str
+    version: str
+    spec_json: str
+    started_from: str
+    kept: bool
+    read_build: Callable[[], str]
 
-def _target(stack: ExitStack, chosen: Settings, run: str | None) -> tuple[StatusTarget, ChannelPool]:
-    access = access_of(chosen)
-    if chosen.namesrv is not None:
-        pool = stack.enter_context(ChannelPool(access=access))
-        nameservers = split_addresses(chosen.namesrv)
-        return StatusTarget(discover(pool, nameservers), nameservers), pool
-    found = choose_run(run)
-    spec = ClusterSpec.from_json(found.spec_json)
-    pool = stack.enter_context(ChannelPool(access=access_for(spec) if access == OPEN else access))
-    addresses = [nameserver.address for nameserver in spec.nameservers]
-    return StatusTarget(from_spec(spec), addresses, spec.grpc_endpoint, found), pool
+    def __str__(self) -> str:
+        return f"{self.run}  {self.version}  {self.started_from}".rstrip()
 
 
-def _build_of(run: RunningCluster | None) -> str:
-    """Return what a cluster was built from, or "" if that is unknown."""
-    if run is None:
-        return ""
-    if run.folder is not None:
-        from rmqkit.cluster.backends.process import RunRecord, run_info  # noqa: PLC0415 - rarely needed
+def docker_is_absent(settings: Settings) -> bool:
+    """Return whether there is no `docker` command, and the settings do not ask for one."""
+    return settings.backend != "docker" and shutil.which("docker") is None
 
-        record = RunRecord.read(run.folder)
+
+def running_clusters() -> list[RunningCluster]:
+    """Return all clusters of rmqkit on this machine. Those of processes are found even if Docker does not answer."""
+    settings = read_settings()
+    clusters = {} if settings.backend == "docker" else _process_clusters(settings)
+    if settings.backend != "process":
         try:
-            return str(run_info(record)) if record is not None else ""
+            clusters |= _docker_clusters()
+        except EngineError:
+            if not clusters and not docker_is_absent(settings):
+                raise
+    return [clusters[run] for run in sorted(clusters)]
+
+
+def _process_clusters(settings: Settings) -> dict[str, RunningCluster]:
+    """Return the clusters of plain processes by name."""
+    from rmqkit.cluster.backends import distribution, process  # noqa: PLC0415 - not needed with --namesrv
+
+    def read_build(record: process.RunRecord) -> str:
+        try:
+            return str(process.run_info(record))
         except FileNotFoundError:  # the run has just ended, and its distribution was replaced
             return ""
-    from rmqkit.cluster.backends.docker_command import LOCAL  # noqa: PLC0415 - not needed with --namesrv
 
+    cache = distribution.Cache(settings.cache) if settings.cache is not None else distribution.Cache.default()
+    return {
+        run.name: RunningCluster(
+            run.name, run.version, run.spec_json, run.owner.started_from, run.kept, partial(read_build, run)
+        )
+        for folder, run in process.process_runs(cache)
+        if process.supervisor_answers(folder)
+    }
+
+
+def _container_build(container: str) -> str:
     try:
-        copied = LOCAL.tried("cp", f"{run.container}:{BUILD_INFO_PATH}", "-", timeout_s=10)
+        result = LOCAL.tried("cp", f"{container}:{BUILD_INFO_PATH}", "-", timeout_s=10)
     except EngineError:
         return ""
-    if copied.returncode != 0:
+    if result.returncode != 0:
         return ""
-    with tarfile.open(fileobj=io.BytesIO(copied.stdout.encode())) as tar:
+    with tarfile.open(fileobj=io.BytesIO(result.stdout.encode())) as tar:
         file = tar.extractfile(tar.getmembers()[0])
         return str(BuildInfo.parse(file.read())) if file else ""
+
+
+def _docker_clusters() -> dict[str, RunningCluster]:
+    """Return the clusters in containers by name. Uses the docker command, because importing docker-py takes 0.3 s."""
+    labels = (LABEL_RUN, LABEL_VERSION, LABEL_SPEC, LABEL_STARTED_FROM, LABEL_KEPT)
+    template = "\t".join(["{{.ID}}", *(f'{{{{.Label "{name}"}}}}' for name in labels)])
+    hint = "is Docker Engine installed and running? Or name a cluster with --namesrv host:port"
+    try:
+        done = LOCAL.tried("ps", "--no-trunc", "--filter", f"label={LABEL_SPEC}", "--format", template, timeout_s=30)
+    except EngineError as error:
+        raise EngineError(f"cannot ask the Docker engine for clusters: {error.what}", hint=hint) from error
+    if done.returncode != 0:
+        raise EngineError(f"the Docker engine refused: list containers: {done.stderr.strip()}", hint=hint)
+    found: dict[str, RunningCluster] = {}
+    for line in done.stdout.splitlines():
+        container, run, version, spec, origin, kept = line.split("\t")
+        build = partial(_container_build, container)
+        found.setdefault(run, RunningCluster(run, version, spec, origin, kept == "yes", build))
+    return found
+
+
+def choose_run(run: str | None, *, question: str = "") -> RunningCluster:
+    """Return the running cluster of that name, or else the only one that the user started from this folder. // A
+    cluster that was not named is announced, with ``question`` on a terminal. Raises NotFoundError, which lists the
+    running clusters.
+    """
+    clusters = running_clusters()
+    names = ", ".join(cluster.run for cluster in clusters)
+    if run is not None:
+        for cluster in clusters:
+            if cluster.run == run:
+                return cluster
+        hint = f"running clusters: {names}" if names else "no cluster is running: start one with `rmqkit up`"
+        raise NotFoundError(f"there is no running cluster {run!r}", hint=hint)
+    mine = started_here((cluster, cluster.started_from, cluster.kept) for cluster in clusters)
+    if len(mine) == 1:
+        announce(mine[0].run, question=question)
+        return mine[0]
+    if not clusters:
+        raise NotFoundError(
+            "no cluster of rmqkit is running",
+            hint="start one with `rmqkit up`, or name another cluster with --namesrv host:port (status, kill-leader, "
+            "load and locate have this option)",
+        )
+    count = f"{len(mine)} running clusters were" if mine else "none of the running clusters was"
+    raise NotFoundError(
+        f"{count} started by you from this folder",
+        details=[str(cluster) for cluster in mine or clusters],
+        hint="name one: --run NAME, or rmqkit down NAME",
+    )
+
+
+def started_here(clusters: Iterable[tuple[T, str, bool]]) -> list[T]:
+    """Those that this user started from this folder, given each with its ``started_from`` and ``kept``.
+
+    If some of them are kept, only those: the others belong to tests or drills that run at the same time.
+    """
+    here = started_from()
+    mine = [(cluster, kept) for cluster, where, kept in clusters if where == here]
+    return [cluster for cluster, kept in mine if kept] or [cluster for cluster, _ in mine]
+
+
+def announce(run: str, *, question: str = "") -> None:
+    """Print which cluster a command has chosen by itself, and on a terminal ask the ``question``, if there is one.
+
+    Raises StoppedError if the answer is no.
+    """
+    say(f"cluster {run}, which you started from this folder")
+    if question:
+        confirm(question)
+
+
+def confirm(question: str, *, default: bool = True) -> None:
+    """Ask on a terminal, and only there. Raises StoppedError if the answer is no."""
+    if sys.stdin is None or not sys.stdin.isatty():
+        return
+    if not typer.confirm(question, default=default, err=True):
+        raise StoppedError("nothing was done")
+
+
+# ---- the table -------------------------------------------------------------------------------------------------------
+
+COLUMNS = ("Broker", "Peer", "BID", "Addr", "Version", "Role", "Leader", "Term", "Behind")
+WIDE = ("Cluster", "InTPS(LOAD)", "OutTPS(LOAD)", "PCWait(ms)", "Hour", "SPACE", "Committed")
+"""Further columns with ``--wide``."""
+DISPENSABLE = ("Version", "Addr", "Behind")
+"""Columns that a narrow terminal does without, the least important first."""
+EVERY_S = 1.0
+
+
+def show_status(status: ClusterStatus, *, wide: bool = False) -> None:
+    """Print the table and the views below it. ``wide`` adds columns, and keeps all of them on a narrow terminal."""
+    show([*table(status, width=1000 if wide else terminal_width() or 1000, wide=wide), ""])
+    show_text(views(status))
+
+
+def show_overview(overview: Overview, *, wide: bool = False) -> None:
+    """Print a row for each process on each host of a deployment, and then the status of its cluster."""
+    rows = [("Host", "Process", "State", "Since", "Image", "A deploy would")]
+    for process in overview.rows:
+        container = process.container
+        since = container.started_at[:19].replace("T", " ") if container else "-"
+        image = container.image_id.removeprefix("sha256:")[:12] if container else "-"
+        change = "-" if process.change is None else f"{process.change.act} it"
+        rows.append((process.host, process.service, process.state, since, image, change))
+    show([*columns(rows), ""])
+    show_status(overview.status, wide=wide)
+
+
+def table(status: ClusterStatus, *, width: int, wide: bool = False) -> list[str]:
+    """One line for each peer, with as many columns as there is room for."""
+    rows = [
+        {"Cluster": status.cluster_of(group.name) or "-", **row(view, group.end)}
+        for group in status.groups
+        for view in group.peers
+    ]
+    names = [*COLUMNS, *(WIDE if wide else ())]
+    for dispensable in (*(WIDE if wide else ()), *DISPENSABLE, None):
+        lines = columns([names, *([cells.get(name, "-") for name in names] for cells in rows)])
+        if dispensable is None or max(map(len, lines)) <= width:
+            break
+        names.remove(dispensable)
+    return lines
+
+
+def _rate_and_load(info: RuntimeInfo, rate: str, requests: str) -> str:
+    """Messages per second over the last 10 s, and how many requests wait for a thread and for how long."""
+    size, wait_ms = (info.number(f"{requests}ThreadPoolQueue{name}") for name in ("Size", "HeadWaitTimeMills"))
+    return f"{info.number(rate):.2f}({size:.0f},{wait_ms:.0f}ms)"
+
+
+def row(view: PeerStatus, end: int) -> dict[str, str]:
+    """One peer's cells by column, as ``mqadmin clusterList`` computes them (ClusterListSubCommand).
+
+    ``end`` is the end of the group's log. Columns that the peer did not report are missing.
+    """
+    peer, info = view.peer, view.runtime
+    cells = {
+        "Broker": peer.group,
+        "Peer": peer.id,
+        "BID": "-" if view.broker_id is None else str(view.broker_id),
+        "Addr": peer.address or "?",
+        "Role": view.role or "-",
+        "Leader": view.raft_leader or ("no answer" if view.raft_error else "none"),
+        "Term": "-" if view.term is None else str(view.term),
+    }
+    if info is None:
+        return cells
+    oldest = info.earliest_message_ms
+    delivered = "getTransferredTps" if "getTransferredTps" in info.table else "getTransferedTps"  # before 5.0
+    return cells | {
+        "Version": info.version,
+        "Behind": str(end - (view.usable_position or 0)),
+        "InTPS(LOAD)": _rate_and_load(info, "putTps", "send"),
+        "OutTPS(LOAD)": _rate_and_load(info, delivered, "pull"),
+        "PCWait(ms)": f"{info.number('pageCacheLockTimeMills'):.0f}",  # how long the current append has held the lock
+        "Hour": "-" if oldest is None else f"{(time.time() - oldest / 1000) / 3600:.2f}",
+        "SPACE": "-" if info.disk_ratio is None else f"{info.disk_ratio:.4f}",
+        "Committed": str(view.position),
+    }
+
+
+def views(status: ClusterStatus) -> list[str]:
+    """The view of each NameServer, and a summary of each group."""
+    lines = []
+    for nameserver in status.nameservers:
+        if nameserver.error:
+            lines.append(f"NameServer {nameserver.address}: {nameserver.error}")
+            continue
+        for name, ids in nameserver.table.items():
+            shown = ", ".join(f"{number}={address}" for number, address in sorted(ids.items()))
+            lines.append(f"NameServer {nameserver.address}: {name} {shown}")
+        if not nameserver.table:
+            lines.append(f"NameServer {nameserver.address}: nothing is registered")
+    lines += status.stray_controllers.values()
+    if status.timing:
+        lines.append(f"timing: {explained(status.timing, status.mode)}")
+    addresses = [nameserver.address for nameserver in status.nameservers]
+    for group in status.groups:
+        if group.in_sync:
+            lines.append(f"{group.name}: in the SyncStateSet: {', '.join(group.in_sync)}")
+        lines.append(group.summary)
+        if group.behind:
+            lines.append(f"{group.name}: {refill_hint(group, group.behind, addresses)}")
+    return lines
+
+
+# ---- --watch ---------------------------------------------------------------------------------------------------------
+
+
+def watch_status(
+    ask: Callable[[], ClusterStatus],
+    *,
+    pause: Callable[[float], None] = time.sleep,
+    console: Console | None = None,
+    wide: bool = False,
+) -> int:
+    """Ask every second until Ctrl-C. The exit code is that of the last answer; Ctrl-C before the first one is raised.
+
+    On a terminal the table is drawn in place, with the last changes below it. A pipe or a file gets only the changes.
+    """
+    status: ClusterStatus | None = None
+    try:
+        with _shown(console, wide=wide) as picture:
+            while picture(status := ask()):
+                pause(EVERY_S)
+    except KeyboardInterrupt:
+        if status is None:
+            raise
+    return EXIT_OK if status is not None and status.healthy else EXIT_FAILED
+
+
+class Changes:
+    """The lines of each status that differ from the one before, with the time in UTC; ``last`` keeps some of them."""
+
+    def __init__(self) -> None:
+        self.last: deque[str] = deque(maxlen=10)
+        self._said: dict[str, object] = {}
+
+    def of(self, status: ClusterStatus) -> list[str]:
+        """The new lines of ``status``; every line of the first one.
+
+        The error of a dead peer's connection differs from second to second, and so do the bytes that a replica lacks.
+        They are not compared.
+        """
+        now: dict[str, tuple[object, str]] = {}
+        for group in status.groups:
+            absent = [text.partition(" (")[0] for text in group.absent]
+            now[group.name] = (group.raft_leader, group.disagreements, absent, set(group.behind)), group.summary
+        for server in status.nameservers:
+            if server.error:
+                now[server.address] = (), f"NameServer {server.address}: {server.error}"
+        new = [line for key, (what, line) in now.items() if key not in self._said or self._said[key] != what]
+        new += [f"NameServer {key} answers again" for key in self._said if key not in now]
+        self._said = {key: what for key, (what, _) in now.items()}
+        stamp = time.strftime("%H:%M:%SZ", time.gmtime())
+        stamped = [f"{stamp} {line}" for line in new]
+        self.last += stamped
+        return stamped
+
+
+@contextmanager
+def _shown(screen: Console | None, *, wide: bool) -> Iterator[Callable[[ClusterStatus], bool]]:
+    """A function that shows a status, and returns False if nobody reads it any more."""
+    from rich import console, live, text  # noqa: PLC0415 - costs 80 ms, and only --watch needs it
+
+    screen = screen or console.Console(highlight=False)
+    changes = Changes()
+    if not screen.is_terminal:
+        yield lambda status: not (new := changes.of(status)) or show(new)
+        return
+    with live.Live(console=screen, auto_refresh=False) as display:
+
+        def draw(status: ClusterStatus) -> bool:
+            changes.of(status)
+            now = time.strftime("%H:%M:%SZ now; Ctrl-C ends it", time.gmtime())
+            lines = [*table(status, width=screen.width, wide=wide), "", *views(status), "", now]
+            lines += reversed(changes.last)  # a low terminal cuts off the oldest ones
+            display.update(text.Text(printable("\n".join(lines))), refresh=True)
+            return True
+
+        yield draw

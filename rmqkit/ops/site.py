@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import json
 import subprocess
+import tempfile
 import time
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass, field
 from functools import cached_property
 from pathlib import Path
@@ -28,6 +29,7 @@ from rmqkit.cluster.backends.docker_command import (
     last_lines,
 )
 from rmqkit.cluster.cluster import Cluster
+from rmqkit.cluster.ownership import sigterm_as_exception
 from rmqkit.cluster.peers import Members, from_configs, from_spec, recognize
 from rmqkit.cluster.status import ClusterStatus, ask, ask_and_compare
 from rmqkit.errors import EngineError, ImageError, RequestTimeoutError, RmqkitError, UsageError
@@ -35,6 +37,7 @@ from rmqkit.ops.changes import Act, Change, Desired, compare
 from rmqkit.ops.deployment import Deployment, Environment, Plan
 from rmqkit.ops.doctor.model import parsed_peers
 from rmqkit.ops.host_files import COMPOSE_NAME, ENV_NAME, deployment_files, write_folder
+from rmqkit.resources import temp_prefix
 from rmqkit.spec.broker_conf import DATA_DIR
 from rmqkit.spec.layout import HA_OFFSET, VIP_OFFSET
 from rmqkit.spec.spec import ClusterSpec
@@ -257,6 +260,15 @@ class Site:
         result = engine.tried(*quiet, *_files(self.folder / host), *arguments, timeout_s=COMPOSES_WITHIN_S)
         if result.returncode != 0:
             raise compose_error(engine, f"could not {doing}", result.stderr)
+
+
+@contextmanager
+def open_site(
+    plan: Plan, *, engines: Sequence[str] | None, access: Access, folder: Path | None = None, force: bool = False
+) -> Iterator[Site]:
+    """Render a deployment into ``folder``, or into a temporary one. ``engines`` are ``HOST=ENGINE`` options."""
+    with sigterm_as_exception(), tempfile.TemporaryDirectory(prefix=temp_prefix()) as temporary:
+        yield Site.rendered(plan, folder or Path(temporary), engines=parse_engines(engines), force=force, access=access)
 
 
 def desired_of(folder: Path, host: str) -> tuple[Desired, ...]:

@@ -351,6 +351,11 @@ def speeds(matrix: Matrix) -> Table | None:
     return Table(["version", "sends a second", "range", "runs"], rows) if rows else None
 
 
+def tables(matrix: Matrix) -> list[Table]:
+    """Return all tables for which there is data, in the order of the page."""
+    return [table for table in (costs(matrix), phases(matrix), speeds(matrix)) if table is not None]
+
+
 def remarks(matrix: Matrix) -> Iterator[str]:
     """Return a sentence for each problem and for missing runs."""
     for cell in matrix.cells:

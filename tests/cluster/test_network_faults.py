@@ -18,7 +18,7 @@ from contextlib import suppress
 import pytest
 from audits import assert_nothing_lost, shortest_outage_s
 
-from rmqkit.cli.target import own_cluster
+from rmqkit.cli.clusters import own_cluster
 from rmqkit.client.outcomes import Receipt
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.backends.docker import ROLE_SIDECAR
@@ -199,7 +199,7 @@ def test_rules_of_others_stay_as_they_are(healthy_cluster: Cluster) -> None:
 
 KILLED = """
 import os, signal, sys
-from rmqkit.cli.target import own_cluster
+from rmqkit.cli.clusters import own_cluster
 from rmqkit.faults import CutNameServer
 from rmqkit.settings import Settings
 with own_cluster(sys.argv[1], Settings(timeout_s=60)) as cluster:

@@ -6,11 +6,11 @@ from pathlib import Path
 
 import pytest
 
-from rmqkit.cli import recording
+from rmqkit.cli import results
 
 
 @pytest.fixture(autouse=True)
 def runs(tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.MonkeyPatch) -> Path:
     folder = tmp_path_factory.mktemp("kept") / "rmqkit-runs"
-    monkeypatch.setattr(recording, "RUNS", folder)
+    monkeypatch.setattr(results, "RUNS", folder)
     return folder

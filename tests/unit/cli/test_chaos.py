@@ -86,7 +86,7 @@ def chaos(monkeypatch: pytest.MonkeyPatch) -> Chaos:
 
     monkeypatch.setattr("rmqkit.scenario.chaos", scenario)
     monkeypatch.setattr("rmqkit.cli.runs.new_cluster", up)
-    monkeypatch.setattr("rmqkit.cli.recording.collecting_artifacts", lambda *_, **__: nullcontext())
+    monkeypatch.setattr("rmqkit.cli.results.collecting_artifacts", lambda *_, **__: nullcontext())
     return scenario
 
 

@@ -117,7 +117,7 @@ def drill(monkeypatch: pytest.MonkeyPatch) -> Drill:
 
     monkeypatch.setattr("rmqkit.scenario.chaos", scenario)
     monkeypatch.setattr("rmqkit.cli.runs.new_cluster", up)
-    monkeypatch.setattr("rmqkit.cli.recording.collecting_artifacts", lambda *_, **__: nullcontext())
+    monkeypatch.setattr("rmqkit.cli.results.collecting_artifacts", lambda *_, **__: nullcontext())
     return scenario
 
 

@@ -177,7 +177,7 @@ def test_a_report_holds_the_summary_the_history_and_a_page(
     assert kept["produced"] == told["produced"]
     assert (folder / "index.html").stat().st_size > 1000
     (note,) = kept["notes"]
-    assert note.startswith("the cluster could not be attached to, so nothing of its status is kept: "), "it has no Raft"
+    assert note.startswith("cannot attach to the cluster, so its status is not recorded: "), "it has no Raft"
     assert {send.message_id for send in load_report(folder).saved.history.sends()} == set(cluster.ids)
     code, _, err = ran("produce", "--namesrv", cluster.address, "--count", "30", "--report", str(folder))
     assert code == EXIT_USAGE

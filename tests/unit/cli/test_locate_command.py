@@ -15,6 +15,7 @@ import pytest
 from rmqkit import cli
 from rmqkit.artifacts.locate import LocationReport, LogPlace, ReplicaView, classify
 from rmqkit.checks import Thresholds, lost_ids
+from rmqkit.cli import clusters
 from rmqkit.cli import saved_runs as command
 from rmqkit.cli.output import EXIT_FAILED, EXIT_USAGE, exit_code
 from rmqkit.cluster.peers import from_spec
@@ -69,7 +70,7 @@ def search(monkeypatch: pytest.MonkeyPatch) -> Search:
         yield found.cluster
 
     monkeypatch.setattr(command, "locate_messages", found)
-    monkeypatch.setattr(command, "own_cluster", there)
+    monkeypatch.setattr(clusters, "own_cluster", there)
     monkeypatch.setattr(command.Cluster, "attach", there)
     monkeypatch.delenv("RMQKIT_NAMESRV", raising=False)
     return found
@@ -187,7 +188,7 @@ def test_for_a_removed_cluster_the_recorded_locations_are_shown(
     ids = list(lost_ids(load_history(LOST)))
     found = LocationReport(tuple(classify(each, VIEWS["lost"]) for each in ids[:-1]), left_out=1)
     theirs = drill(tmp_path / "theirs", LOST, needs=Thresholds(), run="rmqkit-7-gone", lost=found)
-    monkeypatch.setattr(command, "own_cluster", gone(error))
+    monkeypatch.setattr(clusters, "own_cluster", gone(error))
     code, out, err = ran("--history", str(theirs))
     assert (code, out) == (EXIT_FAILED, f"{found}\n")
     assert "cluster rmqkit-7-gone is not running any more; this is what the run itself found out" in err

@@ -14,7 +14,7 @@ from rmqkit import cli
 from rmqkit.artifacts.locate import LocationReport, ReplicaView, SendInfo, classify
 from rmqkit.checks import Thresholds, judge
 from rmqkit.cli.output import EXIT_MACHINE
-from rmqkit.cli.recording import RunReport
+from rmqkit.cli.results import RunReport
 from rmqkit.cluster.peers import Peer
 from rmqkit.errors import ClusterError, EngineError
 from rmqkit.faults import Injection, Kill, Schedule, Step

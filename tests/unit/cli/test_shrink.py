@@ -15,7 +15,7 @@ import pytest
 
 from rmqkit import cli
 from rmqkit.checks import Thresholds, Verdict, judge
-from rmqkit.cli import recording
+from rmqkit.cli import results
 from rmqkit.cli.output import EXIT_INCONCLUSIVE, EXIT_INTERRUPTED, EXIT_OK, EXIT_USAGE
 from rmqkit.cli.shrink import Shrinker, Steps
 from rmqkit.cluster.peers import from_spec
@@ -132,14 +132,14 @@ def fake(monkeypatch: pytest.MonkeyPatch) -> Runs:
 
     monkeypatch.setattr("rmqkit.scenario.chaos", scenario)
     monkeypatch.setattr("rmqkit.cli.runs.new_cluster", up)
-    monkeypatch.setattr("rmqkit.cli.recording.collecting_artifacts", lambda *_, **__: nullcontext())
+    monkeypatch.setattr("rmqkit.cli.results.collecting_artifacts", lambda *_, **__: nullcontext())
     monkeypatch.setattr("rmqkit.cli.runs._say_what_differs", lambda *_: None)
     return scenario
 
 
 def kept(number: int) -> Path:
     """The folder of a run that did not pass."""
-    (folder,) = recording.RUNS.glob(f"*-run-{number}")
+    (folder,) = results.RUNS.glob(f"*-run-{number}")
     return folder
 
 

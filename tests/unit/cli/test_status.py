@@ -7,14 +7,14 @@ import json
 import sys
 import tarfile
 from pathlib import Path
-from types import SimpleNamespace
+from unittest.mock import MagicMock
 
 import pytest
 
 from rmqkit.cli import main
 from rmqkit.cli import status as command
 from rmqkit.cli.output import EXIT_OK
-from rmqkit.cli.target import RunningCluster
+from rmqkit.cli.status import RunningCluster
 from rmqkit.cluster.backends import process
 from rmqkit.cluster.build import BUILD_INFO_PATH
 from rmqkit.cluster.status import ask
@@ -32,9 +32,8 @@ BUILD = "4.9.8: RocketMQ 4.9.8 from release"
 def running_cluster(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     """A healthy group, and a `docker` that copies the notes out of one broker."""
     group = ScriptedGroup()
-    run = SimpleNamespace(
-        spec_json=ClusterSpec.pod(base_port=20000, name="t").to_json(), container="the-broker", folder=None
-    )
+    spec_json = ClusterSpec.pod(base_port=20000, name="t").to_json()
+    run = RunningCluster("t", "4.9.8", spec_json, "", True, lambda: command._container_build("the-broker"))
     monkeypatch.setattr(command, "choose_run", lambda _name: run)
     monkeypatch.setattr(command, "from_spec", lambda _spec: MEMBERS)
     monkeypatch.setattr(command, "discover", lambda *_: MEMBERS)
@@ -62,7 +61,9 @@ def test_status_shows_the_build_of_its_own_clusters(
 
 
 def test_the_build_of_a_cluster_that_has_just_ended_is_unknown(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    record = SimpleNamespace(distribution=str(tmp_path / "gone"), java_version="8")
-    monkeypatch.setattr(process.RunRecord, "read", lambda _: record)
-    run = RunningCluster("r", "", "4.9.8", "", "", kept=True, folder=tmp_path)
-    assert command._build_of(run) == ""
+    record = MagicMock(distribution=str(tmp_path / "gone"), java_version="8")
+    monkeypatch.setattr(process, "process_runs", lambda _cache: [(tmp_path, record)])
+    monkeypatch.setattr(process, "supervisor_answers", lambda _folder: True)
+    monkeypatch.setenv("RMQKIT_BACKEND", "process")
+    (cluster,) = command.running_clusters()
+    assert cluster.read_build() == ""

@@ -15,7 +15,7 @@ from rich.console import Console
 from rmqkit.cli import main
 from rmqkit.cli import status as command
 from rmqkit.cli.output import EXIT_FAILED, EXIT_OK
-from rmqkit.cli.status_screen import show_status, watch_status
+from rmqkit.cli.status import show_status, watch_status
 from rmqkit.cluster.status import ClusterStatus, ask
 
 sys.path.append(str(Path(__file__).parents[1] / "cluster"))
@@ -82,9 +82,10 @@ def scripted(monkeypatch: pytest.MonkeyPatch) -> Callable[..., Script]:
 
     def use(*steps: Step) -> Script:
         script = Script(*steps)
-        monkeypatch.setattr(command, "_target", lambda *_: (command.StatusTarget(MEMBERS, [NAMESRV]), None))
+        monkeypatch.setenv("RMQKIT_NAMESRV", NAMESRV)
+        monkeypatch.setattr(command, "discover", lambda *_: MEMBERS)
         monkeypatch.setattr(command, "ask", script.ask)
-        monkeypatch.setattr("rmqkit.cli.status_screen.time.sleep", lambda _: None)
+        monkeypatch.setattr("rmqkit.cli.status.time.sleep", lambda _: None)
         monkeypatch.setattr(watch_status, "__kwdefaults__", {"pause": script.pause, "console": None})
         return script
 

@@ -21,7 +21,7 @@ from rmqkit.ops import kubernetes
 from rmqkit.ops.changes import Standing, UpgradePlan, way_back
 from rmqkit.ops.deployment import Environment, Plan, load_deployment, read_deployment, read_text
 from rmqkit.ops.diagnosis import Diagnosis, examine_paths, local_facts, network_facts
-from rmqkit.ops.doctor.model import About, Finding, Severity
+from rmqkit.ops.doctor.model import Finding, Rule, Severity
 from rmqkit.ops.host_files import deployment_files, write_folder
 from rmqkit.ops.rollout import WITHIN_S, Deployed, Options
 from rmqkit.ops.rollout import deploy as roll_out
@@ -99,7 +99,7 @@ def doctor(
     if as_json:
         show_json(_diagnosis(seen))
     else:
-        lines = [line for about, places in _grouped(seen) for line in _lines(about, places)]
+        lines = [line for rule, places in _grouped(seen) for line in _lines(rule, places)]
         if lines:
             show_text(lines)
         say(_summary(seen))
@@ -108,30 +108,30 @@ def doctor(
     return EXIT_OK if seen.healthy else EXIT_USAGE
 
 
-def _grouped(seen: Diagnosis) -> list[tuple[About, list[Finding]]]:
+def _grouped(seen: Diagnosis) -> list[tuple[Rule, list[Finding]]]:
     """The findings of each kind together, so that its explanation is printed once."""
     found: dict[str, list[Finding]] = {}
     for finding in (*seen.findings, *seen.advice):
-        found.setdefault(finding.about.name, []).append(finding)
-    return [(findings[0].about, findings) for findings in found.values()]
+        found.setdefault(finding.rule.name, []).append(finding)
+    return [(findings[0].rule, findings) for findings in found.values()]
 
 
-def _lines(about: About, places: Sequence[Finding]) -> list[str]:
+def _lines(rule: Rule, places: Sequence[Finding]) -> list[str]:
     """Describe a finding with all places of an error, or the first ones of anything else."""
-    shown = places if about.severity is Severity.ERROR or len(places) <= MOST_PLACES + 1 else places[:MOST_PLACES]
+    shown = places if rule.severity is Severity.ERROR or len(places) <= MOST_PLACES + 1 else places[:MOST_PLACES]
     more = [f"    and {len(places) - len(shown)} more places"] if len(shown) < len(places) else []
     return [
-        f"{about.severity}: {about.name}: {about.what}",
+        f"{rule.severity}: {rule.name}: {rule.what}",
         *(f"    {finding.where}: {finding.seen}" for finding in shown),
         *more,
-        f"    why: {about.why}",
-        f"    fix: {about.fix}",
+        f"    why: {rule.why}",
+        f"    fix: {rule.fix}",
         "",
     ]
 
 
 def _summary(seen: Diagnosis) -> str:
-    found = Counter(finding.about.severity for finding in seen.findings)
+    found = Counter(finding.rule.severity for finding in seen.findings)
     counts = [_many(found[Severity.ERROR], "error"), _many(found[Severity.WARNING], "warning")]
     if unchecked := found[Severity.UNCHECKED]:
         counts.append(f"{unchecked} not checked")
@@ -148,9 +148,9 @@ def _many(count: int, what: str) -> str:
 
 def _diagnosis(seen: Diagnosis) -> dict[str, object]:
     def plain(findings: Sequence[Finding]) -> list[dict[str, str]]:
-        about = ("name", "severity", "what", "why", "fix")
+        names = ("name", "severity", "what", "why", "fix")
         return [
-            {"where": finding.where, "seen": finding.seen, **{name: getattr(finding.about, name) for name in about}}
+            {"where": finding.where, "seen": finding.seen, **{name: getattr(finding.rule, name) for name in names}}
             for finding in findings
         ]
 

@@ -20,10 +20,10 @@ from rmqkit.client.broker import BrokerClient
 from rmqkit.cluster.backends.docker_command import DockerCommand, EngineFacts, last_lines
 from rmqkit.errors import MachineError, RmqkitError, UsageError
 from rmqkit.ops.deployment import LARGEST_BYTES, read_text, read_with_encoding
-from rmqkit.ops.doctor.containers import BROKER_KEYS, CONTROLLER_KEYS
-from rmqkit.ops.doctor.files import Document, FileKind, build_case, diagnose
-from rmqkit.ops.doctor.machine import whole
+from rmqkit.ops.doctor import Document, FileKind, build_snapshot, diagnose
+from rmqkit.ops.doctor.machine import parse_int
 from rmqkit.ops.doctor.model import Finding, MachineFacts, Member, NetworkFacts, Severity, StoreFacts
+from rmqkit.ops.doctor.parsers import BROKER_KEYS, CONTROLLER_KEYS
 from rmqkit.spec.security import AclFile
 from rmqkit.transport.connect import OPEN, Access, parse_address
 from rmqkit.transport.pool import ChannelPool
@@ -179,7 +179,7 @@ class Diagnosis:
 
     def has(self, severity: Severity) -> bool:
         """Whether there is a finding of this severity."""
-        return any(finding.about.severity is severity for finding in self.findings)
+        return any(finding.rule.severity is severity for finding in self.findings)
 
     @property
     def healthy(self) -> bool:
@@ -217,26 +217,26 @@ def examine_paths(
                 mounted[path] = _document(Path(path), FileKind.BROKER)
         return mounted.get(path)
 
-    case = build_case(documents, version=version, open_file=open_file)
+    snapshot = build_snapshot(documents, version=version, open_file=open_file)
     if machine is not None:
-        facts = machine(case.members)
-        here = members_of_this_machine(case.members, host=host, addresses=facts.addresses)
-        if not here and case.members:
-            known = ", ".join(sorted({member.host or member.address or "?" for member in case.members}))
+        facts = machine(snapshot.members)
+        here = members_of_this_machine(snapshot.members, host=host, addresses=facts.addresses)
+        if not here and snapshot.members:
+            known = ", ".join(sorted({member.host or member.address or "?" for member in snapshot.members}))
             raise UsageError(
                 "none of these brokers is meant for this machine" if host is None else f"no broker is on host {host!r}",
                 hint=f"say which host this is with --host; the files know {known}",
             )
-        case = replace(case, machine=facts, here=[member for member in here if not member.container])
+        snapshot = replace(snapshot, machine=facts, here=[member for member in here if not member.container])
     if network is not None:
-        case = replace(case, network=network([member for member in case.members if not member.container]))
-    found = diagnose(case)
+        snapshot = replace(snapshot, network=network([member for member in snapshot.members if not member.container]))
+    found = diagnose(snapshot)
     return Diagnosis(
-        tuple(finding for finding in found if finding.about.severity is not Severity.ADVICE),
+        tuple(finding for finding in found if finding.rule.severity is not Severity.ADVICE),
         (*(document.path for document in documents), *mounted),
-        _count(case.members),
-        _count(case.servers),
-        tuple(finding for finding in found if finding.about.severity is Severity.ADVICE),
+        _count(snapshot.members),
+        _count(snapshot.servers),
+        tuple(finding for finding in found if finding.rule.severity is Severity.ADVICE),
     )
 
 
@@ -389,13 +389,14 @@ def engine_facts(
     stores = {member.store.value for member in members if member.store}
     places = {store: store if store.startswith("/") else f"{facts.root}/volumes" for store in stores}
     files = max(
-        (whole(member.process["@nofile"].value) or 0 for member in members if "@nofile" in member.process), default=0
+        (parse_int(member.process["@nofile"].value) or 0 for member in members if "@nofile" in member.process),
+        default=0,
     )
     text = _looked(engine, sorted(set(places.values())), image=image, files=files)
     parts = (part.partition("\n") for part in re.split("^== ", text, flags=re.MULTILINE)[1:])
     sections = {name: body for name, _, body in parts}
     found = _proc_facts(lambda name: sections.get(name, ""))
-    limit = whole(sections["nofile"].strip()) or 2**31 - 1  # or "unlimited"
+    limit = parse_int(sections["nofile"].strip()) or 2**31 - 1  # or "unlimited"
     sizes = {store: sections.get(place, "").split() for store, place in places.items()}
     return MachineFacts(
         name=engine.host,

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Final
 
 from rmqkit.client.broker import Capabilities
-from rmqkit.cluster.backends.docker_command import Container, DockerCommand, last_lines
+from rmqkit.cluster.backends.docker_command import Container, DockerCommand, Process, last_lines
 from rmqkit.cluster.peers import Members, Peer, from_spec
 from rmqkit.cluster.readiness import FIGURES_WITHIN_S, start_copying, wait_ready
 from rmqkit.cluster.replication import Replication
@@ -39,8 +39,8 @@ from rmqkit.errors import (
 from rmqkit.ops.changes import Act, Batch, Change, Standing, batches, compare, refusals
 from rmqkit.ops.deployment import Environment, read_text
 from rmqkit.ops.diagnosis import engine_facts
-from rmqkit.ops.doctor.files import Document, FileKind, build_case, diagnose
-from rmqkit.ops.doctor.model import ConfigSnapshot, Finding, MachineFacts, NetworkFacts, Severity
+from rmqkit.ops.doctor import Document, FileKind, build_snapshot, diagnose
+from rmqkit.ops.doctor.model import ConfigSnapshot, Finding, MachineFacts, NetworkFacts, Severity, parse_peers
 from rmqkit.ops.site import (
     HostView,
     Site,
@@ -49,12 +49,12 @@ from rmqkit.ops.site import (
     members_of,
     nameservers_of,
     plan_shipment,
-    ports_of,
     pull,
     raft_addresses,
     ship,
     survey,
 )
+from rmqkit.spec.layout import HA_OFFSET, VIP_OFFSET
 from rmqkit.transport.pool import ChannelPool, Requester
 from rmqkit.waiting import Pending, wait_until
 
@@ -559,7 +559,7 @@ def hand_over(
 
 
 def examine_hosts(
-    site: Site, case: ConfigSnapshot, views: Sequence[HostView], changes: Sequence[Change], *, where: str
+    site: Site, snapshot: ConfigSnapshot, views: Sequence[HostView], changes: Sequence[Change], *, where: str
 ) -> list[str]:
     """Return the doctor's warnings about the hosts, without those that the specification alone causes.
 
@@ -567,7 +567,7 @@ def examine_hosts(
     error; both name the host.
     """
     by_host = {view.engine.host: view for view in views}
-    members = {host: [member for member in case.members if member.host == host] for host in site.engines}
+    members = {host: [member for member in snapshot.members if member.host == host] for host in site.engines}
 
     def look(engine: DockerCommand) -> MachineFacts:
         view = by_host[engine.host]
@@ -583,12 +583,26 @@ def examine_hosts(
         for _, peer in site.plan.brokers_on(host)
         if (facts := by_host[host.name].facts) is not None
     }
-    known = {(finding.about.name, finding.where, finding.seen) for finding in diagnose(case)}
+    known = {(finding.rule.name, finding.where, finding.seen) for finding in diagnose(snapshot)}
     found: dict[tuple[str, str, str], Finding] = {}
     for name, machine in machines.items():
-        there = replace(case, machine=machine, here=members[name], network=NetworkFacts(clock_offsets=offsets))
-        found |= {(finding.about.name, finding.where, finding.seen): finding for finding in diagnose(there)}
+        there = replace(snapshot, machine=machine, here=members[name], network=NetworkFacts(clock_offsets=offsets))
+        found |= {(finding.rule.name, finding.where, finding.seen): finding for finding in diagnose(there)}
     return _warnings([found[key] for key in found if key not in known], where=f"{where} on its hosts")
+
+
+def ports_of(process: Process) -> set[int]:
+    """Return the ports that a process opens, according to its configuration."""
+    config = process.config
+    listen = int(config.get("listenPort") or 0)
+    found = {listen}
+    for raft in ("dLeger", "controllerDLeger"):
+        peers = parse_peers(config.get(f"{raft}Peers", "")) or ()
+        found |= {peer.port for peer in peers if peer.id == config.get(f"{raft}SelfId")}
+    if process.group:
+        # Without Raft, followers copy messages from their master's HA port.
+        found |= {listen - VIP_OFFSET, *(() if len(found) > 1 else (listen + HA_OFFSET,))}
+    return found
 
 
 def _check_ports(machines: Mapping[str, MachineFacts], changes: Sequence[Change]) -> None:
@@ -610,10 +624,10 @@ def _check_ports(machines: Mapping[str, MachineFacts], changes: Sequence[Change]
 
 def _warnings(findings: Sequence[Finding], *, where: str) -> list[str]:
     """Return the warnings as lines. Raises UsageError if there is an error."""
-    errors = [finding for finding in findings if finding.about.severity is Severity.ERROR]
+    errors = [finding for finding in findings if finding.rule.severity is Severity.ERROR]
     if errors:
         lines = [
-            (f"{finding.about.name}: {finding.about.what}: {finding.where}: {finding.seen}. Fix: {finding.about.fix}")
+            (f"{finding.rule.name}: {finding.rule.what}: {finding.where}: {finding.seen}. Fix: {finding.rule.fix}")
             for finding in errors[:8]
         ]
         if len(errors) > len(lines):
@@ -625,8 +639,8 @@ def _warnings(findings: Sequence[Finding], *, where: str) -> list[str]:
         )
     seen: dict[str, list[str]] = {}
     for finding in findings:
-        if finding.about.severity is not Severity.ADVICE:
-            seen.setdefault(finding.about.name, []).append(finding.seen)
+        if finding.rule.severity is not Severity.ADVICE:
+            seen.setdefault(finding.rule.name, []).append(finding.seen)
     return [f"doctor warns: {name}: {'; '.join(dict.fromkeys(places))}" for name, places in seen.items()]
 
 
@@ -685,8 +699,8 @@ def deploy(
     Raises UsageError (errors of the doctor, refused changes), EngineError, ImageError, PortInUseError or ComposeError,
     all naming the host, or NotReadyError with the view of each peer.
     """
-    case = build_case([Document(str(spec), FileKind.SPEC, read_text(spec) if text is None else text)])
-    for line in _warnings(diagnose(case), where=str(spec)):
+    snapshot = build_snapshot([Document(str(spec), FileKind.SPEC, read_text(spec) if text is None else text)])
+    for line in _warnings(diagnose(snapshot), where=str(spec)):
         on_step(line)
     seen = survey(site).reached()
     on_step(f"{len(seen.views)} engines answer: " + ", ".join(view.engine.host for view in seen.views))
@@ -717,7 +731,7 @@ def deploy(
             return Deployed(changes, shipped, None, left)
         if shipment is not None:
             ship(shipment, on_step=on_step)
-        for line in examine_hosts(site, case, seen.views, changes, where=str(spec)):
+        for line in examine_hosts(site, snapshot, seen.views, changes, where=str(spec)):
             on_step(line)
         return Deployed(changes, shipped, _roll_out(watch, back=back), left)
 

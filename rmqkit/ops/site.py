@@ -23,7 +23,6 @@ from rmqkit.cluster.backends.docker_command import (
     DockerCommand,
     EngineFacts,
     Image,
-    Process,
     compose_error,
     docker_environment,
     last_lines,
@@ -35,11 +34,9 @@ from rmqkit.cluster.status import ClusterStatus, ask, ask_and_compare
 from rmqkit.errors import EngineError, ImageError, RequestTimeoutError, RmqkitError, UsageError
 from rmqkit.ops.changes import Act, Change, Desired, compare
 from rmqkit.ops.deployment import Deployment, Environment, Plan
-from rmqkit.ops.doctor.model import parsed_peers
 from rmqkit.ops.host_files import COMPOSE_NAME, ENV_NAME, deployment_files, write_folder
 from rmqkit.resources import temp_prefix
 from rmqkit.spec.broker_conf import DATA_DIR
-from rmqkit.spec.layout import HA_OFFSET, VIP_OFFSET
 from rmqkit.spec.spec import ClusterSpec
 from rmqkit.transport.connect import OPEN, Access
 from rmqkit.transport.pool import ChannelPool, Requester
@@ -401,20 +398,6 @@ def nameservers_of(present: Sequence[Container]) -> list[str]:
     """
     known = [each.config.get("namesrvAddr", "").split(";") for each in present if each.group]
     return [address for address in known[0] if address and all(address in each for each in known)] if known else []
-
-
-def ports_of(process: Process) -> set[int]:
-    """Return the ports that a process opens, according to its configuration."""
-    config = process.config
-    listen = int(config.get("listenPort") or 0)
-    found = {listen}
-    for raft in ("dLeger", "controllerDLeger"):
-        peers = parsed_peers(config.get(f"{raft}Peers", "")) or ()
-        found |= {peer.port for peer in peers if peer.id == config.get(f"{raft}SelfId")}
-    if process.group:
-        # Without Raft, followers copy messages from their master's HA port.
-        found |= {listen - VIP_OFFSET, *(() if len(found) > 1 else (listen + HA_OFFSET,))}
-    return found
 
 
 @dataclass(frozen=True, slots=True)

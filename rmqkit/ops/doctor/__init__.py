@@ -1,1 +1,361 @@
-"""Check configuration files, machines and networks, and suggest fixes."""
+"""The doctor: combine configuration files into one snapshot, and run all checks on it. // It does no I/O:
+:mod:`rmqkit.ops.diagnosis` reads the files and examines the machine.
+"""
+
+from __future__ import annotations
+
+import posixpath
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from enum import StrEnum
+from functools import partial
+from pathlib import PurePath
+from typing import Final
+
+from rmqkit.ops.deployment import Environment, Plan, parse_deployment
+from rmqkit.ops.doctor import keys, machine, peers
+from rmqkit.ops.doctor.model import (
+    CONF_VIEW,
+    NAMESERVER,
+    ConfigSnapshot,
+    Container,
+    Finding,
+    HostSize,
+    Member,
+    Note,
+    Rule,
+    Rules,
+    Severity,
+)
+from rmqkit.ops.doctor.parsers import (
+    EnvFile,
+    Open,
+    Services,
+    controllers_in,
+    is_template,
+    read_compose,
+    read_env,
+    read_manifests,
+    read_properties,
+)
+from rmqkit.ops.host_files import host_env
+from rmqkit.resources import stock_compose_file
+from rmqkit.spec.compose import compose_file
+from rmqkit.spec.security import SECRET_NAME, Account, AclFile
+
+rules: Final = Rules()
+rules.error(
+    "spec-invalid",
+    what="a mistake in cluster.yaml",
+    why="no files can be rendered from it, and an unknown key would have no effect",
+    fix="fix the line; docs/production.md describes every key",
+)
+rules.error(
+    "unreadable",
+    what="a file that cannot be understood",
+    why="Compose and RocketMQ would reject it or misread it",
+    fix="fix the line",
+)
+rules.unchecked(
+    "broker-not-read",
+    what="a broker whose configuration is not in the files",
+    why="it is in the image, in a template, or in a file that was not passed",
+    fix="pass every file that the container mounts; render templates first, and write the result of scripts to a file",
+)
+rules.unchecked(
+    "no-brokers",
+    what="the files describe no broker",
+    why="there was nothing to check",
+    fix="pass the broker.conf files, or the Compose file or Kubernetes manifest that runs the brokers",
+)
+rules.warning(
+    "mounted-file-unused",
+    what="a container mounts a broker.conf that the broker does not read",
+    why="mqbroker only reads the file of -c. All settings in the other one, such as brokerIP1, have no effect",
+    fix="start the broker with `mqbroker -c FILE`, where FILE is the path at which the file is mounted",
+)
+rules.error(
+    "prints-and-exits",
+    what="mqbroker with -p or -m",
+    why="these options print the configuration. The broker then exits instead of starting (BrokerStartup)",
+    fix="remove the option, and put settings such as brokerIP1 into the file of -c",
+)
+
+RULES: Final[Mapping[str, Rule]] = {**rules, **peers.rules, **keys.rules, **machine.rules}
+"""Every finding by name."""
+
+
+def diagnose(snapshot: ConfigSnapshot) -> list[Finding]:
+    """Run all checks. Errors come first and warnings last; duplicates are removed."""
+    found = []
+    for rule in RULES.values():
+        seen = [(note.where, note.seen) for note in snapshot.notes if note.finding == rule.name]
+        seen += (each for check in rule.checks for each in check(snapshot))
+        found += [Finding(rule, where, what) for where, what in dict.fromkeys(seen)]
+    return sorted(found, key=lambda finding: list(Severity).index(finding.rule.severity))
+
+
+class FileKind(StrEnum):
+    """The kind of a file."""
+
+    BROKER = "broker.conf"
+    NAMESERVER = "namesrv.conf"
+    CONTROLLER = "controller.conf"
+    ENV = ".env"
+    COMPOSE = "Compose file"
+    MANIFEST = "Kubernetes manifest"
+    SPEC = "specification"
+    SECRET = "file with secrets"  # noqa: S105 - a kind of file
+
+
+@dataclass(frozen=True, slots=True)
+class Document:
+    """One file. ``host`` is the machine to which its folder belongs; ``beside`` are the names in that folder."""
+
+    path: str
+    kind: FileKind
+    text: str
+    host: str | None = None
+    beside: tuple[str, ...] = ()
+    readable_by_all: bool = False
+    encoding: str = "utf-8"
+    acl: AclFile | None = None
+    """The content of a plain_acl.yml."""
+
+
+OpenDocument = Callable[[str], Document | None]
+
+
+def build_snapshot(
+    documents: Sequence[Document], *, version: str | None = None, open_file: OpenDocument = lambda _: None
+) -> ConfigSnapshot:
+    """Read all ``documents`` into the input of the checks.
+
+    ``version`` is what the brokers run. It overrides the label in a Compose file, but not the version in a
+    specification. ``open_file`` reads a file that a container mounts and that is not one of ``documents``.
+    """
+    snapshot = ConfigSnapshot(notes=list(_secrets(documents)))
+    mounted: dict[str, Document] = {}
+    files = {posixpath.normpath(each.path): each for each in documents if each.kind is FileKind.BROKER}
+
+    def mount(path: str) -> str | None:
+        document = files.get(path) or open_file(path)
+        if document is None:
+            return None
+        mounted[path] = document
+        return document.text
+
+    off = False
+    for services in _containers(documents, version, snapshot.notes, mount):
+        snapshot.add(services)
+        off |= bool(services.off)
+    # A container whose file is missing may run a copy of one that is here. Then ports and stores are its own.
+    contained = any(note.finding == "broker-not-read" for note in snapshot.notes)
+    others = [each for each in documents if posixpath.normpath(each.path) not in mounted]
+    for document in others:
+        snapshot.add(_read(document, version, contained=contained))
+    for document in (*others, *mounted.values()):
+        if why := _WRONG_ENCODING.get((document.encoding, document.kind)):
+            snapshot.notes.append(Note("unreadable", f"{document.path}:1", why))
+    snapshot.notes += _acl(documents, snapshot.members)
+    explained = off or not _WHY_NO_BROKER.isdisjoint(note.finding for note in snapshot.notes)
+    if not snapshot.members and not snapshot.controllers and not explained:
+        seen = f"{len(snapshot.servers)} NameServers, no broker"
+        snapshot.notes.append(Note("no-brokers", f"{documents[0].path}:1", seen))
+    return snapshot
+
+
+_WRONG_ENCODING: Final = {
+    ("utf-16", FileKind.BROKER): "encoded as UTF-16; Java reads Latin-1, and finds none of these keys",
+    ("latin-1", FileKind.COMPOSE): "not encoded as UTF-8, which Compose needs",
+    ("latin-1", FileKind.MANIFEST): "not encoded as UTF-8, which Kubernetes needs",
+}
+_WHY_NO_BROKER: Final = frozenset(
+    ("spec-invalid", "unreadable", "broker-not-read", "controller-not-read", "nothing-runs", "prints-and-exits")
+)
+
+
+def _read(document: Document, version: str | None, *, contained: bool) -> ConfigSnapshot:
+    """Read a specification, or the file of a broker, a NameServer or a controller.
+
+    ``contained`` brokers share nothing with others.
+    """
+    path = document.path
+    if document.kind is FileKind.SPEC:
+        return _spec(document)
+    if document.kind not in (FileKind.BROKER, FileKind.NAMESERVER, FileKind.CONTROLLER):
+        return ConfigSnapshot()
+    if is_template(document.text):
+        return ConfigSnapshot(notes=[Note("broker-not-read", f"{path}:1", "a template")])
+    settings, notes = read_properties(document.text, path)
+    if document.kind is not FileKind.BROKER:
+        process = Member(path, path, CONF_VIEW, settings, host=document.host, version=version, raft=NAMESERVER)
+        # `mqcontroller -c namesrv.conf` is possible, too.
+        alone = document.kind is FileKind.CONTROLLER
+        used = "controllerDLegerPeers" in settings and "enableControllerInNamesrv" not in settings
+        controllers = controllers_in(process, notes, alone=alone or used)
+        return ConfigSnapshot(servers=[] if alone else [process], notes=notes, controllers=controllers)
+    container = Container("", path) if contained else None
+    member = Member(path, path, CONF_VIEW, settings, {}, document.host, version, container, files=document.beside)
+    return ConfigSnapshot([member], notes=notes)
+
+
+def _containers(
+    documents: Sequence[Document], version: str | None, notes: list[Note], open_file: Open
+) -> Iterator[Services]:
+    """Read the Kubernetes manifests, and the Compose files with the `.env` in their folder.
+
+    A `.env` with variables of rmqkit and no Compose file belongs to rmqkit's own Compose file.
+    """
+    composes = [document for document in documents if document.kind is FileKind.COMPOSE]
+    found: list[tuple[EnvFile, Services]] = []
+    with_env = set()
+    for document in documents:
+        host = document.host or "this host"
+        if document.kind is not FileKind.ENV:
+            continue
+        env = read_env(document.text, document.path)
+        notes += env.notes
+        beside = [(each.text, each.path) for each in composes if _folder(each.path) == _folder(document.path)]
+        with_env |= {path for _, path in beside}
+        if not beside and "RMQ_" in document.text:
+            beside = [(stock_compose_file(), "docker-compose.dledger.yml")]
+        for text, source in beside:
+            services = read_compose(text, source=source, env=env, host=host, version=version, open_file=open_file)
+            if services.off and not services.members and not services.servers:
+                notes.append(Note("nothing-runs", f"{document.path}:1", "every process is switched off"))
+            found.append((env, services))
+            yield services
+    manifests = {document.path: document.text for document in documents if document.kind is FileKind.MANIFEST}
+    if manifests:
+        yield read_manifests(manifests, version=version)
+    for document in composes:
+        if document.path not in with_env:
+            none, host = EnvFile(document.path, {}), document.host or "this host"
+            yield read_compose(
+                document.text, source=document.path, env=none, host=host, version=version, open_file=open_file
+            )
+    if len(found) > 1:
+        notes += _switches(found)
+
+
+def _switches(found: Sequence[tuple[EnvFile, Services]]) -> Iterator[Note]:
+    """Report peers that run on no host, or on more than one."""
+    names = dict.fromkeys(name for _, services in found for name in services.switches)
+    for name in names:
+        running = [env for env, services in found if name in services.switches and name not in services.off]
+        variable = next(services.switches[name] for _, services in found if name in services.switches)
+        if not running:
+            env = found[0][0]
+            place = env.variables[variable].where if variable in env.variables else f"{env.source}:1"
+            yield Note("runs-nowhere", place, f"{variable} is 0 on all {len(found)} hosts")
+        for env in running[1:]:
+            place = env.variables[variable].where if variable in env.variables else f"{env.source}:1"
+            yield Note("runs-twice", place, f"{variable}=1, as in {running[0].source}")
+
+
+def _secrets(documents: Sequence[Document]) -> Iterator[Note]:
+    for document in documents:
+        if not document.readable_by_all:
+            continue
+        if document.kind is FileKind.SECRET:
+            yield Note("secret-readable", f"{document.path}:1", "readable by everyone")
+        elif document.kind is FileKind.ENV:
+            for name, setting in read_env(document.text, document.path).variables.items():
+                if SECRET_NAME.search(name) and setting.value:
+                    yield Note("secret-readable", setting.where, f"{name}, in a file readable by everyone")
+
+
+def _acl(documents: Sequence[Document], members: Sequence[Member]) -> Iterator[Note]:
+    """Compare each plain_acl.yml with the peers of its brokers' groups, and with the files of these peers."""
+    groups: dict[str, dict[str, Document]] = {}
+    for document in documents:
+        if document.acl is None:
+            continue
+        for member in members:
+            # It is beside the broker.conf or, for Docker, beside the `.env`.
+            if not member.flag("aclEnable") or _folder(document.path) != _folder(member.source):
+                continue
+            name = member.get("dLegerGroup") or member.get("brokerName")
+            groups.setdefault(name, {})[document.path] = document
+            if not member.flag("enableDLegerCommitLog"):
+                continue
+            group = [each for each in members if each.get("dLegerGroup") == name]
+            # Peers whose files are not among the documents are known only by their Raft addresses.
+            peers = {each.get("brokerIP1") for each in group} | {peer.host for peer in member.peers or ()}
+            missing = document.acl.unlisted(sorted(peers - {"", member.get("brokerIP1")}))
+            if missing:
+                yield Note("acl-peers-unlisted", f"{document.path}:1", f"{', '.join(missing)} not listed")
+    for files in groups.values():
+        yield from _accounts({path: file.acl.accounts for path, file in files.items() if file.acl})
+
+
+def _accounts(files: Mapping[str, Sequence[Account]]) -> Iterator[Note]:
+    first: dict[str, tuple[str, Account]] = {}
+    for path, accounts in files.items():
+        for account in accounts:
+            first.setdefault(account.access_key, (path, account))
+    for path, accounts in files.items():
+        own = {account.access_key: account for account in accounts}
+        for key, (other, account) in first.items():
+            if own.get(key) != account:
+                what = "differs from that in" if key in own else "is missing; it is in"
+                yield Note("acl-accounts-differ", f"{path}:1", f"access key {key} {what} {other}")
+
+
+def _spec(document: Document) -> ConfigSnapshot:
+    parsed = parse_deployment(document.text)
+    snapshot = ConfigSnapshot()
+    for problem in parsed.problems:
+        seen = f"{problem.path + ': ' if problem.path else ''}{problem.what} ({problem.fix})"
+        snapshot.notes.append(Note("spec-invalid", f"{document.path}:{problem.line}", seen))
+    plan = parsed.plan
+    if plan is None:
+        return snapshot
+    snapshot.staging = plan.deployment.environment is Environment.STAGING
+    places = _SpecPlaces(document.path, parsed.lines, plan)
+    compose = compose_file(plan.spec)
+    for number, host in enumerate(plan.deployment.hosts):
+        env = read_env(host_env(plan, host, compose.variables), document.path)
+        where = partial(places.of, number)
+        services = read_compose(compose.text, source=document.path, env=env, host=host.name, where=where)
+        snapshot.members += services.members
+        snapshot.servers += services.servers
+        snapshot.hosts.append(HostSize(host.name, host.memory_mb, places.first(f"hosts[{number}].memory")))
+    return snapshot
+
+
+@dataclass(frozen=True, slots=True)
+class _SpecPlaces:
+    """Finds the line of a specification that decides a value of a broker."""
+
+    source: str
+    lines: Mapping[str, int]
+    plan: Plan
+
+    def first(self, *paths: str) -> str:
+        """Return the location of the first of ``paths`` that the file contains."""
+        return f"{self.source}:{next((self.lines[path] for path in paths if path in self.lines), 1)}"
+
+    def of(self, host: int, service: str, key: str) -> str:
+        """Return the location of the value of a key of one service."""
+        spec = self.plan.spec
+        groups = {spec.service_of(each, peer): n for n, each in enumerate(spec.groups) for peer in each.peers}
+        group = groups.get(service, 0)
+        paths = {
+            "brokerIP1": (f"hosts[{host}].address",),
+            "@store": (f"hosts[{host}].store", f"hosts[{host}].name"),
+            "@heap": ("brokers.heap", f"hosts[{host}].memory"),
+            "@nofile": ("brokers.nofile",),
+            "@memory": ("brokers.memory_limit",),
+            "@timing": ("brokers.timing",),
+            "listenPort": ("ports.listen",),
+            "dLegerPeers": (f"groups[{group}].replicas", f"groups[{group}].on", "share_hosts"),
+            "namesrvAddr": ("nameservers.on",),
+            "sendMessageThreadPoolNums": ("brokers.threads", f"hosts[{host}].cores"),
+        }.get(key, (f"groups[{group}].config.{key}", f"brokers.config.{key}"))
+        return self.first(*paths, f"groups[{group}].name", "groups")
+
+
+def _folder(path: str) -> str:
+    return str(PurePath(path).parent)

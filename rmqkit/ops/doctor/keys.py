@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from itertools import islice
 from typing import Final
 
-from rmqkit.ops.doctor.model import TRIMS_SINCE, ConfigSnapshot, Member, Occurrence, Register, entries, wrong_value
+from rmqkit.ops.doctor.model import TRIMS_SINCE, ConfigSnapshot, Member, Occurrence, Rules, entries, wrong_value
 from rmqkit.resources import broker_keys
 from rmqkit.spec.versions import cuts_queue_ends
 
@@ -57,7 +57,7 @@ def _keys() -> Iterator[tuple[str, Key]]:
 KEYS: Final[Mapping[str, Key]] = dict(_keys())
 
 
-finding: Final = Register()
+rules: Final = Rules()
 _BY_LOWER: Final = {name.lower(): name for name in KEYS}
 _RECHECK: Final = "recheckReputOffsetFromCq"
 """rmqkit sets this key for every version. Releases that do not know it do not need it."""
@@ -70,7 +70,7 @@ _CHOICES: Final = {
 _OTHER_READERS: Final = frozenset({"rocketmqHome", "configStorePath", "productEnvName"})
 
 
-def meant_key(key: str) -> str | None:
+def suggest_key(key: str) -> str | None:
     """Return the key that a misspelt one probably means. RocketMQ writes DLeger, people often write DLedger."""
     lowered = key.lower()
     for candidate in (lowered, lowered.replace("dledger", "dleger")):
@@ -87,42 +87,42 @@ def _strange(member: Member) -> list[str]:
     return list(islice(unknown, 100))
 
 
-@finding.warning(
+@rules.warning(
     "misspelt-key",
     what="an unknown key that is similar to a key of RocketMQ",
     why="RocketMQ silently ignores unknown keys (MixAll.properties2Object)",
     fix="write the key as RocketMQ spells it; DLeger has one d",
 )
-def _misspelt(case: ConfigSnapshot) -> Iterator[Occurrence]:
-    for member in case.members:
+def _misspelt_key(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
+    for member in snapshot.members:
         for key in _strange(member):
-            meant = meant_key(key)
+            meant = suggest_key(key)
             if meant:
                 # ascii() makes a byte order mark visible, which some editors write.
                 yield member.where(key), f"{key if key.isprintable() else ascii(key)}: did you mean {meant}?"
 
 
-@finding.warning(
+@rules.warning(
     "unknown-key",
     what="keys that no known release of RocketMQ has",
     why="RocketMQ silently ignores them (MixAll.properties2Object)",
     fix="remove them, or look up the right names in BrokerConfig and MessageStoreConfig of your release",
 )
-def _unknown(case: ConfigSnapshot) -> Iterator[Occurrence]:
-    for member in case.members:
-        if unknown := [key for key in _strange(member) if not meant_key(key)]:
+def _unknown_key(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
+    for member in snapshot.members:
+        if unknown := [key for key in _strange(member) if not suggest_key(key)]:
             yield member.where(unknown[0]), ", ".join(key or "a line without a key" for key in unknown)
 
 
-@finding.warning(
+@rules.warning(
     "key-of-another-release",
     what="a key that this version does not have",
     why="it is silently ignored: the release lacks the feature, or has another name for it (mapedFileSizeCommitLog "
     "became mappedFileSizeCommitLog)",
     fix="use the name that this version knows, or a version that has the key",
 )
-def _another_release(case: ConfigSnapshot) -> Iterator[Occurrence]:
-    for member in case.members:
+def _key_of_another_release(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
+    for member in snapshot.members:
         release = nearest_release(member.version) if member.version else None
         for key in member.settings:
             if release and key in KEYS and release not in KEYS[key].releases and key != _RECHECK:
@@ -130,14 +130,14 @@ def _another_release(case: ConfigSnapshot) -> Iterator[Occurrence]:
                 yield member.where(key), f"{key} is known by {known}, not by {member.version}"
 
 
-finding.warning(
+rules.warning(
     "backslashes-lost",
     what="a Windows path with single backslashes",
     why="java.util.Properties removes them: D:\\rmq\\store becomes D:rmqstore, a folder below the current directory",
     fix="double each backslash, or write D:/rmq/store",
 )
 
-finding.warning(
+rules.warning(
     "key-twice",
     what="a key occurs twice",
     why="the last one is used without a warning (java.util.Properties)",
@@ -145,14 +145,14 @@ finding.warning(
 )
 
 
-@finding.warning(
+@rules.warning(
     "value-unreadable",
     what="a value that RocketMQ cannot parse",
     why="it silently keeps the default (MixAll.properties2Object): with «listenPort=30911 # mine», the port is 10911",
     fix="write nothing after the value; a comment needs a line of its own",
 )
-def _unreadable(case: ConfigSnapshot) -> Iterator[Occurrence]:
-    for member in case.members:
+def _value_unreadable(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
+    for member in snapshot.members:
         for key, setting in member.settings.items():
             if (
                 key in KEYS
@@ -164,35 +164,35 @@ def _unreadable(case: ConfigSnapshot) -> Iterator[Occurrence]:
                 yield setting.where, f"{key}={setting.value!r} is not one of {', '.join(_CHOICES[key])}"
 
 
-@finding.warning(
+@rules.warning(
     "trailing-blank",
     what="a text value ends with a blank",
     why="releases before 5.3 keep the blank: «n0 » is not n0, and a path with a blank is another directory",
     fix="remove the blank",
 )
-def _blank(case: ConfigSnapshot) -> Iterator[Occurrence]:
-    for member in case.members:
+def _trailing_blank(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
+    for member in snapshot.members:
         for key, setting in member.settings.items():
             text = key in KEYS and KEYS[key].kind == "text" and (member.release or (0,)) < TRIMS_SINCE
             if text and setting.value != setting.value.rstrip():
                 yield setting.where, f"{key}={setting.value!r}"
 
 
-@finding.warning(
+@rules.warning(
     "quoted-value",
     what="a text value is in quotation marks",
     why="the quotation marks become part of the name, address or path (java.util.Properties)",
     fix="remove the quotation marks",
 )
-def _quoted(case: ConfigSnapshot) -> Iterator[Occurrence]:
-    for member in case.members:
+def _quoted_value(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
+    for member in snapshot.members:
         for key, setting in member.settings.items():
             text = key not in KEYS or KEYS[key].kind == "text"
             if text and re.fullmatch(r"""(["']).*\1\s*""", setting.value, re.DOTALL):
                 yield setting.where, f"{key}={setting.value}"
 
 
-@finding.error(
+@rules.error(
     "delete-when",
     what="deleteWhen is not a number",
     why="nothing is ever deleted, and a disk that is 90 % full accepts no messages (DLedgerUtils.isItTimeToDo)",
@@ -204,7 +204,7 @@ def _delete_when(member: Member) -> bool:
     return bool(text) and not all(hour.strip().isdecimal() for hour in entries(text))
 
 
-@finding.warning(
+@rules.warning(
     "sync-flush-ignored",
     what="flushDiskType=SYNC_FLUSH together with DLedger",
     why="it has no effect: DLedger always flushes every 10 ms. An acknowledged message is in the page cache of a "
@@ -212,35 +212,35 @@ def _delete_when(member: Member) -> bool:
     fix="remove it, and run the replicas on hosts with separate power supplies",
 )
 @wrong_value("flushDiskType")
-def _flush(member: Member) -> bool:
+def _sync_flush_ignored(member: Member) -> bool:
     return member.get("flushDiskType") == "SYNC_FLUSH" and member.flag("enableDLegerCommitLog")
 
 
-@finding.error(
+@rules.error(
     "transient-store-pool",
     what="transientStorePoolEnable=true together with DLedger and brokerRole=SLAVE",
     why="such a broker refuses every send when it is the leader (SendMessageProcessor.rejectRequest, #2457)",
     fix="remove it",
 )
 @wrong_value("transientStorePoolEnable")
-def _pool(member: Member) -> bool:
+def _transient_store_pool(member: Member) -> bool:
     slave = member.get("brokerRole") == "SLAVE" and member.get("flushDiskType") != "SYNC_FLUSH"
     return slave and member.flag("transientStorePoolEnable") and member.flag("enableDLegerCommitLog")
 
 
-@finding.error(
+@rules.error(
     "controller-and-dledger",
     what="enableControllerMode and enableDLegerCommitLog are both true",
     why="the broker exits when it starts, with exit code 252 (BrokerStartup: -4, since 5.1.1)",
     fix="remove one of them",
 )
 @wrong_value("enableControllerMode")
-def _both_modes(member: Member) -> bool:
+def _controller_and_dledger(member: Member) -> bool:
     both = member.flag("enableControllerMode") and member.flag("enableDLegerCommitLog")
     return both and not (member.release and member.release < (5, 1, 1))
 
 
-@finding.warning(
+@rules.warning(
     "acknowledged-by-one",
     what="a master acknowledges messages that no other broker has",
     why="inSyncReplicas is 1 by default, which is the master itself, even with SYNC_MASTER (since 5.0). In controller "
@@ -248,8 +248,8 @@ def _both_modes(member: Member) -> bool:
     fix="in Controller mode, set allAckInSyncStateSet=true, and with three brokers also minInSyncReplicas=2; for "
     "SYNC_MASTER with a slave, set inSyncReplicas=2",
 )
-def _acknowledged(case: ConfigSnapshot) -> Iterator[Occurrence]:
-    for member in case.members:
+def _acknowledged_by_one(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
+    for member in snapshot.members:
         if member.flag("enableDLegerCommitLog") or _waits_for_others(member):
             continue
         if member.flag("enableControllerMode"):
@@ -266,7 +266,7 @@ def _waits_for_others(member: Member) -> bool:
     return member.get("brokerRole") == "SYNC_MASTER" and (before_5 or member.number("inSyncReplicas", 1) > 1)
 
 
-@finding.advice(
+@rules.advice(
     "lost-at-power-failure",
     what="a broker acknowledges messages that are neither on its disk nor on another broker",
     why="with ASYNC_FLUSH, the default, it writes to its disk every 500 ms, or every 10 s if there are few messages "
@@ -274,13 +274,13 @@ def _waits_for_others(member: Member) -> bool:
     fix="if you must not lose them, set flushDiskType=SYNC_FLUSH; docs/power-failures.md compares the settings",
 )
 @wrong_value("flushDiskType")
-def _power(member: Member) -> bool:
+def _lost_at_power_failure(member: Member) -> bool:
     slave = member.get("brokerRole") == "SLAVE" and not member.flag("enableControllerMode")
     flushes = member.flag("enableDLegerCommitLog") or member.get("flushDiskType") == "SYNC_FLUSH"
     return not slave and not flushes and not _waits_for_others(member)
 
 
-@finding.error(
+@rules.error(
     "epoch-file-is-folder",
     what="storePathEpochFile is a folder of the store, not a file",
     why="the broker cannot save its epochs there. A master that was killed then keeps messages that the others lack, "
@@ -288,26 +288,26 @@ def _power(member: Member) -> bool:
     fix="remove it: the default is the file epochFileCheckpoint in storePathRootDir",
 )
 @wrong_value("storePathEpochFile")
-def _epoch_folder(member: Member) -> bool:
+def _epoch_file_is_folder(member: Member) -> bool:
     path = member.get("storePathEpochFile").rstrip("/")
     others = [member.get(key) for key in member.settings if key.startswith("storePath") and key != "storePathEpochFile"]
     inside = any(f"{other}/".startswith(f"{path}/") for other in others)
     return bool(path) and inside and member.flag("enableControllerMode")
 
 
-@finding.warning(
+@rules.warning(
     "unclean-election",
     what="enableElectUncleanMaster=true",
     why="if no replica with all messages is left, the controllers choose one that lacks some (DefaultElectPolicy)",
     fix="remove it: the default is false",
 )
-def _unclean(case: ConfigSnapshot) -> Iterator[Occurrence]:
-    for controller in case.controllers:
+def _unclean_election(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
+    for controller in snapshot.controllers:
         if controller.flag("enableElectUncleanMaster"):
             yield controller.where("enableElectUncleanMaster"), "enableElectUncleanMaster=true"
 
 
-@finding.warning(
+@rules.warning(
     "preferred-leader",
     what="preferredLeaderId is set",
     why="after a failover, leadership moves back: a second outage. This transfer has known bugs (dledger #85, #106, "
@@ -315,11 +315,11 @@ def _unclean(case: ConfigSnapshot) -> Iterator[Occurrence]:
     fix="remove it, unless one host must lead",
 )
 @wrong_value("preferredLeaderId")
-def _preferred(member: Member) -> bool:
+def _preferred_leader(member: Member) -> bool:
     return bool(member.get("preferredLeaderId"))
 
 
-@finding.error(
+@rules.error(
     "role-not-registered",
     what="forceRegister=false together with DLedger",
     why="a new leader does not register: clients use the dead one until the next full registration "
@@ -327,12 +327,12 @@ def _preferred(member: Member) -> bool:
     fix="remove it: the default is true",
 )
 @wrong_value("forceRegister")
-def _force(member: Member) -> bool:
+def _role_not_registered(member: Member) -> bool:
     ignored = member.release is not None and (4, 9, 3) <= member.release < (5,)
     return member.get("forceRegister").lower() == "false" and member.flag("enableDLegerCommitLog") and not ignored
 
 
-@finding.warning(
+@rules.warning(
     "queue-ends-cut",
     what="DLedger of 5.2.0 or later without recheckReputOffsetFromCq=true",
     why="after a kill or a power failure, a sixth of the last log file is never delivered, if its messages are small "
@@ -340,11 +340,11 @@ def _force(member: Member) -> bool:
     fix="set recheckReputOffsetFromCq=true",
 )
 @wrong_value("enableDLegerCommitLog")
-def _ends(member: Member) -> bool:
+def _queue_ends_cut(member: Member) -> bool:
     return member.flag("enableDLegerCommitLog") and not member.flag(_RECHECK) and cuts_queue_ends(member.version or "")
 
 
-@finding.warning(
+@rules.warning(
     "master-at-start",
     what="DLedger without brokerRole=SLAVE",
     why="a leader that is killed and restarts within seconds accepts messages too early, and half of these are never "
@@ -354,36 +354,36 @@ def _ends(member: Member) -> bool:
     "master",
 )
 @wrong_value("brokerRole")
-def _role(member: Member) -> bool:
+def _master_at_start(member: Member) -> bool:
     return member.flag("enableDLegerCommitLog") and member.get("brokerRole") != "SLAVE"
 
 
-@finding.error(
+@rules.error(
     "slave-without-id",
     what="brokerRole=SLAVE without a brokerId of 1 or more",
     why="the broker exits when it starts, with exit code 253 (BrokerStartup: -3)",
     fix="set brokerId to 1 or more; with DLedger, to the number of dLegerSelfId plus one",
 )
 @wrong_value("brokerRole")
-def _slave(member: Member) -> bool:
+def _slave_without_id(member: Member) -> bool:
     slave = member.get("brokerRole") == "SLAVE" and not member.flag("enableControllerMode")
     return slave and member.number("brokerId", 0) < 1
 
 
-@finding.warning(
+@rules.warning(
     "tls-in-broker-conf",
     what="tls.* keys in broker.conf",
     why="RocketMQ ignores them there, and uses plain text (TlsSystemConfig)",
     fix="put them into a file and name it with -Dtls.config.file=… in RMQ_BROKER_JAVA_OPTS or JAVA_OPT_EXT",
 )
-def _tls(case: ConfigSnapshot) -> Iterator[Occurrence]:
-    for member in case.members:
+def _tls_in_broker_conf(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
+    for member in snapshot.members:
         for key in member.settings:
             if key.startswith("tls."):
                 yield member.where(key), f"{key}={member.get(key)}"
 
 
-@finding.warning(
+@rules.warning(
     "few-send-threads",
     what="sendMessageThreadPoolNums is missing or 1, with DLedger",
     why="4.5.x has one such thread by default, which waits for the quorum of every message; later releases have at most"
@@ -391,5 +391,5 @@ def _tls(case: ConfigSnapshot) -> Iterator[Occurrence]:
     fix="set it to the number of cores",
 )
 @wrong_value("sendMessageThreadPoolNums")
-def _few(member: Member) -> bool:
+def _few_send_threads(member: Member) -> bool:
     return member.get("sendMessageThreadPoolNums") in ("", "1", "0") and member.flag("enableDLegerCommitLog")

@@ -16,7 +16,7 @@ from rmqkit.ops.doctor.model import (
     MachineFacts,
     Member,
     Occurrence,
-    Register,
+    Rules,
     Setting,
     is_loopback,
     wrong_value,
@@ -25,7 +25,7 @@ from rmqkit.spec.layout import HA_OFFSET, VIP_OFFSET
 from rmqkit.spec.security import raft_connects_with_tls
 from rmqkit.spec.timing import STOCK, heartbeat_ms
 
-finding: Final = Register()
+rules: Final = Rules()
 _VOLATILE = ("/dev/shm", "/run", "/var/run")  # noqa: S108 - looked for, not used
 _SWEPT = ("/tmp", "/var/tmp")  # noqa: S108 - looked for, not used
 
@@ -44,16 +44,16 @@ def claimed_ports(process: Member) -> dict[int, str]:
     return ports
 
 
-@finding.error(
+@rules.error(
     "port-clash",
     what="two processes on one machine use the same port",
     why="the process that starts second exits with a BindException. A broker uses listenPort, listenPort-2, "
     "listenPort+1 and its Raft port, and a controller the port in controllerDLegerPeers",
     fix="leave 10 between listen ports, and keep the ports of Raft and of controllers away from them",
 )
-def _clash(case: ConfigSnapshot) -> Iterator[Occurrence]:
+def _port_clash(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     taken: dict[tuple[str, str, int], str] = {}
-    for member in (*case.servers, *case.members, *case.controllers):
+    for member in (*snapshot.servers, *snapshot.members, *snapshot.controllers):
         where = member.where(f"{CONTROLLER}Peers" if member.raft == CONTROLLER else "listenPort")
         for port, what in claimed_ports(member).items():
             if " and " in what:
@@ -65,16 +65,16 @@ def _clash(case: ConfigSnapshot) -> Iterator[Occurrence]:
                     yield where, f"port {port} ({what}) is that of {first} too"
 
 
-@finding.unchecked(
+@rules.unchecked(
     "same-address",
     what="two broker.conf files with the same address have ports or a store in common",
     why="on one machine, the second broker exits when it starts (BindException, «Lock failed,MQ already started»). In "
     "containers, or if only one of the files is used, there is no problem",
     fix="give each broker its own ports and storePathRootDir, or also pass the Compose file that runs them",
 )
-def _same_address(case: ConfigSnapshot) -> Iterator[Occurrence]:
+def _same_address(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     first: dict[tuple[str, str], Member] = {}
-    for member in case.members:
+    for member in snapshot.members:
         if member.machine is None and member.address:
             ports = claimed_ports(member)
             shared = [f"port {port}" for port in ports] + [f"store {member.store.value}" if member.store else ""]
@@ -85,26 +85,26 @@ def _same_address(case: ConfigSnapshot) -> Iterator[Occurrence]:
                 yield member.where("listenPort"), f"{', '.join(common)}: as in {other.source}"
 
 
-@finding.error(
+@rules.error(
     "port-invalid",
     what="listenPort is out of range, or leaves no room for the ports next to it",
     why="listenPort-2 and listenPort+1 are also used: the broker exits when it starts",
     fix="use 3 to 65534, such as 30911",
 )
 @wrong_value("listenPort")
-def _invalid(member: Member) -> bool:
+def _port_invalid(member: Member) -> bool:
     return not VIP_OFFSET < member.listen_port < 65535
 
 
-@finding.error(
+@rules.error(
     "store-shared",
     what="two brokers on one machine use the same store",
     why="the second one exits with «Lock failed,MQ already started» (DefaultMessageStore.start)",
     fix="give each broker its own storePathRootDir (a volume)",
 )
-def _shared(case: ConfigSnapshot) -> Iterator[Occurrence]:
+def _store_shared(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     taken: dict[tuple[str, str, str], str] = {}
-    for member in case.members:
+    for member in snapshot.members:
         machine = member.host if "@store" in member.process else member.machine
         if member.store and machine is not None:
             path = member.store.value.rstrip("/")
@@ -114,63 +114,63 @@ def _shared(case: ConfigSnapshot) -> Iterator[Occurrence]:
             taken.setdefault(key, member.name)
 
 
-@finding.warning(
+@rules.warning(
     "store-default",
     what="storePathRootDir is not set",
     why="the store is then ~/store of the user who starts the broker: with another user, or sudo, it is empty",
     fix="set storePathRootDir to a directory that only this broker uses",
 )
 @wrong_value("storePathRootDir")
-def _default(member: Member) -> bool:
+def _store_default(member: Member) -> bool:
     return not member.get("storePathRootDir") and member.view == CONF_VIEW and not member.container
 
 
-@finding.warning(
+@rules.warning(
     "store-relative",
     what="storePathRootDir is not an absolute path",
     why="it is below the current directory, even with ~ or $HOME: started elsewhere, the broker has no messages",
     fix="use an absolute path, such as /srv/rocketmq/n0/store",
 )
 @wrong_value("storePathRootDir")
-def _relative(member: Member) -> bool:
+def _store_relative(member: Member) -> bool:
     path = member.get("storePathRootDir")
     # A path in quotation marks is the finding quoted-value.
     return re.match(r"""$|/|["']|[A-Za-z]:|\\\\""", path) is None
 
 
-@finding.error(
+@rules.error(
     "store-volatile",
     what="the store is in memory (/dev/shm, /run, a tmpfs)",
     why="it is empty after a reboot, and a peer without its votes can help to elect a leader that lacks acknowledged "
     "messages (MemberState.loadTerm)",
     fix="move it to a disk",
 )
-def _volatile(case: ConfigSnapshot) -> Iterator[Occurrence]:
-    yield from _below(case, _VOLATILE)
-    for where, path, fstype, _, _ in _stores(case):
+def _store_volatile(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
+    yield from _below(snapshot, _VOLATILE)
+    for where, path, fstype, _, _ in _stores(snapshot):
         if fstype in _IN_MEMORY:
             yield where, f"{path} is on {fstype}"
 
 
-@finding.warning(
+@rules.warning(
     "store-in-tmp",
     what="the store is below /tmp",
     why="reboots and cleanup jobs delete old files there. The tutorial's store is there, too",
     fix="use a directory such as /srv/rocketmq/n0",
 )
-def _in_tmp(case: ConfigSnapshot) -> Iterator[Occurrence]:
-    yield from _below(case, _SWEPT)
+def _store_in_tmp(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
+    yield from _below(snapshot, _SWEPT)
 
 
-@finding.error(
+@rules.error(
     "replication-off",
     what="the peers or controllers of a group are set, but its mode is not switched on",
     why="the broker runs alone, as an independent master; a NameServer starts without its controller",
     fix="for dLegerPeers, set enableDLegerCommitLog=true; for controllerAddr, enableControllerMode=true; for "
     "controllerDLegerPeers in the file of a NameServer, enableControllerInNamesrv=true",
 )
-def _off(case: ConfigSnapshot) -> Iterator[Occurrence]:
-    for member in case.members:
+def _replication_off(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
+    for member in snapshot.members:
         keys = {key.lower().replace("dledger", "dleger") for key in member.settings}
         for key, switch in (("dlegerpeers", "enableDLegerCommitLog"), ("controlleraddr", "enableControllerMode")):
             seen = member.get(switch) or "not set"
@@ -178,8 +178,8 @@ def _off(case: ConfigSnapshot) -> Iterator[Occurrence]:
                 yield member.where(switch), f"{switch}: {seen}"
 
 
-def _below(case: ConfigSnapshot, folders: tuple[str, ...]) -> Iterator[Occurrence]:
-    for member in case.members:
+def _below(snapshot: ConfigSnapshot, folders: tuple[str, ...]) -> Iterator[Occurrence]:
+    for member in snapshot.members:
         store = member.store
         if store and any(f"{store.value}/".startswith(f"{folder}/") for folder in folders):
             yield store.where, store.value
@@ -215,12 +215,12 @@ def seconds(text: str) -> float | None:
     return sum(float(number) * _SECONDS[unit] for number, unit in parts)
 
 
-def whole(text: str) -> int | None:
+def parse_int(text: str) -> int | None:
     """Convert a whole number; None if it is not one."""
     return int(text) if text.isascii() and text.isdigit() else None
 
 
-def wanted_bytes(process: Mapping[str, Setting]) -> int:
+def requested_bytes(process: Mapping[str, Setting]) -> int:
     """Return the heap and direct memory of a process. Direct memory is like the heap if it is not set."""
     heap = _value(process, "@heap")
     direct = _value(process, "@direct")
@@ -231,32 +231,32 @@ def _value(process: Mapping[str, Setting], key: str) -> int:
     return (size_bytes(process[key].value) or 0) if key in process else 0
 
 
-def _settings(case: ConfigSnapshot, key: str) -> Iterator[tuple[str, Setting]]:
+def _settings(snapshot: ConfigSnapshot, key: str) -> Iterator[tuple[str, Setting]]:
     """Return one setting of every container that has it, with the name of its process."""
-    return ((item.name, item.process[key]) for item in (*case.members, *case.servers) if key in item.process)
+    return ((item.name, item.process[key]) for item in snapshot.processes if key in item.process)
 
 
-@finding.error(
+@rules.error(
     "heap-unreadable",
     what="heap or direct memory is not a valid JVM size",
     why="the container exits with code 64, again and again; only `docker compose logs` shows the reason",
     fix="write it as 512m or 8g",
 )
-def _heap(case: ConfigSnapshot) -> Iterator[Occurrence]:
-    for name, setting in (*_settings(case, "@heap"), *_settings(case, "@direct")):
+def _heap_unreadable(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
+    for name, setting in (*_settings(snapshot, "@heap"), *_settings(snapshot, "@direct")):
         valid = _JVM_SIZE.fullmatch(setting.value) and (size_bytes(setting.value) or 0) >= SMALLEST_HEAP
         if setting.value and not valid:
             yield setting.where, f"{name}: {setting.value}"
 
 
-@finding.error(
+@rules.error(
     "compose-refuses",
     what="a value that Docker rejects",
     why="`docker compose up` rejects the whole file",
     fix="write open files as a number, a time with its unit (30s), memory as a size (28g), a restart policy as "
     "unless-stopped, always, on-failure or no, a store as a path, or as a volume that the Compose file declares",
 )
-def _refused(case: ConfigSnapshot) -> Iterator[Occurrence]:
+def _compose_refuses(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     readers: dict[str, Callable[[str], object]] = {
         "@nofile": re.compile("-?[0-9]+").fullmatch,
         "@grace": seconds,
@@ -264,107 +264,107 @@ def _refused(case: ConfigSnapshot) -> Iterator[Occurrence]:
         "@restart": _RESTART.fullmatch,
     }
     for key, read in readers.items():
-        for name, setting in _settings(case, key):
+        for name, setting in _settings(snapshot, key):
             if read(setting.value) is None:
                 yield setting.where, f"{name}: {setting.value}"
 
 
-@finding.error(
+@rules.error(
     "heap-over-limit",
     what="the heap is at least as large as the memory limit of its process",
     why="the kernel kills the process under load, not at the start (exit code 137)",
     fix="raise the memory limit, or lower the heap",
 )
-def _over_limit(case: ConfigSnapshot) -> Iterator[Occurrence]:
-    for item in (*case.members, *case.servers):
+def _heap_over_limit(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
+    for item in snapshot.processes:
         limit, heap = _value(item.process, "@memory"), _value(item.process, "@heap")
         if limit and heap >= limit:
             yield item.process["@heap"].where, f"{item.name}: {_mb(heap)} of heap in {_mb(limit)}"
 
 
-@finding.error(
+@rules.error(
     "heap-over-memory",
     what="the heaps of all processes are together at least as large as the host's memory",
     why="the machine swaps, and a JVM that swaps misses heartbeats: elections without a failure",
     fix="reduce the heaps, or put fewer brokers on the host",
 )
-def _over_memory(case: ConfigSnapshot) -> Iterator[Occurrence]:
-    for name, memory_mb, where, heap, _ in _sums(case):
+def _heap_over_memory(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
+    for name, memory_mb, where, heap, _ in _sums(snapshot):
         if heap >= memory_mb * 2**20:
             yield where, f"host {name}: {_mb(heap)} of {memory_mb} MB"
-    here = [member for member in case.here if "@heap" in member.process]
+    here = [member for member in snapshot.here if "@heap" in member.process]
     heap = sum(_value(member.process, "@heap") for member in here)
-    if case.machine and here and heap >= case.machine.memory_mb * 2**20:
-        yield here[0].process["@heap"].where, f"this machine: {_mb(heap)} of {case.machine.memory_mb} MB"
+    if snapshot.machine and here and heap >= snapshot.machine.memory_mb * 2**20:
+        yield here[0].process["@heap"].where, f"this machine: {_mb(heap)} of {snapshot.machine.memory_mb} MB"
 
 
-@finding.warning(
+@rules.warning(
     "no-page-cache",
     what="heap and direct memory leave less than a quarter of the memory for page cache",
     why="messages are read from mapped files: without cache, consumers that lag behind get 8 messages at a time instead"
     " of 32 (DefaultMessageStore.checkInDiskByCommitOffset)",
     fix="reduce the heap: 8g is enough for any broker",
 )
-def _no_cache(case: ConfigSnapshot) -> Iterator[Occurrence]:
-    for item in case.members:
-        limit, wanted = _value(item.process, "@memory"), wanted_bytes(item.process)
+def _no_page_cache(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
+    for item in snapshot.members:
+        limit, wanted = _value(item.process, "@memory"), requested_bytes(item.process)
         if limit * (1 - ROOM_FOR_CACHE) < wanted and _value(item.process, "@heap") < limit:
             yield item.process["@heap"].where, f"{item.name}: {_mb(wanted)} of {_mb(limit)}"
-    for name, memory_mb, where, heap, wanted in _sums(case):
+    for name, memory_mb, where, heap, wanted in _sums(snapshot):
         total = memory_mb * 2**20
         if total * (1 - ROOM_FOR_CACHE) < wanted and heap < total:
             yield where, f"host {name}: {_mb(wanted)} of {memory_mb} MB"
 
 
-def _sums(case: ConfigSnapshot) -> Iterator[tuple[str, int, str, int, int]]:
+def _sums(snapshot: ConfigSnapshot) -> Iterator[tuple[str, int, str, int, int]]:
     """Return each host of known size with the heaps, and all the memory, of its processes, for each view."""
-    for host in case.hosts:
-        for view in dict.fromkeys(item.view for item in (*case.members, *case.servers)):
-            here = [item for item in (*case.members, *case.servers) if item.view == view and item.host == host.name]
+    for host in snapshot.hosts:
+        for view in dict.fromkeys(item.view for item in snapshot.processes):
+            here = [item for item in snapshot.processes if item.view == view and item.host == host.name]
             heap = sum(_value(item.process, "@heap") for item in here)
             if heap:
-                yield host.name, host.memory_mb, host.where, heap, sum(wanted_bytes(item.process) for item in here)
+                yield host.name, host.memory_mb, host.where, heap, sum(requested_bytes(item.process) for item in here)
 
 
-@finding.warning(
+@rules.warning(
     "few-open-files",
     what="the limit of open files is low",
     why="every store file and connection needs one: at the limit, the broker refuses connections",
     fix="set RMQ_NOFILE=655350, or for a broker without Docker, nofile in /etc/security/limits.conf",
 )
-def _files(case: ConfigSnapshot) -> Iterator[Occurrence]:
-    for name, setting in _settings(case, "@nofile"):
-        limit = whole(setting.value)
+def _few_open_files(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
+    for name, setting in _settings(snapshot, "@nofile"):
+        limit = parse_int(setting.value)
         if limit is not None and limit < USUAL_FILES:
             yield setting.where, f"{name}: {setting.value}"
-    for member, machine in _here(case):
+    for member, machine in _here(snapshot):
         if "@nofile" not in member.process and machine.nofile_hard < USUAL_FILES:
             yield f"{member.source}:1", f"{machine.nofile_hard} is the limit of this shell"
 
 
-@finding.warning(
+@rules.warning(
     "short-stop",
     what="the stop grace period is shorter than a clean stop",
     why="a broker needs up to 14 s to stop. If Docker kills it before, the next start has to repair the store "
     "(DefaultMessageStore.isTempFileExist)",
     fix="set RMQ_STOP_GRACE=30s",
 )
-def _stop(case: ConfigSnapshot) -> Iterator[Occurrence]:
-    for member in case.members:
+def _short_stop(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
+    for member in snapshot.members:
         setting = member.process.get("@grace")
         given = seconds(setting.value) if setting else None
         if setting and given is not None and given < SLOWEST_STOP_S:
             yield setting.where, f"{member.name}: {setting.value}"
 
 
-@finding.error(
+@rules.error(
     "timing-refused",
     what="the image refuses this timing profile",
     why="the container exits with code 64, again and again; only `docker compose logs` shows the reason",
     fix="use stock, fast, or an interval from 100ms to 10000ms; leave it out for a broker without DLedger",
 )
-def _timing(case: ConfigSnapshot) -> Iterator[Occurrence]:
-    for member in case.members:
+def _timing_refused(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
+    for member in snapshot.members:
         timing = _timing_of(member)
         if _heartbeat_ms(member) is None:
             yield member.process["@timing"].where, f"{member.name}: {timing}"
@@ -372,15 +372,15 @@ def _timing(case: ConfigSnapshot) -> Iterator[Occurrence]:
             yield member.process["@timing"].where, f"{member.name}: {timing}, without enableDLegerCommitLog=true"
 
 
-@finding.warning(
+@rules.warning(
     "timing-differs",
     what="replicas of one group have different timing profiles",
     why="a follower that expects heartbeats more often than its leader sends them starts one election after another "
     "(DLedgerLeaderElector.maintainAsFollower)",
     fix="set the same RMQ_TIMING on every host (`brokers.timing` in cluster.yaml)",
 )
-def _timing_differs(case: ConfigSnapshot) -> Iterator[Occurrence]:
-    for members in case.groups():
+def _timing_differs(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
+    for members in snapshot.groups():
         known = [member for member in members if _heartbeat_ms(member) is not None]
         for member in known[1:]:
             if _heartbeat_ms(member) != _heartbeat_ms(known[0]):
@@ -388,14 +388,14 @@ def _timing_differs(case: ConfigSnapshot) -> Iterator[Occurrence]:
                 yield where, f"{member.name}: {_timing_of(member)}; {known[0].name}: {_timing_of(known[0])}"
 
 
-@finding.warning(
+@rules.warning(
     "short-heartbeats",
     what="a production group has a heartbeat interval below 500 ms",
     why="a garbage collection or a short freeze of the leader is enough for an election",
     fix="use 500ms or more; docs/timing.md compares the intervals",
 )
-def _short_heartbeats(case: ConfigSnapshot) -> Iterator[Occurrence]:
-    for member in case.members if not case.staging else ():
+def _short_heartbeats(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
+    for member in snapshot.members if not snapshot.staging else ():
         interval = _heartbeat_ms(member)
         if interval is not None and interval < SHORTEST_HEARTBEAT_MS and member.spans_hosts:
             yield member.process["@timing"].where, f"{_timing_of(member)}: a heartbeat every {interval} ms"
@@ -415,68 +415,68 @@ def _heartbeat_ms(member: Member) -> int | None:
         return None
 
 
-@finding.warning(
+@rules.warning(
     "versions-differ",
     what="replicas of one group run different versions",
     why="this is only intended during an upgrade: an older leader refuses requests that a newer one accepts",
     fix="set the same RMQ_VERSION on every host",
 )
-def _versions(case: ConfigSnapshot) -> Iterator[Occurrence]:
-    for members in case.groups():
+def _versions_differ(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
+    for members in snapshot.groups():
         first = members[0]
         for member in members[1:]:
             if first.version and member.version and member.version != first.version:
                 yield f"{member.source}:1", f"{member.name}: {member.version}; {first.name}: {first.version}"
 
 
-@finding.warning(
+@rules.warning(
     "no-restart",
     what="processes do not restart after a reboot or a failure",
     why="if a peer stays down unnoticed, the next failure stops the group",
     fix="set RMQ_RESTART=unless-stopped; `no` is for failover drills",
 )
-def _restart(case: ConfigSnapshot) -> Iterator[Occurrence]:
-    for name, setting in _settings(case, "@restart"):
-        if setting.value in ("no", "false", "") and not case.staging:
+def _no_restart(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
+    for name, setting in _settings(snapshot, "@restart"):
+        if setting.value in ("no", "false", "") and not snapshot.staging:
             yield setting.where, f"{name}: restart {setting.value or 'not set'}"
 
 
-finding.warning(
+rules.warning(
     "unknown-variable",
     what="a RMQ_ variable in .env that the Compose file does not read",
     why="Compose ignores it, and uses the default",
     fix="see compose/.env.example for the correct name",
 )
 
-finding.error(
+rules.error(
     "not-a-switch",
     what="a variable that switches a process on or off is neither 0 nor 1",
     why="it is the number of replicas: with 2, two processes use one host's ports and store",
     fix="write 1 on the host that it runs on, and 0 on the others",
 )
 
-finding.error(
+rules.error(
     "runs-nowhere",
     what="a peer is in the group, but no host runs it",
     why="one vote is missing from the start, so the next failure leaves no majority",
     fix="set its variable to 1 on its host",
 )
 
-finding.error(
+rules.error(
     "runs-twice",
     what="two hosts run the same peer",
     why="both vote and store under one id, but their peers reach only one of them (DLedgerServer)",
     fix="set its variable to 1 on only one host",
 )
 
-finding.warning(
+rules.warning(
     "secret-readable",
     what="a file with secrets can be read by everyone",
     why="every user of the host can read passwords or private keys",
     fix="run chmod 600, or 640 with the broker's group",
 )
 
-finding.warning(
+rules.warning(
     "nothing-runs",
     what="a .env that switches every process off",
     why="`docker compose up` starts nothing there, without a warning",
@@ -484,21 +484,21 @@ finding.warning(
 )
 
 
-@finding.warning(
+@rules.warning(
     "acl-file-missing",
     what="aclEnable=true without your own plain_acl.yml",
     why="RocketMQ then uses its own file, whose accounts have the published password 12345678; 4.5.x exits without one "
     "(PlainPermissionLoader)",
     fix="put plain_acl.yml beside broker.conf, or mount it at /opt/rocketmq/conf/plain_acl.yml",
 )
-def _acl(case: ConfigSnapshot) -> Iterator[Occurrence]:
-    for member in case.members:
+def _acl_file_missing(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
+    for member in snapshot.members:
         own = any(path.endswith("plain_acl.yml") for path in member.files)
-        if member.flag("aclEnable") and not own and not _mounted_there(case, member):
+        if member.flag("aclEnable") and not own and not _mounted_there(snapshot, member):
             yield member.where("aclEnable"), "aclEnable=true"
 
 
-def _mounted_there(case: ConfigSnapshot, member: Member) -> bool:
+def _mounted_there(snapshot: ConfigSnapshot, member: Member) -> bool:
     """Whether the Compose file of a broker's host mounts a plain_acl.yml.
 
     The rendered broker.conf beside that Compose file is then not the one that runs.
@@ -508,32 +508,32 @@ def _mounted_there(case: ConfigSnapshot, member: Member) -> bool:
         and (other.host, other.get("dLegerGroup"), other.get("dLegerSelfId"))
         == (member.host, member.get("dLegerGroup"), member.get("dLegerSelfId"))
         and any("plain_acl.yml" in path for path in other.files)
-        for other in case.members
+        for other in snapshot.members
     )
 
 
-@finding.error(
+@rules.error(
     "tls-file-missing",
     what="JVM options name a TLS file that does not exist",
     why="RocketMQ only logs this. Without its certificate, a server refuses clients with TLS (TlsHelper)",
     fix="mount the file at the path in the option",
 )
-def _tls_file(case: ConfigSnapshot) -> Iterator[Occurrence]:
-    for item in (*case.members, *case.servers):
+def _tls_file_missing(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
+    for item in snapshot.processes:
         options = item.process.get("@java-opts", Setting("", ""))
         for name, path in re.findall(rf"-D({_OWN_FILES})=(\S+)", options.value):
             if not any(f"{path}/".startswith(f"{known}/") for known in item.files):
                 yield options.where, f"-D{name}={path}"
 
 
-finding.error(
+rules.error(
     "acl-accounts-differ",
     what="replicas of one group have different accounts in plain_acl.yml",
     why="after a failover, the new leader refuses every client whose account it does not have (#1966, #3177)",
     fix="give all replicas the same file",
 )
 
-finding.error(
+rules.error(
     "acl-peers-unlisted",
     what="globalWhiteRemoteAddresses of plain_acl.yml does not contain a peer of the group",
     why="followers copy topics and offsets without a signature, so they are refused. The group seems healthy, but the "
@@ -542,15 +542,15 @@ finding.error(
 )
 
 
-@finding.error(
+@rules.error(
     "tls-enforcing-raft",
     what="brokers of 4.x with tls.server.mode=enforcing",
     why="DLedger connects in plain text, which the brokers then refuse: no leader is ever elected "
     "(DLedgerRpcNettyService)",
     fix="use permissive for brokers, with -Dtls.enable=true; enforce TLS on NameServers, or use 5.3.2",
 )
-def _enforcing(case: ConfigSnapshot) -> Iterator[Occurrence]:
-    for member in case.members:
+def _tls_enforcing_raft(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
+    for member in snapshot.members:
         options = member.process.get("@java-opts")
         if options is None or "-Dtls.server.mode=enforcing" not in options.value.split():
             continue
@@ -562,10 +562,10 @@ def _mb(size: int) -> str:
     return f"{size // 2**20} MB"
 
 
-def _here(case: ConfigSnapshot) -> Iterator[tuple[Member, MachineFacts]]:
+def _here(snapshot: ConfigSnapshot) -> Iterator[tuple[Member, MachineFacts]]:
     """Return each member on the examined machine, with the facts about it."""
-    if case.machine is not None:
-        yield from ((member, case.machine) for member in case.here)
+    if snapshot.machine is not None:
+        yield from ((member, snapshot.machine) for member in snapshot.here)
 
 
 _IN_MEMORY: Final = ("tmpfs", "ramfs", "devtmpfs", "hugetlbfs")
@@ -575,28 +575,28 @@ CLEAN_RATIO: Final = 0.85
 SKEW_S: Final = 2.0
 
 
-@finding.warning(
+@rules.warning(
     "broker-ip-not-here",
     what="brokerIP1 is not an address of this machine",
     why="clients and followers connect to another host. That only works until this broker becomes the leader",
     fix="set brokerIP1 to an address that `ip addr` shows here",
 )
-def _not_here(case: ConfigSnapshot) -> Iterator[Occurrence]:
-    for member, machine in _here(case):
+def _broker_ip_not_here(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
+    for member, machine in _here(snapshot):
         address = member.get("brokerIP1")
         numeric = address.replace(".", "").isdigit()
         if numeric and address not in machine.addresses and not is_loopback(address):
             yield member.where("brokerIP1"), f"{address}; here are {', '.join(sorted(machine.addresses))}"
 
 
-@finding.error(
+@rules.error(
     "port-in-use",
     what="something else listens on a port that the broker needs",
     why="the broker exits with a BindException",
     fix="find it with `ss -tlnp`, and stop it or move the broker",
 )
-def _in_use(case: ConfigSnapshot) -> Iterator[Occurrence]:
-    for member, machine in _here(case):
+def _port_in_use(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
+    for member, machine in _here(snapshot):
         own = {port: what for port, what in claimed_ports(member).items() if port != member.listen_port + HA_OFFSET}
         open_ports = [port for port in own if port in machine.listening]
         if open_ports and len(open_ports) < len(own):
@@ -604,115 +604,118 @@ def _in_use(case: ConfigSnapshot) -> Iterator[Occurrence]:
             yield member.where("listenPort"), f"in use: {shown}"
 
 
-@finding.warning(
+@rules.warning(
     "ephemeral-port",
     what="a port is in the range that the kernel uses for outgoing connections",
     why="if such a connection has the port, the broker exits with a BindException. The tutorial's 40911 to 40913 are in"
     " Linux' default range",
     fix="run sysctl -w net.ipv4.ip_local_reserved_ports=40911-40913 (and add it to /etc/sysctl.d), or use other ports",
 )
-def _ephemeral(case: ConfigSnapshot) -> Iterator[Occurrence]:
-    for member, machine in _here(case):
+def _ephemeral_port(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
+    for member, machine in _here(snapshot):
         low, high = machine.ephemeral
         ports = [p for p in claimed_ports(member) if low <= p <= high and p not in machine.reserved]
         if ports:
             yield member.where("dLegerPeers"), f"{', '.join(map(str, ports))} in {low}-{high}"
 
 
-@finding.error(
+@rules.error(
     "store-full",
     what="the store's disk is more than 85 % full",
     why="DLedger deletes its oldest files, even if their messages were not consumed, and refuses new ones above 90 % "
     "(DLedgerMmapFileStore.CleanSpaceService)",
     fix="free some space, or move the store; docs/scaling.md explains how much disk it needs",
 )
-def _full(case: ConfigSnapshot) -> Iterator[Occurrence]:
-    for where, path, _, total, free in _stores(case):
+def _store_full(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
+    for where, path, _, total, free in _stores(snapshot):
         if total and 1 - free / total > CLEAN_RATIO:
             yield where, f"{path}: {100 * (1 - free / total):.0f} % used"
 
 
-@finding.warning(
+@rules.warning(
     "store-small",
     what="less than 4 GiB are free for the store",
     why="files of 1 GiB are created as sparse files: the disk fills up unexpectedly, which kills the JVM with SIGBUS",
     fix="use a separate disk; docs/scaling.md explains how much it needs",
 )
-def _small(case: ConfigSnapshot) -> Iterator[Occurrence]:
-    for where, path, _, _, free in _stores(case):
+def _store_small(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
+    for where, path, _, _, free in _stores(snapshot):
         if free < SMALLEST_STORE:
             yield where, f"{path}: {free // 2**20} MB free"
 
 
-def _stores(case: ConfigSnapshot) -> Iterator[tuple[str, str, str, int, int]]:
-    for member, machine in _here(case):
+def _stores(snapshot: ConfigSnapshot) -> Iterator[tuple[str, str, str, int, int]]:
+    for member, machine in _here(snapshot):
         facts = machine.stores.get(member.store.value) if member.store else None
         if facts and member.store:
             yield member.store.where, member.store.value, facts.fstype, facts.total, facts.free
 
 
-@finding.error(
+@rules.error(
     "file-limit",
     what="the engine's limit of open files is lower than requested",
     why="a container that requests more than the engine allows does not start",
     fix="raise LimitNOFILE of docker.service, or lower RMQ_NOFILE",
 )
-def _limit(case: ConfigSnapshot) -> Iterator[Occurrence]:
-    for member, machine in _here(case):
+def _file_limit(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
+    for member, machine in _here(snapshot):
         setting, limit = member.process.get("@nofile"), machine.engine_nofile
-        wanted = whole(setting.value) if setting else None
+        wanted = parse_int(setting.value) if setting else None
         if setting and wanted and limit is not None and limit < wanted:
             yield setting.where, f"{wanted} wanted, {limit} is the limit of the engine"
 
 
-@finding.warning(
+@rules.warning(
     "clock-free-running",
     what="this machine's clock is not synchronised",
     why="elections, delayed messages and retention use the wall clock (DLedgerUtils.elapsed)",
     fix="run chrony or another NTP client on every host",
 )
-def _clock(case: ConfigSnapshot) -> Iterator[Occurrence]:
-    if case.machine and case.machine.clock_synchronised is False:
-        yield case.machine.name, "not synchronised"
+def _clock_free_running(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
+    if snapshot.machine and snapshot.machine.clock_synchronised is False:
+        yield snapshot.machine.name, "not synchronised"
 
 
-@finding.error(
+@rules.error(
     "peer-unreachable",
     what="a peer's Raft address cannot be reached from here",
     why="a firewall, a wrong address, or a peer that is down. If two of three peers are missing, there is no leader",
     fix="try `nc -vz HOST PORT`; open the Raft port between the hosts, and start the peer",
 )
-def _peer(case: ConfigSnapshot) -> Iterator[Occurrence]:
-    for member in case.members:
+def _peer_unreachable(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
+    for member in snapshot.members:
         for peer in member.peers or ():
-            if case.network and peer.address in case.network.failures:
-                yield member.where("dLegerPeers"), f"{peer.id} at {peer.address}: {case.network.failures[peer.address]}"
+            if snapshot.network and peer.address in snapshot.network.failures:
+                yield (
+                    member.where("dLegerPeers"),
+                    f"{peer.id} at {peer.address}: {snapshot.network.failures[peer.address]}",
+                )
 
 
-@finding.error(
+@rules.error(
     "namesrv-unreachable",
     what="a NameServer cannot be reached from here",
     why="brokers cannot register there, and clients that ask it get no route",
     fix="try `nc -vz HOST 9876`; open the port, and start the NameServer",
 )
-def _namesrv(case: ConfigSnapshot) -> Iterator[Occurrence]:
-    for member in case.members:
+def _namesrv_unreachable(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
+    for member in snapshot.members:
         for address in member.nameservers:
-            if case.network and address in case.network.failures:
-                yield member.where("namesrvAddr"), f"{address}: {case.network.failures[address]}"
+            if snapshot.network and address in snapshot.network.failures:
+                yield member.where("namesrvAddr"), f"{address}: {snapshot.network.failures[address]}"
 
 
-@finding.warning(
+@rules.warning(
     "clock-offset",
     what="the clocks of two hosts are more than 2 s apart",
     why="store times, delayed messages and retention jump by this difference after a failover",
     fix="synchronise all hosts with the same NTP source",
 )
-def _offset(case: ConfigSnapshot) -> Iterator[Occurrence]:
+def _clock_offset(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     # The offsets are relative to our clock, which may itself be wrong. So compare the brokers with each other.
-    offsets = case.network.clock_offsets if case.network else {}
+    offsets = snapshot.network.clock_offsets if snapshot.network else {}
     last = min(offsets, key=lambda address: offsets[address][1], default="")
-    for member in case.members:
+    for member in snapshot.members:
         address = f"{member.get('brokerIP1')}:{member.listen_port}"
         if address in offsets and (ahead := offsets[address][0] - offsets[last][1]) > SKEW_S:
             yield member.where("brokerIP1"), f"{address} is at least {ahead:.1f} s ahead of {last}"

@@ -119,7 +119,7 @@ class Member:
     @property
     def peers(self) -> tuple[RaftPeer, ...] | None:
         """The entries of dLegerPeers; None if it is missing or malformed."""
-        return parsed_peers(self.get(f"{self.raft}Peers"))
+        return parse_peers(self.get(f"{self.raft}Peers"))
 
     @property
     def nameservers(self) -> tuple[str, ...]:
@@ -235,6 +235,16 @@ class ConfigSnapshot:
     here: Sequence[Member] = ()
     network: NetworkFacts | None = None
 
+    @property
+    def processes(self) -> list[Member]:
+        """The brokers and NameServers."""
+        return [*self.members, *self.servers]
+
+    @property
+    def raft_members(self) -> list[Member]:
+        """The brokers and controllers."""
+        return [*self.members, *self.controllers]
+
     def add(self, other: ConfigSnapshot) -> None:
         """Add the processes, hosts and notes of another one."""
         for name in ("members", "servers", "controllers", "hosts", "notes"):
@@ -279,7 +289,7 @@ def entries(text: str) -> tuple[str, ...]:
     return tuple(text.rstrip(";").split(";"))
 
 
-def parsed_peers(text: str) -> tuple[RaftPeer, ...] | None:
+def parse_peers(text: str) -> tuple[RaftPeer, ...] | None:
     """Parse dLegerPeers as DLedger's MemberState does; None if that would fail or give wrong addresses."""
     found = []
     for entry in entries(text):
@@ -334,8 +344,8 @@ def wrong_value(key: str) -> Callable[[Callable[[Member], bool]], Check]:
     """Return a decorator for a function that says whether ``key`` is wrong, or missing, in the file of a broker."""
 
     def decorate(is_wrong: Callable[[Member], bool]) -> Check:
-        def check(case: ConfigSnapshot) -> Iterator[Occurrence]:
-            for member in filter(is_wrong, case.members):
+        def check(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
+            for member in filter(is_wrong, snapshot.members):
                 yield member.where(key), f"{key}={member.get(key)}" if key in member.settings else f"{key} is not set"
 
         return check
@@ -344,7 +354,7 @@ def wrong_value(key: str) -> Callable[[Callable[[Member], bool]], Check]:
 
 
 @dataclass(frozen=True, slots=True)
-class About:
+class Rule:
     """The description of a finding. ``why`` names its source: a class of RocketMQ, or an issue."""
 
     name: str
@@ -360,20 +370,20 @@ class About:
 class Finding:
     """One occurrence of a finding."""
 
-    about: About
+    rule: Rule
     where: str
     seen: str
 
 
-class Register(dict[str, About]):
+class Rules(dict[str, Rule]):
     """The findings of one module by name, in the order of their definition."""
 
     def add(self, severity: Severity, name: str, *, what: str, why: str, fix: str) -> Callable[[Check], Check]:
-        """Register a finding. What is returned decorates its check."""
-        about = self[name] = About(name, severity, what, why, fix)
+        """Rules a finding. What is returned decorates its check."""
+        rule = self[name] = Rule(name, severity, what, why, fix)
 
         def put(check: Check) -> Check:
-            about.checks.append(check)
+            rule.checks.append(check)
             return check
 
         return put

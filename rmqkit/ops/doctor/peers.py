@@ -13,7 +13,7 @@ from rmqkit.ops.doctor.model import (
     ConfigSnapshot,
     Member,
     Occurrence,
-    Register,
+    Rules,
     Severity,
     entries,
     is_bridge,
@@ -22,54 +22,54 @@ from rmqkit.ops.doctor.model import (
 )
 from rmqkit.spec.rules import DASH_SAFE_SINCE, HIGHEST_PORT, is_host
 
-finding: Final = Register()
+rules: Final = Rules()
 
 
-@finding.error(
+@rules.error(
     "peers-missing",
     what="dLegerPeers, dLegerGroup or dLegerSelfId is not set",
     why="with enableDLegerCommitLog the broker needs all three: it exits with a NullPointerException, or runs alone "
     "(DLedgerCommitLog, MemberState)",
     fix="set dLegerGroup, dLegerPeers and dLegerSelfId",
 )
-def _peers_missing(case: ConfigSnapshot) -> Iterator[Occurrence]:
-    for member in (*case.members, *case.controllers):
+def _peers_missing(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
+    for member in snapshot.raft_members:
         if member.flag("enableDLegerCommitLog") or member.raft == CONTROLLER:
             for key in (f"{member.raft}Group", f"{member.raft}Peers", f"{member.raft}SelfId"):
                 if not member.get(key):
                     yield member.where(key), f"{key} is not set"
 
 
-@finding.error(
+@rules.error(
     "malformed-peers",
     what="dLegerPeers is not id-host:port;id-host:port;…",
     why="the broker exits when it starts, with an ArrayIndexOutOfBoundsException or StringIndexOutOfBoundsException "
     "that does not name the key (MemberState)",
     fix="write n0-10.0.0.1:40911;n1-10.0.0.2:40912;n2-10.0.0.3:40913, without blanks",
 )
-def _malformed(case: ConfigSnapshot) -> Iterator[Occurrence]:
-    for member in (*case.members, *case.controllers):
+def _malformed_peers(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
+    for member in snapshot.raft_members:
         key = f"{member.raft}Peers"
         if member.get(key) and member.peers is None:
             yield member.where(key), f"{key}={member.get(key)}"
 
 
-@finding.error(
+@rules.error(
     "duplicate-peer",
     what="two peers in dLegerPeers have the same id or address",
     why="of two ids only the last one counts, and of two addresses only one gets messages: a majority of votes is then "
     "no majority of stores (MemberState.peerMap, DLedgerEntryPusher)",
     fix="give each peer its own id (n0, n1, n2), and its own address and port",
 )
-def _duplicate(case: ConfigSnapshot) -> Iterator[Occurrence]:
-    for member in (*case.members, *case.controllers):
+def _duplicate_peer(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
+    for member in snapshot.raft_members:
         peers = member.peers or ()
         for what, times in Counter([peer.id for peer in peers] + [peer.address for peer in peers]).items():
             if times > 1:
                 yield member.where(f"{member.raft}Peers"), f"{what} is there {times} times"
 
 
-@finding.error(
+@rules.error(
     "self-id-malformed",
     what="dLegerSelfId is not one letter and a number",
     why="the broker exits when it starts, with a NumberFormatException that does not name the key (DLedgerCommitLog)",
@@ -81,29 +81,29 @@ def _self_id_malformed(member: Member) -> bool:
     return bool(text) and not re.fullmatch("[A-Za-z](0|[1-9][0-9]*)", text)
 
 
-@finding.error(
+@rules.error(
     "self-id-not-a-peer",
     what="dLegerSelfId is not one of the ids in dLegerPeers",
     why="the broker exits when it starts, with a NullPointerException or «fail to init self address» "
     "(MemberState.getSelfAddr, DLedgerConfig)",
     fix="set dLegerSelfId to the id that this broker's address has in dLegerPeers",
 )
-def _self_id_not_a_peer(case: ConfigSnapshot) -> Iterator[Occurrence]:
-    for member in (*case.members, *case.controllers):
+def _self_id_not_a_peer(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
+    for member in snapshot.raft_members:
         key = f"{member.raft}SelfId"
         if member.get(key) and member.peers and member.own_peer is None:
             ids = ", ".join(peer.id for peer in member.peers)
             yield member.where(key), f"{key}={member.get(key)}, the peers are {ids}"
 
 
-@finding.error(
+@rules.error(
     "duplicate-self-id",
     what="two members of a group have the same dLegerSelfId",
     why="both vote and store under one id, but their peers reach only the one with its address (DLedgerServer)",
     fix="give each member its own id, also in copied files",
 )
-def _duplicate_self_id(case: ConfigSnapshot) -> Iterator[Occurrence]:
-    for members in case.raft_groups():
+def _duplicate_self_id(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
+    for members in snapshot.raft_groups():
         first: dict[str, str] = {}
         for member in members:
             key = f"{member.raft}SelfId"
@@ -113,14 +113,14 @@ def _duplicate_self_id(case: ConfigSnapshot) -> Iterator[Occurrence]:
             first.setdefault(own, member.where(key))
 
 
-@finding.error(
+@rules.error(
     "peers-differ",
     what="members of one group have different dLegerPeers",
     why="each member calculates its own majority: the group can elect two leaders, or none (DLedgerLeaderElector)",
     fix="use the same value in every member's file",
 )
-def _peers_differ(case: ConfigSnapshot) -> Iterator[Occurrence]:
-    for members in case.raft_groups():
+def _peers_differ(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
+    for members in snapshot.raft_groups():
         key = f"{members[0].raft}Peers"
         for member in members[1:]:
             mine, first = (set(entries(each.get(key))) for each in (member, members[0]))
@@ -133,16 +133,16 @@ def _peers_differ(case: ConfigSnapshot) -> Iterator[Occurrence]:
                 )
 
 
-@finding.error(
+@rules.error(
     "group-names-differ",
     what="members with the same dLegerPeers have different dLegerGroup",
     why="peers refuse requests with another group name: this member cannot vote and gets no messages (DLedgerServer, "
     "UNKNOWN_GROUP)",
     fix="use the same dLegerGroup for all members of the group",
 )
-def _group_names(case: ConfigSnapshot) -> Iterator[Occurrence]:
+def _group_names_differ(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     found: dict[tuple[str, str], list[Member]] = {}
-    for member in (*case.members, *case.controllers):
+    for member in snapshot.raft_members:
         if member.peers and member.get(f"{member.raft}Group"):
             found.setdefault((member.view, member.get(f"{member.raft}Peers")), []).append(member)
     for first, *others in found.values():
@@ -155,27 +155,27 @@ def _group_names(case: ConfigSnapshot) -> Iterator[Occurrence]:
                 yield member.where(key), f"{key}={member.get(key)}, {first.where(key)} has {name}"
 
 
-@finding.warning(
+@rules.warning(
     "replica-count",
     what="a group has one replica, or an even number",
     why="two replicas tolerate no failure, as one does, and four no more than three (MemberState.isQuorum)",
     fix="use three replicas, or five, on as many hosts",
 )
-def _count(case: ConfigSnapshot) -> Iterator[Occurrence]:
-    for first, *_ in case.raft_groups():
+def _replica_count(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
+    for first, *_ in snapshot.raft_groups():
         count, key = len(first.peers or ()), f"{first.raft}Peers"
         if count == 1 or (count and count % 2 == 0):
             yield first.where(key), f"{count} in {key}"
 
 
-@finding.warning(
+@rules.warning(
     "replicas-share-a-host",
     what="two replicas of a group are on one host",
     why="if that host fails, a group of three has no majority",
     fix="put each replica on its own host (`share_hosts` in a specification is for staging)",
 )
-def _share(case: ConfigSnapshot) -> Iterator[Occurrence]:
-    for members in case.groups():
+def _replicas_share_a_host(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
+    for members in snapshot.groups():
         for member in members[:1]:
             # If all peers are loopback addresses and share one brokerIP1, the whole group is on one machine.
             one = not member.spans_hosts and len(_advertised(members)) == 1
@@ -190,15 +190,15 @@ def _advertised(members: Sequence[Member]) -> set[str]:
     return {address for member in members if (address := member.get("brokerIP1")) and not is_loopback(address)}
 
 
-@finding.error(
+@rules.error(
     "runs-for-others",
     what="one host runs replicas that have different hosts' addresses",
     why="RMQ_N0, RMQ_N1 and RMQ_N2 are 1 by default, so this host runs all replicas, but their peers and clients look "
     "for each one on its own host",
     fix="in each host's .env, set the variables of its own replicas to 1, and the others to 0",
 )
-def _for_others(case: ConfigSnapshot) -> Iterator[Occurrence]:
-    for members in case.groups():
+def _runs_for_others(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
+    for members in snapshot.groups():
         hosts = (each.host for each in members if each.view == COMPOSE_VIEW and not each.container)
         for host in dict.fromkeys(hosts):
             here = [member for member in members if member.host == host]
@@ -207,39 +207,39 @@ def _for_others(case: ConfigSnapshot) -> Iterator[Occurrence]:
                 yield here[0].where("brokerIP1"), f"{host} runs {shown}"
 
 
-@finding.error(
+@rules.error(
     "peers-loopback",
     what="dLegerPeers has loopback addresses, but the group is on several hosts",
     why="each member connects to itself there, so the group has no leader or too few votes. RocketMQ's examples in "
     "conf/dledger have such addresses",
     fix="use the real address of each peer",
 )
-def _peers_loopback(case: ConfigSnapshot) -> Iterator[Occurrence]:
-    for members in case.raft_groups():
+def _peers_loopback(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
+    for members in snapshot.raft_groups():
         for member in members:
             local = [peer for peer in member.peers or () if is_loopback(peer.host)]
             if local and (member.spans_hosts or len(_advertised(members)) > 1):
                 yield member.where(f"{member.raft}Peers"), ";".join(f"{peer.id}-{peer.address}" for peer in local)
 
 
-@finding.error(
+@rules.error(
     "peer-in-another-container",
     what="a broker's own address in dLegerPeers is another broker's container",
     why="the other members connect to that container, and do not find this broker: it gets no votes and no messages",
     fix="use the service name or container_name of this broker's own container",
 )
-def _peer_elsewhere(case: ConfigSnapshot) -> Iterator[Occurrence]:
-    for member in case.members:
+def _peer_in_another_container(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
+    for member in snapshot.members:
         own, here = member.own_peer, member.container
         if own is None or here is None or own.host in here.names:
             continue
-        for other in case.members:
+        for other in snapshot.members:
             there = other.container
             if there and there.file == here.file and own.host in there.names:
                 yield member.where("dLegerPeers"), f"{own.id} runs in {member.name}, but {own.host} is {other.name}"
 
 
-finding.unchecked(
+rules.unchecked(
     "controller-not-read",
     what="a controller whose settings are not checked",
     why="they are not in the files, or it is a JRaft controller, whose rules the doctor does not know",
@@ -247,19 +247,19 @@ finding.unchecked(
 )
 
 
-@finding.error(
+@rules.error(
     "controller-nowhere",
     what="there is no controller at the addresses in controllerAddr",
     why="the broker gets no role and accepts no messages (ReplicasManager.startBasicService)",
     fix="list every controller with its port in controllerDLegerPeers: a:9878;b:9878;c:9878",
 )
-def _controller_nowhere(case: ConfigSnapshot) -> Iterator[Occurrence]:
-    unread = any(note.finding == "controller-not-read" for note in case.notes)
-    for member in case.members:
+def _controller_nowhere(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
+    unread = any(note.finding == "controller-not-read" for note in snapshot.notes)
+    for member in snapshot.members:
         if not member.flag("enableControllerMode") or member.flag("enableDLegerCommitLog"):
             continue
         addresses = entries(member.get("controllerAddr"))
-        absent = _without_controller(case, member)
+        absent = _without_controller(snapshot, member)
         if not member.get("controllerAddr"):
             yield member.where("controllerAddr"), f"{member.name}: no controllerAddr"
         # Other files may have the controllers of a broker that runs in no container.
@@ -267,14 +267,14 @@ def _controller_nowhere(case: ConfigSnapshot) -> Iterator[Occurrence]:
             yield member.where("controllerAddr"), "; ".join(absent.values())
 
 
-def _without_controller(case: ConfigSnapshot, member: Member) -> dict[str, str]:
+def _without_controller(snapshot: ConfigSnapshot, member: Member) -> dict[str, str]:
     """Map each address in controllerAddr at which there is no controller to what is there instead."""
     ports: dict[str, set[int]] = {}
-    for server in case.servers:
+    for server in snapshot.servers:
         # Port 0 means that the file of the NameServer is not here. It may have a controller inside.
         if server.container and server.listen_port and _compose_file(server) == _compose_file(member):
             ports |= {name: set() for name in server.container.names}
-    for controller in case.controllers:
+    for controller in snapshot.controllers:
         if _compose_file(controller) == _compose_file(member) and controller.own_peer:
             own = controller.own_peer
             for name in controller.container.names if controller.container else (own.host,):
@@ -293,19 +293,19 @@ def _wrong_addresses(addresses: Iterable[str], ports: Mapping[str, Collection[in
     return found
 
 
-@finding.error(
+@rules.error(
     "controller-at-loopback",
     what="a controller has a loopback address in controllerDLegerPeers, but a broker runs elsewhere",
     why="brokers ask for the address of the leading controller, and connect to that one: here, to themselves "
     "(ReplicasManager.updateControllerMetadata)",
     fix="use an address at which all brokers reach the controller, such as the name of its container",
 )
-def _controller_at_loopback(case: ConfigSnapshot) -> Iterator[Occurrence]:
-    for controller in case.controllers:
+def _controller_at_loopback(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
+    for controller in snapshot.controllers:
         own, here = controller.own_peer, controller.container
         if own is None or not is_loopback(own.host):
             continue
-        for member in case.members:
+        for member in snapshot.members:
             there = [address for address in entries(member.get("controllerAddr")) if address.endswith(f":{own.port}")]
             hosts = {address.rpartition(":")[0] for address in there if member.flag("enableControllerMode")}
             if here:
@@ -318,23 +318,23 @@ def _controller_at_loopback(case: ConfigSnapshot) -> Iterator[Occurrence]:
                 break
 
 
-@finding.warning(
+@rules.warning(
     "controller-one-of-several",
     what="a controller is missing in controllerAddr, or cannot be found there",
     why="if the others fail, this broker finds no controller, and a dead master is not replaced (ReplicasManager)",
     fix="list every controller, separated by ';'",
 )
-def _controller_missing(case: ConfigSnapshot) -> Iterator[Occurrence]:
-    for member in case.members:
+def _controller_one_of_several(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
+    for member in snapshot.members:
         if not member.flag("enableControllerMode") or not member.get("controllerAddr"):
             continue
         where, listed = member.where("controllerAddr"), set(entries(member.get("controllerAddr")))
         yield from ((where, f"{address} is not host:port") for address in sorted(listed) if not _is_address(address))
         if not member.container:
-            yield from ((where, seen) for seen in _without_controller(case, member).values())
+            yield from ((where, seen) for seen in _without_controller(snapshot, member).values())
         groups = [
             {peer.address for peer in controller.peers or ()}
-            for controller in case.controllers
+            for controller in snapshot.controllers
             if _compose_file(controller) == _compose_file(member)
         ]
         known = [peers for peers in groups if member.container or peers & listed]
@@ -342,14 +342,14 @@ def _controller_missing(case: ConfigSnapshot) -> Iterator[Occurrence]:
             yield where, f"{';'.join(sorted(listed))}, but {len(known[0])} controllers run"
 
 
-@finding.error(
+@rules.error(
     "dashed-host",
     what="a host in dLegerPeers contains '-', and this version cuts it there",
     why="before RocketMQ 4.8.0, DLedger connects to the part between the dashes (MemberState)",
     fix="use the IP address",
 )
-def _dashed(case: ConfigSnapshot) -> Iterator[Occurrence]:
-    for member in case.members:
+def _dashed_host(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
+    for member in snapshot.members:
         cuts = member.release is not None and member.release < DASH_SAFE_SINCE
         for peer in member.peers or ():
             if cuts and "-" in peer.host:
@@ -370,7 +370,7 @@ def _told_others(member: Member) -> bool:
     return any(not is_loopback(address.rpartition(":")[0]) for address in member.nameservers if _is_address(address))
 
 
-@finding.warning(
+@rules.warning(
     "broker-ip-missing",
     what="brokerIP1 is not set",
     why="the broker advertises the first network interface that it finds, such as docker0 or the container's own. If "
@@ -380,7 +380,7 @@ def _told_others(member: Member) -> bool:
     "the same number",
 )
 @wrong_value("brokerIP1")
-def _missing(member: Member) -> bool:
+def _broker_ip_missing(member: Member) -> bool:
     others = [peer.host for peer in member.peers or ()]
     others += [address.rpartition(":")[0] for address in member.nameservers]
     one_machine = bool(others) and all(map(is_loopback, others))
@@ -388,7 +388,7 @@ def _missing(member: Member) -> bool:
     return reached and not member.get("brokerIP1")
 
 
-@finding.error(
+@rules.error(
     "broker-ip-malformed",
     what="brokerIP1 is neither an IPv4 address nor a host name",
     why="nobody can connect to it, and every send fails with a NullPointerException, because stored messages contain "
@@ -396,12 +396,12 @@ def _missing(member: Member) -> bool:
     fix="write one address without a port, such as 10.0.0.1, and comments on a line of their own",
 )
 @wrong_value("brokerIP1")
-def _address_malformed(member: Member) -> bool:
+def _broker_ip_malformed(member: Member) -> bool:
     address = member.get("brokerIP1")
     return bool(address) and not is_host(address)
 
 
-@finding.error(
+@rules.error(
     "broker-ip-unreachable",
     what="brokerIP1 is an address that only its own machine can reach, but its group is on several",
     why="messages are still replicated, so the cluster seems healthy. But clients cannot reach the broker, and the "
@@ -409,18 +409,18 @@ def _address_malformed(member: Member) -> bool:
     fix="set brokerIP1 to the host's address in dLegerPeers",
 )
 @wrong_value("brokerIP1")
-def _unreachable(member: Member) -> bool:
+def _broker_ip_unreachable(member: Member) -> bool:
     return _only_reached_from_its_machine(member) is Severity.ERROR
 
 
-@finding.warning(
+@rules.warning(
     "broker-ip-local",
     what="brokerIP1 is an address that only this machine, or only its containers, can reach",
     why="clients on other machines, or in other containers, connect to themselves or to nothing",
     fix="set brokerIP1 to the address of the host's own network interface, unless all clients reach this one",
 )
 @wrong_value("brokerIP1")
-def _on_one_machine(member: Member) -> bool:
+def _broker_ip_local(member: Member) -> bool:
     return _only_reached_from_its_machine(member) is Severity.WARNING
 
 
@@ -434,14 +434,14 @@ def _only_reached_from_its_machine(member: Member) -> Severity | None:
     return Severity.WARNING if is_bridge(address) or (is_loopback(address) and _told_others(member)) else None
 
 
-@finding.error(
+@rules.error(
     "listen-port-not-published",
     what="a container's listenPort is not published under the same number",
     why="clients connect to brokerIP1:listenPort, and find another broker or none (BrokerController.getBrokerAddr)",
     fix="set listenPort to the published port, and publish it as 10931:10931, not as 10931:10911",
 )
-def _unpublished(case: ConfigSnapshot) -> Iterator[Occurrence]:
-    for member in case.members:
+def _listen_port_not_published(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
+    for member in snapshot.members:
         port = member.process.get("@published")
         # Without brokerIP1 nobody uses the published port. That is the finding broker-ip-missing.
         if port and port.value != str(member.listen_port) and member.get("brokerIP1"):
@@ -449,20 +449,20 @@ def _unpublished(case: ConfigSnapshot) -> Iterator[Occurrence]:
             yield port.where, f"{member.name}: listenPort {member.listen_port} is {published}"
 
 
-@finding.warning(
+@rules.warning(
     "broker-ip2-missing",
     what="a container's broker has replicas on other hosts, but brokerIP2 is not set",
     why="they copy its messages from brokerIP2:listenPort+1. By default that is the container's own address. If they"
     " cannot reach it, they stay empty (BrokerController.getHAServerAddr)",
     fix="set brokerIP2 to the same address as brokerIP1, and publish listenPort+1",
 )
-def _no_ip2(case: ConfigSnapshot) -> Iterator[Occurrence]:
-    for member in case.members:
+def _broker_ip2_missing(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
+    for member in snapshot.members:
         source = member.get("brokerRole") != "SLAVE" and not member.flag("enableDLegerCommitLog")
         names = member.container.names if member.container else frozenset()
         if not source or not names or member.get("brokerIP1") in ("", *names) or member.get("brokerIP2"):
             continue
-        for other in case.members:
+        for other in snapshot.members:
             replica = other.get("brokerRole") == "SLAVE" or other.flag("enableControllerMode")
             same = all(member.get(key) == other.get(key) for key in ("brokerClusterName", "brokerName"))
             if same and replica and other.get("brokerIP1") not in ("", member.get("brokerIP1")):
@@ -470,15 +470,15 @@ def _no_ip2(case: ConfigSnapshot) -> Iterator[Occurrence]:
                 break
 
 
-@finding.error(
+@rules.error(
     "broker-ip-of-another-peer",
     what="brokerIP1 is another peer's address",
     why="the NameServer keeps only one of two brokers with the same address: this works until the first failover "
     "(RouteInfoManager.registerBroker)",
     fix="set brokerIP1 to this member's own address in dLegerPeers",
 )
-def _another(case: ConfigSnapshot) -> Iterator[Occurrence]:
-    for member in case.members:
+def _broker_ip_of_another_peer(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
+    for member in snapshot.members:
         address, own = member.get("brokerIP1"), member.own_peer
         if own is None or address == own.host:
             continue
@@ -488,7 +488,7 @@ def _another(case: ConfigSnapshot) -> Iterator[Occurrence]:
                 break
 
 
-@finding.error(
+@rules.error(
     "namesrv-missing",
     what="a container's broker has no NameServer: neither namesrvAddr nor -n nor NAMESRV_ADDR",
     why="the broker does not register, so no client can find it (BrokerOuterAPI)",
@@ -501,7 +501,7 @@ def _namesrv_missing(member: Member) -> bool:
     return known and not member.get("namesrvAddr")
 
 
-@finding.error(
+@rules.error(
     "namesrv-malformed",
     what="namesrvAddr is not host:port;host:port",
     why="the broker exits when it starts (exit code 253), or reaches no NameServer. Only ';' separates addresses "
@@ -513,42 +513,42 @@ def _namesrv_malformed(member: Member) -> bool:
     return not all(map(_is_address, member.nameservers))
 
 
-@finding.error(
+@rules.error(
     "namesrv-nowhere",
     what="there is no NameServer at the addresses in namesrvAddr",
     why="the broker registers nowhere, so clients cannot find it. In a container, a loopback address is the container "
     "itself",
     fix="list every NameServer with an address that all brokers reach",
 )
-def _namesrv_nowhere(case: ConfigSnapshot) -> Iterator[Occurrence]:
-    for member in case.members:
-        absent = _absent(case, member)
+def _namesrv_nowhere(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
+    for member in snapshot.members:
+        absent = _absent(snapshot, member)
         if member.nameservers and len(absent) == len(set(member.nameservers)):
             yield member.where("namesrvAddr"), "; ".join(absent.values())
 
 
-@finding.warning(
+@rules.warning(
     "namesrv-not-run",
     what="there is no NameServer at an address in namesrvAddr",
     why="the broker is not registered there. If it is registered nowhere, clients cannot find it",
     fix="correct the address, or start the NameServer. Containers reach each other at 9876, not at the published port",
 )
-def _not_run(case: ConfigSnapshot) -> Iterator[Occurrence]:
-    for member in case.members:
-        absent = _absent(case, member)
+def _namesrv_not_run(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
+    for member in snapshot.members:
+        absent = _absent(snapshot, member)
         for seen in absent.values() if len(absent) < len(set(member.nameservers)) else ():
             yield member.where("namesrvAddr"), seen
 
 
-def _absent(case: ConfigSnapshot, member: Member) -> dict[str, str]:
+def _absent(snapshot: ConfigSnapshot, member: Member) -> dict[str, str]:
     """Map each address in namesrvAddr at which there is no NameServer to what is there instead."""
-    ports, here = _nameservers_at(case, member.view), member.container
-    for server in case.servers if here else ():
+    ports, here = _nameservers_at(snapshot, member.view), member.container
+    for server in snapshot.servers if here else ():
         if server.container and server.listen_port and _compose_file(server) == _compose_file(member):
             ports |= {name: {server.listen_port} for name in server.container.names}
     found = _wrong_addresses(member.nameservers, ports)
     alone = here is not None and member.view == COMPOSE_VIEW
-    alone = alone and member.machine not in {server.machine for server in case.servers}
+    alone = alone and member.machine not in {server.machine for server in snapshot.servers}
     hosts = {address: address.rpartition(":")[0] for address in member.nameservers}
     if alone or (member.spans_hosts and all(map(is_loopback, hosts.values()))):
         where = "this container itself" if alone else "a different one on each host"
@@ -557,15 +557,15 @@ def _absent(case: ConfigSnapshot, member: Member) -> dict[str, str]:
     return found
 
 
-@finding.error(
+@rules.error(
     "namesrv-differ",
     what="members of one group know different NameServers",
     why="after a failover, clients of a NameServer that the new leader does not know find no leader "
     "(BrokerOuterAPI.registerBrokerAll)",
     fix="use the same complete list for every broker",
 )
-def _namesrv_differ(case: ConfigSnapshot) -> Iterator[Occurrence]:
-    for group in case.groups():
+def _namesrv_differ(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
+    for group in snapshot.groups():
         members = [member for member in group if member.peers and member.get("namesrvAddr")]
         whole = {address for member in members for address in member.nameservers}
         for member in members:
@@ -573,17 +573,17 @@ def _namesrv_differ(case: ConfigSnapshot) -> Iterator[Occurrence]:
                 yield member.where("namesrvAddr"), f"not in it: {', '.join(sorted(missing))}"
 
 
-@finding.warning(
+@rules.warning(
     "namesrv-one-of-several",
     what="a NameServer of the cluster is missing in namesrvAddr",
     why="clients that ask this NameServer do not find the broker (RouteInfoManager)",
     fix="list every NameServer, separated by ';'. In a Compose file, quote the list: Compose drops the rest of a "
     "command at ';'",
 )
-def _one_of_several(case: ConfigSnapshot) -> Iterator[Occurrence]:
+def _namesrv_one_of_several(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     # Plain files, and Compose files with containers of their own, may be alternatives that never run together.
-    servers = Counter(_compose_file(server) for server in case.servers if server.view == COMPOSE_VIEW)
-    for member in case.members:
+    servers = Counter(_compose_file(server) for server in snapshot.servers if server.view == COMPOSE_VIEW)
+    for member in snapshot.members:
         running = servers[_compose_file(member)] if member.view == COMPOSE_VIEW else 0
         if 0 < len(member.nameservers) < running:
             yield member.where("namesrvAddr"), f"{';'.join(member.nameservers)}, but {running} NameServers run"
@@ -593,7 +593,7 @@ def _compose_file(process: Member) -> str | None:
     return process.container.file if process.container else None
 
 
-def _nameservers_at(case: ConfigSnapshot, view: str) -> dict[str, set[int]]:
+def _nameservers_at(snapshot: ConfigSnapshot, view: str) -> dict[str, set[int]]:
     """Map the address of each host to the ports of its NameServers.
 
     The address of a host is that of its brokers. The result is empty if the files contain no NameServer, or one on a
@@ -601,12 +601,12 @@ def _nameservers_at(case: ConfigSnapshot, view: str) -> dict[str, set[int]]:
     """
     found: dict[str, set[int]] = {}
     names: dict[str | None, set[str]] = {}
-    for member in case.members:
+    for member in snapshot.members:
         if member.view == view and member.host is not None:
             names.setdefault(member.host, set()).add(member.get("brokerIP1"))
     for addresses in names.values():
         found |= {address: set() for address in addresses}
-    servers = [server for server in case.servers if server.view == view]
+    servers = [server for server in snapshot.servers if server.view == view]
     for server in servers:
         if server.container or len(names.get(server.host, ())) != 1:
             return {}
@@ -614,33 +614,33 @@ def _nameservers_at(case: ConfigSnapshot, view: str) -> dict[str, set[int]]:
     return found if servers else {}
 
 
-@finding.warning(
+@rules.warning(
     "namesrv-single",
     what="a group on several hosts uses only one NameServer",
     why="if its host is down, clients do not learn of a new leader",
     fix="run a NameServer on three hosts and list all three",
 )
-def _single_nameserver(case: ConfigSnapshot) -> Iterator[Occurrence]:
-    for members in case.groups():
+def _namesrv_single(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
+    for members in snapshot.groups():
         for member in members[:1]:
             known = member.nameservers
             if member.spans_hosts and member.container is None and len(known) == 1:
                 yield member.where("namesrvAddr"), f"namesrvAddr={known[0]}"
 
 
-@finding.warning(
+@rules.warning(
     "group-is-not-broker-name",
     what="dLegerGroup differs from brokerName",
     why="RocketMQ's guide recommends one name. Otherwise logs show one, and mqadmin the other",
     fix="set both to the same value, such as RaftNode00",
 )
 @wrong_value("dLegerGroup")
-def _group_name(member: Member) -> bool:
+def _group_is_not_broker_name(member: Member) -> bool:
     group, name = member.get("dLegerGroup"), member.get("brokerName")
     return bool(group) and bool(name) and group != name
 
 
-finding.error(
+rules.error(
     "same-broker-id",
     what="two containers run brokers with the same brokerName and brokerId",
     why="clients see only one of them, and messages on the other one are not delivered "
@@ -649,15 +649,15 @@ finding.error(
 )
 
 
-@finding.error(
+@rules.error(
     "broker-names-differ",
     what="members of one group have different values of brokerName",
     why="after a failover the queues have another name: consumers start from the beginning, and producers do not find "
     "them (RouteInfoManager)",
     fix="use the same brokerName for all members of the group",
 )
-def _names_differ(case: ConfigSnapshot) -> Iterator[Occurrence]:
-    for members in case.groups():
+def _broker_names_differ(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
+    for members in snapshot.groups():
         yield from _differing(members, "brokerName")
 
 
@@ -669,24 +669,24 @@ def _differing(members: Sequence[Member], key: str, default: str = "") -> Iterat
             yield member.where(key), f"{key}={own}, {members[0].where(key)} has {first}"
 
 
-@finding.warning(
+@rules.warning(
     "broker-name-missing",
     what="a broker with replicas has no brokerName",
     why="the default is the name of its host, so replicas on different hosts are no group (BrokerConfig)",
     fix="set brokerName to the same value for all replicas of a group",
 )
 @wrong_value("brokerName")
-def _no_name(member: Member) -> bool:
+def _broker_name_missing(member: Member) -> bool:
     replicated = member.flag("enableControllerMode") or member.flag("enableDLegerCommitLog")
     return (replicated or member.get("brokerRole") == "SLAVE") and not member.get("brokerName")
 
 
-@finding.warning(
+@rules.warning(
     "cluster-names-differ",
     what="brokers have different values of brokerClusterName",
     why="mqadmin and clients that ask by cluster name see only some of the brokers (RouteInfoManager.clusterAddrTable)",
     fix="use the same brokerClusterName for all brokers of the cluster",
 )
-def _clusters_differ(case: ConfigSnapshot) -> Iterator[Occurrence]:
-    for members in case.clusters():
+def _cluster_names_differ(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
+    for members in snapshot.clusters():
         yield from _differing(members, "brokerClusterName", "DefaultCluster")

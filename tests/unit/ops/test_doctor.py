@@ -15,9 +15,8 @@ from rmqkit.cli.output import EXIT_FAILED, EXIT_OK, EXIT_USAGE
 from rmqkit.errors import UsageError
 from rmqkit.ops.deployment import load_deployment
 from rmqkit.ops.diagnosis import Diagnosis, examine_paths
-from rmqkit.ops.doctor.containers import read_compose
-from rmqkit.ops.doctor.files import REGISTER
-from rmqkit.ops.doctor.texts import filled, read_env, read_properties
+from rmqkit.ops.doctor import RULES
+from rmqkit.ops.doctor.parsers import read_compose, read_env, read_properties, substitute
 from rmqkit.ops.host_files import deployment_files, write_folder
 
 ROOT = Path(__file__).resolve().parents[3]
@@ -37,7 +36,7 @@ Ran = tuple[int, str, str]
 
 
 def shown(seen: Diagnosis) -> list[str]:
-    return [f"{finding.about.name} {finding.where} {finding.seen}" for finding in seen.findings]
+    return [f"{finding.rule.name} {finding.where} {finding.seen}" for finding in seen.findings]
 
 
 @pytest.fixture
@@ -110,8 +109,8 @@ def test_a_mistake_by_hand_in_one_host_of_a_rendered_folder_is_found_across_host
     env.write_text(text.replace("RMQ_RAFTNODE01_N2_HOST=10.0.0.3", "RMQ_RAFTNODE01_N2_HOST=10.0.0.33"), "utf-8")
     seen = examine_paths([rendered])
     assert not seen.healthy
-    assert {finding.about.name for finding in seen.findings} == {"peers-differ"}
-    differs = next(finding for finding in seen.findings if finding.about.name == "peers-differ")
+    assert {finding.rule.name for finding in seen.findings} == {"peers-differ"}
+    differs = next(finding for finding in seen.findings if finding.rule.name == "peers-differ")
     assert "only here: n2-10.0.0.33:40916" in differs.seen
     assert differs.where.startswith(f"{env}:")
 
@@ -140,7 +139,7 @@ def with_line(folder: Path, line: str) -> Path:
 def test_the_spec_itself_is_judged_at_its_own_lines(tmp_path: Path) -> None:
     file = tmp_path / "cluster.yaml"
     file.write_text(SPEC.replace('{fileReservedTime: "48"}', '{fileReservedTim: "48", preferredLeaderId: n0}'), "utf-8")
-    found = {(finding.about.name, finding.where) for finding in examine_paths([file]).findings}
+    found = {(finding.rule.name, finding.where) for finding in examine_paths([file]).findings}
     assert found == {("misspelt-key", f"{file}:10"), ("preferred-leader", f"{file}:10")}
 
 
@@ -178,7 +177,7 @@ def test_properties_are_read_as_java_does(text: str, expected: dict[str, str]) -
     ],
 )
 def test_variables_are_filled_in_as_compose_does(text: str, expected: str) -> None:
-    assert filled(text, {"A": "1", "E": ""})[0] == expected
+    assert substitute(text, {"A": "1", "E": ""})[0] == expected
 
 
 def test_an_env_file_is_read_as_compose_does() -> None:
@@ -271,7 +270,7 @@ def test_a_broken_specification_is_one_screen_with_every_mistake(tmp_path: Path,
 
 
 def test_every_finding_is_said_in_a_sentence_and_has_its_source_and_mend() -> None:
-    for name, about in REGISTER.items():
+    for name, about in RULES.items():
         assert about.name == name
         assert all((about.what, about.why, about.fix))
         assert not about.what.endswith(".")

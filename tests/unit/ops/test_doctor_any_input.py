@@ -9,7 +9,7 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from rmqkit.ops.deployment import parse_deployment
-from rmqkit.ops.doctor.files import Document, FileKind, build_case, diagnose
+from rmqkit.ops.doctor import Document, FileKind, build_snapshot, diagnose
 from rmqkit.ops.doctor.keys import KEYS
 
 few = settings(deadline=None, max_examples=25)
@@ -34,7 +34,7 @@ service = st.fixed_dictionaries(
 
 
 def judged(kind: FileKind, content: str) -> None:
-    for finding in diagnose(build_case([Document("f", kind, content, beside=("x",), readable_by_all=True)])):
+    for finding in diagnose(build_snapshot([Document("f", kind, content, beside=("x",), readable_by_all=True)])):
         assert finding.where
         assert finding.seen
 

@@ -16,8 +16,8 @@ from rmqkit.ops import site
 from rmqkit.ops.deployment import HostSpec, load_deployment
 from rmqkit.ops.diagnosis import engine_facts
 from rmqkit.ops.doctor.model import COMPOSE_VIEW, Member, Setting
-from rmqkit.ops.rollout import prepare_stores
-from rmqkit.ops.site import desired_of, engines_of, members_of, nameservers_of, ports_of
+from rmqkit.ops.rollout import ports_of, prepare_stores
+from rmqkit.ops.site import desired_of, engines_of, members_of, nameservers_of
 
 SPEC = """\
 name: orders

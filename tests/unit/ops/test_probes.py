@@ -11,7 +11,7 @@ import pytest
 
 from rmqkit.errors import MachineError
 from rmqkit.ops.diagnosis import local_facts, members_of_this_machine, network_facts
-from rmqkit.ops.doctor.files import diagnose
+from rmqkit.ops.doctor import diagnose
 from rmqkit.ops.doctor.model import CONF_VIEW, ConfigSnapshot, Member, Setting
 
 PEERS = "n0-127.0.0.1:{raft};n1-10.255.0.2:40912;n2-10.255.0.3:40913"
@@ -30,7 +30,7 @@ def listener() -> Iterator[socket.socket]:
 
 
 def names(case: ConfigSnapshot) -> set[str]:
-    return {finding.about.name for finding in diagnose(case)}
+    return {finding.rule.name for finding in diagnose(case)}
 
 
 def test_the_addresses_of_this_machine_are_those_that_one_can_bind() -> None:

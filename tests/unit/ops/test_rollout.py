@@ -75,7 +75,7 @@ def started(monkeypatch: pytest.MonkeyPatch) -> list[str]:
     shipment = SimpleNamespace(ids=dict.fromkeys(HOSTS, "sha256:of 4.9.8"), targets=())
     for name, answer in {
         "read_text": "",
-        "build_case": None,
+        "build_snapshot": None,
         "diagnose": (),
         "examine_hosts": (),
         "survey": Running((), BROKERS),

@@ -14,7 +14,7 @@ from rmqkit.settings import check_platform
 
 
 def main(argv: Sequence[str] | None = None) -> int:
-    """Run one command; returns the exit code. Shows a traceback only for a bug."""
+    """Run one command and return its exit code. A traceback is only shown for a bug."""
     _print_in_any_encoding()
     try:
         check_platform()
@@ -40,13 +40,13 @@ _ASCII = {"✗": "x", "×": "x", "→": "->", "…": "...", "·": "-", "–": "-
 
 
 def _to_ascii(error: UnicodeError) -> tuple[str, int]:
-    """Handle characters that cannot be encoded, as ``errors="replace"`` does, but keep rmqkit's own symbols apart."""
+    """Replace characters that cannot be encoded: rmqkit's own symbols with similar ones, all others with ``?``."""
     assert isinstance(error, UnicodeEncodeError)
     return "".join(_ASCII.get(character, "?") for character in error.object[error.start : error.end]), error.end
 
 
 def _print_in_any_encoding() -> None:
-    """Print what the terminal's encoding lacks as ASCII, instead of failing."""
+    """Make output fall back to ASCII for characters that the terminal's encoding lacks."""
     codecs.register_error("rmqkit-ascii", _to_ascii)
     for stream in (sys.stdout, sys.stderr):
         if isinstance(stream, io.TextIOWrapper):

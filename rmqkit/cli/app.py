@@ -20,7 +20,10 @@ from rmqkit.cli.output import EXIT_CODES, EXIT_INTERRUPTED, EXIT_OK, EXIT_USAGE
 
 
 class Command(NamedTuple):
-    """``function`` of ``rmqkit.cli.module``. ``summary`` begins the command's help; its docstring is the rest."""
+    """A command: the ``function`` of that name in ``rmqkit.cli.<module>``.
+
+    Its help begins with ``summary``, followed by the function's docstring.
+    """
 
     module: str
     function: str
@@ -63,7 +66,7 @@ _BY_NAME: Final = {name: command for section in COMMANDS.values() for name, comm
 
 
 class LazyGroup(TyperGroup):
-    """The commands of the table, imported one at a time."""
+    """A group that imports each command of :data:`COMMANDS` when it is needed."""
 
     def __init__(self, **options: Any) -> None:
         super().__init__(**options)
@@ -71,35 +74,35 @@ class LazyGroup(TyperGroup):
         self.commands.update(dict.fromkeys(_BY_NAME))  # type: ignore[arg-type]
 
     def get_command(self, ctx: Any, cmd_name: str) -> Any:  # noqa: ARG002 - click's signature
-        """Import the command. None if there is none of this name."""
+        """Import the command of this name. Returns None if there is none."""
         if self.commands.get(cmd_name) is None and cmd_name in self.commands:
-            self.commands[cmd_name] = _imported(cmd_name, _BY_NAME[cmd_name])
+            self.commands[cmd_name] = _load_command(cmd_name, _BY_NAME[cmd_name])
         return self.commands.get(cmd_name)
 
     def format_commands(self, ctx: Any, formatter: Any) -> None:  # noqa: ARG002 - click's signature
-        """The list of commands in the help."""
+        """Write the list of commands for the help, grouped by heading."""
         width = max(map(len, self.commands))
         for title, section in COMMANDS.items():
             with formatter.section(title):
                 formatter.write_dl([(name.ljust(width), command.summary) for name, command in section.items()])
 
 
-def _imported(name: str, command: Command) -> Any:
-    """The command with its options, in the form that typer runs."""
+def _load_command(name: str, command: Command) -> Any:
+    """Import a command's function, and turn it into a click command."""
     try:
-        found = getattr(import_module(f"rmqkit.cli.{command.module}"), command.function)
+        function = getattr(import_module(f"rmqkit.cli.{command.module}"), command.function)
     except ImportError:
         from rmqkit.artifacts.run_folder import ensure_available  # noqa: PLC0415 - only to explain the error
 
         ensure_available()
         raise
-    if isinstance(found, typer.Typer):
-        return typer.main.get_command(found)
-    alone = typer.Typer(add_completion=False, rich_markup_mode=None)
-    alone.command(name, help="\n\n".join(filter(None, (command.summary, inspect.getdoc(found)))))(
-        with_option_groups(found)
+    if isinstance(function, typer.Typer):
+        return typer.main.get_command(function)
+    single = typer.Typer(add_completion=False, rich_markup_mode=None)
+    single.command(name, help="\n\n".join(filter(None, (command.summary, inspect.getdoc(function)))))(
+        with_option_groups(function)
     )
-    return typer.main.get_command(alone)
+    return typer.main.get_command(single)
 
 
 app = typer.Typer(
@@ -128,7 +131,7 @@ def root(
         bool, typer.Option("--version", callback=_version, is_eager=True, help="Print the version and exit.")
     ] = False,
 ) -> None:
-    """Options before the command."""
+    """Declare the options that come before the command."""
 
 
 def run(argv: list[str]) -> int:

@@ -61,13 +61,13 @@ def own_cluster(
 
     ``revert_faults`` first reverts faults that a killed run left, because they would distort the result.
     """
-    found = choose_run(run, question=question)
+    running = choose_run(run, question=question)
     access = access_of(settings)
     with (
-        BackendChoice(read_settings()).connected_to(found.run) as engine,
+        BackendChoice(read_settings()).connected_to(running.run) as backend,
         # If nothing was said about access, it is as in the cluster's own specification.
         Cluster.attach_run(
-            found.run, backend=engine, timeout_s=settings.timeout_s, access=None if access == OPEN else access
+            running.run, backend=backend, timeout_s=settings.timeout_s, access=None if access == OPEN else access
         ) as cluster,
     ):
         for fault in revert_orphaned(cluster) if revert_faults else ():
@@ -132,18 +132,18 @@ def build(
         refresh=str(time.time_ns()) if refresh else None,
     )
     with sigterm_as_exception(), BackendChoice(settings).connected(request.version) as engine:
-        plain = bool(engine.unsupported_reason(Feature.CONTAINERS))
-        what = f"RocketMQ {request.version} for plain processes" if plain else request.image
-        say(f"building {what}; a first build takes up to three minutes")
+        without_docker = bool(engine.unsupported_reason(Feature.CONTAINERS))
+        artifact = f"RocketMQ {request.version} for plain processes" if without_docker else request.image
+        say(f"building {artifact}; a first build takes up to three minutes")
         started = time.monotonic()
-        if plain:
+        if without_docker:
             # Images that the environment names are for Docker builds. Only options that were given are refused.
             request = replace(request, build_image=build_image, runtime_image=runtime_image)
-        with build_progress(say, verbose=verbose) as see:
-            info = engine.build(request, on_line=see)
+        with build_progress(say, verbose=verbose) as on_line:
+            info = engine.build(request, on_line=on_line)
     # A build from the cache runs no step, so the image itself tells why it is not what its name says.
     note = [f"note: {info.note}"] if info.note else []
-    show_text([f"{what}: {info}", *note, f"built in {time.monotonic() - started:.1f} s"])
+    show_text([f"{artifact}: {info}", *note, f"built in {time.monotonic() - started:.1f} s"])
     return EXIT_OK
 
 
@@ -190,10 +190,10 @@ def up(
         engine = stack.enter_context(BackendChoice(settings).connected(settings.version))
         build_if_missing(settings, backend=engine, say=say)
         started = time.monotonic()
-        needed = pod_ports_needed(peers=peers, groups=groups)
-        spec = spec_at(stack.enter_context(reserve_block(needed)).base)
-        what = engine.describe(spec.version)
-        say(f"starting {nameservers} NameServer(s) and {groups} group(s) of {peers} brokers of {what}")
+        port_count = pod_ports_needed(peers=peers, groups=groups)
+        spec = spec_at(stack.enter_context(reserve_block(port_count)).base)
+        artifact = engine.describe(spec.version)
+        say(f"starting {nameservers} NameServer(s) and {groups} group(s) of {peers} brokers of {artifact}")
         cluster = stack.enter_context(Cluster.start(spec, backend=engine, timeout_s=settings.timeout_s, keep=True))
         ready_s = time.monotonic() - started
         if note := engine.exposure_warning(cluster.run):
@@ -211,7 +211,7 @@ def up(
             *(group.summary for group in status.groups),
             build,
             f"timing: {explained(spec.timing, spec.mode)}",
-            f"ready in {ready_s:.1f} s{_times(cluster)}",
+            f"ready in {ready_s:.1f} s{_format_times(cluster)}",
             f"NameServer: {cluster.namesrv_addr}",
             *([f"proxy for gRPC clients: {cluster.grpc_endpoint}"] if proxy else []),
             f"to run tests on it: pytest --rmq-cluster {cluster.run}",
@@ -221,7 +221,7 @@ def up(
     return EXIT_OK
 
 
-def _times(cluster: Cluster) -> str:
+def _format_times(cluster: Cluster) -> str:
     times = cluster.start_times
     return f" (processes {times.up_s:.1f} s, first message {times.first_write_s:.1f} s)" if times else ""
 
@@ -380,12 +380,14 @@ def _down(run: str | None, *, everything: bool, stale: bool, yes: bool) -> int:
                     raise
         if stale:
             with signals_deferred():
-                gone = [name for backend in backends for name in backend.remove_stale(kept=True)]
-            show_text([f"removed the leftovers of {len(gone)} cluster(s)" + (f": {', '.join(gone)}" if gone else "")])
+                removed = [name for backend in backends for name in backend.remove_stale(kept=True)]
+            show_text(
+                [f"removed the leftovers of {len(removed)} cluster(s)" + (f": {', '.join(removed)}" if removed else "")]
+            )
             return EXIT_OK
-        owned = {found.run: (backend, found) for backend in backends for found in backend.runs()}
-        known = {name: found for name, (_, found) in owned.items()}
-        names = _to_remove(run, known, everything=everything, yes=yes)
+        owned = {owned_run.run: (backend, owned_run) for backend in backends for owned_run in backend.runs()}
+        runs = {name: owned_run for name, (_, owned_run) in owned.items()}
+        names = _choose_for_removal(run, runs, everything=everything, yes=yes)
         with signals_deferred():
             for name in names:
                 owned[name][0].take_down(name)
@@ -393,21 +395,26 @@ def _down(run: str | None, *, everything: bool, stale: bool, yes: bool) -> int:
     return EXIT_OK
 
 
-def _to_remove(run: str | None, known: Mapping[str, OwnedRun], *, everything: bool, yes: bool) -> list[str]:
-    """Names of the clusters to remove. Those that the user did not name are shown, and on a terminal confirmed."""
+def _choose_for_removal(run: str | None, runs: Mapping[str, OwnedRun], *, everything: bool, yes: bool) -> list[str]:
+    """Return the names of the clusters to remove.
+
+    Clusters that the user did not name are printed first, and must be confirmed on a terminal.
+    """
     if everything:
-        for name, found in known.items():
-            say(f"{name}  {found.owner.started_from}")
-        if known and not yes:
+        for name, owned_run in runs.items():
+            say(f"{name}  {owned_run.owner.started_from}")
+        if runs and not yes:
             confirm("Remove all of them?", default=False)
-        return list(known)
+        return list(runs)
     if run is None:
         question = "" if yes else "Remove it?"
-        mine = started_here((name, found.owner.started_from, found.kept) for name, found in known.items())
-        if len(mine) != 1:
+        candidates = started_here(
+            (name, owned_run.owner.started_from, owned_run.kept) for name, owned_run in runs.items()
+        )
+        if len(candidates) != 1:
             return [choose_run(None, question=question).run]  # the only one that is up, or an error that lists them
-        announce(mine[0], question=question)
-        return mine
-    if run not in known:
-        raise NotFoundError(f"there is no cluster {run!r}", hint=f"clusters: {', '.join(known) or 'none'}")
+        announce(candidates[0], question=question)
+        return candidates
+    if run not in runs:
+        raise NotFoundError(f"there is no cluster {run!r}", hint=f"clusters: {', '.join(runs) or 'none'}")
     return [run]

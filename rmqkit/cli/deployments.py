@@ -18,12 +18,12 @@ from rmqkit.cli.status import show_overview
 from rmqkit.client.access import access_of
 from rmqkit.errors import StoppedError, UsageError
 from rmqkit.ops import kubernetes
-from rmqkit.ops.changes import Standing, UpgradePlan, way_back
+from rmqkit.ops.changes import RolloutPlan, UpgradePlan, rollback_command
 from rmqkit.ops.deployment import Environment, Plan, load_deployment, read_deployment, read_text
 from rmqkit.ops.diagnosis import Diagnosis, examine_paths, local_facts, network_facts
 from rmqkit.ops.doctor.model import Finding, Rule, Severity
 from rmqkit.ops.host_files import deployment_files, write_folder
-from rmqkit.ops.rollout import WITHIN_S, Deployed, Options
+from rmqkit.ops.rollout import STEP_TIMEOUT_S, DeployResult, Options
 from rmqkit.ops.rollout import deploy as roll_out
 from rmqkit.ops.site import Overview, open_site, overview
 from rmqkit.spec.versions import with_version
@@ -35,7 +35,7 @@ Pull = Annotated[
 ]
 DeployTimeout = Annotated[
     float | None,
-    typer.Option("--timeout", parser=duration, help=f"longest wait for each step (default {WITHIN_S:g} s)"),
+    typer.Option("--timeout", parser=duration, help=f"longest wait for each step (default {STEP_TIMEOUT_S:g} s)"),
 ]
 
 
@@ -66,7 +66,7 @@ def render(
 
 # ---- doctor ----------------------------------------------------------------------------------------------------------
 
-MOST_PLACES: Final = 4
+MAX_LOCATIONS: Final = 4
 
 
 def doctor(
@@ -87,7 +87,7 @@ def doctor(
     as_json: AsJson = False,
 ) -> int:
     """Exit code: 0 if there is no error, 1 if there is one, 2 if something could not be checked."""
-    seen = examine_paths(
+    diagnosis = examine_paths(
         paths,
         version=version,
         machine=local_facts if machine or host is not None else None,
@@ -97,32 +97,32 @@ def doctor(
         host=host,
     )
     if as_json:
-        show_json(_diagnosis(seen))
+        show_json(_diagnosis_as_dict(diagnosis))
     else:
-        lines = [line for rule, places in _grouped(seen) for line in _lines(rule, places)]
+        lines = [line for rule, places in _group_by_rule(diagnosis) for line in _lines(rule, places)]
         if lines:
             show_text(lines)
-        say(_summary(seen))
-    if seen.has(Severity.ERROR):
+        say(_summary(diagnosis))
+    if diagnosis.has(Severity.ERROR):
         return EXIT_FAILED
-    return EXIT_OK if seen.healthy else EXIT_USAGE
+    return EXIT_OK if diagnosis.healthy else EXIT_USAGE
 
 
-def _grouped(seen: Diagnosis) -> list[tuple[Rule, list[Finding]]]:
-    """The findings of each kind together, so that its explanation is printed once."""
-    found: dict[str, list[Finding]] = {}
-    for finding in (*seen.findings, *seen.advice):
-        found.setdefault(finding.rule.name, []).append(finding)
-    return [(findings[0].rule, findings) for findings in found.values()]
+def _group_by_rule(diagnosis: Diagnosis) -> list[tuple[Rule, list[Finding]]]:
+    """Group the findings by rule, so that each explanation is printed once."""
+    groups: dict[str, list[Finding]] = {}
+    for finding in (*diagnosis.findings, *diagnosis.advice):
+        groups.setdefault(finding.rule.name, []).append(finding)
+    return [(findings[0].rule, findings) for findings in groups.values()]
 
 
 def _lines(rule: Rule, places: Sequence[Finding]) -> list[str]:
-    """Describe a finding with all places of an error, or the first ones of anything else."""
-    shown = places if rule.severity is Severity.ERROR or len(places) <= MOST_PLACES + 1 else places[:MOST_PLACES]
+    """Describe a rule and where it is violated. Except for errors, only the first few locations are listed."""
+    shown = places if rule.severity is Severity.ERROR or len(places) <= MAX_LOCATIONS + 1 else places[:MAX_LOCATIONS]
     more = [f"    and {len(places) - len(shown)} more places"] if len(shown) < len(places) else []
     return [
         f"{rule.severity}: {rule.name}: {rule.what}",
-        *(f"    {finding.where}: {finding.seen}" for finding in shown),
+        *(f"    {finding.where}: {finding.detail}" for finding in shown),
         *more,
         f"    why: {rule.why}",
         f"    fix: {rule.fix}",
@@ -130,37 +130,41 @@ def _lines(rule: Rule, places: Sequence[Finding]) -> list[str]:
     ]
 
 
-def _summary(seen: Diagnosis) -> str:
-    found = Counter(finding.rule.severity for finding in seen.findings)
-    counts = [_many(found[Severity.ERROR], "error"), _many(found[Severity.WARNING], "warning")]
-    if unchecked := found[Severity.UNCHECKED]:
+def _summary(diagnosis: Diagnosis) -> str:
+    numbers = Counter(finding.rule.severity for finding in diagnosis.findings)
+    counts = [_plural(numbers[Severity.ERROR], "error"), _plural(numbers[Severity.WARNING], "warning")]
+    if unchecked := numbers[Severity.UNCHECKED]:
         counts.append(f"{unchecked} not checked")
-    looked = ", ".join(
-        _many(count, what)
-        for count, what in ((len(seen.files), "file"), (seen.brokers, "broker"), (seen.nameservers, "NameServer"))
+    inputs = ", ".join(
+        _plural(count, noun)
+        for count, noun in (
+            (len(diagnosis.files), "file"),
+            (diagnosis.brokers, "broker"),
+            (diagnosis.nameservers, "NameServer"),
+        )
     )
-    return f"{looked} read: {', '.join(counts)}"
+    return f"{inputs} read: {', '.join(counts)}"
 
 
-def _many(count: int, what: str) -> str:
-    return f"{count} {what}{'' if count == 1 else 's'}"
+def _plural(count: int, noun: str) -> str:
+    return f"{count} {noun}{'' if count == 1 else 's'}"
 
 
-def _diagnosis(seen: Diagnosis) -> dict[str, object]:
+def _diagnosis_as_dict(diagnosis: Diagnosis) -> dict[str, object]:
     def plain(findings: Sequence[Finding]) -> list[dict[str, str]]:
         names = ("name", "severity", "what", "why", "fix")
         return [
-            {"where": finding.where, "seen": finding.seen, **{name: getattr(finding.rule, name) for name in names}}
+            {"where": finding.where, "seen": finding.detail, **{name: getattr(finding.rule, name) for name in names}}
             for finding in findings
         ]
 
     return {
-        "healthy": seen.healthy,
-        "files": list(seen.files),
-        "brokers": seen.brokers,
-        "nameservers": seen.nameservers,
-        "findings": plain(seen.findings),
-        "advice": plain(seen.advice),
+        "healthy": diagnosis.healthy,
+        "files": list(diagnosis.files),
+        "brokers": diagnosis.brokers,
+        "nameservers": diagnosis.nameservers,
+        "findings": plain(diagnosis.findings),
+        "advice": plain(diagnosis.advice),
     }
 
 
@@ -185,45 +189,49 @@ def deploy(
     as_json: AsJson = False,
 ) -> int:
     """Copies the image to each host, starts what is missing or has changed, and waits until the cluster is healthy."""
-    options = Options(pull=pull, remove=remove, dry_run=dry_run, timeout_s=timeout or WITHIN_S)
+    options = Options(pull=pull, remove=remove, dry_run=dry_run, timeout_s=timeout or STEP_TIMEOUT_S)
     plan = read_deployment(spec)
     folder = None if dry_run else output
     access = access_of(read_settings(client_config=client_config))
     with open_site(plan, engines=engine, access=access, folder=folder, force=force) as site:
         try:
-            done = roll_out(site, spec, options=options, on_step=say)
+            result = roll_out(site, spec, options=options, on_step=say)
         except KeyboardInterrupt as error:
             raise StoppedError(
                 "interrupted; what was started on the hosts is still running",
                 hint=f"`rmqkit status {spec}` shows it; `rmqkit deploy {spec}` continues",
             ) from error
-        seen = overview(site, status=done.status)
-    changes = [{"act": c.act.value, "host": c.host, "service": c.service, "why": list(c.why)} for c in done.acts]
-    left = [{"host": c.host, "service": c.service} for c in done.left]
-    return _answer(done, seen, _deployed_lines(done), {"changes": changes, "left": left}, as_json=as_json)
+        state = overview(site, status=result.status)
+    changes = [
+        {"act": c.action.value, "host": c.host, "service": c.service, "why": list(c.reasons)} for c in result.updates
+    ]
+    left = [{"host": c.host, "service": c.service} for c in result.left]
+    return _print_result(result, state, _deploy_summary(result), {"changes": changes, "left": left}, as_json=as_json)
 
 
-def _answer(done: Deployed, seen: Overview, lines: Sequence[str], facts: Mapping[str, object], *, as_json: bool) -> int:
+def _print_result(
+    result: DeployResult, state: Overview, lines: Sequence[str], facts: Mapping[str, object], *, as_json: bool
+) -> int:
     """Print the result of a deploy or an upgrade, and return the exit code."""
     if as_json:
-        show_json({"dry_run": done.status is None, "shipped": list(done.shipped), **facts, **seen.as_dict()})
+        show_json({"dry_run": result.status is None, "shipped": list(result.shipped), **facts, **state.as_dict()})
     else:
-        if done.status is not None:
-            show_overview(seen)
+        if result.status is not None:
+            show_overview(state)
         show_text(lines)
-    return EXIT_OK if done.status is None or seen.status.healthy else EXIT_FAILED
+    return EXIT_OK if result.status is None or state.status.healthy else EXIT_FAILED
 
 
-def _deployed_lines(done: Deployed) -> list[str]:
-    if done.status is None:
-        lines = [f"would copy the image to {host}" for host in done.shipped]
-        lines += [f"would change {change}" for change in done.acts]
-        lines += [f"would leave {change}" for change in done.left]
+def _deploy_summary(result: DeployResult) -> list[str]:
+    if result.status is None:
+        lines = [f"would copy the image to {host}" for host in result.shipped]
+        lines += [f"would change {change}" for change in result.updates]
+        lines += [f"would leave {change}" for change in result.left]
         return lines or ["nothing would change: everything runs as the cluster.yaml says"]
-    lines = [f"still running: {change} (--remove stops it)" for change in done.left]
-    if done.acts or done.shipped:
-        return [*lines, f"{len(done.acts)} of {len(done.changes)} processes changed"]
-    return [*lines, f"nothing changed: all {len(done.changes)} processes run as the cluster.yaml says"]
+    lines = [f"still running: {change} (--remove stops it)" for change in result.left]
+    if result.updates or result.shipped:
+        return [*lines, f"{len(result.updates)} of {len(result.changes)} processes changed"]
+    return [*lines, f"nothing changed: all {len(result.changes)} processes run as the cluster.yaml says"]
 
 
 # ---- upgrade ---------------------------------------------------------------------------------------------------------
@@ -249,86 +257,90 @@ def upgrade(
     as_json: AsJson = False,
 ) -> int:
     """Followers first, leaders last. Prints the plan, and the command that reverts the upgrade."""
-    options = Options(pull=pull, dry_run=dry_run, timeout_s=timeout or WITHIN_S)
+    options = Options(pull=pull, dry_run=dry_run, timeout_s=timeout or STEP_TIMEOUT_S)
     upgrade = _Upgrade(spec, version, untried=untried, engines=tuple(engine or ()))
     with open_site(upgrade.plan, engines=engine, access=access_of(read_settings(client_config=client_config))) as site:
         try:
-            done = roll_out(
+            result = roll_out(
                 site,
                 spec,
                 options=options,
                 on_step=say,
                 text=upgrade.text,
-                review=lambda standing: upgrade.reviewed(standing, dry_run=dry_run),
+                review=lambda rollout: upgrade.review(rollout, dry_run=dry_run),
             )
         except KeyboardInterrupt as error:
             raise StoppedError(
                 "interrupted; every broker runs the version that it had at this moment",
                 hint=f"`rmqkit status {spec}` shows it; the same command continues"
-                + (f", `{upgrade.back}` goes back" if upgrade.back else ""),
+                + (f", `{upgrade.rollback}` goes back" if upgrade.rollback else ""),
             ) from error
-        written = upgrade.write() if done.status is not None else False
-        seen = overview(site, status=done.status)
-    return _answer(done, seen, upgrade.lines(done, written=written), upgrade.as_dict(), as_json=as_json)
+        written = upgrade.write() if result.status is not None else False
+        state = overview(site, status=result.status)
+    return _print_result(result, state, upgrade.lines(result, written=written), upgrade.as_dict(), as_json=as_json)
 
 
 class _Upgrade:
-    """The cluster.yaml before and after the upgrade, and the plan in between."""
+    """An upgrade of a deployment: its cluster.yaml before and afterwards, and the plan."""
 
-    def __init__(self, spec: Path, wanted: str | None, *, untried: bool, engines: tuple[str, ...]) -> None:
+    def __init__(self, spec: Path, target: str | None, *, untried: bool, engines: tuple[str, ...]) -> None:
         self.spec = spec
         self.untried = untried
         self.engines = engines
-        self.found = read_text(spec)
-        named = load_deployment(self.found, source=str(spec))
-        self.named = named.deployment.version
-        version = wanted or self.named
-        if wanted is not None and named.deployment.image is not None:
+        self.original_text = read_text(spec)
+        current = load_deployment(self.original_text, source=str(spec))
+        self.original_version = current.deployment.version
+        version = target or self.original_version
+        if target is not None and current.deployment.image is not None:
             raise UsageError(
-                f"{spec} names an image, {named.deployment.image}, which --version would not change",
+                f"{spec} names an image, {current.deployment.image}, which --version would not change",
                 hint="change `version` and `image` there, then `rmqkit upgrade` without --version",
             )
-        self.text = with_version(self.found, version) if version != self.named else self.found
-        if self.text != self.found and not os.access(spec, os.W_OK):
+        self.text = (
+            with_version(self.original_text, version) if version != self.original_version else self.original_text
+        )
+        if self.text != self.original_text and not os.access(spec, os.W_OK):
             raise UsageError(
                 f"{spec} cannot be written, but it has to name the new version at the end",
                 hint="make it writable, or change `version` there yourself and leave --version out",
             )
         self.plan: Plan = load_deployment(self.text, source=str(spec))
         self.version = version
-        self.back = ""
-        self.shown: UpgradePlan | None = None
+        self.rollback = ""
+        self.upgrade_plan: UpgradePlan | None = None
 
-    def reviewed(self, standing: Standing, *, dry_run: bool) -> str:
+    def review(self, rollout: RolloutPlan, *, dry_run: bool) -> str:
         """Print the plan, and return how to go back. Raises UsageError with the reasons against it."""
         deployment = self.plan.deployment
-        plan = UpgradePlan(deployment.name, self.version, standing)
-        self.shown = plan
-        self.back = way_back(plan, str(self.spec), known=(self.named,), engines=self.engines)
+        plan = UpgradePlan(deployment.name, self.version, rollout)
+        self.upgrade_plan = plan
+        self.rollback = rollback_command(plan, str(self.spec), known=(self.original_version,), engines=self.engines)
         for line in plan.lines() if not dry_run else ():
             say(line)
-        against = plan.objections(
+        objections = plan.objections(
             replicas={group.name: len(group.peers) for group in self.plan.spec.groups},
             untried=self.untried,
             production=deployment.environment is Environment.PRODUCTION,
         )
-        if against:
+        if objections:
             raise UsageError(
                 f"{deployment.name} is not upgraded to {self.version}: nothing was changed",
-                details=against,
+                details=objections,
                 hint="an upgrade only changes the version of a healthy deployment. Make other changes with `rmqkit "
                 "deploy`, before or after it; it also repairs a group that does not work",
             )
-        if self.back:
-            say(f"to go back at any time: {self.back}")
-        return f"`{self.back}`" if self.back else "tag the previous image with its name again, and upgrade to it"
+        if self.rollback:
+            say(f"to go back at any time: {self.rollback}")
+        return (
+            f"`{self.rollback}`" if self.rollback else "tag the previous image with its name again, and upgrade to it"
+        )
 
     def write(self) -> bool:
-        """Write the new version into the file; False if it is there already."""
-        if self.text == self.found:
+        """Write the new version into the file. Returns False if it is there already."""
+        if self.text == self.original_text:
             return False
         # Read again: it may have been changed meanwhile.
-        text = with_version(read_text(self.spec), self.version, before=self.named)
+        text = with_version(read_text(self.spec), self.version, before=self.original_version)
         # Write a new file and rename it, so that a full disk does not truncate the old one.
         beside = self.spec.with_name(f".{self.spec.name}.new")
         try:
@@ -340,23 +352,25 @@ class _Upgrade:
         return True
 
     def as_dict(self) -> dict[str, object]:
-        """Plain values for ``--json``."""
-        assert self.shown is not None
+        """Return plain values for ``--json``."""
+        assert self.upgrade_plan is not None
         return {
             "version": self.version,
-            "before": list(self.shown.before),
-            "steps": [[f"{c.service} on {c.host}" for c in batch.changes] for batch in self.shown.standing.batches],
-            "leaders": dict(self.shown.standing.leaders),
-            "mixes": [{"before": m.before, "after": m.after, "tried": m.tried} for m in self.shown.mixes],
-            "back": self.back or None,
+            "before": list(self.upgrade_plan.before),
+            "steps": [
+                [f"{c.service} on {c.host}" for c in batch.changes] for batch in self.upgrade_plan.rollout.batches
+            ],
+            "leaders": dict(self.upgrade_plan.rollout.leaders),
+            "mixes": [{"before": m.before, "after": m.after, "tried": m.tried} for m in self.upgrade_plan.mixes],
+            "back": self.rollback or None,
         }
 
-    def lines(self, done: Deployed, *, written: bool) -> list[str]:
-        """The result; ``written``: the file names the new version now."""
-        assert self.shown is not None
-        if done.status is None:
-            return [f"would copy the image to {host}" for host in done.shipped] + self.shown.lines()
-        first = "" if self.shown.acts else "nothing changed: "
-        back = f"; to go back: {self.back}" if self.shown.acts and self.back else ""
-        named = [f"{self.spec} names {self.version} now (before: {self.named})"] if written else []
-        return [f"{first}all processes run {self.version}{back}", *named]
+    def lines(self, result: DeployResult, *, written: bool) -> list[str]:
+        """Describe the result. ``written`` says whether the new version was written into the file."""
+        assert self.upgrade_plan is not None
+        if result.status is None:
+            return [f"would copy the image to {host}" for host in result.shipped] + self.upgrade_plan.lines()
+        first = "" if self.upgrade_plan.updates else "nothing changed: "
+        back = f"; to go back: {self.rollback}" if self.upgrade_plan.updates and self.rollback else ""
+        file_note = [f"{self.spec} names {self.version} now (before: {self.original_version})"] if written else []
+        return [f"{first}all processes run {self.version}{back}", *file_note]

@@ -34,7 +34,7 @@ from rmqkit.cli.options import (
     with_option_groups,
 )
 from rmqkit.cli.output import EXIT_FAILED, EXIT_INCONCLUSIVE, EXIT_INTERRUPTED, EXIT_OK, say, show_json, show_text
-from rmqkit.cli.results import stamped, write_anywhere, write_run
+from rmqkit.cli.results import timestamped_name, write_anywhere, write_run
 from rmqkit.client.access import access_of
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.ownership import sigterm_as_exception
@@ -51,10 +51,10 @@ from rmqkit.settings import Settings
 from rmqkit.transport.connect import split_addresses
 from rmqkit.transport.pool import ChannelPool
 
-_MOST_SEED = 1 << 31
-_LEAST_UNDER_WAY = 32
+_SEED_LIMIT = 1 << 31
+_MIN_CLIENT_THREADS = 32
 """A send that was given up may still occupy a thread of its client."""
-_MOST_REASONS = 10
+_MAX_REASONS = 10
 
 app = typer.Typer(
     name="load",
@@ -100,7 +100,7 @@ class SendOptions:
     seed: Annotated[int | None, typer.Option(help="seed of all random choices (default: a new one, printed)")] = None
 
     def plan(self, drivers: Sequence[str] = (BUILT_IN,)) -> SendPlan:
-        """The plan of the load. Raises UsageError for values that do not go together."""
+        """Return the plan of the load. Raises UsageError for values that do not go together."""
         return SendPlan(
             topic=self.topic,
             tag=self.tag,
@@ -112,7 +112,7 @@ class SendOptions:
             duration_s=self.duration,
             count=self.count,
             drivers=tuple(drivers),
-            seed=secrets.randbelow(_MOST_SEED) if self.seed is None else self.seed,
+            seed=secrets.randbelow(_SEED_LIMIT) if self.seed is None else self.seed,
         )
 
 
@@ -132,8 +132,9 @@ class OutputOptions:
             prepare_report(self.report)
 
     def begin(self, stack: ExitStack) -> History | None:
-        """The history of all operations, if one is wanted. With --history it is written during the load, needs
-        little memory, and survives if the load is killed.
+        """Return a history for all operations, or None if no option asks for one.
+
+        With --history it is written during the load, needs little memory, and survives if the load is killed.
         """
         if self.history is not None:
             return stack.enter_context(_recording(self.history))
@@ -144,7 +145,7 @@ class OutputOptions:
         if self.report is not None and history is not None:
             write_run(
                 self.report,
-                name=stamped("load", time.time()),
+                name=timestamped_name("load", time.time()),
                 page=True,
                 history=history,
                 summary=summary,
@@ -155,7 +156,7 @@ class OutputOptions:
 
 @contextmanager
 def _recording(folder: Path) -> Iterator[History]:
-    """A history that is written to ``folder`` during the load, or elsewhere at the end if that disk is full."""
+    """Record a history in ``folder`` during the load. If that disk is full, save it elsewhere at the end."""
     with ExitStack() as stack:
         history = stack.enter_context(record_history(folder))
         yield history
@@ -169,7 +170,7 @@ def _recording(folder: Path) -> Iterator[History]:
                 save_history(history, to)
                 say(f"every operation is in {to}")
 
-            write_anywhere(save, None, name=stamped("history", time.time()))
+            write_anywhere(save, None, name=timestamped_name("history", time.time()))
 
 
 # ---- commands --------------------------------------------------------------------------------------------------------
@@ -259,7 +260,7 @@ def _run(
     yes: bool = False,
     timeout: float | None = None,
 ) -> int:
-    """Check, run and report. Raises the error that made the load impossible, or ended it."""
+    """Check the options, run the load and report it. Raises the error that prevented or ended the load."""
     settings = options.settings(timeout_s=timeout)
     output.check()
     drivers = send.drivers if send is not None else ()
@@ -267,18 +268,18 @@ def _run(
     with artifact_folder() as collector:
         with ExitStack() as stack:
             stack.enter_context(sigterm_as_exception())
-            cluster, nameservers = _meant(
+            cluster, nameservers = _find_cluster(
                 stack, run=options.run, settings=settings, drivers=drivers, kill=kill, yes=yes
             )
-            spoken = cluster.access if cluster is not None else access_of(settings)
-            with ChannelPool(access=spoken) as pool:
-                ground = survey(pool, nameservers, topic=topic, plan=send)
+            access = cluster.access if cluster is not None else access_of(settings)
+            with ChannelPool(access=access) as pool:
+                facts = survey(pool, nameservers, topic=topic, plan=send)
             if cluster is not None and kill is not None:
                 say(f"waiting until every follower has copied {topic}")
                 wait_topic_everywhere(cluster, topic, group=kill.group)
-            target = Target(nameservers=nameservers, cluster=cluster, access=spoken)
+            target = Target(nameservers=nameservers, cluster=cluster, access=access)
             # A missing client library is found here, before anything is sent.
-            threads = max(send.threads if send is not None else 0, _LEAST_UNDER_WAY)
+            threads = max(send.threads if send is not None else 0, _MIN_CLIENT_THREADS)
             producers = {
                 name: stack.enter_context(open_producer(name, target, threads=threads))
                 for name in drivers
@@ -289,10 +290,10 @@ def _run(
                 command=command,
                 send=send,
                 receive=receive,
-                queues=sum(ground.queues.values()),
+                queues=sum(facts.queues.values()),
                 producers=producers,
-                cluster={**ground.as_dict(), **_describe_cluster(cluster)},
-                access=spoken,
+                cluster={**facts.as_dict(), **_describe_cluster(cluster)},
+                access=access,
             )
             show_progress = stack.enter_context(screen(sends=send is not None, receives=receive is not None))
             alongside = None
@@ -300,29 +301,29 @@ def _run(
                 alongside = kill_leader_during(cluster, at_s=kill.at_s, group=kill.group, on_step=say)
             history = output.begin(stack)
             if history is not None:
-                for address, group in ground.peers.items():
+                for address, group in facts.peers.items():
                     history.add_peer(address, group)
             load = Load(parts, history=history, on_progress=show_progress, alongside=alongside)
             if output.report is not None:
                 _collect_artifacts(stack, target, collector)
             summary = load.run()
-        found = timelines(load.history)
-        plain = {**summary.as_dict(), "timelines": [each.as_dict() for each in found]}
-        plain["notes"] = [*plain["notes"], *collector.trouble]
+        fault_timelines = timelines(load.history)
+        record = {**summary.as_dict(), "timelines": [timeline.as_dict() for timeline in fault_timelines]}
+        record["notes"] = [*record["notes"], *collector.trouble]
         if output.as_json:
-            show_json(plain)
+            show_json(record)
         else:
-            show_text([*summary_lines(summary, found), *collector.trouble])
-        output.keep(plain, history, collector)
+            show_text([*summary_lines(summary, fault_timelines), *collector.trouble])
+        output.keep(record, history, collector)
     if load.failure is not None:
         raise load.failure
     return exit_code(summary, faulty=kill is not None)
 
 
-def _meant(
+def _find_cluster(
     stack: ExitStack, *, run: str | None, settings: Settings, drivers: tuple[str, ...], kill: Kill | None, yes: bool
 ) -> tuple[Cluster | None, tuple[str, ...]]:
-    """The cluster (None if --namesrv names one that rmqkit did not start) and its NameServers."""
+    """Return the cluster and its NameServers. The cluster is None if it was named with --namesrv."""
     if settings.namesrv is None:
         question = "Kill its leader during the load?" if kill is not None and not yes else ""
         cluster = stack.enter_context(own_cluster(run, settings, question=question))
@@ -357,7 +358,10 @@ def _describe_cluster(cluster: Cluster | None) -> dict[str, Any]:
 
 @contextmanager
 def screen(*, sends: bool, receives: bool) -> Iterator[Callable[[Progress], None]]:
-    """A function that shows progress on standard error: a line that is updated on a terminal, else one each second."""
+    """Yield a function that shows progress on standard error.
+
+    A terminal gets one line that is updated; a pipe or a file gets a line each second.
+    """
     if not sys.stderr.isatty():
         yield lambda progress: say(progress_line(progress, sends=sends, receives=receives))
         return
@@ -368,7 +372,7 @@ def screen(*, sends: bool, receives: bool) -> Iterator[Callable[[Progress], None
 
 
 def progress_line(progress: Progress, *, sends: bool, receives: bool) -> str:
-    """One second of a load."""
+    """Describe the last second of a load in one line."""
     window, latency = progress.window, progress.window.latency
     parts = [f"[{progress.elapsed_s:6.1f} s]"]
     if progress.phase == "draining":
@@ -389,65 +393,65 @@ def progress_line(progress: Progress, *, sends: bool, receives: bool) -> str:
 
 
 def exit_code(summary: Summary, *, faulty: bool) -> int:
-    """0 if the load ended as requested and all went well.
+    """Return the exit code of a load: 0 if it ended as requested and without problems.
 
     1: a send was not acknowledged (except in a ``faulty`` load, whose leader was killed), no send was, a drained group
     did not receive an acknowledged message, or nothing was received. 3: the group did not drain. 130: interrupted
     before the requested end.
     """
-    sent, came = summary.produced, summary.consumed
-    if sent is not None:
-        if not sent.traffic.acknowledged:
+    produced, consumed = summary.produced, summary.consumed
+    if produced is not None:
+        if not produced.traffic.acknowledged:
             return EXIT_FAILED
-        if not faulty and sent.traffic.acknowledged < sent.traffic.sent:
+        if not faulty and produced.traffic.acknowledged < produced.traffic.sent:
             return EXIT_FAILED
-    if came is not None:
-        if not came.received:
+    if consumed is not None:
+        if not consumed.received:
             return EXIT_FAILED
-        if sent is not None and not came.drained:
+        if produced is not None and not consumed.drained:
             return EXIT_INCONCLUSIVE
-        if came.missing:
+        if consumed.missing:
             return EXIT_FAILED
-    asked_for = summary.options.get("duration_s") or summary.options.get("count")
-    return EXIT_INTERRUPTED if summary.ended_by == "interrupt" and asked_for else EXIT_OK
+    limit = summary.options.get("duration_s") or summary.options.get("count")
+    return EXIT_INTERRUPTED if summary.ended_by == "interrupt" and limit else EXIT_OK
 
 
-def summary_lines(summary: Summary, found: Sequence[Timeline] = ()) -> list[str]:
-    """The summary as text; ``found`` are the timelines of the faults."""
+def summary_lines(summary: Summary, faults: Sequence[Timeline] = ()) -> list[str]:
+    """Return the summary as text, with the timelines of the ``faults``."""
     lines = [f"run {summary.run}, seed {summary.seed}, topic {summary.topic}: {summary.duration_s:.1f} s"]
     lines[0] += f", ended by {summary.ended_by}"
     if summary.produced is not None:
-        lines += _production(summary.produced)
+        lines += _production_lines(summary.produced)
     if summary.consumed is not None:
-        lines += _consumption(summary.consumed)
-    return [*lines, *timeline_lines(found), *summary.notes]
+        lines += _consumption_lines(summary.consumed)
+    return [*lines, *timeline_lines(faults), *summary.notes]
 
 
-def _production(sent: Production) -> list[str]:
-    traffic = sent.traffic
+def _production_lines(produced: Production) -> list[str]:
+    traffic = produced.traffic
     lines = [
         (
             f"sent {traffic.sent}: {traffic.acknowledged} acknowledged ({traffic.acked_per_s:.0f}/s), {traffic.refused}"
             f" refused, {traffic.unknown} unknown"
         ),
-        f"latency  {_times(traffic.latency)}",
+        f"latency  {_format_times(traffic.latency)}",
     ]
     if traffic.service != traffic.latency:
-        lines.append(f"service  {_times(traffic.service)}")
-    lines.append(f"client   {sent.cpu_us_per_message:.0f} µs of processor time a message")
-    if sent.unsent:
-        lines.append(f"{sent.unsent} messages were due and not sent: the senders could not keep up with the rate")
+        lines.append(f"service  {_format_times(traffic.service)}")
+    lines.append(f"client   {produced.cpu_us_per_message:.0f} µs of processor time a message")
+    if produced.unsent:
+        lines.append(f"{produced.unsent} messages were due and not sent: the senders could not keep up with the rate")
     if traffic.flow_control:
-        lines.append(f"flow control: {traffic.flow_control} sends, {sent.backed_off_s:.2f} s held back")
+        lines.append(f"flow control: {traffic.flow_control} sends, {produced.backed_off_s:.2f} s held back")
     if traffic.unknown_busy:
         lines.append(
             f"{traffic.unknown_busy} of the unknown: the broker said that it is busy, and may have stored them"
         )
-    lines += [f"  {error.count:8d}  {error.kind}: {error.reason}" for error in sent.errors[:_MOST_REASONS]]
-    if len(sent.errors) > _MOST_REASONS:
-        lines.append(f"  and {len(sent.errors) - _MOST_REASONS} more reasons")
-    if len(sent.drivers) > 1 or traffic.acknowledged < traffic.sent:
-        lines += [_outage(driver) for driver in sent.drivers]
+    lines += [f"  {error.count:8d}  {error.kind}: {error.reason}" for error in produced.errors[:_MAX_REASONS]]
+    if len(produced.errors) > _MAX_REASONS:
+        lines.append(f"  and {len(produced.errors) - _MAX_REASONS} more reasons")
+    if len(produced.drivers) > 1 or traffic.acknowledged < traffic.sent:
+        lines += [_outage(driver) for driver in produced.drivers]
     return lines
 
 
@@ -458,18 +462,19 @@ def _outage(driver: Traffic) -> str:
     )
 
 
-def _consumption(came: Consumption) -> list[str]:
-    lines = [f"received {came.received} ({came.received_per_s:.0f}/s) as {came.group}, {came.members} members"]
-    if came.missing is not None:
+def _consumption_lines(stats: Consumption) -> list[str]:
+    lines = [f"received {stats.received} ({stats.received_per_s:.0f}/s) as {stats.group}, {stats.members} members"]
+    if stats.missing is not None:
         lines.append(
-            f"of this run: {came.own} received, {came.again} again, {came.missing} acknowledged and not received"
+            f"of this run: {stats.own} received, {stats.again} again, {stats.missing} acknowledged and not received"
         )
-        if not came.drained:
-            lines.append(f"not drained: {sum(came.lag.values())} behind in {sum(map(bool, came.lag.values()))} queues")
+        if not stats.drained:
+            lines.append(
+                f"not drained: {sum(stats.lag.values())} behind in {sum(map(bool, stats.lag.values()))} queues"
+            )
     return lines
 
 
-def _times(of: Percentiles) -> str:
-    return (
-        f"p50 {of.p50_ms:.2f}  p90 {of.p90_ms:.2f}  p99 {of.p99_ms:.2f}  p99.9 {of.p999_ms:.2f}  max {of.max_ms:.2f} ms"
-    )
+def _format_times(times: Percentiles) -> str:
+    ms = {"p50": times.p50_ms, "p90": times.p90_ms, "p99": times.p99_ms, "p99.9": times.p999_ms, "max": times.max_ms}
+    return "  ".join(f"{name} {value:.2f}" for name, value in ms.items()) + " ms"

@@ -31,8 +31,8 @@ from rmqkit.cli.options import (
     read_settings,
 )
 from rmqkit.cli.output import columns, exit_code, live, say, show, show_json, show_text
-from rmqkit.cli.results import RunReport, stamped, write_anywhere
-from rmqkit.cli.runs import new_cluster, option_words
+from rmqkit.cli.results import RunReport, timestamped_name, write_anywhere
+from rmqkit.cli.runs import format_options, new_cluster
 from rmqkit.cluster.backends.backend import DOCKER, PROCESS
 from rmqkit.cluster.backends.choice import BackendChoice, build_if_missing
 from rmqkit.cluster.cluster import Cluster
@@ -52,7 +52,7 @@ from rmqkit.spec.timing import STOCK
 SPEED_THREADS: Final = 10
 GAP_S: Final = 1.0
 """Traffic before the fault, beside the messages that are waited for."""
-_USUAL_S: Final = 75.0
+_ESTIMATED_RUN_S: Final = 75.0
 """Estimated duration of a run, before the first one has ended."""
 
 
@@ -88,7 +88,7 @@ def matrix(
 ) -> int:
     """Writes one page with the outage of every combination. If it is interrupted, the same command continues."""
     check_max_outage(max_outage)
-    how = How(
+    options = MatrixOptions(
         hold_s=hold,
         rate=rate,
         threads=threads,
@@ -96,30 +96,30 @@ def matrix(
         timing=read_settings(timing=timing).timing or STOCK,
         timeout_s=timeout,
     )
-    names, wanted = scenarios(scenario), _words("--versions", versions)
-    modes, keys = _words("--mode", read_settings(mode=mode).mode), tuple(config or ())
+    names, version_names = scenarios(scenario), _split_option("--versions", versions)
+    modes, keys = _split_option("--mode", read_settings(mode=mode).mode), tuple(config or ())
     check_traffic(rate, threads)
     if not 1 <= hold <= 250:
         raise UsageError(f"--hold {hold:g} is not between 1 and 250 seconds", hint="20 s are enough for a new leader")
     if not 1 <= repeat <= 1000:
         raise UsageError(f"--repeat {repeat} is not between 1 and 1000", hint="for example --repeat 5")
     broker_keys(keys)
-    for version, each in product(wanted, modes):
-        check_mode(each, version=version)
+    for version, mode_name in product(version_names, modes):
+        check_mode(mode_name, version=version)
     with sigterm_as_exception():
-        backends = _backends(backend, wanted[0])
-        cells = tuple(Cell(*each, config=keys) for each in product(names, wanted, backends, modes))
-        found = matrix_report.open_matrix(report, cells=cells, repeat=repeat, options=how.as_dict())
-        found = _carry_out(found.retry_impossible(cells), cells, how, report)
+        backends = _backends(backend, version_names[0])
+        cells = tuple(Cell(*values, config=keys) for values in product(names, version_names, backends, modes))
+        results = matrix_report.open_matrix(report, cells=cells, repeat=repeat, options=options.as_dict())
+        results = _run_missing(results.retry_impossible(cells), cells, options, report)
     if as_json:
-        show_json(found.as_dict())
+        show_json(results.as_dict())
     else:
-        _show(found)
-    return found.exit_code(cells)
+        _show(results)
+    return results.exit_code(cells)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class How:
+class MatrixOptions:
     """The options that all runs of a matrix have in common."""
 
     hold_s: float
@@ -130,13 +130,13 @@ class How:
     timeout_s: float | None
 
     def settings(self, cell: Cell) -> Settings:
-        """The settings of a cell's cluster."""
+        """Return the settings of a cell's cluster."""
         return read_settings(
             version=cell.version, mode=cell.mode, timing=self.timing, timeout_s=self.timeout_s, backend=cell.backend
         )
 
     def as_dict(self) -> dict[str, float | str]:
-        """What must be the same for runs to be comparable."""
+        """Return the options that must be equal for runs to be comparable."""
         return {
             "hold_s": self.hold_s,
             "rate": self.rate,
@@ -147,59 +147,59 @@ class How:
         }
 
 
-def _words(option: str, text: str) -> tuple[str, ...]:
+def _split_option(option: str, text: str) -> tuple[str, ...]:
     words = tuple(dict.fromkeys(filter(None, (word.strip() for word in text.split(",")))))
     if not words:
         raise UsageError(f"{option} names nothing", hint="for example 4.5.1,4.9.8")
     return words
 
 
-def _backends(asked: str | None, version: str) -> tuple[str, ...]:
-    """The chosen backends; ``auto`` is the one that works here. Raises BackendError if none does."""
-    found = []
-    for name in _words("--backend", asked) if asked is not None else (None,):
+def _backends(option: str | None, version: str) -> tuple[str, ...]:
+    """Return the chosen backends; ``auto`` is the one that works here. Raises BackendError if none does."""
+    backends = []
+    for name in _split_option("--backend", option) if option is not None else (None,):
         settings = read_settings(backend=name)
         if settings.backend not in (DOCKER, PROCESS):
             with BackendChoice(settings).connected(version) as engine:
-                found.append(engine.name)
+                backends.append(engine.name)
         else:
-            found.append(settings.backend)
-    return tuple(dict.fromkeys(found))
+            backends.append(settings.backend)
+    return tuple(dict.fromkeys(backends))
 
 
-def _carry_out(matrix: Matrix, cells: Sequence[Cell], how: How, directory: Path) -> Matrix:
+def _run_missing(matrix: Matrix, cells: Sequence[Cell], options: MatrixOptions, directory: Path) -> Matrix:
     """Do each missing run once. Every run is saved as soon as it ends, and the page is drawn even after an error."""
     tried: set[tuple[Cell, int]] = set()
 
     def missing() -> list[tuple[Cell, int]]:
-        return [each for each in matrix.missing() if each[0] in cells and each not in tried]
+        return [pending for pending in matrix.missing() if pending[0] in cells and pending not in tried]
 
-    left = missing()
-    there = sum(run.done for run in matrix.runs)
-    said = f"{there} runs are in {directory} already; " if there else ""
-    say(f"{said}{len(left)} to do" if left else f"{said}nothing to do; to measure again, name another folder")
+    todo = missing()
+    finished = sum(run.done for run in matrix.runs)
+    prefix = f"{finished} runs are in {directory} already; " if finished else ""
+    say(f"{prefix}{len(todo)} to do" if todo else f"{prefix}nothing to do; to measure again, name another folder")
     if not matrix.runs:
         directory = _save(matrix, directory)  # the folder is the matrix's, even if the first run is interrupted
     try:
         with SharedCluster() as shared:
-            while left:
-                cell, number = left[0]
-                tried.add(left[0])
+            while todo:
+                cell, number = todo[0]
+                tried.add(todo[0])
                 name = f"{cell}" + (f", run {number}" if matrix.repeat > 1 else "")
-                shown = f"[{len(tried)}/{len(tried) + len(left) - 1}] {name}"
-                done = _run(cell, number, how, directory=directory, shared=shared, name=shown)
+                label = f"[{len(tried)}/{len(tried) + len(todo) - 1}] {name}"
+                run = _run(cell, number, options, directory=directory, shared=shared, name=label)
                 matrix = replace(
-                    matrix.with_run(done),
-                    commands=tuple(_commands(matrix, how)),
+                    matrix.with_run(run),
+                    commands=tuple(_commands(matrix, options)),
                     environment=environment(),
                     written_at=f"{datetime.now(UTC):%Y-%m-%d %H:%M} UTC",
                 )
                 directory = _save(matrix, directory)
-                left = missing()
-                say(f"[{len(tried)}/{len(tried) + len(left)}] {name}: {_outcome(done)}{_to_go(matrix, len(left))}")
+                todo = missing()
+                say(f"[{len(tried)}/{len(tried) + len(todo)}] {name}: {_outcome(run)}{_time_left(matrix, len(todo))}")
     except KeyboardInterrupt:
-        if there := sum(run.done for run in matrix.runs):
-            say(f"{there} runs are in {directory}; the same command continues")
+        if finished := sum(run.done for run in matrix.runs):
+            say(f"{finished} runs are in {directory}; the same command continues")
         raise
     finally:
         if matrix.runs:
@@ -208,13 +208,13 @@ def _carry_out(matrix: Matrix, cells: Sequence[Cell], how: How, directory: Path)
 
 
 def _save(matrix: Matrix, directory: Path) -> Path:
-    """Save it to ``directory``, or elsewhere if that fails; returns the folder, which the next runs use, too."""
+    """Save the matrix in ``directory``, or elsewhere if that fails. Returns the folder for the next runs."""
 
     def save(folder: Path) -> Path:
         matrix_report.save(matrix, folder)
         return folder
 
-    return write_anywhere(save, directory, name=stamped("matrix", time.time())) or directory
+    return write_anywhere(save, directory, name=timestamped_name("matrix", time.time())) or directory
 
 
 def _draw(matrix: Matrix, directory: Path) -> None:
@@ -224,19 +224,19 @@ def _draw(matrix: Matrix, directory: Path) -> None:
         say(f"rmqkit: the page could not be drawn: {error.what}; the same command draws it again")
 
 
-def _commands(matrix: Matrix, how: How) -> Iterator[str]:
-    """The commands that do all of these runs: one for each replication mode with its configuration."""
+def _commands(matrix: Matrix, options: MatrixOptions) -> Iterator[str]:
+    """Yield the commands that repeat all runs: one for each replication mode with its configuration."""
     common = (
         ("repeat", matrix.repeat, 1),
-        ("hold", how.hold_s, DEFAULT_HOLD_S),
-        ("rate", how.rate, DEFAULT_RATE),
-        ("threads", how.threads, DEFAULT_THREADS),
-        ("max-outage", how.max_outage_s, 0.0),
-        ("timing", how.timing, STOCK),
+        ("hold", options.hold_s, DEFAULT_HOLD_S),
+        ("rate", options.rate, DEFAULT_RATE),
+        ("threads", options.threads, DEFAULT_THREADS),
+        ("max-outage", options.max_outage_s, 0.0),
+        ("timing", options.timing, STOCK),
     )
     for mode, config in dict.fromkeys((cell.mode, cell.config) for cell in matrix.cells):
         cells = [cell for cell in matrix.cells if (cell.mode, cell.config) == (mode, config)]
-        options = {
+        values = {
             "versions": ",".join(dict.fromkeys(cell.version for cell in cells)),
             "scenario": ",".join(dict.fromkeys(cell.scenario for cell in cells)),
             "backend": ",".join(dict.fromkeys(cell.backend for cell in cells)),
@@ -244,17 +244,17 @@ def _commands(matrix: Matrix, how: How) -> Iterator[str]:
             "mode": mode if mode != DEFAULT_MODE else None,
             "config": list(config),
         }
-        yield shlex.join(["rmqkit", "matrix", *option_words(options)])
+        yield shlex.join(["rmqkit", "matrix", *format_options(values)])
 
 
 def _ensure_built(version: str, *, backend: str) -> None:
-    """Build the version if it is missing. Raises what a build raises."""
+    """Build the version if it is missing."""
     settings = read_settings(version=version, backend=backend)
     with BackendChoice(settings).connected(version) as engine:
         build_if_missing(settings, backend=engine, say=say)
 
 
-def _run(cell: Cell, number: int, how: How, *, directory: Path, shared: SharedCluster, name: str) -> Run:
+def _run(cell: Cell, number: int, options: MatrixOptions, *, directory: Path, shared: SharedCluster, name: str) -> Run:
     try:
         # Before live(): a build has a progress bar of its own.
         _ensure_built(cell.version, backend=cell.backend)
@@ -262,29 +262,29 @@ def _run(cell: Cell, number: int, how: How, *, directory: Path, shared: SharedCl
         return Run(cell=cell, number=number, status=ERROR, exit_code=exit_code(error), why=error.what, error=str(error))
     with live(name) as on_step:
         folder = matrix_report.artifacts_folder(directory, cell, number)
-        return do_run(cell, number, how, shared=shared, folder=folder, on_step=on_step)
+        return do_run(cell, number, options, shared=shared, folder=folder, on_step=on_step)
 
 
 def _outcome(run: Run) -> str:
-    """How a run ended, in one line."""
+    """Describe in one line how a run ended."""
     figures = run.figures
     away = f", {figures.away_s:.2f} s without service" if figures is not None else ""
     return f"{run.status}{away}" + (f": {run.error or run.why}" if run.why else "")
 
 
-def _to_go(matrix: Matrix, left: int) -> str:
+def _time_left(matrix: Matrix, left: int) -> str:
     if not left:
         return ""
-    lasted = [run.lasted_s for run in matrix.runs if run.figures is not None] or [_USUAL_S]
+    lasted = [run.lasted_s for run in matrix.runs if run.figures is not None] or [_ESTIMATED_RUN_S]
     return f"; about {max(1, round(left * sum(lasted) / len(lasted) / 60))} min to go"
 
 
 def _show(matrix: Matrix) -> None:
-    """The page's tables on a terminal."""
-    for found in matrix_report.tables(matrix):
-        show(["", *columns([found.columns, *found.rows], words=found.words)])
-    if said := list(matrix_report.remarks(matrix)):
-        show_text(["", *said])
+    """Print the tables of the page."""
+    for table in matrix_report.tables(matrix):
+        show(["", *columns([table.columns, *table.rows], words=table.words)])
+    if remarks := list(matrix_report.remarks(matrix)):
+        show_text(["", *remarks])
 
 
 # ---- one run ---------------------------------------------------------------------------------------------------------
@@ -305,12 +305,12 @@ class SharedCluster(Closing):
         self._cluster, self.used = None, False
         self._stack.close()
 
-    def start(self, cell: Cell, step: Step, how: How, *, on_step: Callable[[str], None]) -> Cluster:
+    def start(self, cell: Cell, step: Step, options: MatrixOptions, *, on_step: Callable[[str], None]) -> Cluster:
         """Return the running cluster if it is the right one, or start another."""
         key = (cell.cluster, step.fault.pod)
         if self._cluster is None or key != self._key:
             self.close()
-            settings = how.settings(cell)
+            settings = options.settings(cell)
             self._cluster = self._stack.enter_context(
                 new_cluster(settings, on_step, pod=step.fault.pod, config=broker_keys(cell.config))
             )
@@ -319,20 +319,26 @@ class SharedCluster(Closing):
 
 
 def do_run(
-    cell: Cell, number: int, how: How, *, shared: SharedCluster, folder: Path, on_step: Callable[[str], None]
+    cell: Cell,
+    number: int,
+    options: MatrixOptions,
+    *,
+    shared: SharedCluster,
+    folder: Path,
+    on_step: Callable[[str], None],
 ) -> Run:
     """Do one run and keep its data in ``folder``. An error of the cluster or the machine is part of the result.
 
     Raises KeyboardInterrupt, which leaves nothing of the run.
     """
-    step = step_of(cell.scenario, gap_s=GAP_S, hold_s=how.hold_s)
+    step = step_of(cell.scenario, gap_s=GAP_S, hold_s=options.hold_s)
     began = time.monotonic()
     run = Run(cell=cell, number=number, status=ERROR, exit_code=0, load=round(os.getloadavg()[0], 1))
     try:
-        if cell.backend == PROCESS and (why := step.fault.unsupported_by_processes()):
-            return replace(run, status=IMPOSSIBLE, why=why)
+        if cell.backend == PROCESS and (reason := step.fault.unsupported_by_processes()):
+            return replace(run, status=IMPOSSIBLE, why=reason)
         try:
-            run = _on_a_cluster(run, step, how, shared=shared, folder=folder, on_step=on_step)
+            run = _run_on_cluster(run, step, options, shared=shared, folder=folder, on_step=on_step)
         finally:
             shared.used = run.status in (PASSED, FAILED)
             if not shared.used:
@@ -344,28 +350,28 @@ def do_run(
     return replace(run, artifacts=artifacts, lasted_s=round(time.monotonic() - began, 1))
 
 
-def _on_a_cluster(
-    run: Run, step: Step, how: How, *, shared: SharedCluster, folder: Path, on_step: Callable[[str], None]
+def _run_on_cluster(
+    run: Run, step: Step, options: MatrixOptions, *, shared: SharedCluster, folder: Path, on_step: Callable[[str], None]
 ) -> Run:
-    cell, record = run.cell, History()
-    options = {"version": cell.version, **how.as_dict(), "timeout_s": how.settings(cell).timeout_s}
+    cell, history = run.cell, History()
+    recorded = {"version": cell.version, **options.as_dict(), "timeout_s": options.settings(cell).timeout_s}
     with RunReport(
         directory=folder,
-        history=record,
-        options=options,
+        history=history,
+        options=recorded,
         command="chaos",
         fault=cell.scenario.capitalize(),
         page=False,
     ) as report:
-        cluster = shared.start(cell, step, how, on_step=on_step)
+        cluster = shared.start(cell, step, options, on_step=on_step)
         group = cluster.members.groups[0]
         if info := cluster.build_info():
             run = replace(run, build=str(info), label=info.short)
-        if why := step.fault.unsupported_reason(cluster):
-            return replace(run, status=IMPOSSIBLE, why=why)
+        if reason := step.fault.unsupported_reason(cluster):
+            return replace(run, status=IMPOSSIBLE, why=reason)
         if cluster.members.replication.no_successor:
             step = replace(step, allow_quorum_loss=True)  # how long the service is away is what is measured
-        plan = DrillPlan(rate=how.rate, threads=how.threads, max_outage_s=how.max_outage_s)
+        plan = DrillPlan(rate=options.rate, threads=options.threads, max_outage_s=options.max_outage_s)
         result = report.run(cluster, Schedule((step,)), group=group, plan=plan, on_step=on_step)
         if not shared.used:
             on_step("measuring how fast it takes messages")
@@ -377,5 +383,5 @@ def _on_a_cluster(
             status=str(result.verdict.status),
             exit_code=result.verdict.exit_code,
             why="; ".join(finding.text for finding in (*result.verdict.violations, *result.verdict.doubts)),
-            figures=matrix_report.figures_of(record, result.verdict),
+            figures=matrix_report.figures_of(history, result.verdict),
         )

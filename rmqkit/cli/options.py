@@ -126,11 +126,11 @@ class ClusterOptions:
     client_config: ClientConfig = None
 
     def settings(self, **others: object) -> Settings:
-        """The settings of this command. Their ``namesrv`` is None if rmqkit runs the cluster."""
+        """Return the settings of this command. Their ``namesrv`` is None if rmqkit runs the cluster."""
         if self.namesrv is not None and self.run is not None:
             raise UsageError("--namesrv and --run name two clusters", hint="give one of them")
-        found = read_settings(namesrv=self.namesrv, client_config=self.client_config, **others)
-        return found if self.run is None else replace(found, namesrv=None)
+        settings = read_settings(namesrv=self.namesrv, client_config=self.client_config, **others)
+        return settings if self.run is None else replace(settings, namesrv=None)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -161,7 +161,7 @@ class RunOptions:
 
 
 def with_option_groups(command: Callable[..., int]) -> Callable[..., int]:
-    """``command`` with the options of each of its dataclass parameters in the place of that parameter."""
+    """Wrap ``command`` so that each of its dataclass parameters is replaced by that dataclass's options."""
     signature = inspect.signature(command, eval_str=True)
     groups: dict[str, Any] = {
         parameter.name: parameter.annotation
@@ -183,26 +183,26 @@ def with_option_groups(command: Callable[..., int]) -> Callable[..., int]:
         ]
 
     @functools.wraps(command)
-    def called(**given: Any) -> int:
+    def wrapper(**arguments: Any) -> int:
         for name, group in groups.items():
-            given[name] = group(**{option.name: given.pop(option.name) for option in fields(group)})
-        return command(**given)
+            arguments[name] = group(**{option.name: arguments.pop(option.name) for option in fields(group)})
+        return command(**arguments)
 
-    called.__signature__ = signature.replace(parameters=parameters)  # type: ignore[attr-defined]
-    called.__annotations__ = {parameter.name: parameter.annotation for parameter in parameters}
-    return called
+    wrapper.__signature__ = signature.replace(parameters=parameters)  # type: ignore[attr-defined]
+    wrapper.__annotations__ = {parameter.name: parameter.annotation for parameter in parameters}
+    return wrapper
 
 
 def read_settings(**options: object) -> Settings:
-    """Settings from this command's options and the environment."""
-    found = Settings.read(environ=os.environ, options=options)
-    if found.timing is not None:
-        heartbeat_ms(found.timing)  # refused now, and not after the minutes of a build
-    return found
+    """Read the settings from a command's options and the environment."""
+    settings = Settings.read(environ=os.environ, options=options)
+    if settings.timing is not None:
+        heartbeat_ms(settings.timing)  # refused now, and not after the minutes of a build
+    return settings
 
 
 def broker_keys(options: Iterable[str] | None) -> dict[str, str]:
-    """The keys of broker.conf that ``--config`` options set. Raises UsageError for an option without ``=``."""
+    """Parse ``--config`` options into keys of broker.conf. Raises UsageError for an option without ``=``."""
     keys = {}
     for option in options or ():
         key, equals, value = option.partition("=")
@@ -219,7 +219,7 @@ def check_traffic(rate: float, threads: int) -> None:
 
 
 def check_max_outage(seconds: float | None) -> None:
-    """Raise UsageError for a limit that no run can keep."""
+    """Raise UsageError if ``--max-outage`` is out of range."""
     if seconds is not None and not 0 < seconds < 1e6:
         raise UsageError(f"--max-outage {seconds:g} is not between 0 and 1000000 seconds", hint="for example 15s or 2m")
 

@@ -1,4 +1,4 @@
-"""What a command returns: progress on standard error, the answer on standard output, and an exit code."""
+"""The output of commands: progress on standard error, the result on standard output, and an exit code."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ EXIT_CODES = """Exit codes: 0 success, healthy or PASSED; 1 unhealthy or FAILED;
 
 
 def exit_code(error: RmqkitError) -> int:
-    """The exit code for an error, by who is at fault."""
+    """Return the exit code for an error, which depends on who is at fault."""
     if isinstance(error, UsageError):
         return EXIT_USAGE
     if isinstance(error, MachineError):
@@ -44,8 +44,8 @@ def say(text: str) -> None:
     print(printable(text), file=sys.stderr, flush=True)  # noqa: T201
 
 
-def steps() -> Callable[[str], None]:
-    """A function that prints each step with the seconds since now."""
+def step_printer() -> Callable[[str], None]:
+    """Return a function that prints each step with the seconds since this call."""
     started = time.monotonic()
     return lambda text: say(f"[{time.monotonic() - started:6.1f} s] {text}")
 
@@ -63,7 +63,7 @@ def live(name: str) -> Iterator[Callable[[str], None]]:
 
 
 def show(lines: Sequence[str]) -> bool:
-    """Print lines of the answer on standard output as they are. False if nobody reads them any more."""
+    """Print lines on standard output without wrapping. Returns False if the reader has closed the pipe."""
     try:
         print(printable("\n".join(lines)), flush=True)  # noqa: T201
     except OSError as error:
@@ -77,29 +77,29 @@ def show(lines: Sequence[str]) -> bool:
 
 
 def show_json(answer: object) -> None:
-    """Print the answer as JSON."""
+    """Print a value as JSON."""
     show([json.dumps(answer, indent=2, default=str)])
 
 
 def show_text(lines: Sequence[str]) -> None:
-    """Print sentences of the answer, wrapped to the terminal's width. A pipe or a file gets one line for each."""
+    """Print text, wrapped to the terminal's width. It is not wrapped for a pipe or a file."""
     width = terminal_width()
-    show([part for line in lines for part in (wrapped(line, width) if width else [line])])
+    show([part for line in lines for part in (wrap_line(line, width) if width else [line])])
 
 
 def terminal_width() -> int | None:
-    """Columns of standard output; None if it is not a terminal."""
+    """Return the width of standard output in columns, or None if it is not a terminal."""
     return max(shutil.get_terminal_size().columns, 20) if sys.stdout.isatty() else None
 
 
-def wrapped(line: str, width: int) -> list[str]:
-    """``line`` in pieces of at most ``width`` columns. In a table, the later ones begin below the last cell."""
+def wrap_line(line: str, width: int) -> list[str]:
+    """Wrap a line at ``width`` columns. In a table, continuation lines begin below the last cell."""
     cells = [gap.end() for gap in re.finditer(" {2,}", line) if gap.end() <= width // 2]
     return textwrap.wrap(line, width, subsequent_indent=" " * max([*cells, 2]), break_on_hyphens=False) or [""]
 
 
 def columns(rows: Sequence[Sequence[str]], *, words: int = 1000) -> list[str]:
-    """A table of short cells, the first row its header. Columns after the first ``words`` have numbers."""
+    """Align rows of short cells as a table. The first ``words`` columns are left-aligned, the others right."""
     widths = [max(map(len, cells)) for cells in zip(*rows, strict=True)]
     aligned = ("<" if place < words else ">" for place in range(len(widths)))
     form = "  ".join(f"{{:{side}{width}}}" for side, width in zip(aligned, widths, strict=True))

@@ -37,7 +37,7 @@ HEADER = ("Fault", "Target", "Outage", "Election", "Recovery")
 
 
 def result_lines(verdict: Verdict, timelines: Sequence[Timeline]) -> list[str]:
-    """What matters: the verdict and its reason, a row for each fault, and further reasons if there are any."""
+    """Summarize a run: the verdict and its reason, a row for each fault, and any further reasons."""
     reasons = [finding.text for finding in verdict.violations or verdict.doubts]
     if verdict.status is VerdictStatus.PASSED:
         first = f"none of the {verdict.numbers['acknowledged']} acknowledged messages was lost"
@@ -49,8 +49,10 @@ def result_lines(verdict: Verdict, timelines: Sequence[Timeline]) -> list[str]:
 
 
 def _row(timeline: Timeline) -> Sequence[str]:
-    """One fault: the longest time without an acknowledgement, from the fault to the election of a new leader, and from
-    the end of the fault until every replica has caught up.
+    """Return the row of one fault.
+
+    Its times are the longest gap between acknowledgements, the time from the fault until a new leader was elected, and
+    the time from the end of the fault until every replica had caught up.
     """
     first = {event.step: timeline.since_s(event) for event in reversed(timeline.events)}
     gaps = [event.took_ns / 1e9 for event in timeline.events if event.step == "first-ack"]
@@ -71,7 +73,7 @@ def detail_lines(
     places: LocationReport | None = None,
     unread: Mapping[str, str] | None = None,
 ) -> list[str]:
-    """Every phase of every fault, the traffic in numbers, each finding with examples, and where lost messages are."""
+    """Describe a run in detail: the phases of each fault, the traffic, the findings, and lost messages."""
     numbers = verdict.numbers
     phases = ", ".join(f"{numbers[f'acknowledged_{when}_fault']} {when}" for when in ("before", "during", "after"))
     return [
@@ -81,17 +83,17 @@ def detail_lines(
             f"{numbers['sent']} sends: {numbers['acknowledged']} acknowledged ({phases} the faults), "
             f"{numbers['refused']} refused, {numbers['unknown']} unknown"
         ),
-        *map(_bounds, outages),
+        *map(_describe_outage, outages),
         f"{numbers['read']} messages read back from {numbers['replicas']} replicas",
-        *(f"{replica} was not read to its end: {why}" for replica, why in (unread or {}).items()),
+        *(f"{replica} was not read to its end: {reason}" for replica, reason in (unread or {}).items()),
         "",
         *str(verdict).splitlines(),
         *(["", *places.lines()] if places is not None else []),
     ]
 
 
-def _bounds(outage: Outage) -> str:
-    """How long the service was unavailable around one fault."""
+def _describe_outage(outage: Outage) -> str:
+    """Describe how long the service was unavailable around one fault."""
     if outage.upper_s is None:
         return f"{outage.fault} of {outage.target}: too little was sent to know how long the service was unavailable"
     return (
@@ -104,8 +106,8 @@ def _bounds(outage: Outage) -> str:
 # ---- saving ----------------------------------------------------------------------------------------------------------
 
 
-def write_anywhere(write: Callable[[Path], T], wanted: Path | None, *, name: str) -> T | None:
-    """Call ``write`` with ``wanted``, or if that fails with ``name`` in :data:`RUNS`, or else in a temporary folder.
+def write_anywhere(write: Callable[[Path], T], preferred: Path | None, *, name: str) -> T | None:
+    """Call ``write`` with ``preferred``, or if that fails with ``name`` in :data:`RUNS`, or else in a temporary folder.
 
     Returns the result of the first call that succeeds, None if none does. Never raises: the exit code of a run is its
     verdict, even if the disk is full.
@@ -119,14 +121,14 @@ def write_anywhere(write: Callable[[Path], T], wanted: Path | None, *, name: str
         return Path(tempfile.mkdtemp(prefix="rmqkit-artifacts-")) / name
 
     failed = False
-    for place in (*([] if wanted is None else [lambda: wanted]), in_runs, in_temporary_folder):
+    for place in (*([] if preferred is None else [lambda: preferred]), in_runs, in_temporary_folder):
         path = None
         try:
             path = place()
             written = write(path)
         except (RmqkitError, OSError) as error:
             failed = True
-            if path is not None and path != wanted:
+            if path is not None and path != preferred:
                 with suppress(OSError):  # it has something else in it
                     path.parent.rmdir()
             say(f"rmqkit: {error.what if isinstance(error, RmqkitError) else error}")
@@ -138,13 +140,13 @@ def write_anywhere(write: Callable[[Path], T], wanted: Path | None, *, name: str
     return None
 
 
-def write_run(wanted: Path | None, *, name: str, page: bool, **artifacts: Any) -> Path | None:
+def write_run(preferred: Path | None, *, name: str, page: bool, **artifacts: Any) -> Path | None:
     """Write the data of a run, and its HTML ``page``. Never raises.
 
-    Returns the folder, or None if the data could not be written. ``wanted`` and ``name``: see :func:`write_anywhere`.
-    ``artifacts``: see :func:`~rmqkit.report.write_artifacts`.
+    Returns the folder, or None if the data could not be written. ``preferred`` and ``name`` are passed to
+    :func:`write_anywhere`, ``artifacts`` to :func:`~rmqkit.report.write_artifacts`.
     """
-    report = write_anywhere(lambda folder: write_artifacts(_free(folder), **artifacts), wanted, name=name)
+    report = write_anywhere(lambda folder: write_artifacts(_unused_folder(folder), **artifacts), preferred, name=name)
     if report is None:
         return None
     if page:
@@ -155,31 +157,31 @@ def write_run(wanted: Path | None, *, name: str, page: bool, **artifacts: Any) -
             say(f"the data is in {report.directory}; to draw the page: rmqkit report {report.directory}")
         else:
             say(f"report: {report.page}")
-    elif wanted is None:
+    elif preferred is None:
         say(f"the run is kept in {report.directory}; for details: rmqkit check -v {report.directory}")
     return report.directory
 
 
-def stamped(name: str, began: float) -> str:
-    """A folder name: the time at which the run began (in seconds since the epoch) and ``name``."""
+def timestamped_name(name: str, began: float) -> str:
+    """Return ``name`` with the time ``began`` (in seconds since the epoch) as a prefix."""
     return f"{datetime.fromtimestamp(int(began), tz=UTC):%Y%m%dT%H%M%SZ}-{name}"
 
 
-def _free(folder: Path) -> Path:
-    """``folder``, or ``folder-2`` and so on if another run has written to it meanwhile."""
-    beside = (folder.with_name(f"{folder.name}-{number}") for number in count(2))
-    return next(each for each in chain([folder], beside) if not each.exists() or not any(each.iterdir()))
+def _unused_folder(folder: Path) -> Path:
+    """Return ``folder``, or ``folder-2`` and so on if another run has written to it meanwhile."""
+    numbered = (folder.with_name(f"{folder.name}-{number}") for number in count(2))
+    return next(path for path in chain([folder], numbered) if not path.exists() or not any(path.iterdir()))
 
 
 def export_history(history: History, path: Path) -> None:
-    """Write every operation as JSON lines to ``path``, or elsewhere if that fails. Nothing if nothing was sent."""
+    """Write every operation as JSON lines to ``path``, or elsewhere if that fails. Skips an empty run."""
 
     def export(to: Path) -> None:
         export_jsonl(history, to)
         say(f"every operation is in {to}")
 
     if history.send_count:
-        write_anywhere(export, path, name=stamped("history.jsonl", time.time()))
+        write_anywhere(export, path, name=timestamped_name("history.jsonl", time.time()))
 
 
 @dataclass(kw_only=True)
@@ -272,11 +274,11 @@ class RunReport:
             raise
 
     def _unfinished(self, error: BaseException) -> str:
-        why = "interrupted" if isinstance(error, KeyboardInterrupt) else str(error) or type(error).__name__
-        return f"the {self.command} did not finish: {why}"
+        reason = "interrupted" if isinstance(error, KeyboardInterrupt) else str(error) or type(error).__name__
+        return f"the {self.command} did not finish: {reason}"
 
     def ended(self, verdict: Verdict, **facts: Any) -> None:
-        """The run is finished. ``facts`` go into the summary beside the verdict."""
+        """Record the verdict of the finished run, and ``facts`` for its summary."""
         self._verdict = verdict
         self._facts = {name: fact for name, fact in facts.items() if fact is not None}
 
@@ -286,7 +288,7 @@ class RunReport:
             if self._is_kept:
                 self.folder = write_run(
                     self.directory,
-                    name=stamped(self._cluster.get("run") or self.command, self._began),
+                    name=timestamped_name(self._cluster.get("run") or self.command, self._began),
                     page=self.page and self.directory is not None,
                     history=self.history,
                     summary=self._summary(error),
@@ -316,15 +318,15 @@ class RunReport:
             "ended_by": "verdict" if error is None else type(error).__name__,
             "options": self.options,
             "cluster": self._cluster,
-            "notes": [] if error is None else [_sentence(self._unfinished(error))],
+            "notes": [] if error is None else [_capitalize(self._unfinished(error))],
         }
-        # The verdict is not among it: it is judged from the history, so that the two cannot differ.
+        # The verdict is not saved here: it is computed from the history, so that the two cannot differ.
         summary.update(self._facts)
         if lost := summary.get("lost"):
             summary["notes"] += [f"Lost: {count} {kind}" for kind, count in lost["kinds"].items()]
-        summary["notes"] += map(_sentence, self._collector.trouble)
+        summary["notes"] += map(_capitalize, self._collector.trouble)
         return summary
 
 
-def _sentence(text: str) -> str:
+def _capitalize(text: str) -> str:
     return text[:1].upper() + text[1:]

@@ -1,4 +1,4 @@
-"""``drill``, ``chaos`` and ``replay``: break a cluster under traffic, and judge what it did to the messages."""
+"""``drill``, ``chaos`` and ``replay``: break a cluster under traffic, and check whether messages were lost."""
 
 from __future__ import annotations
 
@@ -34,17 +34,16 @@ from rmqkit.cli.options import (
     duration,
     read_settings,
 )
-from rmqkit.cli.output import say, show_json, show_text, steps
+from rmqkit.cli.output import say, show_json, show_text, step_printer
 from rmqkit.cli.results import RunReport, detail_lines, export_history, result_lines
 from rmqkit.cluster.backends.backend import Feature
 from rmqkit.cluster.backends.choice import BackendChoice, build_if_missing
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.ownership import reserve_block, sigterm_as_exception
 from rmqkit.errors import FaultError, SpecError, UsageError
-from rmqkit.faults import Fault, Schedule
+from rmqkit.faults import Fault, Schedule, Step
 from rmqkit.faults.disk_clock import MESSAGES_KEPT, DiskFull
 from rmqkit.faults.fault import PeerFault
-from rmqkit.faults.schedule import Step as ScheduleStep
 from rmqkit.faults.schedule import kinds_of, possible
 from rmqkit.history import History
 from rmqkit.scenario import DrillPlan, RunResult
@@ -54,8 +53,8 @@ from rmqkit.spec.rules import check_mode
 from rmqkit.spec.spec import ClusterSpec
 from rmqkit.spec.timing import STOCK, explained
 
-Step = Callable[[str], None]
-DEFAULT_SECONDS: Final = 60.0
+OnStep = Callable[[str], None]
+DEFAULT_DURATION_S: Final = 60.0
 DEFAULT_FAULTS: Final = "kill,stop,restart,pause"
 
 
@@ -79,7 +78,7 @@ def drill(
             f"a drill needs an election, and there is none in the mode {mode}",
             hint=f"break such a cluster with `rmqkit chaos --mode {mode}`",
         )
-    return _run(options, _Source(), command="drill", acked=acked)
+    return _run(options, _FaultSource(), command="drill", acked=acked)
 
 
 # ---- chaos -----------------------------------------------------------------------------------------------------------
@@ -102,19 +101,24 @@ def chaos(
     """Sends messages while it injects one random fault after the other, then reads every
     replica. The same --seed gives the same faults. Exit code: 0 PASSED, 1 FAILED, 3 INCONCLUSIVE.
     """
-    return _run(options, _source(seed=seed, duration_s=duration, faults=faults, schedule=schedule), command="chaos")
+    return _run(
+        options, _fault_source(seed=seed, duration_s=duration, faults=faults, schedule=schedule), command="chaos"
+    )
 
 
 def _run(
     options: RunOptions,
-    source: _Source,
+    source: _FaultSource,
     *,
     command: str,
     acked: int = DEFAULT_ACKED,
     spec: ClusterSpec | None = None,
     again: str = "",
 ) -> int:
-    """``spec`` describes the new cluster, if it is not the usual one. ``again`` is the command for a repetition."""
+    """Run a drill or a chaos run, print its result, and return the exit code.
+
+    ``spec`` describes the new cluster if it is not the default one. ``again`` is the command that repeats the run.
+    """
     settings = _check_options(options)
     if acked / options.rate > settings.timeout_s / 2:
         raise UsageError(
@@ -122,12 +126,12 @@ def _run(
             f"{settings.timeout_s:g} s",
             hint="send faster, or allow more time with --timeout",
         )
-    step, history = steps(), History()
+    step, history = step_printer(), History()
 
     def repeat() -> str:
-        """What the cluster does not support is left out of the command later."""
+        """Return the command that repeats the run. It changes when unsupported faults are left out."""
         return again or shlex.join(
-            ["rmqkit", command, *option_words({**source.options(), **_changed_options(options, settings)})]
+            ["rmqkit", command, *format_options({**source.options(), **_changed_options(options, settings)})]
         )
 
     with ExitStack() as stack:
@@ -136,14 +140,14 @@ def _run(
         )
         if command == "chaos":
             step(f"to repeat this run: {repeat()}")
-            # Errors have it, too.
+            # Errors show this command, too.
             stack.push(lambda _, error, __: error.add_note(f"To repeat this run: {repeat()}") if error else None)
-        cluster, group = stack.enter_context(_target(options, settings, step, spec=spec, pod=source.pod()))
-        planned = source.schedule or _draw_schedule(source, cluster, group, rate=options.rate, step=step)
+        cluster, group = stack.enter_context(_open_cluster(options, settings, step, spec=spec, pod=source.pod()))
+        schedule = source.schedule or _draw_schedule(source, cluster, group, rate=options.rate, step=step)
         if command == "chaos":
-            for line in planned.lines():
+            for line in schedule.lines():
                 say(f"  {line}")
-        result = report.run(cluster, planned, group=group, plan=_plan(options, acked), on_step=step)
+        result = report.run(cluster, schedule, group=group, plan=_plan(options, acked), on_step=step)
         _print_result(options, cluster, result, step)
         if command == "chaos":
             say(f"to repeat this run: {repeat()}")
@@ -151,20 +155,20 @@ def _run(
 
 
 @dataclass(slots=True)
-class _Source:
+class _FaultSource:
     """Where the faults come from: the ``schedule`` of a ``file``, or a ``seed`` and the ``kinds`` to choose from.
 
     Without any of them, the leader is killed once.
     """
 
     seed: int = 0
-    seconds: float = DEFAULT_SECONDS
+    seconds: float = DEFAULT_DURATION_S
     kinds: Sequence[type[Fault]] = ()
     file: Path | None = None
     schedule: Schedule | None = None
 
     def options(self) -> dict[str, object]:
-        """The options that give the same faults again."""
+        """Return the options that select the same faults again."""
         if self.file is not None:
             return {"schedule": self.file}
         if not self.kinds:
@@ -172,22 +176,24 @@ class _Source:
         return {"seed": self.seed, "duration": self.seconds, "faults": ",".join(kind.kind for kind in self.kinds)}
 
     def pod(self) -> dict[str, Any]:
-        """What a new cluster needs for these faults: arguments of ``ClusterSpec.pod``."""
+        """Return the arguments of ``ClusterSpec.pod`` that a new cluster needs for these faults."""
         faults = self.kinds if self.schedule is None else [step.fault for step in self.schedule.steps]
         return {name: value for fault in faults for name, value in fault.pod.items()}
 
 
-def _source(*, seed: int | None, duration_s: float | None, faults: str | None, schedule: Path | None) -> _Source:
-    """Raises UsageError for options that do not go together."""
+def _fault_source(
+    *, seed: int | None, duration_s: float | None, faults: str | None, schedule: Path | None
+) -> _FaultSource:
+    """Return the source of faults that the options name. Raises UsageError if they do not go together."""
     if schedule is not None:
         if (seed, duration_s, faults) != (None, None, None):
             raise UsageError("--seed, --duration and --faults do not go with --schedule", hint="leave them out")
-        return _Source(file=schedule, schedule=_read_schedule(schedule))
-    seconds = DEFAULT_SECONDS if duration_s is None else duration_s
+        return _FaultSource(file=schedule, schedule=_read_schedule(schedule))
+    seconds = DEFAULT_DURATION_S if duration_s is None else duration_s
     if not 0 < seconds < 1e6:
         raise UsageError(f"--duration {seconds:g} is not between 0 and 1000000 seconds", hint="for example 60s or 10m")
     seed = secrets.randbelow(2**31) if seed is None else seed
-    return _Source(seed=seed, seconds=seconds, kinds=kinds_of(DEFAULT_FAULTS if faults is None else faults))
+    return _FaultSource(seed=seed, seconds=seconds, kinds=kinds_of(DEFAULT_FAULTS if faults is None else faults))
 
 
 def _read_schedule(path: Path) -> Schedule:
@@ -198,16 +204,16 @@ def _read_schedule(path: Path) -> Schedule:
     return Schedule.parse(text, where=str(path))
 
 
-def _draw_schedule(source: _Source, cluster: Cluster, group: str, *, rate: float, step: Step) -> Schedule:
-    """A random schedule of the faults that this cluster supports, or the leader kill of a drill.
+def _draw_schedule(source: _FaultSource, cluster: Cluster, group: str, *, rate: float, step: OnStep) -> Schedule:
+    """Return a random schedule of the faults that this cluster supports, or the leader kill of a drill.
 
     Raises FaultError if it supports none of the faults.
     """
     if not source.kinds:
         return scenario.leader_kill(cluster, group)
-    can, left_out = possible(cluster, source.kinds)
-    if DiskFull in can and (sent := rate * source.seconds) > MESSAGES_KEPT:
-        can.remove(DiskFull)
+    supported, left_out = possible(cluster, source.kinds)
+    if DiskFull in supported and (sent := rate * source.seconds) > MESSAGES_KEPT:
+        supported.remove(DiskFull)
         left_out.append(
             f"{DiskFull.kind} is left out: brokers delete old messages when a disk is full, and are only sure to keep "
             f"the last {MESSAGES_KEPT} of about {sent:.0f}; use a shorter --duration or a lower --rate"
@@ -222,25 +228,25 @@ def _draw_schedule(source: _Source, cluster: Cluster, group: str, *, rate: float
         return _without_elections(drawn, alone=alone) if members.replication.no_successor else drawn
 
     if members.replication.no_successor:
-        for kind in tuple(can):  # some faults need two or three brokers
+        for kind in tuple(supported):  # some faults need two or three brokers
             if reason := draw([kind], 1).steps[0].unsupported_reason(cluster):
-                can.remove(kind)
+                supported.remove(kind)
                 left_out.append(f"{kind.kind} is left out: {reason}")
     for line in left_out:
         step(line)
-    if not can:
+    if not supported:
         raise FaultError(
             "this cluster supports none of the chosen faults", details=left_out, hint="choose others with --faults"
         )
     # The kinds decide what a seed draws: without those that are left out, the run is the same on any cluster.
-    source.kinds = can
-    return draw(can, source.seconds)
+    source.kinds = supported
+    return draw(supported, source.seconds)
 
 
 def _without_elections(drawn: Schedule, *, alone: bool) -> Schedule:
-    """Adapt a schedule to a group in which nobody replaces the master. ``alone``: it has no slave."""
+    """Adapt a schedule to a group whose master is never replaced. If it is ``alone``, it has no slave."""
 
-    def adapt(step: ScheduleStep) -> ScheduleStep:
+    def adapt(step: Step) -> Step:
         fault = replace(step.fault, target="leader") if alone and isinstance(step.fault, PeerFault) else step.fault
         return replace(step, fault=fault, allow_quorum_loss=True)
 
@@ -248,10 +254,10 @@ def _without_elections(drawn: Schedule, *, alone: bool) -> Schedule:
 
 
 def _changed_options(options: RunOptions, settings: Settings) -> dict[str, object]:
-    """The other options that make a run what it is, without those that have their default value."""
-    usual = RunOptions()
+    """Return the options that affect a run and differ from their defaults, except those for faults."""
+    defaults = RunOptions()
     names = ("backend", "config", "run", "group", "rate", "threads", "max_outage", "timeout", "no_consume")
-    changed = {name: getattr(options, name) for name in names if getattr(options, name) != getattr(usual, name)}
+    changed = {name: getattr(options, name) for name in names if getattr(options, name) != getattr(defaults, name)}
     if options.run is not None:
         return changed
     # Those of a new cluster may also come from the environment.
@@ -261,10 +267,10 @@ def _changed_options(options: RunOptions, settings: Settings) -> dict[str, objec
     } | changed
 
 
-def option_words(options: Mapping[str, object]) -> Iterator[str]:
-    """Options as on a command line: None is not given, True has no value, a list is repeated."""
-    for name, given in options.items():
-        for value in given if isinstance(given, list) else [given]:
+def format_options(options: Mapping[str, object]) -> Iterator[str]:
+    """Format options for a command line: None is left out, True has no value, and a list is repeated."""
+    for name, values in options.items():
+        for value in values if isinstance(values, list) else [values]:
             if value is None:
                 continue
             yield f"--{name.replace('_', '-')}"
@@ -291,7 +297,7 @@ def replay(
     """
     recorded = recorded_run(directory, backend=backend)
     options = recorded.options
-    words = option_words({"max-outage": max_outage, "timeout": timeout, "backend": backend})
+    words = format_options({"max-outage": max_outage, "timeout": timeout, "backend": backend})
     with recorded.on_free_ports() as spec:
         return _run(
             replace(
@@ -303,7 +309,7 @@ def replay(
                 verbose=verbose,
                 as_json=as_json,
             ),
-            _Source(file=directory / SCHEDULE, schedule=recorded.schedule),
+            _FaultSource(file=directory / SCHEDULE, schedule=recorded.schedule),
             command=recorded.command,
             acked=recorded.acked,
             spec=spec,
@@ -323,23 +329,23 @@ class RecordedRun:
 
     @contextmanager
     def on_free_ports(self) -> Iterator[ClusterSpec]:
-        """The specification of its cluster with other ports, which are reserved during the block."""
+        """Yield the cluster's specification with other ports, which are reserved during the block."""
         lowest = min(self.spec.ports()) // 10 * 10
         with reserve_block(max(self.spec.ports()) - lowest + 10) as block:
             yield self.spec.shifted(block.base - lowest)
 
-    def repeat(self, schedule: Schedule, *, on_step: Step) -> tuple[Verdict, Path | None]:
+    def repeat(self, schedule: Schedule, *, on_step: OnStep) -> tuple[Verdict, Path | None]:
         """Run it again with the faults of ``schedule``. Returns the verdict, and the folder of a run that did not pass.
 
         Prints no result.
         """
-        history, settings, source = History(), _check_options(self.options), _Source(schedule=schedule)
+        history, settings, source = History(), _check_options(self.options), _FaultSource(schedule=schedule)
         with (
             _record_run(
                 self.options, settings, history, command=self.command, source=source, acked=self.acked
             ) as report,
             self.on_free_ports() as spec,
-            _target(self.options, settings, on_step, spec=spec) as (cluster, group),
+            _open_cluster(self.options, settings, on_step, spec=spec) as (cluster, group),
         ):
             plan = _plan(self.options, self.acked)
             result = report.run(cluster, schedule, group=group, plan=plan, on_step=on_step)
@@ -367,7 +373,7 @@ def recorded_run(directory: Path, *, backend: str | None = None) -> RecordedRun:
             f"{directory / SPEC} is not the specification of a cluster: {error.what}", hint=error.hint
         ) from error
     options, acked = _recorded_options(directory, saved)
-    _say_what_differs(saved, spec, backend)
+    _warn_if_build_differs(saved, spec, backend)
     return RecordedRun(
         command=command,
         options=replace(options, version=spec.version, backend=backend),
@@ -378,7 +384,7 @@ def recorded_run(directory: Path, *, backend: str | None = None) -> RecordedRun:
 
 
 def _recorded_options(directory: Path, saved: SavedRun) -> tuple[RunOptions, int]:
-    """The recorded options, and how many messages had to be acknowledged."""
+    """Return the recorded options, and how many messages had to be acknowledged."""
     max_outage_s = saved.thresholds.max_outage_s if saved.thresholds else 0.0
     try:
         options = saved.summary["options"]
@@ -397,8 +403,11 @@ def _recorded_options(directory: Path, saved: SavedRun) -> tuple[RunOptions, int
         ) from error
 
 
-def _say_what_differs(saved: SavedRun, spec: ClusterSpec, backend: str | None) -> None:
-    """The same name may mean another commit now. Raises ImageError or DistributionError if it is not built."""
+def _warn_if_build_differs(saved: SavedRun, spec: ClusterSpec, backend: str | None) -> None:
+    """Warn if the version is now built from another commit than in the recorded run.
+
+    Raises ImageError or DistributionError if it is not built.
+    """
     with BackendChoice(read_settings(backend=backend)).connected(spec.version) as engine:
         what, info = engine.artifact, engine.build_info(spec.version, image=spec.image_ref)
     recorded = (saved.summary.get("cluster") or {}).get("build")
@@ -410,7 +419,7 @@ def _say_what_differs(saved: SavedRun, spec: ClusterSpec, backend: str | None) -
 
 
 def _check_options(options: RunOptions) -> Settings:
-    """The settings. Raises UsageError for options that no run can have, before anything starts."""
+    """Check the options before anything starts, and return the settings. Raises UsageError."""
     check_traffic(options.rate, options.threads)
     check_max_outage(options.max_outage)
     broker_keys(options.config)
@@ -432,7 +441,7 @@ def _check_options(options: RunOptions) -> Settings:
 
 
 def _plan(options: RunOptions, acked: int) -> DrillPlan:
-    """The traffic of a run, and the limits for its verdict."""
+    """Return the traffic of a run, and the limits for its verdict."""
     return DrillPlan(
         rate=options.rate,
         threads=options.threads,
@@ -445,11 +454,11 @@ def _plan(options: RunOptions, acked: int) -> DrillPlan:
 
 @contextmanager
 def _record_run(
-    options: RunOptions, settings: Settings, history: History, *, command: str, source: _Source, acked: int
+    options: RunOptions, settings: Settings, history: History, *, command: str, source: _FaultSource, acked: int
 ) -> Iterator[RunReport]:
     """Write ``history`` and a report where the options say so, even if the run fails."""
     recorded = {
-        "faults": " ".join(option_words(source.options())),
+        "faults": " ".join(format_options(source.options())),
         "version": settings.version,
         "rate": options.rate,
         "threads": options.threads,
@@ -469,15 +478,15 @@ def _record_run(
 
 
 @contextmanager
-def _target(
+def _open_cluster(
     options: RunOptions,
     settings: Settings,
-    step: Step,
+    step: OnStep,
     *,
     spec: ClusterSpec | None = None,
     pod: Mapping[str, Any] = MappingProxyType({}),
 ) -> Iterator[tuple[Cluster, str]]:
-    """The chosen group of a new cluster, or of the running one that ``--run`` names. Raises NotFoundError."""
+    """Start a cluster, or attach to that of ``--run``. Yields it with the name of the chosen group."""
     with ExitStack() as stack:
         if options.run is not None:
             cluster = stack.enter_context(own_cluster(options.run, settings))
@@ -492,7 +501,7 @@ def _target(
 @contextmanager
 def new_cluster(
     settings: Settings,
-    step: Step,
+    step: OnStep,
     *,
     spec: ClusterSpec | None = None,
     pod: Mapping[str, Any] = MappingProxyType({}),
@@ -506,32 +515,32 @@ def new_cluster(
     if spec is None:
         check_mode(settings.mode, version=settings.version)  # now, and not after the minutes of a build
     with ExitStack() as stack:
-        engine = stack.enter_context(BackendChoice(settings).connected(settings.version))
+        backend = stack.enter_context(BackendChoice(settings).connected(settings.version))
         if spec is None:  # a specification may name an image of its own
-            build_if_missing(settings, backend=engine, say=say)
-        step(f"starting a cluster of {engine.describe(settings.version)}")
+            build_if_missing(settings, backend=backend, say=say)
+        step(f"starting a cluster of {backend.describe(settings.version)}")
         # Processes have no clocks of their own, and disks only as root. The faults that need them say so themselves.
         needs = {"store": Feature.DISKS}
-        made_with = {
+        supported = {
             name: value
             for name, value in pod.items()
-            if not engine.unsupported_reason(needs.get(name, Feature.CONTAINERS))
+            if not backend.unsupported_reason(needs.get(name, Feature.CONTAINERS))
         }
         cluster = stack.enter_context(
             Cluster.start(
                 spec,
                 version=settings.version,
-                backend=engine,
+                backend=backend,
                 timeout_s=settings.timeout_s,
-                pod={**made_with, "mode": settings.mode, "config": config, "timing": settings.timing or STOCK},
+                pod={**supported, "mode": settings.mode, "config": config, "timing": settings.timing or STOCK},
             )
         )
-        if note := engine.exposure_warning(cluster.run):
+        if note := backend.exposure_warning(cluster.run):
             step(note)
         yield cluster
 
 
-def _print_result(options: RunOptions, cluster: Cluster, result: RunResult, step: Step) -> None:
+def _print_result(options: RunOptions, cluster: Cluster, result: RunResult, step: OnStep) -> None:
     """Print the result, before the cluster is taken down."""
     timing, mode = cluster.timing, cluster.members.replication.name
     if options.as_json:

@@ -25,8 +25,8 @@ from rmqkit.report import Checked, load_report, render_report
 from rmqkit.report import check as check_run
 from rmqkit.settings import Settings
 
-_SHOWN = 3
-_WRONG = (Kind.DATA_LOSS, Kind.LOST_ON, Kind.NOT_DISPATCHED, Kind.CONSUMER_MISSED)
+_MAX_TOPICS_SHOWN = 3
+_FAILURES = (Kind.DATA_LOSS, Kind.LOST_ON, Kind.NOT_DISPATCHED, Kind.CONSUMER_MISSED)
 
 
 # ---- check and report ------------------------------------------------------------------------------------------------
@@ -54,7 +54,7 @@ def check(
     else:
         lines = result_lines(checked.verdict, checked.timelines)
         if verbose:
-            places = _recorded_places(checked)
+            places = _recorded_locations(checked)
             lines += ["", checked.saved.title, *checked.notes]
             lines += detail_lines(checked.verdict, checked.timelines, checked.outages, places=places)
         show_text(lines)
@@ -82,7 +82,7 @@ def sql(
 
 
 def _append(path: Path, text: str) -> None:
-    """Add to a summary that several steps of a CI job share. If that fails, the verdict is still the same."""
+    """Append to a summary that several steps of a CI job share. A failure does not change the exit code."""
     try:
         with path.open("a", encoding="utf-8") as out:
             out.write(text)
@@ -96,21 +96,21 @@ def report(
     as_json: AsJson = False,
 ) -> int:
     """Writes index.html and the figures into the folder. The exit code is that of the verdict."""
-    found = load_report(directory)
-    if found.judged_otherwise:
-        say(f"rmqkit: {found.judged_otherwise}")
-    render_report(found)
+    saved_report = load_report(directory)
+    if saved_report.verdict_remark:
+        say(f"rmqkit: {saved_report.verdict_remark}")
+    render_report(saved_report)
     if as_json:
         answer = {
-            "title": found.saved.title,
-            "verdict": found.verdict.as_dict() if found.verdict else None,
-            "page": str(found.page),
+            "title": saved_report.saved.title,
+            "verdict": saved_report.verdict.as_dict() if saved_report.verdict else None,
+            "page": str(saved_report.page),
         }
         show_json(answer)
     else:
-        verdict = result_lines(found.verdict, ())[0] if found.verdict else "measured, without a verdict"
-        show_text([verdict, f"report: {found.page}"])
-    return found.verdict.exit_code if found.verdict else EXIT_OK
+        verdict = result_lines(saved_report.verdict, ())[0] if saved_report.verdict else "measured, without a verdict"
+        show_text([verdict, f"report: {saved_report.page}"])
+    return saved_report.verdict.exit_code if saved_report.verdict else EXIT_OK
 
 
 # ---- locate ----------------------------------------------------------------------------------------------------------
@@ -142,12 +142,12 @@ def locate(
         raise UsageError(f"--limit {limit} is not positive", hint="for example --limit 100")
     if not ids and history is None:
         raise UsageError("there is nothing to look for", hint="give message ids, or --history")
-    stores = _stores(store or ())
+    stores = _parse_stores(store or ())
     checked = check_run(history) if history is not None else None
-    wanted = list(ids or ())
-    if checked is not None and not wanted:
-        wanted = list(lost_ids(checked.saved.history, checked.thresholds))
-        if not wanted:
+    message_ids = list(ids or ())
+    if checked is not None and not message_ids:
+        message_ids = list(lost_ids(checked.saved.history, checked.thresholds))
+        if not message_ids:
             if as_json:
                 show_json(LocationReport(()).as_dict())
             else:
@@ -156,20 +156,20 @@ def locate(
             return checked.verdict.exit_code
     settings = cluster.settings(timeout_s=timeout)
     with sigterm_as_exception():
-        found = _search(
-            wanted, checked, settings, run=cluster.run, group=group, topic=topic, stores=stores, limit=limit
+        locations = _search(
+            message_ids, checked, settings, run=cluster.run, group=group, topic=topic, stores=stores, limit=limit
         )
     if as_json:
-        show_json(found.as_dict())
+        show_json(locations.as_dict())
     else:
-        show_text(found.lines())
-    if any(found.of(kind) for kind in _WRONG):
+        show_text(locations.lines())
+    if any(locations.of(kind) for kind in _FAILURES):
         return EXIT_FAILED
-    return EXIT_INCONCLUSIVE if found.of(Kind.UNDECIDED) or found.left_out else EXIT_OK
+    return EXIT_INCONCLUSIVE if locations.of(Kind.UNDECIDED) or locations.left_out else EXIT_OK
 
 
 def _search(
-    wanted: Sequence[str],
+    message_ids: Sequence[str],
     checked: Checked | None,
     settings: Settings,
     *,
@@ -180,93 +180,94 @@ def _search(
     limit: int,
 ) -> LocationReport:
     """Search the cluster of the run, or the one that the options name."""
-    recorded = _run_of(checked)
+    recorded = _cluster_name(checked)
     with ExitStack() as stack:
         try:
             target = stack.enter_context(connect(run or recorded, settings))
         except (NotFoundError, EngineError) as error:
             if settings.namesrv is not None or checked is None or recorded is None or run not in (None, recorded):
                 raise
-            return _found_by_the_run(checked, wanted, error, stores=stores)
+            return _recorded_locations_of(checked, message_ids, error, stores=stores)
         known = sorted(peer.id for peer in target.members.of(group))
         if unknown := stores.keys() - set(known):  # it would be ignored
             raise UsageError(
                 f"--store names {', '.join(unknown)}, which does not exist", hint=f"brokers: {', '.join(known)}"
             )
-        _check_is_meant(target, checked, topic)
+        _check_same_cluster(target, checked, topic)
         history = checked.saved.history if checked is not None else None
-        return locate_messages(target, wanted, history, group=group, topic=topic or "", stores=stores, limit=limit)
+        return locate_messages(target, message_ids, history, group=group, topic=topic or "", stores=stores, limit=limit)
 
 
-def _run_of(checked: Checked | None) -> str | None:
-    """Name of the cluster of that run; None if it is not known."""
+def _cluster_name(checked: Checked | None) -> str | None:
+    """Return the name of the cluster that a run used, or None if it is unknown."""
     cluster = checked.saved.summary.get("cluster") if checked is not None else None
     return str(cluster.get("run") or "") or None if isinstance(cluster, Mapping) else None
 
 
-def _found_by_the_run(
-    checked: Checked, wanted: Sequence[str], error: RmqkitError, *, stores: Mapping[str, Path]
+def _recorded_locations_of(
+    checked: Checked, message_ids: Sequence[str], error: RmqkitError, *, stores: Mapping[str, Path]
 ) -> LocationReport:
-    """What the run itself found out about these messages. Its cluster cannot be asked any more, because of ``error``.
+    """Return the locations that the run recorded, because ``error`` prevents asking its cluster.
 
     Raises if it looked for none of them: ``error`` itself if no engine answers, because the cluster may be up.
     """
-    recorded = _recorded_places(checked) if not stores else None
-    ids = set(wanted)
+    recorded = _recorded_locations(checked) if not stores else None
+    ids = set(message_ids)
     places = tuple(place for place in recorded.places if place.message_id in ids) if recorded is not None else ()
     if places:
-        say(f"rmqkit: cluster {_run_of(checked)} is not running any more; this is what the run itself found out")
+        say(f"rmqkit: cluster {_cluster_name(checked)} is not running any more; this is what the run itself found out")
         return LocationReport(places, len(ids - {place.message_id for place in places}))
     if isinstance(error, EngineError):
         raise error
     raise NotFoundError(
-        f"cluster {_run_of(checked)} of this run is not running any more",
+        f"cluster {_cluster_name(checked)} of this run is not running any more",
         hint="repeat the run: drill, chaos and a failing test look for lost messages before they take their cluster "
         "down. If you have copies of the stores, rmqkit.artifacts.store.read_store reads them",
     ) from error
 
 
-def _recorded_places(checked: Checked) -> LocationReport | None:
-    """Where the run itself found its lost messages, while its cluster was up. None if it did not look."""
+def _recorded_locations(checked: Checked) -> LocationReport | None:
+    """Return where the run found its lost messages, or None if it did not search for any."""
     try:
         return LocationReport.from_dict(checked.saved.summary["lost"])
     except (KeyError, TypeError, ValueError):
         return None
 
 
-def _check_is_meant(cluster: Cluster, checked: Checked | None, topic: str | None) -> None:
-    """Raise UsageError if the run used another cluster, where every message would seem lost. If that is not known, warn
-    about a cluster that has none of the topics.
+def _check_same_cluster(cluster: Cluster, checked: Checked | None, topic: str | None) -> None:
+    """Raise UsageError if the run used another cluster, where every message would seem lost.
+
+    If that is unknown, warn about a cluster that has none of the topics.
     """
-    recorded = _run_of(checked)
+    recorded = _cluster_name(checked)
     if recorded and cluster.run and recorded != cluster.run:
         raise UsageError(
             f"the run used cluster {recorded}, not {cluster.run}",
             hint=f"name it with --run {recorded}. If it is gone, only copies of its stores can tell: "
             "rmqkit.artifacts.store.read_store reads them",
         )
-    wanted = set(checked.saved.history.sent_to() if checked is not None else ()) | ({topic} if topic else set())
-    if not wanted:
+    topics = set(checked.saved.history.sent_to() if checked is not None else ()) | ({topic} if topic else set())
+    if not topics:
         return
     try:
         known = cluster.nameserver().topics()
     except RmqkitError:
         return  # brokers and files are asked in any case
-    if wanted.isdisjoint(known):
-        shown = ", ".join(sorted(wanted)[:_SHOWN]) + (", …" if len(wanted) > _SHOWN else "")
+    if topics.isdisjoint(known):
+        examples = ", ".join(sorted(topics)[:_MAX_TOPICS_SHOWN]) + (", …" if len(topics) > _MAX_TOPICS_SHOWN else "")
         where = cluster.run or cluster.namesrv_addr
-        say(f"rmqkit: the NameServer of {where} knows none of the topics ({shown}): is this the right cluster?")
+        say(f"rmqkit: the NameServer of {where} knows none of the topics ({examples}): is this the right cluster?")
 
 
-def _stores(given: Sequence[str]) -> dict[str, Path]:
-    """Folders by peer, from ``n0=FOLDER``."""
-    found: dict[str, Path] = {}
-    for option in given:
+def _parse_stores(options: Sequence[str]) -> dict[str, Path]:
+    """Parse ``n0=FOLDER`` options into a folder for each peer."""
+    stores: dict[str, Path] = {}
+    for option in options:
         peer, _, folder = option.partition("=")
         if not peer or not folder or not Path(folder).is_dir():
             raise UsageError(
                 f"--store {option} is not BROKER=FOLDER with a folder that exists",
                 hint="name a copy of the broker's storePathRootDir, for example --store n0=copies/n0",
             )
-        found[peer] = Path(folder)
-    return found
+        stores[peer] = Path(folder)
+    return stores

@@ -13,7 +13,7 @@ import typer
 
 from rmqkit.checks import Finding, Verdict
 from rmqkit.cli.options import AsJson, BackendName, duration
-from rmqkit.cli.output import EXIT_INCONCLUSIVE, EXIT_OK, live, show_json, show_text, steps
+from rmqkit.cli.output import EXIT_INCONCLUSIVE, EXIT_OK, live, show_json, show_text, step_printer
 from rmqkit.cli.runs import recorded_run
 from rmqkit.errors import MachineError, RmqkitError, UsageError
 from rmqkit.faults import Schedule, Step
@@ -46,35 +46,35 @@ def shrink(
         raise UsageError("--repeat and --max-runs must be positive", hint="for example --repeat 5 --max-runs 100")
     failure = _failure(directory)
     recorded = recorded_run(directory, backend=backend)
-    every = recorded.schedule.steps
-    folders = {every: directory}
-    step, ends = steps(), time.monotonic() + max_time
+    all_steps = recorded.schedule.steps
+    folders = {all_steps: directory}
+    step, deadline = step_printer(), time.monotonic() + max_time
 
-    def fails(tried: Steps, *, again: bool = False) -> bool:
+    def fails(candidate: Steps, *, again: bool = False) -> bool:
         number = shrinker.runs.total() + 1
-        if number > max_runs or time.monotonic() >= ends:
+        if number > max_runs or time.monotonic() >= deadline:
             raise LimitReachedError
-        name = f"run {number}, {_count(tried, every)}"
+        name = f"run {number}, {_count(candidate, all_steps)}"
         verdict = None
         try:
             with live(name) as on_step:
-                verdict, folder = recorded.repeat(Schedule(tried), on_step=on_step)
+                verdict, folder = recorded.repeat(Schedule(candidate), on_step=on_step)
             outcome = _outcome(verdict, failure)
         except MachineError as error:
             if again:
                 raise  # the next run would end in the same way
             step(f"{name}: {error.what}; trying it once more")
-            return fails(tried, again=True)
+            return fails(candidate, again=True)
         except RmqkitError as error:
             outcome = f"no verdict: {error.what}"
         step(f"{name}: {outcome}")
-        if verdict is None or not _has(verdict, failure):
+        if verdict is None or not _has_failure(verdict, failure):
             return False
         if folder is not None:
-            folders[tried] = folder
+            folders[candidate] = folder
         return True
 
-    shrinker, finished = Shrinker(every, fails, repeat=repeat), False
+    shrinker, finished = Shrinker(all_steps, fails, repeat=repeat), False
     step(f"looking for the faults that cause this: {failure.text}")
     try:
         shrinker.shrink()
@@ -85,43 +85,43 @@ def shrink(
         # Also after Ctrl-C: the runs took long.
         folder = folders.get(shrinker.smallest)
         again = ["rmqkit shrink", str(folder), f"--repeat {repeat}", *([f"--backend {backend}"] if backend else ())]
-        _show(shrinker, failure, every, folder, again=None if finished else " ".join(again), as_json=as_json)
+        _show(shrinker, failure, all_steps, folder, again=None if finished else " ".join(again), as_json=as_json)
     return EXIT_OK if shrinker.failures.total() else EXIT_INCONCLUSIVE
 
 
 def _failure(directory: Path) -> Finding:
-    """The reason for the verdict of a finished run. Raises UsageError if it passed, or has no verdict."""
+    """Return the reason for the verdict of a finished run. Raises UsageError if it passed or is incomplete."""
     verdict = check(directory).verdict
-    found = [*verdict.violations, *verdict.doubts]
-    if not found:
+    findings = [*verdict.violations, *verdict.doubts]
+    if not findings:
         raise UsageError(f"{directory} {verdict.status}: there is no failure", hint="name a run that did not pass")
-    if found[0].kind == "incomplete":
-        raise UsageError(f"{directory}: {found[0].text}", hint=f"repeat it: rmqkit replay {directory}")
-    return found[0]
+    if findings[0].kind == "incomplete":
+        raise UsageError(f"{directory}: {findings[0].text}", hint=f"repeat it: rmqkit replay {directory}")
+    return findings[0]
 
 
-def _has(verdict: Verdict, failure: Finding) -> bool:
+def _has_failure(verdict: Verdict, failure: Finding) -> bool:
     return any(finding.kind == failure.kind for finding in (*verdict.violations, *verdict.doubts))
 
 
 def _outcome(verdict: Verdict, failure: Finding) -> str:
-    found = [*verdict.violations, *verdict.doubts]
-    if not found:
+    findings = [*verdict.violations, *verdict.doubts]
+    if not findings:
         return str(verdict.status)
-    if _has(verdict, failure):
+    if _has_failure(verdict, failure):
         return f"{failure.kind} again"
-    return f"another result, {verdict.status}: {found[0].text}"
+    return f"another result, {verdict.status}: {findings[0].text}"
 
 
-def _count(some: Sequence[Step], every: Sequence[Step]) -> str:
-    return f"{len(some)} of {len(every)} faults"
+def _count(subset: Sequence[Step], all_steps: Sequence[Step]) -> str:
+    return f"{len(subset)} of {len(all_steps)} faults"
 
 
 def _show(
-    found: Shrinker, failure: Finding, every: Steps, folder: Path | None, *, again: str | None, as_json: bool
+    shrinker: Shrinker, failure: Finding, all_steps: Steps, folder: Path | None, *, again: str | None, as_json: bool
 ) -> None:
-    smallest = Schedule(found.smallest)
-    failures, runs = found.failures[found.smallest], found.runs[found.smallest]
+    smallest = Schedule(shrinker.smallest)
+    failures, runs = shrinker.failures[shrinker.smallest], shrinker.runs[shrinker.smallest]
     if as_json:
         answer = {
             "finding": failure.kind,
@@ -134,7 +134,7 @@ def _show(
         show_json(answer)
         return
     how_often = f" in {failures} of {runs} runs" if runs else ""
-    lines = [f"{failure.kind}{how_often} with {_count(found.smallest, every)}:"]
+    lines = [f"{failure.kind}{how_often} with {_count(shrinker.smallest, all_steps)}:"]
     lines += [f"  {line}" for line in smallest.lines()]
     if folder is not None:
         lines += [f"to repeat it: rmqkit replay {folder}"]
@@ -190,7 +190,7 @@ class Shrinker:
         return True
 
     def _shorter(self, name: str) -> list[Steps]:
-        """The steps without their gaps or holds, and with half of each."""
+        """Return two variants of the steps: without their gaps or holds, and with half of each."""
         shorter = (
             tuple(replace(step, **{name: getattr(step, name) * factor // 1}) for step in self.smallest)
             for factor in (0, 0.5)
@@ -200,9 +200,9 @@ class Shrinker:
     def _reduce_to(self, candidates: Sequence[Steps]) -> bool:
         """Run the candidates in turn until one fails, which is then the smallest."""
         for _ in range(self.repeat):
-            for each in candidates:
-                if self.runs[each] < self.repeat and self._run(each):
-                    self.smallest = each
+            for candidate in candidates:
+                if self.runs[candidate] < self.repeat and self._run(candidate):
+                    self.smallest = candidate
                     return True
         return False
 

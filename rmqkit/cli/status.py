@@ -74,7 +74,7 @@ def status(
     if list_runs:
         if watch or as_json or (cluster.namesrv, cluster.run) != (None, None):
             raise UsageError("--list takes no other option", hint="rmqkit status --list")
-        show([str(found) for found in running_clusters()] or ["no cluster of rmqkit is running"])
+        show([str(running) for running in running_clusters()] or ["no cluster of rmqkit is running"])
         return EXIT_OK
     return _cluster_status(cluster, watch=watch, wide=wide, as_json=as_json)
 
@@ -213,17 +213,17 @@ def _docker_clusters() -> dict[str, RunningCluster]:
     template = "\t".join(["{{.ID}}", *(f'{{{{.Label "{name}"}}}}' for name in labels)])
     hint = "is Docker Engine installed and running? Or name a cluster with --namesrv host:port"
     try:
-        done = LOCAL.tried("ps", "--no-trunc", "--filter", f"label={LABEL_SPEC}", "--format", template, timeout_s=30)
+        result = LOCAL.tried("ps", "--no-trunc", "--filter", f"label={LABEL_SPEC}", "--format", template, timeout_s=30)
     except EngineError as error:
         raise EngineError(f"cannot ask the Docker engine for clusters: {error.what}", hint=hint) from error
-    if done.returncode != 0:
-        raise EngineError(f"the Docker engine refused: list containers: {done.stderr.strip()}", hint=hint)
-    found: dict[str, RunningCluster] = {}
-    for line in done.stdout.splitlines():
+    if result.returncode != 0:
+        raise EngineError(f"the Docker engine refused: list containers: {result.stderr.strip()}", hint=hint)
+    clusters: dict[str, RunningCluster] = {}
+    for line in result.stdout.splitlines():
         container, run, version, spec, origin, kept = line.split("\t")
         build = partial(_container_build, container)
-        found.setdefault(run, RunningCluster(run, version, spec, origin, kept == "yes", build))
-    return found
+        clusters.setdefault(run, RunningCluster(run, version, spec, origin, kept == "yes", build))
+    return clusters
 
 
 def choose_run(run: str | None, *, question: str = "") -> RunningCluster:
@@ -239,32 +239,34 @@ def choose_run(run: str | None, *, question: str = "") -> RunningCluster:
                 return cluster
         hint = f"running clusters: {names}" if names else "no cluster is running: start one with `rmqkit up`"
         raise NotFoundError(f"there is no running cluster {run!r}", hint=hint)
-    mine = started_here((cluster, cluster.started_from, cluster.kept) for cluster in clusters)
-    if len(mine) == 1:
-        announce(mine[0].run, question=question)
-        return mine[0]
+    candidates = started_here((cluster, cluster.started_from, cluster.kept) for cluster in clusters)
+    if len(candidates) == 1:
+        announce(candidates[0].run, question=question)
+        return candidates[0]
     if not clusters:
         raise NotFoundError(
             "no cluster of rmqkit is running",
             hint="start one with `rmqkit up`, or name another cluster with --namesrv host:port (status, kill-leader, "
             "load and locate have this option)",
         )
-    count = f"{len(mine)} running clusters were" if mine else "none of the running clusters was"
+    count = f"{len(candidates)} running clusters were" if candidates else "none of the running clusters was"
     raise NotFoundError(
         f"{count} started by you from this folder",
-        details=[str(cluster) for cluster in mine or clusters],
+        details=[str(cluster) for cluster in candidates or clusters],
         hint="name one: --run NAME, or rmqkit down NAME",
     )
 
 
 def started_here(clusters: Iterable[tuple[T, str, bool]]) -> list[T]:
-    """Those that this user started from this folder, given each with its ``started_from`` and ``kept``.
+    """Return the clusters that this user started from this folder.
 
-    If some of them are kept, only those: the others belong to tests or drills that run at the same time.
+    Each is passed together with its ``started_from`` and ``kept``.
+
+    If some of them are kept, only those are returned: the others belong to running tests or drills.
     """
     here = started_from()
-    mine = [(cluster, kept) for cluster, where, kept in clusters if where == here]
-    return [cluster for cluster, kept in mine if kept] or [cluster for cluster, _ in mine]
+    candidates = [(cluster, kept) for cluster, where, kept in clusters if where == here]
+    return [cluster for cluster, kept in candidates if kept] or [cluster for cluster, _ in candidates]
 
 
 def announce(run: str, *, question: str = "") -> None:
@@ -278,7 +280,7 @@ def announce(run: str, *, question: str = "") -> None:
 
 
 def confirm(question: str, *, default: bool = True) -> None:
-    """Ask on a terminal, and only there. Raises StoppedError if the answer is no."""
+    """Ask a question if standard input is a terminal. Raises StoppedError if the answer is no."""
     if sys.stdin is None or not sys.stdin.isatty():
         return
     if not typer.confirm(question, default=default, err=True):
@@ -288,17 +290,17 @@ def confirm(question: str, *, default: bool = True) -> None:
 # ---- the table -------------------------------------------------------------------------------------------------------
 
 COLUMNS = ("Broker", "Peer", "BID", "Addr", "Version", "Role", "Leader", "Term", "Behind")
-WIDE = ("Cluster", "InTPS(LOAD)", "OutTPS(LOAD)", "PCWait(ms)", "Hour", "SPACE", "Committed")
+WIDE_COLUMNS = ("Cluster", "InTPS(LOAD)", "OutTPS(LOAD)", "PCWait(ms)", "Hour", "SPACE", "Committed")
 """Further columns with ``--wide``."""
-DISPENSABLE = ("Version", "Addr", "Behind")
-"""Columns that a narrow terminal does without, the least important first."""
-EVERY_S = 1.0
+OPTIONAL_COLUMNS = ("Version", "Addr", "Behind")
+"""Columns that are left out on a narrow terminal, the least important first."""
+WATCH_INTERVAL_S = 1.0
 
 
 def show_status(status: ClusterStatus, *, wide: bool = False) -> None:
     """Print the table and the views below it. ``wide`` adds columns, and keeps all of them on a narrow terminal."""
-    show([*table(status, width=1000 if wide else terminal_width() or 1000, wide=wide), ""])
-    show_text(views(status))
+    show([*table_lines(status, width=1000 if wide else terminal_width() or 1000, wide=wide), ""])
+    show_text(view_lines(status))
 
 
 def show_overview(overview: Overview, *, wide: bool = False) -> None:
@@ -308,21 +310,21 @@ def show_overview(overview: Overview, *, wide: bool = False) -> None:
         container = process.container
         since = container.started_at[:19].replace("T", " ") if container else "-"
         image = container.image_id.removeprefix("sha256:")[:12] if container else "-"
-        change = "-" if process.change is None else f"{process.change.act} it"
+        change = "-" if process.change is None else f"{process.change.action} it"
         rows.append((process.host, process.service, process.state, since, image, change))
     show([*columns(rows), ""])
     show_status(overview.status, wide=wide)
 
 
-def table(status: ClusterStatus, *, width: int, wide: bool = False) -> list[str]:
-    """One line for each peer, with as many columns as there is room for."""
+def table_lines(status: ClusterStatus, *, width: int, wide: bool = False) -> list[str]:
+    """Return a table with a line for each peer, and as many columns as fit into ``width``."""
     rows = [
-        {"Cluster": status.cluster_of(group.name) or "-", **row(view, group.end)}
+        {"Cluster": status.cluster_of(group.name) or "-", **_cells(view, group.end)}
         for group in status.groups
         for view in group.peers
     ]
-    names = [*COLUMNS, *(WIDE if wide else ())]
-    for dispensable in (*(WIDE if wide else ()), *DISPENSABLE, None):
+    names = [*COLUMNS, *(WIDE_COLUMNS if wide else ())]
+    for dispensable in (*(WIDE_COLUMNS if wide else ()), *OPTIONAL_COLUMNS, None):
         lines = columns([names, *([cells.get(name, "-") for name in names] for cells in rows)])
         if dispensable is None or max(map(len, lines)) <= width:
             break
@@ -331,13 +333,13 @@ def table(status: ClusterStatus, *, width: int, wide: bool = False) -> list[str]
 
 
 def _rate_and_load(info: RuntimeInfo, rate: str, requests: str) -> str:
-    """Messages per second over the last 10 s, and how many requests wait for a thread and for how long."""
+    """Format the messages per second over the last 10 s, and how many requests wait and for how long."""
     size, wait_ms = (info.number(f"{requests}ThreadPoolQueue{name}") for name in ("Size", "HeadWaitTimeMills"))
     return f"{info.number(rate):.2f}({size:.0f},{wait_ms:.0f}ms)"
 
 
-def row(view: PeerStatus, end: int) -> dict[str, str]:
-    """One peer's cells by column, as ``mqadmin clusterList`` computes them (ClusterListSubCommand).
+def _cells(view: PeerStatus, end: int) -> dict[str, str]:
+    """Return one peer's cells by column, as ``mqadmin clusterList`` computes them (ClusterListSubCommand).
 
     ``end`` is the end of the group's log. Columns that the peer did not report are missing.
     """
@@ -367,8 +369,8 @@ def row(view: PeerStatus, end: int) -> dict[str, str]:
     }
 
 
-def views(status: ClusterStatus) -> list[str]:
-    """The view of each NameServer, and a summary of each group."""
+def view_lines(status: ClusterStatus) -> list[str]:
+    """Describe the view of each NameServer, and summarize each group."""
     lines = []
     for nameserver in status.nameservers:
         if nameserver.error:
@@ -408,9 +410,9 @@ def watch_status(
     """
     status: ClusterStatus | None = None
     try:
-        with _shown(console, wide=wide) as picture:
-            while picture(status := ask()):
-                pause(EVERY_S)
+        with _open_display(console, wide=wide) as display:
+            while display(status := ask()):
+                pause(WATCH_INTERVAL_S)
     except KeyboardInterrupt:
         if status is None:
             raise
@@ -418,28 +420,30 @@ def watch_status(
 
 
 class Changes:
-    """The lines of each status that differ from the one before, with the time in UTC; ``last`` keeps some of them."""
+    """Tracks what differs between one status and the next. ``last`` has the latest changes, with UTC times."""
 
     def __init__(self) -> None:
         self.last: deque[str] = deque(maxlen=10)
-        self._said: dict[str, object] = {}
+        self._previous: dict[str, object] = {}
 
-    def of(self, status: ClusterStatus) -> list[str]:
-        """The new lines of ``status``; every line of the first one.
+    def update(self, status: ClusterStatus) -> list[str]:
+        """Return the lines of ``status`` that have changed; all lines for the first one.
 
         The error of a dead peer's connection differs from second to second, and so do the bytes that a replica lacks.
         They are not compared.
         """
-        now: dict[str, tuple[object, str]] = {}
+        current: dict[str, tuple[object, str]] = {}
         for group in status.groups:
             absent = [text.partition(" (")[0] for text in group.absent]
-            now[group.name] = (group.raft_leader, group.disagreements, absent, set(group.behind)), group.summary
+            current[group.name] = (group.raft_leader, group.disagreements, absent, set(group.behind)), group.summary
         for server in status.nameservers:
             if server.error:
-                now[server.address] = (), f"NameServer {server.address}: {server.error}"
-        new = [line for key, (what, line) in now.items() if key not in self._said or self._said[key] != what]
-        new += [f"NameServer {key} answers again" for key in self._said if key not in now]
-        self._said = {key: what for key, (what, _) in now.items()}
+                current[server.address] = (), f"NameServer {server.address}: {server.error}"
+        new = [
+            line for key, (state, line) in current.items() if key not in self._previous or self._previous[key] != state
+        ]
+        new += [f"NameServer {key} answers again" for key in self._previous if key not in current]
+        self._previous = {key: state for key, (state, _) in current.items()}
         stamp = time.strftime("%H:%M:%SZ", time.gmtime())
         stamped = [f"{stamp} {line}" for line in new]
         self.last += stamped
@@ -447,21 +451,21 @@ class Changes:
 
 
 @contextmanager
-def _shown(screen: Console | None, *, wide: bool) -> Iterator[Callable[[ClusterStatus], bool]]:
-    """A function that shows a status, and returns False if nobody reads it any more."""
+def _open_display(screen: Console | None, *, wide: bool) -> Iterator[Callable[[ClusterStatus], bool]]:
+    """Yield a function that shows a status, and returns False if the reader has closed the pipe."""
     from rich import console, live, text  # noqa: PLC0415 - costs 80 ms, and only --watch needs it
 
     screen = screen or console.Console(highlight=False)
     changes = Changes()
     if not screen.is_terminal:
-        yield lambda status: not (new := changes.of(status)) or show(new)
+        yield lambda status: not (new := changes.update(status)) or show(new)
         return
     with live.Live(console=screen, auto_refresh=False) as display:
 
         def draw(status: ClusterStatus) -> bool:
-            changes.of(status)
-            now = time.strftime("%H:%M:%SZ now; Ctrl-C ends it", time.gmtime())
-            lines = [*table(status, width=screen.width, wide=wide), "", *views(status), "", now]
+            changes.update(status)
+            clock = time.strftime("%H:%M:%SZ now; Ctrl-C ends it", time.gmtime())
+            lines = [*table_lines(status, width=screen.width, wide=wide), "", *view_lines(status), "", clock]
             lines += reversed(changes.last)  # a low terminal cuts off the oldest ones
             display.update(text.Text(printable("\n".join(lines))), refresh=True)
             return True

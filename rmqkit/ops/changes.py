@@ -17,12 +17,12 @@ from rmqkit.spec.security import SECRET_NAME
 from rmqkit.spec.versions import BATCH_PUSH, Mixing, hands_over, mixing
 
 _CONTROLLERS: Final = "controllerDLegerPeers"
-_OF_VERSION: Final = ("version ", "image ")
+_UPGRADE_REASONS: Final = ("version ", "image ")
 """Prefixes of the reasons that an upgrade has. Any other reason means that something else changes, too."""
 
 
-class Act(StrEnum):
-    """What is done with a process."""
+class Action(StrEnum):
+    """What a deploy does with a process."""
 
     CREATE = "create"
     RECREATE = "recreate"
@@ -41,124 +41,134 @@ class Desired(Process):
 
 @dataclass(frozen=True, slots=True)
 class Change:
-    """What is done with one process, and why.
+    """What a deploy does with one process, and why.
 
-    ``want`` is None if it is removed, and ``before`` if it has no container.
+    ``desired`` is None if it is removed, and ``before`` if it has no container.
     """
 
-    act: Act
-    want: Desired | None
+    action: Action
+    desired: Desired | None
     before: Container | None = None
-    why: tuple[str, ...] = ()
+    reasons: tuple[str, ...] = ()
 
     @property
     def process(self) -> Process:
         """The process after the change, or the one that is removed."""
-        found = self.want or self.before
-        assert found is not None
-        return found
+        process = self.desired or self.before
+        assert process is not None
+        return process
 
     @property
     def host(self) -> str:
-        """Where it runs after the change."""
+        """The host on which the process runs after the change."""
         return self.process.host
 
     @property
     def service(self) -> str:
-        """Its name in the Compose file."""
+        """The name of the process in the Compose file."""
         return self.process.service
 
     @property
     def group(self) -> str:
-        """Its group; empty for a NameServer."""
+        """The group of the process; empty for a NameServer."""
         return self.process.group
 
     @property
     def key(self) -> tuple[str, str]:
-        """Its group and its id there; for a NameServer, "" and its name."""
+        """The group and the peer id of the process; for a NameServer, "" and its name."""
         return self.process.key
 
     @property
     def interrupts(self) -> bool:
-        """Whether a running process is stopped for it.
+        """Whether the change stops a running process.
 
         This includes containers that Docker calls unhealthy: on a busy host, a health check may only be late.
         """
-        return self.before is not None and self.before.status == "running" and self.act in (Act.RECREATE, Act.MOVE)
+        return (
+            self.before is not None
+            and self.before.status == "running"
+            and self.action in (Action.RECREATE, Action.MOVE)
+        )
 
     def __str__(self) -> str:
-        moved = f" from {self.before.host}" if self.act is Act.MOVE and self.before else ""
-        return f"{self.host}: {self.act} {self.service}{moved}{': ' if self.why else ''}{'; '.join(self.why)}"
+        moved = f" from {self.before.host}" if self.action is Action.MOVE and self.before else ""
+        return (
+            f"{self.host}: {self.action} {self.service}{moved}{': ' if self.reasons else ''}{'; '.join(self.reasons)}"
+        )
 
 
 @dataclass(frozen=True, slots=True)
 class Batch:
     """Changes that are made at the same time.
 
-    ``careful``: all other processes must be healthy before the batch, and all processes after it. ``led``: its groups
-    must have a leader before the batch.
+    ``careful``: all other processes must be healthy before the batch, and all processes after it.
+    ``needs_leader``: its groups must have a leader before the batch.
     """
 
     changes: tuple[Change, ...]
     careful: bool = False
-    led: bool = False
+    needs_leader: bool = False
 
     def __str__(self) -> str:
         return ", ".join(f"{change.service} on {change.host}" for change in self.changes)
 
 
-def compare(wanted: Iterable[Desired], present: Iterable[Container], images: Mapping[str, str]) -> list[Change]:
+def compare(processes: Iterable[Desired], present: Iterable[Container], images: Mapping[str, str]) -> list[Change]:
     """Return the change of every process. ``images`` maps a host to the id of the image that it should run."""
-    rest = {(each.host, each.service): each for each in present}
-    pairs = [(want, rest.pop((want.host, want.service), None)) for want in wanted]
-    found = []
-    for want, before in pairs:
+    unmatched = {(container.host, container.service): container for container in present}
+    pairs = [(desired, unmatched.pop((desired.host, desired.service), None)) for desired in processes]
+    changes = []
+    for desired, before in pairs:
         # A process that is missing on its host, but exists on another one, has moved.
-        elsewhere = [place for place, each in rest.items() if before is None and each.key == want.key and want.key[1]]
+        elsewhere = [
+            place
+            for place, container in unmatched.items()
+            if before is None and container.key == desired.key and desired.key[1]
+        ]
         if elsewhere:
-            why = ("the store does not come along: it is filled again by the others",) if want.group else ()
-            found.append(Change(Act.MOVE, want, rest.pop(elsewhere[0]), why))
+            reasons = ("its store is not moved: the other replicas fill a new one",) if desired.group else ()
+            changes.append(Change(Action.MOVE, desired, unmatched.pop(elsewhere[0]), reasons))
         else:
-            found.append(_change(want, before, images.get(want.host, "")))
-    for left in rest.values():
-        why = (f"not in the specification any more ({left.status}); its volume stays",)
-        found.append(Change(Act.REMOVE, None, left, why))
-    return found
+            changes.append(_change(desired, before, images.get(desired.host, "")))
+    for container in unmatched.values():
+        reasons = (f"not in the specification any more ({container.status}); its volume stays",)
+        changes.append(Change(Action.REMOVE, None, container, reasons))
+    return changes
 
 
-def _change(want: Desired, before: Container | None, image_id: str) -> Change:
+def _change(desired: Desired, before: Container | None, image_id: str) -> Change:
     if before is None:
-        return Change(Act.CREATE, want)
-    if why := tuple(_differences(want, before, image_id)):
-        return Change(Act.RECREATE, want, before, why)
+        return Change(Action.CREATE, desired)
+    if reasons := tuple(_differences(desired, before, image_id)):
+        return Change(Action.RECREATE, desired, before, reasons)
     if before.status != "running":
-        return Change(Act.START, want, before, (f"it is {before.status}, exit code {before.exit_code}",))
-    return Change(Act.KEEP, want, before)
+        return Change(Action.START, desired, before, (f"it is {before.status}, exit code {before.exit_code}",))
+    return Change(Action.KEEP, desired, before)
 
 
-def _differences(want: Desired, container: Container, image_id: str) -> Iterable[str]:
+def _differences(desired: Desired, container: Container, image_id: str) -> Iterable[str]:
     if image_id and container.image_id != image_id:
-        old, new = (each.removeprefix("sha256:")[:12] for each in (container.image_id, image_id))
-        yield f"image {old} → {new} ({want.image})"
-    if container.hash == want.hash:
+        old, new = (digest.removeprefix("sha256:")[:12] for digest in (container.image_id, image_id))
+        yield f"image {old} → {new} ({desired.image})"
+    if container.hash == desired.hash:
         return
-    versions = container.labels.get(LABEL_VERSION, ""), want.labels.get(LABEL_VERSION, "")
-    why = [f"version {versions[0]} → {versions[1]}"] if versions[0] != versions[1] else []
-    why += _keys(want.environment, container.environment)
-    places = (("store", container.store, want.store), ("user", container.user, want.user))
-    why += [f"{name}: {before} → {after}" for name, before, after in places if before != after]
-    yield from why or ["settings of its container differ (limits, mounted files, labels)"]
+    versions = container.labels.get(LABEL_VERSION, ""), desired.labels.get(LABEL_VERSION, "")
+    reasons = [f"version {versions[0]} → {versions[1]}"] if versions[0] != versions[1] else []
+    reasons += _keys(desired.environment, container.environment)
+    places = (("store", container.store, desired.store), ("user", container.user, desired.user))
+    reasons += [f"{name}: {before} → {after}" for name, before, after in places if before != after]
+    yield from reasons or ["settings of its container differ (limits, mounted files, labels)"]
 
 
-def _keys(wanted: Mapping[str, str], there: Mapping[str, str]) -> Iterable[str]:
-    for key, value in wanted.items():
-        before = there.get(key)
+def _keys(desired: Mapping[str, str], actual: Mapping[str, str]) -> Iterable[str]:
+    for key, value in desired.items():
+        before = actual.get(key)
         if before != value:
             name = key.removeprefix(CONF)
             change = f"{name}: {before if before is not None else 'not set'} → {value}"
             yield f"{name} changed" if SECRET_NAME.search(change) else change
-    for key in there:
-        if key.startswith(CONF) and key not in wanted:
+    for key in actual:
+        if key.startswith(CONF) and key not in desired:
             yield f"{key.removeprefix(CONF)} is not set any more"
 
 
@@ -167,80 +177,85 @@ def refusals(changes: Sequence[Change], *, remove: bool) -> list[str]:
 
     DLedger cannot change the number of members of a running group, and stores are not copied to another host.
     """
-    found: list[str] = []
+    reasons: list[str] = []
     for change in changes:
-        if change.want is None or change.before is None:
+        if change.desired is None or change.before is None:
             continue
-        if change.act is Act.MOVE:
-            found += _against_move(change.want, change.before, remove=remove)
-        elif change.act is Act.RECREATE:
-            found += _against_other_settings(change.want, change.before)
-    for group in dict.fromkeys(change.group for change in changes if change.act is Act.MOVE):
+        if change.action is Action.MOVE:
+            reasons += _move_refusals(change.desired, change.before, remove=remove)
+        elif change.action is Action.RECREATE:
+            reasons += _recreate_refusals(change.desired, change.before)
+    for group in dict.fromkeys(change.group for change in changes if change.action is Action.MOVE):
         # An even number of NameServers has one without a controller.
         members = [
             change
             for change in changes
-            if change.want and change.group == group and (group or _CONTROLLERS in change.want.config)
+            if change.desired and change.group == group and (group or _CONTROLLERS in change.desired.config)
         ]
-        empty = [change.service for change in members if change.act in (Act.CREATE, Act.MOVE)]
+        empty = [change.service for change in members if change.action in (Action.CREATE, Action.MOVE)]
         if len(empty) * 2 > len(members):
-            whose, what = (group, "its messages are") if group else ("the controllers", "what they know of masters is")
-            found.append(
-                f"{', '.join(empty)} would begin with empty stores: a majority of {whose}, which elects one of itself, "
-                f"and {what} gone. Move one after the other"
+            owner, loss = (group, "its messages are") if group else ("the controllers", "their records of masters are")
+            reasons.append(
+                f"{', '.join(empty)} would begin with empty stores: a majority of {owner}, which elects one of itself, "
+                f"and {loss} gone. Move one after the other"
             )
-    return list(dict.fromkeys(found))
+    return list(dict.fromkeys(reasons))
 
 
-def _against_move(want: Desired, before: Container, *, remove: bool) -> Iterable[str]:
-    if before.host == want.host:
+def _move_refusals(desired: Desired, before: Container, *, remove: bool) -> Iterable[str]:
+    if before.host == desired.host:
         yield (
-            f"{want.host}: {before.service} would be renamed to {want.service}: its volume has the old name, and would "
-            "not be used any more"
+            f"{desired.host}: {before.service} would be renamed to {desired.service}: its volume has the old "
+            "name, and would not be used any more"
         )
     elif not remove:
-        yield f"{want.service} runs on {before.host} and is to run on {want.host} (--remove)"
+        yield f"{desired.service} runs on {before.host} and is to run on {desired.host} (--remove)"
     elif _mode(before) == CONTROLLER:
-        yield f"{want.service} would leave {before.host}, and the controllers would go on listing it there"
+        yield f"{desired.service} would leave {before.host}, and the controllers would go on listing it there"
 
 
-def _against_other_settings(want: Desired, before: Container) -> Iterable[str]:
-    if want.group:
-        if before.user != want.user and before.store == want.store:
+def _recreate_refusals(desired: Desired, before: Container) -> Iterable[str]:
+    if desired.group:
+        if before.user != desired.user and before.store == desired.store:
             yield (
-                f"{want.service} runs as user {before.user}, which owns its store, but would run as {want.user}: "
+                f"{desired.service} runs as user {before.user}, which owns its store, but would run as {desired.user}: "
                 "add and remove groups only at the end of the list"
             )
-        if (now := _mode(before)) != (then := _mode(want)):
-            yield f"{want.group} is in {now} mode, and its stores cannot be read in {then} mode: make a new group"
-    whose, key = (want.group, "dLegerPeers") if want.group else ("the group of controllers", _CONTROLLERS)
+        if (before_mode := _mode(before)) != (after_mode := _mode(desired)):
+            yield (
+                f"{desired.group} is in {before_mode} mode, and its stores cannot be read in {after_mode} mode: "
+                "make a new group"
+            )
+    owner, key = (desired.group, "dLegerPeers") if desired.group else ("the group of controllers", _CONTROLLERS)
     # Each entry is id-host:port.
-    old, new = ([entry for entry in each.config.get(key, "").split(";") if "-" in entry] for each in (before, want))
-    members, wanted = ({entry.partition("-")[0] for entry in entries} for entries in (old, new))
-    if old and members != wanted:
+    old, new = (
+        [entry for entry in process.config.get(key, "").split(";") if "-" in entry] for process in (before, desired)
+    )
+    members, new_members = ({entry.partition("-")[0] for entry in entries} for entries in (old, new))
+    if old and members != new_members:
         yield (
-            f"{whose} has the members {', '.join(sorted(members))}, and would have {', '.join(sorted(wanted))}: "
+            f"{owner} has the members {', '.join(sorted(members))}, and would have {', '.join(sorted(new_members))}: "
             "DLedger cannot change the members of a group"
         )
     elif before.status == "running" and [e.rpartition(":")[2] for e in old] != [e.rpartition(":")[2] for e in new]:
         yield (
-            f"{whose} would get other Raft ports, and its members could not reach each other meanwhile: run `rmqkit "
+            f"{owner} would get other Raft ports, and its members could not reach each other meanwhile: run `rmqkit "
             "down` on the specification first"
         )
 
 
 def _mode(process: Process) -> str:
-    found = recognize(process.config)
-    return found[0].name if found else "an unknown"
+    match = recognize(process.config)
+    return match[0].name if match else "an unknown"
 
 
-def batches(
+def order_changes(
     changes: Sequence[Change],
     *,
     serving: Collection[str],
     leaders: Mapping[str, str],
     hosts: Sequence[str],
-    ailing: Collection[tuple[str, str]] = (),
+    unhealthy: Collection[tuple[str, str]] = (),
 ) -> list[Batch]:
     """Return the changes in the order in which they are made.
 
@@ -251,12 +266,12 @@ def batches(
        the leader last (``leaders`` maps a group to its peer id, and "" to the NameServer whose controller leads).
     4. Removals.
 
-    ``ailing`` are running processes that are not healthy, as (group, peer id), with an empty group for a NameServer.
-    They come before healthy ones, because no healthy process may be stopped while another one is unhealthy. One that
+    ``unhealthy`` are running processes that failed their checks, as (group, peer id), with an empty group for a
+    NameServer. They come first, because no healthy process may be stopped while another one is unhealthy. One that
     Docker calls unhealthy, too, is treated as if it did not run, unless it leads.
     """
-    acts = [change for change in changes if change.act not in (Act.KEEP, Act.REMOVE)]
-    down = set(ailing) - set(leaders.items())
+    updates = [change for change in changes if change.action not in (Action.KEEP, Action.REMOVE)]
+    down = set(unhealthy) - set(leaders.items())
 
     def serves(change: Change) -> bool:
         healthy = change.before is not None and change.before.up
@@ -267,13 +282,13 @@ def batches(
     def stage(change: Change) -> int:
         if change.key in leaders.items():
             return 3
-        if change.key in ailing:
+        if change.key in unhealthy:
             return 0
         # Only brokers that were changed reach a moved one, so the other followers come before it.
-        return 2 if change.act is Act.MOVE else 1
+        return 2 if change.action is Action.MOVE else 1
 
-    careful = sorted(filter(serves, acts), key=stage) if serving else []
-    free = [change for change in acts if change not in careful]
+    careful = sorted(filter(serves, updates), key=stage) if serving else []
+    immediate = [change for change in updates if change not in careful]
     steps: dict[tuple[int, int, int], list[Change]] = {}
     replicas: Counter[tuple[int, str, str]] = Counter()
     for change in (change for change in careful if change.group):
@@ -281,28 +296,28 @@ def batches(
         replicas[stage(change), change.host, change.group] += 1
         number = replicas[stage(change), change.host, change.group]
         steps.setdefault((stage(change), hosts.index(change.host), number), []).append(change)
-    found = [
-        Batch(tuple(change for change in free if not change.group)),
+    order = [
+        Batch(tuple(change for change in immediate if not change.group)),
         *(Batch((change,), careful=True) for change in careful if not change.group),
-        Batch(tuple(change for change in free if change.group)),
+        Batch(tuple(change for change in immediate if change.group)),
         *(Batch(tuple(steps[place]), careful=True) for place in sorted(steps)),
-        Batch(tuple(change for change in changes if change.act is Act.REMOVE)),
+        Batch(tuple(change for change in changes if change.action is Action.REMOVE)),
     ]
-    return [batch for batch in found if batch.changes]
+    return [batch for batch in order if batch.changes]
 
 
 @dataclass(frozen=True, slots=True)
-class Standing:
+class RolloutPlan:
     """The state before the first step of a deploy, and the changes in the order of ``batches``.
 
-    ``leaders`` maps each group that serves to the peer id of its leader. ``ailing`` are running processes that are not
-    healthy, as (group, peer id).
+    ``leaders`` maps each group that serves to the peer id of its leader. ``unhealthy`` are running processes that
+    failed their checks, as (group, peer id).
     """
 
     changes: tuple[Change, ...]
     batches: tuple[Batch, ...]
     leaders: Mapping[str, str]
-    ailing: Collection[tuple[str, str]] = ()
+    unhealthy: Collection[tuple[str, str]] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -311,34 +326,34 @@ class UpgradePlan:
 
     name: str
     version: str
-    standing: Standing
+    rollout: RolloutPlan
 
     @property
     def before(self) -> tuple[str, ...]:
         """The versions that run now, without the new one."""
-        found = dict.fromkeys(_version_of(change) for change in self.standing.changes if change.before)
-        return tuple(version for version in found if version and version != self.version)
+        versions = dict.fromkeys(_version_of(change) for change in self.rollout.changes if change.before)
+        return tuple(version for version in versions if version and version != self.version)
 
     @property
-    def acts(self) -> tuple[Change, ...]:
+    def updates(self) -> tuple[Change, ...]:
         """The processes that are changed."""
-        return tuple(change for batch in self.standing.batches for change in batch.changes)
+        return tuple(change for batch in self.rollout.batches for change in batch.changes)
 
     @property
     def mixes(self) -> tuple[Mixing, ...]:
         """Every pair of versions that run in one group during the upgrade."""
-        old = dict.fromkeys(_version_of(c) for c in self.standing.changes if c.before and c.group)
-        return tuple(mixing(each, self.version) for each in old if each and each != self.version)
+        old = dict.fromkeys(_version_of(c) for c in self.rollout.changes if c.before and c.group)
+        return tuple(mixing(version, self.version) for version in old if version and version != self.version)
 
     def lines(self) -> list[str]:
         """Return the plan for output: the steps, and what is known about mixing the versions."""
-        if not self.acts:
-            return [f"{self.name}: all {len(self.standing.changes)} processes run {self.version}"]
+        if not self.updates:
+            return [f"{self.name}: all {len(self.rollout.changes)} processes run {self.version}"]
         now = " and ".join(self.before) or "another image of the same version"
-        number = len(self.standing.changes)
-        lines = [f"{self.name}: {now} → {self.version}: {len(self.acts)} of {number} processes, one host at a time"]
-        width = len(str(len(self.standing.batches)))
-        for place, batch in enumerate(self.standing.batches, 1):
+        number = len(self.rollout.changes)
+        lines = [f"{self.name}: {now} → {self.version}: {len(self.updates)} of {number} processes, one host at a time"]
+        width = len(str(len(self.rollout.batches)))
+        for place, batch in enumerate(self.rollout.batches, 1):
             lines.append(f"  {place:>{width}}  {batch}{''.join(self._remarks(batch))}")
         return lines + [str(mix) for mix in self.mixes]
 
@@ -347,53 +362,53 @@ class UpgradePlan:
 
         ``replicas`` maps each group to its number of replicas.
         """
-        found = []
-        for change in self.standing.changes:
-            if change.act in (Act.CREATE, Act.MOVE):
-                found.append(
+        reasons = []
+        for change in self.rollout.changes:
+            if change.action in (Action.CREATE, Action.MOVE):
+                reasons.append(
                     f"{change.service} does not run on {change.host}: before an upgrade, all processes must be in place"
                 )
-            others = [reason for reason in change.why if not reason.startswith(_OF_VERSION)]
-            if change.act is Act.RECREATE and others:
-                found.append(f"{change.service} would change otherwise, too: {'; '.join(others)}")
-        stopped = dict.fromkeys(change.group for change in self.acts if change.group and change.interrupts)
+            others = [reason for reason in change.reasons if not reason.startswith(_UPGRADE_REASONS)]
+            if change.action is Action.RECREATE and others:
+                reasons.append(f"{change.service} has other changes, too: {'; '.join(others)}")
+        stopped = dict.fromkeys(change.group for change in self.updates if change.group and change.interrupts)
         for group in stopped:
-            if group not in self.standing.leaders:
-                found.append(f"{group} has no working leader: an upgrade cannot keep it available")
+            if group not in self.rollout.leaders:
+                reasons.append(f"{group} has no working leader: an upgrade cannot keep it available")
             elif (members := replicas[group]) < 3:
-                found.append(f"{group} has {members} replicas: without one of them it has no quorum")
-        found += self._batches_that_are_not_understood()
+                reasons.append(f"{group} has {members} replicas: without one of them it has no quorum")
+        reasons += self._batch_push_objections()
         if production and not untried:
-            found += [f"{mix}; use --untried to upgrade anyway" for mix in self.mixes if not mix.tried]
-        return list(dict.fromkeys(found))
+            reasons += [f"{mix}; use --untried to upgrade anyway" for mix in self.mixes if not mix.tried]
+        return list(dict.fromkeys(reasons))
 
     def _remarks(self, batch: Batch) -> list[str]:
-        found = []
+        remarks = []
         for change in batch.changes:
-            if change.key in self.standing.ailing:
-                found.append(f"; {change.service} is unhealthy, so it comes first")
-            if not change.interrupts or change.key not in self.standing.leaders.items():
+            if change.key in self.rollout.unhealthy:
+                remarks.append(f"; {change.service} is unhealthy, so it comes first")
+            if not change.interrupts or change.key not in self.rollout.leaders.items():
                 continue
             running = _version_of(change)
             if hands_over(running) is False or hands_over(self.version) is False:
-                who = running if hands_over(running) is False else self.version
-                found.append(
-                    f"; it leads {change.group}, and {who} does not support leadership transfer: about 10 s "
+                version = running if hands_over(running) is False else self.version
+                remarks.append(
+                    f"; it leads {change.group}, and {version} does not support leadership transfer: about 10 s "
                     "without service"
                 )
             else:
-                found.append(f"; it leads {change.group}: another broker takes over first")
-        return found
+                remarks.append(f"; it leads {change.group}: another broker takes over first")
+        return remarks
 
-    def _batches_that_are_not_understood(self) -> list[str]:
-        """DLedger 0.1 takes one entry per push. It would never store the batches of a leader with DLedger 0.2."""
-        without = [each for each in (*self.before, self.version) if hands_over(each) is False]
+    def _batch_push_objections(self) -> list[str]:
+        """Object to batch pushes if a version has DLedger 0.1, which would never store the batches of DLedger 0.2."""
+        without = [version for version in (*self.before, self.version) if hands_over(version) is False]
         if not without or not self.mixes:
             return []
-        before = [change.before for change in self.acts if change.before and change.before.group]
-        keyed = [each.service for each in before if each.config.get(BATCH_PUSH, "").lower() == "true"]
+        brokers = [change.before for change in self.updates if change.before and change.before.group]
+        services = [broker.service for broker in brokers if broker.config.get(BATCH_PUSH, "").lower() == "true"]
         advice = f"brokers of {without[0]} take no batches: unset {BATCH_PUSH} first"
-        return [f"{advice} ({', '.join(keyed)})"] if keyed else []
+        return [f"{advice} ({', '.join(services)})"] if services else []
 
 
 def _version_of(change: Change) -> str:
@@ -401,13 +416,13 @@ def _version_of(change: Change) -> str:
     return change.before.labels.get(LABEL_VERSION, "") if change.before else ""
 
 
-def way_back(plan: UpgradePlan, spec: str, known: Sequence[str] = (), engines: Sequence[str] = ()) -> str:
+def rollback_command(plan: UpgradePlan, spec: str, known: Sequence[str] = (), engines: Sequence[str] = ()) -> str:
     """Return the command that restores the current version; empty if only the image changes.
 
     It uses the same ``engines`` and allows the same mix of versions. If several versions run now, it restores the one
     that the specification names (``known``).
     """
-    before = next((each for each in plan.before if each in known), plan.before[0] if plan.before else "")
+    before = next((version for version in plan.before if version in known), plan.before[0] if plan.before else "")
     if not before:
         return ""
     words = ["rmqkit", "upgrade", spec, "--version", before]

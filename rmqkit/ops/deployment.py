@@ -38,7 +38,7 @@ AUTO: Final = "auto"
 _HOST_NAME = re.compile(r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?")
 _SIZE = re.compile(r"([1-9][0-9]*)([mg])", re.IGNORECASE)
 _STORAGE_CLASS = re.compile(r"[a-z0-9]([a-z0-9.-]{0,251}[a-z0-9])?")
-SMALLEST_STORE_MB: Final = 4096
+MIN_STORE_MB: Final = 4096
 
 DERIVED_KEYS: Final[Mapping[str, str]] = {
     **dict.fromkeys(BROKER_OWNED_KEYS, "nothing: it follows from the specification"),
@@ -111,12 +111,12 @@ class HostSpec:
 
     @property
     def memory_mb(self) -> int:
-        """Its memory in MiB."""
+        """The memory of the host in MiB."""
         return megabytes("memory", self.memory)
 
     @property
     def engine_ref(self) -> str:
-        """Its Docker engine: a DOCKER_HOST or the name of a Docker context."""
+        """The Docker engine of the host: a DOCKER_HOST or the name of a Docker context."""
         return self.engine or f"ssh://{self.address}"
 
 
@@ -232,7 +232,7 @@ class Kubernetes:
         if self.network not in tuple(PodNetwork):
             raise SpecError(f"network={self.network!r} is unknown", hint="write pod or host")
         object.__setattr__(self, "network", PodNetwork(self.network))
-        if megabytes("store_size", self.store_size) < SMALLEST_STORE_MB:
+        if megabytes("store_size", self.store_size) < MIN_STORE_MB:
             raise SpecError(
                 f"store_size={self.store_size!r} is less than the files that an empty broker makes",
                 hint="give 4g or more; docs/scaling.md has the formula",
@@ -299,11 +299,11 @@ class Deployment:
         return next((host for host in self.hosts if host.name == name), None)
 
 
-USUAL_NAMESERVERS = 3
-LARGEST_BROKER_HEAP_MB = 8192
+DEFAULT_NAMESERVERS = 3
+MAX_BROKER_HEAP_MB = 8192
 """The heap that bin/runbroker.sh sets. More memory helps a broker as page cache, not as heap."""
-LARGEST_NAMESERVER_HEAP_MB = 4096
-SMALLEST_HEAP_MB = 256
+MAX_NAMESERVER_HEAP_MB = 4096
+MIN_HEAP_MB = 256
 
 
 @dataclass(frozen=True, slots=True)
@@ -332,35 +332,35 @@ class Plan:
 
     def broker_heap_mb(self, host: HostSpec) -> int:
         """Return the heap of each broker of a host in MiB. ``auto``: they share a quarter of its memory."""
-        asked = self.deployment.brokers.heap
-        if asked != AUTO:
-            return megabytes("brokers.heap", asked)
+        setting = self.deployment.brokers.heap
+        if setting != AUTO:
+            return megabytes("brokers.heap", setting)
         share = host.memory_mb // 4 // max(1, len(self.brokers_on(host)))
-        return max(SMALLEST_HEAP_MB, min(LARGEST_BROKER_HEAP_MB, share))
+        return max(MIN_HEAP_MB, min(MAX_BROKER_HEAP_MB, share))
 
     def broker_direct_mb(self, host: HostSpec) -> int:
         """Return the direct memory of each broker of a host in MiB. ``auto``: the same as its heap."""
-        asked = self.deployment.brokers.direct
-        return self.broker_heap_mb(host) if asked == AUTO else megabytes("brokers.direct", asked)
+        setting = self.deployment.brokers.direct
+        return self.broker_heap_mb(host) if setting == AUTO else megabytes("brokers.direct", setting)
 
     def nameserver_heap_mb(self, host: HostSpec) -> int:
         """Return the heap of a host's NameServer in MiB.
 
         ``auto``: a quarter of the host's memory, or 1/32 if the host also runs brokers.
         """
-        asked = self.deployment.nameservers.heap
-        if asked != AUTO:
-            return megabytes("nameservers.heap", asked)
+        setting = self.deployment.nameservers.heap
+        if setting != AUTO:
+            return megabytes("nameservers.heap", setting)
         part = 32 if self.brokers_on(host) else 4
-        return max(SMALLEST_HEAP_MB, min(LARGEST_NAMESERVER_HEAP_MB, host.memory_mb // part))
+        return max(MIN_HEAP_MB, min(MAX_NAMESERVER_HEAP_MB, host.memory_mb // part))
 
     def threads(self, host: HostSpec) -> int:
         """Return sendMessageThreadPoolNums for the brokers of a host. ``auto``: the number of its cores."""
-        asked = self.deployment.brokers.threads
-        return host.cores if asked == AUTO else int(asked)
+        setting = self.deployment.brokers.threads
+        return host.cores if setting == AUTO else int(setting)
 
 
-def placed(deployment: Deployment) -> Plan:
+def place_processes(deployment: Deployment) -> Plan:
     """Place every process of ``deployment`` on a host.
 
     Each group gets the hosts that have the fewest brokers so far, in the order of the file. The result is
@@ -370,7 +370,7 @@ def placed(deployment: Deployment) -> Plan:
     nameserver_hosts = _nameserver_hosts(deployment)
     controllers = layout.controllers(len(nameserver_hosts)) if deployment.mode == CONTROLLER else 0
     load = {host.name: 0 for host in deployment.hosts if Role.BROKER in host.runs}
-    chosen = [_hosts_of(deployment, group, load) for group in deployment.groups]
+    broker_hosts = [_hosts_of(deployment, group, load) for group in deployment.groups]
     servers = tuple(
         NameServerSpec(
             name=f"namesrv{i}",
@@ -382,7 +382,7 @@ def placed(deployment: Deployment) -> Plan:
         for i, host in enumerate(nameserver_hosts)
     )
     groups, number = [], 0
-    for group, hosts in zip(deployment.groups, chosen, strict=True):
+    for group, hosts in zip(deployment.groups, broker_hosts, strict=True):
         peers = []
         for place, host in enumerate(hosts):
             peers.append(
@@ -415,25 +415,25 @@ def placed(deployment: Deployment) -> Plan:
         tls=deployment.tls,
     )
     host_of = {server.name: host.name for server, host in zip(servers, nameserver_hosts, strict=True)}
-    for group_spec, hosts in zip(groups, chosen, strict=True):
+    for group_spec, hosts in zip(groups, broker_hosts, strict=True):
         for peer, host in zip(group_spec.peers, hosts, strict=True):
             host_of[spec.service_of(group_spec, peer)] = host.name
     return Plan(deployment, spec, host_of)
 
 
 def _nameserver_hosts(deployment: Deployment) -> list[HostSpec]:
-    asked = deployment.nameservers.on
-    if asked:
-        return [_named(deployment, name, Role.NAMESERVER, "nameservers.on") for name in asked]
-    able = [host for host in deployment.hosts if Role.NAMESERVER in host.runs][:USUAL_NAMESERVERS]
-    if not able:
+    names = deployment.nameservers.on
+    if names:
+        return [_find_host(deployment, name, Role.NAMESERVER, "nameservers.on") for name in names]
+    candidates = [host for host in deployment.hosts if Role.NAMESERVER in host.runs][:DEFAULT_NAMESERVERS]
+    if not candidates:
         raise SpecError("no host may run a NameServer", hint="put nameserver into `runs` of one host or more")
-    return able
+    return candidates
 
 
 def _hosts_of(deployment: Deployment, group: Group, load: dict[str, int]) -> list[HostSpec]:
     if group.on:
-        hosts = [_named(deployment, name, Role.BROKER, f"group {group.name}: on") for name in group.on]
+        hosts = [_find_host(deployment, name, Role.BROKER, f"group {group.name}: on") for name in group.on]
         if len(set(group.on)) < len(group.on) and not deployment.share_hosts:
             twice = next(name for name in group.on if group.on.count(name) > 1)
             raise SpecError(
@@ -457,10 +457,10 @@ def _hosts_of(deployment: Deployment, group: Group, load: dict[str, int]) -> lis
     return hosts
 
 
-def _named(deployment: Deployment, name: str, role: Role, where: str) -> HostSpec:
+def _find_host(deployment: Deployment, name: str, role: Role, where: str) -> HostSpec:
     host = deployment.host(name)
     if host is None:
-        known = ", ".join(each.name for each in deployment.hosts)
+        known = ", ".join(other.name for other in deployment.hosts)
         raise SpecError(f"{where}: there is no host {name!r}", hint=f"the hosts are {known}")
     if role not in host.runs:
         raise SpecError(f"{where}: host {name} does not run a {role}", hint=f"put {role} into its `runs`")
@@ -486,7 +486,7 @@ class ParsedDeployment:
     lines: Mapping[str, int]
 
 
-LARGEST_BYTES = 1024 * 1024
+MAX_FILE_BYTES = 1024 * 1024
 
 
 def read_text(path: Path) -> str:
@@ -497,8 +497,8 @@ def read_text(path: Path) -> str:
 def read_with_encoding(path: Path) -> tuple[str, str]:
     """Return the text of a file and its encoding."""
     try:
-        if path.stat().st_size > LARGEST_BYTES:
-            raise UsageError(f"{path} is larger than {LARGEST_BYTES} bytes", hint="name a configuration file")
+        if path.stat().st_size > MAX_FILE_BYTES:
+            raise UsageError(f"{path} is larger than {MAX_FILE_BYTES} bytes", hint="name a configuration file")
         content = path.read_bytes()
     except OSError as error:
         raise UsageError(f"{path}: {error.strerror or error}", hint="name a file that exists and can be read") from None
@@ -548,7 +548,7 @@ def parse_deployment(text: str) -> ParsedDeployment:
         top = _Table(node, "", _TOP, problems, lines)
         deployment = _deployment(top)
         if deployment is not None and not problems:
-            plan = top.checked(lambda: placed(deployment))
+            plan = top.validate(lambda: place_processes(deployment))
     else:
         problems.append(Problem(1, "", "not a mapping of keys", "begin with `name:`, `version:` and `hosts:`"))
     return ParsedDeployment(plan, tuple(problems), lines)
@@ -564,7 +564,7 @@ _TLS: Final = ("certificate", "key", "ca", "mode", "nameserver_mode", "client_au
 def _deployment(top: _Table) -> Deployment | None:
     values = top.values(Deployment, ("name", "version", "environment", "mode", "image", "share_hosts"))
     values |= {
-        "hosts": tuple(table.made(HostSpec) for table in top.tables("hosts", _keys(HostSpec))),
+        "hosts": tuple(table.build(HostSpec) for table in top.tables("hosts", _keys(HostSpec))),
         "groups": _groups(top),
         "nameservers": top.section("nameservers", NameServers),
         "brokers": top.section("brokers", Brokers),
@@ -577,23 +577,23 @@ def _deployment(top: _Table) -> Deployment | None:
         values |= {"listen_port": ports.value("listen", "int"), "raft_port": ports.value("raft", "int")}
     environment = values.get("environment")
     if environment is not None and environment not in tuple(Environment):
-        top.wrong("environment", f"is {environment!r}", "write staging or production")
-    given = {key: value for key, value in values.items() if value is not None}
-    return None if top.problems else top.checked(lambda: Deployment(**given))
+        top.report("environment", f"is {environment!r}", "write staging or production")
+    arguments = {key: value for key, value in values.items() if value is not None}
+    return None if top.problems else top.validate(lambda: Deployment(**arguments))
 
 
 def _groups(top: _Table) -> tuple[Group | None, ...]:
     if not isinstance(top.entries.get("groups"), yaml.ScalarNode):
-        return tuple(table.made(Group) for table in top.tables("groups", _keys(Group)))
+        return tuple(table.build(Group) for table in top.tables("groups", _keys(Group)))
     number = top.value("groups", "int")
     if number is not None and not 1 <= number <= 99:
-        top.wrong("groups", f"is {number}", "give 1 to 99 groups, or list them by name")
+        top.report("groups", f"is {number}", "give 1 to 99 groups, or list them by name")
         return ()
     return tuple(Group(name=f"RaftNode{place:02d}") for place in range(number or 0))
 
 
 def _keys(kind: type) -> tuple[str, ...]:
-    return tuple(each.name for each in fields(kind))
+    return tuple(attribute.name for attribute in fields(kind))
 
 
 class _Table:
@@ -620,22 +620,22 @@ class _Table:
             key = str(key_node.value)
             line = key_node.start_mark.line + 1
             if known is not None and key not in known:
-                near = difflib.get_close_matches(key, known, n=1)
-                meant = f"did you mean {near[0]!r}? " if near else ""
-                fix = f"{meant}keys here are {', '.join(known)}"
-                problems.append(Problem(line, self.at(key), "unknown key", fix))
+                matches = difflib.get_close_matches(key, known, n=1)
+                suggestion = f"did you mean {matches[0]!r}? " if matches else ""
+                fix = f"{suggestion}keys here are {', '.join(known)}"
+                problems.append(Problem(line, self.path_of(key), "unknown key", fix))
             elif key in self.entries:
                 what = "occurs twice; YAML would silently use the last one"
-                problems.append(Problem(line, self.at(key), what, "keep one of them"))
+                problems.append(Problem(line, self.path_of(key), what, "keep one of them"))
             else:
                 self.entries[key] = value
-                lines[self.at(key)] = line
+                lines[self.path_of(key)] = line
 
-    def at(self, key: str) -> str:
+    def path_of(self, key: str) -> str:
         return f"{self.path}.{key}" if self.path else key
 
-    def wrong(self, key: str, what: str, fix: str) -> None:
-        self.problems.append(Problem(self.lines.get(self.at(key), self.line), self.at(key), what, fix))
+    def report(self, key: str, what: str, fix: str) -> None:
+        self.problems.append(Problem(self.lines.get(self.path_of(key), self.line), self.path_of(key), what, fix))
 
     def value(self, key: str, kind: str = "str") -> Any:
         """Return a value of the type ``kind``, as the classes above name it; None if it is missing or wrong."""
@@ -648,22 +648,22 @@ class _Table:
         if kind == "tuple[str, ...]":
             if isinstance(node, yaml.SequenceNode) and all(isinstance(item, yaml.ScalarNode) for item in node.value):
                 return tuple(str(item.value) for item in node.value)
-            self.wrong(key, "is not a list of words", f"write it as {key}: [a, b, c]")
+            self.report(key, "is not a list of words", f"write it as {key}: [a, b, c]")
         elif isinstance(node, yaml.ScalarNode) and node.tag != "tag:yaml.org,2002:null":
-            return self._converted(key, str(node.value), kind)
+            return self._convert(key, str(node.value), kind)
         else:
-            self.wrong(key, "is not a single value", "write one word or number after the colon")
+            self.report(key, "is not a single value", "write one word or number after the colon")
         return None
 
-    def _converted(self, key: str, text: str, kind: str) -> str | int | None:
+    def _convert(self, key: str, text: str, kind: str) -> str | int | None:
         if kind == "int":
             if text.isascii() and text.isdigit():
                 return int(text)
-            self.wrong(key, f"is {text!r}, not a whole number", "write digits only")
+            self.report(key, f"is {text!r}, not a whole number", "write digits only")
         elif kind == "bool":
             if text in ("true", "false"):
                 return text == "true"
-            self.wrong(key, f"is {text!r}", "write true or false")
+            self.report(key, f"is {text!r}", "write true or false")
         else:
             return text
         return None
@@ -672,12 +672,12 @@ class _Table:
         """Return the tables in a list."""
         node = self.entries.get(key)
         if node is None:
-            self.wrong(key, "is missing", f"add `{key}:` with a list")
+            self.report(key, "is missing", f"add `{key}:` with a list")
         elif not isinstance(node, yaml.SequenceNode) or not node.value:
-            self.wrong(key, "is not a list of entries", "write each entry after a dash")
+            self.report(key, "is not a list of entries", "write each entry after a dash")
         else:
             for place, item in enumerate(node.value):
-                where = f"{self.at(key)}[{place}]"
+                where = f"{self.path_of(key)}[{place}]"
                 if isinstance(item, yaml.MappingNode):
                     yield _Table(item, where, known, self.problems, self.lines)
                 else:
@@ -687,37 +687,39 @@ class _Table:
     def table(self, key: str, known: Sequence[str] | None) -> _Table | None:
         node = self.entries.get(key)
         if isinstance(node, yaml.MappingNode):
-            return _Table(node, self.at(key), known, self.problems, self.lines)
+            return _Table(node, self.path_of(key), known, self.problems, self.lines)
         if node is not None:
-            self.wrong(key, "is not a mapping", f"its keys are {', '.join(known)}" if known else "write key: value")
+            self.report(key, "is not a mapping", f"its keys are {', '.join(known)}" if known else "write key: value")
         return None
 
     def section(self, key: str, kind: type[T], known: Sequence[str] = (), *, needed: Sequence[str] = ()) -> T | None:
         """Make ``kind`` from a table, whose keys are ``known``, or else all fields of ``kind``."""
         table = self.table(key, known or _keys(kind))
-        return table.made(kind, needed=needed) if table else None
+        return table.build(kind, needed=needed) if table else None
 
-    def made(self, kind: type[T], *, needed: Sequence[str] = ()) -> T | None:
+    def build(self, kind: type[T], *, needed: Sequence[str] = ()) -> T | None:
         """Make ``kind`` from this table."""
         before = len(self.problems)
         values = self.values(kind, self.known or (), needed=needed)
-        return self.checked(lambda: kind(**values)) if len(self.problems) == before else None
+        return self.validate(lambda: kind(**values)) if len(self.problems) == before else None
 
     def values(self, kind: type, keys: Sequence[str], *, needed: Sequence[str] = ()) -> dict[str, Any]:
         """Return the values of ``keys``, which are fields of ``kind``.
 
         ``needed`` are keys that must be there although their fields have a default.
         """
-        found = {}
-        for each in fields(kind):
-            required = each.name in needed or (each.default is MISSING and each.default_factory is MISSING)
-            if each.name in keys and each.name in self.entries:
-                found[each.name] = self.value(each.name, str(each.type))
-            elif each.name in keys and required:
-                self.wrong(each.name, "is missing", f"add `{each.name}:`")
-        return found
+        values = {}
+        for attribute in fields(kind):
+            required = attribute.name in needed or (
+                attribute.default is MISSING and attribute.default_factory is MISSING
+            )
+            if attribute.name in keys and attribute.name in self.entries:
+                values[attribute.name] = self.value(attribute.name, str(attribute.type))
+            elif attribute.name in keys and required:
+                self.report(attribute.name, "is missing", f"add `{attribute.name}:`")
+        return values
 
-    def checked(self, make: Callable[[], T]) -> T | None:
+    def validate(self, make: Callable[[], T]) -> T | None:
         """Return the result of ``make``.
 
         A SpecError becomes a problem at the key with which its text begins.
@@ -726,6 +728,6 @@ class _Table:
             return make()
         except SpecError as error:
             name = re.split("[=: ]", error.what)[0]
-            place = next((place for place in (self.at(name), name) if place in self.lines), self.path)
+            place = next((place for place in (self.path_of(name), name) if place in self.lines), self.path)
             self.problems.append(Problem(self.lines.get(place, self.line), place, error.what, error.hint))
             return None

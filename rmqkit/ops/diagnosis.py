@@ -19,7 +19,7 @@ from typing import Any, Final
 from rmqkit.client.broker import BrokerClient
 from rmqkit.cluster.backends.docker_command import DockerCommand, EngineFacts, last_lines
 from rmqkit.errors import MachineError, RmqkitError, UsageError
-from rmqkit.ops.deployment import LARGEST_BYTES, read_text, read_with_encoding
+from rmqkit.ops.deployment import MAX_FILE_BYTES, read_text, read_with_encoding
 from rmqkit.ops.doctor import Document, FileKind, build_snapshot, diagnose
 from rmqkit.ops.doctor.machine import parse_int
 from rmqkit.ops.doctor.model import Finding, MachineFacts, Member, NetworkFacts, Severity, StoreFacts
@@ -28,36 +28,36 @@ from rmqkit.spec.security import AclFile
 from rmqkit.transport.connect import OPEN, Access, parse_address
 from rmqkit.transport.pool import ChannelPool
 
-DEEPEST: Final = 8
+MAX_DEPTH: Final = 8
 _ENDINGS: Final = (".env", ".yaml", ".yml", ".conf", ".properties", ".key", ".pem", ".p12", ".jks")
 _SECRET_NAMES: Final = re.compile(r"plain_acl\.yml|.*\.key|.*key\.pem|.*\.p12|.*\.jks")
 
 
 def read_documents(paths: Sequence[Path]) -> list[Document]:
     """Read every configuration file that ``paths`` name or contain. Raises :class:`UsageError` if there is none."""
-    found: dict[Path, Document] = {}
+    by_path: dict[Path, Document] = {}
     for path in paths:
         files = [path]
         if path.is_dir():
-            files = [file for file in _below(path, DEEPEST) if not _is_left_out(file)]
+            files = [file for file in _below(path, MAX_DEPTH) if not _is_left_out(file)]
         elif not path.exists():
             raise UsageError(
                 f"{path} does not exist", hint="name a cluster.yaml, a rendered folder, a broker.conf or a .env"
             )
         for file in files:
-            kind = _kind(file, given=file == path)
+            kind = _kind(file, explicit=file == path)
             if kind is not None:
-                found[file] = _document(file, kind)
-        if not path.is_dir() and path not in found:
+                by_path[file] = _document(file, kind)
+        if not path.is_dir() and path not in by_path:
             raise UsageError(
                 f"{path} is not a file type that the doctor knows",
                 hint="give a cluster.yaml, a Compose file, a .env, or a broker.conf (with brokerName or dLeger keys)",
             )
-    documents = list(found.values())
+    documents = list(by_path.values())
     if not any(document.kind is not FileKind.SECRET for document in documents):
-        shown = ", ".join(map(str, paths))
+        names = ", ".join(map(str, paths))
         raise UsageError(
-            f"nothing to look at in {shown}", hint="it holds no cluster.yaml, .env, Compose file or broker.conf"
+            f"nothing to check in {names}", hint="it holds no cluster.yaml, .env, Compose file or broker.conf"
         )
     return _with_composes(documents)
 
@@ -73,7 +73,7 @@ def _document(file: Path, kind: FileKind) -> Document:
         kind=kind,
         text=text,
         host=_host(file, kind),
-        beside=tuple(sorted(each.name for each in file.parent.iterdir())),
+        beside=tuple(sorted(sibling.name for sibling in file.parent.iterdir())),
         readable_by_all=bool(file.stat().st_mode & 0o004),
         encoding=encoding,
         acl=acl,
@@ -93,21 +93,21 @@ def _host(file: Path, kind: FileKind) -> str | None:
     return None
 
 
-def _kind(file: Path, *, given: bool) -> FileKind | None:
+def _kind(file: Path, *, explicit: bool) -> FileKind | None:
     """Return what a file is, by its name or else by its content; None for any other file.
 
-    ``given`` means that the user named the file itself. It may then have an unusual name.
+    ``explicit`` means that the user named the file itself. It may then have an unusual name.
     """
     name = file.name
-    if not given and (not name.endswith(_ENDINGS) or file.stat().st_size > LARGEST_BYTES):
+    if not explicit and (not name.endswith(_ENDINGS) or file.stat().st_size > MAX_FILE_BYTES):
         return None
-    if name.endswith(".env") or (given and name.startswith(".env")):
+    if name.endswith(".env") or (explicit and name.startswith(".env")):
         return FileKind.ENV
     if _SECRET_NAMES.fullmatch(name):
         return FileKind.SECRET
     if name.endswith((".yaml", ".yml")):
-        return _kind_of_yaml(file, given=given)
-    if given or name.endswith((".conf", ".properties")):
+        return _kind_of_yaml(file, explicit=explicit)
+    if explicit or name.endswith((".conf", ".properties")):
         return _kind_of_properties(name, read_text(file))
     return None
 
@@ -122,13 +122,13 @@ def _kind_of_properties(name: str, text: str) -> FileKind | None:
     return None
 
 
-def _kind_of_yaml(file: Path, *, given: bool) -> FileKind | None:
+def _kind_of_yaml(file: Path, *, explicit: bool) -> FileKind | None:
     text = read_text(file)
     if re.search(r"^services:", text, re.MULTILINE):
         return FileKind.COMPOSE
     if re.search(r"^kind:", text, re.MULTILINE) and re.search(r"^apiVersion:", text, re.MULTILINE):
         return FileKind.MANIFEST
-    spec = given or file.name == "cluster.yaml" or re.search(r"^hosts:", text, re.MULTILINE)
+    spec = explicit or file.name == "cluster.yaml" or re.search(r"^hosts:", text, re.MULTILINE)
     return FileKind.SPEC if spec else None
 
 
@@ -143,17 +143,17 @@ def _compose_beside(folder: Path, env: str) -> Path | None:
 
 
 def _is_left_out(file: Path) -> bool:
-    """Whether this is one of rmqkit's own Compose files, and its folder is for the other one."""
+    """Return whether this is one of rmqkit's own Compose files, and its folder is for the other one."""
     env = file.parent / ".env"
     return file.name in _OWN_COMPOSES and file != _compose_beside(file.parent, read_text(env) if env.is_file() else "")
 
 
 def _with_composes(documents: list[Document]) -> list[Document]:
     """Add the Compose file beside a `.env` that was given alone."""
-    have = {document.path for document in documents}
+    paths = {document.path for document in documents}
     envs = [document for document in documents if document.kind is FileKind.ENV]
-    beside = [_compose_beside(Path(document.path).parent, document.text) for document in envs]
-    return documents + [_document(file, FileKind.COMPOSE) for file in beside if file and str(file) not in have]
+    composes = [_compose_beside(Path(document.path).parent, document.text) for document in envs]
+    return documents + [_document(file, FileKind.COMPOSE) for file in composes if file and str(file) not in paths]
 
 
 def _below(folder: Path, depth: int) -> Iterator[Path]:
@@ -178,7 +178,7 @@ class Diagnosis:
     """Findings about settings that are not wrong."""
 
     def has(self, severity: Severity) -> bool:
-        """Whether there is a finding of this severity."""
+        """Return whether there is a finding of this severity."""
         return any(finding.rule.severity is severity for finding in self.findings)
 
     @property
@@ -220,29 +220,29 @@ def examine_paths(
     snapshot = build_snapshot(documents, version=version, open_file=open_file)
     if machine is not None:
         facts = machine(snapshot.members)
-        here = members_of_this_machine(snapshot.members, host=host, addresses=facts.addresses)
-        if not here and snapshot.members:
-            known = ", ".join(sorted({member.host or member.address or "?" for member in snapshot.members}))
+        local = members_of_this_machine(snapshot.members, host=host, addresses=facts.addresses)
+        if not local and snapshot.members:
+            hosts = ", ".join(sorted({member.host or member.address or "?" for member in snapshot.members}))
             raise UsageError(
                 "none of these brokers is meant for this machine" if host is None else f"no broker is on host {host!r}",
-                hint=f"say which host this is with --host; the files know {known}",
+                hint=f"say which host this is with --host; the files know {hosts}",
             )
-        snapshot = replace(snapshot, machine=facts, here=[member for member in here if not member.container])
+        snapshot = replace(snapshot, machine=facts, here=[member for member in local if not member.container])
     if network is not None:
         snapshot = replace(snapshot, network=network([member for member in snapshot.members if not member.container]))
-    found = diagnose(snapshot)
+    findings = diagnose(snapshot)
     return Diagnosis(
-        tuple(finding for finding in found if finding.rule.severity is not Severity.ADVICE),
+        tuple(finding for finding in findings if finding.rule.severity is not Severity.ADVICE),
         (*(document.path for document in documents), *mounted),
         _count(snapshot.members),
         _count(snapshot.servers),
-        tuple(finding for finding in found if finding.rule.severity is Severity.ADVICE),
+        tuple(finding for finding in findings if finding.rule.severity is Severity.ADVICE),
     )
 
 
 def _count(processes: Sequence[Member]) -> int:
     """Count each process once: a rendered folder describes it twice, for Docker and in a plain file."""
-    return max(Counter(each.view for each in processes).values(), default=0)
+    return max(Counter(process.view for process in processes).values(), default=0)
 
 
 def members_of_this_machine(members: Sequence[Member], *, host: str | None, addresses: Collection[str]) -> list[Member]:
@@ -309,7 +309,7 @@ def _proc_facts(read: Callable[[str], str]) -> dict[str, Any]:
         "memory_mb": int(memory[1]) // 1024 if memory else 0,
         "ephemeral": (int(ephemeral[0]), int(ephemeral[1])),
         "reserved": frozenset(reserved),
-        "listening": frozenset(int(each[1].rpartition(":")[2], 16) for each in sockets if each[3:4] == ["0A"]),
+        "listening": frozenset(int(socket[1].rpartition(":")[2], 16) for socket in sockets if socket[3:4] == ["0A"]),
     }
 
 
@@ -325,8 +325,8 @@ def _engine_file_limit(read: Callable[[str], str], engine_pid: Path) -> int | No
     limit = re.search(r"^Max open files\s+\S+\s+(\d+)", read(f"{pid}/limits"), re.MULTILINE)
     if limit is None:
         return None
-    able = re.search(r"^CapEff:\s*([0-9a-f]+)", read(f"{pid}/status"), re.MULTILINE)
-    privileged = able is not None and int(able[1], 16) >> _CAP_SYS_RESOURCE & 1
+    capabilities = re.search(r"^CapEff:\s*([0-9a-f]+)", read(f"{pid}/status"), re.MULTILINE)
+    privileged = capabilities is not None and int(capabilities[1], 16) >> _CAP_SYS_RESOURCE & 1
     return max(int(limit[1]), int(read("sys/fs/nr_open") or 0) if privileged else 0)
 
 
@@ -339,8 +339,8 @@ def _local_store(store: str, mountinfo: str) -> StoreFacts | None:
             settings = json.loads(Path("/etc/docker/daemon.json").read_text(encoding="utf-8"))
             folder = Path(settings.get("data-root") or "/var/lib/docker") / "volumes"
     try:
-        real = next(each for each in (folder, *folder.parents) if each.exists()).resolve()
-        room = os.statvfs(real)
+        real = next(ancestor for ancestor in (folder, *folder.parents) if ancestor.exists()).resolve()
+        stats = os.statvfs(real)
     except OSError:
         return None
     best, fstype = "", "unknown"
@@ -349,7 +349,7 @@ def _local_store(store: str, mountinfo: str) -> StoreFacts | None:
         mount = left.split()[4].encode().decode("unicode_escape")
         if real.is_relative_to(mount) and len(mount) >= len(best):  # a later mount hides earlier ones there
             best, fstype = mount, right.split()[0]
-    return StoreFacts(fstype, room.f_blocks * room.f_frsize, room.f_bavail * room.f_frsize)
+    return StoreFacts(fstype, stats.f_blocks * stats.f_frsize, stats.f_bavail * stats.f_frsize)
 
 
 def _clock_synchronised() -> bool | None:
@@ -358,8 +358,8 @@ def _clock_synchronised() -> bool | None:
         adjtimex = ctypes.CDLL(None, use_errno=True).adjtimex
     except (OSError, AttributeError):
         return None
-    room = ctypes.create_string_buffer(512)  # struct timex is 208 bytes on 64-bit Linux; modes 0 only reads
-    state = adjtimex(room)
+    buffer = ctypes.create_string_buffer(512)  # struct timex is 208 bytes on 64-bit Linux; modes 0 only reads
+    state = adjtimex(buffer)
     return None if state < 0 else state != _TIME_ERROR
 
 
@@ -367,7 +367,7 @@ _PROC: Final = (
     "net/fib_trie", "net/tcp", "net/tcp6", "meminfo", "sys/net/ipv4/ip_local_port_range",
     "sys/net/ipv4/ip_local_reserved_ports",
 )  # fmt: skip
-_LOOK: Final = """
+_PROBE_SCRIPT: Final = """
 for file in {files}; do echo "== $file"; cat "/proc/$file" 2>/dev/null; done
 for store in "$@"; do
     there="/host$store"
@@ -392,10 +392,10 @@ def engine_facts(
         (parse_int(member.process["@nofile"].value) or 0 for member in members if "@nofile" in member.process),
         default=0,
     )
-    text = _looked(engine, sorted(set(places.values())), image=image, files=files)
+    text = _run_probe(engine, sorted(set(places.values())), image=image, files=files)
     parts = (part.partition("\n") for part in re.split("^== ", text, flags=re.MULTILINE)[1:])
     sections = {name: body for name, _, body in parts}
-    found = _proc_facts(lambda name: sections.get(name, ""))
+    kernel = _proc_facts(lambda name: sections.get(name, ""))
     limit = parse_int(sections["nofile"].strip()) or 2**31 - 1  # or "unlimited"
     sizes = {store: sections.get(place, "").split() for store, place in places.items()}
     return MachineFacts(
@@ -408,11 +408,11 @@ def engine_facts(
             if len(words) == 4
         },
         clock_synchronised=None,
-        **found | {"listening": found["listening"] - ours},
+        **kernel | {"listening": kernel["listening"] - ours},
     )
 
 
-def _looked(engine: DockerCommand, places: Sequence[str], *, image: str, files: int) -> str:
+def _run_probe(engine: DockerCommand, places: Sequence[str], *, image: str, files: int) -> str:
     """Run the script in a container on the host and return its output.
 
     The container gets the limit of open ``files`` that the brokers need (0: the default). Only trying shows whether the
@@ -422,13 +422,13 @@ def _looked(engine: DockerCommand, places: Sequence[str], *, image: str, files: 
         *("run", "--rm", "--network", "host", "--pull", "never", "--cap-drop", "ALL"),
         *(("--ulimit", f"nofile={files}:{files}") if files else ()),
         *("--mount", "type=bind,source=/,target=/host,readonly", "--entrypoint", "sh"),
-        *(image, "-c", _LOOK.format(files=" ".join(_PROC)), "look", *places),
+        *(image, "-c", _PROBE_SCRIPT.format(files=" ".join(_PROC)), "look", *places),
     )
     if files and result.returncode != 0 and "rlimit" in result.stderr:
-        return _looked(engine, places, image=image, files=0)
+        return _run_probe(engine, places, image=image, files=0)
     if result.returncode != 0 or "== nofile" not in result.stdout:
         raise MachineError(
-            f"{engine}: the doctor could not look at that host",
+            f"{engine}: the doctor could not examine that host",
             details=last_lines(result.stderr),
             hint=f"it runs a shell in a container of {image} there; the lines above are docker's own",
         )
@@ -471,11 +471,11 @@ def clock_offset(pool: ChannelPool, address: str, *, timeout_s: float) -> tuple[
 
 
 def _valid(addresses: Iterable[str]) -> set[str]:
-    found = set()
+    valid = set()
     for address in addresses:
         try:
             parse_address(address)
         except RmqkitError:
             continue
-        found.add(address)
-    return found
+        valid.add(address)
+    return valid

@@ -25,33 +25,33 @@ _PASSWORD = re.compile(r"(-D[^\s=]*(?:password|passwd|secret|token)[^\s=]*=)\S+"
 
 KEY_COMMENTS: Final[Mapping[str, str]] = {
     "brokerClusterName": "Name of the cluster: the same for every broker.",
-    "brokerName": "Name of the group, the same for all its replicas: a route names this, not a machine.",
-    "listenPort": "Clients connect here. The port 2 below is opened too, and the one above is kept.",
-    "namesrvAddr": "Every NameServer, ';' between them: a broker registers with each.",
-    "brokerIP1": "Where clients AND the other brokers reach this one; never left to the broker to guess.",
-    "storePathRootDir": "Store, offsets and topics. It belongs to this broker alone, and to the user it runs as.",
+    "brokerName": "Name of the group: the same for all its replicas. Routes use it instead of an address.",
+    "listenPort": "Clients connect here. The broker also opens listenPort-2, and reserves listenPort+1.",
+    "namesrvAddr": "All NameServers, separated by ';'. The broker registers with each.",
+    "brokerIP1": "The address at which clients and other brokers reach this one. Without it, the broker guesses.",
+    "storePathRootDir": "Store, offsets and topics. Only this broker may use it, and its user must own it.",
     "storePathCommitLog": "The log of a broker without Raft; DLedger keeps its own below storePathRootDir.",
     "enableDLegerCommitLog": "The log is replicated by Raft. (RocketMQ spells it DLeger.)",
     "dLegerGroup": "Name of the Raft group: the broker's name.",
-    "dLegerPeers": "Every replica, id-address:port, ';' between them: the same text in each replica's file.",
-    "dLegerSelfId": "Which of them this one is. Beside addresses, ports and paths only this and brokerId differ.",
-    "recheckReputOffsetFromCq": "Without it 5.2 and later deliver no more what came last before a kill or a power cut.",
-    "brokerRole": "Until it is elected. One that starts as a master may lose messages after a quick restart.",
-    "brokerId": "A slave must have one: the number of dLegerSelfId and one. A leader's is 0, and sets itself.",
+    "dLegerPeers": "All replicas as id-address:port, separated by ';'. The same in each replica's file.",
+    "dLegerSelfId": "The id of this broker in dLegerPeers.",
+    "recheckReputOffsetFromCq": "Without it, 5.2 and later never deliver the last messages before a crash.",
+    "brokerRole": "The role until an election. Starting as a master can lose messages after a quick restart.",
+    "brokerId": "Required for a slave: the number in dLegerSelfId plus 1. The leader changes its own to 0.",
     "enableControllerMode": "The controllers choose the master of the group.",
-    "controllerAddr": "Every controller, ';' between them. They run inside the NameServers.",
-    "brokerIP2": "The other brokers of the group copy messages from here, from the port 1 above listenPort.",
+    "controllerAddr": "All controllers, separated by ';'. They run inside the NameServers.",
+    "brokerIP2": "The other brokers of the group copy messages from this address, at listenPort+1.",
     "allAckInSyncStateSet": "A message is acknowledged when every broker in the SyncStateSet has it.",
     "minInSyncReplicas": "With fewer brokers in the SyncStateSet, messages are refused.",
-    "haSendHeartbeatInterval": "How soon a broker that is back counts again (ms).",
-    "haHousekeepingInterval": "How long a frozen broker holds up all messages (ms).",
+    "haSendHeartbeatInterval": "How soon a returning broker counts as in sync again (ms).",
+    "haHousekeepingInterval": "How long a frozen broker can block all messages (ms).",
     "enableControllerInNamesrv": "A controller runs inside this NameServer.",
     "controllerDLegerGroup": "Name of the controllers' own Raft group.",
-    "controllerDLegerPeers": "Every controller, id-address:port, ';' between them: the same text in each file.",
-    "controllerDLegerSelfId": "Which of them this one is.",
-    "mappedFileSize": "Size of the controller's files, which hold little.",
-    "aclEnable": "Requests are signed by an account of conf/plain_acl.yml: put yours there, for this user alone.",
-    "sendMessageThreadPoolNums": "Threads that take messages: as many as this machine has cores.",
+    "controllerDLegerPeers": "All controllers as id-address:port, separated by ';'. The same in each file.",
+    "controllerDLegerSelfId": "The id of this controller in controllerDLegerPeers.",
+    "mappedFileSize": "Size of the controller's files, which hold little data.",
+    "aclEnable": "Requests need an account in conf/plain_acl.yml. Make that file readable only by this user.",
+    "sendMessageThreadPoolNums": "Threads that accept messages: one for each core of this machine.",
 }
 
 
@@ -76,28 +76,28 @@ def deployment_files(plan: Plan) -> dict[str, str]:
 
 def host_env(plan: Plan, host: HostSpec, variables: Mapping[str, Variable]) -> str:
     """Return the ``.env`` of a host for the Compose file that reads ``variables``."""
-    here = plan.services_on(host)
-    chosen = _host_values(plan, host)
-    stores = {f"{variable_prefix(service)}_STORE" for service in here}
+    services = plan.services_on(host)
+    values = _host_values(plan, host)
+    stores = {f"{variable_prefix(service)}_STORE" for service in services}
     lines = [
         f"# Host {host.name}, {host.address}, of {plan.deployment.name} ({plan.deployment.environment}):",
-        f"# {', '.join(here) or 'nothing runs here'}.",
+        f"# {', '.join(services) or 'nothing runs here'}.",
         "# Rendered by `rmqkit render` from the specification: change that, and render again.",
     ]
     for section, rows in in_sections(variables).items():
-        shown = []
+        entries = []
         for row in rows:
             if row.name.endswith("_STORE") and row.name not in stores:
                 continue  # only the `.env` of its own host needs it
             if row.name.endswith("_RAFT_HOST"):
                 continue  # defaults to the host's address, which clients use, too
-            if row.name in chosen or row.meaning.section not in ("Names and users", "The image, and how it is built"):
-                shown.append((row, chosen.get(row.name, row.default)))
-        if not shown:
+            if row.name in values or row.meaning.section not in ("Names and users", "The image, and how it is built"):
+                entries.append((row, values.get(row.name, row.default)))
+        if not entries:
             continue
         lines += ["", f"# {section}"]
         before = None
-        for row, value in shown:
+        for row, value in entries:
             if row.meaning != before:
                 lines.append(f"# {row.meaning.text}")
             before = row.meaning
@@ -149,7 +149,7 @@ def broker_conf(plan: Plan, host: HostSpec, group: GroupSpec, peer: PeerSpec) ->
             f"# `timing: {timing}` does not apply to a broker started this way: RocketMQ has no key for it.",
             "# Do not mix such brokers and brokers in Docker in one group.",
         ]
-    return "\n".join(lines + _commented(config)) + "\n"
+    return "\n".join(lines + _with_comments(config)) + "\n"
 
 
 def namesrv_conf(plan: Plan, host: HostSpec, server: NameServerSpec) -> str:
@@ -160,15 +160,15 @@ def namesrv_conf(plan: Plan, host: HostSpec, server: NameServerSpec) -> str:
         f"# {server.name} of {plan.deployment.name}. With the sizes of this host:",
         f"#     JAVA_OPT_EXT={shlex.quote(opts)} bin/mqnamesrv -c THIS-FILE",
     ]
-    config = _commented(nameserver_config(plan.spec, server), listenPort="Brokers and clients connect here.")
+    config = _with_comments(nameserver_config(plan.spec, server), listenPort="Brokers and clients connect here.")
     return "\n".join(lines + config) + "\n"
 
 
-def _commented(config: Mapping[str, str], **comments: str) -> list[str]:
+def _with_comments(config: Mapping[str, str], **comments: str) -> list[str]:
     """Return the lines of a properties file, each below a comment: one of ``comments``, or the usual one."""
     lines = []
     for key, value in config.items():
-        comment = comments.get(key) or KEY_COMMENTS.get(key, "As the specification asks.")
+        comment = comments.get(key) or KEY_COMMENTS.get(key, "Set by the specification.")
         escaped = value.replace("\\", "\\\\")  # for Java's Properties.load
         lines += ["", f"# {comment}", f"{key}={escaped}"]
     return lines
@@ -220,13 +220,15 @@ def write_folder(folder: Path, files: Mapping[str, str], *, force: bool = False)
             if path.is_symlink() or path.is_file()
         }
         present.pop(RECORD, None)
-        foreign = sorted(path for path, found in present.items() if found not in (record.get(path), sums.get(path)))
+        foreign = sorted(
+            path for path, checksum in present.items() if checksum not in (record.get(path), sums.get(path))
+        )
         if foreign and not force:
             raise UsageError(
                 f"{folder} holds {len(foreign)} file(s) that were not rendered there, or were changed since",
                 details=[f"{path}{' (changed by hand)' if path in record else ''}" for path in foreign[:20]],
-                hint="take your changes into the specification and move those files away, render into another folder, "
-                "or give --force to overwrite what is rendered",
+                hint="move your changes into the specification and remove those files, render into another folder, "
+                "or use --force to overwrite them",
             )
         for stale in record.keys() & present.keys() - files.keys() - set(foreign):
             (folder / stale).unlink()
@@ -243,10 +245,10 @@ def write_folder(folder: Path, files: Mapping[str, str], *, force: bool = False)
 
 def _record(folder: Path) -> dict[str, str]:
     try:
-        found: dict[str, str] = json.loads((folder / RECORD).read_text(encoding="utf-8"))
+        checksums: dict[str, str] = json.loads((folder / RECORD).read_text(encoding="utf-8"))
     except (FileNotFoundError, ValueError):
         return {}
-    return found
+    return checksums
 
 
 def _checksum(content: bytes) -> str:

@@ -19,9 +19,9 @@ from rmqkit.spec.yaml_text import Node, Note, yaml_text
 
 NODE_LABEL: Final = layout.LABEL_HOST
 """The label that assigns a node to a host of the specification. Node names are not used."""
-BROKER_REST_MB: Final = 512
+BROKER_OVERHEAD_MB: Final = 512
 """Memory of a broker's JVM besides heap and direct memory: classes, compiled code, stacks of some 300 threads."""
-NAMESERVER_REST_MB: Final = 256
+NAMESERVER_OVERHEAD_MB: Final = 256
 NAMESERVER_CPU_M: Final = 250
 
 
@@ -50,7 +50,7 @@ class Workload:
 def _nameserver(plan: Plan, server: NameServerSpec) -> Workload:
     host = _host(plan, server.name)
     heap = plan.nameserver_heap_mb(host)
-    needed = heap + NAMESERVER_REST_MB
+    needed = heap + NAMESERVER_OVERHEAD_MB
     return Workload(
         name=server.name,
         host=host,
@@ -72,7 +72,7 @@ def _broker(plan: Plan, group: GroupSpec, peer: PeerSpec) -> Workload:
     name = plan.spec.service_of(group, peer)
     host = _host(plan, name)
     heap, direct = plan.broker_heap_mb(host), plan.broker_direct_mb(host)
-    needed = heap + direct + BROKER_REST_MB
+    needed = heap + direct + BROKER_OVERHEAD_MB
     config = broker_config(plan.spec, group, peer)
     if config.get("sendMessageThreadPoolNums") == "auto":  # it would count all cores of the node
         config["sendMessageThreadPoolNums"] = str(plan.threads(host))
@@ -124,8 +124,8 @@ FOLDER: Final = "kubernetes"
 ACL_SECRET: Final = "rocketmq-acl"  # noqa: S105 -- the name of a Secret
 TLS_SECRET: Final = "rocketmq-tls"  # noqa: S105 -- the name of a Secret
 NAMESERVER_CLAIM: Final = "1Gi"
-GROUP_READS: Final = 0o440
-LONGEST_NAME: Final = 52
+SECRET_MODE: Final = 0o440
+MAX_NAME_LENGTH: Final = 52
 """Each pod has a label with the name of its StatefulSet and 11 more characters. Label values have at most 63."""
 
 _NAME = re.compile(r"[a-z][a-z0-9]*")
@@ -133,23 +133,23 @@ _NAMESPACE = re.compile(r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?")
 
 HEAD: Final = "Rendered by `rmqkit render --for kubernetes` from the specification: change that, and render again."
 ADDRESS: Final = """\
-A name and an address that stay when the pod is made anew: what the broker advertises (brokerIP1) and its peers are
-told (dLegerPeers). Not headless: clients, and the broker itself, keep the address that a name had when they asked."""
+A name and an address that survive the pod. The broker advertises them (brokerIP1), and its peers use them
+(dLegerPeers). The service is not headless, because clients and brokers resolve a name only once."""
 NOT_READY: Final = "Peers must find each other before any of them is ready."
 ON_DELETE: Final = """\
-A change waits until you delete the pod: one at a time, followers first, the leader last. Kubernetes would restart all
-replicas at once: it does not know that they are of one group."""
-APART: Final = "Replicas of a group are never on one node: its end would take the quorum."
-ZONES: Final = "Where nodes have zones, they are spread over them as well."
+A change takes effect when you delete the pod. Delete one at a time: followers first, the leader last. Kubernetes would
+restart all replicas at once, because it does not know that they are one group."""
+APART: Final = "Replicas of a group never share a node, because its failure would cost the quorum."
+ZONES: Final = "If nodes have zones, replicas are spread over them, too."
 PINNED: Final = "The node that has this address: kubectl label node NODE"
 RESOLVABLE: Final = """\
-A broker looks its own name up once, when it starts, and can take no message if there is no answer (the store host in
+A broker resolves its own name once, when it starts. If that fails, it cannot accept messages (the store host in
 AbstractSendMessageProcessor)."""
-NOT_PULLED: Final = "Nodes have it, or `image:` in the specification names one of your registry: no public one has it."
+NOT_PULLED: Final = "No public registry has this image: load it on the nodes, or set `image:` in the specification."
 READY: Final = """\
-Whether it listens on its ports. No liveness probe: a process that ends is started again in any case, and one that
-checks a large store after a crash must be left to it."""
-BUDGET: Final = "Drains of nodes take one of them at a time."
+Checks that the process listens on its ports. There is no liveness probe: a process that exits is restarted anyway, and
+one that is checking a large store after a crash must not be interrupted."""
+BUDGET: Final = "Draining nodes stops only one of these pods at a time."
 
 
 def kubernetes_files(plan: Plan) -> dict[str, str]:
@@ -160,17 +160,19 @@ def kubernetes_files(plan: Plan) -> dict[str, str]:
     settings that cannot work on Kubernetes.
     """
     _check(plan)
-    plan = _addressed(plan)
-    files = {f"{FOLDER}/nameservers.yaml": _text(plan, [_nameserver(plan, each) for each in plan.spec.nameservers])}
+    plan = _with_service_names(plan)
+    files = {
+        f"{FOLDER}/nameservers.yaml": _manifest(plan, [_nameserver(plan, server) for server in plan.spec.nameservers])
+    }
     for group in plan.spec.groups:
         members = [_broker(plan, group, peer) for peer in group.peers]
-        files[f"{FOLDER}/group-{_plain(group.name)}.yaml"] = _text(plan, members)
+        files[f"{FOLDER}/group-{_dns_name(group.name)}.yaml"] = _manifest(plan, members)
     return files
 
 
 def namesrv_addr(plan: Plan) -> str:
     """Return the addresses of all NameServers for clients of the rendered cluster."""
-    return _addressed(plan).spec.namesrv_addr
+    return _with_service_names(plan).spec.namesrv_addr
 
 
 def _check(plan: Plan) -> None:
@@ -185,23 +187,23 @@ def _check(plan: Plan) -> None:
             hint="use at most 63 lower-case letters, digits and '-', beginning and ending with a letter or digit",
         )
     for group in deployment.groups:
-        name = _plain(group.name)
-        if not _NAME.fullmatch(name) or len(name) > LONGEST_NAME - 2:
+        name = _dns_name(group.name)
+        if not _NAME.fullmatch(name) or len(name) > MAX_NAME_LENGTH - 2:
             raise SpecError(
                 f"group {group.name}: {name!r} cannot name services of Kubernetes",
-                hint=f"let it begin with a letter, and have {LONGEST_NAME - 2} letters and digits at most",
+                hint=f"start it with a letter, and use at most {MAX_NAME_LENGTH - 2} letters and digits",
             )
-    check_unique("groups: name (in lower case, without '-' and '_')", (_plain(g.name) for g in deployment.groups))
-    if deployment.acl is not None and not _on_hosts(plan):
+    check_unique("groups: name (in lower case, without '-' and '_')", (_dns_name(g.name) for g in deployment.groups))
+    if deployment.acl is not None and not _uses_host_network(plan):
         raise SpecError(
-            "acl where pods have addresses of their own: followers copy topics and consumer offsets from their leader"
-            " without a signature, are let in by their address alone, and that changes with every start",
+            "acl where pods have addresses of their own: followers copy topics and consumer offsets without a "
+            "signature, so they must be allowed by address, and a pod's address changes with every start",
             hint="set `kubernetes: {network: host}`, where each broker has its node's address; or leave acl out, and "
-            "let a NetworkPolicy say who may connect",
+            "restrict access with a NetworkPolicy",
         )
 
 
-def _plain(name: str) -> str:
+def _dns_name(name: str) -> str:
     """Convert the name of a group to a part of Kubernetes names.
 
     Dashes are removed, too: DLedger 0.1 cuts the host of a peer at the first one.
@@ -209,30 +211,30 @@ def _plain(name: str) -> str:
     return re.sub(r"[^a-z0-9]", "", name.lower())
 
 
-def _addressed(plan: Plan) -> Plan:
+def _with_service_names(plan: Plan) -> Plan:
     """Replace host addresses with service names, unless pods use the addresses of their nodes.
 
     Clients may be in another namespace, so their names include it. Peers are always in the same one; their names leave
-    it out, because a namespace may contain dashes (see :func:`_plain`).
+    it out, because a namespace may contain dashes (see :func:`_dns_name`).
     """
-    if _on_hosts(plan):
+    if _uses_host_network(plan):
         return plan
     domain = f"{plan.deployment.name}.svc"
     servers = tuple(replace(server, host=f"{server.name}.{domain}") for server in plan.spec.nameservers)
     groups = []
     for group in plan.spec.groups:
-        own = [(peer, f"{_plain(group.name)}{peer.id}") for peer in group.peers]
+        own = [(peer, f"{_dns_name(group.name)}{peer.id}") for peer in group.peers]
         peers = tuple(replace(peer, host=f"{name}.{domain}", raft_host=name) for peer, name in own)
         groups.append(replace(group, peers=peers))
     return replace(plan, spec=plan.spec.replace(nameservers=servers, groups=tuple(groups)))
 
 
-def _text(plan: Plan, members: list[Workload]) -> str:
+def _manifest(plan: Plan, members: list[Workload]) -> str:
     objects: list[Mapping[str, Node]] = []
-    if not _on_hosts(plan):
-        objects += [_service(plan, each) for each in members]
-    objects += [_budget(plan, members[0]), *(_stateful_set(plan, each) for each in members)]
-    texts = [yaml_text(each) for each in objects]
+    if not _uses_host_network(plan):
+        objects += [_service(plan, workload) for workload in members]
+    objects += [_disruption_budget(plan, members[0]), *(_stateful_set(plan, workload) for workload in members)]
+    texts = [yaml_text(workload) for workload in objects]
     return f"# {plan.deployment.name} ({plan.deployment.environment}). {HEAD}\n" + "---\n".join(texts)
 
 
@@ -241,39 +243,39 @@ def _object(plan: Plan, kind: str, version: str, name: str, labels: Mapping[str,
     return {"apiVersion": version, "kind": kind, "metadata": metadata}
 
 
-def _name(each: Workload) -> str:
-    return f"{_plain(each.group)}{each.peer}" if each.group else each.name
+def _name(workload: Workload) -> str:
+    return f"{_dns_name(workload.group)}{workload.peer}" if workload.group else workload.name
 
 
-def _kin(plan: Plan, each: Workload) -> dict[str, str]:
+def _group_labels(plan: Plan, workload: Workload) -> dict[str, str]:
     """Return the labels that a process shares with those that must not be stopped together with it."""
     labels = {"app.kubernetes.io/name": "rocketmq", "app.kubernetes.io/instance": plan.deployment.name}
-    labels["app.kubernetes.io/component"] = layout.ROLE_BROKER if each.group else layout.ROLE_NAMESERVER
-    return labels | ({layout.LABEL_GROUP: _plain(each.group)} if each.group else {})
+    labels["app.kubernetes.io/component"] = layout.ROLE_BROKER if workload.group else layout.ROLE_NAMESERVER
+    return labels | ({layout.LABEL_GROUP: _dns_name(workload.group)} if workload.group else {})
 
 
-def _own(plan: Plan, each: Workload) -> dict[str, str]:
-    return _kin(plan, each) | {layout.LABEL_PEER: each.peer or each.name}
+def _pod_labels(plan: Plan, workload: Workload) -> dict[str, str]:
+    return _group_labels(plan, workload) | {layout.LABEL_PEER: workload.peer or workload.name}
 
 
-def _service(plan: Plan, each: Workload) -> Mapping[str, Node]:
-    ports: list[Node] = [{"name": name, "port": port} for name, port in each.ports.items()]
+def _service(plan: Plan, workload: Workload) -> Mapping[str, Node]:
+    ports: list[Node] = [{"name": name, "port": port} for name, port in workload.ports.items()]
     spec: dict[str, Node] = {
         "publishNotReadyAddresses": Note(value=True, comment=NOT_READY),
-        "selector": _own(plan, each),
+        "selector": _pod_labels(plan, workload),
         "ports": ports,
     }
-    return _object(plan, "Service", "v1", _name(each), _own(plan, each)) | {"spec": Note(spec, ADDRESS)}
+    return _object(plan, "Service", "v1", _name(workload), _pod_labels(plan, workload)) | {"spec": Note(spec, ADDRESS)}
 
 
-def _budget(plan: Plan, each: Workload) -> Mapping[str, Node]:
-    name = f"group-{_plain(each.group)}" if each.group else "nameservers"
-    spec: Node = {"maxUnavailable": 1, "selector": {"matchLabels": _kin(plan, each)}}
-    budget = _object(plan, "PodDisruptionBudget", "policy/v1", name, _kin(plan, each))
+def _disruption_budget(plan: Plan, workload: Workload) -> Mapping[str, Node]:
+    name = f"group-{_dns_name(workload.group)}" if workload.group else "nameservers"
+    spec: Node = {"maxUnavailable": 1, "selector": {"matchLabels": _group_labels(plan, workload)}}
+    budget = _object(plan, "PodDisruptionBudget", "policy/v1", name, _group_labels(plan, workload))
     return budget | {"spec": Note(spec, BUDGET)}
 
 
-def _stateful_set(plan: Plan, each: Workload) -> Mapping[str, Node]:
+def _stateful_set(plan: Plan, workload: Workload) -> Mapping[str, Node]:
     """Return a StatefulSet with one replica.
 
     A single StatefulSet for a group would not do: each broker has its own address, ports and user, and Kubernetes would
@@ -281,59 +283,59 @@ def _stateful_set(plan: Plan, each: Workload) -> Mapping[str, Node]:
     """
     spec: dict[str, Node] = {
         "replicas": 1,
-        "serviceName": _name(each),
-        "selector": {"matchLabels": _own(plan, each)},
+        "serviceName": _name(workload),
+        "selector": {"matchLabels": _pod_labels(plan, workload)},
         "updateStrategy": Note({"type": "OnDelete"}, ON_DELETE),
-        "template": {"metadata": {"labels": _own(plan, each)}, "spec": _pod(plan, each)},
+        "template": {"metadata": {"labels": _pod_labels(plan, workload)}, "spec": _pod(plan, workload)},
     }
-    if each.host.store == "volume" or not _on_hosts(plan):
-        spec["volumeClaimTemplates"] = [_claim(plan, each)]
-    return _object(plan, "StatefulSet", "apps/v1", _name(each), _own(plan, each)) | {"spec": spec}
+    if workload.host.store == "volume" or not _uses_host_network(plan):
+        spec["volumeClaimTemplates"] = [_claim(plan, workload)]
+    return _object(plan, "StatefulSet", "apps/v1", _name(workload), _pod_labels(plan, workload)) | {"spec": spec}
 
 
-def _claim(plan: Plan, each: Workload) -> Node:
-    wanted = plan.deployment.kubernetes
-    size = _quantity(megabytes("kubernetes.store_size", wanted.store_size)) if each.group else NAMESERVER_CLAIM
+def _claim(plan: Plan, workload: Workload) -> Node:
+    settings = plan.deployment.kubernetes
+    size = _quantity(megabytes("kubernetes.store_size", settings.store_size)) if workload.group else NAMESERVER_CLAIM
     spec: dict[str, Node] = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": size}}}
-    if wanted.storage_class:
-        spec["storageClassName"] = wanted.storage_class
+    if settings.storage_class:
+        spec["storageClassName"] = settings.storage_class
     return {"metadata": {"name": "data"}, "spec": spec}
 
 
-def _pod(plan: Plan, each: Workload) -> Mapping[str, Node]:
+def _pod(plan: Plan, workload: Workload) -> Mapping[str, Node]:
     pod: dict[str, Node] = {
         "automountServiceAccountToken": False,
         "enableServiceLinks": False,
         "terminationGracePeriodSeconds": 30,
         "securityContext": {
             "runAsNonRoot": True,
-            "runAsUser": each.uid,
-            "runAsGroup": each.uid,
-            "fsGroup": each.uid,
+            "runAsUser": workload.uid,
+            "runAsGroup": workload.uid,
+            "fsGroup": workload.uid,
             "fsGroupChangePolicy": "OnRootMismatch",
             "seccompProfile": {"type": "RuntimeDefault"},
         },
     }
-    if _on_hosts(plan):
+    if _uses_host_network(plan):
         pod["hostNetwork"] = True
-        pod["nodeSelector"] = Note({NODE_LABEL: each.host.name}, f"{PINNED} {NODE_LABEL}={each.host.name}")
+        pod["nodeSelector"] = Note({NODE_LABEL: workload.host.name}, f"{PINNED} {NODE_LABEL}={workload.host.name}")
     else:
-        pod |= _apart(plan, each)
-        if each.group:
-            pod["initContainers"] = Note([_waits_for_its_name(plan, each)], RESOLVABLE)
-    pod["containers"] = [_container(plan, each)]
-    volumes = [volume for volume, _ in _secrets(plan, each)]
-    if _on_hosts(plan) and each.host.store != "volume":
-        path = f"{each.host.store}/{each.name}"
+        pod |= _anti_affinity(plan, workload)
+        if workload.group:
+            pod["initContainers"] = Note([_dns_init_container(plan, workload)], RESOLVABLE)
+    pod["containers"] = [_container(plan, workload)]
+    volumes = [volume for volume, _ in _secrets(plan, workload)]
+    if _uses_host_network(plan) and workload.host.store != "volume":
+        path = f"{workload.host.store}/{workload.name}"
         volumes.insert(0, {"name": "data", "hostPath": {"path": path, "type": "Directory"}})
     if volumes:
         pod["volumes"] = volumes
     return pod
 
 
-def _apart(plan: Plan, each: Workload) -> dict[str, Node]:
-    kin: Node = {"matchLabels": _kin(plan, each)}
-    term: Node = {"labelSelector": kin, "topologyKey": "kubernetes.io/hostname"}
+def _anti_affinity(plan: Plan, workload: Workload) -> dict[str, Node]:
+    selector: Node = {"matchLabels": _group_labels(plan, workload)}
+    term: Node = {"labelSelector": selector, "topologyKey": "kubernetes.io/hostname"}
     rule: Node = Note({"requiredDuringSchedulingIgnoredDuringExecution": [term]}, APART)
     if plan.deployment.share_hosts:
         rule = {"preferredDuringSchedulingIgnoredDuringExecution": [{"weight": 100, "podAffinityTerm": term}]}
@@ -341,7 +343,7 @@ def _apart(plan: Plan, each: Workload) -> dict[str, Node]:
         "maxSkew": 1,
         "topologyKey": "topology.kubernetes.io/zone",
         "whenUnsatisfiable": "ScheduleAnyway",
-        "labelSelector": kin,
+        "labelSelector": selector,
     }
     return {
         "affinity": {"podAntiAffinity": rule},
@@ -349,7 +351,7 @@ def _apart(plan: Plan, each: Workload) -> dict[str, Node]:
     }
 
 
-def _confined(plan: Plan) -> dict[str, Node]:
+def _container_defaults(plan: Plan) -> dict[str, Node]:
     return {
         "image": plan.spec.image_ref,
         "imagePullPolicy": "IfNotPresent" if plan.deployment.image else Note("Never", NOT_PULLED),
@@ -357,49 +359,49 @@ def _confined(plan: Plan) -> dict[str, Node]:
     }
 
 
-def _waits_for_its_name(plan: Plan, each: Workload) -> Node:
-    script = f"until getent hosts {each.address}; do sleep 1; done"
-    return {"name": "address", **_confined(plan), "command": ["sh", "-c", script]}
+def _dns_init_container(plan: Plan, workload: Workload) -> Node:
+    script = f"until getent hosts {workload.address}; do sleep 1; done"
+    return {"name": "address", **_container_defaults(plan), "command": ["sh", "-c", script]}
 
 
-def _container(plan: Plan, each: Workload) -> Node:
-    requests: dict[str, Node] = {"cpu": f"{each.cpu_m}m", "memory": _quantity(each.memory_mb)}
+def _container(plan: Plan, workload: Workload) -> Node:
+    requests: dict[str, Node] = {"cpu": f"{workload.cpu_m}m", "memory": _quantity(workload.memory_mb)}
     resources: dict[str, Node] = {"requests": requests}
-    if each.limit_mb:
-        resources["limits"] = {"memory": _quantity(each.limit_mb)}
-    environment: list[Node] = [{"name": key, "value": literal(value)} for key, value in each.environment.items()]
-    command = "broker" if each.group else "namesrv"  # the argument of the image's entrypoint
+    if workload.limit_mb:
+        resources["limits"] = {"memory": _quantity(workload.limit_mb)}
+    environment: list[Node] = [{"name": key, "value": literal(value)} for key, value in workload.environment.items()]
+    command = "broker" if workload.group else "namesrv"  # the argument of the image's entrypoint
     return {
         "name": command,
-        **_confined(plan),
+        **_container_defaults(plan),
         "args": [command],
         "env": environment,
-        "ports": [{"name": name, "containerPort": port} for name, port in each.ports.items()],
+        "ports": [{"name": name, "containerPort": port} for name, port in workload.ports.items()],
         "readinessProbe": Note(
             {"exec": {"command": ["rmq", "health"]}, "periodSeconds": 5, "timeoutSeconds": 3, "failureThreshold": 3},
             READY,
         ),
         "resources": resources,
-        "volumeMounts": [{"name": "data", "mountPath": DATA_DIR}, *(mount for _, mount in _secrets(plan, each))],
+        "volumeMounts": [{"name": "data", "mountPath": DATA_DIR}, *(mount for _, mount in _secrets(plan, workload))],
     }
 
 
-def _secrets(plan: Plan, each: Workload) -> list[tuple[Node, Node]]:
+def _secrets(plan: Plan, workload: Workload) -> list[tuple[Node, Node]]:
     """Return the volume of each Secret, and where it is mounted."""
-    found: list[tuple[Node, Node]] = []
-    if plan.spec.acl is not None and each.group:
+    secrets: list[tuple[Node, Node]] = []
+    if plan.spec.acl is not None and workload.group:
         # subPath mounts one file into a folder of the image. The pod sees a changed Secret only after a restart.
-        volume: Node = {"name": "acl", "secret": {"secretName": ACL_SECRET, "defaultMode": GROUP_READS}}
+        volume: Node = {"name": "acl", "secret": {"secretName": ACL_SECRET, "defaultMode": SECRET_MODE}}
         name = ACL_PATH.rpartition("/")[2]
-        found.append((volume, {"name": "acl", "mountPath": ACL_PATH, "subPath": name, "readOnly": True}))
+        secrets.append((volume, {"name": "acl", "mountPath": ACL_PATH, "subPath": name, "readOnly": True}))
     if plan.spec.tls is not None and (files := plan.spec.tls.files()):
-        volume = {"name": "tls", "secret": {"secretName": TLS_SECRET, "defaultMode": GROUP_READS}}
+        volume = {"name": "tls", "secret": {"secretName": TLS_SECRET, "defaultMode": SECRET_MODE}}
         folder = next(iter(files)).rpartition("/")[0]
-        found.append((volume, {"name": "tls", "mountPath": folder, "readOnly": True}))
-    return found
+        secrets.append((volume, {"name": "tls", "mountPath": folder, "readOnly": True}))
+    return secrets
 
 
-def _on_hosts(plan: Plan) -> bool:
+def _uses_host_network(plan: Plan) -> bool:
     return plan.deployment.kubernetes.network is PodNetwork.HOST
 
 

@@ -36,7 +36,7 @@ from rmqkit.errors import (
     UsageError,
     WaitTimeoutError,
 )
-from rmqkit.ops.changes import Act, Batch, Change, Standing, batches, compare, refusals
+from rmqkit.ops.changes import Action, Batch, Change, RolloutPlan, compare, order_changes, refusals
 from rmqkit.ops.deployment import Environment, read_text
 from rmqkit.ops.diagnosis import engine_facts
 from rmqkit.ops.doctor import Document, FileKind, build_snapshot, diagnose
@@ -58,10 +58,10 @@ from rmqkit.spec.layout import HA_OFFSET, VIP_OFFSET
 from rmqkit.transport.pool import ChannelPool, Requester
 from rmqkit.waiting import Pending, wait_until
 
-SEEN_WITHIN_S: Final = 30.0
+LEADER_TIMEOUT_S: Final = 30.0
 """Longer than an election takes."""
 
-AILS_AFTER_S: Final = 10.0
+UNHEALTHY_AFTER_S: Final = 10.0
 """A process that is absent or behind for longer than this is unhealthy, not just late."""
 
 Key = tuple[str, str]
@@ -69,12 +69,12 @@ Key = tuple[str, str]
 
 
 @dataclass
-class Watch:
-    """The view that one deploy has of its cluster."""
+class HealthMonitor:
+    """Checks the health of a cluster before and after each step of a deploy."""
 
     site: Site
     pool: ChannelPool
-    seen: Survey
+    survey: Survey
     changes: Sequence[Change]
     timeout_s: float
     on_step: Callable[[str], None]
@@ -90,7 +90,7 @@ class Watch:
         inside = [server for server in plan.spec.nameservers if server.controller_port is not None]
         self.controllers = {f"{server.host}:{server.controller_port}": server.name for server in inside}
         """The address of each controller, and its NameServer."""
-        self.todo = {change.key for change in self.changes if change.act is not Act.KEEP}
+        self.todo = {change.key for change in self.changes if change.action is not Action.KEEP}
         """The processes that were not changed yet."""
 
     def leaders(self) -> dict[str, str]:
@@ -101,137 +101,149 @@ class Watch:
         can be stopped at once. Groups with mostly unhealthy brokers get the same time to answer, and may be changed
         after that.
         """
-        running = [each for each in self.seen.present if each.group and each.status == "running"]
+        running = [container for container in self.survey.present if container.group and container.status == "running"]
         if not running:
             return {}
-        members, nameservers = members_of(self.seen.present), nameservers_of(running)
-        touched = {change.group for change in self.changes if change.interrupts}
-        groups = [name for name in members.groups if name in touched or "" in touched]
-        kept = [name for name in groups if self._mostly(name, lambda container: container.status == "running")]
-        found: dict[str, str] = {}
+        members, nameservers = members_of(self.survey.present), nameservers_of(running)
+        affected = {change.group for change in self.changes if change.interrupts}
+        groups = [name for name in members.groups if name in affected or "" in affected]
+        running_groups = [
+            name for name in groups if self._is_majority(name, lambda container: container.status == "running")
+        ]
+        leader_ids: dict[str, str] = {}
         views: list[str] = []
 
         def probe() -> bool | Pending:
-            nonlocal found, views
+            nonlocal leader_ids, views
             status = ask(self.pool, members, nameservers, full=False)
             views = status.lines()
             leaders = {group.name: group.raft_leader for group in status.groups if group.raft_leader in group.serving}
-            found = {name: leader.id for name, leader in leaders.items() if leader is not None}
-            silent = [status.group(name).summary for name in kept if name not in found]
+            leader_ids = {name: leader.id for name, leader in leaders.items() if leader is not None}
+            silent = [status.group(name).summary for name in running_groups if name not in leader_ids]
             return Pending("; ".join(silent)) if silent else True
 
         try:
-            wait_until(probe, label="a leader of each group is seen", timeout_s=SEEN_WITHIN_S, every_s=0.5)
+            wait_until(probe, label="a leader of each group is seen", timeout_s=LEADER_TIMEOUT_S, every_s=0.5)
         except WaitTimeoutError as error:
-            if any(self._mostly(name, lambda container: container.up) for name in kept if name not in found):
+            if any(
+                self._is_majority(name, lambda container: container.up)
+                for name in running_groups
+                if name not in leader_ids
+            ):
                 raise ClusterError(
-                    f"brokers run, as their engines say, and no leader of theirs is seen from here: {error.last_seen}",
+                    f"Docker reports running brokers, but no leader is visible from here: {error.last_seen}",
                     details=views,
                     hint="deploy from a machine that reaches the hosts' listen and Raft ports. If a group cannot elect "
                     "a leader, run `docker stop` on its brokers there, then deploy",
                 ) from error
-        self.served = frozenset(found)
-        return found
+        self.served = frozenset(leader_ids)
+        return leader_ids
 
     def leading_controller(self) -> str:
         """Return the NameServer whose controller leads the others; "" if none says so, or in DLedger mode."""
-        named = self.members.replication.controllers(self.pool, self.members.peers, timeout_s=2.0)
-        return next((self.controllers.get(leader, "") for leader in named.values() if leader), "")
+        leaders = self.members.replication.controllers(self.pool, self.members.peers, timeout_s=2.0)
+        return next((self.controllers.get(leader, "") for leader in leaders.values() if leader), "")
 
-    def _mostly(self, group: str, holds: Callable[[Container], bool]) -> bool:
-        """Whether ``holds`` is true for most members of a group. Members without a container count as false."""
-        members = sum(name == group for name, _ in raft_addresses(self.seen.present))
-        return sum(holds(each) for each in self.seen.present if each.group == group) * 2 > members
+    def _is_majority(self, group: str, predicate: Callable[[Container], bool]) -> bool:
+        """Return whether ``predicate`` holds for most members of a group. // Members without a container count as
+        false.
+        """
+        members = sum(name == group for name, _ in raft_addresses(self.survey.present))
+        return sum(predicate(container) for container in self.survey.present if container.group == group) * 2 > members
 
-    def ailing(self) -> frozenset[Key]:
+    def unhealthy(self) -> frozenset[Key]:
         """Return the running processes that will be stopped and are not healthy.
 
         These are brokers that do not follow their leader or are behind it, and NameServers that do not answer.
         """
         stopped = {change.key for change in self.changes if change.interrupts}
-        members, nameservers = members_of(self.seen.present), nameservers_of(self.seen.present)
-        found: set[Key] = set()
+        members, nameservers = members_of(self.survey.present), nameservers_of(self.survey.present)
+        keys: set[Key] = set()
         if not stopped or not members.peers:
             return frozenset()
         positions = Positions()
 
         def probe() -> bool | Pending:
-            nonlocal found
+            nonlocal keys
             status = ask(self.pool, members, nameservers)
-            found = {("", self.nameservers.get(each.address, "")) for each in status.nameservers if each.error}
+            keys = {("", self.nameservers.get(server.address, "")) for server in status.nameservers if server.error}
             for group in status.groups:
-                away = [peer for peer, _ in absences(group.name, group.peers, status.nameservers)]
-                found |= {(group.name, peer) for peer in (*away, *positions.behind(group))}
-            found &= stopped
-            return Pending(", ".join(peer for _, peer in found)) if found else True
+                absent = [peer for peer, _ in absences(group.name, group.peers, status.nameservers)]
+                keys |= {(group.name, peer) for peer in (*absent, *positions.behind(group))}
+            keys &= stopped
+            return Pending(", ".join(peer for _, peer in keys)) if keys else True
 
         with suppress(WaitTimeoutError):
-            wait_until(probe, label="all running processes are healthy", timeout_s=AILS_AFTER_S, every_s=0.2)
-        return frozenset(found)
+            wait_until(probe, label="all running processes are healthy", timeout_s=UNHEALTHY_AFTER_S, every_s=0.2)
+        return frozenset(keys)
 
-    def before(self, batch: Batch) -> None:
+    def wait_before(self, batch: Batch) -> None:
         """Wait until all processes that ``batch`` does not stop are healthy.
 
         A leader must be healthy even if the batch stops it.
         """
         self._wait(batch, excused={change.key for change in batch.changes})
 
-    def after(self, batch: Batch) -> None:
+    def wait_after(self, batch: Batch) -> None:
         """Wait until the groups of ``batch`` are healthy, as far as they can be before the rest is changed."""
         self._wait(batch, excused=())
 
-    def led(self, batch: Batch) -> None:
+    def wait_for_leaders(self, batch: Batch) -> None:
         """Wait until the groups of ``batch`` have a leader that the joining brokers can follow."""
         groups = {change.group for change in batch.changes}
-        members, _ = self._now(groups)
+        members, _ = self._current_members(groups)
 
-        def wrong() -> list[str]:
+        def find_problems() -> list[str]:
             status = ask(self.pool, members, (), full=False)
             return [group.disagreements[0] for group in status.groups if group.raft_leader is None]
 
-        self._until_right(
-            wrong,
+        self._wait_until_resolved(
+            find_problems,
             label=f"{', '.join(sorted(groups))} led by a broker that has a store",
             hint="the other brokers have empty stores and start later, because without the first ones they would "
             "elect a leader that has no messages. Repair the brokers that have stores, and deploy again; "
             "`rmqkit status` shows all views",
         )
 
-    def _until_right(self, wrong: Callable[[], list[str]], *, label: str, hint: str) -> None:
-        """Wait until ``wrong`` finds nothing."""
+    def _wait_until_resolved(self, find_problems: Callable[[], list[str]], *, label: str, hint: str) -> None:
+        """Wait until ``find_problems`` returns none."""
 
         def probe() -> bool | Pending:
-            return Pending("; ".join(found)) if (found := wrong()) else True
+            return Pending("; ".join(problems)) if (problems := find_problems()) else True
 
-        wait_until(probe, label=label, timeout_s=self.timeout_s, every_s=0.2, hint=hint, details=self.last_words)
+        wait_until(probe, label=label, timeout_s=self.timeout_s, every_s=0.2, hint=hint, details=self.describe_failures)
 
     def group(self, name: str) -> GroupStatus:
         """Return the current status of a group."""
-        members, nameservers = self._now({name})
-        return self._reached(ask(self.pool, members, nameservers, full=False).group(name))
+        members, nameservers = self._current_members({name})
+        return self._without_unreachable(ask(self.pool, members, nameservers, full=False).group(name))
 
-    def nameservers_started(self, batch: Batch) -> None:
+    def wait_for_nameservers(self, batch: Batch) -> None:
         """Wait until the NameServers that ``batch`` started answer.
 
         A broker that finds no NameServer when it starts registers half a minute later.
         """
-        started = {change.service for change in batch.changes if not change.group and change.act is not Act.REMOVE}
+        started = {
+            change.service for change in batch.changes if not change.group and change.action is not Action.REMOVE
+        }
 
-        def wrong() -> list[str]:
-            asked = [
-                ask_nameserver(self.pool, at, timeout_s=2.0) for at, name in self.nameservers.items() if name in started
+        def find_problems() -> list[str]:
+            answers = [
+                ask_nameserver(self.pool, address, timeout_s=2.0)
+                for address, name in self.nameservers.items()
+                if name in started
             ]
-            return [f"{each.address}: {each.error}" for each in asked if each.error]
+            return [f"{answer.address}: {answer.error}" for answer in answers if answer.error]
 
         hint = "is their port open between this machine and the hosts?"
-        self._until_right(wrong, label="NameServers answer", hint=hint)
+        self._wait_until_resolved(find_problems, label="NameServers answer", hint=hint)
 
-    def end(self) -> ClusterStatus:
+    def wait_until_healthy(self) -> ClusterStatus:
         """Wait until every group has a leader on which all views agree, and every replica has all messages.
 
         In staging, a test message must be acknowledged, too, if anything was changed.
         """
-        if self.may_write and any(change.act is not Act.KEEP for change in self.changes):
+        if self.may_write and any(change.action is not Action.KEEP for change in self.changes):
             try:
                 wait_ready(
                     self.pool,
@@ -239,7 +251,7 @@ class Watch:
                     list(self.nameservers),
                     timeout_s=self.timeout_s,
                     write=True,
-                    describe=self.last_words,
+                    describe=self.describe_failures,
                 )
             except NotReadyError as error:
                 error.hint = (
@@ -251,7 +263,7 @@ class Watch:
         assert status is not None, "a deployment has brokers"
         return status  # not asked again: on a busy host, a healthy broker may be late once
 
-    def last_words(self) -> list[str]:
+    def describe_failures(self) -> list[str]:
         """Describe each process that is not healthy, with the last lines of its log."""
         lines = []
         for view in survey(self.site).views:
@@ -265,21 +277,21 @@ class Watch:
                 lines += [f"{where} last said: {redact((), line)}" for line in view.engine.logs(container.id, tail=2)]
         return lines
 
-    def _now(self, groups: Collection[str]) -> tuple[Members, list[str]]:
+    def _current_members(self, groups: Collection[str]) -> tuple[Members, list[str]]:
         """Return the peers of ``groups`` that exist, at their present addresses, and the NameServers that all know.
 
         Brokers that were not changed yet may have other addresses, and do not know a new NameServer.
         """
-        before = {(peer.group, peer.id): peer for peer in members_of(self.seen.present).peers}
+        before = {(peer.group, peer.id): peer for peer in members_of(self.survey.present).peers}
         peers = (
             before.get((peer.group, peer.id)) if (peer.group, peer.id) in self.todo else peer
             for peer in self.members.peers
             if peer.group in groups
         )
-        known = nameservers_of(self.seen.present) if self.todo else self.nameservers
+        known = nameservers_of(self.survey.present) if self.todo else self.nameservers
         return replace(self.members, peers=tuple(filter(None, peers))), [at for at in self.nameservers if at in known]
 
-    def _reached(self, group: GroupStatus) -> GroupStatus:
+    def _without_unreachable(self, group: GroupStatus) -> GroupStatus:
         """Leave out the peers that cannot be healthy, because their leader has another address of theirs.
 
         Until it is changed, a leader has the old address of a moved broker, and afterwards only the new one. In
@@ -290,10 +302,10 @@ class Watch:
         leader = (group.name, group.raft_leader.id)
         addresses = {(peer.group, peer.id): peer.raft_address for peer in self.members.peers}
         if leader in self.todo:
-            addresses = raft_addresses([each for each in self.seen.present if each.key == leader])
+            addresses = raft_addresses([container for container in self.survey.present if container.key == leader])
         # If only the leader is left, an earlier deploy may have moved the others.
         last = {leader} == {key for key in self.todo if key[0] == group.name}
-        moved = {change.key for change in self.changes if last or change.act in (Act.CREATE, Act.MOVE)}
+        moved = {change.key for change in self.changes if last or change.action in (Action.CREATE, Action.MOVE)}
 
         def reached(peer: Peer) -> bool:
             key = (peer.group, peer.id)
@@ -304,10 +316,10 @@ class Watch:
     def _wait(self, batch: Batch, *, excused: Collection[Key]) -> ClusterStatus | None:
         """Wait until all but the ``excused`` are healthy. Return the status of the groups of ``batch``, if any."""
         groups = dict.fromkeys(change.group for change in batch.changes if change.group)
-        members, nameservers = self._now(groups or self.members.groups)
+        members, nameservers = self._current_members(groups or self.members.groups)
         if not groups:
-            asked = [address for address in nameservers if ("", self.nameservers[address]) not in excused]
-            self._wait_known(members, asked, excused=excused)
+            addresses = [address for address in nameservers if ("", self.nameservers[address]) not in excused]
+            self._wait_registered(members, addresses, excused=excused)
             return None
         if not members.peers:
             return None
@@ -315,13 +327,13 @@ class Watch:
 
         def probe() -> ClusterStatus | Pending:
             nonlocal views
-            status, wrong = self._checked(members, nameservers, excused)
+            status, problems = self._check(members, nameservers, excused)
             views = status.lines()
-            if not wrong:
+            if not problems:
                 for group in status.groups:
-                    found = positions.behind(group)
-                    behind = {peer: lacks for peer, lacks in found.items() if not _is_excused(group, peer, excused)}
-                    wrong += [f"{group.name}: {line}" for line in describe_behind(behind)]
+                    lagging = positions.behind(group)
+                    behind = {peer: gap for peer, gap in lagging.items() if not _is_excused(group, peer, excused)}
+                    problems += [f"{group.name}: {line}" for line in describe_behind(behind)]
                     if not behind or not positions.late(group.name) or group.name in hints:
                         continue
                     if self.may_write and not start_copying(self.pool, group):
@@ -329,72 +341,72 @@ class Watch:
                     hints[group.name] = f"{group.name}: {refill_hint(group, behind, list(self.nameservers))}"
                     if not self.may_write:
                         self.on_step(hints[group.name])
-            return Pending("; ".join(wrong)) if wrong else status
+            return Pending("; ".join(problems)) if problems else status
 
         try:
             # Not more often: on a busy host, the answers take processor time from the broker that is starting there.
-            return wait_until(probe, label="all are well", timeout_s=self.timeout_s, every_s=0.5)
+            return wait_until(probe, label="all processes are healthy", timeout_s=self.timeout_s, every_s=0.5)
         except WaitTimeoutError as error:
             raise NotReadyError(
                 f"{', '.join(groups)} not healthy after {error.waited_s:.0f} s: {error.last_seen}",
-                details=[*views, *hints.values(), *self.last_words()],
+                details=[*views, *hints.values(), *self.describe_failures()],
                 hint="see `rmqkit status` on the specification, and `docker logs` on the hosts; a slow machine, or "
                 "a large store, needs more --timeout",
             ) from error
 
-    def _checked(
+    def _check(
         self, members: Members, nameservers: Sequence[str], excused: Collection[Key]
     ) -> tuple[ClusterStatus, list[str]]:
         """Return the status and what is wrong. Brokers are asked for their figures only if nothing is."""
         for full in (False, True):
             status = ask(self.pool, members, nameservers, timeout_s=FIGURES_WITHIN_S if full else 2.0, full=full)
-            status = replace(status, groups=tuple(self._reached(group) for group in status.groups))
-            wrong = [line for group in status.groups for line in self._wrong(group, status, excused)]
-            wrong += self._strays(status, excused)
-            if wrong:
+            status = replace(status, groups=tuple(self._without_unreachable(group) for group in status.groups))
+            problems = [line for group in status.groups for line in self._problems(group, status, excused)]
+            problems += self._stray_controllers(status, excused)
+            if problems:
                 break
-        return status, wrong
+        return status, problems
 
     @staticmethod
-    def _wrong(group: GroupStatus, status: ClusterStatus, excused: Collection[Key]) -> list[str]:
-        away = absences(group.name, group.peers, status.nameservers)
+    def _problems(group: GroupStatus, status: ClusterStatus, excused: Collection[Key]) -> list[str]:
+        absent = absences(group.name, group.peers, status.nameservers)
         # If all NameServers get new addresses, there is none to ask until the last broker was changed.
-        led = group.raft_leader is not None and group.raft_leader in group.serving
-        lines = [] if led and not status.nameservers else list(group.disagreements)
-        lines += [line for peer, line in away if not _is_excused(group, peer, excused)]
+        has_leader = group.raft_leader is not None and group.raft_leader in group.serving
+        lines = [] if has_leader and not status.nameservers else list(group.disagreements)
+        lines += [line for peer, line in absent if not _is_excused(group, peer, excused)]
         return [f"{group.name}: {line}" for line in lines]
 
-    def _wait_known(self, members: Members, nameservers: Sequence[str], *, excused: Collection[Key]) -> None:
+    def _wait_registered(self, members: Members, nameservers: Sequence[str], *, excused: Collection[Key]) -> None:
         """Wait until every NameServer knows the leader of each group that serves, and every controller knows its own.
 
         Brokers register with a restarted NameServer within half a minute (registerNameServerPeriod).
         """
 
-        def wrong() -> list[str]:
+        def find_problems() -> list[str]:
             status = ask(self.pool, members, nameservers, timeout_s=2.0, full=False)
-            silent = [f"{each.address}: {each.error}" for each in status.nameservers if each.error]
+            silent = [f"{server.address}: {server.error}" for server in status.nameservers if server.error]
             # No answer about its leader is only fine for a group that has not served from the beginning.
             serving = [group for group in status.groups if group.raft_leader or group.name in self.served]
             unknown = [group.summary for group in serving if group.disagreements and nameservers]
-            return [*self._strays(status, excused), *silent, *unknown]
+            return [*self._stray_controllers(status, excused), *silent, *unknown]
 
         hint = "`rmqkit status` on the specification shows all views"
-        self._until_right(wrong, label="every NameServer knows every leader", hint=hint)
+        self._wait_until_resolved(find_problems, label="every NameServer knows every leader", hint=hint)
 
-    def _strays(self, status: ClusterStatus, excused: Collection[Key]) -> list[str]:
+    def _stray_controllers(self, status: ClusterStatus, excused: Collection[Key]) -> list[str]:
         """Describe the controllers that do not follow the same leader as the others.
 
         A NameServer listens seconds before the controller inside it has joined the others again. If the next one is
         stopped in this time, the controllers have no majority, and nobody replaces a master that dies.
         """
         # Brokers that were not changed yet still list a controller that has moved.
-        named = {address: leader for address, leader in status.controllers.items() if address in self.controllers}
-        strays = replace(status, controllers=named).stray_controllers.items()
+        leaders = {address: leader for address, leader in status.controllers.items() if address in self.controllers}
+        strays = replace(status, controllers=leaders).stray_controllers.items()
         return [text for address, text in strays if ("", self.controllers[address]) not in excused]
 
 
 def _is_excused(group: GroupStatus, peer: str, excused: Collection[Key]) -> bool:
-    """Whether a peer may be unhealthy: it is in ``excused`` and does not lead."""
+    """Return whether a peer may be unhealthy: it is in ``excused`` and does not lead."""
     leads = group.raft_leader is not None and group.raft_leader.id == peer
     return (group.name, peer) in excused and not leads
 
@@ -405,21 +417,21 @@ def create_stores(site: Site, changes: Iterable[Change], *, on_step: Callable[[s
     Hosts on which every store stays where it is are not asked. Raises MachineError if a directory belongs to another
     user.
     """
-    begins = []
+    starting = []
     for change in changes:
-        before = change.before.store if change.before and change.act is not Act.MOVE else ""
-        if change.want and change.act is not Act.KEEP and change.want.store != before:
-            begins.append(change.want)
+        before = change.before.store if change.before and change.action is not Action.MOVE else ""
+        if change.desired and change.action is not Action.KEEP and change.desired.store != before:
+            starting.append(change.desired)
     empty: set[Key] = set()
     for host in site.plan.deployment.hosts:
-        places = {each.store: each for each in begins if each.host == host.name}
+        places = {process.store: process for process in starting if process.host == host.name}
         if not places:
             continue
         engine = site.engines[host.name]
         if host.store == "volume":
             new = set(places) - engine.volumes(site.project)
         else:
-            users = {store: int(each.user) for store, each in places.items()}
+            users = {store: int(process.user) for store, process in places.items()}
             new = set(prepare_stores(engine, users, image=site.plan.spec.image_ref))
             for store in sorted(new):
                 on_step(f"{host.name}: {store} begins empty")
@@ -481,16 +493,16 @@ def abandoned_stores(order: Iterable[Batch], empty: Collection[Key], replicas: M
 
     This is the case if they are a majority of the group in one batch.
     """
-    found: list[str] = []
+    lines: list[str] = []
     for batch in order:
         for group, members in replicas.items():
-            leave = [
+            leaving = [
                 f"{change.host}: {change.service} has its store in {change.before.store}"
                 for change in batch.changes
                 if change.group == group and change.key in empty and change.before is not None
             ]
-            found += leave if len(leave) * 2 > members else ()
-    return tuple(found)
+            lines += leaving if len(leaving) * 2 > members else ()
+    return tuple(lines)
 
 
 def leader_first(order: Sequence[Batch], empty: Collection[Key], replicas: Mapping[str, int]) -> tuple[Batch, ...]:
@@ -501,16 +513,16 @@ def leader_first(order: Sequence[Batch], empty: Collection[Key], replicas: Mappi
     votes that it receives). So only as many of them start as the brokers with stores need for a majority. The others
     start when there is a leader. ``careful`` batches are not split, because their groups have a leader.
     """
-    found = []
+    result = []
     for batch in order:
         late: list[Change] = []
         for group, members in replicas.items() if not batch.careful else ():
-            begin = [change for change in batch.changes if change.group == group and change.key in empty]
-            if len(begin) < members:
-                late += begin[max(0, members // 2 + 1 - (members - len(begin))) :]
-        found.append(replace(batch, changes=tuple(change for change in batch.changes if change not in late)))
-        found.append(Batch(tuple(late), led=True))
-    return tuple(batch for batch in found if batch.changes)
+            starting = [change for change in batch.changes if change.group == group and change.key in empty]
+            if len(starting) < members:
+                late += starting[max(0, members // 2 + 1 - (members - len(starting))) :]
+        result.append(replace(batch, changes=tuple(change for change in batch.changes if change not in late)))
+        result.append(Batch(tuple(late), needs_leader=True))
+    return tuple(batch for batch in result if batch.changes)
 
 
 def transfer_targets(group: GroupStatus, *, stopping: Collection[str], changed: Collection[str]) -> list[Peer]:
@@ -521,8 +533,8 @@ def transfer_targets(group: GroupStatus, *, stopping: Collection[str], changed: 
     """
     if group.raft_leader is None or group.raft_leader.id not in stopping:
         return []
-    able = [v.peer for v in group.peers if v.peer.id not in stopping and not v.raft_error and not v.broker_error]
-    return sorted(able, key=lambda peer: peer.id not in changed)
+    candidates = [v.peer for v in group.peers if v.peer.id not in stopping and not v.raft_error and not v.broker_error]
+    return sorted(candidates, key=lambda peer: peer.id not in changed)
 
 
 def hand_over(
@@ -540,21 +552,21 @@ def hand_over(
     leader = group.raft_leader
     assert leader is not None
     # Not cached between calls: a peer that was changed may run another version.
-    known = Capabilities(pool)
-    why = ""
+    capabilities = Capabilities(pool)
+    obstacle = ""
     for successor in successors:
-        if reason := replication.transfer_unsupported_reason(known, (leader, successor)):
-            why = why or reason
+        if reason := replication.transfer_unsupported_reason(capabilities, (leader, successor)):
+            obstacle = obstacle or reason
             continue
         began = time.monotonic()
         try:
             replication.transfer_leadership(pool, leader, successor)
         except (WaitTimeoutError, RemoteError, TransportError) as error:
-            why = error.what
+            obstacle = error.what
             break
         on_step(f"{group.name}: {leader} transferred leadership to {successor} in {time.monotonic() - began:.1f} s")
         return True
-    on_step(f"{group.name}: {leader} leads and is stopped without a handover, so that others elect first: {why}")
+    on_step(f"{group.name}: {leader} leads and is stopped without a handover, so an election follows: {obstacle}")
     return False
 
 
@@ -569,13 +581,15 @@ def examine_hosts(
     by_host = {view.engine.host: view for view in views}
     members = {host: [member for member in snapshot.members if member.host == host] for host in site.engines}
 
-    def look(engine: DockerCommand) -> MachineFacts:
+    def examine(engine: DockerCommand) -> MachineFacts:
         view = by_host[engine.host]
         assert view.facts is not None
-        ours = frozenset[int]().union(*(ports_of(each) for each in view.containers if each.status == "running"))
+        ours = frozenset[int]().union(
+            *(ports_of(container) for container in view.containers if container.status == "running")
+        )
         return engine_facts(engine, view.facts, members[engine.host], image=site.plan.spec.image_ref, ours=ours)
 
-    machines = dict(zip(site.engines, site.each(look), strict=True))
+    machines = dict(zip(site.engines, site.map_engines(examine), strict=True))
     _check_ports(machines, changes)
     offsets = {
         peer.address: facts.ahead_s
@@ -583,34 +597,34 @@ def examine_hosts(
         for _, peer in site.plan.brokers_on(host)
         if (facts := by_host[host.name].facts) is not None
     }
-    known = {(finding.rule.name, finding.where, finding.seen) for finding in diagnose(snapshot)}
-    found: dict[tuple[str, str, str], Finding] = {}
+    known = {(finding.rule.name, finding.where, finding.detail) for finding in diagnose(snapshot)}
+    findings: dict[tuple[str, str, str], Finding] = {}
     for name, machine in machines.items():
-        there = replace(snapshot, machine=machine, here=members[name], network=NetworkFacts(clock_offsets=offsets))
-        found |= {(finding.rule.name, finding.where, finding.seen): finding for finding in diagnose(there)}
-    return _warnings([found[key] for key in found if key not in known], where=f"{where} on its hosts")
+        on_host = replace(snapshot, machine=machine, here=members[name], network=NetworkFacts(clock_offsets=offsets))
+        findings |= {(finding.rule.name, finding.where, finding.detail): finding for finding in diagnose(on_host)}
+    return _warnings([findings[key] for key in findings if key not in known], where=f"{where} on its hosts")
 
 
 def ports_of(process: Process) -> set[int]:
     """Return the ports that a process opens, according to its configuration."""
     config = process.config
     listen = int(config.get("listenPort") or 0)
-    found = {listen}
+    ports = {listen}
     for raft in ("dLeger", "controllerDLeger"):
         peers = parse_peers(config.get(f"{raft}Peers", "")) or ()
-        found |= {peer.port for peer in peers if peer.id == config.get(f"{raft}SelfId")}
+        ports |= {peer.port for peer in peers if peer.id == config.get(f"{raft}SelfId")}
     if process.group:
         # Without Raft, followers copy messages from their master's HA port.
-        found |= {listen - VIP_OFFSET, *(() if len(found) > 1 else (listen + HA_OFFSET,))}
-    return found
+        ports |= {listen - VIP_OFFSET, *(() if len(ports) > 1 else (listen + HA_OFFSET,))}
+    return ports
 
 
 def _check_ports(machines: Mapping[str, MachineFacts], changes: Sequence[Change]) -> None:
     taken = [
         (f"{change.host}: port {port}", f", which {change.service} needs", port)
         for change in changes
-        if change.want and change.act is not Act.KEEP
-        for port in sorted(ports_of(change.want) & machines[change.host].listening)
+        if change.desired and change.action is not Action.KEEP
+        for port in sorted(ports_of(change.desired) & machines[change.host].listening)
     ]
     if taken:
         first, _, port = taken[0]
@@ -627,7 +641,7 @@ def _warnings(findings: Sequence[Finding], *, where: str) -> list[str]:
     errors = [finding for finding in findings if finding.rule.severity is Severity.ERROR]
     if errors:
         lines = [
-            (f"{finding.rule.name}: {finding.rule.what}: {finding.where}: {finding.seen}. Fix: {finding.rule.fix}")
+            (f"{finding.rule.name}: {finding.rule.what}: {finding.where}: {finding.detail}. Fix: {finding.rule.fix}")
             for finding in errors[:8]
         ]
         if len(errors) > len(lines):
@@ -637,14 +651,14 @@ def _warnings(findings: Sequence[Finding], *, where: str) -> list[str]:
             details=lines,
             hint="fix them; `rmqkit doctor` on the specification explains each one",
         )
-    seen: dict[str, list[str]] = {}
+    details: dict[str, list[str]] = {}
     for finding in findings:
         if finding.rule.severity is not Severity.ADVICE:
-            seen.setdefault(finding.rule.name, []).append(finding.seen)
-    return [f"doctor warns: {name}: {'; '.join(dict.fromkeys(places))}" for name, places in seen.items()]
+            details.setdefault(finding.rule.name, []).append(finding.detail)
+    return [f"doctor warns: {name}: {'; '.join(dict.fromkeys(places))}" for name, places in details.items()]
 
 
-WITHIN_S: Final = 180.0
+STEP_TIMEOUT_S: Final = 180.0
 """A broker with a large store takes long to start."""
 
 
@@ -659,11 +673,11 @@ class Options:
     pull: bool = False
     remove: bool = False
     dry_run: bool = False
-    timeout_s: float = WITHIN_S
+    timeout_s: float = STEP_TIMEOUT_S
 
 
 @dataclass(frozen=True, slots=True)
-class Deployed:
+class DeployResult:
     """What a deploy changed, or would change. ``status`` is the cluster's status at the end, None for a dry run."""
 
     changes: tuple[Change, ...]
@@ -673,9 +687,9 @@ class Deployed:
     """Containers that are not in the specification any more and were kept."""
 
     @property
-    def acts(self) -> tuple[Change, ...]:
+    def updates(self) -> tuple[Change, ...]:
         """All changes except those that keep a process as it is."""
-        return tuple(change for change in self.changes if change.act is not Act.KEEP)
+        return tuple(change for change in self.changes if change.action is not Action.KEEP)
 
 
 def deploy(
@@ -685,12 +699,12 @@ def deploy(
     options: Options,
     on_step: Callable[[str], None],
     text: str | None = None,
-    review: Callable[[Standing], str] | None = None,
-) -> Deployed:
+    review: Callable[[RolloutPlan], str] | None = None,
+) -> DeployResult:
     """Make every host run what the specification defines, and wait until all views agree.
 
     Nothing starts before every engine answers and the doctor finds no error. A group that serves keeps its quorum: see
-    :func:`~rmqkit.ops.changes.batches`.
+    :func:`~rmqkit.ops.changes.order_changes`.
 
     ``text``, if given, replaces the content of the file ``spec``. ``review`` is called with the planned changes before
     any process is changed, in a dry run, too. It returns how to go back to the previous state, for errors, or raises to
@@ -702,8 +716,8 @@ def deploy(
     snapshot = build_snapshot([Document(str(spec), FileKind.SPEC, read_text(spec) if text is None else text)])
     for line in _warnings(diagnose(snapshot), where=str(spec)):
         on_step(line)
-    seen = survey(site).reached()
-    on_step(f"{len(seen.views)} engines answer: " + ", ".join(view.engine.host for view in seen.views))
+    hosts = survey(site).require_all()
+    on_step(f"{len(hosts.views)} engines answer: " + ", ".join(view.engine.host for view in hosts.views))
     image, engines = site.plan.spec.image_ref, list(site.engines.values())
     shipment = None
     images: Mapping[str, str] = {}
@@ -712,120 +726,120 @@ def deploy(
         images = shipment.ids
     elif not options.dry_run:
         images = pull(image, engines, on_step=on_step)
-    found = compare(seen.wanted, seen.present, images)
-    left = tuple(change for change in found if change.act is Act.REMOVE and not options.remove)
-    changes = tuple(change for change in found if change not in left)
+    all_changes = compare(hosts.desired, hosts.present, images)
+    left = tuple(change for change in all_changes if change.action is Action.REMOVE and not options.remove)
+    changes = tuple(change for change in all_changes if change not in left)
     shipped = tuple(engine.host for engine in shipment.targets) if shipment is not None else ()
     with ChannelPool(access=site.access) as pool:
-        against = refusals(found, remove=options.remove) + left_behind(pool, site.plan.spec, found)
-        if against:
+        reasons = refusals(all_changes, remove=options.remove) + left_behind(pool, site.plan.spec, all_changes)
+        if reasons:
             raise UsageError(
-                "this specification cannot be reached from what runs now; nothing was changed",
-                details=against,
+                "the running deployment cannot be changed to this specification; nothing was changed",
+                details=reasons,
                 hint="a broker stays where it is if `on` of its group names that host, and moves with --remove; for "
                 "another number of members make a new group and let clients drain the old one",
             )
-        watch = Watch(site, pool, seen, changes, timeout_s=options.timeout_s, on_step=on_step)
-        back = "deploy the specification as it was before" if review is None else review(standing(watch))
+        monitor = HealthMonitor(site, pool, hosts, changes, timeout_s=options.timeout_s, on_step=on_step)
+        rollback = "deploy the specification as it was before" if review is None else review(plan_rollout(monitor))
         if options.dry_run:
-            return Deployed(changes, shipped, None, left)
+            return DeployResult(changes, shipped, None, left)
         if shipment is not None:
             ship(shipment, on_step=on_step)
-        for line in examine_hosts(site, snapshot, seen.views, changes, where=str(spec)):
+        for line in examine_hosts(site, snapshot, hosts.views, changes, where=str(spec)):
             on_step(line)
-        return Deployed(changes, shipped, _roll_out(watch, back=back), left)
+        return DeployResult(changes, shipped, _roll_out(monitor, rollback=rollback), left)
 
 
-def standing(watch: Watch) -> Standing:
+def plan_rollout(monitor: HealthMonitor) -> RolloutPlan:
     """Find leaders and unhealthy processes, and order the changes accordingly. Changes nothing."""
-    leaders = watch.leaders()
-    ailing = watch.ailing() if leaders else frozenset()
-    controller = ("", watch.leading_controller())
-    order = batches(
-        watch.changes,
+    leaders = monitor.leaders()
+    unhealthy = monitor.unhealthy() if leaders else frozenset()
+    controller = ("", monitor.leading_controller())
+    order = order_changes(
+        monitor.changes,
         serving=set(leaders),
-        leaders=leaders if controller in ailing else dict([*leaders.items(), controller]),
-        hosts=list(watch.site.engines),
-        ailing=ailing,
+        leaders=leaders if controller in unhealthy else dict([*leaders.items(), controller]),
+        hosts=list(monitor.site.engines),
+        unhealthy=unhealthy,
     )
-    return Standing(tuple(watch.changes), tuple(order), leaders, ailing)
+    return RolloutPlan(tuple(monitor.changes), tuple(order), leaders, unhealthy)
 
 
-def _roll_out(watch: Watch, *, back: str) -> ClusterStatus:
+def _roll_out(monitor: HealthMonitor, *, rollback: str) -> ClusterStatus:
     """Make the changes batch by batch, and wait until the cluster is healthy."""
-    planned, on_step = standing(watch).batches, watch.on_step
-    for change in watch.changes:
-        if change.act is not Act.KEEP:
+    planned, on_step = plan_rollout(monitor).batches, monitor.on_step
+    for change in monitor.changes:
+        if change.action is not Action.KEEP:
             on_step(str(change))
-    empty = create_stores(watch.site, watch.changes, on_step=on_step)
-    replicas = {group.name: len(group.peers) for group in watch.site.plan.spec.groups}
-    if left := abandoned_stores(planned, empty, replicas):
+    empty = create_stores(monitor.site, monitor.changes, on_step=on_step)
+    replicas = {group.name: len(group.peers) for group in monitor.site.plan.spec.groups}
+    if abandoned := abandoned_stores(planned, empty, replicas):
         raise UsageError(
             "brokers would start with empty stores instead of their own, and no replica could "
             "fill them; no process was changed",
-            details=left,
+            details=abandoned,
             hint="`rmqkit down` on the specification, copy those stores to their new places, and deploy; without a "
-            "copy they begin with nothing. A group of three that serves is filled by itself",
+            "copy they begin with nothing. A serving group of three fills them by itself",
         )
     order = leader_first(planned, empty, replicas)
     for number, batch in enumerate(order):
         if len(order) > 1:
             on_step(f"step {number + 1} of {len(order)}: {batch}")
         try:
-            _make(watch, batch)
+            _apply(monitor, batch)
         except RmqkitError as error:
-            done, rest = ("; ".join(map(str, some)) or "nothing" for some in (order[:number], order[number + 1 :]))
-            error.add_note(f"Stopped in step {number + 1} of {len(order)} ({batch}). Done: {done}. Left: {rest}.")
-            if any(change.interrupts for begun in order[: number + 1] for change in begun.changes):
-                error.add_note(f"To go back, {back}: it is done one host at a time, too.")
+            finished, rest = ("; ".join(map(str, part)) or "nothing" for part in (order[:number], order[number + 1 :]))
+            error.add_note(f"Stopped in step {number + 1} of {len(order)} ({batch}). Done: {finished}. Left: {rest}.")
+            if any(change.interrupts for attempted in order[: number + 1] for change in attempted.changes):
+                error.add_note(f"To go back, {rollback}: it is done one host at a time, too.")
             raise
     began = time.monotonic()
-    status = watch.end()
+    status = monitor.wait_until_healthy()
     on_step(f"all views agree, {time.monotonic() - began:.1f} s after the last step")
     return status
 
 
-def _make(watch: Watch, batch: Batch) -> None:
-    """Make the changes of a batch. Hosts start their services in parallel."""
+def _apply(monitor: HealthMonitor, batch: Batch) -> None:
+    """Apply the changes of a batch. Hosts start their services in parallel."""
     if batch.careful:
         # Stop no process while another replica of its group, or another NameServer, is down.
-        watch.before(batch)
-        _replace_leaders(watch, batch)
-    if batch.led:
-        watch.led(batch)
+        monitor.wait_before(batch)
+        _replace_leaders(monitor, batch)
+    if batch.needs_leader:
+        monitor.wait_for_leaders(batch)
     for change in batch.changes:
-        if change.act in (Act.MOVE, Act.REMOVE) and change.before is not None:
-            engine, container = watch.site.engines[change.before.host], change.before
+        if change.action in (Action.MOVE, Action.REMOVE) and change.before is not None:
+            engine, container = monitor.site.engines[change.before.host], change.before
             engine.done("stop", "--time", "30", container.id, doing=f"stop {container.service}")
             engine.done("rm", container.id, doing=f"remove {container.service}")
 
     def start(engine: DockerCommand) -> None:
-        if services := [c.service for c in batch.changes if c.want is not None and c.host == engine.host]:
-            watch.site.up(engine.host, services)
+        if services := [c.service for c in batch.changes if c.desired is not None and c.host == engine.host]:
+            monitor.site.up(engine.host, services)
 
-    watch.site.each(start)
-    watch.todo -= {change.key for change in batch.changes}
-    watch.nameservers_started(batch)
+    monitor.site.map_engines(start)
+    monitor.todo -= {change.key for change in batch.changes}
+    monitor.wait_for_nameservers(batch)
     if batch.careful:
-        watch.after(batch)
+        monitor.wait_after(batch)
 
 
-def _replace_leaders(watch: Watch, batch: Batch) -> None:
+def _replace_leaders(monitor: HealthMonitor, batch: Batch) -> None:
     """Let other brokers lead instead of those that ``batch`` stops, preferably some that no later batch stops.
 
     If a transfer of leadership can lose messages, kill the leader instead: another one is elected at once, and not only
     when the leader has stopped.
     """
-    replication, handed = watch.members.replication, False
+    replication, transferred = monitor.members.replication, False
     for name in dict.fromkeys(change.group for change in batch.changes if change.group and change.interrupts):
-        group = watch.group(name)
+        group = monitor.group(name)
         stopping = {change.key[1]: change.before for change in batch.changes if change.group == name}
-        changed = {view.peer.id for view in group.peers if (name, view.peer.id) not in watch.todo}
+        changed = {view.peer.id for view in group.peers if (name, view.peer.id) not in monitor.todo}
         successors = transfer_targets(group, stopping=stopping, changed=changed)
         if successors and not replication.transfer_loses:
-            handed |= hand_over(watch.pool, group, successors, replication=replication, on_step=watch.on_step)
+            transferred |= hand_over(monitor.pool, group, successors, replication=replication, on_step=monitor.on_step)
         elif successors and group.raft_leader is not None and (master := stopping[group.raft_leader.id]) is not None:
-            watch.on_step(f"{name}: kill {group.raft_leader}, so that another master is elected at once")
-            watch.site.engines[master.host].done("kill", master.id, doing=f"kill {master.service}")
-    if handed:
-        watch.before(batch)
+            monitor.on_step(f"{name}: kill {group.raft_leader}, so that another master is elected at once")
+            monitor.site.engines[master.host].done("kill", master.id, doing=f"kill {master.service}")
+    if transferred:
+        monitor.wait_before(batch)

@@ -32,7 +32,7 @@ from rmqkit.cluster.ownership import sigterm_as_exception
 from rmqkit.cluster.peers import Members, from_configs, from_spec, recognize
 from rmqkit.cluster.status import ClusterStatus, ask, ask_and_compare
 from rmqkit.errors import EngineError, ImageError, RequestTimeoutError, RmqkitError, UsageError
-from rmqkit.ops.changes import Act, Change, Desired, compare
+from rmqkit.ops.changes import Action, Change, Desired, compare
 from rmqkit.ops.deployment import Deployment, Environment, Plan
 from rmqkit.ops.host_files import COMPOSE_NAME, ENV_NAME, deployment_files, write_folder
 from rmqkit.resources import temp_prefix
@@ -43,44 +43,46 @@ from rmqkit.transport.pool import ChannelPool, Requester
 
 T = TypeVar("T")
 
-COMPOSES_WITHIN_S: Final = 300.0
-READS_WITHIN_S: Final = 60.0
-SHIPPED_WITHIN_S: Final = 1800.0
+COMPOSE_TIMEOUT_S: Final = 300.0
+CONFIG_TIMEOUT_S: Final = 60.0
+SHIP_TIMEOUT_S: Final = 1800.0
 """Enough for a few hundred megabytes over a slow connection."""
 
 
-def parse_engines(given: Sequence[str] | None) -> dict[str, str]:
+def parse_engines(options: Sequence[str] | None) -> dict[str, str]:
     """Parse ``HOST=ENGINE`` options. Raises UsageError for any other form."""
-    found = {}
-    for each in given or ():
-        host, equals, reference = each.partition("=")
+    engines = {}
+    for option in options or ():
+        host, equals, reference = option.partition("=")
         if not (host and equals and reference):
             raise UsageError(
-                f"--engine {each!r} is not HOST=ENGINE",
+                f"--engine {option!r} is not HOST=ENGINE",
                 hint="write --engine rmq-a=ssh://root@10.0.0.1, unix:///path, or a name of `docker context ls`",
             )
-        found[host] = reference
-    return found
+        engines[host] = reference
+    return engines
 
 
-def engines_of(deployment: Deployment, given: Mapping[str, str] | None = None) -> dict[str, DockerCommand]:
-    """Return the engine of each host: from ``given``, else from the specification.
+def engines_of(deployment: Deployment, overrides: Mapping[str, str] | None = None) -> dict[str, DockerCommand]:
+    """Return the engine of each host: from ``overrides``, else from the specification.
 
-    Raises UsageError if ``given`` names an unknown host.
+    Raises UsageError if ``overrides`` names an unknown host.
     """
-    given = given or {}
-    if unknown := sorted(set(given) - {host.name for host in deployment.hosts}):
+    overrides = overrides or {}
+    if unknown := sorted(set(overrides) - {host.name for host in deployment.hosts}):
         raise UsageError(
-            f"--engine names {', '.join(unknown)}: no host of the specification",
+            f"--engine names {', '.join(unknown)}: not a host of the specification",
             hint=f"its hosts: {', '.join(host.name for host in deployment.hosts)}",
         )
-    return {host.name: DockerCommand(host.name, given.get(host.name) or host.engine_ref) for host in deployment.hosts}
+    return {
+        host.name: DockerCommand(host.name, overrides.get(host.name) or host.engine_ref) for host in deployment.hosts
+    }
 
 
-def _each(ask: Callable[[DockerCommand], T], engines: Iterable[DockerCommand]) -> list[T]:
-    """Call ``ask`` for all engines in parallel and return the results in order. Raises the first error."""
+def _in_parallel(function: Callable[[DockerCommand], T], engines: Iterable[DockerCommand]) -> list[T]:
+    """Call ``function`` for all engines in parallel and return the results in order. Raises the first error."""
     with ThreadPoolExecutor(max_workers=16, thread_name_prefix="rmqkit-hosts") as workers:
-        return list(workers.map(ask, engines))
+        return list(workers.map(function, engines))
 
 
 @dataclass(frozen=True, slots=True)
@@ -156,34 +158,37 @@ def attached(
     plan: Plan,
     *,
     engines: Mapping[str, str] | None = None,
-    untouched: str = "",
+    read_only_reason: str = "",
     timeout_s: float = 90.0,
     access: Access = OPEN,
 ) -> AbstractContextManager[Cluster]:
     """Attach to the deployment of a specification.
 
     In staging, its processes can be killed, stopped, paused and started, as far as the engines of their hosts can be
-    reached. ``engines`` overrides engines of the specification. If ``untouched`` gives a reason why the deployment must
-    not be changed, no engine is asked.
+    reached. ``engines`` overrides engines of the specification. With a ``read_only_reason``, no engine is asked, and
+    the deployment cannot be changed.
 
     Raises ClusterError if no NameServer answers, NotFoundError if none of its brokers runs on its hosts, and UsageError
     if ``engines`` names an unknown host.
     """
     deployment = plan.deployment
-    if not untouched and deployment.environment is not Environment.STAGING:
-        untouched = (
+    if not read_only_reason and deployment.environment is not Environment.STAGING:
+        read_only_reason = (
             f"{deployment.name} is a deployment for {deployment.environment}, and therefore read-only; faults need "
             "`environment: staging` in its specification"
         )
-    asked = [] if untouched else engines_of(deployment, engines).values()
-    views = _each(lambda engine: HostView.of(engine, deployment.name), asked)
+    commands = [] if read_only_reason else engines_of(deployment, engines).values()
+    views = _in_parallel(lambda engine: HostView.of(engine, deployment.name), commands)
     hosts = None
     if any(view.error is None for view in views):
         addresses = {host.name: host.address for host in deployment.hosts}
-        present = [each for view in views for each in view.containers]
+        present = [container for view in views for container in view.containers]
         hosts = RemoteBackend(
-            [ProjectContainer(each.id, each.labels, each.environment, addresses[each.host]) for each in present],
-            {each.id: view.engine for view in views for each in view.containers},
+            [
+                ProjectContainer(container.id, container.labels, container.environment, addresses[container.host])
+                for container in present
+            ],
+            {container.id: view.engine for view in views for container in view.containers},
         )
     return Cluster.attach(
         [server.address for server in plan.spec.nameservers],
@@ -191,7 +196,7 @@ def attached(
         project=deployment.name if hosts is not None else "",
         timeout_s=timeout_s,
         access=access,
-        out_of_reach=untouched or "; ".join(view.error.what for view in views if view.error is not None),
+        out_of_reach=read_only_reason or "; ".join(view.error.what for view in views if view.error is not None),
     )
 
 
@@ -228,14 +233,14 @@ class Site:
         return self.plan.deployment.name
 
     @cached_property
-    def wanted(self) -> tuple[Desired, ...]:
+    def desired(self) -> tuple[Desired, ...]:
         """Every process of the deployment, host by host. Cached, because ``docker compose config`` is slow."""
-        found = self.each(lambda engine: desired_of(self.folder / engine.host, engine.host))
-        return tuple(each for processes in found for each in processes)
+        per_host = self.map_engines(lambda engine: desired_of(self.folder / engine.host, engine.host))
+        return tuple(process for processes in per_host for process in processes)
 
-    def each(self, ask: Callable[[DockerCommand], T]) -> list[T]:
-        """Call ``ask`` for all engines in parallel and return the results in the order of hosts."""
-        return _each(ask, self.engines.values())
+    def map_engines(self, function: Callable[[DockerCommand], T]) -> list[T]:
+        """Call ``function`` for all engines in parallel and return the results in the order of hosts."""
+        return _in_parallel(function, self.engines.values())
 
     def up(self, host: str, services: Sequence[str]) -> None:
         """Start ``services`` on a host as its folder defines them, and the NameServers on which they depend.
@@ -254,7 +259,7 @@ class Site:
 
     def _compose(self, host: str, *arguments: str, doing: str) -> None:
         engine, quiet = self.engines[host], ("compose", "--ansi", "never", "--progress", "plain")
-        result = engine.tried(*quiet, *_files(self.folder / host), *arguments, timeout_s=COMPOSES_WITHIN_S)
+        result = engine.tried(*quiet, *_files(self.folder / host), *arguments, timeout_s=COMPOSE_TIMEOUT_S)
         if result.returncode != 0:
             raise compose_error(engine, f"could not {doing}", result.stderr)
 
@@ -270,10 +275,10 @@ def open_site(
 
 def desired_of(folder: Path, host: str) -> tuple[Desired, ...]:
     """Return the processes that the rendered folder of ``host`` defines. Asks no engine. Raises ComposeError."""
-    here = DockerCommand(host)
+    docker = DockerCommand(host)
     arguments = ("compose", *_files(folder), "config")
-    hashes = dict(line.split() for line in _output(here, *arguments, "--hash", "*").splitlines() if line.strip())
-    config: Mapping[str, Any] = json.loads(_output(here, *arguments, "--format", "json"))
+    hashes = dict(line.split() for line in _output(docker, *arguments, "--hash", "*").splitlines() if line.strip())
+    config: Mapping[str, Any] = json.loads(_output(docker, *arguments, "--format", "json"))
     return tuple(
         Desired(
             host=host,
@@ -292,37 +297,37 @@ def desired_of(folder: Path, host: str) -> tuple[Desired, ...]:
 
 
 def _store(service: Mapping[str, Any], volumes: Mapping[str, Any]) -> str:
-    source = str(next(each["source"] for each in service["volumes"] if each["target"] == DATA_DIR))
+    source = str(next(volume["source"] for volume in service["volumes"] if volume["target"] == DATA_DIR))
     # The engine reports normalized paths.
     return str(volumes[source]["name"]) if source in volumes else normpath(source)
 
 
 def _files(folder: Path) -> tuple[str, ...]:
-    """Options that name all files, so that the working directory and the environment do not matter."""
+    """Return options that name all files, so that the working directory and the environment do not matter."""
     return (
         *("--project-directory", str(folder), "--file", str(folder / COMPOSE_NAME)),
         *("--env-file", str(folder / ENV_NAME)),
     )
 
 
-def _output(here: DockerCommand, *arguments: str) -> str:
-    result = here.tried(*arguments, timeout_s=READS_WITHIN_S, environment=docker_environment())
+def _output(docker: DockerCommand, *arguments: str) -> str:
+    result = docker.tried(*arguments, timeout_s=CONFIG_TIMEOUT_S, environment=docker_environment())
     if result.returncode != 0:
-        raise compose_error(here, "Compose does not take its rendered folder", result.stderr)
+        raise compose_error(docker, "Compose rejects the rendered folder", result.stderr)
     return result.stdout
 
 
 @dataclass(frozen=True, slots=True)
 class Survey:
-    """All hosts, in the order of the specification."""
+    """What the engines of all hosts report, in the order of the specification, and the processes that should run."""
 
     views: tuple[HostView, ...]
-    wanted: tuple[Desired, ...] = field(default=())
+    desired: tuple[Desired, ...] = field(default=())
 
     @property
     def present(self) -> tuple[Container, ...]:
         """Every container of the deployment."""
-        return tuple(each for view in self.views for each in view.containers)
+        return tuple(container for view in self.views for container in view.containers)
 
     @property
     def error(self) -> RmqkitError | None:
@@ -330,14 +335,16 @@ class Survey:
         failed = [(view.engine.host, view.error) for view in self.views if view.error is not None]
         if len(failed) < 2:
             return failed[0][1] if failed else None
-        details = [line for _, error in failed for line in (error.what, *(f"  {each}" for each in error.details[-2:]))]
+        details = [
+            line for _, error in failed for line in (error.what, *(f"  {detail}" for detail in error.details[-2:]))
+        ]
         return EngineError(
             f"the Docker engines of {', '.join(host for host, _ in failed)} are not reached",
             details=details,
             hint=failed[0][1].hint,
         )
 
-    def reached(self) -> Survey:
+    def require_all(self) -> Survey:
         """Return this survey if every engine answered, else raise EngineError for those that did not."""
         if (error := self.error) is not None:
             raise error
@@ -346,13 +353,13 @@ class Survey:
 
 def survey(site: Site) -> Survey:
     """Ask all engines in parallel. If one does not answer, its error is part of the result."""
-    return Survey(tuple(site.each(lambda engine: HostView.of(engine, site.project))), site.wanted)
+    return Survey(tuple(site.map_engines(lambda engine: HostView.of(engine, site.project))), site.desired)
 
 
 def members_of(present: Sequence[Container]) -> Members:
     """Return the brokers as their containers were configured, which may differ from the specification."""
-    brokers = sorted((each for each in present if each.group), key=lambda each: each.key)
-    return from_configs((each.config, each.service) for each in brokers)
+    brokers = sorted((container for container in present if container.group), key=lambda container: container.key)
+    return from_configs((container.config, container.service) for container in brokers)
 
 
 def raft_addresses(present: Sequence[Container]) -> dict[tuple[str, str], str]:
@@ -360,11 +367,11 @@ def raft_addresses(present: Sequence[Container]) -> dict[tuple[str, str], str]:
 
     In Controller mode, a broker knows only itself, and this is the address of the controllers.
     """
-    found: dict[tuple[str, str], str] = {}
-    for each in present:
-        if each.group and (own := recognize(each.config)):
-            found |= {(each.group, peer): address for peer, address in own[1].peers.items()}
-    return found
+    addresses: dict[tuple[str, str], str] = {}
+    for container in present:
+        if container.group and (own := recognize(container.config)):
+            addresses |= {(container.group, peer): address for peer, address in own[1].peers.items()}
+    return addresses
 
 
 def left_behind(pool: Requester, spec: ClusterSpec, changes: Sequence[Change]) -> list[str]:
@@ -374,11 +381,11 @@ def left_behind(pool: Requester, spec: ClusterSpec, changes: Sequence[Change]) -
     each with a store of its own.
     """
     before = raft_addresses([change.before for change in changes if change.before])
-    made = {change.key for change in changes if change.act is Act.CREATE}
-    found = []
+    created = {change.key for change in changes if change.action is Action.CREATE}
+    reasons = []
     for group, peer in spec.all_peers():
         address = before.get((group.name, peer.id))
-        if address is None or address == peer.raft_address or (group.name, peer.id) not in made:
+        if address is None or address == peer.raft_address or (group.name, peer.id) not in created:
             continue
         try:
             RaftClient(pool, address, group=group.name, peer_id=peer.id).metadata()
@@ -387,8 +394,10 @@ def left_behind(pool: Requester, spec: ClusterSpec, changes: Sequence[Change]) -
         except RmqkitError:  # it is gone, or another process has that port
             continue
         service = spec.service_of(group, peer)
-        found.append(f"{service} still runs at {address}, on a host that is not in it any more: take it down there")
-    return found
+        reasons.append(
+            f"{service} still runs at {address}, on a host that is no longer in the specification: take it down there"
+        )
+    return reasons
 
 
 def nameservers_of(present: Sequence[Container]) -> list[str]:
@@ -396,8 +405,12 @@ def nameservers_of(present: Sequence[Container]) -> list[str]:
 
     After an interrupted deploy, some brokers know more than others.
     """
-    known = [each.config.get("namesrvAddr", "").split(";") for each in present if each.group]
-    return [address for address in known[0] if address and all(address in each for each in known)] if known else []
+    known = [container.config.get("namesrvAddr", "").split(";") for container in present if container.group]
+    return (
+        [address for address in known[0] if address and all(address in addresses for addresses in known)]
+        if known
+        else []
+    )
 
 
 @dataclass(frozen=True, slots=True)
@@ -411,10 +424,10 @@ class Row:
     error: str = ""
 
     @property
-    def well(self) -> bool:
-        """Whether it runs as the specification defines it."""
+    def healthy(self) -> bool:
+        """Whether the process runs as the specification defines it."""
         up = self.container is not None and self.container.up
-        return up and self.change is not None and self.change.act is Act.KEEP
+        return up and self.change is not None and self.change.action is Action.KEEP
 
     @property
     def state(self) -> str:
@@ -438,10 +451,10 @@ class Overview:
     @property
     def healthy(self) -> bool:
         """Whether every process runs as the specification defines it and all views of the cluster agree."""
-        return self.status.healthy and all(row.well for row in self.rows)
+        return self.status.healthy and all(row.healthy for row in self.rows)
 
     def as_dict(self) -> dict[str, Any]:
-        """Plain values for ``--json``."""
+        """Return plain values for ``--json``."""
         return {
             **self.status.as_dict(),
             "healthy": self.healthy,
@@ -450,11 +463,11 @@ class Overview:
                     "host": row.host,
                     "service": row.service,
                     "state": row.state,
-                    "well": row.well,
+                    "well": row.healthy,
                     "since": row.container.started_at if row.container else None,
                     "image": row.container.image_id if row.container else None,
-                    "deploy_would": row.change.act.value if row.change else None,
-                    "why": list(row.change.why) if row.change else [],
+                    "deploy_would": row.change.action.value if row.change else None,
+                    "why": list(row.change.reasons) if row.change else [],
                 }
                 for row in self.rows
             ],
@@ -463,18 +476,19 @@ class Overview:
 
 def overview(site: Site, *, status: ClusterStatus | None = None) -> Overview:
     """Ask every engine, peer and NameServer. Changes nothing; errors are part of the result."""
-    seen = survey(site)
+    hosts = survey(site)
     if status is None:
         with ChannelPool(access=site.access) as pool:
             spec = site.plan.spec
             members, nameservers = from_spec(spec), [server.address for server in spec.nameservers]
             status = ask_and_compare(lambda: ask(pool, members, nameservers))
-    errors = {view.engine.host: view.error.what for view in seen.views if view.error is not None}
-    containers = {(each.host, each.service): each for each in seen.present}
-    rows = [Row(each.host, each.service, error=errors[each.host]) for each in seen.wanted if each.host in errors]
+    errors = {view.engine.host: view.error.what for view in hosts.views if view.error is not None}
+    containers = {(container.host, container.service): container for container in hosts.present}
+    unreachable = [process for process in hosts.desired if process.host in errors]
+    rows = [Row(process.host, process.service, error=errors[process.host]) for process in unreachable]
     # Images are not compared: the table shows whether all processes run the same one.
-    changes = compare((each for each in seen.wanted if each.host not in errors), seen.present, {})
-    rows += [Row(each.host, each.service, containers.get((each.host, each.service)), each) for each in changes]
+    changes = compare((process for process in hosts.desired if process.host not in errors), hosts.present, {})
+    rows += [Row(c.host, c.service, containers.get((c.host, c.service)), c) for c in changes]
     order = list(site.engines)
     return Overview(tuple(sorted(rows, key=lambda row: order.index(row.host))), status)
 
@@ -491,17 +505,17 @@ def take_down(site: Site, *, volumes: bool, on_step: Callable[[str], None]) -> l
             f"{site.project} is a deployment for production: its volumes are not removed",
             hint="stop it without --volumes; to delete the volumes, run `docker volume rm` on each host",
         )
-    seen = survey(site)
-    errors = [seen.error] if seen.error is not None else []
-    there = {view.engine.host: view.containers for view in seen.views if view.error is None}
-    gone = set()
+    hosts = survey(site)
+    errors = [hosts.error] if hosts.error is not None else []
+    containers = {view.engine.host: view.containers for view in hosts.views if view.error is None}
+    removed = set()
 
-    def off(engine: DockerCommand) -> None:
+    def stop_host(engine: DockerCommand) -> None:
         """Take one host down. Hosts run in parallel, because a broker takes 5 s to stop."""
         host = engine.host
-        if host not in there:
+        if host not in containers:
             return
-        if not there[host] and not volumes:
+        if not containers[host] and not volumes:
             on_step(f"{host}: nothing of {site.project} is there")
             return
         try:
@@ -509,15 +523,15 @@ def take_down(site: Site, *, volumes: bool, on_step: Callable[[str], None]) -> l
         except RmqkitError as error:
             errors.append(error)
             return
-        gone.add(host)
-        on_step(f"{host}: {len(there[host])} processes down, {'volumes removed' if volumes else 'stores kept'}")
+        removed.add(host)
+        on_step(f"{host}: {len(containers[host])} processes down, {'volumes removed' if volumes else 'stores kept'}")
 
-    site.each(off)
+    site.map_engines(stop_host)
     for further in errors[1:]:
         errors[0].add_note(str(further))
     if errors:
         raise errors[0]
-    return [host for host in site.engines if host in gone]
+    return [host for host in site.engines if host in removed]
 
 
 @dataclass(frozen=True, slots=True)
@@ -528,7 +542,7 @@ class Shipment:
     """
 
     image: str
-    sent: Image
+    original: Image
     source: DockerCommand
     targets: tuple[DockerCommand, ...]
     ids: Mapping[str, str] = field(default_factory=dict)
@@ -541,28 +555,28 @@ def plan_shipment(image: str, engines: Sequence[DockerCommand]) -> Shipment:
     """
     source, missing = LOCAL, f"there is none on {LOCAL}"
     try:
-        sent = LOCAL.image(image)
+        original = LOCAL.image(image)
     except RmqkitError as error:
-        sent, missing = None, f"{LOCAL} could not be asked: {error.what}"
-    found = {engine: engine.image(image) for engine in engines}
-    if sent is None:
-        have = {engine: there for engine, there in found.items() if there is not None}
-        if not have:
+        original, missing = None, f"{LOCAL} could not be asked: {error.what}"
+    images = {engine: engine.image(image) for engine in engines}
+    if original is None:
+        copies = {engine: copy for engine, copy in images.items() if copy is not None}
+        if not copies:
             version = image.rpartition(":")[2]
             raise ImageError(
                 f"image {image} is absent: {missing}, and none on {', '.join(engine.host for engine in engines)}",
                 hint=f"build it here (rmqkit build {version}), or let the hosts take it from a registry (--pull)",
             )
-        if len({there.content for there in have.values()}) > 1:
+        if len({copy.content for copy in copies.values()}) > 1:
             raise ImageError(
                 f"hosts have different images called {image}, and {missing}",
-                details=[f"{engine.host}: {there.id}" for engine, there in have.items()],
+                details=[f"{engine.host}: {copy.id}" for engine, copy in copies.items()],
                 hint="all hosts need the same image: build or load it on this machine, from which it is copied",
             )
-        source, sent = next(iter(have.items()))
-    same = {engine: there for engine, there in found.items() if there is not None and there.content == sent.content}
-    ids = {engine.host: same.get(engine, sent).id for engine in engines}
-    return Shipment(image, sent, source, tuple(engine for engine in engines if engine not in same), ids)
+        source, original = next(iter(copies.items()))
+    same = {engine: copy for engine, copy in images.items() if copy is not None and copy.content == original.content}
+    ids = {engine.host: same.get(engine, original).id for engine in engines}
+    return Shipment(image, original, source, tuple(engine for engine in engines if engine not in same), ids)
 
 
 def ship(shipment: Shipment, *, on_step: Callable[[str], None]) -> None:
@@ -572,10 +586,10 @@ def ship(shipment: Shipment, *, on_step: Callable[[str], None]) -> None:
         began = time.monotonic()
         _copy(image, source, target)
         arrived = target.image(image)
-        if arrived is None or arrived.content != shipment.sent.content:
+        if arrived is None or arrived.content != shipment.original.content:
             raise ImageError(
-                f"{target}: image {image} arrived there as another one",
-                details=[f"sent: {shipment.sent}", f"there: {arrived}"],
+                f"{target}: image {image} differs from the one that was sent",
+                details=[f"sent: {shipment.original}", f"there: {arrived}"],
                 hint="does another process use that image name there? Deploy again, or use a registry (--pull)",
             )
         on_step(f"{target.host}: image {image} shipped from {source.host} in {time.monotonic() - began:.1f} s")
@@ -594,7 +608,7 @@ def _copy(image: str, source: DockerCommand, target: DockerCommand) -> None:
         assert saving.stdout is not None
         assert saving.stderr is not None
         try:
-            load = target.tried("load", stdin=saving.stdout, timeout_s=SHIPPED_WITHIN_S)
+            load = target.tried("load", stdin=saving.stdout, timeout_s=SHIP_TIMEOUT_S)
         except BaseException:
             saving.kill()
             raise
@@ -615,24 +629,24 @@ def pull(image: str, engines: Sequence[DockerCommand], *, on_step: Callable[[str
 
     Raises ImageError that names the host that failed, or all ids if the hosts got different images.
     """
-    found: dict[str, Image] = {}
+    images: dict[str, Image] = {}
     for engine in engines:
-        result = engine.tried("pull", "--quiet", image, timeout_s=SHIPPED_WITHIN_S)
-        there = engine.image(image) if result.returncode == 0 else None
-        if there is None:
+        result = engine.tried("pull", "--quiet", image, timeout_s=SHIP_TIMEOUT_S)
+        pulled = engine.image(image) if result.returncode == 0 else None
+        if pulled is None:
             raise ImageError(
                 f"{engine}: could not pull image {image}",
                 details=last_lines(result.stderr),
                 hint="does that host reach the registry, and is it logged in there? Without --pull the image is "
                 "shipped from this machine",
             )
-        found[engine.host] = there
+        images[engine.host] = pulled
         on_step(f"{engine.host}: image {image} pulled")
-    ids = {host: there.id for host, there in found.items()}
-    if len({there.content for there in found.values()}) > 1:
+    ids = {host: pulled.id for host, pulled in images.items()}
+    if len({pulled.content for pulled in images.values()}) > 1:
         raise ImageError(
             f"hosts have different images called {image}",
-            details=[f"{host}: {there}" for host, there in ids.items()],
+            details=[f"{host}: {pulled}" for host, pulled in ids.items()],
             hint="a tag was moved in the registry while hosts pulled it: deploy again, or name the image by its digest",
         )
     return ids

@@ -40,7 +40,7 @@ __all__ = [
 ]
 
 
-def _judged(history: History, thresholds: Thresholds, summary: Mapping[str, Any]) -> Verdict:
+def _judge(history: History, thresholds: Thresholds, summary: Mapping[str, Any]) -> Verdict:
     """Return the verdict of a run from its history. A run of a failed test is never PASSED."""
     verdict = judge(history, thresholds)
     # Invalid summaries are rejected elsewhere, when they are written or read.
@@ -97,8 +97,8 @@ class Checked:
             "title": self.saved.title,
             "verdict": self.verdict.as_dict(),
             "recorded": self.saved.recorded,
-            "outages": [asdict(each) for each in self.outages],
-            "timelines": [each.as_dict() for each in self.timelines],
+            "outages": [asdict(outage) for outage in self.outages],
+            "timelines": [timeline.as_dict() for timeline in self.timelines],
             "remarks": self.remarks,
             "command": list(self.saved.command),
             "written_at": self.saved.written_at or None,
@@ -127,10 +127,10 @@ def check(path: Path, *, max_outage_s: float | None = None) -> Checked:
     try:
         if not path.exists():
             raise UsageError(f"{path} does not exist", hint="name a folder that --report wrote, or a history")
-        alone = path.is_file() or _is_history(path)
+        history_only = path.is_file() or _is_history(path)
     except OSError as error:
         raise UsageError(f"{path} cannot be read: {error.strerror}", hint="check its owner and permissions") from error
-    if alone:
+    if history_only:
         saved = SavedRun(
             history=load_history(path, incomplete_ok=True),
             title=path.name,
@@ -147,7 +147,7 @@ def check(path: Path, *, max_outage_s: float | None = None) -> Checked:
     thresholds = saved.thresholds or ANY_RUN
     if max_outage_s is not None:
         thresholds = replace(thresholds, max_outage_s=max_outage_s)
-    return Checked(path, saved, thresholds, _judged(saved.history, thresholds, saved.summary))
+    return Checked(path, saved, thresholds, _judge(saved.history, thresholds, saved.summary))
 
 
 def _is_history(path: Path) -> bool:
@@ -188,12 +188,14 @@ class Report:
         return self.directory / "index.html"
 
     @property
-    def judged_otherwise(self) -> str:
+    def verdict_remark(self) -> str:
         """A remark if the current verdict differs from the recorded one, else ""."""
         recorded, now = self.saved.recorded, str(self.verdict.status) if self.verdict else None
         if recorded == now:
             return ""
-        return f"it was {recorded or 'not judged'} when the report was written: this version of rmqkit judges otherwise"
+        return (
+            f"it was {recorded or 'not judged'} when the report was written: this version of rmqkit judges differently"
+        )
 
 
 def write_report(directory: Path, **artifacts: Any) -> Path:
@@ -234,10 +236,10 @@ def write_artifacts(
     if verdict is not None and thresholds is None:
         raise UsageError("a verdict without the thresholds that it was judged with", hint="give write_report both")
     if thresholds is not None and verdict is None:
-        verdict = _judged(history, thresholds, summary)
-    found = gathered(history, summary, thresholds=thresholds, verdict=verdict, title=title, command=command)
-    run_folder.save(found, directory, verdict=verdict, beside=beside)
-    return Report(directory, found, verdict)
+        verdict = _judge(history, thresholds, summary)
+    saved = gathered(history, summary, thresholds=thresholds, verdict=verdict, title=title, command=command)
+    run_folder.save(saved, directory, verdict=verdict, beside=beside)
+    return Report(directory, saved, verdict)
 
 
 def load_report(directory: Path) -> Report:
@@ -246,17 +248,17 @@ def load_report(directory: Path) -> Report:
     Raises UsageError if a file is missing, damaged or does not belong to the report, and MachineError if one cannot be
     read.
     """
-    found = run_folder.load(directory)
-    verdict = _judged(found.history, found.thresholds, found.summary) if found.thresholds else None
-    return Report(directory, found, verdict)
+    saved = run_folder.load(directory)
+    verdict = _judge(saved.history, saved.thresholds, saved.summary) if saved.thresholds else None
+    return Report(directory, saved, verdict)
 
 
 def render_report(report: Report) -> None:
     """Draw the figures and the page. Replaces those that exist."""
     ensure_available()
-    from rmqkit.report.page import drawn  # noqa: PLC0415 - matplotlib and jinja2 take a second
+    from rmqkit.report.page import render_files  # noqa: PLC0415 - matplotlib and jinja2 take a second
 
-    write_files(report.directory, drawn(report.saved, report.verdict, report.judged_otherwise))
+    write_files(report.directory, render_files(report.saved, report.verdict, report.verdict_remark))
 
 
 def write_files(directory: Path, files: Mapping[str, bytes]) -> None:

@@ -26,7 +26,7 @@ UNNAMED = "unnamed"
 """The name of drivers and consumer groups that have none in the history."""
 SHORT_S = 60
 """Runs up to this length are divided into half seconds, longer ones into seconds."""
-MOST_POINTS = 900
+MAX_POINTS = 900
 """The maximum number of points in a curve. More would only make files larger than a screen can show."""
 CLOSEUPS = 3
 """How many faults, from the first on, get a figure of their own."""
@@ -42,9 +42,9 @@ def steps_between(begin_s: float, end_s: float) -> Floats:
     return np.append(begin_s + width_s * np.arange(count), max(end_s, begin_s + 1e-9))
 
 
-def thinned(edges_s: Floats) -> Floats:
-    """Join steps, so that there are at most :data:`MOST_POINTS`."""
-    return np.append(edges_s[:-1][:: math.ceil((len(edges_s) - 1) / MOST_POINTS)], edges_s[-1])
+def merge_steps(edges_s: Floats) -> Floats:
+    """Join steps, so that there are at most :data:`MAX_POINTS`."""
+    return np.append(edges_s[:-1][:: math.ceil((len(edges_s) - 1) / MAX_POINTS)], edges_s[-1])
 
 
 def rates(edges_s: Floats, times_s: Floats) -> Floats:
@@ -64,8 +64,8 @@ class Curve:
 
 
 def curve(edges_s: Floats, values: Floats) -> Curve:
-    """Return the values of steps as a curve with at most :data:`MOST_POINTS` points."""
-    thin, widths = thinned(edges_s), np.diff(edges_s)
+    """Return the values of steps as a curve with at most :data:`MAX_POINTS` points."""
+    thin, widths = merge_steps(edges_s), np.diff(edges_s)
     firsts = np.searchsorted(edges_s, thin[:-1])
     mean = np.add.reduceat(values * widths, firsts) / np.diff(thin)
     return Curve(thin, mean, np.minimum.reduceat(values, firsts), np.maximum.reduceat(values, firsts))
@@ -145,8 +145,8 @@ class NumberedEvent:
     since_step_s: float | None
 
 
-def numbered(timelines: Sequence[Timeline], origin_ns: int) -> list[NumberedEvent]:
-    """The events of every fault in the order of time, numbered from 1."""
+def number_events(timelines: Sequence[Timeline], origin_ns: int) -> list[NumberedEvent]:
+    """Return the events of all faults in chronological order, numbered from 1."""
     rows = []
     for fault, timeline in enumerate(timelines):
         before_ns: int | None = None
@@ -172,7 +172,7 @@ class Fault:
 
 @dataclass(frozen=True, slots=True)
 class Part:
-    """A part of a run, with which sends ended and which messages were received in it."""
+    """A part of a run. ``ended`` and ``received`` select the sends and the deliveries that belong to it."""
 
     name: str
     lasted_s: float
@@ -235,7 +235,7 @@ class Analysis:
                 acked_s, received_s = _arrays(db, _DELIVERIES, origin=self.origin_ns, consumers=group)
                 change = np.histogram(acked_s, self.edges_s)[0] - np.histogram(received_s, self.edges_s)[0]
                 self.lag[group or UNNAMED] = curve(self.edges_s, np.cumsum(change).astype(np.float64))
-        self.events = numbered(self.timelines, self.origin_ns)
+        self.events = number_events(self.timelines, self.origin_ns)
         self.faults = [
             Fault(
                 f"{fault.kind} of {fault.target}",
@@ -260,7 +260,7 @@ class Analysis:
 
     def latency_over_time(self) -> tuple[Floats, dict[str, Floats]]:
         """Return the edges of the time steps, and each percentile in milliseconds."""
-        edges_s, ended_s, latency_ms = thinned(self.edges_s), self.ended_s[self.acked], self.latency_ms[self.acked]
+        edges_s, ended_s, latency_ms = merge_steps(self.edges_s), self.ended_s[self.acked], self.latency_ms[self.acked]
         rows = {
             name: quantile_over_time(edges_s, ended_s, latency_ms, share)
             for name, share in (("p50", 0.5), ("p99", 0.99), ("max", 1.0))
@@ -285,7 +285,7 @@ class Analysis:
     def closeups(self) -> Iterator[tuple[int, float, float]]:
         """Return the numbers of the first faults, and the time around each, if the whole run is too long to show it."""
         for number, fault in enumerate(self.faults[:CLOSEUPS], start=1):
-            following = min((each.start_s for each in self.faults[number:]), default=self.lasted_s)
+            following = min((later.start_s for later in self.faults[number:]), default=self.lasted_s)
             steps = (event.at_s for event in self.events if event.fault == number - 1 and event.at_s < following)
             last_s = max(steps, default=fault.start_s)
             begin_s, end_s = max(0.0, fault.start_s - 5), min(self.lasted_s, last_s + 5, fault.start_s + 120)

@@ -60,7 +60,7 @@ DASHES = ("-", (0, (5, 2)), (0, (1.5, 1.5)), (0, (7, 2, 1.5, 2)), (0, (3, 3)), "
 """Line styles, so that lines can be distinguished without colours."""
 WIDTH = 8.0
 """The width of all figures in inches of 72 units."""
-_APART = 4.0
+_MIN_EVENT_SPACING = 4.0
 """The minimum average distance of fault events, in units of the drawing. If they are closer, only faults are shown."""
 _CONTROL = re.compile(r"[\x00-\x1f\x7f-\x9f\u2028\u2029\ud800-\udfff\ufffe\uffff]")
 
@@ -75,10 +75,10 @@ def tone(place: int) -> str:
     return colour(f"s{place % 6 + 1}")
 
 
-def plain(text: str, most: int = 0) -> str:
-    """Replace control characters in text of the run, and cut it to ``most`` characters unless that is 0."""
+def plain(text: str, limit: int = 0) -> str:
+    """Replace control characters in text of the run, and cut it to ``limit`` characters unless that is 0."""
     text = _CONTROL.sub("\N{REPLACEMENT CHARACTER}", text)
-    return f"{text[: most - 1]}…" if most and len(text) > most else text
+    return f"{text[: limit - 1]}…" if limit and len(text) > limit else text
 
 
 @contextmanager
@@ -121,7 +121,7 @@ def fixed_settings() -> Iterator[None]:
         yield
 
 
-def saved(name: str, figure: Figure) -> dict[str, bytes]:
+def save_figure(name: str, figure: Figure) -> dict[str, bytes]:
     """Return a figure as ``NAME.svg`` and ``NAME.png``, without metadata. Call it within :func:`fixed_settings`."""
     svg, png = io.BytesIO(), io.BytesIO()
     mpl.rcParams["svg.hashsalt"] = name  # no two drawings of a page may have the same ids
@@ -184,7 +184,7 @@ def mark_faults(axes: Axes, run: Analysis) -> None:
     ]
     axes.broken_barh(spans, (0, 1), transform=whole, facecolor=colour("fault"), edgecolor="none", zorder=0)
     events = [event for event in run.events if low <= event.at_s <= high]
-    if len(events) * _APART * unit_s > high - low:
+    if len(events) * _MIN_EVENT_SPACING * unit_s > high - low:
         return
     axes.vlines(
         [event.at_s for event in events], 0, 1, transform=whole, color=colour("edge"), linewidth=0.7, zorder=0.5
@@ -252,26 +252,26 @@ def _phases(run: Analysis) -> Iterator[FigureBlock]:
     for number, timeline in enumerate(run.timelines[:CLOSEUPS], start=1):
         # A fault is healed and its replica restored long after the service is back.
         events = [
-            (each.since_fault_s, each)
-            for each in run.events
-            if each.fault == number - 1
-            and each.since_fault_s is not None
-            and each.event.step not in ("healed", "restored")
+            (step.since_fault_s, step)
+            for step in run.events
+            if step.fault == number - 1
+            and step.since_fault_s is not None
+            and step.event.step not in ("healed", "restored")
         ]
         if len(events) < 2:
             continue
-        names = [f"{each.number}  {plain(f'{each.event.step} {each.event.target}', 26)}" for _, each in events]
-        figure, axes = rows("When each phase was seen", names, unit="seconds since the fault")
+        names = [f"{step.number}  {plain(f'{step.event.step} {step.event.target}', 26)}" for _, step in events]
+        figure, axes = rows("When each phase was observed", names, unit="seconds since the fault")
         places, at_s = range(len(events)), [at_s for at_s, _ in events]
-        earliest_s = [at_s - each.event.within_ns / 1e9 for at_s, each in events]
+        earliest_s = [at_s - step.event.within_ns / 1e9 for at_s, step in events]
         axes.hlines(places, earliest_s, at_s, color=tone(0), alpha=0.35, linewidth=10)
         axes.plot(at_s, places, marker="o", markersize=4.5, color=tone(0), linestyle="none", clip_on=False)
         axes.axvline(0.0, color=colour("edge"), linewidth=0.9, zorder=0.5)
         yield FigureBlock(
             f"phases-{number}",
-            f"Fault {number} in its phases" if len(run.timelines) > 1 else "The fault in its phases",
-            f"{plain(timeline.fault)} of {plain(timeline.target)}. A dot is when it was seen; it came within the bar "
-            "before.",
+            f"Phases of fault {number}" if len(run.timelines) > 1 else "Phases of the fault",
+            f"{plain(timeline.fault)} of {plain(timeline.target)}. A dot marks when a phase was observed; it began "
+            "within the bar before the dot.",
             Table([], []),
             figure,
         )
@@ -279,10 +279,10 @@ def _phases(run: Analysis) -> Iterator[FigureBlock]:
 
 def _draw_rates(axes: Axes, curves: Mapping[str, Curve]) -> None:
     """Draw messages per second. A pale band shows the lowest and highest rate in each step."""
-    for place, (name, each) in enumerate(curves.items()):
-        if np.any(each.low != each.high):
-            axes.stairs(each.high, each.edges_s, baseline=each.low, fill=True, color=tone(place), alpha=0.25)
-        _draw_line(axes, each.edges_s, each.mean, place, name)
+    for place, (name, series) in enumerate(curves.items()):
+        if np.any(series.low != series.high):
+            axes.stairs(series.high, series.edges_s, baseline=series.low, fill=True, color=tone(place), alpha=0.25)
+        _draw_line(axes, series.edges_s, series.mean, place, name)
     axes.set_ylim(bottom=0)
     legend(axes)
 
@@ -318,11 +318,15 @@ def _throughput(run: Analysis) -> FigureBlock:
     ]
     if len(run.received_s):
         table += [["received", *map(count, received)], ["a second", *a_second(received)]]
-    note = "Counted by when a send ended."
+    note = "Each send is counted when it ends."
     if len(run.edges_s) > len(next(iter(curves.values())).edges_s):
-        note += " The pale band reaches from the slowest to the fastest second of each step."
+        note += " The pale band spans from the slowest to the fastest second of each step."
     return FigureBlock(
-        "throughput", "Throughput", note + _shaded(run), Table(["", *(part.name for part in parts)], table), figure
+        "throughput",
+        "Throughput",
+        note + _shading_note(run),
+        Table(["", *(part.name for part in parts)], table),
+        figure,
     )
 
 
@@ -337,14 +341,14 @@ def _closeup(run: Analysis, number: int, begin_s: float, end_s: float) -> Figure
         {name: curve(edges_s, rates(edges_s, ended_s)) for name, ended_s in zip(run.drivers, by_driver, strict=True)},
     )
     table = [
-        [plain(each.sender) or UNNAMED, seconds(each.gap_s), count(each.refused), count(each.unknown)]
-        for each in run.outages
-        if run.at_s(each.injected_ns) == fault.start_s
+        [plain(outage.sender) or UNNAMED, seconds(outage.gap_s), count(outage.refused), count(outage.unknown)]
+        for outage in run.outages
+        if run.at_s(outage.injected_ns) == fault.start_s
     ]
     return FigureBlock(
         f"fault-{number}",
         f"Fault {number} from near" if len(run.faults) > 1 else "The fault from near",
-        f"{plain(fault.name)}, by driver.{_shaded(run)}",
+        f"{plain(fault.name)}, by driver.{_shading_note(run)}",
         Table(["driver", "gap seen", "refused in it", "unknown"], table),
         figure,
     )
@@ -359,11 +363,11 @@ def _latency(run: Analysis) -> FigureBlock:
         _draw_line(axes, edges_s, values / 1000, place if name != "max" else 5, name)
     _show_times(axes.yaxis)
     legend(axes)
-    note = "From the request to the answer; logarithmic. Sends that were refused or got no answer are not in it."
+    note = "The time from request to answer, on a logarithmic scale. Only acknowledged sends are included."
     if "p99 since due" in curves:
-        note += " “Since due” counts from when the load wanted to send: a late answer makes those behind it late."
+        note += " “Since due” starts when a send was scheduled, so it includes waiting for earlier sends."
     table = _distributions({part.name: run.latency_ms[part.ended & run.acked] for part in run.parts()})
-    return FigureBlock("latency", "Latency over time", note + _shaded(run), table, figure)
+    return FigureBlock("latency", "Latency over time", note + _shading_note(run), table, figure)
 
 
 def _show_times(axis: Axis) -> None:
@@ -374,8 +378,8 @@ def _show_times(axis: Axis) -> None:
 
 def _distributions(latencies: Mapping[str, Floats]) -> Table:
     """Return a table with a row for each percentile and a column for each name."""
-    found = [distribution(values) for values in latencies.values()]
-    numbers = [[name, *(milliseconds(each[name]) for each in found)] for name in found[0]]
+    columns = [distribution(values) for values in latencies.values()]
+    numbers = [[name, *(milliseconds(column[name]) for column in columns)] for name in columns[0]]
     return Table(["", *latencies], [["sends", *(count(len(values)) for values in latencies.values())], *numbers])
 
 
@@ -386,7 +390,7 @@ def _latency_cdf(run: Analysis) -> FigureBlock:
         for place, driver in enumerate(run.drivers)
         if len(values := run.latency_ms[run.acked & (run.driver == place)])
     }
-    figure, axes = panel("Share of acknowledged sends at most this slow")
+    figure, axes = panel("Share of acknowledged sends within each latency")
     for place, (name, values) in enumerate(latencies.items()):
         # The slowest send has no slower ones, and no logarithm: it is drawn half a rank lower.
         slower = np.geomspace(1, 0.5 / len(values), 240)
@@ -402,7 +406,7 @@ def _latency_cdf(run: Analysis) -> FigureBlock:
     return FigureBlock(
         "latency-cdf",
         "Latency distribution",
-        "Both axes are logarithmic: each line upwards is ten times rarer.",
+        "Both axes are logarithmic: each grid line upwards leaves a tenth as many slower sends.",
         _distributions(latencies),
         figure,
     )
@@ -413,28 +417,28 @@ def outage_table(run: Analysis) -> Table:
     several = len(run.faults) > 1
     table = [
         [
-            plain(each.sender) or UNNAMED,
-            *([plain(f"{each.fault} of {each.target}")] if several else []),
-            seconds(each.lower_s),
-            seconds(each.gap_s) if each.upper_s is not None else f"> {seconds(each.gap_s)}",
-            seconds(each.upper_s) if each.upper_s is not None else _unbounded(each),
-            count(each.refused),
-            count(each.unknown),
+            plain(outage.sender) or UNNAMED,
+            *([plain(f"{outage.fault} of {outage.target}")] if several else []),
+            seconds(outage.lower_s),
+            seconds(outage.gap_s) if outage.upper_s is not None else f"> {seconds(outage.gap_s)}",
+            seconds(outage.upper_s) if outage.upper_s is not None else _unbounded_reason(outage),
+            count(outage.refused),
+            count(outage.unknown),
         ]
-        for each in run.outages
+        for outage in run.outages
     ]
     columns = ["driver", *(["fault"] if several else []), "at least", "gap seen", "at most", "refused", "unknown"]
     return Table(columns, table, words=2 if several else 1)
 
 
 OUTAGE_NOTE = (
-    "At least: between the first and the last send in the gap that was refused, and so certainly not taken; a send "
-    "without an answer proves nothing. At most: from the last request that was taken before to the first answer after. "
-    "Gap seen: between two acknowledgements."
+    "“At least” is the time between the first and the last refused send; a send without an answer proves nothing. "
+    "“At most” is the time from the last successful request before the outage to the first acknowledgement after it. "
+    "“Gap seen” is the time between two acknowledgements."
 )
 
 
-def _unbounded(outage: Outage) -> str:
+def _unbounded_reason(outage: Outage) -> str:
     """Return why an outage has no upper bound."""
     return "not back" if outage.first_ack_ns is None else "no service before"
 
@@ -443,20 +447,20 @@ def _outages(run: Analysis) -> FigureBlock:
     """Draw the bounds of each outage as bars, with a line at the gap between two acknowledgements."""
     starts = [fault.start_s for fault in run.faults]
     names = [
-        (plain(each.sender, 18) or UNNAMED)
-        + (f" · {starts.index(run.at_s(each.injected_ns)) + 1}" if len(starts) > 1 else "")
-        for each in run.outages
+        (plain(outage.sender, 18) or UNNAMED)
+        + (f" · {starts.index(run.at_s(outage.injected_ns)) + 1}" if len(starts) > 1 else "")
+        for outage in run.outages
     ]
     figure, axes = rows("Time without service", names)
     places = range(len(run.outages))
-    gaps = [each.gap_s for each in run.outages]
-    most = [each.gap_s if each.upper_s is None else each.upper_s for each in run.outages]
-    axes.barh(places, [each.lower_s for each in run.outages], height=0.5, color=tone(0), label="at least")
+    gaps = [outage.gap_s for outage in run.outages]
+    most = [outage.gap_s if outage.upper_s is None else outage.upper_s for outage in run.outages]
+    axes.barh(places, [outage.lower_s for outage in run.outages], height=0.5, color=tone(0), label="at least")
     axes.barh(places, most, height=0.5, color=tone(0), alpha=0.35, label="at most")
     axes.vlines(gaps, [at - 0.36 for at in places], [at + 0.36 for at in places], color=colour("ink"), label="gap seen")
-    for place, each in enumerate(run.outages):
-        if each.upper_s is None:
-            axes.text(each.gap_s, place, f" ▸ {_unbounded(each)}", va="center", size=8, color=colour("edge"))
+    for place, outage in enumerate(run.outages):
+        if outage.upper_s is None:
+            axes.text(outage.gap_s, place, f" ▸ {_unbounded_reason(outage)}", va="center", size=8, color=colour("edge"))
     legend(axes)
     return FigureBlock("outages", "Outage as each driver saw it", OUTAGE_NOTE, outage_table(run), figure)
 
@@ -470,19 +474,19 @@ def _errors(run: Analysis) -> FigureBlock:
     table = []
     total: Floats | float = 0.0
     for place, (letter, (outcome, reason, ended_s)) in enumerate(zip("abcdef", kinds, strict=False)):
-        each = curve(run.edges_s, rates(run.edges_s, ended_s))
+        series = curve(run.edges_s, rates(run.edges_s, ended_s))
         axes.stairs(
-            total + each.mean, each.edges_s, baseline=total, fill=True, color=tone(place + 1),
+            total + series.mean, series.edges_s, baseline=total, fill=True, color=tone(place + 1),
             label=f"{letter} {outcome}",
         )  # fmt: skip
-        total = total + each.mean
+        total = total + series.mean
         first_s, last_s = (seconds(float(at_s), 1) for at_s in (ended_s.min(), ended_s.max()))
         table.append([letter, outcome, plain(reason), count(len(ended_s)), first_s, last_s])
     legend(axes)
     return FigureBlock(
         "errors",
         "Sends that were not acknowledged",
-        "Refused: certainly not stored. Unknown: may be stored." + _shaded(run),
+        "Refused: certainly not stored. Unknown: may be stored." + _shading_note(run),
         Table(["", "outcome", "reason", "sends", "first", "last"], table, words=3),
         figure,
     )
@@ -501,15 +505,15 @@ def _lag(run: Analysis) -> FigureBlock:
     return FigureBlock(
         "lag",
         "Consumer lag",
-        "A message counts from its acknowledgement until it was first delivered to the group." + _shaded(run),
+        "A message counts from its acknowledgement until it was first delivered to the group." + _shading_note(run),
         Table(["group", "highest", "at", "at the end"], table),
         figure,
     )
 
 
-def _shaded(run: Analysis) -> str:
+def _shading_note(run: Analysis) -> str:
     return (
-        " Shaded: the fault, until a send was acknowledged again; numbers, where there is room: steps of the timeline."
+        " A fault is shaded until a send is acknowledged again. The numbers refer to the timeline."
         if run.events
         else ""
     )

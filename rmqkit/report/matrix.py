@@ -23,7 +23,7 @@ from rmqkit.errors import MachineError, UsageError
 from rmqkit.history import Event, History
 from rmqkit.report import write_files
 from rmqkit.report.analysis import NONE, Table, count, milliseconds, rate
-from rmqkit.report.figures import colour, fixed_settings, legend, rows, saved, tone
+from rmqkit.report.figures import colour, fixed_settings, legend, rows, save_figure, tone
 from rmqkit.spec.layout import DLEDGER
 
 FORMAT: Final = 1
@@ -69,32 +69,32 @@ class Figures:
 
 def figures_of(history: History, verdict: Verdict) -> Figures:
     """Return the numbers of a run with one fault."""
-    around = outages(history, each_sender=True)
+    fault_outages = outages(history, each_sender=True)
     fault = next(iter(timelines(history)), None)
-    changed = _phases(fault) if fault is not None else {}
-    longest = max(around, key=lambda each: each.gap_s, default=None)
+    events = _phases(fault) if fault is not None else {}
+    longest = max(fault_outages, key=lambda outage: outage.gap_s, default=None)
     numbers = verdict.numbers
     return Figures(
         away_s=round(longest.gap_s, 3) if longest is not None else 0.0,
         again_s=tuple(
-            round(each.lasted_s, 3)
-            for each in verdict.windows
-            if each.kind == "client" and each.open != "start" and not _is_of(longest, each)
+            round(window.lasted_s, 3)
+            for window in verdict.windows
+            if window.kind == "client" and window.open != "start" and not _belongs_to(longest, window)
         ),
-        phases={name: round(fault.since_s(event) or 0.0, 3) for name, event in changed.items()} if fault else {},
+        phases={name: round(fault.since_s(event) or 0.0, 3) for name, event in events.items()} if fault else {},
         # 0 means that the precision was not recorded.
-        known_s=max((event.within_ns for name, event in changed.items() if name != CLIENT), default=0) / 1e9 or None,
+        known_s=max((event.within_ns for name, event in events.items() if name != CLIENT), default=0) / 1e9 or None,
         back_s=_back_s(fault) if fault is not None else None,
         acknowledged=numbers["acknowledged"],
         refused=numbers["refused"],
         unknown=numbers["unknown"],
-        lost=len(lost_ids(history)) if any(each.kind in LOST for each in verdict.violations) else 0,
+        lost=len(lost_ids(history)) if any(finding.kind in LOST for finding in verdict.violations) else 0,
         # Each replica has its own finding, and the same message may be duplicated on all of them.
-        duplicated=max((each.count for each in verdict.violations if each.kind == "duplicated"), default=0),
+        duplicated=max((finding.count for finding in verdict.violations if finding.kind == "duplicated"), default=0),
     )
 
 
-def _is_of(outage: Outage | None, window: Window) -> bool:
+def _belongs_to(outage: Outage | None, window: Window) -> bool:
     """Return whether a window belongs to this outage, for the same or another client."""
     if outage is None or outage.first_ack_ns is None:
         return False
@@ -103,11 +103,11 @@ def _is_of(outage: Outage | None, window: Window) -> bool:
 
 def _phases(fault: Timeline) -> dict[str, Event]:
     """Return the events of the first leader change after the injection. Empty if the leader did not change."""
-    found: dict[str, Event] = {}
+    events: dict[str, Event] = {}
     for event in fault.events:
         if event.step in PHASES and (fault.since_s(event) or 0) > 0:
-            found.setdefault(event.step, event)
-    return {name: found[name] for name in PHASES if name in found} if "elected" in found else {}
+            events.setdefault(event.step, event)
+    return {name: events[name] for name in PHASES if name in events} if "elected" in events else {}
 
 
 def _back_s(fault: Timeline) -> float | None:
@@ -131,9 +131,9 @@ class Cell:
         return f"{self.scenario} on {self.version} ({self.backend}, {self.replication})"
 
     @classmethod
-    def parse(cls, found: Mapping[str, Any]) -> Self:
+    def parse(cls, data: Mapping[str, Any]) -> Self:
         """Read the plain values of ``matrix.json``."""
-        return cls(**{**found, "config": tuple(found.get("config", ()))})
+        return cls(**{**data, "config": tuple(data.get("config", ()))})
 
     @property
     def replication(self) -> str:
@@ -207,18 +207,18 @@ class Matrix:
         This way, an early end or a change of the machine's speed affects all cells equally. Cells that can use the same
         cluster follow one another.
         """
-        done = {(run.cell, run.number) for run in self.runs if run.done}
+        finished = {(run.cell, run.number) for run in self.runs if run.done}
         never = {run.cell for run in self.runs if run.status == IMPOSSIBLE}
         clusters = list(dict.fromkeys(cell.cluster for cell in self.cells))
         cells = sorted(self.cells, key=lambda cell: clusters.index(cell.cluster))
         for number in range(1, self.repeat + 1):
             for cell in cells:
-                if cell not in never and (cell, number) not in done:
+                if cell not in never and (cell, number) not in finished:
                     yield cell, number
 
     def with_run(self, run: Run) -> Self:
         """Return a copy with ``run``, which replaces an earlier attempt."""
-        others = [each for each in self.runs if (each.cell, each.number) != (run.cell, run.number)]
+        others = [other for other in self.runs if (other.cell, other.number) != (run.cell, run.number)]
         return replace(self, runs=(*others, run))
 
     def retry_impossible(self, cells: Sequence[Cell]) -> Self:
@@ -239,15 +239,15 @@ class Matrix:
         return {"format": FORMAT, **asdict(self)}
 
     @classmethod
-    def parse(cls, found: Any, *, where: str) -> Self:
+    def parse(cls, data: Any, *, where: str) -> Self:
         """Read the result of :meth:`as_dict` back. Raises UsageError if it is invalid."""
-        if not isinstance(found, Mapping) or found.get("format") != FORMAT:
-            form = found.get("format") if isinstance(found, Mapping) else None
+        if not isinstance(data, Mapping) or data.get("format") != FORMAT:
+            form = data.get("format") if isinstance(data, Mapping) else None
             raise UsageError(
                 f"{where} is of format {form!r}; this version reads format {FORMAT}", hint="name another folder"
             )
         try:
-            values = {name: value for name, value in found.items() if name != "format"}
+            values = {name: value for name, value in data.items() if name != "format"}
             return cls(
                 **{
                     **values,
@@ -260,17 +260,17 @@ class Matrix:
             raise UsageError(f"{where} is damaged, or not rmqkit's: {error!r}", hint="name another folder") from error
 
 
-def _run(found: Mapping[str, Any]) -> Run:
-    figures = found["figures"]
-    if found["status"] not in STATUSES:
-        raise ValueError(f"status {found['status']!r}")
+def _run(data: Mapping[str, Any]) -> Run:
+    figures = data["figures"]
+    if data["status"] not in STATUSES:
+        raise ValueError(f"status {data['status']!r}")
     if figures is not None:
         figures = Figures(**{**figures, "again_s": tuple(figures["again_s"])})
-    return Run(**{**found, "cell": Cell.parse(found["cell"]), "figures": figures})
+    return Run(**{**data, "cell": Cell.parse(data["cell"]), "figures": figures})
 
 
 NOT_RUN = "not run"
-_BUSY = 4
+_BUSY_LOAD = 4
 """The load per processor above which the machine counts as busy. After another run it is up to 2."""
 
 
@@ -293,21 +293,21 @@ def costs(matrix: Matrix) -> Table:
     for cell in matrix.cells:
         runs = matrix.of(cell)
         figures = [run.figures for run in runs if run.figures is not None]
-        again = [sum(each.again_s) for each in figures]
+        again = [sum(numbers.again_s) for numbers in figures]
         # An INCONCLUSIVE run may not have read every replica.
         read = [run.figures for run in runs if run.figures is not None and run.status in (PASSED, FAILED)]
         rows.append(
             [
-                *_named(matrix, cell).values(),
+                *_cell_names(matrix, cell).values(),
                 _verdicts(runs),
-                seconds_of(each.away_s for each in figures),
+                seconds_of(numbers.away_s for numbers in figures),
                 seconds_of(again if any(again) else ()),
-                count(sum(each.lost for each in read) if read else None),
-                count(sum(each.duplicated for each in read) if read else None),
-                seconds_of(each.back_s for each in figures),
+                count(sum(numbers.lost for numbers in read) if read else None),
+                count(sum(numbers.duplicated for numbers in read) if read else None),
+                seconds_of(numbers.back_s for numbers in figures),
             ]
         )
-    names = list(_named(matrix, matrix.cells[0]))
+    names = list(_cell_names(matrix, matrix.cells[0]))
     columns = ["verdict", "without service", "again later", "lost", "duplicated", "all back after"]
     return Table([*names, *columns], rows, words=len(names) + 1)
 
@@ -329,11 +329,11 @@ def phases(matrix: Matrix) -> Table | None:
     rows = []
     for cell in matrix.cells:
         if changes := matrix.leader_changes(cell):
-            at = [seconds_of(each.phases.get(name) for each in changes) for name in PHASES]
-            precision_s = max(known(each.known_s for each in changes), default=None)
+            at = [seconds_of(numbers.phases.get(name) for numbers in changes) for name in PHASES]
+            precision_s = max(known(numbers.known_s for numbers in changes), default=None)
             precision = milliseconds(None if precision_s is None else 1000 * precision_s)
-            rows.append([*_named(matrix, cell).values(), *at, precision])
-    names = list(_named(matrix, matrix.cells[0]))
+            rows.append([*_cell_names(matrix, cell).values(), *at, precision])
+    names = list(_cell_names(matrix, matrix.cells[0]))
     return Table([*names, *PHASES.values(), "known to"], rows, words=len(names)) if rows else None
 
 
@@ -344,10 +344,10 @@ def speeds(matrix: Matrix) -> Table | None:
     """
     rows = []
     for name, runs in _series(matrix).items():
-        found = known(run.sends_per_s for run in runs)
-        if found or any(run.figures is not None for run in runs):
-            several = f"{rate(min(found))}–{rate(max(found))}" if len(found) > 1 else NONE
-            rows.append([name, rate(median(found) if found else None), several, str(len(found))])
+        rates = known(run.sends_per_s for run in runs)
+        if rates or any(run.figures is not None for run in runs):
+            spread = f"{rate(min(rates))}–{rate(max(rates))}" if len(rates) > 1 else NONE
+            rows.append([name, rate(median(rates) if rates else None), spread, str(len(rates))])
     return Table(["version", "sends a second", "range", "runs"], rows) if rows else None
 
 
@@ -367,58 +367,58 @@ def remarks(matrix: Matrix) -> Iterator[str]:
         for text, numbers in problems.items():
             which = f", run {', '.join(map(str, numbers))} of {matrix.repeat}" if len(runs) > 1 else ""
             yield f"{name}{which}: {text}"
-        left = sum(1 for each, _ in matrix.missing() if each == cell) - sum(run.status == ERROR for run in runs)
+        left = sum(1 for other, _ in matrix.missing() if other == cell) - sum(run.status == ERROR for run in runs)
         if left > 0:
             yield f"{name}: " + (f"{left} of {matrix.repeat} runs have not been done" if runs else "not run yet")
     loads = known(run.load for run in matrix.runs)
     processors = matrix.environment.get("processors", "")
-    if loads and processors.isdigit() and max(loads) > _BUSY * int(processors):
+    if loads and processors.isdigit() and max(loads) > _BUSY_LOAD * int(processors):
         yield (
             f"the machine was busy with other work: load {min(loads):g} to {max(loads):g} on {processors} processors "
-            "when runs began; times are upper bounds, and differences between versions may be its own"
+            "when runs began; times are upper bounds, and differences between versions may be noise"
         )
 
 
-def _named(matrix: Matrix, cell: Cell) -> dict[str, str]:
+def _cell_names(matrix: Matrix, cell: Cell) -> dict[str, str]:
     """Return what identifies a cell, by column: backend and mode only if the cells differ in them.
 
     The version includes the release it was built from if its name does not show it.
     """
     labels = (run.label for run in matrix.runs if run.cell.version == cell.version and run.label)
     names = {"scenario": cell.scenario, "version": next(labels, cell.version)}
-    if len({each.backend for each in matrix.cells}) > 1:
+    if len({other.backend for other in matrix.cells}) > 1:
         names["backend"] = cell.backend
-    if {each.replication for each in matrix.cells} != {DLEDGER}:
+    if {other.replication for other in matrix.cells} != {DLEDGER}:
         names["mode"] = cell.replication
     return names
 
 
 def _name(matrix: Matrix, cell: Cell) -> str:
-    return " ".join(_named(matrix, cell).values())
+    return " ".join(_cell_names(matrix, cell).values())
 
 
 def _series(matrix: Matrix) -> dict[str, list[Run]]:
     """Return the runs of each version, separately for each backend and replication mode, by name."""
-    found: dict[str, list[Run]] = {}
+    series: dict[str, list[Run]] = {}
     for cell in matrix.cells:
-        found.setdefault(_name(matrix, cell).removeprefix(f"{cell.scenario} "), []).extend(matrix.of(cell))
-    return found
+        series.setdefault(_name(matrix, cell).removeprefix(f"{cell.scenario} "), []).extend(matrix.of(cell))
+    return series
 
 
 def figures(matrix: Matrix) -> dict[str, Figure]:
     """Draw each figure for which there is data."""
-    drawn = {}
+    plots = {}
     if any(run.figures is not None for run in matrix.runs):
-        drawn["outage"] = _outages(matrix)
+        plots["outage"] = _outages(matrix)
     if any(map(matrix.leader_changes, matrix.cells)):
-        drawn["phases"] = _phase_times(matrix)
+        plots["phases"] = _phase_times(matrix)
     speeds = {name: known(run.sends_per_s for run in runs) for name, runs in _series(matrix).items()}
     if any(speeds.values()):
         bars = [
-            (name, place, found, f"{median(found):,.0f}") for place, (name, found) in enumerate(speeds.items()) if found
+            (name, place, rates, f"{median(rates):,.0f}") for place, (name, rates) in enumerate(speeds.items()) if rates
         ]
-        drawn["speed"] = _bars("Sends at full speed", bars, unit="messages a second")
-    return drawn
+        plots["speed"] = _bars("Sends at full speed", bars, unit="messages a second")
+    return plots
 
 
 def _outages(matrix: Matrix) -> Figure:
@@ -455,14 +455,16 @@ def _bars(title: str, bars: Sequence[tuple[str, int, Sequence[float], str]], *, 
 
 def _phase_times(matrix: Matrix) -> Figure:
     """Draw the phases of leader changes, from the fault to the client's first acknowledgement."""
-    changes = {_name(matrix, cell): found for cell in matrix.cells if (found := matrix.leader_changes(cell))}
+    changes = {_name(matrix, cell): runs for cell in matrix.cells if (runs := matrix.leader_changes(cell))}
     figure, axes = rows("Since the fault", list(changes))
     for series, (phase, label) in enumerate(PHASES.items()):
-        times_s = [known(each.phases.get(phase) for each in found) for found in changes.values()]
-        seen = [(place, each) for place, each in enumerate(times_s) if each]
-        places = [place for place, _ in seen]
-        axes.hlines(places, [min(each) for _, each in seen], [max(each) for _, each in seen], color=tone(series))
-        medians = [median(each) for _, each in seen]
+        times_s = [known(run.phases.get(phase) for run in runs) for runs in changes.values()]
+        observed = [(place, times) for place, times in enumerate(times_s) if times]
+        places = [place for place, _ in observed]
+        axes.hlines(
+            places, [min(times) for _, times in observed], [max(times) for _, times in observed], color=tone(series)
+        )
+        medians = [median(times) for _, times in observed]
         marker = "osD^v"[series]
         axes.plot(medians, places, linestyle="none", marker=marker, color=tone(series), label=label, clip_on=False)
     axes.set_xlim(left=0)
@@ -470,20 +472,22 @@ def _phase_times(matrix: Matrix) -> Figure:
     return figure
 
 
-ABOUT = {
+DESCRIPTIONS = {
     "outage": (
-        "What the client saw: the longest time in which no send was acknowledged. *Again later* are further such times "
-        "of a second or more, as when a peer that comes back disturbs the service. *All back after*: from the undoing "
-        "of the fault until every peer had caught up. *Lost*: acknowledged, and missing on a replica afterwards."
+        "*Without service* is the longest time in which no send was acknowledged. *Again later* is the sum of other "
+        "such gaps of a second or more, for example when a returning peer disturbs the service. *All back after* is "
+        "the time from the end of the fault until every peer had caught up. *Lost* messages were acknowledged, but "
+        "are missing on a replica."
     ),
     "phases": (
-        "Seconds from the fault: a peer no longer names its leader; Raft has elected another; that one serves as "
-        "master; every NameServer names it; the client's first acknowledgement. *Known to*: each but the "
-        "last may have come so much earlier, at most."
+        "Each column shows the seconds since the fault: a peer loses contact with its leader, Raft elects a new one, "
+        "that one serves as master, every NameServer lists it, and a client gets its first acknowledgement. All but "
+        "the last were polled, and may have happened earlier by up to the time under *known to*."
     ),
     "speed": (
-        "Acknowledged sends a second once all was well again, of {speed_threads} threads that each wait for their "
-        "answer. Brokers and senders share one machine: it compares versions, and says little about other machines."
+        "Acknowledged sends per second after the recovery, from {speed_threads} threads that each wait for their "
+        "answer. Brokers and senders share one machine, so the numbers compare versions, and say little about other "
+        "machines."
     ),
 }
 
@@ -495,29 +499,29 @@ def page(matrix: Matrix, *, plots: Collection[str]) -> str:
 
 def _lines(matrix: Matrix, plots: Collection[str]) -> Iterator[str]:
     options = matrix.options
-    versions = dict.fromkeys(_named(matrix, cell)["version"] for cell in matrix.cells)
+    versions = dict.fromkeys(_cell_names(matrix, cell)["version"] for cell in matrix.cells)
     yield f"# What a fault costs on RocketMQ {markdown_text(', '.join(versions))}"
     yield ""
-    runs = "one run" if matrix.repeat == 1 else f"{matrix.repeat} runs: the median, and the range in brackets"
+    runs = "once" if matrix.repeat == 1 else f"{matrix.repeat} times; tables show the median and the range"
     yield (
-        f"Of each scenario {runs}. Each run has a cluster with one NameServer and one group of brokers, "
+        f"Each scenario ran {runs}. Each run has a cluster with one NameServer and one group of brokers, "
         f"{options['rate']:g} sends a second, and a fault that lasts {options['hold_s']:g} s; afterwards every replica "
         f"is read back and judged. The timing profile was {options['timing']}."
     )
     yield from _part("Without service", "outage", plots, costs(matrix), options)
     if notes := list(remarks(matrix)):
-        yield from ("", *(f"- {markdown_text(each)}" for each in notes))
+        yield from ("", *(f"- {markdown_text(note)}" for note in notes))
     yield from _part("A change of leader, phase by phase", "phases", plots, phases(matrix), options)
     yield from _part("At full speed", "speed", plots, speeds(matrix), options)
-    yield from ("", "## How it was made", "", "```bash", *matrix.commands, "```", "")
+    yield from ("", "## How to repeat it", "", "```bash", *matrix.commands, "```", "")
     machine = ", ".join(f"{name} {value}" for name, value in matrix.environment.items())
     yield f"{markdown_text(matrix.written_at)}; {markdown_text(machine)}."
     yield ""
     yield from (f"- {markdown_text(build)}" for build in dict.fromkeys(run.build for run in matrix.runs if run.build))
     yield ""
     yield (
-        "`matrix.json` has every run by itself. Where the folder `artifacts` is still there, `rmqkit check` judges a "
-        "run again from it, and `rmqkit replay` does it again."
+        "`matrix.json` has the results of every run. If the folder `artifacts` still exists, `rmqkit check` judges a "
+        "run again, and `rmqkit replay` repeats it."
     )
 
 
@@ -527,7 +531,7 @@ def _part(
     """Return a section with a figure and its table, or nothing if there is no table."""
     if table is None:
         return
-    yield from ("", f"## {heading}", "", ABOUT[name].format(**options), "")
+    yield from ("", f"## {heading}", "", DESCRIPTIONS[name].format(**options), "")
     if name in plots:
         yield from (f"![{heading}](plots/{name}.png)", "")
     yield f"| {' | '.join(table.columns)} |"
@@ -552,22 +556,22 @@ def open_matrix(directory: Path, *, cells: tuple[Cell, ...], repeat: int, option
         check_target(directory)
         return Matrix(cells=cells, repeat=repeat, options=options)
     try:
-        found = Matrix.parse(json.loads(path.read_text(encoding="utf-8")), where=str(path))
+        matrix = Matrix.parse(json.loads(path.read_text(encoding="utf-8")), where=str(path))
     except ValueError as error:
         raise UsageError(f"{path} is damaged, or not rmqkit's: {error}", hint="name another folder") from error
     except OSError as error:
         raise MachineError(
             f"{path} cannot be read: {error.strerror}", hint="check its owner and permissions"
         ) from error
-    other = [f"{name} {found.options.get(name)}, not {value}" for name, value in options.items()
-             if found.options.get(name) != value]  # fmt: skip
-    if other and found.runs:
+    other = [f"{name} {matrix.options.get(name)}, not {value}" for name, value in options.items()
+             if matrix.options.get(name) != value]  # fmt: skip
+    if other and matrix.runs:
         raise UsageError(
             f"the runs in {directory} were made with {'; '.join(other)}",
-            hint="give the same options to go on with them, or name a new folder with --report",
+            hint="give the same options to continue them, or name a new folder with --report",
         )
-    cells = tuple(dict.fromkeys((*found.cells, *cells)))
-    return replace(found, cells=cells, repeat=max(repeat, found.repeat), options=options)
+    cells = tuple(dict.fromkeys((*matrix.cells, *cells)))
+    return replace(matrix, cells=cells, repeat=max(repeat, matrix.repeat), options=options)
 
 
 def save(matrix: Matrix, directory: Path) -> None:
@@ -581,7 +585,7 @@ def draw(matrix: Matrix, directory: Path) -> Path:
     with fixed_settings():
         plots = figures(matrix)
         for name, figure in plots.items():
-            files |= saved(f"plots/{name}", figure)
+            files |= save_figure(f"plots/{name}", figure)
     write_files(directory, {**files, "README.md": page(matrix, plots=plots).encode()})
     return directory / "README.md"
 

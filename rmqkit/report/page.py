@@ -22,8 +22,8 @@ from rmqkit.report.figures import (
     fixed_settings,
     outage_table,
     plain,
+    save_figure,
 )
-from rmqkit.report.figures import saved as save_figure
 
 
 def tiles(run: Analysis) -> Iterator[tuple[str, str, str]]:
@@ -34,48 +34,52 @@ def tiles(run: Analysis) -> Iterator[tuple[str, str, str]]:
         at_s, gap_s = run.longest_gap
         yield "without an acknowledgement", seconds(gap_s), f"the longest time, from {seconds(at_s, 1)} on"
     if sent:
-        failed = {name: sum(len(times) for outcome, _, times in run.errors if outcome == name) for name in OTHERS}
+        failed = {
+            name: sum(len(times) for outcome, _, times in run.errors if outcome == name) for name in FAILED_OUTCOMES
+        }
         others = ", ".join(f"{count(number)} {name}" for name, number in failed.items())
-        # Rounded down: only the whole is 100 %.
+        # Rounded down, so that 100 % means every send.
         yield "acknowledged", count(acked), f"{1000 * acked // sent / 10} % of {count(sent)} sends; {others}"
     if acked:
-        found = distribution(latencies)
-        others = f"half within {milliseconds(found['p50'])}, slowest {milliseconds(found['max'])}"
-        yield "p99 latency", milliseconds(found["p99"]), others
+        percentiles = distribution(latencies)
+        others = f"half within {milliseconds(percentiles['p50'])}, slowest {milliseconds(percentiles['max'])}"
+        yield "p99 latency", milliseconds(percentiles["p99"]), others
         lasted_s = float(run.ended_s.max())
         yield "acknowledged a second", rate(acked / lasted_s if lasted_s else None), f"over {seconds(lasted_s, 1)}"
     if len(run.received_s):
-        yield "received", count(len(run.received_s)), "deliveries, redeliveries among them"
+        yield "received", count(len(run.received_s)), "deliveries, including redeliveries"
 
 
-OTHERS = ("refused", "unknown")
+FAILED_OUTCOMES = ("refused", "unknown")
 
 
 def facts(saved: SavedRun, run: Analysis) -> Iterator[tuple[str, Mapping[str, str]]]:
     """Return facts about the run, the cluster, the options and the machine, each with a heading."""
     summary = saved.summary
     names = {"run": "run", "topic": "topic", "seed": "seed", "started_at": "started (UTC)", "ended_by": "ended by"}
-    about = {label: _said(summary[name]) for name, label in names.items() if summary.get(name) not in (None, "")}
+    about = {
+        label: _format_value(summary[name]) for name, label in names.items() if summary.get(name) not in (None, "")
+    }
     if isinstance(summary.get("duration_s"), int | float):
         about["lasted"] = seconds(summary["duration_s"], 1)
     yield "Run", {**about, "recorded": f"{seconds(run.lasted_s, 1)} from the first send to the last event"}
     for heading in ("Cluster", "Options"):
-        found = summary.get(heading.lower())
-        if isinstance(found, Mapping) and found:
-            yield heading, {name.replace("_", " "): _said(value) for name, value in found.items()}
+        section = summary.get(heading.lower())
+        if isinstance(section, Mapping) and section:
+            yield heading, {name.replace("_", " "): _format_value(value) for name, value in section.items()}
     yield "Machine", {**saved.environment, "written (UTC)": saved.written_at}
 
 
-def _said(value: Any) -> str:
+def _format_value(value: Any) -> str:
     """Format a JSON value for readers."""
     if value is None:
         return NONE
     if isinstance(value, bool):
         return "yes" if value else "no"
     if isinstance(value, list):
-        return ", ".join(map(_said, value)) or NONE
+        return ", ".join(map(_format_value, value)) or NONE
     if isinstance(value, dict):
-        return ", ".join(f"{name} {_said(each)}" for name, each in value.items()) or NONE
+        return ", ".join(f"{name} {_format_value(item)}" for name, item in value.items()) or NONE
     return f"{value:g}" if isinstance(value, float) else str(value)
 
 
@@ -83,18 +87,18 @@ def phases_table(run: Analysis) -> Table | None:
     """Return a table with the phases of every fault, numbered like in the figures."""
     if not run.events:
         return None
-    several = len({each.event.kind for each in run.events}) > 1 or len(run.faults) > 1
+    several = len({step.event.kind for step in run.events}) > 1 or len(run.faults) > 1
     rows = [
         [
-            str(each.number),
-            *([each.event.kind] if several else []),
-            each.event.meaning,
-            seconds(each.since_fault_s, 3),
-            NONE if each.since_step_s is None else f"+{each.since_step_s:.3f} s",
-            each.event.precision.removeprefix("±") or NONE,
-            seconds(each.at_s, 1),
+            str(step.number),
+            *([step.event.kind] if several else []),
+            step.event.meaning,
+            seconds(step.since_fault_s, 3),
+            NONE if step.since_step_s is None else f"+{step.since_step_s:.3f} s",
+            step.event.precision.removeprefix("±") or NONE,
+            seconds(step.at_s, 1),
         ]
-        for each in run.events
+        for step in run.events
     ]
     names = ["what was seen", "since the fault", "step", "known to", "in the run"]
     return Table(["", *(["fault"] if several else []), *names], rows, words=3 if several else 2)
@@ -124,7 +128,7 @@ CONSUMERS: Mapping[str, tuple[str, Callable[[Any], str]]] = {
     "again": ("more than once", count),
     "missing": ("acknowledged and never received", count),
     "received_per_s": ("received a second", rate),
-    "drained": ("drained", _said),
+    "drained": ("drained", _format_value),
     "lag": ("lag left", _lag),
     "cpu_us_per_message": ("processor time a message", _microseconds),
 }
@@ -141,54 +145,54 @@ def load_tables(summary: Mapping[str, Any]) -> Iterator[Table]:
             numbers = ("threads", "sent", "acknowledged", "refused", "unknown", "flow_control", "unknown_busy")
             sends = [
                 [
-                    str(each["driver"]),
-                    *(count(each.get(name)) for name in numbers),
-                    rate(each["acked_per_s"]),
-                    seconds(each["outage_s"]),
+                    str(traffic["driver"]),
+                    *(count(traffic.get(name)) for name in numbers),
+                    rate(traffic["acked_per_s"]),
+                    seconds(traffic["outage_s"]),
                 ]
-                for each in everything
+                for traffic in everything
             ]
             times = ("mean_ms", "p50_ms", "p90_ms", "p99_ms", "p999_ms", "max_ms")
             latencies = [
-                [str(each["driver"]), since, *(milliseconds(each[kind][name]) for name in times)]
-                for each in everything
+                [str(traffic["driver"]), since, *(milliseconds(traffic[kind][name]) for name in times)]
+                for traffic in everything
                 for kind, since in (("latency", "when it was due"), ("service", "the request"))
             ]
             facts = [(label, show(produced[name])) for name, (label, show) in SENDERS.items()]
         columns = ["driver", *(name.replace("_", " ") for name in numbers), "a second", "longest gap"]
-        caption = "As the load counted; flow control is among the refused, and busy among the unknown"
+        caption = "As the load counted them. Refused sends include flow control, and unknown ones busy brokers"
         yield Table(columns, sends, caption=caption)
         columns = ["driver", "from", "mean", "p50", "p90", "p99", "p99.9", "max"]
         yield Table(columns, latencies, words=2, caption="Latency of acknowledged sends, to three digits")
-        yield Table(["", ""], facts, caption="Of the senders")
+        yield Table(["", ""], facts, caption="Senders")
     if isinstance(consumed, Mapping):
         with reading_summary("consumed"):
             facts = [(label, show(consumed[name])) for name, (label, show) in CONSUMERS.items()]
-        yield Table(["", ""], facts, caption="Of the consumers")
+        yield Table(["", ""], facts, caption="Consumers")
 
 
 HERE = Path(__file__).parent
 
 
-def drawn(saved: SavedRun, verdict: Verdict | None, remark: str) -> dict[str, bytes]:
+def render_files(saved: SavedRun, verdict: Verdict | None, remark: str) -> dict[str, bytes]:
     """Create the page and its figures. Returns the content of each file by name.
 
     Raises UsageError if the summary is invalid.
     """
     run = Analysis(saved.history, saved.summary)
     files: dict[str, bytes] = {}
-    placed = []
+    drawings = []
     with fixed_settings():
         for block in figures(run):
             files |= save_figure(f"plots/{block.name}", block.figure)
             drawing = files[f"plots/{block.name}.svg"].decode()
-            placed.append((block, inline(drawing, label=block.title)))
-    files["index.html"] = page(saved, verdict, remark, run, placed).encode()
+            drawings.append((block, inline(drawing, label=block.title)))
+    files["index.html"] = page(saved, verdict, remark, run, drawings).encode()
     return files
 
 
 def page(
-    saved: SavedRun, verdict: Verdict | None, remark: str, run: Analysis, placed: list[tuple[FigureBlock, Markup]]
+    saved: SavedRun, verdict: Verdict | None, remark: str, run: Analysis, drawings: list[tuple[FigureBlock, Markup]]
 ) -> str:
     """Return the HTML of the page."""
     summary = saved.summary
@@ -196,7 +200,7 @@ def page(
         loader=FileSystemLoader(HERE),
         autoescape=True,
         undefined=StrictUndefined,
-        finalize=_visible,
+        finalize=_escape_controls,
         trim_blocks=True,
         lstrip_blocks=True,
         keep_trailing_newline=True,
@@ -213,7 +217,7 @@ def page(
         command=shlex.join(map(plain, saved.command)),
         notes=[str(note) for note in summary.get("notes") or ()],
         phases=phases_table(run),
-        figures=placed,
+        figures=drawings,
         # With several drivers, there is a figure of the outages, which has this table.
         outages=outage_table(run) if run.outages and len(run.drivers) == 1 else None,
         outage_note=OUTAGE_NOTE,
@@ -223,12 +227,12 @@ def page(
 
 def style() -> str:
     """Return the CSS of the page, with the colours for light and dark mode."""
-    light, dark = ("".join(f"--{name}:{tones[ground]};" for name, tones in COLOURS.items()) for ground in (0, 1))
+    light, dark = ("".join(f"--{name}:{tones[theme]};" for name, tones in COLOURS.items()) for theme in (0, 1))
     text = (HERE / "page.css").read_text(encoding="utf-8")
     return text.replace("/*light*/", light).replace("/*dark*/", dark)
 
 
-def _visible(value: Any) -> Any:
+def _escape_controls(value: Any) -> Any:
     """Replace control characters in text of the run, because HTML must not contain them."""
     return plain(value) if isinstance(value, str) and not isinstance(value, Markup) else value
 

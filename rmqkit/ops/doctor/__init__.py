@@ -30,7 +30,7 @@ from rmqkit.ops.doctor.model import (
 from rmqkit.ops.doctor.parsers import (
     EnvFile,
     Open,
-    Services,
+    ServiceReader,
     controllers_in,
     is_template,
     read_compose,
@@ -82,17 +82,17 @@ rules.error(
 )
 
 RULES: Final[Mapping[str, Rule]] = {**rules, **peers.rules, **keys.rules, **machine.rules}
-"""Every finding by name."""
+"""Every rule by name."""
 
 
 def diagnose(snapshot: ConfigSnapshot) -> list[Finding]:
     """Run all checks. Errors come first and warnings last; duplicates are removed."""
-    found = []
+    findings = []
     for rule in RULES.values():
-        seen = [(note.where, note.seen) for note in snapshot.notes if note.finding == rule.name]
-        seen += (each for check in rule.checks for each in check(snapshot))
-        found += [Finding(rule, where, what) for where, what in dict.fromkeys(seen)]
-    return sorted(found, key=lambda finding: list(Severity).index(finding.rule.severity))
+        occurrences = [(note.where, note.detail) for note in snapshot.notes if note.finding == rule.name]
+        occurrences += (occurrence for check in rule.checks for occurrence in check(snapshot))
+        findings += [Finding(rule, where, detail) for where, detail in dict.fromkeys(occurrences)]
+    return sorted(findings, key=lambda finding: list(Severity).index(finding.rule.severity))
 
 
 class FileKind(StrEnum):
@@ -136,7 +136,7 @@ def build_snapshot(
     """
     snapshot = ConfigSnapshot(notes=list(_secrets(documents)))
     mounted: dict[str, Document] = {}
-    files = {posixpath.normpath(each.path): each for each in documents if each.kind is FileKind.BROKER}
+    files = {posixpath.normpath(file.path): file for file in documents if file.kind is FileKind.BROKER}
 
     def mount(path: str) -> str | None:
         document = files.get(path) or open_file(path)
@@ -151,17 +151,17 @@ def build_snapshot(
         off |= bool(services.off)
     # A container whose file is missing may run a copy of one that is here. Then ports and stores are its own.
     contained = any(note.finding == "broker-not-read" for note in snapshot.notes)
-    others = [each for each in documents if posixpath.normpath(each.path) not in mounted]
+    others = [file for file in documents if posixpath.normpath(file.path) not in mounted]
     for document in others:
         snapshot.add(_read(document, version, contained=contained))
     for document in (*others, *mounted.values()):
-        if why := _WRONG_ENCODING.get((document.encoding, document.kind)):
-            snapshot.notes.append(Note("unreadable", f"{document.path}:1", why))
+        if reason := _WRONG_ENCODING.get((document.encoding, document.kind)):
+            snapshot.notes.append(Note("unreadable", f"{document.path}:1", reason))
     snapshot.notes += _acl(documents, snapshot.members)
     explained = off or not _WHY_NO_BROKER.isdisjoint(note.finding for note in snapshot.notes)
     if not snapshot.members and not snapshot.controllers and not explained:
-        seen = f"{len(snapshot.servers)} NameServers, no broker"
-        snapshot.notes.append(Note("no-brokers", f"{documents[0].path}:1", seen))
+        detail = f"{len(snapshot.servers)} NameServers, no broker"
+        snapshot.notes.append(Note("no-brokers", f"{documents[0].path}:1", detail))
     return snapshot
 
 
@@ -202,13 +202,13 @@ def _read(document: Document, version: str | None, *, contained: bool) -> Config
 
 def _containers(
     documents: Sequence[Document], version: str | None, notes: list[Note], open_file: Open
-) -> Iterator[Services]:
+) -> Iterator[ServiceReader]:
     """Read the Kubernetes manifests, and the Compose files with the `.env` in their folder.
 
     A `.env` with variables of rmqkit and no Compose file belongs to rmqkit's own Compose file.
     """
     composes = [document for document in documents if document.kind is FileKind.COMPOSE]
-    found: list[tuple[EnvFile, Services]] = []
+    hosts: list[tuple[EnvFile, ServiceReader]] = []
     with_env = set()
     for document in documents:
         host = document.host or "this host"
@@ -216,7 +216,9 @@ def _containers(
             continue
         env = read_env(document.text, document.path)
         notes += env.notes
-        beside = [(each.text, each.path) for each in composes if _folder(each.path) == _folder(document.path)]
+        beside = [
+            (compose.text, compose.path) for compose in composes if _folder(compose.path) == _folder(document.path)
+        ]
         with_env |= {path for _, path in beside}
         if not beside and "RMQ_" in document.text:
             beside = [(stock_compose_file(), "docker-compose.dledger.yml")]
@@ -224,31 +226,31 @@ def _containers(
             services = read_compose(text, source=source, env=env, host=host, version=version, open_file=open_file)
             if services.off and not services.members and not services.servers:
                 notes.append(Note("nothing-runs", f"{document.path}:1", "every process is switched off"))
-            found.append((env, services))
+            hosts.append((env, services))
             yield services
     manifests = {document.path: document.text for document in documents if document.kind is FileKind.MANIFEST}
     if manifests:
         yield read_manifests(manifests, version=version)
     for document in composes:
         if document.path not in with_env:
-            none, host = EnvFile(document.path, {}), document.host or "this host"
+            no_env, host = EnvFile(document.path, {}), document.host or "this host"
             yield read_compose(
-                document.text, source=document.path, env=none, host=host, version=version, open_file=open_file
+                document.text, source=document.path, env=no_env, host=host, version=version, open_file=open_file
             )
-    if len(found) > 1:
-        notes += _switches(found)
+    if len(hosts) > 1:
+        notes += _switches(hosts)
 
 
-def _switches(found: Sequence[tuple[EnvFile, Services]]) -> Iterator[Note]:
+def _switches(hosts: Sequence[tuple[EnvFile, ServiceReader]]) -> Iterator[Note]:
     """Report peers that run on no host, or on more than one."""
-    names = dict.fromkeys(name for _, services in found for name in services.switches)
+    names = dict.fromkeys(name for _, services in hosts for name in services.switches)
     for name in names:
-        running = [env for env, services in found if name in services.switches and name not in services.off]
-        variable = next(services.switches[name] for _, services in found if name in services.switches)
+        running = [env for env, services in hosts if name in services.switches and name not in services.off]
+        variable = next(services.switches[name] for _, services in hosts if name in services.switches)
         if not running:
-            env = found[0][0]
+            env = hosts[0][0]
             place = env.variables[variable].where if variable in env.variables else f"{env.source}:1"
-            yield Note("runs-nowhere", place, f"{variable} is 0 on all {len(found)} hosts")
+            yield Note("runs-nowhere", place, f"{variable} is 0 on all {len(hosts)} hosts")
         for env in running[1:]:
             place = env.variables[variable].where if variable in env.variables else f"{env.source}:1"
             yield Note("runs-twice", place, f"{variable}=1, as in {running[0].source}")
@@ -280,9 +282,9 @@ def _acl(documents: Sequence[Document], members: Sequence[Member]) -> Iterator[N
             groups.setdefault(name, {})[document.path] = document
             if not member.flag("enableDLegerCommitLog"):
                 continue
-            group = [each for each in members if each.get("dLegerGroup") == name]
+            group = [other for other in members if other.get("dLegerGroup") == name]
             # Peers whose files are not among the documents are known only by their Raft addresses.
-            peers = {each.get("brokerIP1") for each in group} | {peer.host for peer in member.peers or ()}
+            peers = {other.get("brokerIP1") for other in group} | {peer.host for peer in member.peers or ()}
             missing = document.acl.unlisted(sorted(peers - {"", member.get("brokerIP1")}))
             if missing:
                 yield Note("acl-peers-unlisted", f"{document.path}:1", f"{', '.join(missing)} not listed")
@@ -307,8 +309,8 @@ def _spec(document: Document) -> ConfigSnapshot:
     parsed = parse_deployment(document.text)
     snapshot = ConfigSnapshot()
     for problem in parsed.problems:
-        seen = f"{problem.path + ': ' if problem.path else ''}{problem.what} ({problem.fix})"
-        snapshot.notes.append(Note("spec-invalid", f"{document.path}:{problem.line}", seen))
+        detail = f"{problem.path + ': ' if problem.path else ''}{problem.what} ({problem.fix})"
+        snapshot.notes.append(Note("spec-invalid", f"{document.path}:{problem.line}", detail))
     plan = parsed.plan
     if plan is None:
         return snapshot
@@ -340,7 +342,7 @@ class _SpecPlaces:
     def of(self, host: int, service: str, key: str) -> str:
         """Return the location of the value of a key of one service."""
         spec = self.plan.spec
-        groups = {spec.service_of(each, peer): n for n, each in enumerate(spec.groups) for peer in each.peers}
+        groups = {spec.service_of(entry, peer): n for n, entry in enumerate(spec.groups) for peer in entry.peers}
         group = groups.get(service, 0)
         paths = {
             "brokerIP1": (f"hosts[{host}].address",),

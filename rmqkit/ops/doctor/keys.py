@@ -61,7 +61,7 @@ rules: Final = Rules()
 _BY_LOWER: Final = {name.lower(): name for name in KEYS}
 _RECHECK: Final = "recheckReputOffsetFromCq"
 """rmqkit sets this key for every version. Releases that do not know it do not need it."""
-_WORDS_OF_THE_IMAGE: Final = {("sendMessageThreadPoolNums", "auto")}
+_IMAGE_PLACEHOLDERS: Final = {("sendMessageThreadPoolNums", "auto")}
 """Values that the image's entrypoint replaces before RocketMQ reads them."""
 _CHOICES: Final = {
     "brokerRole": ("ASYNC_MASTER", "SYNC_MASTER", "SLAVE"),
@@ -80,7 +80,7 @@ def suggest_key(key: str) -> str | None:
     return near[0] if near else None
 
 
-def _strange(member: Member) -> list[str]:
+def _unknown_keys(member: Member) -> list[str]:
     """Return the unknown keys of a broker; a file that is no broker.conf may have very many."""
     known = _OTHER_READERS | KEYS.keys()
     unknown = (key for key in member.settings if key not in known and not key.startswith("tls."))
@@ -95,7 +95,7 @@ def _strange(member: Member) -> list[str]:
 )
 def _misspelt_key(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     for member in snapshot.members:
-        for key in _strange(member):
+        for key in _unknown_keys(member):
             meant = suggest_key(key)
             if meant:
                 # ascii() makes a byte order mark visible, which some editors write.
@@ -110,7 +110,7 @@ def _misspelt_key(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
 )
 def _unknown_key(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     for member in snapshot.members:
-        if unknown := [key for key in _strange(member) if not suggest_key(key)]:
+        if unknown := [key for key in _unknown_keys(member) if not suggest_key(key)]:
             yield member.where(unknown[0]), ", ".join(key or "a line without a key" for key in unknown)
 
 
@@ -157,7 +157,7 @@ def _value_unreadable(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
             if (
                 key in KEYS
                 and not re.fullmatch(KINDS[KEYS[key].kind], setting.value)
-                and (key, setting.value) not in _WORDS_OF_THE_IMAGE
+                and (key, setting.value) not in _IMAGE_PLACEHOLDERS
             ):
                 yield setting.where, f"{key}={setting.value!r} is not a {KEYS[key].kind}"
             elif key in _CHOICES and setting.value.strip() not in _CHOICES[key]:
@@ -259,7 +259,7 @@ def _acknowledged_by_one(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
 
 
 def _waits_for_others(member: Member) -> bool:
-    """Whether a master without DLedger acknowledges a message only when another broker has it."""
+    """Return whether a master without DLedger acknowledges a message only when another broker has it."""
     if member.flag("enableControllerMode"):
         return member.flag("allAckInSyncStateSet")
     before_5 = (member.release or (0,)) < (5,)

@@ -27,7 +27,7 @@ from rmqkit.spec.timing import STOCK, heartbeat_ms
 
 rules: Final = Rules()
 _VOLATILE = ("/dev/shm", "/run", "/var/run")  # noqa: S108 - looked for, not used
-_SWEPT = ("/tmp", "/var/tmp")  # noqa: S108 - looked for, not used
+_TEMPORARY = ("/tmp", "/var/tmp")  # noqa: S108 - looked for, not used
 
 
 def claimed_ports(process: Member) -> dict[int, str]:
@@ -39,8 +39,8 @@ def claimed_ports(process: Member) -> dict[int, str]:
     if listen and (process.raft != CONTROLLER or process.flag("enableControllerInNamesrv")):
         claims.insert(0, (listen, "listenPort"))
     ports: dict[int, str] = {}
-    for port, what in claims:
-        ports[port] = f"{ports[port]} and {what}" if port in ports else what
+    for port, purpose in claims:
+        ports[port] = f"{ports[port]} and {purpose}" if port in ports else purpose
     return ports
 
 
@@ -55,14 +55,14 @@ def _port_clash(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     taken: dict[tuple[str, str, int], str] = {}
     for member in (*snapshot.servers, *snapshot.members, *snapshot.controllers):
         where = member.where(f"{CONTROLLER}Peers" if member.raft == CONTROLLER else "listenPort")
-        for port, what in claimed_ports(member).items():
-            if " and " in what:
-                yield where, f"port {port} is {what}"
+        for port, purpose in claimed_ports(member).items():
+            if " and " in purpose:
+                yield where, f"port {port} is {purpose}"
             elif member.machine is not None:
-                own = f"{member.name} ({what})"
+                own = f"{member.name} ({purpose})"
                 first = taken.setdefault((member.view, member.machine, port), own)
                 if first != own:
-                    yield where, f"port {port} ({what}) is that of {first} too"
+                    yield where, f"port {port} ({purpose}) is that of {first} too"
 
 
 @rules.unchecked(
@@ -78,8 +78,8 @@ def _same_address(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
         if member.machine is None and member.address:
             ports = claimed_ports(member)
             shared = [f"port {port}" for port in ports] + [f"store {member.store.value}" if member.store else ""]
-            others = [first.setdefault((member.address, what), member) for what in shared if what]
-            common = [what for what, other in zip(shared, others, strict=False) if other is not member]
+            others = [first.setdefault((member.address, resource), member) for resource in shared if resource]
+            common = [resource for resource, other in zip(shared, others, strict=False) if other is not member]
             if common:
                 other = next(other for other in others if other is not member)
                 yield member.where("listenPort"), f"{', '.join(common)}: as in {other.source}"
@@ -159,7 +159,7 @@ def _store_volatile(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     fix="use a directory such as /srv/rocketmq/n0",
 )
 def _store_in_tmp(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
-    yield from _below(snapshot, _SWEPT)
+    yield from _below(snapshot, _TEMPORARY)
 
 
 @rules.error(
@@ -173,9 +173,9 @@ def _replication_off(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     for member in snapshot.members:
         keys = {key.lower().replace("dledger", "dleger") for key in member.settings}
         for key, switch in (("dlegerpeers", "enableDLegerCommitLog"), ("controlleraddr", "enableControllerMode")):
-            seen = member.get(switch) or "not set"
-            if key in keys and not member.flag(switch) and seen.lower() != "false":
-                yield member.where(switch), f"{switch}: {seen}"
+            value = member.get(switch) or "not set"
+            if key in keys and not member.flag(switch) and value.lower() != "false":
+                yield member.where(switch), f"{switch}: {value}"
 
 
 def _below(snapshot: ConfigSnapshot, folders: tuple[str, ...]) -> Iterator[Occurrence]:
@@ -191,13 +191,13 @@ _RESTART = re.compile(r"no|false|always|unless-stopped|on-failure(:[0-9]+)?|", r
 _DURATION = re.compile(r"([0-9]{1,9}(?:\.[0-9]{1,9})?)(ms|s|m|h)")
 _SECONDS: Final = {"ms": 0.001, "s": 1.0, "m": 60.0, "h": 3600.0}
 _UNITS: Final = {"": 1, "k": 2**10, "m": 2**20, "g": 2**30, "t": 2**40}
-SMALLEST_HEAP: Final = 16 * 2**20
+MIN_HEAP_BYTES: Final = 16 * 2**20
 """The smallest heap that the image's entrypoint accepts."""
-SLOWEST_STOP_S: Final = 15
-USUAL_FILES: Final = 16384
-SHORTEST_HEARTBEAT_MS: Final = 500
+MIN_STOP_GRACE_S: Final = 15
+MIN_OPEN_FILES: Final = 16384
+MIN_HEARTBEAT_MS: Final = 500
 """For production; docs/timing.md has the measurements."""
-ROOM_FOR_CACHE: Final = 0.25
+PAGE_CACHE_SHARE: Final = 0.25
 _OWN_FILES: Final = r"tls\.config\.file|tls\.server\.(?:certPath|keyPath|trustCertPath)"
 
 
@@ -244,7 +244,7 @@ def _settings(snapshot: ConfigSnapshot, key: str) -> Iterator[tuple[str, Setting
 )
 def _heap_unreadable(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     for name, setting in (*_settings(snapshot, "@heap"), *_settings(snapshot, "@direct")):
-        valid = _JVM_SIZE.fullmatch(setting.value) and (size_bytes(setting.value) or 0) >= SMALLEST_HEAP
+        valid = _JVM_SIZE.fullmatch(setting.value) and (size_bytes(setting.value) or 0) >= MIN_HEAP_BYTES
         if setting.value and not valid:
             yield setting.where, f"{name}: {setting.value}"
 
@@ -289,7 +289,7 @@ def _heap_over_limit(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     fix="reduce the heaps, or put fewer brokers on the host",
 )
 def _heap_over_memory(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
-    for name, memory_mb, where, heap, _ in _sums(snapshot):
+    for name, memory_mb, where, heap, _ in _memory_by_host(snapshot):
         if heap >= memory_mb * 2**20:
             yield where, f"host {name}: {_mb(heap)} of {memory_mb} MB"
     here = [member for member in snapshot.here if "@heap" in member.process]
@@ -307,16 +307,16 @@ def _heap_over_memory(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
 )
 def _no_page_cache(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     for item in snapshot.members:
-        limit, wanted = _value(item.process, "@memory"), requested_bytes(item.process)
-        if limit * (1 - ROOM_FOR_CACHE) < wanted and _value(item.process, "@heap") < limit:
-            yield item.process["@heap"].where, f"{item.name}: {_mb(wanted)} of {_mb(limit)}"
-    for name, memory_mb, where, heap, wanted in _sums(snapshot):
+        limit, requested = _value(item.process, "@memory"), requested_bytes(item.process)
+        if limit * (1 - PAGE_CACHE_SHARE) < requested and _value(item.process, "@heap") < limit:
+            yield item.process["@heap"].where, f"{item.name}: {_mb(requested)} of {_mb(limit)}"
+    for name, memory_mb, where, heap, requested in _memory_by_host(snapshot):
         total = memory_mb * 2**20
-        if total * (1 - ROOM_FOR_CACHE) < wanted and heap < total:
-            yield where, f"host {name}: {_mb(wanted)} of {memory_mb} MB"
+        if total * (1 - PAGE_CACHE_SHARE) < requested and heap < total:
+            yield where, f"host {name}: {_mb(requested)} of {memory_mb} MB"
 
 
-def _sums(snapshot: ConfigSnapshot) -> Iterator[tuple[str, int, str, int, int]]:
+def _memory_by_host(snapshot: ConfigSnapshot) -> Iterator[tuple[str, int, str, int, int]]:
     """Return each host of known size with the heaps, and all the memory, of its processes, for each view."""
     for host in snapshot.hosts:
         for view in dict.fromkeys(item.view for item in snapshot.processes):
@@ -335,10 +335,10 @@ def _sums(snapshot: ConfigSnapshot) -> Iterator[tuple[str, int, str, int, int]]:
 def _few_open_files(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     for name, setting in _settings(snapshot, "@nofile"):
         limit = parse_int(setting.value)
-        if limit is not None and limit < USUAL_FILES:
+        if limit is not None and limit < MIN_OPEN_FILES:
             yield setting.where, f"{name}: {setting.value}"
-    for member, machine in _here(snapshot):
-        if "@nofile" not in member.process and machine.nofile_hard < USUAL_FILES:
+    for member, machine in _local_members(snapshot):
+        if "@nofile" not in member.process and machine.nofile_hard < MIN_OPEN_FILES:
             yield f"{member.source}:1", f"{machine.nofile_hard} is the limit of this shell"
 
 
@@ -352,8 +352,8 @@ def _few_open_files(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
 def _short_stop(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     for member in snapshot.members:
         setting = member.process.get("@grace")
-        given = seconds(setting.value) if setting else None
-        if setting and given is not None and given < SLOWEST_STOP_S:
+        grace_s = seconds(setting.value) if setting else None
+        if setting and grace_s is not None and grace_s < MIN_STOP_GRACE_S:
             yield setting.where, f"{member.name}: {setting.value}"
 
 
@@ -397,7 +397,7 @@ def _timing_differs(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
 def _short_heartbeats(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     for member in snapshot.members if not snapshot.staging else ():
         interval = _heartbeat_ms(member)
-        if interval is not None and interval < SHORTEST_HEARTBEAT_MS and member.spans_hosts:
+        if interval is not None and interval < MIN_HEARTBEAT_MS and member.spans_hosts:
             yield member.process["@timing"].where, f"{_timing_of(member)}: a heartbeat every {interval} ms"
 
 
@@ -494,12 +494,12 @@ rules.warning(
 def _acl_file_missing(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     for member in snapshot.members:
         own = any(path.endswith("plain_acl.yml") for path in member.files)
-        if member.flag("aclEnable") and not own and not _mounted_there(snapshot, member):
+        if member.flag("aclEnable") and not own and not _compose_mounts_acl(snapshot, member):
             yield member.where("aclEnable"), "aclEnable=true"
 
 
-def _mounted_there(snapshot: ConfigSnapshot, member: Member) -> bool:
-    """Whether the Compose file of a broker's host mounts a plain_acl.yml.
+def _compose_mounts_acl(snapshot: ConfigSnapshot, member: Member) -> bool:
+    """Return whether the Compose file of a broker's host mounts a plain_acl.yml.
 
     The rendered broker.conf beside that Compose file is then not the one that runs.
     """
@@ -562,14 +562,14 @@ def _mb(size: int) -> str:
     return f"{size // 2**20} MB"
 
 
-def _here(snapshot: ConfigSnapshot) -> Iterator[tuple[Member, MachineFacts]]:
+def _local_members(snapshot: ConfigSnapshot) -> Iterator[tuple[Member, MachineFacts]]:
     """Return each member on the examined machine, with the facts about it."""
     if snapshot.machine is not None:
         yield from ((member, snapshot.machine) for member in snapshot.here)
 
 
 _IN_MEMORY: Final = ("tmpfs", "ramfs", "devtmpfs", "hugetlbfs")
-SMALLEST_STORE: Final = 4 * 2**30
+MIN_STORE_BYTES: Final = 4 * 2**30
 """Room for two log files of 1 GiB, two index files of 160 MB, the message index, consume queues and offsets."""
 CLEAN_RATIO: Final = 0.85
 SKEW_S: Final = 2.0
@@ -582,7 +582,7 @@ SKEW_S: Final = 2.0
     fix="set brokerIP1 to an address that `ip addr` shows here",
 )
 def _broker_ip_not_here(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
-    for member, machine in _here(snapshot):
+    for member, machine in _local_members(snapshot):
         address = member.get("brokerIP1")
         numeric = address.replace(".", "").isdigit()
         if numeric and address not in machine.addresses and not is_loopback(address):
@@ -596,12 +596,14 @@ def _broker_ip_not_here(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     fix="find it with `ss -tlnp`, and stop it or move the broker",
 )
 def _port_in_use(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
-    for member, machine in _here(snapshot):
-        own = {port: what for port, what in claimed_ports(member).items() if port != member.listen_port + HA_OFFSET}
+    for member, machine in _local_members(snapshot):
+        own = {
+            port: purpose for port, purpose in claimed_ports(member).items() if port != member.listen_port + HA_OFFSET
+        }
         open_ports = [port for port in own if port in machine.listening]
         if open_ports and len(open_ports) < len(own):
-            shown = ", ".join(f"{port} ({own[port]})" for port in open_ports)
-            yield member.where("listenPort"), f"in use: {shown}"
+            ports = ", ".join(f"{port} ({own[port]})" for port in open_ports)
+            yield member.where("listenPort"), f"in use: {ports}"
 
 
 @rules.warning(
@@ -612,7 +614,7 @@ def _port_in_use(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     fix="run sysctl -w net.ipv4.ip_local_reserved_ports=40911-40913 (and add it to /etc/sysctl.d), or use other ports",
 )
 def _ephemeral_port(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
-    for member, machine in _here(snapshot):
+    for member, machine in _local_members(snapshot):
         low, high = machine.ephemeral
         ports = [p for p in claimed_ports(member) if low <= p <= high and p not in machine.reserved]
         if ports:
@@ -640,12 +642,12 @@ def _store_full(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
 )
 def _store_small(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     for where, path, _, _, free in _stores(snapshot):
-        if free < SMALLEST_STORE:
+        if free < MIN_STORE_BYTES:
             yield where, f"{path}: {free // 2**20} MB free"
 
 
 def _stores(snapshot: ConfigSnapshot) -> Iterator[tuple[str, str, str, int, int]]:
-    for member, machine in _here(snapshot):
+    for member, machine in _local_members(snapshot):
         facts = machine.stores.get(member.store.value) if member.store else None
         if facts and member.store:
             yield member.store.where, member.store.value, facts.fstype, facts.total, facts.free
@@ -658,11 +660,11 @@ def _stores(snapshot: ConfigSnapshot) -> Iterator[tuple[str, str, str, int, int]
     fix="raise LimitNOFILE of docker.service, or lower RMQ_NOFILE",
 )
 def _file_limit(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
-    for member, machine in _here(snapshot):
+    for member, machine in _local_members(snapshot):
         setting, limit = member.process.get("@nofile"), machine.engine_nofile
-        wanted = parse_int(setting.value) if setting else None
-        if setting and wanted and limit is not None and limit < wanted:
-            yield setting.where, f"{wanted} wanted, {limit} is the limit of the engine"
+        requested = parse_int(setting.value) if setting else None
+        if setting and requested and limit is not None and limit < requested:
+            yield setting.where, f"{requested} wanted, {limit} is the limit of the engine"
 
 
 @rules.warning(

@@ -1,4 +1,4 @@
-"""The data that the doctor checks, its findings, and the register of checks."""
+"""The data that the doctor checks, its findings, and the rules that produce them."""
 
 from __future__ import annotations
 
@@ -16,9 +16,9 @@ CONF_VIEW = "plain"
 COMPOSE_VIEW = "docker"
 """Brokers as a Compose file and its `.env`, or a Kubernetes manifest, describe them."""
 BROKER = "dLeger"
-"""How the keys of a broker's Raft group begin."""
+"""The prefix of the keys of a broker's Raft group."""
 CONTROLLER = "controllerDLeger"
-"""The same of a controller."""
+"""The prefix of the keys of a controller's Raft group."""
 NAMESERVER = ""
 """A NameServer has no Raft group."""
 TRIMS_SINCE = (5, 3, 0)
@@ -43,7 +43,7 @@ class RaftPeer:
 
     @property
     def address(self) -> str:
-        """``host:port``."""
+        """The address as ``host:port``."""
         return f"{self.host}:{self.port}"
 
 
@@ -68,8 +68,8 @@ class Member:
     ``settings`` are keys of its file; ``process`` are settings of its container. ``source`` is the file from which
     it was read, and ``view`` separates two descriptions of the same broker. ``host`` is the machine to which the file
     belongs, and ``version`` is what the broker runs; both are None if they are unknown. ``container`` is None if the
-    broker uses the network of its host. ``line`` is where its description begins. ``raft`` is how the keys of its Raft
-    group begin, and says what it is. ``files`` are those beside its file, or mounted into its container.
+    broker uses the network of its host. ``line`` is where its description begins. ``raft`` is the prefix of its Raft
+    keys, which also tells its role. ``files`` are those beside its file, or mounted into its container.
     """
 
     name: str
@@ -97,7 +97,9 @@ class Member:
         return (4, 5, 1) if self.version == "store_with_dledger" else release(self.version or "")
 
     def flag(self, key: str) -> bool:
-        """Whether a flag is set, as Boolean.parseBoolean reads it: ``True`` is true, «true » with a blank is not."""
+        """Return whether a flag is set, as Boolean.parseBoolean reads it: ``True`` is true, «true » with a blank is
+        not.
+        """
         setting = self.settings.get(key)
         return setting is not None and setting.value.lower() == "true"
 
@@ -113,7 +115,7 @@ class Member:
 
     @property
     def listen_port(self) -> int:
-        """listenPort; 0 if the file of a NameServer is not here."""
+        """The value of listenPort; 0 if the file of a NameServer is missing."""
         return self.number("listenPort", 10911 if self.raft == BROKER else 9876)
 
     @property
@@ -129,12 +131,12 @@ class Member:
 
     @property
     def own_peer(self) -> RaftPeer | None:
-        """Its own entry in dLegerPeers."""
+        """The member's own entry in dLegerPeers."""
         return next((peer for peer in self.peers or () if peer.id == self.get(f"{self.raft}SelfId")), None)
 
     @property
     def machine(self) -> str | None:
-        """What identifies the machine or container in which it runs; None if the files do not say that.
+        """The identity of the machine or container in which the member runs; None if the files do not say.
 
         Two broker.conf files with one address may still be for two containers, unless their peers use loopback.
         Controllers in different folders that use loopback addresses are alternatives, as in RocketMQ's examples.
@@ -148,7 +150,7 @@ class Member:
 
     @property
     def address(self) -> str:
-        """Its address in dLegerPeers, else brokerIP1."""
+        """The member's address in dLegerPeers, or else brokerIP1."""
         return self.own_peer.host if self.own_peer else self.get("brokerIP1")
 
     @property
@@ -169,7 +171,7 @@ class Note:
 
     finding: str
     where: str
-    seen: str
+    detail: str
 
 
 @dataclass(frozen=True, slots=True)
@@ -192,7 +194,7 @@ class StoreFacts:
 
 @dataclass(frozen=True, slots=True)
 class MachineFacts:
-    """What was found on one machine."""
+    """The addresses, limits, ports and disks of one machine."""
 
     name: str
     addresses: frozenset[str]
@@ -256,32 +258,32 @@ class ConfigSnapshot:
 
         Compose files and manifests in one folder may be alternatives. So containers of two files are not one cluster.
         """
-        found: dict[tuple[str, str], list[Member]] = {}
+        clusters: dict[tuple[str, str], list[Member]] = {}
         for member in self.members:
-            found.setdefault((member.view, member.container.file if member.container else ""), []).append(member)
-        return list(found.values())
+            clusters.setdefault((member.view, member.container.file if member.container else ""), []).append(member)
+        return list(clusters.values())
 
     def groups(self) -> list[list[Member]]:
         """Return the members of each cluster by dLegerGroup, or by brokerName if that is not set."""
-        found: dict[tuple[int, str], list[Member]] = {}
+        groups: dict[tuple[int, str], list[Member]] = {}
         for number, members in enumerate(self.clusters()):
             for member in members:
                 name = member.get("dLegerGroup") or member.get("brokerName")
-                found.setdefault((number, name), []).append(member)
-        return list(found.values())
+                groups.setdefault((number, name), []).append(member)
+        return list(groups.values())
 
     def raft_groups(self) -> list[list[Member]]:
         """Return the groups of brokers, and those of controllers.
 
         Controllers in different folders that use loopback addresses are alternatives, as in RocketMQ's examples.
         """
-        found: dict[tuple[str, str, str], list[Member]] = {}
+        groups: dict[tuple[str, str, str], list[Member]] = {}
         for member in self.controllers:
             example = any(is_loopback(peer.host) for peer in member.peers or ())
             folder = posixpath.dirname(member.source) if example else ""
             place = member.container.file if member.container else folder
-            found.setdefault((member.view, place, member.get("controllerDLegerGroup")), []).append(member)
-        return [*self.groups(), *found.values()]
+            groups.setdefault((member.view, place, member.get("controllerDLegerGroup")), []).append(member)
+        return [*self.groups(), *groups.values()]
 
 
 def entries(text: str) -> tuple[str, ...]:
@@ -291,7 +293,7 @@ def entries(text: str) -> tuple[str, ...]:
 
 def parse_peers(text: str) -> tuple[RaftPeer, ...] | None:
     """Parse dLegerPeers as DLedger's MemberState does; None if that would fail or give wrong addresses."""
-    found = []
+    peers = []
     for entry in entries(text):
         peer_id, dash, address = entry.partition("-")
         host, colon, port = address.rpartition(":")
@@ -299,12 +301,12 @@ def parse_peers(text: str) -> tuple[RaftPeer, ...] | None:
             return None
         if peer_id != peer_id.strip() or address != address.strip() or not 0 < int(port) < 65536 or ":" in host:
             return None
-        found.append(RaftPeer(peer_id, host, int(port)))
-    return tuple(found)
+        peers.append(RaftPeer(peer_id, host, int(port)))
+    return tuple(peers)
 
 
 def is_loopback(host: str) -> bool:
-    """Whether a host is localhost or a loopback address."""
+    """Return whether a host is localhost or a loopback address."""
     try:
         return host == "localhost" or ipaddress.ip_address(host).is_loopback
     except ValueError:
@@ -312,7 +314,7 @@ def is_loopback(host: str) -> bool:
 
 
 def is_bridge(host: str) -> bool:
-    """Whether a host is in the network of Docker's default bridge, 0.0.0.0, or a name that Docker gives to its host."""
+    """Return whether a host is on Docker's default bridge, is 0.0.0.0, or is a name that Docker gives its host."""
     if host in ("host.docker.internal", "gateway.docker.internal") or host.startswith("docker.for."):
         return True
     try:
@@ -355,7 +357,7 @@ def wrong_value(key: str) -> Callable[[Callable[[Member], bool]], Check]:
 
 @dataclass(frozen=True, slots=True)
 class Rule:
-    """The description of a finding. ``why`` names its source: a class of RocketMQ, or an issue."""
+    """A kind of finding with its checks. ``why`` names its source: a class of RocketMQ, or an issue."""
 
     name: str
     severity: Severity
@@ -368,18 +370,18 @@ class Rule:
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """One occurrence of a finding."""
+    """One violation of a rule: its location, and what was found there."""
 
     rule: Rule
     where: str
-    seen: str
+    detail: str
 
 
 class Rules(dict[str, Rule]):
-    """The findings of one module by name, in the order of their definition."""
+    """The rules of one module by name, in the order of their definition."""
 
     def add(self, severity: Severity, name: str, *, what: str, why: str, fix: str) -> Callable[[Check], Check]:
-        """Rules a finding. What is returned decorates its check."""
+        """Register a rule, and return a decorator that adds a check to it."""
         rule = self[name] = Rule(name, severity, what, why, fix)
 
         def put(check: Check) -> Check:

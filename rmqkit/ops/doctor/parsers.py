@@ -31,10 +31,10 @@ from rmqkit.spec.yaml_text import YAML_LOADER, bounded_yaml
 _NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
 _LINE = re.compile(r"\s*(?:export\s+)?([A-Za-z_][A-Za-z0-9_.]*)\s*=\s*(.*)$")
 _OPERATORS: Final = (":-", ":+", ":?", "-", "+", "?")
-LONGEST_VALUE: Final = 128 * 1024
+MAX_VALUE_LENGTH: Final = 128 * 1024
 """Linux starts no process with a longer argument or variable (MAX_ARG_STRLEN)."""
-MOST_VALUES: Final = 32 * LONGEST_VALUE
-DEEPEST_REFERENCE: Final = 20
+MAX_TOTAL_LENGTH: Final = 32 * MAX_VALUE_LENGTH
+MAX_NESTING: Final = 20
 
 
 _PLACEHOLDER: Final = re.compile(
@@ -44,7 +44,9 @@ _PLACEHOLDER: Final = re.compile(
 
 
 def is_template(text: str) -> bool:
-    """Whether something has to be filled in first: ``{{ … }}``, ``${A}``, or a value such as ``@A@`` or ``YOUR_IP``."""
+    """Return whether something has to be filled in first: ``{{ … }}``, ``${A}``, or a value such as ``@A@`` or
+    ``YOUR_IP``.
+    """
     return _PLACEHOLDER.search(text) is not None
 
 
@@ -68,7 +70,7 @@ def read_properties(text: str, source: str, *, first_line: int = 1) -> tuple[dic
         line = "".join((*parts, line))
         match = re.match(r"((?:\\.|[^\\=: \t\f])*)[ \t\f]*[=:]?[ \t\f]*(.*)$", line, re.DOTALL)
         assert match is not None
-        key, value = _unescaped(match[1]), _unescaped(match[2])
+        key, value = _unescape(match[1]), _unescape(match[2])
         where = f"{source}:{number}"
         if key in settings:
             notes.append(Note("key-twice", where, f"{key}, also at {settings[key].where}"))
@@ -81,7 +83,7 @@ def read_properties(text: str, source: str, *, first_line: int = 1) -> tuple[dic
     return settings, notes
 
 
-def _unescaped(text: str) -> str:
+def _unescape(text: str) -> str:
     plain = {"t": "\t", "n": "\n", "r": "\r", "f": "\f"}
     return re.sub(r"\\(?:u([0-9A-Fa-f]{4})|(.))", lambda m: chr(int(m[1], 16)) if m[1] else plain.get(m[2], m[2]), text)
 
@@ -105,7 +107,7 @@ def read_env(text: str, source: str) -> EnvFile:
     variables: dict[str, Setting] = {}
     values: dict[str, str] = {}
     notes: list[Note] = []
-    room = MOST_VALUES
+    budget = MAX_TOTAL_LENGTH
     for number, line in enumerate(text.splitlines(), 1):
         where = f"{source}:{number}"
         if not line.strip() or line.lstrip().startswith("#"):
@@ -127,9 +129,9 @@ def read_env(text: str, source: str) -> EnvFile:
             except SpecError as error:
                 notes.append(Note("unreadable", where, f"{name}: {error.what}"))
                 break
-        room -= len(value)
-        if room < 0:
-            notes.append(Note("unreadable", where, f"the variables have more than {MOST_VALUES} characters"))
+        budget -= len(value)
+        if budget < 0:
+            notes.append(Note("unreadable", where, f"the variables have more than {MAX_TOTAL_LENGTH} characters"))
             break
         if name in variables:
             notes.append(Note("key-twice", where, f"{name}, also at {variables[name].where}"))
@@ -144,8 +146,8 @@ def substitute(text: str, variables: Mapping[str, str], *, depth: int = 0) -> tu
     Also return the names of the variables that it reads, outer ones first. Raises :class:`SpecError` if the result is
     too long, or references are nested too deeply.
     """
-    if depth > DEEPEST_REFERENCE:
-        raise SpecError(f"variables nested more than {DEEPEST_REFERENCE} levels deep", hint="write the value itself")
+    if depth > MAX_NESTING:
+        raise SpecError(f"variables nested more than {MAX_NESTING} levels deep", hint="write the value itself")
     out: list[str] = []
     used: list[str] = []
     at = length = 0
@@ -159,8 +161,8 @@ def substitute(text: str, variables: Mapping[str, str], *, depth: int = 0) -> tu
             out.append("$")
             at += 2
         elif text[at + 1] == "{":
-            end = _closing(text, at + 2)
-            value, names = _expanded(text[at + 2 : end], variables, depth)
+            end = _find_closing_brace(text, at + 2)
+            value, names = _expand(text[at + 2 : end], variables, depth)
             out.append(value)
             used += names
             at = end + 1
@@ -174,12 +176,12 @@ def substitute(text: str, variables: Mapping[str, str], *, depth: int = 0) -> tu
                 out.append(variables.get(match[0], ""))
                 at = match.end()
         length += len(out[-1])
-        if length > LONGEST_VALUE:
-            raise SpecError(f"a value of more than {LONGEST_VALUE} characters", hint="shorten it")
+        if length > MAX_VALUE_LENGTH:
+            raise SpecError(f"a value of more than {MAX_VALUE_LENGTH} characters", hint="shorten it")
     return "".join(out), used
 
 
-def _closing(text: str, at: int) -> int:
+def _find_closing_brace(text: str, at: int) -> int:
     depth = 1
     while at < len(text):
         if text.startswith("${", at):
@@ -193,19 +195,19 @@ def _closing(text: str, at: int) -> int:
     return len(text)
 
 
-def _expanded(inner: str, variables: Mapping[str, str], depth: int) -> tuple[str, list[str]]:
+def _expand(inner: str, variables: Mapping[str, str], depth: int) -> tuple[str, list[str]]:
     match = _NAME.match(inner)
     if match is None:
         return "", []
     name, rest = match[0], inner[match.end() :]
-    operator = next((each for each in _OPERATORS if rest.startswith(each)), "")
+    operator = next((prefix for prefix in _OPERATORS if rest.startswith(prefix)), "")
     word, names = substitute(rest[len(operator) :], variables, depth=depth + 1)
     value = variables.get(name)
-    given = value is not None and (value != "" or not operator.startswith(":"))
+    is_set = value is not None and (value != "" or not operator.startswith(":"))
     if operator.endswith("-"):
-        return (value or "" if given else word), [name, *names]
+        return (value or "" if is_set else word), [name, *names]
     if operator.endswith("+"):
-        return (word if given else ""), [name, *names]
+        return (word if is_set else ""), [name, *names]
     return value or "", [name]
 
 
@@ -219,8 +221,8 @@ BROKER_KEYS: Final = re.compile(
 CONTROLLER_KEYS: Final = re.compile(r"^[ \t]*(controllerDLeger|jRaft)\w+\s*[=:]", re.MULTILINE)
 """A line that only the configuration of a controller has."""
 
-MOST_SERVICES: Final = 1000
-LONGEST_PATH: Final = 4096
+MAX_SERVICES: Final = 1000
+MAX_PATH_LENGTH: Final = 4096
 
 
 class Text(str):
@@ -262,9 +264,9 @@ def controllers_in(process: Member, notes: list[Note], *, alone: bool) -> list[M
     """Return the controller of a process: one that runs ``alone``, or one inside a NameServer if that enables it."""
     switch = "enableControllerInNamesrv"
     if not alone and not process.flag(switch):
-        seen = process.get(switch) or "not set"
-        if "controllerDLegerPeers" in process.settings and seen.lower() != "false":
-            notes.append(Note("replication-off", process.where(switch), f"{switch}: {seen}"))
+        value = process.get(switch) or "not set"
+        if "controllerDLegerPeers" in process.settings and value.lower() != "false":
+            notes.append(Note("replication-off", process.where(switch), f"{switch}: {value}"))
         return []
     if process.get("controllerType").lower() == "jraft":
         notes.append(Note("controller-not-read", process.where("controllerType"), "a JRaft controller"))
@@ -287,35 +289,35 @@ def read_compose(
     where: Where | None = None,
     version: str | None = None,
     open_file: Open = lambda _: None,
-) -> Services:
+) -> ServiceReader:
     """Read the services of a Compose file with the variables of ``env``. ``host`` is the machine of both files."""
-    found = Services(source=source, env=env, host=host, where=where, version=version, open_file=open_file)
+    reader = ServiceReader(source=source, env=env, host=host, where=where, version=version, open_file=open_file)
     try:
         tree = yaml.load(bounded_yaml(text), Loader=_Loader)  # noqa: S506 - derived from the safe loader
     except yaml.YAMLError as error:
-        found.notes.append(_not_yaml(error, source))
-        return found
+        reader.notes.append(_not_yaml(error, source))
+        return reader
     services = tree.get("services") if isinstance(tree, dict) else None
     if not isinstance(services, dict):
-        found.notes.append(Note("unreadable", f"{source}:1", "a Compose file without services"))
-        return found
-    found.volumes, found.configs = _table(tree.get("volumes")), _table(tree.get("configs"))
+        reader.notes.append(Note("unreadable", f"{source}:1", "a Compose file without services"))
+        return reader
+    reader.volumes, reader.configs = _table(tree.get("volumes")), _table(tree.get("configs"))
     known = set(re.findall(r"\$\{?(RMQ_\w+)", text))
-    found.notes += [
+    reader.notes += [
         Note("unknown-variable", setting.where, name)
         for name, setting in env.variables.items()
         if name.startswith("RMQ_") and name not in known
     ]
-    found.read(services)
-    return found
+    reader.read(services)
+    return reader
 
 
-def read_manifests(texts: Mapping[str, str], *, version: str | None = None) -> Services:
+def read_manifests(texts: Mapping[str, str], *, version: str | None = None) -> ServiceReader:
     """Read the containers of Kubernetes manifests, which may mount each other's ConfigMaps.
 
     ``texts`` maps the path of each file to its text, which may have several documents.
     """
-    reader = Services(source="", env=EnvFile("", {}), version=version)
+    reader = ServiceReader(source="", env=EnvFile("", {}), version=version)
     objects: list[tuple[str, Mapping[str, Any]]] = []
     for source, text in texts.items():
         try:
@@ -324,12 +326,16 @@ def read_manifests(texts: Mapping[str, str], *, version: str | None = None) -> S
             template = Note("broker-not-read", f"{source}:1", "a template")
             reader.notes.append(template if "{{" in text else _not_yaml(error, source))
             continue
-        objects += [(source, _table(item)) for each in loaded for item in (_items(_table(each).get("items")) or [each])]
+        objects += [
+            (source, _table(item))
+            for manifest in loaded
+            for item in (_items(_table(manifest).get("items")) or [manifest])
+        ]
     files = [
-        (source, _name(each), str(key), _File(source, content, content.line))
-        for source, each in objects
-        if each.get("kind") == "ConfigMap"
-        for key, content in _table(each.get("data")).items()
+        (source, _name(manifest), str(key), _File(source, content, content.line))
+        for source, manifest in objects
+        if manifest.get("kind") == "ConfigMap"
+        for key, content in _table(manifest.get("data")).items()
         if isinstance(content, Text)
     ]
     for path in texts:
@@ -338,9 +344,11 @@ def read_manifests(texts: Mapping[str, str], *, version: str | None = None) -> S
         for _, config, key, file in sorted(files, key=lambda entry: entry[0] == path):
             configs.setdefault(config, {})[key] = file
         reader.source = path
-        reader.read(_pods([each for source, each in objects if source == path], configs))
-        for each in (each for source, each in objects if source == path and each.get("kind") == "Broker"):
-            where = f"{path}:{getattr(each['kind'], 'line', 1)}"
+        reader.read(_pods([manifest for source, manifest in objects if source == path], configs))
+        for manifest in (
+            manifest for source, manifest in objects if source == path and manifest.get("kind") == "Broker"
+        ):
+            where = f"{path}:{getattr(manifest['kind'], 'line', 1)}"
             reader.notes.append(Note("broker-not-read", where, "a Broker of the RocketMQ operator"))
     for source, config, key, file in files:
         if file not in reader.files and BROKER_KEYS.search(file.text):
@@ -355,12 +363,12 @@ def read_manifests(texts: Mapping[str, str], *, version: str | None = None) -> S
 def _pods(objects: Sequence[Mapping[str, Any]], configs: Mapping[str, Mapping[str, _File]]) -> dict[str, Any]:
     """Translate every container of the pods in ``objects`` to a service of a Compose file."""
     services: dict[str, Any] = {}
-    for each in objects:
-        spec = _table(each.get("spec"))
+    for manifest in objects:
+        spec = _table(manifest.get("spec"))
         spec = _table(_table(spec.get("template")).get("spec")) or spec
         volumes = {volume.get("name"): volume for volume in map(_table, _items(spec.get("volumes")))}
         for container in map(_table, _items(spec.get("containers"))):
-            name = Text.at(f"{_name(each)}/{container.get('name')}", getattr(container.get("name"), "line", 1))
+            name = Text.at(f"{_name(manifest)}/{container.get('name')}", getattr(container.get("name"), "line", 1))
             services[name] = _as_service(container) | {"@mounts": list(_config_maps(container, volumes, configs))}
             if spec.get("hostNetwork") == "true":
                 services[name]["network_mode"] = "host"
@@ -379,15 +387,15 @@ def _name(manifest: Mapping[str, Any]) -> str:
 
 def _as_service(container: Mapping[str, Any]) -> dict[str, Any]:
     """Translate a container of a pod to a service of a Compose file."""
-    variables = [each for each in map(_table, _items(container.get("env"))) if "name" in each]
+    variables = [variable for variable in map(_table, _items(container.get("env"))) if "name" in variable]
     elsewhere = "envFrom" in container or any(
-        each["name"] == "NAMESRV_ADDR" and "value" not in each for each in variables
+        variable["name"] == "NAMESRV_ADDR" and "value" not in variable for variable in variables
     )
     return {
         "image": container.get("image"),
         "entrypoint": container.get("command"),
         "command": container.get("args"),
-        "environment": {each["name"]: each.get("value") for each in variables},
+        "environment": {variable["name"]: variable.get("value") for variable in variables},
         "env_file": "?" if elsewhere else None,
         "restart": "always",
     }
@@ -472,7 +480,7 @@ class _Command:
             if posixpath.basename(shell) in _SHELLS and re.fullmatch("-[a-z]*c", option):
                 words = _split(script.replace("\n", " ; "))
                 break
-        found: list[tuple[str, dict[str, str]]] = []
+        programs: list[tuple[str, dict[str, str]]] = []
         words = [_ENTRYPOINT.get(word, word) for word in words[:1]] + list(words[1:])
         for _, group in groupby(words, lambda word: bool(_SEPARATOR.fullmatch(word))):
             command = list(dropwhile(lambda word: posixpath.basename(word) not in _PROGRAMS, group))
@@ -485,10 +493,12 @@ class _Command:
             local = any((word, value.lower()) == ("-pm", "local") for word, value in pairs)
             if local or "--enable-proxy" in command:
                 options.setdefault("conf", "conf/broker.conf")  # ProxyConfig.brokerConfigPath
-            found.append(("broker" if local or "-bc" in command else role, options))
-        role, options = next((each for each in found if each[0] == "broker"), found[0] if found else ("", {}))
+            programs.append(("broker" if local or "-bc" in command else role, options))
+        role, options = next(
+            (program for program in programs if program[0] == "broker"), programs[0] if programs else ("", {})
+        )
         changes = sum(word.lstrip(">") == options.get("conf") for word in words) > 1
-        return cls(role, options, dict(found), changes)
+        return cls(role, options, dict(programs), changes)
 
 
 def _words(command: Any) -> list[str]:
@@ -510,7 +520,7 @@ def _split(text: str) -> list[str]:
 
 
 @dataclass(slots=True, kw_only=True)
-class Services(ConfigSnapshot):
+class ServiceReader(ConfigSnapshot):
     """Reads the services of one file. ``volumes`` and ``configs`` are those that it declares."""
 
     source: str
@@ -531,7 +541,7 @@ class Services(ConfigSnapshot):
     ids: dict[tuple[str, str, str, str], str] = field(default_factory=dict)
     names: set[str] = field(default_factory=set)
     """The host names of all containers."""
-    room: int = MOST_VALUES
+    budget: int = MAX_TOTAL_LENGTH
     line: int = 1
 
     def __post_init__(self) -> None:
@@ -539,14 +549,14 @@ class Services(ConfigSnapshot):
 
     def read(self, services: Mapping[Any, Any]) -> None:
         """Add the processes of these services."""
-        if len(services) > MOST_SERVICES:
-            self.notes.append(Note("unreadable", f"{self.source}:1", f"more than {MOST_SERVICES} services"))
+        if len(services) > MAX_SERVICES:
+            self.notes.append(Note("unreadable", f"{self.source}:1", f"more than {MAX_SERVICES} services"))
             services = {}
         for name, service in services.items():
             self.line = getattr(name, "line", 1)
             try:
                 if isinstance(service, dict):
-                    self.service(str(name), service)
+                    self.add_service(str(name), service)
             except SpecError as error:
                 self.notes.append(Note("unreadable", f"{self.source}:{self.line}", f"{name}: {error.what}"))
                 break
@@ -554,8 +564,8 @@ class Services(ConfigSnapshot):
             hosts = {address.rpartition(":")[0] for address in member.nameservers}
             known = {"localhost", *self.names, *(member.container.hosts if member.container else hosts)}
             if self.names and hosts and hosts.isdisjoint(known) and not re.search("[.:]", "".join(hosts)):
-                seen = f"no container here has the name {' or '.join(sorted(hosts))}"
-                self.notes.append(Note("namesrv-not-run", member.where("namesrvAddr"), seen))
+                detail = f"no container here has the name {' or '.join(sorted(hosts))}"
+                self.notes.append(Note("namesrv-not-run", member.where("namesrvAddr"), detail))
 
     def value(self, service: str, key: str, raw: Any) -> Setting:
         """Return one value with its variables substituted, and its location.
@@ -563,21 +573,21 @@ class Services(ConfigSnapshot):
         That is the `.env` line that decides the value, or else the line in this file.
         """
         text, used = substitute("" if raw is None else str(raw), self.variables)
-        self.room -= len(text)
-        if self.room < 0:
-            raise SpecError(f"values of more than {MOST_VALUES} characters", hint="shorten them")
+        self.budget -= len(text)
+        if self.budget < 0:
+            raise SpecError(f"values of more than {MAX_TOTAL_LENGTH} characters", hint="shorten them")
         if self.where is not None:
             return Setting(text, self.where(service, key))
         from_env = next((self.env.variables[name].where for name in used if name in self.env.variables), None)
         return Setting(text, from_env or f"{self.source}:{getattr(raw, 'line', self.line)}")
 
-    def service(self, name: str, service: Mapping[str, Any]) -> None:
-        """Add one service as broker, NameServer or switched off. Services of other images are ignored."""
+    def add_service(self, name: str, service: Mapping[str, Any]) -> None:
+        """Add one service as broker, NameServer or switched off. ServiceReader of other images are ignored."""
         if reachable := self.container(name, service):
             self.names |= reachable.names
         words = [*_words(service.get("entrypoint")), *_words(service.get("command"))]
         if words not in (["broker"], ["namesrv"]) or _OFFICIAL.match(str(service.get("image"))):
-            self.official(name, service, words)
+            self.add_official(name, service, words)
             return
         role = words[0]
         raw = _table(service.get("deploy")).get("replicas", service.get("scale", "1"))
@@ -626,37 +636,37 @@ class Services(ConfigSnapshot):
             "@grace": service.get("stop_grace_period"),
             "@restart": service.get("restart", "no"),
         }
-        found = {key: self.value(name, key, raw) for key, raw in raws.items() if raw is not None}
+        settings = {key: self.value(name, key, raw) for key, raw in raws.items() if raw is not None}
         for mount in mounts:
             if mount.target == DATA_DIR:
                 origin = mount.source.value
-                found["@store"] = mount.source
+                settings["@store"] = mount.source
                 if origin and origin[0] not in "/.~" and origin not in self.volumes:
-                    seen = f"{name}: {origin} is neither a directory nor a volume of this file"
-                    self.notes.append(Note("compose-refuses", mount.source.where, seen))
-        return found
+                    detail = f"{name}: {origin} is neither a directory nor a volume of this file"
+                    self.notes.append(Note("compose-refuses", mount.source.where, detail))
+        return settings
 
     def mounts(self, name: str, service: Mapping[str, Any]) -> list[_Mount]:
         """Return the volumes and configs of a service."""
-        found = list(service.get("@mounts", ()))
+        mounts = list(service.get("@mounts", ()))
         for volume in _items(service.get("volumes")):
             if isinstance(volume, dict):
                 source = self.value(name, "@store", volume.get("source"))
-                found.append(_Mount(str(volume.get("target", "")), source))
+                mounts.append(_Mount(str(volume.get("target", "")), source))
             else:
                 setting = self.value(name, "@store", volume)
                 match = re.match(r"((?:[A-Za-z]:[\\/])?[^:]*):?([^:]*)", setting.value)
                 assert match is not None
-                found.append(_Mount(match[2], Setting(match[1], setting.where)))
+                mounts.append(_Mount(match[2], Setting(match[1], setting.where)))
         for config in _items(service.get("configs")):
-            named = str(config.get("source") if isinstance(config, dict) else config)
-            origin = _table(self.configs.get(named))
-            target, text = str(_table(config).get("target", f"/{named}")), origin.get("content")
+            config_name = str(config.get("source") if isinstance(config, dict) else config)
+            origin = _table(self.configs.get(config_name))
+            target, text = str(_table(config).get("target", f"/{config_name}")), origin.get("content")
             file = self.value(name, "@config", origin.get("file"))
-            found.append(_Mount(target, file, _File(self.source, text, text.line) if isinstance(text, Text) else None))
-        return found
+            mounts.append(_Mount(target, file, _File(self.source, text, text.line) if isinstance(text, Text) else None))
+        return mounts
 
-    def official(self, name: str, service: Mapping[str, Any], words: Sequence[str]) -> None:
+    def add_official(self, name: str, service: Mapping[str, Any], words: Sequence[str]) -> None:
         """Add the broker or NameServer of a container that runs RocketMQ's own scripts, as in the official images."""
         place = f"{self.source}:{self.line}"
         image = self.value(name, "@image", service.get("image")).value
@@ -669,33 +679,35 @@ class Services(ConfigSnapshot):
         role, conf = command.role, self.file(command.options.get("conf", ""), mounts)
         if not role and _hides_its_program(image, words):
             # The file that it mounts may show what it runs.
-            found = (self.file(mount.target, [mount]) for mount in mounts)
-            conf = next((file for file in found if file and BROKER_KEYS.search(file.text)), None)
-            named = _NAMESERVER.search(" ".join(words) or f"{name} {image}")
-            role = "broker" if conf else "namesrv" if named else "unknown"
-        here = Member(name, self.source, COMPOSE_VIEW, {}, host=self.host, line=self.line)
-        here = replace(here, container=self.container(name, service), files=tuple(mount.target for mount in mounts))
+            files = (self.file(mount.target, [mount]) for mount in mounts)
+            conf = next((file for file in files if file and BROKER_KEYS.search(file.text)), None)
+            is_nameserver = _NAMESERVER.search(" ".join(words) or f"{name} {image}")
+            role = "broker" if conf else "namesrv" if is_nameserver else "unknown"
+        base = Member(name, self.source, COMPOSE_VIEW, {}, host=self.host, line=self.line)
+        base = replace(base, container=self.container(name, service), files=tuple(mount.target for mount in mounts))
         for program in ("namesrv", "controller"):
             if program in (role, *command.programs):
                 path = command.programs.get(program, {"conf": ""}).get("conf")
-                self.server(here, program, path, self.file(path, mounts) if path else None)
+                self.add_server(base, program, path, self.file(path, mounts) if path else None)
         if role not in ("broker", "unknown"):
             return
         if "print" in command.options:
             self.notes.append(Note("prints-and-exits", place, f"{name}: {' '.join(words)}"))
-        elif why := _unread(role, image, command, conf, mounts):
-            self.notes.append(Note("broker-not-read", f"{conf.source}:{conf.line}" if conf else place, f"{name} {why}"))
+        elif reason := _unreadable_reason(role, image, command, conf, mounts):
+            self.notes.append(
+                Note("broker-not-read", f"{conf.source}:{conf.line}" if conf else place, f"{name} {reason}")
+            )
         else:
-            self.broker(here, service, command, conf, mounts)
+            self.add_broker(base, service, command, conf, mounts)
 
-    def server(self, here: Member, program: str, path: str | None, conf: _File | None) -> None:
+    def add_server(self, base: Member, program: str, path: str | None, conf: _File | None) -> None:
         """Add a NameServer or a controller. ``path`` is its configuration file; None if it uses the defaults."""
         place = f"{self.source}:{self.line}"
         if program == "controller" and path and conf is None:
-            self.notes.append(Note("controller-not-read", place, f"{here.name} reads {path}, which is not here"))
+            self.notes.append(Note("controller-not-read", place, f"{base.name} reads {path}, which is not here"))
             return
         unknown = path is not None and conf is None
-        process = replace(here, settings={"listenPort": Setting("0", place)} if unknown else {}, raft=NAMESERVER)
+        process = replace(base, settings={"listenPort": Setting("0", place)} if unknown else {}, raft=NAMESERVER)
         if conf:
             settings, _ = read_properties(conf.text, conf.source, first_line=conf.line)
             process = replace(process, source=conf.source, line=conf.line, settings=settings)
@@ -703,8 +715,8 @@ class Services(ConfigSnapshot):
             self.servers.append(process)
         self.controllers += controllers_in(process, self.notes, alone=program == "controller")
 
-    def broker(
-        self, here: Member, service: Mapping[str, Any], command: _Command, conf: _File | None, mounts: Sequence[_Mount]
+    def add_broker(
+        self, base: Member, service: Mapping[str, Any], command: _Command, conf: _File | None, mounts: Sequence[_Mount]
     ) -> None:
         """Add a broker with the settings of ``conf``, its command and its environment."""
         place = f"{self.source}:{self.line}"
@@ -717,9 +729,9 @@ class Services(ConfigSnapshot):
             settings["brokerName"] = Setting("broker-a", place)  # the image's own broker.conf
         if unused and not conf:
             self.file(unused.target, [unused])  # so that it is not taken for another broker's
-            self.notes.append(Note("mounted-file-unused", place, f"{here.name} mounts {unused.target}"))
+            self.notes.append(Note("mounted-file-unused", place, f"{base.name} mounts {unused.target}"))
         process = {"@env-file": Setting("", place)} if service.get("env_file") else {}
-        address = self.nameservers(here.name, service, command)
+        address = self.nameservers(base.name, service, command)
         if address and ("namesrv" in command.options or "namesrvAddr" not in settings):
             settings["namesrvAddr"] = address
         store = settings.get("storePathRootDir", Setting("/store", place)).value
@@ -727,11 +739,11 @@ class Services(ConfigSnapshot):
             if mount.source.value and (f"{store}/".startswith(f"{mount.target}/") or mount.target.endswith(store)):
                 rest = store.removeprefix(mount.target) if store.startswith(mount.target) else ""
                 process["@store"] = Setting(mount.source.value + rest, mount.source.where)
-        tag = re.search(r"\d+\.\d+\.\d+", self.value(here.name, "@image", service.get("image")).value)
-        member = replace(here, settings=settings, process=process, version=self.version or (tag[0] if tag else None))
+        tag = re.search(r"\d+\.\d+\.\d+", self.value(base.name, "@image", service.get("image")).value)
+        member = replace(base, settings=settings, process=process, version=self.version or (tag[0] if tag else None))
         if conf:
             member = replace(member, source=conf.source, line=conf.line)
-        if port := self.published_port(here.name, service, member):
+        if port := self.published_port(base.name, service, member):
             process["@published"] = port
         self.members.append(member)
         self.compare_id(member, place)
@@ -754,12 +766,12 @@ class Services(ConfigSnapshot):
             return Container(self.source, name.partition("/")[0])
         if ":" in mode:
             name = mode.partition(":")[2]
-        networks = [_table(each) for each in _table(service.get("networks")).values()]
+        networks = [_table(item) for item in _table(service.get("networks")).values()]
         names = {name, str(service.get("container_name")), str(service.get("hostname"))}
-        names |= {str(each.get("ipv4_address")) for each in networks}
-        names |= {str(alias) for each in networks for alias in _items(each.get("aliases"))}
+        names |= {str(item.get("ipv4_address")) for item in networks}
+        names |= {str(alias) for item in networks for alias in _items(item.get("aliases"))}
         hosts = service.get("extra_hosts")
-        pairs = _mapping([str(each).replace(":", "=", 1) for each in _items(hosts)] or hosts)
+        pairs = _mapping([str(item).replace(":", "=", 1) for item in _items(hosts)] or hosts)
         known = {key: str(pairs[key]) for key in pairs}
         known |= {link.rpartition(":")[2]: link.partition(":")[0] for link in map(str, _items(service.get("links")))}
         return Container(self.source, name, frozenset(names) - {"None"}, known)
@@ -783,9 +795,11 @@ class Services(ConfigSnapshot):
         if member.get("brokerIP1") in container.names:
             return None
         ports = _items(service.get("ports"))
-        found = [each for port in ports if (each := self.published(name, port, listen))]
-        found = found or [Setting("", each.where) for port in ports if (each := self.published(name, port, 10911))]
-        return next((port for port in found if port.value == str(listen)), found[0] if found else None)
+        settings = [setting for port in ports if (setting := self.published(name, port, listen))]
+        settings = settings or [
+            Setting("", setting.where) for port in ports if (setting := self.published(name, port, 10911))
+        ]
+        return next((port for port in settings if port.value == str(listen)), settings[0] if settings else None)
 
     def published(self, name: str, port: Any, listen: int) -> Setting | None:
         """Return the port of the host under which an entry of ``ports`` publishes ``listen``."""
@@ -818,7 +832,7 @@ def _mounted(path: str, mounts: Sequence[_Mount]) -> Iterator[tuple[_Mount, str]
     """
     absolute = path.startswith("/")
     parts = [part for part in path.split("/") if part not in ("", ".", "..") and not part.startswith("$")]
-    for end in range(len(parts) if len(path) <= LONGEST_PATH else 0, 0, -1):
+    for end in range(len(parts) if len(path) <= MAX_PATH_LENGTH else 0, 0, -1):
         head, rest = "/" + "/".join(parts[:end]), "/".join(parts[end:])
         for mount in mounts:
             target = mount.target.rstrip("/")
@@ -827,14 +841,14 @@ def _mounted(path: str, mounts: Sequence[_Mount]) -> Iterator[tuple[_Mount, str]
 
 
 def _hides_its_program(image: str, words: Sequence[str]) -> bool:
-    """Whether the entrypoint of a RocketMQ image, or a script, decides what runs."""
+    """Return whether the entrypoint of a RocketMQ image, or a script, decides what runs."""
     program = image.partition("@")[0].rpartition("/")[2].partition(":")[0]
     shell = len(words) > 1 and posixpath.basename(words[0]) in _SHELLS and not words[1].startswith("-")
     hidden = not words or shell or any(word.endswith(".sh") for word in words)
     return hidden and program in ("rocketmq", "rocketmq-broker", "rocketmq-namesrv")
 
 
-def _unread(role: str, image: str, command: _Command, conf: _File | None, mounts: Sequence[_Mount]) -> str:
+def _unreadable_reason(role: str, image: str, command: _Command, conf: _File | None, mounts: Sequence[_Mount]) -> str:
     """Return why the configuration of a broker is unknown; "" if it is known."""
     path = command.options.get("conf", "")
     if role == "unknown":

@@ -64,9 +64,9 @@ def _malformed_peers(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
 def _duplicate_peer(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     for member in snapshot.raft_members:
         peers = member.peers or ()
-        for what, times in Counter([peer.id for peer in peers] + [peer.address for peer in peers]).items():
+        for value, times in Counter([peer.id for peer in peers] + [peer.address for peer in peers]).items():
             if times > 1:
-                yield member.where(f"{member.raft}Peers"), f"{what} is there {times} times"
+                yield member.where(f"{member.raft}Peers"), f"{value} is there {times} times"
 
 
 @rules.error(
@@ -123,13 +123,13 @@ def _peers_differ(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     for members in snapshot.raft_groups():
         key = f"{members[0].raft}Peers"
         for member in members[1:]:
-            mine, first = (set(entries(each.get(key))) for each in (member, members[0]))
-            if mine != first:
-                there = members[0].where(key)
-                only = f"only here: {';'.join(sorted(mine - first)) or 'none'}"
+            own, first = (set(entries(broker.get(key))) for broker in (member, members[0]))
+            if own != first:
+                location = members[0].where(key)
+                only = f"only here: {';'.join(sorted(own - first)) or 'none'}"
                 yield (
                     member.where(key),
-                    f"{only}; only at {there}: {';'.join(sorted(first - mine)) or 'none'}",
+                    f"{only}; only at {location}: {';'.join(sorted(first - own)) or 'none'}",
                 )
 
 
@@ -141,14 +141,14 @@ def _peers_differ(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     fix="use the same dLegerGroup for all members of the group",
 )
 def _group_names_differ(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
-    found: dict[tuple[str, str], list[Member]] = {}
+    groups: dict[tuple[str, str], list[Member]] = {}
     for member in snapshot.raft_members:
         if member.peers and member.get(f"{member.raft}Group"):
-            found.setdefault((member.view, member.get(f"{member.raft}Peers")), []).append(member)
-    for first, *others in found.values():
+            groups.setdefault((member.view, member.get(f"{member.raft}Peers")), []).append(member)
+    for first, *others in groups.values():
         key, own = f"{first.raft}Group", f"{first.raft}SelfId"
         name = first.get(key)
-        ids = {each.get(own) for each in (first, *others) if each.get(key) == name}
+        ids = {broker.get(own) for broker in (first, *others) if broker.get(key) == name}
         for member in others:
             # If both groups have this id, dLegerPeers was copied to another group. That is the finding port-clash.
             if member.get(key) != name and member.get(own) not in ids:
@@ -178,9 +178,9 @@ def _replicas_share_a_host(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     for members in snapshot.groups():
         for member in members[:1]:
             # If all peers are loopback addresses and share one brokerIP1, the whole group is on one machine.
-            one = not member.spans_hosts and len(_advertised(members)) == 1
-            counted = Counter(peer.host for peer in member.peers or () if one or not is_loopback(peer.host))
-            for host, times in counted.items():
+            one_machine = not member.spans_hosts and len(_advertised(members)) == 1
+            counts = Counter(peer.host for peer in member.peers or () if one_machine or not is_loopback(peer.host))
+            for host, times in counts.items():
                 if times > 1:
                     yield member.where("dLegerPeers"), f"{times} replicas on {host}"
 
@@ -199,12 +199,12 @@ def _advertised(members: Sequence[Member]) -> set[str]:
 )
 def _runs_for_others(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     for members in snapshot.groups():
-        hosts = (each.host for each in members if each.view == COMPOSE_VIEW and not each.container)
+        hosts = (broker.host for broker in members if broker.view == COMPOSE_VIEW and not broker.container)
         for host in dict.fromkeys(hosts):
-            here = [member for member in members if member.host == host]
-            if len(_advertised(here)) > 1:
-                shown = ", ".join(f"{member.get('dLegerSelfId')} at {member.get('brokerIP1')}" for member in here)
-                yield here[0].where("brokerIP1"), f"{host} runs {shown}"
+            local = [member for member in members if member.host == host]
+            if len(_advertised(local)) > 1:
+                replicas = ", ".join(f"{member.get('dLegerSelfId')} at {member.get('brokerIP1')}" for member in local)
+                yield local[0].where("brokerIP1"), f"{host} runs {replicas}"
 
 
 @rules.error(
@@ -230,12 +230,12 @@ def _peers_loopback(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
 )
 def _peer_in_another_container(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     for member in snapshot.members:
-        own, here = member.own_peer, member.container
-        if own is None or here is None or own.host in here.names:
+        own, container = member.own_peer, member.container
+        if own is None or container is None or own.host in container.names:
             continue
         for other in snapshot.members:
-            there = other.container
-            if there and there.file == here.file and own.host in there.names:
+            other_container = other.container
+            if other_container and other_container.file == container.file and own.host in other_container.names:
                 yield member.where("dLegerPeers"), f"{own.id} runs in {member.name}, but {own.host} is {other.name}"
 
 
@@ -284,13 +284,13 @@ def _without_controller(snapshot: ConfigSnapshot, member: Member) -> dict[str, s
 
 def _wrong_addresses(addresses: Iterable[str], ports: Mapping[str, Collection[int]]) -> dict[str, str]:
     """Map each address with a wrong port to what is there. ``ports`` are the right ones of all hosts that are known."""
-    found = {}
+    problems = {}
     for address in addresses:
         host, _, port = address.rpartition(":")
         if host in ports and port not in map(str, ports[host]):
             listens = f"listens on {', '.join(map(str, sorted(ports[host])))}" if ports[host] else "has none"
-            found[address] = f"{address}: {host} {listens}"
-    return found
+            problems[address] = f"{address}: {host} {listens}"
+    return problems
 
 
 @rules.error(
@@ -302,19 +302,21 @@ def _wrong_addresses(addresses: Iterable[str], ports: Mapping[str, Collection[in
 )
 def _controller_at_loopback(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     for controller in snapshot.controllers:
-        own, here = controller.own_peer, controller.container
+        own, container = controller.own_peer, controller.container
         if own is None or not is_loopback(own.host):
             continue
         for member in snapshot.members:
-            there = [address for address in entries(member.get("controllerAddr")) if address.endswith(f":{own.port}")]
-            hosts = {address.rpartition(":")[0] for address in there if member.flag("enableControllerMode")}
-            if here:
-                elsewhere = member.machine != controller.machine and not hosts.isdisjoint(here.names)
+            addresses = [
+                address for address in entries(member.get("controllerAddr")) if address.endswith(f":{own.port}")
+            ]
+            hosts = {address.rpartition(":")[0] for address in addresses if member.flag("enableControllerMode")}
+            if container:
+                elsewhere = member.machine != controller.machine and not hosts.isdisjoint(container.names)
             else:
                 known = bool(hosts) and not member.container and not any(map(is_loopback, hosts))
                 elsewhere = known and member.get("brokerIP1") not in ("", *hosts)
             if elsewhere:
-                yield controller.where(f"{controller.raft}Peers"), f"{own.address}; {member.name} uses {there[0]}"
+                yield controller.where(f"{controller.raft}Peers"), f"{own.address}; {member.name} uses {addresses[0]}"
                 break
 
 
@@ -331,7 +333,7 @@ def _controller_one_of_several(snapshot: ConfigSnapshot) -> Iterator[Occurrence]
         where, listed = member.where("controllerAddr"), set(entries(member.get("controllerAddr")))
         yield from ((where, f"{address} is not host:port") for address in sorted(listed) if not _is_address(address))
         if not member.container:
-            yield from ((where, seen) for seen in _without_controller(snapshot, member).values())
+            yield from ((where, detail) for detail in _without_controller(snapshot, member).values())
         groups = [
             {peer.address for peer in controller.peers or ()}
             for controller in snapshot.controllers
@@ -360,13 +362,13 @@ _PORT = re.compile(r"[0-9]{1,5}")
 
 
 def _is_address(text: str) -> bool:
-    """Whether a text is ``host:port``, as the address of a NameServer must be."""
+    """Return whether a text is ``host:port``, as the address of a NameServer must be."""
     host, _, port = text.rpartition(":")
     return is_host(host) and _PORT.fullmatch(port) is not None and 0 < int(port) <= HIGHEST_PORT
 
 
-def _told_others(member: Member) -> bool:
-    """Whether a broker registers with a NameServer that other machines can reach."""
+def _has_remote_nameserver(member: Member) -> bool:
+    """Return whether a broker registers with a NameServer that other machines can reach."""
     return any(not is_loopback(address.rpartition(":")[0]) for address in member.nameservers if _is_address(address))
 
 
@@ -431,7 +433,7 @@ def _only_reached_from_its_machine(member: Member) -> Severity | None:
     reached = bool(member.container or (member.own_peer and member.own_peer.host == address))
     if member.spans_hosts and (is_loopback(address) or (is_bridge(address) and not reached)):
         return Severity.ERROR
-    return Severity.WARNING if is_bridge(address) or (is_loopback(address) and _told_others(member)) else None
+    return Severity.WARNING if is_bridge(address) or (is_loopback(address) and _has_remote_nameserver(member)) else None
 
 
 @rules.error(
@@ -536,25 +538,25 @@ def _namesrv_nowhere(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
 def _namesrv_not_run(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     for member in snapshot.members:
         absent = _absent(snapshot, member)
-        for seen in absent.values() if len(absent) < len(set(member.nameservers)) else ():
-            yield member.where("namesrvAddr"), seen
+        for detail in absent.values() if len(absent) < len(set(member.nameservers)) else ():
+            yield member.where("namesrvAddr"), detail
 
 
 def _absent(snapshot: ConfigSnapshot, member: Member) -> dict[str, str]:
     """Map each address in namesrvAddr at which there is no NameServer to what is there instead."""
-    ports, here = _nameservers_at(snapshot, member.view), member.container
-    for server in snapshot.servers if here else ():
+    ports, container = _nameservers_at(snapshot, member.view), member.container
+    for server in snapshot.servers if container else ():
         if server.container and server.listen_port and _compose_file(server) == _compose_file(member):
             ports |= {name: {server.listen_port} for name in server.container.names}
-    found = _wrong_addresses(member.nameservers, ports)
-    alone = here is not None and member.view == COMPOSE_VIEW
+    problems = _wrong_addresses(member.nameservers, ports)
+    alone = container is not None and member.view == COMPOSE_VIEW
     alone = alone and member.machine not in {server.machine for server in snapshot.servers}
     hosts = {address: address.rpartition(":")[0] for address in member.nameservers}
     if alone or (member.spans_hosts and all(map(is_loopback, hosts.values()))):
         where = "this container itself" if alone else "a different one on each host"
-        reached = {address: here.hosts.get(host, host) if here else host for address, host in hosts.items()}
-        found |= {address: f"{address} is {where}" for address, host in reached.items() if is_loopback(host)}
-    return found
+        targets = {address: container.hosts.get(host, host) if container else host for address, host in hosts.items()}
+        problems |= {address: f"{address} is {where}" for address, host in targets.items() if is_loopback(host)}
+    return problems
 
 
 @rules.error(
@@ -567,9 +569,9 @@ def _absent(snapshot: ConfigSnapshot, member: Member) -> dict[str, str]:
 def _namesrv_differ(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     for group in snapshot.groups():
         members = [member for member in group if member.peers and member.get("namesrvAddr")]
-        whole = {address for member in members for address in member.nameservers}
+        everywhere = {address for member in members for address in member.nameservers}
         for member in members:
-            if missing := whole - set(member.nameservers):
+            if missing := everywhere - set(member.nameservers):
                 yield member.where("namesrvAddr"), f"not in it: {', '.join(sorted(missing))}"
 
 
@@ -599,19 +601,19 @@ def _nameservers_at(snapshot: ConfigSnapshot, view: str) -> dict[str, set[int]]:
     The address of a host is that of its brokers. The result is empty if the files contain no NameServer, or one on a
     host of unknown address: other files may then define it.
     """
-    found: dict[str, set[int]] = {}
+    ports: dict[str, set[int]] = {}
     names: dict[str | None, set[str]] = {}
     for member in snapshot.members:
         if member.view == view and member.host is not None:
             names.setdefault(member.host, set()).add(member.get("brokerIP1"))
     for addresses in names.values():
-        found |= {address: set() for address in addresses}
+        ports |= {address: set() for address in addresses}
     servers = [server for server in snapshot.servers if server.view == view]
     for server in servers:
         if server.container or len(names.get(server.host, ())) != 1:
             return {}
-        found[next(iter(names[server.host]))].add(server.listen_port)
-    return found if servers else {}
+        ports[next(iter(names[server.host]))].add(server.listen_port)
+    return ports if servers else {}
 
 
 @rules.warning(

@@ -224,7 +224,7 @@ def test_results_that_cannot_be_written_are_kept_in_a_temporary_folder(
         monkeypatch.setattr(tempfile, "tempdir", str(temporary if somewhere != "nowhere" else wanted))
 
     drill.lost, drill.meanwhile = lost, a_file_is_in_the_way
-    monkeypatch.setattr("rmqkit.report.page.drawn", lambda *_: {"index.html": b"a page"})
+    monkeypatch.setattr("rmqkit.report.page.render_files", lambda *_: {"index.html": b"a page"})
     options = ("--acked", "50", "--report", str(wanted / "report"), "--history", str(wanted / "history.jsonl"))
     ended, out, err = ran(*options)
     assert ended == code

@@ -157,7 +157,7 @@ def test_a_full_disk_does_not_stop_the_load(
         return rename(path, target)
 
     monkeypatch.setattr(Path, "rename", full)
-    monkeypatch.setattr("rmqkit.report.page.drawn", lambda *_: {"index.html": b"a page"})
+    monkeypatch.setattr("rmqkit.report.page.render_files", lambda *_: {"index.html": b"a page"})
     code, out, err = ran("produce", "--namesrv", cluster.address, "--count", "30", option, str(tmp_path / "wanted"))
     assert code == EXIT_OK, err
     assert "sent 30: 30 acknowledged" in out

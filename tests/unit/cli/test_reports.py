@@ -31,7 +31,7 @@ def _quick(monkeypatch: pytest.MonkeyPatch) -> None:
     """Draw next to nothing: what the page holds is tested beside the page."""
     healthy = SimpleNamespace(as_dict=lambda: {"healthy": True})
     monkeypatch.setattr("rmqkit.artifacts.collect.ask", lambda *_, **__: healthy)
-    monkeypatch.setattr(page, "drawn", lambda *_: {"index.html": b"a page", "plots/latency.svg": b"<svg/>"})
+    monkeypatch.setattr(page, "render_files", lambda *_: {"index.html": b"a page", "plots/latency.svg": b"<svg/>"})
 
 
 def history(sends: int = 3) -> History:
@@ -154,7 +154,7 @@ def test_no_artifacts_are_lost_if_the_page_cannot_be_drawn(
     def failing(*_: object) -> None:
         raise ZeroDivisionError("a bug in a figure")
 
-    monkeypatch.setattr(page, "drawn", failing)
+    monkeypatch.setattr(page, "render_files", failing)
     with RunReport(directory=tmp_path / "new", history=history(), options={}):
         pass
     assert check(tmp_path / "new").verdict.numbers["sent"] == 3

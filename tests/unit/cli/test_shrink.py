@@ -133,7 +133,7 @@ def fake(monkeypatch: pytest.MonkeyPatch) -> Runs:
     monkeypatch.setattr("rmqkit.scenario.chaos", scenario)
     monkeypatch.setattr("rmqkit.cli.runs.new_cluster", up)
     monkeypatch.setattr("rmqkit.cli.results.collecting_artifacts", lambda *_, **__: nullcontext())
-    monkeypatch.setattr("rmqkit.cli.runs._say_what_differs", lambda *_: None)
+    monkeypatch.setattr("rmqkit.cli.runs._warn_if_build_differs", lambda *_: None)
     return scenario
 
 

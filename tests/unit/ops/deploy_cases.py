@@ -28,22 +28,22 @@ def nameserver(host: str, name: str, **settings: str) -> Desired:
 
 
 def running(
-    want: Desired, *, image_id: str = "sha256:1", status: str = "running", health: str = "healthy"
+    desired: Desired, *, image_id: str = "sha256:1", status: str = "running", health: str = "healthy"
 ) -> Container:
     return Container(
-        host=want.host,
-        id=f"container of {want.service}",
-        service=want.service,
-        hash=want.hash,
+        host=desired.host,
+        id=f"container of {desired.service}",
+        service=desired.service,
+        hash=desired.hash,
         image_id=image_id,
         status=status,
         health=health,
         started_at="2026-01-01T00:00:00Z",
         exit_code=0 if status == "running" else 137,
-        environment=want.environment,
-        labels=want.labels,
-        user=want.user,
-        store=want.store,
+        environment=desired.environment,
+        labels=desired.labels,
+        user=desired.user,
+        store=desired.store,
     )
 
 

@@ -80,7 +80,7 @@ def test_no_docker_engine_of_a_production_cluster_is_used(
     assert (asked, given["backend"], given["project"]) == ([], None, "")
     assert "orders is a deployment for production, and therefore read-only" in given["out_of_reach"]
     assert "`environment: staging`" in given["out_of_reach"]
-    with attached(plan(), untouched="not today"):
+    with attached(plan(), read_only_reason="not today"):
         pass
     assert (asked, given["backend"], given["out_of_reach"]) == ([], None, "not today")
 

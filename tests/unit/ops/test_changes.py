@@ -9,15 +9,15 @@ import pytest
 from deploy_cases import HOSTS, IMAGE, PEERS, broker, nameserver, running
 
 from rmqkit.cluster.backends.docker_command import Container
-from rmqkit.ops.changes import Act, Batch, Change, Desired, batches, compare, refusals
+from rmqkit.ops.changes import Action, Batch, Change, Desired, compare, order_changes, refusals
 
 
 def compared(wanted: list[Desired], present: list[Container], image_id: str = "sha256:1") -> list[Change]:
-    return compare(wanted, present, {want.host: image_id for want in wanted})
+    return compare(wanted, present, {desired.host: image_id for desired in wanted})
 
 
 def acts(changes: list[Change]) -> list[tuple[str, str]]:
-    return [(change.act.value, change.service) for change in changes]
+    return [(change.action.value, change.service) for change in changes]
 
 
 ALL = [
@@ -33,7 +33,7 @@ def test_an_unchanged_deployment_has_no_steps() -> None:
 def test_a_changed_setting_only_recreates_its_brokers() -> None:
     wanted = [*ALL[:5], broker("c", "n2", RMQ_CONF_fileReservedTime="48")]
     changes = compared(wanted, [running(each) for each in ALL])
-    (change,) = [change for change in changes if change.act is not Act.KEEP]
+    (change,) = [change for change in changes if change.action is not Action.KEEP]
     assert str(change) == "c: recreate raftnode00-n2: fileReservedTime: not set → 48"
 
 
@@ -51,8 +51,8 @@ def test_the_plan_explains_why_a_container_is_recreated(
     before: dict[str, str], after: dict[str, str], said: str
 ) -> None:
     (change,) = compared([nameserver("a", "namesrv0", **after)], [running(nameserver("a", "namesrv0", **before))])
-    assert change.act is Act.RECREATE
-    assert change.why == (said,)
+    assert change.action is Action.RECREATE
+    assert change.reasons == (said,)
 
 
 def test_a_moved_store_is_shown_with_both_places() -> None:
@@ -60,20 +60,20 @@ def test_a_moved_store_is_shown_with_both_places() -> None:
         [replace(ALL[3], store="/srv/rocketmq/raftnode00-n0", hash="another")],
         [running(replace(ALL[3], store="orders_raftnode00-n0-data"))],
     )
-    assert change.why == ("store: orders_raftnode00-n0-data → /srv/rocketmq/raftnode00-n0",)
+    assert change.reasons == ("store: orders_raftnode00-n0-data → /srv/rocketmq/raftnode00-n0",)
 
 
 def test_another_image_under_the_same_name_is_a_change() -> None:
     changes = compared(ALL, [running(each) for each in ALL], image_id="sha256:2")
-    assert {change.act for change in changes} == {Act.RECREATE}
-    assert changes[0].why == (f"image 1 → 2 ({IMAGE})",)
+    assert {change.action for change in changes} == {Action.RECREATE}
+    assert changes[0].reasons == (f"image 1 → 2 ({IMAGE})",)
 
 
 def test_a_broker_only_moves_to_another_host_on_request() -> None:
     wanted = [*ALL[:5], broker("d", "n2")]
     changes = compared(wanted, [running(each) for each in ALL])
-    (change,) = [change for change in changes if change.act is not Act.KEEP]
-    assert (change.act, change.host, change.before.host if change.before else "") == (Act.MOVE, "d", "c")
+    (change,) = [change for change in changes if change.action is not Action.KEEP]
+    assert (change.action, change.host, change.before.host if change.before else "") == (Action.MOVE, "d", "c")
     assert refusals(changes, remove=False) == ["raftnode00-n2 runs on c and is to run on d (--remove)"]
     assert refusals(changes, remove=True) == []
 
@@ -82,7 +82,7 @@ def test_the_majority_of_a_group_never_moves_at_once() -> None:
     """One more host in the file gives a group other places, and those that moved would know each other alone."""
     wanted = [broker("d", "n0"), broker("a", "n1"), broker("b", "n2")]
     changes = compared(wanted, [running(each) for each in ALL[3:]])
-    assert {change.act for change in changes} == {Act.MOVE}
+    assert {change.action for change in changes} == {Action.MOVE}
     (against,) = refusals(changes, remove=True)
     assert against.startswith(
         "raftnode00-n0, raftnode00-n1, raftnode00-n2 would begin with empty stores: a majority of"
@@ -165,7 +165,7 @@ def test_a_broker_never_gets_the_store_of_another_one() -> None:
 def order(
     changes: list[Change], *, serving: tuple[str, ...] = (), leaders: Mapping[str, str] | None = None
 ) -> list[str]:
-    return [str(batch) for batch in batches(changes, serving=serving, leaders=leaders or {}, hosts=HOSTS)]
+    return [str(batch) for batch in order_changes(changes, serving=serving, leaders=leaders or {}, hosts=HOSTS)]
 
 
 def recreated(*wanted: Desired) -> list[Change]:
@@ -228,22 +228,22 @@ def test_no_step_stops_two_replicas_of_a_serving_group() -> None:
     changes = recreated(*ALL, *(broker(host, f"n{n}", group="RaftNode01") for n, host in enumerate(HOSTS)))
     for leader in ("n0", "n1", "n2"):
         both = {"RaftNode00": leader, "RaftNode01": "n1"}
-        assert never_two_of_a_group(batches(changes, serving=tuple(both), leaders=both, hosts=HOSTS))
+        assert never_two_of_a_group(order_changes(changes, serving=tuple(both), leaders=both, hosts=HOSTS))
     # The check itself: a group that does not serve is changed at once, and that is seen.
     assert not never_two_of_a_group(
-        batches(changes, serving=("RaftNode01",), leaders={"RaftNode01": "n1"}, hosts=HOSTS)
+        order_changes(changes, serving=("RaftNode01",), leaders={"RaftNode01": "n1"}, hosts=HOSTS)
     )
 
 
 def test_unhealthy_brokers_are_changed_first() -> None:
     """So a change that went wrong half way can be taken back: the others wait for all but the one that is changed."""
     leaders = {"RaftNode00": "n0"}
-    found = batches(
+    found = order_changes(
         recreated(*ALL),
         serving=("RaftNode00",),
         leaders=leaders,
         hosts=HOSTS,
-        ailing={("RaftNode00", "n2"), ("", "namesrv1")},
+        unhealthy={("RaftNode00", "n2"), ("", "namesrv1")},
     )
     assert [str(batch) for batch in found] == [
         "namesrv1 on b",
@@ -254,7 +254,9 @@ def test_unhealthy_brokers_are_changed_first() -> None:
         "raftnode00-n0 on a",
     ]
     # A leader is the last even so.
-    found = batches(recreated(*ALL[3:]), serving=leaders, leaders=leaders, hosts=HOSTS, ailing={("RaftNode00", "n0")})
+    found = order_changes(
+        recreated(*ALL[3:]), serving=leaders, leaders=leaders, hosts=HOSTS, unhealthy={("RaftNode00", "n0")}
+    )
     assert str(found[-1]) == "raftnode00-n0 on a"
 
 
@@ -265,5 +267,5 @@ def test_containers_missing_in_the_specification_are_removed() -> None:
 
 def test_a_stopped_container_is_started_without_interruption() -> None:
     (change,) = compared([ALL[3]], [running(ALL[3], status="exited")])
-    assert (change.act, change.interrupts) == (Act.START, False)
-    assert "exit code 137" in change.why[0]
+    assert (change.action, change.interrupts) == (Action.START, False)
+    assert "exit code 137" in change.reasons[0]

@@ -36,7 +36,7 @@ Ran = tuple[int, str, str]
 
 
 def shown(seen: Diagnosis) -> list[str]:
-    return [f"{finding.rule.name} {finding.where} {finding.seen}" for finding in seen.findings]
+    return [f"{finding.rule.name} {finding.where} {finding.detail}" for finding in seen.findings]
 
 
 @pytest.fixture
@@ -111,7 +111,7 @@ def test_a_mistake_by_hand_in_one_host_of_a_rendered_folder_is_found_across_host
     assert not seen.healthy
     assert {finding.rule.name for finding in seen.findings} == {"peers-differ"}
     differs = next(finding for finding in seen.findings if finding.rule.name == "peers-differ")
-    assert "only here: n2-10.0.0.33:40916" in differs.seen
+    assert "only here: n2-10.0.0.33:40916" in differs.detail
     assert differs.where.startswith(f"{env}:")
 
 
@@ -204,7 +204,7 @@ def test_the_doctor_reads_the_compose_file_as_the_specification_says(rendered: P
 
 
 def test_a_path_with_nothing_to_look_at_is_wrong_use(tmp_path: Path, ran: Callable[..., Ran]) -> None:
-    with pytest.raises(UsageError, match="nothing to look at"):
+    with pytest.raises(UsageError, match="nothing to check"):
         examine_paths([tmp_path])
     with pytest.raises(UsageError, match="does not exist"):
         examine_paths([tmp_path / "none.conf"])

@@ -36,7 +36,7 @@ service = st.fixed_dictionaries(
 def judged(kind: FileKind, content: str) -> None:
     for finding in diagnose(build_snapshot([Document("f", kind, content, beside=("x",), readable_by_all=True)])):
         assert finding.where
-        assert finding.seen
+        assert finding.detail
 
 
 @given(content=text)

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from rmqkit.ops.deployment import LARGEST_BYTES
+from rmqkit.ops.deployment import MAX_FILE_BYTES
 from rmqkit.ops.diagnosis import Diagnosis, examine_paths
 
 COMPOSE = """\
@@ -71,7 +71,7 @@ def test_what_is_wrong_with_a_container_is_found(command: str, finding: str, tmp
 
 def test_mounted_files_that_are_no_configuration_are_skipped(tmp_path: Path) -> None:
     (tmp_path / "broker.conf").write_text("brokerName=a\nbrokerIP1=10.0.0.256\nnamesrvAddr=a:9876\n", encoding="utf-8")
-    (tmp_path / "acl.jar").write_bytes(bytes(LARGEST_BYTES + 1))
+    (tmp_path / "acl.jar").write_bytes(bytes(MAX_FILE_BYTES + 1))
     mounts = ["./acl.jar:/lib/acl.jar", f"./{'long' * 100}:/lib/long", "./broker.conf:/conf/broker.conf"]
     compose = f"services:\n  broker:\n    image: apache/rocketmq:5.3.2\n    volumes: {mounts}\n"
     seen = examined(tmp_path, compose__yaml=compose)
@@ -225,7 +225,7 @@ NESTED = "".join(f"a{n}: &a{n} [{','.join([f'*a{n - 1}'] * 10)}]\n" for n in ran
 def test_hostile_files_end_with_an_error_in_words(name: str, content: str, tmp_path: Path) -> None:
     seen = examined(tmp_path, **{name: content})
     assert not seen.healthy
-    assert sum(len(finding.seen) for finding in seen.findings) < 10_000
+    assert sum(len(finding.detail) for finding in seen.findings) < 10_000
 
 
 def test_a_long_value_on_many_lines_is_read_in_time(tmp_path: Path) -> None:
@@ -281,7 +281,7 @@ def test_ports_of_controllers_clash_with_each_other_and_with_brokers(
 ) -> None:
     for name, text in files.items():
         (tmp_path / name).write_text(text, encoding="utf-8")
-    clashes = [each.seen for each in examine_paths([tmp_path]).findings if each.rule.name == "port-clash"]
+    clashes = [each.detail for each in examine_paths([tmp_path]).findings if each.rule.name == "port-clash"]
     assert len(clashes) == bool(said), clashes
     assert re.search(said, "".join(clashes)), clashes
 

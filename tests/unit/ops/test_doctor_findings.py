@@ -34,7 +34,7 @@ def test_a_finding_is_found_where_it_is(name: str, tmp_path: Path) -> None:
 def test_nothing_is_found_in_files_that_are_right(name: str, tmp_path: Path) -> None:
     seen = DoctorCase.prepared(name, "good", tmp_path).examine()
     advice = [finding for finding in seen.advice if finding.rule.name == name]
-    assert [f"{finding.rule.name} {finding.where} {finding.seen}" for finding in (*seen.findings, *advice)] == []
+    assert [f"{finding.rule.name} {finding.where} {finding.detail}" for finding in (*seen.findings, *advice)] == []
     assert seen.files
 
 

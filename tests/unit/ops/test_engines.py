@@ -59,7 +59,7 @@ def test_hosts_are_reached_by_ssh_by_default() -> None:
         "c": "rack-c",
     }
     assert engines_of(deployment)["a"].reference == "ssh://10.0.0.1"
-    with pytest.raises(UsageError, match=r"--engine names d: no host of the specification"):
+    with pytest.raises(UsageError, match=r"--engine names d: not a host of the specification"):
         engines_of(deployment, {"d": "x"})
 
 
@@ -165,7 +165,7 @@ def test_a_failed_image_copy_names_the_host(docker: Docker) -> None:
 def test_a_copied_image_must_be_the_expected_one(docker: Docker) -> None:
     docker("""case $all in save*) echo bytes;; *load) cat > /dev/null;; *inspect*) echo id9 others;; esac""")
     plan = site.Shipment("i:1", Image("id1", "layers"), LOCAL, (DockerCommand("rmq-b", "b"),))
-    with pytest.raises(ImageError, match="arrived there as another one"):
+    with pytest.raises(ImageError, match="differs from the one that was sent"):
         site.ship(plan, on_step=lambda _text: None)
 
 
@@ -228,7 +228,7 @@ cat <<'X'\n{given}X\n;; *) cat <<'X'\n{LOOKED}X\n;; esac"""
 
 def test_a_host_that_cannot_be_inspected_is_named(docker: Docker) -> None:
     docker("echo 'sh: not found' >&2; exit 127")
-    with pytest.raises(MachineError, match=r"rmq-b .*could not look at that host"):
+    with pytest.raises(MachineError, match=r"rmq-b .*could not examine that host"):
         engine_facts(DockerCommand("rmq-b", "b"), FACTS, (), image="i:1", ours=frozenset())
 
 

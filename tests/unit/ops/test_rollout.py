@@ -40,7 +40,7 @@ class Views:
     peers = ("n0", "n1", "n2")
 
     def __init__(self, site: Site, pool: Any, seen: Any, changes: Any, *, on_step: Any, **_: object) -> None:
-        self.site, self.pool, self.seen, self.changes, self.on_step = site, pool, seen, changes, on_step
+        self.site, self.pool, self.survey, self.changes, self.on_step = site, pool, seen, changes, on_step
         self.todo = {change.key for change in changes}
 
     def leaders(self) -> Mapping[str, str]:
@@ -49,22 +49,22 @@ class Views:
     def leading_controller(self) -> str:
         return ""
 
-    def ailing(self) -> frozenset[tuple[str, str]]:
+    def unhealthy(self) -> frozenset[tuple[str, str]]:
         return frozenset()
 
     def group(self, *_: object) -> SimpleNamespace:
         views = [SimpleNamespace(peer=SimpleNamespace(id=peer), raft_error="", broker_error="") for peer in self.peers]
         return SimpleNamespace(peers=views, raft_leader=SimpleNamespace(id="n1"))
 
-    def before(self, *_: object) -> None: ...
+    def wait_before(self, *_: object) -> None: ...
 
-    def nameservers_started(self, *_: object) -> None: ...
+    def wait_for_nameservers(self, *_: object) -> None: ...
 
-    def after(self, batch: Batch) -> None:
+    def wait_after(self, batch: Batch) -> None:
         if self.ails in {change.key[1] for change in batch.changes}:
             raise NotReadyError(f"{self.ails} has not caught up")
 
-    def end(self) -> str:
+    def wait_until_healthy(self) -> str:
         return "all agree"
 
 
@@ -82,7 +82,7 @@ def started(monkeypatch: pytest.MonkeyPatch) -> list[str]:
         "hand_over": False,
     }.items():
         monkeypatch.setattr(rollout, name, lambda *_, answer=answer, **__: answer)
-    monkeypatch.setattr(rollout, "Watch", Views)
+    monkeypatch.setattr(rollout, "HealthMonitor", Views)
     monkeypatch.setattr(rollout, "plan_shipment", lambda *_: shipment)
     monkeypatch.setattr(rollout, "ship", lambda *_, **__: None)
     monkeypatch.setattr(Site, "up", lambda _self, _host, services: found.extend(services))

@@ -11,7 +11,7 @@ from deploy_cases import HOSTS, broker, running, three_hosts
 from scripted_group import ScriptedGroup
 
 from rmqkit.cluster.backends.docker_command import Container, DockerCommand
-from rmqkit.ops.changes import Batch, batches, compare
+from rmqkit.ops.changes import Batch, compare, order_changes
 from rmqkit.ops.deployment import load_deployment
 from rmqkit.ops.rollout import abandoned_stores, create_stores, leader_first
 from rmqkit.ops.site import Site, left_behind
@@ -26,14 +26,14 @@ BROKERS = [
 
 def first_deploy(*empty: str, group: str = GROUP) -> list[Batch]:
     """The steps where no container is there, and these brokers have nothing."""
-    planned = batches(compare(BROKERS, [], {}), serving=(), leaders={}, hosts=HOSTS)
+    planned = order_changes(compare(BROKERS, [], {}), serving=(), leaders={}, hosts=HOSTS)
     return list(leader_first(planned, {(group, peer) for peer in empty}, {GROUP: 3}))
 
 
 def test_two_empty_replicas_never_start_beside_a_full_one() -> None:
     one, other = first_deploy("n1", "n2")
-    assert (str(one), one.led) == ("raftnode00-n1 on a, raftnode00-n3 on c", False)
-    assert (str(other), other.led) == ("raftnode00-n2 on b", True)
+    assert (str(one), one.needs_leader) == ("raftnode00-n1 on a, raftnode00-n3 on c", False)
+    assert (str(other), other.needs_leader) == ("raftnode00-n2 on b", True)
 
 
 @pytest.mark.parametrize("empty", [(), ("n1", "n2", "n3")])
@@ -50,7 +50,7 @@ def test_a_store_is_only_replaced_if_another_replica_can_refill_it(
 ) -> None:
     wanted = BROKERS[:replicas]
     there = [running(replace(each, store=f"volume of {each.service}", hash="before")) for each in wanted]
-    planned = batches(compare(wanted, there, {}), serving=serving, leaders={}, hosts=HOSTS)
+    planned = order_changes(compare(wanted, there, {}), serving=serving, leaders={}, hosts=HOSTS)
     found = abandoned_stores(planned, {each.key for each in wanted}, {GROUP: replicas})
     assert len(found) == left
     assert found[:1] in ((), ("a: raftnode00-n1 has its store in volume of raftnode00-n1",))
@@ -104,7 +104,10 @@ def test_a_broker_on_a_removed_host_is_not_started_twice() -> None:
     ]
     present = [running(each) for each in others]
     changes = compare([*others, broker("c", "n2")], present, {})
-    there = ["raftnode00-n2 still runs at 127.0.0.1:40913, on a host that is not in it any more: take it down there"]
+    there = [
+        "raftnode00-n2 still runs at 127.0.0.1:40913, on a host that is "
+        "no longer in the specification: take it down there"
+    ]
     assert left_behind(group.pool, plan.spec, changes) == there
     group.silent = {"n2"}
     assert left_behind(group.pool, plan.spec, changes) == there, "a frozen broker listens, and will go on"

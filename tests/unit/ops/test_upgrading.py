@@ -7,16 +7,16 @@ from dataclasses import replace
 from deploy_cases import HOSTS, broker, nameserver, running
 
 from rmqkit.cluster.backends.docker_command import Container
-from rmqkit.ops.changes import Desired, Standing, UpgradePlan, batches, compare, way_back
+from rmqkit.ops.changes import Desired, RolloutPlan, UpgradePlan, compare, order_changes, rollback_command
 
 GROUP = "RaftNode00"
 LEADERS = {GROUP: "n1"}
 
 
-def of(want: Desired, version: str) -> Desired:
+def of(desired: Desired, version: str) -> Desired:
     """The same process of another version: what a rendered folder would say."""
-    labels = {**want.labels, "rmqkit.version": version}
-    return replace(want, labels=labels, image=f"rmqkit/rocketmq:{version}", hash=f"{want.hash} of {version}")
+    labels = {**desired.labels, "rmqkit.version": version}
+    return replace(desired, labels=labels, image=f"rmqkit/rocketmq:{version}", hash=f"{desired.hash} of {version}")
 
 
 def processes(version: str, **settings: str) -> list[Desired]:
@@ -31,14 +31,14 @@ def plan(
     *,
     wanted: list[Desired] | None = None,
     leaders: dict[str, str] | None = None,
-    ailing: tuple[tuple[str, str], ...] = (),
+    unhealthy: tuple[tuple[str, str], ...] = (),
 ) -> UpgradePlan:
     present = [running(each) if isinstance(each, Desired) else each for each in before]
     asked = wanted if wanted is not None else processes(after)
     leaders = LEADERS if leaders is None else leaders
     changes = compare(asked, present, {})
-    order = batches(changes, serving=leaders, leaders=leaders, hosts=HOSTS, ailing=ailing)
-    return UpgradePlan("orders", after, Standing(tuple(changes), tuple(order), leaders, ailing))
+    order = order_changes(changes, serving=leaders, leaders=leaders, hosts=HOSTS, unhealthy=unhealthy)
+    return UpgradePlan("orders", after, RolloutPlan(tuple(changes), tuple(order), leaders, unhealthy))
 
 
 def against(made: UpgradePlan, *, replicas: int = 3, untried: bool = True, production: bool = False) -> list[str]:
@@ -69,18 +69,18 @@ def test_a_leader_without_handover_is_announced_with_the_expected_outage() -> No
 def test_an_interrupted_upgrade_can_be_continued_and_reverted() -> None:
     old, new = processes("4.5.1"), processes("4.9.8")
     half = [*new[:4], *old[4:]]
-    assert [c.service for c in plan(half).acts] == ["raftnode00-n2", "raftnode00-n1"]
+    assert [c.service for c in plan(half).updates] == ["raftnode00-n2", "raftnode00-n1"]
     back = plan(half, "4.5.1")
-    assert [c.service for c in back.acts] == ["namesrv0", "namesrv1", "namesrv2", "raftnode00-n0"]
-    assert way_back(plan(half), "c.yaml", known=("4.5.1",)) == "rmqkit upgrade c.yaml --version 4.5.1"
-    assert way_back(back, "c.yaml") == "rmqkit upgrade c.yaml --version 4.9.8"
+    assert [c.service for c in back.updates] == ["namesrv0", "namesrv1", "namesrv2", "raftnode00-n0"]
+    assert rollback_command(plan(half), "c.yaml", known=("4.5.1",)) == "rmqkit upgrade c.yaml --version 4.5.1"
+    assert rollback_command(back, "c.yaml") == "rmqkit upgrade c.yaml --version 4.9.8"
 
 
 def test_an_upgrade_changes_the_version_and_nothing_else() -> None:
     wanted = processes("4.9.8", RMQ_CONF_fileReservedTime="48")
     said = against(plan(processes("4.8.0"), wanted=wanted))
     assert len(said) == 3
-    assert said[0] == "raftnode00-n0 would change otherwise, too: fileReservedTime: not set → 48"
+    assert said[0] == "raftnode00-n0 has other changes, too: fileReservedTime: not set → 48"
 
 
 def test_an_upgrade_needs_a_complete_deployment() -> None:
@@ -121,4 +121,4 @@ def test_batch_replication_is_refused_between_incompatible_versions() -> None:
 def test_an_upgrade_to_the_running_version_does_nothing() -> None:
     made = plan(processes("4.9.8"))
     assert made.lines() == ["orders: all 6 processes run 4.9.8"]
-    assert (made.acts, made.before, against(made), way_back(made, "s")) == ((), (), [], "")
+    assert (made.updates, made.before, against(made), rollback_command(made, "s")) == ((), (), [], "")

@@ -16,9 +16,9 @@ from rmqkit.cluster.backends.docker_command import Container
 from rmqkit.cluster.peers import from_spec
 from rmqkit.errors import ClusterError, NotReadyError, WaitTimeoutError
 from rmqkit.ops import rollout
-from rmqkit.ops.changes import Batch, Change, Desired, batches, compare
+from rmqkit.ops.changes import Batch, Change, Desired, compare, order_changes
 from rmqkit.ops.deployment import Plan, load_deployment
-from rmqkit.ops.rollout import Watch
+from rmqkit.ops.rollout import HealthMonitor
 from rmqkit.ops.site import Site, Survey
 from rmqkit.spec.broker_conf import CONF, broker_config, nameserver_config
 
@@ -63,8 +63,8 @@ class Hosts(Survey):
 
 @pytest.fixture
 def group(monkeypatch: pytest.MonkeyPatch) -> ScriptedGroup:
-    monkeypatch.setattr(rollout, "AILS_AFTER_S", 0.3)
-    monkeypatch.setattr(rollout, "SEEN_WITHIN_S", 0.3)
+    monkeypatch.setattr(rollout, "UNHEALTHY_AFTER_S", 0.3)
+    monkeypatch.setattr(rollout, "LEADER_TIMEOUT_S", 0.3)
     monkeypatch.setattr(rollout, "survey", lambda _site: Survey(()))
     return ScriptedGroup()
 
@@ -77,11 +77,11 @@ def changes(*services: str) -> list[Change]:
 
 def watch(
     group: ScriptedGroup, *services: str, spec: str = SPEC, on_step: Callable[[str], None] = lambda _: None
-) -> Watch:
+) -> HealthMonitor:
     plan = load_deployment(spec, source="cluster.yaml")
     site = Site(plan, Path("nowhere"), {})
     pool: Any = group.pool
-    return Watch(site, pool, Hosts(()), changes(*services), timeout_s=0.3, on_step=on_step)
+    return HealthMonitor(site, pool, Hosts(()), changes(*services), timeout_s=0.3, on_step=on_step)
 
 
 def step(*services: str) -> Batch:
@@ -89,20 +89,20 @@ def step(*services: str) -> Batch:
 
 
 def left(*steps: Batch) -> set[tuple[str, str]]:
-    """What :attr:`Watch.todo` is before these steps."""
+    """What :attr:`HealthMonitor.todo` is before these steps."""
     return {change.key for step in steps for change in step.changes}
 
 
 def test_a_follower_may_be_stopped_if_all_others_are_healthy(group: ScriptedGroup) -> None:
     batch = step("raftnode00-n1")
-    watch(group).before(batch)
+    watch(group).wait_before(batch)
 
 
 def test_no_broker_is_stopped_while_another_is_down(group: ScriptedGroup) -> None:
     group.silent = {"n2"}
     batch = step("raftnode00-n1")
     with pytest.raises(NotReadyError, match=r"RaftNode00 not healthy .* n2 does not answer") as caught:
-        watch(group).before(batch)
+        watch(group).wait_before(batch)
     assert any("raft n2 is silent" in line for line in caught.value.details)
 
 
@@ -111,14 +111,14 @@ def test_no_broker_is_stopped_while_another_is_isolated(group: ScriptedGroup) ->
     group.votes["n2"] = None
     batch = step("raftnode00-n1")
     with pytest.raises(NotReadyError, match="n2 follows nobody"):
-        watch(group).before(batch)
+        watch(group).wait_before(batch)
 
 
 def test_no_broker_is_stopped_while_another_lags_behind(group: ScriptedGroup) -> None:
     group.positions["n2"] = 10
     batch = step("raftnode00-n1")
     with pytest.raises(NotReadyError, match="n2 is 990 bytes behind"):
-        watch(group).before(batch)
+        watch(group).wait_before(batch)
 
 
 @pytest.mark.parametrize("environment", ["staging", "production"])
@@ -130,7 +130,7 @@ def test_a_probe_message_for_lagging_replicas_is_only_sent_in_staging(
     steps: list[str] = []
     spec = SPEC.replace("staging", environment)
     with pytest.raises(NotReadyError, match="n2 is 990 bytes behind") as caught:
-        watch(group, spec=spec, on_step=steps.append).after(step("raftnode00-n2"))
+        watch(group, spec=spec, on_step=steps.append).wait_after(step("raftnode00-n2"))
     assert any("`rmqkit load produce --namesrv" in line for line in caught.value.details)
     assert len(group.sends) == (environment == "staging")
     assert [text.partition(":")[0] for text in steps] == ["RaftNode00"] * (environment == "production")
@@ -147,27 +147,27 @@ def test_a_changed_broker_must_be_healthy_afterwards(group: ScriptedGroup, how: 
     else:
         del group.registered[2]
     batch = step("raftnode00-n1")
-    watch(group).before(batch)
+    watch(group).wait_before(batch)
     with pytest.raises(NotReadyError, match="n1"):
-        watch(group).after(batch)
+        watch(group).wait_after(batch)
 
 
 def test_a_silent_nameserver_is_only_waited_for_after_its_change(group: ScriptedGroup) -> None:
     group.silent = {"namesrv"}
     batch = step("namesrv0")
-    watch(group).before(batch)
+    watch(group).wait_before(batch)
     with pytest.raises(Exception, match="every NameServer knows every leader"):
-        watch(group).after(batch)
+        watch(group).wait_after(batch)
 
 
 def test_unhealthy_brokers_are_known_before_the_first_step(group: ScriptedGroup) -> None:
-    assert watch(group).ailing() == frozenset()
+    assert watch(group).unhealthy() == frozenset()
     group.positions["n1"] = 10
-    assert watch(group).ailing() == {("RaftNode00", "n1")}
+    assert watch(group).unhealthy() == {("RaftNode00", "n1")}
     group.positions["n1"] = 1000
     group.silent = {"n2", "namesrv"}
-    assert watch(group).ailing() == {("RaftNode00", "n2"), ("", "namesrv0")}
-    assert watch(group, "raftnode00-n1").ailing() == frozenset(), "nobody stops n2"
+    assert watch(group).unhealthy() == {("RaftNode00", "n2"), ("", "namesrv0")}
+    assert watch(group, "raftnode00-n1").unhealthy() == frozenset(), "nobody stops n2"
 
 
 @pytest.mark.parametrize("health", ["healthy", "unhealthy"])
@@ -178,7 +178,7 @@ def test_the_leader_is_determined_by_the_brokers(
     assert watch(group).leaders() == {"RaftNode00": "n0"}
     group.silent = {"n0", "n1", "n2"}
     if health == "healthy":
-        with pytest.raises(ClusterError, match="brokers run, as their engines say, and no leader of theirs is seen"):
+        with pytest.raises(ClusterError, match="no leader is visible from here"):
             watch(group).leaders()
     else:  # nobody says that anything of it is well: it may be changed
         assert watch(group).leaders() == {}
@@ -187,10 +187,10 @@ def test_the_leader_is_determined_by_the_brokers(
 def test_the_last_brokers_with_empty_stores_wait_for_a_leader(group: ScriptedGroup) -> None:
     batch = step("raftnode00-n2")
     group.silent = {"n2"}
-    watch(group).led(batch)
+    watch(group).wait_for_leaders(batch)
     group.votes["n1"] = None
     with pytest.raises(Exception, match=r"RaftNode00 led by a broker that has a store; last seen: no majority names"):
-        watch(group).led(batch)
+        watch(group).wait_for_leaders(batch)
 
 
 def test_no_broker_is_stopped_before_a_recreated_one_has_caught_up(
@@ -204,15 +204,15 @@ def test_no_broker_is_stopped_before_a_recreated_one_has_caught_up(
     seen.changes, seen.todo = changed, left(batch)
     group.positions["n2"] = 10
     with pytest.raises(NotReadyError, match="n2 is 990 bytes behind"):
-        seen.before(batch)
+        seen.wait_before(batch)
     group.positions["n2"] = 1000
-    seen.before(batch)
+    seen.wait_before(batch)
 
 
 def told(peer: str, nameservers: str) -> Container:
     """A broker that runs, and was given these NameServers."""
-    want = wanted(peer)
-    return running(replace(want, environment={**want.environment, "RMQ_CONF_namesrvAddr": nameservers}))
+    desired = wanted(peer)
+    return running(replace(desired, environment={**desired.environment, "RMQ_CONF_namesrvAddr": nameservers}))
 
 
 @pytest.mark.parametrize("first", ["127.0.0.1:9876", "127.0.0.1:9999"], ids=["stopped half way", "from the beginning"])
@@ -224,10 +224,10 @@ def test_brokers_need_not_be_registered_at_new_nameservers_yet(
     monkeypatch.setattr(Hosts, "present", there)
     group.registered = {0: "127.0.0.1:30911"}
     batches = [step("raftnode00-n1"), step("raftnode00-n2")]
-    watch(group).before(batches[0])
+    watch(group).wait_before(batches[0])
     group.positions["n2"] = 10
     with pytest.raises(NotReadyError, match="n2 is 990 bytes behind"):
-        watch(group).before(batches[0])
+        watch(group).wait_before(batches[0])
 
 
 def test_a_refused_probe_message_is_sent_again(group: ScriptedGroup, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -237,7 +237,7 @@ def test_a_refused_probe_message_is_sent_again(group: ScriptedGroup, monkeypatch
     watched = watch(group)
     watched.timeout_s = 3  # time for a second attempt
     with pytest.raises(NotReadyError, match="n2 is 990 bytes behind"):
-        watched.after(step("raftnode00-n2"))
+        watched.wait_after(step("raftnode00-n2"))
     assert len(group.sends) > 1
 
 
@@ -268,9 +268,9 @@ class Controlled:
         environment = {f"{CONF}{key}": value for key, value in config.items()}
         return desired(self.plan.host_of[service], service, environment, labels)
 
-    def watch(self) -> Watch:
+    def watch(self) -> HealthMonitor:
         site, pool = Site(self.plan, Path("nowhere"), {}), self.group.pool
-        return Watch(site, pool, Hosts(()), self.changes, timeout_s=0.3, on_step=lambda _: None)  # type: ignore[arg-type]
+        return HealthMonitor(site, pool, Hosts(()), self.changes, timeout_s=0.3, on_step=lambda _: None)  # type: ignore[arg-type]
 
     def step(self, service: str) -> Batch:
         return Batch(tuple(change for change in self.changes if change.service == service))
@@ -284,15 +284,15 @@ def test_no_controller_is_stopped_before_the_others_follow_one_leader(
     first, second = three.step("namesrv0"), three.step("namesrv1")
     watch = three.watch()
     assert (watch.leaders(), watch.leading_controller()) == ({"RaftNode00": "n0"}, "namesrv2")
-    watch.before(first)
+    watch.wait_before(first)
     three.group.followed[three.controllers[0]] = ""
-    watch.before(first)
-    for wait in (lambda: watch.after(first), lambda: watch.before(second)):
+    watch.wait_before(first)
+    for wait in (lambda: watch.wait_after(first), lambda: watch.wait_before(second)):
         with pytest.raises(WaitTimeoutError, match=r"the controller at 10\.0\.0\.1:9877 follows nobody"):
             wait()
     three.group.silent = {*three.controllers}
     with pytest.raises(WaitTimeoutError, match="the controller names no master"):
-        watch.after(first)
+        watch.wait_after(first)
 
 
 def test_no_broker_is_stopped_before_a_new_one_is_in_the_sync_state_set(
@@ -303,10 +303,10 @@ def test_no_broker_is_stopped_before_a_new_one_is_in_the_sync_state_set(
     batch = three.step("raftnode00-n1")
     watch = three.watch()
     watch.todo = left(batch)
-    watch.before(batch)
+    watch.wait_before(batch)
     three.group.behind = {three.group.members.one("n2")}
     with pytest.raises(NotReadyError, match="n2 is not in the SyncStateSet"):
-        watch.before(batch)
+        watch.wait_before(batch)
 
 
 def test_a_group_that_served_needs_a_leader_before_the_next_nameserver_is_stopped(group: ScriptedGroup) -> None:
@@ -314,7 +314,7 @@ def test_a_group_that_served_needs_a_leader_before_the_next_nameserver_is_stoppe
     assert seen.leaders() == {"RaftNode00": "n0"}
     group.silent = {"n0", "n1", "n2"}
     with pytest.raises(WaitTimeoutError, match="no majority names a Raft leader"):
-        seen.after(step("namesrv0"))
+        seen.wait_after(step("namesrv0"))
 
 
 class Moving:
@@ -328,12 +328,12 @@ class Moving:
         present = tuple(map(running, there))
         monkeypatch.setattr(Hosts, "present", present)
         changes = compare(wanted, present, {})
-        self.steps = batches(changes, serving=["RaftNode00"], leaders={"RaftNode00": "n0"}, hosts="dabc")
+        self.steps = order_changes(changes, serving=["RaftNode00"], leaders={"RaftNode00": "n0"}, hosts="dabc")
         self.group = ScriptedGroup(self.old.peers)
         for server in plan.spec.nameservers:
             self.group.serve_table(server.address)
         site, pool = Site(plan, Path("nowhere"), {}), self.group.pool
-        self.watch = Watch(site, pool, Hosts(()), changes, timeout_s=20, on_step=lambda _: None)  # type: ignore[arg-type]
+        self.watch = HealthMonitor(site, pool, Hosts(()), changes, timeout_s=20, on_step=lambda _: None)  # type: ignore[arg-type]
 
     @staticmethod
     def _brokers(hosts: dict[str, str]) -> tuple[Plan, list[Desired]]:
@@ -350,12 +350,12 @@ def test_a_leader_that_moves_leads_until_its_own_step(group: ScriptedGroup, monk
     assert [str(step) for step in moving.steps] == ["raftnode00-n1 on b", "raftnode00-n2 on c", "raftnode00-n0 on d"]
     for number, step in enumerate(moving.steps):
         moving.watch.todo = left(*moving.steps[number:])
-        moving.watch.before(step)
+        moving.watch.wait_before(step)
     moving.group.silent = {"n2"}
     moving.watch.timeout_s = 0.3
     moving.watch.todo = left(*moving.steps)
     with pytest.raises(NotReadyError, match="n2 does not answer"):
-        moving.watch.before(moving.steps[0])
+        moving.watch.wait_before(moving.steps[0])
 
 
 def test_no_broker_is_stopped_before_a_moved_one_is_full(group: ScriptedGroup, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -369,13 +369,13 @@ def test_no_broker_is_stopped_before_a_moved_one_is_full(group: ScriptedGroup, m
     for server in moving.watch.site.plan.spec.nameservers:
         moved.serve_table(server.address)
     moved.votes["n1"], moved.positions["n1"] = None, 0
-    moving.watch.before(last)
+    moving.watch.wait_before(last)
     heirs = [view.peer.id for view in moving.watch.group("RaftNode00").peers]
     assert heirs == ["n0", "n2"]
     moved.lead(moving.new.one("n2"))
     moving.watch.timeout_s = 0.3
     with pytest.raises(NotReadyError, match="n1 is 1,000 bytes behind"):
-        moving.watch.before(last)
+        moving.watch.wait_before(last)
     moving.watch.timeout_s = 20
     moved.positions["n1"] = 1000
-    moving.watch.before(last)
+    moving.watch.wait_before(last)

@@ -132,7 +132,7 @@ def test_the_history_of_a_failed_test_never_passes(tmp_path: Path) -> None:
     assert "- the test itself failed: test\\_m.py::test\\_it\n" in text
     assert json.loads((tmp_path / "run" / "verdict.json").read_text())["status"] == "INCONCLUSIVE"
     report = load_report(tmp_path / "run")
-    assert (report.verdict, report.judged_otherwise) == (checked.verdict, "")
+    assert (report.verdict, report.verdict_remark) == (checked.verdict, "")
 
 
 def test_a_removed_message_fails_the_check(folder: Path, tmp_path: Path) -> None:

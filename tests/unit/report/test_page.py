@@ -93,7 +93,7 @@ class Parsed(HTMLParser):
         return [attributes for name, attributes in self.elements if name == tag]
 
 
-def drawn(
+def rendered(
     history: History, summary: dict[str, Any] | None = None, *, judged: bool = True, **more: Any
 ) -> dict[str, str]:
     """Every text file of a report."""
@@ -106,18 +106,18 @@ def drawn(
         title=more.pop("title", "A drill"),
         command=more.pop("command", ["rmqkit", "drill", "--rate", "10 000"]),
     )
-    files = page.drawn(replace(artifacts, **more), verdict, "")
+    files = page.render_files(replace(artifacts, **more), verdict, "")
     return {name: content.decode() for name, content in files.items() if not name.endswith(".png")}
 
 
 @pytest.fixture(scope="module")
 def drill() -> dict[str, str]:
-    return drawn(small())
+    return rendered(small())
 
 
 @pytest.fixture(scope="module")
 def load() -> dict[str, str]:
-    return drawn(big(1_000, lasted_s=60), LOAD, judged=False)
+    return rendered(big(1_000, lasted_s=60), LOAD, judged=False)
 
 
 @pytest.fixture(scope="module")
@@ -125,7 +125,7 @@ def hostile() -> dict[str, str]:
     history = small(sender=f"{HOSTILE}/0", hostile=HOSTILE)
     history.faults += [Event(HOSTILE, step, HOSTILE, small().faults[0].at_ns) for step in ("injected", "odd", "acked")]
     summary = {"format": 1, "command": HOSTILE, "topic": HOSTILE, "notes": [HOSTILE], "cluster": {HOSTILE: [HOSTILE]}}
-    return drawn(history, summary, title=HOSTILE, command=[HOSTILE], environment={HOSTILE: HOSTILE})
+    return rendered(history, summary, title=HOSTILE, command=[HOSTILE], environment={HOSTILE: HOSTILE})
 
 
 @pytest.fixture
@@ -195,7 +195,7 @@ def test_findings_are_shown_on_the_page(status: str) -> None:
         history.reader_done("n3", reached_end=True)
     else:
         history.reader_done("n0", reached_end=False, reason="2 gaps <here>")
-    text = Parsed(drawn(history)["index.html"]).text
+    text = Parsed(rendered(history)["index.html"]).text
     assert status in text
     assert "Nothing lost" not in text
     assert ("run-0" if status == "FAILED" else "2 gaps <here>") in text
@@ -207,12 +207,12 @@ def test_a_load_without_a_verdict_has_a_page() -> None:
     unknown = [name for name, kind in get_type_hints(Consumption).items() if type(None) in get_args(kind)]
     assert "cpu_us_per_message" in unknown
     consumed = LOAD["consumed"] | dict.fromkeys(unknown)
-    page = drawn(big(300, lasted_s=6), {**LOAD, "consumed": consumed}, judged=False)["index.html"]
+    page = rendered(big(300, lasted_s=6), {**LOAD, "consumed": consumed}, judged=False)["index.html"]
     assert "processor time a message not known: senders ran in the same process" in Parsed(page).text
 
 
 def test_an_empty_run_has_no_figures() -> None:
-    files = drawn(empty())
+    files = rendered(empty())
     assert list(files) == ["index.html"]
     assert "there is nothing to draw" in files["index.html"]
     assert "INCONCLUSIVE" in files["index.html"]
@@ -224,7 +224,10 @@ def test_a_run_that_recorded_only_faults_has_a_timeline() -> None:
     history = empty()
     fault(history, 10.0)
     fault(history, 100.0)
-    assert {name for name in drawn(history) if name.endswith(".svg")} == {"plots/phases-1.svg", "plots/phases-2.svg"}
+    assert {name for name in rendered(history) if name.endswith(".svg")} == {
+        "plots/phases-1.svg",
+        "plots/phases-2.svg",
+    }
 
 
 @pytest.mark.usefixtures("undrawn")
@@ -238,7 +241,7 @@ def test_a_run_that_recorded_only_faults_has_a_timeline() -> None:
 )
 def test_an_invalid_summary_is_refused(part: str, value: Any) -> None:
     with pytest.raises(UsageError, match=rf"summary\.json: {part} is not what format 1 says"):
-        drawn(small(), {**LOAD, "start_ns": 5, part: value})
+        rendered(small(), {**LOAD, "start_ns": 5, part: value})
 
 
 @pytest.mark.usefixtures("undrawn")
@@ -248,7 +251,7 @@ def test_a_verdict_of_another_version_has_a_warning() -> None:
     artifacts = gathered(
         history, {"format": 1, "command": "x"}, thresholds=Thresholds(), verdict=verdict, title="", command=[]
     )
-    assert "it was FAILED" in page.drawn(artifacts, verdict, "it was FAILED")["index.html"].decode()
+    assert "it was FAILED" in page.render_files(artifacts, verdict, "it was FAILED")["index.html"].decode()
 
 
 # ---- offline, safe, seen by everybody

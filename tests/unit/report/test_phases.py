@@ -7,12 +7,12 @@ from report_runs import START, fault, small
 
 from rmqkit.checks import timelines
 from rmqkit.history import History
-from rmqkit.report.analysis import Analysis, NumberedEvent, numbered
-from rmqkit.report.figures import fixed_settings, over_time, saved
+from rmqkit.report.analysis import Analysis, NumberedEvent, number_events
+from rmqkit.report.figures import fixed_settings, over_time, save_figure
 
 
 def marked(history: History) -> list[NumberedEvent]:
-    return numbered(timelines(history), START)
+    return number_events(timelines(history), START)
 
 
 def test_phases_are_numbered_and_timed_from_the_fault() -> None:
@@ -43,7 +43,7 @@ def test_many_faults_are_drawn_without_their_phases(faults: int, numbered: bool)
         fault(history, 30.0 * number)
     with fixed_settings():
         figure, axes = over_time(Analysis(history, {}), "Sends")
-        saved("sends", figure)
+        save_figure("sends", figure)
     shades, *lines = axes.collections
     assert len(shades.get_paths()) == faults
     assert (len(lines) == 1, len(axes.texts) > 0) == (numbered, numbered)

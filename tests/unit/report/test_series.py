@@ -7,17 +7,17 @@ import pytest
 from report_runs import SECOND, START, empty, fault, send, small
 
 from rmqkit.history import Outcome, ReceiveRecord
-from rmqkit.report.analysis import MOST_POINTS, Analysis, curve, distribution, quantile_over_time, steps_between
+from rmqkit.report.analysis import MAX_POINTS, Analysis, curve, distribution, quantile_over_time, steps_between
 
 # ---- steps
 
 
 def test_long_curves_keep_their_extremes() -> None:
-    edges_s = steps_between(0, 2 * MOST_POINTS)
+    edges_s = steps_between(0, 2 * MAX_POINTS)
     values = np.full(len(edges_s) - 1, 10.0)
     values[100], values[101] = 0.0, 40.0
     thin = curve(edges_s, values)
-    assert len(thin.mean) == MOST_POINTS
+    assert len(thin.mean) == MAX_POINTS
     assert (thin.mean[50], thin.low[50], thin.high[50]) == (20.0, 0.0, 40.0)
 
 

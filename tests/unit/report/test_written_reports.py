@@ -54,7 +54,7 @@ def quick(monkeypatch: pytest.MonkeyPatch) -> None:
     from rmqkit.report import page
 
     files = {"index.html": b"a page", "plots/latency.svg": b"<svg/>", "plots/latency.png": b"PNG"}
-    monkeypatch.setattr(page, "drawn", lambda *_: files)
+    monkeypatch.setattr(page, "render_files", lambda *_: files)
 
 
 def contents(directory: Path) -> dict[str, bytes]:
@@ -93,13 +93,13 @@ def test_a_loaded_run_has_the_same_verdict(written: Path) -> None:
     assert report.verdict == expected
     assert expected.status is VerdictStatus.PASSED
     assert (report.saved.summary, report.saved.command) == (SUMMARY, COMMAND)
-    assert report.judged_otherwise == ""
+    assert report.verdict_remark == ""
 
 
 def test_a_changed_verdict_is_reported(copied: Path) -> None:
     path = copied / "report.json"
     path.write_text(path.read_text().replace('"verdict": "PASSED"', '"verdict": "INCONCLUSIVE"'))
-    assert "it was INCONCLUSIVE" in load_report(copied).judged_otherwise
+    assert "it was INCONCLUSIVE" in load_report(copied).verdict_remark
 
 
 # ---- never overwritten, never half
@@ -130,7 +130,7 @@ def test_artifacts_survive_an_error_while_drawing(tmp_path: Path, monkeypatch: p
     from rmqkit.report import page
 
     with monkeypatch.context() as broken:
-        broken.setattr(page, "drawn", raising(KeyboardInterrupt()))
+        broken.setattr(page, "render_files", raising(KeyboardInterrupt()))
         with pytest.raises(KeyboardInterrupt):
             write(tmp_path)
     assert set(contents(tmp_path)) == {*ARTIFACTS}

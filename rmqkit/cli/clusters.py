@@ -65,7 +65,7 @@ def own_cluster(
     access = access_of(settings)
     with (
         BackendChoice(read_settings()).connected_to(running.run) as backend,
-        # If nothing was said about access, it is as in the cluster's own specification.
+        # Without credentials in the settings, those of the cluster's own specification are used.
         Cluster.attach_run(
             running.run, backend=backend, timeout_s=settings.timeout_s, access=None if access == OPEN else access
         ) as cluster,
@@ -238,8 +238,8 @@ def create_topic(
     ] = "",
     timeout: Timeout = None,
 ) -> int:
-    """The topic is created in every broker group. If there is one of this name, --queues changes its number of queues.
-    The command ends when every NameServer knows the topic.
+    """The topic is created in every broker group. If it exists, --queues changes its number of queues. The command ends
+    when every NameServer knows the topic.
     """
     with connect(cluster.run, cluster.settings(timeout_s=timeout)) as target:
         queues = topics.create_topic(target, name, queues=queues, message_type=message_type)

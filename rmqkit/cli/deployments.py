@@ -23,7 +23,7 @@ from rmqkit.ops.deployment import Environment, Plan, load_deployment, read_deplo
 from rmqkit.ops.diagnosis import Diagnosis, examine_paths, local_facts, network_facts
 from rmqkit.ops.doctor.model import Finding, Rule, Severity
 from rmqkit.ops.host_files import deployment_files, write_folder
-from rmqkit.ops.rollout import STEP_TIMEOUT_S, DeployResult, Options
+from rmqkit.ops.rollout import STEP_TIMEOUT_S, DeployOptions, DeployResult
 from rmqkit.ops.rollout import deploy as roll_out
 from rmqkit.ops.site import Overview, open_site, overview
 from rmqkit.spec.versions import with_version
@@ -49,7 +49,7 @@ def render(
     target: Annotated[str, typer.Option("--for", help="hosts or kubernetes")] = "hosts",
     force: Annotated[bool, typer.Option("--force", help="overwrite files that were changed by hand")] = False,
 ) -> int:
-    """For each host these are a Compose file, an .env and the broker.conf files."""
+    """Each host gets a Compose file, an .env and a broker.conf for each of its brokers."""
     if target not in ("hosts", "kubernetes"):
         raise UsageError(f"--for {target} is unknown", hint="give one of hosts, kubernetes")
     plan = read_deployment(spec)
@@ -118,11 +118,11 @@ def _group_by_rule(diagnosis: Diagnosis) -> list[tuple[Rule, list[Finding]]]:
 
 def _lines(rule: Rule, places: Sequence[Finding]) -> list[str]:
     """Describe a rule and where it is violated. Except for errors, only the first few locations are listed."""
-    shown = places if rule.severity is Severity.ERROR or len(places) <= MAX_LOCATIONS + 1 else places[:MAX_LOCATIONS]
-    more = [f"    and {len(places) - len(shown)} more places"] if len(shown) < len(places) else []
+    listed = places if rule.severity is Severity.ERROR or len(places) <= MAX_LOCATIONS + 1 else places[:MAX_LOCATIONS]
+    more = [f"    and {len(places) - len(listed)} more places"] if len(listed) < len(places) else []
     return [
         f"{rule.severity}: {rule.name}: {rule.what}",
-        *(f"    {finding.where}: {finding.detail}" for finding in shown),
+        *(f"    {finding.where}: {finding.detail}" for finding in listed),
         *more,
         f"    why: {rule.why}",
         f"    fix: {rule.fix}",
@@ -189,7 +189,7 @@ def deploy(
     as_json: AsJson = False,
 ) -> int:
     """Copies the image to each host, starts what is missing or has changed, and waits until the cluster is healthy."""
-    options = Options(pull=pull, remove=remove, dry_run=dry_run, timeout_s=timeout or STEP_TIMEOUT_S)
+    options = DeployOptions(pull=pull, remove=remove, dry_run=dry_run, timeout_s=timeout or STEP_TIMEOUT_S)
     plan = read_deployment(spec)
     folder = None if dry_run else output
     access = access_of(read_settings(client_config=client_config))
@@ -257,7 +257,7 @@ def upgrade(
     as_json: AsJson = False,
 ) -> int:
     """Followers first, leaders last. Prints the plan, and the command that reverts the upgrade."""
-    options = Options(pull=pull, dry_run=dry_run, timeout_s=timeout or STEP_TIMEOUT_S)
+    options = DeployOptions(pull=pull, dry_run=dry_run, timeout_s=timeout or STEP_TIMEOUT_S)
     upgrade = _Upgrade(spec, version, untried=untried, engines=tuple(engine or ()))
     with open_site(upgrade.plan, engines=engine, access=access_of(read_settings(client_config=client_config))) as site:
         try:
@@ -342,13 +342,13 @@ class _Upgrade:
         # Read again: it may have been changed meanwhile.
         text = with_version(read_text(self.spec), self.version, before=self.original_version)
         # Write a new file and rename it, so that a full disk does not truncate the old one.
-        beside = self.spec.with_name(f".{self.spec.name}.new")
+        temporary = self.spec.with_name(f".{self.spec.name}.new")
         try:
-            beside.write_text(text, encoding="utf-8")
-            shutil.copymode(self.spec, beside)
-            beside.replace(self.spec)
+            temporary.write_text(text, encoding="utf-8")
+            shutil.copymode(self.spec, temporary)
+            temporary.replace(self.spec)
         finally:
-            beside.unlink(missing_ok=True)
+            temporary.unlink(missing_ok=True)
         return True
 
     def as_dict(self) -> dict[str, object]:

@@ -240,7 +240,7 @@ def _commands(matrix: Matrix, options: MatrixOptions) -> Iterator[str]:
             "versions": ",".join(dict.fromkeys(cell.version for cell in cells)),
             "scenario": ",".join(dict.fromkeys(cell.scenario for cell in cells)),
             "backend": ",".join(dict.fromkeys(cell.backend for cell in cells)),
-            **{name: value for name, value, usual in common if value != usual},
+            **{name: value for name, value, default in common if value != default},
             "mode": mode if mode != DEFAULT_MODE else None,
             "config": list(config),
         }
@@ -268,15 +268,15 @@ def _run(cell: Cell, number: int, options: MatrixOptions, *, directory: Path, sh
 def _outcome(run: Run) -> str:
     """Describe in one line how a run ended."""
     figures = run.figures
-    away = f", {figures.away_s:.2f} s without service" if figures is not None else ""
-    return f"{run.status}{away}" + (f": {run.error or run.why}" if run.why else "")
+    outage = f", {figures.away_s:.2f} s without service" if figures is not None else ""
+    return f"{run.status}{outage}" + (f": {run.error or run.why}" if run.why else "")
 
 
-def _time_left(matrix: Matrix, left: int) -> str:
-    if not left:
+def _time_left(matrix: Matrix, runs_left: int) -> str:
+    if not runs_left:
         return ""
     lasted = [run.lasted_s for run in matrix.runs if run.figures is not None] or [_ESTIMATED_RUN_S]
-    return f"; about {max(1, round(left * sum(lasted) / len(lasted) / 60))} min to go"
+    return f"; about {max(1, round(runs_left * sum(lasted) / len(lasted) / 60))} min to go"
 
 
 def _show(matrix: Matrix) -> None:
@@ -332,7 +332,7 @@ def do_run(
     Raises KeyboardInterrupt, which leaves nothing of the run.
     """
     step = step_of(cell.scenario, gap_s=GAP_S, hold_s=options.hold_s)
-    began = time.monotonic()
+    started = time.monotonic()
     run = Run(cell=cell, number=number, status=ERROR, exit_code=0, load=round(os.getloadavg()[0], 1))
     try:
         if cell.backend == PROCESS and (reason := step.fault.unsupported_by_processes()):
@@ -347,7 +347,7 @@ def do_run(
     except RmqkitError as error:
         run = replace(run, exit_code=exit_code(error), why=error.what, error=str(error))
     artifacts = f"{folder.parent.name}/{folder.name}" if folder.exists() else ""
-    return replace(run, artifacts=artifacts, lasted_s=round(time.monotonic() - began, 1))
+    return replace(run, artifacts=artifacts, lasted_s=round(time.monotonic() - started, 1))
 
 
 def _run_on_cluster(

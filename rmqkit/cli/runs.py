@@ -212,20 +212,20 @@ def _draw_schedule(source: _FaultSource, cluster: Cluster, group: str, *, rate: 
     if not source.kinds:
         return scenario.leader_kill(cluster, group)
     supported, left_out = possible(cluster, source.kinds)
-    if DiskFull in supported and (sent := rate * source.seconds) > MESSAGES_KEPT:
+    if DiskFull in supported and (message_count := rate * source.seconds) > MESSAGES_KEPT:
         supported.remove(DiskFull)
         left_out.append(
             f"{DiskFull.kind} is left out: brokers delete old messages when a disk is full, and are only sure to keep "
-            f"the last {MESSAGES_KEPT} of about {sent:.0f}; use a shorter --duration or a lower --rate"
+            f"the last {MESSAGES_KEPT} of about {message_count:.0f}; use a shorter --duration or a lower --rate"
         )
     members = cluster.members
     alone = len(members.of(group)) == 1
 
     def draw(kinds: Sequence[type[Fault]], seconds: float) -> Schedule:
-        drawn = Schedule.random(
+        schedule = Schedule.random(
             source.seed, duration_s=seconds, kinds=kinds, group=group if len(members.groups) > 1 else None
         )
-        return _without_elections(drawn, alone=alone) if members.replication.no_successor else drawn
+        return _without_elections(schedule, alone=alone) if members.replication.no_successor else schedule
 
     if members.replication.no_successor:
         for kind in tuple(supported):  # some faults need two or three brokers
@@ -243,14 +243,14 @@ def _draw_schedule(source: _FaultSource, cluster: Cluster, group: str, *, rate: 
     return draw(supported, source.seconds)
 
 
-def _without_elections(drawn: Schedule, *, alone: bool) -> Schedule:
+def _without_elections(schedule: Schedule, *, alone: bool) -> Schedule:
     """Adapt a schedule to a group whose master is never replaced. If it is ``alone``, it has no slave."""
 
     def adapt(step: Step) -> Step:
         fault = replace(step.fault, target="leader") if alone and isinstance(step.fault, PeerFault) else step.fault
         return replace(step, fault=fault, allow_quorum_loss=True)
 
-    return replace(drawn, steps=tuple(map(adapt, drawn.steps)))
+    return replace(schedule, steps=tuple(map(adapt, schedule.steps)))
 
 
 def _changed_options(options: RunOptions, settings: Settings) -> dict[str, object]:
@@ -409,10 +409,10 @@ def _warn_if_build_differs(saved: SavedRun, spec: ClusterSpec, backend: str | No
     Raises ImageError or DistributionError if it is not built.
     """
     with BackendChoice(read_settings(backend=backend)).connected(spec.version) as engine:
-        what, info = engine.artifact, engine.build_info(spec.version, image=spec.image_ref)
-    recorded = (saved.summary.get("cluster") or {}).get("build")
-    if recorded and str(info) != recorded:
-        say(f"rmqkit: the run was recorded with {recorded}; this {what} is {info}")
+        artifact, info = engine.artifact, engine.build_info(spec.version, image=spec.image_ref)
+    recorded_build = (saved.summary.get("cluster") or {}).get("build")
+    if recorded_build and str(info) != recorded_build:
+        say(f"rmqkit: the run was recorded with {recorded_build}; this {artifact} is {info}")
 
 
 # ---- what they have in common ----------------------------------------------------------------------------------------

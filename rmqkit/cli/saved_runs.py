@@ -180,18 +180,23 @@ def _search(
     limit: int,
 ) -> LocationReport:
     """Search the cluster of the run, or the one that the options name."""
-    recorded = _cluster_name(checked)
+    cluster_name = _cluster_name(checked)
     with ExitStack() as stack:
         try:
-            target = stack.enter_context(connect(run or recorded, settings))
+            target = stack.enter_context(connect(run or cluster_name, settings))
         except (NotFoundError, EngineError) as error:
-            if settings.namesrv is not None or checked is None or recorded is None or run not in (None, recorded):
+            if (
+                settings.namesrv is not None
+                or checked is None
+                or cluster_name is None
+                or run not in (None, cluster_name)
+            ):
                 raise
             return _recorded_locations_of(checked, message_ids, error, stores=stores)
-        known = sorted(peer.id for peer in target.members.of(group))
-        if unknown := stores.keys() - set(known):  # it would be ignored
+        peer_ids = sorted(peer.id for peer in target.members.of(group))
+        if unknown := stores.keys() - set(peer_ids):  # it would be ignored
             raise UsageError(
-                f"--store names {', '.join(unknown)}, which does not exist", hint=f"brokers: {', '.join(known)}"
+                f"--store names {', '.join(unknown)}, which does not exist", hint=f"brokers: {', '.join(peer_ids)}"
             )
         _check_same_cluster(target, checked, topic)
         history = checked.saved.history if checked is not None else None
@@ -239,21 +244,21 @@ def _check_same_cluster(cluster: Cluster, checked: Checked | None, topic: str | 
 
     If that is unknown, warn about a cluster that has none of the topics.
     """
-    recorded = _cluster_name(checked)
-    if recorded and cluster.run and recorded != cluster.run:
+    cluster_name = _cluster_name(checked)
+    if cluster_name and cluster.run and cluster_name != cluster.run:
         raise UsageError(
-            f"the run used cluster {recorded}, not {cluster.run}",
-            hint=f"name it with --run {recorded}. If it is gone, only copies of its stores can tell: "
+            f"the run used cluster {cluster_name}, not {cluster.run}",
+            hint=f"name it with --run {cluster_name}. If it is gone, only copies of its stores can tell: "
             "rmqkit.artifacts.store.read_store reads them",
         )
     topics = set(checked.saved.history.sent_to() if checked is not None else ()) | ({topic} if topic else set())
     if not topics:
         return
     try:
-        known = cluster.nameserver().topics()
+        cluster_topics = cluster.nameserver().topics()
     except RmqkitError:
         return  # brokers and files are asked in any case
-    if topics.isdisjoint(known):
+    if topics.isdisjoint(cluster_topics):
         examples = ", ".join(sorted(topics)[:_MAX_TOPICS_SHOWN]) + (", …" if len(topics) > _MAX_TOPICS_SHOWN else "")
         where = cluster.run or cluster.namesrv_addr
         say(f"rmqkit: the NameServer of {where} knows none of the topics ({examples}): is this the right cluster?")

@@ -180,7 +180,7 @@ class Shrinker:
         size = (len(self.smallest) + 1) // 2
         while size:
             steps = self.smallest
-            parts = (steps[:at] + steps[at + size :] for at in range(0, len(steps), size))
+            parts = (steps[:index] + steps[index + size :] for index in range(0, len(steps), size))
             if self._reduce_to([part for part in parts if part]):
                 size = min(size, (len(self.smallest) + 1) // 2)
             elif self.failures[steps] or self._reduce_to([steps]):

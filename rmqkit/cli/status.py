@@ -227,8 +227,9 @@ def _docker_clusters() -> dict[str, RunningCluster]:
 
 
 def choose_run(run: str | None, *, question: str = "") -> RunningCluster:
-    """Return the running cluster of that name, or else the only one that the user started from this folder. // A
-    cluster that was not named is announced, with ``question`` on a terminal. Raises NotFoundError, which lists the
+    """Return the running cluster of that name, or else the only one that the user started from this folder.
+
+    A cluster that was not named is announced, with ``question`` on a terminal. Raises NotFoundError, which lists the
     running clusters.
     """
     clusters = running_clusters()
@@ -264,8 +265,8 @@ def started_here(clusters: Iterable[tuple[T, str, bool]]) -> list[T]:
 
     If some of them are kept, only those are returned: the others belong to running tests or drills.
     """
-    here = started_from()
-    candidates = [(cluster, kept) for cluster, where, kept in clusters if where == here]
+    this_folder = started_from()
+    candidates = [(cluster, kept) for cluster, origin, kept in clusters if origin == this_folder]
     return [cluster for cluster, kept in candidates if kept] or [cluster for cluster, _ in candidates]
 
 
@@ -377,8 +378,8 @@ def view_lines(status: ClusterStatus) -> list[str]:
             lines.append(f"NameServer {nameserver.address}: {nameserver.error}")
             continue
         for name, ids in nameserver.table.items():
-            shown = ", ".join(f"{number}={address}" for number, address in sorted(ids.items()))
-            lines.append(f"NameServer {nameserver.address}: {name} {shown}")
+            brokers = ", ".join(f"{number}={address}" for number, address in sorted(ids.items()))
+            lines.append(f"NameServer {nameserver.address}: {name} {brokers}")
         if not nameserver.table:
             lines.append(f"NameServer {nameserver.address}: nothing is registered")
     lines += status.stray_controllers.values()

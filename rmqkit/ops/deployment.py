@@ -460,8 +460,8 @@ def _hosts_of(deployment: Deployment, group: Group, load: dict[str, int]) -> lis
 def _find_host(deployment: Deployment, name: str, role: Role, where: str) -> HostSpec:
     host = deployment.host(name)
     if host is None:
-        known = ", ".join(other.name for other in deployment.hosts)
-        raise SpecError(f"{where}: there is no host {name!r}", hint=f"the hosts are {known}")
+        names = ", ".join(other.name for other in deployment.hosts)
+        raise SpecError(f"{where}: there is no host {name!r}", hint=f"the hosts are {names}")
     if role not in host.runs:
         raise SpecError(f"{where}: host {name} does not run a {role}", hint=f"put {role} into its `runs`")
     return host
@@ -597,7 +597,7 @@ def _keys(kind: type) -> tuple[str, ...]:
 
 
 class _Table:
-    """One mapping of the file. ``known`` lists its valid keys; None allows any.
+    """One mapping of the file. If ``valid_keys`` is None, it may have any key.
 
     All tables of a file share its ``problems`` and ``lines``.
     """
@@ -606,12 +606,12 @@ class _Table:
         self,
         node: yaml.MappingNode,
         path: str,
-        known: Sequence[str] | None,
+        valid_keys: Sequence[str] | None,
         problems: list[Problem],
         lines: dict[str, int],
     ) -> None:
         self.path = path
-        self.known = known
+        self.valid_keys = valid_keys
         self.problems = problems
         self.lines = lines
         self.line = node.start_mark.line + 1
@@ -619,10 +619,10 @@ class _Table:
         for key_node, value in node.value:
             key = str(key_node.value)
             line = key_node.start_mark.line + 1
-            if known is not None and key not in known:
-                matches = difflib.get_close_matches(key, known, n=1)
+            if valid_keys is not None and key not in valid_keys:
+                matches = difflib.get_close_matches(key, valid_keys, n=1)
                 suggestion = f"did you mean {matches[0]!r}? " if matches else ""
-                fix = f"{suggestion}keys here are {', '.join(known)}"
+                fix = f"{suggestion}keys here are {', '.join(valid_keys)}"
                 problems.append(Problem(line, self.path_of(key), "unknown key", fix))
             elif key in self.entries:
                 what = "occurs twice; YAML would silently use the last one"
@@ -632,9 +632,11 @@ class _Table:
                 lines[self.path_of(key)] = line
 
     def path_of(self, key: str) -> str:
+        """Return the path of a key of this table, such as ``hosts[1].address``."""
         return f"{self.path}.{key}" if self.path else key
 
     def report(self, key: str, what: str, fix: str) -> None:
+        """Record a problem at the line of a key."""
         self.problems.append(Problem(self.lines.get(self.path_of(key), self.line), self.path_of(key), what, fix))
 
     def value(self, key: str, kind: str = "str") -> Any:
@@ -668,7 +670,7 @@ class _Table:
             return text
         return None
 
-    def tables(self, key: str, known: Sequence[str]) -> Iterator[_Table]:
+    def tables(self, key: str, valid_keys: Sequence[str]) -> Iterator[_Table]:
         """Return the tables in a list."""
         node = self.entries.get(key)
         if node is None:
@@ -679,28 +681,33 @@ class _Table:
             for place, item in enumerate(node.value):
                 where = f"{self.path_of(key)}[{place}]"
                 if isinstance(item, yaml.MappingNode):
-                    yield _Table(item, where, known, self.problems, self.lines)
+                    yield _Table(item, where, valid_keys, self.problems, self.lines)
                 else:
-                    what, fix = "is not an entry of keys", f"its keys are {', '.join(known)}"
+                    what, fix = "is not an entry of keys", f"its keys are {', '.join(valid_keys)}"
                     self.problems.append(Problem(item.start_mark.line + 1, where, what, fix))
 
-    def table(self, key: str, known: Sequence[str] | None) -> _Table | None:
+    def table(self, key: str, valid_keys: Sequence[str] | None) -> _Table | None:
+        """Return the table below a key; None if it is missing or not a mapping."""
         node = self.entries.get(key)
         if isinstance(node, yaml.MappingNode):
-            return _Table(node, self.path_of(key), known, self.problems, self.lines)
+            return _Table(node, self.path_of(key), valid_keys, self.problems, self.lines)
         if node is not None:
-            self.report(key, "is not a mapping", f"its keys are {', '.join(known)}" if known else "write key: value")
+            self.report(
+                key, "is not a mapping", f"its keys are {', '.join(valid_keys)}" if valid_keys else "write key: value"
+            )
         return None
 
-    def section(self, key: str, kind: type[T], known: Sequence[str] = (), *, needed: Sequence[str] = ()) -> T | None:
-        """Make ``kind`` from a table, whose keys are ``known``, or else all fields of ``kind``."""
-        table = self.table(key, known or _keys(kind))
+    def section(
+        self, key: str, kind: type[T], valid_keys: Sequence[str] = (), *, needed: Sequence[str] = ()
+    ) -> T | None:
+        """Build ``kind`` from the table below a key. Its keys are ``valid_keys``, or else all fields of ``kind``."""
+        table = self.table(key, valid_keys or _keys(kind))
         return table.build(kind, needed=needed) if table else None
 
     def build(self, kind: type[T], *, needed: Sequence[str] = ()) -> T | None:
-        """Make ``kind`` from this table."""
+        """Build ``kind`` from this table; None if it has problems."""
         before = len(self.problems)
-        values = self.values(kind, self.known or (), needed=needed)
+        values = self.values(kind, self.valid_keys or (), needed=needed)
         return self.validate(lambda: kind(**values)) if len(self.problems) == before else None
 
     def values(self, kind: type, keys: Sequence[str], *, needed: Sequence[str] = ()) -> dict[str, Any]:

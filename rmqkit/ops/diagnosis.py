@@ -137,8 +137,8 @@ _OWN_COMPOSES: Final = ("docker-compose.dledger.yml", "docker-compose.controller
 
 def _compose_beside(folder: Path, env: str) -> Path | None:
     """Return the Compose file for which the folder has a `.env`. If both of rmqkit's own are there, only one counts."""
-    own = _OWN_COMPOSES[:: -1 if re.search(r"^RMQ_CONTROLLER_", env, re.MULTILINE) else 1]
-    names = (*own, "docker-compose.yml", "docker-compose.yaml", "compose.yaml", "compose.yml")
+    stock = _OWN_COMPOSES[:: -1 if re.search(r"^RMQ_CONTROLLER_", env, re.MULTILINE) else 1]
+    names = (*stock, "docker-compose.yml", "docker-compose.yaml", "compose.yaml", "compose.yml")
     return next((folder / name for name in names if (folder / name).is_file()), None)
 
 
@@ -257,7 +257,7 @@ def members_of_this_machine(members: Sequence[Member], *, host: str | None, addr
         {member.view for member in members}
     ):
         return list(members)
-    return [member for member in members if (own := member.own_peer) is not None and own.host in addresses]
+    return [member for member in members if (peer := member.own_peer) is not None and peer.host in addresses]
 
 
 _TIME_ERROR: Final = 5

@@ -96,11 +96,11 @@ def host_env(plan: Plan, host: HostSpec, variables: Mapping[str, Variable]) -> s
         if not entries:
             continue
         lines += ["", f"# {section}"]
-        before = None
+        previous = None
         for row, value in entries:
-            if row.meaning != before:
+            if row.meaning != previous:
                 lines.append(f"# {row.meaning.text}")
-            before = row.meaning
+            previous = row.meaning
             lines.append(f"{row.name}={_quoted(value)}")
     return "\n".join(lines) + "\n"
 
@@ -182,12 +182,12 @@ def _home(host: HostSpec, service: str) -> str:
 def _jvm_options(plan: Plan, sizes_mb: tuple[int, int], *, home: str, broker: bool) -> str:
     """Return JAVA_OPT_EXT for RocketMQ's scripts, which otherwise give each broker 8 GB of heap."""
     heap, direct = sizes_mb
-    own = plan.deployment.brokers.java_opts if broker else plan.deployment.nameservers.java_opts
+    extra = plan.deployment.brokers.java_opts if broker else plan.deployment.nameservers.java_opts
     sizes = f"-Xms{heap}m -Xmx{heap}m -Xmn{heap // 2}m -XX:MaxDirectMemorySize={direct}m"
     logs = "" if " " in home else f"-Duser.home={home}"  # the scripts split their options at blanks
-    opts = with_tls(plan.spec, " ".join(filter(None, (sizes, logs, own))), broker=broker)
-    for inside, file in plan.spec.tls.files().items() if plan.spec.tls is not None else ():
-        opts = opts.replace(f"={inside}", f"={file}")
+    opts = with_tls(plan.spec, " ".join(filter(None, (sizes, logs, extra))), broker=broker)
+    for container_path, file in plan.spec.tls.files().items() if plan.spec.tls is not None else ():
+        opts = opts.replace(f"={container_path}", f"={file}")
     return _PASSWORD.sub(r"\1***", opts)  # everyone can read these files; the password is in the `.env`
 
 

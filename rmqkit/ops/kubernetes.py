@@ -103,8 +103,8 @@ def _host(plan: Plan, service: str) -> HostSpec:
 
 
 def _java_opts(plan: Plan, *, broker: bool) -> dict[str, str]:
-    own = plan.deployment.brokers.java_opts if broker else plan.deployment.nameservers.java_opts
-    opts = with_tls(plan.spec, own, broker=broker)
+    extra = plan.deployment.brokers.java_opts if broker else plan.deployment.nameservers.java_opts
+    opts = with_tls(plan.spec, extra, broker=broker)
     return {"RMQ_JAVA_OPTS": opts} if opts else {}
 
 
@@ -223,8 +223,8 @@ def _with_service_names(plan: Plan) -> Plan:
     servers = tuple(replace(server, host=f"{server.name}.{domain}") for server in plan.spec.nameservers)
     groups = []
     for group in plan.spec.groups:
-        own = [(peer, f"{_dns_name(group.name)}{peer.id}") for peer in group.peers]
-        peers = tuple(replace(peer, host=f"{name}.{domain}", raft_host=name) for peer, name in own)
+        names = [(peer, f"{_dns_name(group.name)}{peer.id}") for peer in group.peers]
+        peers = tuple(replace(peer, host=f"{name}.{domain}", raft_host=name) for peer, name in names)
         groups.append(replace(group, peers=peers))
     return replace(plan, spec=plan.spec.replace(nameservers=servers, groups=tuple(groups)))
 

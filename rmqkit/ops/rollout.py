@@ -87,8 +87,8 @@ class HealthMonitor:
         self.members = from_spec(plan.spec)
         self.nameservers = {server.address: server.name for server in plan.spec.nameservers}
         """The address of each NameServer, and its name."""
-        inside = [server for server in plan.spec.nameservers if server.controller_port is not None]
-        self.controllers = {f"{server.host}:{server.controller_port}": server.name for server in inside}
+        with_controller = [server for server in plan.spec.nameservers if server.controller_port is not None]
+        self.controllers = {f"{server.host}:{server.controller_port}": server.name for server in with_controller}
         """The address of each controller, and its NameServer."""
         self.todo = {change.key for change in self.changes if change.action is not Action.KEEP}
         """The processes that were not changed yet."""
@@ -145,8 +145,9 @@ class HealthMonitor:
         return next((self.controllers.get(leader, "") for leader in leaders.values() if leader), "")
 
     def _is_majority(self, group: str, predicate: Callable[[Container], bool]) -> bool:
-        """Return whether ``predicate`` holds for most members of a group. // Members without a container count as
-        false.
+        """Return whether ``predicate`` holds for most members of a group.
+
+        Members without a container count as false.
         """
         members = sum(name == group for name, _ in raft_addresses(self.survey.present))
         return sum(predicate(container) for container in self.survey.present if container.group == group) * 2 > members
@@ -289,7 +290,9 @@ class HealthMonitor:
             if peer.group in groups
         )
         known = nameservers_of(self.survey.present) if self.todo else self.nameservers
-        return replace(self.members, peers=tuple(filter(None, peers))), [at for at in self.nameservers if at in known]
+        return replace(self.members, peers=tuple(filter(None, peers))), [
+            address for address in self.nameservers if address in known
+        ]
 
     def _without_unreachable(self, group: GroupStatus) -> GroupStatus:
         """Leave out the peers that cannot be healthy, because their leader has another address of theirs.
@@ -663,7 +666,7 @@ STEP_TIMEOUT_S: Final = 180.0
 
 
 @dataclass(frozen=True, slots=True)
-class Options:
+class DeployOptions:
     """Options of a deploy.
 
     ``pull``: take the image from a registry. ``remove``: remove containers that are not in the specification any more.
@@ -696,7 +699,7 @@ def deploy(
     site: Site,
     spec: Path,
     *,
-    options: Options,
+    options: DeployOptions,
     on_step: Callable[[str], None],
     text: str | None = None,
     review: Callable[[RolloutPlan], str] | None = None,

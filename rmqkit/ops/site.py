@@ -209,24 +209,6 @@ class Site:
     engines: Mapping[str, DockerCommand]
     access: Access = OPEN
 
-    @classmethod
-    def rendered(
-        cls,
-        plan: Plan,
-        folder: Path,
-        *,
-        engines: Mapping[str, str] | None = None,
-        force: bool = False,
-        access: Access = OPEN,
-    ) -> Site:
-        """Render the deployment into ``folder``.
-
-        Raises UsageError if ``engines`` names an unknown host, or if :func:`write_folder` refuses the folder.
-        """
-        reached = engines_of(plan.deployment, engines)
-        write_folder(folder, deployment_files(plan), force=force)
-        return cls(plan, folder, reached, access)
-
     @property
     def project(self) -> str:
         """The name of the Compose project, the same on every host."""
@@ -268,9 +250,14 @@ class Site:
 def open_site(
     plan: Plan, *, engines: Sequence[str] | None, access: Access, folder: Path | None = None, force: bool = False
 ) -> Iterator[Site]:
-    """Render a deployment into ``folder``, or into a temporary one. ``engines`` are ``HOST=ENGINE`` options."""
+    """Render a deployment into ``folder``, or into a temporary one. ``engines`` are ``HOST=ENGINE`` options.
+
+    Raises UsageError if ``engines`` names an unknown host, or if :func:`write_folder` refuses the folder.
+    """
     with sigterm_as_exception(), tempfile.TemporaryDirectory(prefix=temp_prefix()) as temporary:
-        yield Site.rendered(plan, folder or Path(temporary), engines=parse_engines(engines), force=force, access=access)
+        site = Site(plan, folder or Path(temporary), engines_of(plan.deployment, parse_engines(engines)), access)
+        write_folder(site.folder, deployment_files(plan), force=force)
+        yield site
 
 
 def desired_of(folder: Path, host: str) -> tuple[Desired, ...]:
@@ -369,8 +356,8 @@ def raft_addresses(present: Sequence[Container]) -> dict[tuple[str, str], str]:
     """
     addresses: dict[tuple[str, str], str] = {}
     for container in present:
-        if container.group and (own := recognize(container.config)):
-            addresses |= {(container.group, peer): address for peer, address in own[1].peers.items()}
+        if container.group and (match := recognize(container.config)):
+            addresses |= {(container.group, peer): address for peer, address in match[1].peers.items()}
     return addresses
 
 

@@ -176,22 +176,22 @@ def mark_faults(axes: Axes, run: Analysis) -> None:
     low, high = axes.get_xlim()
     unit_s = (high - low) / (WIDTH * 72)
     # Draw all faults as one artist: adding hundreds of artists is slow, because each is compared with all others.
-    whole = axes.get_xaxis_transform()
+    full_height = axes.get_xaxis_transform()
     spans = [
         (max(fault.start_s, low), min(fault.end_s, high) - max(fault.start_s, low))
         for fault in run.faults
         if fault.start_s <= high and fault.end_s >= low
     ]
-    axes.broken_barh(spans, (0, 1), transform=whole, facecolor=colour("fault"), edgecolor="none", zorder=0)
+    axes.broken_barh(spans, (0, 1), transform=full_height, facecolor=colour("fault"), edgecolor="none", zorder=0)
     events = [event for event in run.events if low <= event.at_s <= high]
     if len(events) * _MIN_EVENT_SPACING * unit_s > high - low:
         return
     axes.vlines(
-        [event.at_s for event in events], 0, 1, transform=whole, color=colour("edge"), linewidth=0.7, zorder=0.5
+        [event.at_s for event in events], 0, 1, transform=full_height, color=colour("edge"), linewidth=0.7, zorder=0.5
     )
     for at_s, name in labels(events, unit_s):
         axes.text(
-            at_s, 1.055, name, transform=whole, ha="center", va="center", size=7.5, weight="bold",
+            at_s, 1.055, name, transform=full_height, ha="center", va="center", size=7.5, weight="bold",
             color=colour("surface"), bbox={"boxstyle": "round,pad=0.3", "color": colour("edge")},
         )  # fmt: skip
 

@@ -111,10 +111,10 @@ def _phases(fault: Timeline) -> dict[str, Event]:
 
 
 def _back_s(fault: Timeline) -> float | None:
-    at = {event.step: event.at_ns for event in fault.events}
-    if "healed" not in at or "restored" not in at:
+    times_ns = {event.step: event.at_ns for event in fault.events}
+    if "healed" not in times_ns or "restored" not in times_ns:
         return None
-    return round((at["restored"] - at["healed"]) / 1e9, 3)
+    return round((times_ns["restored"] - times_ns["healed"]) / 1e9, 3)
 
 
 @dataclass(frozen=True, slots=True, order=True)
@@ -329,10 +329,10 @@ def phases(matrix: Matrix) -> Table | None:
     rows = []
     for cell in matrix.cells:
         if changes := matrix.leader_changes(cell):
-            at = [seconds_of(numbers.phases.get(name) for numbers in changes) for name in PHASES]
+            times = [seconds_of(numbers.phases.get(name) for numbers in changes) for name in PHASES]
             precision_s = max(known(numbers.known_s for numbers in changes), default=None)
             precision = milliseconds(None if precision_s is None else 1000 * precision_s)
-            rows.append([*_cell_names(matrix, cell).values(), *at, precision])
+            rows.append([*_cell_names(matrix, cell).values(), *times, precision])
     names = list(_cell_names(matrix, matrix.cells[0]))
     return Table([*names, *PHASES.values(), "known to"], rows, words=len(names)) if rows else None
 

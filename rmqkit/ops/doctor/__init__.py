@@ -1,5 +1,6 @@
-"""The doctor: combine configuration files into one snapshot, and run all checks on it. // It does no I/O:
-:mod:`rmqkit.ops.diagnosis` reads the files and examines the machine.
+"""The doctor: combine configuration files into one snapshot, and run all checks on it.
+
+It does no I/O: :mod:`rmqkit.ops.diagnosis` reads the files and examines the machine.
 """
 
 from __future__ import annotations
@@ -145,10 +146,10 @@ def build_snapshot(
         mounted[path] = document
         return document.text
 
-    off = False
+    switched_off = False
     for services in _containers(documents, version, snapshot.notes, mount):
         snapshot.add(services)
-        off |= bool(services.off)
+        switched_off |= bool(services.off)
     # A container whose file is missing may run a copy of one that is here. Then ports and stores are its own.
     contained = any(note.finding == "broker-not-read" for note in snapshot.notes)
     others = [file for file in documents if posixpath.normpath(file.path) not in mounted]
@@ -158,7 +159,7 @@ def build_snapshot(
         if reason := _WRONG_ENCODING.get((document.encoding, document.kind)):
             snapshot.notes.append(Note("unreadable", f"{document.path}:1", reason))
     snapshot.notes += _acl(documents, snapshot.members)
-    explained = off or not _WHY_NO_BROKER.isdisjoint(note.finding for note in snapshot.notes)
+    explained = switched_off or not _WHY_NO_BROKER.isdisjoint(note.finding for note in snapshot.notes)
     if not snapshot.members and not snapshot.controllers and not explained:
         detail = f"{len(snapshot.servers)} NameServers, no broker"
         snapshot.notes.append(Note("no-brokers", f"{documents[0].path}:1", detail))
@@ -216,13 +217,13 @@ def _containers(
             continue
         env = read_env(document.text, document.path)
         notes += env.notes
-        beside = [
+        compose_files = [
             (compose.text, compose.path) for compose in composes if _folder(compose.path) == _folder(document.path)
         ]
-        with_env |= {path for _, path in beside}
-        if not beside and "RMQ_" in document.text:
-            beside = [(stock_compose_file(), "docker-compose.dledger.yml")]
-        for text, source in beside:
+        with_env |= {path for _, path in compose_files}
+        if not compose_files and "RMQ_" in document.text:
+            compose_files = [(stock_compose_file(), "docker-compose.dledger.yml")]
+        for text, source in compose_files:
             services = read_compose(text, source=source, env=env, host=host, version=version, open_file=open_file)
             if services.off and not services.members and not services.servers:
                 notes.append(Note("nothing-runs", f"{document.path}:1", "every process is switched off"))
@@ -298,11 +299,11 @@ def _accounts(files: Mapping[str, Sequence[Account]]) -> Iterator[Note]:
         for account in accounts:
             first.setdefault(account.access_key, (path, account))
     for path, accounts in files.items():
-        own = {account.access_key: account for account in accounts}
+        by_key = {account.access_key: account for account in accounts}
         for key, (other, account) in first.items():
-            if own.get(key) != account:
-                what = "differs from that in" if key in own else "is missing; it is in"
-                yield Note("acl-accounts-differ", f"{path}:1", f"access key {key} {what} {other}")
+            if by_key.get(key) != account:
+                relation = "differs from that in" if key in by_key else "is missing; it is in"
+                yield Note("acl-accounts-differ", f"{path}:1", f"access key {key} {relation} {other}")
 
 
 def _spec(document: Document) -> ConfigSnapshot:

@@ -76,8 +76,8 @@ def suggest_key(key: str) -> str | None:
     for candidate in (lowered, lowered.replace("dledger", "dleger")):
         if candidate in _BY_LOWER:
             return _BY_LOWER[candidate]
-    near = difflib.get_close_matches(key, KEYS, n=1, cutoff=0.85)
-    return near[0] if near else None
+    matches = difflib.get_close_matches(key, KEYS, n=1, cutoff=0.85)
+    return matches[0] if matches else None
 
 
 def _unknown_keys(member: Member) -> list[str]:
@@ -96,10 +96,10 @@ def _unknown_keys(member: Member) -> list[str]:
 def _misspelt_key(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     for member in snapshot.members:
         for key in _unknown_keys(member):
-            meant = suggest_key(key)
-            if meant:
+            suggestion = suggest_key(key)
+            if suggestion:
                 # ascii() makes a byte order mark visible, which some editors write.
-                yield member.where(key), f"{key if key.isprintable() else ascii(key)}: did you mean {meant}?"
+                yield member.where(key), f"{key if key.isprintable() else ascii(key)}: did you mean {suggestion}?"
 
 
 @rules.warning(
@@ -126,8 +126,8 @@ def _key_of_another_release(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
         release = nearest_release(member.version) if member.version else None
         for key in member.settings:
             if release and key in KEYS and release not in KEYS[key].releases and key != _RECHECK:
-                known = ", ".join(KEYS[key].releases)
-                yield member.where(key), f"{key} is known by {known}, not by {member.version}"
+                releases = ", ".join(KEYS[key].releases)
+                yield member.where(key), f"{key} is known by {releases}, not by {member.version}"
 
 
 rules.warning(

@@ -32,8 +32,8 @@ _TEMPORARY = ("/tmp", "/var/tmp")  # noqa: S108 - looked for, not used
 
 def claimed_ports(process: Member) -> dict[int, str]:
     """Return the ports that a broker, a NameServer or a controller uses, each with its purpose."""
-    listen, own = process.listen_port, process.own_peer
-    claims = [(own.port, "the Raft port")] if own is not None else []
+    listen, peer = process.listen_port, process.own_peer
+    claims = [(peer.port, "the Raft port")] if peer is not None else []
     if process.raft == BROKER:
         claims += [(listen - VIP_OFFSET, f"listenPort-{VIP_OFFSET}"), (listen + HA_OFFSET, f"listenPort+{HA_OFFSET}")]
     if listen and (process.raft != CONTROLLER or process.flag("enableControllerInNamesrv")):
@@ -52,16 +52,16 @@ def claimed_ports(process: Member) -> dict[int, str]:
     fix="leave 10 between listen ports, and keep the ports of Raft and of controllers away from them",
 )
 def _port_clash(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
-    taken: dict[tuple[str, str, int], str] = {}
+    claims: dict[tuple[str, str, int], str] = {}
     for member in (*snapshot.servers, *snapshot.members, *snapshot.controllers):
         where = member.where(f"{CONTROLLER}Peers" if member.raft == CONTROLLER else "listenPort")
         for port, purpose in claimed_ports(member).items():
             if " and " in purpose:
                 yield where, f"port {port} is {purpose}"
             elif member.machine is not None:
-                own = f"{member.name} ({purpose})"
-                first = taken.setdefault((member.view, member.machine, port), own)
-                if first != own:
+                claim = f"{member.name} ({purpose})"
+                first = claims.setdefault((member.view, member.machine, port), claim)
+                if first != claim:
                     yield where, f"port {port} ({purpose}) is that of {first} too"
 
 
@@ -103,15 +103,15 @@ def _port_invalid(member: Member) -> bool:
     fix="give each broker its own storePathRootDir (a volume)",
 )
 def _store_shared(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
-    taken: dict[tuple[str, str, str], str] = {}
+    owners: dict[tuple[str, str, str], str] = {}
     for member in snapshot.members:
         machine = member.host if "@store" in member.process else member.machine
         if member.store and machine is not None:
             path = member.store.value.rstrip("/")
             key = (member.view, machine, path)
-            if taken.get(key, member.name) != member.name:  # the same name in another file: an alternative
-                yield member.store.where, f"{taken[key]} and {member.name}: {path}"
-            taken.setdefault(key, member.name)
+            if owners.get(key, member.name) != member.name:  # the same name in another file: an alternative
+                yield member.store.where, f"{owners[key]} and {member.name}: {path}"
+            owners.setdefault(key, member.name)
 
 
 @rules.warning(
@@ -292,10 +292,10 @@ def _heap_over_memory(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     for name, memory_mb, where, heap, _ in _memory_by_host(snapshot):
         if heap >= memory_mb * 2**20:
             yield where, f"host {name}: {_mb(heap)} of {memory_mb} MB"
-    here = [member for member in snapshot.here if "@heap" in member.process]
-    heap = sum(_value(member.process, "@heap") for member in here)
-    if snapshot.machine and here and heap >= snapshot.machine.memory_mb * 2**20:
-        yield here[0].process["@heap"].where, f"this machine: {_mb(heap)} of {snapshot.machine.memory_mb} MB"
+    local = [member for member in snapshot.here if "@heap" in member.process]
+    heap = sum(_value(member.process, "@heap") for member in local)
+    if snapshot.machine and local and heap >= snapshot.machine.memory_mb * 2**20:
+        yield local[0].process["@heap"].where, f"this machine: {_mb(heap)} of {snapshot.machine.memory_mb} MB"
 
 
 @rules.warning(
@@ -320,10 +320,10 @@ def _memory_by_host(snapshot: ConfigSnapshot) -> Iterator[tuple[str, int, str, i
     """Return each host of known size with the heaps, and all the memory, of its processes, for each view."""
     for host in snapshot.hosts:
         for view in dict.fromkeys(item.view for item in snapshot.processes):
-            here = [item for item in snapshot.processes if item.view == view and item.host == host.name]
-            heap = sum(_value(item.process, "@heap") for item in here)
+            local = [item for item in snapshot.processes if item.view == view and item.host == host.name]
+            heap = sum(_value(item.process, "@heap") for item in local)
             if heap:
-                yield host.name, host.memory_mb, host.where, heap, sum(requested_bytes(item.process) for item in here)
+                yield host.name, host.memory_mb, host.where, heap, sum(requested_bytes(item.process) for item in local)
 
 
 @rules.warning(
@@ -381,11 +381,11 @@ def _timing_refused(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
 )
 def _timing_differs(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     for members in snapshot.groups():
-        known = [member for member in members if _heartbeat_ms(member) is not None]
-        for member in known[1:]:
-            if _heartbeat_ms(member) != _heartbeat_ms(known[0]):
+        valid = [member for member in members if _heartbeat_ms(member) is not None]
+        for member in valid[1:]:
+            if _heartbeat_ms(member) != _heartbeat_ms(valid[0]):
                 where = member.process["@timing"].where if "@timing" in member.process else f"{member.source}:1"
-                yield where, f"{member.name}: {_timing_of(member)}; {known[0].name}: {_timing_of(known[0])}"
+                yield where, f"{member.name}: {_timing_of(member)}; {valid[0].name}: {_timing_of(valid[0])}"
 
 
 @rules.warning(
@@ -493,8 +493,8 @@ rules.warning(
 )
 def _acl_file_missing(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     for member in snapshot.members:
-        own = any(path.endswith("plain_acl.yml") for path in member.files)
-        if member.flag("aclEnable") and not own and not _compose_mounts_acl(snapshot, member):
+        has_file = any(path.endswith("plain_acl.yml") for path in member.files)
+        if member.flag("aclEnable") and not has_file and not _compose_mounts_acl(snapshot, member):
             yield member.where("aclEnable"), "aclEnable=true"
 
 
@@ -522,7 +522,7 @@ def _tls_file_missing(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     for item in snapshot.processes:
         options = item.process.get("@java-opts", Setting("", ""))
         for name, path in re.findall(rf"-D({_OWN_FILES})=(\S+)", options.value):
-            if not any(f"{path}/".startswith(f"{known}/") for known in item.files):
+            if not any(f"{path}/".startswith(f"{mount}/") for mount in item.files):
                 yield options.where, f"-D{name}={path}"
 
 
@@ -597,12 +597,12 @@ def _broker_ip_not_here(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
 )
 def _port_in_use(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     for member, machine in _local_members(snapshot):
-        own = {
+        claims = {
             port: purpose for port, purpose in claimed_ports(member).items() if port != member.listen_port + HA_OFFSET
         }
-        open_ports = [port for port in own if port in machine.listening]
-        if open_ports and len(open_ports) < len(own):
-            ports = ", ".join(f"{port} ({own[port]})" for port in open_ports)
+        open_ports = [port for port in claims if port in machine.listening]
+        if open_ports and len(open_ports) < len(claims):
+            ports = ", ".join(f"{port} ({claims[port]})" for port in open_ports)
             yield member.where("listenPort"), f"in use: {ports}"
 
 

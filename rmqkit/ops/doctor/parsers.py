@@ -84,8 +84,10 @@ def read_properties(text: str, source: str, *, first_line: int = 1) -> tuple[dic
 
 
 def _unescape(text: str) -> str:
-    plain = {"t": "\t", "n": "\n", "r": "\r", "f": "\f"}
-    return re.sub(r"\\(?:u([0-9A-Fa-f]{4})|(.))", lambda m: chr(int(m[1], 16)) if m[1] else plain.get(m[2], m[2]), text)
+    escapes = {"t": "\t", "n": "\n", "r": "\r", "f": "\f"}
+    return re.sub(
+        r"\\(?:u([0-9A-Fa-f]{4})|(.))", lambda m: chr(int(m[1], 16)) if m[1] else escapes.get(m[2], m[2]), text
+    )
 
 
 @dataclass(frozen=True, slots=True)
@@ -150,48 +152,48 @@ def substitute(text: str, variables: Mapping[str, str], *, depth: int = 0) -> tu
         raise SpecError(f"variables nested more than {MAX_NESTING} levels deep", hint="write the value itself")
     out: list[str] = []
     used: list[str] = []
-    at = length = 0
-    while at < len(text):
-        if text[at] != "$" or at + 1 == len(text):
-            end = text.find("$", at + 1)
+    index = length = 0
+    while index < len(text):
+        if text[index] != "$" or index + 1 == len(text):
+            end = text.find("$", index + 1)
             end = len(text) if end < 0 else end
-            out.append(text[at:end])
-            at = end
-        elif text[at + 1] == "$":
+            out.append(text[index:end])
+            index = end
+        elif text[index + 1] == "$":
             out.append("$")
-            at += 2
-        elif text[at + 1] == "{":
-            end = _find_closing_brace(text, at + 2)
-            value, names = _expand(text[at + 2 : end], variables, depth)
+            index += 2
+        elif text[index + 1] == "{":
+            end = _find_closing_brace(text, index + 2)
+            value, names = _expand(text[index + 2 : end], variables, depth)
             out.append(value)
             used += names
-            at = end + 1
+            index = end + 1
         else:
-            match = _NAME.match(text, at + 1)
+            match = _NAME.match(text, index + 1)
             if match is None:
                 out.append("$")
-                at += 1
+                index += 1
             else:
                 used.append(match[0])
                 out.append(variables.get(match[0], ""))
-                at = match.end()
+                index = match.end()
         length += len(out[-1])
         if length > MAX_VALUE_LENGTH:
             raise SpecError(f"a value of more than {MAX_VALUE_LENGTH} characters", hint="shorten it")
     return "".join(out), used
 
 
-def _find_closing_brace(text: str, at: int) -> int:
+def _find_closing_brace(text: str, index: int) -> int:
     depth = 1
-    while at < len(text):
-        if text.startswith("${", at):
+    while index < len(text):
+        if text.startswith("${", index):
             depth += 1
-            at += 1
-        elif text[at] == "}":
+            index += 1
+        elif text[index] == "}":
             depth -= 1
             if not depth:
-                return at
-        at += 1
+                return index
+        index += 1
     return len(text)
 
 
@@ -302,11 +304,11 @@ def read_compose(
         reader.notes.append(Note("unreadable", f"{source}:1", "a Compose file without services"))
         return reader
     reader.volumes, reader.configs = _table(tree.get("volumes")), _table(tree.get("configs"))
-    known = set(re.findall(r"\$\{?(RMQ_\w+)", text))
+    referenced = set(re.findall(r"\$\{?(RMQ_\w+)", text))
     reader.notes += [
         Note("unknown-variable", setting.where, name)
         for name, setting in env.variables.items()
-        if name.startswith("RMQ_") and name not in known
+        if name.startswith("RMQ_") and name not in referenced
     ]
     reader.read(services)
     return reader
@@ -611,10 +613,12 @@ class ServiceReader(ConfigSnapshot):
         label = str(_mapping(service.get("labels")).get("rmqkit.version", ""))
         version = self.version or substitute(label, self.variables)[0] or None
         source = self.env.source if self.env.variables else self.source
-        shown = f"{name} on {self.host}" if self.host else name
+        display_name = f"{name} on {self.host}" if self.host else name
         pod = Container(self.source, name) if "@mounts" in service else None
         files = tuple(mount.target for mount in mounts)
-        member = Member(shown, source, COMPOSE_VIEW, conf, process, self.host, version, container=pod, files=files)
+        member = Member(
+            display_name, source, COMPOSE_VIEW, conf, process, self.host, version, container=pod, files=files
+        )
         if role == "broker":
             self.members.append(member)
         else:
@@ -772,9 +776,11 @@ class ServiceReader(ConfigSnapshot):
         names |= {str(alias) for item in networks for alias in _items(item.get("aliases"))}
         hosts = service.get("extra_hosts")
         pairs = _mapping([str(item).replace(":", "=", 1) for item in _items(hosts)] or hosts)
-        known = {key: str(pairs[key]) for key in pairs}
-        known |= {link.rpartition(":")[2]: link.partition(":")[0] for link in map(str, _items(service.get("links")))}
-        return Container(self.source, name, frozenset(names) - {"None"}, known)
+        addresses = {key: str(pairs[key]) for key in pairs}
+        addresses |= {
+            link.rpartition(":")[2]: link.partition(":")[0] for link in map(str, _items(service.get("links")))
+        }
+        return Container(self.source, name, frozenset(names) - {"None"}, addresses)
 
     def nameservers(self, name: str, service: Mapping[str, Any], command: _Command) -> Setting | None:
         """Return the NameServers in the command or the environment of a broker."""

@@ -107,10 +107,10 @@ def _duplicate_self_id(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
         first: dict[str, str] = {}
         for member in members:
             key = f"{member.raft}SelfId"
-            own = member.get(key)
-            if own and own in first:
-                yield member.where(key), f"{key}={own}, as in {first[own]}"
-            first.setdefault(own, member.where(key))
+            self_id = member.get(key)
+            if self_id and self_id in first:
+                yield member.where(key), f"{key}={self_id}, as in {first[self_id]}"
+            first.setdefault(self_id, member.where(key))
 
 
 @rules.error(
@@ -146,12 +146,12 @@ def _group_names_differ(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
         if member.peers and member.get(f"{member.raft}Group"):
             groups.setdefault((member.view, member.get(f"{member.raft}Peers")), []).append(member)
     for first, *others in groups.values():
-        key, own = f"{first.raft}Group", f"{first.raft}SelfId"
+        key, id_key = f"{first.raft}Group", f"{first.raft}SelfId"
         name = first.get(key)
-        ids = {broker.get(own) for broker in (first, *others) if broker.get(key) == name}
+        ids = {broker.get(id_key) for broker in (first, *others) if broker.get(key) == name}
         for member in others:
             # If both groups have this id, dLegerPeers was copied to another group. That is the finding port-clash.
-            if member.get(key) != name and member.get(own) not in ids:
+            if member.get(key) != name and member.get(id_key) not in ids:
                 yield member.where(key), f"{key}={member.get(key)}, {first.where(key)} has {name}"
 
 
@@ -230,13 +230,16 @@ def _peers_loopback(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
 )
 def _peer_in_another_container(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     for member in snapshot.members:
-        own, container = member.own_peer, member.container
-        if own is None or container is None or own.host in container.names:
+        own_peer, container = member.own_peer, member.container
+        if own_peer is None or container is None or own_peer.host in container.names:
             continue
         for other in snapshot.members:
             other_container = other.container
-            if other_container and other_container.file == container.file and own.host in other_container.names:
-                yield member.where("dLegerPeers"), f"{own.id} runs in {member.name}, but {own.host} is {other.name}"
+            if other_container and other_container.file == container.file and own_peer.host in other_container.names:
+                yield (
+                    member.where("dLegerPeers"),
+                    f"{own_peer.id} runs in {member.name}, but {own_peer.host} is {other.name}",
+                )
 
 
 rules.unchecked(
@@ -276,9 +279,9 @@ def _without_controller(snapshot: ConfigSnapshot, member: Member) -> dict[str, s
             ports |= {name: set() for name in server.container.names}
     for controller in snapshot.controllers:
         if _compose_file(controller) == _compose_file(member) and controller.own_peer:
-            own = controller.own_peer
-            for name in controller.container.names if controller.container else (own.host,):
-                ports.setdefault(name, set()).add(own.port)
+            own_peer = controller.own_peer
+            for name in controller.container.names if controller.container else (own_peer.host,):
+                ports.setdefault(name, set()).add(own_peer.port)
     return _wrong_addresses(entries(member.get("controllerAddr")), ports)
 
 
@@ -302,12 +305,12 @@ def _wrong_addresses(addresses: Iterable[str], ports: Mapping[str, Collection[in
 )
 def _controller_at_loopback(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     for controller in snapshot.controllers:
-        own, container = controller.own_peer, controller.container
-        if own is None or not is_loopback(own.host):
+        own_peer, container = controller.own_peer, controller.container
+        if own_peer is None or not is_loopback(own_peer.host):
             continue
         for member in snapshot.members:
             addresses = [
-                address for address in entries(member.get("controllerAddr")) if address.endswith(f":{own.port}")
+                address for address in entries(member.get("controllerAddr")) if address.endswith(f":{own_peer.port}")
             ]
             hosts = {address.rpartition(":")[0] for address in addresses if member.flag("enableControllerMode")}
             if container:
@@ -316,7 +319,10 @@ def _controller_at_loopback(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
                 known = bool(hosts) and not member.container and not any(map(is_loopback, hosts))
                 elsewhere = known and member.get("brokerIP1") not in ("", *hosts)
             if elsewhere:
-                yield controller.where(f"{controller.raft}Peers"), f"{own.address}; {member.name} uses {addresses[0]}"
+                yield (
+                    controller.where(f"{controller.raft}Peers"),
+                    f"{own_peer.address}; {member.name} uses {addresses[0]}",
+                )
                 break
 
 
@@ -481,12 +487,15 @@ def _broker_ip2_missing(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
 )
 def _broker_ip_of_another_peer(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     for member in snapshot.members:
-        address, own = member.get("brokerIP1"), member.own_peer
-        if own is None or address == own.host:
+        address, own_peer = member.get("brokerIP1"), member.own_peer
+        if own_peer is None or address == own_peer.host:
             continue
         for peer in member.peers or ():
             if peer.host == address:
-                yield member.where("brokerIP1"), f"brokerIP1={address} is {peer.id}'s; {own.id} is at {own.host}"
+                yield (
+                    member.where("brokerIP1"),
+                    f"brokerIP1={address} is {peer.id}'s; {own_peer.id} is at {own_peer.host}",
+                )
                 break
 
 
@@ -625,9 +634,9 @@ def _nameservers_at(snapshot: ConfigSnapshot, view: str) -> dict[str, set[int]]:
 def _namesrv_single(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     for members in snapshot.groups():
         for member in members[:1]:
-            known = member.nameservers
-            if member.spans_hosts and member.container is None and len(known) == 1:
-                yield member.where("namesrvAddr"), f"namesrvAddr={known[0]}"
+            addresses = member.nameservers
+            if member.spans_hosts and member.container is None and len(addresses) == 1:
+                yield member.where("namesrvAddr"), f"namesrvAddr={addresses[0]}"
 
 
 @rules.warning(
@@ -667,8 +676,8 @@ def _differing(members: Sequence[Member], key: str, default: str = "") -> Iterat
     """Return the members whose value of ``key`` is not that of the first one."""
     first = members[0].get(key, default)
     for member in members:
-        if (own := member.get(key, default)) != first:
-            yield member.where(key), f"{key}={own}, {members[0].where(key)} has {first}"
+        if (value := member.get(key, default)) != first:
+            yield member.where(key), f"{key}={value}, {members[0].where(key)} has {first}"
 
 
 @rules.warning(

@@ -1,4 +1,4 @@
-"""What ``rmqkit build`` shows: the build's own words, and why an image is not what its name asks for."""
+"""Tests of the output of ``rmqkit build``."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ LINES = [
 
 
 class AnyEngine(DockerBackend):
-    """An engine that is there; the build itself is replaced."""
+    """A reachable engine with a fake build."""
 
     @classmethod
     def connect(cls) -> AnyEngine:

@@ -1,4 +1,4 @@
-"""Promises of ``rmqkit chaos`` around the run itself: the plan it makes, what it says, and its exit code."""
+"""Tests of ``rmqkit chaos`` with a fake scenario: its schedule, output and exit code."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ import re
 import shlex
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, nullcontext
+from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -14,7 +15,6 @@ from typing import Any
 import pytest
 
 from rmqkit.checks import Thresholds, judge
-from rmqkit.cli import main
 from rmqkit.cli.output import EXIT_CLUSTER, EXIT_OK
 from rmqkit.cluster.backends.docker import DockerBackend
 from rmqkit.cluster.peers import from_spec
@@ -24,11 +24,11 @@ from rmqkit.history import History, Outcome, ReadRecord, SendRecord
 from rmqkit.scenario import RunResult
 from rmqkit.spec.spec import ClusterSpec
 
-Ran = tuple[int, str, str]
+Result = tuple[int, str, str]
 
 
 class Chaos:
-    """Stands for the scenario: remembers the schedules that it was given; ``error`` is what it raises."""
+    """A fake scenario that records its schedules, and raises ``error`` if that is set."""
 
     def __init__(self) -> None:
         self.schedules: list[Schedule] = []
@@ -91,45 +91,39 @@ def chaos(monkeypatch: pytest.MonkeyPatch) -> Chaos:
 
 
 @pytest.fixture
-def ran(capsys: pytest.CaptureFixture[str]) -> Callable[..., Ran]:
-    def run(*argv: str) -> Ran:
-        code = main(["chaos", *argv])
-        out, err = capsys.readouterr()
-        assert "Traceback" not in out + err
-        return code, out, err
-
-    return run
+def run_chaos(run_rmqkit: Callable[..., Result]) -> Callable[..., Result]:
+    return partial(run_rmqkit, "chaos")
 
 
-def test_the_seed_determines_the_schedule(chaos: Chaos, ran: Callable[..., Ran]) -> None:
+def test_the_seed_determines_the_schedule(chaos: Chaos, run_chaos: Callable[..., Result]) -> None:
     for _ in range(2):
-        assert ran("--seed", "7", "--duration", "60", "--faults", "kill,pause")[0] == EXIT_OK
+        assert run_chaos("--seed", "7", "--duration", "60", "--faults", "kill,pause")[0] == EXIT_OK
     first, second = chaos.schedules
     assert first == second == Schedule.random(7, duration_s=60, kinds=[Kill, Pause])
 
 
-def test_without_a_seed_a_new_one_is_chosen_and_shown(chaos: Chaos, ran: Callable[..., Ran]) -> None:
+def test_without_a_seed_a_new_one_is_chosen_and_shown(chaos: Chaos, run_chaos: Callable[..., Result]) -> None:
     again = []
     for _ in range(2):
-        code, out, err = ran()
+        code, out, err = run_chaos()
         assert code == EXIT_OK
         told = re.findall(r"to repeat this run: rmqkit chaos (.*)", out + err)
         assert len(told) == 2
         assert told[0] == told[1], "once at the start, once with the result"
         again.append(told[0])
     assert again[0] != again[1]
-    assert ran(*again[0].split())[0] == EXIT_OK
+    assert run_chaos(*again[0].split())[0] == EXIT_OK
     assert chaos.schedules[2] == chaos.schedules[0] != chaos.schedules[1]
 
 
-def test_the_result_lists_every_fault_and_its_effect(chaos: Chaos, ran: Callable[..., Ran]) -> None:
-    code, out, err = ran("--seed", "1", "--duration", "30", "--faults", "nameserver-kill")
+def test_the_result_lists_every_fault_and_its_effect(chaos: Chaos, run_chaos: Callable[..., Result]) -> None:
+    code, out, err = run_chaos("--seed", "1", "--duration", "30", "--faults", "nameserver-kill")
     assert code == EXIT_OK
     for line in chaos.schedules[0].lines():
         assert line in err
     assert out.startswith("PASSED: ")
     assert "fault injected" not in out, "details are for --verbose"
-    out = ran("--seed", "1", "--duration", "90", "--faults", "nameserver-kill", "--verbose")[1]
+    out = run_chaos("--seed", "1", "--duration", "90", "--faults", "nameserver-kill", "--verbose")[1]
     steps = len(chaos.schedules[1].steps)
     assert steps > 1
     assert len(re.findall("^nameserver-kill +n1 ", out, re.MULTILINE)) == steps
@@ -138,90 +132,92 @@ def test_the_result_lists_every_fault_and_its_effect(chaos: Chaos, ran: Callable
     assert "messages read back from 1 replicas" in out
 
 
-def test_the_json_result_contains_a_reusable_schedule(chaos: Chaos, ran: Callable[..., Ran], tmp_path: Path) -> None:
-    code, out, _ = ran("--seed", "3", "--faults", "kill,nameserver-kill", "--json")
+def test_the_json_result_contains_a_reusable_schedule(
+    chaos: Chaos, run_chaos: Callable[..., Result], tmp_path: Path
+) -> None:
+    code, out, _ = run_chaos("--seed", "3", "--faults", "kill,nameserver-kill", "--json")
     assert code == EXIT_OK
     assert [each["packets"] for each in json.loads(out)["faults"]] == [None] * len(chaos.schedules[0].steps)
     written = tmp_path / "steps.json"
     written.write_text(json.dumps(json.loads(out)["schedule"]), encoding="utf-8")
-    code, _, err = ran("--schedule", str(written))
+    code, _, err = run_chaos("--schedule", str(written))
     assert code == EXIT_OK
     assert chaos.schedules[0] == chaos.schedules[1]
     assert f"to repeat this run: rmqkit chaos --schedule {written}" in err
 
 
 def test_unsupported_faults_are_skipped_with_a_message(
-    chaos: Chaos, ran: Callable[..., Ran], monkeypatch: pytest.MonkeyPatch
+    chaos: Chaos, run_chaos: Callable[..., Result], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(Transfer, "unsupported_reason", lambda _fault, _cluster: "n0 is too old; take another")
-    code, _, err = ran("--seed", "1", "--faults", "transfer,kill", "--duration", "60")
+    code, _, err = run_chaos("--seed", "1", "--faults", "transfer,kill", "--duration", "60")
     assert code == EXIT_OK
     assert "transfer is left out: n0 is too old; take another" in err
     assert {step.fault.kind for step in chaos.schedules[0].steps} == {"kill"}
-    code, _, err = ran("--faults", "transfer")
+    code, _, err = run_chaos("--faults", "transfer")
     assert code == EXIT_CLUSTER
     assert "supports none of the chosen faults" in err
     assert len(chaos.schedules) == 1
 
 
 def test_disk_full_is_skipped_when_the_run_sends_too_many_messages(
-    chaos: Chaos, ran: Callable[..., Ran], monkeypatch: pytest.MonkeyPatch
+    chaos: Chaos, run_chaos: Callable[..., Result], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Brokers delete their older files then, acknowledged or not: nothing could be judged."""
+    """Brokers would delete acknowledged messages, so the run could not be judged."""
     monkeypatch.setattr(DiskFull, "unsupported_reason", lambda _fault, _cluster: "")
     asked = ("--seed", "1", "--faults", "kill,disk-full", "--duration")
-    assert "left out" not in ran(*asked, "10m")[2]
+    assert "left out" not in run_chaos(*asked, "10m")[2]
     assert any(isinstance(step.fault, DiskFull) for step in chaos.schedules[0].steps)
-    err = ran(*asked, "30m")[2]
+    err = run_chaos(*asked, "30m")[2]
     assert "disk-full is left out: brokers delete old messages when a disk is full" in err
     assert {type(step.fault) for step in chaos.schedules[1].steps} == {Kill}
-    code, _, err = ran("--faults", "disk-full", "--duration", "30m")
+    code, _, err = run_chaos("--faults", "disk-full", "--duration", "30m")
     assert code == EXIT_CLUSTER
     assert "supports none of the chosen faults" in err
 
 
 def test_a_new_cluster_is_prepared_for_the_faults(
-    chaos: Chaos, ran: Callable[..., Ran], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    chaos: Chaos, run_chaos: Callable[..., Result], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The usual one has neither: without it these two could never be had from the command line."""
+    """The default cluster supports neither fault, so the command must start another one."""
     for kind in (DiskFull, ClockSkew):
         monkeypatch.setattr(kind, "unsupported_reason", lambda _fault, _cluster: "")
     written = tmp_path / "steps.json"
     written.write_text('{"steps": [{"fault": "kill"}, {"fault": "disk-full"}]}', encoding="utf-8")
     for options in (["--faults", "kill"], ["--faults", "kill,disk-full,clock-skew"], ["--schedule", str(written)]):
-        assert ran(*options)[0] == EXIT_OK
+        assert run_chaos(*options)[0] == EXIT_OK
     limited = {"store": "limited:1g"}
     assert chaos.pods == [{}, {**limited, "own_clocks": True}, limited]
 
 
 def said_again(text: str) -> list[str]:
-    """The words after `rmqkit chaos` of the last line that says how the run comes again, as a shell reads them."""
+    """Return the arguments of the last repeat command in the output."""
     return shlex.split(re.findall(r"to repeat this run: rmqkit chaos (.*)", text)[-1])
 
 
-def test_the_repeat_command_contains_all_options(chaos: Chaos, ran: Callable[..., Ran]) -> None:
+def test_the_repeat_command_contains_all_options(chaos: Chaos, run_chaos: Callable[..., Result]) -> None:
     given = ["--version", "4.9.8", "--group", "RaftNode00", "--rate", "99.5", "--threads", "2"]
     given += ["--max-outage", "12.25", "--timeout", "77"]
-    _, _, err = ran("--seed", "4", *given)
+    _, _, err = run_chaos("--seed", "4", *given)
     again = said_again(err)
     assert again == ["--seed", "4", "--duration", "60", "--faults", "kill,stop,restart,pause", *given]
-    assert said_again(ran(*again)[2]) == again
+    assert said_again(run_chaos(*again)[2]) == again
     assert chaos.plans[0] == chaos.plans[1]
-    assert said_again(ran("--seed", "4", "--run", "mine")[2])[-2:] == ["--run", "mine"]
+    assert said_again(run_chaos("--seed", "4", "--run", "mine")[2])[-2:] == ["--run", "mine"]
 
 
-def test_every_failure_shows_the_repeat_command(chaos: Chaos, ran: Callable[..., Ran]) -> None:
+def test_every_failure_shows_the_repeat_command(chaos: Chaos, run_chaos: Callable[..., Result]) -> None:
     chaos.error = NotReadyError("it did not come back")
-    code, out, err = ran("--seed", "5")
+    code, out, err = run_chaos("--seed", "5")
     assert (code, out) == (EXIT_CLUSTER, "")
     assert err.splitlines()[-1] == (
         "To repeat this run: rmqkit chaos --seed 5 --duration 60 --faults kill,stop,restart,pause"
     )
 
 
-def test_the_exit_code_follows_the_verdict(chaos: Chaos, ran: Callable[..., Ran]) -> None:
+def test_the_exit_code_follows_the_verdict(chaos: Chaos, run_chaos: Callable[..., Result]) -> None:
     chaos.passes = False
-    code, out, err = ran("--seed", "5")
+    code, out, err = run_chaos("--seed", "5")
     assert code == 1
     assert out.startswith("FAILED: ")
     assert said_again(err)[:2] == ["--seed", "5"]

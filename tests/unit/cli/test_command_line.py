@@ -1,4 +1,4 @@
-"""Promises of the command line that need no cluster: help, exit codes, and one screen instead of a traceback."""
+"""Tests of help, options, errors and exit codes that need no cluster."""
 
 from __future__ import annotations
 
@@ -10,10 +10,12 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+import typer
 
 from rmqkit import __version__
 from rmqkit.cli import main
 from rmqkit.cli.app import COMMANDS
+from rmqkit.cli.options import duration
 from rmqkit.cli.output import EXIT_BUG, EXIT_CLUSTER, EXIT_INTERRUPTED, EXIT_MACHINE, EXIT_OK, EXIT_USAGE, exit_code
 from rmqkit.errors import (
     BrokerExitedError,
@@ -40,7 +42,7 @@ NAMES = [name for section in COMMANDS.values() for name in section]
 NO_ENGINE = "unix:///nonexistent/rmqkit-test.sock"
 NO_CACHE = "/nonexistent/rmqkit-test-cache"
 SCREEN = 24
-Ran = tuple[int, str, str]
+Result = tuple[int, str, str]
 
 
 @pytest.fixture(autouse=True)
@@ -52,33 +54,20 @@ def _no_engine(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("RMQKIT_CACHE", NO_CACHE)
 
 
-@pytest.fixture
-def ran(capsys: pytest.CaptureFixture[str]) -> Callable[..., Ran]:
-    """Run a command here; gives its exit code, output and errors."""
-
-    def run(*argv: str) -> Ran:
-        code = main(argv)
-        out, err = capsys.readouterr()
-        assert "Traceback" not in out + err
-        return code, out, err
-
-    return run
-
-
 # ---- help
 
 
 @pytest.mark.parametrize("command", NAMES)
-def test_every_command_has_help(ran: Callable[..., Ran], command: str) -> None:
-    code, out, err = ran(command, "--help")
+def test_every_command_has_help(run_rmqkit: Callable[..., Result], command: str) -> None:
+    code, out, err = run_rmqkit(command, "--help")
     assert (code, err) == (EXIT_OK, "")
     assert f" {command} [OPTIONS]" in out
     undocumented = [line for line in out.splitlines() if line.strip().startswith("--") and len(line.split()) < 2]
     assert not undocumented
 
 
-def test_the_help_lists_the_exit_codes(ran: Callable[..., Ran]) -> None:
-    code, out, _ = ran("--help")
+def test_the_help_lists_the_exit_codes(run_rmqkit: Callable[..., Result]) -> None:
+    code, out, _ = run_rmqkit("--help")
     assert code == EXIT_OK
     words = " ".join(out.split())
     for text in ("0 success", "1 unhealthy or FAILED", "2 usage error", "3 INCONCLUSIVE", "130 interrupted"):
@@ -86,11 +75,11 @@ def test_the_help_lists_the_exit_codes(ran: Callable[..., Ran]) -> None:
 
 
 def test_every_command_that_connects_takes_a_client_configuration_and_none_takes_a_secret(
-    ran: Callable[..., Ran],
+    run_rmqkit: Callable[..., Result],
 ) -> None:
     connects = set()
     for name in (*NAMES, "load produce", "load consume", "load run"):
-        options = set(re.findall(r"^  (?:-\w, )?(--[a-z-]+)", ran(*name.split(), "--help")[1], re.MULTILINE))
+        options = set(re.findall(r"^  (?:-\w, )?(--[a-z-]+)", run_rmqkit(*name.split(), "--help")[1], re.MULTILINE))
         assert not [option for option in options if re.search("secret|password|access-key|token", option)]
         assert "--client-config" in options or "--namesrv" not in options, name
         connects |= {name} if "--client-config" in options else set()
@@ -142,8 +131,10 @@ def test_every_command_that_connects_takes_a_client_configuration_and_none_takes
     ],
     ids=lambda value: " ".join(value).replace(os.sep, "|") if isinstance(value, list) else "",
 )
-def test_usage_errors_are_short_and_exit_with_2(ran: Callable[..., Ran], argv: Sequence[str], said: str) -> None:
-    code, out, err = ran(*argv)
+def test_usage_errors_are_short_and_exit_with_2(
+    run_rmqkit: Callable[..., Result], argv: Sequence[str], said: str
+) -> None:
+    code, out, err = run_rmqkit(*argv)
     assert code == EXIT_USAGE
     assert said in err
     assert out == "", "standard output is for answers"
@@ -158,8 +149,8 @@ def test_usage_errors_are_short_and_exit_with_2(ran: Callable[..., Ran], argv: S
     [["build", "4.9.8"], ["up"], ["status"], ["status", "--list"], ["kill-leader"], ["drill"], ["logs"], ["down"]],
     ids=" ".join,
 )
-def test_a_missing_engine_is_reported_by_every_command(ran: Callable[..., Ran], argv: Sequence[str]) -> None:
-    code, out, err = ran(*argv)
+def test_a_missing_engine_is_reported_by_every_command(run_rmqkit: Callable[..., Result], argv: Sequence[str]) -> None:
+    code, out, err = run_rmqkit(*argv)
     assert (code, out) == (EXIT_MACHINE, "")
     assert "engine" in err
     assert NO_ENGINE in err
@@ -168,8 +159,8 @@ def test_a_missing_engine_is_reported_by_every_command(ran: Callable[..., Ran], 
 
 
 @pytest.mark.parametrize("command", ["status", "kill-leader"])
-def test_a_silent_nameserver_is_a_cluster_error(ran: Callable[..., Ran], command: str) -> None:
-    code, out, err = ran(command, "--namesrv", "127.0.0.1:1")
+def test_a_silent_nameserver_is_a_cluster_error(run_rmqkit: Callable[..., Result], command: str) -> None:
+    code, out, err = run_rmqkit(command, "--namesrv", "127.0.0.1:1")
     assert (code, out) == (EXIT_CLUSTER, "")
     first, seen, *_, hint = err.splitlines()
     assert first == "rmqkit: no NameServer answers at 127.0.0.1:1"
@@ -183,7 +174,10 @@ def test_a_silent_nameserver_is_a_cluster_error(ran: Callable[..., Ran], command
     ids=["looked at only", "with its project"],
 )
 def test_kill_leader_uses_the_given_credentials(
-    ran: Callable[..., Ran], monkeypatch: pytest.MonkeyPatch, options: tuple[str, ...], access: tuple[object, str]
+    run_rmqkit: Callable[..., Result],
+    monkeypatch: pytest.MonkeyPatch,
+    options: tuple[str, ...],
+    access: tuple[object, str],
 ) -> None:
     asked: list[tuple[object, ...]] = []
 
@@ -194,7 +188,7 @@ def test_kill_leader_uses_the_given_credentials(
 
     monkeypatch.setattr("rmqkit.cli.clusters.DockerBackend.connect", lambda: nullcontext("the engine"))
     monkeypatch.setattr("rmqkit.cli.clusters.Cluster.attach", attach)
-    assert ran("kill-leader", "--namesrv", "h:1", "--timeout", "7", *options)[0] == EXIT_USAGE
+    assert run_rmqkit("kill-leader", "--namesrv", "h:1", "--timeout", "7", *options)[0] == EXIT_USAGE
     assert asked == [("h:1", *access, 7.0)]
 
 
@@ -225,12 +219,14 @@ def test_the_exit_code_depends_on_the_kind_of_error(error: RmqkitError, code: in
     assert exit_code(error) == code
 
 
-def test_an_unreadable_file_is_a_usage_error(ran: Callable[..., Ran], monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_unreadable_file_is_a_usage_error(
+    run_rmqkit: Callable[..., Result], monkeypatch: pytest.MonkeyPatch
+) -> None:
     def refused(*_: object, **__: object) -> int:
         raise PermissionError(13, "Permission denied", "/theirs/run.jsonl")
 
     monkeypatch.setattr("rmqkit.cli.runs._run", refused)
-    assert ran("drill") == (
+    assert run_rmqkit("drill") == (
         2,
         "",
         "rmqkit: /theirs/run.jsonl: Permission denied\nWhat to do: check its owner and permissions\n",
@@ -256,17 +252,36 @@ def test_a_bug_shows_its_traceback_and_has_its_own_exit_code(
 # ---- interrupted
 
 
-def test_ctrl_c_is_exit_code_130_and_no_traceback(ran: Callable[..., Ran], monkeypatch: pytest.MonkeyPatch) -> None:
+def test_ctrl_c_is_exit_code_130_and_no_traceback(
+    run_rmqkit: Callable[..., Result], monkeypatch: pytest.MonkeyPatch
+) -> None:
     def interrupted(*_: object, **__: object) -> int:
         raise KeyboardInterrupt
 
     monkeypatch.setattr("rmqkit.cli.runs._run", interrupted)
-    assert ran("drill") == (
+    assert run_rmqkit("drill") == (
         EXIT_INTERRUPTED,
         "",
         "rmqkit: interrupted; everything that this command had started was removed\n",
     )
 
 
-def test_version_prints_the_package_version(ran: Callable[..., Ran]) -> None:
-    assert ran("--version") == (EXIT_OK, f"rmqkit {__version__}\n", "")
+def test_version_prints_the_package_version(run_rmqkit: Callable[..., Result]) -> None:
+    assert run_rmqkit("--version") == (EXIT_OK, f"rmqkit {__version__}\n", "")
+
+
+# ---- durations
+
+
+@pytest.mark.parametrize(
+    ("text", "seconds"),
+    [("15", 15), ("15s", 15), ("2m", 120), ("1.5m", 90), (" 72 h ", 259200), ("3d", 259200), ("-1", -1), (10.0, 10)],
+)
+def test_durations_accept_units(text: str | float, seconds: float) -> None:
+    assert duration(text) == seconds
+
+
+@pytest.mark.parametrize("text", ["", "soon", "15x", "s", "1m30s"])
+def test_an_invalid_duration_is_refused_with_an_example(text: str) -> None:
+    with pytest.raises(typer.BadParameter, match=r"15s, 1\.5m or 2h"):
+        duration(text)

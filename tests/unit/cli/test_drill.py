@@ -1,4 +1,4 @@
-"""Promises of ``rmqkit drill`` around the run itself: its exit codes, and that documents show what it prints."""
+"""Tests of ``rmqkit drill`` with a fake scenario: its exit code, and its output as the documents show it."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ import re
 import tempfile
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, nullcontext
+from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -30,14 +31,14 @@ BUILD = BuildInfo.parse(
     b'"rocketmq_checksum": "sha1:55a2e03936a10f", "dledger_version": "0.3.1.2", '
     b'"dledger_source": "sources-jar", "runtime_jdk": "1.8.0_504"}'
 )
-Ran = tuple[int, str, str]
+Result = tuple[int, str, str]
 SECOND = 1_000_000_000
 RATE = 40
 GROUP = "rmqkit_run_1a2b3c4d_group"
 
 
 class Drill:
-    """Stands for the scenario: a leader is killed after one second and away for six."""
+    """A fake scenario: the leader is killed after one second, and the outage lasts six."""
 
     def __init__(self) -> None:
         self.before_s = 1.0
@@ -122,45 +123,39 @@ def drill(monkeypatch: pytest.MonkeyPatch) -> Drill:
 
 
 @pytest.fixture
-def ran(capsys: pytest.CaptureFixture[str]) -> Callable[..., Ran]:
-    def run(*argv: str) -> Ran:
-        code = main(["drill", *argv])
-        out, err = capsys.readouterr()
-        assert "Traceback" not in out + err
-        return code, out, err
-
-    return run
+def run_drill(run_rmqkit: Callable[..., Result]) -> Callable[..., Result]:
+    return partial(run_rmqkit, "drill")
 
 
-def verdict_of(ran: Callable[..., Ran], *argv: str) -> tuple[int, str]:
-    """Exit code, and the word that the answer begins with; ``--json`` must say the same."""
-    code, out, _ = ran(*argv, "--acked", "50")
+def verdict_of(run_drill: Callable[..., Result], *argv: str) -> tuple[int, str]:
+    """Return the exit code and the verdict, and check that ``--json`` agrees."""
+    code, out, _ = run_drill(*argv, "--acked", "50")
     status = out.partition(": ")[0]
-    again, said, _ = ran(*argv, "--acked", "50", "--json")
+    again, said, _ = run_drill(*argv, "--acked", "50", "--json")
     assert (again, json.loads(said)["verdict"]["status"]) == (code, status)
     return code, status
 
 
-def test_a_passed_drill_exits_with_0(drill: Drill, ran: Callable[..., Ran]) -> None:
-    assert verdict_of(ran) == (EXIT_OK, "PASSED")
+def test_a_passed_drill_exits_with_0(drill: Drill, run_drill: Callable[..., Result]) -> None:
+    assert verdict_of(run_drill) == (EXIT_OK, "PASSED")
 
 
 @pytest.mark.parametrize("where", [("n0", "n1", "n2"), ("n2",)], ids=["everywhere", "one replica"])
-def test_a_lost_message_exits_with_1(drill: Drill, ran: Callable[..., Ran], where: tuple[str, ...]) -> None:
+def test_a_lost_message_exits_with_1(drill: Drill, run_drill: Callable[..., Result], where: tuple[str, ...]) -> None:
     drill.lost, drill.lost_at = {"r-7"}, where
-    assert verdict_of(ran) == (EXIT_FAILED, "FAILED")
+    assert verdict_of(run_drill) == (EXIT_FAILED, "FAILED")
 
 
 def test_a_replica_that_was_not_read_to_its_end_exits_with_3_and_is_named(
-    drill: Drill, ran: Callable[..., Ran]
+    drill: Drill, run_drill: Callable[..., Result]
 ) -> None:
     drill.unread = {"n2": "it does not answer"}
-    assert verdict_of(ran) == (EXIT_INCONCLUSIVE, "INCONCLUSIVE")
-    assert "n2 was not read to its end: it does not answer" in ran("--acked", "50", "-v")[1]
+    assert verdict_of(run_drill) == (EXIT_INCONCLUSIVE, "INCONCLUSIVE")
+    assert "n2 was not read to its end: it does not answer" in run_drill("--acked", "50", "-v")[1]
 
 
-def test_the_result_shows_the_verdict_and_the_fault(drill: Drill, ran: Callable[..., Ran]) -> None:
-    _, out, _ = ran("--acked", "50")
+def test_the_result_shows_the_verdict_and_the_fault(drill: Drill, run_drill: Callable[..., Result]) -> None:
+    _, out, _ = run_drill("--acked", "50")
     assert out.splitlines() == [
         "PASSED: none of the 161 acknowledged messages was lost",
         "",
@@ -175,9 +170,9 @@ def test_the_result_shows_the_verdict_and_the_fault(drill: Drill, ran: Callable[
 
 
 def shape(text: str) -> list[str]:
-    """What the lines of a drill's answer are, whatever the run measured: numbers and peers stand for any others.
+    """Return the lines of a drill's output with placeholders for numbers and peers.
 
-    Two phases of one moment come in either order, and the verdict's notes are of that run alone.
+    Simultaneous phases may come in either order, and the verdict's notes differ between runs.
     """
     text = re.sub(r"rmqkit_run_[0-9a-f]+", "topic", text)
     lines = [line.strip() for line in text.splitlines() if line.strip() and not line.strip().startswith("·")]
@@ -186,12 +181,12 @@ def shape(text: str) -> list[str]:
     return sorted(re.sub(r"^-?# s +(\(\+ *#\) +)?", "# s ", line) for line in lines)
 
 
-def test_a_failed_drill_keeps_its_artifacts(drill: Drill, ran: Callable[..., Ran], runs: Path) -> None:
+def test_a_failed_drill_keeps_its_artifacts(drill: Drill, run_drill: Callable[..., Result], runs: Path) -> None:
     """The cluster is gone by then."""
-    assert ran("--acked", "50")[0] == EXIT_OK
+    assert run_drill("--acked", "50")[0] == EXIT_OK
     assert not runs.exists(), "what passed leaves nothing that was not asked for"
     drill.lost = {"r-7"}
-    code, _, err = ran("--acked", "50")
+    code, _, err = run_drill("--acked", "50")
     (kept,) = runs.iterdir()
     assert code == EXIT_FAILED
     assert f"is kept in {kept}" in err
@@ -205,7 +200,7 @@ def test_a_failed_drill_keeps_its_artifacts(drill: Drill, ran: Callable[..., Ran
 )
 def test_results_that_cannot_be_written_are_kept_in_a_temporary_folder(
     drill: Drill,
-    ran: Callable[..., Ran],
+    run_drill: Callable[..., Result],
     runs: Path,
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
@@ -226,7 +221,7 @@ def test_results_that_cannot_be_written_are_kept_in_a_temporary_folder(
     drill.lost, drill.meanwhile = lost, a_file_is_in_the_way
     monkeypatch.setattr("rmqkit.report.page.render_files", lambda *_: {"index.html": b"a page"})
     options = ("--acked", "50", "--report", str(wanted / "report"), "--history", str(wanted / "history.jsonl"))
-    ended, out, err = ran(*options)
+    ended, out, err = run_drill(*options)
     assert ended == code
     assert out.startswith("PASSED: " if code == EXIT_OK else "FAILED: ")
     assert str(wanted / "report") in err
@@ -241,7 +236,7 @@ def test_results_that_cannot_be_written_are_kept_in_a_temporary_folder(
 
 
 def sample_in(name: str) -> str:
-    """What a document shows of a drill."""
+    """Return the sample output of a drill in a document."""
     found = re.search(r"```text\n\$ [^\n]*drill.*?\n…\n(.*?)```", (ROOT / name).read_text("utf-8"), re.DOTALL)
     assert found, name
     return found[1]
@@ -251,15 +246,15 @@ def sample_in(name: str) -> str:
     ("name", "options"), [("README.md", ()), ("README.zh-CN.md", ()), ("docs/verdict.md", ("--verbose",))]
 )
 def test_the_documented_output_matches_the_real_one(
-    drill: Drill, ran: Callable[..., Ran], name: str, options: tuple[str, ...]
+    drill: Drill, run_drill: Callable[..., Result], name: str, options: tuple[str, ...]
 ) -> None:
-    code, out, _ = ran("--acked", "50", *options)
+    code, out, _ = run_drill("--acked", "50", *options)
     assert code == EXIT_OK
     assert shape(sample_in(name)) == shape(out)
 
 
 @pytest.mark.parametrize("mode", ["single", "master-slave"])
-def test_a_drill_without_elections_does_not_start_a_cluster(ran: Callable[..., Ran], mode: str) -> None:
-    code, _, err = ran("--mode", mode)
+def test_a_drill_without_elections_does_not_start_a_cluster(run_drill: Callable[..., Result], mode: str) -> None:
+    code, _, err = run_drill("--mode", mode)
     assert code == EXIT_USAGE
     assert f"there is none in the mode {mode}" in err

@@ -1,4 +1,4 @@
-"""Promises of ``rmqkit load``: wrong use costs nothing and says what to do; exit codes and text say what happened."""
+"""Tests of the options, output and exit code of ``rmqkit load``."""
 
 from __future__ import annotations
 
@@ -42,15 +42,15 @@ PROGRESS = Progress(
 )
 
 
-Ran = tuple[int, str, str]
+Result = tuple[int, str, str]
 
 
 @pytest.fixture
-def ran(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> Callable[..., Ran]:
+def run_load(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> Callable[..., Result]:
     """Runs the command line in this process: code, standard output, standard error."""
     monkeypatch.delenv("RMQKIT_NAMESRV", raising=False)
 
-    def run(*argv: str) -> Ran:
+    def run(*argv: str) -> Result:
         code = main(["load", *argv])
         out, err = capsys.readouterr()
         assert "Traceback" not in out + err
@@ -93,15 +93,15 @@ def cluster() -> Iterator[LoopbackCluster]:
         (["run", "--driver", "java", "--namesrv", "127.0.0.1:1"], "--driver java needs a cluster that rmqkit started"),
     ],
 )
-def test_usage_errors_are_reported_before_the_load(ran: Callable[..., Ran], argv: list[str], said: str) -> None:
-    code, out, err = ran(*argv)
+def test_usage_errors_are_reported_before_the_load(run_load: Callable[..., Result], argv: list[str], said: str) -> None:
+    code, out, err = run_load(*argv)
     assert (code, out) == (EXIT_USAGE, "")
     assert said in err
     assert len(err.splitlines()) <= 12
 
 
-def test_an_unreachable_nameserver_is_a_cluster_error(ran: Callable[..., Ran]) -> None:
-    code, out, err = ran("produce", "--namesrv", "127.0.0.1:1", "--count", "1")
+def test_an_unreachable_nameserver_is_a_cluster_error(run_load: Callable[..., Result]) -> None:
+    code, out, err = run_load("produce", "--namesrv", "127.0.0.1:1", "--count", "1")
     assert (code, out) == (EXIT_CLUSTER, "")
     assert "no NameServer answers at 127.0.0.1:1" in err
 
@@ -109,8 +109,8 @@ def test_an_unreachable_nameserver_is_a_cluster_error(ran: Callable[..., Ran]) -
 # ---- what it does
 
 
-def test_the_summary_goes_to_standard_output(ran: Callable[..., Ran], cluster: LoopbackCluster) -> None:
-    code, out, err = ran("produce", "--namesrv", cluster.address, "--count", "30", "--threads", "3", "--seed", "7")
+def test_the_summary_goes_to_standard_output(run_load: Callable[..., Result], cluster: LoopbackCluster) -> None:
+    code, out, err = run_load("produce", "--namesrv", cluster.address, "--count", "30", "--threads", "3", "--seed", "7")
     assert code == EXIT_OK, err
     assert "sent 30: 30 acknowledged" in out
     assert "seed 7" in out
@@ -118,8 +118,8 @@ def test_the_summary_goes_to_standard_output(ran: Callable[..., Ran], cluster: L
     assert len(cluster.ids) == 30
 
 
-def test_json_output_is_only_the_summary(ran: Callable[..., Ran], cluster: LoopbackCluster) -> None:
-    code, out, _ = ran("produce", "--namesrv", cluster.address, "--count", "30", "--json", "--size", "100")
+def test_json_output_is_only_the_summary(run_load: Callable[..., Result], cluster: LoopbackCluster) -> None:
+    code, out, _ = run_load("produce", "--namesrv", cluster.address, "--count", "30", "--json", "--size", "100")
     assert code == EXIT_OK
     told = json.loads(out)
     assert told["produced"]["traffic"]["acknowledged"] == 30
@@ -129,10 +129,10 @@ def test_json_output_is_only_the_summary(ran: Callable[..., Ran], cluster: Loopb
 
 
 def test_the_history_contains_every_operation(
-    ran: Callable[..., Ran], cluster: LoopbackCluster, tmp_path: Path
+    run_load: Callable[..., Result], cluster: LoopbackCluster, tmp_path: Path
 ) -> None:
     path = tmp_path / "history"
-    code, _, err = ran("produce", "--namesrv", cluster.address, "--count", "30", "--history", str(path))
+    code, _, err = run_load("produce", "--namesrv", cluster.address, "--count", "30", "--history", str(path))
     assert code == EXIT_OK, err
     assert f"every operation is in {path}" in err
     history = load_history(path)
@@ -142,7 +142,7 @@ def test_the_history_contains_every_operation(
 
 @pytest.mark.parametrize("option", ["--history", "--report"])
 def test_a_full_disk_does_not_stop_the_load(
-    ran: Callable[..., Ran],
+    run_load: Callable[..., Result],
     cluster: LoopbackCluster,
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
@@ -158,7 +158,9 @@ def test_a_full_disk_does_not_stop_the_load(
 
     monkeypatch.setattr(Path, "rename", full)
     monkeypatch.setattr("rmqkit.report.page.render_files", lambda *_: {"index.html": b"a page"})
-    code, out, err = ran("produce", "--namesrv", cluster.address, "--count", "30", option, str(tmp_path / "wanted"))
+    code, out, err = run_load(
+        "produce", "--namesrv", cluster.address, "--count", "30", option, str(tmp_path / "wanted")
+    )
     assert code == EXIT_OK, err
     assert "sent 30: 30 acknowledged" in out
     assert "No space left on device" in err
@@ -168,10 +170,12 @@ def test_a_full_disk_does_not_stop_the_load(
 
 
 def test_a_report_holds_the_summary_the_history_and_a_page(
-    ran: Callable[..., Ran], cluster: LoopbackCluster, tmp_path: Path
+    run_load: Callable[..., Result], cluster: LoopbackCluster, tmp_path: Path
 ) -> None:
     folder = tmp_path / "report"
-    code, out, err = ran("produce", "--namesrv", cluster.address, "--count", "30", "--json", "--report", str(folder))
+    code, out, err = run_load(
+        "produce", "--namesrv", cluster.address, "--count", "30", "--json", "--report", str(folder)
+    )
     assert code == EXIT_OK, err
     told, kept = json.loads(out), json.loads((folder / "summary.json").read_text(encoding="utf-8"))
     assert kept["produced"] == told["produced"]
@@ -179,15 +183,15 @@ def test_a_report_holds_the_summary_the_history_and_a_page(
     (note,) = kept["notes"]
     assert note.startswith("cannot attach to the cluster, so its status is not recorded: "), "it has no Raft"
     assert {send.message_id for send in load_report(folder).saved.history.sends()} == set(cluster.ids)
-    code, _, err = ran("produce", "--namesrv", cluster.address, "--count", "30", "--report", str(folder))
+    code, _, err = run_load("produce", "--namesrv", cluster.address, "--count", "30", "--report", str(folder))
     assert code == EXIT_USAGE
     assert str(folder) in err
     assert len(cluster.ids) == 30, "it sent before it looked"
 
 
-def test_unacknowledged_sends_set_the_exit_code(ran: Callable[..., Ran], cluster: LoopbackCluster) -> None:
+def test_unacknowledged_sends_set_the_exit_code(run_load: Callable[..., Result], cluster: LoopbackCluster) -> None:
     cluster.busy = 3
-    code, out, _ = ran("produce", "--namesrv", cluster.address, "--count", "30", "--threads", "2")
+    code, out, _ = run_load("produce", "--namesrv", cluster.address, "--count", "30", "--threads", "2")
     assert code == EXIT_FAILED
     assert "27 acknowledged" in out
     assert "3  flow control: 2 SYSTEM_BUSY" in out
@@ -196,7 +200,7 @@ def test_unacknowledged_sends_set_the_exit_code(ran: Callable[..., Ran], cluster
 
 @pytest.mark.parametrize(("limits", "code"), [((), EXIT_OK), (("--duration", "300"), EXIT_INTERRUPTED)])
 def test_ctrl_c_ends_the_load_with_a_summary(cluster: LoopbackCluster, limits: tuple[str, ...], code: int) -> None:
-    """Without a limit Ctrl-C is the end that was asked for."""
+    """Without a limit, Ctrl-C is the normal end of a load."""
     command = [sys.executable, "-m", "rmqkit", "load", "produce", "--namesrv", cluster.address, "--threads", "2"]
     process = subprocess.Popen(
         [*command, *limits],
@@ -284,7 +288,7 @@ def test_the_summary_text_explains_failures() -> None:
     assert "reason 11" not in said
 
 
-def test_the_progress_line_has_what_is_sent_and_received() -> None:
+def test_the_progress_line_shows_sends_and_deliveries() -> None:
     said = progress_line(PROGRESS, sends=True, receives=True)
     for words in ("900", "10000", "60 refused", "40 unknown", "800", "9000", "190", "no leader", "p50 1.5"):
         assert words in said

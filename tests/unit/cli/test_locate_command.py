@@ -1,4 +1,4 @@
-"""Promises of ``rmqkit locate`` around the search itself: what is looked for, where, and the exit code."""
+"""Tests of ``rmqkit locate`` with a fake search: which messages and cluster it uses, and its exit code."""
 
 from __future__ import annotations
 
@@ -6,13 +6,13 @@ import json
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
-from rmqkit import cli
 from rmqkit.artifacts.locate import LocationReport, LogPlace, ReplicaView, classify
 from rmqkit.checks import Thresholds, lost_ids
 from rmqkit.cli import clusters
@@ -36,7 +36,7 @@ VIEWS = {
 
 
 class Search:
-    """Stands for the search in a cluster: remembers what was looked for; ``views`` is what every replica has."""
+    """A fake search that records its arguments. ``views`` selects what the replicas have."""
 
     def __init__(self) -> None:
         self.calls: list[tuple[list[str], History | None, dict[str, Any]]] = []
@@ -50,7 +50,7 @@ class Search:
         self.known: tuple[str, ...] | RmqkitError = ("drill", "T")
 
     def topics(self) -> tuple[str, ...]:
-        """What the NameServer knows, where it answers."""
+        """Return the topics of the NameServer, if it answers."""
         if isinstance(self.known, RmqkitError):
             raise self.known
         return self.known
@@ -77,42 +77,38 @@ def search(monkeypatch: pytest.MonkeyPatch) -> Search:
 
 
 @pytest.fixture
-def ran(capsys: pytest.CaptureFixture[str]) -> Callable[..., tuple[int, str, str]]:
-    def run(*argv: str) -> tuple[int, str, str]:
-        code = cli.main(["locate", *argv])
-        out, err = capsys.readouterr()
-        assert "Traceback" not in out + err
-        return code, out, err
-
-    return run
+def run_locate(run_rmqkit: Callable[..., tuple[int, str, str]]) -> Callable[..., tuple[int, str, str]]:
+    return partial(run_rmqkit, "locate")
 
 
-Ran = Callable[..., tuple[int, str, str]]
+Result = Callable[..., tuple[int, str, str]]
 
 
 @pytest.mark.parametrize(("views", "code"), [("present", 0), ("lost", 1), ("undecided", 3)])
 def test_the_exit_code_depends_on_what_happened_to_the_messages(
-    search: Search, ran: Ran, views: str, code: int
+    search: Search, run_locate: Result, views: str, code: int
 ) -> None:
     search.views = views
-    found, out, _ = ran("a", "b", "--topic", "T", "--group", "RaftNode00")
+    found, out, _ = run_locate("a", "b", "--topic", "T", "--group", "RaftNode00")
     assert found == code
     assert "a: " in out
     ((ids, history, how),) = search.calls
     assert (ids, history, how["topic"], how["group"], how["limit"]) == (["a", "b"], None, "T", "RaftNode00", 100)
-    found, out, _ = ran("a", "--json")
+    found, out, _ = run_locate("a", "--json")
     assert (found, [each["id"] for each in json.loads(out)["places"]]) == (code, ["a"])
 
 
 @pytest.mark.parametrize("artifacts", [False, True], ids=["a history", "a saved run"])
-def test_messages_lost_by_the_history_are_located(search: Search, ran: Ran, tmp_path: Path, artifacts: bool) -> None:
+def test_messages_lost_by_the_history_are_located(
+    search: Search, run_locate: Result, tmp_path: Path, artifacts: bool
+) -> None:
     record = load_history(LOST)
     where = LOST
     if artifacts:
         where = tmp_path / "run"
         write_artifacts(where, history=record, summary={"format": 1, "command": "drill"})
     search.views = "lost"
-    assert ran("--history", str(where))[0] == 1
+    assert run_locate("--history", str(where))[0] == 1
     ((ids, history, _),) = search.calls
     assert ids == list(lost_ids(record)) != []
     assert history is not None
@@ -123,7 +119,7 @@ def test_messages_lost_by_the_history_are_located(search: Search, ran: Ran, tmp_
 
 
 def drill(folder: Path, saved: Path, *, needs: Thresholds, run: str = "", lost: LocationReport | None = None) -> Path:
-    """What a drill of that history would have left."""
+    """Write the folder of a drill with that history."""
     summary = {"format": 1, "command": "drill", "cluster": {"run": run}}
     if lost is not None:
         summary["lost"] = lost.as_dict()
@@ -131,48 +127,48 @@ def drill(folder: Path, saved: Path, *, needs: Thresholds, run: str = "", lost: 
     return folder
 
 
-def test_a_saved_run_is_judged_by_its_recorded_thresholds(search: Search, ran: Ran, tmp_path: Path) -> None:
+def test_a_saved_run_is_judged_by_its_recorded_thresholds(search: Search, run_locate: Result, tmp_path: Path) -> None:
     lax = Thresholds(min_acked_before=5, min_acked_after=5, min_replicas=3)
     passed = drill(tmp_path / "passed", PASSED, needs=lax)
-    assert ran("--history", str(passed)) == (
+    assert run_locate("--history", str(passed)) == (
         0,
         "no message of this history is lost\n",
         "rmqkit: PASSED: none of the 77 acknowledged messages was lost\n",
     )
     failed = drill(tmp_path / "failed", PASSED, needs=replace(lax, max_outage_s=2.0))
-    code, out, err = ran("--history", str(failed))
+    code, out, err = run_locate("--history", str(failed))
     assert (code, out) == (check(failed).verdict.exit_code, "no message of this history is lost\n") == (1, out)
     assert "rmqkit: FAILED: outage: " in err
     assert search.calls == []
 
 
-def test_what_counts_as_lost_is_by_the_thresholds_that_were_recorded(search: Search, ran: Ran, tmp_path: Path) -> None:
+def test_the_recorded_thresholds_decide_what_is_lost(search: Search, run_locate: Result, tmp_path: Path) -> None:
     saved = SAVED / "failed-delayed-lost-on-every-replica.jsonl"
-    assert ran("--history", str(drill(tmp_path / "run", saved, needs=Thresholds())))[0] == 0
+    assert run_locate("--history", str(drill(tmp_path / "run", saved, needs=Thresholds())))[0] == 0
     assert search.calls.pop()[0] == list(lost_ids(load_history(saved))) != []
     patient = drill(tmp_path / "patient", saved, needs=Thresholds(delay_grace_s=1e6))
-    assert ran("--history", str(patient))[0] == 3
+    assert run_locate("--history", str(patient))[0] == 3
     assert search.calls == []
 
 
 @pytest.mark.parametrize("ids", [(), ("a",)], ids=["what is lost", "ids"])
 def test_locating_messages_of_a_saved_run_never_asks_another_cluster(
-    search: Search, ran: Ran, tmp_path: Path, ids: tuple[str, ...]
+    search: Search, run_locate: Result, tmp_path: Path, ids: tuple[str, ...]
 ) -> None:
     theirs = drill(tmp_path / "theirs", LOST, needs=Thresholds(), run="rmqkit-7-gone")
-    code, out, err = ran(*ids, "--history", str(theirs))
+    code, out, err = run_locate(*ids, "--history", str(theirs))
     assert (code, out, search.calls) == (EXIT_USAGE, "", [])
     assert "the run used cluster rmqkit-7-gone, not rmqkit-1-here" in err
     assert "--run rmqkit-7-gone" in err
     ours = drill(tmp_path / "ours", LOST, needs=Thresholds(), run="rmqkit-1-here")
-    assert ran(*ids, "--history", str(ours))[0] == 0
+    assert run_locate(*ids, "--history", str(ours))[0] == 0
     search.cluster.run = ""  # attached to by its NameServer: which run it is of is not known
-    assert ran(*ids, "--history", str(theirs), "--namesrv", "127.0.0.1:1")[0] == 0
+    assert run_locate(*ids, "--history", str(theirs), "--namesrv", "127.0.0.1:1")[0] == 0
     assert len(search.calls) == 2
 
 
 def gone(error: RmqkitError) -> Any:
-    """In the place of the cluster that is meant."""
+    """Return a fake of ``own_cluster`` for a cluster that is gone."""
 
     def raises(*_: object, **__: object) -> Any:
         raise error
@@ -182,20 +178,20 @@ def gone(error: RmqkitError) -> Any:
 
 @pytest.mark.parametrize("error", [NotFoundError("no cluster is up"), EngineError("no engine answers")])
 def test_for_a_removed_cluster_the_recorded_locations_are_shown(
-    search: Search, ran: Ran, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, error: RmqkitError
+    search: Search, run_locate: Result, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, error: RmqkitError
 ) -> None:
-    """A drill takes its cluster down: whoever gets its folder from a CI system can ask nobody any more."""
+    """A drill removes its cluster, so only the recorded locations are left."""
     ids = list(lost_ids(load_history(LOST)))
     found = LocationReport(tuple(classify(each, VIEWS["lost"]) for each in ids[:-1]), left_out=1)
     theirs = drill(tmp_path / "theirs", LOST, needs=Thresholds(), run="rmqkit-7-gone", lost=found)
     monkeypatch.setattr(clusters, "own_cluster", gone(error))
-    code, out, err = ran("--history", str(theirs))
+    code, out, err = run_locate("--history", str(theirs))
     assert (code, out) == (EXIT_FAILED, f"{found}\n")
     assert "cluster rmqkit-7-gone is not running any more; this is what the run itself found out" in err
-    code, out, _ = ran(ids[1], "--history", str(theirs), "--json")
+    code, out, _ = run_locate(ids[1], "--history", str(theirs), "--json")
     assert (code, [each["id"] for each in json.loads(out)["places"]]) == (EXIT_FAILED, [ids[1]])
     for asked in ([ids[-1]], [ids[0], "--store", f"n0={tmp_path}"], [ids[0], "--run", "rmqkit-8-other"]):
-        code, out, err = ran(*asked, "--history", str(theirs))
+        code, out, err = run_locate(*asked, "--history", str(theirs))
         assert (code, out) == (exit_code(error), "")
     assert search.calls == []
 
@@ -214,12 +210,14 @@ def test_for_a_removed_cluster_the_recorded_locations_are_shown(
         (["--history", str(SAVED / "unreadable-cut-in-a-line.jsonl")], "was cut short"),
     ],
 )
-def test_usage_errors_are_reported_without_a_request(search: Search, ran: Ran, argv: list[str], said: str) -> None:
-    code, _, err = ran(*argv)
+def test_usage_errors_are_reported_without_a_request(
+    search: Search, run_locate: Result, argv: list[str], said: str
+) -> None:
+    code, _, err = run_locate(*argv)
     assert (code, said in err) == (EXIT_USAGE, True), err
     assert search.calls == []
 
 
-def test_stores_are_given_by_peer(search: Search, ran: Ran, tmp_path: Path) -> None:
-    assert ran("a", "--namesrv", "127.0.0.1:1", "--store", f"n0={tmp_path}")[0] == 0
+def test_stores_are_given_by_peer(search: Search, run_locate: Result, tmp_path: Path) -> None:
+    assert run_locate("a", "--namesrv", "127.0.0.1:1", "--store", f"n0={tmp_path}")[0] == 0
     assert search.calls[0][2]["stores"] == {"n0": tmp_path}

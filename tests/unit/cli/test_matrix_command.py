@@ -1,4 +1,4 @@
-"""Promises of ``rmqkit matrix`` around its runs: which are made, what is kept of them, and its exit code."""
+"""Tests of ``rmqkit matrix`` with fake runs: which it starts, what it keeps, and its exit code."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ import json
 import shutil
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -22,13 +23,13 @@ from rmqkit.history import History, Outcome, ReadRecord, SendRecord
 from rmqkit.scenario import RunResult
 from rmqkit.spec.spec import ClusterSpec
 
-Ran = tuple[int, str, str]
+Result = tuple[int, str, str]
 VERDICTS: dict[bool, Verdict] = {}
 """Of runs that lost their message, and of those that did not: all of them are alike."""
 
 
 class Runs:
-    """Stands for clusters and scenario: remembers version and fault of each run; ``ends`` says how one ends."""
+    """Fake clusters and a fake scenario that record each run. ``ends`` decides how a run ends."""
 
     def __init__(self) -> None:
         self.made: list[tuple[str, str]] = []
@@ -104,21 +105,15 @@ def _nothing() -> Iterator[None]:
 
 
 @pytest.fixture
-def ran(capsys: pytest.CaptureFixture[str]) -> Callable[..., Ran]:
-    def run(*argv: str) -> Ran:
-        code = main(["matrix", "--backend", "docker", *argv])
-        out, err = capsys.readouterr()
-        assert "Traceback" not in out + err
-        return code, out, err
-
-    return run
+def run_matrix(run_rmqkit: Callable[..., Result]) -> Callable[..., Result]:
+    return partial(run_rmqkit, "matrix", "--backend", "docker")
 
 
 TWO = ("--versions", "4.5.1,4.9.8", "--scenario", "leader-kill,partition")
 
 
-def test_every_scenario_runs_on_every_version(runs: Runs, ran: Callable[..., Ran]) -> None:
-    code, out, err = ran(*TWO)
+def test_every_scenario_runs_on_every_version(runs: Runs, run_matrix: Callable[..., Result]) -> None:
+    code, out, err = run_matrix(*TWO)
     assert code == EXIT_OK
     assert runs.made == [("4.5.1", "kill"), ("4.5.1", "isolate"), ("4.9.8", "kill"), ("4.9.8", "isolate")]
     assert out.count("PASSED") == 4
@@ -130,9 +125,9 @@ def test_every_scenario_runs_on_every_version(runs: Runs, ran: Callable[..., Ran
         assert main(["check", str(artifacts)]) == EXIT_INCONCLUSIVE, "of one message: by what a real run needs"
 
 
-def test_an_interrupted_matrix_is_continued(runs: Runs, ran: Callable[..., Ran]) -> None:
+def test_an_interrupted_matrix_is_continued(runs: Runs, run_matrix: Callable[..., Result]) -> None:
     runs.ends[("4.9.8", "kill")] = KeyboardInterrupt()
-    code, _, err = ran(*TWO)
+    code, _, err = run_matrix(*TWO)
     assert (code, runs.up) == (EXIT_INTERRUPTED, 0)
     assert "2 runs are in matrix; the same command continues" in err
     artifacts = {path.name for path in Path("matrix/artifacts").iterdir() if path.is_dir()}
@@ -140,28 +135,30 @@ def test_an_interrupted_matrix_is_continued(runs: Runs, ran: Callable[..., Ran])
     assert "not run" in Path("matrix/README.md").read_text(encoding="utf-8")
     runs.ends.clear()
     runs.made.clear()
-    code, out, _ = ran(*TWO)
+    code, out, _ = run_matrix(*TWO)
     assert code == EXIT_OK
     assert runs.made == [("4.9.8", "kill"), ("4.9.8", "isolate")]
     assert out.count("PASSED") == 4
     runs.made.clear()
-    code, out, err = ran(*TWO)
+    code, out, err = run_matrix(*TWO)
     assert (code, runs.made, out.count("PASSED")) == (EXIT_OK, [], 4)
     assert "nothing to do" in err
 
 
-def test_a_matrix_that_was_interrupted_in_its_first_run_is_continued(runs: Runs, ran: Callable[..., Ran]) -> None:
+def test_a_matrix_that_was_interrupted_in_its_first_run_is_continued(
+    runs: Runs, run_matrix: Callable[..., Result]
+) -> None:
     runs.ends[("4.5.1", "kill")] = KeyboardInterrupt()
-    assert ran(*TWO)[0] == EXIT_INTERRUPTED
+    assert run_matrix(*TWO)[0] == EXIT_INTERRUPTED
     runs.ends.clear()
     one = ("--versions", "4.5.1", "--scenario", "leader-kill", "--hold", "7")
-    assert ran(*one)[0] == EXIT_OK, "other options than those of no run"
+    assert run_matrix(*one)[0] == EXIT_OK, "other options than those of no run"
 
 
-def test_an_error_only_ends_its_own_run(runs: Runs, ran: Callable[..., Ran]) -> None:
+def test_an_error_only_ends_its_own_run(runs: Runs, run_matrix: Callable[..., Result]) -> None:
     runs.ends[("4.5.1", "kill")] = NotReadyError("it did not come back", hint="look at its logs")
     runs.unbuilt.add("4.9.8")
-    code, out, err = ran(*TWO)
+    code, out, err = run_matrix(*TWO)
     assert runs.made == [("4.5.1", "kill"), ("4.5.1", "isolate")]
     assert code == EXIT_CLUSTER
     assert "leader-kill 4.5.1: ERROR: it did not come back" in out
@@ -169,22 +166,22 @@ def test_an_error_only_ends_its_own_run(runs: Runs, ran: Callable[..., Ran]) -> 
     assert "look at its logs" in err
 
 
-def test_the_exit_code_follows_the_worst_verdict(runs: Runs, ran: Callable[..., Ran]) -> None:
+def test_the_exit_code_follows_the_worst_verdict(runs: Runs, run_matrix: Callable[..., Result]) -> None:
     runs.lost.add(("4.9.8", "isolate"))
     runs.ends[("4.5.1", "isolate")] = EngineError("the engine is gone")
-    code, out, _ = ran("--versions", "4.5.1,4.9.8", "--scenario", "partition")
+    code, out, _ = run_matrix("--versions", "4.5.1,4.9.8", "--scenario", "partition")
     assert code == EXIT_FAILED
     assert "partition 4.9.8: FAILED: " in out
 
 
 def test_unsupported_combinations_are_skipped_with_a_message(
-    runs: Runs, ran: Callable[..., Ran], monkeypatch: pytest.MonkeyPatch
+    runs: Runs, run_matrix: Callable[..., Result], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(
         Transfer, "unsupported_reason", lambda _fault, cluster: "too old" * (cluster.version == "4.5.1")
     )
     arguments = ["--versions", "4.5.1,4.9.8", "--scenario", "slow-disk,transfer"]
-    code, out, _ = ran(*arguments, "--backend", "docker,process")
+    code, out, _ = run_matrix(*arguments, "--backend", "docker,process")
     assert code == EXIT_OK
     assert out.count("NOT POSSIBLE: slow-disk needs a control group of the broker's own") == 2
     assert out.count("NOT POSSIBLE: too old") == 2
@@ -208,15 +205,15 @@ def test_unsupported_combinations_are_skipped_with_a_message(
     ],
 )
 def test_invalid_options_are_refused_before_the_first_run(
-    runs: Runs, ran: Callable[..., Ran], argv: list[str], words: str
+    runs: Runs, run_matrix: Callable[..., Result], argv: list[str], words: str
 ) -> None:
-    code, _, err = ran(*argv)
+    code, _, err = run_matrix(*argv)
     assert (code, runs.made) == (EXIT_USAGE, [])
     assert words in err
     assert not Path("matrix").exists()
 
 
-def test_a_matrix_continues_if_its_folder_becomes_unwritable(runs: Runs, ran: Callable[..., Ran]) -> None:
+def test_a_matrix_continues_if_its_folder_becomes_unwritable(runs: Runs, run_matrix: Callable[..., Result]) -> None:
     def replaced_by_a_file() -> None:
         if len(runs.made) == 3:
             shutil.rmtree("matrix")
@@ -224,7 +221,7 @@ def test_a_matrix_continues_if_its_folder_becomes_unwritable(runs: Runs, ran: Ca
 
     runs.meanwhile = replaced_by_a_file
     runs.lost = {("4.5.1", "isolate")}
-    code, out, err = ran(*TWO)
+    code, out, err = run_matrix(*TWO)
     assert code == EXIT_FAILED
     assert out.count("PASSED") == 3
     (folder,) = Path("rmqkit-runs").glob("*-matrix")
@@ -233,9 +230,9 @@ def test_a_matrix_continues_if_its_folder_becomes_unwritable(runs: Runs, ran: Ca
     assert len(json.loads((folder / "matrix.json").read_text(encoding="utf-8"))["runs"]) == 4
 
 
-def test_a_version_can_be_added_to_a_matrix(runs: Runs, ran: Callable[..., Ran]) -> None:
-    ran("--versions", "4.5.1", "--scenario", "kill", "--hold", "7")
-    code, out, _ = ran("--versions", "4.9.8", "--scenario", "kill", "--hold", "7", "--json")
+def test_a_version_can_be_added_to_a_matrix(runs: Runs, run_matrix: Callable[..., Result]) -> None:
+    run_matrix("--versions", "4.5.1", "--scenario", "kill", "--hold", "7")
+    code, out, _ = run_matrix("--versions", "4.9.8", "--scenario", "kill", "--hold", "7", "--json")
     assert code == EXIT_OK
     assert runs.made == [("4.5.1", "kill"), ("4.9.8", "kill")]
     found = json.loads(out)
@@ -244,11 +241,11 @@ def test_a_version_can_be_added_to_a_matrix(runs: Runs, ran: Callable[..., Ran])
     assert found["commands"] == [again], "the command that makes all of it"
 
 
-def test_replication_modes_and_their_settings_are_compared(runs: Runs, ran: Callable[..., Ran]) -> None:
+def test_replication_modes_and_their_settings_are_compared(runs: Runs, run_matrix: Callable[..., Result]) -> None:
     kill = ("--versions", "5.5.0", "--scenario", "leader-kill")
-    code, _, _ = ran(*kill, "--mode", "dledger,controller")
+    code, _, _ = run_matrix(*kill, "--mode", "dledger,controller")
     assert code == EXIT_OK
-    code, out, _ = ran(*kill, "--mode", "controller", "--config", "minInSyncReplicas=1", "--json")
+    code, out, _ = run_matrix(*kill, "--mode", "controller", "--config", "minInSyncReplicas=1", "--json")
     assert code == EXIT_OK
     assert runs.started == [
         ("5.5.0", "dledger", {}),
@@ -266,10 +263,12 @@ def test_replication_modes_and_their_settings_are_compared(runs: Runs, ran: Call
     ]
 
 
-def test_a_cluster_is_used_again_unless_a_run_ended_with_an_error(runs: Runs, ran: Callable[..., Ran]) -> None:
+def test_a_cluster_is_used_again_unless_a_run_ended_with_an_error(
+    runs: Runs, run_matrix: Callable[..., Result]
+) -> None:
     runs.lost.add(("4.5.1", "kill"))
     runs.ends[("4.9.8", "kill")] = NotReadyError("it did not come back", hint="look at its logs")
-    ran(*TWO, "--repeat", "2")
+    run_matrix(*TWO, "--repeat", "2")
     versions = [version for version, _, _ in runs.started]
     assert versions == ["4.5.1", "4.9.8", "4.9.8", "4.5.1", "4.9.8", "4.9.8"]
     assert runs.up == 0

@@ -1,4 +1,4 @@
-"""Commands on clusters of plain processes, with a java that only stays: found, listed, read, taken down."""
+"""Tests of the commands that list, read and remove clusters of plain processes, with a fake Java."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from rmqkit.spec.spec import ClusterSpec
 
 @pytest.fixture
 def machine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[ProcessBackend]:
-    """One run that stays up, as `rmqkit up` leaves it; no engine answers."""
+    """A machine with one cluster of `rmqkit up`, and no Docker engine."""
     cache = Cache(tmp_path / "cache")
     java = fake_java(tmp_path / "jdk")
     fake_distribution(cache)
@@ -122,7 +122,7 @@ def test_destructive_commands_ask_before_they_use_an_unnamed_cluster(
     assert len(list(process_runs(machine.cache))) == left
 
 
-def test_without_docker_nobody_is_told_to_start_it(
+def test_a_machine_without_docker_gets_no_hint_to_start_it(
     tmp_path: Path, capsys: Capture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """On a machine that has run nothing yet."""
@@ -139,7 +139,7 @@ def test_without_docker_nobody_is_told_to_start_it(
     assert main(["status"]) == EXIT_MACHINE
 
 
-def test_a_running_cluster_is_no_leftover(machine: ProcessBackend, capsys: Capture) -> None:
+def test_a_running_cluster_is_not_stale(machine: ProcessBackend, capsys: Capture) -> None:
     assert main(["down", "--stale"]) == EXIT_OK
     assert capsys.readouterr().out == "removed the leftovers of 0 cluster(s)\n"
     assert main(["down", "other"]) == EXIT_USAGE

@@ -1,4 +1,4 @@
-"""Promises of ``rmqkit shrink``: what it finds, also if a failure does not occur every time, and what it prints."""
+"""Tests of ``rmqkit shrink``, also with failures that do not occur every time."""
 
 from __future__ import annotations
 
@@ -70,7 +70,7 @@ def test_a_failure_that_never_occurs_again_ends_the_search() -> None:
 
 
 class Runs:
-    """Stands for the scenario of each run. ``does`` decides by the steps which saved history is judged."""
+    """A fake scenario. ``does`` chooses a saved history for the steps of each run."""
 
     def __init__(self) -> None:
         self.done: list[Steps] = []

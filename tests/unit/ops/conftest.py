@@ -1,4 +1,4 @@
-"""The scripted group of the cluster's tests serves here too."""
+"""Make the scripted group of the cluster tests importable."""
 
 from __future__ import annotations
 

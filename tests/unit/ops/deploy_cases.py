@@ -1,4 +1,4 @@
-"""Processes as they are wanted and as they are there, for the tests of a deploy."""
+"""Desired and running processes for the tests of a deploy."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The pairs of ``tests/doctor_files``: a bad and a good set of files for each finding, and what was seen around them.
+"""The cases in ``tests/doctor_files``: a bad and a good set of files for each finding.
 
 ``case.yml`` in a folder says what the files alone do not: ``version``; ``modes`` of files; ``machine`` and ``network``
 facts; and for a bad one ``at``, the places of its finding, and ``also``, the findings that come with it.

@@ -1,4 +1,4 @@
-"""What a deploy would change, and in which order: pure, from what is wanted and what is there."""
+"""Tests of what a deploy or an upgrade changes, in which order, and when it is refused."""
 
 from __future__ import annotations
 
@@ -9,7 +9,18 @@ import pytest
 from deploy_cases import HOSTS, IMAGE, PEERS, broker, nameserver, running
 
 from rmqkit.cluster.backends.docker_command import Container
-from rmqkit.ops.changes import Action, Batch, Change, Desired, compare, order_changes, refusals
+from rmqkit.ops.changes import (
+    Action,
+    Batch,
+    Change,
+    Desired,
+    RolloutPlan,
+    UpgradePlan,
+    compare,
+    order_changes,
+    refusals,
+    rollback_command,
+)
 
 
 def compared(wanted: list[Desired], present: list[Container], image_id: str = "sha256:1") -> list[Change]:
@@ -79,7 +90,7 @@ def test_a_broker_only_moves_to_another_host_on_request() -> None:
 
 
 def test_the_majority_of_a_group_never_moves_at_once() -> None:
-    """One more host in the file gives a group other places, and those that moved would know each other alone."""
+    """An additional host moves replicas of a group, and the moved ones would only know each other."""
     wanted = [broker("d", "n0"), broker("a", "n1"), broker("b", "n2")]
     changes = compared(wanted, [running(each) for each in ALL[3:]])
     assert {change.action for change in changes} == {Action.MOVE}
@@ -111,8 +122,8 @@ def test_changing_the_replication_mode_of_a_group_is_refused() -> None:
     assert told.startswith("RaftNode00 is in dledger mode, and its stores cannot be read in controller mode")
 
 
-def test_controllers_never_elect_one_that_knows_nothing() -> None:
-    """As many controllers as before, and a majority of them with their stores."""
+def test_a_majority_of_controllers_keeps_its_stores() -> None:
+    """The number of controllers must stay, and a majority must keep their stores."""
     one, three = {"RMQ_CONF_controllerDLegerPeers": "n0-10.0.0.1:9877"}, {"RMQ_CONF_controllerDLegerPeers": PEERS}
     wanted = [nameserver(host, f"namesrv{n}", **three) for n, host in enumerate(HOSTS)]
     (told,) = refusals(compared(wanted, [running(nameserver("a", "namesrv0", **one))]), remove=False)
@@ -148,7 +159,7 @@ def test_renaming_a_service_with_a_volume_is_refused() -> None:
 
 
 def test_a_broker_never_gets_the_store_of_another_one() -> None:
-    """Users and ports are counted through all groups: without the first one, those after it would get others."""
+    """Users and ports are numbered across all groups, so removing the first group would shift them."""
     wanted = [replace(each, user=f"2110{n}", hash="another") for n, each in enumerate(ALL[3:], 1)]
     there = [running(replace(each, user=f"2110{n}")) for n, each in enumerate(ALL[3:], 4)]
     against = refusals(compared(wanted, there), remove=True)
@@ -236,7 +247,7 @@ def test_no_step_stops_two_replicas_of_a_serving_group() -> None:
 
 
 def test_unhealthy_brokers_are_changed_first() -> None:
-    """So a change that went wrong half way can be taken back: the others wait for all but the one that is changed."""
+    """This allows reverting a change that failed halfway."""
     leaders = {"RaftNode00": "n0"}
     found = order_changes(
         recreated(*ALL),
@@ -269,3 +280,121 @@ def test_a_stopped_container_is_started_without_interruption() -> None:
     (change,) = compared([ALL[3]], [running(ALL[3], status="exited")])
     assert (change.action, change.interrupts) == (Action.START, False)
     assert "exit code 137" in change.reasons[0]
+
+
+# ---- upgrades
+
+
+GROUP = "RaftNode00"
+LEADERS = {GROUP: "n1"}
+
+
+def at_version(desired: Desired, version: str) -> Desired:
+    """Return the same process with another version, as a rendered folder would define it."""
+    labels = {**desired.labels, "rmqkit.version": version}
+    return replace(desired, labels=labels, image=f"rmqkit/rocketmq:{version}", hash=f"{desired.hash} of {version}")
+
+
+def processes(version: str, **settings: str) -> list[Desired]:
+    found = [nameserver(host, f"namesrv{n}") for n, host in enumerate(HOSTS)]
+    found += [broker(host, f"n{n}", **settings) for n, host in enumerate(HOSTS)]
+    return [at_version(each, version) for each in found]
+
+
+def plan(
+    before: list[Desired] | list[Container],
+    after: str = "4.9.8",
+    *,
+    wanted: list[Desired] | None = None,
+    leaders: dict[str, str] | None = None,
+    unhealthy: tuple[tuple[str, str], ...] = (),
+) -> UpgradePlan:
+    present = [running(each) if isinstance(each, Desired) else each for each in before]
+    asked = wanted if wanted is not None else processes(after)
+    leaders = LEADERS if leaders is None else leaders
+    changes = compare(asked, present, {})
+    order = order_changes(changes, serving=leaders, leaders=leaders, hosts=HOSTS, unhealthy=unhealthy)
+    return UpgradePlan("orders", after, RolloutPlan(tuple(changes), tuple(order), leaders, unhealthy))
+
+
+def objections(made: UpgradePlan, *, replicas: int = 3, untried: bool = True, production: bool = False) -> list[str]:
+    return made.objections(replicas={GROUP: replicas}, untried=untried, production=production)
+
+
+def test_the_upgrade_plan_shows_steps_and_leader_changes() -> None:
+    made = plan(processes("4.8.0"))
+    assert made.before == ("4.8.0",)
+    assert made.lines()[:7] == [
+        "orders: 4.8.0 → 4.9.8: 6 of 6 processes, one host at a time",
+        "  1  namesrv0 on a",
+        "  2  namesrv1 on b",
+        "  3  namesrv2 on c",
+        "  4  raftnode00-n0 on a",
+        "  5  raftnode00-n2 on c",
+        "  6  raftnode00-n1 on b; it leads RaftNode00: another broker takes over first",
+    ]
+    assert objections(made) == []
+
+
+def test_a_leader_without_handover_is_announced_with_the_expected_outage() -> None:
+    costs = "it leads RaftNode00, and 4.5.1 does not support leadership transfer: about 10 s without service"
+    assert costs in plan(processes("4.5.1")).lines()[6]
+    assert costs in plan(processes("4.9.8"), "4.5.1").lines()[6]
+
+
+def test_an_interrupted_upgrade_can_be_continued_and_reverted() -> None:
+    old, new = processes("4.5.1"), processes("4.9.8")
+    half = [*new[:4], *old[4:]]
+    assert [c.service for c in plan(half).updates] == ["raftnode00-n2", "raftnode00-n1"]
+    back = plan(half, "4.5.1")
+    assert [c.service for c in back.updates] == ["namesrv0", "namesrv1", "namesrv2", "raftnode00-n0"]
+    assert rollback_command(plan(half), "c.yaml", known=("4.5.1",)) == "rmqkit upgrade c.yaml --version 4.5.1"
+    assert rollback_command(back, "c.yaml") == "rmqkit upgrade c.yaml --version 4.9.8"
+
+
+def test_an_upgrade_changes_the_version_and_nothing_else() -> None:
+    wanted = processes("4.9.8", RMQ_CONF_fileReservedTime="48")
+    said = objections(plan(processes("4.8.0"), wanted=wanted))
+    assert len(said) == 3
+    assert said[0] == "raftnode00-n0 has other changes, too: fileReservedTime: not set → 48"
+
+
+def test_an_upgrade_needs_a_complete_deployment() -> None:
+    assert objections(plan(processes("4.8.0")[:5])) == [
+        "raftnode00-n2 does not run on c: before an upgrade, all processes must be in place"
+    ]
+
+
+def test_an_unhealthy_or_too_small_group_is_not_upgraded() -> None:
+    made = plan(processes("4.8.0"), leaders={})
+    assert objections(made) == ["RaftNode00 has no working leader: an upgrade cannot keep it available"]
+    for replicas in (1, 2):
+        assert objections(plan(processes("4.8.0")), replicas=replicas) == [
+            f"RaftNode00 has {replicas} replicas: without one of them it has no quorum"
+        ]
+    assert objections(plan(processes("4.8.0")), replicas=5) == []
+
+
+def test_production_only_accepts_tested_upgrade_paths() -> None:
+    made = plan(processes("4.6.0"))
+    (said,) = objections(made, production=True, untried=False)
+    assert said.startswith("4.6.0 and 4.9.8 in one group: not tried: do so in staging")
+    assert said.endswith("; use --untried to upgrade anyway")
+    assert objections(made, production=True, untried=True) == []
+    assert objections(made, production=False, untried=False) == []
+
+
+def test_batch_replication_is_refused_between_incompatible_versions() -> None:
+    batches = {"RMQ_CONF_enableBatchPush": "true"}
+    made = plan(processes("4.5.1", **batches), wanted=processes("4.9.8", **batches))
+    assert objections(made) == [
+        "brokers of 4.5.1 take no batches: unset enableBatchPush first (raftnode00-n0, raftnode00-n2, raftnode00-n1)"
+    ]
+    made = plan(processes("4.8.0", **batches), wanted=processes("4.9.8", **batches))
+    assert objections(made) == []
+
+
+def test_an_upgrade_to_the_running_version_does_nothing() -> None:
+    made = plan(processes("4.9.8"))
+    assert made.lines() == ["orders: all 6 processes run 4.9.8"]
+    assert (made.updates, made.before, objections(made), rollback_command(made, "s")) == ((), (), [], "")

@@ -1,4 +1,4 @@
-"""What the doctor reads, and that it has nothing to say about what the kit itself writes."""
+"""Tests of what the doctor reads. Files that rmqkit renders must have no findings."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ def ran(capsys: pytest.CaptureFixture[str]) -> Callable[..., Ran]:
     return run
 
 
-def test_a_rendered_folder_has_no_finding_whole_or_one_host_of_it(rendered: Path) -> None:
+def test_a_rendered_folder_and_each_of_its_hosts_have_no_findings(rendered: Path) -> None:
     whole = examine_paths([rendered])
     assert shown(whole) == []
     assert (whole.brokers, whole.nameservers) == (6, 3), "as Docker runs them and as plain files"
@@ -102,7 +102,7 @@ def test_a_rendered_folder_with_accounts_and_certificates_has_no_finding_either(
     assert {line.split()[0] for line in shown(examine_paths([folder]))} == {"acl-file-missing"}
 
 
-def test_a_mistake_by_hand_in_one_host_of_a_rendered_folder_is_found_across_hosts(rendered: Path) -> None:
+def test_a_manual_edit_on_one_host_is_found_by_comparing_hosts(rendered: Path) -> None:
     env = rendered / "b" / ".env"
     text = env.read_text(encoding="utf-8")
     assert "RMQ_RAFTNODE01_N2_HOST=10.0.0.3\n" in text
@@ -115,8 +115,8 @@ def test_a_mistake_by_hand_in_one_host_of_a_rendered_folder_is_found_across_host
     assert differs.where.startswith(f"{env}:")
 
 
-def test_what_rocketmq_takes_is_no_finding(tmp_path: Path) -> None:
-    """Java's split drops what is empty at the end of a list, and Boolean.parseBoolean does not look at the case."""
+def test_values_that_rocketmq_accepts_are_not_reported(tmp_path: Path) -> None:
+    """Java's split drops empty entries at the end, and Boolean.parseBoolean ignores case."""
     peers, nameservers = "n0-10.0.0.1:40911;n1-10.0.0.2:40912;n2-10.0.0.3:40913", "10.0.0.1:9876;10.0.0.2:9876"
     keys = {"brokerClusterName": "c", "brokerName": "g", "storePathRootDir": "/srv/store", "dLegerGroup": "g"}
     keys |= {"sendMessageThreadPoolNums": "16", "listenPort": "30911", "brokerRole": "SLAVE"}
@@ -136,7 +136,7 @@ def with_line(folder: Path, line: str) -> Path:
     return file
 
 
-def test_the_spec_itself_is_judged_at_its_own_lines(tmp_path: Path) -> None:
+def test_findings_in_a_specification_name_its_lines(tmp_path: Path) -> None:
     file = tmp_path / "cluster.yaml"
     file.write_text(SPEC.replace('{fileReservedTime: "48"}', '{fileReservedTim: "48", preferredLeaderId: n0}'), "utf-8")
     found = {(finding.rule.name, finding.where) for finding in examine_paths([file]).findings}
@@ -187,7 +187,7 @@ def test_an_env_file_is_read_as_compose_does() -> None:
 
 
 def test_the_doctor_reads_the_compose_file_as_the_specification_says(rendered: Path) -> None:
-    """Its own reading of what the kit renders gives the configuration that was rendered."""
+    """Parsing a rendered Compose file gives the configuration that was rendered."""
     plan = load_deployment(SPEC, source="cluster.yaml")
     text = (rendered / "a" / "docker-compose.yml").read_text(encoding="utf-8")
     env = read_env((rendered / "a" / ".env").read_text(encoding="utf-8"), ".env")
@@ -203,7 +203,7 @@ def test_the_doctor_reads_the_compose_file_as_the_specification_says(rendered: P
     )
 
 
-def test_a_path_with_nothing_to_look_at_is_wrong_use(tmp_path: Path, ran: Callable[..., Ran]) -> None:
+def test_a_path_without_configuration_files_is_a_usage_error(tmp_path: Path, ran: Callable[..., Ran]) -> None:
     with pytest.raises(UsageError, match="nothing to check"):
         examine_paths([tmp_path])
     with pytest.raises(UsageError, match="does not exist"):
@@ -260,7 +260,7 @@ def test_warnings_alone_leave_the_exit_code_0(tmp_path: Path, ran: Callable[...,
     assert "warning: namesrv-single" in said
 
 
-def test_a_broken_specification_is_one_screen_with_every_mistake(tmp_path: Path, ran: Callable[..., Ran]) -> None:
+def test_all_mistakes_of_a_specification_are_reported_at_once(tmp_path: Path, ran: Callable[..., Ran]) -> None:
     spec = tmp_path / "cluster.yaml"
     spec.write_text(SPEC.replace("cores: 16", "coars: 16"), encoding="utf-8")
     code, out, err = ran("render", str(spec), "-o", str(tmp_path / "out"))
@@ -269,7 +269,7 @@ def test_a_broken_specification_is_one_screen_with_every_mistake(tmp_path: Path,
     assert not (tmp_path / "out").exists()
 
 
-def test_every_finding_is_said_in_a_sentence_and_has_its_source_and_mend() -> None:
+def test_every_rule_has_a_description_a_reason_and_a_fix() -> None:
     for name, about in RULES.items():
         assert about.name == name
         assert all((about.what, about.why, about.fix))

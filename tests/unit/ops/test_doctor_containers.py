@@ -1,4 +1,4 @@
-"""The doctor reads brokers as people run them in containers, and files in any encoding or of any size."""
+"""Tests of how the doctor reads containers, and files of any encoding or size."""
 
 from __future__ import annotations
 
@@ -63,7 +63,7 @@ def test_a_broker_of_an_official_image_is_read_with_its_command_and_its_file(com
         ("command: sh mqbrokercontainer", "broker-not-read"),
     ],
 )
-def test_what_is_wrong_with_a_container_is_found(command: str, finding: str, tmp_path: Path) -> None:
+def test_mistakes_in_a_container_are_found(command: str, finding: str, tmp_path: Path) -> None:
     seen = examined(tmp_path, compose__yaml=COMPOSE.format(command=command))
     assert found(seen) == {finding}
     assert not seen.healthy
@@ -181,7 +181,7 @@ def test_a_container_that_only_prepares_volumes_is_no_broker(tmp_path: Path) -> 
 
 
 @pytest.mark.parametrize("value", ["{{ .ip }}", "${IP}", "@IP@", "%ip", "<the host's IP>", "YOUR_BROKER_IP", "x.x.x.x"])
-def test_a_file_that_something_has_to_fill_in_is_not_checked(value: str, tmp_path: Path) -> None:
+def test_templates_are_not_checked(value: str, tmp_path: Path) -> None:
     assert found(examined(tmp_path, broker__conf=f"brokerName=a\nbrokerIP1 = {value}\n")) == {"broker-not-read"}
 
 
@@ -222,7 +222,7 @@ NESTED = "".join(f"a{n}: &a{n} [{','.join([f'*a{n - 1}'] * 10)}]\n" for n in ran
         ("compose__yaml", "services: {broker: {command: sh mqbroker, environment: {A: 2001-99-99, B: !!float x}}}"),
     ],
 )
-def test_hostile_files_end_with_an_error_in_words(name: str, content: str, tmp_path: Path) -> None:
+def test_hostile_files_give_a_readable_error(name: str, content: str, tmp_path: Path) -> None:
     seen = examined(tmp_path, **{name: content})
     assert not seen.healthy
     assert sum(len(finding.detail) for finding in seen.findings) < 10_000
@@ -310,7 +310,7 @@ def test_a_broker_looks_for_its_controllers_in_other_containers(
     assert found(seen) - {"controller-one-of-several", "namesrv-not-run"} == finding
 
 
-def test_a_script_that_is_not_here_is_not_taken_for_a_nameserver(tmp_path: Path) -> None:
+def test_a_missing_script_is_not_mistaken_for_a_nameserver(tmp_path: Path) -> None:
     compose = COMPOSE.format(command="command: sh mqbroker -n namesrv:9876").replace("mqnamesrv", "x")
     assert found(examined(tmp_path, compose__yaml=compose)) == {"broker-not-read"}
 

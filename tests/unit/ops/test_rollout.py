@@ -1,4 +1,4 @@
-"""The order of a deploy, and what is said where a step fails: over hosts that only take notes."""
+"""Tests of the order of a deploy and of its errors, with fake hosts."""
 
 from __future__ import annotations
 
@@ -9,15 +9,18 @@ from typing import Any
 
 import pytest
 from deploy_cases import HOSTS, broker, running, three_hosts
+from scripted_group import GROUP, MEMBERS, N1, N2, NAMESRV, ScriptedGroup
+from transferring import Transferring
 
 from rmqkit.cluster.backends.docker_command import Container, DockerCommand
 from rmqkit.cluster.peers import Members
-from rmqkit.cluster.replication import CONTROLLER
+from rmqkit.cluster.replication import CONTROLLER, DLEDGER
+from rmqkit.cluster.status import GroupStatus, ask
 from rmqkit.errors import NotReadyError, UsageError
 from rmqkit.ops import rollout
 from rmqkit.ops.changes import Batch
 from rmqkit.ops.deployment import load_deployment
-from rmqkit.ops.rollout import Options, deploy
+from rmqkit.ops.rollout import DeployOptions, deploy, hand_over, transfer_targets
 from rmqkit.ops.site import Site, Survey
 
 BROKERS = tuple(broker(host, f"n{number}") for number, host in enumerate(HOSTS))
@@ -25,7 +28,7 @@ BACK = "`rmqkit upgrade cluster.yaml --version 4.8.0`"
 
 
 class Running(Survey):
-    """Every broker runs, of another image than is wanted."""
+    """Every broker runs, but with another image than the desired one."""
 
     @property
     def present(self) -> tuple[Container, ...]:
@@ -33,7 +36,7 @@ class Running(Survey):
 
 
 class Views:
-    """Stands for what is seen of the cluster: n1 leads, and all are well but who ``ails`` once he was changed."""
+    """A fake health monitor: n1 leads, and only the peer ``ails`` is unhealthy after its change."""
 
     ails = ""
     members = Members(())
@@ -89,14 +92,18 @@ def started(monkeypatch: pytest.MonkeyPatch) -> list[str]:
     return found
 
 
-def upgrade(options: Options | None = None) -> Any:
+def upgrade(options: DeployOptions | None = None) -> Any:
     site = Site(
         load_deployment(three_hosts(), source="cluster.yaml"),
         Path("nowhere"),
         {host: DockerCommand(host) for host in HOSTS},
     )
     return deploy(
-        site, Path("cluster.yaml"), options=options or Options(), on_step=lambda _line: None, review=lambda _: BACK
+        site,
+        Path("cluster.yaml"),
+        options=options or DeployOptions(),
+        on_step=lambda _line: None,
+        review=lambda _: BACK,
     )
 
 
@@ -113,9 +120,9 @@ def test_the_image_is_pulled_before_the_plan_but_not_in_a_dry_run(
         return dict.fromkeys(HOSTS, "sha256:of 4.9.8")
 
     monkeypatch.setattr(rollout, "pull", pull)
-    upgrade(Options(pull=True, dry_run=True))
+    upgrade(DeployOptions(pull=True, dry_run=True))
     assert started == []
-    upgrade(Options(pull=True))
+    upgrade(DeployOptions(pull=True))
     assert started == ["pulled", "raftnode00-n0", "raftnode00-n2", "raftnode00-n1"]
 
 
@@ -160,3 +167,62 @@ def test_a_stopped_group_is_never_started_with_empty_stores(
         upgrade()
     assert len(raised.value.details) == 3
     assert started == []
+
+
+# ---- leadership transfer
+
+
+def group_status(group: ScriptedGroup) -> GroupStatus:
+    pool: Any = group.pool
+    return ask(pool, MEMBERS, [NAMESRV]).group(GROUP)
+
+
+def transfer(group: Transferring, *, stopping: str = "n0", changed: tuple[str, ...] = ()) -> tuple[bool, list[str]]:
+    pool: Any = group.pool
+    said: list[str] = []
+    now = group_status(group)
+    successors = transfer_targets(now, stopping={stopping}, changed=changed)
+    done = bool(successors) and hand_over(pool, now, successors, replication=DLEDGER, on_step=said.append)
+    return done, said
+
+
+def test_the_new_leader_should_be_a_broker_that_is_already_changed() -> None:
+    group = group_status(ScriptedGroup())
+    assert transfer_targets(group, stopping={"n0"}, changed={"n2"}) == [N2, N1]
+    assert transfer_targets(group, stopping={"n0"}, changed={"n1", "n2"}) == [N1, N2]
+
+
+def test_the_leader_hands_over_before_it_is_stopped() -> None:
+    group = Transferring(417, 200)
+    done, said = transfer(group, changed=("n2",))
+    assert done
+    assert [asked["transfereeId"] for asked in group.asked] == ["n2", "n2"]
+    assert said[0].startswith("RaftNode00: n0 transferred leadership to n2 in ")
+    assert group_status(group).raft_leader == N2
+
+
+def test_leadership_is_only_transferred_to_suitable_brokers() -> None:
+    """A dledger 0.1 follower answers "not supported", and its leader refuses every append from then on."""
+    group = Transferring(200, versions={"n1": "V4_5_1"})
+    done, _ = transfer(group, changed=("n1",))
+    assert done
+    assert [asked["transfereeId"] for asked in group.asked] == ["n2"]
+    group = Transferring(200, versions={"n1": "V4_5_1", "n2": "V4_7_1"})
+    done, said = transfer(group)
+    assert not done
+    assert said[0].endswith("n1 runs RocketMQ 4.5.1, whose DLedger has no leadership transfer")
+    assert group.asked == []
+
+
+def test_stopping_a_follower_needs_no_transfer() -> None:
+    assert transfer_targets(group_status(ScriptedGroup()), stopping={"n1"}, changed=()) == []
+    group = Transferring(200)
+    assert transfer(group, stopping="n1") == (False, [])
+    assert group.asked == []
+
+
+def test_a_refused_transfer_does_not_stop_the_rollout() -> None:
+    group = Transferring(411)
+    done, said = transfer(group)
+    assert not done
+    assert "411 UNEXPECTED_ARGUMENT" in said[0]

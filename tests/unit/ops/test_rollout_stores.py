@@ -1,4 +1,4 @@
-"""Brokers that begin with empty stores: never a majority that elects one of itself beside one that has all."""
+"""Tests that brokers with empty stores can never elect a leader among themselves."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ BROKERS = [
 
 
 def first_deploy(*empty: str, group: str = GROUP) -> list[Batch]:
-    """The steps where no container is there, and these brokers have nothing."""
+    """Return the steps of a first deploy in which these brokers have empty stores."""
     planned = order_changes(compare(BROKERS, [], {}), serving=(), leaders={}, hosts=HOSTS)
     return list(leader_first(planned, {(group, peer) for peer in empty}, {GROUP: 3}))
 
@@ -63,7 +63,7 @@ def site(text: str) -> Site:
 
 
 def begins(present: list[Container], text: str, *, docker: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> str:
-    """Who begins with an empty store, on hosts whose docker is this script."""
+    """Return the brokers that start with an empty store, with this script in place of docker."""
     (tmp_path / "docker").write_text(f"#!/bin/sh\n{docker}\n", encoding="utf-8")
     (tmp_path / "docker").chmod(0o755)
     monkeypatch.setenv("PATH", f"{tmp_path}:{os.environ['PATH']}")
@@ -74,7 +74,7 @@ def begins(present: list[Container], text: str, *, docker: str, tmp_path: Path, 
     return " ".join(sorted(peer for _, peer in found))
 
 
-def test_a_volume_that_is_not_there_and_a_directory_without_files_are_empty(
+def test_a_missing_volume_and_an_empty_directory_count_as_empty_stores(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     one = 'case "$*" in *"--context a"*) echo orders_raftnode00-n1-data;; esac'
@@ -104,10 +104,8 @@ def test_a_broker_on_a_removed_host_is_not_started_twice() -> None:
     ]
     present = [running(each) for each in others]
     changes = compare([*others, broker("c", "n2")], present, {})
-    there = [
-        "raftnode00-n2 still runs at 127.0.0.1:40913, on a host that is "
-        "no longer in the specification: take it down there"
-    ]
+    reason = "raftnode00-n2 still runs at 127.0.0.1:40913, on a host that is no longer in the specification"
+    there = [f"{reason}: take it down there"]
     assert left_behind(group.pool, plan.spec, changes) == there
     group.silent = {"n2"}
     assert left_behind(group.pool, plan.spec, changes) == there, "a frozen broker listens, and will go on"

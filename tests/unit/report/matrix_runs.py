@@ -1,4 +1,4 @@
-"""A made-up matrix whose every number is known."""
+"""A synthetic matrix with known numbers."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ OPTIONS = {"hold_s": 20.0, "rate": 200.0, "threads": 4, "max_outage_s": 0.0, "sp
 
 
 def run(cell: Cell, number: int, away_s: float, *, status: str = "PASSED", code: int = 0, lost: int = 0) -> Run:
-    """One that came to a verdict, with a change of leader."""
+    """Return a run with a verdict and a change of leader."""
     phases = {"left": away_s - 1, "elected": away_s - 0.5, "registered": away_s - 0.2, "first-ack": away_s}
     return Run(
         cell=cell,
@@ -26,7 +26,7 @@ def run(cell: Cell, number: int, away_s: float, *, status: str = "PASSED", code:
 
 
 def whole() -> Matrix:
-    """Three runs of one cell, one of them FAILED; an error and two not done of the next; one that cannot be; none."""
+    """Return a matrix with four cells: three runs (one FAILED), an error, an impossible fault, and no run."""
     runs = (
         run(KILL_OLD, 1, 6.0),
         run(KILL_OLD, 2, 9.0, status="FAILED", code=1, lost=3),

@@ -1,4 +1,4 @@
-"""Made-up runs whose every number is known, for the tests of reports, and one big enough to look at."""
+"""Synthetic runs with known numbers for the tests of reports."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ def small(*, sender: str = "built-in/0", hostile: str = "") -> History:
 
 
 def big(sends: int = 400_000, *, seed: int = 7, lasted_s: float = 120.0) -> History:
-    """Three drivers and a consumer group with a leader kill in the middle: how a load looks."""
+    """Return a typical load: three drivers, a consumer group, and a leader kill in the middle."""
     chance = np.random.default_rng(seed)
     history = empty()
     fault_s = lasted_s * 0.4

@@ -1,4 +1,4 @@
-"""Promises of a matrix: no cell is silently absent, numbers are what was measured, and what is done is never lost."""
+"""Tests of the tables, the page and the folder of a matrix."""
 
 from __future__ import annotations
 
@@ -80,7 +80,7 @@ def test_several_runs_are_summarised_by_median_and_range() -> None:
 
 
 def test_the_page_compares_all_cells() -> None:
-    """Time without service, phases, lost, duplicated, the way back, sends a second."""
+    """The page has outages, phases, lost and duplicated messages, recovery times and throughput."""
     slow = replace(run(KILL_NEW, 1, 5.0), sends_per_s=None)
     text = page(replace(whole(), runs=(*whole().runs[:3], slow)), plots=["outage", "phases", "speed"])
     for line in (

@@ -1,4 +1,4 @@
-"""Promises of the page: whole, offline, readable without seeing or clicking, and only text where the run gave text."""
+"""Tests that the HTML page is complete, accessible, works offline, and escapes text of the run."""
 
 from __future__ import annotations
 
@@ -203,7 +203,7 @@ def test_findings_are_shown_on_the_page(status: str) -> None:
 
 @pytest.mark.usefixtures("undrawn")
 def test_a_load_without_a_verdict_has_a_page() -> None:
-    """As in every run whose senders and consumers share a process, and of consumers alone."""
+    """The processor time is unknown if senders and consumers share a process, or if there are no senders."""
     unknown = [name for name, kind in get_type_hints(Consumption).items() if type(None) in get_args(kind)]
     assert "cpu_us_per_message" in unknown
     consumed = LOAD["consumed"] | dict.fromkeys(unknown)
@@ -258,7 +258,7 @@ def test_a_verdict_of_another_version_has_a_warning() -> None:
 
 
 def fetched(html: str) -> list[str]:
-    """Everything on a page that would load or run something, or lead elsewhere."""
+    """Return everything on a page that would load or run something, or link elsewhere."""
     found = []
     for name, attributes in Parsed(html).elements:
         if name in ACTIVE:

@@ -1,4 +1,4 @@
-"""Promises of the folder of a run: it is complete or not there, and its data is never overwritten."""
+"""Tests that the folder of a run is written completely or not at all, and is never overwritten."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ def copied(written: Path, tmp_path: Path) -> Path:
 
 @pytest.fixture
 def quick(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Draw next to nothing, where the test is about the folder."""
+    """Skip drawing, which is slow and has its own tests."""
     from rmqkit.report import page
 
     files = {"index.html": b"a page", "plots/latency.svg": b"<svg/>", "plots/latency.png": b"PNG"}

@@ -1,4 +1,4 @@
-"""Promises of the arithmetic: exact numbers from sends whose times are known."""
+"""Tests of the numbers and phases of a run, with sends at known times."""
 
 from __future__ import annotations
 
@@ -6,8 +6,19 @@ import numpy as np
 import pytest
 from report_runs import SECOND, START, empty, fault, send, small
 
-from rmqkit.history import Outcome, ReceiveRecord
-from rmqkit.report.analysis import MAX_POINTS, Analysis, curve, distribution, quantile_over_time, steps_between
+from rmqkit.checks import timelines
+from rmqkit.history import History, Outcome, ReceiveRecord
+from rmqkit.report.analysis import (
+    MAX_POINTS,
+    Analysis,
+    NumberedEvent,
+    curve,
+    distribution,
+    number_events,
+    quantile_over_time,
+    steps_between,
+)
+from rmqkit.report.figures import fixed_settings, over_time, save_figure
 
 # ---- steps
 
@@ -98,7 +109,7 @@ def test_latency_from_the_due_time_is_drawn_if_it_differs() -> None:
     assert "p99 since due" not in Analysis(small(), {"start_ns": START, "windows": [same]}).latency_over_time()[1]
 
 
-def test_a_history_of_nothing_is_empty_and_breaks_nothing() -> None:
+def test_an_empty_history_can_be_analysed() -> None:
     run = Analysis(empty(), {})
     assert run.empty
     assert run.errors == []
@@ -124,3 +135,45 @@ def test_only_the_first_faults_of_long_runs_have_a_detailed_figure() -> None:
     assert [number for number, _, _ in found] == [1, 2, 3]
     assert [round(time_s) for _, *times_s in found for time_s in times_s] == [95, 113, 105, 124, 495, 524]
     assert list(Analysis(small(), {}).closeups()) == []
+
+
+# ---- phases
+
+
+def marked(history: History) -> list[NumberedEvent]:
+    return number_events(timelines(history), START)
+
+
+def test_phases_are_numbered_and_timed_from_the_fault() -> None:
+    found = marked(small())
+    names = ["last-ack", "injected", "elected", "registered", "serves", "acked", "first-ack", "healed", "restored"]
+    assert [(each.number, each.event.step) for each in found] == list(enumerate(names, start=1))
+    assert [each.since_fault_s for each in found] == [-0.098, 0.0, 5.2, 5.77, 5.81, 5.83, 6.002, 8.03, 19.13]
+    assert found[0].since_step_s is None
+    assert found[2].at_s == 15.2
+    assert found[2].event.meaning == "n1 elected as leader"
+    assert (found[6].event.target, found[6].event.precision) == ("built-in", "±2 ms")
+
+
+def test_a_second_fault_is_timed_from_its_own_injection() -> None:
+    history = small()
+    fault(history, 100.0)
+    found = marked(history)
+    assert [each.since_fault_s for each in found if each.fault == 1 and each.event.step != "last-ack"][:2] == [0.0, 5.2]
+    assert [each.number for each in found] == list(range(1, len(found) + 1))
+    assert [each.at_s for each in found] == sorted(each.at_s for each in found)
+
+
+@pytest.mark.parametrize(("faults", "numbered"), [(1, True), (10, True), (200, False)])
+def test_many_faults_are_drawn_without_their_phases(faults: int, numbered: bool) -> None:
+    """Each artist is compared with all others: a run with hundreds of faults took minutes to draw."""
+    history = History()
+    for number in range(faults):
+        fault(history, 30.0 * number)
+    with fixed_settings():
+        figure, axes = over_time(Analysis(history, {}), "Sends")
+        save_figure("sends", figure)
+    shades, *lines = axes.collections
+    assert len(shades.get_paths()) == faults
+    assert (len(lines) == 1, len(axes.texts) > 0) == (numbered, numbered)
+    assert (len(axes.patches), len(axes.lines)) == (0, 0)

@@ -1,4 +1,4 @@
-"""Rendered folders: whole, private where secrets may be, and never over somebody's own files."""
+"""Tests of writing a rendered folder, which keeps secrets private and never overwrites a user's files."""
 
 from __future__ import annotations
 

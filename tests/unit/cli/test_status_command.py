@@ -1,13 +1,16 @@
-"""Promises of ``rmqkit status --watch``: it shows what changes, loses nothing to the width, and Ctrl-C ends it well."""
+"""Tests of ``rmqkit status`` and its option ``--watch``."""
 
 from __future__ import annotations
 
 import io
+import json
 import re
 import sys
+import tarfile
 from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
+from unittest.mock import MagicMock
 
 import pytest
 from rich.console import Console
@@ -15,12 +18,63 @@ from rich.console import Console
 from rmqkit.cli import main
 from rmqkit.cli import status as command
 from rmqkit.cli.output import EXIT_FAILED, EXIT_OK
-from rmqkit.cli.status import show_status, watch_status
+from rmqkit.cli.status import RunningCluster, show_status, watch_status
+from rmqkit.cluster.backends import process
+from rmqkit.cluster.build import BUILD_INFO_PATH
 from rmqkit.cluster.status import ClusterStatus, ask
+from rmqkit.spec.spec import ClusterSpec
 
 sys.path.append(str(Path(__file__).parents[1] / "cluster"))
 
 from scripted_group import MEMBERS, N0, N1, NAMESRV, ScriptedGroup
+
+INFO = {"version": "4.9.8", "source": "release", "rocketmq_version": "4.9.8", "dledger_version": "0.3.1.2"}
+BUILD = "4.9.8: RocketMQ 4.9.8 from release"
+
+
+@pytest.fixture(autouse=True)
+def running_cluster(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    """A healthy group, and a fake `docker` that copies the build information out of one broker."""
+    group = ScriptedGroup()
+    spec_json = ClusterSpec.pod(base_port=20000, name="t").to_json()
+    run = RunningCluster("t", "4.9.8", spec_json, "", True, lambda: command._container_build("the-broker"))
+    monkeypatch.setattr(command, "choose_run", lambda _name: run)
+    monkeypatch.setattr(command, "from_spec", lambda _spec: MEMBERS)
+    monkeypatch.setattr(command, "discover", lambda *_: MEMBERS)
+    monkeypatch.setattr(command, "ask", lambda *_: ask(group.pool, MEMBERS, [NAMESRV]))  # type: ignore[arg-type]
+    raw = json.dumps(INFO).encode()
+    with tarfile.open(tmp_path / "notes.tar", "w") as archive:
+        entry = tarfile.TarInfo("BUILD-INFO.json")
+        entry.size = len(raw)
+        archive.addfile(entry, io.BytesIO(raw))
+    asked = f"cp the-broker:{BUILD_INFO_PATH} -"
+    (tmp_path / "docker").write_text(f"#!/bin/sh\n[ \"$*\" = '{asked}' ] && exec /bin/cat {tmp_path}/notes.tar\n")
+    (tmp_path / "docker").chmod(0o755)
+    monkeypatch.setenv("PATH", str(tmp_path))
+
+
+@pytest.mark.parametrize("options", [(), ("--namesrv", NAMESRV)], ids=["started by the kit", "another cluster"])
+def test_status_shows_the_build_of_its_own_clusters(
+    options: tuple[str, ...], capsys: pytest.CaptureFixture[str]
+) -> None:
+    assert main(["status", *options]) == EXIT_OK
+    assert (f"\nbuild: {BUILD}" in capsys.readouterr().out) is not bool(options)
+    assert main(["status", *options, "--json"]) == EXIT_OK
+    build = json.loads(capsys.readouterr().out)["build"]
+    assert build == "" if options else build.startswith(BUILD)
+
+
+def test_the_build_of_a_cluster_that_has_just_ended_is_unknown(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    record = MagicMock(distribution=str(tmp_path / "gone"), java_version="8")
+    monkeypatch.setattr(process, "process_runs", lambda _cache: [(tmp_path, record)])
+    monkeypatch.setattr(process, "supervisor_answers", lambda _folder: True)
+    monkeypatch.setenv("RMQKIT_BACKEND", "process")
+    (cluster,) = command.running_clusters()
+    assert cluster.read_build() == ""
+
+
+# ---- --watch
+
 
 STAMP = r"\d\d:\d\d:\d\dZ "
 HEALTHY = "RaftNode00: all agree, n0 leads"
@@ -45,7 +99,7 @@ def all_are_back(group: ScriptedGroup) -> None:
 
 
 class Script:
-    """A group to which one thing happens after each answer; when there is no more, Ctrl-C comes in the pause."""
+    """A group that changes by one step after each status. Ctrl-C follows the last step."""
 
     def __init__(self, *steps: Step) -> None:
         self.group = ScriptedGroup()
@@ -69,7 +123,7 @@ def screen(width: int, height: int = 40) -> Console:
 
 
 def pictures(console: Console) -> list[str]:
-    """What was on the screen, one after the other: rich clears a line before it draws it again."""
+    """Return the successive contents of the screen. rich clears each line before it draws it again."""
     assert isinstance(console.file, io.StringIO)
     text = console.file.getvalue()
     drawn = re.split(r"(?:\x1b\[1A\x1b\[2K|\x1b\[2K\x1b\[1A|\r\x1b\[2K)+", text)
@@ -78,7 +132,7 @@ def pictures(console: Console) -> list[str]:
 
 @pytest.fixture
 def scripted(monkeypatch: pytest.MonkeyPatch) -> Callable[..., Script]:
-    """The command itself, on a script."""
+    """Make the command ask a scripted group."""
 
     def use(*steps: Step) -> Script:
         script = Script(*steps)

@@ -1,4 +1,4 @@
-"""What must be well before and after a step: over a scripted group, all of it on one host."""
+"""Tests of the health checks before and after each step of a deploy, with a scripted group."""
 
 from __future__ import annotations
 
@@ -70,7 +70,7 @@ def group(monkeypatch: pytest.MonkeyPatch) -> ScriptedGroup:
 
 
 def changes(*services: str) -> list[Change]:
-    """The services are made again, the others stay."""
+    """Return changes that recreate these services and keep all others."""
     found = compare(ALL, [running(each) for each in ALL], {"a": "sha256:2"})
     return [change for change in found if not services or change.service in services]
 
@@ -89,7 +89,7 @@ def step(*services: str) -> Batch:
 
 
 def left(*steps: Batch) -> set[tuple[str, str]]:
-    """What :attr:`HealthMonitor.todo` is before these steps."""
+    """Return the value of ``HealthMonitor.todo`` before these steps."""
     return {change.key for step in steps for change in step.changes}
 
 
@@ -107,7 +107,7 @@ def test_no_broker_is_stopped_while_another_is_down(group: ScriptedGroup) -> Non
 
 
 def test_no_broker_is_stopped_while_another_is_isolated(group: ScriptedGroup) -> None:
-    """It answers, is registered, and has all that was written; but it follows nobody, and no majority has it."""
+    """The isolated broker answers, is registered and has all messages, but follows no leader."""
     group.votes["n2"] = None
     batch = step("raftnode00-n1")
     with pytest.raises(NotReadyError, match="n2 follows nobody"):
@@ -139,7 +139,7 @@ def test_a_probe_message_for_lagging_replicas_is_only_sent_in_staging(
 
 @pytest.mark.parametrize("how", ["away", "behind", "not registered"])
 def test_a_changed_broker_must_be_healthy_afterwards(group: ScriptedGroup, how: str) -> None:
-    """So a step that went wrong can be taken back."""
+    """This allows reverting a step that failed."""
     if how == "away":
         group.silent = {"n1"}
     elif how == "behind":
@@ -358,7 +358,9 @@ def test_a_leader_that_moves_leads_until_its_own_step(group: ScriptedGroup, monk
         moving.watch.wait_before(moving.steps[0])
 
 
-def test_no_broker_is_stopped_before_a_moved_one_is_full(group: ScriptedGroup, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_no_broker_is_stopped_before_a_moved_one_has_caught_up(
+    group: ScriptedGroup, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Only brokers that were changed reach it at its new address. So they come first, and one of them leads then."""
     moving = Moving(monkeypatch, "n1")
     assert [str(step) for step in moving.steps] == ["raftnode00-n2 on c", "raftnode00-n1 on d", "raftnode00-n0 on a"]

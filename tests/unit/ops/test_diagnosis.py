@@ -1,4 +1,4 @@
-"""Probes of this machine and its loopback network, for real; and of files of another kernel's /proc."""
+"""Tests of how the doctor examines a machine and its network."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def names(case: ConfigSnapshot) -> set[str]:
     return {finding.rule.name for finding in diagnose(case)}
 
 
-def test_the_addresses_of_this_machine_are_those_that_one_can_bind() -> None:
+def test_the_addresses_of_this_machine_can_be_bound() -> None:
     addresses = local_facts([]).addresses
     assert "127.0.0.1" in addresses
     for address in addresses:
@@ -45,7 +45,7 @@ def test_the_addresses_of_this_machine_are_those_that_one_can_bind() -> None:
     assert "192.0.2.200" not in addresses
 
 
-def test_a_store_in_memory_is_known_as_such_and_a_missing_one_by_the_disk_it_will_be_on(tmp_path: Path) -> None:
+def test_the_file_system_of_a_store_is_found_even_before_it_exists(tmp_path: Path) -> None:
     shm, here = "/dev/shm/rmqkit-not-there/store", str(tmp_path / "not" / "there")
     stores = local_facts([member(shm), member(here)]).stores
     assert stores[shm].fstype == "tmpfs"
@@ -63,7 +63,7 @@ def test_facts_of_this_machine_lead_to_findings(listener: socket.socket, tmp_pat
     assert not names(ConfigSnapshot((good,), machine=local_facts([good]), here=[good])) & wrong
 
 
-def test_what_answers_is_reached_and_what_does_not_is_named_with_the_reason(listener: socket.socket) -> None:
+def test_unreachable_addresses_are_reported_with_the_reason(listener: socket.socket) -> None:
     port = listener.getsockname()[1]
     with socket.socket() as closed:
         closed.bind(("127.0.0.1", 0))
@@ -79,7 +79,7 @@ def test_what_answers_is_reached_and_what_does_not_is_named_with_the_reason(list
     assert "namesrv-unreachable" not in found
 
 
-def test_which_brokers_are_meant_for_this_machine() -> None:
+def test_the_brokers_of_this_machine_are_selected() -> None:
     here = member(dLegerPeers="n0-127.0.0.1:1;n1-10.255.0.2:2")
     there = member(dLegerPeers="n0-127.0.0.1:1;n1-10.255.0.2:2", dLegerSelfId="n1")
     both = [here, there]
@@ -89,7 +89,7 @@ def test_which_brokers_are_meant_for_this_machine() -> None:
     assert members_of_this_machine(both, host="x", addresses={"127.0.0.1"}) == []
 
 
-def test_another_kernels_files_are_read_and_a_machine_without_them_is_said_so(tmp_path: Path) -> None:
+def test_facts_are_read_from_proc_and_a_missing_proc_is_reported(tmp_path: Path) -> None:
     (tmp_path / "net").mkdir()
     (tmp_path / "sys" / "net" / "ipv4").mkdir(parents=True)
     (tmp_path / "self").mkdir()
@@ -117,8 +117,8 @@ def test_another_kernels_files_are_read_and_a_machine_without_them_is_said_so(tm
 
 
 @pytest.mark.parametrize(("able", "limit"), [("000001ffffffffff", 1048576), ("000001fffeffffff", 524288)])
-def test_an_engine_that_may_gives_containers_more_files_than_it_has(tmp_path: Path, able: str, limit: int) -> None:
-    """Engine 29 and containerd 2 come with systemd's own limit, which is less than brokers are to have."""
+def test_a_privileged_engine_can_exceed_its_own_file_limit(tmp_path: Path, able: str, limit: int) -> None:
+    """Docker 29 and containerd 2 have systemd's default limit, which is less than brokers need."""
     for name, text in {
         "docker.pid": "42",
         "42/limits": "Max open files            1024                 524288               files\n",

@@ -1,4 +1,4 @@
-"""Promises of ``rmqkit report`` and of ``--report``: exit codes, what is printed, and what a failed drill leaves."""
+"""Tests of ``rmqkit report`` and ``--report``, also for runs that fail or are interrupted."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ SUMMARY = {"format": 1, "command": "drill"}
 
 @pytest.fixture(autouse=True)
 def _quick(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Draw next to nothing: what the page holds is tested beside the page."""
+    """Skip drawing, which is slow and has its own tests."""
     healthy = SimpleNamespace(as_dict=lambda: {"healthy": True})
     monkeypatch.setattr("rmqkit.artifacts.collect.ask", lambda *_, **__: healthy)
     monkeypatch.setattr(page, "render_files", lambda *_: {"index.html": b"a page", "plots/latency.svg": b"<svg/>"})
@@ -69,7 +69,7 @@ def test_a_drill_that_cannot_be_reported_does_not_begin(
     assert not (tmp_path / "new").exists()
 
 
-def test_a_drill_that_failed_half_way_is_reported_with_what_stopped_it(tmp_path: Path) -> None:
+def test_a_drill_that_fails_halfway_is_reported_with_its_error(tmp_path: Path) -> None:
     with pytest.raises(ClusterError), RunReport(directory=tmp_path / "new", history=history(), options={"rate": 200}):
         raise ClusterError("n1 exited by itself")
     report = load_report(tmp_path / "new")
@@ -84,7 +84,7 @@ ATTACHED: Any = SimpleNamespace(spec=None, backend=None, members=None, nameserve
 
 
 @pytest.mark.parametrize("reported", [True, False])
-def test_an_interrupted_run_leaves_what_it_recorded_and_that_it_is_not_all(tmp_path: Path, reported: bool) -> None:
+def test_an_interrupted_run_is_saved_as_incomplete(tmp_path: Path, reported: bool) -> None:
     record = history()
     with (
         pytest.raises(KeyboardInterrupt),
@@ -104,7 +104,7 @@ def test_an_interrupted_run_leaves_what_it_recorded_and_that_it_is_not_all(tmp_p
         assert json.loads((tmp_path / "new" / "status.jsonl").read_text().splitlines()[0])["healthy"]
 
 
-def test_missing_evidence_is_mentioned_in_the_notes(tmp_path: Path) -> None:
+def test_missing_artifacts_are_mentioned_in_the_notes(tmp_path: Path) -> None:
     gone: Any = SimpleNamespace(**{**vars(ATTACHED), "services": ("n0",), "container_of": str})
     gone.backend = SimpleNamespace(logs=_gone, log_files=_gone)
     record = history()
@@ -132,7 +132,7 @@ def _gone(*_: object, **__: object) -> None:
     raise EngineError("the engine is gone")
 
 
-def test_a_report_that_cannot_be_written_takes_no_other_errors_place(tmp_path: Path, runs: Path) -> None:
+def test_an_unwritable_report_does_not_hide_another_error(tmp_path: Path, runs: Path) -> None:
     def failing() -> None:
         (tmp_path / "wanted").rmdir()
         (tmp_path / "wanted").touch()

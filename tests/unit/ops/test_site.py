@@ -1,23 +1,32 @@
-"""How a host's engine is called, and what is said where it fails; a scripted ``docker`` stands in for the program."""
+"""Tests of the commands that run on hosts, with a shell script in place of ``docker``."""
 
 from __future__ import annotations
 
 import json
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from pathlib import Path
+from typing import Any
 
 import pytest
-from deploy_cases import HOSTS, broker, nameserver, running
+from deploy_cases import HOSTS, broker, nameserver, running, three_hosts
 
-from rmqkit.cluster.backends.docker_command import LOCAL, DockerCommand, EngineFacts, Image, docker_environment
+from rmqkit.cluster.backends.docker_command import (
+    LOCAL,
+    Container,
+    DockerCommand,
+    EngineFacts,
+    Image,
+    docker_environment,
+)
 from rmqkit.errors import EngineError, ImageError, MachineError, SpecError, UsageError
 from rmqkit.ops import site
-from rmqkit.ops.deployment import HostSpec, load_deployment
+from rmqkit.ops.deployment import HostSpec, Plan, load_deployment
 from rmqkit.ops.diagnosis import engine_facts
 from rmqkit.ops.doctor.model import COMPOSE_VIEW, Member, Setting
 from rmqkit.ops.rollout import ports_of, prepare_stores
-from rmqkit.ops.site import desired_of, engines_of, members_of, nameservers_of
+from rmqkit.ops.site import RemoteBackend, attached, desired_of, engines_of, members_of, nameservers_of
 
 SPEC = """\
 name: orders
@@ -110,8 +119,10 @@ def test_a_missing_docker_command_is_reported(monkeypatch: pytest.MonkeyPatch, t
 
 
 def ids(**by_host: str) -> str:
-    """A docker that knows the image under these ids, with what is in it after a blank, or else another one for each id;
-    ``here`` is this machine's."""
+    """Return a fake docker with the image under these ids; ``here`` is the id on this machine.
+
+    The image's content follows its id after a blank. Without that, each id has a different content.
+    """
     told = {host: text if " " in text else f"{text} layers of {text}" for host, text in by_host.items()}
     lines = [f"""*"--context {host} image inspect"*) echo {text}; exit 0;;""" for host, text in told.items()]
     here = f"echo {told['here']}; exit 0" if "here" in told else "echo 'No such image' >&2; exit 1"
@@ -124,13 +135,13 @@ ENGINES = [DockerCommand(host, host) for host in HOSTS]
 def test_the_local_image_is_copied_to_hosts_without_it(docker: Docker) -> None:
     docker(ids(here="id1", a="id1", b="id2"))
     plan = site.plan_shipment("i:1", ENGINES)
-    assert (plan.sent.id, plan.source.host) == ("id1", "this machine")
+    assert (plan.original.id, plan.source.host) == ("id1", "this machine")
     assert [engine.host for engine in plan.targets] == ["b", "c"]
     assert plan.ids == {"a": "id1", "b": "id1", "c": "id1"}
 
 
 def test_the_same_image_with_another_id_is_not_copied(docker: Docker) -> None:
-    """Engines from 29 on do so, unless they were upgraded: they count the manifest, the others the configuration."""
+    """New installations of Docker 29 hash the manifest, while other engines hash the configuration."""
     docker(ids(here="id1 layers", a="id1 layers", b="id9 layers"))
     plan = site.plan_shipment("i:1", ENGINES)
     assert [engine.host for engine in plan.targets] == ["c"]
@@ -303,7 +314,7 @@ MOUNTS = [{"Type": "bind", "Source": "/etc/acl.yml", "Destination": "/opt/rocket
 def test_planned_and_running_containers_are_compared_equally(
     docker: Docker, tmp_path: Path, source: str, mounted: dict[str, str], store: str
 ) -> None:
-    """Else a second deploy of one file would find differences, or miss some."""
+    """Otherwise a second deploy of the same file would find false differences, or miss real ones."""
     wants = json.dumps(CONFIGURED).replace('"n0-data", "target"', f'"{source}", "target"')
     runs = json.dumps(INSPECTED | {"Mounts": [*MOUNTS, {**mounted, "Destination": "/var/lib/rocketmq"}]})
     docker(
@@ -327,3 +338,136 @@ def test_an_image_missing_here_is_copied_from_another_host(docker: Docker) -> No
     docker(ids(b="id2"))
     plan = site.plan_shipment("i:1", ENGINES)
     assert (plan.source.host, [engine.host for engine in plan.targets]) == ("b", ["a", "c"])
+
+
+# ---- attaching to a deployment
+
+
+def plan(environment: str = "staging") -> Plan:
+    return load_deployment(three_hosts(environment), source="cluster.yaml")
+
+
+@pytest.fixture
+def attach_arguments(monkeypatch: pytest.MonkeyPatch) -> dict[str, Any]:
+    """Record the arguments of ``Cluster.attach``."""
+    told: dict[str, Any] = {}
+
+    @contextmanager
+    def attach(nameservers: Sequence[str], **options: Any) -> Iterator[str]:
+        told.update(options, nameservers=nameservers)
+        yield "the cluster"
+
+    monkeypatch.setattr("rmqkit.ops.site.Cluster.attach", attach)
+    return told
+
+
+def engines(monkeypatch: pytest.MonkeyPatch, *unreached: str) -> list[str]:
+    """Fake the engines of the hosts, some of which do not answer. Returns the references that were asked."""
+    asked: list[str] = []
+
+    def facts(engine: DockerCommand) -> None:
+        asked.append(engine.reference)
+        if engine.host in unreached:
+            raise EngineError(f"{engine.host}: its Docker engine is not reached at {engine.reference}")
+
+    def containers(engine: DockerCommand, project: str) -> tuple[Container, ...]:
+        made = {"id": f"{project} on {engine.host}", "service": "s", "hash": "", "image_id": "", "status": "running"}
+        return (Container(host=engine.host, environment={"k": "v"}, labels={"l": "x"}, **made),)
+
+    monkeypatch.setattr(DockerCommand, "facts", facts)
+    monkeypatch.setattr(DockerCommand, "containers", containers)
+    return asked
+
+
+def test_in_staging_each_container_belongs_to_its_host(
+    attach_arguments: Mapping[str, Any], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    asked = engines(monkeypatch)
+    with attached(plan(), engines={"b": "unix:///run/b.sock"}) as cluster:
+        assert cluster == "the cluster"  # type: ignore[comparison-overlap]
+    assert sorted(asked) == ["ssh://10.0.0.1", "ssh://10.0.0.3", "unix:///run/b.sock"]
+    hosts = attach_arguments["backend"]
+    assert isinstance(hosts, RemoteBackend)
+    assert [(each.id, each.host) for each in hosts.containers] == [
+        (f"orders on {name}", f"10.0.0.{number}") for number, name in enumerate("abc", 1)
+    ]
+    assert hosts.engines["orders on b"] == DockerCommand("b", "unix:///run/b.sock")
+    assert (attach_arguments["project"], attach_arguments["out_of_reach"]) == ("orders", "")
+    assert attach_arguments["nameservers"] == ["10.0.0.1:9876", "10.0.0.2:9876", "10.0.0.3:9876"]
+
+
+def test_no_docker_engine_of_a_production_cluster_is_used(
+    attach_arguments: Mapping[str, Any], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    asked = engines(monkeypatch)
+    with attached(plan("production")):
+        pass
+    assert (asked, attach_arguments["backend"], attach_arguments["project"]) == ([], None, "")
+    assert "orders is a deployment for production, and therefore read-only" in attach_arguments["out_of_reach"]
+    assert "`environment: staging`" in attach_arguments["out_of_reach"]
+    with attached(plan(), read_only_reason="not today"):
+        pass
+    assert (asked, attach_arguments["backend"], attach_arguments["out_of_reach"]) == ([], None, "not today")
+
+
+def test_unreachable_hosts_are_reported_and_the_others_used(
+    attach_arguments: Mapping[str, Any], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    engines(monkeypatch, "b")
+    with attached(plan()):
+        pass
+    assert [each.host for each in attach_arguments["backend"].containers] == ["10.0.0.1", "10.0.0.3"]
+    assert attach_arguments["out_of_reach"] == "b: its Docker engine is not reached at ssh://10.0.0.2"
+    engines(monkeypatch, "a", "b", "c")
+    with attached(plan()):
+        pass
+    assert (attach_arguments["backend"], attach_arguments["project"]) == (None, "")
+    assert attach_arguments["out_of_reach"].count("is not reached") == 3
+
+
+CONTAINER_STATE = {
+    "Name": "/orders-n0-1",
+    "Config": {"Labels": {"com.docker.compose.service": "n0"}},
+    "State": {"Running": True, "Paused": True, "ExitCode": 0, "OOMKilled": False, "StartedAt": "2026"},
+}
+
+
+def test_each_command_becomes_a_docker_command(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    log = tmp_path / "calls"
+    script = f"""#!/bin/sh
+echo "$*" >> {log}
+case "$*" in
+    *inspect*) echo '[{json.dumps(CONTAINER_STATE)}]' ;;
+    *logs*gone) echo 'No such container: gone' >&2; exit 1 ;;
+    *logs*) echo one; echo; echo two ;;
+    *unpause*) echo 'is not paused' >&2; exit 1 ;;
+esac
+"""
+    (tmp_path / "docker").write_text(script, encoding="utf-8")
+    (tmp_path / "docker").chmod(0o755)
+    monkeypatch.setenv("PATH", f"{tmp_path}:{os.environ['PATH']}")
+    ground = RemoteBackend([], dict.fromkeys(("c", "gone"), DockerCommand("a", "rack-a")))
+    ground.kill("c")
+    ground.kill("c", signal="SIGTERM")
+    ground.start("c")
+    ground.pause("c")
+    state = ground.state("c")
+    assert (state.service, state.running, state.paused) == ("n0", True, True)
+    assert ground.logs("c", tail=None) == ["one", "", "two"]
+    with pytest.raises(EngineError, match=r"a \(rack-a\): could not unpause c"):
+        ground.unpause("c")
+    with pytest.raises(EngineError, match="could not read the log of gone"):
+        ground.logs("gone")
+    assert log.read_text().splitlines() == [
+        f"--context rack-a {words}"
+        for words in (
+            "kill --signal SIGKILL c",
+            "kill --signal SIGTERM c",
+            "start c",
+            "pause c",
+            "inspect --type container c",
+            "logs --tail all c",
+            "unpause c",
+            "logs --tail 40 gone",
+        )
+    ]

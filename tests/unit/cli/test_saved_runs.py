@@ -1,4 +1,4 @@
-"""Promises of ``rmqkit check`` and ``rmqkit replay``: exit codes, what is printed, what is asked."""
+"""Tests of ``rmqkit check``, ``rmqkit replay`` and ``rmqkit sql``."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from rmqkit.cli import runs
 from rmqkit.cli.options import RunOptions
 from rmqkit.cli.output import EXIT_FAILED, EXIT_INCONCLUSIVE, EXIT_OK, EXIT_USAGE
 from rmqkit.faults import Kill, Pause, Schedule, Step
-from rmqkit.history import History, load_history
+from rmqkit.history import History, load_history, save_history
 from rmqkit.report import write_artifacts
 from rmqkit.spec.spec import ClusterSpec
 
@@ -83,7 +83,7 @@ def test_exit_code_and_text_follow_the_verdict(
 
 
 def test_the_locations_of_lost_messages_are_shown(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    """The drill printed it below its verdict, and its cluster is gone."""
+    """The drill recorded the locations, and its cluster is gone."""
     view = ReplicaView("n0", served=False)
     places = LocationReport((classify("b5", [view]),), left_out=4)
     folder = artifacts(tmp_path / "run", "failed-acknowledged-lost-whole-tail", lost=places.as_dict())
@@ -120,8 +120,8 @@ def test_a_deployment_folder_is_referred_to_doctor(tmp_path: Path, capsys: pytes
 # ---- replay
 
 
-class Ran:
-    """Stands for the command that does the run: remembers how it was called."""
+class FakeRun:
+    """A fake run that records its arguments."""
 
     def __init__(self) -> None:
         self.calls: list[tuple[str, dict[str, Any]]] = []
@@ -140,8 +140,8 @@ class Ran:
 
 
 @pytest.fixture
-def ran(monkeypatch: pytest.MonkeyPatch) -> Ran:
-    found = Ran()
+def fake_run(monkeypatch: pytest.MonkeyPatch) -> FakeRun:
+    found = FakeRun()
 
     @contextmanager
     def connected() -> Any:
@@ -158,11 +158,11 @@ RECORDED = {
 }
 
 
-def test_a_drill_is_repeated_with_its_options(tmp_path: Path, ran: Ran) -> None:
+def test_a_drill_is_repeated_with_its_options(tmp_path: Path, fake_run: FakeRun) -> None:
     bound = Thresholds(max_outage_s=12.5)
     folder = artifacts(tmp_path / "run", "passed-drill-4.5.1-leader-killed", thresholds=bound, **RECORDED)
     assert cli.main(["replay", str(folder), "--report", str(tmp_path / "two")]) == 1
-    ((command, given),) = ran.calls
+    ((command, given),) = fake_run.calls
     spec = given.pop("spec")
     assert given.pop("source").schedule == SCHEDULE
     assert (command, given) == (
@@ -192,11 +192,13 @@ def test_a_drill_is_repeated_with_its_options(tmp_path: Path, ran: Ran) -> None:
     assert spec == SPEC.shifted(by)
 
 
-def test_a_schedule_is_repeated_with_its_seed(tmp_path: Path, ran: Ran, capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_schedule_is_repeated_with_its_seed(
+    tmp_path: Path, fake_run: FakeRun, capsys: pytest.CaptureFixture[str]
+) -> None:
     folder = artifacts(tmp_path / "a run", "passed-drill-4.5.1-leader-killed", **{**RECORDED, "command": "chaos"})
-    ran.build = "4.9.8: another commit"
+    fake_run.build = "4.9.8: another commit"
     assert cli.main(["replay", str(folder), "--max-outage", "9", "--timeout", "44", "--json"]) == 1
-    ((command, given),) = ran.calls
+    ((command, given),) = fake_run.calls
     assert command == "chaos"
     assert given["source"].schedule == SCHEDULE
     assert (given["max_outage"], given["timeout"], given["as_json"]) == (9.0, 44.0, True)
@@ -233,10 +235,38 @@ def spec_of_nobody(folder: Path) -> None:
     ],
 )
 def test_a_run_without_its_options_cannot_be_repeated(
-    tmp_path: Path, ran: Ran, capsys: pytest.CaptureFixture[str], damage: Any, summary: dict[str, Any], said: str
+    tmp_path: Path,
+    fake_run: FakeRun,
+    capsys: pytest.CaptureFixture[str],
+    damage: Any,
+    summary: dict[str, Any],
+    said: str,
 ) -> None:
     folder = artifacts(tmp_path / "run", "passed-drill-4.5.1-leader-killed", **{**RECORDED, **summary})
     damage(folder)
     assert cli.main(["replay", str(folder)]) == EXIT_USAGE
     assert said in capsys.readouterr().err
-    assert ran.calls == []
+    assert fake_run.calls == []
+
+
+# ---- sql
+
+
+RECEIVED = Path(__file__).parents[2] / "histories" / "passed-received-by-a-group.jsonl"
+
+
+@pytest.mark.parametrize("saved", [False, True], ids=["exported", "folder of a report"])
+def test_a_history_can_be_queried(tmp_path: Path, capsys: pytest.CaptureFixture[str], saved: bool) -> None:
+    if saved:
+        save_history(load_history(RECEIVED), tmp_path / "history")
+    sql = "SELECT message_id, consumer_group FROM sends JOIN receives USING (message_id) ORDER BY message_id LIMIT 2"
+    assert cli.main(["sql", str(tmp_path if saved else RECEIVED), sql, "--json"]) == EXIT_OK
+    assert json.loads(capsys.readouterr().out) == [
+        {"message_id": "a0", "consumer_group": "g"},
+        {"message_id": "a1", "consumer_group": "g"},
+    ]
+
+
+def test_an_invalid_query_is_a_usage_error(capsys: pytest.CaptureFixture[str]) -> None:
+    assert cli.main(["sql", str(RECEIVED), "SELECT nothing FROM sends"]) == EXIT_USAGE
+    assert '"nothing" not found' in capsys.readouterr().err

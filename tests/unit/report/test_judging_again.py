@@ -1,4 +1,4 @@
-"""Promises of judging a folder again: the same verdict from the folder alone, and no success from half a run."""
+"""Tests that a saved run gets the same verdict again, and that an incomplete one never passes."""
 
 from __future__ import annotations
 
@@ -114,7 +114,7 @@ def test_a_measured_run_is_judged_by_the_defaults(tmp_path: Path) -> None:
 
 
 def kept(folder: Path, **needs: float) -> Path:
-    """What a failed test leaves that recorded a run without fault or loss."""
+    """Write the artifacts of a failed test whose run had no fault and no loss."""
     thresholds = replace(NEEDS, **needs)
     summary = {"format": 1, "command": "pytest", "test": "test_m.py::test_it", "failure": "AssertionError: no"}
     history = load_history(RECORDED)

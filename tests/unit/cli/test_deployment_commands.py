@@ -1,4 +1,4 @@
-"""``rmqkit upgrade``: what is refused before an engine is asked, and what becomes of the file."""
+"""Tests of ``rmqkit upgrade`` and ``rmqkit render`` that need no Docker engine."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from rmqkit.cli.deployments import _Upgrade
+from rmqkit.cli.deployments import _Upgrade, render
 from rmqkit.errors import UsageError
 
 SPEC = """\
@@ -30,17 +30,17 @@ def spec(tmp_path: Path) -> Path:
 
 
 def test_the_file_names_the_new_version_only_at_the_end(spec: Path) -> None:
-    made = _Upgrade(spec, "4.9.8", untried=False, engines=())
-    assert made.plan.spec.image_ref == "rmqkit/rocketmq:4.9.8"
+    upgrade = _Upgrade(spec, "4.9.8", untried=False, engines=())
+    assert upgrade.plan.spec.image_ref == "rmqkit/rocketmq:4.9.8"
     assert spec.read_text(encoding="utf-8") == SPEC
-    assert made.write()
+    assert upgrade.write()
     assert spec.read_text(encoding="utf-8") == SPEC.replace("4.5.1", "4.9.8  # before: 4.5.1")
 
 
 def test_concurrent_changes_of_the_file_are_kept(spec: Path) -> None:
-    made = _Upgrade(spec, "4.9.8", untried=False, engines=())
+    upgrade = _Upgrade(spec, "4.9.8", untried=False, engines=())
     spec.write_text(SPEC + "share_hosts: false\n", encoding="utf-8")
-    made.write()
+    upgrade.write()
     assert spec.read_text(encoding="utf-8").endswith("share_hosts: false\n")
 
 
@@ -56,29 +56,55 @@ def test_a_read_only_file_is_reported_before_the_upgrade(spec: Path, monkeypatch
         _Upgrade(spec, "4.9.8", untried=False, engines=())
 
 
-@pytest.fixture
-def ran(capsys: pytest.CaptureFixture[str]) -> Callable[..., tuple[int, str]]:
-    from rmqkit.cli import main
-
-    def run(*argv: str) -> tuple[int, str]:
-        code = main(argv)
-        return code, capsys.readouterr().err
-
-    return run
-
-
 def test_an_unreachable_engine_stops_the_upgrade_before_any_change(
-    spec: Path, ran: Callable[..., tuple[int, str]]
+    spec: Path, run_rmqkit: Callable[..., tuple[int, str, str]]
 ) -> None:
     engines = [word for host in "abc" for word in ("--engine", f"{host}=unix:///nonexistent/docker.sock")]
-    code, err = ran("upgrade", str(spec), "--version", "4.9.8", *engines)
+    code, _, err = run_rmqkit("upgrade", str(spec), "--version", "4.9.8", *engines)
     assert code == 4, err
     assert "the Docker engines of a, b, c are not reached" in err
     assert spec.read_text(encoding="utf-8") == SPEC
 
 
 def test_without_an_option_the_version_of_the_file_is_used(spec: Path) -> None:
-    made = _Upgrade(spec, None, untried=False, engines=())
-    assert made.plan.spec.image_ref == "rmqkit/rocketmq:4.5.1"
-    assert not made.write()
+    upgrade = _Upgrade(spec, None, untried=False, engines=())
+    assert upgrade.plan.spec.image_ref == "rmqkit/rocketmq:4.5.1"
+    assert not upgrade.write()
     assert spec.read_text(encoding="utf-8") == SPEC
+
+
+# ---- render
+
+
+RENDERED_SPEC = """\
+name: orders
+version: 4.9.8
+environment: staging
+image: images.example/rocketmq:4.9.8
+hosts: [{name: a, address: 10.0.0.1, cores: 4, memory: 8g}]
+groups: [{name: Orders, replicas: 1}]
+"""
+
+
+@pytest.mark.parametrize(
+    ("target", "file", "said"),
+    [
+        ("hosts", "a/docker-compose.yml", "10.0.0.1, namesrv0, orders-n0"),
+        ("kubernetes", "kubernetes/group-orders.yaml", "NameServers, for clients: namesrv0.orders.svc:9876"),
+    ],
+)
+def test_render_writes_the_files_and_says_how_to_use_them(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], target: str, file: str, said: str
+) -> None:
+    spec = tmp_path / "cluster.yaml"
+    spec.write_text(RENDERED_SPEC, encoding="utf-8")
+    assert render(spec, output=tmp_path / "out", target=target, force=False) == 0
+    assert (tmp_path / "out" / file).is_file()
+    assert said in capsys.readouterr().out
+
+
+def test_an_unknown_target_is_refused(tmp_path: Path) -> None:
+    with pytest.raises(UsageError, match="--for nomad") as caught:
+        render(tmp_path / "cluster.yaml", output=tmp_path / "out", target="nomad", force=False)
+    assert "hosts, kubernetes" in caught.value.hint
+    assert not (tmp_path / "out").exists()

@@ -1,4 +1,4 @@
-"""Promises of the command line as a shell meets it: a process of its own, with its exit code and its streams."""
+"""Tests of ``rmqkit`` as a process: its exit code and its standard streams."""
 
 from __future__ import annotations
 
@@ -71,7 +71,7 @@ def test_matrix_without_the_extra_report_says_how_to_install_it() -> None:
     assert done.stderr.startswith("rmqkit: a report needs matplotlib, which cannot be imported")
 
 
-def test_a_closed_pipe_is_no_error() -> None:
+def test_a_closed_pipe_is_not_an_error() -> None:
     """As in ``rmqkit status | head -1``."""
     read, write = os.pipe()
     os.close(read)
@@ -84,7 +84,7 @@ def test_a_closed_pipe_is_no_error() -> None:
 
 
 def test_shell_completion_offers_commands_and_options() -> None:
-    """In the form in which typer's script for bash asks."""
+    """Completion is requested the way typer's script for bash does it."""
     for line, found in (("rmqkit dri", "drill"), ("rmqkit drill --max", "--max-outage")):
         words = {"COMP_WORDS": line, "COMP_CWORD": str(line.count(" ")), "_RMQKIT_COMPLETE": "complete_bash"}
         script = "import sys; from rmqkit.cli import main; sys.argv = ['rmqkit']; main()"
@@ -100,7 +100,7 @@ def test_shell_completion_offers_commands_and_options() -> None:
 
 
 def test_help_imports_nothing_heavy() -> None:
-    """A command line that takes half a second to say how it is used is not asked."""
+    """Heavy imports would delay the help by half a second."""
     script = (
         "import sys; from rmqkit.cli import main; main(['--help']);"
         "print(sorted({'docker', 'testcontainers', 'rich.table', 'requests', 'yaml'} & sys.modules.keys()))"

@@ -191,7 +191,7 @@ def _check(plan: Plan) -> None:
         if not _NAME.fullmatch(name) or len(name) > MAX_NAME_LENGTH - 2:
             raise SpecError(
                 f"group {group.name}: {name!r} cannot name services of Kubernetes",
-                hint=f"start it with a letter, and use at most {MAX_NAME_LENGTH - 2} letters and digits",
+                hint=f"it must begin with a letter, and have at most {MAX_NAME_LENGTH - 2} letters and digits",
             )
     check_unique("groups: name (in lower case, without '-' and '_')", (_dns_name(g.name) for g in deployment.groups))
     if deployment.acl is not None and not _uses_host_network(plan):

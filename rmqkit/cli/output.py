@@ -1,4 +1,4 @@
-"""What a command returns: progress on standard error, the answer on standard output, and an exit code."""
+"""The output of commands: progress on standard error, the result on standard output, and an exit code."""
 
 from __future__ import annotations
 
@@ -9,15 +9,10 @@ import shutil
 import sys
 import textwrap
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
-from typing import TYPE_CHECKING
 
-from rmqkit.checks import Outage, Timeline, Verdict, VerdictStatus
 from rmqkit.errors import MachineError, RmqkitError, StoppedError, UsageError, printable
-
-if TYPE_CHECKING:
-    from rmqkit.artifacts.locate import LocationReport
 
 EXIT_OK = 0
 EXIT_FAILED = 1
@@ -34,7 +29,7 @@ EXIT_CODES = """Exit codes: 0 success, healthy or PASSED; 1 unhealthy or FAILED;
 
 
 def exit_code(error: RmqkitError) -> int:
-    """The exit code for an error, by who is at fault."""
+    """Return the exit code for an error, which depends on who is at fault."""
     if isinstance(error, UsageError):
         return EXIT_USAGE
     if isinstance(error, MachineError):
@@ -49,8 +44,8 @@ def say(text: str) -> None:
     print(printable(text), file=sys.stderr, flush=True)  # noqa: T201
 
 
-def steps() -> Callable[[str], None]:
-    """A function that prints each step with the seconds since now."""
+def step_printer() -> Callable[[str], None]:
+    """Return a function that prints each step with the seconds since this call."""
     started = time.monotonic()
     return lambda text: say(f"[{time.monotonic() - started:6.1f} s] {text}")
 
@@ -68,7 +63,7 @@ def live(name: str) -> Iterator[Callable[[str], None]]:
 
 
 def show(lines: Sequence[str]) -> bool:
-    """Print lines of the answer on standard output as they are. False if nobody reads them any more."""
+    """Print lines on standard output without wrapping. Returns False if the reader has closed the pipe."""
     try:
         print(printable("\n".join(lines)), flush=True)  # noqa: T201
     except OSError as error:
@@ -82,108 +77,30 @@ def show(lines: Sequence[str]) -> bool:
 
 
 def show_json(answer: object) -> None:
-    """Print the answer as JSON."""
+    """Print a value as JSON."""
     show([json.dumps(answer, indent=2, default=str)])
 
 
 def show_text(lines: Sequence[str]) -> None:
-    """Print sentences of the answer, wrapped to the terminal's width. A pipe or a file gets one line for each."""
+    """Print text, wrapped to the terminal's width. It is not wrapped for a pipe or a file."""
     width = terminal_width()
-    show([part for line in lines for part in (wrapped(line, width) if width else [line])])
+    show([part for line in lines for part in (wrap_line(line, width) if width else [line])])
 
 
 def terminal_width() -> int | None:
-    """Columns of standard output; None if it is not a terminal."""
+    """Return the width of standard output in columns, or None if it is not a terminal."""
     return max(shutil.get_terminal_size().columns, 20) if sys.stdout.isatty() else None
 
 
-def wrapped(line: str, width: int) -> list[str]:
-    """``line`` in pieces of at most ``width`` columns. In a table, the later ones begin below the last cell."""
+def wrap_line(line: str, width: int) -> list[str]:
+    """Wrap a line at ``width`` columns. In a table, continuation lines begin below the last cell."""
     cells = [gap.end() for gap in re.finditer(" {2,}", line) if gap.end() <= width // 2]
     return textwrap.wrap(line, width, subsequent_indent=" " * max([*cells, 2]), break_on_hyphens=False) or [""]
 
 
 def columns(rows: Sequence[Sequence[str]], *, words: int = 1000) -> list[str]:
-    """A table of short cells, the first row its header. Columns after the first ``words`` have numbers."""
+    """Align rows of short cells as a table. The first ``words`` columns are left-aligned, the others right."""
     widths = [max(map(len, cells)) for cells in zip(*rows, strict=True)]
     aligned = ("<" if place < words else ">" for place in range(len(widths)))
     form = "  ".join(f"{{:{side}{width}}}" for side, width in zip(aligned, widths, strict=True))
     return [form.format(*row).rstrip() for row in rows]
-
-
-def confirm(question: str, *, default: bool = True) -> None:
-    """Ask on a terminal, and only there. Raises StoppedError if the answer is no."""
-    if sys.stdin is None or not sys.stdin.isatty():
-        return
-    import typer  # noqa: PLC0415 - most commands ask nothing
-
-    if not typer.confirm(question, default=default, err=True):
-        raise StoppedError("nothing was done")
-
-
-HEADER = ("Fault", "Target", "Outage", "Election", "Recovery")
-
-
-def result_lines(verdict: Verdict, timelines: Sequence[Timeline]) -> list[str]:
-    """What matters: the verdict and its reason, a row for each fault, and further reasons if there are any."""
-    reasons = [finding.text for finding in verdict.violations or verdict.doubts]
-    if verdict.status is VerdictStatus.PASSED:
-        first = f"none of the {verdict.numbers['acknowledged']} acknowledged messages was lost"
-    else:
-        first = reasons[0]
-    faults = ["", *columns([HEADER, *map(_row, timelines)])] if timelines else []
-    others = ["", *(f"also: {reason}" for reason in reasons[1:])] if reasons[1:] else []
-    return [f"{verdict.status}: {first}", *faults, *others]
-
-
-def _row(timeline: Timeline) -> Sequence[str]:
-    """One fault: the longest time without an acknowledgement, from the fault to the election of a new leader, and from
-    the end of the fault until every replica has caught up.
-    """
-    first = {event.step: timeline.since_s(event) for event in reversed(timeline.events)}
-    gaps = [event.took_ns / 1e9 for event in timeline.events if event.step == "first-ack"]
-    restored, healed = first.get("restored"), first.get("healed")
-    recovery = restored - (healed or 0.0) if restored is not None else None
-    return [timeline.fault, timeline.target, *map(_seconds, (max(gaps, default=None), first.get("elected"), recovery))]
-
-
-def _seconds(seconds: float | None) -> str:
-    return "-" if seconds is None else f"{seconds:.1f} s"
-
-
-def detail_lines(
-    verdict: Verdict,
-    timelines: Sequence[Timeline],
-    outages: Sequence[Outage],
-    *,
-    places: LocationReport | None = None,
-    unread: Mapping[str, str] | None = None,
-) -> list[str]:
-    """Every phase of every fault, the traffic in numbers, each finding with examples, and where lost messages are."""
-    numbers = verdict.numbers
-    phases = ", ".join(f"{numbers[f'acknowledged_{when}_fault']} {when}" for when in ("before", "during", "after"))
-    return [
-        *(line for timeline in timelines for line in ("", *timeline.lines())),
-        "",
-        (
-            f"{numbers['sent']} sends: {numbers['acknowledged']} acknowledged ({phases} the faults), "
-            f"{numbers['refused']} refused, {numbers['unknown']} unknown"
-        ),
-        *map(_bounds, outages),
-        f"{numbers['read']} messages read back from {numbers['replicas']} replicas",
-        *(f"{replica} was not read to its end: {why}" for replica, why in (unread or {}).items()),
-        "",
-        *str(verdict).splitlines(),
-        *(["", *places.lines()] if places is not None else []),
-    ]
-
-
-def _bounds(outage: Outage) -> str:
-    """How long the service was unavailable around one fault."""
-    if outage.upper_s is None:
-        return f"{outage.fault} of {outage.target}: too little was sent to know how long the service was unavailable"
-    return (
-        f"{outage.fault} of {outage.target}: the service was unavailable for "
-        f"{outage.lower_s:.2f} to {outage.upper_s:.2f} s "
-        f"({outage.refused} sends refused in between, {outage.unknown} with unknown outcome)"
-    )

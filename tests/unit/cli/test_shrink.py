@@ -1,4 +1,4 @@
-"""Promises of ``rmqkit shrink``: what it finds, also if a failure does not occur every time, and what it prints."""
+"""Tests of ``rmqkit shrink``, also with failures that do not occur every time."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ import pytest
 
 from rmqkit import cli
 from rmqkit.checks import Thresholds, Verdict, judge
-from rmqkit.cli import recording
+from rmqkit.cli import results
 from rmqkit.cli.output import EXIT_INCONCLUSIVE, EXIT_INTERRUPTED, EXIT_OK, EXIT_USAGE
 from rmqkit.cli.shrink import Shrinker, Steps
 from rmqkit.cluster.peers import from_spec
@@ -70,7 +70,7 @@ def test_a_failure_that_never_occurs_again_ends_the_search() -> None:
 
 
 class Runs:
-    """Stands for the scenario of each run. ``does`` decides by the steps which saved history is judged."""
+    """A fake scenario. ``does`` chooses a saved history for the steps of each run."""
 
     def __init__(self) -> None:
         self.done: list[Steps] = []
@@ -132,14 +132,14 @@ def fake(monkeypatch: pytest.MonkeyPatch) -> Runs:
 
     monkeypatch.setattr("rmqkit.scenario.chaos", scenario)
     monkeypatch.setattr("rmqkit.cli.runs.new_cluster", up)
-    monkeypatch.setattr("rmqkit.cli.recording.collecting_artifacts", lambda *_, **__: nullcontext())
-    monkeypatch.setattr("rmqkit.cli.runs._say_what_differs", lambda *_: None)
+    monkeypatch.setattr("rmqkit.cli.results.collecting_artifacts", lambda *_, **__: nullcontext())
+    monkeypatch.setattr("rmqkit.cli.runs._warn_if_build_differs", lambda *_: None)
     return scenario
 
 
 def kept(number: int) -> Path:
     """The folder of a run that did not pass."""
-    (folder,) = recording.RUNS.glob(f"*-run-{number}")
+    (folder,) = results.RUNS.glob(f"*-run-{number}")
     return folder
 
 

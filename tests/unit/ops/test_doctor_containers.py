@@ -1,4 +1,4 @@
-"""The doctor reads brokers as people run them in containers, and files in any encoding or of any size."""
+"""Tests of how the doctor reads containers, and files of any encoding or size."""
 
 from __future__ import annotations
 
@@ -7,7 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from rmqkit.ops.diagnosis import LARGEST_BYTES, Diagnosis, examine_paths
+from rmqkit.ops.deployment import MAX_FILE_BYTES
+from rmqkit.ops.diagnosis import Diagnosis, examine_paths
 
 COMPOSE = """\
 services:
@@ -22,7 +23,7 @@ services:
 
 
 def found(diagnosis: Diagnosis) -> set[str]:
-    return {finding.about.name for finding in diagnosis.findings}
+    return {finding.rule.name for finding in diagnosis.findings}
 
 
 def examined(folder: Path, **files: str | bytes) -> Diagnosis:
@@ -62,7 +63,7 @@ def test_a_broker_of_an_official_image_is_read_with_its_command_and_its_file(com
         ("command: sh mqbrokercontainer", "broker-not-read"),
     ],
 )
-def test_what_is_wrong_with_a_container_is_found(command: str, finding: str, tmp_path: Path) -> None:
+def test_mistakes_in_a_container_are_found(command: str, finding: str, tmp_path: Path) -> None:
     seen = examined(tmp_path, compose__yaml=COMPOSE.format(command=command))
     assert found(seen) == {finding}
     assert not seen.healthy
@@ -70,7 +71,7 @@ def test_what_is_wrong_with_a_container_is_found(command: str, finding: str, tmp
 
 def test_mounted_files_that_are_no_configuration_are_skipped(tmp_path: Path) -> None:
     (tmp_path / "broker.conf").write_text("brokerName=a\nbrokerIP1=10.0.0.256\nnamesrvAddr=a:9876\n", encoding="utf-8")
-    (tmp_path / "acl.jar").write_bytes(bytes(LARGEST_BYTES + 1))
+    (tmp_path / "acl.jar").write_bytes(bytes(MAX_FILE_BYTES + 1))
     mounts = ["./acl.jar:/lib/acl.jar", f"./{'long' * 100}:/lib/long", "./broker.conf:/conf/broker.conf"]
     compose = f"services:\n  broker:\n    image: apache/rocketmq:5.3.2\n    volumes: {mounts}\n"
     seen = examined(tmp_path, compose__yaml=compose)
@@ -108,7 +109,7 @@ spec:
 
 def test_the_config_maps_of_a_kubernetes_manifest_are_read_at_their_lines(tmp_path: Path) -> None:
     seen = examined(tmp_path, rocketmq__yaml=MANIFEST)
-    assert {(finding.about.name, finding.where) for finding in seen.findings} == {
+    assert {(finding.rule.name, finding.where) for finding in seen.findings} == {
         ("broker-ip-malformed", f"{tmp_path}/rocketmq.yaml:7"),
         ("port-invalid", f"{tmp_path}/rocketmq.yaml:10"),
     }
@@ -180,7 +181,7 @@ def test_a_container_that_only_prepares_volumes_is_no_broker(tmp_path: Path) -> 
 
 
 @pytest.mark.parametrize("value", ["{{ .ip }}", "${IP}", "@IP@", "%ip", "<the host's IP>", "YOUR_BROKER_IP", "x.x.x.x"])
-def test_a_file_that_something_has_to_fill_in_is_not_checked(value: str, tmp_path: Path) -> None:
+def test_templates_are_not_checked(value: str, tmp_path: Path) -> None:
     assert found(examined(tmp_path, broker__conf=f"brokerName=a\nbrokerIP1 = {value}\n")) == {"broker-not-read"}
 
 
@@ -221,10 +222,10 @@ NESTED = "".join(f"a{n}: &a{n} [{','.join([f'*a{n - 1}'] * 10)}]\n" for n in ran
         ("compose__yaml", "services: {broker: {command: sh mqbroker, environment: {A: 2001-99-99, B: !!float x}}}"),
     ],
 )
-def test_hostile_files_end_with_an_error_in_words(name: str, content: str, tmp_path: Path) -> None:
+def test_hostile_files_give_a_readable_error(name: str, content: str, tmp_path: Path) -> None:
     seen = examined(tmp_path, **{name: content})
     assert not seen.healthy
-    assert sum(len(finding.seen) for finding in seen.findings) < 10_000
+    assert sum(len(finding.detail) for finding in seen.findings) < 10_000
 
 
 def test_a_long_value_on_many_lines_is_read_in_time(tmp_path: Path) -> None:
@@ -280,7 +281,7 @@ def test_ports_of_controllers_clash_with_each_other_and_with_brokers(
 ) -> None:
     for name, text in files.items():
         (tmp_path / name).write_text(text, encoding="utf-8")
-    clashes = [each.seen for each in examine_paths([tmp_path]).findings if each.about.name == "port-clash"]
+    clashes = [each.detail for each in examine_paths([tmp_path]).findings if each.rule.name == "port-clash"]
     assert len(clashes) == bool(said), clashes
     assert re.search(said, "".join(clashes)), clashes
 
@@ -309,7 +310,7 @@ def test_a_broker_looks_for_its_controllers_in_other_containers(
     assert found(seen) - {"controller-one-of-several", "namesrv-not-run"} == finding
 
 
-def test_a_script_that_is_not_here_is_not_taken_for_a_nameserver(tmp_path: Path) -> None:
+def test_a_missing_script_is_not_mistaken_for_a_nameserver(tmp_path: Path) -> None:
     compose = COMPOSE.format(command="command: sh mqbroker -n namesrv:9876").replace("mqnamesrv", "x")
     assert found(examined(tmp_path, compose__yaml=compose)) == {"broker-not-read"}
 

@@ -1,4 +1,4 @@
-"""Promises of the folder of a run: it is complete or not there, and its data is never overwritten."""
+"""Tests that the folder of a run is written completely or not at all, and is never overwritten."""
 
 from __future__ import annotations
 
@@ -50,11 +50,11 @@ def copied(written: Path, tmp_path: Path) -> Path:
 
 @pytest.fixture
 def quick(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Draw next to nothing, where the test is about the folder."""
+    """Skip drawing, which is slow and has its own tests."""
     from rmqkit.report import page
 
     files = {"index.html": b"a page", "plots/latency.svg": b"<svg/>", "plots/latency.png": b"PNG"}
-    monkeypatch.setattr(page, "drawn", lambda *_: files)
+    monkeypatch.setattr(page, "render_files", lambda *_: files)
 
 
 def contents(directory: Path) -> dict[str, bytes]:
@@ -93,13 +93,13 @@ def test_a_loaded_run_has_the_same_verdict(written: Path) -> None:
     assert report.verdict == expected
     assert expected.status is VerdictStatus.PASSED
     assert (report.saved.summary, report.saved.command) == (SUMMARY, COMMAND)
-    assert report.judged_otherwise == ""
+    assert report.verdict_remark == ""
 
 
 def test_a_changed_verdict_is_reported(copied: Path) -> None:
     path = copied / "report.json"
     path.write_text(path.read_text().replace('"verdict": "PASSED"', '"verdict": "INCONCLUSIVE"'))
-    assert "it was INCONCLUSIVE" in load_report(copied).judged_otherwise
+    assert "it was INCONCLUSIVE" in load_report(copied).verdict_remark
 
 
 # ---- never overwritten, never half
@@ -130,7 +130,7 @@ def test_artifacts_survive_an_error_while_drawing(tmp_path: Path, monkeypatch: p
     from rmqkit.report import page
 
     with monkeypatch.context() as broken:
-        broken.setattr(page, "drawn", raising(KeyboardInterrupt()))
+        broken.setattr(page, "render_files", raising(KeyboardInterrupt()))
         with pytest.raises(KeyboardInterrupt):
             write(tmp_path)
     assert set(contents(tmp_path)) == {*ARTIFACTS}

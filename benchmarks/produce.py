@@ -65,7 +65,7 @@ def _batch(pool: ChannelPool, task: dict[str, object]) -> None:
 
 
 def _pipelined(pool: ChannelPool, task: dict[str, object]) -> None:
-    from rmqkit.client.pipeline import PipelinedProducer  # noqa: PLC0415 - the other modes do not need it
+    from rmqkit.client.producer import PipelinedProducer  # noqa: PLC0415 - the other modes do not need it
 
     with PipelinedProducer(pool, _servers(task), window=int(str(task["window"]))) as producer:
         while True:

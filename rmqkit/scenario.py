@@ -31,9 +31,9 @@ from rmqkit.errors import FaultError, NotReadyError
 from rmqkit.faults import Injection, Kill, Schedule, Step, inject, kill_leader
 from rmqkit.history import History
 from rmqkit.load import SteadyTraffic, read_back
+from rmqkit.load.clients import Listeners
 from rmqkit.load.plan import SendPlan
 from rmqkit.load.recording import CommittedOffsets
-from rmqkit.load.steady import Listeners
 from rmqkit.settings import DEFAULT_ACKED, DEFAULT_RATE, DEFAULT_THREADS
 
 if TYPE_CHECKING:

@@ -74,7 +74,7 @@ class Verdict:
 
     def as_dict(self) -> dict[str, Any]:
         def plain(findings: tuple[Finding, ...]) -> list[dict[str, Any]]:
-            return [{"kind": f.kind, "count": f.count, "text": f.text, "ids": list(f.ids)} for f in findings]
+            return [{**asdict(finding), "ids": list(finding.ids)} for finding in findings]
 
         return {
             "status": str(self.status),

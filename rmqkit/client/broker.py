@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, Final
 
-from rmqkit.client.request import ask, number, refusal
+from rmqkit.client.request import ServerClient, number, refusal
 from rmqkit.errors import NotSupportedError, RemoteError, TransportError, UsageError, WireError
 from rmqkit.protocol.bodies import (
     ConsumerConnections,
@@ -27,7 +27,6 @@ from rmqkit.protocol.bodies import (
     parse_topic_stats,
 )
 from rmqkit.protocol.codes import RequestCode, ResponseCode
-from rmqkit.protocol.frames import Command
 from rmqkit.protocol.messages import TEMPLATE_TOPIC, StoredMessage, decode_messages
 from rmqkit.transport.pool import Requester
 from rmqkit.waiting import Deadline, Pending, wait_until
@@ -101,17 +100,12 @@ MESSAGE_TYPES = ("NORMAL", "DELAY", "FIFO", "TRANSACTION")
 """The types of messages that a topic can be for (TopicMessageType, from 5.0 on)."""
 
 
-class BrokerClient:
+class BrokerClient(ServerClient):
     """One broker. ``address`` is that of its listenPort; the port two below does not serve pulls.
 
     Methods raise :class:`~rmqkit.errors.RemoteError` if the broker refuses a request, and
     :class:`~rmqkit.errors.TransportError` if it does not answer.
     """
-
-    def __init__(self, pool: Requester, address: str, *, timeout_s: float = 3.0) -> None:
-        self.address = address
-        self._pool = pool
-        self._timeout_s = timeout_s
 
     # -- The process
 
@@ -122,7 +116,10 @@ class BrokerClient:
     def config(self) -> Mapping[str, str]:
         """The broker's live configuration (request 26). brokerId and brokerRole are its current role."""
         body = self._ask(RequestCode.GET_BROKER_CONFIG).body
-        return parse_properties(_text(body, self.address))
+        try:
+            return parse_properties(body.decode())
+        except UnicodeDecodeError as error:
+            raise WireError(f"{self.address} answered a configuration that is not UTF-8: {error}") from error
 
     def leads(self) -> bool:
         """Whether the broker considers itself the master, according to its live configuration."""
@@ -342,21 +339,9 @@ class BrokerClient:
         once = {message.physical_offset: message for message in wanted}
         return tuple(sorted(once.values(), key=lambda message: (message.store_ms, message.physical_offset)))
 
-    # -- Helpers
-
     def _offset(self, code: RequestCode, topic: str, queue_id: int) -> int:
         answer = self._ask(code, topic=topic, queueId=queue_id)
         return number(answer, "offset", address=self.address)
-
-    def _ask(self, code: RequestCode, *, body: bytes = b"", accept: tuple[int, ...] = (), **ext: object) -> Command:
-        return ask(self._pool, self.address, code, ext=ext, body=body, accept=accept, timeout_s=self._timeout_s)
-
-
-def _text(body: bytes, address: str) -> str:
-    try:
-        return body.decode()
-    except UnicodeDecodeError as error:
-        raise WireError(f"{address} answered a configuration that is not UTF-8: {error}") from error
 
 
 Version = tuple[int, ...]

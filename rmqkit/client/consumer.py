@@ -13,7 +13,6 @@ from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
-from types import TracebackType
 from typing import Self
 
 from rmqkit.client.broker import BrokerClient
@@ -202,10 +201,7 @@ class QueueLag:
 
 
 def ask_lag(
-    brokers: Sequence[BrokerClient],
-    group: str,
-    topics: Sequence[str],
-    own: Mapping[MessageQueue, int],
+    brokers: Sequence[BrokerClient], group: str, topics: Sequence[str], own: Mapping[MessageQueue, int]
 ) -> tuple[QueueLag, ...]:
     """The lag of every queue of ``topics`` on ``brokers``.
 
@@ -352,9 +348,7 @@ class GroupConsumer:
             raise
         return self
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    def __exit__(self, _kind: object, error: BaseException | None, _trace: object) -> None:
         if error is None:
             self.close()
             return

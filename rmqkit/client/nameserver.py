@@ -6,30 +6,18 @@ import threading
 from collections.abc import Collection, Sequence
 from typing import Final
 
-from rmqkit.client.request import ask
+from rmqkit.client.request import ServerClient
 from rmqkit.errors import NotFoundError, RemoteError, RmqkitError, TransportError, UsageError, WireError
-from rmqkit.protocol.bodies import (
-    ClusterInfo,
-    TopicRoute,
-    parse_cluster_info,
-    parse_route,
-    parse_topic_list,
-)
+from rmqkit.protocol.bodies import ClusterInfo, TopicRoute, parse_cluster_info, parse_route, parse_topic_list
 from rmqkit.protocol.codes import RequestCode, ResponseCode
-from rmqkit.protocol.frames import Command
 from rmqkit.transport.pool import Requester
 
 
-class NameServerClient:
+class NameServerClient(ServerClient):
     """One NameServer. What it knows may differ from what other NameServers know.
 
     Methods raise :class:`~rmqkit.errors.TransportError` if it does not answer.
     """
-
-    def __init__(self, pool: Requester, address: str, *, timeout_s: float = 3.0) -> None:
-        self.address = address
-        self._pool = pool
-        self._timeout_s = timeout_s
 
     def cluster_info(self) -> ClusterInfo:
         """All registered clusters and broker groups. Empty if nothing has registered."""
@@ -58,9 +46,6 @@ class NameServerClient:
     def delete_topic(self, topic: str) -> None:
         """Delete the route of ``topic``. A master that has the topic restores the route at its next registration."""
         self._ask(RequestCode.DELETE_TOPIC_IN_NAMESRV, topic=topic)
-
-    def _ask(self, code: RequestCode, *, accept: tuple[int, ...] = (), **ext: object) -> Command:
-        return ask(self._pool, self.address, code, ext=ext, accept=accept, timeout_s=self._timeout_s)
 
 
 SECOND_OPINION_S: Final = 0.3

@@ -1,4 +1,4 @@
-"""Send messages: to a given queue of a broker, or to the masters of a topic's route."""
+"""Send messages: to a given queue of a broker, or to the masters of a topic's route, singly or in a pipeline."""
 
 from __future__ import annotations
 
@@ -6,18 +6,14 @@ import itertools
 import re
 import secrets
 import time
+from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
+from typing import Self
 
 from rmqkit.client.broker import Capabilities
 from rmqkit.client.group import check_group
-from rmqkit.client.message import (
-    COMPRESS_OVER_BYTES,
-    RETRY_PREFIX,
-    OutgoingMessage,
-    check_fits,
-    pack_body,
-)
+from rmqkit.client.message import COMPRESS_OVER_BYTES, RETRY_PREFIX, OutgoingMessage, check_fits, pack_body
 from rmqkit.client.nameserver import Routes
 from rmqkit.client.outcomes import (
     NOT_IN_SYNC,
@@ -37,7 +33,7 @@ from rmqkit.protocol.bodies import TopicRoute
 from rmqkit.protocol.codes import ResponseCode, response_name
 from rmqkit.protocol.frames import Command, Request
 from rmqkit.protocol.messages import SendHeader, SendRequest, encode_batch, java_hash
-from rmqkit.transport.channel import PLAIN_HINT
+from rmqkit.transport.channel import PLAIN_HINT, Channel, Ticket, read_any
 from rmqkit.transport.pool import ChannelPool
 
 
@@ -355,8 +351,8 @@ class Planner:
         self._failed_at: dict[str, str] = {}
         """By the id of a message: the address at which it failed last."""
 
-    def choose(self, message: OutgoingMessage, queue_id: int | None) -> tuple[QueueTarget | None, str]:
-        """A queue for ``message`` and an empty string, or None and the reason.
+    def choose(self, message: OutgoingMessage, queue_id: int | None) -> QueueTarget | Refused:
+        """Return a queue for ``message``, or the outcome of its send if there is none.
 
         The broker at which the message has just failed is only used if there is no other. Raises :class:`UsageError`
         for a delay level that the broker does not have, or for both a queue id and a sharding key.
@@ -365,7 +361,7 @@ class Planner:
             route = self.routes.get(message.topic)
         except (NotFoundError, TransportError, RemoteError, WireError) as error:
             plain = " (does it accept only TLS?)" if error.hint == PLAIN_HINT else ""
-            return None, f"no route: {error.what}{plain}"
+            return Refused(message_id=message.message_id, reason=f"no route: {error.what}{plain}")
         targets = self._targets.get(message.topic)
         if targets is None or targets.route is not route:
             targets = TopicTargets(message.topic, route, group=self.group, before=targets)
@@ -375,11 +371,11 @@ class Planner:
             sharding_key=message.sharding_key,
             avoid=self._failed_at.get(message.message_id, ""),
         )
-        if message.delay_level and target is not None:
-            facts = self.capabilities.of(target.address)
-            if facts is not None:
-                facts.check_delay_level(message.delay_level)
-        return target, why
+        if target is None:
+            return Refused(message_id=message.message_id, reason=why)
+        if message.delay_level and (facts := self.capabilities.of(target.address)) is not None:
+            facts.check_delay_level(message.delay_level)
+        return target
 
     def learn(self, topic: str, outcome: SendOutcome) -> SendOutcome:
         """After a failure, request the route again before the next send, unless the leader is only busy.
@@ -512,45 +508,29 @@ class Producer:
         return [joined(each, latency_ms=latency_ms) for each in zip(*rounds, strict=True)]
 
     def _attempt(
-        self,
-        message: OutgoingMessage,
-        queue_id: int | None,
-        timeout_s: float | None,
-        *,
-        oneway: bool = False,
+        self, message: OutgoingMessage, queue_id: int | None, timeout_s: float | None, *, oneway: bool = False
     ) -> SendOutcome:
-        target, why = self._planner.choose(message, queue_id)
-        outcome: SendOutcome
-        if target is None:
-            outcome = nowhere(message, why)
-        else:
-            outcome = send_to(
-                self._pool,
-                target,
-                message,
-                timeout_s=self._timeout_s if timeout_s is None else timeout_s,
-                compress_over=self._compress_over,
-                oneway=oneway,
-            )
+        target = self._planner.choose(message, queue_id)
+        if isinstance(target, Refused):
+            return self._planner.learn(message.topic, target)
+        timeout_s = self._timeout_s if timeout_s is None else timeout_s
+        outcome = send_to(
+            self._pool, target, message, timeout_s=timeout_s, compress_over=self._compress_over, oneway=oneway
+        )
         if oneway and isinstance(outcome, OutcomeUnknown):  # it was written
             return outcome
         return self._planner.learn(message.topic, outcome)
 
     def _attempt_batch(self, messages: Sequence[OutgoingMessage], queue_id: int | None) -> list[SendOutcome]:
-        target, why = self._planner.choose(messages[0], queue_id)
-        if target is None:
-            outcomes: list[SendOutcome] = [nowhere(message, why) for message in messages]
+        target = self._planner.choose(messages[0], queue_id)
+        if isinstance(target, Refused):
+            outcomes: list[SendOutcome] = [replace(target, message_id=message.message_id) for message in messages]
         else:
             facts = self._planner.capabilities.of(target.address)
             if facts is not None:
                 facts.check_batches()
             outcomes = batch_to(self._pool, target, messages, group=self._planner.group, timeout_s=self._timeout_s)
         return [self._planner.learn(messages[0].topic, outcome) for outcome in outcomes]
-
-
-def nowhere(message: OutgoingMessage, reason: str) -> Refused:
-    """The outcome of a message that was not sent because there is no broker for it."""
-    return Refused(message_id=message.message_id, reason=reason)
 
 
 def joined(outcomes: Sequence[SendOutcome], *, latency_ms: float) -> SendOutcome:
@@ -560,3 +540,167 @@ def joined(outcomes: Sequence[SendOutcome], *, latency_ms: float) -> SendOutcome
         (outcome for outcome in reversed(outcomes) if isinstance(outcome, OutcomeUnknown)), outcomes[-1]
     )
     return replace(best, attempts=attempts, latency_ms=latency_ms)
+
+
+# -- Many messages in flight from one thread
+
+
+OnDone = Callable[[OutgoingMessage, SendOutcome], None]
+
+GATHERED = 16
+"""Number of requests to one broker that are written with one system call, which dominates the cost of a small
+request."""
+
+_POLL_S = 0.005
+_GATHERED_BYTES = 65_536
+
+
+@dataclass(slots=True)
+class _Send:
+    """A message whose request is waiting to be written, or waiting for its answer."""
+
+    message: OutgoingMessage
+    on_done: OnDone | None
+    target: QueueTarget
+    request: SendRequest
+    started: float
+
+
+class PipelinedProducer:
+    """Sends without waiting for each answer, with at most ``window`` messages in flight. For one thread.
+
+    There is no background thread. :meth:`submit` takes a message. ``on_done(message, outcome)`` is called once for
+    each, during a call of :meth:`submit`, :meth:`poll` or :meth:`flush`, or at the end of the ``with`` block, which
+    flushes. It must not use the producer. Outcomes are reported in the order of the answers. A message that is refused
+    without a request, for example because there is no leader, does not wait for earlier ones. An exception of
+    ``on_done`` is raised by the call in which it ran, and the next call reports the remaining outcomes.
+
+    Messages may be stored in any order, even those with the same sharding key: a broker handles requests in flight with
+    several threads (sendMessageThreadPoolNums). Use a :class:`~rmqkit.client.producer.Producer` if the order matters.
+
+    Up to ``gather`` requests to one broker are collected and written together, at the latest when the window is full or
+    :meth:`poll` or :meth:`flush` is called. If you submit slowly, call :meth:`poll` in between; it can also wait.
+
+    Latency is measured from :meth:`submit`. If there is no answer within ``timeout_s`` after writing, the outcome is
+    unknown. If the connection is lost, the outcome is unknown for requests that were written to it, and refused for the
+    others. Nothing is sent twice. After a failure, the next :meth:`submit` asks for the route again.
+    """
+
+    def __init__(
+        self,
+        pool: ChannelPool,
+        nameservers: Sequence[str],
+        *,
+        window: int = 256,
+        gather: int = GATHERED,
+        group: str = "rmqkit_producer",
+        timeout_s: float = 3.0,
+        compress_over: int | None = COMPRESS_OVER_BYTES,
+    ) -> None:
+        for name, value in (("window", window), ("gather", gather)):
+            if value < 1:
+                raise UsageError(f"{name} is {value}", hint="give 1 or more")
+        self._pool = pool
+        self._window = window
+        self._gather = min(gather, window)
+        self._timeout_s = timeout_s
+        self._compress_over = compress_over
+        self._planner = Planner(pool, nameservers, group=group, timeout_s=timeout_s)
+        self._gathered: dict[str, list[_Send]] = {}  # to be written, by address
+        self._in_flight: dict[Ticket, _Send] = {}  # the oldest first
+        self._channels: set[Channel] = set()
+        self._ended: deque[Ticket] = deque()
+        self._outcomes: deque[tuple[OutgoingMessage, OnDone | None, SendOutcome]] = deque()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.flush()
+
+    @property
+    def under_way(self) -> int:
+        """Number of messages whose outcome was not reported yet."""
+        return sum(map(len, self._gathered.values())) + len(self._in_flight) + len(self._outcomes)
+
+    def submit(self, message: OutgoingMessage, *, on_done: OnDone | None = None, queue_id: int | None = None) -> None:
+        """Take a message. Waits while the window is full.
+
+        Problems of the cluster are outcomes. Raises :class:`UsageError` for a mistake of the caller.
+        """
+        while self.under_way >= self._window:
+            self._write_all()
+            self._report(_POLL_S)
+        target = self._planner.choose(message, queue_id)
+        if isinstance(target, Refused):
+            self._outcomes.append((message, on_done, self._planner.learn(message.topic, target)))
+            self._report(0.0)
+            return
+        send = _Send(message, on_done, target, request_for(target, message, self._compress_over), time.perf_counter())
+        gathered = self._gathered.setdefault(target.address, [])
+        gathered.append(send)
+        if len(gathered) >= self._gather or len(message.body) * len(gathered) >= _GATHERED_BYTES:
+            self._write_all()
+            self._report(0.0)
+
+    def poll(self, timeout_s: float = 0.0) -> int:
+        """Write the collected requests and report outcomes that arrive within ``timeout_s`` seconds.
+
+        Returns the number of messages still in flight, as soon as there was an outcome or nothing is in flight.
+        """
+        end = time.monotonic() + timeout_s
+        before = self.under_way
+        self._write_all()
+        while True:
+            self._report(max(min(end - time.monotonic(), _POLL_S * 10), 0.0))
+            left = self.under_way
+            if left < before or not left or time.monotonic() >= end:
+                return left
+
+    def flush(self) -> None:
+        """Write the collected requests and wait for all outcomes, up to ``timeout_s`` seconds for each message."""
+        while self.under_way:
+            self._write_all()
+            self._report(_POLL_S)
+
+    def _write_all(self) -> None:
+        while self._gathered:
+            address, sends = self._gathered.popitem()
+            try:
+                tickets = self._pool.begin(
+                    address, [send.request for send in sends], timeout_s=self._timeout_s, done=self._ended.append
+                )
+            except RmqkitError as error:
+                for send in sends:
+                    self._end(send, error)
+            else:
+                self._in_flight.update(zip(tickets, sends, strict=True))
+                self._channels.add(tickets[0].channel)
+
+    def _report(self, wait_s: float) -> None:
+        """Report outcomes. If no answer is there yet, wait up to ``wait_s`` seconds for one."""
+        if self._in_flight and not self._ended:
+            self._channels = {channel for channel in self._channels if channel.is_waiting}
+            read_any(self._channels, timeout_s=wait_s)
+        while self._ended:
+            self._take(self._ended.popleft())
+        while self._in_flight and (oldest := next(iter(self._in_flight))).deadline <= time.monotonic():
+            self._take(oldest)  # if the answer has arrived during a long break of the caller, this finds it
+        while self._outcomes:
+            message, on_done, outcome = self._outcomes.popleft()
+            if on_done is not None:
+                on_done(message, outcome)
+
+    def _take(self, ticket: Ticket) -> None:
+        send = self._in_flight.pop(ticket, None)
+        if send is None:  # its answer arrived after its deadline
+            return
+        try:
+            self._end(send, ticket.answer())
+        except RmqkitError as error:
+            self._end(send, error)
+
+    def _end(self, send: _Send, answer: Command | RmqkitError) -> None:
+        latency_ms = (time.perf_counter() - send.started) * 1000
+        (outcome,) = outcomes_of(send.target, [send.message.message_id], answer, latency_ms)
+        self._outcomes.append((send.message, send.on_done, self._planner.learn(send.message.topic, outcome)))

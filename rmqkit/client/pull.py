@@ -376,9 +376,9 @@ def timestamp_ms(when: datetime | int) -> int:
 def first_offset(broker: BrokerClient, pool: ChannelPool, queue: MessageQueue, begin: Begin) -> int:
     """The offset at which a group without a committed one starts (RebalancePushImpl.computePullFromWhere)."""
     first = max(broker.min_offset(queue.topic, queue.queue_id), 0)
-    if begin.kind == "first":
+    if begin == FIRST:
         return first
-    if begin.kind == "last":
+    if begin == LAST:
         return max(broker.max_offset(queue.topic, queue.queue_id), first)
     return offset_at(broker, pool, queue, begin.timestamp_ms)
 

@@ -100,6 +100,18 @@ def ask(
     return answer
 
 
+class ServerClient:
+    """The base of the clients of one NameServer or broker."""
+
+    def __init__(self, pool: Requester, address: str, *, timeout_s: float = 3.0) -> None:
+        self.address = address
+        self._pool = pool
+        self._timeout_s = timeout_s
+
+    def _ask(self, code: RequestCode, *, body: bytes = b"", accept: tuple[int, ...] = (), **ext: object) -> Command:
+        return ask(self._pool, self.address, code, ext=ext, body=body, accept=accept, timeout_s=self._timeout_s)
+
+
 def ask_each(
     pool: ChannelPool, requests: Mapping[K, tuple[str, Command]], *, timeout_s: float
 ) -> dict[K, Ticket | RmqkitError]:

@@ -14,14 +14,15 @@ import time
 from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, replace
 from enum import Enum
+from functools import partial
 from typing import Self
 
 from rmqkit.client.group import HEARTBEAT_EVERY_S, heartbeat, new_client_id, unregister
 from rmqkit.client.message import PRODUCER_GROUP, TRANSACTION_PREPARED, OutgoingMessage
 from rmqkit.client.outcomes import Attempt, OutcomeUnknown, Receipt, Refused, RequestKind, SendOutcome
-from rmqkit.client.producer import Planner, QueueTarget, attempt_of, exchange, nowhere, send_to
+from rmqkit.client.producer import Planner, QueueTarget, attempt_of, exchange, send_to
 from rmqkit.client.request import number
 from rmqkit.errors import RmqkitError, TransportError, UsageError, WireError
 from rmqkit.history import Outcome
@@ -68,7 +69,7 @@ class CheckBack:
     address: str
     message_id: str
     decision: Decision
-    outcome: Outcome | None = field(default=None)
+    outcome: Outcome | None = None
     reason: str = ""
 
 
@@ -149,11 +150,10 @@ class TransactionProducer:
                 f"message {message.message_id} is transactional and has delay level {message.delay_level}",
                 hint="use only one of them: RocketMQ would ignore the delay",
             )
-        target, why = self._planner.choose(message, queue_id)
-        if target is None:
-            refused = nowhere(message, why)
-            self._planner.learn(message.topic, refused)
-            return TransactionOutcome(half=refused, decision=None, outcome=refused)
+        target = self._planner.choose(message, queue_id)
+        if isinstance(target, Refused):
+            self._planner.learn(message.topic, target)
+            return TransactionOutcome(half=target, decision=None, outcome=target)
         self._topics[message.topic] = None
         if target.address not in self._beat_at:  # the broker may ask about this message
             self._beat(target.address)
@@ -177,15 +177,10 @@ class TransactionProducer:
 
     def _end(self, topic: str, target: QueueTarget, half: Receipt, decision: Decision) -> SendOutcome:
         """Send the decision, and return the outcome of the message."""
+        unknown = partial(OutcomeUnknown, message_id=half.message_id, address=half.address)
         if decision is Decision.UNKNOWN:
             reason = "not decided: left to the broker's asking back"
-            return OutcomeUnknown(
-                message_id=half.message_id,
-                address=half.address,
-                latency_ms=half.latency_ms,
-                reason=reason,
-                attempts=half.attempts,
-            )
+            return unknown(latency_ms=half.latency_ms, reason=reason, attempts=half.attempts)
         _, position = parse_offset_id(half.msg_id)
         attempt = self._tell(
             target.address,
@@ -200,14 +195,8 @@ class TransactionProducer:
         latency_ms, attempts = half.latency_ms + attempt.latency_ms, (*half.attempts, attempt)
         if attempt.outcome is not Outcome.ACKNOWLEDGED:
             reason = f"{decision.name.lower()} not confirmed, so the broker asks back: {attempt.reason}"
-            outcome = OutcomeUnknown(
-                message_id=half.message_id,
-                address=half.address,
-                latency_ms=latency_ms,
-                code=attempt.code,
-                remark=attempt.remark,
-                reason=reason,
-                attempts=attempts,
+            outcome = unknown(
+                latency_ms=latency_ms, code=attempt.code, remark=attempt.remark, reason=reason, attempts=attempts
             )
             self._planner.learn(topic, outcome)
             return outcome
@@ -220,12 +209,7 @@ class TransactionProducer:
 
     def _tell(self, address: str, queue_id: int, decision: Decision, **ext: object) -> Attempt:
         """Send a decision and wait for the answer. Java's clients send it one-way and never learn the result."""
-        ext = {
-            "producerGroup": self.group,
-            "commitOrRollback": decision.value,
-            "fromTransactionCheck": False,
-            **ext,
-        }
+        ext = {"producerGroup": self.group, "commitOrRollback": decision.value, "fromTransactionCheck": False, **ext}
         command = Command.request(RequestCode.END_TRANSACTION, ext=ext)
         answer, latency_ms = exchange(self._pool, address, command, timeout_s=self._timeout_s)
         return attempt_of(address, queue_id, answer, latency_ms, RequestKind.END_TRANSACTION)

@@ -42,9 +42,9 @@ JAVA = "java"
 GRPC = "grpc"
 _CLASSES = {
     BUILT_IN: ("builtin", "BuiltIn"),
-    NATIVE: ("native", "Native"),
+    NATIVE: ("python_client", "Native"),
     JAVA: ("java", "Java"),
-    GRPC: ("grpc", "Grpc"),
+    GRPC: ("python_client", "Grpc"),
 }
 """The module of each driver, and the first part of the names of its classes.
 
@@ -133,11 +133,6 @@ class Received:
 def message_id_of(properties: Mapping[str, str]) -> str:
     """Return rmqkit's id of a message: the property rmqkit-id if there is one, else UNIQ_KEY, else ""."""
     return properties.get(RMQKIT_ID) or properties.get(UNIQUE_KEY, "")
-
-
-def cannot(capabilities: frozenset[str], *, driver: str, what: str) -> UsageError:
-    """Return the error for something that a driver cannot do."""
-    return UsageError(f"the {driver} driver cannot do this: {what}", hint=f"it can: {', '.join(sorted(capabilities))}")
 
 
 def check_plain_text(target: Target, *, driver: str) -> None:

@@ -90,7 +90,10 @@ class BuiltInConsumer(Closing):
 
     def ack(self, messages: Sequence[Received]) -> None:
         """Mark the messages as consumed. Offsets are committed once all messages returned so far are marked."""
-        self._done(messages)
+        for message in messages:
+            self._open.pop(message.token, None)
+        self._uncommitted = True
+        self._commit()
 
     def later(self, messages: Sequence[Received]) -> None:
         """Have the messages delivered to the group again: after 10 s at first, later each time."""
@@ -99,13 +102,7 @@ class BuiltInConsumer(Closing):
             if stored is None:
                 raise UsageError(f"message {message.message_id} was answered for already")
             self._consumer.send_back(stored)
-        self._done(messages)
-
-    def _done(self, messages: Sequence[Received]) -> None:
-        for message in messages:
-            self._open.pop(message.token, None)
-        self._uncommitted = True
-        self._commit()
+        self.ack(messages)
 
     def _commit(self) -> None:
         if self._open or not self._uncommitted:

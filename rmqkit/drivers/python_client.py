@@ -1,4 +1,7 @@
-"""Clients that are Python packages, as drivers. Each producer and consumer has its own process (``child.py``)."""
+"""The clients that are Python packages, as drivers: librocketmq and the official gRPC client.
+
+Each producer and consumer has its own process, which runs ``child.py``.
+"""
 
 from __future__ import annotations
 
@@ -21,9 +24,26 @@ from types import MappingProxyType
 from typing import Any, ClassVar
 
 from rmqkit.client.group import check_group
-from rmqkit.client.message import SHARDING_KEY, OutgoingMessage
+from rmqkit.client.message import DEFAULT_DELAYS_S, SHARDING_KEY, OutgoingMessage
 from rmqkit.client.outcomes import OutcomeUnknown, Receipt, Refused, Rule, SendOutcome
-from rmqkit.drivers import RMQKIT_ID, Received, message_id_of
+from rmqkit.drivers import (
+    BINARY_RECEIVE,
+    DELAY,
+    GRPC,
+    HIDDEN_RETRIES,
+    LARGE_BODIES,
+    LATER,
+    NATIVE,
+    ONEWAY,
+    ORDERLY,
+    RMQKIT_ID,
+    SHARED_GROUP,
+    TAG_FILTER,
+    Received,
+    Target,
+    check_plain_text,
+    message_id_of,
+)
 from rmqkit.drivers.line_process import LineProcess, NotWrittenError
 from rmqkit.errors import DriverError, DriverMissingError, UsageError, brief
 from rmqkit.history import Outcome
@@ -394,3 +414,273 @@ def _received(message: Mapping[str, Any], pid: int) -> Received:
         store_ms=message["store_ms"],
         token=f"{pid}:{message['token']}",
     )
+
+
+# -- The native client (librocketmq)
+
+
+# The rules come from the sources of apache/rocketmq-client-cpp (1.x; 2.x has the same classes) and of the two Python
+# packages. ``DefaultMQProducer::sendDefaultImpl`` tries up to five times (m_retryTimes), also after a status other than
+# SEND_OK, drops each attempt's error (``catch (...)``) and reports all failures with one text. So a failure counts as
+# refused only if the source shows that it happens before the first attempt.
+NATIVE_RULES: tuple[Rule, ...] = (
+    # CProducer.cpp: NULL_POINTER, the first check
+    Rule("NullPointerException", "", Outcome.REFUSED, "the library was given nothing to send"),
+    # Validators::checkMessage, first line of DefaultMQProducer::send
+    Rule(
+        None,
+        r"\bthe message body is empty\b",
+        Outcome.REFUSED,
+        "the client refuses an empty body before it looks for a broker",
+    ),
+    # Validators::checkMessage; DefaultMQProducer: m_maxMessageSize(1024 * 128)
+    Rule(
+        None,
+        r"\bthe message body size over max value, MAX: \d+",
+        Outcome.REFUSED,
+        "the body is above the client's own limit (128 KiB unless max_body_bytes sets another)",
+    ),
+    # Validators::checkTopic
+    Rule(
+        None,
+        r"\bthe specified topic (is blank|is longer than|\[)|\bthe topic\[.*\] is conflict with default topic",
+        Outcome.REFUSED,
+        "the client refuses the topic's name before it looks for a broker",
+    ),
+    # DefaultMQProducer::sendSelectImpl, which tries once and throws this before it has a queue
+    Rule(None, r"\bNo route info for this topic\b", Outcome.REFUSED, "no NameServer gave a route; nothing was sent"),
+    # DefaultMQProducer::sendDefaultImpl and sendAutoRetrySelectImpl: catch (...) and continue
+    Rule(
+        None,
+        r"\bNo route info of this topic\b",
+        Outcome.UNKNOWN,
+        "what the client says after its last attempt, whatever the attempts ended with",
+    ),
+    # MQClientAPIImpl::sendMessageSync: catch (...) around processSendResponse
+    Rule(
+        None,
+        r"\bresponse is null\b",
+        Outcome.UNKNOWN,
+        "no answer in time, no connection, or an error answer: the client says all of them with one text",
+    ),
+    Rule(None, "", Outcome.UNKNOWN, "the client failed with words that rmqkit does not know"),
+)
+
+_NATIVE_HINTS = {
+    "package": "pip install 'rmqkit[native-bundled]' (Linux x86-64, brings its library), or 'rmqkit[native]' where"
+    " librocketmq 2.x is installed; both own the import name rocketmq, so only one of them",
+    "library": "install librocketmq 2.x so that the system's loader finds it; or, on Linux x86-64, pip uninstall"
+    " rocketmq-client-python and pip install 'rmqkit[native-bundled]', which brings a library",
+}
+
+NATIVE_ATTEMPTS = 5
+"""How many times the library tries each send (DefaultMQProducer: m_retryTimes(5)). This cannot be changed."""
+
+LIBRARY_BODY_LIMIT = 131_072
+"""DefaultMQProducer: m_maxMessageSize(1024 * 128)."""
+
+
+def _check_native_access(target: Target) -> None:
+    """Raise UsageError if the servers require TLS or signed requests, because this client supports neither."""
+    check_plain_text(target, driver=NATIVE)
+    if target.access.credentials is not None:
+        raise UsageError(
+            "the native driver does not sign requests, and this cluster wants accounts (aclEnable)",
+            hint="use the built-in driver",
+        )
+
+
+class NativeProducer(PythonProducer):
+    """Sends through librocketmq.
+
+    The library tries each send up to five times, with ``attempt_timeout_s`` each and a new UNIQ_KEY per attempt.
+    ``max_body_bytes`` and ``compress_over_bytes`` default to the library's values (131,072 and 4,096). Up to
+    ``threads`` sends may be pending. ``process`` has options of the process, such as ``python`` and ``path``.
+    """
+
+    name = NATIVE
+    hints = _NATIVE_HINTS
+    rules = NATIVE_RULES
+
+    def __init__(
+        self,
+        target: Target,
+        *,
+        group: str = "rmqkit_producer",
+        attempt_timeout_s: float = 3.0,
+        max_body_bytes: int | None = None,
+        compress_over_bytes: int | None = None,
+        threads: int = 32,
+        **process: Any,
+    ) -> None:
+        large = {LARGE_BODIES} if (max_body_bytes or 0) > LIBRARY_BODY_LIMIT else set()
+        self.capabilities = frozenset({ONEWAY, ORDERLY, DELAY, HIDDEN_RETRIES, *large})
+        _check_native_access(target)
+        job = {
+            "nameservers": ";".join(target.nameservers),
+            "group": group,
+            "attempt_ms": int(attempt_timeout_s * 1000),
+            "max_body_bytes": max_body_bytes,
+            "compress_over_bytes": compress_over_bytes,
+            "threads": threads,
+        }
+        super().__init__(job, default_timeout_s=NATIVE_ATTEMPTS * attempt_timeout_s + 5.0, **process)
+
+    def send_oneway(self, message: OutgoingMessage, *, timeout_s: float | None = None) -> SendOutcome:
+        """Send without an answer. The outcome is unknown, unless the library refuses the message."""
+        if message.sharding_key:
+            raise UsageError("the native driver sends no one-way message by a sharding key", hint="use send")
+        return self._call("oneway", message, timeout_s)
+
+
+class NativeConsumer(PythonConsumer):
+    """Receives through librocketmq's PushConsumer, with ``threads`` threads.
+
+    It returns a message's properties only by name: the usual ones, rmqkit-id and those in ``properties``. A body ends
+    at its first NUL byte, because the library returns a C string. The library commits offsets every 5 s and when it is
+    closed. After ``later``, other messages that were pulled together with one from the same queue are delivered again,
+    too, even if they were acknowledged: the library handles them as one unit.
+    """
+
+    name = NATIVE
+    hints = _NATIVE_HINTS
+    capabilities = frozenset({LATER, SHARED_GROUP, TAG_FILTER, LARGE_BODIES})
+
+    def __init__(
+        self,
+        target: Target,
+        *,
+        topic: str,
+        group: str,
+        expression: str = "*",
+        threads: int = 8,
+        properties: Sequence[str] = (),
+        **process: Any,
+    ) -> None:
+        _check_native_access(target)
+        job = {
+            "nameservers": ";".join(target.nameservers),
+            "group": group,
+            "topic": topic,
+            "expression": expression,
+            "threads": threads,
+            "properties": list(properties),
+        }
+        super().__init__(job, **process)
+
+
+# -- The gRPC client (rocketmq-python-client), which talks to RocketMQ's proxy
+
+
+GRPC_RULES: tuple[Rule, ...] = (
+    # QueueSelector.producer_queue_selector, ClientRouteManager.start_scheduler
+    Rule(
+        None,
+        r"no available message queues",
+        Outcome.REFUSED,
+        "the client's route is from a moment without a leader; it asks for a new one every 30 s; nothing was sent",
+    ),
+    # Producer.send, __send_req; Message
+    Rule("IllegalArgumentException", "", Outcome.REFUSED, "the client refuses the message before it sends it"),
+    # ClientRouteManager.retrieve_topic_route_data, before the first attempt
+    Rule(
+        None,
+        r"failed to fetch topic:.* route",
+        Outcome.REFUSED,
+        "the proxy gave no route for the topic; nothing was sent",
+    ),
+    # GrpcValidator and SendMessageActivity of the proxy, before it looks for a broker
+    *(
+        Rule(f"{error}Exception", "", Outcome.REFUSED, "the proxy refuses the message itself, in every attempt")
+        for error in ("BadRequest", "PayloadTooLarge", "PayloadEmpty", "RequestHeaderFieldsTooLarge")
+    ),
+    # Producer.__send
+    Rule(None, "", Outcome.UNKNOWN, "the client reports only its last attempt; an earlier one may have arrived"),
+)
+
+_GRPC_HINTS = {
+    "package": "pip install 'rmqkit[grpc]'. If another client with the import name rocketmq is installed, use a folder"
+    " of its own: pip install --target FOLDER rocketmq-python-client, and set RMQKIT_GRPC_PATH=FOLDER"
+}
+GRPC_ATTEMPTS = 3
+"""How many times the client tries each send (grpcClientProducerMaxAttempts of the proxy)."""
+
+
+def _grpc_options(target: Target, endpoint: str, process: Mapping[str, Any]) -> tuple[str, dict[str, Any]]:
+    """Return the proxy's address, and the options of the process with the folder in RMQKIT_GRPC_PATH."""
+    if not endpoint:
+        if target.cluster is None:
+            raise UsageError("the grpc driver needs the address of a proxy", hint='give endpoint="HOST:PORT"')
+        endpoint = target.cluster.grpc_endpoint
+    path = os.environ.get("RMQKIT_GRPC_PATH")
+    return endpoint, {**({"path": [path]} if path else {}), **process}
+
+
+class GrpcProducer(PythonProducer):
+    """Sends through the cluster's proxy, or the one at ``endpoint``.
+
+    The client tries each send up to three times, with ``attempt_timeout_s`` each. A message with a delay or a sharding
+    key needs a topic of the type DELAY or FIFO. Up to ``threads`` sends may be pending. ``process`` has options of the
+    process, such as ``python`` and ``path``.
+    """
+
+    name = GRPC
+    hints = _GRPC_HINTS
+    rules = GRPC_RULES
+    capabilities = frozenset({ORDERLY, DELAY, HIDDEN_RETRIES, LARGE_BODIES})
+
+    def __init__(
+        self,
+        target: Target,
+        *,
+        group: str = "rmqkit_producer",
+        endpoint: str = "",
+        attempt_timeout_s: int = 3,
+        threads: int = 32,
+        **process: Any,
+    ) -> None:
+        endpoint, process = _grpc_options(target, endpoint, process)
+        job = {"endpoint": endpoint, "group": group, "attempt_s": attempt_timeout_s, "threads": threads}
+        super().__init__(job, default_timeout_s=GRPC_ATTEMPTS * attempt_timeout_s + 5.0, **process)
+
+    def send_oneway(self, message: OutgoingMessage, *, timeout_s: float | None = None) -> SendOutcome:
+        """Raise UsageError: the client always waits for an answer."""
+        del message, timeout_s
+        hint = f"it can: {', '.join(sorted(self.capabilities))}"
+        raise UsageError(f"the {self.name} driver cannot do this: send_oneway", hint=hint)
+
+    def _command(self, op: str, message: OutgoingMessage) -> dict[str, Any]:
+        # gRPC clients give the time of delivery instead of a level.
+        level = min(message.delay_level, len(DEFAULT_DELAYS_S))
+        return {**super()._command(op, message), "delay_s": DEFAULT_DELAYS_S[level - 1] if level else 0}
+
+
+class GrpcConsumer(PythonConsumer):
+    """Receives through the client's PushConsumer, with ``threads`` threads."""
+
+    name = GRPC
+    hints = _GRPC_HINTS
+    capabilities = frozenset({LATER, SHARED_GROUP, TAG_FILTER, LARGE_BODIES, BINARY_RECEIVE})
+
+    def __init__(
+        self,
+        target: Target,
+        *,
+        topic: str,
+        group: str,
+        expression: str = "*",
+        endpoint: str = "",
+        attempt_timeout_s: int = 3,
+        threads: int = 8,
+        **process: Any,
+    ) -> None:
+        endpoint, process = _grpc_options(target, endpoint, process)
+        job = {
+            "endpoint": endpoint,
+            "group": group,
+            "topic": topic,
+            "expression": expression,
+            "attempt_s": attempt_timeout_s,
+            "threads": threads,
+        }
+        super().__init__(job, **process)

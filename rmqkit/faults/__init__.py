@@ -6,16 +6,7 @@ from rmqkit.faults.disk_clock import ClockSkew, Damage, DiskFull, PowerCut, Slow
 from rmqkit.faults.fault import Fault, select
 from rmqkit.faults.injection import Injection, inject, kill_leader, kill_peers, stop_leader
 from rmqkit.faults.network import CutClients, CutLink, CutNameServer, Halves, Isolate, Latency, Loss, Ring, SlowNetwork
-from rmqkit.faults.process import (
-    Kill,
-    NameServerKill,
-    NameServerPause,
-    Pause,
-    Restart,
-    RollingRestart,
-    Stop,
-    Transfer,
-)
+from rmqkit.faults.process import Kill, NameServerKill, NameServerPause, Pause, Restart, RollingRestart, Stop, Transfer
 from rmqkit.faults.schedule import FAULTS, Schedule, Step, make
 
 __all__ = [

@@ -178,9 +178,7 @@ class Rules:
     def made(self) -> str:
         """Return input for ``iptables-restore --noflush`` that creates the chains. If it fails, nothing is changed."""
         chance = "" if self.probability == 1 else f"-m statistic --mode random --probability {self.probability:.6f} "
-        lines = [f"*{self.table}"]
-        for _, chain, _ in self._chains:
-            lines.append(f":{chain} - [0:0]")
+        lines = [f"*{self.table}", *(f":{chain} - [0:0]" for _, chain, _ in self._chains)]
         for _, chain, flows in self._chains:
             # Several flows may have the same match.
             taken = f"{chance}{self.comment} -j {self.action}"

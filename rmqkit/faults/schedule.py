@@ -17,16 +17,7 @@ from rmqkit.faults.disk_clock import ClockSkew, Damage, DiskFull, PowerCut, Slow
 from rmqkit.faults.fault import ROLES, Fault, PeerFault
 from rmqkit.faults.injection import check_quorum
 from rmqkit.faults.network import CutClients, CutLink, CutNameServer, Halves, Isolate, Latency, Loss, Ring, SlowNetwork
-from rmqkit.faults.process import (
-    Kill,
-    NameServerKill,
-    NameServerPause,
-    Pause,
-    Restart,
-    RollingRestart,
-    Stop,
-    Transfer,
-)
+from rmqkit.faults.process import Kill, NameServerKill, NameServerPause, Pause, Restart, RollingRestart, Stop, Transfer
 
 FAULTS: Final[Mapping[str, type[Fault]]] = {
     fault.kind: fault

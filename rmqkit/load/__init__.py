@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
+from rmqkit.load.clients import SteadyTraffic
 from rmqkit.load.recording import read_back
-from rmqkit.load.steady import SteadyTraffic
 
 __all__ = ["SteadyTraffic", "read_back"]

@@ -1,32 +1,39 @@
-"""The threads that send and receive the messages of a load, and their clients, for every driver."""
+"""The threads that send and receive messages, for every driver: those of a load, and the steady traffic of a test."""
 
 from __future__ import annotations
 
 import math
+import secrets
 import threading
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from functools import partial
-from types import TracebackType
-from typing import NamedTuple, Self
+from typing import NamedTuple, Self, TypeVar
 
 from rmqkit.client.consumer import GroupConsumer
 from rmqkit.client.message import OutgoingMessage
-from rmqkit.client.outcomes import SendOutcome
-from rmqkit.client.pipeline import OnDone, PipelinedProducer
-from rmqkit.client.producer import Producer
+from rmqkit.client.outcomes import Receipt, SendOutcome
+from rmqkit.client.producer import OnDone, PipelinedProducer, Producer
 from rmqkit.drivers import BUILT_IN, DriverProducer
-from rmqkit.errors import NotFoundError, RmqkitError, UsageError, brief
+from rmqkit.errors import NotFoundError, RmqkitError, UsageError, WaitTimeoutError, brief
+from rmqkit.history import History
 from rmqkit.load.plan import ROUNDING_S, Backoff, Pace, ReceivePlan, SendPlan
-from rmqkit.load.recording import Ending, ReceivedRow, SendRow, ending_of, unique_key
+from rmqkit.load.recording import Ending, ReceivedRow, SendRow, ending_of, record_received, send_record, unique_key
 from rmqkit.protocol.messages import StoredMessage
 from rmqkit.resources import Closing
 from rmqkit.transport.connect import OPEN, Access
 from rmqkit.transport.pool import ChannelPool
 from rmqkit.waiting import Deadline, Pending, wait_until
 
-# ---- threads -----------------------------------------------------------------------------------------------------
+T = TypeVar("T")
+
+
+def _take_all(rows: list[T]) -> list[T]:
+    """Remove and return the rows of a list to which other threads append."""
+    batch = rows[:]
+    del rows[: len(batch)]
+    return batch
 
 
 class ThreadGroup:
@@ -59,6 +66,23 @@ class ThreadGroup:
         """Raise the first error of a thread, if any. Problems of the cluster are recorded as outcomes instead."""
         if self.failure is not None:
             raise self.failure
+
+    def wait_until(
+        self,
+        probe: Callable[[], bool | Pending],
+        *,
+        label: str,
+        timeout_s: float,
+        hint: str = "",
+        every_s: float = 0.05,
+    ) -> None:
+        """Wait as :func:`~rmqkit.waiting.wait_until` does, but raise the first error of a thread at once."""
+
+        def checked_probe() -> bool | Pending:
+            self.check()
+            return probe()
+
+        wait_until(checked_probe, label=label, timeout_s=timeout_s, hint=hint, every_s=every_s)
 
     def join(self, timeout_s: float) -> None:
         """Stop all threads and wait for them. Raises RmqkitError with the names of those that do not end."""
@@ -132,9 +156,7 @@ class Consumers:
         self._threads.start()
         return self
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
         try:
             self.finish()
         except RmqkitError:
@@ -146,9 +168,8 @@ class Consumers:
         return self._threads.failure
 
     def take(self) -> list[ReceivedRow]:
-        rows = self._received[:]
-        del self._received[: len(rows)]
-        return rows
+        """Return the messages that were received since the last call."""
+        return _take_all(self._received)
 
     def finish(self) -> None:
         """End all members; :meth:`take` then returns their last messages.
@@ -177,12 +198,11 @@ class Consumers:
 
         def assigned() -> bool | Pending:
             check()
-            self._threads.check()
             have = sum(view.queues for view in tuple(self._views.values()))
             return have >= queues or Pending(f"{have} of {queues} queues {self.trouble}".strip())
 
         hint = "is somebody else in this group? Name one of your own with --group"
-        wait_until(assigned, label=f"{self.plan.group} has every queue", timeout_s=timeout_s, hint=hint)
+        self._threads.wait_until(assigned, label=f"{self.plan.group} has every queue", timeout_s=timeout_s, hint=hint)
 
     def _work(self, number: int, stop: threading.Event) -> None:
         while not stop.is_set():
@@ -279,9 +299,6 @@ class WindowSender(Sender):
         self._pipeline.flush()
 
 
-OpenSender = Callable[[], AbstractContextManager[Sender]]
-
-
 @contextmanager
 def built_in_sender(
     nameservers: Sequence[str], plan: SendPlan, *, shared: ChannelPool | None = None, access: Access = OPEN
@@ -370,9 +387,9 @@ class Worker:
         owed = self._pace.owed(min(until_ns / 1e9, self._end_s)) * self._plan.batch
         return owed if self._limit is None else min(owed, self._limit - self._sequence)
 
-    def run(self, open_sender: OpenSender, stop: threading.Event) -> None:
+    def run(self, sender_context: AbstractContextManager[Sender], stop: threading.Event) -> None:
         """Send the messages. Returns when every send has an outcome."""
-        with open_sender() as sender:
+        with sender_context as sender:
             while self._sequence != self._limit and self._wait_turn(sender, stop):
                 self._send_some(sender)
             sender.drain()
@@ -494,9 +511,7 @@ class WorkerPool(Closing):
         """Return the sends that finished since the last call. After an error of a thread, the others are stopped."""
         if self.failure is not None:
             self.stop()
-        rows = self._sends[:]
-        del self._sends[: len(rows)]
-        return rows
+        return _take_all(self._sends)
 
     def finish(self) -> None:
         """Stop and wait for all threads. Raises RmqkitError if one does not end."""
@@ -519,9 +534,189 @@ class WorkerPool(Closing):
     def _work(self, number: int, stop: threading.Event) -> None:
         producer = self._producers.get(self.plan.driver_of(number))
         if producer is not None:
-            self._workers[number].run(lambda: nullcontext(Sender(partial(map, producer.send))), stop)
+            self._workers[number].run(nullcontext(Sender(partial(map, producer.send))), stop)
         else:
-            self._workers[number].run(
-                partial(built_in_sender, self._nameservers, self.plan, shared=self._pool, access=self._pool.access),
-                stop,
+            sender = built_in_sender(self._nameservers, self.plan, shared=self._pool, access=self._pool.access)
+            self._workers[number].run(sender, stop)
+
+
+# -- Steady traffic during a test
+
+
+NEWCOMER = "newcomer"
+"""Replaces the driver in the names of senders that use a new client for each message."""
+
+
+class SteadyTraffic:
+    """Sends ``rate`` messages per second to one topic from ``threads`` threads; use it with ``with``.
+
+    Each thread has its own connections and route, as separate services do. A pause of the cluster is not followed by a
+    burst. Every outcome is written to the history at once.
+
+    With ``always_new`` each message is sent by a new client, like the first message of a service that has just started.
+    Only such clients notice that a NameServer has lost the leader, because others keep their route. The history names
+    them ``newcomer/0`` and so on. Senders of a second traffic in the same history get their own names, such as
+    ``built-in/1-0``, because outages are judged per sender.
+
+    Leaving the block ends the traffic and raises the first error of a thread. That is a bug of rmqkit: cluster problems
+    are recorded as outcomes.
+    """
+
+    def __init__(
+        self,
+        nameservers: Sequence[str],
+        *,
+        topic: str,
+        history: History,
+        threads: int = 4,
+        rate: float = 200.0,
+        body: bytes = b"Test",
+        timeout_s: float = 3.0,
+        access: Access = OPEN,
+        always_new: bool = False,
+    ) -> None:
+        if not rate > 0 or threads < 1:
+            raise UsageError(
+                f"rate={rate}, threads={threads}: both must be positive", hint="for example rate=200, threads=4"
             )
+        self.nameservers = tuple(nameservers)
+        self.access = access
+        self.topic = topic
+        self.history = history
+        self.body = body
+        self.timeout_s = timeout_s
+        self.always_new = always_new
+        self.run = secrets.token_hex(4)
+        self._plan = SendPlan(topic=topic, tag="", threads=threads, rate=rate, timeout_s=timeout_s)
+        self._start_ns = 0
+        self._threads = ThreadGroup(self._work, range(threads), name="rmqkit-load")
+        self._lock = threading.Lock()
+        self._acked = 0
+        self._served_ns: dict[int, int] = {}
+        """For each thread, when its last acknowledged send began."""
+        self._which = ""
+
+    @property
+    def acknowledged(self) -> int:
+        """How many sends have been acknowledged so far."""
+        return self._acked
+
+    def __enter__(self) -> Self:
+        earlier = len(self.history.run_prefixes)
+        self._which = f"{earlier}-" if earlier else ""
+        self.history.add_run_prefix(f"{self.run}-")
+        self._start_ns = time.monotonic_ns()
+        self._threads.start()
+        return self
+
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        try:
+            self._threads.join(longest_end_s(self.nameservers, self.timeout_s))
+        except RmqkitError:
+            if kind is None and not self._threads.errors:
+                raise
+        if kind is None:
+            self._threads.check()
+
+    def wait_acknowledged(self, more: int, *, timeout_s: float) -> None:
+        """Wait until ``more`` further sends are acknowledged. Raises WaitTimeoutError with the number so far."""
+        goal = self._acked + more
+        self._threads.wait_until(
+            lambda: self._acked >= goal or Pending(f"{self._acked} of {goal} acknowledged"),
+            label=f"{more} more sends are acknowledged",
+            timeout_s=timeout_s,
+            hint="does the group have a leader? See `rmqkit status`",
+            every_s=0.02,
+        )
+
+    def wait_all_served(self, *, timeout_s: float) -> bool:
+        """Wait until each thread has begun a send and got it acknowledged; return False if one has not in time.
+
+        Call this before the traffic ends if outages are limited (``Thresholds(max_outage_s=…)``): if a client is still
+        without service at the end, the length of its outage is unknown.
+        """
+        since = time.monotonic_ns()
+
+        def probe() -> bool | Pending:
+            waiting = [number for number in range(self._plan.threads) if self._served_ns.get(number, 0) < since]
+            return not waiting or Pending(f"threads {waiting} are not")
+
+        try:
+            self._threads.wait_until(probe, label="every thread is served", timeout_s=timeout_s, every_s=0.02)
+        except WaitTimeoutError:
+            return False
+        return True
+
+    def run_for(self, seconds: float) -> None:
+        """Let the traffic run for ``seconds``, whatever the outcomes are. Raises the first error of a thread."""
+        end = Deadline.after(seconds)
+        self._threads.wait_until(
+            lambda: end.passed or Pending(f"{self._acked} sends acknowledged so far"),
+            label=f"{seconds:g} s of traffic",
+            timeout_s=seconds + 60,  # only matters if this process stops for a while
+        )
+
+    def _work(self, number: int, stop: threading.Event) -> None:
+        worker = Worker(
+            self.run, self._plan, number, start_ns=self._start_ns, body=self.body, record=self._record, catch_up=False
+        )
+        open_sender = newcomer if self.always_new else built_in_sender
+        worker.run(open_sender(self.nameservers, self._plan, access=self.access), stop)
+
+    def _record(self, row: SendRow) -> None:
+        sender = f"{NEWCOMER if self.always_new else BUILT_IN}/{self._which}{row.worker}"
+        self.history.add_send(send_record(row.outcome, self.topic, row.start_ns, row.end_ns, sender))
+        if isinstance(row.outcome, Receipt):
+            self._served_ns[row.worker] = row.start_ns
+            with self._lock:
+                self._acked += 1
+
+
+class Listeners(Consumers):
+    """A consumer group with one member that receives every message of ``topic``; use it with ``with``.
+
+    Entering waits until the member has all ``queues`` of the topic. Call :meth:`drain` once nothing is sent any more.
+    """
+
+    def __init__(
+        self,
+        nameservers: Sequence[str],
+        *,
+        topic: str,
+        queues: int,
+        history: History,
+        access: Access = OPEN,
+        open_consumer: OpenConsumer | None = None,
+    ) -> None:
+        self.group = f"{topic}_group"
+        self._queues = queues
+        self._history = history
+        plan = ReceivePlan(topic=topic, group=self.group)
+        record = partial(record_received, history, plan)
+        super().__init__(plan, nameservers, access=access, record=record, open_consumer=open_consumer)
+
+    def __enter__(self) -> Self:
+        super().__enter__()
+        try:
+            self.wait_assigned(self._queues, timeout_s=60)
+        except BaseException as error:
+            self.__exit__(type(error))
+            raise
+        return self
+
+    def drain(self, *, timeout_s: float) -> bool:
+        """Wait until the group has received every message now in the queues, record the result and return it.
+
+        Call it once every replica has caught up: a message enters its queue shortly after its acknowledgement.
+        """
+        since, why = time.monotonic(), ""
+
+        def drained() -> bool | Pending:
+            return self.drained_since(since) or Pending(self.trouble or f"{sum(self.lag.values())} behind")
+
+        try:
+            self._threads.wait_until(drained, label=f"{self.group} has received everything", timeout_s=timeout_s)
+        except WaitTimeoutError as error:
+            why = f"after {error.waited_s:.0f} s: {error.last_seen}"
+        self._history.consumer_done(self.group, drained=not why, topics=(self.plan.topic,), reason=why)
+        return not why

@@ -151,16 +151,13 @@ class SendPlan:
                 f"a driver is named twice: {', '.join(self.drivers)}",
                 hint="name each driver once; for more load, raise --threads",
             )
-        foreign = [name for name in self.drivers if name != BUILT_IN]
-        for option, used in (
-            ("--batch", self.batch > 1),
-            ("--window", self.window > 0),
-        ):
-            if foreign and used:
-                raise UsageError(
-                    f"{option} only works with the built-in driver, but --driver {foreign[0]} was requested",
-                    hint="drivers are compared by what all of them do: single sends",
-                )
+        other_drivers = [name for name in self.drivers if name != BUILT_IN]
+        if other_drivers and (self.batch > 1 or self.window):
+            option = "--window" if self.window else "--batch"
+            raise UsageError(
+                f"{option} only works with the built-in driver, but --driver {other_drivers[0]} was requested",
+                hint="drivers are compared by what all of them do: single sends",
+            )
 
     @property
     def body(self) -> bytes:

@@ -347,7 +347,8 @@ def read_back(
             for messages in chain(queues, again):
                 _check_time(deadline)
                 for message in messages:
-                    history.add_read(_record(name, message, id_of(message)))
+                    place = message.topic, message.queue_id, message.queue_offset
+                    history.add_read(ReadRecord(name, id_of(message), *place, message.body_is_intact))
                     shown[message.queue_id] = max(shown.get(message.queue_id, 0), message.queue_offset + 1)
                     _check_time(deadline)
             for gap in missing:
@@ -405,14 +406,3 @@ def _note_deleted(held: Mapping[int, RangeRecord], broker: BrokerClient, topic: 
         for queue, offsets in once_copied(lambda: broker.topic_stats(topic)).items():
             if queue in held and (first := offsets.min_offset) > held[queue].first:
                 history.add_range(replace(held[queue], first=first, end=max(held[queue].end, first)))
-
-
-def _record(replica: str, message: StoredMessage, message_id: str) -> ReadRecord:
-    return ReadRecord(
-        replica,
-        message_id,
-        message.topic,
-        message.queue_id,
-        message.queue_offset,
-        message.body_is_intact,
-    )

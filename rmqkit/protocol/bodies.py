@@ -109,24 +109,16 @@ class TopicRoute:
 @_parser("topic route")
 def parse_route(value: Any) -> TopicRoute:
     """Body of 105 GET_ROUTEINTO_BY_TOPIC."""
-    queues = (
-        QueueData(
-            broker_name=item["brokerName"],
-            read_queues=int(item["readQueueNums"]),
-            write_queues=int(item["writeQueueNums"]),
-            perm=int(item["perm"]),
-        )
-        for item in value.get("queueDatas") or ()
-    )
+    queues = (QueueData(item["brokerName"], *_queue_settings(item)) for item in value.get("queueDatas") or ())
+    brokers = map(_broker_data, value.get("brokerDatas") or ())
     return TopicRoute(
         queues=tuple(sorted(queues, key=lambda queue: queue.broker_name)),
-        brokers=tuple(
-            sorted(
-                (_broker_data(item) for item in value.get("brokerDatas") or ()),
-                key=lambda broker: broker.name,
-            )
-        ),
+        brokers=tuple(sorted(brokers, key=lambda broker: broker.name)),
     )
+
+
+def _queue_settings(item: Any) -> tuple[int, int, int]:
+    return int(item["readQueueNums"]), int(item["writeQueueNums"]), int(item["perm"])
 
 
 def _broker_data(item: Any) -> BrokerData:
@@ -158,15 +150,7 @@ class TopicConfig:
 def parse_topic_configs(value: Any) -> Mapping[str, TopicConfig]:
     """Body of 21 GET_ALL_TOPIC_CONFIG."""
     table = value.get("topicConfigTable") or {}
-    return {
-        name: TopicConfig(
-            name=name,
-            read_queues=int(item["readQueueNums"]),
-            write_queues=int(item["writeQueueNums"]),
-            perm=int(item["perm"]),
-        )
-        for name, item in sorted(table.items())
-    }
+    return {name: TopicConfig(name, *_queue_settings(item)) for name, item in sorted(table.items())}
 
 
 @dataclass(frozen=True, slots=True)
@@ -302,14 +286,8 @@ def parse_consume_stats(value: Any) -> Mapping[tuple[str, str, int], tuple[int, 
 
     The committed offset is 0 if there is none.
     """
-    table = ((dict(key), item) for key, item in (value.get("offsetTable") or {}).items())
-    return {
-        (str(queue["topic"]), str(queue["brokerName"]), int(queue["queueId"])): (
-            int(item["brokerOffset"]),
-            int(item["consumerOffset"]),
-        )
-        for queue, item in table
-    }
+    table = value.get("offsetTable") or {}
+    return {_queue(key): (int(item["brokerOffset"]), int(item["consumerOffset"])) for key, item in table.items()}
 
 
 @_parser("offsets to reset")
@@ -319,12 +297,14 @@ def parse_reset_offsets(value: Any) -> Mapping[tuple[str, str, int], int]:
     If a C++ tool requested the reset, the broker sends a list instead of a table (MessageQueueForC).
     """
     table = value.get("offsetTable") or {}
-    pairs = (
-        ((dict(key), offset) for key, offset in table.items())
-        if isinstance(table, dict)
-        else ((item, item["offset"]) for item in table)
-    )
-    return {(str(q["topic"]), str(q["brokerName"]), int(q["queueId"])): int(offset) for q, offset in pairs}
+    pairs = table.items() if isinstance(table, dict) else ((item, item["offset"]) for item in table)
+    return {_queue(key): int(offset) for key, offset in pairs}
+
+
+def _queue(key: Any) -> tuple[str, str, int]:
+    """Return topic, broker name and queue id of a MessageQueue: an object, or the tuple of its items."""
+    queue = dict(key)
+    return str(queue["topic"]), str(queue["brokerName"]), int(queue["queueId"])
 
 
 @_parser("runtime info")

@@ -94,14 +94,7 @@ class Command:
         body: bytes = b"",
     ) -> Command:
         """The answer to ``request``."""
-        return cls(
-            code=int(code),
-            opaque=request.opaque,
-            flag=FLAG_RESPONSE,
-            remark=remark,
-            ext=_as_text(ext) if ext else _NO_EXT,
-            body=body,
-        )
+        return cls(int(code), request.opaque, FLAG_RESPONSE, remark, _as_text(ext) if ext else _NO_EXT, body)
 
 
 def encode(command: Command, *, opaque: int | None = None) -> bytes:
@@ -245,9 +238,7 @@ def _decode_json(header: bytes, body: bytes) -> Command:
 
 
 def _scalar(value: object) -> str:
-    if value is None:
-        return ""
-    return json.dumps(value)
+    return "" if value is None else json.dumps(value)
 
 
 def _decode_binary(header: bytes, body: bytes) -> Command:
@@ -266,14 +257,7 @@ def _decode_binary(header: bytes, body: bytes) -> Command:
             ext[name] = value
     except (struct.error, ValueError) as error:
         raise WireError(f"a binary header does not parse ({error}): {header[:120]!r}") from error
-    return Command(
-        code=code,
-        opaque=opaque,
-        flag=flag,
-        remark=remark,
-        ext=ext or _NO_EXT,
-        body=body,
-    )
+    return Command(code, opaque, flag, remark, ext or _NO_EXT, body)
 
 
 def _take(data: bytes, at: int, length: int) -> tuple[str, int]:

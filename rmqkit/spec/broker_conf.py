@@ -17,9 +17,12 @@ CONF: Final = "RMQ_CONF_"
 
 def namesrv_addr_for_brokers(spec: ClusterSpec) -> str:
     """Return ``namesrvAddr`` for brokers. In a pod this is always loopback, whatever address the pod advertises."""
-    if spec.topology is Topology.POD:
-        return ";".join(f"{LOOPBACK}:{server.port}" for server in spec.nameservers)
-    return spec.namesrv_addr
+    return ";".join(f"{_internal_host(spec, server.host)}:{server.port}" for server in spec.nameservers)
+
+
+def _internal_host(spec: ClusterSpec, host: str) -> str:
+    """Return the address at which the cluster's own processes reach ``host``: in a pod, that is loopback."""
+    return LOOPBACK if spec.topology is Topology.POD else host
 
 
 def broker_config(spec: ClusterSpec, group: GroupSpec, peer: PeerSpec) -> dict[str, str]:
@@ -70,14 +73,14 @@ def controller_config(spec: ClusterSpec, group: GroupSpec, peer: PeerSpec) -> di
     return {
         "enableControllerMode": "true",
         "controllerAddr": ";".join(
-            f"{LOOPBACK if spec.topology is Topology.POD else server.host}:{server.controller_port}"
+            f"{_internal_host(spec, server.host)}:{server.controller_port}"
             for server in spec.nameservers
             if server.controller_port is not None
         ),
         # RocketMQ does not use this key without DLedger. It lets rmqkit recognize a peer by its configuration.
         "dLegerSelfId": peer.id,
         # Replicas copy the log from this address. Its default is the first network interface, as for brokerIP1.
-        "brokerIP2": LOOPBACK if spec.topology is Topology.POD else peer.raft_host or peer.host,
+        "brokerIP2": _internal_host(spec, peer.raft_host or peer.host),
         "allAckInSyncStateSet": "true",
         # Two copies, so that a new master has the others' help before it acknowledges anything. A group of two would
         # accept no message while one of them is down.
@@ -100,7 +103,7 @@ def fixed_master_config(spec: ClusterSpec, group: GroupSpec, peer: PeerSpec) -> 
         # Before 5.0, a SYNC_MASTER without slaves reports an error for each message.
         "brokerRole": "ASYNC_MASTER" if alone else "SLAVE" if number else "SYNC_MASTER",
         "brokerId": str(number),
-        "brokerIP2": LOOPBACK if spec.topology is Topology.POD else peer.raft_host or peer.host,
+        "brokerIP2": _internal_host(spec, peer.raft_host or peer.host),
         # Since 5.0, the default is 1: a SYNC_MASTER then waits for no slave.
         "inSyncReplicas": "1" if alone else "2",
         "haSendHeartbeatInterval": "500",
@@ -125,12 +128,11 @@ def _controller_inside(spec: ClusterSpec, server: NameServerSpec) -> dict[str, s
     if server.controller_port is None:
         return {}
     peers = {f"n{number}": each for number, each in enumerate(spec.nameservers) if each.controller_port is not None}
-    host = {each.name: LOOPBACK if spec.topology is Topology.POD else each.host for each in spec.nameservers}
     return {
         "enableControllerInNamesrv": "true",
         "controllerDLegerGroup": "controllers",
         "controllerDLegerPeers": ";".join(
-            f"{name}-{host[each.name]}:{each.controller_port}" for name, each in peers.items()
+            f"{name}-{_internal_host(spec, each.host)}:{each.controller_port}" for name, each in peers.items()
         ),
         "controllerDLegerSelfId": next(name for name, each in peers.items() if each == server),
         "mappedFileSize": "16777216",

@@ -517,9 +517,7 @@ class _Renderer:
         ]
 
     def _volume(self, service: str, prefix: str) -> str:
-        stored = volume_name(service)
-        if not self.named:
-            stored = f"{literal(self.spec.store)}/{service}"
+        stored = volume_name(service) if self.named else f"{literal(self.spec.store)}/{service}"
         return f"{self.value(f'{prefix}_STORE', stored, STORE, nested=True)}:{DATA_DIR}"
 
     def _volumes(self) -> dict[str, Node]:

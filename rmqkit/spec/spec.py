@@ -11,15 +11,7 @@ from typing import Any, Final
 
 from rmqkit.errors import NotFoundError, SpecError
 from rmqkit.spec import layout, rules
-from rmqkit.spec.layout import (
-    CONTROLLER,
-    DLEDGER,
-    HA_OFFSET,
-    LOOPBACK,
-    SINGLE,
-    USUAL_PEERS,
-    VIP_OFFSET,
-)
+from rmqkit.spec.layout import CONTROLLER, DLEDGER, HA_OFFSET, LOOPBACK, SINGLE, USUAL_PEERS, VIP_OFFSET
 from rmqkit.spec.rules import Config, checked_config
 from rmqkit.spec.security import AclSpec, TlsSpec, check_enforcing
 from rmqkit.spec.timing import STOCK, heartbeat_ms, timing_of

@@ -7,12 +7,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from typing import Protocol, TypeVar
 
-from rmqkit.errors import (
-    ConnectionLostError,
-    RequestTimeoutError,
-    TransportError,
-    UsageError,
-)
+from rmqkit.errors import ConnectionLostError, RequestTimeoutError, TransportError, UsageError
 from rmqkit.protocol.frames import Command, Request, SignedRequest
 from rmqkit.resources import Closing
 from rmqkit.transport.channel import Channel, Done, OnRequest, Ticket

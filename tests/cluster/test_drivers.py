@@ -17,7 +17,7 @@ from rmqkit.client.outcomes import OutcomeUnknown, Receipt, Refused, SendOutcome
 from rmqkit.client.pull import read_topic_from
 from rmqkit.cluster import Cluster
 from rmqkit.drivers import BUILT_IN, DRIVERS, NATIVE, Target, message_id_of, open_producer
-from rmqkit.drivers.native import NativeConsumer, NativeProducer
+from rmqkit.drivers.python_client import NativeConsumer, NativeProducer
 from rmqkit.errors import DriverError
 from rmqkit.faults.process import freeze
 from rmqkit.fixtures.helpers import RmqConsumer, RmqProducer

@@ -16,8 +16,7 @@ from audits import held_by_every_replica
 from rmqkit.checks import Thresholds, VerdictStatus, judge
 from rmqkit.client.message import OutgoingMessage
 from rmqkit.client.outcomes import OutcomeUnknown, Receipt, Refused, SendOutcome
-from rmqkit.client.pipeline import PipelinedProducer
-from rmqkit.client.producer import Producer, QueueTarget, batch_to
+from rmqkit.client.producer import PipelinedProducer, Producer, QueueTarget, batch_to
 from rmqkit.client.pull import read_topic_from
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.topics import create_topic, delete_topic, wait_topic_everywhere

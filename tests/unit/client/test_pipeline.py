@@ -1,4 +1,4 @@
-"""Promises of rmqkit.client.pipeline, against a real socket on loopback."""
+"""Promises of rmqkit.client.producer, against a real socket on loopback."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from loopback_broker import LoopbackBroker, stored
 
 from rmqkit.client.message import OutgoingMessage
 from rmqkit.client.outcomes import Receipt, Refused, SendOutcome
-from rmqkit.client.pipeline import PipelinedProducer
+from rmqkit.client.producer import PipelinedProducer
 from rmqkit.protocol.frames import Command
 from rmqkit.transport.pool import ChannelPool
 

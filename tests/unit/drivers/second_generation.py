@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from rmqkit.drivers import Target
-from rmqkit.drivers.native import NativeConsumer, NativeProducer
+from rmqkit.drivers.python_client import NativeConsumer, NativeProducer
 
 TARGET = Target(nameservers=("127.0.0.1:1", "127.0.0.1:2"))
 

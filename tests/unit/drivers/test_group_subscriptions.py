@@ -14,7 +14,7 @@ from rmqkit.errors import OtherSubscriptionError
 from rmqkit.protocol.codes import RequestCode
 from rmqkit.protocol.frames import Command
 
-CLASSES = {"java": "rmqkit.drivers.java.JavaConsumer", "native": "rmqkit.drivers.native.NativeConsumer"}
+CLASSES = {"java": "rmqkit.drivers.java.JavaConsumer", "native": "rmqkit.drivers.python_client.NativeConsumer"}
 
 
 @pytest.fixture

@@ -6,13 +6,13 @@ import pytest
 
 from rmqkit.client.outcomes import Rule
 from rmqkit.drivers import Target
-from rmqkit.drivers.grpc import RULES, GrpcProducer
+from rmqkit.drivers.python_client import GRPC_RULES, GrpcProducer
 from rmqkit.errors import UsageError
 from rmqkit.history import Outcome
 
 
 def rule_for(error: str, text: str) -> Rule:
-    return next(rule for rule in RULES if rule.matches(error, text))
+    return next(rule for rule in GRPC_RULES if rule.matches(error, text))
 
 
 @pytest.mark.parametrize(

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from rmqkit.drivers.native import RULES
+from rmqkit.drivers.python_client import NATIVE_RULES
 from rmqkit.history import Outcome
 
 SEEN_LIVE = {
@@ -17,7 +17,7 @@ SEEN_LIVE = {
 
 
 def outcome_of(error: str, text: str) -> Outcome:
-    return next(rule for rule in RULES if rule.matches(error, text)).outcome
+    return next(rule for rule in NATIVE_RULES if rule.matches(error, text)).outcome
 
 
 @pytest.mark.parametrize(("text", "outcome"), SEEN_LIVE.items())

@@ -15,7 +15,7 @@ from second_generation import TARGET, Second
 
 from rmqkit.client.message import OutgoingMessage
 from rmqkit.client.outcomes import OutcomeUnknown, Receipt, Refused, SendOutcome
-from rmqkit.drivers.native import NativeProducer
+from rmqkit.drivers.python_client import NativeProducer
 from rmqkit.errors import DriverError, DriverMissingError, UsageError
 from rmqkit.waiting import Pending, wait_until
 
@@ -140,7 +140,7 @@ def test_the_process_ends_with_its_parent(second: Second, tmp_path: Path) -> Non
     program = f"""
 import os, sys, time
 sys.path.insert(0, {str(Path(__file__).parent)!r})
-from rmqkit.drivers.native import NativeProducer
+from rmqkit.drivers.python_client import NativeProducer
 from rmqkit.drivers import Target
 producer = NativeProducer(Target(nameservers=("127.0.0.1:1",)), path={second.path!r})
 print(producer.pid, flush=True)

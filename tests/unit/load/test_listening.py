@@ -10,7 +10,7 @@ from fake_group import QUEUES, FakeGroup
 
 from rmqkit.errors import ClusterError
 from rmqkit.history import History
-from rmqkit.load.steady import Listeners
+from rmqkit.load.clients import Listeners
 
 
 def listeners(group: FakeGroup, history: History) -> AbstractContextManager[Listeners]:

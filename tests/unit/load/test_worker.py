@@ -15,7 +15,7 @@ from test_statistics import BUSY_OR_STORED, receipt, refused, unknown
 
 from rmqkit.client.message import OutgoingMessage
 from rmqkit.client.outcomes import SendOutcome
-from rmqkit.client.pipeline import OnDone
+from rmqkit.client.producer import OnDone
 from rmqkit.load.clients import PROBE_EVERY_S, Worker
 from rmqkit.load.plan import FIRST_BACKOFF_S, SendPlan
 from rmqkit.load.recording import SendRow
@@ -69,7 +69,7 @@ def worker_of(plan: SendPlan, record: Callable[[SendRow], None], *, number: int 
 def worked(sender: FakeSender, plan: SendPlan) -> tuple[Worker, list[SendRow]]:
     rows: list[SendRow] = []
     worker = worker_of(plan, rows.append)
-    worker.run(sender.opener, threading.Event())
+    worker.run(sender.opener(), threading.Event())
     assert sender.open == 0
     return worker, rows
 
@@ -86,7 +86,7 @@ def test_after_a_stop_messages_in_flight_are_recorded() -> None:
     stop = threading.Event()
     rows: list[SendRow] = []
     worker = worker_of(SendPlan(threads=1, rate=1000, window=4), rows.append)
-    thread = threading.Thread(target=worker.run, args=(sender.opener, stop))
+    thread = threading.Thread(target=worker.run, args=(sender.opener(), stop))
     thread.start()
     while not rows:
         time.sleep(0.001)
@@ -144,5 +144,5 @@ def test_threads_share_the_rate() -> None:
     due: list[int] = []
     for number in range(4):
         worker = worker_of(plan, lambda row: due.append(row.due_ns), number=number, start_ns=began)
-        worker.run(FakeSender(lambda _number: receipt()).opener, threading.Event())
+        worker.run(FakeSender(lambda _number: receipt()).opener(), threading.Event())
     assert [round((each - began) / 1e6) for each in sorted(due)] == [0, 10, 20, 30, 40, 50, 60, 70]

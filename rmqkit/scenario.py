@@ -31,7 +31,7 @@ from rmqkit.errors import FaultError, NotReadyError
 from rmqkit.faults import Injection, Kill, Schedule, Step, inject, kill_leader
 from rmqkit.history import History
 from rmqkit.load import SteadyTraffic, read_back
-from rmqkit.load.clients import Listeners
+from rmqkit.load.clients import SteadyConsumer
 from rmqkit.load.plan import SendPlan
 from rmqkit.load.recording import CommittedOffsets
 from rmqkit.settings import DEFAULT_ACKED, DEFAULT_RATE, DEFAULT_THREADS
@@ -144,7 +144,7 @@ def chaos(
     members = cluster.members.of(group)
     name = members[0].group
     schedule.check(cluster)
-    schedule.check_meets(cluster, name)
+    schedule.check_affects(cluster, name)
     for peer in members:  # so that outages can be counted for each group
         if peer.address is not None:
             history.add_peer(peer.address, peer.group)
@@ -272,13 +272,13 @@ def _traffic(
 @contextmanager
 def _listeners(
     cluster: Cluster, topic: str, *, group: str, plan: DrillPlan, history: History
-) -> Iterator[Listeners | None]:
+) -> Iterator[SteadyConsumer | None]:
     """Receive with a consumer group during the block and record its committed offsets, then delete the group."""
     if not plan.consume:
         yield None
         return
     how: dict[str, Any] = {"topic": topic, "history": history, "access": cluster.access}
-    listeners = Listeners(cluster.nameservers, queues=plan.queues, **how)
+    listeners = SteadyConsumer(cluster.nameservers, queues=plan.queues, **how)
     try:
         with CommittedOffsets(cluster.nameservers, group=listeners.group, **how), listeners:
             yield listeners
@@ -293,7 +293,7 @@ def _read_all_back(
     *,
     topic: str,
     history: History,
-    listeners: Listeners | None = None,
+    listeners: SteadyConsumer | None = None,
     on_step: Callable[[str], None],
 ) -> dict[str, str]:
     """Wait until ``listeners`` have every message, then read every replica. Returns the unread replicas and why.

@@ -26,11 +26,11 @@ from rmqkit.spec.spec import NET_SERVICE
 from rmqkit.transport.pool import ChannelPool
 
 CONSOLE = "console.log"
-WANTED = ("broker*.log", "namesrv*.log", "store*.log", "remoting.log", "gc*")
+LOG_PATTERNS = ("broker*.log", "namesrv*.log", "store*.log", "remoting.log", "gc*")
 """The log files to copy. The others contain watermarks, statistics and traffic."""
-MOST_BYTES = 8 << 20
+MAX_BYTES = 8 << 20
 """How many bytes are kept from the end of each log file."""
-MOST_LINES = 20_000
+MAX_LINES = 20_000
 """How many lines are kept from the end of each console output."""
 
 
@@ -43,49 +43,49 @@ def copy_logs(cluster: Cluster, folder: Path) -> list[str]:
     Does nothing for an attached cluster without a backend. For the hosts of a deployment it copies only the console
     output. Raises OSError if ``folder`` is not writable.
     """
-    trouble: list[str] = []
+    problems: list[str] = []
     if cluster.backend is None:
-        return trouble
+        return problems
     secrets = secret_keys(cluster.spec)
     for service in cluster.services:
         if service == NET_SERVICE:
             continue
-        own = folder / service
-        own.mkdir(parents=True)
+        subfolder = folder / service
+        subfolder.mkdir(parents=True)
         container = cluster.container_of(service)
         try:
-            lines = cluster.backend.logs(container, tail=MOST_LINES)
-            (own / CONSOLE).write_text(redact(secrets, "\n".join(lines) + "\n"), encoding="utf-8")
+            lines = cluster.backend.logs(container, tail=MAX_LINES)
+            (subfolder / CONSOLE).write_text(redact(secrets, "\n".join(lines) + "\n"), encoding="utf-8")
         except RmqkitError as error:
-            trouble.append(f"the console of {service} could not be read: {error.what}")
+            problems.append(f"the console of {service} could not be read: {error.what}")
         try:
-            for name, content in wanted_ends(cluster.backend.log_files(container)):
+            for name, content in read_log_tails(cluster.backend.log_files(container)):
                 text = redact(secrets, content.decode("utf-8", "surrogateescape"))
-                (own / name).write_bytes(text.encode("utf-8", "surrogateescape"))
+                (subfolder / name).write_bytes(text.encode("utf-8", "surrogateescape"))
         except (RmqkitError, tarfile.TarError) as error:
-            what = error.what if isinstance(error, RmqkitError) else str(error)
-            trouble.append(f"the log files of {service} could not be read: {what}")
-    return trouble
+            reason = error.what if isinstance(error, RmqkitError) else str(error)
+            problems.append(f"the log files of {service} could not be read: {reason}")
+    return problems
 
 
-def wanted_ends(files: Iterable[tuple[str, IO[bytes]]]) -> Iterator[tuple[str, bytes]]:
+def read_log_tails(files: Iterable[tuple[str, IO[bytes]]]) -> Iterator[tuple[str, bytes]]:
     """Return the name and the last bytes of each log file that is wanted and not empty."""
     for name, source in files:
-        if not any(fnmatch.fnmatchcase(name, wanted) for wanted in WANTED):
+        if not any(fnmatch.fnmatchcase(name, pattern) for pattern in LOG_PATTERNS):
             continue
         content = b""
         while chunk := source.read(1 << 20):
-            content = (content + chunk)[-MOST_BYTES:]
-        if content := _whole_lines(content):
+            content = (content + chunk)[-MAX_BYTES:]
+        if content := _drop_partial_line(content):
             yield name, content
 
 
-def _whole_lines(content: bytes) -> bytes:
+def _drop_partial_line(content: bytes) -> bytes:
     """Remove the incomplete first line of a truncated file, because it may contain part of a secret."""
-    return content[content.find(b"\n") + 1 :] if len(content) == MOST_BYTES else content
+    return content[content.find(b"\n") + 1 :] if len(content) == MAX_BYTES else content
 
 
-MOST_SAMPLES = 900
+MAX_SAMPLES = 900
 """The samples of 15 minutes, which are a few megabytes."""
 
 
@@ -94,22 +94,22 @@ class StatusSamples(Sampler):
 
     Each sample is a line of JSON with ``at_ns`` (on the monotonic clock, like the history), ``at`` in UTC, and the
     output of ``rmqkit status --json``, without the positions of the replicas, or ``error`` if the status could not be
-    read. They are also added to the file ``path``, if it is given. If that fails, ``trouble`` says why.
+    read. They are also added to the file ``path``, if it is given. If that fails, ``problem`` says why.
     """
 
     def __init__(self, cluster: Cluster, path: Path | None = None, *, every_s: float = 1.0) -> None:
-        # The last sample takes long if peers are frozen. Only a file is worth waiting for.
-        super().__init__(cluster.access, every_s=every_s, patience_s=0.5 if path is None else 10.0)
+        # The last sample takes long if peers are frozen. Wait for it only if it is written to a file.
+        super().__init__(cluster.access, every_s=every_s, stop_timeout_s=0.5 if path is None else 10.0)
         self._cluster = cluster
         self._path = path
-        self._kept: deque[tuple[int, str]] = deque(maxlen=MOST_SAMPLES)
-        self.trouble = ""
+        self._samples: deque[tuple[int, str]] = deque(maxlen=MAX_SAMPLES)
+        self.problem = ""
 
     def since(self, at_ns: int) -> list[str]:
         """Return the samples since ``at_ns`` (monotonic clock) and the last one before, which shows the state then."""
-        kept = list(self._kept)
-        before = sum(taken < at_ns for taken, _ in kept)
-        return [line for _, line in kept[max(0, before - 1) :]]
+        samples = list(self._samples)
+        older = sum(sample_ns < at_ns for sample_ns, _ in samples)
+        return [line for _, line in samples[max(0, older - 1) :]]
 
     def sample(self, pool: ChannelPool) -> None:
         try:
@@ -117,13 +117,13 @@ class StatusSamples(Sampler):
             line = status_line(ask(pool, self._cluster.members, self._cluster.nameservers, full=False).as_dict())
         except Exception as error:  # noqa: BLE001 - a failed sample must not end a run
             line = status_line({"error": f"{type(error).__name__}: {error}"})
-        self._kept.append((time.monotonic_ns(), line))
+        self._samples.append((time.monotonic_ns(), line))
         if self._path is not None:
             try:
-                with self._path.open("a", encoding="utf-8") as out:
-                    out.write(line)
+                with self._path.open("a", encoding="utf-8") as file:
+                    file.write(line)
             except OSError as error:
-                self.trouble = f"{self._path.name} could not be written: {error}"
+                self.problem = f"{self._path.name} could not be written: {error}"
 
 
 def status_line(status: Mapping[str, object]) -> str:
@@ -137,10 +137,10 @@ SPEC, SCHEDULE, STATUS, LOGS = "spec.json", "schedule.json", "status.jsonl", "lo
 
 @dataclass(slots=True)
 class ArtifactCollector:
-    """A folder for collected files; ``trouble`` has a line for each file that could not be collected."""
+    """A folder for collected files; ``problems`` has a line for each file that could not be collected."""
 
     folder: Path
-    trouble: list[str] = field(default_factory=list)
+    problems: list[str] = field(default_factory=list)
 
 
 @contextmanager
@@ -154,20 +154,20 @@ def collecting_artifacts(
     """Collect files about a cluster while the block runs.
 
     Writes the specification and the schedule before the block, status samples during it, and logs after it if
-    ``logs_wanted()`` returns True, even if the block fails. Problems are added to ``collector.trouble``, never raised.
+    ``logs_wanted()`` returns True, even if the block fails. Problems are added to ``collector.problems``, never raised.
     """
-    described(cluster, collector, schedule=schedule)
+    save_spec(cluster, collector, schedule=schedule)
     samples = StatusSamples(cluster, collector.folder / STATUS)
     try:
         with samples:
             yield
     finally:
-        collector.trouble += filter(None, [samples.trouble])
+        collector.problems += filter(None, [samples.problem])
         if logs_wanted():
-            logs_of(cluster, collector)
+            save_logs(cluster, collector)
 
 
-def described(cluster: Cluster, collector: ArtifactCollector, *, schedule: Schedule | None = None) -> None:
+def save_spec(cluster: Cluster, collector: ArtifactCollector, *, schedule: Schedule | None = None) -> None:
     """Write the cluster's specification, if it is known, and the schedule."""
     try:
         if cluster.spec is not None:
@@ -176,15 +176,15 @@ def described(cluster: Cluster, collector: ArtifactCollector, *, schedule: Sched
         if schedule is not None:
             (collector.folder / SCHEDULE).write_text(schedule.to_json(), encoding="utf-8")
     except OSError as error:
-        collector.trouble.append(f"the specification could not be written: {error}")
+        collector.problems.append(f"the specification could not be written: {error}")
 
 
-def logs_of(cluster: Cluster, collector: ArtifactCollector) -> None:
+def save_logs(cluster: Cluster, collector: ArtifactCollector) -> None:
     """Copy the logs of every process into the collector's folder."""
     try:
-        collector.trouble += copy_logs(cluster, collector.folder / LOGS)
+        collector.problems += copy_logs(cluster, collector.folder / LOGS)
     except OSError as error:
-        collector.trouble.append(f"the logs could not be written: {error}")
+        collector.problems.append(f"the logs could not be written: {error}")
 
 
 @contextmanager

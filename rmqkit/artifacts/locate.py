@@ -10,7 +10,7 @@ from enum import StrEnum
 from pathlib import Path
 from typing import Any, Final, Self
 
-from rmqkit.artifacts.store import Found, logs_in, read_store
+from rmqkit.artifacts.store import Match, find_logs, read_store
 from rmqkit.client.broker import BrokerClient
 from rmqkit.client.pull import read_queue
 from rmqkit.cluster.cluster import Cluster
@@ -131,7 +131,7 @@ class MessageLocation:
     kind: Kind
     peers: tuple[str, ...]
     why: str
-    told: SendInfo | None
+    send: SendInfo | None
     views: tuple[ReplicaView, ...]
 
     @property
@@ -152,62 +152,62 @@ _Ruling = tuple[Kind, tuple[str, ...], str]
 
 
 def classify(
-    message_id: str, views: Sequence[ReplicaView], *, told: SendInfo | None = None, handed_out: bool | None = None
+    message_id: str, views: Sequence[ReplicaView], *, send: SendInfo | None = None, was_received: bool | None = None
 ) -> MessageLocation:
-    """Classify a message. ``handed_out`` says whether a consumer received it; None if no consumers were recorded."""
+    """Classify a message. ``was_received`` says whether a consumer received it; None if no consumers were recorded."""
     kind, peers, why = (
-        _missing(views)
-        or _not_committed(views)
-        or _undelivered(views)
+        _check_missing(views)
+        or _check_committed(views)
+        or _check_deliverable(views)
         or (Kind.PRESENT, (), "every replica that could be asked or read has it and would deliver it")
     )
-    if kind is Kind.DATA_LOSS and handed_out:
+    if kind is Kind.DATA_LOSS and was_received:
         why += "; a consumer received it"
-    elif kind is Kind.PRESENT and handed_out is False:
+    elif kind is Kind.PRESENT and was_received is False:
         kind, why = Kind.CONSUMER_MISSED, "every replica can deliver it, but no consumer received it"
     elif kind is Kind.PRESENT and (unindexed := [view.peer for view in views if view.keyed is False]):
         why += f"; but it is not found by its key on {', '.join(unindexed)}"
-    return MessageLocation(message_id, kind, peers, why, told, tuple(views))
+    return MessageLocation(message_id, kind, peers, why, send, tuple(views))
 
 
-def _missing(views: Sequence[ReplicaView]) -> _Ruling | None:
+def _check_missing(views: Sequence[ReplicaView]) -> _Ruling | None:
     """Check whether replicas lack the message."""
-    having = [view.peer for view in views if view.holds]
-    lacking = [view for view in views if view.holds is False]
+    holders = [view.peer for view in views if view.holds]
+    non_holders = [view for view in views if view.holds is False]
     unknown = [view.peer for view in views if view.holds is None]
-    peers = tuple(view.peer for view in lacking)
+    peers = tuple(view.peer for view in non_holders)
     majority = DLEDGER.acknowledged_copies(len(views))
-    if lacking and all(view.trimmed for view in lacking):
+    if non_holders and all(view.trimmed for view in non_holders):
         return (
             Kind.TRIMMED,
             peers,
             "the queue starts after it: it was deleted by retention or because the disk was full",
         )
-    if len(having) + len(unknown) < majority:
-        where = f"only {', '.join(having)} still has it" if having else "no replica's log has it"
+    if len(holders) + len(unknown) < majority:
+        where = f"only {', '.join(holders)} still has it" if holders else "no replica's log has it"
         if unknown:
             where = f"{where}; {', '.join(unknown)} could not be read, and cannot make a majority"
         return (Kind.DATA_LOSS, (), f"{where}: no majority of {len(views)} replicas keeps it")
-    if len(having) < majority:
+    if len(holders) < majority:
         text = f"{', '.join(unknown)} neither answered nor could be read, and may have it"
         return (Kind.UNDECIDED, tuple(unknown), text)
-    if lacking:
-        text = f"{', '.join(having)} {'has' if len(having) == 1 else 'have'} it, {', '.join(peers)} not"
-        leading = [view.peer for view in lacking if view.leads]
-        if leading:
-            text = f"{text}; {leading[0]} leads, so consumers do not get it"
+    if non_holders:
+        text = f"{', '.join(holders)} {'has' if len(holders) == 1 else 'have'} it, {', '.join(peers)} not"
+        leaders = [view.peer for view in non_holders if view.leads]
+        if leaders:
+            text = f"{text}; {leaders[0]} leads, so consumers do not get it"
         return (Kind.LOST_ON, peers, text)
     return None
 
 
-def _not_committed(views: Sequence[ReplicaView]) -> _Ruling | None:
+def _check_committed(views: Sequence[ReplicaView]) -> _Ruling | None:
     """Check whether the message is only in logs as uncommitted."""
     if any(view.served for view in views):
         return None
-    known = {place.committed for view in views for place in view.log}
-    if True in known:
+    states = {place.committed for view in views for place in view.log}
+    if True in states:
         return None
-    if None in known:
+    if None in states:
         text = "it is in the logs, but not known to be committed: the peers that have it are down"
         return (Kind.UNDECIDED, tuple(view.peer for view in views if view.log), text)
     text = (
@@ -217,14 +217,14 @@ def _not_committed(views: Sequence[ReplicaView]) -> _Ruling | None:
     return (Kind.DATA_LOSS, (), text)
 
 
-def _undelivered(views: Sequence[ReplicaView]) -> _Ruling | None:
+def _check_deliverable(views: Sequence[ReplicaView]) -> _Ruling | None:
     """Check whether consume queues lack the message. Consumers notice it if the leader's does."""
-    without = [view for view in views if view.holds and view.deliverable is False]
-    if not without:
+    undeliverable = [view for view in views if view.holds and view.deliverable is False]
+    if not undeliverable:
         return None
-    peers = tuple(view.peer for view in without)
+    peers = tuple(view.peer for view in undeliverable)
     text = f"it is in the log, but {', '.join(peers)} would not deliver it"
-    if any(view.leads for view in without):
+    if any(view.leads for view in undeliverable):
         return (Kind.NOT_DISPATCHED, peers, f"{text}, and a consumer asks the leader")
     return (Kind.NOT_DISPATCHED, peers, f"{text}: consumers only miss it if one of them becomes the leader")
 
@@ -279,24 +279,24 @@ class LocationReport:
 
     def lines(self, *, shown: int = SHOWN) -> list[str]:
         """Describe each kind with its number of messages, advice, and the first ``shown`` messages in detail."""
-        out: list[str] = []
+        text: list[str] = []
         for kind in Kind:
             of_kind = [place for place in self.places if place.kind is kind]
             if not of_kind:
                 continue
-            out.append(f"{kind}: {len(of_kind)} of {len(self.places)} messages that were looked for")
+            text.append(f"{kind}: {len(of_kind)} of {len(self.places)} messages that were looked for")
             for place in of_kind[:shown]:
-                out += [f"  {line}" for line in _of_place(place)]
+                text += [f"  {line}" for line in _describe_location(place)]
             if len(of_kind) > shown:
-                out.append(f"  … and {len(of_kind) - shown} more")
-            out.append(f"  What to do: {ADVICE[kind]}")
+                text.append(f"  … and {len(of_kind) - shown} more")
+            text.append(f"  What to do: {ADVICE[kind]}")
         if self.unanswered:
-            out.append(
+            text.append(
                 f"For {self.unanswered} no broker was asked, or none answered: only store files can show where they are"
             )
         if self.left_out:
-            out.append(f"{self.left_out} more were not looked for")
-        return out
+            text.append(f"{self.left_out} more were not looked for")
+        return text
 
     def as_dict(self) -> dict[str, Any]:
         """Return the results as plain values for JSON."""
@@ -310,7 +310,7 @@ class LocationReport:
                     "kind": str(place.kind),
                     "peers": list(place.peers),
                     "why": place.why,
-                    "told": asdict(place.told) if place.told is not None else None,
+                    "told": asdict(place.send) if place.send is not None else None,
                     "replicas": [asdict(view) for view in place.views],
                 }
                 for place in self.places
@@ -318,56 +318,56 @@ class LocationReport:
         }
 
     @classmethod
-    def from_dict(cls, plain: Mapping[str, Any]) -> Self:
+    def from_dict(cls, data: Mapping[str, Any]) -> Self:
         """Read the result of :meth:`as_dict` back. Raises KeyError, TypeError or ValueError if it is invalid."""
-        return cls(tuple(map(_place, plain["places"])), int(plain["left_out"]))
+        return cls(tuple(map(_parse_location, data["places"])), int(data["left_out"]))
 
 
-def _place(plain: Mapping[str, Any]) -> MessageLocation:
-    told = SendInfo(**plain["told"]) if plain["told"] is not None else None
-    views = (ReplicaView(**{**view, "log": tuple(LogPlace(**e) for e in view["log"])}) for view in plain["replicas"])
-    return MessageLocation(plain["id"], Kind(plain["kind"]), tuple(plain["peers"]), plain["why"], told, tuple(views))
+def _parse_location(data: Mapping[str, Any]) -> MessageLocation:
+    send = SendInfo(**data["told"]) if data["told"] is not None else None
+    views = (ReplicaView(**{**view, "log": tuple(LogPlace(**e) for e in view["log"])}) for view in data["replicas"])
+    return MessageLocation(data["id"], Kind(data["kind"]), tuple(data["peers"]), data["why"], send, tuple(views))
 
 
-def _of_place(place: MessageLocation) -> Iterator[str]:
+def _describe_location(place: MessageLocation) -> Iterator[str]:
     yield f"{place.message_id}: {place.title}: {place.why}"
-    yield f"  result of the send: {_told(place.told)}"
+    yield f"  result of the send: {_describe_send(place.send)}"
     for view in place.views:
-        yield f"  {view.peer}{' (leads)' if view.leads else ''}: {'; '.join(_of_view(view))}"
+        yield f"  {view.peer}{' (leads)' if view.leads else ''}: {'; '.join(_describe_view(view))}"
 
 
-def _told(told: SendInfo | None) -> str:
-    if told is None:
-        return "nothing that the history knows"
-    if told.offset >= 0:
-        return f"{told.outcome} by {told.address}, {told.topic} queue {told.queue} offset {told.offset}"
-    return ": ".join(filter(None, (told.outcome, told.reason)))
+def _describe_send(send: SendInfo | None) -> str:
+    if send is None:
+        return "not in the history"
+    if send.offset >= 0:
+        return f"{send.outcome} by {send.address}, {send.topic} queue {send.queue} offset {send.offset}"
+    return ": ".join(filter(None, (send.outcome, send.reason)))
 
 
-def _of_view(view: ReplicaView) -> Iterator[str]:
+def _describe_view(view: ReplicaView) -> Iterator[str]:
     if view.unread:
         yield f"its files were not read ({view.unread})"
     elif not view.log:
         yield f"not in its log ({view.extent})"
     for entry in view.log:
-        yield _of_entry(entry)
+        yield _describe_entry(entry)
     if view.unasked:
         yield f"no answer ({view.unasked})"
     elif view.served is not None:
-        yield "a pull gives it" if view.served else "no pull gives it"
+        yield "a pull returns it" if view.served else "a pull does not return it"
         if view.keyed is not None:
             yield "found by its key" if view.keyed else "not found by its key"
     if view.trimmed:
-        yield "its queue begins behind it"
+        yield "its queue starts after it"
 
 
-def _of_entry(entry: LogPlace) -> str:
+def _describe_entry(entry: LogPlace) -> str:
     committed = {True: "committed", False: "not committed", None: "not known to be committed"}[entry.committed]
     queued = f"{'in' if entry.dispatched else 'not in'} its consume queue {entry.queue} at offset {entry.offset}"
     if entry.topic:
         queued = f"in {entry.topic}, and not in its own topic"
-    which = "" if entry.term is None else f"entry {entry.index} of term {entry.term} "
-    return f"{which}at byte {entry.position}, {committed}, {queued}"
+    prefix = "" if entry.term is None else f"entry {entry.index} of term {entry.term} "
+    return f"{prefix}at byte {entry.position}, {committed}, {queued}"
 
 
 # ---- searching ---------------------------------------------------------------------------------------------------
@@ -377,37 +377,39 @@ def _of_entry(entry: LogPlace) -> str:
 class StoreFiles:
     """The places of the messages in a replica's store files.
 
-    ``extent`` describes the log. ``unread`` says why it could not be read, ``in_part`` why it is incomplete, so that
+    ``extent`` describes the log. ``unread`` says why it could not be read, ``incomplete`` why it is incomplete, so that
     messages that are not found may have been there.
     """
 
-    found: Mapping[str, tuple[Found, ...]] = field(default_factory=dict)
+    matches: Mapping[str, tuple[Match, ...]] = field(default_factory=dict)
     extent: str = ""
     unread: str = ""
-    in_part: str = ""
+    incomplete: str = ""
 
 
 def read_files(
-    cluster: Cluster, peer: Peer, ids: Collection[str], *, given: Path | None, id_of: IdOf, copy: bool = True
+    cluster: Cluster, peer: Peer, ids: Collection[str], *, store_folder: Path | None, id_of: IdOf, copy: bool = True
 ) -> StoreFiles:
-    """Search the store files of a peer, in the folder ``given`` or in a copy from its container.
+    """Search the store files of a peer, in the folder ``store_folder`` or in a copy from its container.
 
     With ``copy=False`` nothing is copied. A container without a store, for example after its disk was lost, counts as
     an empty one.
     """
     try:
         with ExitStack() as stack:
-            if given is None:
+            if store_folder is None:
                 if not copy:
                     return StoreFiles(unread="its store was not copied: `rmqkit locate` does that")
                 folder = stack.enter_context(tempfile.TemporaryDirectory(prefix=temp_prefix()))
-                given = copy_store(cluster, peer, Path(folder))
-                if not logs_in(given):
+                store_folder = copy_store(cluster, peer, Path(folder))
+                if not find_logs(store_folder):
                     return StoreFiles(extent="it has no store")
-            store = stack.enter_context(read_store(given))
-            extent = "; ".join((str(store), *(f"DAMAGED: {each}" for each in store.damage)))
-            in_part = "they are damaged" if store.cut_short else "the oldest were deleted" if store.begins_late else ""
-            return StoreFiles(store.find(ids, id_of=id_of), extent, in_part=in_part)
+            store = stack.enter_context(read_store(store_folder))
+            extent = "; ".join((str(store), *(f"DAMAGED: {damage}" for damage in store.damage)))
+            incomplete = (
+                "they are damaged" if store.is_truncated else "the oldest were deleted" if store.is_trimmed else ""
+            )
+            return StoreFiles(store.find(ids, id_of=id_of), extent, incomplete=incomplete)
     except RmqkitError as error:
         return StoreFiles(unread=": ".join((error.what, *error.details[-1:])))
 
@@ -416,33 +418,35 @@ ByTopic = dict[str, SendInfo]
 """The results for one id by topic: the same id in two topics means two messages."""
 
 
-def told_of(history: History, ids: Sequence[str]) -> dict[str, ByTopic]:
+def find_sends(history: History, ids: Sequence[str]) -> dict[str, ByTopic]:
     """Return the producer's result for each id: an acknowledgement if there was one, else the last outcome."""
-    told: dict[str, ByTopic] = {}
-    # The last one counts: an acknowledgement with a place, which some drivers do not report.
+    results: dict[str, ByTopic] = {}
+    # Later sends replace earlier ones, so those with an acknowledgement and an offset are sorted last.
     sends = history.sends(frozenset(ids))
     for send in sorted(sends, key=lambda send: (send.outcome is Outcome.ACKNOWLEDGED, send.offset >= 0)):
         # The receipts of delayed and transactional messages name a place in an internal topic.
         place = (send.queue, send.offset) if not send.delay_ms and not send.transaction else (-1, -1)
         info = SendInfo(send.outcome.name.lower(), send.topic, *place, send.address, send.reason)
-        told.setdefault(send.message_id, {})[send.topic] = info
-    return told
+        results.setdefault(send.message_id, {})[send.topic] = info
+    return results
 
 
-def messages_of(told: ByTopic, received: ByTopic, *, topic: str = "") -> list[tuple[SendInfo | None, SendInfo | None]]:
+def pair_by_topic(
+    sent: ByTopic, received: ByTopic, *, topic: str = ""
+) -> list[tuple[SendInfo | None, SendInfo | None]]:
     """Return the producer's and the consumer's result for each message with one id.
 
     There are several if the id was sent to several topics. ``topic`` selects one of them.
     """
-    if topic in told:
-        told = {topic: told[topic]}
-    elif len(told) < 2:  # any received message with this id must be this one, whatever its topic
-        best = max(received.values(), key=lambda each: each.offset, default=None)
-        return [(next(iter(told.values()), None), best)]
-    return [(each, received.get(name)) for name, each in told.items()]
+    if topic in sent:
+        sent = {topic: sent[topic]}
+    elif len(sent) < 2:  # any received message with this id must be this one, whatever its topic
+        best = max(received.values(), key=lambda info: info.offset, default=None)
+        return [(next(iter(sent.values()), None), best)]
+    return [(info, received.get(name)) for name, info in sent.items()]
 
 
-def received_of(history: History, ids: Sequence[str]) -> dict[str, ByTopic] | None:
+def find_deliveries(history: History, ids: Sequence[str]) -> dict[str, ByTopic] | None:
     """Return the messages that consumers received, with their places, or None for a history without consumers."""
     if not history.receive_count and not history.consumers:
         return None
@@ -456,10 +460,10 @@ def received_of(history: History, ids: Sequence[str]) -> dict[str, ByTopic] | No
 
 
 _ANSWER_S: Final = 10.0
-_PATIENCE: Final = 2
+_MAX_FAILURES: Final = 2
 """A broker is not asked any more after this many failures in a row, because each may take the whole timeout."""
 
-_ASIDE: Final = (
+_INTERNAL_TOPICS: Final = (
     "SCHEDULE_TOPIC_XXXX",
     "rmq_sys_wheel_timer",
     "RMQ_SYS_TRANS_HALF_TOPIC",
@@ -481,22 +485,22 @@ class ReplicaQuery:
         self._id_of = id_of
         self._leads = leads
         self._failures = 0
-        self._why_not = status.broker_error or ("" if status.peer.address else "it is not registered")
+        self._unasked = status.broker_error or ("" if status.peer.address else "it is not registered")
 
-    def ask_no_more(self, why: str) -> None:
+    def stop_asking(self, why: str) -> None:
         """Use only the replica's files from now on."""
-        self._why_not = self._why_not or why
+        self._unasked = self._unasked or why
 
     def view(self, message_id: str, where: SendInfo | None) -> ReplicaView:
         """Return what this replica has of one message. ``where`` is the topic, queue and offset to ask for."""
         log = tuple(self._log_places(message_id, where.topic if where is not None else ""))
         view = ReplicaView(
-            self._status.peer.id, log, self._files.unread, self._why_not, leads=self._leads, extent=self._files.extent
+            self._status.peer.id, log, self._files.unread, self._unasked, leads=self._leads, extent=self._files.extent
         )
-        if where is not None and where.topic and not self._why_not:
+        if where is not None and where.topic and not self._unasked:
             view = replace(view, **self._ask(message_id, where))
-        if self._files.in_part and not log and view.served is None:
-            view = replace(view, unread=f"{self._files.in_part}: {self._files.extent}")
+        if self._files.incomplete and not log and view.served is None:
+            view = replace(view, unread=f"{self._files.incomplete}: {self._files.extent}")
         return view
 
     def _ask(self, message_id: str, where: SendInfo) -> dict[str, Any]:
@@ -514,8 +518,8 @@ class ReplicaQuery:
         except RmqkitError as error:
             answers["unasked"] = error.what
             self._failures += 1
-            if self._failures >= _PATIENCE:
-                self._why_not = f"not asked any more after {self._failures} failures in a row: {error.what}"
+            if self._failures >= _MAX_FAILURES:
+                self._unasked = f"not asked any more after {self._failures} failures in a row: {error.what}"
         return answers
 
     def _serves(self, address: str, message_id: str, where: SendInfo) -> bool:
@@ -545,10 +549,10 @@ class ReplicaQuery:
 
         An entry with the same id in another normal topic belongs to a different message.
         """
-        for found in self._files.found.get(message_id, ()):
-            entry, message = found.entry, found.message
-            aside = topic not in ("", message.topic)
-            if aside and not message.topic.startswith(_ASIDE):
+        for match in self._files.matches.get(message_id, ()):
+            entry, message = match.entry, match.message
+            is_internal = topic not in ("", message.topic)
+            if is_internal and not message.topic.startswith(_INTERNAL_TOPICS):
                 continue
             yield LogPlace(
                 index=entry.index,
@@ -556,15 +560,15 @@ class ReplicaQuery:
                 position=entry.position,
                 queue=message.queue_id,
                 offset=message.queue_offset,
-                committed=self._committed(found),
-                dispatched=found.dispatched and not aside,
-                topic=message.topic if aside else "",
+                committed=self._committed(match),
+                dispatched=match.dispatched and not is_internal,
+                topic=message.topic if is_internal else "",
             )
 
-    def _committed(self, found: Found) -> bool | None:
+    def _committed(self, match: Match) -> bool | None:
         """Return whether an entry is committed, according to the broker or its checkpoint. None if that is unknown."""
         runtime = self._status.runtime
-        if found.committed or (runtime is not None and found.entry.position < runtime.committed_position):
+        if match.committed or (runtime is not None and match.entry.position < runtime.committed_position):
             return True
         return False if runtime is not None and runtime.committed_position > 0 else None
 
@@ -572,7 +576,7 @@ class ReplicaQuery:
 LIMIT: Final = 100
 """The default number of ids to ask brokers about. Each id takes several requests to every replica."""
 
-IN_FILES: Final = 10_000
+MAX_IDS_IN_FILES: Final = 10_000
 """The maximum number of ids to search for in store files. Each adds 2 kB to the result, and millions may be missing."""
 
 
@@ -590,8 +594,8 @@ def locate(
 ) -> LocationReport:
     """Search every replica of ``group`` for messages.
 
-    Searches the store files for up to :data:`IN_FILES` ids, then asks the brokers about the first ``limit`` of them. If
-    no files can be read, the other ids are skipped.
+    Searches the store files for up to :data:`MAX_IDS_IN_FILES` ids, then asks the brokers about the first ``limit`` of
+    them. If no files can be read, the other ids are skipped.
 
     ``history``: what producers and consumers got. An id that was sent to several topics means several messages, and has
     several results.
@@ -608,45 +612,47 @@ def locate(
     members = cluster.members.of(group)
     name = members[0].group
     distinct = tuple(dict.fromkeys(ids))
-    wanted = distinct[: max(limit, IN_FILES)]
+    searched = distinct[: max(limit, MAX_IDS_IN_FILES)]
     files = {
-        peer.id: read_files(cluster, peer, wanted, given=(stores or {}).get(peer.id), id_of=id_of, copy=copy)
+        peer.id: read_files(cluster, peer, searched, store_folder=(stores or {}).get(peer.id), id_of=id_of, copy=copy)
         for peer in members
     }
-    if all(each.unread for each in files.values()):
-        wanted = wanted[:limit]
-    told = told_of(history, wanted) if history is not None else {}
-    received = received_of(history, wanted) if history is not None else None
+    if all(store.unread for store in files.values()):
+        searched = searched[:limit]
+    sends = find_sends(history, searched) if history is not None else {}
+    received = find_deliveries(history, searched) if history is not None else None
     status = cluster.status(timeout_s=_ANSWER_S, figures=True).group(name)
     replicas = [
         ReplicaQuery(cluster.pool, view, files[view.peer.id], id_of=id_of, leads=view.peer == status.raft_leader)
         for view in status.peers
     ]
     places = []
-    for number, message_id in enumerate(wanted):
+    for number, message_id in enumerate(searched):
         if number == limit:
             for replica in replicas:
-                replica.ask_no_more(f"not asked: that is done for the first {limit} messages")
-        for known, handed in messages_of(told.get(message_id, {}), (received or {}).get(message_id, {}), topic=topic):
-            where = _where(message_id, known, handed, files.values(), topic)
+                replica.stop_asking(f"not asked: that is done for the first {limit} messages")
+        for send, delivery in pair_by_topic(
+            sends.get(message_id, {}), (received or {}).get(message_id, {}), topic=topic
+        ):
+            where = _place_to_ask(message_id, send, delivery, files.values(), topic)
             views = [replica.view(message_id, where) for replica in replicas]
-            handed_out = None if received is None else handed is not None
-            places.append(classify(message_id, views, told=known, handed_out=handed_out))
-    return LocationReport(tuple(places), len(distinct) - len(wanted))
+            was_received = None if received is None else delivery is not None
+            places.append(classify(message_id, views, send=send, was_received=was_received))
+    return LocationReport(tuple(places), len(distinct) - len(searched))
 
 
-def _where(
-    message_id: str, told: SendInfo | None, received: SendInfo | None, files: Iterable[StoreFiles], topic: str
+def _place_to_ask(
+    message_id: str, send: SendInfo | None, received: SendInfo | None, files: Iterable[StoreFiles], topic: str
 ) -> SendInfo | None:
     """Return the queue and offset to ask for: from the receipt, else from a log entry, else from a consumer."""
-    if told is not None and told.offset >= 0:
-        return told
-    meant = told.topic if told is not None else topic
-    for each in files:
-        for found in each.found.get(message_id, ()):
-            message = found.message
-            if meant in ("", message.topic):
+    if send is not None and send.offset >= 0:
+        return send
+    expected_topic = send.topic if send is not None else topic
+    for store in files:
+        for match in store.matches.get(message_id, ()):
+            message = match.message
+            if expected_topic in ("", message.topic):
                 return SendInfo("", message.topic, message.queue_id, message.queue_offset)
     if received is not None and received.offset >= 0:
         return received
-    return told if told is not None else SendInfo("", topic) if topic else None
+    return send if send is not None else SendInfo("", topic) if topic else None

@@ -22,16 +22,16 @@ from rmqkit.checks.verdict import ADVICE
 from rmqkit.errors import MachineError, UsageError
 from rmqkit.history import History, load_history, save_history
 
-_MARKS = {"<": "&lt;", ">": "&gt;", **{mark: f"\\{mark}" for mark in "\\|`*_[#"}}
+_ESCAPES = {"<": "&lt;", ">": "&gt;", **{mark: f"\\{mark}" for mark in "\\|`*_[#"}}
 _WINDOWS = 10
 
 
-def markdown(
+def render_markdown(
     verdict: Verdict, *, title: str, summary: Mapping[str, Any], command: Sequence[str] = (), at: str = ""
 ) -> str:
     """Return a verdict as Markdown: a table of numbers, and every finding with advice."""
-    lines = [f"## {verdict.status}: {markdown_text(title)}", "", "| | |", "|---|---|"]
-    lines += [f"| {name} | {value} |" for name, value in _facts(verdict, summary, command, at)]
+    lines = [f"## {verdict.status}: {escape_markdown(title)}", "", "| | |", "|---|---|"]
+    lines += [f"| {name} | {value} |" for name, value in _table_rows(verdict, summary, command, at)]
     for heading, findings in (
         ("Violations", verdict.violations),
         ("What the verdict lacks", verdict.doubts),
@@ -40,44 +40,46 @@ def markdown(
         if findings:
             lines += ["", f"### {heading}", ""]
         for finding in findings:
-            lines.append(f"- {markdown_text(finding.text)}")
+            lines.append(f"- {escape_markdown(finding.text)}")
             if finding.ids:
-                lines.append(f"  - for example {', '.join(map(markdown_text, finding.ids))}")
+                lines.append(f"  - for example {', '.join(map(escape_markdown, finding.ids))}")
             if finding.kind in ADVICE and heading != "Notes":
-                lines.append(f"  - {markdown_text(ADVICE[finding.kind])}")
+                lines.append(f"  - {escape_markdown(ADVICE[finding.kind])}")
     if notes := summary.get("notes"):
-        lines += ["", "### About the run", "", *(f"- {markdown_text(str(note))}" for note in notes)]
+        lines += ["", "### About the run", "", *(f"- {escape_markdown(str(note))}" for note in notes)]
     return "\n".join(lines) + "\n"
 
 
-def _facts(verdict: Verdict, summary: Mapping[str, Any], command: Sequence[str], at: str) -> Iterator[tuple[str, str]]:
+def _table_rows(
+    verdict: Verdict, summary: Mapping[str, Any], command: Sequence[str], at: str
+) -> Iterator[tuple[str, str]]:
     numbers = verdict.numbers
-    counted = ", ".join(f"{numbers[outcome]} {outcome}" for outcome in ("acknowledged", "refused", "unknown"))
-    yield "sends", f"{numbers['sent']}: {counted}"
-    sides = ", ".join(f"{numbers[f'acknowledged_{when}_fault']} {when}" for when in ("before", "during", "after"))
-    yield "acknowledged around the faults", sides
+    outcomes = ", ".join(f"{numbers[outcome]} {outcome}" for outcome in ("acknowledged", "refused", "unknown"))
+    yield "sends", f"{numbers['sent']}: {outcomes}"
+    phases = ", ".join(f"{numbers[f'acknowledged_{when}_fault']} {when}" for when in ("before", "during", "after"))
+    yield "acknowledged around the faults", phases
     yield "read back", f"{numbers['read']} messages from {numbers['replicas']} replicas"
     if "received" in numbers:
         yield "received", f"{numbers['received']} by {numbers['consumers']} groups"
     for number, window in enumerate(verdict.windows[:_WINDOWS]):
-        yield ("windows" if number == 0 else ""), markdown_text(str(window))
+        yield ("windows" if number == 0 else ""), escape_markdown(str(window))
     if len(verdict.windows) > _WINDOWS:
         yield "", f"and {len(verdict.windows) - _WINDOWS} windows more"
     cluster = summary.get("cluster")
     if isinstance(cluster, Mapping) and cluster.get("build"):
-        yield "cluster", markdown_text(str(cluster["build"]))
+        yield "cluster", escape_markdown(str(cluster["build"]))
     if summary.get("seed") is not None:
-        yield "seed", markdown_text(str(summary["seed"]))
+        yield "seed", escape_markdown(str(summary["seed"]))
     if command:
-        yield "command", markdown_text(shlex.join(command))
+        yield "command", escape_markdown(shlex.join(command))
     if at:
-        yield "recorded (UTC)", markdown_text(at)
+        yield "recorded (UTC)", escape_markdown(at)
 
 
-def markdown_text(text: str) -> str:
+def escape_markdown(text: str) -> str:
     """Escape text for Markdown, and join its lines."""
-    shown = " ".join(text.split())
-    return "".join(_MARKS.get(character, character) for character in shown)
+    line = " ".join(text.split())
+    return "".join(_ESCAPES.get(character, character) for character in line)
 
 
 LIBRARIES = ("jinja2", "matplotlib", "numpy")
@@ -108,19 +110,20 @@ def check_target(directory: Path) -> Path:
     # This removes "..", which fails after a folder that does not exist yet, but keeps symbolic links, unlike resolve().
     directory = Path(os.path.abspath(directory))  # noqa: PTH100
     try:
-        nearest = next(path for path in (directory, *directory.parents) if path.exists() or path.is_symlink())
-        inside = sorted(path.name for path in directory.iterdir()) if nearest == directory else []
+        ancestor = next(path for path in (directory, *directory.parents) if path.exists() or path.is_symlink())
+        names = sorted(path.name for path in directory.iterdir()) if ancestor == directory else []
     except OSError as error:
         raise UsageError(f"{directory} cannot be used: {error.strerror}", hint="choose another folder") from error
-    if inside:
-        shown = ", ".join(inside[:3]) + (", …" if len(inside) > 3 else "")
+    if names:
+        examples = ", ".join(names[:3]) + (", …" if len(names) > 3 else "")
         raise UsageError(
-            f"{directory} is not empty: it holds {shown}",
+            f"{directory} is not empty: it holds {examples}",
             hint="a report never overwrites files: choose a new folder",
         )
-    if not nearest.is_dir() or not os.access(nearest, os.W_OK | os.X_OK):
+    if not ancestor.is_dir() or not os.access(ancestor, os.W_OK | os.X_OK):
         raise UsageError(
-            f"{directory} cannot be created: {nearest} is not a folder that you can write to", hint="choose another one"
+            f"{directory} cannot be created: {ancestor} is not a folder that you can write to",
+            hint="choose another one",
         )
     return directory
 
@@ -160,7 +163,7 @@ def environment() -> dict[str, str]:
     }
 
 
-def gathered(
+def build_saved_run(
     history: History,
     summary: Mapping[str, Any],
     *,
@@ -170,13 +173,13 @@ def gathered(
     command: Sequence[str],
 ) -> SavedRun:
     """Return the data of a run that has just ended. Raises UsageError if the summary is invalid."""
-    plain = checked_summary(summary, where="the summary")
+    data = validate_summary(summary, where="the summary")
     return SavedRun(
         history=history,
-        summary=plain,
+        summary=data,
         thresholds=thresholds,
         recorded=str(verdict.status) if verdict is not None else None,
-        title=title or _title(plain["command"], history),
+        title=title or _title(data["command"], history),
         command=tuple(command),
         written_at=datetime.fromtimestamp(int(time.time()), tz=UTC).isoformat(),
         environment=environment(),
@@ -191,7 +194,7 @@ def reading_summary(part: str) -> Iterator[None]:
     except (KeyError, TypeError, ValueError, AttributeError, OverflowError) as error:
         reason = f"it has no {error}" if isinstance(error, KeyError) else str(error)
         raise UsageError(
-            f"{SUMMARY}: {part} is not what format 1 says: {reason}", hint="use a file that rmqkit wrote"
+            f"{SUMMARY}: {part} does not match format 1: {reason}", hint="use a file that rmqkit wrote"
         ) from error
 
 
@@ -209,22 +212,24 @@ def _title(command: str, history: History) -> str:
     return ", ".join([_TITLES.get(command, command), *kinds])
 
 
-def checked_summary(summary: Any, *, where: str) -> dict[str, Any]:
+def validate_summary(summary: Any, *, where: str) -> dict[str, Any]:
     """Return the summary as it is read back from JSON. Raises UsageError if it is invalid."""
     try:
-        plain = json.loads(json.dumps(summary, allow_nan=False))
+        data = json.loads(json.dumps(summary, allow_nan=False))
     except (TypeError, ValueError, RecursionError) as error:
         raise UsageError(f"{where} cannot be written as JSON: {error}", hint="plain values only") from error
-    if not isinstance(plain, dict):
+    if not isinstance(data, dict):
         raise UsageError(f"{where} is not a JSON object", hint="use a file that rmqkit wrote")
-    if plain.get("format") != 1:
-        raise UsageError(f"{where} is of format {plain.get('format')!r}; this version reads format 1", hint=_VERSION)
-    if not isinstance(plain.get("command"), str) or not plain["command"]:
+    if data.get("format") != 1:
+        raise UsageError(
+            f"{where} is of format {data.get('format')!r}; this version reads format 1", hint=_VERSION_HINT
+        )
+    if not isinstance(data.get("command"), str) or not data["command"]:
         raise UsageError(f"{where} names no command", hint="use a file that rmqkit wrote")
-    return plain
+    return data
 
 
-_VERSION = "read it with the version of rmqkit that wrote it"
+_VERSION_HINT = "read it with the version of rmqkit that wrote it"
 
 
 def save(saved: SavedRun, folder: Path, *, verdict: Verdict | None = None, beside: Path | None = None) -> None:
@@ -275,18 +280,20 @@ def save(saved: SavedRun, folder: Path, *, verdict: Verdict | None = None, besid
 def _save_files(saved: SavedRun, folder: Path, *, verdict: Verdict | None, beside: Path | None) -> None:
     if beside is not None:
         for source in beside.iterdir():
-            if source.name in (MANIFEST, SUMMARY, HISTORY, VERDICT, VERDICT_TEXT, *_DRAWN):
-                raise UsageError(f"{source} has the name of a part of the report", hint="name it otherwise")
+            if source.name in (MANIFEST, SUMMARY, HISTORY, VERDICT, VERDICT_TEXT, *_PAGE_FILES):
+                raise UsageError(f"{source} has the name of a part of the report", hint="rename it")
         shutil.copytree(beside, folder, dirs_exist_ok=True)
     save_history(saved.history, folder / HISTORY)
     _write_json(folder / SUMMARY, saved.summary)
     if verdict is not None:
         _write_json(folder / VERDICT, verdict.as_dict())
-        text = markdown(verdict, title=saved.title, summary=saved.summary, command=saved.command, at=saved.written_at)
+        text = render_markdown(
+            verdict, title=saved.title, summary=saved.summary, command=saved.command, at=saved.written_at
+        )
         (folder / VERDICT_TEXT).write_text(text, encoding="utf-8")
 
 
-_DRAWN = ("index.html", "plots")
+_PAGE_FILES = ("index.html", "plots")
 
 
 def load(directory: Path, *, history: History | None = None, incomplete_ok: bool = False) -> SavedRun:
@@ -295,17 +302,17 @@ def load(directory: Path, *, history: History | None = None, incomplete_ok: bool
     Raises UsageError if a file is missing or damaged. For ``incomplete_ok`` see :func:`~rmqkit.history.load_history`.
     """
     manifest = _read_json(directory / MANIFEST)
-    values = _manifest(manifest, directory / MANIFEST)
-    summary = checked_summary(_read_json(directory / SUMMARY), where=str(directory / SUMMARY))
+    values = _parse_manifest(manifest, directory / MANIFEST)
+    summary = validate_summary(_read_json(directory / SUMMARY), where=str(directory / SUMMARY))
     if history is None:
         history = load_history(directory / HISTORY, incomplete_ok=incomplete_ok)
     return SavedRun(history=history, summary=summary, **values)
 
 
 def _write_json(path: Path, value: Any) -> None:
-    with path.open("x", encoding="utf-8") as out:
-        json.dump(value, out, indent=2, ensure_ascii=False)
-        out.write("\n")
+    with path.open("x", encoding="utf-8") as file:
+        json.dump(value, file, indent=2, ensure_ascii=False)
+        file.write("\n")
 
 
 def _read_json(path: Path) -> Any:
@@ -320,27 +327,27 @@ def _read_json(path: Path) -> Any:
         ) from error
     except (ValueError, RecursionError) as error:
         raise UsageError(
-            f"{path} is damaged or was not written by rmqkit: it is not valid JSON ({error})", hint=_COPY
+            f"{path} is damaged or was not written by rmqkit: it is not valid JSON ({error})", hint=_COPY_HINT
         ) from error
 
 
-_COPY = "copy the whole folder again from where it was written"
+_COPY_HINT = "copy the whole folder again from where it was written"
 
 
-def _manifest(found: Any, path: Path) -> dict[str, Any]:
+def _parse_manifest(data: Any, path: Path) -> dict[str, Any]:
     """Return the validated values of the manifest. Raises UsageError if one is invalid."""
-    if not isinstance(found, dict) or found.get("format") != FORMAT:
-        form = found.get("format") if isinstance(found, dict) else None
-        raise UsageError(f"{path} is of format {form!r}; this version reads format {FORMAT}", hint=_VERSION)
+    if not isinstance(data, dict) or data.get("format") != FORMAT:
+        version = data.get("format") if isinstance(data, dict) else None
+        raise UsageError(f"{path} is of format {version!r}; this version reads format {FORMAT}", hint=_VERSION_HINT)
     try:
-        thresholds = found["thresholds"]
+        thresholds = data["thresholds"]
         return {
-            "title": found["title"],
-            "command": tuple(found["command"]),
-            "written_at": found["written_at"],
-            "environment": dict(found["environment"]),
+            "title": data["title"],
+            "command": tuple(data["command"]),
+            "written_at": data["written_at"],
+            "environment": dict(data["environment"]),
             "thresholds": None if thresholds is None else Thresholds(**thresholds),
-            "recorded": found["verdict"],
+            "recorded": data["verdict"],
         }
     except (KeyError, TypeError, ValueError) as error:
-        raise UsageError(f"{path} is damaged or was not written by rmqkit: {error!r}", hint=_COPY) from error
+        raise UsageError(f"{path} is damaged or was not written by rmqkit: {error!r}", hint=_COPY_HINT) from error

@@ -63,8 +63,8 @@ class Files(Closing):
 
     def __init__(self, folder: Path) -> None:
         paths = sorted(folder.iterdir()) if folder.is_dir() else []
-        self.strangers = [path for path in paths if not _NAME.fullmatch(path.name)]
-        self.contents = {int(path.name): _mapped(path) for path in paths if path not in self.strangers}
+        self.foreign_files = [path for path in paths if not _NAME.fullmatch(path.name)]
+        self.contents = {int(path.name): _map_file(path) for path in paths if path not in self.foreign_files}
         self._starts = list(self.contents)
 
     def close(self) -> None:
@@ -82,7 +82,7 @@ class Files(Closing):
         return self.contents[self._starts[number]][at : at + size]
 
 
-def _mapped(path: Path) -> bytes | mmap.mmap:
+def _map_file(path: Path) -> bytes | mmap.mmap:
     with path.open("rb") as file:
         return mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) if path.stat().st_size else b""
 
@@ -90,8 +90,8 @@ def _mapped(path: Path) -> bytes | mmap.mmap:
 def _first_written(content: bytes | mmap.mmap) -> int | None:
     """Return the place of the first byte that is not zero; None if there is none."""
     for at in range(0, len(content), _STEP):
-        if written := content[at : at + _STEP].lstrip(b"\0"):
-            return min(at + _STEP, len(content)) - len(written)
+        if rest := content[at : at + _STEP].lstrip(b"\0"):
+            return min(at + _STEP, len(content)) - len(rest)
     return None
 
 
@@ -147,8 +147,8 @@ class Log:
         if rest < ENTRY_HEADER.size:
             raise _LogEndError(f"an entry at {at} that is cut off: only {rest} bytes are there")
         is_next = index == self.end + 1 if self.positions else index >= 0
-        sound = magic == MAGIC and position == at and 0 < body == size - ENTRY_HEADER.size
-        if not (sound and is_next and term >= next(reversed(self.terms), FIRST_TERM)):
+        is_intact = magic == MAGIC and position == at and 0 < body == size - ENTRY_HEADER.size
+        if not (is_intact and is_next and term >= next(reversed(self.terms), FIRST_TERM)):
             raise _LogEndError(f"bytes at {at} that are no entry: the rest of a truncated log, or damage")
         if rest < size:
             raise _LogEndError(f"an entry at {at} that is cut off: only {rest} bytes are there")
@@ -158,7 +158,7 @@ class Log:
         return size
 
     def _read_message(self, header: bytes, at: int, rest: int) -> int:
-        """Do the same in a log that has only messages."""
+        """Add the message at a position of a log without DLedger entries, and return its size."""
         size: int
         size, magic, *_, position = _MESSAGE_HEADER.unpack_from(header.ljust(_MESSAGE_HEADER.size, b"\0"))
         if magic == MAGIC_FILLER and size == rest:  # the next message did not fit
@@ -182,7 +182,7 @@ class Entry:
 
 
 @dataclass(frozen=True, slots=True)
-class Found:
+class Match:
     """A message in a store.
 
     ``committed`` comes from the checkpoint, which lags by up to 3 s, so False means that it is unknown. ``dispatched``
@@ -195,7 +195,7 @@ class Found:
     dispatched: bool
 
 
-class StoreReading(Closing):
+class Store(Closing):
     """The content of a store when it was opened with :func:`read_store`. Close it, or use it in a ``with`` block.
 
     ``damage`` describes everything that an intact store cannot contain. ``cut_short`` says whether the log once had
@@ -209,8 +209,8 @@ class StoreReading(Closing):
         self._log = Log(self._data, plain=self._plain)
         self._queues = {(path.parent.name, path.name): path for path in folder.glob("consumequeue/*/*")}
         self._open_queues: dict[tuple[str, str], Files] = {}
-        self.damage = [f"{path} is not a file of a log" for path in self._data.strangers]
-        self.cut_short = False
+        self.damage = [f"{path} is not a file of a log" for path in self._data.foreign_files]
+        self.is_truncated = False
         self.committed_index = -1
         """The last entry that is known to be committed; -1 for none. A running peer may be up to 3 s ahead."""
         if not self._plain:
@@ -233,7 +233,7 @@ class StoreReading(Closing):
         return self._log.end
 
     @property
-    def begins_late(self) -> bool:
+    def is_trimmed(self) -> bool:
         """Whether the oldest entries were deleted."""
         return self._log.begin > 0 or (self._plain and bool(self._log.positions) and self._log.positions[0] > 0)
 
@@ -255,7 +255,7 @@ class StoreReading(Closing):
 
     def _lacks_entries(self, damage: str) -> None:
         self.damage.append(damage)
-        self.cut_short = True
+        self.is_truncated = True
 
     def _check_index(self, index: Files) -> None:
         """Compare the index with the data files.
@@ -266,18 +266,20 @@ class StoreReading(Closing):
         def unit(number: int) -> tuple[int, int, int, int]:
             """Return magic, position, index and term; zeros if the unit was not written."""
             data = index.read(number * INDEX_UNIT.size, INDEX_UNIT.size)
-            magic, position, _, found, term = INDEX_UNIT.unpack(data.ljust(INDEX_UNIT.size, b"\0"))
-            return magic, position, found, term
+            magic, position, _, fields, term = INDEX_UNIT.unpack(data.ljust(INDEX_UNIT.size, b"\0"))
+            return magic, position, fields, term
 
         if not self._log.positions:
             return
-        wrong = missing = 0
+        mismatches = missing = 0
         for number, position in enumerate(self._log.positions, self._log.begin):
-            found = unit(number)
-            wrong += found[:3] != (MAGIC, position, number)
-            missing = 0 if any(found) else missing + 1
-        if wrong > missing:
-            self.damage.append(f"{wrong} of {len(self._log.positions)} units of the index contradict the data files")
+            fields = unit(number)
+            mismatches += fields[:3] != (MAGIC, position, number)
+            missing = 0 if any(fields) else missing + 1
+        if mismatches > missing:
+            self.damage.append(
+                f"{mismatches} of {len(self._log.positions)} units of the index contradict the data files"
+            )
         last, last_term = self.end_index, next(reversed(self._log.terms))
         while unit(last + 1)[::2] == (MAGIC, last + 1) and unit(last + 1)[3] >= last_term:
             last += 1
@@ -310,19 +312,19 @@ class StoreReading(Closing):
     @_store_errors()
     def find(
         self, ids: Collection[str], *, id_of: Callable[[StoredMessage], str] = lambda message: message.unique_key
-    ) -> dict[str, tuple[Found, ...]]:
+    ) -> dict[str, tuple[Match, ...]]:
         """Search for messages, and return all places of each id that was found. Takes some seconds for a million.
 
         ``id_of`` returns the id of a message.
         """
-        wanted = frozenset(ids) - {""}
-        found: dict[str, tuple[Found, ...]] = {}
-        for number in range(len(self._log.positions) if wanted else 0):
+        searched = frozenset(ids) - {""}
+        matches: dict[str, tuple[Match, ...]] = {}
+        for number in range(len(self._log.positions) if searched else 0):
             entry, message = self._read(number)
-            if message is not None and (message_id := id_of(message)) in wanted:
-                place = Found(entry, message, entry.index <= self.committed_index, self._is_dispatched(message))
-                found[message_id] = (*found.get(message_id, ()), place)
-        return found
+            if message is not None and (message_id := id_of(message)) in searched:
+                place = Match(entry, message, entry.index <= self.committed_index, self._is_dispatched(message))
+                matches[message_id] = (*matches.get(message_id, ()), place)
+        return matches
 
     def _read(self, number: int) -> tuple[Entry, StoredMessage | None]:
         """Return an entry and its message, or None if that is damaged."""
@@ -356,26 +358,26 @@ class StoreReading(Closing):
 
 
 @_store_errors()
-def read_store(folder: Path) -> StoreReading:
+def read_store(folder: Path) -> Store:
     """Open the store in ``folder``: a broker's storePathRootDir, or the folder of the log in it.
 
     Raises StoreError if there is no store or if it cannot be read.
     """
     if folder.name.startswith("dledger-") or folder.name == PLAIN_LOG:
-        return StoreReading(folder.parent, log=folder)
-    logs = logs_in(folder)
+        return Store(folder.parent, log=folder)
+    logs = find_logs(folder)
     if len(logs) != 1:
         names = ", ".join(path.name for path in logs)
         raise StoreError(
             f"{folder} holds {f'several logs: {names}' if logs else 'no log'}",
             hint=f"use a broker's storePathRootDir, which contains one folder dledger-ID, or {PLAIN_LOG}",
         )
-    return StoreReading(folder, log=logs[0])
+    return Store(folder, log=logs[0])
 
 
 @_store_errors()
-def logs_in(folder: Path) -> list[Path]:
+def find_logs(folder: Path) -> list[Path]:
     """Return the folders of the logs in a store. There should be one. Raises StoreError."""
-    found = sorted(path for path in folder.glob("dledger-*") if path.is_dir())
-    plain = folder / PLAIN_LOG  # in DLedger mode, it may exist and be empty
-    return found or ([plain] if plain.is_dir() and any(plain.iterdir()) else [])
+    logs = sorted(path for path in folder.glob("dledger-*") if path.is_dir())
+    plain_log = folder / PLAIN_LOG  # in DLedger mode, it may exist and be empty
+    return logs or ([plain_log] if plain_log.is_dir() and any(plain_log.iterdir()) else [])

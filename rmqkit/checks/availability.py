@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from duckdb import DuckDBPyConnection
 
 _S = 1e9
-_EVERYBODY = "all brokers"
+_ALL_BROKERS = "all brokers"
 UNNAMED = "(unnamed)"
 """The client of sends that have no sender name."""
 
@@ -55,8 +55,8 @@ def intervals(events: Iterable[Event]) -> list[Interval]:
     A fault ends at the first send that a new leader acknowledges (``acked``). If there is none, for example because
     only followers were killed, it ends when its target is healed.
     """
-    found = [fault for some in _by_fault(events) if (fault := _interval(some)) is not None]
-    return sorted(found, key=lambda fault: fault.start_ns)
+    faults = [fault for group in _by_fault(events) if (fault := _interval(group)) is not None]
+    return sorted(faults, key=lambda fault: fault.start_ns)
 
 
 def _interval(events: Sequence[Event]) -> Interval | None:
@@ -75,23 +75,23 @@ def _by_fault(events: Iterable[Event]) -> list[list[Event]]:
     observation begins before the injection. If faults of one kind overlap, a change of leader belongs to the latest
     one.
     """
-    found: list[list[Event]] = []
-    lasting: dict[str, list[list[Event]]] = {}
+    faults: list[list[Event]] = []
+    open_faults: dict[str, list[list[Event]]] = {}
     for event in sorted(events, key=lambda event: event.at_ns):
-        of_kind = lasting.setdefault(event.kind, [])
+        of_kind = open_faults.setdefault(event.kind, [])
         if not of_kind or (event.step == "injected" and _injection(of_kind[-1])):
             of_kind.append([])
-            found.append(of_kind[-1])
-        mine = of_kind[-1]
+            faults.append(of_kind[-1])
+        own_events = of_kind[-1]
         if event.step in ("unfelt", "healed", "restored"):
             same_target = (
-                each for each in reversed(of_kind) if (first := _injection(each)) and first.target == event.target
+                fault for fault in reversed(of_kind) if (first := _injection(fault)) and first.target == event.target
             )
-            mine = next(same_target, mine)
-        mine.append(event)
+            own_events = next(same_target, own_events)
+        own_events.append(event)
         if event.step == "restored":
-            of_kind[:] = [each for each in of_kind if each is not mine]
-    return found
+            of_kind[:] = [fault for fault in of_kind if fault is not own_events]
+    return faults
 
 
 def _injection(events: Iterable[Event]) -> Event | None:
@@ -127,7 +127,7 @@ class Window:
     idle_until_ns: int = 0
 
     @property
-    def away(self) -> tuple[tuple[int, int], ...]:
+    def spans(self) -> tuple[tuple[int, int], ...]:
         """When the window began and ended, without the pause."""
         if self.idle_from_ns == self.idle_until_ns:
             return ((self.start_ns, self.end_ns),)
@@ -135,20 +135,20 @@ class Window:
 
     def overlaps(self, start_ns: int, end_ns: float) -> bool:
         """Return whether the window overlaps a time, apart from its pause."""
-        return any(since < end_ns and start_ns < until for since, until in self.away)
+        return any(since < end_ns and start_ns < until for since, until in self.spans)
 
     @property
-    def lasts(self) -> bool:
+    def is_ongoing(self) -> bool:
         """Whether it had not ended when the traffic did."""
         return self.open in ("end", "both")
 
     def __str__(self) -> str:
-        never = {"": "", "start": ", before the first acknowledgement", "end": ", until the traffic ended"}
-        how = never.get(self.open, ", nor ever before or after")
-        others = f"; {self.others} more of its driver for no longer" if self.others else ""
+        endings = {"": "", "start": ", before the first acknowledgement", "end": ", until the traffic ended"}
+        ending = endings.get(self.open, ", and none before or after")
+        others = f"; {self.others} more of its driver, none for longer" if self.others else ""
         return (
             f"{self.kind} {self.name}: nothing acknowledged for {self.lasted_s:.2f} s from {self.at_s:.2f} s on"
-            f" ({self.refused} refused, {self.unknown} unknown){how}{others}"
+            f" ({self.refused} refused, {self.unknown} unknown){ending}{others}"
         )
 
     def as_dict(self) -> dict[str, Any]:
@@ -166,15 +166,19 @@ def windows(history: History, *, min_s: float = 1.0) -> tuple[Window, ...]:
 
 
 def windows_in(db: DuckDBPyConnection, *, min_s: float = 1.0) -> tuple[Window, ...]:
-    """Return the same for an open database."""
-    found: list[Window] = []
-    for _, some in sorted(client_windows(db, min_s=min_s).items()):
+    """Return the windows of an open database, as :func:`windows` does."""
+    result: list[Window] = []
+    for _, driver_windows in sorted(client_windows(db, min_s=min_s).items()):
         # A client that was not served again is always reported, even if others had longer windows.
-        parts = [[each for each in some if each.lasts is lasts] for lasts in (False, True)]
-        found += sorted((each for part in parts for each in _longest_at_a_time(part)), key=lambda each: each.start_ns)
+        parts = [
+            [window for window in driver_windows if window.is_ongoing is is_ongoing] for is_ongoing in (False, True)
+        ]
+        result += sorted(
+            (window for part in parts for window in _drop_overlapping(part)), key=lambda window: window.start_ns
+        )
     db.execute("CREATE TEMP TABLE asked_groups (address VARCHAR, name VARCHAR)")
     insert(db, "asked_groups", _groups(db))
-    return (*found, *_windows(db, "group", "sends JOIN asked_groups USING (address)", min_s=min_s))
+    return (*result, *_windows(db, "group", "sends JOIN asked_groups USING (address)", min_s=min_s))
 
 
 def client_windows(db: DuckDBPyConnection, *, min_s: float = 1.0) -> dict[str, list[Window]]:
@@ -189,10 +193,14 @@ def client_windows(db: DuckDBPyConnection, *, min_s: float = 1.0) -> dict[str, l
 
 def _groups(db: DuckDBPyConnection) -> list[tuple[str, str]]:
     """Return the addresses that were sent to, each with the groups that its sends count for."""
-    known = db.execute("SELECT DISTINCT address, broker_group FROM sends LEFT JOIN brokers USING (address)").fetchall()
+    addresses = db.execute(
+        "SELECT DISTINCT address, broker_group FROM sends LEFT JOIN brokers USING (address)"
+    ).fetchall()
     groups = {group for (group,) in db.execute("SELECT DISTINCT broker_group FROM brokers").fetchall()}
-    asked = groups if len(groups) == 1 else {group for _, group in known if group is not None}
-    return [(address, name) for address, group in known for name in ([group] if group else asked or [_EVERYBODY])]
+    targets = groups if len(groups) == 1 else {group for _, group in addresses if group is not None}
+    return [
+        (address, name) for address, group in addresses for name in ([group] if group else targets or [_ALL_BROKERS])
+    ]
 
 
 _WINDOWS = """
@@ -247,16 +255,18 @@ def _windows(db: DuckDBPyConnection, kind: str, sends: str, *, min_s: float) -> 
     return [Window(kind, *row) for row in rows]
 
 
-def _longest_at_a_time(some: Iterable[Window]) -> list[Window]:
+def _drop_overlapping(candidates: Iterable[Window]) -> list[Window]:
     """Drop windows that overlap a longer one, and count their clients in its ``others``."""
-    kept: list[tuple[Window, set[str]]] = []
-    for window in sorted(some, key=lambda each: (-each.lasted_s, each.start_ns)):
-        others = next((names for longer, names in kept if any(longer.overlaps(*span) for span in window.away)), None)
+    longest: list[tuple[Window, set[str]]] = []
+    for window in sorted(candidates, key=lambda item: (-item.lasted_s, item.start_ns)):
+        others = next(
+            (names for longer, names in longest if any(longer.overlaps(*span) for span in window.spans)), None
+        )
         if others is None:
-            kept.append((window, set()))
+            longest.append((window, set()))
         else:
             others.add(window.name)
-    return [replace(window, others=len(others - {window.name})) for window, others in kept]
+    return [replace(window, others=len(others - {window.name})) for window, others in longest]
 
 
 # -- Outages
@@ -344,7 +354,7 @@ GROUP BY number, l.name, kind, target, f.start_ns, gap ORDER BY number, l.name
 
 
 def outages_in(db: DuckDBPyConnection, *, each_sender: bool = False) -> tuple[Outage, ...]:
-    """Return the same for an open database with the table ``faults``."""
+    """Return the outages of an open database with the table ``faults``, as :func:`outages` does."""
     name = "sender" if each_sender else "split_part(sender, '/', 1)"
     return tuple(Outage(*row) for row in db.execute(_OUTAGES.format(name=name)).fetchall())
 
@@ -419,59 +429,59 @@ def timelines(history: History) -> tuple[Timeline, ...]:
         return ()
     with open_database(history) as db:
         insert_faults(db, history.faults)
-        drivers, clients = (_by_injection(outages_in(db, each_sender=each)) for each in (False, True))
-        longest_first = [sorted(some, key=lambda each: -each.lasted_s) for some in client_windows(db).values()]
+        drivers, clients = (_by_injection(outages_in(db, each_sender=item)) for item in (False, True))
+        longest_first = [sorted(group, key=lambda item: -item.lasted_s) for group in client_windows(db).values()]
         served_ns = {
-            injection: min((each.first_ack_ns for each in some if each.first_ack_ns is not None), default=None)
-            for injection, some in drivers.items()
+            injection: min((item.first_ack_ns for item in group if item.first_ack_ns is not None), default=None)
+            for injection, group in drivers.items()
         }
         consumed = _first_consumed(db, served_ns.values())
-    found = []
+    result = []
     for recorded in _by_fault(history.faults):
         fault = _interval(recorded)
         if fault is None:
-            found.append(Timeline(recorded[0].kind, recorded[0].target, None, _in_order(recorded)))
+            result.append(Timeline(recorded[0].kind, recorded[0].target, None, _sort_events(recorded)))
             continue
         injection = (fault.start_ns, fault.kind, fault.target)
         outages_of_fault = drivers.get(injection, [])
-        events = [_after(fault, event) for event in recorded]
-        events += [event for outage in outages_of_fault for event in _around(outage)]
+        events = [_clamp_to_injection(fault, event) for event in recorded]
+        events += [event for outage in outages_of_fault for event in _outage_events(outage)]
         events += _slowest(fault, longest_first, outages_of_fault)
-        events += [Event(fault.kind, FIRST_CONSUMED, *each) for each in consumed.get(served_ns.get(injection), [])]
-        of_clients = [event for outage in clients.get(injection, []) for event in _around(outage)]
-        served = _in_order(event for event in of_clients if event.step == FIRST_ACK)
-        found.append(Timeline(fault.kind, fault.target, fault.start_ns, _in_order(events), served))
-    return tuple(found)
+        events += [Event(fault.kind, FIRST_CONSUMED, *item) for item in consumed.get(served_ns.get(injection), [])]
+        of_clients = [event for outage in clients.get(injection, []) for event in _outage_events(outage)]
+        first_acks = _sort_events(event for event in of_clients if event.step == FIRST_ACK)
+        result.append(Timeline(fault.kind, fault.target, fault.start_ns, _sort_events(events), first_acks))
+    return tuple(result)
 
 
-def timeline_lines(found: Sequence[Timeline]) -> list[str]:
+def timeline_lines(faults: Sequence[Timeline]) -> list[str]:
     """Return the full timeline of a single fault, or one line for each of several."""
-    return found[0].lines() if len(found) == 1 else list(map(str, found))
+    return faults[0].lines() if len(faults) == 1 else list(map(str, faults))
 
 
-def _in_order(events: Iterable[Event]) -> tuple[Event, ...]:
+def _sort_events(events: Iterable[Event]) -> tuple[Event, ...]:
     steps = [*MEANING]
     return tuple(
-        sorted(events, key=lambda each: (each.at_ns, steps.index(each.step) if each.step in steps else len(steps)))
+        sorted(events, key=lambda event: (event.at_ns, steps.index(event.step) if event.step in steps else len(steps)))
     )
 
 
-def _after(fault: Interval, event: Event) -> Event:
+def _clamp_to_injection(fault: Interval, event: Event) -> Event:
     """Return an event that was observed after the injection with the injection as its earliest time."""
     if event.at_ns <= fault.start_ns:
         return event
     return replace(event, within_ns=min(event.within_ns, event.at_ns - fault.start_ns))
 
 
-def _by_injection(found: Iterable[Outage]) -> dict[tuple[int, str, str], list[Outage]]:
+def _by_injection(all_outages: Iterable[Outage]) -> dict[tuple[int, str, str], list[Outage]]:
     """Group outages by the injection, kind and target of their faults."""
     faults: dict[tuple[int, str, str], list[Outage]] = {}
-    for each in found:
-        faults.setdefault((each.injected_ns, each.fault, each.target), []).append(each)
+    for outage in all_outages:
+        faults.setdefault((outage.injected_ns, outage.fault, outage.target), []).append(outage)
     return faults
 
 
-def _around(outage: Outage) -> Iterator[Event]:
+def _outage_events(outage: Outage) -> Iterator[Event]:
     """Yield the last acknowledgement before an outage and the first one after it."""
     sender = outage.sender or UNNAMED
     if outage.last_ack_ns is not None:
@@ -486,9 +496,9 @@ def _slowest(fault: Interval, drivers: Iterable[Iterable[Window]], outages: Iter
 
     A driver counts as served again when one of its clients is, but another one may wait much longer.
     """
-    served_ns = {each.sender or UNNAMED: each.first_ack_ns or 0 for each in outages}
+    served_ns = {item.sender or UNNAMED: item.first_ack_ns or 0 for item in outages}
     for longest_first in drivers:
-        window = next((each for each in longest_first if each.overlaps(fault.start_ns, fault.end_ns or math.inf)), None)
+        window = next((item for item in longest_first if item.overlaps(fault.start_ns, fault.end_ns or math.inf)), None)
         if window is not None and window.end_ns - served_ns.get(driver_of(window.name), 0) >= _S:
             yield Event(fault.kind, SLOWEST, window.name, window.end_ns, took_ns=round(window.lasted_s * _S))
 
@@ -496,11 +506,11 @@ def _slowest(fault: Interval, drivers: Iterable[Iterable[Window]], outages: Iter
 def _first_consumed(db: DuckDBPyConnection, times: Iterable[int | None]) -> dict[int | None, list[tuple[str, int]]]:
     """Return, for each time and group, the first delivery of a message that was acknowledged then or later."""
     db.execute("CREATE TABLE since (since_ns BIGINT)")
-    insert(db, "since", [(each,) for each in {*times} - {None}])
-    found: dict[int | None, list[tuple[str, int]]] = {}
+    insert(db, "since", [(time_ns,) for time_ns in {*times} - {None}])
+    deliveries: dict[int | None, list[tuple[str, int]]] = {}
     for since_ns, group, at_ns in db.execute(_FIRST_CONSUMED).fetchall():
-        found.setdefault(since_ns, []).append((group, at_ns))
-    return found
+        deliveries.setdefault(since_ns, []).append((group, at_ns))
+    return deliveries
 
 
 _FIRST_CONSUMED = """

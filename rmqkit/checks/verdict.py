@@ -73,6 +73,8 @@ class Verdict:
         return printable("\n".join(lines))
 
     def as_dict(self) -> dict[str, Any]:
+        """Return plain values, as in ``verdict.json``."""
+
         def plain(findings: tuple[Finding, ...]) -> list[dict[str, Any]]:
             return [{**asdict(finding), "ids": list(finding.ids)} for finding in findings]
 
@@ -93,29 +95,31 @@ def judge(history: History, thresholds: Thresholds | None = None) -> Verdict:
     # Windows above the limit are always listed, even if they are shorter than min_window_s.
     min_s = min(thresholds.min_window_s, bound_s) if bound_s > 0 else thresholds.min_window_s
     with _database(history, thresholds) as db:
-        away = windows_in(db, min_s=min_s)
+        windows = windows_in(db, min_s=min_s)
         numbers = _numbers(history, db)
-        found = _findings(db, thresholds, numbers)
-    violations = [*found[VIOLATION], *_lasting_over(away, bound_s)]
-    doubts = [*found[DOUBT], *_not_over(away, bound_s)]
-    notes = found[NOTE]
+        findings = _findings(db, thresholds, numbers)
+    violations = [*findings[VIOLATION], *_outage_violations(windows, bound_s)]
+    doubts = [*findings[DOUBT], *_open_outage_doubts(windows, bound_s)]
+    notes = findings[NOTE]
     if history.incomplete:
         doubts.insert(0, Finding("incomplete", 1, f"the history is incomplete: {history.incomplete}"))
         # The missing part may explain them.
-        notes, violations = [*_not_counted(violations), *notes], []
+        notes, violations = [*_mark_not_counted(violations), *notes], []
     status = VerdictStatus.FAILED if violations else VerdictStatus.INCONCLUSIVE if doubts else VerdictStatus.PASSED
-    return Verdict(status, tuple(violations), tuple(doubts), tuple(notes), numbers, away)
+    return Verdict(status, tuple(violations), tuple(doubts), tuple(notes), numbers, windows)
 
 
 def lost_ids(history: History, thresholds: Thresholds | None = None) -> tuple[str, ...]:
-    """The ids of all messages that :func:`judge` counts in violations of the :data:`LOST` kinds, sorted.
+    """Return the ids of all messages that :func:`judge` counts in violations of the :data:`LOST` kinds, sorted.
 
     This takes as long as ``judge``.
     """
     thresholds = thresholds or Thresholds()
     with _database(history, thresholds) as db:
-        found = _findings(db, thresholds, _numbers(history, db), all_examples=True)
-    return tuple(sorted({lost for each in found[VIOLATION] if each.kind in LOST for lost in each.ids}))
+        findings = _findings(db, thresholds, _numbers(history, db), all_examples=True)
+    return tuple(
+        sorted({message_id for finding in findings[VIOLATION] if finding.kind in LOST for message_id in finding.ids})
+    )
 
 
 @contextmanager
@@ -139,14 +143,14 @@ def _execute(db: DuckDBPyConnection, sql: str, thresholds: Thresholds) -> DuckDB
 def _findings(
     db: DuckDBPyConnection, thresholds: Thresholds, numbers: Mapping[str, int], *, all_examples: bool = False
 ) -> dict[Severity, list[Finding]]:
-    found: dict[Severity, list[Finding]] = {severity: [] for severity in Severity}
+    findings: dict[Severity, list[Finding]] = {severity: [] for severity in Severity}
     for rule in RULES:
         severity = NOTE if rule.only_note(thresholds) else rule.severity
-        found[severity] += _findings_of(rule, db, thresholds, numbers, all_examples=all_examples)
-    if any(each.kind == "several-groups" for each in found[DOUBT]):
-        found[NOTE] += _not_counted([each for each in found[VIOLATION] if each.kind in _BY_PLACE])
-        found[VIOLATION] = [each for each in found[VIOLATION] if each.kind not in _BY_PLACE]
-    return found
+        findings[severity] += _findings_of(rule, db, thresholds, numbers, all_examples=all_examples)
+    if any(finding.kind == "several-groups" for finding in findings[DOUBT]):
+        findings[NOTE] += _mark_not_counted([finding for finding in findings[VIOLATION] if finding.kind in _BY_PLACE])
+        findings[VIOLATION] = [finding for finding in findings[VIOLATION] if finding.kind not in _BY_PLACE]
+    return findings
 
 
 def _findings_of(
@@ -168,41 +172,40 @@ def _findings_of(
     ]
 
 
-def _lasting_over(found: Iterable[Window], max_s: float) -> Iterator[Finding]:
+def _outage_violations(windows: Iterable[Window], max_s: float) -> Iterator[Finding]:
     """Yield a violation for each driver and group with windows longer than ``max_s``; 0 allows any.
 
     It names the client that waited longest.
     """
     if max_s <= 0:
         return
-    long: dict[tuple[str, str], list[Window]] = {}
-    for window in found:
+    by_party: dict[tuple[str, str], list[Window]] = {}
+    for window in windows:
         if window.lasted_s > max_s:
             party = driver_of(window.name) if window.kind == "client" else window.name
-            long.setdefault((window.kind, party), []).append(window)
-    for some in long.values():
-        longest = max(some, key=lambda window: window.lasted_s)
-        text = (
-            f"outage: nothing acknowledged {_who(longest)} for up to {longest.lasted_s:.2f} s; {max_s:g} s are allowed"
-        )
-        examples = tuple(f"{each.name}: {each.lasted_s:.2f} s from {each.at_s:.2f} s on" for each in some[:10])
-        yield Finding("outage", len(some), text, examples)
+            by_party.setdefault((window.kind, party), []).append(window)
+    for group in by_party.values():
+        longest = max(group, key=lambda window: window.lasted_s)
+        duration = f"for up to {longest.lasted_s:.2f} s"
+        text = f"outage: nothing acknowledged {_party(longest)} {duration}; {max_s:g} s are allowed"
+        examples = tuple(f"{item.name}: {item.lasted_s:.2f} s from {item.at_s:.2f} s on" for item in group[:10])
+        yield Finding("outage", len(group), text, examples)
 
 
-def _not_over(found: Iterable[Window], max_s: float) -> Iterator[Finding]:
+def _open_outage_doubts(windows: Iterable[Window], max_s: float) -> Iterator[Finding]:
     """Yield a doubt for each window that was still open when the traffic ended, but not above ``max_s``."""
-    for window in found:
-        if window.lasts and window.lasted_s <= max_s:
-            text = f"nothing had been acknowledged {_who(window)} for {window.lasted_s:.2f} s when the traffic ended"
+    for window in windows:
+        if window.is_ongoing and window.lasted_s <= max_s:
+            text = f"nothing had been acknowledged {_party(window)} for {window.lasted_s:.2f} s when the traffic ended"
             yield Finding("outage-not-over", 1, f"{text}: whether it is over within {max_s:g} s is not known")
 
 
-def _who(window: Window) -> str:
+def _party(window: Window) -> str:
     return f"{'to' if window.kind == 'client' else 'by'} {window.kind} {window.name}"
 
 
-def _not_counted(violations: Sequence[Finding]) -> list[Finding]:
-    return [replace(each, text=f"not counted: {each.text}") for each in violations]
+def _mark_not_counted(violations: Sequence[Finding]) -> list[Finding]:
+    return [replace(finding, text=f"not counted: {finding.text}") for finding in violations]
 
 
 def _numbers(history: History, db: DuckDBPyConnection) -> dict[str, int]:

@@ -46,7 +46,7 @@ from rmqkit.history import History
 from rmqkit.settings import DEFAULT_VERSION
 from rmqkit.spec.layout import USUAL_PEERS
 from rmqkit.spec.spec import NET_SERVICE, AclSpec, ClusterSpec, TlsSpec, pod_ports_needed
-from rmqkit.spec.timing import FAST, explained
+from rmqkit.spec.timing import FAST, describe_timing
 
 
 def build(
@@ -177,7 +177,7 @@ def up(
         [
             *(group.summary for group in status.groups),
             build,
-            f"timing: {explained(spec.timing, spec.mode)}",
+            f"timing: {describe_timing(spec.timing, spec.mode)}",
             f"ready in {ready_s:.1f} s{_times(cluster)}",
             f"NameServer: {cluster.namesrv_addr}",
             *([f"proxy for gRPC clients: {cluster.grpc_endpoint}"] if proxy else []),
@@ -278,7 +278,7 @@ def kill_leader(
         }
         show_json(answer)
     else:
-        show_text([*timeline.lines(), f"timing: {explained(timing, mode)}"])
+        show_text([*timeline.lines(), f"timing: {describe_timing(timing, mode)}"])
     return EXIT_OK
 
 

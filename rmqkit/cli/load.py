@@ -299,11 +299,11 @@ def _run(
             summary = load.run()
         found = timelines(load.history)
         plain = {**summary.as_dict(), "timelines": [each.as_dict() for each in found]}
-        plain["notes"] = [*plain["notes"], *collector.trouble]
+        plain["notes"] = [*plain["notes"], *collector.problems]
         if output.as_json:
             show_json(plain)
         else:
-            show_text([*summary_lines(summary, found), *collector.trouble])
+            show_text([*summary_lines(summary, found), *collector.problems])
         output.keep(plain, history, collector)
     if load.failure is not None:
         raise load.failure
@@ -339,7 +339,7 @@ def _watch(
     try:
         seen = cluster if cluster is not None else stack.enter_context(Cluster.attach(nameservers, access=access))
     except RmqkitError as error:
-        collector.trouble.append(
+        collector.problems.append(
             f"the cluster could not be attached to, so nothing of its status is kept: {error.what}"
         )
         return
@@ -388,8 +388,8 @@ def progress_line(progress: Progress, *, sends: bool, receives: bool) -> str:
         parts += [f"{count} {kind}" for kind, count in progress.errors.items() if count]
     if receives:
         parts.append(f"{window.received} received/s, {progress.received} in all, lag {sum(progress.lag.values())}")
-    if progress.trouble:
-        parts.append(progress.trouble)
+    if progress.problem:
+        parts.append(progress.problem)
     return printable("  ".join(parts))
 
 

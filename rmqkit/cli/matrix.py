@@ -40,7 +40,7 @@ from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.ownership import sigterm_as_exception
 from rmqkit.errors import MachineError, RmqkitError, UsageError
 from rmqkit.faults import Schedule, Step
-from rmqkit.faults.schedule import scenarios, step_of
+from rmqkit.faults.schedule import parse_scenarios, scenario_step
 from rmqkit.history import History
 from rmqkit.report import matrix as matrix_folder
 from rmqkit.report.matrix import (
@@ -110,7 +110,7 @@ def matrix(
         timing=settings(timing=timing).timing or STOCK,
         timeout_s=timeout,
     )
-    names, wanted = scenarios(scenario), _words("--versions", versions)
+    names, wanted = parse_scenarios(scenario), _words("--versions", versions)
     modes, keys = _words("--mode", settings(mode=mode).mode), tuple(config or ())
     _check(how, repeat)
     broker_keys(keys)
@@ -348,7 +348,7 @@ def do_run(
 
     Raises KeyboardInterrupt, which leaves nothing of the run.
     """
-    step = step_of(cell.scenario, gap_s=GAP_S, hold_s=how.hold_s)
+    step = scenario_step(cell.scenario, gap_s=GAP_S, hold_s=how.hold_s)
     began = time.monotonic()
     run = Run(cell=cell, number=number, status=ERROR, exit_code=0, load=round(os.getloadavg()[0], 1))
     try:

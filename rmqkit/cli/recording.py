@@ -248,7 +248,7 @@ class RunReport:
         summary.update(self._facts)
         if lost := summary.get("lost"):
             summary["notes"] += [f"Lost: {count} {kind}" for kind, count in lost["kinds"].items()]
-        summary["notes"] += map(_sentence, self._collector.trouble)
+        summary["notes"] += map(_sentence, self._collector.problems)
         return summary
 
 

@@ -45,14 +45,14 @@ from rmqkit.faults import Fault, Schedule
 from rmqkit.faults.disk_clock import MESSAGES_KEPT, DiskFull
 from rmqkit.faults.fault import PeerFault
 from rmqkit.faults.schedule import Step as ScheduleStep
-from rmqkit.faults.schedule import kinds_of, possible
+from rmqkit.faults.schedule import parse_kinds, split_supported
 from rmqkit.history import History
 from rmqkit.scenario import DrillPlan, RunResult
 from rmqkit.settings import DEFAULT_ACKED, DEFAULT_MODE, DEFAULT_VERSION, Settings
 from rmqkit.spec.layout import MASTER_SLAVE, SINGLE
 from rmqkit.spec.rules import check_mode
 from rmqkit.spec.spec import ClusterSpec
-from rmqkit.spec.timing import STOCK, explained
+from rmqkit.spec.timing import STOCK, describe_timing
 
 Step = Callable[[str], None]
 DEFAULT_SECONDS: Final = 60.0
@@ -185,7 +185,7 @@ def _source(*, seed: int | None, duration_s: float | None, faults: str | None, s
     if not 0 < seconds < 1e6:
         raise UsageError(f"--duration {seconds:g} is not between 0 and 1000000 seconds", hint="for example 60s or 10m")
     seed = secrets.randbelow(2**31) if seed is None else seed
-    return _Source(seed=seed, seconds=seconds, kinds=kinds_of(DEFAULT_FAULTS if faults is None else faults))
+    return _Source(seed=seed, seconds=seconds, kinds=parse_kinds(DEFAULT_FAULTS if faults is None else faults))
 
 
 def _read_schedule(path: Path) -> Schedule:
@@ -203,7 +203,7 @@ def _draw_schedule(source: _Source, cluster: Cluster, group: str, *, rate: float
     """
     if not source.kinds:
         return scenario.leader_kill(cluster, group)
-    can, left_out = possible(cluster, source.kinds)
+    can, left_out = split_supported(cluster, source.kinds)
     if DiskFull in can and (sent := rate * source.seconds) > MESSAGES_KEPT:
         can.remove(DiskFull)
         left_out.append(
@@ -532,7 +532,7 @@ def _print_result(options: RunOptions, cluster: Cluster, result: RunResult, step
     if options.as_json:
         show_json({"build": str(cluster.build_info()), "timing": timing, **result.as_dict()})
     else:
-        lines = [*result_lines(result.verdict, result.timelines), "", f"timing: {explained(timing, mode)}"]
+        lines = [*result_lines(result.verdict, result.timelines), "", f"timing: {describe_timing(timing, mode)}"]
         if options.verbose:
             lines.append(f"build: {cluster.build_info()}")
             lines += detail_lines(

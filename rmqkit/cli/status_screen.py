@@ -12,7 +12,7 @@ from rmqkit.cli.output import EXIT_FAILED, EXIT_OK, columns, show, show_text, te
 from rmqkit.client.broker import RuntimeInfo
 from rmqkit.cluster.status import ClusterStatus, PeerStatus, refill_hint
 from rmqkit.errors import printable
-from rmqkit.spec.timing import explained
+from rmqkit.spec.timing import describe_timing
 
 if TYPE_CHECKING:
     from rich.console import Console
@@ -98,7 +98,7 @@ def views(status: ClusterStatus) -> list[str]:
             lines.append(f"NameServer {nameserver.address}: nothing is registered")
     lines += status.stray_controllers.values()
     if status.timing:
-        lines.append(f"timing: {explained(status.timing, status.mode)}")
+        lines.append(f"timing: {describe_timing(status.timing, status.mode)}")
     addresses = [nameserver.address for nameserver in status.nameservers]
     for group in status.groups:
         if group.in_sync:

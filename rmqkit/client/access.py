@@ -14,11 +14,14 @@ from rmqkit.transport.connect import Access, Tls, Verify
 
 
 def access_of(settings: Settings) -> Access:
-    """How to access servers with these settings. Raises :class:`UsageError` for a file that cannot be used."""
+    """Return the credentials and TLS options of these settings.
+
+    Raises :class:`UsageError` for a file that cannot be used.
+    """
     if settings.client_config is not None:
         return read_client_config(settings.client_config)
     password = settings.tls_key_password
-    return _access(
+    return _build_access(
         {
             "access_key": settings.access_key,
             "secret_key": settings.secret_key,
@@ -34,9 +37,9 @@ def access_of(settings: Settings) -> Access:
     )
 
 
-def _access(given: Mapping[str, Any]) -> Access:
-    """Create it from settings by name. Any setting of TLS enables TLS, unless ``tls`` is False."""
-    tls = {name: value for name, value in given.items() if value is not None}
+def _build_access(values: Mapping[str, Any]) -> Access:
+    """Create an :class:`Access` from settings by name. Any setting of TLS enables TLS, unless ``tls`` is False."""
+    tls = {name: value for name, value in values.items() if value is not None}
     access_key, secret_key = tls.pop("access_key", ""), tls.pop("secret_key", "")
     token, enabled = tls.pop("security_token", ""), tls.pop("tls", bool(tls))
     credentials = Credentials(access_key, Secret(secret_key), Secret(token)) if access_key and secret_key else None
@@ -56,10 +59,10 @@ SETTINGS: Final[Mapping[str, str]] = {
     "tls.client.serverName": "server_name",
 }
 """The names are RocketMQ's own (AclUtils, TlsSystemConfig), except for ``tls.client.serverName``."""
-_OF_SERVERS: Final = ("tls.server.", "tls.test.mode.enable")
+_SERVER_SETTINGS: Final = ("tls.server.", "tls.test.mode.enable")
 """Server settings, which are ignored: RocketMQ has one tls.properties for servers and clients."""
 _FLAGS: Final = {"true": True, "false": False}
-_KNOWN: Final = {name.lower(): ours for name, ours in SETTINGS.items()}
+_SETTINGS_BY_LOWER_NAME: Final = {name.lower(): ours for name, ours in SETTINGS.items()}
 _LINE: Final = re.compile(r"([^=:]*)([=:]?)(.*)", re.DOTALL)
 _QUOTED: Final = re.compile(r"""(?P<mark>["'])(?P<text>.*?)(?P=mark)(\s+#.*)?""")
 
@@ -73,37 +76,37 @@ def read_client_config(path: Path) -> Access:
     try:
         text = path.read_text(encoding="utf-8")
     except (OSError, UnicodeDecodeError) as error:
-        why = error.strerror if isinstance(error, OSError) else "it is not UTF-8"
-        raise UsageError(f"{path} cannot be read: {why}", hint="see docs/security.md for its format") from None
-    found: dict[str, Any] = {}
+        reason = error.strerror if isinstance(error, OSError) else "it is not UTF-8"
+        raise UsageError(f"{path} cannot be read: {reason}", hint="see docs/security.md for its format") from None
+    values: dict[str, Any] = {}
     for number, line in enumerate(text.splitlines(), start=1):
-        where, bare = f"{path}:{number}", line.strip()
-        if not bare or bare.startswith(("#", "!", "---", *_OF_SERVERS)):
+        location, stripped = f"{path}:{number}", line.strip()
+        if not stripped or stripped.startswith(("#", "!", "---", *_SERVER_SETTINGS)):
             continue
-        name, separator, value = _LINE.findall(bare)[0]
-        setting = _KNOWN.get(name.strip().lower()) if separator else None
+        name, separator, value = _LINE.findall(stripped)[0]
+        setting = _SETTINGS_BY_LOWER_NAME.get(name.strip().lower()) if separator else None
         if setting is None:
             # Only a name is shown, never a value: it may be a secret.
-            shown = f"unknown setting {name.strip()}" if separator else "this line is not `name=value`"
-            raise UsageError(f"{where}: {shown}", hint=f"known settings are {', '.join(SETTINGS)}")
-        if setting in found:
-            raise UsageError(f"{where}: this setting occurs twice", hint="delete one of the two lines")
+            problem = f"unknown setting {name.strip()}" if separator else "this line is not `name=value`"
+            raise UsageError(f"{location}: {problem}", hint=f"known settings are {', '.join(SETTINGS)}")
+        if setting in values:
+            raise UsageError(f"{location}: this setting occurs twice", hint="delete one of the two lines")
         # The value without quotes and without a trailing comment, as RocketMQ reads it from YAML.
-        quoted = _QUOTED.fullmatch(value.strip())
-        plain = quoted["text"] if quoted is not None else value.strip().split(" #", 1)[0].rstrip()
-        found[setting] = _value(setting, plain, where, path.parent) if plain else None
-    account = {name: found.get(SETTINGS[name]) for name in ("accessKey", "secretKey", "securityToken")}
+        match = _QUOTED.fullmatch(value.strip())
+        unquoted = match["text"] if match is not None else value.strip().split(" #", 1)[0].rstrip()
+        values[setting] = _parse_value(setting, unquoted, location, path.parent) if unquoted else None
+    account = {name: values.get(SETTINGS[name]) for name in ("accessKey", "secretKey", "securityToken")}
     missing = [name for name in ("accessKey", "secretKey") if not account[name]]
     if any(account.values()) and missing:
         raise UsageError(f"{path}: {missing[0]} is missing", hint=f"add a line `{missing[0]}=…`")
-    return _access(found)
+    return _build_access(values)
 
 
-def _value(setting: str, text: str, where: str, folder: Path) -> Any:
+def _parse_value(setting: str, text: str, location: str, folder: Path) -> Any:
     if setting in ("tls", "verify"):
         flag = _FLAGS.get(text.lower())
         if flag is None:
-            raise UsageError(f"{where}: {text!r} is neither true nor false", hint="write true or false")
+            raise UsageError(f"{location}: {text!r} is neither true nor false", hint="write true or false")
         return flag if setting == "tls" else Verify.CA if flag else Verify.NONE
     if setting == "key_password":
         return Secret(text)
@@ -111,5 +114,7 @@ def _value(setting: str, text: str, where: str, folder: Path) -> Any:
         return text
     file = folder / Path(text).expanduser()
     if not file.is_file():
-        raise UsageError(f"{where}: there is no file {file}", hint="a relative path starts at the folder of this file")
+        raise UsageError(
+            f"{location}: there is no file {file}", hint="a relative path starts at the folder of this file"
+        )
     return file

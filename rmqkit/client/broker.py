@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, Final
 
-from rmqkit.client.request import ServerClient, number, refusal
+from rmqkit.client.request import ServerClient, header_int, refusal_error
 from rmqkit.errors import NotSupportedError, RemoteError, TransportError, UsageError, WireError
 from rmqkit.protocol.bodies import (
     ConsumerConnections,
@@ -88,7 +88,10 @@ class RuntimeInfo:
         return value if value >= 0 else None
 
     def number(self, name: str) -> float:
-        """The first number of an entry. Some have the averages of three periods, or blanks until they are known."""
+        """Return the first number of an entry.
+
+        Some have the averages of three periods, or blanks until they are known.
+        """
         text = self.table.get(name, "none")
         try:
             return float(text.split()[0]) if text.strip() else 0.0
@@ -110,11 +113,11 @@ class BrokerClient(ServerClient):
     # -- The process
 
     def runtime_info(self) -> RuntimeInfo:
-        """Version, positions and rates (request 28)."""
+        """Return the broker's version, positions and rates (request 28)."""
         return RuntimeInfo(parse_kv_table(self._ask(RequestCode.GET_BROKER_RUNTIME_INFO).body))
 
     def config(self) -> Mapping[str, str]:
-        """The broker's live configuration (request 26). brokerId and brokerRole are its current role."""
+        """Return the broker's live configuration (request 26). brokerId and brokerRole are its current role."""
         body = self._ask(RequestCode.GET_BROKER_CONFIG).body
         try:
             return parse_properties(body.decode())
@@ -122,7 +125,7 @@ class BrokerClient(ServerClient):
             raise WireError(f"{self.address} answered a configuration that is not UTF-8: {error}") from error
 
     def leads(self) -> bool:
-        """Whether the broker considers itself the master, according to its live configuration."""
+        """Return whether the broker considers itself the master, according to its live configuration."""
         config = self.config()
         return config.get("brokerRole") in MASTER_ROLES and config.get("brokerId") == "0"
 
@@ -164,16 +167,16 @@ class BrokerClient(ServerClient):
             **attributes,
         )
 
-        def shown() -> TopicConfig | Pending:
-            seen = self.topic_configs().get(name)
-            if seen is None:
+        def probe() -> TopicConfig | Pending:
+            config = self.topic_configs().get(name)
+            if config is None:
                 return Pending("the topic is not in the broker's table")
-            if (seen.read_queues, seen.write_queues, seen.perm) != (queues, queues, perm):
-                return Pending(f"{seen}")
-            return seen
+            if (config.read_queues, config.write_queues, config.perm) != (queues, queues, perm):
+                return Pending(f"{config}")
+            return config
 
         return wait_until(
-            shown,
+            probe,
             label=f"topic {name!r} with {queues} queues, perm {perm}, on {self.address}",
             timeout_s=max(deadline.left_s, 0.05),
             every_s=0.02,
@@ -184,23 +187,23 @@ class BrokerClient(ServerClient):
         self._ask(RequestCode.DELETE_TOPIC_IN_BROKER, topic=name)
 
     def topic_configs(self) -> Mapping[str, TopicConfig]:
-        """All topics of this broker by name."""
+        """Return all topics of this broker by name."""
         return parse_topic_configs(self._ask(RequestCode.GET_ALL_TOPIC_CONFIG).body)
 
     def topic_stats(self, topic: str) -> Mapping[int, QueueRange]:
-        """Offsets of each queue of ``topic`` on this broker."""
+        """Return the offsets of each queue of ``topic`` on this broker."""
         return parse_topic_stats(self._ask(RequestCode.GET_TOPIC_STATS_INFO, topic=topic).body)
 
     def max_offset(self, topic: str, queue_id: int) -> int:
-        """The offset that the next message of the queue will get. Only committed messages count."""
+        """Return the offset that the next message of the queue will get. Only committed messages count."""
         return self._offset(RequestCode.GET_MAX_OFFSET, topic, queue_id)
 
     def min_offset(self, topic: str, queue_id: int) -> int:
-        """The first offset that the queue still has."""
+        """Return the first offset that the queue still has."""
         return self._offset(RequestCode.GET_MIN_OFFSET, topic, queue_id)
 
     def message_sizes(self, topic: str, queue_id: int, start: int, *, count: int) -> tuple[int, ...]:
-        """The sizes that the consume queue has for ``count`` messages from offset ``start`` on.
+        """Return the sizes that the consume queue has for ``count`` messages from offset ``start`` on.
 
         0 means that the entry is empty, which only damage can cause.
         """
@@ -210,7 +213,7 @@ class BrokerClient(ServerClient):
     # -- Consumers
 
     def subscription_groups(self) -> tuple[str, ...]:
-        """The names of all consumer groups of this broker."""
+        """Return the names of all consumer groups of this broker."""
         return parse_subscription_groups(self._ask(RequestCode.GET_ALL_SUBSCRIPTIONGROUP_CONFIG).body)
 
     def delete_subscription_group(self, name: str) -> None:
@@ -218,11 +221,11 @@ class BrokerClient(ServerClient):
         self._ask(RequestCode.DELETE_SUBSCRIPTIONGROUP, groupName=name, cleanOffset="true")
 
     def consumer_offsets(self) -> Mapping[tuple[str, str], Mapping[int, int]]:
-        """All committed offsets of this broker: (topic, group) to queue id to offset."""
+        """Return all committed offsets of this broker: (topic, group) to queue id to offset."""
         return parse_consumer_offsets(self._ask(RequestCode.GET_ALL_CONSUMER_OFFSET).body)
 
     def query_consumer_offset(self, topic: str, queue_id: int, *, group: str) -> int | None:
-        """The committed offset, or None if there is none."""
+        """Return the committed offset, or None if there is none."""
         answer = self._ask(
             RequestCode.QUERY_CONSUMER_OFFSET,
             accept=(ResponseCode.QUERY_NOT_FOUND,),
@@ -233,7 +236,7 @@ class BrokerClient(ServerClient):
         if answer.code == ResponseCode.QUERY_NOT_FOUND:
             return None
         # If the queue was never trimmed, a broker answers 0 instead: look for it in the table of all offsets.
-        offset = number(answer, "offset", address=self.address)
+        offset = header_int(answer, "offset", address=self.address)
         return offset or self.consumer_offsets().get((topic, group), {}).get(queue_id)
 
     def update_consumer_offset(self, topic: str, queue_id: int, offset: int, *, group: str) -> None:
@@ -247,7 +250,7 @@ class BrokerClient(ServerClient):
         )
 
     def consumer_ids(self, group: str) -> tuple[str, ...]:
-        """Client ids of the online members of ``group``. Empty if there are none.
+        """Return the client ids of the online members of ``group``. Empty if there are none.
 
         A client id occurs once for each of its connections.
         """
@@ -258,17 +261,17 @@ class BrokerClient(ServerClient):
             return parse_consumer_ids(answer.body)
         if "no consumer for this group" in answer.remark:  # ConsumerManageProcessor, all versions
             return ()
-        raise refusal(self.address, RequestCode.GET_CONSUMER_LIST_BY_GROUP, answer)
+        raise refusal_error(self.address, RequestCode.GET_CONSUMER_LIST_BY_GROUP, answer)
 
     def consumer_connections(self, group: str) -> ConsumerConnections | None:
-        """Members and subscriptions of ``group`` on this broker, or None if no member is online."""
+        """Return the members and subscriptions of ``group`` on this broker, or None if no member is online."""
         answer = self._ask(
             RequestCode.GET_CONSUMER_CONNECTION_LIST, accept=(ResponseCode.CONSUMER_NOT_ONLINE,), consumerGroup=group
         )
         return None if answer.code == ResponseCode.CONSUMER_NOT_ONLINE else parse_consumer_connections(answer.body)
 
     def consume_stats(self, group: str, *, topic: str = "") -> Mapping[tuple[str, str, int], tuple[int, int]]:
-        """How far ``group`` has consumed each queue on this broker, for ``topic`` or for all topics with offsets.
+        """Return how far ``group`` has consumed each queue on this broker, of ``topic`` or of all its topics.
 
         The result maps (topic, broker name, queue id) to the queue's end and the committed offset, or 0. A broker
         leaves out topics that the online members do not subscribe to.
@@ -304,7 +307,9 @@ class BrokerClient(ServerClient):
     # -- Messages
 
     def view_message(self, physical_offset: int) -> StoredMessage:
-        """The message at a byte position of the log (request 33). Use only positions below the committed position.
+        """Return the message at a byte position of the log (request 33).
+
+        Use only positions below the committed position.
 
         Raises :class:`~rmqkit.errors.RemoteError` if there is no message.
         """
@@ -333,15 +338,19 @@ class BrokerClient(ServerClient):
             endTimestamp=0x7FFF_FFFF_FFFF_FFFF,
             _UNIQUE_KEY_QUERY="true" if unique else None,
         )
-        found = decode_messages(answer.body) if answer.code == ResponseCode.SUCCESS else ()
-        wanted = (m for m in found if m.topic == topic and (m.unique_key == key if unique else key in m.keys))
+        candidates = decode_messages(answer.body) if answer.code == ResponseCode.SUCCESS else ()
+        matches = (
+            item
+            for item in candidates
+            if item.topic == topic and (item.unique_key == key if unique else key in item.keys)
+        )
         # If UNIQ_KEY is also among the KEYS, the index contains the message twice (IndexService.buildIndex).
-        once = {message.physical_offset: message for message in wanted}
-        return tuple(sorted(once.values(), key=lambda message: (message.store_ms, message.physical_offset)))
+        by_position = {message.physical_offset: message for message in matches}
+        return tuple(sorted(by_position.values(), key=lambda message: (message.store_ms, message.physical_offset)))
 
     def _offset(self, code: RequestCode, topic: str, queue_id: int) -> int:
         answer = self._ask(code, topic=topic, queueId=queue_id)
-        return number(answer, "offset", address=self.address)
+        return header_int(answer, "offset", address=self.address)
 
 
 Version = tuple[int, ...]
@@ -392,21 +401,21 @@ class Capabilities:
     def __init__(self, pool: Requester, *, timeout_s: float = 3.0) -> None:
         self._pool = pool
         self._timeout_s = timeout_s
-        self._known: dict[str, BrokerFacts] = {}
+        self._facts: dict[str, BrokerFacts] = {}
 
     def of(self, address: str) -> BrokerFacts | None:
-        """The facts about the broker at ``address``, or None if it does not answer."""
-        known = self._known.get(address)
-        if known is None:
+        """Return the facts about the broker at ``address``, or None if it does not answer."""
+        facts = self._facts.get(address)
+        if facts is None:
             try:
-                known = self._known[address] = self._ask(address)
+                facts = self._facts[address] = self._ask(address)
             except (TransportError, RemoteError, WireError):
                 return None
-        return known
+        return facts
 
     def forget(self, address: str) -> None:
         """Request the facts again when they are next needed: another version may run at this address now."""
-        self._known.pop(address, None)
+        self._facts.pop(address, None)
 
     def _ask(self, address: str) -> BrokerFacts:
         broker = BrokerClient(self._pool, address, timeout_s=self._timeout_s)
@@ -424,5 +433,5 @@ class Capabilities:
 
 def parse_version(text: str) -> Version:
     """Parse the version of a broker, such as V4_9_8. Returns an empty tuple if it has another format."""
-    found = re.match(r"V?(\d+)[._](\d+)[._](\d+)", text)
-    return tuple(map(int, found.groups())) if found else ()
+    match = re.match(r"V?(\d+)[._](\d+)[._](\d+)", text)
+    return tuple(map(int, match.groups())) if match else ()

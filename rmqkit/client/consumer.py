@@ -35,8 +35,8 @@ from rmqkit.client.pull import (
     Begin,
     PullResult,
     PullStatus,
+    filter_by_tags,
     first_offset,
-    only_tagged,
     pull_command,
     pull_result,
 )
@@ -92,10 +92,10 @@ class Jump:
     start: int
     to: int
     address: str
-    why: str
+    reason: str
 
     def __str__(self) -> str:
-        return f"{self.queue}: from offset {self.start} to {self.to}, as {self.address} says ({self.why})"
+        return f"{self.queue}: from offset {self.start} to {self.to}, as {self.address} says ({self.reason})"
 
 
 @dataclass(slots=True, eq=False)
@@ -116,7 +116,7 @@ class _Pull:
     ticket: Ticket | None = None
 
 
-class HeldQueue:
+class QueueState:
     """A queue that this member consumes, with the messages that were pulled but not returned to the caller yet.
 
     ``committed`` <= ``acknowledged`` <= ``position`` (the next to return) <= ``pull_offset`` (the next to pull). Only
@@ -132,7 +132,7 @@ class HeldQueue:
         self.buffered_bytes = 0
         self.pull: _Pull | None = None
         self.retry_at = 0.0
-        self.trouble: Exception | None = None  # why the queue cannot be pulled
+        self.problem: Exception | None = None  # why the queue cannot be pulled
         self.failing_since = 0.0
         self.back_since: float | None = None  # since when the broker only has earlier offsets
 
@@ -141,16 +141,16 @@ class HeldQueue:
         """The offset up to which everything was consumed."""
         return self.returned[0].start if self.returned else self.position
 
-    def failed(self, error: Exception, *, retry_s: float) -> None:
+    def record_failure(self, error: Exception, *, retry_s: float) -> None:
         """Record that a pull failed. The next one is sent after ``retry_s``."""
         now = time.monotonic()
-        if self.trouble is None:
+        if self.problem is None:
             self.failing_since = now
-        self.trouble = error
+        self.problem = error
         self.pull = None
         self.retry_at = now + retry_s
 
-    def take_in(self, end: int, messages: Sequence[StoredMessage], size: int) -> None:
+    def add_batch(self, end: int, messages: Sequence[StoredMessage], size: int) -> None:
         """Store the messages of a pull from ``pull_offset`` to before ``end``, which have ``size`` bytes."""
         if messages:
             self.pulled.append(Batch(self.pull_offset, end, messages, size))
@@ -161,8 +161,8 @@ class HeldQueue:
             self.position = end
         self.pull_offset = end
 
-    def hand_out(self) -> Sequence[StoredMessage]:
-        """The next batch for the caller."""
+    def take_batch(self) -> Sequence[StoredMessage]:
+        """Remove the next batch from the buffer, and return its messages."""
         batch = self.pulled.popleft()
         self.buffered_bytes -= batch.size
         self.returned.append(batch)
@@ -200,15 +200,15 @@ class QueueLag:
         return f"{self.queue}: {self.behind} behind ({at}, end {self.end})"
 
 
-def ask_lag(
+def query_lag(
     brokers: Sequence[BrokerClient], group: str, topics: Sequence[str], own: Mapping[MessageQueue, int]
 ) -> tuple[QueueLag, ...]:
-    """The lag of every queue of ``topics`` on ``brokers``.
+    """Return the lag of every queue of ``topics`` on ``brokers``.
 
     ``own`` contains the acknowledged offsets of this member's queues. Raises :class:`ClusterError` if a
     topic or one of these queues is missing in the answers.
     """
-    out: list[QueueLag] = []
+    lags: list[QueueLag] = []
     for broker in brokers:
         for topic in topics:
             try:
@@ -219,16 +219,18 @@ def ask_lag(
                 raise
             for place, (end, committed) in progress.items():
                 queue = MessageQueue(*place)
-                out.append(QueueLag(queue, end, committed, own.get(queue)))
-    shown = {each.queue for each in out}
-    absent = [str(queue) for queue in own if queue not in shown]
-    absent += [t for t in topics if not t.startswith(RETRY_PREFIX) and t not in {queue.topic for queue in shown}]
-    if absent:  # an empty answer must not look like no lag
+                lags.append(QueueLag(queue, end, committed, own.get(queue)))
+    reported = {lag.queue for lag in lags}
+    missing = [str(queue) for queue in own if queue not in reported]
+    missing += [
+        name for name in topics if not name.startswith(RETRY_PREFIX) and name not in {queue.topic for queue in reported}
+    ]
+    if missing:  # an empty answer must not look like no lag
         raise ClusterError(
-            f"no master reported how far {group} is in {', '.join(absent)}",
+            f"no master reported how far {group} is in {', '.join(missing)}",
             hint="a new leader omits topics without an online subscriber until it has received a heartbeat",
         )
-    return tuple(sorted(out, key=lambda one: one.queue.order))
+    return tuple(sorted(lags, key=lambda lag: lag.queue.order))
 
 
 class GroupConsumer:
@@ -273,7 +275,7 @@ class GroupConsumer:
     ) -> None:
         check_group(group)
         subscriptions = (*read_subscriptions(topics), Subscription(retry_topic(group)))
-        positive = {
+        limits = {
             "max_reconsume_times": max_reconsume_times + 1,
             "buffer_messages": buffer_messages,
             "buffer_bytes": buffer_bytes,
@@ -282,11 +284,11 @@ class GroupConsumer:
             "give_up_s": give_up_s,
             "close_timeout_s": close_timeout_s,
         }
-        if bad := [name for name, value in positive.items() if value <= 0]:
-            raise UsageError(f"cannot be: {', '.join(bad)}", hint="sizes and times are positive")
+        if invalid := [name for name, value in limits.items() if value <= 0]:
+            raise UsageError(f"out of range: {', '.join(invalid)}", hint="sizes and times must be positive")
         self.group = group
         self.client_id = new_client_id()
-        self._subscriptions = {each.topic: each for each in subscriptions}
+        self._subscriptions = {item.topic: item for item in subscriptions}
         self._begin = begin
         self._auto_commit = auto_commit
         self._max_times = max_reconsume_times
@@ -302,30 +304,30 @@ class GroupConsumer:
         # The threads share this state. The lock is for the held queues, and is never kept during a request. Everything
         # else is replaced as a whole.
         self._lock = threading.Lock()
-        self._held: dict[MessageQueue, HeldQueue] = {}
+        self._states: dict[MessageQueue, QueueState] = {}
         self._jumps: list[Jump] = []
         self._masters: Mapping[str, str] = {}  # by broker name
         self._registered: dict[str, Channel] = {}  # by address: the connection over which a broker got our heartbeat
-        self._arrived = threading.Condition(self._lock)  # messages, or the end
+        self._arrived = threading.Condition(self._lock)  # notified when messages arrive or the consumer ends
         self._wake = threading.Event()  # for the thread that keeps the membership
-        self._over = threading.Event()
+        self._stopping = threading.Event()
         self._failure: BaseException | None = None
         self._failure_raised = False
 
         # For the thread that keeps the membership: its tasks, how often they are done, and when they are due.
         self._tasks: dict[Callable[[], None], float] = {
-            self._look_up: ROUTES_EVERY_S,
+            self._refresh_routes: ROUTES_EVERY_S,
             self._check_subscriptions: REBALANCE_EVERY_S,  # before the heartbeat, which replaces the group's
-            self._beat: HEARTBEAT_EVERY_S,
+            self._send_heartbeat: HEARTBEAT_EVERY_S,
             self._rebalance: REBALANCE_EVERY_S,
-            self._commit_held: COMMIT_EVERY_S,
+            self._commit_all: COMMIT_EVERY_S,
         }
         self._due = dict.fromkeys(self._tasks, 0.0)
-        self._others: set[str] = set()  # brokers of the routes, among them followers
+        self._brokers: set[str] = set()  # brokers of the routes, among them followers
         self._queues: dict[str, list[MessageQueue]] = {}  # of the routes, by topic
-        self._seen: set[MessageQueue] = set()
-        self._silent: set[str] = set()  # masters that did not answer the last heartbeat
-        self._trouble: Exception | None = None
+        self._known_queues: set[MessageQueue] = set()
+        self._silent_masters: set[str] = set()  # masters that did not answer the last heartbeat
+        self._problem: Exception | None = None
         self._committing = threading.Lock()  # an older offset must not overtake a newer one
 
         self._member = self._thread("member", self._keep_membership)
@@ -368,17 +370,17 @@ class GroupConsumer:
         self._leave()
 
     def _join(self) -> None:
-        """Do the first turn of the membership, and repeat it until it succeeds or the time is over."""
+        """Run the tasks of the membership until all have succeeded or the time is over."""
         deadline = Deadline.after(self._join_timeout_s)
         while True:
-            self._turn()
-            if self._trouble is None:
-                self._soon(self._look_up)  # the first heartbeat of a group creates its retry topic
+            self._run_due_tasks()
+            if self._problem is None:
+                self._run_soon(self._refresh_routes)  # the first heartbeat of a group creates its retry topic
                 return
             if deadline.passed:
-                self._trouble.add_note(f"tried for {self._join_timeout_s:.3g} s to join the group {self.group}")
-                raise self._trouble
-            self._over.wait(_RETRY_S)
+                self._problem.add_note(f"tried for {self._join_timeout_s:.3g} s to join the group {self.group}")
+                raise self._problem
+            self._stopping.wait(_RETRY_S)
 
     def _leave(self) -> None:
         """Commit acknowledged offsets, leave the group and end all threads. Raises the errors of :meth:`close`."""
@@ -392,17 +394,17 @@ class GroupConsumer:
         if threads:
             self._member.join(deadline.left_s)
         try:
-            failed = self._commit(tuple(self._held.values()))
+            failed = self._commit(tuple(self._states.values()))
             self._ask_all(unregister(self.client_id, consumerGroup=self.group))
         finally:
             self._pool.close()
         for thread in threads:
             thread.join(max(deadline.left_s, 1.0))
-        if alive := [thread.name for thread in threads if thread.is_alive()]:
+        if running := [thread.name for thread in threads if thread.is_alive()]:
             raise WaitTimeoutError(
                 f"the threads of the consumer of {self.group} to end",
                 waited_s=self._close_timeout_s,
-                last_seen=f"{', '.join(alive)} still run",
+                last_seen=f"{', '.join(running)} still run",
             )
         if self._failure is not None:
             if not self._failure_raised:
@@ -421,7 +423,7 @@ class GroupConsumer:
             try:
                 work()
             except Exception as error:  # noqa: BLE001 - a thread that dies must not die silently
-                if not self._over.is_set():
+                if not self._stopping.is_set():
                     self._end(error)
 
         return threading.Thread(target=run, name=f"rmqkit-{self.group}-{name}", daemon=True)
@@ -430,7 +432,7 @@ class GroupConsumer:
         """Tell all threads to end. The next call of the consumer raises the first ``error``."""
         with self._lock:
             self._failure = self._failure or error
-            self._over.set()
+            self._stopping.set()
             self._wake.set()
             self._arrived.notify_all()
 
@@ -458,23 +460,23 @@ class GroupConsumer:
             self._acknowledge()
         with self._lock:
             self._arrived.wait_for(
-                lambda: self._failure or any(held.pulled for held in self._held.values()), deadline.left_s
+                lambda: self._failure or any(state.pulled for state in self._states.values()), deadline.left_s
             )
             self._raise_failure()
-            every = tuple(self._held.values())
-            messages = tuple(message for held in every if held.pulled for message in held.hand_out())
-        for held in every:
-            if held.pull is None:  # its buffer may have been full
-                self._pull(held)
-            if not messages and held.trouble and time.monotonic() - held.failing_since > self._give_up_s:
-                raise held.trouble
+            states = tuple(self._states.values())
+            messages = tuple(message for state in states if state.pulled for message in state.take_batch())
+        for state in states:
+            if state.pull is None:  # its buffer may have been full
+                self._pull(state)
+            if not messages and state.problem and time.monotonic() - state.failing_since > self._give_up_s:
+                raise state.problem
         return messages
 
     def _acknowledge(self) -> None:
         """Acknowledge what :meth:`poll` returned."""
         with self._lock:
-            for held in self._held.values():
-                held.returned.clear()
+            for state in self._states.values():
+                state.returned.clear()
 
     def commit(self) -> None:
         """Mark all returned messages as consumed, and commit it to the masters now.
@@ -484,7 +486,7 @@ class GroupConsumer:
         """
         self._check_open()
         self._acknowledge()
-        self._commit_held()
+        self._commit_all()
 
     def send_back(self, message: StoredMessage, *, delay_level: int = 0) -> None:
         """Return a message of the last :meth:`poll` to the group, which receives it again later.
@@ -495,18 +497,18 @@ class GroupConsumer:
         """
         self._check_open()
         with self._lock:
-            found = [
-                held.queue
-                for held in self._held.values()
-                if any(each is message for batch in held.returned for each in batch.messages)
+            queues = [
+                state.queue
+                for state in self._states.values()
+                if any(candidate is message for batch in state.returned for candidate in batch.messages)
             ]
-        if not found:
+        if not queues:
             raise UsageError(
                 f"{message.msg_id} is not a message of the last poll",
                 hint="send messages back before the next poll; if the queue has moved to another member, that "
                 "member receives them",
             )
-        self._master_of(found[0]).send_back(
+        self._master_of(queues[0]).send_back(
             message, group=self.group, delay_level=delay_level, max_times=self._max_times
         )
 
@@ -516,12 +518,12 @@ class GroupConsumer:
     def assignment(self) -> tuple[MessageQueue, ...]:
         """The queues that this member consumes now, in order. One member also has the group's retry queue."""
         with self._lock:
-            return tuple(sorted(self._held, key=lambda queue: queue.order))
+            return tuple(sorted(self._states, key=lambda queue: queue.order))
 
     def positions(self) -> dict[MessageQueue, int]:
-        """For each held queue, the offset of the next message to hand out."""
+        """Return the offset of the next message to deliver from each assigned queue."""
         with self._lock:
-            return {queue: held.position for queue, held in self._held.items()}
+            return {queue: state.position for queue, state in self._states.items()}
 
     @property
     def jumps(self) -> tuple[Jump, ...]:
@@ -529,10 +531,10 @@ class GroupConsumer:
         return tuple(self._jumps)
 
     @property
-    def trouble(self) -> Exception | None:
+    def problem(self) -> Exception | None:
         """The error that currently prevents the consumer from working normally, or None."""
-        troubles = (held.trouble for held in tuple(self._held.values()))
-        return next((trouble for trouble in troubles if trouble is not None), self._trouble)
+        errors = (state.problem for state in tuple(self._states.values()))
+        return next((problem for problem in errors if problem is not None), self._problem)
 
     def seek(self, queue: MessageQueue, offset: int) -> None:
         """Continue at ``offset`` of a queue that this member holds. Raises :class:`UsageError` for another queue."""
@@ -540,189 +542,192 @@ class GroupConsumer:
         if isinstance(offset, bool) or not isinstance(offset, int) or offset < 0:
             raise UsageError(f"not an offset: {offset!r}")
         with self._lock:
-            held = self._held.get(queue)
-            if held is None:
-                names = ", ".join(str(each) for each in self._held) or "none"
+            state = self._states.get(queue)
+            if state is None:
+                names = ", ".join(str(name) for name in self._states) or "none"
                 raise UsageError(f"{queue} is not held by this member", hint=f"it holds: {names}")
-            held.move_to(offset)
-        self._pull(held)
+            state.move_to(offset)
+        self._pull(state)
 
     def lag(self) -> tuple[QueueLag, ...]:
-        """The lag of the whole group in every queue of its topics. Raises an error if a master does not answer.
+        """Return the lag of the whole group in every queue of its topics. Raises an error if a master does not answer.
 
         In this member's own queues, it counts from the acknowledged offset, in others from the committed one.
         """
         self._check_open()
         with self._lock:
-            own = {queue: held.acknowledged for queue, held in self._held.items()}
+            own = {queue: state.acknowledged for queue, state in self._states.items()}
         brokers = [self._broker(address) for address in self._masters.values()]
-        return ask_lag(brokers, self.group, tuple(self._subscriptions), own)
+        return query_lag(brokers, self.group, tuple(self._subscriptions), own)
 
     # -- The thread that pulls
 
     def _keep_pulling(self) -> None:
-        while not self._over.is_set():
+        while not self._stopping.is_set():
             if any(self._connection_to(name) is None for name in self._masters):
-                self._soon(self._look_up, self._beat)
-            for held in tuple(self._held.values()):
-                self._look_after_pull(held)
-                self._pull(held)
+                self._run_soon(self._refresh_routes, self._send_heartbeat)
+            for state in tuple(self._states.values()):
+                self._check_pull(state)
+                self._pull(state)
             deadline = Deadline.after(_RETRY_S)
-            while not deadline.passed and not self._over.is_set():
+            while not deadline.passed and not self._stopping.is_set():
                 read_any(tuple(self._registered.values()), timeout_s=deadline.left_s)
 
     def _connection_to(self, broker_name: str) -> Channel | None:
-        """The connection to the master, if it is open and the master has received our heartbeat over it."""
+        """Return the connection to the master, if it is open and the master has received our heartbeat over it."""
         channel = self._registered.get(self._masters.get(broker_name, ""))
         return channel if channel is not None and channel.is_usable else None
 
-    def _pull(self, held: HeldQueue) -> None:
+    def _pull(self, state: QueueState) -> None:
         """Send a pull for a queue, unless one is in flight or has just failed, or enough messages are buffered."""
         with self._lock:
             now = time.monotonic()
-            channel = self._connection_to(held.queue.broker_name)
+            channel = self._connection_to(state.queue.broker_name)
             if (
                 channel is None
-                or held.pull is not None
-                or held.retry_at > now
-                or held.pull_offset - held.position >= self._buffer_messages
-                or sum(each.buffered_bytes for each in self._held.values()) >= self._buffer_bytes
-                or self._held.get(held.queue) is not held
-                or self._over.is_set()
+                or state.pull is not None
+                or state.retry_at > now
+                or state.pull_offset - state.position >= self._buffer_messages
+                or sum(other.buffered_bytes for other in self._states.values()) >= self._buffer_bytes
+                or self._states.get(state.queue) is not state
+                or self._stopping.is_set()
             ):
                 return
-            pull = held.pull = _Pull(now)
-            offset = held.pull_offset
-        subscription = self._subscriptions[held.queue.topic]
-        command = pull_command(self.group, subscription, held.queue.queue_id, offset, suspend_s=SUSPEND_S)
+            pull = state.pull = _Pull(now)
+            offset = state.pull_offset
+        subscription = self._subscriptions[state.queue.topic]
+        command = pull_command(self.group, subscription, state.queue.queue_id, offset, suspend_s=SUSPEND_S)
         try:
             (pull.ticket,) = self._pool.begin(
-                channel.address, [command], timeout_s=_ANSWER_S, done=lambda ticket: self._answered(held, pull, ticket)
+                channel.address,
+                [command],
+                timeout_s=_ANSWER_S,
+                done=lambda ticket: self._on_answer(state, pull, ticket),
             )
         except RmqkitError as error:
-            self._failed(held, pull, error)
+            self._on_failure(state, pull, error)
 
-    def _look_after_pull(self, held: HeldQueue) -> None:
+    def _check_pull(self, state: QueueState) -> None:
         """Give up a pull whose answer is overdue or would not be read.
 
         The latter happens if another broker leads now, or if the connection was replaced after a timeout. The old one
         closes with the last pull. That must not happen before the new one has had a heartbeat: the broker would remove
         the member from the group.
         """
-        pull, now = held.pull, time.monotonic()
+        pull, now = state.pull, time.monotonic()
         if pull is None or pull.ticket is None:
             return
         if pull.ticket.deadline < now:
-            self._failed(held, pull, pull.ticket.expire())
+            self._on_failure(state, pull, pull.ticket.expire())
             return
-        channel = self._connection_to(held.queue.broker_name)
+        channel = self._connection_to(state.queue.broker_name)
         with self._lock:
-            if held.pull is not pull:
+            if state.pull is not pull:
                 return
             if now - pull.began > HELD_AFTER_S:
-                held.trouble = None
+                state.problem = None
             if channel in (None, pull.ticket.channel):
                 return
-            held.pull = None
+            state.pull = None
         pull.ticket.abandon()
 
-    def _answered(self, held: HeldQueue, pull: _Pull, ticket: Ticket) -> None:
+    def _on_answer(self, state: QueueState, pull: _Pull, ticket: Ticket) -> None:
         """Process the answer to a pull. Runs in the thread that reads the connection."""
         address = ticket.channel.address
         try:
             result = pull_result(address, ticket.answer())
             with self._lock:
-                if held.pull is pull:  # else it was given up, after a seek or for another master or owner
-                    self._accept(held, pull, result, address)
+                if state.pull is pull:  # else it was given up, after a seek or for another master or owner
+                    self._accept(state, pull, result, address)
         except DamagedMessageError as error:
             self._end(error)
         except RmqkitError as error:
-            self._failed(held, pull, error)
+            self._on_failure(state, pull, error)
         except Exception as error:  # noqa: BLE001 - ends the consumer, which raises it to the user
             self._end(error)
         else:
-            self._pull(held)
+            self._pull(state)
 
-    def _accept(self, held: HeldQueue, pull: _Pull, result: PullResult, address: str) -> None:
+    def _accept(self, state: QueueState, pull: _Pull, result: PullResult, address: str) -> None:
         """Continue a queue after an answer. The caller must hold the lock."""
-        start, end, messages, why = held.pull_offset, result.next_offset, result.messages, result.remark
-        if result.status is PullStatus.OFFSET_MOVED and (end < start or why == "OFFSET_RESET"):
-            self._go_back(held, result, address)
+        start, end, messages, reason = state.pull_offset, result.next_offset, result.messages, result.remark
+        if result.status is PullStatus.OFFSET_MOVED and (end < start or reason == "OFFSET_RESET"):
+            self._go_back(state, result, address)
             return
-        held.pull = held.trouble = held.back_since = None
-        if end <= start or (why == "FOUND" and not messages):  # the latter: a follower that does not serve reads
+        state.pull = state.problem = state.back_since = None
+        if end <= start or (reason == "FOUND" and not messages):  # the latter: a follower that does not serve reads
             if time.monotonic() - pull.began < _NO_PROGRESS_S:
                 # The broker (a follower of 5.x, or one with a busy store) did not hold the pull: wait before the next.
-                held.retry_at = time.monotonic() + _NO_PROGRESS_S
+                state.retry_at = time.monotonic() + _NO_PROGRESS_S
                 if result.status is PullStatus.RETRY:
-                    self._soon(self._look_up)
+                    self._run_soon(self._refresh_routes)
             return
-        subscription = self._subscriptions[held.queue.topic]
+        subscription = self._subscriptions[state.queue.topic]
         if messages:
             is_complete = not subscription.is_all or len(messages) == end - start
-            why = f"the broker gave {len(messages)} messages for these offsets"
+            reason = f"the broker gave {len(messages)} messages for these offsets"
         else:
-            is_complete = result.status is not PullStatus.OFFSET_MOVED and why in ("NO_MATCHED_MESSAGE", "")
+            is_complete = result.status is not PullStatus.OFFSET_MOVED and reason in ("NO_MATCHED_MESSAGE", "")
         if not is_complete:
-            self._jumps.append(Jump(held.queue, start, end, address, why))
-        held.take_in(end, self._for_caller(messages, subscription), result.size)
+            self._jumps.append(Jump(state.queue, start, end, address, reason))
+        state.add_batch(end, self._deliverable(messages, subscription), result.size)
         self._arrived.notify()
 
-    def _for_caller(self, messages: Sequence[StoredMessage], subscription: Subscription) -> Sequence[StoredMessage]:
-        """The messages that match the subscription. Those that were sent back get their old topic."""
-        messages = only_tagged(messages, subscription.tags)
+    def _deliverable(self, messages: Sequence[StoredMessage], subscription: Subscription) -> Sequence[StoredMessage]:
+        """Return the messages that match the subscription. Those that were sent back get their old topic."""
+        messages = filter_by_tags(messages, subscription.tags)
         if subscription.topic == retry_topic(self.group):
-            messages = tuple(replace(each, topic=each.properties.get(RETRY_TOPIC) or each.topic) for each in messages)
+            messages = tuple(replace(item, topic=item.properties.get(RETRY_TOPIC) or item.topic) for item in messages)
         return messages
 
-    def _go_back(self, held: HeldQueue, result: PullResult, address: str) -> None:
+    def _go_back(self, state: QueueState, result: PullResult, address: str) -> None:
         """Handle an answer with an earlier offset.
 
         After a reset by an operator, continue there immediately. Otherwise, the broker may be starting and only claim
         to be the master, so wait until it has answered this for ten seconds, as Java's clients do.
         """
         now = time.monotonic()
-        held.back_since = held.back_since or now
-        if result.remark == "OFFSET_RESET" or now - held.back_since > _BACK_AFTER_S:
-            self._jumps.append(Jump(held.queue, held.pull_offset, result.next_offset, address, result.remark))
-            held.move_to(result.next_offset)
-            held.back_since = None
+        state.back_since = state.back_since or now
+        if result.remark == "OFFSET_RESET" or now - state.back_since > _BACK_AFTER_S:
+            self._jumps.append(Jump(state.queue, state.pull_offset, result.next_offset, address, result.remark))
+            state.move_to(result.next_offset)
+            state.back_since = None
             return
-        trouble = RemoteError(
-            f"{address} has {held.queue} only up to before offset {held.pull_offset} ({result.remark})",
+        problem = RemoteError(
+            f"{address} has {state.queue} only up to before offset {state.pull_offset} ({result.remark})",
             address=address,
             code=result.status,
             remark=result.remark,
             hint="a starting broker briefly claims to be the master; or the topic was deleted and created again",
         )
-        held.failed(trouble, retry_s=_BEHIND_RETRY_S)
-        self._soon(self._look_up)
+        state.record_failure(problem, retry_s=_BEHIND_RETRY_S)
+        self._run_soon(self._refresh_routes)
 
-    def _failed(self, held: HeldQueue, pull: _Pull, error: Exception) -> None:
+    def _on_failure(self, state: QueueState, pull: _Pull, error: Exception) -> None:
         with self._lock:
-            if held.pull is not pull or self._over.is_set():
+            if state.pull is not pull or self._stopping.is_set():
                 return
-            held.failed(error, retry_s=_RETRY_S)
-            self._soon(self._look_up)
+            state.record_failure(error, retry_s=_RETRY_S)
+            self._run_soon(self._refresh_routes)
         if isinstance(error, RemoteError) and error.code == ResponseCode.SUBSCRIPTION_PARSE_FAILED:
             self._end(error)  # no broker will ever accept it
 
     # -- The thread that keeps the membership
 
     def _keep_membership(self) -> None:
-        while not self._over.is_set():
-            self._turn()
-            if self._trouble is None:
+        while not self._stopping.is_set():
+            self._run_due_tasks()
+            if self._problem is None:
                 self._wake.wait(min(self._due.values()) - time.monotonic())
             self._wake.clear()
-            self._over.wait(_RETRY_S)
+            self._stopping.wait(_RETRY_S)
 
-    def _turn(self) -> None:
-        """Do the tasks that are due. A task that fails is repeated in the next turn.
+    def _run_due_tasks(self) -> None:
+        """Do the tasks that are due. A task that fails is repeated by the next call.
 
         Raises only mistakes of the user, such as :class:`OtherSubscriptionError`.
         """
-        trouble: Exception | None = None
+        problem: Exception | None = None
         for task, every_s in self._tasks.items():
             if self._due[task] > time.monotonic():
                 continue
@@ -733,11 +738,11 @@ class GroupConsumer:
                 if isinstance(error, UsageError) and not isinstance(error, NotFoundError):
                     raise
                 self._due[task] = 0.0
-                trouble = trouble or error
-        self._trouble = trouble
+                problem = problem or error
+        self._problem = problem
 
-    def _soon(self, *tasks: Callable[[], None]) -> None:
-        """Have these tasks done now, not at their regular time."""
+    def _run_soon(self, *tasks: Callable[[], None]) -> None:
+        """Schedule these tasks for now instead of their regular time."""
         self._due.update(dict.fromkeys(tasks, 0.0))
         self._wake.set()
 
@@ -745,14 +750,14 @@ class GroupConsumer:
         """Handle a request of a broker."""
         if command.code == RequestCode.NOTIFY_CONSUMER_IDS_CHANGED:
             if command.ext.get("consumerGroup") == self.group:
-                self._soon(self._check_subscriptions, self._rebalance)
+                self._run_soon(self._check_subscriptions, self._rebalance)
         elif command.code == RequestCode.RESET_CONSUMER_CLIENT_OFFSET:  # by an operator
             if command.ext.get("group") == self.group:
                 with self._lock:
                     for place, offset in parse_reset_offsets(command.body).items():
-                        if (held := self._held.get(MessageQueue(*place))) is not None:
-                            held.move_to(offset)
-                self._soon(self._commit_held)
+                        if (state := self._states.get(MessageQueue(*place))) is not None:
+                            state.move_to(offset)
+                self._run_soon(self._commit_all)
         else:
             return None
         return Command.answer(command)
@@ -760,7 +765,7 @@ class GroupConsumer:
     @property
     def _addresses(self) -> tuple[str, ...]:
         """Every broker of the routes, masters first."""
-        return tuple(dict.fromkeys((*self._masters.values(), *sorted(self._others))))
+        return tuple(dict.fromkeys((*self._masters.values(), *sorted(self._brokers))))
 
     def _broker(self, address: str) -> BrokerClient:
         return BrokerClient(self._pool, address, timeout_s=self._timeout_s)
@@ -771,48 +776,48 @@ class GroupConsumer:
             raise NoLeaderError(f"no master is known for {queue}", hint="wait for the group to have a leader again")
         return self._broker(address)
 
-    def _look_up(self) -> None:
+    def _refresh_routes(self) -> None:
         """Ask the NameServers for the queues and brokers of all topics. Without an answer, the last known ones stay."""
         masters: dict[str, str] = {}
-        others: set[str] = set()
-        trouble: RmqkitError | None = None
+        addresses: set[str] = set()
+        problem: RmqkitError | None = None
         for topic in self._subscriptions:
             try:
-                route = self._routes.refresh(topic, doubted=self._silent)
+                route = self._routes.refresh(topic, doubted=self._silent_masters)
             except RmqkitError as error:
                 if topic != retry_topic(self.group):
-                    trouble = error
+                    problem = error
                 continue
             if (queues := readable_queues(topic, route)) != self._queues.get(topic):
                 self._queues[topic] = queues
                 self._due[self._rebalance] = 0.0
             for broker in route.brokers:
-                others.update(broker.addresses.values())
+                addresses.update(broker.addresses.values())
                 if broker.master is not None:
                     masters[broker.name] = broker.master
                 else:
-                    trouble = NoLeaderError(
+                    problem = NoLeaderError(
                         f"the route of {topic} names no master for {broker.name} (registered: {dict(broker.addresses)})"
                     )
         if masters:
-            self._others = others
+            self._brokers = addresses
             self._follow(masters)
-        if trouble is not None:
-            raise trouble
+        if problem is not None:
+            raise problem
 
     def _follow(self, masters: Mapping[str, str]) -> None:
         if masters != self._masters:
             with self._lock:
                 self._masters = masters
-                for held in self._held.values():
-                    held.committed = None  # the new master may have an older offset: commit again
-            self._due.update({self._beat: 0.0, self._commit_held: 0.0})
+                for state in self._states.values():
+                    state.committed = None  # the new master may have an older offset: commit again
+            self._due.update({self._send_heartbeat: 0.0, self._commit_all: 0.0})
 
     def _check_subscriptions(self) -> None:
         masters = [self._broker(address) for address in self._masters.values()]
         check_subscriptions(masters, self.client_id, self.group, tuple(self._subscriptions.values()))
 
-    def _beat(self) -> None:
+    def _send_heartbeat(self) -> None:
         """Send a heartbeat to all brokers. Raises the error of a master that does not accept it.
 
         Followers get it, too, so that they know the group when they become leaders
@@ -821,16 +826,16 @@ class GroupConsumer:
         command = heartbeat(
             self.client_id, consumer_group=self.group, subscriptions=tuple(self._subscriptions.values())
         )
-        trouble: RmqkitError | None = None
+        problem: RmqkitError | None = None
         for address, result in self._ask_all(command).items():
             if isinstance(result, Ticket):
                 self._registered[address] = result.channel
-                self._silent.discard(address)
+                self._silent_masters.discard(address)
             elif address in self._masters.values():
-                self._silent.add(address)
-                trouble = result
-        if trouble is not None:
-            raise trouble
+                self._silent_masters.add(address)
+                problem = result
+        if problem is not None:
+            raise problem
 
     def _ask_all(self, command: Command) -> dict[str, Ticket | RmqkitError]:
         requests = {address: (address, command) for address in self._addresses}
@@ -840,63 +845,66 @@ class GroupConsumer:
         """Release the queues of other members, then take over new ones."""
         ids = self._members()
         if self.client_id not in ids:  # the broker was restarted
-            self._due[self._beat] = 0.0
+            self._due[self._send_heartbeat] = 0.0
             raise ClusterError(f"a broker does not know this member of {self.group} yet")
-        wanted = {
+        assigned = {
             queue for queues in self._queues.values() for queue in allocate_averagely(self.client_id, queues, ids)
         }
         with self._lock:
-            lost = [self._held.pop(queue) for queue in tuple(self._held) if queue not in wanted]
-        self._commit(lost)
-        trouble: RmqkitError | None = None
-        for queue in sorted(wanted - self._held.keys(), key=lambda queue: queue.order):
+            released = [self._states.pop(queue) for queue in tuple(self._states) if queue not in assigned]
+        self._commit(released)
+        problem: RmqkitError | None = None
+        for queue in sorted(assigned - self._states.keys(), key=lambda queue: queue.order):
             try:
                 self._take_over(queue)
             except RmqkitError as error:
-                trouble = error
-        if trouble is not None:
-            raise trouble
-        self._seen.update(queue for queues in self._queues.values() for queue in queues)
+                problem = error
+        if problem is not None:
+            raise problem
+        self._known_queues.update(queue for queues in self._queues.values() for queue in queues)
 
     def _members(self) -> tuple[str, ...]:
-        """Client ids of the group, from the first broker that answers. Raises the last error if none does."""
-        trouble: RmqkitError = NoLeaderError(f"no broker is known that has the topics of {self.group}")
+        """Return the client ids of the group, from the first broker that answers.
+
+        Raises the last error if none does.
+        """
+        problem: RmqkitError = NoLeaderError(f"no broker is known that has the topics of {self.group}")
         for address in self._addresses:
             try:
                 return self._broker(address).consumer_ids(self.group)
             except RmqkitError as error:
-                trouble = error
-        raise trouble
+                problem = error
+        raise problem
 
     def _take_over(self, queue: MessageQueue) -> None:
         master = self._master_of(queue)
         offset = master.query_consumer_offset(queue.topic, queue.queue_id, group=self.group)
         if offset is None:
             # Queues that appeared after this member joined and the retry topic are read from their start.
-            is_new = bool(self._seen) and queue not in self._seen
+            is_new = bool(self._known_queues) and queue not in self._known_queues
             begin = FIRST if is_new or queue.topic == retry_topic(self.group) else self._begin
             offset = first_offset(master, self._pool, queue, begin)
             # Commit it now, so that the next member with this queue starts at the same offset.
             master.update_consumer_offset(queue.topic, queue.queue_id, offset, group=self.group)
-        held = HeldQueue(queue, offset)
+        state = QueueState(queue, offset)
         with self._lock:
-            self._held[queue] = held
-        self._pull(held)
+            self._states[queue] = state
+        self._pull(state)
 
-    def _commit_held(self) -> None:
-        for error in self._commit(tuple(self._held.values())).values():
+    def _commit_all(self) -> None:
+        for error in self._commit(tuple(self._states.values())).values():
             raise error
 
-    def _commit(self, queues: Sequence[HeldQueue]) -> dict[MessageQueue, RmqkitError]:
+    def _commit(self, queues: Sequence[QueueState]) -> dict[MessageQueue, RmqkitError]:
         """Commit acknowledged offsets that are not committed yet. Returns the errors by queue. Thread-safe."""
         with self._committing:
             with self._lock:
                 masters = self._masters
-                offsets = {held: held.acknowledged for held in queues if held.acknowledged != held.committed}
+                offsets = {state: state.acknowledged for state in queues if state.acknowledged != state.committed}
             failed: dict[MessageQueue, RmqkitError] = {}
-            requests: dict[HeldQueue, tuple[str, Command]] = {}
-            for held, offset in offsets.items():
-                queue = held.queue
+            requests: dict[QueueState, tuple[str, Command]] = {}
+            for state, offset in offsets.items():
+                queue = state.queue
                 if queue.broker_name not in masters:
                     failed[queue] = NoLeaderError(f"no master is known for {queue}")
                     continue
@@ -907,10 +915,10 @@ class GroupConsumer:
                     "commitOffset": offset,
                 }
                 command = Command.request(RequestCode.UPDATE_CONSUMER_OFFSET, ext=ext)
-                requests[held] = masters[queue.broker_name], command
-            for held, result in ask_each(self._pool, requests, timeout_s=self._timeout_s).items():
+                requests[state] = masters[queue.broker_name], command
+            for state, result in ask_each(self._pool, requests, timeout_s=self._timeout_s).items():
                 if isinstance(result, RmqkitError):
-                    failed[held.queue] = result
+                    failed[state.queue] = result
                 elif self._masters is masters:  # a new master needs its own commit
-                    held.committed = offsets[held]
+                    state.committed = offsets[state]
         return failed

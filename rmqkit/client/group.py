@@ -38,7 +38,7 @@ def check_group(group: str) -> str:
 
 
 def new_client_id() -> str:
-    """A unique client id: ``host@pid#time#number``, which sorts like Java's ``ip@pid#time``.
+    """Return a unique client id: ``host@pid#time#number``, which sorts like Java's ``ip@pid#time``.
 
     Java's clients sort the ids of a group's members to divide its queues.
     """
@@ -56,7 +56,7 @@ def heartbeat(
     consumer_group: str = "",
     subscriptions: Sequence[Subscription] = (),
 ) -> Command:
-    """A HEART_BEAT request of a client that is in ``producer_groups``, or in a consumer group.
+    """Return a HEART_BEAT request of a client that is in ``producer_groups``, or in a consumer group.
 
     All members of a consumer group must send the same subscriptions, because brokers keep only the latest. If allowed,
     the broker creates the group and its retry topic (createTopicInSendMessageBackMethod).
@@ -78,7 +78,7 @@ def heartbeat(
 
 
 def unregister(client_id: str, **groups: str) -> Command:
-    """An UNREGISTER_CLIENT request: the client leaves its ``producerGroup`` or ``consumerGroup`` immediately.
+    """Return an UNREGISTER_CLIENT request: the client leaves its ``producerGroup`` or ``consumerGroup`` immediately.
 
     Without it, a broker forgets a client 120 s after its last heartbeat.
     """
@@ -139,26 +139,28 @@ def read_subscriptions(topics: Mapping[str, str | Sql92]) -> tuple[Subscription,
     return tuple(read_subscription(topic, expression) for topic, expression in topics.items())
 
 
-def differences(ours: Iterable[Subscription], theirs: ConsumerConnections, *, retry_topic: str) -> tuple[str, ...]:
-    """How the subscriptions of the group's other members differ from ours, with one line for each difference.
+def compare_subscriptions(
+    subscriptions: Iterable[Subscription], connections: ConsumerConnections, *, retry_topic: str
+) -> tuple[str, ...]:
+    """Return one line for each difference between our subscriptions and those of the group's other members.
 
     The order of tags does not matter. The retry topic is ignored, because every member has it.
     """
     lines: list[str] = []
-    if theirs.message_model and theirs.message_model != _SHARED:
-        lines.append(f"they consume {theirs.message_model}, this consumer {_SHARED}")
-    mine = {each.topic: each.meaning for each in ours if each.topic != retry_topic}
-    others = {each.topic: each.meaning for each in theirs.subscriptions if each.topic != retry_topic}
+    if connections.message_model and connections.message_model != _SHARED:
+        lines.append(f"they consume {connections.message_model}, this consumer {_SHARED}")
+    own = {item.topic: item.meaning for item in subscriptions if item.topic != retry_topic}
+    online = {item.topic: item.meaning for item in connections.subscriptions if item.topic != retry_topic}
     lines += [
-        f"{topic}: they have {others.get(topic, 'no subscription')}, this consumer {mine.get(topic, 'none')}"
-        for topic in sorted(mine.keys() | others.keys())
-        if mine.get(topic) != others.get(topic)
+        f"{topic}: they have {online.get(topic, 'no subscription')}, this consumer {own.get(topic, 'none')}"
+        for topic in sorted(own.keys() | online.keys())
+        if own.get(topic) != online.get(topic)
     ]
     return tuple(lines)
 
 
 def readable_queues(topic: str, route: TopicRoute) -> list[MessageQueue]:
-    """The queues from which consumers may pull (MQClientInstance.topicRouteData2TopicSubscribeInfo)."""
+    """Return the queues from which consumers may pull (MQClientInstance.topicRouteData2TopicSubscribeInfo)."""
     return [
         MessageQueue(topic, data.broker_name, number)
         for data in route.queues
@@ -170,7 +172,7 @@ def readable_queues(topic: str, route: TopicRoute) -> list[MessageQueue]:
 def allocate_averagely(
     client_id: str, queues: Iterable[MessageQueue], client_ids: Sequence[str]
 ) -> tuple[MessageQueue, ...]:
-    """The queues of one topic that ``client_id`` consumes in a group with the members ``client_ids``.
+    """Return the queues of one topic that ``client_id`` consumes in a group with the members ``client_ids``.
 
     The result must be that of Java's clients, including the order of queues and client ids, so that Java's members and
     ours can share a group (RebalanceImpl.rebalanceByTopic, AllocateMessageQueueAveragely).
@@ -205,19 +207,19 @@ def check_subscriptions(
     """
     for broker in brokers:
         with suppress(TransportError, RemoteError, WireError):
-            for each in subscriptions:
-                if each.kind == SQL92:
-                    _check_expression(broker, client_id, group, each)
-            theirs = broker.consumer_connections(group)
-            if theirs is None or not set(theirs.members) - {client_id}:
+            for subscription in subscriptions:
+                if subscription.kind == SQL92:
+                    _check_expression(broker, client_id, group, subscription)
+            connections = broker.consumer_connections(group)
+            if connections is None or not set(connections.members) - {client_id}:
                 continue
-            if lines := differences(subscriptions, theirs, retry_topic=retry_topic(group)):
+            if lines := compare_subscriptions(subscriptions, connections, retry_topic=retry_topic(group)):
                 raise OtherSubscriptionError(
                     f"the consumer group {group} is online at {broker.address} with another subscription"
-                    f" ({len(theirs.members)} members)",
-                    details=(*lines, f"members: {', '.join(sorted(theirs.members))}"),
+                    f" ({len(connections.members)} members)",
+                    details=(*lines, f"members: {', '.join(sorted(connections.members))}"),
                     hint="all members of a group must subscribe to the same topics and tags: use another group,"
-                    " or make them alike",
+                    " or the same subscription",
                 )
 
 
@@ -228,7 +230,7 @@ def _check_expression(broker: BrokerClient, client_id: str, group: str, subscrip
         if error.code not in (ResponseCode.SYSTEM_ERROR, ResponseCode.SUBSCRIPTION_PARSE_FAILED):
             raise
         raise UsageError(
-            f"{broker.address} does not take the SQL92 expression {subscription.expression!r} for"
+            f"{broker.address} rejects the SQL92 expression {subscription.expression!r} for"
             f" {subscription.topic}: {error.remark.strip()}",
             hint="brokers evaluate SQL92 with enablePropertyFilter=true only",
         ) from error

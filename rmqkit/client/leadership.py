@@ -11,7 +11,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from rmqkit.client.request import ask, refusal
+from rmqkit.client.request import ask, refusal_error
 from rmqkit.errors import RemoteError, RmqkitError, UsageError
 from rmqkit.protocol.bodies import RaftAnswer, parse_json, parse_raft_answer
 from rmqkit.protocol.codes import DLedgerCode, DLedgerResponseCode, RequestCode, dledger_name, request_name
@@ -38,14 +38,14 @@ class RaftClient:
         self._timeout_s = timeout_s
 
     def metadata(self) -> RaftAnswer:
-        """The leader and the peers of the group according to this peer.
+        """Return the leader and the peers of the group according to this peer.
 
         A leader that was paused or is cut off continues to name itself for 6 s.
         """
         return self._ask(DLedgerCode.METADATA, expect=DLedgerResponseCode.SUCCESS)
 
     def term(self, *, other_peer_id: str) -> int:
-        """The peer's current term, from its refusal of an outdated heartbeat. This changes nothing on the peer.
+        """Return the peer's current term, from its refusal of an outdated heartbeat. This changes nothing on the peer.
 
         ``other_peer_id`` is any other configured peer of the group. The heartbeat is sent in its name.
         """
@@ -82,7 +82,9 @@ class RaftClient:
         request = Command.request(code, body=body)
         frame = self._pool.request(self.address, request, timeout_s=self._timeout_s)
         if not frame.body:
-            raise refusal(self.address, code, frame, hint="is this the DLedger port of the peer, not its listenPort?")
+            raise refusal_error(
+                self.address, code, frame, hint="is this the DLedger port of the peer, not its listenPort?"
+            )
         answer = parse_raft_answer(frame.body)
         if answer.code != expect:
             raise self._error(code, answer, fields)
@@ -144,16 +146,16 @@ class ControllerClient:
         """Return the master of ``group`` and its replicas. Both are empty if none of its brokers has registered."""
         answer = self._ask(RequestCode.CONTROLLER_GET_SYNC_STATE_DATA, body=json.dumps([group]).encode())
         body = parse_json(answer.body)
-        found = body.get("replicasInfoTable", {}).get(group)
-        if found is None:
+        info = body.get("replicasInfoTable", {}).get(group)
+        if info is None:
             return SyncState()
         replicas = [
             # Before 5.1.1, the address was called "address".
-            BrokerReplica(each.get("brokerAddress") or each["address"], int(each["brokerId"]), in_sync)
+            BrokerReplica(item.get("brokerAddress") or item["address"], int(item["brokerId"]), in_sync)
             for in_sync, key in ((True, "inSyncReplicas"), (False, "notInSyncReplicas"))
-            for each in found.get(key) or ()
+            for item in info.get(key) or ()
         ]
-        return SyncState(found.get("masterAddress") or None, found.get("masterEpoch"), tuple(replicas))
+        return SyncState(info.get("masterAddress") or None, info.get("masterEpoch"), tuple(replicas))
 
     def leader(self) -> str:
         """Return the address of the controller that leads the others; "" if the one that answers knows of none."""

@@ -20,7 +20,7 @@ DEFAULT_DELAYS_S = (1, 5, 10, 30, *range(60, 601, 60), 1200, 1800, 3600, 7200)
 
 
 def new_message_id() -> str:
-    """A new id of 32 hex characters, unique across threads, processes and hosts. Java's tools can search for it.
+    """Return a new id of 32 hex characters, unique across threads, processes and hosts. Java's tools can search for it.
 
     Java's ids (MessageClientIDSetter of 4.5.1 to 5.3.2) have the milliseconds since the start of the month in local
     time in bytes 11 to 14. Java's tools search from one second before that time (MQAdminImpl.queryMessageByUniqKey).
@@ -33,7 +33,7 @@ def new_message_id() -> str:
 
 @lru_cache(maxsize=2)
 def _month_start_ms(quarter: int) -> int:
-    """The first millisecond of the local month that contains this quarter of an hour since the epoch."""
+    """Return the first millisecond of the local month that contains this quarter of an hour since the epoch."""
     local = time.localtime(quarter * 900)
     return int(time.mktime((local.tm_year, local.tm_mon, 1, 0, 0, 0, 0, 0, -1)) * 1000)
 
@@ -43,12 +43,12 @@ DLQ_PREFIX = "%DLQ%"
 
 
 def retry_topic(group: str) -> str:
-    """The topic from which ``group`` receives messages again (MixAll.getRetryTopic)."""
+    """Return the topic from which ``group`` receives messages again (MixAll.getRetryTopic)."""
     return RETRY_PREFIX + group
 
 
 def java_order(text: str) -> bytes:
-    """A sort key for the order of String.compareTo: by UTF-16 code units."""
+    """Return a sort key for the order of String.compareTo: by UTF-16 code units."""
     return text.encode("utf-16-be", "surrogatepass")
 
 
@@ -80,7 +80,7 @@ COMPRESS_OVER_BYTES = 4096
 _COMPRESS_LEVEL = 5  # MixAll.MESSAGE_COMPRESS_LEVEL's default
 
 _TOPIC = re.compile(r"[%|a-zA-Z0-9_-]{1,127}")
-_OF_THE_PROTOCOL = {
+_RESERVED_PROPERTIES = {
     KEYS: "keys",
     TAGS: "tags",
     UNIQUE_KEY: "message_id",
@@ -141,49 +141,53 @@ class OutgoingMessage:
             object.__setattr__(self, "keys", tuple(self.keys))
         for key in (self.message_id, *self.keys):
             if not isinstance(key, str) or len(key.split()) != 1 or key != key.strip():
-                raise UsageError(f"not a message key: {_short(key)}", hint="KEYS are texts, separated by white space")
+                raise UsageError(
+                    f"not a message key: {_describe_value(key)}", hint="KEYS are texts, separated by white space"
+                )
         if self.properties is not _NO_PROPERTIES:
-            object.__setattr__(self, "properties", _checked(self.properties))
+            object.__setattr__(self, "properties", _freeze_properties(self.properties))
         encoded = self._encode_properties()
         _check_size(encoded)
         object.__setattr__(self, "encoded_properties", encoded)
 
     def _encode_properties(self) -> str:
-        all_of_them = dict(self.properties)
+        properties = dict(self.properties)
         own = self.message_id
-        all_of_them[KEYS] = own if not self.keys else " ".join(dict.fromkeys((own, *self.keys)))
-        all_of_them[UNIQUE_KEY] = own
+        properties[KEYS] = own if not self.keys else " ".join(dict.fromkeys((own, *self.keys)))
+        properties[UNIQUE_KEY] = own
         if self.tags:
-            all_of_them[TAGS] = self.tags
+            properties[TAGS] = self.tags
         if self.delay_level:
-            all_of_them[DELAY] = str(self.delay_level)
+            properties[DELAY] = str(self.delay_level)
         if self.sharding_key:
-            all_of_them[SHARDING_KEY] = self.sharding_key
-        return encode_properties(all_of_them)
+            properties[SHARDING_KEY] = self.sharding_key
+        return encode_properties(properties)
 
 
 def _check_body(body: bytes) -> None:
     """Raise :class:`UsageError` for a body that cannot be sent."""
     if body.__class__ is not bytes and not isinstance(body, bytes | bytearray | memoryview):
-        raise UsageError(f"the body is {_short(body)}", hint='give bytes: for a text, "…".encode()')
+        raise UsageError(f"the body is {_describe_value(body)}", hint='give bytes: for a text, "…".encode()')
     if not body:
         raise UsageError("the message has no body", hint="RocketMQ's own clients refuse an empty body too")
     check_fits(len(body), what="a body")
 
 
-def _checked(properties: Mapping[str, str]) -> Mapping[str, str]:
+def _freeze_properties(properties: Mapping[str, str]) -> Mapping[str, str]:
     """Return an immutable copy. Raises :class:`UsageError` for reserved names and empty or non-string values."""
-    taken = [name for name in _OF_THE_PROTOCOL if name in properties]
-    if taken:
-        instead = ", ".join(dict.fromkeys(_OF_THE_PROTOCOL[name] for name in taken))
-        raise UsageError(f"properties may not contain {', '.join(taken)}", hint=f"use {instead}")
-    other = next((name for name, value in properties.items() if not isinstance(value, str)), None)
-    if other is not None:
-        raise UsageError(f"property {other!r} is {_short(properties[other])}", hint="properties are texts: use str()")
-    blank = next((name for name, value in properties.items() if not value), None)
-    if blank is not None:
+    reserved = [name for name in _RESERVED_PROPERTIES if name in properties]
+    if reserved:
+        instead = ", ".join(dict.fromkeys(_RESERVED_PROPERTIES[name] for name in reserved))
+        raise UsageError(f"properties may not contain {', '.join(reserved)}", hint=f"use {instead}")
+    not_text = next((name for name, value in properties.items() if not isinstance(value, str)), None)
+    if not_text is not None:
         raise UsageError(
-            f"property {blank!r} is empty",
+            f"property {not_text!r} is {_describe_value(properties[not_text])}", hint="properties are texts: use str()"
+        )
+    empty = next((name for name, value in properties.items() if not value), None)
+    if empty is not None:
+        raise UsageError(
+            f"property {empty!r} is empty",
             hint="brokers from 4.9 and Java's readers drop it (MessageDecoder.string2messageProperties)",
         )
     return MappingProxyType(dict(properties))
@@ -199,13 +203,15 @@ def _check_size(properties: str) -> None:
             hint="for the name of a file, use os.fsencode(name).decode(errors='replace')",
         ) from None
     if size > MAX_PROPERTIES_BYTES:
-        raise UsageError(f"properties of {size} bytes; {MAX_PROPERTIES_BYTES} is the most", hint="put it into the body")
+        raise UsageError(
+            f"properties of {size} bytes; {MAX_PROPERTIES_BYTES} is the maximum", hint="put it into the body"
+        )
 
 
-def _short(value: object) -> str:
+def _describe_value(value: object) -> str:
     """Format an invalid value for an error message."""
-    shown = repr(value)
-    return f"{shown if len(shown) < 50 else f'{shown[:45]}…'} ({type(value).__name__})"
+    text = repr(value)
+    return f"{text if len(text) < 50 else f'{text[:45]}…'} ({type(value).__name__})"
 
 
 def pack_body(body: bytes, *, over: int | None) -> tuple[bytes, int]:
@@ -216,5 +222,5 @@ def pack_body(body: bytes, *, over: int | None) -> tuple[bytes, int]:
     """
     if over is None or len(body) <= over:
         return body, 0
-    packed = zlib.compress(body, _COMPRESS_LEVEL)
-    return (packed, FLAG_COMPRESSED) if len(packed) < len(body) else (body, 0)
+    compressed = zlib.compress(body, _COMPRESS_LEVEL)
+    return (compressed, FLAG_COMPRESSED) if len(compressed) < len(body) else (body, 0)

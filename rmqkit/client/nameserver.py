@@ -20,11 +20,11 @@ class NameServerClient(ServerClient):
     """
 
     def cluster_info(self) -> ClusterInfo:
-        """All registered clusters and broker groups. Empty if nothing has registered."""
+        """Return all registered clusters and broker groups. Empty if nothing has registered."""
         return parse_cluster_info(self._ask(RequestCode.GET_BROKER_CLUSTER_INFO).body)
 
     def topic_route(self, topic: str) -> TopicRoute:
-        """The route of ``topic``. Raises :class:`NotFoundError` if this NameServer has none."""
+        """Return the route of ``topic``. Raises :class:`NotFoundError` if this NameServer has none."""
         answer = self._ask(
             RequestCode.GET_ROUTEINTO_BY_TOPIC,
             accept=(ResponseCode.TOPIC_NOT_EXIST,),
@@ -40,7 +40,7 @@ class NameServerClient(ServerClient):
         return parse_route(answer.body)
 
     def topics(self) -> tuple[str, ...]:
-        """Names of all topics, including system topics."""
+        """Return the names of all topics, including system topics."""
         return parse_topic_list(self._ask(RequestCode.GET_ALL_TOPIC_LIST_FROM_NAMESERVER).body)
 
     def delete_topic(self, topic: str) -> None:
@@ -62,18 +62,18 @@ class Routes:
         self._nameservers = tuple(nameservers)
         self._timeout_s = timeout_s
         self._lock = threading.Lock()
-        self._known: dict[str, TopicRoute] = {}
+        self._routes: dict[str, TopicRoute] = {}
         self._doubted: dict[str, str] = {}
 
     def get(self, topic: str) -> TopicRoute:
-        """The last known route, or a new one. Raises the errors of :meth:`refresh`."""
-        route = self._known.get(topic)
+        """Return the last known route, or a new one. Raises the errors of :meth:`refresh`."""
+        route = self._routes.get(topic)
         return route if route is not None else self.refresh(topic)
 
     def forget(self, topic: str, *, failed: str = "") -> None:
         """Drop a route after a failure. The next :meth:`refresh` does not count ``failed`` as a master."""
         with self._lock:
-            self._known.pop(topic, None)
+            self._routes.pop(topic, None)
             self._doubted[topic] = failed
 
     def refresh(self, topic: str, *, doubted: Collection[str] = ()) -> TopicRoute:
@@ -99,19 +99,19 @@ class Routes:
             except (NotFoundError, TransportError, RemoteError, WireError) as error:
                 failures.append(error)
                 continue
-            if best is None or _led(route, doubted) > _led(best, doubted):
+            if best is None or _count_masters(route, doubted) > _count_masters(best, doubted):
                 best = route
-            if _led(best, doubted) == len(best.brokers):
+            if _count_masters(best, doubted) == len(best.brokers):
                 break
         if best is None:
             self.forget(topic)
             unknown = [error for error in failures if isinstance(error, NotFoundError)]
             raise (unknown or failures)[-1]
         with self._lock:
-            self._known[topic] = best
+            self._routes[topic] = best
         return best
 
 
-def _led(route: TopicRoute, doubted: Collection[str]) -> int:
-    """Number of broker groups with a master that is not in ``doubted``."""
+def _count_masters(route: TopicRoute, doubted: Collection[str]) -> int:
+    """Count the broker groups with a master that is not in ``doubted``."""
     return sum(broker.master is not None and broker.master not in doubted for broker in route.brokers)

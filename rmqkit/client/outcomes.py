@@ -13,7 +13,7 @@ from dataclasses import dataclass, field, replace
 from enum import Enum
 from typing import TypeAlias
 
-from rmqkit.client.request import CAUSES
+from rmqkit.client.request import ACCESS_ERRORS
 from rmqkit.history import Outcome
 from rmqkit.protocol.codes import ResponseCode
 
@@ -86,17 +86,17 @@ class OutcomeUnknown(_NotAcknowledged):
 SendOutcome: TypeAlias = Receipt | Refused | OutcomeUnknown
 
 
-def not_acknowledged(message_id: str, attempts: Sequence[Attempt], *, latency_ms: float) -> Refused | OutcomeUnknown:
-    """The outcome of a send whose ``attempts`` were not acknowledged: unknown if any of them is, else refused."""
-    telling = next((each for each in reversed(attempts) if each.outcome is not Outcome.REFUSED), attempts[-1])
-    kind: type[Refused | OutcomeUnknown] = Refused if telling.outcome is Outcome.REFUSED else OutcomeUnknown
+def combine_failures(message_id: str, attempts: Sequence[Attempt], *, latency_ms: float) -> Refused | OutcomeUnknown:
+    """Return the outcome of a send without an acknowledged attempt: unknown if any attempt is, else refused."""
+    decisive = next((attempt for attempt in reversed(attempts) if attempt.outcome is not Outcome.REFUSED), attempts[-1])
+    kind: type[Refused | OutcomeUnknown] = Refused if decisive.outcome is Outcome.REFUSED else OutcomeUnknown
     return kind(
         message_id=message_id,
-        reason=telling.reason,
-        address=telling.address,
+        reason=decisive.reason,
+        address=decisive.address,
         latency_ms=latency_ms,
-        code=telling.code,
-        remark=telling.remark,
+        code=decisive.code,
+        remark=decisive.remark,
         attempts=tuple(attempts),
     )
 
@@ -106,18 +106,18 @@ class Rule:
     """What the answer of a broker, or the exception of an official client, means for a send.
 
     ``error`` is the code of the answer, or the name of the exception; None matches all. ``text`` is a pattern for the
-    remark or message. ``asked`` is the kind of request; None matches all. The comment above a rule names the source
-    code that proves it.
+    remark or message. ``request_kind`` is the kind of request; None matches all. The comment above a rule names the
+    source code that proves it.
     """
 
     error: int | str | None
     text: str
     outcome: Outcome
     reason: str
-    asked: RequestKind | None = None
+    request_kind: RequestKind | None = None
 
     def matches(self, error: int | str, text: str) -> bool:
-        """Whether ``error`` and ``text`` match."""
+        """Return whether ``error`` and ``text`` match."""
         return self.error in (None, error) and re.search(self.text, text) is not None
 
 
@@ -129,7 +129,7 @@ _ACCESS: tuple[Rule, ...] = (
     *(
         # NettyRemotingAbstract.processRequestCommand: hooks run first; PlainPermissionLoader.validate
         Rule(_C.SYSTEM_ERROR, rf"^\S*AclException\b.*{cause.remark}", _R, f"access control: {cause.reason}")
-        for cause in CAUSES
+        for cause in ACCESS_ERRORS
     ),
     # NettyRemotingAbstract.processRequestCommand: hooks run first
     Rule(_C.SYSTEM_ERROR, r"^\S*AclException\b", _R, "access control refused the request before it was processed"),
@@ -166,7 +166,7 @@ RULES: tuple[Rule, ...] = (
     # SendMessageProcessor.handleRetryAndDLQ: topic[…] not exist
     Rule(_C.SYSTEM_ERROR, r"^topic\[.*\] not exist", _R, "the topic does not exist"),
     # HookUtils.handleScheduleMessage, before the store (5.x)
-    Rule(_C.SYSTEM_ERROR, r"^(accurate )?timer message is ", _R, "the broker takes no delay in milliseconds now"),
+    Rule(_C.SYSTEM_ERROR, r"^(accurate )?timer message is ", _R, "the broker does not accept delays in milliseconds"),
     *_ACCESS,
     # DLedgerCommitLog.putMessage: position -1, WAIT_QUORUM_ACK_TIMEOUT, LEADER_PENDING_FULL
     Rule(
@@ -184,9 +184,9 @@ RULES: tuple[Rule, ...] = (
     Rule(_C.SYSTEM_BUSY, r"^\[REJECTREQUEST\]", _R, "this broker is not the leader (5.x), or its page cache is busy"),
     # NettyRemotingAbstract [OVERLOAD]; BrokerFastFailure [TIMEOUT_CLEAN_QUEUE] and [PCBUSY_CLEAN_QUEUE] take the task
     # from its queue first; [PC_SYNCHRONIZED] with this code (5.x) means position -1 or LEADER_PENDING_FULL
-    Rule(_C.SYSTEM_BUSY, "", _R, "the broker turned the request away before it touched the store"),
+    Rule(_C.SYSTEM_BUSY, "", _R, "the broker rejected the request before it reached the store"),
     # NettyRemotingAbstract.processRequestCommand: no processor
-    Rule(_C.REQUEST_CODE_NOT_SUPPORTED, "", _R, "this peer does not take sends"),
+    Rule(_C.REQUEST_CODE_NOT_SUPPORTED, "", _R, "this peer does not accept sends"),
     # CommitLog.handleDiskFlush. A DLedger leader never answers this or the next two.
     Rule(_C.FLUSH_DISK_TIMEOUT, "", _U, "stored, its flush was not confirmed"),
     # CommitLog.handleHA
@@ -201,7 +201,7 @@ RULES: tuple[Rule, ...] = (
     # AbstractSendMessageProcessor.msgCheck
     Rule(_C.NO_PERMISSION, "", _R, "broker or topic do not allow sending"),
     # AbstractSendMessageProcessor.msgCheck
-    Rule(_C.TOPIC_NOT_EXIST, "", _R, "the topic does not exist and is not created by itself"),
+    Rule(_C.TOPIC_NOT_EXIST, "", _R, "the topic does not exist and is not created automatically"),
     # SendMessageProcessor.handleRetryAndDLQ
     Rule(_C.SUBSCRIPTION_GROUP_NOT_EXIST, "", _R, "the retry topic's group does not exist"),
     # AbstractSendMessageProcessor.msgCheck (5.x)
@@ -226,51 +226,51 @@ END_RULES: tuple[Rule, ...] = (
     # EndTransactionProcessor.processRequest, first check: in this place 11 means SLAVE
     Rule(_C.SLAVE_NOT_AVAILABLE, "", _R, "this broker is no longer the leader"),
     # NettyRemotingAbstract, BrokerFastFailure
-    Rule(_C.SYSTEM_BUSY, "", _R, "the broker turned the request away"),
+    Rule(_C.SYSTEM_BUSY, "", _R, "the broker rejected the request"),
     # NettyRemotingAbstract: no processor
-    Rule(_C.REQUEST_CODE_NOT_SUPPORTED, "", _R, "this peer takes no sends"),
+    Rule(_C.REQUEST_CODE_NOT_SUPPORTED, "", _R, "this peer does not accept sends"),
     # EndTransactionProcessor.sendFinalMessage
     Rule(_C.MESSAGE_ILLEGAL, "", _R, "the final message is too long"),
     # DefaultMessageStore.putMessage, as for a send
     Rule(_C.SERVICE_NOT_AVAILABLE, "", _R, "this broker is not the leader, is stopping, or cannot write"),
     # EndTransactionProcessor.rejectCommitOrRollback (5.x)
-    Rule(_C.ILLEGAL_OPERATION, "", _R, "the decision came after the message's immunity time: the broker asks back"),
+    Rule(_C.ILLEGAL_OPERATION, "", _R, "the decision came after the message's immunity time: the broker will check it"),
 )
 
-_OTHERWISE = Rule(None, "", _U, "an answer that rmqkit does not know")
+_UNKNOWN_ANSWER = Rule(None, "", _U, "an answer that rmqkit does not know")
 _STORED = next(rule for rule in RULES if rule.outcome is Outcome.ACKNOWLEDGED)
 _BUSY = re.compile(r"(system|broker|page ?cache) busy|flow control", re.IGNORECASE)
 
 
-def classify(code: int, remark: str, asked: RequestKind = RequestKind.SEND) -> Rule:
-    """The first rule that matches the answer. An answer without a rule is unknown."""
-    if asked is RequestKind.END_TRANSACTION:
+def classify(code: int, remark: str, request_kind: RequestKind = RequestKind.SEND) -> Rule:
+    """Return the first rule that matches the answer. An answer without a rule is unknown."""
+    if request_kind is RequestKind.END_TRANSACTION:
         rules = END_RULES
     elif code == _C.SUCCESS:
         return _STORED
     else:
         rules = RULES
     for rule in rules:
-        if rule.asked in (None, asked) and rule.matches(code, remark):
+        if rule.request_kind in (None, request_kind) and rule.matches(code, remark):
             return rule
-    return _OTHERWISE
+    return _UNKNOWN_ANSWER
 
 
 NOT_IN_SYNC = "in-sync replicas not enough"
 
 
-def refused_by_count(outcome: OutcomeUnknown) -> Refused | OutcomeUnknown:
-    """The outcome of a send that a broker without DLedger answered with ``NOT_IN_SYNC``.
+def refuse_not_in_sync(outcome: OutcomeUnknown) -> Refused | OutcomeUnknown:
+    """Return the outcome of a send that a broker without DLedger answered with ``NOT_IN_SYNC``.
 
     Such a broker counts its replicas before it stores anything (CommitLog.asyncPutMessage of 5.3.2), unlike DLedger.
     """
     reason = "too few in-sync replicas, so the message was not stored"
-    attempts = [replace(each, outcome=Outcome.REFUSED, reason=reason) for each in outcome.attempts]
-    return not_acknowledged(outcome.message_id, attempts, latency_ms=outcome.latency_ms)
+    attempts = [replace(attempt, outcome=Outcome.REFUSED, reason=reason) for attempt in outcome.attempts]
+    return combine_failures(outcome.message_id, attempts, latency_ms=outcome.latency_ms)
 
 
 def is_flow_control(code: int | None, remark: str) -> bool:
-    """Whether an answer means that the broker is overloaded: code 2 or 215, or a remark that says so.
+    """Return whether an answer means that the broker is overloaded: code 2 or 215, or a remark that says so.
 
     Such remarks are [TIMEOUT_CLEAN_QUEUE]broker busy and [PCBUSY_CLEAN_QUEUE]broker busy (code 2), and
     [PC_SYNCHRONIZED]broker busy (code 1 on 4.x, whether the message was stored or not). [REJECTREQUEST]system busy does

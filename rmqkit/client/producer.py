@@ -24,8 +24,8 @@ from rmqkit.client.outcomes import (
     RequestKind,
     SendOutcome,
     classify,
-    not_acknowledged,
-    refused_by_count,
+    combine_failures,
+    refuse_not_in_sync,
 )
 from rmqkit.errors import NotFoundError, RemoteError, RmqkitError, TransportError, UsageError, WireError
 from rmqkit.history import Outcome
@@ -48,7 +48,10 @@ class QueueTarget:
 
     @classmethod
     def of(cls, address: str, *, topic: str, queue_id: int, group: str, broker_name: str = "") -> QueueTarget:
-        """The target for ``queue_id`` of ``topic`` at ``address``. Raises :class:`UsageError` if it is negative."""
+        """Return the target for ``queue_id`` of ``topic`` at ``address``.
+
+        Raises :class:`UsageError` if it is negative.
+        """
         if queue_id < 0:
             raise UsageError(
                 f"queue_id is {queue_id}",
@@ -84,32 +87,32 @@ def send_to(
     timeout_s: float,
     compress_over: int | None = COMPRESS_OVER_BYTES,
     oneway: bool = False,
-    more_properties: str = "",
+    extra_properties: str = "",
     flags: int = 0,
 ) -> SendOutcome:
-    """Like :func:`send_once`, for an existing target.
+    """Send ``message`` to a known queue with one request, as :func:`send_once` does.
 
     The outcome of a ``oneway`` request, which the broker does not answer, is unknown if it was written, else refused.
-    Transactions add ``more_properties`` and ``flags``.
+    Transactions add ``extra_properties`` and ``flags``.
     """
-    request = request_for(target, message, compress_over, more_properties=more_properties, flags=flags)
+    request = build_request(target, message, compress_over, extra_properties=extra_properties, flags=flags)
     answer, latency_ms = exchange(pool, target.address, request, timeout_s=timeout_s, oneway=oneway)
-    return outcomes_of(target, [message.message_id], answer, latency_ms)[0]
+    return classify_outcomes(target, [message.message_id], answer, latency_ms)[0]
 
 
-def request_for(
+def build_request(
     target: QueueTarget,
     message: OutgoingMessage,
     compress_over: int | None,
     *,
-    more_properties: str = "",
+    extra_properties: str = "",
     flags: int = 0,
 ) -> SendRequest:
-    """The request that sends ``message``."""
+    """Return the request that sends ``message``."""
     body, sys_flag = pack_body(message.body, over=compress_over)
     return SendRequest(
         target.header,
-        properties=message.encoded_properties + more_properties,
+        properties=message.encoded_properties + extra_properties,
         body=body,
         sys_flag=sys_flag | flags,
         born_ms=time.time_ns() // 1_000_000,
@@ -117,7 +120,7 @@ def request_for(
 
 
 Answer = Command | RmqkitError | None
-"""What came of a request: the answer, the error, or None for a one-way request that was written."""
+"""The result of a request: the answer, the error, or None for a one-way request that was written."""
 
 
 def exchange(
@@ -138,10 +141,10 @@ def exchange(
     return answer, (time.perf_counter() - started) * 1000
 
 
-def attempt_of(
-    address: str, queue_id: int, answer: Answer, latency_ms: float, asked: RequestKind = RequestKind.SEND
+def classify_attempt(
+    address: str, queue_id: int, answer: Answer, latency_ms: float, request_kind: RequestKind = RequestKind.SEND
 ) -> Attempt:
-    """What the answer to a request of the kind ``asked`` means."""
+    """Return what the answer to a request of the kind ``request_kind`` means."""
     code: int | None = None
     remark = ""
     if answer is None:
@@ -149,11 +152,11 @@ def attempt_of(
         reason = "sent one-way: written to the connection, and a broker never answers that"
     elif isinstance(answer, RmqkitError):
         # A mistake of the caller, such as a closed pool, is detected before anything is written.
-        certain = isinstance(answer, UsageError) or (isinstance(answer, TransportError) and not answer.request_sent)
-        outcome, reason = Outcome.REFUSED if certain else Outcome.UNKNOWN, answer.what
+        is_unsent = isinstance(answer, UsageError) or (isinstance(answer, TransportError) and not answer.request_sent)
+        outcome, reason = Outcome.REFUSED if is_unsent else Outcome.UNKNOWN, answer.what
     else:
         code, remark = answer.code, answer.remark
-        rule = classify(code, remark, asked)
+        rule = classify(code, remark, request_kind)
         outcome, reason = rule.outcome, f"{response_name(code)}: {rule.reason}"
     return Attempt(
         address=address,
@@ -166,19 +169,19 @@ def attempt_of(
     )
 
 
-def outcomes_of(
+def classify_outcomes(
     target: QueueTarget,
     message_ids: Sequence[str],
     answer: Answer,
     latency_ms: float,
-    asked: RequestKind = RequestKind.SEND,
+    request_kind: RequestKind = RequestKind.SEND,
 ) -> list[SendOutcome]:
-    """The outcome of each message of a request.
+    """Return the outcome of each message of a request.
 
     To a batch, a broker in DLedger mode answers when the last entry has its quorum, with the first of the consecutive
     queue offsets and all message ids, joined with commas (DLedgerCommitLog.asyncPutMessages of 4.9.8 and 5.3.2).
     """
-    attempt = attempt_of(target.address, target.queue_id, answer, latency_ms, asked)
+    attempt = classify_attempt(target.address, target.queue_id, answer, latency_ms, request_kind)
     if attempt.outcome is Outcome.ACKNOWLEDGED:
         assert isinstance(answer, Command)
         try:
@@ -200,7 +203,7 @@ def outcomes_of(
         except (KeyError, ValueError):
             reason = f"the broker answered success without queueId, queueOffset and {len(message_ids)} msgId"
             attempt = replace(attempt, outcome=Outcome.UNKNOWN, reason=reason)
-    return [not_acknowledged(message_id, (attempt,), latency_ms=latency_ms) for message_id in message_ids]
+    return [combine_failures(message_id, (attempt,), latency_ms=latency_ms) for message_id in message_ids]
 
 
 Place = tuple[str, int]
@@ -208,7 +211,7 @@ Place = tuple[str, int]
 
 
 def first_turn() -> int:
-    """A random start for the round robin over the queues, as in Java's clients (ThreadLocalIndex).
+    """Return a random start for the round robin over the queues, as in Java's clients (ThreadLocalIndex).
 
     Otherwise, many short-lived producers would all send to the first queue.
     """
@@ -244,7 +247,7 @@ class TopicTargets:
     def choose(
         self, *, queue_id: int | None = None, sharding_key: str = "", avoid: str = ""
     ) -> tuple[QueueTarget | None, str]:
-        """A queue with a master and an empty string, or None and the reason.
+        """Return a queue with a master and an empty string, or None and the reason.
 
         A sharding key always selects the same queue, even if that queue's group has no leader. Otherwise, the broker at
         the address ``avoid`` is only used if there is no other.
@@ -253,27 +256,29 @@ class TopicTargets:
         if sharding_key:
             if queue_id is not None:
                 raise UsageError(f"both queue_id={queue_id} and a sharding key", hint="give one of the two")
-            return self._sharded(sharding_key)
+            return self._choose_by_key(sharding_key)
         if queue_id is not None:
             targets = tuple(target for target in targets if target.queue_id == queue_id)
         if avoid:
             targets = tuple(target for target in targets if target.address != avoid) or targets
         if targets:
             return targets[next(self.turn) % len(targets)], ""
-        return None, self._why_none("" if queue_id is None else f" with queue {queue_id}")
+        return None, self._no_route_reason("" if queue_id is None else f" with queue {queue_id}")
 
-    def _sharded(self, key: str) -> tuple[QueueTarget | None, str]:
+    def _choose_by_key(self, key: str) -> tuple[QueueTarget | None, str]:
         if not self.places:
-            return None, self._why_none("")
+            return None, self._no_route_reason("")
         place = self.places[abs(java_hash(key)) % len(self.places)]
         target = self._by_place.get(place)
-        return target, "" if target is not None else self._why_none(f" {place[0]}, to which the sharding key belongs,")
+        return target, "" if target is not None else self._no_route_reason(
+            f" {place[0]}, to which the sharding key belongs,"
+        )
 
-    def _why_none(self, wanted: str) -> str:
+    def _no_route_reason(self, condition: str) -> str:
         if not self.places:
             return "no route: the topic has no writable queue"
-        known = ", ".join(f"{broker.name} {dict(broker.addresses)}" for broker in self.route.brokers) or "none"
-        return f"no route: no broker{wanted} has a master (broker id 0); registered: {known}"
+        brokers = ", ".join(f"{broker.name} {dict(broker.addresses)}" for broker in self.route.brokers) or "none"
+        return f"no route: no broker{condition} has a master (broker id 0); registered: {brokers}"
 
 
 def check_batch(messages: Sequence[OutgoingMessage]) -> None:
@@ -289,10 +294,10 @@ def check_batch(messages: Sequence[OutgoingMessage]) -> None:
             f"the batch has messages for {len(topics)} topics: {', '.join(topics)}",
             hint="send one batch for each topic",
         )
-    delayed = next((message for message in messages if message.delay_level), None)
-    if delayed is not None:
+    first_delayed = next((message for message in messages if message.delay_level), None)
+    if first_delayed is not None:
         raise UsageError(
-            f"message {delayed.message_id} of a batch has delay level {delayed.delay_level}",
+            f"message {first_delayed.message_id} of a batch has delay level {first_delayed.delay_level}",
             hint="brokers do not accept delayed messages in batches: send it alone",
         )
     keys = {message.sharding_key for message in messages}
@@ -309,7 +314,7 @@ def check_batch(messages: Sequence[OutgoingMessage]) -> None:
         raise UsageError(f"batches cannot be sent to the retry topic {topic}", hint="send the messages one by one")
 
 
-def batch_to(
+def send_batch_to(
     pool: ChannelPool, target: QueueTarget, messages: Sequence[OutgoingMessage], *, group: str, timeout_s: float
 ) -> list[SendOutcome]:
     """Send a valid batch to one queue with one request. Returns one outcome for each message, in their order.
@@ -330,17 +335,19 @@ def batch_to(
         born_ms=time.time_ns() // 1_000_000,
     )
     answer, latency_ms = exchange(pool, target.address, request, timeout_s=timeout_s)
-    return outcomes_of(target, [message.message_id for message in messages], answer, latency_ms, RequestKind.BATCH)
+    return classify_outcomes(
+        target, [message.message_id for message in messages], answer, latency_ms, RequestKind.BATCH
+    )
 
 
 _BUSY_LEADER = re.compile(r"\[(OVERLOAD|TIMEOUT_CLEAN_QUEUE|PCBUSY_CLEAN_QUEUE)\]")
 """Answers of a leader that is only busy. [PC_SYNCHRONIZED] and [REJECTREQUEST] may also come from a former leader."""
 
 
-_MOST_FAILED = 10_000
+_MAX_FAILED = 10_000
 
 
-class Planner:
+class QueueSelector:
     """Chooses a queue for each message by the current route. Thread-safe."""
 
     def __init__(self, pool: ChannelPool, nameservers: Sequence[str], *, group: str, timeout_s: float) -> None:
@@ -360,32 +367,33 @@ class Planner:
         try:
             route = self.routes.get(message.topic)
         except (NotFoundError, TransportError, RemoteError, WireError) as error:
-            plain = " (does it accept only TLS?)" if error.hint == PLAIN_HINT else ""
-            return Refused(message_id=message.message_id, reason=f"no route: {error.what}{plain}")
+            tls_hint = " (does it accept only TLS?)" if error.hint == PLAIN_HINT else ""
+            return Refused(message_id=message.message_id, reason=f"no route: {error.what}{tls_hint}")
         targets = self._targets.get(message.topic)
         if targets is None or targets.route is not route:
             targets = TopicTargets(message.topic, route, group=self.group, before=targets)
             self._targets[message.topic] = targets
-        target, why = targets.choose(
+        target, reason = targets.choose(
             queue_id=queue_id,
             sharding_key=message.sharding_key,
             avoid=self._failed_at.get(message.message_id, ""),
         )
         if target is None:
-            return Refused(message_id=message.message_id, reason=why)
+            return Refused(message_id=message.message_id, reason=reason)
         if message.delay_level and (facts := self.capabilities.of(target.address)) is not None:
             facts.check_delay_level(message.delay_level)
         return target
 
-    def learn(self, topic: str, outcome: SendOutcome) -> SendOutcome:
+    def record_outcome(self, topic: str, outcome: SendOutcome) -> SendOutcome:
         """After a failure, request the route again before the next send, unless the leader is only busy.
 
-        Returns the outcome, given the replication mode of the broker: without DLedger, one answer means more.
+        Returns the outcome. If a broker without DLedger has too few replicas in sync, it changes from unknown to
+        refused.
         """
         if isinstance(outcome, Receipt):
             self._failed_at.pop(outcome.message_id, None)
             return outcome
-        if len(self._failed_at) >= _MOST_FAILED:
+        if len(self._failed_at) >= _MAX_FAILED:
             self._failed_at.clear()
         self._failed_at[outcome.message_id] = outcome.address
         if outcome.code == ResponseCode.SYSTEM_BUSY and _BUSY_LEADER.match(outcome.remark):
@@ -396,7 +404,7 @@ class Planner:
         elif isinstance(outcome, OutcomeUnknown):
             facts = self.capabilities.of(outcome.address)
             if facts is not None and not facts.is_dledger:
-                return refused_by_count(outcome)
+                return refuse_not_in_sync(outcome)
         return outcome
 
 
@@ -426,7 +434,7 @@ class Producer:
         self._pool = pool
         self._timeout_s = timeout_s
         self._compress_over = compress_over
-        self._planner = Planner(pool, nameservers, group=group, timeout_s=timeout_s)
+        self._selector = QueueSelector(pool, nameservers, group=group, timeout_s=timeout_s)
 
     def send(
         self,
@@ -467,7 +475,7 @@ class Producer:
         retries: int = 0,
         timeout_s: float | None = None,
     ) -> SendOutcome:
-        """Like :meth:`send`, for an existing :class:`OutgoingMessage`. ``timeout_s`` replaces the producer's own."""
+        """Send an :class:`OutgoingMessage`, as :meth:`send` does. ``timeout_s`` replaces the producer's own."""
         return self._repeat(lambda: [self._attempt(message, queue_id, timeout_s)], retries)[0]
 
     def send_oneway(
@@ -505,35 +513,37 @@ class Producer:
         if len(rounds) == 1:
             return rounds[0]
         latency_ms = (time.perf_counter() - started) * 1000
-        return [joined(each, latency_ms=latency_ms) for each in zip(*rounds, strict=True)]
+        return [merge_outcomes(history, latency_ms=latency_ms) for history in zip(*rounds, strict=True)]
 
     def _attempt(
         self, message: OutgoingMessage, queue_id: int | None, timeout_s: float | None, *, oneway: bool = False
     ) -> SendOutcome:
-        target = self._planner.choose(message, queue_id)
+        target = self._selector.choose(message, queue_id)
         if isinstance(target, Refused):
-            return self._planner.learn(message.topic, target)
+            return self._selector.record_outcome(message.topic, target)
         timeout_s = self._timeout_s if timeout_s is None else timeout_s
         outcome = send_to(
             self._pool, target, message, timeout_s=timeout_s, compress_over=self._compress_over, oneway=oneway
         )
         if oneway and isinstance(outcome, OutcomeUnknown):  # it was written
             return outcome
-        return self._planner.learn(message.topic, outcome)
+        return self._selector.record_outcome(message.topic, outcome)
 
     def _attempt_batch(self, messages: Sequence[OutgoingMessage], queue_id: int | None) -> list[SendOutcome]:
-        target = self._planner.choose(messages[0], queue_id)
+        target = self._selector.choose(messages[0], queue_id)
         if isinstance(target, Refused):
             outcomes: list[SendOutcome] = [replace(target, message_id=message.message_id) for message in messages]
         else:
-            facts = self._planner.capabilities.of(target.address)
+            facts = self._selector.capabilities.of(target.address)
             if facts is not None:
                 facts.check_batches()
-            outcomes = batch_to(self._pool, target, messages, group=self._planner.group, timeout_s=self._timeout_s)
-        return [self._planner.learn(messages[0].topic, outcome) for outcome in outcomes]
+            outcomes = send_batch_to(
+                self._pool, target, messages, group=self._selector.group, timeout_s=self._timeout_s
+            )
+        return [self._selector.record_outcome(messages[0].topic, outcome) for outcome in outcomes]
 
 
-def joined(outcomes: Sequence[SendOutcome], *, latency_ms: float) -> SendOutcome:
+def merge_outcomes(outcomes: Sequence[SendOutcome], *, latency_ms: float) -> SendOutcome:
     """Combine the outcomes of several attempts into one that lists all attempts."""
     attempts = tuple(attempt for outcome in outcomes for attempt in outcome.attempts)
     best = next((outcome for outcome in outcomes if isinstance(outcome, Receipt)), None) or next(
@@ -547,12 +557,12 @@ def joined(outcomes: Sequence[SendOutcome], *, latency_ms: float) -> SendOutcome
 
 OnDone = Callable[[OutgoingMessage, SendOutcome], None]
 
-GATHERED = 16
+REQUESTS_PER_WRITE = 16
 """Number of requests to one broker that are written with one system call, which dominates the cost of a small
 request."""
 
 _POLL_S = 0.005
-_GATHERED_BYTES = 65_536
+_BYTES_PER_WRITE = 65_536
 
 
 @dataclass(slots=True)
@@ -592,7 +602,7 @@ class PipelinedProducer:
         nameservers: Sequence[str],
         *,
         window: int = 256,
-        gather: int = GATHERED,
+        gather: int = REQUESTS_PER_WRITE,
         group: str = "rmqkit_producer",
         timeout_s: float = 3.0,
         compress_over: int | None = COMPRESS_OVER_BYTES,
@@ -605,8 +615,8 @@ class PipelinedProducer:
         self._gather = min(gather, window)
         self._timeout_s = timeout_s
         self._compress_over = compress_over
-        self._planner = Planner(pool, nameservers, group=group, timeout_s=timeout_s)
-        self._gathered: dict[str, list[_Send]] = {}  # to be written, by address
+        self._selector = QueueSelector(pool, nameservers, group=group, timeout_s=timeout_s)
+        self._unwritten: dict[str, list[_Send]] = {}  # to be written, by address
         self._in_flight: dict[Ticket, _Send] = {}  # the oldest first
         self._channels: set[Channel] = set()
         self._ended: deque[Ticket] = deque()
@@ -621,7 +631,7 @@ class PipelinedProducer:
     @property
     def under_way(self) -> int:
         """Number of messages whose outcome was not reported yet."""
-        return sum(map(len, self._gathered.values())) + len(self._in_flight) + len(self._outcomes)
+        return sum(map(len, self._unwritten.values())) + len(self._in_flight) + len(self._outcomes)
 
     def submit(self, message: OutgoingMessage, *, on_done: OnDone | None = None, queue_id: int | None = None) -> None:
         """Take a message. Waits while the window is full.
@@ -631,15 +641,15 @@ class PipelinedProducer:
         while self.under_way >= self._window:
             self._write_all()
             self._report(_POLL_S)
-        target = self._planner.choose(message, queue_id)
+        target = self._selector.choose(message, queue_id)
         if isinstance(target, Refused):
-            self._outcomes.append((message, on_done, self._planner.learn(message.topic, target)))
+            self._outcomes.append((message, on_done, self._selector.record_outcome(message.topic, target)))
             self._report(0.0)
             return
-        send = _Send(message, on_done, target, request_for(target, message, self._compress_over), time.perf_counter())
-        gathered = self._gathered.setdefault(target.address, [])
-        gathered.append(send)
-        if len(gathered) >= self._gather or len(message.body) * len(gathered) >= _GATHERED_BYTES:
+        send = _Send(message, on_done, target, build_request(target, message, self._compress_over), time.perf_counter())
+        sends = self._unwritten.setdefault(target.address, [])
+        sends.append(send)
+        if len(sends) >= self._gather or len(message.body) * len(sends) >= _BYTES_PER_WRITE:
             self._write_all()
             self._report(0.0)
 
@@ -664,8 +674,8 @@ class PipelinedProducer:
             self._report(_POLL_S)
 
     def _write_all(self) -> None:
-        while self._gathered:
-            address, sends = self._gathered.popitem()
+        while self._unwritten:
+            address, sends = self._unwritten.popitem()
             try:
                 tickets = self._pool.begin(
                     address, [send.request for send in sends], timeout_s=self._timeout_s, done=self._ended.append
@@ -702,5 +712,5 @@ class PipelinedProducer:
 
     def _end(self, send: _Send, answer: Command | RmqkitError) -> None:
         latency_ms = (time.perf_counter() - send.started) * 1000
-        (outcome,) = outcomes_of(send.target, [send.message.message_id], answer, latency_ms)
-        self._outcomes.append((send.message, send.on_done, self._planner.learn(send.message.topic, outcome)))
+        (outcome,) = classify_outcomes(send.target, [send.message.message_id], answer, latency_ms)
+        self._outcomes.append((send.message, send.on_done, self._selector.record_outcome(send.message.topic, outcome)))

@@ -18,7 +18,7 @@ from typing import TypeVar
 
 from rmqkit.client.broker import BrokerClient
 from rmqkit.client.message import MessageQueue
-from rmqkit.client.request import number, refusal
+from rmqkit.client.request import header_int, refusal_error
 from rmqkit.errors import (
     ClusterError,
     DamagedMessageError,
@@ -38,12 +38,12 @@ from rmqkit.waiting import Pending, wait_until
 T = TypeVar("T")
 
 COPYING_S = 3.0
-"""How long :func:`once_copied` repeats a request."""
+"""How long :func:`retry_until_copied` repeats a request."""
 
 ANSWER_S = 5.0
 """If a pull is not answered in this time, empty entries of the queue may be the reason: then they are skipped."""
 
-MOST_MESSAGES = 32
+MAX_MESSAGES = 32
 """The most messages that a broker returns at once (maxTransferCountOnMessageInMemory)."""
 
 
@@ -101,12 +101,12 @@ class Gap:
         if self.damage:
             place = f"{self.topic} queue {self.queue_id} offset {self.start}"
             return f"{self.address} returns bytes for {place} that are not a message: {self.damage}"
-        which = f"offset {self.start}" if self.end == self.start + 1 else f"offsets {self.start} to {self.end - 1}"
-        return f"{self.address} shows no message of {self.topic} queue {self.queue_id} at {which}"
+        offsets = f"offset {self.start}" if self.end == self.start + 1 else f"offsets {self.start} to {self.end - 1}"
+        return f"{self.address} shows no message of {self.topic} queue {self.queue_id} at {offsets}"
 
 
-def _refuse(gap: Gap) -> None:
-    raise ClusterError(str(gap), hint="the peer's consume queue or log is damaged; pass on_gap to read on")
+def _raise_gap(gap: Gap) -> None:
+    raise ClusterError(str(gap), hint="the peer's consume queue or log is damaged; pass on_gap to continue reading")
 
 
 def pull_command(
@@ -115,10 +115,13 @@ def pull_command(
     queue_id: int,
     offset: int,
     *,
-    max_messages: int = MOST_MESSAGES,
+    max_messages: int = MAX_MESSAGES,
     suspend_s: float = 0.0,
 ) -> Command:
-    """A request for messages from ``offset`` on. If there are none, the broker waits up to ``suspend_s`` for one."""
+    """Return a request for messages from ``offset`` on.
+
+    If there are none, the broker waits up to ``suspend_s`` for one.
+    """
     ext = {
         "consumerGroup": group,
         "topic": subscription.topic,
@@ -142,7 +145,7 @@ def pull_once(
     topic: str,
     queue_id: int,
     offset: int,
-    max_messages: int = MOST_MESSAGES,
+    max_messages: int = MAX_MESSAGES,
     group: str = "rmqkit_reader",
     timeout_s: float = 5.0,
 ) -> PullResult:
@@ -154,8 +157,8 @@ def pull_once(
     """
     if queue_id < 0 or offset < 0 or max_messages < 1:
         raise UsageError(
-            f"a pull: queue {queue_id}, offset {offset}, at most {max_messages} messages",
-            hint="none may be negative, and one message or more must be asked for",
+            f"invalid pull: queue {queue_id}, offset {offset}, at most {max_messages} messages",
+            hint="queue and offset must not be negative, and max_messages must be at least 1",
         )
     command = pull_command(group, Subscription(topic), queue_id, offset, max_messages=max_messages)
     answer = pool.request(address, command, timeout_s=timeout_s)
@@ -169,27 +172,27 @@ def pull_once(
 
 
 def pull_result(address: str, answer: Command) -> PullResult:
-    """The result in an answer to a pull. Raises the errors of :func:`pull_once`."""
+    """Return the result in an answer to a pull. Raises the errors of :func:`pull_once`."""
     if answer.code not in tuple(PullStatus):
-        raise refusal(address, RequestCode.PULL_MESSAGE, answer)
+        raise refusal_error(address, RequestCode.PULL_MESSAGE, answer)
     return PullResult(
         status=PullStatus(answer.code),
-        next_offset=number(answer, "nextBeginOffset", address=address),
-        min_offset=number(answer, "minOffset", address=address),
-        max_offset=number(answer, "maxOffset", address=address),
+        next_offset=header_int(answer, "nextBeginOffset", address=address),
+        min_offset=header_int(answer, "minOffset", address=address),
+        max_offset=header_int(answer, "maxOffset", address=address),
         messages=decode_messages(answer.body) if answer.code == PullStatus.FOUND else (),
         remark=answer.remark,
         size=len(answer.body),
     )
 
 
-def once_copied(ask: Callable[[], T]) -> T:
+def retry_until_copied(ask: Callable[[], T]) -> T:
     """Return the result of ``ask``, repeating it for up to 3 s while the peer says that the topic does not exist.
 
     A follower of 5.3.2 to 5.4.0 has no topics for half a second whenever it copies them from its leader, every 10 s
     (SlaveSynchronize.syncTopicConfig, rocketmq #9984).
     """
-    refused: list[RemoteError] = []
+    refusals: list[RemoteError] = []
 
     def attempt() -> T | Pending:
         try:
@@ -197,17 +200,17 @@ def once_copied(ask: Callable[[], T]) -> T:
         except RemoteError as error:
             if error.code != ResponseCode.TOPIC_NOT_EXIST:
                 raise
-            refused[:] = [error]
+            refusals[:] = [error]
             return Pending("no such topic")
 
     try:
         return wait_until(attempt, label="the topic is copied", timeout_s=COPYING_S)
     except WaitTimeoutError:
-        raise refused[0] from None
+        raise refusals[0] from None
 
 
-def only_tagged(messages: Iterable[StoredMessage], tags: Collection[str]) -> tuple[StoredMessage, ...]:
-    """The messages that have one of ``tags``, or all messages if ``tags`` is empty.
+def filter_by_tags(messages: Iterable[StoredMessage], tags: Collection[str]) -> tuple[StoredMessage, ...]:
+    """Return the messages that have one of ``tags``, or all messages if ``tags`` is empty.
 
     A broker compares only hash codes, so it also returns "AaBB" for "BBAa". Java's clients filter again, too
     (PullAPIWrapper.processPullResult).
@@ -224,7 +227,7 @@ def read_queue(
     start: int | None = None,
     end: int | None = None,
     timeout_s: float = 5.0,
-    on_gap: Callable[[Gap], None] = _refuse,
+    on_gap: Callable[[Gap], None] = _raise_gap,
 ) -> Iterator[StoredMessage]:
     """Read the messages of one queue from the peer at ``address``, from ``start`` to before ``end``.
 
@@ -234,23 +237,23 @@ def read_queue(
     """
     broker = BrokerClient(pool, address, timeout_s=timeout_s)
     first, last = broker.min_offset(topic, queue_id), broker.max_offset(topic, queue_id)
-    wanted = QueueRange(max(first, 0, start or 0), last if end is None else min(end, last))
-    return _read(pool, address, topic, queue_id, wanted, timeout_s=timeout_s, on_gap=on_gap)
+    offsets = QueueRange(max(first, 0, start or 0), last if end is None else min(end, last))
+    return _read(pool, address, topic, queue_id, offsets, timeout_s=timeout_s, on_gap=on_gap)
 
 
 def read_topic_from(
-    pool: ChannelPool, address: str, topic: str, *, timeout_s: float = 5.0, on_gap: Callable[[Gap], None] = _refuse
+    pool: ChannelPool, address: str, topic: str, *, timeout_s: float = 5.0, on_gap: Callable[[Gap], None] = _raise_gap
 ) -> Iterator[StoredMessage]:
     """Read all messages of ``topic`` that the peer at ``address`` has now, queue by queue.
 
     The offset ranges are requested by this call, not when the iterator is used. ``on_gap`` is as in :func:`read_queue`.
     """
     broker = BrokerClient(pool, address, timeout_s=timeout_s)
-    ranges = once_copied(lambda: broker.topic_stats(topic))
+    ranges = retry_until_copied(lambda: broker.topic_stats(topic))
     return (
         message
-        for queue_id, held in ranges.items()
-        for message in _read(pool, address, topic, queue_id, held, timeout_s=timeout_s, on_gap=on_gap)
+        for queue_id, offsets in ranges.items()
+        for message in _read(pool, address, topic, queue_id, offsets, timeout_s=timeout_s, on_gap=on_gap)
     )
 
 
@@ -259,20 +262,20 @@ def _read(
     address: str,
     topic: str,
     queue_id: int,
-    wanted: QueueRange,
+    offsets: QueueRange,
     *,
     timeout_s: float,
     on_gap: Callable[[Gap], None],
 ) -> Iterator[StoredMessage]:
     # The next offset to pull, and the offset of the next message. They differ only if the peer skips offsets.
-    offset = expected = max(wanted.min_offset, 0)
-    end = wanted.max_offset
+    offset = expected = max(offsets.min_offset, 0)
+    end = offsets.max_offset
     broker = BrokerClient(pool, address, timeout_s=timeout_s)
-    sizes = partial(broker.message_sizes, topic, queue_id, count=MOST_MESSAGES)
+    sizes = partial(broker.message_sizes, topic, queue_id, count=MAX_MESSAGES)
 
-    def gap_to(following: int) -> None:
-        if expected < following:
-            on_gap(Gap(address, topic, queue_id, expected, following))
+    def report_gap(gap_end: int) -> None:
+        if expected < gap_end:
+            on_gap(Gap(address, topic, queue_id, expected, gap_end))
 
     def advance() -> PullResult | Pending:
         pull = partial(pull_once, pool, address, topic=topic, queue_id=queue_id, offset=offset)
@@ -295,19 +298,19 @@ def _read(
         )
         if result.min_offset > expected:
             expected = min(result.min_offset, end)
-        unskipped = result.next_offset - offset == len(result.messages)
+        is_contiguous = result.next_offset - offset == len(result.messages)
         for position, message in enumerate(result.messages, start=offset):
-            if (position if unskipped else message.queue_offset) >= end:
+            if (position if is_contiguous else message.queue_offset) >= end:
                 break
-            gap_to(message.queue_offset)
+            report_gap(message.queue_offset)
             expected = max(expected, message.queue_offset + 1)
             yield message
         if result.damage:
-            gap_to(offset)
+            report_gap(offset)
             on_gap(Gap(address, topic, queue_id, offset, offset + 1, result.damage))
             expected = offset + 1
         offset = max(result.next_offset, offset + len(result.messages))
-    gap_to(end)
+    report_gap(end)
 
 
 def _pull_past_damage(
@@ -318,25 +321,25 @@ def _pull_past_damage(
     ``sizes`` returns the sizes that the consume queue has for the messages from ``offset`` on.
     """
     try:
-        return once_copied(pull)
+        return retry_until_copied(pull)
     except DamagedMessageError:
         try:
-            return once_copied(partial(pull, max_messages=1))
+            return retry_until_copied(partial(pull, max_messages=1))
         except DamagedMessageError as error:
             return PullResult(PullStatus.FOUND, offset + 1, 0, 0, (), damage=error.what)
     except RequestTimeoutError as error:
         # From 5.1 on, a broker does not answer if an entry of the consume queue is empty: the exception of
         # PullMessageResultHandler gets lost in a future.
         try:
-            empty = [size == 0 for size in sizes()]
+            is_empty = [size == 0 for size in sizes()]
         except RmqkitError:
             raise error from None
-        if True not in empty:
+        if True not in is_empty:
             raise
-        if before := empty.index(True):
-            return once_copied(partial(pull, max_messages=before))
-        following = empty.index(False) if False in empty else len(empty)
-        return PullResult(PullStatus.FOUND, offset + following, 0, 0, ())
+        if intact_count := is_empty.index(True):
+            return retry_until_copied(partial(pull, max_messages=intact_count))
+        empty_count = is_empty.index(False) if False in is_empty else len(is_empty)
+        return PullResult(PullStatus.FOUND, offset + empty_count, 0, 0, ())
 
 
 # -- Where a consumer group starts
@@ -374,7 +377,7 @@ def timestamp_ms(when: datetime | int) -> int:
 
 
 def first_offset(broker: BrokerClient, pool: ChannelPool, queue: MessageQueue, begin: Begin) -> int:
-    """The offset at which a group without a committed one starts (RebalancePushImpl.computePullFromWhere)."""
+    """Return the offset at which a group without a committed one starts (RebalancePushImpl.computePullFromWhere)."""
     first = max(broker.min_offset(queue.topic, queue.queue_id), 0)
     if begin == FIRST:
         return first
@@ -384,7 +387,7 @@ def first_offset(broker: BrokerClient, pool: ChannelPool, queue: MessageQueue, b
 
 
 def offset_at(broker: BrokerClient, pool: ChannelPool, queue: MessageQueue, when_ms: int) -> int:
-    """The first offset of ``queue`` stored at or after ``when_ms``, or the end of the queue if there is none.
+    """Return the first offset of ``queue`` stored at or after ``when_ms``, or the end of the queue if there is none.
 
     The broker's own search (SEARCH_OFFSET_BY_TIMESTAMP) returns the nearest message, before or after that time.
     """

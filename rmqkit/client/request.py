@@ -22,7 +22,7 @@ _REFUSED = re.compile(r"^\S*(AclException|AuthenticationException|AuthorizationE
 
 
 @dataclass(frozen=True, slots=True)
-class Cause:
+class AccessError:
     """An error of access control: a pattern for the broker's remark, the reason in one line, and a hint."""
 
     remark: str
@@ -30,44 +30,46 @@ class Cause:
     hint: str
 
 
-CAUSES: tuple[Cause, ...] = (
-    Cause(
+ACCESS_ERRORS: tuple[AccessError, ...] = (
+    AccessError(
         r"No accessKey is configured",
         "the broker requires a signature, and the request has none",
         "give an account of its plain_acl.yml: --client-config FILE, or RMQKIT_ACCESS_KEY and RMQKIT_SECRET_KEY,"
         " or Access(credentials=…)",
     ),
-    Cause(
+    AccessError(
         r"No acl config for",
         "the broker does not know this access key",
         "check the accounts in its plain_acl.yml: each broker has its own file, and all should be identical",
     ),
-    Cause(
+    AccessError(
         r"Check signature failed",
         "the secret key is not the one that the broker has for this access key",
         "check the account in its plain_acl.yml: each broker has its own file, and all should be identical",
     ),
-    Cause(
+    AccessError(
         r"Need admin permission",
         "the account is not an admin, and only admins may send this request",
         "use an account with `admin: true`: only admins can change topics, subscription groups and settings "
         "(Permission.ADMIN_CODE)",
     ),
-    Cause(
+    AccessError(
         r"No default permission for",
         "the account has no permission for this topic or group",
         "check its topicPerms and groupPerms, and the defaults, in plain_acl.yml: PUB to send, SUB to "
         "receive; reading a topic also needs SUB for the group",
     ),
 )
-_OTHER = Cause("", "access control refused the request", "check the accounts in the broker's plain_acl.yml")
+_OTHER_ACCESS_ERROR = AccessError(
+    "", "access control refused the request", "check the accounts in the broker's plain_acl.yml"
+)
 
 
-def cause_of(remark: str) -> Cause | None:
-    """The error of access control that ``remark`` reports, or None if it reports something else."""
+def find_access_error(remark: str) -> AccessError | None:
+    """Return the error of access control that ``remark`` reports, or None if it reports something else."""
     if not _REFUSED.search(remark):
         return None
-    return next((cause for cause in CAUSES if re.search(cause.remark, remark)), _OTHER)
+    return next((cause for cause in ACCESS_ERRORS if re.search(cause.remark, remark)), _OTHER_ACCESS_ERROR)
 
 
 _HINTS: Mapping[int, str] = {
@@ -96,7 +98,7 @@ def ask(
     """
     answer = pool.request(address, Command.request(code, ext=ext, body=body), timeout_s=timeout_s)
     if answer.code != ResponseCode.SUCCESS and answer.code not in accept:
-        raise refusal(address, code, answer)
+        raise refusal_error(address, code, answer)
     return answer
 
 
@@ -129,23 +131,23 @@ def ask_each(
         try:
             answer = ticket.answer()
             if answer.code != ResponseCode.SUCCESS:
-                results[key] = refusal(address, command.code, answer)
+                results[key] = refusal_error(address, command.code, answer)
         except RmqkitError as error:
             results[key] = error
     return results
 
 
-def refusal(address: str, code: int, answer: Command, *, hint: str = "") -> RemoteError:
-    """The error for an answer whose code is not success."""
+def refusal_error(address: str, code: int, answer: Command, *, hint: str = "") -> RemoteError:
+    """Return the error for an answer whose code is not success."""
     remark = answer.remark.strip()
-    cause = cause_of(remark)
+    cause = find_access_error(remark)
     if cause is not None:
         remark, hint = f"{cause.reason}: {remark}", cause.hint
-    what = f"refused {request_name(code)}: {response_name(answer.code)}"
+    problem = f"refused {request_name(code)}: {response_name(answer.code)}"
     if answer.code == ResponseCode.TOPIC_NOT_EXIST:
-        what = "does not have the topic"
+        problem = "does not have the topic"
     return RemoteError(
-        f"{address} {what}{f' ({remark})' if remark else ''}",
+        f"{address} {problem}{f' ({remark})' if remark else ''}",
         address=address,
         code=answer.code,
         remark=answer.remark,
@@ -153,8 +155,8 @@ def refusal(address: str, code: int, answer: Command, *, hint: str = "") -> Remo
     )
 
 
-def number(answer: Command, name: str, *, address: str) -> int:
-    """The header field ``name`` of an answer as an integer. Raises :class:`WireError` if it is not one."""
+def header_int(answer: Command, name: str, *, address: str) -> int:
+    """Return the header field ``name`` of an answer as an integer. Raises :class:`WireError` if it is not one."""
     text = answer.ext.get(name, "")
     try:
         return int(text)

@@ -22,14 +22,14 @@ from typing import Self
 from rmqkit.client.group import HEARTBEAT_EVERY_S, heartbeat, new_client_id, unregister
 from rmqkit.client.message import PRODUCER_GROUP, TRANSACTION_PREPARED, OutgoingMessage
 from rmqkit.client.outcomes import Attempt, OutcomeUnknown, Receipt, Refused, RequestKind, SendOutcome
-from rmqkit.client.producer import Planner, QueueTarget, attempt_of, exchange, send_to
-from rmqkit.client.request import number
+from rmqkit.client.producer import QueueSelector, QueueTarget, classify_attempt, exchange, send_to
+from rmqkit.client.request import header_int
 from rmqkit.errors import RmqkitError, TransportError, UsageError, WireError
 from rmqkit.history import Outcome
 from rmqkit.protocol.codes import RequestCode
 from rmqkit.protocol.frames import Command
 from rmqkit.protocol.messages import StoredMessage, decode_messages, encode_properties, parse_offset_id
-from rmqkit.transport.channel import Channel, read_any, report
+from rmqkit.transport.channel import Channel, read_any, report_uncaught
 from rmqkit.transport.connect import OPEN, Access
 from rmqkit.transport.pool import ChannelPool
 
@@ -91,7 +91,10 @@ class TransactionProducer:
         timeout_s: float = 3.0,
         access: Access = OPEN,
     ) -> None:
-        """``topics`` are topics whose brokers may ask before anything is sent, for example after a restart."""
+        """Create the producer.
+
+        ``topics`` are topics whose brokers may ask before anything is sent, for example after a restart.
+        """
         self.group = group
         self.client_id = new_client_id()
         self._check = check
@@ -99,20 +102,20 @@ class TransactionProducer:
         self._pool = ChannelPool(access=access)
         # Only for heartbeats and the checks that brokers send over the same connection, so that a send does not wake
         # the thread that waits for them.
-        self._listening = ChannelPool(on_request=self._asked, access=access)
-        self._planner = Planner(self._pool, nameservers, group=group, timeout_s=timeout_s)
+        self._heartbeat_pool = ChannelPool(on_request=self._on_request, access=access)
+        self._selector = QueueSelector(self._pool, nameservers, group=group, timeout_s=timeout_s)
         self._topics = dict.fromkeys(topics)
-        self._asks: deque[tuple[str, Command]] = deque()
+        self._requests: deque[tuple[str, Command]] = deque()
         self._checks: deque[CheckBack] = deque(maxlen=_KEPT_CHECKS)
-        self._beat_at: dict[str, float] = {}  # when the next heartbeat of each broker is due
-        self._channels: dict[str, Channel] = {}  # over which they got it
+        self._heartbeat_due: dict[str, float] = {}  # when the next heartbeat of each broker is due
+        self._channels: dict[str, Channel] = {}  # the connection over which each broker got its heartbeat
         self._stopping = threading.Event()
         self._open = False
         self._worker = threading.Thread(target=self._work, name=f"rmqkit-transactions-{group}", daemon=True)
 
     def __enter__(self) -> Self:
         if self._open or self._stopping.is_set():
-            raise UsageError("a transaction producer can only be opened once", hint="make another one")
+            raise UsageError("a transaction producer can only be opened once", hint="create a new one")
         self._open = True
         self._worker.start()
         return self
@@ -123,7 +126,7 @@ class TransactionProducer:
         try:
             self._worker.join(timeout=self._timeout_s * 2 + 1)
         finally:
-            self._listening.close()
+            self._heartbeat_pool.close()
             self._pool.close()
 
     @property
@@ -150,13 +153,13 @@ class TransactionProducer:
                 f"message {message.message_id} is transactional and has delay level {message.delay_level}",
                 hint="use only one of them: RocketMQ would ignore the delay",
             )
-        target = self._planner.choose(message, queue_id)
+        target = self._selector.choose(message, queue_id)
         if isinstance(target, Refused):
-            self._planner.learn(message.topic, target)
+            self._selector.record_outcome(message.topic, target)
             return TransactionOutcome(half=target, decision=None, outcome=target)
         self._topics[message.topic] = None
-        if target.address not in self._beat_at:  # the broker may ask about this message
-            self._beat(target.address)
+        if target.address not in self._heartbeat_due:  # the broker may ask about this message
+            self._send_heartbeat(target.address)
         half = send_to(
             self._pool,
             target,
@@ -165,13 +168,13 @@ class TransactionProducer:
             # When a 4.5 broker checks a compressed message, it stores it again, decompressed but still marked as
             # compressed, and nobody can read it after the commit (TransactionalMessageBridge.decodeMsgList).
             compress_over=None,
-            more_properties=encode_properties({TRANSACTION_PREPARED: "true", PRODUCER_GROUP: self.group}),
+            extra_properties=encode_properties({TRANSACTION_PREPARED: "true", PRODUCER_GROUP: self.group}),
             flags=_PREPARED,
         )
         if not isinstance(half, Receipt):
-            self._planner.learn(message.topic, half)
+            self._selector.record_outcome(message.topic, half)
             return TransactionOutcome(half=half, decision=None, outcome=half)
-        decision = _checked(local(message), f"the local transaction of message {message.message_id}")
+        decision = _check_decision(local(message), f"the local transaction of message {message.message_id}")
         outcome = self._end(message.topic, target, half, decision)
         return TransactionOutcome(half=half, decision=decision, outcome=outcome)
 
@@ -179,10 +182,10 @@ class TransactionProducer:
         """Send the decision, and return the outcome of the message."""
         unknown = partial(OutcomeUnknown, message_id=half.message_id, address=half.address)
         if decision is Decision.UNKNOWN:
-            reason = "not decided: left to the broker's asking back"
+            reason = "not decided: the broker will check the transaction later"
             return unknown(latency_ms=half.latency_ms, reason=reason, attempts=half.attempts)
         _, position = parse_offset_id(half.msg_id)
-        attempt = self._tell(
+        attempt = self._send_decision(
             target.address,
             target.queue_id,
             decision,
@@ -194,11 +197,13 @@ class TransactionProducer:
         )
         latency_ms, attempts = half.latency_ms + attempt.latency_ms, (*half.attempts, attempt)
         if attempt.outcome is not Outcome.ACKNOWLEDGED:
-            reason = f"{decision.name.lower()} not confirmed, so the broker asks back: {attempt.reason}"
+            reason = (
+                f"{decision.name.lower()} not confirmed, so the broker will check the transaction: {attempt.reason}"
+            )
             outcome = unknown(
                 latency_ms=latency_ms, code=attempt.code, remark=attempt.remark, reason=reason, attempts=attempts
             )
-            self._planner.learn(topic, outcome)
+            self._selector.record_outcome(topic, outcome)
             return outcome
         if decision is Decision.COMMIT:
             return replace(half, queue_offset=-1, attempts=attempts, latency_ms=latency_ms)
@@ -207,19 +212,19 @@ class TransactionProducer:
             message_id=half.message_id, address=half.address, latency_ms=latency_ms, reason=reason, attempts=attempts
         )
 
-    def _tell(self, address: str, queue_id: int, decision: Decision, **ext: object) -> Attempt:
+    def _send_decision(self, address: str, queue_id: int, decision: Decision, **ext: object) -> Attempt:
         """Send a decision and wait for the answer. Java's clients send it one-way and never learn the result."""
         ext = {"producerGroup": self.group, "commitOrRollback": decision.value, "fromTransactionCheck": False, **ext}
         command = Command.request(RequestCode.END_TRANSACTION, ext=ext)
         answer, latency_ms = exchange(self._pool, address, command, timeout_s=self._timeout_s)
-        return attempt_of(address, queue_id, answer, latency_ms, RequestKind.END_TRANSACTION)
+        return classify_attempt(address, queue_id, answer, latency_ms, RequestKind.END_TRANSACTION)
 
     # -- Checks by brokers
 
-    def _asked(self, address: str, command: Command) -> Command | None:
+    def _on_request(self, address: str, command: Command) -> Command | None:
         if command.code != RequestCode.CHECK_TRANSACTION_STATE:
             return None
-        self._asks.append((address, command))
+        self._requests.append((address, command))
         return Command.answer(command)
 
     def _work(self) -> None:
@@ -229,39 +234,39 @@ class TransactionProducer:
             if time.monotonic() >= find_at:
                 self._find_brokers()
                 find_at = time.monotonic() + _FIND_EVERY_S
-            for address, beat_at in tuple(self._beat_at.items()):
+            for address, due in tuple(self._heartbeat_due.items()):
                 channel = self._channels.get(address)
-                if channel is None or not channel.is_usable or time.monotonic() >= beat_at:
-                    self._beat(address)
+                if channel is None or not channel.is_usable or time.monotonic() >= due:
+                    self._send_heartbeat(address)
             read_any(tuple(self._channels.values()), timeout_s=_LISTEN_S)
-            while self._asks:
-                address, command = self._asks.popleft()
+            while self._requests:
+                address, command = self._requests.popleft()
                 try:
                     self._answer(address, command)
                 except Exception as error:  # noqa: BLE001 - `check` is the user's; the broker asks again
-                    error.add_note(f"while {address} asked back for a transaction of group {self.group}")
-                    report(error)
-        for address in tuple(self._beat_at):
+                    error.add_note(f"while {address} checked a transaction of group {self.group}")
+                    report_uncaught(error)
+        for address in tuple(self._heartbeat_due):
             with suppress(TransportError, WireError):  # the broker may be gone
                 leave = unregister(self.client_id, producerGroup=self.group)
-                self._listening.oneway(address, leave, timeout_s=_LISTEN_S)
+                self._heartbeat_pool.oneway(address, leave, timeout_s=_LISTEN_S)
 
     def _answer(self, address: str, command: Command) -> None:
         messages = decode_messages(command.body)
         if len(messages) != 1:
-            raise WireError(f"{address} asked back about {len(messages)} messages at once")
+            raise WireError(f"{address} asked about {len(messages)} messages at once")
         message = messages[0]
-        decision = _checked(self._check(message), f"the check of message {message.unique_key}")
+        decision = _check_decision(self._check(message), f"the check of message {message.unique_key}")
         if decision is Decision.UNKNOWN:  # a broker does not answer that, and asks again anyway
             self._checks.append(CheckBack(address, message.unique_key, decision))
             return
-        attempt = self._tell(
+        attempt = self._send_decision(
             address,
             message.queue_id,
             decision,
             fromTransactionCheck=True,
-            tranStateTableOffset=number(command, "tranStateTableOffset", address=address),
-            commitLogOffset=number(command, "commitLogOffset", address=address),
+            tranStateTableOffset=header_int(command, "tranStateTableOffset", address=address),
+            commitLogOffset=header_int(command, "commitLogOffset", address=address),
             msgId=message.unique_key or command.ext.get("msgId", ""),
             transactionId=command.ext.get("transactionId"),
             bname=command.ext.get("bname"),
@@ -270,12 +275,12 @@ class TransactionProducer:
 
     # -- Heartbeats
 
-    def _beat(self, address: str) -> None:
+    def _send_heartbeat(self, address: str) -> None:
         """Tell a broker that this producer can be asked about transactions of its group, over this connection."""
-        self._beat_at[address] = time.monotonic() + HEARTBEAT_EVERY_S
+        self._heartbeat_due[address] = time.monotonic() + HEARTBEAT_EVERY_S
         command = heartbeat(self.client_id, producer_groups=[self.group])
         with suppress(TransportError, WireError):  # tried again in the next round
-            (ticket,) = self._listening.begin(address, [command], timeout_s=self._timeout_s)
+            (ticket,) = self._heartbeat_pool.begin(address, [command], timeout_s=self._timeout_s)
             ticket.answer()
             self._channels[address] = ticket.channel
 
@@ -283,12 +288,12 @@ class TransactionProducer:
         """Add the masters of all topics, among them new leaders, which ask about older messages."""
         for topic in tuple(self._topics):
             with suppress(RmqkitError):  # tried again in the next round
-                for broker in self._planner.routes.refresh(topic).brokers:
+                for broker in self._selector.routes.refresh(topic).brokers:
                     if broker.master is not None:
-                        self._beat_at.setdefault(broker.master, 0.0)
+                        self._heartbeat_due.setdefault(broker.master, 0.0)
 
 
-def _checked(decision: object, origin: str) -> Decision:
+def _check_decision(decision: object, origin: str) -> Decision:
     if not isinstance(decision, Decision):
         raise UsageError(f"{origin} decided {decision!r}", hint="return a Decision")
     return decision

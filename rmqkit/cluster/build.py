@@ -22,7 +22,7 @@ from typing import Any, Final, TypeAlias, TypeVar
 from rmqkit.errors import ImageError, RmqkitError, UsageError
 from rmqkit.resources import Closing, images_dir, kept_log, temp_prefix
 from rmqkit.settings import DEFAULT_VERSION
-from rmqkit.spec.versions import release, why_not_available
+from rmqkit.spec.versions import release, unavailable_reason
 
 E = TypeVar("E", bound=RmqkitError)
 
@@ -138,7 +138,7 @@ class BuildRequest:
                 f"{self.checkout} is not a checkout of RocketMQ: it has no pom.xml",
                 hint="name the folder that holds RocketMQ's top pom.xml",
             )
-        if self._means_a_release and (why := why_not_available(self.version)):
+        if self._means_a_release and (why := unavailable_reason(self.version)):
             raise UsageError(why, hint=f"to try it all the same: rmqkit build {self.version} --source release")
 
     @property

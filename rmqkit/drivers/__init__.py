@@ -138,7 +138,7 @@ def message_id_of(properties: Mapping[str, str]) -> str:
 def check_plain_text(target: Target, *, driver: str) -> None:
     """Raise UsageError if the cluster's NameServers only accept TLS, because this client does not support it."""
     spec = target.cluster.spec if target.cluster is not None else None
-    if spec is not None and spec.tls is not None and spec.tls.of_nameservers is TlsMode.ENFORCING:
+    if spec is not None and spec.tls is not None and spec.tls.nameserver_tls_mode is TlsMode.ENFORCING:
         raise UsageError(
             f"the {driver} driver uses plain text, but this cluster's NameServers only accept TLS",
             hint="use the built-in driver, or TlsSpec(nameserver_mode='permissive')",
@@ -226,7 +226,7 @@ class DriverConsumer(DriverClient, Protocol):
         ...
 
 
-def check_alike(target: Target, *, topic: str, group: str, expression: str) -> None:
+def check_group_subscription(target: Target, *, topic: str, group: str, expression: str) -> None:
     """Raise :class:`~rmqkit.errors.OtherSubscriptionError` if ``group`` is online with another subscription.
 
     If no broker answers, nothing is raised: the client that starts next reports the problem.
@@ -249,7 +249,7 @@ def open_producer(driver: str, target: Target, *, group: str = "rmqkit_producer"
 
     Raises UsageError for an unknown driver and DriverMissingError if its client is not installed.
     """
-    producer: DriverProducer = _class(driver, "Producer")(target, group=group, **options)
+    producer: DriverProducer = _import_class(driver, "Producer")(target, group=group, **options)
     return producer
 
 
@@ -261,21 +261,21 @@ def open_consumer(
     Raises the same errors as :func:`open_producer`, and OtherSubscriptionError if the group is online with another
     subscription.
     """
-    consumer_class = _class(driver, "Consumer")
+    consumer_class = _import_class(driver, "Consumer")
     if driver != BUILT_IN:  # the built-in consumer checks this itself
         check_plain_text(target, driver=driver)
-        check_alike(target, topic=topic, group=group, expression=expression)
+        check_group_subscription(target, topic=topic, group=group, expression=expression)
     consumer: DriverConsumer = consumer_class(target, topic=topic, group=group, expression=expression, **options)
     return consumer
 
 
-def known_driver(name: str) -> str:
+def check_driver(name: str) -> str:
     """Return ``name`` if it is a driver. Otherwise raises UsageError with a list of drivers."""
     if name not in DRIVERS:
         raise UsageError(f"there is no driver {name!r}", hint=f"use one of {', '.join(DRIVERS)}")
     return name
 
 
-def _class(driver: str, role: str) -> Any:
-    module, prefix = _CLASSES[known_driver(driver)]
+def _import_class(driver: str, role: str) -> Any:
+    module, prefix = _CLASSES[check_driver(driver)]
     return getattr(importlib.import_module(f"rmqkit.drivers.{module}"), prefix + role)

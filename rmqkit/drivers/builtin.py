@@ -31,7 +31,7 @@ from rmqkit.protocol.messages import StoredMessage
 from rmqkit.resources import Closing
 from rmqkit.transport.pool import ChannelPool
 
-CLUSTER_TROUBLE = (TransportError, RemoteError, NotFoundError, ClusterError)
+CLUSTER_ERRORS = (TransportError, RemoteError, NotFoundError, ClusterError)
 
 
 class BuiltInProducer(Closing):
@@ -70,12 +70,12 @@ class BuiltInConsumer(Closing):
             target.nameservers, group=group, topics={topic: expression}, auto_commit=False, access=target.access
         )
         self._consumer = consumer.__enter__()  # joins the group; close() leaves it
-        self._open: dict[str, StoredMessage] = {}
+        self._unacknowledged: dict[str, StoredMessage] = {}
         self._uncommitted = False
 
     def close(self) -> None:
         """Commit the offsets of acknowledged messages if the cluster accepts them, and leave the group."""
-        with suppress(*CLUSTER_TROUBLE):  # the next member gets the uncommitted messages again
+        with suppress(*CLUSTER_ERRORS):  # the next member gets the uncommitted messages again
             self._consumer.close()
 
     def poll(self, timeout_s: float) -> tuple[Received, ...]:
@@ -84,35 +84,35 @@ class BuiltInConsumer(Closing):
         received: list[Received] = []
         for message in self._consumer.poll(timeout_s):
             token = f"{message.msg_id} {message.queue_id}/{message.queue_offset}"
-            self._open[token] = message
-            received.append(received_of(message, token=token))
+            self._unacknowledged[token] = message
+            received.append(to_received(message, token=token))
         return tuple(received)
 
     def ack(self, messages: Sequence[Received]) -> None:
         """Mark the messages as consumed. Offsets are committed once all messages returned so far are marked."""
         for message in messages:
-            self._open.pop(message.token, None)
+            self._unacknowledged.pop(message.token, None)
         self._uncommitted = True
         self._commit()
 
     def later(self, messages: Sequence[Received]) -> None:
         """Have the messages delivered to the group again: after 10 s at first, later each time."""
         for message in messages:
-            stored = self._open.get(message.token)
+            stored = self._unacknowledged.get(message.token)
             if stored is None:
-                raise UsageError(f"message {message.message_id} was answered for already")
+                raise UsageError(f"message {message.message_id} has already been acknowledged or returned")
             self._consumer.send_back(stored)
         self.ack(messages)
 
     def _commit(self) -> None:
-        if self._open or not self._uncommitted:
+        if self._unacknowledged or not self._uncommitted:
             return
-        with suppress(*CLUSTER_TROUBLE):  # retried by the next poll, ack or close
+        with suppress(*CLUSTER_ERRORS):  # retried by the next poll, ack or close
             self._consumer.commit()
             self._uncommitted = False
 
 
-def received_of(message: StoredMessage, *, token: str = "") -> Received:
+def to_received(message: StoredMessage, *, token: str = "") -> Received:
     """Convert a stored message to the drivers' type."""
     return Received(
         topic=message.topic,

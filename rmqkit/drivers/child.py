@@ -44,7 +44,7 @@ SET_CONSUME_FROM_WHERE = "_ZN8rocketmq21DefaultMQPushConsumer19setConsumeFromWhe
 KNOWN_PROPERTIES = ("UNIQ_KEY", "KEYS", "TAGS", "DELAY", "RETRY_TOPIC", "ORIGIN_MESSAGE_ID", "REAL_TOPIC", "rmqkit-id")
 
 
-class Missing(Exception):  # noqa: N818 - it is reported, not raised to the user
+class MissingClientError(Exception):
     """The package or its library is not usable. ``tried`` lists the places that were searched."""
 
     def __init__(self, kind: str, what: str, tried: Sequence[str] = ()) -> None:
@@ -57,113 +57,113 @@ class Native:
 
     def __init__(self, client: Any, ffi: Any, *, package: str, version: str) -> None:
         self.client, self.dll = client, ffi.dll
-        self.second = hasattr(client.Producer, "set_name_server_address")
+        self.is_v2 = hasattr(client.Producer, "set_name_server_address")
         library = getattr(ffi.dll, "_name", "") or getattr(ffi, "_DYLIB_PATH", "") or ""
         self.hello = {"package": package, "version": version, "library": str(library)}
 
-    def _set_nameservers(self, member: Any, addresses: str) -> None:
-        (member.set_name_server_address if self.second else member.set_namesrv_addr)(addresses)
+    def _set_nameservers(self, client: Any, addresses: str) -> None:
+        (client.set_name_server_address if self.is_v2 else client.set_namesrv_addr)(addresses)
 
     def start_consumer(self, job: dict[str, Any], handle: Handler) -> None:
         """Start a consumer whose threads call ``handle`` for each message."""
         names = [*KNOWN_PROPERTIES, *job.get("properties", ())]
         kind = getattr(self.client, "RecvMessage", None) or self.client.ReceivedMessage
-        made = self.client.PushConsumer(job["group"])
-        self._set_nameservers(made, job["nameservers"])
-        made.set_instance_name(job["instance"])
-        made.set_thread_count(job["threads"])
-        made.set_message_batch_max_size(1)
+        consumer = self.client.PushConsumer(job["group"])
+        self._set_nameservers(consumer, job["nameservers"])
+        consumer.set_instance_name(job["instance"])
+        consumer.set_thread_count(job["threads"])
+        consumer.set_message_batch_max_size(1)
         # By default, the library starts a queue at its end if the broker's answer about the group's offset is lost
         # (RebalancePush::computePullFromWhere), and skips messages. Neither package can change that, nor the C API.
         with contextlib.suppress(AttributeError):
             set_consume_from_where = getattr(self.dll, SET_CONSUME_FROM_WHERE)
-            set_consume_from_where(ctypes.c_void_p(_handle(made)), CONSUME_FROM_FIRST_OFFSET)
+            set_consume_from_where(ctypes.c_void_p(_handle(consumer)), CONSUME_FROM_FIRST_OFFSET)
         # Not subscribe(): if its callback raises, ctypes returns 0, which is CONSUME_SUCCESS, and 0.4.x has no other
         # way to ask for redelivery.
-        status = self.dll.Subscribe(_handle(made), job["topic"].encode(), job["expression"].encode())
+        status = self.dll.Subscribe(_handle(consumer), job["topic"].encode(), job["expression"].encode())
         if int(status or 0):
             raise RuntimeError(f"Subscribe returned {status}")
 
         def on_message(_consumer: Any, message: Any) -> int:
             return CONSUME_SUCCESS if handle(lambda: _native_fields(kind(message), names)) else RECONSUME_LATER
 
-        made._register_callback(on_message)  # noqa: SLF001 - see above
-        made.start()
-        self._members = [made]
+        consumer._register_callback(on_message)  # noqa: SLF001 - see above
+        consumer.start()
+        self._clients = [consumer]
 
     def start_producer(self, job: dict[str, Any]) -> None:
         """Start a producer. 2.x needs a second one for ordered messages."""
-        self._members = [self._producer(job)]
-        if self.second:
+        self._clients = [self._producer(job)]
+        if self.is_v2:
             # Two producers in one process need two names.
-            self._members.append(self._producer({**job, "instance": f"{job['instance']}-o"}, orderly=True))
+            self._clients.append(self._producer({**job, "instance": f"{job['instance']}-o"}, orderly=True))
 
     def _producer(self, job: dict[str, Any], **kind: bool) -> Any:
-        made = self.client.Producer(job["group"], **kind)
-        self._set_nameservers(made, job["nameservers"])
+        producer = self.client.Producer(job["group"], **kind)
+        self._set_nameservers(producer, job["nameservers"])
         # Neither package has a method for this, but both bind the function.
-        self.dll.SetProducerInstanceName(_handle(made), job["instance"].encode())
-        made.set_timeout(job["attempt_ms"])
+        self.dll.SetProducerInstanceName(_handle(producer), job["instance"].encode())
+        producer.set_timeout(job["attempt_ms"])
         if job["max_body_bytes"]:
-            made.set_max_message_size(job["max_body_bytes"])
+            producer.set_max_message_size(job["max_body_bytes"])
         if job["compress_over_bytes"] is not None:
             # Exported by 1.x and 2.x of the library, but bound by neither package.
             with contextlib.suppress(AttributeError):
                 self.dll.SetProducerCompressMsgBodyOverHowmuch(
-                    ctypes.c_void_p(_handle(made)), ctypes.c_int(job["compress_over_bytes"])
+                    ctypes.c_void_p(_handle(producer)), ctypes.c_int(job["compress_over_bytes"])
                 )
-        made.start()
-        return made
+        producer.start()
+        return producer
 
     def send(self, command: dict[str, Any]) -> dict[str, Any]:
         message = self._message(command)
         try:
             if command["op"] == "oneway":
-                self._members[0].send_oneway(message)
+                self._clients[0].send_oneway(message)
                 return {"oneway": True}
             if not command["sharding_key"]:
-                result = self._members[0].send_sync(message)
-            elif self.second:
-                result = self._members[1].send_orderly_with_sharding_key(message, command["sharding_key"])
+                result = self._clients[0].send_sync(message)
+            elif self.is_v2:
+                result = self._clients[1].send_orderly_with_sharding_key(message, command["sharding_key"])
             else:
                 # No retries: sendAutoRetrySelectImpl takes *another* queue for the second attempt, which breaks the
                 # order.
-                chosen = command["sharding_hash"]
-                result = self._members[0].send_orderly(
-                    message, 0, retry_times=0, queue_selector=lambda size, _msg, _arg: chosen % size
+                key_hash = command["sharding_hash"]
+                result = self._clients[0].send_orderly(
+                    message, 0, retry_times=0, queue_selector=lambda size, _msg, _arg: key_hash % size
                 )
             return {"status": int(result.status), "msg_id": result.msg_id}
         finally:
-            if self.second:  # 2.x never frees a message itself; 0.4.x does it with the Python object
+            if self.is_v2:  # 2.x never frees a message itself; 0.4.x does it with the Python object
                 self.dll.DestroyMessage(_handle(message))
 
     def _message(self, command: dict[str, Any]) -> Any:
-        made = self.client.Message(command["topic"])
+        message = self.client.Message(command["topic"])
         body = base64.b64decode(command["body"])
         # set_body() would pass a C string, which ends at the first NUL byte.
-        status = self.dll.SetByteMessageBody(_handle(made), body, len(body))
+        status = self.dll.SetByteMessageBody(_handle(message), body, len(body))
         if int(status or 0):
             raise RuntimeError(f"SetByteMessageBody returned {status}")
         if command["tags"]:
-            made.set_tags(command["tags"])
-        made.set_keys(command["keys"])
+            message.set_tags(command["tags"])
+        message.set_keys(command["keys"])
         for name, value in command["properties"].items():
-            made.set_property(name, value)
+            message.set_property(name, value)
         if command["delay_level"]:
-            made.set_delay_time_level(command["delay_level"])
-        return made
+            message.set_delay_time_level(command["delay_level"])
+        return message
 
     def close(self) -> None:
-        for member in self._members:
-            member.shutdown()
+        for client in self._clients:
+            client.shutdown()
 
 
 def _native_fields(message: Any, names: list[str]) -> dict[str, Any]:
-    found = {name: message.get_property(name) for name in names}
+    properties = {name: message.get_property(name) for name in names}
     return {
         "topic": message.topic,
         "body": base64.b64encode(message.body or b"").decode(),
-        "properties": {name: _text(value) for name, value in found.items() if value},
+        "properties": {name: _text(value) for name, value in properties.items() if value},
         "tags": _text(message.tags or b""),
         "keys": _text(message.keys or b""),
         "queue_id": message.queue_id,
@@ -182,12 +182,12 @@ class Grpc:
         self.hello = {"package": name, "version": version, "library": "gRPC"}
         read = package.Message.fromProtobuf
 
-        def read_with_place(message: Any, sent: Any) -> Any:
+        def read_with_offset(message: Any, sent: Any) -> Any:
             """Keep the queue and the offset, which the client drops."""
             message.rmqkit_place = sent.system_properties.queue_id, sent.system_properties.queue_offset
             return read(message, sent)
 
-        package.Message.fromProtobuf = read_with_place
+        package.Message.fromProtobuf = read_with_offset
 
     def _configuration(self, job: dict[str, Any]) -> Any:
         credentials = self.package.Credentials()
@@ -204,14 +204,14 @@ class Grpc:
 
         subscription = {job["topic"]: package.FilterExpression(job["expression"])}
         configuration = self._configuration(job)
-        self._member = package.PushConsumer(
+        self._client = package.PushConsumer(
             configuration, job["group"], Listener(), subscription, consumption_thread_count=job["threads"]
         )
-        self._member.startup()
+        self._client.startup()
 
     def start_producer(self, job: dict[str, Any]) -> None:
-        self._member = self.package.Producer(self._configuration(job))
-        self._member.startup()
+        self._client = self.package.Producer(self._configuration(job))
+        self._client.startup()
 
     def send(self, command: dict[str, Any]) -> dict[str, Any]:
         message = self.package.Message()
@@ -227,10 +227,10 @@ class Grpc:
             message.message_group = command["sharding_key"]
         if command["delay_s"]:
             message.delivery_timestamp = math.ceil(time.time() + command["delay_s"])
-        return {"status": 0, "msg_id": self._member.send(message).message_id}
+        return {"status": 0, "msg_id": self._client.send(message).message_id}
 
     def close(self) -> None:
-        self._member.shutdown()
+        self._client.shutdown()
 
 
 def _grpc_fields(message: Any) -> dict[str, Any]:
@@ -251,20 +251,20 @@ def _grpc_fields(message: Any) -> dict[str, Any]:
 
 
 def load(client: str) -> Native | Grpc:
-    """Import the package, and its library. Raises :class:`Missing` with the exact reason if that fails."""
-    searched = [f"looked in {each}" for each in sys.path if each]
+    """Import the package, and its library. Raises :class:`MissingClientError` with the exact reason if that fails."""
+    searched = [f"looked in {entry}" for entry in sys.path if entry]
     try:
         package = importlib.import_module("rocketmq")
     except ModuleNotFoundError as error:
         if error.name != "rocketmq":
-            raise Missing("package", f"the package rocketmq does not import: {error}") from error
-        raise Missing("package", "no package named rocketmq", searched) from error
+            raise MissingClientError("package", f"the package rocketmq does not import: {error}") from error
+        raise MissingClientError("package", "no package named rocketmq", searched) from error
     folder = Path((list(getattr(package, "__path__", [])) or [""])[0])
     name, version = _distribution(folder)
     label = f"{name} {version} in {folder}"
     if client == "grpc":
         if not hasattr(package, "ClientConfiguration"):
-            raise Missing("package", f"{label} is not the gRPC client", searched)
+            raise MissingClientError("package", f"{label} is not the gRPC client", searched)
         # Its own log is a file that grows to 100 MB, and that nobody would find.
         logger = logging.getLogger("rocketmq-python-client")
         logger.handlers = [logging.StreamHandler()]
@@ -274,30 +274,32 @@ def load(client: str) -> Native | Grpc:
         ffi = importlib.import_module("rocketmq.ffi")
         native = importlib.import_module("rocketmq.client")
     except ModuleNotFoundError as error:
-        raise Missing("package", f"{label} is another package: it has no {error.name}") from error
+        raise MissingClientError("package", f"{label} is another package: it has no {error.name}") from error
     except (ImportError, OSError, NotImplementedError) as error:  # both packages: "rocketmq dynamic library not found"
-        raise Missing("library", f"{label} finds no librocketmq: {error}", _looked(folder)) from error
+        raise MissingClientError(
+            "library", f"{label} finds no librocketmq: {error}", _library_locations(folder)
+        ) from error
     except AttributeError as error:
-        what = f"the library that {label} found does not fit to it: {error}"
-        raise Missing("library", what, _looked(folder)) from error
+        what = f"the library that {label} found does not match it: {error}"
+        raise MissingClientError("library", what, _library_locations(folder)) from error
     return Native(native, ffi, package=name, version=version)
 
 
 def _distribution(folder: Path) -> tuple[str, str]:
     """Return name and version of the distribution that installed ``folder``: several may use one import name."""
     for name in importlib.metadata.packages_distributions().get("rocketmq", []):
-        found = importlib.metadata.distribution(name)
-        if Path(str(found.locate_file("rocketmq"))) == folder:
-            return name, found.version
+        distribution = importlib.metadata.distribution(name)
+        if Path(str(distribution.locate_file("rocketmq"))) == folder:
+            return name, distribution.version
     return "rocketmq", "of unknown version"
 
 
-def _looked(folder: Path) -> list[str]:
-    found = ctypes.util.find_library("rocketmq") or "nothing"
+def _library_locations(folder: Path) -> list[str]:
+    library = ctypes.util.find_library("rocketmq") or "nothing"
     suffix = ".dylib" if sys.platform == "darwin" else ".so"
     return [
         f"beside the package: {folder}/librocketmq{suffix}",
-        f"by the system's loader (ldconfig; LD_LIBRARY_PATH is {os.environ.get('LD_LIBRARY_PATH', '')!r}): {found}",
+        f"by the system's loader (ldconfig; LD_LIBRARY_PATH is {os.environ.get('LD_LIBRARY_PATH', '')!r}): {library}",
         f"on {sys.platform} {platform.machine()}, {os.path.realpath(sys.executable)}",
     ]
 
@@ -310,7 +312,7 @@ class Pipe:
         os.dup2(2, 1)  # anything that the library prints would corrupt the protocol
         self._lock = threading.Lock()
 
-    def say(self, line: dict[str, Any]) -> None:
+    def write(self, line: dict[str, Any]) -> None:
         data = json.dumps(line).encode() + b"\n"
         with self._lock:
             try:
@@ -329,7 +331,7 @@ class ProducerRole:
         client.start_producer(job)
         self._threads = ThreadPoolExecutor(max_workers=job["threads"], thread_name_prefix="send")
 
-    def do(self, command: dict[str, Any]) -> None:
+    def run(self, command: dict[str, Any]) -> None:
         self._threads.submit(self._send, command)
 
     def _send(self, command: dict[str, Any]) -> None:
@@ -338,7 +340,7 @@ class ProducerRole:
             answer.update(self._client.send(command))
         except BaseException as error:  # noqa: BLE001 - reported as the send's answer
             answer.update(error=type(error).__name__, text=str(error))
-        self._pipe.say(answer)
+        self._pipe.write(answer)
 
     def close(self) -> None:
         self._client.close()
@@ -353,7 +355,7 @@ class ConsumerRole:
         self._tokens = itertools.count(1)
         self._waiting: dict[str, Future[bool]] = {}
         self._closing = False
-        self._under_way = 0
+        self._in_flight = 0
         self._changed = threading.Condition()
         client.start_consumer(job, self._handle)
 
@@ -363,22 +365,22 @@ class ConsumerRole:
         with self._changed:
             if self._closing:
                 return False
-            self._under_way += 1
+            self._in_flight += 1
             token = str(next(self._tokens))
             self._waiting[token] = answer
         try:
-            self._pipe.say({"message": {"token": token, **read()}})
+            self._pipe.write({"message": {"token": token, **read()}})
             return answer.result()
         except BaseException as error:  # noqa: BLE001 - must not reach ctypes
             with contextlib.suppress(Exception):
-                self._pipe.say({"trouble": f"{type(error).__name__}: {error}"})
+                self._pipe.write({"problem": f"{type(error).__name__}: {error}"})
             return False
         finally:
             with self._changed:
-                self._under_way -= 1
+                self._in_flight -= 1
                 self._changed.notify_all()
 
-    def do(self, command: dict[str, Any]) -> None:
+    def run(self, command: dict[str, Any]) -> None:
         with self._changed:
             answer = self._waiting.pop(command["token"], None)
         if answer is not None:
@@ -395,12 +397,12 @@ class ConsumerRole:
             self._closing = True
             for answer in self._waiting.values():
                 answer.set_result(False)
-            self._changed.wait_for(lambda: not self._under_way, timeout=CALLBACKS_END_S)
+            self._changed.wait_for(lambda: not self._in_flight, timeout=CALLBACKS_END_S)
         self._client.close()
 
 
-def _handle(member: Any) -> Any:
-    return member._handle  # noqa: SLF001 - for functions of the library that the packages have no method for
+def _handle(client: Any) -> Any:
+    return client._handle  # noqa: SLF001 - for functions of the library that the packages have no method for
 
 
 def _text(value: Any) -> str:
@@ -431,28 +433,28 @@ def main() -> None:
     sys.path[:0] = job.get("path", [])
     try:
         client = load(job["client"])
-    except Missing as missing:
-        pipe.say({"missing": missing.kind, "what": missing.what, "tried": missing.tried})
+    except MissingClientError as missing:
+        pipe.write({"missing": missing.kind, "what": missing.what, "tried": missing.tried})
         return
     try:
         role = (ProducerRole if job["role"] == "producer" else ConsumerRole)(client, job, pipe)
     except Exception as error:  # noqa: BLE001 - the parent reports it
-        pipe.say({"failed": f"{type(error).__name__}: {error}"})
+        pipe.write({"failed": f"{type(error).__name__}: {error}"})
         os._exit(1)
     # The library has its log open and no longer needs the folder. Removing it now leaves nothing behind, even after a
     # kill.
     shutil.rmtree(os.environ.get("RMQKIT_CHILD_HOME") or "/nonexistent", ignore_errors=True)
-    pipe.say({"hello": client.hello})
+    pipe.write({"hello": client.hello})
     for line in sys.stdin.buffer:
         command = json.loads(line)
         if command["op"] == "ping":
-            pipe.say({"id": command["id"], "pong": True})
+            pipe.write({"id": command["id"], "pong": True})
         elif command["op"] == "close":
             role.close()
-            pipe.say({"id": command["id"], "closed": True})
+            pipe.write({"id": command["id"], "closed": True})
             break
         else:
-            role.do(command)
+            role.run(command)
     os._exit(0)  # at a normal exit, the library's threads and destructors may hang or crash
 
 

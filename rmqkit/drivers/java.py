@@ -28,7 +28,7 @@ from rmqkit.client.outcomes import (
     Rule,
     SendOutcome,
     classify,
-    not_acknowledged,
+    combine_failures,
 )
 from rmqkit.cluster.backends.docker_command import LOCAL
 from rmqkit.cluster.cluster import Cluster
@@ -60,7 +60,7 @@ from rmqkit.spec.layout import LABEL_ROLE
 from rmqkit.spec.spec import NET_SERVICE
 from rmqkit.waiting import Deadline
 
-# -- What its answers mean
+# -- Outcomes of sends
 
 STORED = "SEND_OK"
 STATUS_CODES = {
@@ -96,7 +96,7 @@ RULES: tuple[Rule, ...] = (
         "RemotingSendRequestException",
         "",
         _U,
-        "the write failed, or the connection broke while the answer was awaited: the client says both with one name",
+        "the write failed, or the connection broke before the answer: the client has one exception for both",
     ),
     # NettyRemotingAbstract.invokeSyncImpl waits interruptibly, after the write
     Rule("InterruptedException", "", _U, "the client was closed while the answer was awaited"),
@@ -104,18 +104,18 @@ RULES: tuple[Rule, ...] = (
 )
 
 
-def attempt_of(fields: Mapping[str, Any], asked: RequestKind = RequestKind.SEND) -> Attempt:
+def classify_attempt(fields: Mapping[str, Any], request_kind: RequestKind = RequestKind.SEND) -> Attempt:
     """Convert an attempt that the driver's hook reported.
 
-    The meaning of a broker's code depends on the request ``asked``.
+    The meaning of a broker's code depends on the request ``request_kind``.
     """
-    outcome, code, remark, reason = _U, None, "", "the client did not say what came of it"
+    outcome, code, remark, reason = _U, None, "", "the client reported no result"
     error, status = fields.get("error"), fields.get("status")
     if error is not None:
         name, remark = str(error.get("class", "")), str(error.get("message") or "")
         if name == "MQBrokerException":
             code = int(error["code"])
-            rule, name = classify(code, remark, asked), response_name(code)
+            rule, name = classify(code, remark, request_kind), response_name(code)
         else:
             rule = next(rule for rule in RULES if rule.matches(name, remark))
         outcome, reason = rule.outcome, f"{name}: {rule.reason}"
@@ -137,8 +137,8 @@ def attempt_of(fields: Mapping[str, Any], asked: RequestKind = RequestKind.SEND)
     )
 
 
-def outcomes_of(
-    answer: Mapping[str, Any], message_ids: Sequence[str], asked: RequestKind = RequestKind.SEND
+def classify_outcomes(
+    answer: Mapping[str, Any], message_ids: Sequence[str], request_kind: RequestKind = RequestKind.SEND
 ) -> tuple[SendOutcome, ...]:
     """Return the outcome of each message of a request. Latency is as measured by the Java process.
 
@@ -150,7 +150,7 @@ def outcomes_of(
             f"the Java driver did not send {message_ids[0]}: {error_text(answer.get('error'))}",
             hint="was the producer closed?",
         )
-    attempts = tuple(attempt_of(each, asked) for each in answer["attempts"])
+    attempts = tuple(classify_attempt(item, request_kind) for item in answer["attempts"])
     latency_ms = _latency_ms(answer)
     outcome: Refused | OutcomeUnknown
     if answer.get("status") == STORED:
@@ -174,7 +174,7 @@ def outcomes_of(
         reason = "the client said SEND_OK, but not where each message is"
         outcome = OutcomeUnknown(message_id="", latency_ms=latency_ms, code=0, reason=reason, attempts=attempts)
     elif attempts:
-        outcome = not_acknowledged("", attempts, latency_ms=latency_ms)
+        outcome = combine_failures("", attempts, latency_ms=latency_ms)
     else:
         error = answer.get("error") or {}
         reason, remark = f"the client wrote nothing: {error_text(error)}", str(error.get("message") or "")
@@ -194,13 +194,13 @@ def error_text(error: Mapping[str, Any] | None) -> str:
     return "; caused by ".join(parts) or "no reason given"
 
 
-def _latency_ms(timed: Mapping[str, Any]) -> float:
-    if "startNanos" not in timed or "endNanos" not in timed:
+def _latency_ms(fields: Mapping[str, Any]) -> float:
+    if "startNanos" not in fields or "endNanos" not in fields:
         return 0.0
-    return float((timed["endNanos"] - timed["startNanos"]) / 1e6)
+    return float((fields["endNanos"] - fields["startNanos"]) / 1e6)
 
 
-# -- Its process
+# -- The Java process
 
 CLIENT_UID = 21900
 """Clients run as their own user, so that their traffic can be told from that of brokers and NameServers."""
@@ -225,15 +225,15 @@ class JavaContainer:
         for a cluster that rmqkit did not start.
         """
         network = network or cluster.network_mode
-        any_of_it = cluster.container_of((*cluster.services, NET_SERVICE)[0])
+        container = cluster.container_of((*cluster.services, NET_SERVICE)[0])
         assert cluster.backend is not None  # else container_of has raised
         if cluster.spec is None:
             raise ReadOnlyClusterError(
                 "the image of a cluster that rmqkit did not start is unknown", hint="give image="
             )
-        theirs = cluster.backend.state(any_of_it).labels
+        container_labels = cluster.backend.state(container).labels
         # Copy the owner, too: a run's owner is read from any of its containers.
-        labels = {name: theirs[name] for name in OWNERSHIP if name in theirs}
+        labels = {name: container_labels[name] for name in OWNERSHIP if name in container_labels}
         return cls(
             image=cluster.spec.image_ref, network=network, labels={**labels, LABEL_ROLE: "client"}, name=cluster.run
         )
@@ -300,7 +300,7 @@ class JavaProcess(LineProcess, Closing):
             if hello.get("protocol") != PROTOCOL:
                 raise DriverMissingError(
                     f"the Java driver in {place.image} speaks protocol {hello.get('protocol')}, not {PROTOCOL}",
-                    hint=self._rebuild(),
+                    hint=self._rebuild_hint(),
                 )
         except BaseException:
             self.kill()
@@ -356,7 +356,7 @@ class JavaProcess(LineProcess, Closing):
             LOCAL.tried("rm", "--force", "--volumes", self.container)
         super().terminate()
 
-    def _rebuild(self) -> str:
+    def _rebuild_hint(self) -> str:
         return f"build the image again with this version of rmqkit: rmqkit build {self.place.image.rpartition(':')[2]}"
 
     def on_event(self, event: dict[str, Any]) -> None:
@@ -382,7 +382,7 @@ class JavaProcess(LineProcess, Closing):
             return DriverMissingError(
                 f"the image {self.place.image} is missing or has no Java driver",
                 details=self.last_lines[-3:],
-                hint=self._rebuild(),
+                hint=self._rebuild_hint(),
             )
         return DriverMissingError(
             f"the Java driver did not start: exit code {code}",
@@ -391,7 +391,7 @@ class JavaProcess(LineProcess, Closing):
         )
 
 
-# -- Its clients
+# -- Producer and consumer
 
 DEFAULT_TIMEOUT_S = 3.0
 """The default of DefaultMQProducer.sendMsgTimeout."""
@@ -450,7 +450,7 @@ class _Client(Closing):
         heap: str = "128m",
     ) -> None:
         check_plain_text(target, driver=JAVA)
-        self._own = process is None
+        self._owns_process = process is None
         if process is None:
             if image is not None:
                 place = JavaContainer.of(image, network=network or "host")
@@ -480,10 +480,10 @@ class _Client(Closing):
 
     def close(self) -> None:
         """End the client, and its process unless that is shared. Pending sends end as unknown."""
-        opened, self._open = self._open, False
-        if self._own:
+        was_open, self._open = self._open, False
+        if self._owns_process:
             self.process.close()
-        elif opened and self.process.alive:
+        elif was_open and self.process.alive:
             with suppress(DriverError):  # the process has ended in the meantime
                 self.process.ask("close", timeout_s=OPEN_S, name=self.handle)
         self.process.listeners.pop(self.handle, None)
@@ -526,7 +526,7 @@ class JavaProducer(_Client):
         }
         if route_refresh_s is not None:
             fields["routeRefreshMs"] = _ms(route_refresh_s)
-        super().__init__(target, "producer", fields, self._note_check, **process)
+        super().__init__(target, "producer", fields, self._record_check, **process)
 
     def send(
         self, message: OutgoingMessage, *, timeout_s: float | None = None, queue_id: int | None = None
@@ -551,7 +551,7 @@ class JavaProducer(_Client):
         """
         if not messages:
             raise UsageError("the batch is empty", hint="give one message or more")
-        return self._send("batch", {"messages": [_fields(each) for each in messages]}, messages, timeout_s)
+        return self._send("batch", {"messages": [_fields(message) for message in messages]}, messages, timeout_s)
 
     def send_transaction(
         self,
@@ -580,9 +580,9 @@ class JavaProducer(_Client):
         """
         if (key is None) == (unique_key is None):
             raise UsageError("search needs either key or unique_key")
-        wanted = {"key": key} if key is not None else {"uniqueKey": unique_key}
-        answer = self.process.ask("search", timeout_s=OPEN_S, producer=self.handle, topic=topic, **wanted)
-        return tuple(received_of(each) for each in answer["messages"])
+        query = {"key": key} if key is not None else {"uniqueKey": unique_key}
+        answer = self.process.ask("search", timeout_s=OPEN_S, producer=self.handle, topic=topic, **query)
+        return tuple(to_received(line) for line in answer["messages"])
 
     def _send(
         self, verb: str, fields: dict[str, Any], messages: Sequence[OutgoingMessage], timeout_s: float | None
@@ -598,10 +598,10 @@ class JavaProducer(_Client):
         except DriverError as error:
             kind = Refused if isinstance(error, NotWrittenError) else OutcomeUnknown
             latency_ms = (time.perf_counter() - began) * 1000
-            return tuple(kind(message_id=each, latency_ms=latency_ms, reason=error.what) for each in ids)
-        return outcomes_of(answer, ids, RequestKind.BATCH if verb == "batch" else RequestKind.SEND)
+            return tuple(kind(message_id=message_id, latency_ms=latency_ms, reason=error.what) for message_id in ids)
+        return classify_outcomes(answer, ids, RequestKind.BATCH if verb == "batch" else RequestKind.SEND)
 
-    def _note_check(self, event: dict[str, Any]) -> None:
+    def _record_check(self, event: dict[str, Any]) -> None:
         check = CheckBack(
             message_id=str(event.get("messageId", "")),
             answer=str(event["answer"]),
@@ -636,7 +636,7 @@ class JavaConsumer(_Client):
         **process: Any,
     ) -> None:
         self.topic, self.group = topic, group
-        self._came: queue.SimpleQueue[dict[str, Any]] = queue.SimpleQueue()
+        self._messages: queue.SimpleQueue[dict[str, Any]] = queue.SimpleQueue()
         fields = {
             "group": group,
             "topics": [{"topic": topic, "expression": expression}],
@@ -648,7 +648,7 @@ class JavaConsumer(_Client):
         }
         if not count_only:
             fields["queueMegabytes"] = QUEUE_MEGABYTES
-        super().__init__(target, "consumer", fields, self._came.put, **process)
+        super().__init__(target, "consumer", fields, self._messages.put, **process)
 
     def poll(self, timeout_s: float) -> tuple[Received, ...]:
         """Return new messages, waiting up to ``timeout_s`` for the first.
@@ -658,29 +658,29 @@ class JavaConsumer(_Client):
         deadline = Deadline.after(timeout_s)
         while True:
             with suppress(queue.Empty):
-                first = self._came.get(timeout=min(deadline.left_s, 0.2))
-                return (received_of(first), *self._ready())
+                first = self._messages.get(timeout=min(deadline.left_s, 0.2))
+                return (to_received(first), *self._ready())
             if deadline.passed:
                 return ()
             if not self.process.alive:
                 raise DriverError(f"the consumer of {self.topic} in {self.group} is gone: its process ended")
 
     def _ready(self) -> Iterator[Received]:
-        while not self._came.empty():
-            yield received_of(self._came.get())
+        while not self._messages.empty():
+            yield to_received(self._messages.get())
 
     def ack(self, messages: Sequence[Received]) -> None:
         """Mark the messages as consumed. The client commits offsets every 5 s and when it is closed."""
-        self._tell(messages, later=False)
+        self._answer(messages, later=False)
 
     def later(self, messages: Sequence[Received]) -> None:
         """Return the messages to the broker (RECONSUME_LATER), which delivers them again after 10 s or more."""
-        self._tell(messages, later=True)
+        self._answer(messages, later=True)
 
     def assignment(self) -> tuple[tuple[str, int], ...]:
         """Return the queues that this member has now, as sorted pairs of broker name and queue id."""
         answer = self.process.ask("assignment", timeout_s=10, consumer=self.handle)
-        return tuple((str(each["brokerName"]), int(each["queueId"])) for each in answer["queues"])
+        return tuple((str(item["brokerName"]), int(item["queueId"])) for item in answer["queues"])
 
     def counted(self) -> tuple[int, int, int]:
         """Return the number of messages received with ``count_only``, and the times of the first and the last.
@@ -690,13 +690,13 @@ class JavaConsumer(_Client):
         answer = self.process.ask("counted", timeout_s=10, consumer=self.handle)
         return int(answer["count"]), int(answer["firstNanos"]), int(answer["lastNanos"])
 
-    def _tell(self, messages: Sequence[Received], *, later: bool) -> None:
+    def _answer(self, messages: Sequence[Received], *, later: bool) -> None:
         if messages:
             tokens = [message.token for message in messages]
             self.process.ask("ack", timeout_s=10, consumer=self.handle, tokens=tokens, later=later)
 
 
-def received_of(line: Mapping[str, Any]) -> Received:
+def to_received(line: Mapping[str, Any]) -> Received:
     """Convert a message line of the program to the drivers' type."""
     properties = MappingProxyType({str(key): str(text) for key, text in line.get("properties", {}).items()})
     return Received(
@@ -717,7 +717,7 @@ def received_of(line: Mapping[str, Any]) -> Received:
 
 
 def _fields(message: OutgoingMessage) -> dict[str, Any]:
-    optional = {
+    optional_fields = {
         "tags": message.tags,
         "keys": list(message.keys),
         "properties": dict(message.properties),
@@ -728,7 +728,7 @@ def _fields(message: OutgoingMessage) -> dict[str, Any]:
         "topic": message.topic,
         "body": base64.b64encode(message.body).decode("ascii"),
         "messageId": message.message_id,
-        **{name: value for name, value in optional.items() if value},
+        **{name: value for name, value in optional_fields.items() if value},
     }
 
 

@@ -65,7 +65,7 @@ class LineProcess:
         raise NotImplementedError
 
     def on_end(self) -> None:
-        """The process has ended. Called in the same thread as :meth:`on_event`."""
+        """Handle the end of the process. Called in the same thread as :meth:`on_event`."""
 
     def end_error(self) -> Exception:
         """Return the error for a process that has ended."""
@@ -95,7 +95,7 @@ class LineProcess:
         answer: Future[dict[str, Any]] = Future()
         with self._lock:
             if self._ended or self._closing:
-                raise NotWrittenError(f"the process takes no commands: {brief(self.end_error())}")
+                raise NotWrittenError(f"the process accepts no commands: {brief(self.end_error())}")
             self._number += 1
             number = self._number
             self._pending[number] = answer
@@ -114,7 +114,7 @@ class LineProcess:
         """
         with self._writing:
             try:
-                write_whole(self._stdin, json.dumps(line, separators=(",", ":")).encode() + b"\n")
+                write_all(self._stdin, json.dumps(line, separators=(",", ":")).encode() + b"\n")
             except (OSError, ValueError) as error:
                 self.terminate()
                 with suppress(subprocess.TimeoutExpired):  # so that the next caller does not consider it alive
@@ -158,9 +158,9 @@ class LineProcess:
         with self._lock:
             self._ended = True
             pending, self._pending = list(self._pending.values()), {}
-        for each in (self.hello, *pending):
-            if not each.done():
-                each.set_exception(error)
+        for future in (self.hello, *pending):
+            if not future.done():
+                future.set_exception(error)
         self.on_end()
 
     def _take(self, line: dict[str, Any]) -> None:
@@ -178,7 +178,7 @@ class LineProcess:
             self._last_lines.append(line.decode(errors="replace").rstrip())
 
 
-def write_whole(stream: Any, data: bytes) -> None:
+def write_all(stream: Any, data: bytes) -> None:
     """Write all of ``data`` to a non-blocking pipe (``os.set_blocking``), without Python's buffers.
 
     Raises TimeoutError if the process reads nothing for :data:`WRITE_S`, and another OSError or a ValueError if the
@@ -193,4 +193,4 @@ def write_whole(stream: Any, data: bytes) -> None:
             deadline = Deadline.after(WRITE_S)
         except BlockingIOError:
             if not waiter.poll(deadline.left_s * 1000) and deadline.passed:
-                raise TimeoutError(f"it took no input for {WRITE_S:g} s") from None
+                raise TimeoutError(f"it read no input for {WRITE_S:g} s") from None

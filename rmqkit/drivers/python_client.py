@@ -54,7 +54,7 @@ from rmqkit.waiting import Deadline
 PROGRAM = Path(__file__).with_name("child.py")
 
 PING_S = 2.0
-_SHOWN = 8
+_SHOWN_LINES = 8
 
 
 class ProcessEndedError(DriverError):
@@ -131,7 +131,7 @@ class ClientProcess(LineProcess):
         self.kill()
 
     def release(self) -> None:
-        """Also remove the home directory."""
+        """Wait for the end of the process, and remove its home directory."""
         super().release()
         shutil.rmtree(self._home, ignore_errors=True)
 
@@ -142,7 +142,7 @@ class ClientProcess(LineProcess):
         elif not self.hello.done():
             self.hello.set_result(event)
         else:
-            self._last_lines.append(str(event.get("trouble", event)))
+            self._last_lines.append(str(event.get("problem", event)))
 
     def on_end(self) -> None:
         """Tell the consumer that there are no more messages."""
@@ -152,13 +152,13 @@ class ClientProcess(LineProcess):
         """Return the error for a process that has ended, with its last output."""
         code = self._process.poll()
         if code is None:
-            how = "closed its pipe"
+            ending = "closed its pipe"
         elif code < 0:
-            how = f"was ended by signal {-code} ({signal.Signals(-code).name})"
+            ending = f"was ended by signal {-code} ({signal.Signals(-code).name})"
         else:
-            how = f"ended with code {code}"
-        output = f"; its last output: {' | '.join(self.last_lines[-_SHOWN:])}" if self.last_lines else ""
-        return ProcessEndedError(f"the {self.name} client's process {self.pid} {how}{output}")
+            ending = f"ended with code {code}"
+        output = f"; its last output: {' | '.join(self.last_lines[-_SHOWN_LINES:])}" if self.last_lines else ""
+        return ProcessEndedError(f"the {self.name} client's process {self.pid} {ending}{output}")
 
 
 STUCK_AFTER_S = 60.0
@@ -175,7 +175,7 @@ _CONSUMER_PING_S = 5.0  # longer than for a producer, which has already waited f
 
 
 class _Client(Closing):
-    """Base class of producer and consumer: runs a process and replaces it after it ended.
+    """The base of producers and consumers. It runs a process, and replaces it if it has ended.
 
     A client may hang, abort or be killed. Then pending calls have an unknown outcome, and the next call starts a new
     process. ``python`` is the interpreter that has the package; ``path`` is put before its module path.
@@ -221,7 +221,7 @@ class _Client(Closing):
             self._closed = True
             self._process.close(self._close_timeout_s)
 
-    def _running(self) -> ClientProcess:
+    def _running_process(self) -> ClientProcess:
         """Return the process, or a new one if it has ended. Raises DriverError if a new one cannot start."""
         with self._starting:
             if self._closed:
@@ -240,7 +240,7 @@ class _Client(Closing):
 
 
 class PythonProducer(_Client):
-    """Base class of producers. Up to ``job["threads"]`` sends may be pending.
+    """The base of producers. Up to ``job["threads"]`` sends may be pending.
 
     These clients try each send several times, and do not report that. One message may therefore be stored more than
     once, so rmqkit's id is sent in KEYS and in the property rmqkit-id.
@@ -271,11 +271,11 @@ class PythonProducer(_Client):
         deadline = Deadline.after(self.default_timeout_s if timeout_s is None else timeout_s)
         answer: Mapping[str, Any] = {}
         try:
-            process = self._running()
+            process = self._running_process()
             self._replace_stuck(process)
             future = process.send(self._command(op, message))
             answer = future.result(deadline.left_s)
-            outcome, reason = _meaning_of(answer, self.rules)
+            outcome, reason = _classify(answer, self.rules)
         except ProcessEndedError as error:
             outcome, reason = Outcome.UNKNOWN, f"in flight when {error.what}"
         except (DriverError, DriverMissingError) as error:  # it was not written, or no new process starts
@@ -327,12 +327,12 @@ class PythonProducer(_Client):
         """Replace a process with a stuck send, which would block one of its threads forever."""
         with self._lock:
             self._late = [(future, since) for future, since in self._late if not future.done()]
-            stuck = any(time.monotonic() - since > self._stuck_after_s for _, since in self._late)
-        if stuck:
+            is_stuck = any(time.monotonic() - since > self._stuck_after_s for _, since in self._late)
+        if is_stuck:
             process.kill()
 
 
-def _meaning_of(answer: Mapping[str, Any], rules: Sequence[Rule]) -> tuple[Outcome, str]:
+def _classify(answer: Mapping[str, Any], rules: Sequence[Rule]) -> tuple[Outcome, str]:
     """Return the outcome of a send and its reason."""
     if "error" in answer:
         rule = next(rule for rule in rules if rule.matches(answer["error"], answer["text"]))
@@ -345,7 +345,7 @@ def _meaning_of(answer: Mapping[str, Any], rules: Sequence[Rule]) -> tuple[Outco
 
 
 class PythonConsumer(_Client):
-    """Base class of consumers.
+    """The base of consumers.
 
     The client blocks one of its threads for each message until it is acknowledged, so at most that many messages are
     delivered at the same time.
@@ -360,26 +360,26 @@ class PythonConsumer(_Client):
         Raises DriverError if the process ended or does not answer a ping. The next poll starts a new process, and
         messages that were not acknowledged are delivered again.
         """
-        process = self._running()
+        process = self._running_process()
         deadline = Deadline.after(timeout_s)
-        found: list[Received] = []
+        messages: list[Received] = []
         while True:
             try:
-                message = process.messages.get(timeout=0 if found else max(deadline.left_s, 0.001))
+                message = process.messages.get(timeout=0 if messages else max(deadline.left_s, 0.001))
             except queue.Empty:
                 break
             if message is None:
-                if found:
+                if messages:
                     break
                 raise DriverError(process.end_error().what, hint="poll again: a new process takes its place")
-            found.append(_received(message, process.pid))
-        if not found and not process.answers(_CONSUMER_PING_S):
+            messages.append(_to_received(message, process.pid))
+        if not messages and not process.answers(_CONSUMER_PING_S):
             process.kill()
             raise DriverError(
                 f"the {self.name} client's process {process.pid} hangs: it does not answer a ping; it was killed",
                 hint="poll again: a new process takes its place",
             )
-        return tuple(found)
+        return tuple(messages)
 
     def ack(self, messages: Sequence[Received]) -> None:
         """Mark the messages as consumed."""
@@ -398,7 +398,7 @@ class PythonConsumer(_Client):
                     process.write({"op": "answer", "token": token, "ok": ok})
 
 
-def _received(message: Mapping[str, Any], pid: int) -> Received:
+def _to_received(message: Mapping[str, Any], pid: int) -> Received:
     properties: dict[str, str] = message["properties"]
     return Received(
         topic=message["topic"],
@@ -454,16 +454,16 @@ NATIVE_RULES: tuple[Rule, ...] = (
         None,
         r"\bNo route info of this topic\b",
         Outcome.UNKNOWN,
-        "what the client says after its last attempt, whatever the attempts ended with",
+        "the client reports this after its last attempt, however the attempts ended",
     ),
     # MQClientAPIImpl::sendMessageSync: catch (...) around processSendResponse
     Rule(
         None,
         r"\bresponse is null\b",
         Outcome.UNKNOWN,
-        "no answer in time, no connection, or an error answer: the client says all of them with one text",
+        "no answer in time, no connection, or an error answer: the client reports all of them with the same message",
     ),
-    Rule(None, "", Outcome.UNKNOWN, "the client failed with words that rmqkit does not know"),
+    Rule(None, "", Outcome.UNKNOWN, "the client failed with a message that rmqkit does not know"),
 )
 
 _NATIVE_HINTS = {
@@ -485,7 +485,7 @@ def _check_native_access(target: Target) -> None:
     check_plain_text(target, driver=NATIVE)
     if target.access.credentials is not None:
         raise UsageError(
-            "the native driver does not sign requests, and this cluster wants accounts (aclEnable)",
+            "the native driver does not sign requests, and this cluster requires accounts (aclEnable)",
             hint="use the built-in driver",
         )
 
@@ -513,8 +513,8 @@ class NativeProducer(PythonProducer):
         threads: int = 32,
         **process: Any,
     ) -> None:
-        large = {LARGE_BODIES} if (max_body_bytes or 0) > LIBRARY_BODY_LIMIT else set()
-        self.capabilities = frozenset({ONEWAY, ORDERLY, DELAY, HIDDEN_RETRIES, *large})
+        large_bodies = {LARGE_BODIES} if (max_body_bytes or 0) > LIBRARY_BODY_LIMIT else set()
+        self.capabilities = frozenset({ONEWAY, ORDERLY, DELAY, HIDDEN_RETRIES, *large_bodies})
         _check_native_access(target)
         job = {
             "nameservers": ";".join(target.nameservers),
@@ -529,7 +529,7 @@ class NativeProducer(PythonProducer):
     def send_oneway(self, message: OutgoingMessage, *, timeout_s: float | None = None) -> SendOutcome:
         """Send without an answer. The outcome is unknown, unless the library refuses the message."""
         if message.sharding_key:
-            raise UsageError("the native driver sends no one-way message by a sharding key", hint="use send")
+            raise UsageError("the native driver cannot send a one-way message with a sharding key", hint="use send")
         return self._call("oneway", message, timeout_s)
 
 

@@ -140,7 +140,7 @@ class DiskFull(StoreFault):
         path = f"{STORE}/{FILLER}.{secrets.token_hex(4)}"
         return SidecarTask(
             what=f"fill the store of {peer} to {self.ratio:.0%}",
-            do=filled(path, self.ratio),
+            do=fill_script(path, self.ratio),
             undo=f"rm -f {path}\n",
             gone=f"! ls {path} >&2",
             volumes={store_of(cluster, peer): STORE},
@@ -150,7 +150,7 @@ class DiskFull(StoreFault):
         return f"{PeerFault.describe(self)} to {self.ratio:.0%}"
 
 
-def filled(path: str, ratio: float) -> str:
+def fill_script(path: str, ratio: float) -> str:
     """Return shell commands that fill the file system of ``path`` to ``ratio`` with one file, and check the result."""
     folder = path.rpartition("/")[0]
     per_mille = round(ratio * 1000)
@@ -194,21 +194,21 @@ class SlowDisk(StoreFault):
         if reason := PeerFault.unsupported_reason(self, cluster):
             return reason
         peer = cluster.members.peers[0]
-        script = f"{find_limit(cluster.container_of(peer))}[ -w $limit ] || {{ echo 'no access'; exit 1; }}"
-        to = f"limit writes to a store of the kind {spec_of(cluster).store}"
-        reason = sidecar_unsupported_reason(cluster, self.task(cluster, peer), script, to=to)
+        script = f"{find_limit_script(cluster.container_of(peer))}[ -w $limit ] || {{ echo 'no access'; exit 1; }}"
+        purpose = f"limit writes to a store of the kind {spec_of(cluster).store}"
+        reason = sidecar_unsupported_reason(cluster, self.task(cluster, peer), script, to=purpose)
         return f"the writes of its containers cannot be limited: {reason}" if reason else ""
 
     def task(self, cluster: Cluster, peer: Peer) -> SidecarTask:
         container = cluster.container_of(peer)
-        here = find_limit(container)
-        none = f"[ -z \"$(find {CGROUPS} -type d -name '*{container}*' 2>/dev/null)\" ]"
+        locate_limit = find_limit_script(container)
+        has_ended = f"[ -z \"$(find {CGROUPS} -type d -name '*{container}*' 2>/dev/null)\" ]"
         return SidecarTask(
             what=f"slow the disk of {peer} to {self.kib_per_s} KiB/s",
-            do=f'{here}echo "$disk ${{prefix}}{self.kib_per_s * 1024}" >$limit\ngrep "^$disk " $limit\n',
+            do=f'{locate_limit}echo "$disk ${{prefix}}{self.kib_per_s * 1024}" >$limit\ngrep "^$disk " $limit\n',
             # A container that has ended has no control group, and so no limit.
-            undo=f'if ! {none}; then\n{here}echo "$disk ${{prefix}}$none" >$limit\nfi\n',
-            gone=f'if {none}; then exit 0; fi\n{here}! grep "^$disk .*" $limit >&2',
+            undo=f'if ! {has_ended}; then\n{locate_limit}echo "$disk ${{prefix}}$none" >$limit\nfi\n',
+            gone=f'if {has_ended}; then exit 0; fi\n{locate_limit}! grep "^$disk .*" $limit >&2',
             volumes={store_of(cluster, peer): STORE, HOST_CGROUPS: CGROUPS},
         )
 
@@ -216,7 +216,7 @@ class SlowDisk(StoreFault):
         return f"{PeerFault.describe(self)} to {self.kib_per_s} KiB/s"
 
 
-def find_limit(container: str) -> str:
+def find_limit_script(container: str) -> str:
     """Return shell commands that find the write limit of a container's disk.
 
     They set ``disk`` (major:minor), ``limit`` (a file), and the syntax of that file, ``prefix`` and ``none``.
@@ -272,15 +272,17 @@ class ClockSkew(StoreFault):
     def task(self, cluster: Cluster, peer: Peer) -> SidecarTask:
         path = f"{STORE}/{FAKETIME}"
 
-        def written(text: str) -> str:
+        def write_script(text: str) -> str:
             # Written to a new file and renamed, because libfaketime may read it at any time.
             return f"echo '{text}' >{path}.new && mv {path}.new {path}\n"
 
-        there = f"[ -s {path} ] || {{ echo 'no {FAKETIME} in its store: it runs without libfaketime' >&2; exit 1; }}\n"
+        check_faketime = (
+            f"[ -s {path} ] || {{ echo 'no {FAKETIME} in its store: it runs without libfaketime' >&2; exit 1; }}\n"
+        )
         return SidecarTask(
             what=f"set the clock of {peer} {self.by_s:+g} s",
-            do=f"{there}{written(f'{self.by_s:+.3f}')}",
-            undo=written("+0"),
+            do=f"{check_faketime}{write_script(f'{self.by_s:+.3f}')}",
+            undo=write_script("+0"),
             gone=f"grep -qx '+0' {path}",
             user=user_of(cluster, peer),
             volumes={store_of(cluster, peer): STORE},

@@ -168,10 +168,10 @@ def group_of(cluster: Cluster, target: str, *, group: str | None = None) -> str:
 
     Raises NotFoundError for an unknown group, or if there are several and none is named; UsageError for two groups.
     """
-    named, slash, _ = target.partition("/")
-    if slash and group is not None and named != group:
+    prefix, slash, _ = target.partition("/")
+    if slash and group is not None and prefix != group:
         raise UsageError(f"{target!r} of group {group!r} names two groups", hint="name one of them")
-    return cluster.members.of(named if slash else group)[0].group
+    return cluster.members.of(prefix if slash else group)[0].group
 
 
 def select(cluster: Cluster, target: str, *, group: str | None = None, rng: Random | None = None) -> tuple[Peer, ...]:
@@ -189,26 +189,26 @@ def select(cluster: Cluster, target: str, *, group: str | None = None, rng: Rand
     """
     name = group_of(cluster, target, group=group)
     peers = cluster.members.of(name)
-    wanted = target.rpartition("/")[2]
-    if wanted == "all":
+    selector = target.rpartition("/")[2]
+    if selector == "all":
         return peers
-    if wanted == "leader":
+    if selector == "leader":
         return (cluster.leader(name),)
-    if wanted == "follower":
+    if selector == "follower":
         followers = cluster.followers(name)
         if not followers:
             raise NotFoundError(f"group {name} has no follower: it is one peer", hint="start a group of three or more")
         return (rng.choice(followers) if rng else followers[0],)
-    if wanted in ("minority", "majority"):
-        count = (len(peers) - 1) // 2 if wanted == "minority" else len(peers) // 2 + 1
+    if selector in ("minority", "majority"):
+        count = (len(peers) - 1) // 2 if selector == "minority" else len(peers) // 2 + 1
         if not count:
             raise UsageError(
                 f"group {name} of {len(peers)} has no minority that could fail: every peer is needed",
                 hint="start a group of three or more",
             )
-        chosen = rng.sample(peers, count) if rng else peers[:count]
-        return tuple(peer for peer in peers if peer in chosen)
-    ids = wanted.split(",")
+        sample = rng.sample(peers, count) if rng else peers[:count]
+        return tuple(peer for peer in peers if peer in sample)
+    ids = selector.split(",")
     for unknown in set(ids) - {peer.id for peer in peers}:
         raise NotFoundError(
             f"there is no peer {unknown!r} in group {name}",

@@ -40,7 +40,7 @@ _ANSWER_S = 0.5
 """Time limit for an answer. After it, the process is asked again over a new connection."""
 
 
-def name_of(members: Members, group: str, name: str) -> str:
+def _event_target(members: Members, group: str, name: str) -> str:
     """Return the name of a peer or controller in events: with its group if there are several groups."""
     return f"{group}/{name}" if len(members.groups) > 1 else name
 
@@ -68,14 +68,14 @@ class Watch:
         self._routes: dict[str, str | None] = {}
         self._on_event = on_event
         self._pool = ChannelPool(access=cluster.access)
-        self._over = threading.Event()
+        self._stopping = threading.Event()
         self._lock = threading.Lock()
         self._threads: list[threading.Thread] = []
 
     def __str__(self) -> str:
         """Return the leader that each peer named last."""
         with self._lock:
-            return ", ".join(f"{voter} names {named or 'nobody'}" for voter, named in self._votes.items())
+            return ", ".join(f"{voter} names {leader or 'nobody'}" for voter, leader in self._votes.items())
 
     def __enter__(self) -> Self:
         questions: list[tuple[dict[str, Any], str, Callable[[], object]]] = []
@@ -103,7 +103,7 @@ class Watch:
     def stop(self) -> None:
         """Report no further event."""
         with self._lock:
-            self._over.set()
+            self._stopping.set()
 
     def _vote(self, replica: Peer) -> str | None:
         peers = tuple(self._peers.values())
@@ -120,7 +120,7 @@ class Watch:
         NameServer.
         """
         answered_ns = time.monotonic_ns()
-        while not self._over.is_set():
+        while not self._stopping.is_set():
             asked_ns = time.monotonic_ns()
             try:
                 answer = {name: question()}
@@ -128,7 +128,7 @@ class Watch:
                 answer = {}
             now_ns = time.monotonic_ns()
             with self._lock:
-                if self._over.is_set():
+                if self._stopping.is_set():
                     return
                 vote = self._votes.get(name)
                 if answer:
@@ -136,16 +136,16 @@ class Watch:
                 else:
                     self._routes.pop(name, None)
                 left = [(LEFT, name)] if vote is not None and self._votes[name] != vote else []
-                for step, who in (*left, *self._steps()):
-                    target = name_of(self._members, self._group, who)
+                for step, subject in (*left, *self._steps()):
+                    target = _event_target(self._members, self._group, subject)
                     self._on_event(step, target, at_ns=now_ns, within_s=(now_ns - answered_ns) / 1e9)
             answered_ns = asked_ns if answer else answered_ns
-            self._over.wait(max(0.0, EVERY_S - (now_ns - asked_ns) / 1e9))
+            self._stopping.wait(max(0.0, EVERY_S - (now_ns - asked_ns) / 1e9))
 
     def _steps(self) -> Iterator[tuple[str, str]]:
         """Yield the steps that are complete according to the answers, and the id of the leader."""
-        named, count = Counter(self._votes.values()).most_common(1)[0]
-        leader = self._peers.get(named or "") if 2 * count > len(self._votes) else None
+        leader_id, count = Counter(self._votes.values()).most_common(1)[0]
+        leader = self._peers.get(leader_id or "") if 2 * count > len(self._votes) else None
         if leader != self._leader:
             self._leader, self._missing = leader, {SERVES, REGISTERED}
             if leader is not None:
@@ -221,9 +221,9 @@ class Injection:
         """Return the seconds from the start of the fault until ``event`` was complete."""
         return (event.at_ns + event.took_ns - self.started_ns) / 1e9
 
-    def record(self, step: str, target: str = "", **how: Any) -> None:
-        """Add an event to the history. ``how`` are further parameters of :meth:`History.add_fault`."""
-        self.events.append(self.history.add_fault(self.fault.kind, step, target or self.target, **how))
+    def record(self, step: str, target: str = "", **details: Any) -> None:
+        """Add an event to the history. ``details`` are further parameters of :meth:`History.add_fault`."""
+        self.events.append(self.history.add_fault(self.fault.kind, step, target or self.target, **details))
 
     def apply(self, cluster: Cluster) -> None:
         """Apply the fault. Called by :func:`inject`."""
@@ -293,7 +293,7 @@ def inject(
     with ExitStack() as stack:
         stack.enter_context(_out_of_service(cluster, fault, targets))
         watched = leaders if watch or failover else []
-        watches = [stack.enter_context(Watch(cluster, leader=each, on_event=injection.record)) for each in watched]
+        watches = [stack.enter_context(Watch(cluster, leader=leader, on_event=injection.record)) for leader in watched]
         with ensure_reverted(lambda: injection.revert(cluster, groups), what=f"bringing {target} back"):
             injection.apply(cluster)
             if failover:
@@ -391,11 +391,11 @@ def _wait_failover(
             on_event(f"{injection.seconds(event):.3f} s: {event}")
             reported += 1
 
-    def look() -> bool | Pending:
+    def probe() -> bool | Pending:
         report()
         check_alive()
         views = "; ".join(map(str, watches))
-        reached = _reached(injection)
+        reached = _completed_steps(injection)
         if not injection.elected:
             return Pending(f"no majority of the peers names a new leader: {views}")
         successor = injection.successor
@@ -412,7 +412,7 @@ def _wait_failover(
         now_ns = time.monotonic_ns()  # later than every event that was seen
         injection.record(
             ACKED,
-            name_of(cluster.members, successor.group, successor.id),
+            _event_target(cluster.members, successor.group, successor.id),
             at_ns=now_ns,
             within_s=(now_ns - began_ns) / 1e9,
         )
@@ -421,7 +421,7 @@ def _wait_failover(
 
     try:
         wait_until(
-            look,
+            probe,
             label="a new leader acknowledges a message",
             timeout_s=timeout_s or cluster.timeout_s + cluster.members.replication.extra_failover_s,
             every_s=POLL_S,
@@ -430,12 +430,12 @@ def _wait_failover(
         raise FaultError(
             f"{injection.fault.kind} of {injection.target}: no new leader acknowledged a message within "
             f"{error.waited_s:.0f} s",
-            details=[f"reached: {', '.join(_reached(injection))}", f"last seen: {error.last_seen}"],
+            details=[f"reached: {', '.join(_completed_steps(injection))}", f"last seen: {error.last_seen}"],
             hint="`rmqkit status` shows each peer's view; without a majority there can be no new leader",
         ) from error
 
 
-def _reached(injection: Injection) -> list[str]:
+def _completed_steps(injection: Injection) -> list[str]:
     """Return the steps of the latest failover. A new leader may step down, and another one be elected (dledger #60)."""
     steps = ["injected"]
     for event in tuple(injection.events):
@@ -455,12 +455,12 @@ def check_quorum(cluster: Cluster, targets: Sequence[Peer], *, allow_quorum_loss
     if allow_quorum_loss:
         return
     group = cluster.members.of(targets[0].group)
-    up = {peer for peer in group if peer not in targets and _is_up(cluster, peer)}
+    running = {peer for peer in group if peer not in targets and _is_up(cluster, peer)}
     # If a link is cut, either end may be out of service. Assume the choice that leaves more peers.
-    left = max(len(up.difference(*out)) for out in product(*cluster.kept_out))
-    if left < cluster.members.replication.acknowledged_copies(len(group)):
+    remaining = max(len(running.difference(*excluded)) for excluded in product(*cluster.kept_out))
+    if remaining < cluster.members.replication.acknowledged_copies(len(group)):
         raise FaultError(
-            f"no majority without {', '.join(map(str, targets))}: {left} of {len(group)} peers of "
+            f"no majority without {', '.join(map(str, targets))}: {remaining} of {len(group)} peers of "
             f"{group[0].group} would be in service",
             hint="start the others first, or pass allow_quorum_loss=True if that is the purpose",
         )
@@ -478,15 +478,15 @@ def _is_up(cluster: Cluster, peer: Peer) -> bool:
 @contextmanager
 def _out_of_service(cluster: Cluster, fault: Fault, targets: Sequence[Peer]) -> Iterator[None]:
     """During the block, record for :func:`check_quorum` which running peers ``fault`` keeps out of service."""
-    out = tuple(fault.out_of_service(targets)) if fault.leaves_running else ()
-    if not out:
+    peer_sets = tuple(fault.out_of_service(targets)) if fault.leaves_running else ()
+    if not peer_sets:
         yield
         return
-    cluster.kept_out.append(out)
+    cluster.kept_out.append(peer_sets)
     try:
         yield
     finally:
-        cluster.kept_out.remove(out)
+        cluster.kept_out.remove(peer_sets)
 
 
 def healthy_leader(cluster: Cluster, group: str | None) -> Peer:
@@ -506,7 +506,7 @@ def healthy_leader(cluster: Cluster, group: str | None) -> Peer:
     try:
         return wait_until(probe, label=f"{name} is healthy before the fault", timeout_s=HEALTHY_WITHIN_S)
     except WaitTimeoutError as error:
-        hint = "wait until every peer is in (`Cluster.wait_ready`, `rmqkit status --watch`)"
+        hint = "wait until every peer has joined (`Cluster.wait_ready`, `rmqkit status --watch`)"
         if status is None or status.leader is None:
             raise NoLeaderError(f"{name} has no leader before the fault: {error.last_seen}", hint=hint) from error
         raise FaultError(f"{name} is not healthy before the fault: {error.last_seen}", hint=hint) from error

@@ -68,7 +68,7 @@ class Flow:
 # ---- flows ------------------------------------------------------------------------------------------------------
 
 
-def between(initiator: PeerSpec, target: PeerSpec, kinds: frozenset[Traffic] = PEERS) -> tuple[Flow, ...]:
+def flows_between(initiator: PeerSpec, target: PeerSpec, kinds: frozenset[Traffic] = PEERS) -> tuple[Flow, ...]:
     """Return the requests of ``initiator`` to ``target``, another peer of its group: one direction of a link."""
     ports: list[int] = []
     if Traffic.RAFT in kinds:
@@ -78,58 +78,58 @@ def between(initiator: PeerSpec, target: PeerSpec, kinds: frozenset[Traffic] = P
     return tuple(Flow(port, initiator.uid) for port in ports)
 
 
-def link(one: PeerSpec, other: PeerSpec, kinds: frozenset[Traffic] = PEERS) -> tuple[Flow, ...]:
+def link_flows(first: PeerSpec, second: PeerSpec, kinds: frozenset[Traffic] = PEERS) -> tuple[Flow, ...]:
     """Return both directions of a link."""
-    return (*between(one, other, kinds), *between(other, one, kinds))
+    return (*flows_between(first, second, kinds), *flows_between(second, first, kinds))
 
 
-def to_nameservers(spec: ClusterSpec, peer: PeerSpec, names: Sequence[str] = ()) -> tuple[Flow, ...]:
+def nameserver_flows(spec: ClusterSpec, peer: PeerSpec, names: Sequence[str] = ()) -> tuple[Flow, ...]:
     """Return the requests of ``peer`` to these NameServers, or to all of them."""
-    known = {server.name: server for server in spec.nameservers}
-    if unknown := [name for name in names if name not in known]:
-        raise NotFoundError(f"there is no NameServer {unknown[0]!r}", hint=f"NameServers: {', '.join(known)}")
-    return tuple(Flow(known[name].port, peer.uid) for name in names or known)
+    servers = {server.name: server for server in spec.nameservers}
+    if unknown := [name for name in names if name not in servers]:
+        raise NotFoundError(f"there is no NameServer {unknown[0]!r}", hint=f"NameServers: {', '.join(servers)}")
+    return tuple(Flow(servers[name].port, peer.uid) for name in names or servers)
 
 
-def from_clients(spec: ClusterSpec, peer: PeerSpec) -> tuple[Flow, ...]:
+def client_flows(spec: ClusterSpec, peer: PeerSpec) -> tuple[Flow, ...]:
     """Return the requests of clients to ``peer``.
 
     They come from outside the namespace, or from processes in it that are not brokers.
     """
-    brokers = tuple(sorted(each.uid for _, each in spec.all_peers()))
+    brokers = tuple(sorted(broker.uid for _, broker in spec.all_peers()))
     flows: list[Flow] = []
     for port in (peer.listen_port, peer.vip_port):
         flows += [Flow(port, outside=True), Flow(port, others=brokers)]
     return tuple(flows)
 
 
-def isolated(
+def isolation_flows(
     spec: ClusterSpec, group: GroupSpec, peers: Sequence[PeerSpec], kinds: frozenset[Traffic] = PEERS
 ) -> tuple[Flow, ...]:
     """Return the traffic between ``peers`` and the rest of their group, and other ``kinds`` of their traffic."""
     rest = [peer for peer in group.peers if peer not in peers]
-    flows = [flow for peer in peers for other in rest for flow in link(peer, other, kinds)]
+    flows = [flow for peer in peers for other in rest for flow in link_flows(peer, other, kinds)]
     for peer in peers:
         if Traffic.RAFT in kinds:
             for server in spec.nameservers:
                 if server.controller_port is not None:
                     flows += [Flow(server.controller_port, peer.uid), Flow(peer.listen_port, server.uid)]
         if Traffic.NAMESERVER in kinds:
-            flows += to_nameservers(spec, peer)
+            flows += nameserver_flows(spec, peer)
         if Traffic.CLIENT in kinds:
-            flows += from_clients(spec, peer)
+            flows += client_flows(spec, peer)
     return tuple(flows)
 
 
-def ring(peers: Sequence[PeerSpec], kinds: frozenset[Traffic] = PEERS) -> tuple[Flow, ...]:
+def ring_flows(peers: Sequence[PeerSpec], kinds: frozenset[Traffic] = PEERS) -> tuple[Flow, ...]:
     """Return all requests except those to the next peers in the ring, with which each peer has a bare majority."""
     count, reach = len(peers), len(peers) // 2
     flows: list[Flow] = []
     for at, peer in enumerate(peers):
-        kept = {(at + step) % count for step in range(reach + 1)}
+        neighbours = {(at + step) % count for step in range(reach + 1)}
         for to, target in enumerate(peers):
-            if to not in kept:
-                flows += between(peer, target, kinds)
+            if to not in neighbours:
+                flows += flows_between(peer, target, kinds)
     return tuple(flows)
 
 
@@ -160,9 +160,9 @@ class Rules:
     @property
     def _chains(self) -> tuple[tuple[str, str, tuple[Flow, ...]], ...]:
         """Hook, chain and flows, for outgoing and incoming packets."""
-        coming = tuple(flow for flow in self.flows if flow.outside)
-        going = tuple(flow for flow in self.flows if not flow.outside)
-        sides = (("OUTPUT", f"{self.prefix}-O", going), ("INPUT", f"{self.prefix}-I", coming))
+        incoming = tuple(flow for flow in self.flows if flow.outside)
+        outgoing = tuple(flow for flow in self.flows if not flow.outside)
+        sides = (("OUTPUT", f"{self.prefix}-O", outgoing), ("INPUT", f"{self.prefix}-I", incoming))
         return tuple(side for side in sides if side[2])
 
     @property
@@ -175,46 +175,48 @@ class Rules:
         """The comment of every rule."""
         return f'-m comment --comment "rmqkit.run={self.run}"'
 
-    def made(self) -> str:
+    def creation_input(self) -> str:
         """Return input for ``iptables-restore --noflush`` that creates the chains. If it fails, nothing is changed."""
         chance = "" if self.probability == 1 else f"-m statistic --mode random --probability {self.probability:.6f} "
         lines = [f"*{self.table}", *(f":{chain} - [0:0]" for _, chain, _ in self._chains)]
         for _, chain, flows in self._chains:
             # Several flows may have the same match.
-            taken = f"{chance}{self.comment} -j {self.action}"
-            matches = [flow.match for flow in flows] + [_orphans(flow.port) for flow in flows if flow.uid is not None]
-            lines += [f"-A {chain} {match} {taken}" for match in dict.fromkeys(matches)]
+            action = f"{chance}{self.comment} -j {self.action}"
+            matches = [flow.match for flow in flows] + [
+                _orphan_match(flow.port) for flow in flows if flow.uid is not None
+            ]
+            lines += [f"-A {chain} {match} {action}" for match in dict.fromkeys(matches)]
         # Inserted first, because other rules may accept the packet.
         lines += [f"-I {hook} 1 {self.comment} -j {chain}" for hook, chain, _ in self._chains]
         return "\n".join([*lines, "COMMIT"]) + "\n"
 
-    def removed(self) -> str:
+    def removal_input(self) -> str:
         """Return input for ``iptables-restore --noflush`` that removes the chains and the jumps to them."""
         lines = [f"*{self.table}"]
         lines += [f"-D {hook} {self.comment} -j {chain}" for hook, chain, _ in self._chains]
         lines += [f"-{verb} {chain}" for _, chain, _ in self._chains for verb in "FX"]
         return "\n".join([*lines, "COMMIT"]) + "\n"
 
-    def do(self) -> str:
+    def apply_script(self) -> str:
         """Return shell commands that set the rules."""
-        return _restore(self.made())
+        return _restore_script(self.creation_input())
 
-    def undo(self) -> str:
+    def revert_script(self) -> str:
         """Return shell commands that remove the rules."""
-        return _restore(self.removed())
+        return _restore_script(self.removal_input())
 
-    def taken(self) -> str:
+    def count_script(self) -> str:
         """Return shell commands that print how many packets have matched the rules, or nothing if that is unknown."""
         counters = rf"s/^\[\([0-9]*\):[0-9]*\] -A {self.prefix}-.*/\1/p"
         add_up = "awk '{ n += $1 } END { print n + 0 }'"
         return f"saved=$(iptables-save -c) && printf '%s\\n' \"$saved\" | sed -n '{counters}' | {add_up}"
 
-    def gone(self) -> str:
+    def check_script(self) -> str:
         """Return a shell command that fails if a rule or a chain of this fault is left."""
         return f'saved=$(iptables-save) && case "$saved" in *{self.prefix}*) printf "%s\\n" "$saved" >&2; false ;; esac'
 
 
-def _orphans(port: int) -> str:
+def _orphan_match(port: int) -> str:
     """Return the match for packets of closed sockets, which belong to no user.
 
     A broker that gets no response closes its connection (NettyRemotingClient), but the kernel still sends the data that
@@ -223,7 +225,7 @@ def _orphans(port: int) -> str:
     return f"-p tcp -m owner ! --socket-exists -m tcp --dport {port}"
 
 
-def _restore(text: str) -> str:
+def _restore_script(text: str) -> str:
     # With -w, older versions of iptables wait for their lock instead of failing.
     return f"iptables-restore -w 5 --noflush <<'RULES'\n{text}RULES\n"
 
@@ -250,23 +252,23 @@ class Shape(Rules):
     def action(self) -> str:
         return f"CLASSIFY --set-class {self.major}:10"
 
-    def do(self) -> str:
+    def apply_script(self) -> str:
         # The kernel would refuse a second shape too, but with an unclear message.
-        busy = "this network is shaped already: end the other fault (slow-network, latency) first"
-        tc = f"if tc qdisc show dev {self.device} root | grep -q htb; then echo '{busy}'; exit 1; fi\n"
+        error = "this network is shaped already: end the other fault (slow-network, latency) first"
+        tc = f"if tc qdisc show dev {self.device} root | grep -q htb; then echo '{error}'; exit 1; fi\n"
         tc += f"tc qdisc add dev {self.device} root handle {self.major}: htb default 0\n"
         limit = f"classid {self.major}:10 htb rate {self.rate_kbit}kbit"
         tc += f"tc class add dev {self.device} parent {self.major}: {limit}\n"
         if self.netem:
             tc += f"tc qdisc add dev {self.device} parent {self.major}:10 netem {self.netem}\n"
-        return tc + Rules.do(self)
+        return tc + Rules.apply_script(self)
 
-    def undo(self) -> str:
-        return f"{Rules.undo(self)}tc qdisc del dev {self.device} root handle {self.major}:\n"
+    def revert_script(self) -> str:
+        return f"{Rules.revert_script(self)}tc qdisc del dev {self.device} root handle {self.major}:\n"
 
-    def gone(self) -> str:
+    def check_script(self) -> str:
         return (
-            f"{{ {Rules.gone(self)}; }} && shown=$(tc qdisc show dev {self.device}) && "
+            f"{{ {Rules.check_script(self)}; }} && shown=$(tc qdisc show dev {self.device}) && "
             f'case "$shown" in *" {self.major}: "*) printf "%s\\n" "$shown" >&2; false ;; esac'
         )
 
@@ -308,10 +310,10 @@ class NetworkFault(SidecarFault):
         rules = self.rules(cluster, targets)
         task = SidecarTask(
             what=self.describe(),
-            do=rules.do(),
-            undo=rules.undo(),
-            gone=rules.gone(),
-            taken=rules.taken(),
+            do=rules.apply_script(),
+            undo=rules.revert_script(),
+            gone=rules.check_script(),
+            taken=rules.count_script(),
             network=True,
             capabilities=NET_ADMIN,
         )
@@ -340,7 +342,7 @@ def tool_reason(cluster: Cluster, tool: str, purpose: str) -> str:
     return f"{missing}, which {purpose} need; {fix}" if missing else ""
 
 
-def crosses_the_host(spec: ClusterSpec) -> bool:
+def uses_published_ports(spec: ClusterSpec) -> bool:
     """Return whether the brokers of a pod reach one another through its published ports instead of its loopback."""
     return spec.topology is Topology.POD and spec.advertise != LOOPBACK
 
@@ -354,32 +356,32 @@ def spec_of(cluster: Cluster) -> ClusterSpec:
     return cluster.spec
 
 
-def parts(cluster: Cluster, peers: Sequence[Peer]) -> tuple[GroupSpec, tuple[PeerSpec, ...]]:
+def specs_of(cluster: Cluster, peers: Sequence[Peer]) -> tuple[GroupSpec, tuple[PeerSpec, ...]]:
     """Return the specification of the peers' group, and of the peers."""
     group = spec_of(cluster).group(peers[0].group)
     return group, tuple(group.peer(peer.id) for peer in peers)
 
 
-def traffic_of(text: str) -> frozenset[Traffic]:
+def parse_traffic(text: str) -> frozenset[Traffic]:
     """Parse the field ``traffic`` of a fault, such as "raft,copy" or "all". Raises UsageError."""
     words = [word.strip() for word in text.split(",") if word.strip()]
     if words == ["all"]:
         return frozenset(Traffic)
     if words == ["peers"]:
         return PEERS
-    known = {kind.value for kind in Traffic}
-    if not words or not set(words) <= known:
+    names = {kind.value for kind in Traffic}
+    if not words or not set(words) <= names:
         raise UsageError(
             f"traffic={text!r} names no kind of traffic",
-            hint=f"use {', '.join(sorted(known))}, peers (raft,copy) or all",
+            hint=f"use {', '.join(sorted(names))}, peers (raft,copy) or all",
         )
     return frozenset(map(Traffic, words))
 
 
-def listed(kinds: Iterable[Traffic]) -> str:
-    """Return kinds of traffic as text, always in the same order."""
-    found = frozenset(kinds)
-    return "all traffic" if found == frozenset(Traffic) else "+".join(kind for kind in Traffic if kind in found)
+def format_traffic(text: str) -> str:
+    """Return the kinds of traffic in the field ``traffic`` of a fault, always in the same order."""
+    selection = parse_traffic(text)
+    return "all traffic" if selection == frozenset(Traffic) else "+".join(kind for kind in Traffic if kind in selection)
 
 
 @dataclass(frozen=True, slots=True)
@@ -393,11 +395,11 @@ class GroupLinksFault(NetworkFault):
 
     def __post_init__(self) -> None:
         NetworkFault.__post_init__(self)
-        traffic_of(self.traffic)
+        parse_traffic(self.traffic)
 
     def flows(self, cluster: Cluster, targets: Sequence[Peer]) -> tuple[Flow, ...]:
-        group, peers = parts(cluster, targets)
-        return isolated(spec_of(cluster), group, peers, traffic_of(self.traffic))
+        group, peers = specs_of(cluster, targets)
+        return isolation_flows(spec_of(cluster), group, peers, parse_traffic(self.traffic))
 
 
 DIRECTIONS = ("both", "out", "in")
@@ -423,14 +425,14 @@ class Isolate(GroupLinksFault):
     def unsupported_reason(self, cluster: Cluster) -> str:
         if reason := NetworkFault.unsupported_reason(self, cluster):
             return reason
-        return clients_reason(cluster) if Traffic.CLIENT in traffic_of(self.traffic) else ""
+        return clients_reason(cluster) if Traffic.CLIENT in parse_traffic(self.traffic) else ""
 
     def out_of_service(self, targets: Sequence[Peer]) -> Iterable[Sequence[Peer]]:
-        return (targets,) if targets and Traffic.RAFT in traffic_of(self.traffic) else ()
+        return (targets,) if targets and Traffic.RAFT in parse_traffic(self.traffic) else ()
 
     def flows(self, cluster: Cluster, targets: Sequence[Peer]) -> tuple[Flow, ...]:
         flows = GroupLinksFault.flows(self, cluster, targets)
-        own = {peer.uid for peer in parts(cluster, targets)[1]}
+        own = {peer.uid for peer in specs_of(cluster, targets)[1]}
         if self.direction == "out":
             return tuple(flow for flow in flows if flow.uid in own)
         if self.direction == "in":
@@ -438,8 +440,8 @@ class Isolate(GroupLinksFault):
         return flows
 
     def describe(self) -> str:
-        way = {"both": "", "out": ", what it sends", "in": ", what is sent to it"}[self.direction]
-        return f"{PeerFault.describe(self)} ({listed(traffic_of(self.traffic))}{way})"
+        direction = {"both": "", "out": ", what it sends", "in": ", what is sent to it"}[self.direction]
+        return f"{PeerFault.describe(self)} ({format_traffic(self.traffic)}{direction})"
 
 
 @dataclass(frozen=True, slots=True)
@@ -466,44 +468,44 @@ class CutLink(NetworkFault):
 
     def __post_init__(self) -> None:
         NetworkFault.__post_init__(self)
-        if not traffic_of(self.traffic) <= PEERS:
+        if not parse_traffic(self.traffic) <= PEERS:
             raise UsageError(f"traffic={self.traffic!r} does not exist between peers", hint="use raft, copy or both")
 
     def targets(self, cluster: Cluster) -> tuple[Peer, ...]:
         """Return both ends, ``target`` first."""
-        one = PeerFault.targets(self, cluster)
+        first = PeerFault.targets(self, cluster)
         rng = Random(self.seed)
         if self.to == "follower":
-            rest = [peer for peer in cluster.followers(one[0].group) if peer not in one]
-            other: tuple[Peer, ...] = (rng.choice(rest),) if rest else ()
+            rest = [peer for peer in cluster.followers(first[0].group) if peer not in first]
+            second: tuple[Peer, ...] = (rng.choice(rest),) if rest else ()
         else:
-            other = select(cluster, self.to, group=self.group, rng=rng)
-        if len(one) != 1 or len(other) != 1 or one == other or one[0].group != other[0].group:
-            ends = f"{','.join(map(str, one)) or 'nobody'} and {','.join(map(str, other)) or 'nobody'}"
+            second = select(cluster, self.to, group=self.group, rng=rng)
+        if len(first) != 1 or len(second) != 1 or first == second or first[0].group != second[0].group:
+            ends = f"{','.join(map(str, first)) or 'nobody'} and {','.join(map(str, second)) or 'nobody'}"
             raise UsageError(f"there cannot be a link between {ends}", hint="name two different peers of one group")
-        return (*one, *other)
+        return (*first, *second)
 
     def out_of_service(self, targets: Sequence[Peer]) -> Iterable[Sequence[Peer]]:
         """Return each end by itself, because both still reach the others."""
         return tuple((peer,) for peer in targets)
 
-    def target_text(self, cluster: Cluster, targets: Sequence[Peer]) -> str:  # noqa: ARG002 - the interface's own
+    def target_text(self, cluster: Cluster, targets: Sequence[Peer]) -> str:  # noqa: ARG002 - part of the interface
         """Return ``n0->n1`` for one way, ``n0--n1`` for both."""
         return ("->" if self.one_way else "--").join(map(str, targets))
 
     def flows(self, cluster: Cluster, targets: Sequence[Peer]) -> tuple[Flow, ...]:
-        _, (one, other) = parts(cluster, targets)
-        kinds = traffic_of(self.traffic)
-        return between(one, other, kinds) if self.one_way else link(one, other, kinds)
+        _, (first, second) = specs_of(cluster, targets)
+        kinds = parse_traffic(self.traffic)
+        return flows_between(first, second, kinds) if self.one_way else link_flows(first, second, kinds)
 
     def describe(self) -> str:
-        way = "->" if self.one_way else "--"
-        return f"cut the link {self.target} {way} {self.to} ({listed(traffic_of(self.traffic))})"
+        direction = "->" if self.one_way else "--"
+        return f"cut the link {self.target} {direction} {self.to} ({format_traffic(self.traffic)})"
 
     @classmethod
     def random(cls, rng: Random) -> Self:
-        one, other = rng.choice((("leader", "follower"), ("follower", "leader")))
-        return cls(target=one, to=other, one_way=rng.random() < 0.5, seed=rng.randrange(2**32))
+        first, second = rng.choice((("leader", "follower"), ("follower", "leader")))
+        return cls(target=first, to=second, one_way=rng.random() < 0.5, seed=rng.randrange(2**32))
 
 
 @dataclass(frozen=True, slots=True)
@@ -521,8 +523,8 @@ class Ring(GroupLinksFault):
     def unsupported_reason(self, cluster: Cluster) -> str:
         if reason := NetworkFault.unsupported_reason(self, cluster):
             return reason
-        few = [name for name in self.groups(cluster) if len(cluster.members.of(name)) < 3]
-        return f"group {few[0]} has fewer than three peers, which cannot form a ring" if few else ""
+        small_groups = [name for name in self.groups(cluster) if len(cluster.members.of(name)) < 3]
+        return f"group {small_groups[0]} has fewer than three peers, which cannot form a ring" if small_groups else ""
 
     def targets(self, cluster: Cluster) -> tuple[Peer, ...]:
         """Return the whole group, in the ring's order."""
@@ -531,8 +533,8 @@ class Ring(GroupLinksFault):
         return tuple(peers)
 
     def flows(self, cluster: Cluster, targets: Sequence[Peer]) -> tuple[Flow, ...]:
-        _, peers = parts(cluster, targets)
-        return ring(peers, traffic_of(self.traffic))
+        _, peers = specs_of(cluster, targets)
+        return ring_flows(peers, parse_traffic(self.traffic))
 
 
 @dataclass(frozen=True, slots=True)
@@ -545,8 +547,8 @@ class CutNameServer(NetworkFault):
 
     def flows(self, cluster: Cluster, targets: Sequence[Peer]) -> tuple[Flow, ...]:
         names = [self.nameserver] if self.nameserver else []
-        _, peers = parts(cluster, targets)
-        return tuple(flow for peer in peers for flow in to_nameservers(spec_of(cluster), peer, names))
+        _, peers = specs_of(cluster, targets)
+        return tuple(flow for peer in peers for flow in nameserver_flows(spec_of(cluster), peer, names))
 
     def describe(self) -> str:
         return f"{PeerFault.describe(self)} from {self.nameserver or 'every NameServer'}"
@@ -563,13 +565,13 @@ class CutClients(NetworkFault):
         return NetworkFault.unsupported_reason(self, cluster) or clients_reason(cluster)
 
     def flows(self, cluster: Cluster, targets: Sequence[Peer]) -> tuple[Flow, ...]:
-        _, peers = parts(cluster, targets)
-        return tuple(flow for peer in peers for flow in from_clients(spec_of(cluster), peer))
+        _, peers = specs_of(cluster, targets)
+        return tuple(flow for peer in peers for flow in client_flows(spec_of(cluster), peer))
 
 
 def clients_reason(cluster: Cluster) -> str:
     """Return why client traffic cannot be distinguished from traffic between brokers; "" if it can."""
-    if not crosses_the_host(spec_of(cluster)):
+    if not uses_published_ports(spec_of(cluster)):
         return ""
     return (
         f"this pod advertises {spec_of(cluster).advertise}, so that its brokers reach one another through the "
@@ -604,7 +606,7 @@ class Loss(GroupLinksFault):
         return replace(NetworkFault.rules(self, cluster, targets), probability=self.probability)
 
     def describe(self) -> str:
-        return f"{PeerFault.describe(self)}: {self.probability:.0%} of packets ({listed(traffic_of(self.traffic))})"
+        return f"{PeerFault.describe(self)}: {self.probability:.0%} of packets ({format_traffic(self.traffic)})"
 
 
 _TRIALS: Final = {
@@ -623,7 +625,7 @@ class ShapedFault(GroupLinksFault):
 
     def __post_init__(self) -> None:
         GroupLinksFault.__post_init__(self)
-        if Traffic.CLIENT in traffic_of(self.traffic):  # it would have to be shaped at the clients, where it is sent
+        if Traffic.CLIENT in parse_traffic(self.traffic):  # it would have to be shaped at the clients, where it is sent
             raise UsageError(
                 f"traffic={self.traffic!r}: requests of clients cannot be slowed on the brokers' side",
                 hint="use raft, copy and nameserver; the fault loss slows clients too",
@@ -641,7 +643,7 @@ class ShapedFault(GroupLinksFault):
 
     def shape(self, cluster: Cluster, targets: Sequence[Peer], **limits: Any) -> Shape:
         """Return the rules for the limits of this fault."""
-        device = "eth0" if crosses_the_host(spec_of(cluster)) else "lo"
+        device = "eth0" if uses_published_ports(spec_of(cluster)) else "lo"
         return Shape(secrets.token_hex(4), cluster.run, self.flows(cluster, targets), device=device, **limits)
 
 
@@ -666,7 +668,7 @@ class SlowNetwork(ShapedFault):
         return self.shape(cluster, targets, rate_kbit=self.kbit)
 
     def describe(self) -> str:
-        return f"{PeerFault.describe(self)}: {self.kbit} kbit/s ({listed(traffic_of(self.traffic))})"
+        return f"{PeerFault.describe(self)}: {self.kbit} kbit/s ({format_traffic(self.traffic)})"
 
 
 @dataclass(frozen=True, slots=True)
@@ -694,4 +696,4 @@ class Latency(ShapedFault):
 
     def describe(self) -> str:
         jitter = f" ± {self.jitter_ms:g}" if self.jitter_ms else ""
-        return f"{PeerFault.describe(self)}: {self.ms:g}{jitter} ms ({listed(traffic_of(self.traffic))})"
+        return f"{PeerFault.describe(self)}: {self.ms:g}{jitter} ms ({format_traffic(self.traffic)})"

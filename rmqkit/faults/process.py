@@ -146,10 +146,10 @@ class Transfer(PeerFault):
     def unsupported_reason(self, cluster: Cluster) -> str:
         if reason := PeerFault.unsupported_reason(self, cluster):
             return reason
-        known = Capabilities(cluster.pool)
+        capabilities = Capabilities(cluster.pool)
         for group in self.groups(cluster):
             replication = cluster.members.replication
-            if reason := replication.transfer_unsupported_reason(known, cluster.members.of(group)):
+            if reason := replication.transfer_unsupported_reason(capabilities, cluster.members.of(group)):
                 return reason if replication.no_successor else f"{reason}; use a version of 4.8.0 or later (4.9.8)"
         return ""
 
@@ -198,9 +198,9 @@ class NameServerFault(Fault):
         """Check that rmqkit can act on every NameServer of the cluster."""
         if reason := Fault.unsupported_reason(self, cluster):
             return reason
-        known, there = len(cluster.nameserver_services), len(cluster.nameservers)
-        if known < there:
-            return cluster.out_of_reach or f"rmqkit can act on {known} of this cluster's {there} NameServers only"
+        reachable, total = len(cluster.nameserver_services), len(cluster.nameservers)
+        if reachable < total:
+            return cluster.out_of_reach or f"rmqkit can act on {reachable} of this cluster's {total} NameServers only"
         if self.target == "all" and cluster.unnamed_nameservers:
             return (
                 f"its Compose project has NameServers that were not named ({', '.join(cluster.unnamed_nameservers)}), "
@@ -265,7 +265,7 @@ def freeze(cluster: Cluster, target: Peer | str) -> None:
     The engine cannot freeze a process that is waiting for its disk ("unable to freeze"), so this retries for some
     seconds.
     """
-    refused: list[EngineError] = []
+    errors: list[EngineError] = []
 
     def attempt() -> bool | Pending:
         try:
@@ -276,14 +276,14 @@ def freeze(cluster: Cluster, target: Peer | str) -> None:
                 return True
             if not state.running:
                 raise
-            refused.append(error)
+            errors.append(error)
             return Pending(error.what)
         return True
 
     try:
         wait_until(attempt, label=f"{target} is frozen", timeout_s=FREEZE_WITHIN_S, every_s=0.1)
     except WaitTimeoutError:
-        raise refused[-1] from None
+        raise errors[-1] from None
 
 
 def thaw(cluster: Cluster, target: Peer | str) -> None:

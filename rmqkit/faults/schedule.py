@@ -60,29 +60,29 @@ EXAMPLE: Final = 'for example {"steps": [{"fault": "kill", "target": "leader", "
 # ---- faults by name ----------------------------------------------------------------------------------------------
 
 
-def kind_of(name: str) -> type[Fault]:
+def parse_kind(name: str) -> type[Fault]:
     """Return the class of a fault by name. Raises UsageError, which suggests the most similar name."""
     if name not in NAMES:
-        similar = get_close_matches(name, NAMES, n=1, cutoff=0.8)
-        meant = f"did you mean {similar[0]}? " if similar else ""
-        raise UsageError(f"there is no fault {name!r}", hint=f"{meant}faults: {', '.join(NAMES)}")
+        matches = get_close_matches(name, NAMES, n=1, cutoff=0.8)
+        suggestion = f"did you mean {matches[0]}? " if matches else ""
+        raise UsageError(f"there is no fault {name!r}", hint=f"{suggestion}faults: {', '.join(NAMES)}")
     return FAULTS[ALIASES.get(name, name)]
 
 
-def kinds_of(names: str | Iterable[type[Fault] | str]) -> Sequence[type[Fault]]:
+def parse_kinds(names: str | Iterable[type[Fault] | str]) -> Sequence[type[Fault]]:
     """Return the faults of a list such as "kill,pause", without duplicates; "all" stands for every fault.
 
     Raises UsageError for an unknown name, or if there is none.
     """
-    found: dict[type[Fault], None] = {}
+    kinds: dict[type[Fault], None] = {}
     for name in _split(names) if isinstance(names, str) else names:
         if name == ALL_FAULTS:
-            found |= dict.fromkeys(FAULTS.values())
+            kinds |= dict.fromkeys(FAULTS.values())
         else:
-            found[name if isinstance(name, type) else kind_of(name)] = None
-    if not found:
+            kinds[name if isinstance(name, type) else parse_kind(name)] = None
+    if not kinds:
         raise UsageError("no fault is named", hint=f"faults: {', '.join(NAMES)}; or all")
-    return list(found)
+    return list(kinds)
 
 
 def make(kind: str, **values: object) -> Fault:
@@ -90,7 +90,7 @@ def make(kind: str, **values: object) -> Fault:
 
     Raises UsageError for an unknown kind or field, and for a value whose type differs from the default's.
     """
-    fault = kind_of(kind)
+    fault = parse_kind(kind)
     defaults = _defaults(fault)
     unknown = sorted(set(values) - set(defaults))
     if unknown:
@@ -114,7 +114,7 @@ def _check_types(owner: str, values: Mapping[str, object], defaults: Mapping[str
             )
 
 
-def values_of(fault: Fault) -> dict[str, Any]:
+def changed_fields(fault: Fault) -> dict[str, Any]:
     """Return the parameters of :func:`make` for this fault: all fields that differ from their defaults."""
     defaults = _defaults(type(fault))
     values = {name: getattr(fault, name) for name in defaults}
@@ -163,7 +163,13 @@ class Step:
 
     def as_dict(self) -> dict[str, Any]:
         flags = {name: True for name in ("failover", "allow_quorum_loss") if getattr(self, name)}
-        return {"fault": self.fault.kind, **values_of(self.fault), "gap_s": self.gap_s, "hold_s": self.hold_s, **flags}
+        return {
+            "fault": self.fault.kind,
+            **changed_fields(self.fault),
+            "gap_s": self.gap_s,
+            "hold_s": self.hold_s,
+            **flags,
+        }
 
     def unsupported_reason(self, cluster: Cluster) -> str:
         """Return why this step is not possible on the cluster in its present state; "" if it is.
@@ -219,17 +225,17 @@ class Schedule:
         """
         if not 0 < duration_s < float("inf"):
             raise UsageError(f"duration_s={duration_s} is not positive", hint="for example 60")
-        wanted = kinds_of(kinds)
+        choices = parse_kinds(kinds)
         rng = Random(seed)
         steps: list[Step] = []
         bag: list[type[Fault]] = []
-        used = 0.0
+        total_s = 0.0
         while True:
-            bag = bag or rng.sample(wanted, len(wanted))
-            fault = _of_group(bag.pop().random(rng), group)
+            bag = bag or rng.sample(choices, len(choices))
+            fault = _with_group(bag.pop().random(rng), group)
             step = Step(fault, round(rng.uniform(*gap_s), 1), round(rng.uniform(*hold_s), 1))
-            used += step.gap_s + step.hold_s
-            if steps and used > duration_s:
+            total_s += step.gap_s + step.hold_s
+            if steps and total_s > duration_s:
                 return cls(tuple(steps), seed)
             steps.append(step)
 
@@ -238,7 +244,7 @@ class Schedule:
 
         Raises NotFoundError for an unknown name. Asks the cluster for its leaders, so it has to be healthy.
         """
-        wrong = []
+        problems = []
         for number, step in enumerate(self.steps, 1):
             try:
                 reason = step.unsupported_reason(cluster)
@@ -246,15 +252,15 @@ class Schedule:
                 what = f"step {number} of the schedule, {step.fault}: {error.what}"
                 raise NotFoundError(what, hint=error.hint, details=error.details) from error
             if reason:
-                wrong.append(f"step {number}, {step.fault}: {reason}")
-        if wrong:
+                problems.append(f"step {number}, {step.fault}: {reason}")
+        if problems:
             raise FaultError(
-                f"{len(wrong)} of {len(self.steps)} steps of the schedule are not possible on this cluster",
-                details=wrong,
+                f"{len(problems)} of {len(self.steps)} steps of the schedule are not possible on this cluster",
+                details=problems,
                 hint="remove them; if losing the quorum is the purpose, set allow_quorum_loss in the step",
             )
 
-    def check_meets(self, cluster: Cluster, group: str) -> None:
+    def check_affects(self, cluster: Cluster, group: str) -> None:
         """Raise UsageError if no step affects ``group``, which receives the traffic: the run would test nothing."""
         if not any(group in step.fault.groups(cluster) for step in self.steps):
             raise UsageError(
@@ -265,8 +271,8 @@ class Schedule:
     def lines(self) -> list[str]:
         """Return the steps as text, with one line for equal steps in a row."""
         lines, first = [], 1
-        for step, same in groupby(self.steps):
-            last = first + len(list(same)) - 1
+        for step, repeats in groupby(self.steps):
+            last = first + len(list(repeats)) - 1
             lines.append(f"{first}. {step}" if first == last else f"{first}. to {last}., each {step}")
             first = last + 1
         return lines
@@ -282,29 +288,29 @@ class Schedule:
     def parse(cls, text: str, *, where: str = "the schedule") -> Schedule:
         """Read a schedule from JSON. Raises UsageError, which names the wrong step."""
         try:
-            plain = json.loads(text)
+            data = json.loads(text)
         except ValueError as error:
             raise UsageError(f"{where} is not JSON: {error}", hint=EXAMPLE) from error
-        if not isinstance(plain, dict) or not isinstance(plain.get("steps"), list):
+        if not isinstance(data, dict) or not isinstance(data.get("steps"), list):
             raise UsageError(f"{where} has no list of steps", hint=EXAMPLE)
-        if plain.get("format", FORMAT) != FORMAT:
-            raise UsageError(f"{where} is of format {plain['format']!r}; this release knows {FORMAT}")
-        unknown = sorted(set(plain) - {"format", "seed", "steps"})
+        if data.get("format", FORMAT) != FORMAT:
+            raise UsageError(f"{where} is of format {data['format']!r}; this release knows {FORMAT}")
+        unknown = sorted(set(data) - {"format", "seed", "steps"})
         if unknown:
             raise UsageError(f"{where} has {', '.join(map(repr, unknown))} beside its steps", hint=EXAMPLE)
-        seed = plain.get("seed")
+        seed = data.get("seed")
         if seed is not None and type(seed) is not int:
             raise UsageError(f"{where}: seed {seed!r} is not a whole number", hint="leave it out")
-        steps = (_parse_step(step, f"{where}, step {number}") for number, step in enumerate(plain["steps"], 1))
+        steps = (_parse_step(step, f"{where}, step {number}") for number, step in enumerate(data["steps"], 1))
         return cls(tuple(steps), seed)
 
 
-def possible(cluster: Cluster, kinds: Iterable[type[Fault]]) -> tuple[list[type[Fault]], list[str]]:
+def split_supported(cluster: Cluster, kinds: Iterable[type[Fault]]) -> tuple[list[type[Fault]], list[str]]:
     """Return the kinds that this cluster supports, and a line of text for each of the others."""
     supported: list[type[Fault]] = []
     left_out: list[str] = []
     for kind in kinds:
-        reason = _of_group(kind.random(Random(0)), cluster.members.groups[0]).unsupported_reason(cluster)
+        reason = _with_group(kind.random(Random(0)), cluster.members.groups[0]).unsupported_reason(cluster)
         if reason:
             left_out.append(f"{kind.kind} is left out: {reason}")
         else:
@@ -312,20 +318,20 @@ def possible(cluster: Cluster, kinds: Iterable[type[Fault]]) -> tuple[list[type[
     return supported, left_out
 
 
-def _of_group(fault: Fault, group: str | None) -> Fault:
+def _with_group(fault: Fault, group: str | None) -> Fault:
     if group is None or "group" not in _defaults(type(fault)):
         return fault
     return cast("Fault", replace(cast("Any", fault), group=group))
 
 
-def _parse_step(plain: Any, where: str) -> Step:
-    if not isinstance(plain, dict) or not isinstance(plain.get("fault"), str):
+def _parse_step(data: Any, where: str) -> Step:
+    if not isinstance(data, dict) or not isinstance(data.get("fault"), str):
         raise UsageError(f"{where} names no fault", hint=EXAMPLE)
-    options = {name: plain[name] for name in STEP_KEYS[1:] if name in plain}
-    values = {name: value for name, value in plain.items() if name not in STEP_KEYS}
+    options = {name: data[name] for name in STEP_KEYS[1:] if name in data}
+    values = {name: value for name, value in data.items() if name not in STEP_KEYS}
     try:
         _check_types("a step", options, _defaults(Step))
-        return Step(make(plain["fault"], **values), **options)
+        return Step(make(data["fault"], **values), **options)
     except UsageError as error:
         raise UsageError(f"{where}: {error.what}", hint=error.hint, details=error.details) from error
 
@@ -333,20 +339,20 @@ def _parse_step(plain: Any, where: str) -> Step:
 # ---- scenarios: one step by name, for example "leader-kill" ------------------------------------------------------
 
 
-def scenarios(text: str) -> tuple[str, ...]:
+def parse_scenarios(text: str) -> tuple[str, ...]:
     """Return the scenarios of a list, without duplicates; "all" stands for every fault.
 
     Raises UsageError for an unknown name.
     """
-    named = [each for name in _split(text) for each in (FAULTS if name == ALL_FAULTS else [name])]
-    if not named:
+    names = [kind for name in _split(text) for kind in (FAULTS if name == ALL_FAULTS else [name])]
+    if not names:
         raise UsageError("no scenario is named", hint="for example leader-kill,pause,partition; or all")
-    for name in named:
-        step_of(name)
-    return tuple(dict.fromkeys(named))
+    for name in names:
+        scenario_step(name)
+    return tuple(dict.fromkeys(names))
 
 
-def step_of(name: str, *, gap_s: float = 5.0, hold_s: float = 10.0) -> Step:
+def scenario_step(name: str, *, gap_s: float = 5.0, hold_s: float = 10.0) -> Step:
     """Return the step of a scenario: a kind of fault, with the role of its target before it if that is not the default.
 
     ``majority-`` and ``all-`` allow the loss of the quorum. Raises UsageError for an unknown name.
@@ -354,9 +360,9 @@ def step_of(name: str, *, gap_s: float = 5.0, hold_s: float = 10.0) -> Step:
     role, _, rest = name.partition("-")
     kind, target = (rest, {"target": role}) if role in ROLES and rest in NAMES else (name, {})
     if kind not in NAMES:
-        known = f"{', '.join(NAMES)}; with {', '.join(ROLES)} before it: leader-kill"
-        raise UsageError(f"there is no scenario {name!r}", hint=f"scenarios: {known}")
-    if target and not issubclass(kind_of(kind), PeerFault):
+        choices = f"{', '.join(NAMES)}; with {', '.join(ROLES)} before it: leader-kill"
+        raise UsageError(f"there is no scenario {name!r}", hint=f"scenarios: {choices}")
+    if target and not issubclass(parse_kind(kind), PeerFault):
         raise UsageError(f"scenario {name!r}: {kind} has no peers as targets", hint=f"leave {role} out")
     allow_quorum_loss = bool(target) and role in ("majority", "all")
     return Step(make(kind, **target), gap_s=gap_s, hold_s=hold_s, allow_quorum_loss=allow_quorum_loss)

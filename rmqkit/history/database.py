@@ -85,7 +85,7 @@ UPDATE receives SET message = receives.message + number * ids()
   FROM twins WHERE (receives.message, receives.topic) = (twins.message, twins.topic);
 """
 
-_MOST_IDS = 1 << 53
+_MAX_IDS = 1 << 53
 """If there may be more ids, their numbers have 128 bits. With 64 bits the verdict takes less time and memory."""
 _IN_MEMORY_ROWS = 6_000_000
 """The tables of a larger history are in a temporary file, where they are compressed."""
@@ -150,14 +150,14 @@ def _load(history: History, db: DuckDBPyConnection) -> None:
     columns = {sends: ("topic", "address", "sender"), reads: ("replica", "topic"), offsets: ('"group"', "topic")}
     columns[receives] = ("consumer", "split_part(consumer, '/', 1)", "topic")
     names = " UNION ".join(f"SELECT DISTINCT {name} FROM ({rows})" for rows in columns for name in columns[rows])
-    others = {*history.readers, *history.peers}
-    others |= {name for each in history.ranges for name in (each.replica, each.topic)}
-    others |= {name for each in history.consumers.values() for name in (each.group, *each.topics)}
+    other_names = {*history.readers, *history.peers}
+    other_names |= {name for record in history.ranges for name in (record.replica, record.topic)}
+    other_names |= {name for record in history.consumers.values() for name in (record.group, *record.topics)}
     db.execute("CREATE TABLE other_names (name VARCHAR)")
-    insert(db, "other_names", [(name,) for name in others])
+    insert(db, "other_names", [(name,) for name in other_names])
     db.execute(f"CREATE TYPE names AS ENUM (SELECT name FROM (FROM other_names UNION {names}) ORDER BY name)")
     width, stems = db.execute("SELECT max(width), count(*) FROM stems").fetchone() or (1, 1)
-    number = "BIGINT" if width * stems < _MOST_IDS else "HUGEINT"
+    number = "BIGINT" if width * stems < _MAX_IDS else "HUGEINT"
     db.execute(_TABLES.format(number=number, width=width, stems=stems, joined_id=JOINED_ID))
     message = f"(number * {width}::HUGEINT + id_number - lowest)::{number}"
     db.execute(f"""
@@ -172,7 +172,7 @@ def _load(history: History, db: DuckDBPyConnection) -> None:
         SELECT consumer, {message}, topic, queue, "offset", at_ns, seq, split_part(consumer, '/', 1)
         FROM (SELECT *, row_number() OVER () AS seq FROM ({receives})) JOIN stems USING (id_stem)""")
     db.execute(f"INSERT INTO committed_offsets SELECT *, row_number() OVER () FROM ({offsets})")
-    insert(db, "ranges", [(*astuple(held), seq) for seq, held in enumerate(history.ranges)])
+    insert(db, "ranges", [(*astuple(record), seq) for seq, record in enumerate(history.ranges)])
     insert(db, "fault_events", [astuple(event) for event in history.faults])
     insert(db, "readers", [(name, done, history.unread.get(name, "")) for name, done in history.readers.items()])
     insert(db, "consumer_ends", [astuple(end) for end in history.consumers.values()])

@@ -109,12 +109,12 @@ def record_history(folder: Path) -> Iterator[History]:
 def export_jsonl(history: History, path: Path) -> None:
     """Write a history to a new file of JSON lines. Raises :class:`UsageError` if that is not possible."""
     try:
-        with path.open("x", encoding="utf-8") as out:
+        with path.open("x", encoding="utf-8") as file:
             count = 0
-            for kind, record in chain(_facts(history), _operations(history)):
-                out.write(_line(kind, record))
+            for kind, record in chain(_metadata(history), _operations(history)):
+                file.write(_line(kind, record))
                 count += 1
-            out.write(_line("end", {"lines": count}))
+            file.write(_line("end", {"lines": count}))
     except FileExistsError as error:
         raise UsageError(f"{path} exists already", hint="name a file that does not exist yet") from error
     except OSError as error:
@@ -135,9 +135,9 @@ def _make_folder(folder: Path) -> None:
 
 
 def _write_index(history: History, folder: Path, parts: Mapping[str, Sequence[Part]], *, complete: bool) -> None:
-    lines = [_line(kind, record) for kind, record in _facts(history)]
-    for table, some in parts.items():
-        lines += [_line("part", {"table": table, "file": part.path.name, "rows": part.rows}) for part in some]
+    lines = [_line(kind, record) for kind, record in _metadata(history)]
+    for table, table_parts in parts.items():
+        lines += [_line("part", {"table": table, "file": part.path.name, "rows": part.rows}) for part in table_parts]
     if complete:
         lines.append(_line("end", {"lines": len(lines)}))
     unfinished = folder / f"{INDEX}.unfinished"
@@ -151,9 +151,9 @@ def _write_index(history: History, folder: Path, parts: Mapping[str, Sequence[Pa
 
 
 def _load_part(history: History, folder: Path, *, table: str, file: str, rows: int) -> None:
-    tables = {each.name: each for each in history.tables}
+    tables = {candidate.name: candidate for candidate in history.tables}
     if table not in tables or Path(file).name != file:
-        raise UsageError(f"{folder / INDEX} names a part that cannot be: {file} of {table}")
+        raise UsageError(f"{folder / INDEX} names an invalid part: {file} of {table}")
     tables[table].load(folder / file, rows=rows)
 
 
@@ -161,7 +161,7 @@ def _line(kind: str, record: Mapping[str, Any]) -> str:
     return json.dumps({"type": kind, **record}) + "\n"
 
 
-def _facts(history: History) -> Iterator[tuple[str, dict[str, Any]]]:
+def _metadata(history: History) -> Iterator[tuple[str, dict[str, Any]]]:
     """Return everything except the operations. The names are the parameters of the methods that record it."""
     run: dict[str, Any] = {"format": FORMAT, "wall_start": history.wall_start, "start_ns": history.start_ns}
     if history.incomplete:
@@ -173,8 +173,8 @@ def _facts(history: History) -> Iterator[tuple[str, dict[str, Any]]]:
         yield "peer", {"address": address, "group": group}
     for replica, reached_end in history.readers.items():
         yield "reader", {"replica": replica, "reached_end": reached_end, "reason": history.unread.get(replica, "")}
-    for held in history.ranges:
-        yield "range", asdict(held)
+    for offsets in history.ranges:
+        yield "range", asdict(offsets)
     for end in history.consumers.values():
         yield "consumer", asdict(end)
 
@@ -193,44 +193,44 @@ def _operations(history: History) -> Iterator[tuple[str, dict[str, Any]]]:
 def _read_lines(history: History, path: Path, *, incomplete_ok: bool = False) -> None:
     """Add the lines of a file to an empty history. With ``incomplete_ok`` its last line may be missing."""
     loaders = _loaders(history, path.parent)
-    whole, ended, cut = 0, False, False
+    count, has_end, is_truncated = 0, False, False
     with path.open(encoding="utf-8") as lines:
         for line in lines:
-            if cut := not line.endswith("\n"):
+            if is_truncated := not line.endswith("\n"):
                 break
             try:
-                if ended:
+                if has_end:
                     raise ValueError("it follows the end")
                 record = json.loads(line)
                 kind = record.pop("type")
-                if (whole == 0) != (kind == "run"):
+                if (count == 0) != (kind == "run"):
                     raise ValueError("a history has one run line, its first")
-                if kind == "end" and record["lines"] != whole:
-                    raise ValueError(f"{record['lines']} lines were written, {whole} are here")
-                ended = kind == "end"
-                if not ended:
+                if kind == "end" and record["lines"] != count:
+                    raise ValueError(f"{record['lines']} lines were written, {count} are here")
+                has_end = kind == "end"
+                if not has_end:
                     loaders[kind](**record)
             except (ValueError, TypeError, KeyError, AttributeError, RecursionError) as error:
                 reason = f"{error.args[0]!r} is unknown or missing" if isinstance(error, KeyError) else str(error)
                 raise UsageError(
-                    f"{path} line {whole + 1} is not a line of a history: {reason}",
+                    f"{path} line {count + 1} is not a line of a history: {reason}",
                     details=[line.rstrip()[:120]],
-                    hint="it must be what rmqkit wrote",
+                    hint="use a file that rmqkit wrote",
                 ) from error
-            whole += 1
-    if not ended:
-        history.incomplete = f"{path} was cut short after line {whole}: its last line is missing"
-        if cut or not incomplete_ok:
-            hint = "the run that wrote it was interrupted, and what it proves is not known: run it again"
+            count += 1
+    if not has_end:
+        history.incomplete = f"{path} was cut short after line {count}: its last line is missing"
+        if is_truncated or not incomplete_ok:
+            hint = "the run that wrote it was interrupted, so it cannot be judged: run it again"
             raise UsageError(history.incomplete, hint=hint)
 
 
 def _loaders(history: History, folder: Path) -> dict[str, Callable[..., None]]:
     """Return a function for each type of line. Values of a wrong type are noticed when the history is judged."""
 
-    def run(*, wall_start: float, start_ns: int, id_prefixes: list[str], incomplete: str = "", **others: Any) -> None:
-        if others != {"format": FORMAT}:
-            raise ValueError(f"format {others.get('format')}, and this version reads format {FORMAT}")
+    def run(*, wall_start: float, start_ns: int, id_prefixes: list[str], incomplete: str = "", **fields: Any) -> None:
+        if fields != {"format": FORMAT}:
+            raise ValueError(f"format {fields.get('format')}, and this version reads format {FORMAT}")
         history.wall_start, history.start_ns, history.incomplete = wall_start, start_ns, incomplete
         for prefix in id_prefixes:
             history.add_run_prefix(prefix)

@@ -199,7 +199,7 @@ class Event:
         return f"{self.meaning} ({self.precision})" if self.within_ns > 0 else self.meaning
 
     def as_dict(self, *, since_ns: int | None) -> dict[str, Any]:
-        """Plain values for JSON, with the time in seconds after ``since_ns``."""
+        """Return plain values for JSON, with the time in seconds after ``since_ns``."""
         return {
             "kind": self.kind,
             "step": self.step,
@@ -244,12 +244,13 @@ class History:
     def add_run_prefix(self, prefix: str) -> None:
         """Claim all message ids that begin with ``prefix`` for this run. Raises :class:`UsageError` if it is empty."""
         if not prefix:
-            raise UsageError("an empty id prefix would claim everybody's messages", hint='for example "3f2a9c01-"')
+            raise UsageError("an empty id prefix would match the messages of every run", hint='for example "3f2a9c01-"')
         with self.storage.lock:
             if prefix not in self.run_prefixes:
                 self.run_prefixes += (prefix,)
 
     def add_send(self, record: SendRecord) -> None:
+        """Record a finished send."""
         self._sends.append(record)
 
     def add_sends(self, rows: Iterable[tuple[Any, ...]]) -> None:
@@ -257,6 +258,7 @@ class History:
         self._sends.extend(rows)
 
     def add_receive(self, record: ReceiveRecord) -> None:
+        """Record a message that a consumer received."""
         self._receives.append(record)
 
     def consumer_done(
@@ -270,14 +272,14 @@ class History:
         """
         topics = (topics,) if isinstance(topics, str) else tuple(topics)
         if "/" in group:
-            raise UsageError(f"{group!r} is a member, not a group", hint="name what stands before the slash")
+            raise UsageError(f"{group!r} is a member, not a group", hint="use the part before the slash")
         with self.storage.lock:
             end = ConsumerEnd(group, drained, topics, reason, time.monotonic_ns() if at_ns is None else at_ns)
-            before = self.consumers.get(group)
-            if before is not None:
-                both = {*before.topics, *end.topics} if before.topics and end.topics else set[str]()
-                reason, at_ns = before.reason or reason, min(before.at_ns, end.at_ns)
-                end = ConsumerEnd(group, before.drained and drained, tuple(sorted(both)), reason, at_ns)
+            previous = self.consumers.get(group)
+            if previous is not None:
+                all_topics = {*previous.topics, *end.topics} if previous.topics and end.topics else set[str]()
+                reason, at_ns = previous.reason or reason, min(previous.at_ns, end.at_ns)
+                end = ConsumerEnd(group, previous.drained and drained, tuple(sorted(all_topics)), reason, at_ns)
             self.consumers = {**self.consumers, group: end}
 
     # -- Recording what brokers contain
@@ -358,11 +360,11 @@ class History:
         return len(self._sends)
 
     def sends(self, ids: Collection[str] | None = None) -> Iterator[SendRecord]:
-        """All sends in the order in which they were recorded, or those of some message ids."""
+        """Return all sends in the order in which they were recorded, or those of some message ids."""
         return self._sends.records(ids)
 
     def sent_to(self) -> dict[str, set[int]]:
-        """The topics that were sent to, each with the queues that are known."""
+        """Return the topics that were sent to, each with the queues that are known."""
         with reading_files(), connect() as db:
             rows = db.execute(f"SELECT DISTINCT topic, queue FROM ({self._sends.select(db)})").fetchall()
         queues: dict[str, set[int]] = {topic: set() for topic, _ in rows}
@@ -375,7 +377,7 @@ class History:
         return len(self._receives)
 
     def receives(self, ids: Collection[str] | None = None) -> Iterator[ReceiveRecord]:
-        """All messages that consumers received, or those of some message ids."""
+        """Return all messages that consumers received, or those of some message ids."""
         return self._receives.records(ids)
 
     @property
@@ -384,7 +386,7 @@ class History:
         return len(self._reads)
 
     def reads(self) -> Iterator[ReadRecord]:
-        """All messages that were read back from replicas."""
+        """Return all messages that were read back from replicas."""
         return self._reads.records()
 
     @property
@@ -392,6 +394,7 @@ class History:
         return len(self._offsets)
 
     def offsets(self) -> Iterator[OffsetRecord]:
+        """Return all committed offsets that were recorded."""
         return self._offsets.records()
 
     @property

@@ -38,7 +38,7 @@ if TYPE_CHECKING:
     from duckdb import DuckDBPyConnection
 
 PART_ROWS = 1 << 16
-"""A table writes its rows to a file when it has so many in memory."""
+"""A table writes its rows to a file when it has this many in memory."""
 _MEMORY_LIMIT = "600MB"
 """Memory for tables and queries. DuckDB writes the rest to a temporary folder."""
 
@@ -57,7 +57,7 @@ _SPLIT_IDS = """(
         WHEN regexp_full_match(message_id, '[0-9a-f]+') THEN 'x' ELSE '' END AS hex
     FROM new_rows))"""
 
-_DAMAGED = "the file was changed or damaged after it was written: what it proved is lost"
+_DAMAGED = "the file was changed or damaged after it was written: it can no longer be judged"
 _SQL_TYPES = {str: "VARCHAR", int: "BIGINT", bool: "BOOLEAN"}
 JOINED_ID = """
   id_stem[2:] || CASE id_stem[1] WHEN 'd' THEN id_number::VARCHAR WHEN '=' THEN ''
@@ -80,6 +80,7 @@ class Storage:
         self._files = 0
 
     def new_file(self, table: str) -> Path:
+        """Return the path for the next Parquet file of ``table``."""
         if self.folder is None and self._temporary is None:
             self._temporary = Path(tempfile.mkdtemp(prefix=temp_prefix()))
             weakref.finalize(self, shutil.rmtree, self._temporary, ignore_errors=True)
@@ -111,7 +112,7 @@ class Table(Generic[Record]):
         self._values = attrgetter(*self._types)
         self._rows: list[tuple[Any, ...]] = []
         """The rows that are newer than those of the files."""
-        self._most_rows = PART_ROWS
+        self._max_rows = PART_ROWS
 
     @property
     def columns(self) -> Mapping[str, str]:
@@ -125,16 +126,16 @@ class Table(Generic[Record]):
 
     def append(self, record: Record) -> None:
         self._rows.append(self._values(record))
-        self._write_if_many()
+        self._write_if_full()
 
     def extend(self, rows: Iterable[tuple[Any, ...]]) -> None:
         """Add many records as tuples."""
         self._rows += list(rows)
-        self._write_if_many()
+        self._write_if_full()
 
-    def _write_if_many(self) -> None:
+    def _write_if_full(self) -> None:
         # If another thread holds the lock, do not wait: the next record tries again.
-        if len(self._rows) >= self._most_rows and self._storage.lock.acquire(blocking=False):
+        if len(self._rows) >= self._max_rows and self._storage.lock.acquire(blocking=False):
             try:
                 with suppress(MachineError):  # the rows stay in memory and are written later
                     self.write()
@@ -143,16 +144,18 @@ class Table(Generic[Record]):
                 self._storage.lock.release()
 
     def records(self, ids: Collection[str] | None = None) -> Iterator[Record]:
-        """All records in the order in which they were appended, or those of some message ids."""
+        """Return all records in the order in which they were appended, or those of some message ids."""
         with self._storage.lock:
             parts, rows = self.parts[:], self._rows[:]
         columns = ", ".join(JOINED_ID if name == "message_id" else f'"{name}"' for name in self._types)
-        chosen = "" if ids is None else f"WHERE {JOINED_ID} IN (SELECT unnest($1)) ORDER BY file_row_number"
+        condition = "" if ids is None else f"WHERE {JOINED_ID} IN (SELECT unnest($1)) ORDER BY file_row_number"
         for part in parts:
             with reading_files(), connect() as db:
-                db.execute(f"SELECT {columns} FROM {rows_of(part.path)} {chosen}", None if ids is None else [list(ids)])
-                while some := db.fetchmany(PART_ROWS):
-                    yield from map(self._record_of, some)
+                db.execute(
+                    f"SELECT {columns} FROM {rows_of(part.path)} {condition}", None if ids is None else [list(ids)]
+                )
+                while batch := db.fetchmany(PART_ROWS):
+                    yield from map(self._record_of, batch)
         place = list(self._types).index("message_id") if ids is not None else 0
         yield from (self._record(*row) for row in rows if ids is None or row[place] in ids)
 
@@ -190,14 +193,14 @@ class Table(Generic[Record]):
         """Write the rows in memory to a file. Raises :class:`MachineError` if that fails; the rows are kept then."""
         with self._storage.lock:
             rows = self._rows[:]
-            self._most_rows = len(rows) + PART_ROWS  # if it fails, do not try again for each row
+            self._max_rows = len(rows) + PART_ROWS  # if it fails, do not try again for each row
             if rows:
                 path = self._storage.new_file(self.name)
                 with connect() as db:
                     write_parquet(db, self._select_new(db, rows), path)
                 self.parts.append(Part(path, len(rows)))
                 del self._rows[: len(rows)]
-            self._most_rows = PART_ROWS
+            self._max_rows = PART_ROWS
 
     def select(self, db: DuckDBPyConnection) -> str:
         """Return SQL that selects all rows with :attr:`columns`, for use with this connection."""
@@ -215,11 +218,11 @@ class Table(Generic[Record]):
 
     def _select_new(self, db: DuckDBPyConnection, rows: Sequence[tuple[Any, ...]]) -> str:
         db.register("new_rows", self._arrow(rows))
-        made = {name: f'"{name}"::{kind}' for name, kind in self.columns.items()}
+        expressions = {name: f'"{name}"::{kind}' for name, kind in self.columns.items()}
         for name, kind in self._types.items():
             if issubclass(kind, IntEnum):
-                made[name] = f"{[*kind.__members__]}[{name} + 1]"
-        values = ", ".join(f'{made[name]} AS "{name}"' for name in self.columns)
+                expressions[name] = f"{[*kind.__members__]}[{name} + 1]"
+        values = ", ".join(f'{expressions[name]} AS "{name}"' for name in self.columns)
         return f"SELECT {values} FROM {_SPLIT_IDS if 'message_id' in self._types else 'new_rows'}"
 
     def _arrow(self, rows: Sequence[tuple[Any, ...]]) -> ArrowTable:
@@ -229,7 +232,7 @@ class Table(Generic[Record]):
             return ArrowTable(dict(zip(self._types, zip(kinds, columns, strict=True), strict=True)))
         except (OverflowError, TypeError) as error:
             raise UsageError(
-                f"a record of the history's {self.name} holds what does not fit its column: {error}",
+                f"a record of the history's {self.name} has a value that does not fit its column: {error}",
                 hint="ids and names are text, numbers have 64 bits",
             ) from error
 
@@ -297,7 +300,7 @@ def insert(db: DuckDBPyConnection, table: str, rows: Sequence[Sequence[Any]]) ->
     """Add a few rows to a table."""
     if rows:
         columns = [
-            [utf8(each) if isinstance(each, str) else each for each in column] for column in zip(*rows, strict=True)
+            [utf8(value) if isinstance(value, str) else value for value in column] for column in zip(*rows, strict=True)
         ]
         values = ", ".join(f"unnest(${number})" for number in range(1, len(columns) + 1))
         db.execute(f"INSERT INTO {table} SELECT {values}", columns)
@@ -354,7 +357,7 @@ class _Array(ctypes.Structure):
 
 
 def _release(kind: type[ctypes.Structure]) -> Any:
-    """Return the function that a reader calls when it is done. Python frees the memory, so it only says so."""
+    """Return the function that a reader calls when it is done. It only sets a mark: Python frees the memory."""
 
     def release(address: int) -> None:
         kind.from_address(address).release = None
@@ -382,7 +385,7 @@ class ArrowTable:
             length = len(buffers[0]) - (1 if kind is str else 0)
             schemas.append(self._make(_Schema, format=b"u" if kind is str else b"l", name=name.encode()))
             # The first buffer would tell which values are NULL.
-            addresses = self._pointers([None, *(each.buffer_info()[0] for each in buffers)])
+            addresses = self._pointers([None, *(buffer.buffer_info()[0] for buffer in buffers)])
             arrays.append(self._make(_Array, length=length, n_buffers=len(buffers) + 1, buffers=addresses))
             self._memory.append(buffers)
         children = {"n_children": len(columns)}
@@ -407,13 +410,13 @@ class ArrowTable:
         )
 
     def _make(self, kind: type[_Schema | _Array], **fields: Any) -> Any:
-        made = kind(release=ctypes.cast(_RELEASE[kind], ctypes.c_void_p), **fields)
-        self._memory.append(made)
-        return made
+        structure = kind(release=ctypes.cast(_RELEASE[kind], ctypes.c_void_p), **fields)
+        self._memory.append(structure)
+        return structure
 
     def _pointers(self, targets: Sequence[ctypes.Structure | int | None]) -> int:
         """Return the address of an array of pointers."""
-        addresses = [ctypes.addressof(each) if isinstance(each, ctypes.Structure) else each for each in targets]
+        addresses = [ctypes.addressof(target) if isinstance(target, ctypes.Structure) else target for target in targets]
         pointers = (ctypes.c_void_p * len(addresses))(*addresses)
         self._memory.append(pointers)
         return ctypes.addressof(pointers)
@@ -422,9 +425,9 @@ class ArrowTable:
 def _text_buffers(values: Iterable[str]) -> tuple[array[int], array[int]]:
     """Return where each text begins and the last one ends, and all texts together."""
     texts = list(values)
-    together = "".join(texts)
-    if together.isascii():
-        return array("i", accumulate(map(len, texts), initial=0)), array("b", together.encode())
+    joined = "".join(texts)
+    if joined.isascii():
+        return array("i", accumulate(map(len, texts), initial=0)), array("b", joined.encode())
     encoded = [text.encode("utf-8", "backslashreplace") for text in texts]
     return array("i", accumulate(map(len, encoded), initial=0)), array("b", b"".join(encoded))
 

@@ -19,7 +19,15 @@ from rmqkit.drivers import BUILT_IN, DriverProducer
 from rmqkit.errors import NotFoundError, RmqkitError, UsageError, WaitTimeoutError, brief
 from rmqkit.history import History
 from rmqkit.load.plan import ROUNDING_S, Backoff, Pace, ReceivePlan, SendPlan
-from rmqkit.load.recording import Ending, ReceivedRow, SendRow, ending_of, record_received, send_record, unique_key
+from rmqkit.load.recording import (
+    Ending,
+    ReceivedRow,
+    SendRow,
+    classify_ending,
+    record_received,
+    send_record,
+    unique_key,
+)
 from rmqkit.protocol.messages import StoredMessage
 from rmqkit.resources import Closing
 from rmqkit.transport.connect import OPEN, Access
@@ -149,8 +157,8 @@ class Consumers:
         self._record = record or self._received.extend
         self._views: dict[int, _View] = {}
         self._threads = ThreadGroup(self._work, range(plan.threads), name="rmqkit-load-consumer")
-        self._served = False
-        self.trouble: str = ""
+        self._has_joined = False
+        self.problem: str = ""
 
     def __enter__(self) -> Self:
         self._threads.start()
@@ -184,35 +192,35 @@ class Consumers:
 
         If members disagree, the lowest value counts: a member knows its own queues better than the broker does.
         """
-        every = [view.lag for view in tuple(self._views.values())]
-        queues = sorted({queue for lags in every for queue in lags}, key=_by_number)
-        return {queue: min(lags[queue] for lags in every if queue in lags) for queue in queues}
+        member_lags = [view.lag for view in tuple(self._views.values())]
+        queues = sorted({queue for lags in member_lags for queue in lags}, key=_by_number)
+        return {queue: min(lags[queue] for lags in member_lags if queue in lags) for queue in queues}
 
     def drained_since(self, moment_s: float) -> bool:
-        """Whether a member that was asked after ``moment_s`` (monotonic clock) found nothing left in any queue."""
+        """Return whether a member that was asked after ``moment_s`` (monotonic clock) saw no lag in any queue."""
         views = tuple(self._views.values())
         return any(view.lag and not any(view.lag.values()) for view in views if view.asked_s >= moment_s)
 
     def wait_assigned(self, queues: int, *, timeout_s: float, check: Callable[[], None] = lambda: None) -> None:
         """Wait until the members have all ``queues`` of the topic, and call ``check`` meanwhile."""
 
-        def assigned() -> bool | Pending:
+        def probe() -> bool | Pending:
             check()
-            have = sum(view.queues for view in tuple(self._views.values()))
-            return have >= queues or Pending(f"{have} of {queues} queues {self.trouble}".strip())
+            count = sum(view.queues for view in tuple(self._views.values()))
+            return count >= queues or Pending(f"{count} of {queues} queues {self.problem}".strip())
 
-        hint = "is somebody else in this group? Name one of your own with --group"
-        self._threads.wait_until(assigned, label=f"{self.plan.group} has every queue", timeout_s=timeout_s, hint=hint)
+        hint = "does the group have other members? Choose another one with --group"
+        self._threads.wait_until(probe, label=f"{self.plan.group} has every queue", timeout_s=timeout_s, hint=hint)
 
     def _work(self, number: int, stop: threading.Event) -> None:
         while not stop.is_set():
             try:
                 with self._open_consumer() as consumer:
-                    self._served = True
+                    self._has_joined = True
                     self._receive(consumer, number, stop)
             except RmqkitError as error:
                 # A load must survive a group without a leader, so a new member tries again.
-                self._note(error)
+                self._record_problem(error)
                 stop.wait(_PAUSE_S)
 
     def _receive(self, consumer: GroupConsumer, number: int, stop: threading.Event) -> None:
@@ -224,31 +232,31 @@ class Consumers:
                 self._record([self._row(message, number, now_ns) for message in messages])
             if time.monotonic() - asked_s >= LAG_EVERY_S:
                 asked_s = time.monotonic()
-                self._look(consumer, number, asked_s)
+                self._update_view(consumer, number, asked_s)
 
-    def _look(self, consumer: GroupConsumer, number: int, now_s: float) -> None:
+    def _update_view(self, consumer: GroupConsumer, number: int, now_s: float) -> None:
         """Update the member's view. Only the topic's own queues count, not that of the group's retry topic."""
         queues = sum(queue.topic == self.plan.topic for queue in consumer.assignment)
         before = self._views.get(number, _View(0, {}, 0.0))
         self._views[number] = before._replace(queues=queues)
         try:
-            found = [each for each in consumer.lag() if each.queue.topic == self.plan.topic]
+            lags = [item for item in consumer.lag() if item.queue.topic == self.plan.topic]
         except RmqkitError as error:  # expected while there is no leader
-            self._note(error)
+            self._record_problem(error)
             return
-        self.trouble = ""
-        lag = {f"{each.queue.broker_name}/{each.queue.queue_id}": each.behind for each in found}
+        self.problem = ""
+        lag = {f"{item.queue.broker_name}/{item.queue.queue_id}": item.behind for item in lags}
         self._views[number] = _View(queues, lag, now_s)
 
-    def _note(self, error: RmqkitError) -> None:
-        """Keep a cluster problem in ``trouble``; raise a mistake of the user.
+    def _record_problem(self, error: RmqkitError) -> None:
+        """Keep a cluster problem in ``problem``; raise a mistake of the user.
 
         A missing topic that was consumed before is not a mistake: a NameServer drops the routes of brokers that have
         been away for long.
         """
-        if isinstance(error, UsageError) and not (self._served and isinstance(error, NotFoundError)):
+        if isinstance(error, UsageError) and not (self._has_joined and isinstance(error, NotFoundError)):
             raise error
-        self.trouble = brief(error)
+        self.problem = brief(error)
 
     def _row(self, message: StoredMessage, member: int, now_ns: int) -> ReceivedRow:
         retried = message.reconsume_times > 0  # then queue and offset are those in the group's retry topic
@@ -300,7 +308,7 @@ class WindowSender(Sender):
 
 
 @contextmanager
-def built_in_sender(
+def open_built_in_sender(
     nameservers: Sequence[str], plan: SendPlan, *, shared: ChannelPool | None = None, access: Access = OPEN
 ) -> Iterator[Sender]:
     """Open a sender of the built-in client. Each thread has its own route and connections, as separate services do.
@@ -322,7 +330,7 @@ def built_in_sender(
 
 
 @contextmanager
-def newcomer(nameservers: Sequence[str], plan: SendPlan, *, access: Access = OPEN) -> Iterator[Sender]:
+def open_newcomer(nameservers: Sequence[str], plan: SendPlan, *, access: Access = OPEN) -> Iterator[Sender]:
     """Open a sender that uses a new built-in client for each message, which first asks the NameServers for the route.
 
     A client that is being served keeps its route, so it does not notice that a NameServer has lost the leader.
@@ -343,7 +351,7 @@ A port that nothing listens on refuses a connection within microseconds. Ten thr
 processor time from the brokers whose election they measure, and 5 ms are finer than any outage.
 """
 
-_LOOK_S = 0.05
+_SENDER_POLL_S = 0.05
 
 
 class Worker:
@@ -377,38 +385,38 @@ class Worker:
         self._limit = plan.share(number)
         self._sequence = 0
         self._end_s = math.inf if plan.duration_s is None else start_ns / 1e9 + plan.duration_s
-        self._held_from_s = self._held_until_s = 0.0
+        self._backoff_from_s = self._backoff_until_s = 0.0
         self._failed_s: float | None = None
         self.backed_off_s = 0.0
         """How long the worker waited because of flow control."""
 
-    def owed(self, until_ns: int) -> int:
+    def count_overdue(self, until_ns: int) -> int:
         """Return the number of messages that were due by ``until_ns`` but not sent."""
-        owed = self._pace.owed(min(until_ns / 1e9, self._end_s)) * self._plan.batch
-        return owed if self._limit is None else min(owed, self._limit - self._sequence)
+        overdue = self._pace.count_overdue(min(until_ns / 1e9, self._end_s)) * self._plan.batch
+        return overdue if self._limit is None else min(overdue, self._limit - self._sequence)
 
     def run(self, sender_context: AbstractContextManager[Sender], stop: threading.Event) -> None:
         """Send the messages. Returns when every send has an outcome."""
         with sender_context as sender:
             while self._sequence != self._limit and self._wait_turn(sender, stop):
-                self._send_some(sender)
+                self._send_next(sender)
             sender.drain()
 
     def _wait_turn(self, sender: Sender, stop: threading.Event) -> bool:
         """Wait until the next message is due; return False if there is no next message."""
         while True:
             now_s = time.monotonic()
-            at_s = max(now_s + self._pace.left_s(now_s), self._held_until_s)
+            at_s = max(now_s + self._pace.left_s(now_s), self._backoff_until_s)
             if self._failed_s is not None:
                 at_s, self._failed_s = max(at_s, self._failed_s + PROBE_EVERY_S), None
-            goes_on = _wait(sender, stop, min(at_s, self._end_s)) and at_s < self._end_s - ROUNDING_S
-            if not goes_on or at_s >= self._held_until_s:  # else flow control began meanwhile
+            has_next = _wait(sender, stop, min(at_s, self._end_s)) and at_s < self._end_s - ROUNDING_S
+            if not has_next or at_s >= self._backoff_until_s:  # else flow control began meanwhile
                 break
-        self.backed_off_s += max(0.0, min(time.monotonic(), self._held_until_s) - self._held_from_s)
-        self._held_from_s = self._held_until_s
-        return goes_on
+        self.backed_off_s += max(0.0, min(time.monotonic(), self._backoff_until_s) - self._backoff_from_s)
+        self._backoff_from_s = self._backoff_until_s
+        return has_next
 
-    def _send_some(self, sender: Sender) -> None:
+    def _send_next(self, sender: Sender) -> None:
         first, plan = self._sequence, self._plan
         self._sequence += plan.batch if self._limit is None else min(plan.batch, self._limit - first)
         messages = [
@@ -416,19 +424,19 @@ class Worker:
             for number in range(first, self._sequence)
         ]
         start_ns = time.monotonic_ns()
-        due_ns = min(int(self._pace.sends(start_ns / 1e9) * 1e9), start_ns)
-        sender.send(messages, partial(self._done, due_ns, start_ns))
+        due_ns = min(int(self._pace.record_send(start_ns / 1e9) * 1e9), start_ns)
+        sender.send(messages, partial(self._on_done, due_ns, start_ns))
 
-    def _done(self, due_ns: int, start_ns: int, message: OutgoingMessage, outcome: SendOutcome) -> None:
-        ending = ending_of(outcome)
+    def _on_done(self, due_ns: int, start_ns: int, message: OutgoingMessage, outcome: SendOutcome) -> None:
+        ending = classify_ending(outcome)
         self._record(SendRow(self._number, message.message_id, due_ns, start_ns, time.monotonic_ns(), ending, outcome))
         if ending is Ending.ACKNOWLEDGED:
-            self._backoff.served()
+            self._backoff.reset()
         elif ending is not Ending.FLOW_CONTROL:
             self._failed_s = None if self._plan.rate else start_ns / 1e9
-        elif start_ns / 1e9 >= self._held_until_s:  # later answers of the same burst do not extend the wait
-            self._held_from_s = time.monotonic()
-            self._held_until_s = self._held_from_s + self._backoff.refused()
+        elif start_ns / 1e9 >= self._backoff_until_s:  # later answers of the same burst do not extend the wait
+            self._backoff_from_s = time.monotonic()
+            self._backoff_until_s = self._backoff_from_s + self._backoff.next_wait_s()
 
 
 def _wait(sender: Sender, stop: threading.Event, until_s: float) -> bool:
@@ -437,7 +445,7 @@ def _wait(sender: Sender, stop: threading.Event, until_s: float) -> bool:
         left_s = until_s - time.monotonic()
         if left_s <= 0:
             return True
-        if not sender.poll(min(left_s, _LOOK_S)):
+        if not sender.poll(min(left_s, _SENDER_POLL_S)):
             return not stop.wait(max(0.0, until_s - time.monotonic()))
     return False
 
@@ -448,7 +456,9 @@ def longest_end_s(nameservers: Sequence[str], timeout_s: float) -> float:
 
 
 class WorkerPool(Closing):
-    """All senders of ``plan``. Call :meth:`go`, then :meth:`take` until :attr:`running` is false, then :meth:`finish`.
+    """All senders of ``plan``.
+
+    Call :meth:`start`, then :meth:`take` until :attr:`running` is false, then :meth:`finish`.
 
     ``producers`` are those of drivers other than the built-in one. All threads of a driver share its producer, as they
     do in a service.
@@ -472,14 +482,14 @@ class WorkerPool(Closing):
         self._threads = ThreadGroup(self._work, range(plan.senders), name="rmqkit-load")
         self._workers: list[Worker] = []
         self.cpu_s = 0.0
-        """The processor time of this process from :meth:`go` to :meth:`finish`."""
+        """The processor time of this process from :meth:`start` to :meth:`finish`."""
         self._stopped_ns = 0
         # Clients of other drivers retry by themselves, for as long as they decide.
-        foreign_s = 60 if set(plan.drivers) - {BUILT_IN} else 0
-        self.longest_end_s = longest_end_s(nameservers, plan.timeout_s) + foreign_s
+        other_drivers_s = 60 if set(plan.drivers) - {BUILT_IN} else 0
+        self.longest_end_s = longest_end_s(nameservers, plan.timeout_s) + other_drivers_s
         """How long the senders may take to end after :meth:`stop`."""
 
-    def go(self, start_ns: int) -> None:
+    def start(self, start_ns: int) -> None:
         """Begin at ``start_ns`` on the monotonic clock."""
         body, record = self.plan.body, self._sends.append
         self._workers = [
@@ -524,7 +534,7 @@ class WorkerPool(Closing):
     @property
     def unsent(self) -> int:
         """How many messages were due but not sent."""
-        return sum(worker.owed(self._stopped_ns) for worker in self._workers)
+        return sum(worker.count_overdue(self._stopped_ns) for worker in self._workers)
 
     @property
     def backed_off_s(self) -> float:
@@ -536,7 +546,7 @@ class WorkerPool(Closing):
         if producer is not None:
             self._workers[number].run(nullcontext(Sender(partial(map, producer.send))), stop)
         else:
-            sender = built_in_sender(self._nameservers, self.plan, shared=self._pool, access=self._pool.access)
+            sender = open_built_in_sender(self._nameservers, self.plan, shared=self._pool, access=self._pool.access)
             self._workers[number].run(sender, stop)
 
 
@@ -594,7 +604,7 @@ class SteadyTraffic:
         self._acked = 0
         self._served_ns: dict[int, int] = {}
         """For each thread, when its last acknowledged send began."""
-        self._which = ""
+        self._name_prefix = ""
 
     @property
     def acknowledged(self) -> int:
@@ -602,8 +612,8 @@ class SteadyTraffic:
         return self._acked
 
     def __enter__(self) -> Self:
-        earlier = len(self.history.run_prefixes)
-        self._which = f"{earlier}-" if earlier else ""
+        earlier_runs = len(self.history.run_prefixes)
+        self._name_prefix = f"{earlier_runs}-" if earlier_runs else ""
         self.history.add_run_prefix(f"{self.run}-")
         self._start_ns = time.monotonic_ns()
         self._threads.start()
@@ -618,12 +628,12 @@ class SteadyTraffic:
         if kind is None:
             self._threads.check()
 
-    def wait_acknowledged(self, more: int, *, timeout_s: float) -> None:
-        """Wait until ``more`` further sends are acknowledged. Raises WaitTimeoutError with the number so far."""
-        goal = self._acked + more
+    def wait_acknowledged(self, count: int, *, timeout_s: float) -> None:
+        """Wait until ``count`` further sends are acknowledged. Raises WaitTimeoutError with the number so far."""
+        goal = self._acked + count
         self._threads.wait_until(
             lambda: self._acked >= goal or Pending(f"{self._acked} of {goal} acknowledged"),
-            label=f"{more} more sends are acknowledged",
+            label=f"{count} more sends are acknowledged",
             timeout_s=timeout_s,
             hint="does the group have a leader? See `rmqkit status`",
             every_s=0.02,
@@ -638,8 +648,8 @@ class SteadyTraffic:
         since = time.monotonic_ns()
 
         def probe() -> bool | Pending:
-            waiting = [number for number in range(self._plan.threads) if self._served_ns.get(number, 0) < since]
-            return not waiting or Pending(f"threads {waiting} are not")
+            unserved = [number for number in range(self._plan.threads) if self._served_ns.get(number, 0) < since]
+            return not unserved or Pending(f"threads {unserved} are not")
 
         try:
             self._threads.wait_until(probe, label="every thread is served", timeout_s=timeout_s, every_s=0.02)
@@ -660,11 +670,11 @@ class SteadyTraffic:
         worker = Worker(
             self.run, self._plan, number, start_ns=self._start_ns, body=self.body, record=self._record, catch_up=False
         )
-        open_sender = newcomer if self.always_new else built_in_sender
+        open_sender = open_newcomer if self.always_new else open_built_in_sender
         worker.run(open_sender(self.nameservers, self._plan, access=self.access), stop)
 
     def _record(self, row: SendRow) -> None:
-        sender = f"{NEWCOMER if self.always_new else BUILT_IN}/{self._which}{row.worker}"
+        sender = f"{NEWCOMER if self.always_new else BUILT_IN}/{self._name_prefix}{row.worker}"
         self.history.add_send(send_record(row.outcome, self.topic, row.start_ns, row.end_ns, sender))
         if isinstance(row.outcome, Receipt):
             self._served_ns[row.worker] = row.start_ns
@@ -672,7 +682,7 @@ class SteadyTraffic:
                 self._acked += 1
 
 
-class Listeners(Consumers):
+class SteadyConsumer(Consumers):
     """A consumer group with one member that receives every message of ``topic``; use it with ``with``.
 
     Entering waits until the member has all ``queues`` of the topic. Call :meth:`drain` once nothing is sent any more.
@@ -709,14 +719,14 @@ class Listeners(Consumers):
 
         Call it once every replica has caught up: a message enters its queue shortly after its acknowledgement.
         """
-        since, why = time.monotonic(), ""
+        since, reason = time.monotonic(), ""
 
-        def drained() -> bool | Pending:
-            return self.drained_since(since) or Pending(self.trouble or f"{sum(self.lag.values())} behind")
+        def probe() -> bool | Pending:
+            return self.drained_since(since) or Pending(self.problem or f"{sum(self.lag.values())} behind")
 
         try:
-            self._threads.wait_until(drained, label=f"{self.group} has received everything", timeout_s=timeout_s)
+            self._threads.wait_until(probe, label=f"{self.group} has received everything", timeout_s=timeout_s)
         except WaitTimeoutError as error:
-            why = f"after {error.waited_s:.0f} s: {error.last_seen}"
-        self._history.consumer_done(self.group, drained=not why, topics=(self.plan.topic,), reason=why)
-        return not why
+            reason = f"after {error.waited_s:.0f} s: {error.last_seen}"
+        self._history.consumer_done(self.group, drained=not reason, topics=(self.plan.topic,), reason=reason)
+        return not reason

@@ -43,8 +43,8 @@ class Pace:
         """Return how long to wait for the next message; 0 if it is due."""
         return max(0.0, self._due_s - now_s)
 
-    def sends(self, now_s: float) -> float:
-        """Note that the next message is sent now, and return when it was due: ``now_s`` itself in a closed loop."""
+    def record_send(self, now_s: float) -> float:
+        """Record that the next message is sent now, and return when it was due: ``now_s`` itself in a closed loop."""
         due_s = self._due_s if self._catch_up and self._interval_s else now_s
         self._number += 1
         if self._catch_up:
@@ -54,7 +54,7 @@ class Pace:
             self._due_s = max(self._due_s + self._interval_s, now_s)
         return due_s
 
-    def owed(self, end_s: float) -> int:
+    def count_overdue(self, end_s: float) -> int:
         """Return how many messages were due before ``end_s`` but not sent; 0 without a fixed schedule."""
         if not self._catch_up or not self._interval_s:
             return 0
@@ -71,13 +71,13 @@ class Backoff:
         self._random = random.Random(seed)
         self._next_s = FIRST_BACKOFF_S
 
-    def refused(self) -> float:
+    def next_wait_s(self) -> float:
         """Return the seconds to wait after another refusal: between half of the current step and all of it."""
         wait_s = self._next_s * (0.5 + self._random.random() / 2)
         self._next_s = min(self._next_s * 2, LONGEST_BACKOFF_S)
         return wait_s
 
-    def served(self) -> None:
+    def reset(self) -> None:
         """Start again with the shortest wait, because a send was accepted."""
         self._next_s = FIRST_BACKOFF_S
 
@@ -87,7 +87,7 @@ DEFAULT_TAG = "TagA"
 DEFAULT_BODY = b"Test"
 DEFAULT_GROUP = "test_consumer_group"
 
-MOST_THREADS = 1000
+MAX_THREADS = 1000
 LONGEST_S = 30 * 86_400.0
 
 
@@ -117,11 +117,11 @@ class SendPlan:
 
     def __post_init__(self) -> None:
         check_topic(self.topic)
-        _whole("--threads", self.threads, most=MOST_THREADS)
-        _whole("--batch", self.batch, most=10_000)
-        _whole("--window", self.window, least=0, most=100_000)
+        _check_count("--threads", self.threads, maximum=MAX_THREADS)
+        _check_count("--batch", self.batch, maximum=10_000)
+        _check_count("--window", self.window, minimum=0, maximum=100_000)
         if self.size is not None:
-            _whole("--size", self.size, most=16_777_216)
+            _check_count("--size", self.size, maximum=16_777_216)
         check_limits(self.duration_s, self.count)
         if self.rate is not None and not (math.isfinite(self.rate) and self.rate > 0):
             raise UsageError(
@@ -132,9 +132,9 @@ class SendPlan:
             raise UsageError(
                 f"--tag {self.tag!r} is not a tag", hint="give one tag, without | and without surrounding blanks"
             )
-        self._check_together()
+        self._check_combination()
 
-    def _check_together(self) -> None:
+    def _check_combination(self) -> None:
         if self.batch > 1 and self.window:
             raise UsageError("--batch and --window cannot be combined", hint="both send faster: choose one")
         if self.count is not None and self.count < self.batch:
@@ -156,7 +156,7 @@ class SendPlan:
             option = "--window" if self.window else "--batch"
             raise UsageError(
                 f"{option} only works with the built-in driver, but --driver {other_drivers[0]} was requested",
-                hint="drivers are compared by what all of them do: single sends",
+                hint="other drivers only send one message at a time",
             )
 
     @property
@@ -176,8 +176,8 @@ class SendPlan:
         """Return how many of the ``count`` messages the sender ``worker`` sends; None if there is no limit."""
         if self.count is None:
             return None
-        each, rest = divmod(self.count, self.senders)
-        return each + (worker < rest)
+        quota, rest = divmod(self.count, self.senders)
+        return quota + (worker < rest)
 
     def as_dict(self) -> dict[str, Any]:
         """Return the options as the summary shows them."""
@@ -201,7 +201,7 @@ class ReceivePlan:
         check_group(self.group)
         if not all(tag.strip() for tag in self.expression.split("||")):
             raise UsageError(f"--expression is {self.expression!r}", hint='"*", or tags: "TagA || TagB"')
-        _whole("--threads", self.threads, most=MOST_THREADS)
+        _check_count("--threads", self.threads, maximum=MAX_THREADS)
         check_limits(self.duration_s, self.count)
 
 
@@ -213,12 +213,12 @@ def check_limits(duration_s: float | None, count: int | None) -> None:
             hint="give seconds, for example 60, or leave it out and stop with Ctrl-C",
         )
     if count is not None:
-        _whole("--count", count)
+        _check_count("--count", count)
 
 
-def _whole(option: str, value: int, *, least: int = 1, most: int | None = None) -> None:
-    if value < least or (most is not None and value > most):
-        limits = f"{least} or more" if most is None else f"{least} to {most}"
+def _check_count(option: str, value: int, *, minimum: int = 1, maximum: int | None = None) -> None:
+    if value < minimum or (maximum is not None and value > maximum):
+        limits = f"{minimum} or more" if maximum is None else f"{minimum} to {maximum}"
         raise UsageError(f"{option} {value} is out of range", hint=f"give a whole number, {limits}")
 
 
@@ -258,9 +258,9 @@ def survey(pool: Requester, nameservers: Sequence[str], *, topic: str, plan: Sen
     info = _cluster_info(pool, nameservers)
     masters = {broker.name: BrokerClient(pool, broker.master) for broker in info.brokers.values() if broker.master}
     if not masters:
-        known = {broker.name: dict(broker.addresses) for broker in info.brokers.values()}
+        brokers = {broker.name: dict(broker.addresses) for broker in info.brokers.values()}
         raise NoLeaderError(
-            f"no master is registered at {', '.join(nameservers)}; registered: {known or 'nothing'}",
+            f"no master is registered at {', '.join(nameservers)}; registered: {brokers or 'nothing'}",
             hint="wait for a leader: `rmqkit status --watch`",
         )
     if plan is not None and plan.batch > 1:
@@ -269,16 +269,16 @@ def survey(pool: Requester, nameservers: Sequence[str], *, topic: str, plan: Sen
             if (facts := capabilities.of(master.address)) is not None:
                 facts.check_batches()
     queues = _queues(pool, nameservers, topic)
-    made = False
+    created = False
     if not queues:
         if plan is None:
             raise NotFoundError(f"there is no topic {topic!r}", hint="name one that exists, or send to it first")
         # The brokers may have a topic that the NameServers do not know yet. Creating it again would change its queues.
-        there = {name for name, master in masters.items() if topic in master.topic_configs()}
-        if not there:
-            _make_topic(masters, topic)
-            made = True
-        queues = _wait_routed(pool, nameservers, topic, there or set(masters))
+        owners = {name for name, master in masters.items() if topic in master.topic_configs()}
+        if not owners:
+            _create_topic(masters, topic)
+            created = True
+        queues = _wait_routed(pool, nameservers, topic, owners or set(masters))
     return ClusterFacts(
         nameservers=tuple(nameservers),
         brokers={
@@ -286,7 +286,7 @@ def survey(pool: Requester, nameservers: Sequence[str], *, topic: str, plan: Sen
             for name, master in masters.items()
         },
         queues=queues,
-        made_topic=made,
+        made_topic=created,
         peers={address: broker.name for broker in info.brokers.values() for address in broker.addresses.values()},
     )
 
@@ -314,7 +314,7 @@ def _queues(pool: Requester, nameservers: Sequence[str], topic: str) -> dict[str
     return {}
 
 
-def _make_topic(masters: Mapping[str, BrokerClient], topic: str) -> None:
+def _create_topic(masters: Mapping[str, BrokerClient], topic: str) -> None:
     configs = {name: master.config() for name, master in masters.items()}
     for name, config in configs.items():
         if config.get("autoCreateTopicEnable", "true") != "true":
@@ -328,11 +328,11 @@ def _make_topic(masters: Mapping[str, BrokerClient], topic: str) -> None:
 
 
 def _wait_routed(pool: Requester, nameservers: Sequence[str], topic: str, masters: set[str]) -> dict[str, int]:
-    def routed() -> dict[str, int] | Pending:
+    def probe() -> dict[str, int] | Pending:
         for address in nameservers:
-            there = _queues(pool, [address], topic)
-            if not masters.issubset(there):
-                return Pending(f"NameServer {address} routes to {', '.join(sorted(there)) or 'nothing'}")
+            queues = _queues(pool, [address], topic)
+            if not masters.issubset(queues):
+                return Pending(f"NameServer {address} routes to {', '.join(sorted(queues)) or 'nothing'}")
         return _queues(pool, nameservers, topic)
 
-    return wait_until(routed, label=f"topic {topic} has a route", timeout_s=ROUTED_WITHIN_S, every_s=0.02)
+    return wait_until(probe, label=f"topic {topic} has a route", timeout_s=ROUTED_WITHIN_S, every_s=0.02)

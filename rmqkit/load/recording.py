@@ -15,7 +15,7 @@ from typing import Any, Final, NamedTuple, Self
 from rmqkit.client.broker import BrokerClient
 from rmqkit.client.nameserver import Routes
 from rmqkit.client.outcomes import Receipt, Refused, SendOutcome
-from rmqkit.client.pull import Gap, once_copied, read_queue
+from rmqkit.client.pull import Gap, read_queue, retry_until_copied
 from rmqkit.client.transactions import Decision, TransactionOutcome
 from rmqkit.drivers import message_id_of
 from rmqkit.errors import RmqkitError, WaitTimeoutError, brief
@@ -59,7 +59,7 @@ class Ending(IntEnum):
         return counts_as.get(self) or Outcome(int(self))
 
 
-def ending_of(outcome: SendOutcome) -> Ending:
+def classify_ending(outcome: SendOutcome) -> Ending:
     """Return how a send ended. :func:`~rmqkit.client.outcomes.is_flow_control` decides what flow control is."""
     if isinstance(outcome, Receipt):
         return Ending.ACKNOWLEDGED
@@ -68,15 +68,15 @@ def ending_of(outcome: SendOutcome) -> Ending:
     return Ending.UNKNOWN_BUSY if outcome.is_flow_control else Ending.UNKNOWN
 
 
-def send_record(outcome: SendOutcome, topic: str, start_ns: int, end_ns: int, sender: str, **more: Any) -> SendRecord:
-    """Return the record of a finished send. ``more`` are further fields of the record."""
+def send_record(outcome: SendOutcome, topic: str, start_ns: int, end_ns: int, sender: str, **extra: Any) -> SendRecord:
+    """Return the record of a finished send. ``extra`` are further fields of the record."""
     place = {"queue": -1, "offset": -1}
     if isinstance(outcome, Receipt):
         kind, reason = Outcome.ACKNOWLEDGED, ""
         place = {"queue": outcome.queue_id, "offset": outcome.queue_offset}
     else:
         kind, reason = Outcome.REFUSED if isinstance(outcome, Refused) else Outcome.UNKNOWN, outcome.reason
-    fields = {"outcome": kind, "address": outcome.address or "", "reason": reason, "sender": sender, **place, **more}
+    fields = {"outcome": kind, "address": outcome.address or "", "reason": reason, "sender": sender, **place, **extra}
     return SendRecord(outcome.message_id, topic, start_ns, end_ns, **fields)
 
 
@@ -116,8 +116,8 @@ def record_sends(
     """
     workers = {row.worker for row in rows}
     senders = {worker: f"{plan.driver_of(worker)}/{worker % plan.threads}" for worker in workers}
-    untold = {worker: HIDDEN_ATTEMPTS if plan.driver_of(worker) in hidden_retries else 1 for worker in workers}
-    outcomes = {each: each.outcome for each in Ending}
+    attempts = {worker: HIDDEN_ATTEMPTS if plan.driver_of(worker) in hidden_retries else 1 for worker in workers}
+    outcomes = {ending: ending.outcome for ending in Ending}
 
     def fields(row: SendRow) -> tuple[Any, ...]:
         outcome, place, reason = row.outcome, (-1, -1), ""
@@ -135,7 +135,7 @@ def record_sends(
             outcome.address or "",
             reason,
             senders[row.worker],
-            len(outcome.attempts) or untold[row.worker],
+            len(outcome.attempts) or attempts[row.worker],
             "",
             0,
             "",
@@ -174,15 +174,15 @@ def sample_offsets(pool: Requester, leader: str, *, group: str, topic: str, hist
 class Sampler:
     """Calls :meth:`sample` every ``every_s`` seconds in a thread during a ``with`` block, and once more at its end."""
 
-    def __init__(self, access: Access, *, every_s: float, patience_s: float = 10.0) -> None:
+    def __init__(self, access: Access, *, every_s: float, stop_timeout_s: float = 10.0) -> None:
         self._access = access
         self._every_s = every_s
-        self._patience_s = patience_s
-        self._over = threading.Event()
+        self._stop_timeout_s = stop_timeout_s
+        self._stopping = threading.Event()
         self._thread = threading.Thread(target=self._work, name=f"rmqkit-{type(self).__name__}", daemon=True)
 
     def sample(self, pool: ChannelPool) -> None:
-        """Take one sample. The pool is used for nothing else, so a timeout closes no connection of others."""
+        """Take one sample. The sampler has its own pool, so that a timeout affects no other client."""
         raise NotImplementedError
 
     def start(self) -> None:
@@ -190,9 +190,9 @@ class Sampler:
         self._thread.start()
 
     def stop(self) -> None:
-        """Take the last sample. If peers are frozen, it takes until its timeout, so this may not wait for it."""
-        self._over.set()
-        self._thread.join(self._patience_s)
+        """Take the last sample, and wait up to ``stop_timeout_s`` for it: frozen peers delay it."""
+        self._stopping.set()
+        self._thread.join(self._stop_timeout_s)
 
     def __enter__(self) -> Self:
         self.start()
@@ -208,7 +208,7 @@ class Sampler:
                 self.sample(pool)
                 if last:
                     return
-                last = self._over.wait(self._every_s)
+                last = self._stopping.wait(self._every_s)
 
 
 class CommittedOffsets(Sampler):
@@ -216,7 +216,7 @@ class CommittedOffsets(Sampler):
 
     They are asked every ``every_s`` seconds, and once more at the end. A broker must itself be configured as master: a
     NameServer may name one that is not (rocketmq #1464), and a follower's offsets are outdated. Nothing is recorded
-    while no master answers. If nothing was ever recorded, ``trouble`` tells why.
+    while no master answers. If nothing was ever recorded, ``problem`` tells why.
     """
 
     def __init__(
@@ -234,38 +234,40 @@ class CommittedOffsets(Sampler):
         self._group = group
         self._topic = topic
         self._history = history
-        self._said = ""
+        self._last_error = ""
 
     @property
-    def trouble(self) -> str:
+    def problem(self) -> str:
         """Why no committed offset was recorded; empty if there are some, or if the group has not committed any."""
-        return "" if self._history.offset_count else self._said
+        return "" if self._history.offset_count else self._last_error
 
     def sample(self, pool: ChannelPool) -> None:
         try:
             self._ask(pool)
         except RmqkitError as error:
-            self._said = error.what
+            self._last_error = error.what
 
     def _ask(self, pool: ChannelPool) -> None:
         brokers = Routes(pool, self._nameservers, timeout_s=_ANSWER_S).refresh(self._topic).brokers
         if len(brokers) > 1:
             # Offset records name queues by number only, and every group of brokers has a queue 0.
-            self._said = f"{self._topic} is on {len(brokers)} groups of brokers, whose queues have the same numbers"
+            self._last_error = (
+                f"{self._topic} is on {len(brokers)} groups of brokers, whose queues have the same numbers"
+            )
             return
         for address in filter(None, (broker.master for broker in brokers)):
             if BrokerClient(pool, address, timeout_s=_ANSWER_S).leads():
                 sample_offsets(pool, address, group=self._group, topic=self._topic, history=self._history)
 
 
-_DECIDED = {Decision.COMMIT: COMMIT, Decision.ROLLBACK: ROLLBACK}
+_DECISION_STEPS = {Decision.COMMIT: COMMIT, Decision.ROLLBACK: ROLLBACK}
 
 
 def record_transaction(
     history: History,
     message_id: str,
     topic: str,
-    came: TransactionOutcome,
+    result: TransactionOutcome,
     *,
     start_ns: int,
     end_ns: int,
@@ -273,21 +275,21 @@ def record_transaction(
 ) -> None:
     """Append the steps of one transactional send: its half message, and its commit or rollback if one was decided.
 
-    Both steps get the times of the whole call (monotonic clock). ``came.outcome`` of a rolled-back message is a
+    Both steps get the times of the whole call (monotonic clock). ``result.outcome`` of a rolled-back message is a
     refusal, but a successful rollback is recorded as acknowledged. Transaction checks by the broker are recorded
     separately.
     """
 
-    def step(name: str, ended: SendOutcome, attempts: int, **more: Any) -> None:
+    def step(name: str, send: SendOutcome, attempts: int, **fields: Any) -> None:
         # A receipt names a place in an internal topic.
-        more |= {"message_id": message_id, "queue": -1, "offset": -1, "attempts": attempts, "transaction": name}
-        history.add_send(replace(send_record(ended, topic, start_ns, end_ns, sender), **more))
+        fields |= {"message_id": message_id, "queue": -1, "offset": -1, "attempts": attempts, "transaction": name}
+        history.add_send(replace(send_record(send, topic, start_ns, end_ns, sender), **fields))
 
-    step(HALF, came.half, max(1, len(came.half.attempts)))
-    if came.decision in _DECIDED:
-        rolled_back = came.decision is Decision.ROLLBACK and isinstance(came.outcome, Refused)
-        more = {"outcome": Outcome.ACKNOWLEDGED} if rolled_back else {}
-        step(_DECIDED[came.decision], came.outcome, 0, **more)
+    step(HALF, result.half, max(1, len(result.half.attempts)))
+    if result.decision in _DECISION_STEPS:
+        rolled_back = result.decision is Decision.ROLLBACK and isinstance(result.outcome, Refused)
+        fields = {"outcome": Outcome.ACKNOWLEDGED} if rolled_back else {}
+        step(_DECISION_STEPS[result.decision], result.outcome, 0, **fields)
 
 
 ANSWER_WITHIN_S: Final = 20.0
@@ -333,28 +335,28 @@ def read_back(
     """
     sent_to = history.sent_to().get(topic, set())
     failed: dict[str, str] = {}
-    shown: dict[int, int] = {}
+    end_offsets: dict[int, int] = {}
     for name, address in replicas.items():
         try:
             broker = BrokerClient(pool, address, timeout_s=ANSWER_WITHIN_S)
-            held = _ranges(name, broker, topic, history, shown, deadline=deadline)
+            ranges = _record_ranges(name, broker, topic, history, end_offsets, deadline=deadline)
             gaps: list[Gap] = []
             missing: list[Gap] = []
             read = partial(read_queue, pool, address, topic=topic, timeout_s=ANSWER_WITHIN_S)
-            queues = (read(queue_id=queue, on_gap=gaps.append) for queue in sorted(sent_to | held.keys()))
+            queues = (read(queue_id=queue, on_gap=gaps.append) for queue in sorted(sent_to | ranges.keys()))
             # Gaps are read again afterwards: a message is only missing if it is not there the second time either.
-            again = (read(queue_id=gap.queue_id, start=gap.start, end=gap.end, on_gap=missing.append) for gap in gaps)
-            for messages in chain(queues, again):
+            rereads = (read(queue_id=gap.queue_id, start=gap.start, end=gap.end, on_gap=missing.append) for gap in gaps)
+            for messages in chain(queues, rereads):
                 _check_time(deadline)
                 for message in messages:
                     place = message.topic, message.queue_id, message.queue_offset
                     history.add_read(ReadRecord(name, id_of(message), *place, message.body_is_intact))
-                    shown[message.queue_id] = max(shown.get(message.queue_id, 0), message.queue_offset + 1)
+                    end_offsets[message.queue_id] = max(end_offsets.get(message.queue_id, 0), message.queue_offset + 1)
                     _check_time(deadline)
             for gap in missing:
                 if gap.damage:
                     history.add_read(ReadRecord(name, "", topic, gap.queue_id, gap.start, intact=False))
-            _note_deleted(held, broker, topic, history)
+            _record_deleted(ranges, broker, topic, history)
         except RmqkitError as error:
             failed[name] = brief(error)
         history.reader_done(name, reached_end=name not in failed, reason=failed.get(name, ""))
@@ -363,46 +365,46 @@ def read_back(
 
 def _check_time(deadline: Deadline | None) -> None:
     if deadline is not None and deadline.passed:
-        raise RmqkitError("the time for it was over")
+        raise RmqkitError("the read-back ran out of time")
 
 
-def _ranges(
+def _record_ranges(
     replica: str,
     broker: BrokerClient,
     topic: str,
     history: History,
-    shown: Mapping[int, int],
+    end_offsets: Mapping[int, int],
     *,
     deadline: Deadline | None,
 ) -> dict[int, RangeRecord]:
     """Record and return the offsets that the replica still has, by queue. Messages that it deleted are not lost.
 
-    First wait up to :data:`LAG_S` for the replica to catch up with ``shown``, the end offset of each queue on the
+    First wait up to :data:`LAG_S` for the replica to catch up with ``end_offsets``, the end offset of each queue on the
     others. If no further message arrives, followers show the last one a second later than their leader
     (DLedgerEntryPusher.doCommit).
     """
-    asked_ns, held = 0, dict[int, QueueRange]()
+    asked_ns, ranges = 0, dict[int, QueueRange]()
 
     def caught_up() -> bool | Pending:
-        nonlocal asked_ns, held
-        asked_ns, held = time.monotonic_ns(), dict(once_copied(lambda: broker.topic_stats(topic)))
-        behind = [queue for queue, end in shown.items() if queue not in held or held[queue].max_offset < end]
-        return Pending(f"queues {behind}") if behind else True
+        nonlocal asked_ns, ranges
+        asked_ns, ranges = time.monotonic_ns(), dict(retry_until_copied(lambda: broker.topic_stats(topic)))
+        lagging = [queue for queue, end in end_offsets.items() if queue not in ranges or ranges[queue].max_offset < end]
+        return Pending(f"queues {lagging}") if lagging else True
 
     wait_s = LAG_S if deadline is None else min(LAG_S, deadline.left_s)
     with suppress(WaitTimeoutError):  # then messages may be missing, which the verdict decides
-        wait_until(caught_up, label=f"{replica} shows what others show", timeout_s=wait_s)
+        wait_until(caught_up, label=f"{replica} has caught up with the other replicas", timeout_s=wait_s)
     records = {}
-    for queue, offsets in held.items():
+    for queue, offsets in ranges.items():
         first = max(offsets.min_offset, 0)
         records[queue] = RangeRecord(replica, topic, queue, first, max(offsets.max_offset, first), asked_ns)
         history.add_range(records[queue])
     return records
 
 
-def _note_deleted(held: Mapping[int, RangeRecord], broker: BrokerClient, topic: str, history: History) -> None:
+def _record_deleted(ranges: Mapping[int, RangeRecord], broker: BrokerClient, topic: str, history: History) -> None:
     """Record what the replica deleted while it was read, which may take minutes: those messages are not lost either."""
     with suppress(RmqkitError):  # the replica has been read anyway
-        for queue, offsets in once_copied(lambda: broker.topic_stats(topic)).items():
-            if queue in held and (first := offsets.min_offset) > held[queue].first:
-                history.add_range(replace(held[queue], first=first, end=max(held[queue].end, first)))
+        for queue, offsets in retry_until_copied(lambda: broker.topic_stats(topic)).items():
+            if queue in ranges and (first := offsets.min_offset) > ranges[queue].first:
+                history.add_range(replace(ranges[queue], first=first, end=max(ranges[queue].end, first)))

@@ -27,7 +27,7 @@ from rmqkit.waiting import Deadline, Pending, throttled, wait_until
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LoadParts:
-    """The parts of a load.
+    """The configuration of a load.
 
     Every message id begins with ``run``. ``queues`` is the number of queues that the consumers must have before
     anything is sent. ``producers`` are those of drivers that are not built in. ``cluster`` is the summary's description
@@ -68,7 +68,7 @@ class Progress:
     received: int
     errors: Mapping[str, int]
     lag: Mapping[str, int]
-    trouble: str
+    problem: str
 
 
 class Load:
@@ -93,11 +93,11 @@ class Load:
         alongside: Callable[[Load], None] | None = None,
     ) -> None:
         if parts.send is None and parts.receive is None:
-            raise UsageError("a load that neither sends nor receives", hint="give it a plan of one or both")
+            raise UsageError("the load neither sends nor receives", hint="give it a SendPlan, a ReceivePlan, or both")
         self.parts = parts
         self.history = history if history is not None else History()
         self.failure: BaseException | None = None
-        self._records = history is not None
+        self._is_recording = history is not None
         self._hidden_retries = [
             name for name, producer in parts.producers.items() if HIDDEN_RETRIES in producer.capabilities
         ]
@@ -137,8 +137,8 @@ class Load:
             started_at = datetime.now(UTC)
             self._statistics = Statistics(self.start_ns, parts.send)
             if self._workers is not None:
-                self._workers.go(self.start_ns)
-            beside = self._start_alongside(stack)
+                self._workers.start(self.start_ns)
+            alongside = self._start_alongside(stack)
             stack.callback(self._ending.set)  # before the join, because the thread may be in wait_for()
             self._phase = "sending" if self._workers else "receiving"
             wait_until(self._traffic_ended, label="the traffic ends", timeout_s=LONGEST_S, every_s=TICK_S)
@@ -153,12 +153,12 @@ class Load:
                 count = self._workers.plan.count
                 by_count = count is not None and self._statistics.sent >= count
                 self._ended_by = self._ended_by or ("count" if by_count else "duration")
-                if self._consumers is not None or beside is not None:
-                    self._drain(beside)
+                if self._consumers is not None or alongside is not None:
+                    self._drain(alongside)
             if self._consumers is not None:
                 self._consumers.finish()
                 self._collect()
-                if self._records:
+                if self._is_recording:
                     self._record_end(self._consumers)
         return self._summary(started_at, duration_s, cpu_s=time.process_time() - cpu_began_s)
 
@@ -175,14 +175,16 @@ class Load:
     def _open_consumers(self, stack: ExitStack, plan: ReceivePlan) -> None:
         """Start the members of the group and, if anything will be sent, wait until they have every queue."""
         parts = self.parts
-        where: dict[str, Any] = {"nameservers": parts.nameservers, "access": parts.access}
-        if self._records:
+        connection: dict[str, Any] = {"nameservers": parts.nameservers, "access": parts.access}
+        if self._is_recording:
             # Entered before the consumers, so that it ends after their last commits.
-            committed = CommittedOffsets(**where, group=plan.group, topic=plan.topic, history=self.history)
+            committed = CommittedOffsets(**connection, group=plan.group, topic=plan.topic, history=self.history)
             self._committed = stack.enter_context(committed)
         # Other clients set UNIQ_KEY themselves and carry rmqkit's id in a property, where it takes longer to find.
         id_of = property_id if parts.producers else unique_key
-        self._consumers = stack.enter_context(Consumers(plan, **where, id_of=id_of, open_consumer=parts.open_consumer))
+        self._consumers = stack.enter_context(
+            Consumers(plan, **connection, id_of=id_of, open_consumer=parts.open_consumer)
+        )
 
         def check() -> None:
             if self._interrupts:  # nothing was sent, so there is nothing to summarize
@@ -193,17 +195,17 @@ class Load:
             self._consumers.wait_assigned(parts.queues, timeout_s=ASSIGNED_WITHIN_S, check=check)
 
     def _start_alongside(self, stack: ExitStack) -> threading.Thread | None:
-        act = self._alongside
-        if act is None:
+        action = self._alongside
+        if action is None:
             return None
 
-        def acting() -> None:
+        def run_action() -> None:
             try:
-                act(self)
+                action(self)
             except BaseException as error:  # noqa: BLE001 - reported at the end of the run
                 self.failure = self.failure or error
 
-        thread = threading.Thread(target=acting, name="rmqkit-load-alongside")
+        thread = threading.Thread(target=run_action, name="rmqkit-load-alongside")
         thread.start()
         stack.callback(thread.join)
         return thread
@@ -211,7 +213,7 @@ class Load:
     def _traffic_ended(self) -> bool | Pending:
         """Stop the traffic if an end was requested or something failed, and return whether it has ended."""
         self._collect()
-        received = self.parts.receive
+        plan = self.parts.receive
         if self._interrupts or self.failure is not None:
             self._ended_by = self._ended_by or ("interrupt" if self._interrupts else "error")
             if self._workers is not None:
@@ -219,28 +221,28 @@ class Load:
                 self._stop_by = self._stop_by or Deadline.after(self._workers.longest_end_s)
         if self._workers is not None:
             # After the deadline, finish() reports what is still running.
-            late = self._stop_by is not None and self._stop_by.passed
-            return late or not self._workers.running or Pending("senders run")
-        if received is not None:
-            if received.count is not None and self._statistics.received >= received.count:
+            is_overdue = self._stop_by is not None and self._stop_by.passed
+            return is_overdue or not self._workers.running or Pending("senders run")
+        if plan is not None:
+            if plan.count is not None and self._statistics.received >= plan.count:
                 self._ended_by = self._ended_by or "count"
-            elif received.duration_s is not None and self._elapsed_s() >= received.duration_s:
+            elif plan.duration_s is not None and self._elapsed_s() >= plan.duration_s:
                 self._ended_by = self._ended_by or "duration"
         return bool(self._ended_by) or Pending("receivers run")
 
-    def _drain(self, beside: threading.Thread | None) -> None:
+    def _drain(self, alongside: threading.Thread | None) -> None:
         """Continue receiving until every acknowledged message has arrived and ``alongside`` has returned."""
         self._phase = "draining"
-        interrupts, seen, quiet = self._interrupts, -1, Deadline.after(QUIET_S)
+        interrupts, received, quiet = self._interrupts, -1, Deadline.after(QUIET_S)
 
-        def over() -> bool | Pending:
-            nonlocal seen, quiet
+        def probe() -> bool | Pending:
+            nonlocal received, quiet
             self._collect()
-            if beside is not None and beside.is_alive():
+            if alongside is not None and alongside.is_alive():
                 quiet = Deadline.after(QUIET_S)
-                return Pending("the act alongside ends")
-            if self._statistics.received != seen:
-                seen, quiet = self._statistics.received, Deadline.after(QUIET_S)
+                return Pending("the action alongside is still running")
+            if self._statistics.received != received:
+                received, quiet = self._statistics.received, Deadline.after(QUIET_S)
             lag = self._consumers.lag if self._consumers else {}
             self._drained = bool(lag) and not any(lag.values())
             return (
@@ -252,10 +254,10 @@ class Load:
                 or Pending(f"lag {sum(lag.values())}")
             )
 
-        wait_until(over, label="everything acknowledged has come", timeout_s=LONGEST_S, every_s=TICK_S)
+        wait_until(probe, label="every acknowledged message is received", timeout_s=LONGEST_S, every_s=TICK_S)
 
     def _record_end(self, consumers: Consumers) -> None:
-        reason = "" if self._drained else consumers.trouble or f"{sum(consumers.lag.values())} messages behind"
+        reason = "" if self._drained else consumers.problem or f"{sum(consumers.lag.values())} messages behind"
         plan = consumers.plan
         self.history.consumer_done(plan.group, drained=self._drained, topics=(plan.topic,), reason=reason)
 
@@ -271,14 +273,14 @@ class Load:
             self._statistics.add_sends(sends)
             if self._consumers is not None:
                 self._tally.sent(sends)
-            if self._records:
+            if self._is_recording:
                 record_sends(self.history, parts.send, sends, hidden_retries=self._hidden_retries)
             self.failure = self.failure or self._workers.failure
         if self._consumers is not None and parts.receive is not None:
             rows = self._consumers.take()
             self._statistics.add_received(rows)
             self._tally.received(row.message_id for row in rows)
-            if self._records:
+            if self._is_recording:
                 record_received(self.history, parts.receive, rows)
             self.failure = self.failure or self._consumers.failure
         self._statistics.settle(time.monotonic_ns())
@@ -299,7 +301,7 @@ class Load:
             received=self._statistics.received,
             errors=self._statistics.error_kinds(),
             lag=self._consumers.lag if self._consumers else {},
-            trouble=self._consumers.trouble if self._consumers else "",
+            problem=self._consumers.problem if self._consumers else "",
         )
 
     # ---- the summary ------------------------------------------------------------------------------------
@@ -307,10 +309,10 @@ class Load:
     def _notes(self) -> Iterator[str]:
         if self.failure is not None:
             yield f"ended by an error: {brief(self.failure)}"
-        if self._consumers is not None and self._consumers.trouble:
-            yield f"a member of the group said last: {self._consumers.trouble}"
-        if self._committed is not None and self._committed.trouble:
-            yield f"no committed offset of the group was recorded: {self._committed.trouble}"
+        if self._consumers is not None and self._consumers.problem:
+            yield f"last error of a consumer: {self._consumers.problem}"
+        if self._committed is not None and self._committed.problem:
+            yield f"no committed offset of the group was recorded: {self._committed.problem}"
 
     def _summary(self, started_at: datetime, duration_s: float, *, cpu_s: float) -> Summary:
         parts = self.parts
@@ -346,7 +348,12 @@ class Load:
         )
 
     def _consumption(self, consumers: Consumers, cpu_s: float, duration_s: float) -> Consumption:
-        alone, lag, received, plan = self._workers is None, consumers.lag, self._statistics.received, consumers.plan
+        only_receives, lag, received, plan = (
+            self._workers is None,
+            consumers.lag,
+            self._statistics.received,
+            consumers.plan,
+        )
         received_s = max(duration_s, self._statistics.received_until_s)
         return Consumption(
             group=plan.group,
@@ -354,11 +361,11 @@ class Load:
             received=received,
             own=self._tally.own,
             again=self._tally.again,
-            missing=None if alone else self._tally.missing,
+            missing=None if only_receives else self._tally.missing,
             received_per_s=received / received_s if received_s > 0 else 0.0,
-            drained=self._drained or (alone and bool(lag) and not any(lag.values())),
+            drained=self._drained or (only_receives and bool(lag) and not any(lag.values())),
             lag=lag,
-            cpu_us_per_message=cpu_s * 1e6 / received if alone and received else None,
+            cpu_us_per_message=cpu_s * 1e6 / received if only_receives and received else None,
         )
 
     @contextmanager
@@ -368,12 +375,12 @@ class Load:
             yield
             return
 
-        def ask(_signal: int, _frame: FrameType | None) -> None:
+        def count_signal(_signal: int, _frame: FrameType | None) -> None:
             self._interrupts += 1
 
-        before = {number: signal.signal(number, ask) for number in (signal.SIGINT, signal.SIGTERM)}
+        handlers = {number: signal.signal(number, count_signal) for number in (signal.SIGINT, signal.SIGTERM)}
         try:
             yield
         finally:
-            for number, handler in before.items():
+            for number, handler in handlers.items():
                 signal.signal(number, handler)

@@ -161,56 +161,56 @@ class Summary:
     def as_dict(self) -> dict[str, Any]:
         """Return plain values, as in ``summary.json``."""
         faults = [event.as_dict(since_ns=self.start_ns) for event in self.faults]
-        return {"format": FORMAT, **_plain(self), "faults": faults}
+        return {"format": FORMAT, **_to_json(self), "faults": faults}
 
 
-def _plain(value: Any) -> Any:
+def _to_json(value: Any) -> Any:
     """Convert to JSON types. Digits beyond a tenth of a microsecond are noise."""
     if is_dataclass(value):
-        return {each.name: _plain(getattr(value, each.name)) for each in fields(value)}
+        return {item.name: _to_json(getattr(value, item.name)) for item in fields(value)}
     if isinstance(value, Mapping):
-        return {str(key): _plain(each) for key, each in value.items()}
+        return {str(key): _to_json(item) for key, item in value.items()}
     if isinstance(value, (list, tuple)):
-        return [_plain(each) for each in value]
+        return [_to_json(item) for item in value]
     return round(value, 4) if isinstance(value, float) else value
 
 
 SETTLE_S = 3
 SECOND_NS = 1_000_000_000
-MOST_REASONS = 200
+MAX_REASONS = 200
 _OTHER = "other reasons"
 _KEPT_BITS = 11
-"""Latencies are rounded down to so many bits, or three significant digits, so that a few numbers stand for all."""
+"""Latencies are rounded down to this many bits, about three significant digits, to keep histograms small."""
 
 Latencies = Counter[int]
 """How often each rounded latency occurred, in microseconds."""
 
 
-def rounded(latency_us: int) -> int:
+def round_latency(latency_us: int) -> int:
     """Return a latency as it is counted in :data:`Latencies`."""
-    lost = latency_us.bit_length() - _KEPT_BITS
-    return latency_us >> lost << lost if lost > 0 else max(latency_us, 1)
+    dropped_bits = latency_us.bit_length() - _KEPT_BITS
+    return latency_us >> dropped_bits << dropped_bits if dropped_bits > 0 else max(latency_us, 1)
 
 
-def percentiles_of(latencies: Latencies) -> Percentiles:
+def compute_percentiles(latencies: Latencies) -> Percentiles:
     """Return the statistics of latencies in milliseconds."""
     if not latencies:
         return Percentiles()
     values = sorted(latencies)
-    behind = list(accumulate(latencies[value] for value in values))
-    count = behind[-1]
+    cumulative = list(accumulate(latencies[value] for value in values))
+    count = cumulative[-1]
 
-    def at(percent: float) -> float:
+    def percentile(percent: float) -> float:
         # The rank is rounded first: 99.9 % of 1000 is 999, not 999.0000000000001.
-        return values[bisect_left(behind, max(ceil(round(count * percent / 100, 6)), 1))] / 1000
+        return values[bisect_left(cumulative, max(ceil(round(count * percent / 100, 6)), 1))] / 1000
 
     return Percentiles(
         count=count,
         mean_ms=sum(value * number for value, number in latencies.items()) / count / 1000,
-        p50_ms=at(50),
-        p90_ms=at(90),
-        p99_ms=at(99),
-        p999_ms=at(99.9),
+        p50_ms=percentile(50),
+        p90_ms=percentile(90),
+        p99_ms=percentile(99),
+        p999_ms=percentile(99.9),
         max_ms=values[-1] / 1000,
     )
 
@@ -222,29 +222,29 @@ class Gaps:
     """
 
     def __init__(self) -> None:
-        self._young: list[int] = []
+        self._recent_ns: list[int] = []
         self._settled_ns = 0
         self._longest_ns = 0
 
     def add(self, ends_ns: Sequence[int]) -> None:
         """Add acknowledgements by the time at which they arrived."""
-        self._young = sorted([*self._young, *ends_ns])
-        if self._young:
+        self._recent_ns = sorted([*self._recent_ns, *ends_ns])
+        if self._recent_ns:
             # One that is added after its time was settled must not count as a gap.
-            del self._young[: bisect_left(self._young, self._settled_ns)]
-            settled = bisect_left(self._young, self._young[-1] - SETTLE_S * SECOND_NS)
+            del self._recent_ns[: bisect_left(self._recent_ns, self._settled_ns)]
+            settled = bisect_left(self._recent_ns, self._recent_ns[-1] - SETTLE_S * SECOND_NS)
             self._longest_ns = self._longest_until(settled)
-            self._settled_ns = self._young[settled] if settled else self._settled_ns
-            del self._young[:settled]
+            self._settled_ns = self._recent_ns[settled] if settled else self._settled_ns
+            del self._recent_ns[:settled]
 
     @property
     def longest_s(self) -> float:
         """The longest gap between two acknowledgements so far; 0 if there were fewer than two."""
-        return self._longest_until(len(self._young) - 1) / 1e9
+        return self._longest_until(len(self._recent_ns) - 1) / 1e9
 
     def _longest_until(self, last: int) -> int:
-        some = self._young[: last + 1]
-        return max(self._longest_ns, max(map(sub, some[1:], some), default=0))
+        times = self._recent_ns[: last + 1]
+        return max(self._longest_ns, max(map(sub, times[1:], times), default=0))
 
 
 @dataclass(slots=True)
@@ -284,6 +284,7 @@ class Statistics:
     # ---- counting
 
     def add_sends(self, rows: Sequence[SendRow]) -> None:
+        """Count finished sends."""
         assert self._plan is not None
         drivers = list(self._drivers.values())
         acked_ns: list[list[int]] = [[] for _ in drivers]
@@ -293,10 +294,10 @@ class Statistics:
             driver.endings[ending] += 1
             second.endings[ending] += 1
             if isinstance(row.outcome, Receipt):
-                latency_us = rounded((row.end_ns - row.due_ns) // 1000)
+                latency_us = round_latency((row.end_ns - row.due_ns) // 1000)
                 second.latency[latency_us] += 1
                 driver.latency[latency_us] += 1
-                driver.service[rounded((row.end_ns - row.start_ns) // 1000)] += 1
+                driver.service[round_latency((row.end_ns - row.start_ns) // 1000)] += 1
                 acked_ns[place].append(row.end_ns)
             else:
                 self._add_error(ending, row.outcome.reason)
@@ -306,6 +307,7 @@ class Statistics:
             self._all_gaps.add(list(chain(*acked_ns)))
 
     def add_received(self, rows: list[ReceivedRow]) -> None:
+        """Count received messages."""
         self.received += len(rows)
         if rows:
             self.received_until_s = max(self.received_until_s, (rows[-1].at_ns - self.start_ns) / 1e9)
@@ -329,7 +331,7 @@ class Statistics:
 
     def _add_error(self, ending: Ending, reason: str) -> None:
         kind = "flow control" if ending is Ending.FLOW_CONTROL else ending.outcome.name.lower()
-        if (kind, reason) not in self._errors and len(self._errors) >= MOST_REASONS:
+        if (kind, reason) not in self._errors and len(self._errors) >= MAX_REASONS:
             reason = _OTHER
         self._errors[kind, reason] += 1
 
@@ -340,6 +342,7 @@ class Statistics:
         return sum(driver.endings.total() for driver in self._drivers.values())
 
     def ended(self, ending: Ending) -> int:
+        """Return the number of sends that ended in this way."""
         return sum(driver.endings[ending] for driver in self._drivers.values())
 
     def latest(self, now_ns: int) -> Window:
@@ -366,8 +369,8 @@ class Statistics:
             latency.update(driver.latency)
             service.update(driver.service)
             endings += driver.endings
-        together = _Driver(endings, self._all_gaps, latency, service)
-        return _traffic("all", together, threads=self._plan.senders, duration_s=duration_s)
+        total = _Driver(endings, self._all_gaps, latency, service)
+        return _traffic("all", total, threads=self._plan.senders, duration_s=duration_s)
 
     def by_driver(self, duration_s: float) -> tuple[Traffic, ...]:
         """Return the results of each driver's senders."""
@@ -400,7 +403,7 @@ def _window(number: int, second: _Second) -> Window:
         unknown=second.endings[Ending.UNKNOWN] + second.endings[Ending.UNKNOWN_BUSY],
         flow_control=second.endings[Ending.FLOW_CONTROL],
         received=second.received,
-        latency=percentiles_of(second.latency),
+        latency=compute_percentiles(second.latency),
     )
 
 
@@ -417,13 +420,13 @@ def _traffic(name: str, driver: _Driver, *, threads: int, duration_s: float) -> 
         unknown_busy=endings[Ending.UNKNOWN_BUSY],
         acked_per_s=endings[Ending.ACKNOWLEDGED] / duration_s if duration_s > 0 else 0.0,
         outage_s=driver.gaps.longest_s,
-        latency=percentiles_of(driver.latency),
-        service=percentiles_of(driver.service),
+        latency=compute_percentiles(driver.latency),
+        service=compute_percentiles(driver.service),
     )
 
 
 _ACKNOWLEDGED, _RECEIVED = 1, 2
-_FIRST_ROOM = 4096
+_INITIAL_FLAGS = 4096
 
 
 class Tally:
@@ -438,31 +441,31 @@ class Tally:
     def sent(self, rows: Iterable[SendRow]) -> None:
         for row in rows:
             if row.ending is Ending.ACKNOWLEDGED:
-                self._note(row.message_id, _ACKNOWLEDGED)
+                self._set_flag(row.message_id, _ACKNOWLEDGED)
 
     def received(self, message_ids: Iterable[str]) -> None:
         """Note received messages. Those of other runs are ignored."""
         for message_id in message_ids:
-            before = self._note(message_id, _RECEIVED)
+            before = self._set_flag(message_id, _RECEIVED)
             if before is not None:
-                again = bool(before & _RECEIVED)
-                self.again += again
-                self.own += not again
+                is_repeated = bool(before & _RECEIVED)
+                self.again += is_repeated
+                self.own += not is_repeated
 
     @property
     def missing(self) -> int:
         """The number of messages that were acknowledged but not received."""
         return sum(flags.count(_ACKNOWLEDGED) for flags in self._flags.values())
 
-    def _note(self, message_id: str, flag: int) -> int | None:
+    def _set_flag(self, message_id: str, flag: int) -> int | None:
         """Set a flag of a message, and return the earlier ones; None if it is not of this run."""
-        found = self._own.fullmatch(message_id)
-        if found is None:
+        match = self._own.fullmatch(message_id)
+        if match is None:
             return None
-        sequence = int(found[2])
-        flags = self._flags.setdefault(int(found[1]), bytearray())
+        sequence = int(match[2])
+        flags = self._flags.setdefault(int(match[1]), bytearray())
         if len(flags) <= sequence:
-            flags.extend(bytes(max(_FIRST_ROOM, 2 * (sequence + 1)) - len(flags)))
+            flags.extend(bytes(max(_INITIAL_FLAGS, 2 * (sequence + 1)) - len(flags)))
         before = flags[sequence]
         flags[sequence] |= flag
         return before

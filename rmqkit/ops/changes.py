@@ -14,7 +14,7 @@ from rmqkit.cluster.peers import recognize
 from rmqkit.spec.broker_conf import CONF
 from rmqkit.spec.layout import CONTROLLER, LABEL_VERSION
 from rmqkit.spec.security import SECRET_NAME
-from rmqkit.spec.versions import BATCH_PUSH, Mixing, hands_over, mixing
+from rmqkit.spec.versions import BATCH_PUSH, Mixing, mixing, supports_transfer
 
 _CONTROLLERS: Final = "controllerDLegerPeers"
 _OF_VERSION: Final = ("version ", "image ")
@@ -375,8 +375,8 @@ class UpgradePlan:
             if not change.interrupts or change.key not in self.standing.leaders.items():
                 continue
             running = _version_of(change)
-            if hands_over(running) is False or hands_over(self.version) is False:
-                who = running if hands_over(running) is False else self.version
+            if supports_transfer(running) is False or supports_transfer(self.version) is False:
+                who = running if supports_transfer(running) is False else self.version
                 found.append(
                     f"; it leads {change.group}, and {who} does not support leadership transfer: about 10 s "
                     "without service"
@@ -387,7 +387,7 @@ class UpgradePlan:
 
     def _batches_that_are_not_understood(self) -> list[str]:
         """DLedger 0.1 takes one entry per push. It would never store the batches of a leader with DLedger 0.2."""
-        without = [each for each in (*self.before, self.version) if hands_over(each) is False]
+        without = [each for each in (*self.before, self.version) if supports_transfer(each) is False]
         if not without or not self.mixes:
             return []
         before = [change.before for change in self.acts if change.before and change.before.group]

@@ -14,7 +14,7 @@ from typing import Final
 from rmqkit.errors import UsageError
 from rmqkit.ops.deployment import HostSpec, Plan
 from rmqkit.spec.broker_conf import DATA_DIR, broker_config, nameserver_config
-from rmqkit.spec.compose import Variable, compose_file, in_sections, variable_prefix, with_tls
+from rmqkit.spec.compose import Variable, compose_file, group_by_section, variable_prefix, with_tls
 from rmqkit.spec.spec import GroupSpec, NameServerSpec, PeerSpec
 from rmqkit.spec.timing import STOCK
 
@@ -84,7 +84,7 @@ def host_env(plan: Plan, host: HostSpec, variables: Mapping[str, Variable]) -> s
         f"# {', '.join(here) or 'nothing runs here'}.",
         "# Rendered by `rmqkit render` from the specification: change that, and render again.",
     ]
-    for section, rows in in_sections(variables).items():
+    for section, rows in group_by_section(variables).items():
         shown = []
         for row in rows:
             if row.name.endswith("_STORE") and row.name not in stores:

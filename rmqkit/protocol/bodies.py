@@ -21,8 +21,8 @@ READ_PERMISSION = 4
 WRITE_PERMISSION = 2
 
 
-def _parser(what: str) -> Callable[[Callable[[Any], T]], Callable[[bytes], T]]:
-    """Make a parser of bodies from a function that takes the JSON value. It raises :class:`WireError`."""
+def _parser(subject: str) -> Callable[[Callable[[Any], T]], Callable[[bytes], T]]:
+    """Turn a function that takes a JSON value into a parser of bodies, which raises :class:`WireError`."""
 
     def decorate(build: Callable[[Any], T]) -> Callable[[bytes], T]:
         @wraps(build)
@@ -32,7 +32,7 @@ def _parser(what: str) -> Callable[[Callable[[Any], T]], Callable[[bytes], T]]:
                 return build(value)
             except (AttributeError, KeyError, TypeError, ValueError) as error:
                 raise WireError(
-                    f"the body of {what} has an unexpected shape ({type(error).__name__}: {error}): {body[:160]!r}"
+                    f"the body of {subject} has an unexpected shape ({type(error).__name__}: {error}): {body[:160]!r}"
                 ) from error
 
         return parse
@@ -65,7 +65,7 @@ class ClusterInfo:
 @lru_cache(maxsize=64)  # pollers get the same bytes many times, and the result is frozen
 @_parser("cluster info")
 def parse_cluster_info(value: Any) -> ClusterInfo:
-    """Body of 106 GET_BROKER_CLUSTER_INFO. Both tables are empty if nothing is registered."""
+    """Parse the body of 106 GET_BROKER_CLUSTER_INFO. Both tables are empty if nothing is registered."""
     table = value.get("brokerAddrTable") or {}
     clusters = value.get("clusterAddrTable") or {}
     return ClusterInfo(
@@ -102,13 +102,13 @@ class TopicRoute:
     brokers: tuple[BrokerData, ...]
 
     def broker(self, name: str) -> BrokerData | None:
-        """The broker group with that name, or None."""
+        """Return the broker group with that name, or None."""
         return next((broker for broker in self.brokers if broker.name == name), None)
 
 
 @_parser("topic route")
 def parse_route(value: Any) -> TopicRoute:
-    """Body of 105 GET_ROUTEINTO_BY_TOPIC."""
+    """Parse the body of 105 GET_ROUTEINTO_BY_TOPIC."""
     queues = (QueueData(item["brokerName"], *_queue_settings(item)) for item in value.get("queueDatas") or ())
     brokers = map(_broker_data, value.get("brokerDatas") or ())
     return TopicRoute(
@@ -132,7 +132,7 @@ def _broker_data(item: Any) -> BrokerData:
 
 @_parser("topic list")
 def parse_topic_list(value: Any) -> tuple[str, ...]:
-    """Body of 206 and 224: topic names, sorted."""
+    """Parse the body of 206 and 224: topic names, sorted."""
     return tuple(sorted(value.get("topicList") or ()))
 
 
@@ -148,7 +148,7 @@ class TopicConfig:
 
 @_parser("topic configs")
 def parse_topic_configs(value: Any) -> Mapping[str, TopicConfig]:
-    """Body of 21 GET_ALL_TOPIC_CONFIG."""
+    """Parse the body of 21 GET_ALL_TOPIC_CONFIG."""
     table = value.get("topicConfigTable") or {}
     return {name: TopicConfig(name, *_queue_settings(item)) for name, item in sorted(table.items())}
 
@@ -163,28 +163,28 @@ class QueueRange:
 
 @_parser("topic stats")
 def parse_topic_stats(value: Any) -> Mapping[int, QueueRange]:
-    """Body of 202 GET_TOPIC_STATS_INFO: queue id to range, for one broker."""
-    out: dict[int, QueueRange] = {}
+    """Parse the body of 202 GET_TOPIC_STATS_INFO: queue id to range, for one broker."""
+    ranges: dict[int, QueueRange] = {}
     for queue, item in (value.get("offsetTable") or {}).items():
-        out[int(dict(queue)["queueId"])] = QueueRange(int(item["minOffset"]), int(item["maxOffset"]))
-    return dict(sorted(out.items()))
+        ranges[int(dict(queue)["queueId"])] = QueueRange(int(item["minOffset"]), int(item["maxOffset"]))
+    return dict(sorted(ranges.items()))
 
 
 @_parser("queue entries")
 def parse_queue_entries(value: Any) -> tuple[int, ...]:
-    """Body of 321 QUERY_CONSUME_QUEUE: for each message, its size in the log."""
+    """Parse the body of 321 QUERY_CONSUME_QUEUE: for each message, its size in the log."""
     return tuple(int(entry["physicSize"]) for entry in value.get("queueData") or ())
 
 
 @_parser("subscription groups")
 def parse_subscription_groups(value: Any) -> tuple[str, ...]:
-    """Body of 201 GET_ALL_SUBSCRIPTIONGROUP_CONFIG: the names of all consumer groups, sorted."""
+    """Parse the body of 201 GET_ALL_SUBSCRIPTIONGROUP_CONFIG: the names of all consumer groups, sorted."""
     return tuple(sorted(value.get("subscriptionGroupTable") or ()))
 
 
 @_parser("consumer ids")
 def parse_consumer_ids(value: Any) -> tuple[str, ...]:
-    """Body of 38 GET_CONSUMER_LIST_BY_GROUP. A client id occurs once for each of its connections."""
+    """Parse the body of 38 GET_CONSUMER_LIST_BY_GROUP. A client id occurs once for each of its connections."""
     return tuple(map(str, value.get("consumerIdList") or ()))
 
 
@@ -226,7 +226,7 @@ class Subscription:
         return " || ".join(sorted(self.tags)) or SUBSCRIBE_ALL
 
     def data(self) -> Mapping[str, object]:
-        """SubscriptionData as JSON."""
+        """Return the subscription as the JSON value of a SubscriptionData."""
         return {
             "classFilterMode": False,
             "topic": self.topic,
@@ -252,7 +252,7 @@ class ConsumerConnections:
 
 @_parser("consumer connections")
 def parse_consumer_connections(value: Any) -> ConsumerConnections:
-    """Body of 203 GET_CONSUMER_CONNECTION_LIST."""
+    """Parse the body of 203 GET_CONSUMER_CONNECTION_LIST."""
     table = value.get("subscriptionTable") or {}
     return ConsumerConnections(
         members={str(item["clientId"]): str(item.get("clientAddr") or "") for item in value.get("connectionSet") or ()},
@@ -271,20 +271,20 @@ def parse_consumer_connections(value: Any) -> ConsumerConnections:
 
 @_parser("consumer offsets")
 def parse_consumer_offsets(value: Any) -> Mapping[tuple[str, str], Mapping[int, int]]:
-    """Body of 43 GET_ALL_CONSUMER_OFFSET: (topic, group) to queue id to offset."""
-    out: dict[tuple[str, str], Mapping[int, int]] = {}
+    """Parse the body of 43 GET_ALL_CONSUMER_OFFSET: (topic, group) to queue id to offset."""
+    table: dict[tuple[str, str], Mapping[int, int]] = {}
     for name, offsets in sorted((value.get("offsetTable") or {}).items()):
         topic, _, group = name.partition("@")
-        numbers = {int(queue): int(offset) for queue, offset in offsets.items()}
-        out[topic, group] = dict(sorted(numbers.items()))
-    return out
+        by_queue = {int(queue): int(offset) for queue, offset in offsets.items()}
+        table[topic, group] = dict(sorted(by_queue.items()))
+    return table
 
 
 @_parser("consume stats")
 def parse_consume_stats(value: Any) -> Mapping[tuple[str, str, int], tuple[int, int]]:
-    """Body of 208 GET_CONSUME_STATS: (topic, broker name, queue id) to the queue's end and the committed offset.
+    """Parse the body of 208 GET_CONSUME_STATS.
 
-    The committed offset is 0 if there is none.
+    The result maps (topic, broker name, queue id) to the queue's end and the committed offset, or 0 if there is none.
     """
     table = value.get("offsetTable") or {}
     return {_queue(key): (int(item["brokerOffset"]), int(item["consumerOffset"])) for key, item in table.items()}
@@ -292,7 +292,7 @@ def parse_consume_stats(value: Any) -> Mapping[tuple[str, str, int], tuple[int, 
 
 @_parser("offsets to reset")
 def parse_reset_offsets(value: Any) -> Mapping[tuple[str, str, int], int]:
-    """Body of 220 RESET_CONSUMER_CLIENT_OFFSET: (topic, broker name, queue id) to offset.
+    """Parse the body of 220 RESET_CONSUMER_CLIENT_OFFSET: (topic, broker name, queue id) to offset.
 
     If a C++ tool requested the reset, the broker sends a list instead of a table (MessageQueueForC).
     """
@@ -309,7 +309,7 @@ def _queue(key: Any) -> tuple[str, str, int]:
 
 @_parser("runtime info")
 def parse_kv_table(value: Any) -> Mapping[str, str]:
-    """Body of 28 GET_BROKER_RUNTIME_INFO (KVTable.java): text to text."""
+    """Parse the body of 28 GET_BROKER_RUNTIME_INFO (KVTable.java): text to text."""
     table = value.get("table") or {}
     return {str(name): str(item) for name, item in sorted(table.items())}
 
@@ -327,7 +327,7 @@ class RaftAnswer:
 
 @_parser("DLedger answer")
 def parse_raft_answer(value: Any) -> RaftAnswer:
-    """Body of any DLedger answer."""
+    """Parse the body of any DLedger answer."""
     return RaftAnswer(
         code=int(value["code"]),
         group=str(value.get("group") or ""),
@@ -362,7 +362,7 @@ def parse_json(data: bytes | str) -> Any:
 
 
 def parse_json_tolerantly(text: str) -> Any:
-    """Like :func:`parse_json`, without trying the standard library's faster parser first."""
+    """Parse JSON like :func:`parse_json`, without trying the standard library's faster parser first."""
     try:
         value, at = _json_value(text, _skip_space(text, 0), 0)
         at = _skip_space(text, at)
@@ -380,7 +380,7 @@ def _skip_space(text: str, at: int) -> int:
 
 
 def _json_value(text: str, at: int, depth: int) -> tuple[Any, int]:
-    """The value that begins at ``at``, and where it ends."""
+    """Return the value that begins at ``at``, and where it ends."""
     if depth > _MAX_JSON_DEPTH:
         raise ValueError(f"nested deeper than {_MAX_JSON_DEPTH}")
     end = {"{": "}", "[": "]"}.get(text[at : at + 1])
@@ -401,7 +401,7 @@ def _json_value(text: str, at: int, depth: int) -> tuple[Any, int]:
 
 
 def _expect(text: str, at: int, character: str) -> int:
-    """Where the text after ``character`` begins."""
+    """Skip ``character`` and the blanks after it, and return the new position."""
     if text[at : at + 1] != character:
         raise ValueError(f"expected {character!r} at character {at}, found {text[at : at + 20]!r}")
     return _skip_space(text, at + 1)
@@ -430,7 +430,7 @@ def parse_properties(text: str) -> Mapping[str, str]:
 
     Raises :class:`WireError` for a malformed ``\\uXXXX``, as Java does.
     """
-    out: dict[str, str] = {}
+    properties: dict[str, str] = {}
     lines = iter(re.split(r"\r\n|\r|\n", text))
     for first in lines:
         line = first.lstrip(_PROPERTY_BLANKS)
@@ -442,16 +442,16 @@ def parse_properties(text: str) -> Mapping[str, str]:
             line = next(lines, "").lstrip(_PROPERTY_BLANKS)
         entry = _PROPERTY.match("".join((*parts, line)))
         assert entry is not None, "every part of the expression may be empty"
-        out[_unescape_property(entry[1])] = _unescape_property(entry[2])
-    return MappingProxyType(out)
+        properties[_unescape_property(entry[1])] = _unescape_property(entry[2])
+    return MappingProxyType(properties)
 
 
 def _unescape_property(text: str) -> str:
-    def character(found: re.Match[str]) -> str:
-        if found[1]:
-            return chr(int(found[1], 16))
-        if found[2] == "u":
+    def unescape(escape: re.Match[str]) -> str:
+        if escape[1]:
+            return chr(int(escape[1], 16))
+        if escape[2] == "u":
             raise WireError(f"a property has a malformed \\uXXXX: {text!r}")
-        return {"t": "\t", "n": "\n", "r": "\r", "f": "\f"}.get(found[2], found[2])
+        return {"t": "\t", "n": "\n", "r": "\r", "f": "\f"}.get(escape[2], escape[2])
 
-    return _PROPERTY_ESCAPE.sub(character, text)
+    return _PROPERTY_ESCAPE.sub(unescape, text)

@@ -143,24 +143,24 @@ class DLedgerResponseCode(IntEnum):
 
 
 def response_name(code: int) -> str:
-    """``14 SERVICE_NOT_AVAILABLE``, or only the number if the code is unknown."""
-    return _named(ResponseCode, code)
+    """Return a text such as ``14 SERVICE_NOT_AVAILABLE``, or only the number if the code is unknown."""
+    return _code_name(ResponseCode, code)
 
 
 def dledger_name(code: int) -> str:
-    """``401 UNKNOWN_MEMBER``, or only the number if the code is unknown."""
-    return _named(DLedgerResponseCode, code)
+    """Return a text such as ``401 UNKNOWN_MEMBER``, or only the number if the code is unknown."""
+    return _code_name(DLedgerResponseCode, code)
 
 
 def request_name(code: int) -> str:
-    """``GET_BROKER_RUNTIME_INFO``, or ``request 999`` if the code is unknown. Includes DLedger's requests."""
+    """Return the name of a request, including DLedger's, or ``request 999`` if the code is unknown."""
     try:
         return (DLedgerCode if code >= DLedgerCode.METADATA else RequestCode)(code).name
     except ValueError:
         return f"request {code}"
 
 
-def _named(kind: type[IntEnum], code: int) -> str:
+def _code_name(kind: type[IntEnum], code: int) -> str:
     try:
         return f"{code} {kind(code).name}"
     except ValueError:

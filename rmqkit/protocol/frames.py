@@ -49,7 +49,7 @@ class Request(Protocol):
         ...
 
     def frame(self, opaque: int, *, oneway: bool = False) -> bytes:
-        """The encoded frame with request number ``opaque``. The peer does not answer a ``oneway`` request."""
+        """Return the encoded frame with request number ``opaque``. The peer does not answer a ``oneway`` request."""
         ...
 
 
@@ -75,12 +75,12 @@ class Command:
         return bool(self.flag & FLAG_ONEWAY)
 
     def frame(self, opaque: int, *, oneway: bool = False) -> bytes:
-        """The encoded frame of this command. Raises the errors of :func:`encode`."""
+        """Return the encoded frame of this command. Raises the errors of :func:`encode`."""
         return encode(replace(self, flag=self.flag | FLAG_ONEWAY) if oneway else self, opaque=opaque)
 
     @classmethod
     def request(cls, code: int, *, ext: Mapping[str, object] | None = None, body: bytes = b"") -> Command:
-        """A request. Values of ``ext`` are converted to text as Java writes them; ``None`` is left out."""
+        """Create a request. Values of ``ext`` are converted to text as Java writes them; ``None`` is left out."""
         return cls(code=int(code), ext=_as_text(ext) if ext else _NO_EXT, body=body)
 
     @classmethod
@@ -93,12 +93,12 @@ class Command:
         ext: Mapping[str, object] | None = None,
         body: bytes = b"",
     ) -> Command:
-        """The answer to ``request``."""
+        """Create the answer to ``request``."""
         return cls(int(code), request.opaque, FLAG_RESPONSE, remark, _as_text(ext) if ext else _NO_EXT, body)
 
 
 def encode(command: Command, *, opaque: int | None = None) -> bytes:
-    """The encoded frame of ``command``. ``opaque`` replaces the command's own request number.
+    """Return the encoded frame of ``command``. ``opaque`` replaces the command's own request number.
 
     Raises :class:`FrameTooLargeError` if the frame is larger than the protocol allows.
     """
@@ -130,7 +130,7 @@ def join_frame(header: bytes, body: bytes) -> bytes:
 
 
 def decode(frame: bytes) -> Command:
-    """The command in ``frame``. Raises :class:`WireError` unless that is exactly one complete frame."""
+    """Return the command in ``frame``. Raises :class:`WireError` unless that is exactly one complete frame."""
     decoder = FrameDecoder()
     commands = list(decoder.feed(frame))
     if len(commands) != 1 or decoder.buffered:
@@ -184,31 +184,31 @@ class FrameDecoder:
                 break
             decode_header = _DECODERS.get(kind)
             if decode_header is None or header_end > frame_end:
-                what = f"of {total} bytes has a header of type {kind} and {word & 0xFFFFFF} bytes"
-                raise _not_a_frame(what, bytes(data[at : at + 24]))
+                problem = f"of {total} bytes has a header of type {kind} and {word & 0xFFFFFF} bytes"
+                raise _not_a_frame(problem, bytes(data[at : at + 24]))
             at, start = frame_end, at + 8
             yield decode_header(bytes(data[start:header_end]), bytes(data[header_end:frame_end]))
         if at < end:
             self._buffer += data[at:]
             total = int.from_bytes(self._buffer[:4], "big")
             if len(self._buffer) >= 4 and not 4 <= total <= MAX_FRAME_BYTES:
-                what = f"announces {total} bytes, and the protocol allows 4 to {MAX_FRAME_BYTES}"
+                problem = f"announces {total} bytes, and the protocol allows 4 to {MAX_FRAME_BYTES}"
                 error_type = FrameTooLargeError if total > MAX_FRAME_BYTES else WireError
-                raise _not_a_frame(what, bytes(self._buffer[:24]), error_type)
+                raise _not_a_frame(problem, bytes(self._buffer[:24]), error_type)
 
 
 def _as_text(ext: Mapping[str, object]) -> Mapping[str, str]:
-    out: dict[str, str] = {}
+    fields: dict[str, str] = {}
     for name, value in ext.items():
         if value is None:
             continue
         if isinstance(value, bool):
-            out[name] = "true" if value else "false"
+            fields[name] = "true" if value else "false"
         elif isinstance(value, int):
-            out[name] = str(int(value))
+            fields[name] = str(int(value))
         else:
-            out[name] = str(value)
-    return out
+            fields[name] = str(value)
+    return fields
 
 
 def _decode_json(header: bytes, body: bytes) -> Command:
@@ -231,13 +231,13 @@ def _decode_json(header: bytes, body: bytes) -> Command:
         ):
             raise TypeError("code, opaque and flag must be integers, remark text")
         if ext:
-            ext = {name: value if value.__class__ is str else _scalar(value) for name, value in ext.items()}
+            ext = {name: value if value.__class__ is str else _field_text(value) for name, value in ext.items()}
         return Command(code, opaque, flag, remark, ext or _NO_EXT, body)
     except (ValueError, KeyError, TypeError, AttributeError, RecursionError) as error:
         raise WireError(f"a JSON header does not parse ({type(error).__name__}: {error}): {header[:120]!r}") from error
 
 
-def _scalar(value: object) -> str:
+def _field_text(value: object) -> str:
     return "" if value is None else json.dumps(value)
 
 
@@ -271,9 +271,9 @@ _DECODERS = {0: _decode_json, 1: _decode_binary}
 """By the type of the header (SerializeType)."""
 
 
-def _not_a_frame(what: str, first: bytes, kind: type[WireError] = WireError) -> WireError:
+def _not_a_frame(problem: str, first: bytes, kind: type[WireError] = WireError) -> WireError:
     return kind(
-        f"a frame {what}; first bytes {first!r}",
+        f"a frame {problem}; first bytes {first!r}",
         hint="is this a RocketMQ port, and not one of HTTP or TLS? NameServers listen on 9876, brokers on their"
         " listenPort",
     )
@@ -296,7 +296,7 @@ class Secret:
         self._text = text
 
     def reveal(self) -> str:
-        """The secret string."""
+        """Return the secret string."""
         return self._text
 
     def __bool__(self) -> bool:
@@ -356,7 +356,7 @@ class SignedRequest:
         self._credentials = credentials
 
     def frame(self, opaque: int, *, oneway: bool = False) -> bytes:
-        """The encoded frame. Raises the errors of the request's own ``frame``."""
+        """Return the encoded frame. Raises the errors of the request's own ``frame``."""
         frame = self._request.frame(opaque, oneway=oneway)
         end = 8 + int.from_bytes(frame[5:8], "big")
         header, body = json.loads(frame[8:end].decode()), frame[end:]

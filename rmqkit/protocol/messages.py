@@ -13,7 +13,7 @@ import zlib
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, fields
 from ipaddress import ip_address
-from json.encoder import encode_basestring_ascii as _quoted
+from json.encoder import encode_basestring_ascii as _json_string
 from types import MappingProxyType
 from typing import Any
 
@@ -122,7 +122,7 @@ class StoredMessage:
         return self._one_property(_UNIQUE_KEY_MARK)
 
     def _one_property(self, mark: bytes) -> str:
-        """One property without parsing all of them: tags and unique key are read for every message."""
+        """Read one property without parsing all of them: tags and unique key are read for every message."""
         data = self.properties_bytes
         at = data.rfind(mark)  # the last one wins, as in decode_properties
         if at < 0:
@@ -140,12 +140,12 @@ class StoredMessage:
 
 
 def _inflate(data: bytes, msg_id: str) -> bytes:
-    engine = zlib.decompressobj()
+    decompressor = zlib.decompressobj()
     try:
-        body = engine.decompress(data, MAX_BODY_BYTES)
+        body = decompressor.decompress(data, MAX_BODY_BYTES)
     except zlib.error as error:
         raise WireError(f"the compressed body of {msg_id} does not decompress: {error}") from error
-    if not engine.eof:
+    if not decompressor.eof:
         raise WireError(f"the compressed body of {msg_id} is cut short or beyond {MAX_BODY_BYTES} bytes")
     return body
 
@@ -161,11 +161,11 @@ class _Draft:
 
 
 def decode_messages(data: bytes) -> tuple[StoredMessage, ...]:
-    """All records in ``data``, which is the body of a PULL, VIEW or QUERY answer. Fillers are skipped.
+    """Decode all records in ``data``, which is the body of a PULL, VIEW or QUERY answer. Fillers are skipped.
 
     Raises :class:`DamagedMessageError`. A consumer's throughput depends on this loop.
     """
-    out: list[StoredMessage] = []
+    messages: list[StoredMessage] = []
     at = 0
     topic, topic_bytes = "", b""  # all messages of a pull have the same topic: decode it once
     try:
@@ -220,11 +220,11 @@ def decode_messages(data: bytes) -> tuple[StoredMessage, ...]:
             draft.properties_bytes = data[properties_at:end]
             draft._properties = []  # noqa: SLF001 - the draft becomes the message
             draft.__class__ = StoredMessage
-            out.append(draft)
+            messages.append(draft)
             at = end
     except (struct.error, IndexError, ValueError) as error:
         raise DamagedMessageError(f"a stored message at byte {at} does not decode: {error}") from error
-    return tuple(out)
+    return tuple(messages)
 
 
 # -- Properties and ids
@@ -251,38 +251,38 @@ def encode_properties(properties: Mapping[str, str]) -> str:
 def decode_properties(data: bytes | str) -> dict[str, str]:
     """Decode the properties of a record. Like MessageDecoder, drops items without a separator or name."""
     text = data if isinstance(data, str) else data.decode("utf-8", errors="replace")
-    out: dict[str, str] = {}
+    properties: dict[str, str] = {}
     for item in text.split("\x02"):
         name, separator, value = item.partition("\x01")
         if separator and name:
-            out[name] = value
-    return out
+            properties[name] = value
+    return properties
 
 
 def offset_id(store_host_bytes: bytes, physical_offset: int) -> str:
-    """The offset message id (MessageDecoder.createMessageId): 32 hex characters, or 56 for IPv6."""
+    """Return the offset message id (MessageDecoder.createMessageId): 32 hex characters, or 56 for IPv6."""
     return (store_host_bytes + physical_offset.to_bytes(8, "big", signed=True)).hex().upper()
 
 
 def parse_offset_id(msg_id: str) -> tuple[str, int]:
-    """``(ip:port, physical offset)`` of an offset message id. Raises :class:`WireError` if it is not valid."""
+    """Return ``(ip:port, physical offset)`` of an offset message id. Raises :class:`WireError` if it is not valid."""
     try:
         raw = bytes.fromhex(msg_id)
     except ValueError:
         raw = b""
     if len(raw) not in (16, 28):
         raise WireError(f"not an offset message id: {msg_id!r}", hint="it has 32 hex characters, or 56 for IPv6")
-    return _host(raw[:-8]), int.from_bytes(raw[-8:], "big", signed=True)
+    return _format_address(raw[:-8]), int.from_bytes(raw[-8:], "big", signed=True)
 
 
-def _host(raw: bytes) -> str:
+def _format_address(raw: bytes) -> str:
     address = ip_address(raw[:-4])
     port = int.from_bytes(raw[-4:], "big")
     return f"{address}:{port}" if len(raw) == 8 else f"[{address}]:{port}"
 
 
 def java_hash(text: str) -> int:
-    """Java's ``String.hashCode()``. Brokers compare tags by it, and clients choose queues by it."""
+    """Return Java's ``String.hashCode()``. Brokers compare tags by it, and clients choose queues by it."""
     value = 0
     if text.isascii():
         for unit in text.encode("ascii"):
@@ -309,7 +309,7 @@ class SendHeader:
 
     @classmethod
     def of(cls, *, group: str, topic: str, queue_id: int, broker_name: str = "", batch: bool = False) -> SendHeader:
-        """The header for single messages or for batches from the producer group ``group``."""
+        """Return the header for single messages or for batches from the producer group ``group``."""
         code = int(RequestCode.SEND_BATCH_MESSAGE if batch else RequestCode.SEND_MESSAGE_V2)
         ext = {
             "a": group,
@@ -349,16 +349,16 @@ class SendRequest:
         self.born_ms = born_ms
 
     def frame(self, opaque: int, *, oneway: bool = False) -> bytes:
-        """The encoded frame. Raises :class:`~rmqkit.errors.FrameTooLargeError` if it is larger than allowed."""
+        """Return the encoded frame. Raises :class:`~rmqkit.errors.FrameTooLargeError` if it is larger than allowed."""
         text = (
-            f'{self.header.start},"f":"{self.sys_flag}","g":"{self.born_ms}","i":{_quoted(self.properties)}}}'
+            f'{self.header.start},"f":"{self.sys_flag}","g":"{self.born_ms}","i":{_json_string(self.properties)}}}'
             f',"flag":{FLAG_ONEWAY if oneway else 0},"opaque":{opaque}}}'
         )
         return join_frame(text.encode("ascii"), self.body)
 
 
 def encode_batch(messages: Iterable[tuple[bytes, str]]) -> bytes:
-    """The body of SEND_BATCH_MESSAGE, from pairs of a message's body and its encoded properties."""
+    """Return the body of SEND_BATCH_MESSAGE, from pairs of a message's body and its encoded properties."""
     parts: list[bytes] = []
     for body, properties in messages:
         text = properties.encode()

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from rmqkit.artifacts import run_folder
-from rmqkit.artifacts.run_folder import SavedRun, check_target, ensure_available, gathered, prepare_report
+from rmqkit.artifacts.run_folder import SavedRun, build_saved_run, check_target, ensure_available, prepare_report
 from rmqkit.checks import (
     ANY_RUN,
     Finding,
@@ -107,7 +107,7 @@ class Checked:
 
     def markdown(self) -> str:
         """Return the result as Markdown for the job summary of a CI system."""
-        return run_folder.markdown(
+        return run_folder.render_markdown(
             self.verdict,
             title=self.saved.title,
             summary={**self.saved.summary, "notes": [*self.notes, *self.remarks]},
@@ -235,7 +235,7 @@ def write_artifacts(
         raise UsageError("a verdict without the thresholds that it was judged with", hint="give write_report both")
     if thresholds is not None and verdict is None:
         verdict = _judged(history, thresholds, summary)
-    found = gathered(history, summary, thresholds=thresholds, verdict=verdict, title=title, command=command)
+    found = build_saved_run(history, summary, thresholds=thresholds, verdict=verdict, title=title, command=command)
     run_folder.save(found, directory, verdict=verdict, beside=beside)
     return Report(directory, found, verdict)
 

@@ -17,7 +17,7 @@ from typing import Any, Final, Self
 
 from matplotlib.figure import Figure
 
-from rmqkit.artifacts.run_folder import check_target, ensure_available, markdown_text
+from rmqkit.artifacts.run_folder import check_target, ensure_available, escape_markdown
 from rmqkit.checks import LOST, Outage, Timeline, Verdict, Window, lost_ids, outages, timelines
 from rmqkit.errors import MachineError, UsageError
 from rmqkit.history import Event, History
@@ -491,7 +491,7 @@ def page(matrix: Matrix, *, plots: Collection[str]) -> str:
 def _lines(matrix: Matrix, plots: Collection[str]) -> Iterator[str]:
     options = matrix.options
     versions = dict.fromkeys(_named(matrix, cell)["version"] for cell in matrix.cells)
-    yield f"# What a fault costs on RocketMQ {markdown_text(', '.join(versions))}"
+    yield f"# What a fault costs on RocketMQ {escape_markdown(', '.join(versions))}"
     yield ""
     runs = "one run" if matrix.repeat == 1 else f"{matrix.repeat} runs: the median, and the range in brackets"
     yield (
@@ -501,14 +501,14 @@ def _lines(matrix: Matrix, plots: Collection[str]) -> Iterator[str]:
     )
     yield from _part("Without service", "outage", plots, costs(matrix), options)
     if notes := list(remarks(matrix)):
-        yield from ("", *(f"- {markdown_text(each)}" for each in notes))
+        yield from ("", *(f"- {escape_markdown(each)}" for each in notes))
     yield from _part("A change of leader, phase by phase", "phases", plots, phases(matrix), options)
     yield from _part("At full speed", "speed", plots, speeds(matrix), options)
     yield from ("", "## How it was made", "", "```bash", *matrix.commands, "```", "")
     machine = ", ".join(f"{name} {value}" for name, value in matrix.environment.items())
-    yield f"{markdown_text(matrix.written_at)}; {markdown_text(machine)}."
+    yield f"{escape_markdown(matrix.written_at)}; {escape_markdown(machine)}."
     yield ""
-    yield from (f"- {markdown_text(build)}" for build in dict.fromkeys(run.build for run in matrix.runs if run.build))
+    yield from (f"- {escape_markdown(build)}" for build in dict.fromkeys(run.build for run in matrix.runs if run.build))
     yield ""
     yield (
         "`matrix.json` has every run by itself. Where the folder `artifacts` is still there, `rmqkit check` judges a "
@@ -527,7 +527,7 @@ def _part(
         yield from (f"![{heading}](plots/{name}.png)", "")
     yield f"| {' | '.join(table.columns)} |"
     yield f"|{'|'.join('---' if place < table.words else '--:' for place in range(len(table.columns)))}|"
-    yield from (f"| {' | '.join(map(markdown_text, row))} |" for row in table.rows)
+    yield from (f"| {' | '.join(map(escape_markdown, row))} |" for row in table.rows)
 
 
 VALUES: Final = "matrix.json"

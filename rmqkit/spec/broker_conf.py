@@ -82,7 +82,7 @@ def controller_config(spec: ClusterSpec, group: GroupSpec, peer: PeerSpec) -> di
         # Replicas copy the log from this address. Its default is the first network interface, as for brokerIP1.
         "brokerIP2": _internal_host(spec, peer.raft_host or peer.host),
         "allAckInSyncStateSet": "true",
-        # Two copies, so that a new master has the others' help before it acknowledges anything. A group of two would
+        # Two copies, so that a new master does not acknowledge a message that only it has. A group of two would
         # accept no message while one of them is down.
         "minInSyncReplicas": "2" if len(group.peers) > 2 else "1",
         # How soon a replica that is back counts again, and how soon it has the last messages (5000).
@@ -93,19 +93,19 @@ def controller_config(spec: ClusterSpec, group: GroupSpec, peer: PeerSpec) -> di
 
 
 CONTROLLER_STOCK: Final[Mapping[str, str]] = {"allAckInSyncStateSet": "false", "minInSyncReplicas": "1"}
-"""RocketMQ's own values in Controller mode, for ``ClusterSpec.config``: a killed master takes messages with it."""
+"""RocketMQ's own values in Controller mode, for ``ClusterSpec.config``: messages are lost if the master is killed."""
 
 
 def fixed_master_config(spec: ClusterSpec, group: GroupSpec, peer: PeerSpec) -> dict[str, str]:
-    """Return the keys of a group whose first peer is the master for good. The others copy its log."""
-    number, alone = [each.id for each in group.peers].index(peer.id), len(group.peers) == 1
+    """Return the keys of a group whose first peer is always the master. The others copy its log."""
+    number, is_alone = [member.id for member in group.peers].index(peer.id), len(group.peers) == 1
     return {
         # Before 5.0, a SYNC_MASTER without slaves reports an error for each message.
-        "brokerRole": "ASYNC_MASTER" if alone else "SLAVE" if number else "SYNC_MASTER",
+        "brokerRole": "ASYNC_MASTER" if is_alone else "SLAVE" if number else "SYNC_MASTER",
         "brokerId": str(number),
         "brokerIP2": _internal_host(spec, peer.raft_host or peer.host),
         # Since 5.0, the default is 1: a SYNC_MASTER then waits for no slave.
-        "inSyncReplicas": "1" if alone else "2",
+        "inSyncReplicas": "1" if is_alone else "2",
         "haSendHeartbeatInterval": "500",
     }
 
@@ -121,20 +121,22 @@ MODE_CONFIG: Final[Mapping[str, Callable[[ClusterSpec, GroupSpec, PeerSpec], dic
 
 def nameserver_config(spec: ClusterSpec, server: NameServerSpec) -> dict[str, str]:
     """Return the namesrv.conf of one NameServer, with the controller inside it if there is one."""
-    return {"listenPort": str(server.port), **_controller_inside(spec, server), **spec.nameserver_config}
+    return {"listenPort": str(server.port), **_embedded_controller_config(spec, server), **spec.nameserver_config}
 
 
-def _controller_inside(spec: ClusterSpec, server: NameServerSpec) -> dict[str, str]:
+def _embedded_controller_config(spec: ClusterSpec, server: NameServerSpec) -> dict[str, str]:
     if server.controller_port is None:
         return {}
-    peers = {f"n{number}": each for number, each in enumerate(spec.nameservers) if each.controller_port is not None}
+    peers = {
+        f"n{number}": member for number, member in enumerate(spec.nameservers) if member.controller_port is not None
+    }
     return {
         "enableControllerInNamesrv": "true",
         "controllerDLegerGroup": "controllers",
         "controllerDLegerPeers": ";".join(
-            f"{name}-{_internal_host(spec, each.host)}:{each.controller_port}" for name, each in peers.items()
+            f"{name}-{_internal_host(spec, member.host)}:{member.controller_port}" for name, member in peers.items()
         ),
-        "controllerDLegerSelfId": next(name for name, each in peers.items() if each == server),
+        "controllerDLegerSelfId": next(name for name, member in peers.items() if member == server),
         "mappedFileSize": "16777216",
     }
 

@@ -30,57 +30,57 @@ class Meaning:
     text: str
 
 
-_HERE: Final = "What runs on this host"
-_WHERE: Final = "Addresses and ports"
-_WHO: Final = "Names and users"
-_HOW: Final = "Resources and behaviour"
-_WHAT: Final = "The image, and how it is built"
+_SERVICES: Final = "What runs on this host"
+_ADDRESSES: Final = "Addresses and ports"
+_NAMES: Final = "Names and users"
+_RESOURCES: Final = "Resources and behaviour"
+_BUILD: Final = "The image, and how it is built"
 
-REPLICAS = Meaning(_HERE, "1: runs on this host; 0: does not")
-STORE = Meaning(_HERE, "volume, or a directory of this host that the uid may write to")
-ACL_FILE = Meaning(_HERE, "plain_acl.yml: accounts; for root and its group alone (mode 640)")
+REPLICAS = Meaning(_SERVICES, "1: runs on this host; 0: does not")
+STORE = Meaning(_SERVICES, "volume, or a directory of this host that the uid may write to")
+ACL_FILE = Meaning(_SERVICES, "plain_acl.yml: accounts; readable only by root and its group (mode 640)")
 TLS_FILES = {
     CERTIFICATE_PATH: (
         "RMQ_TLS_CERTIFICATE",
-        Meaning(_HERE, "certificate of what runs on this host, and of its authorities (PEM)"),
+        Meaning(_SERVICES, "certificate of what runs on this host, and of its authorities (PEM)"),
     ),
-    KEY_PATH: ("RMQ_TLS_KEY", Meaning(_HERE, "its key (PKCS#8); for root and its group alone (mode 640)")),
-    CA_PATH: ("RMQ_TLS_CA", Meaning(_HERE, "certificate of the authority that signed all of them")),
+    KEY_PATH: ("RMQ_TLS_KEY", Meaning(_SERVICES, "its key (PKCS#8); readable only by root and its group (mode 640)")),
+    CA_PATH: ("RMQ_TLS_CA", Meaning(_SERVICES, "certificate of the authority that signed all of them")),
 }
 
-HOST = Meaning(_WHERE, "where clients and other brokers reach it (brokerIP1)")
-PORT = Meaning(_WHERE, "port for clients; the one 2 below is taken too: keep them 10 apart")
-RAFT_HOST = Meaning(_WHERE, "where its group reaches it, if that differs from its host")
-RAFT_PORT = Meaning(_WHERE, "port for the group's own traffic")
-NAMESRV_HOST = Meaning(_WHERE, "where brokers reach this NameServer")
-NAMESRV_PORT = Meaning(_WHERE, "port that it listens on")
-CONTROLLER_PORT = Meaning(_WHERE, "port of the NameServer's controller")
-CONTROLLER_ADDR = Meaning(_WHERE, "all controllers: 10.0.0.1:9877;10.0.0.2:9877;10.0.0.3:9877")
-CONTROLLER_PEERS = Meaning(_WHERE, "the same with their ids: n0-10.0.0.1:9877;n1-10.0.0.2:9877;n2-10.0.0.3:9877")
-NAMESRV_ADDR = Meaning(_WHERE, "all NameServers: 10.0.0.1:9876;10.0.0.2:9876;10.0.0.3:9876")
+HOST = Meaning(_ADDRESSES, "where clients and other brokers reach it (brokerIP1)")
+PORT = Meaning(_ADDRESSES, "port for clients; the one 2 below is taken too: keep them 10 apart")
+RAFT_HOST = Meaning(_ADDRESSES, "where its group reaches it, if that differs from its host")
+RAFT_PORT = Meaning(_ADDRESSES, "port for the group's own traffic")
+NAMESRV_HOST = Meaning(_ADDRESSES, "where brokers reach this NameServer")
+NAMESRV_PORT = Meaning(_ADDRESSES, "port that it listens on")
+CONTROLLER_PORT = Meaning(_ADDRESSES, "port of the NameServer's controller")
+CONTROLLER_ADDR = Meaning(_ADDRESSES, "all controllers: 10.0.0.1:9877;10.0.0.2:9877;10.0.0.3:9877")
+CONTROLLER_PEERS = Meaning(_ADDRESSES, "the same with their ids: n0-10.0.0.1:9877;n1-10.0.0.2:9877;n2-10.0.0.3:9877")
+NAMESRV_ADDR = Meaning(_ADDRESSES, "all NameServers: 10.0.0.1:9876;10.0.0.2:9876;10.0.0.3:9876")
 
-CLUSTER_NAME = Meaning(_WHO, "name of the cluster")
-GROUP = Meaning(_WHO, "name of the group, which RocketMQ calls broker name")
-PEER_ID = Meaning(_WHO, "id in the group: one letter and a number")
-UID = Meaning(_WHO, "user that it runs as: never 0, and no two alike")
+CLUSTER_NAME = Meaning(_NAMES, "name of the cluster")
+GROUP = Meaning(_NAMES, "name of the group, which RocketMQ calls broker name")
+PEER_ID = Meaning(_NAMES, "id in the group: one letter and a number")
+UID = Meaning(_NAMES, "user that it runs as: not 0, and different for each")
 
-NAMESRV_HEAP = Meaning(_HOW, "heap of a NameServer (production: 4g)")
-BROKER_HEAP = Meaning(_HOW, "heap of a broker (production: 8g)")
-BROKER_DIRECT = Meaning(_HOW, "direct memory of a broker; empty: as much as heap")
-JAVA_OPTS = Meaning(_HOW, "further JVM options")
-TIMING = Meaning(_HOW, "time to replace a dead leader: stock, or heartbeats such as 500ms")
-MEMORY = Meaning(_HOW, "memory limit, such as 16g; 0: none. Page cache counts too")
-SEND_THREADS = Meaning(_HOW, "threads that take messages; auto: one for each core")
-RESTART_POLICY = Meaning(_HOW, "restart policy; `no` for failover drills")
-STOP_TIME = Meaning(_HOW, "time for a clean stop")
-OPEN_FILES = Meaning(_HOW, "limit of open files (production: 655350); not above the engine's own")
-HEALTH_INTERVAL = Meaning(_HOW, "time between two health checks")
-LOG_SIZE = Meaning(_HOW, "size at which a container's log is rotated")
-LOG_FILES = Meaning(_HOW, "how many rotated logs are kept")
+NAMESRV_HEAP = Meaning(_RESOURCES, "heap of a NameServer (production: 4g)")
+BROKER_HEAP = Meaning(_RESOURCES, "heap of a broker (production: 8g)")
+BROKER_DIRECT = Meaning(_RESOURCES, "direct memory of a broker; empty: as much as heap")
+JAVA_OPTS = Meaning(_RESOURCES, "further JVM options")
+TIMING = Meaning(_RESOURCES, "time to replace a dead leader: stock, or heartbeats such as 500ms")
+MEMORY = Meaning(_RESOURCES, "memory limit, such as 16g; 0: none. Page cache counts too")
+SEND_THREADS = Meaning(_RESOURCES, "threads that handle sends; auto: one for each core")
+RESTART_POLICY = Meaning(_RESOURCES, "restart policy; `no` for failover drills")
+STOP_TIME = Meaning(_RESOURCES, "time for a clean stop")
+OPEN_FILES = Meaning(_RESOURCES, "limit of open files (production: 655350); not above the engine's own")
+HEALTH_INTERVAL = Meaning(_RESOURCES, "time between two health checks")
+LOG_SIZE = Meaning(_RESOURCES, "size at which a container's log is rotated")
+LOG_FILES = Meaning(_RESOURCES, "how many rotated logs are kept")
 
-VERSION = Meaning(_WHAT, "a version, such as 4.9.8, or a branch; the image's tag")
-IMAGE = Meaning(_WHAT, "image that every process runs")
-PULL = Meaning(_WHAT, "`missing`: take the image from a registry of your own")
+VERSION = Meaning(_BUILD, "a version, such as 4.9.8, or a branch; the image's tag")
+IMAGE = Meaning(_BUILD, "image that every process runs")
+PULL = Meaning(_BUILD, "`missing`: take the image from a registry of your own")
 
 _INNERMOST = re.compile(r"\$\{\w+:-([^${}]*)\}")
 
@@ -153,7 +153,7 @@ def pod_file(
             "RMQ_FAKETIME": "yes" if is_broker and spec.own_clocks else "",
         }
         own_labels = {**shared, layout.LABEL_ROLE: role, layout.LABEL_PEER: name, **own_labels}
-        named = not spec.store.startswith("/")
+        has_volume = not spec.store.startswith("/")
         services[name] = {
             **common,
             "network_mode": f"service:{NET_SERVICE}",
@@ -161,10 +161,10 @@ def pod_file(
             "user": str(uid),
             "environment": {key: value for key, value in environment.items() if value}
             | {f"{CONF}{key}": value for key, value in config.items()},
-            "volumes": [f"{volume_name(name) if named else f'{spec.store}/{name}'}:{DATA_DIR}"],
+            "volumes": [f"{volume_name(name) if has_volume else f'{spec.store}/{name}'}:{DATA_DIR}"],
             "labels": own_labels,
         }
-        if named:
+        if has_volume:
             disk = {"driver_opts": {"type": "ext4", "device": disks[name]}} if name in disks else {}
             volumes[volume_name(name)] = {**disk, "labels": own_labels}
 
@@ -172,8 +172,8 @@ def pod_file(
         add(server.name, layout.ROLE_NAMESERVER, "namesrv", server.uid, nameserver_config(spec, server))
     for group, peer in spec.all_peers():
         name = spec.service_of(group, peer)
-        who = {layout.LABEL_GROUP: group.name, layout.LABEL_PEER: peer.id}
-        add(name, layout.ROLE_BROKER, "broker", peer.uid, broker_config(spec, group, peer), **who)
+        peer_labels = {layout.LABEL_GROUP: group.name, layout.LABEL_PEER: peer.id}
+        add(name, layout.ROLE_BROKER, "broker", peer.uid, broker_config(spec, group, peer), **peer_labels)
         services[name]["depends_on"] = [server.name for server in spec.nameservers]
     if spec.proxy_port is not None:  # exits if no master is registered yet: start it after the brokers
         add(PROXY_SERVICE, layout.ROLE_PROXY, "proxy", PROXY_UID, proxy_config(spec))
@@ -200,7 +200,7 @@ def compose_file(spec: ClusterSpec) -> ComposeFile:
             blocks.append("services:\n" + "\n".join(services))
         else:
             blocks.append(yaml_text({key: value}))
-    return ComposeFile(_head(spec, renderer.variables) + "\n".join(blocks), renderer.variables)
+    return ComposeFile(_header(spec, renderer.variables) + "\n".join(blocks), renderer.variables)
 
 
 def literal(text: str) -> str:
@@ -239,7 +239,7 @@ class _Renderer:
 
     def __init__(self, spec: ClusterSpec) -> None:
         self.spec = spec
-        self.named = spec.store == "volume"
+        self.has_volumes = spec.store == "volume"
         self.variables: dict[str, Variable] = {}
 
     def value(self, name: str, default: str | int, meaning: Meaning, *, nested: bool = False) -> str:
@@ -274,7 +274,7 @@ class _Renderer:
         for group, peer in self.spec.all_peers():
             services[self.spec.service_of(group, peer)] = self._broker(group, peer)
         tree["services"] = services
-        if self.named:
+        if self.has_volumes:
             tree["volumes"] = Note(
                 self._volumes(),
                 "`docker compose down` keeps the stores; `down -v` deletes them, and with them every message.",
@@ -322,7 +322,7 @@ class _Renderer:
                     "retries": 3,
                     "start_period": "30s",
                 },
-                "Looks whether the process listens on its ports, without starting a JVM.",
+                "Checks that the process listens on its ports, without starting a JVM.",
             ),
             "logging": {
                 "driver": "json-file",
@@ -340,9 +340,9 @@ class _Renderer:
             "mem_limit": self.value(f"RMQ_{kind}_MEMORY", 0, MEMORY),
         }
 
-    def _labels(self, role: str, more: Mapping[str, str] = MappingProxyType({})) -> Mapping[str, Node]:
-        """Return the labels of one object. ``more`` must be escaped for Compose already."""
-        return {layout.LABEL_VERSION: self._version(), layout.LABEL_ROLE: role, **more}
+    def _labels(self, role: str, extra: Mapping[str, str] = MappingProxyType({})) -> Mapping[str, Node]:
+        """Return the labels of one object. ``extra`` must be escaped for Compose already."""
+        return {layout.LABEL_VERSION: self._version(), layout.LABEL_ROLE: role, **extra}
 
     def _peer_labels(self, group: GroupSpec, peer: PeerSpec) -> Mapping[str, str]:
         return {
@@ -382,7 +382,7 @@ class _Renderer:
         if self.spec.own_clocks:
             environment["RMQ_FAKETIME"] = "yes"
         started = Note(
-            {each.name: {"condition": "service_started", "required": False} for each in self.spec.nameservers},
+            {server.name: {"condition": "service_started", "required": False} for server in self.spec.nameservers},
             "A broker that finds no NameServer at its start registers 10 s later. Not required: it may run elsewhere.",
         )
         return {
@@ -439,8 +439,8 @@ class _Renderer:
         prefix = variable_prefix(self.spec.service_of(group, peer))
         if key == "brokerIP2" and value == peer.host:
             key = "brokerIP1"
-        one = len(self.spec.groups) == 1
-        group_variable = "RMQ_GROUP" if one else f"{variable_prefix(group.name)}_NAME"
+        has_one_group = len(self.spec.groups) == 1
+        group_variable = "RMQ_GROUP" if has_one_group else f"{variable_prefix(group.name)}_NAME"
         variables = {
             "listenPort": (f"{prefix}_PORT", PORT),
             "brokerIP1": (f"{prefix}_HOST", HOST),
@@ -517,8 +517,8 @@ class _Renderer:
         ]
 
     def _volume(self, service: str, prefix: str) -> str:
-        stored = volume_name(service) if self.named else f"{literal(self.spec.store)}/{service}"
-        return f"{self.value(f'{prefix}_STORE', stored, STORE, nested=True)}:{DATA_DIR}"
+        source = volume_name(service) if self.has_volumes else f"{literal(self.spec.store)}/{service}"
+        return f"{self.value(f'{prefix}_STORE', source, STORE, nested=True)}:{DATA_DIR}"
 
     def _volumes(self) -> dict[str, Node]:
         tree: dict[str, Node] = {}
@@ -532,7 +532,7 @@ class _Renderer:
         return tree
 
 
-_USE: Final = """\
+_USAGE: Final = """\
 Every host has the same Compose file. Its `.env` file determines which services run on the host, and contains the
 addresses of the others. Without it, nothing starts. The host needs the image: build it once, then copy it with
 `docker save | docker load`.
@@ -543,11 +543,11 @@ addresses of the others. Without it, nothing starts. The host needs the image: b
 
 Change the specification and render again; do not edit this file. `rmqkit doctor` looks at the whole folder.
 
-Mind
+Note
   - Linux only: host network. Ports are open on every interface, without a password: set a firewall.
   - A broker's host is where clients AND other brokers reach it.
   - A store belongs to its peer and to its uid: keep both when you move it."""
-_KIND: Final[Mapping[str, str]] = {
+_MODE_TEXT: Final[Mapping[str, str]] = {
     layout.DLEDGER: "with DLedger (Raft)",
     layout.CONTROLLER: "in Controller mode",
     layout.MASTER_SLAVE: "with a fixed master",
@@ -555,15 +555,15 @@ _KIND: Final[Mapping[str, str]] = {
 }
 
 
-def _head(spec: ClusterSpec, variables: Mapping[str, Variable]) -> str:
+def _header(spec: ClusterSpec, variables: Mapping[str, Variable]) -> str:
     """Return the comment at the top of the file: its content, how to use it, and the table of variables."""
     servers = ", ".join(server.name for server in spec.nameservers)
     groups = "; ".join(f"{group.name} of {', '.join(peer.id for peer in group.peers)}" for group in spec.groups)
     lines = [
-        f"Apache RocketMQ {_KIND[spec.mode]}: NameServer {servers}; {groups}.",
+        f"Apache RocketMQ {_MODE_TEXT[spec.mode]}: NameServer {servers}; {groups}.",
         "Rendered by rmqkit.spec from a specification; `rmqkit render` writes it again.",
         "",
-        *_USE.splitlines(),
+        *_USAGE.splitlines(),
         "",
         "Variables: name, default, meaning",
         *_table(variables),
@@ -574,24 +574,24 @@ def _head(spec: ClusterSpec, variables: Mapping[str, Variable]) -> str:
 def _table(variables: Mapping[str, Variable]) -> list[str]:
     """Return the table of variables by section. A description that several variables share is shown once."""
     lines: list[str] = []
-    for section, rows in in_sections(variables).items():
+    for section, rows in group_by_section(variables).items():
         names = max(21, *(len(item.name) for item in rows))
         width = max(len(item.default) for item in rows)
         lines += ["", f"  {section}"]
-        explained: set[Meaning] = set()
+        seen_meanings: set[Meaning] = set()
         for item in rows:
-            meaning = "" if item.meaning in explained else item.meaning.text
-            explained.add(item.meaning)
+            meaning = "" if item.meaning in seen_meanings else item.meaning.text
+            seen_meanings.add(item.meaning)
             lines.append(f"    {item.name:<{names}}  {item.default:<{width}}  {meaning}".rstrip())
     return lines
 
 
-def in_sections(variables: Mapping[str, Variable]) -> dict[str, list[Variable]]:
+def group_by_section(variables: Mapping[str, Variable]) -> dict[str, list[Variable]]:
     """Return the variables of each section. Those with the same description are next to each other."""
-    same: dict[Meaning, list[Variable]] = {}
+    by_meaning: dict[Meaning, list[Variable]] = {}
     for variable in variables.values():
-        same.setdefault(variable.meaning, []).append(variable)
-    sections: dict[str, list[Variable]] = {name: [] for name in (_HERE, _WHERE, _WHO, _HOW, _WHAT)}
-    for meaning, rows in same.items():
+        by_meaning.setdefault(variable.meaning, []).append(variable)
+    sections: dict[str, list[Variable]] = {name: [] for name in (_SERVICES, _ADDRESSES, _NAMES, _RESOURCES, _BUILD)}
+    for meaning, rows in by_meaning.items():
         sections[meaning.section] += rows
     return {name: rows for name, rows in sections.items() if rows}

@@ -44,10 +44,10 @@ def checked_config(field: str, items: Mapping[str, str], *, owned: Mapping[str, 
                 hint="a properties file holds one line for each key, and is read as Latin-1",
             )
         if key in owned:
-            _, _, why_none = owned[key].partition("nothing: ")
+            _, _, reason = owned[key].partition("nothing: ")
             raise SpecError(
                 f"{field}: {key}={value} is decided by the specification itself",
-                hint=f"take it out: {why_none}" if why_none else f"set {owned[key]} instead",
+                hint=f"remove it: {reason}" if reason else f"set {owned[key]} instead",
             )
     return Config(sorted(items.items()))
 
@@ -58,12 +58,12 @@ _SIZE = r"[1-9][0-9]*[mg]"
 
 HIGHEST_PORT = 65535
 HIGHEST_UID = 2**31 - 1
-MOST_TIMER_SLACK_MS = 100
+MAX_TIMER_SLACK_MS = 100
 DASH_SAFE_SINCE = (4, 8, 0)
 """The first RocketMQ whose DLedger (0.2.2) accepts dashes in the host of a peer."""
 
 
-def _matches(pattern: str, problem: str, *, hint: str) -> Callable[[str, str], None]:
+def _pattern_check(pattern: str, problem: str, *, hint: str) -> Callable[[str, str], None]:
     """Return a function that checks whether the text of a field matches a regular expression."""
 
     def check(field: str, value: str) -> None:
@@ -73,34 +73,34 @@ def _matches(pattern: str, problem: str, *, hint: str) -> Callable[[str, str], N
     return check
 
 
-check_project_name = _matches(
+check_project_name = _pattern_check(
     r"[a-z0-9][a-z0-9_-]*",
     "cannot be a Compose project name",
     hint="use lower-case letters, digits, '-' and '_', beginning with a letter or digit",
 )
-check_rocketmq_name = _matches(  # also used in file names
+check_rocketmq_name = _pattern_check(  # also used in file names
     r"[A-Za-z0-9_-]{1,127}",
     "cannot be a cluster or broker name",
     hint="use 1 to 127 letters, digits, '-' and '_', such as RaftNode00",
 )
-check_peer_id = _matches(
+check_peer_id = _pattern_check(
     r"[A-Za-z](0|[1-9][0-9]{0,5})",
     "is not one letter followed by a number",
     hint="use ids such as n0, n1, n2: a follower's brokerId is the number after the letter, plus 1 "
     "(DLedgerCommitLog); anything else ends in a NumberFormatException",
 )
-check_service_name = _matches(
+check_service_name = _pattern_check(
     r"[a-z][a-z0-9_-]*",
     "cannot be a service name",
     hint="use lower-case letters, digits, '-' and '_', such as namesrv0",
 )
-check_engine = _matches(  # with the same rule as docker/cli
+check_engine = _pattern_check(  # with the same rule as docker/cli
     r"(ssh|tcp)://[^\s/]+(/\S*)?|unix:///\S+|[A-Za-z0-9][A-Za-z0-9_.+-]*",
     "is neither a DOCKER_HOST nor the name of a Docker context",
     hint="write ssh://user@host, unix:///run/docker.sock, tcp://host:2376, or a name of `docker context ls`",
 )
 # A size needs a unit, because -Xmx512 means 512 bytes.
-check_heap = _matches(_SIZE, "is not a heap size", hint="write it as 512m or 8g")
+check_heap = _pattern_check(_SIZE, "is not a heap size", hint="write it as 512m or 8g")
 
 
 def is_host(value: str) -> bool:
@@ -132,6 +132,7 @@ def check_dash_free(field: str, value: str, *, version: str) -> None:
 
 
 def check_port(field: str, value: int, *, lowest: int = 1) -> None:
+    """Check that ``value`` is a port from ``lowest`` on."""
     if isinstance(value, bool) or not isinstance(value, int) or not lowest <= value <= HIGHEST_PORT:
         raise SpecError(f"{field}={value!r} is not a port", hint=f"use {lowest} to {HIGHEST_PORT}")
 
@@ -140,27 +141,27 @@ def check_uid(field: str, value: int) -> None:
     """Check a user id. Network partitions use it to tell which peer opened a Raft connection."""
     if isinstance(value, bool) or not isinstance(value, int) or not 0 < value <= HIGHEST_UID:
         raise SpecError(
-            f"{field}={value!r} is not a user that may run here",
+            f"{field}={value!r} is not a valid user id",
             hint="use a number above 0: nothing of the cluster runs as root",
         )
 
 
 def check_java_opts(field: str, value: str) -> None:
     """Check JVM options. The image's entrypoint splits them at blanks, so each word must begin with a dash."""
-    wrong = next((word for word in value.split() if not word.startswith("-")), None)
-    if wrong is not None or "\n" in value:
+    invalid = next((word for word in value.split() if not word.startswith("-")), None)
+    if invalid is not None or "\n" in value:
         raise SpecError(
-            f"{field}={value!r} are not JVM options" + (f": {wrong!r} begins with no dash" if wrong else ""),
-            hint="write them as on a java command line, separated by blanks; no option may have one in itself",
+            f"{field}={value!r} are not JVM options" + (f": {invalid!r} begins with no dash" if invalid else ""),
+            hint="write them as on a java command line, separated by blanks; an option must not contain a blank",
         )
 
 
 def check_timer_slack(field: str, value: int) -> None:
     """Check the timer slack in ms. It must be well below the shortest timeout of RocketMQ and DLedger (300 ms)."""
-    if isinstance(value, bool) or not isinstance(value, int) or not 0 <= value <= MOST_TIMER_SLACK_MS:
+    if isinstance(value, bool) or not isinstance(value, int) or not 0 <= value <= MAX_TIMER_SLACK_MS:
         raise SpecError(
-            f"{field}={value!r} is not a whole number of milliseconds from 0 to {MOST_TIMER_SLACK_MS}",
-            hint="5 spares an idle test cluster 40 % of its processor time; 0 leaves timers as they are",
+            f"{field}={value!r} is not a whole number of milliseconds from 0 to {MAX_TIMER_SLACK_MS}",
+            hint="5 saves an idle test cluster 40 % of its processor time; 0 leaves timers as they are",
         )
 
 
@@ -179,6 +180,7 @@ def check_since_5(version: str, feature: str) -> None:
 
 
 def check_mode(value: str, *, version: str) -> None:
+    """Check that ``value`` is a replication mode that ``version`` has."""
     if value not in USUAL_PEERS:
         raise SpecError(f"mode={value!r} is not a replication mode", hint=f"use one of {', '.join(USUAL_PEERS)}")
     if value == CONTROLLER:

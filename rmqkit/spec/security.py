@@ -95,12 +95,12 @@ class TlsSpec:
             )
 
     @property
-    def of_nameservers(self) -> TlsMode:
+    def nameserver_tls_mode(self) -> TlsMode:
         return TlsMode(self.nameserver_mode or self.mode)
 
     def java_opts(self, *, broker: bool) -> str:
         """Return the JVM options of a broker or NameServer, separated by blanks. They contain paths, but no secrets."""
-        mode = self.mode if broker else self.of_nameservers
+        mode = self.mode if broker else self.nameserver_tls_mode
         options = [f"-Dtls.server.mode={mode.value}"]
         if self.certificate:
             options += [
@@ -156,9 +156,9 @@ def _check_path(field: str, value: str) -> None:
         )
 
 
-def _check_pair(one: str, first: str, other: str, second: str) -> None:
+def _check_pair(first_name: str, first: str, second_name: str, second: str) -> None:
     if bool(first) != bool(second):
-        raise SpecError(f"{one} and {other} go together", hint="give both files, or neither")
+        raise SpecError(f"{first_name} and {second_name} go together", hint="give both files, or neither")
 
 
 SHORTEST_KEY = 7
@@ -208,20 +208,20 @@ class AclFile:
         accounts = tuple(
             _account(entry, f"{where}: accounts[{place}]") for place, entry in enumerate(_list(data, "accounts", where))
         )
-        return cls(accounts, tuple(str(each).strip() for each in listed if each is not None))
+        return cls(accounts, tuple(str(address).strip() for address in listed if address is not None))
 
     def account(self, access_key: str) -> Account | None:
         """Return the account with this access key, or the first admin if the key is empty."""
-        wanted = (each for each in self.accounts if (each.access_key == access_key if access_key else each.admin))
-        return next(wanted, None)
+        matches = (item for item in self.accounts if (item.access_key == access_key if access_key else item.admin))
+        return next(matches, None)
 
-    def lets_in(self, address: str) -> bool:
+    def allows(self, address: str) -> bool:
         """Return whether requests from this IPv4 address need no account."""
         return any(_matches(pattern, address) for pattern in self.listed)
 
     def unlisted(self, addresses: Iterable[str]) -> tuple[str, ...]:
         """Return those ``addresses`` that need an account."""
-        return tuple(address for address in dict.fromkeys(addresses) if not self.lets_in(address))
+        return tuple(address for address in dict.fromkeys(addresses) if not self.allows(address))
 
 
 def _list(data: dict[str, Any], key: str, where: str) -> list[Any]:
@@ -254,13 +254,13 @@ def _matches(pattern: str, address: str) -> bool:
         return True
     if pattern.endswith("}"):
         head, _, choices = pattern.removesuffix("}").partition("{")
-        return address in {head + each.strip() for each in choices.split(",")}
+        return address in {head + choice.strip() for choice in choices.split(",")}
     if "," in pattern:
-        return address in {each.strip() for each in pattern.split(",")}
-    parts, there = pattern.split("."), address.split(".")
-    if len(parts) != 4 or len(there) != 4:
+        return address in {choice.strip() for choice in pattern.split(",")}
+    parts, octets = pattern.split("."), address.split(".")
+    if len(parts) != 4 or len(octets) != 4:
         return pattern == address
-    for part, number in zip(parts, there, strict=True):
+    for part, number in zip(parts, octets, strict=True):
         span = re.fullmatch(r"(\d+)-(\d+)", part.strip())
         if span is not None and number.isdigit() and int(span[1]) <= int(number) <= int(span[2]):
             continue

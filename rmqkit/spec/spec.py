@@ -43,7 +43,7 @@ BROKER_OWNED_KEYS: Mapping[str, str] = {
     "dLegerPeers": "GroupSpec.peers",
     "dLegerSelfId": "PeerSpec.id",
     "transientStorePoolEnable": "nothing: DLedger does not use that pool, and a leader that began as a slave refuses "
-    "all messages for want of it (rocketmq #2457)",
+    "all messages without it (rocketmq #2457)",
     "storePathRootDir": "nothing: the store is on the volume; ClusterSpec.store says where that is",
     "storePathCommitLog": "nothing: the store is on the volume; ClusterSpec.store says where that is",
 }
@@ -153,8 +153,8 @@ class GroupSpec:
         for peer in self.peers:
             if peer.id == peer_id:
                 return peer
-        known = ", ".join(peer.id for peer in self.peers)
-        raise NotFoundError(f"group {self.name} has no peer {peer_id!r}", hint=f"it has {known}")
+        ids = ", ".join(peer.id for peer in self.peers)
+        raise NotFoundError(f"group {self.name} has no peer {peer_id!r}", hint=f"it has {ids}")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -184,9 +184,10 @@ class NameServerSpec:
 
 
 def check_unique(what: str, values: Iterable[object]) -> None:
-    twice = sorted(str(value) for value, times in Counter(values).items() if times > 1)
-    if twice:
-        raise SpecError(f"{what}: {', '.join(twice)} is there more than once", hint="give each its own")
+    """Raise :class:`SpecError` if a value occurs more than once. ``what`` names the values in the error."""
+    duplicates = sorted(str(value) for value, times in Counter(values).items() if times > 1)
+    if duplicates:
+        raise SpecError(f"{what}: {', '.join(duplicates)} occurs more than once", hint="use a different value for each")
 
 
 NET_SERVICE: Final = "net"
@@ -272,7 +273,7 @@ class ClusterSpec:
         object.__setattr__(self, "nameserver_config", checked)
         check_enforcing(self.tls, version=self.version)
         if self.acl is not None and "aclEnable" in self.config:
-            raise SpecError("aclEnable in config beside acl", hint="acl turns it on: take the key away")
+            raise SpecError("aclEnable is in config although acl is set", hint="acl sets it: remove the key")
         if self.proxy_port is not None:
             self._check_proxy(self.proxy_port)
         self._check_parts()
@@ -348,12 +349,12 @@ class ClusterSpec:
         for group, peer in self.all_peers():
             claims += [(peer.host, port, f"{group.name}/{peer.id}") for port in peer.claimed_ports()]
         claims += [(self.advertise, port, PROXY_SERVICE) for port in self.proxy_ports()]
-        seen: dict[tuple[str, int], str] = {}
+        owners: dict[tuple[str, int], str] = {}
         for host, port, owner in claims:
-            other = seen.setdefault((host, port), owner)
-            if other != owner:
+            first_owner = owners.setdefault((host, port), owner)
+            if first_owner != owner:
                 raise SpecError(
-                    f"port {port} on {host} is claimed by {other} and by {owner}",
+                    f"port {port} on {host} is claimed by {first_owner} and by {owner}",
                     hint="a broker takes its listen port L, L-2 (fast port), L+1 (HA) and its Raft port",
                 )
 
@@ -477,8 +478,8 @@ class ClusterSpec:
         for group in self.groups:
             if group.name == name:
                 return group
-        known = ", ".join(group.name for group in self.groups)
-        raise NotFoundError(f"the cluster has no group {name!r}", hint=f"it has {known}")
+        names = ", ".join(group.name for group in self.groups)
+        raise NotFoundError(f"the cluster has no group {name!r}", hint=f"it has {names}")
 
     def service_of(self, group: GroupSpec, peer: PeerSpec) -> str:
         """Return the peer's Compose service: its id, or ``<group>-<id>`` with several groups or ``long_names``."""
@@ -486,6 +487,7 @@ class ClusterSpec:
         return peer.id.lower() if short else f"{group.name}-{peer.id}".lower()
 
     def all_peers(self) -> tuple[tuple[GroupSpec, PeerSpec], ...]:
+        """Return every peer with its group."""
         return tuple((group, peer) for group in self.groups for peer in group.peers)
 
     def proxy_ports(self) -> tuple[int, ...]:
@@ -508,16 +510,18 @@ class ClusterSpec:
         return replace(self, **changes)
 
     def shifted(self, by: int) -> ClusterSpec:
+        """Return a copy in which every port is ``by`` higher."""
 
-        def moved(item: dict[str, Any]) -> dict[str, Any]:
+        def shift_ports(item: dict[str, Any]) -> dict[str, Any]:
             return {  # a key of broker.conf may end like this, too, but its value is text
                 key: value + by if key.endswith("port") and isinstance(value, int) else value
                 for key, value in item.items()
             }
 
-        return self.from_json(json.dumps(json.loads(self.to_json(), object_hook=moved)))
+        return self.from_json(json.dumps(json.loads(self.to_json(), object_hook=shift_ports)))
 
     def advertising(self, address: str) -> ClusterSpec:
+        """Return a copy in which every process advertises ``address``."""
         servers = tuple(replace(server, host=address) for server in self.nameservers)
         groups = tuple(
             replace(group, peers=tuple(replace(peer, host=address) for peer in group.peers)) for group in self.groups

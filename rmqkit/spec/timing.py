@@ -51,7 +51,7 @@ _OTHER_MODES: Final = {
 }
 
 
-def explained(timing: str, mode: str = "dledger") -> str:
+def describe_timing(timing: str, mode: str = "dledger") -> str:
     """Explain a profile for output, so that nobody expects the same failover time in production."""
     if mode != "dledger":
         return f"{STOCK} (RocketMQ's own: {_OTHER_MODES[mode]})"

@@ -12,7 +12,7 @@ from rmqkit.errors import SpecError
 _RELEASE: Final = re.compile(r"(\d+)\.(\d+)\.(\d+)")
 _TAG: Final = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.-]{0,127}")
 _LINE: Final = re.compile(r"^(?P<key>version[ \t]*:[ \t]*)(?P<value>\"[^\"\n]*\"|'[^'\n]*'|[^\s#]+)(?P<rest>.*)$", re.M)
-_OURS: Final = re.compile(r"[ \t]*# before: \S+[ \t]*")
+_BEFORE_COMMENT: Final = re.compile(r"[ \t]*# before: \S+[ \t]*")
 
 LAST_PATCH: Final[Mapping[tuple[int, int], int]] = {
     (4, 5): 2,
@@ -35,9 +35,9 @@ NOT_AVAILABLE: Final[Mapping[str, str]] = {"5.1.3": "5.1.4", "5.3.4": "5.3.3"}
 """Releases of which Maven Central has neither the sources nor all jars, and the nearest release that it has."""
 
 BATCH_PUSH: Final = "enableBatchPush"
-HANDS_OVER_SINCE: Final = (4, 8, 0)
+TRANSFER_SINCE: Final = (4, 8, 0)
 """The first release with leadership transfer: DLedgerServer.handleLeadershipTransfer was added in dledger 0.2."""
-CUTS_QUEUE_ENDS_SINCE: Final = (5, 2, 0)
+REPUT_RECHECK_SINCE: Final = (5, 2, 0)
 """The first release with the bug of rocketmq #9084. PR #7599 added it (DLedgerCommitLog.dledgerRecoverAbnormally), and
 5.5.0 still has it."""
 
@@ -77,7 +77,7 @@ def mixing(before: str, after: str) -> Mixing:
     unnamed = [version for version in (before, after) if release(version) is None]
     if unnamed:
         return Mixing(before, after, tried=False, note=f"not tried; {' and '.join(unnamed)} is not a release number")
-    return Mixing(before, after, tried=False, note="not tried: do so in staging, under load, forth and back")
+    return Mixing(before, after, tried=False, note="not tried: do so in staging, under load, in both directions")
 
 
 def check_version(field: str, value: str) -> None:
@@ -95,7 +95,7 @@ def release(version: str) -> tuple[int, ...] | None:
     return tuple(map(int, match.groups())) if match else None
 
 
-def why_no_release(version: str) -> str:
+def unknown_release_reason(version: str) -> str:
     """Return why this is not a release with DLedger, or "" if it is, or is newer than ``LAST_PATCH``."""
     number = release(version)
     if number is None:
@@ -105,26 +105,26 @@ def why_no_release(version: str) -> str:
     last = [(*line, patch) for line, patch in LAST_PATCH.items()]
     if number > max(last) or number[2] <= LAST_PATCH.get((number[0], number[1]), -1):
         return ""
-    before = max(each for each in last if each < number)
+    before = max(candidate for candidate in last if candidate < number)
     return f"there is no RocketMQ {version}; the release before it is {'.'.join(map(str, before))}"
 
 
-def why_not_available(version: str) -> str:
+def unavailable_reason(version: str) -> str:
     """Return why this release cannot be built, or "" if it probably can."""
     if nearest := NOT_AVAILABLE.get(version):
         return f"Maven Central has neither the sources nor all jars of RocketMQ {version}; use {nearest}"
-    return why_no_release(version)
+    return unknown_release_reason(version)
 
 
-def hands_over(version: str) -> bool | None:
+def supports_transfer(version: str) -> bool | None:
     """Return whether a version supports leadership transfer, or None if its name is not a release number."""
     number = release(version)
-    return None if number is None else number >= HANDS_OVER_SINCE
+    return None if number is None else number >= TRANSFER_SINCE
 
 
-def cuts_queue_ends(version: str) -> bool:
+def needs_reput_recheck(version: str) -> bool:
     """Return whether brokers need ``recheckReputOffsetFromCq=true`` after they were killed (rocketmq #9084)."""
-    return (release(version) or (0,)) >= CUTS_QUEUE_ENDS_SINCE
+    return (release(version) or (0,)) >= REPUT_RECHECK_SINCE
 
 
 def with_version(text: str, version: str, *, before: str = "") -> str:
@@ -138,6 +138,6 @@ def with_version(text: str, version: str, *, before: str = "") -> str:
     if match is None:
         raise SpecError("no line begins with `version:`", hint="write the version on a line of its own: version: 4.9.8")
     rest = match["rest"]
-    if not rest.strip() or _OURS.fullmatch(rest):
+    if not rest.strip() or _BEFORE_COMMENT.fullmatch(rest):
         rest = f"  # before: {before}" if before and before != version else ""
     return f"{text[: match.start()]}{match['key']}{version}{rest}{text[match.end() :]}"

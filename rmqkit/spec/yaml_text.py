@@ -40,6 +40,7 @@ class Merge:
 
 
 def yaml_text(tree: Mapping[str, Node]) -> str:
+    """Return a mapping as YAML in block style."""
     return "".join(f"{line}\n" for key, value in tree.items() for line in _entry(key, value))
 
 
@@ -60,8 +61,8 @@ def _entry(key: str, value: Node) -> list[str]:
 
 def _item(item: Node) -> list[str]:
     if isinstance(item, Mapping) and item:
-        first, *others = (line for name, entry in item.items() for line in _entry(name, entry))
-        return [f"- {first}", *(f"  {line}" for line in others)]
+        first, *rest = (line for name, entry in item.items() for line in _entry(name, entry))
+        return [f"- {first}", *(f"  {line}" for line in rest)]
     return [f"- {_scalar(item)}"]
 
 
@@ -75,11 +76,11 @@ def _scalar(value: Node) -> str:
     if isinstance(value, str):
         if _PLAIN.fullmatch(value) and not _NOT_TEXT.fullmatch(value):
             return value
-        return '"' + "".join(_escaped(char) for char in value) + '"'
+        return '"' + "".join(_escape(char) for char in value) + '"'
     return "{}" if isinstance(value, Mapping) else "[]"
 
 
-def _escaped(char: str) -> str:
+def _escape(char: str) -> str:
     if char in _SHORT_ESCAPES:
         return _SHORT_ESCAPES[char]
     return char if " " <= char <= "~" else f"\\U{ord(char):08x}"
@@ -88,14 +89,14 @@ def _escaped(char: str) -> str:
 YAML_LOADER: Final[Any] = getattr(yaml, "CSafeLoader", yaml.SafeLoader)
 """The safe loader, in C if available."""
 DEEPEST_LEVEL: Final = 50
-MOST_CHARACTERS: Final = 10_000_000
+MAX_CHARACTERS: Final = 10_000_000
 
 
 def bounded_yaml(text: str) -> str:
     """Return ``text`` if it is safe to load.
 
     Raises :class:`yaml.YAMLError` for invalid syntax, deep nesting, an alias of a node inside that node, and aliases
-    that expand to more than :data:`MOST_CHARACTERS`.
+    that expand to more than :data:`MAX_CHARACTERS`.
     """
     sizes: dict[str, int] = {}
     nodes: list[tuple[str | None, int]] = [(None, 0)]  # the anchor and size of each node that is still open
@@ -120,7 +121,7 @@ def bounded_yaml(text: str) -> str:
             sizes[anchor] = size
         parent, before = nodes[-1]
         nodes[-1] = (parent, before + size)
-        if before + size > MOST_CHARACTERS:
+        if before + size > MAX_CHARACTERS:
             raise _problem("its aliases expand to more than 10 million characters", event)
     return text
 

@@ -27,12 +27,12 @@ from rmqkit.errors import ConnectionLostError, RequestTimeoutError, RmqkitError,
 from rmqkit.protocol.codes import ResponseCode, request_name
 from rmqkit.protocol.frames import FLAG_RESPONSE, Command, FrameDecoder, Request, encode
 from rmqkit.resources import Closing
-from rmqkit.transport.connect import Records, TlsClient, dial, reason
+from rmqkit.transport.connect import TlsClient, TlsRecords, describe_error, dial
 
 _READ_BYTES = 262_144
-_MOST_READS = 32  # more than a socket's receive buffer holds (Linux: 6 MB)
+_MAX_READS = 32  # more than a socket's receive buffer holds (Linux: 6 MB)
 _OPAQUE_LIMIT = 0x7FFF_FFFF
-_SLICE_S = 0.05  # receive timeout of the socket: a caller notices so late that its deadline has passed
+_SLICE_S = 0.05  # the socket's receive timeout, and so the longest delay before a caller notices its deadline
 _TURN_S = 0.005
 _OWN_ANSWER_TIMEOUT_S = 3.0
 
@@ -62,7 +62,7 @@ class Channel(Closing):
     """
 
     def __init__(
-        self, stream: socket.socket, *, address: str, on_request: OnRequest | None = None, tls: Records | None = None
+        self, stream: socket.socket, *, address: str, on_request: OnRequest | None = None, tls: TlsRecords | None = None
     ) -> None:
         """Use a connected socket, and ``tls`` if the TLS handshake was made. Most callers want :meth:`open`."""
         stream.settimeout(None)
@@ -70,7 +70,7 @@ class Channel(Closing):
         self.address = address
         self._socket = stream
         self._tls = tls
-        self._heard = False
+        self._has_received = False
         self._decoder = FrameDecoder()
         self._buffer = bytearray(_READ_BYTES)
         self._view = memoryview(self._buffer)
@@ -84,9 +84,9 @@ class Channel(Closing):
         self._reader = threading.Lock()
         self._writer = threading.Lock()
         self._tickets: dict[int, Ticket] = {}  # requests in flight
-        self._sleepers: dict[int, Ticket] = {}  # their owners sleep while another thread reads
+        self._sleepers: dict[int, Ticket] = {}  # tickets whose owners sleep while another thread reads
         self._on_request = on_request
-        self._requests: deque[Command] = deque()  # the peer's own, to be handled without any lock
+        self._requests: deque[Command] = deque()  # requests of the peer, which are handled without any lock
         self._outbox: deque[bytes] = deque()  # answers to them, to be sent with the writer lock
         self._retired = False
         self._failure: RmqkitError | None = None
@@ -116,7 +116,7 @@ class Channel(Closing):
         return self._failure is None and not self._retired
 
     def fileno(self) -> int:
-        """The socket's file descriptor, or -1 if the connection is lost."""
+        """Return the socket's file descriptor, or -1 if the connection is lost."""
         return self._socket.fileno() if self._failure is None else -1
 
     @property
@@ -131,14 +131,14 @@ class Channel(Closing):
         read the answers. Raises the errors of :meth:`Ticket.answer` that occur until the requests are written; then
         none of them has a ticket.
         """
-        code, alone = commands[0].code, not self._tickets
+        code, is_idle = commands[0].code, not self._tickets
         numbers = [next(self._opaques) & _OPAQUE_LIMIT for _ in commands]
         frames = [command.frame(number) for command, number in zip(commands, numbers, strict=True)]
         tickets = [Ticket(self, number, code, timeout_s, done) for number in numbers]
         for ticket in tickets:
             self._tickets[ticket.opaque] = ticket
         try:
-            self._write(b"".join(frames), code, tickets[0].deadline, timeout_s, check=alone)
+            self._write(b"".join(frames), code, tickets[0].deadline, timeout_s, check=is_idle)
         except BaseException:
             for ticket in tickets:
                 ticket.abandon()
@@ -204,20 +204,20 @@ class Channel(Closing):
             if self._reader.locked():  # that thread calls this method later, too
                 return
 
-    def _lost(self, *, request_sent: bool) -> RmqkitError:
-        """A new error for one request. ``request_sent`` says whether the peer may have received it."""
+    def _lost_error(self, *, request_sent: bool) -> RmqkitError:
+        """Return a new error for one request. ``request_sent`` says whether the peer may have received it."""
         failure = self._failure
         assert failure is not None
-        what = f"{self.address}: {failure.what}"
+        message = f"{self.address}: {failure.what}"
         if isinstance(failure, WireError):
-            return type(failure)(what, hint=failure.hint, details=failure.details)
-        return ConnectionLostError(what, address=self.address, request_sent=request_sent, hint=failure.hint)
+            return type(failure)(message, hint=failure.hint, details=failure.details)
+        return ConnectionLostError(message, address=self.address, request_sent=request_sent, hint=failure.hint)
 
-    def _timed_out(self, code: int, timeout_s: float, *, sent: bool, why: str) -> RequestTimeoutError:
+    def _timeout_error(self, code: int, timeout_s: float, *, sent: bool, reason: str) -> RequestTimeoutError:
         """Retire the channel, and return the error for a request that was not answered within ``timeout_s``."""
         self.retire()
         return RequestTimeoutError(
-            f"{self.address} gave no answer to {request_name(code)} within {timeout_s:.3g} s ({why})",
+            f"{self.address} gave no answer to {request_name(code)} within {timeout_s:.3g} s ({reason})",
             address=self.address,
             request_sent=sent,
             hint="a peer that does not know a request code gives no answer at all; otherwise it is paused,"
@@ -228,14 +228,14 @@ class Channel(Closing):
 
     def _write(self, frame: bytes, code: int, deadline: float, timeout_s: float, *, check: bool) -> None:
         if check:  # without the writer lock, because this may read an answer whose `done` sends the next request
-            self._looks_stale()
+            self._is_stale()
         if not self._writer.acquire(blocking=False) and not self._writer.acquire(
             timeout=max(deadline - time.monotonic(), 0)
         ):
-            raise self._timed_out(code, timeout_s, sent=False, why="another request was still being written")
+            raise self._timeout_error(code, timeout_s, sent=False, reason="another request was still being written")
         try:
             if self._failure is not None:
-                raise self._lost(request_sent=False)
+                raise self._lost_error(request_sent=False)
             self._send_all(frame, code, deadline, timeout_s)
         finally:
             self._writer.release()
@@ -250,7 +250,7 @@ class Channel(Closing):
                 frame = self._tls.encrypt(frame)
             except RmqkitError as error:
                 self._fail(error)
-                raise self._lost(request_sent=False) from error
+                raise self._lost_error(request_sent=False) from error
         while sent < len(frame):
             try:
                 sent += self._socket.send(memoryview(frame)[sent:] if sent else frame, socket.MSG_DONTWAIT)
@@ -258,19 +258,22 @@ class Channel(Closing):
             except BlockingIOError:
                 pass
             except OSError as error:
-                self._fail(RmqkitError(f"the connection broke while a request was written ({reason(error)})"))
-                raise self._lost(request_sent=sent > 0) from error
+                self._fail(RmqkitError(f"the connection broke while a request was written ({describe_error(error)})"))
+                raise self._lost_error(request_sent=sent > 0) from error
             left = deadline - time.monotonic()
             if not self._writable.poll(max(left, 0) * 1000) and time.monotonic() >= deadline:
                 if sent or self._tls is not None:  # half a frame, or a numbered TLS record, cannot be taken back
                     self._fail(RmqkitError("a request was cut off by its deadline"))
-                raise self._timed_out(code, timeout_s, sent=sent > 0, why="the peer takes no bytes")
+                raise self._timeout_error(code, timeout_s, sent=sent > 0, reason="the peer does not read")
 
-    def _looks_stale(self) -> bool:
-        """Whether the peer closed the connection while it was idle. Reads everything that has arrived until now."""
+    def _is_stale(self) -> bool:
+        """Return whether the peer closed the connection while it was idle.
+
+        Reads everything that has arrived until now.
+        """
         if self._reader.acquire(blocking=False):
             try:
-                for _ in range(_MOST_READS):
+                for _ in range(_MAX_READS):
                     if self._failure is not None or not self._readable.poll(0):  # recv would be slower: it raises
                         break
                     self._receive(socket.MSG_DONTWAIT)
@@ -283,29 +286,29 @@ class Channel(Closing):
     def _await(self, ticket: Ticket) -> Command:
         while True:
             failed = self._failure is not None  # look at this first: a retired channel closes after its last answer
-            if ticket.got is not None:
-                return ticket.got
+            if ticket.response is not None:
+                return ticket.response
             if failed:
-                raise self._lost(request_sent=True)
+                raise self._lost_error(request_sent=True)
             left = ticket.deadline - time.monotonic()
             if left <= 0:
                 # The answer may have arrived already, if the caller was late because it waited for another peer.
-                if not self._looks_stale() and ticket.got is None:
+                if not self._is_stale() and ticket.response is None:
                     raise ticket.expire()
             elif self._reader.acquire(blocking=False):
                 try:
-                    while ticket.got is None and self._failure is None and left > 0:
+                    while ticket.response is None and self._failure is None and left > 0:
                         self._receive()
                         self._serve_peer()
                         left = ticket.deadline - time.monotonic()
                 finally:
                     self._stop_reading()
-            elif ticket.asleep is None:
-                ticket.asleep = threading.Lock()
-                ticket.asleep.acquire()
+            elif ticket.wakeup is None:
+                ticket.wakeup = threading.Lock()
+                ticket.wakeup.acquire()
                 self._sleepers[ticket.opaque] = ticket  # then look again: the reader may have finished
             else:
-                ticket.asleep.acquire(timeout=left)
+                ticket.wakeup.acquire(timeout=left)
 
     def _stop_reading(self) -> None:
         self._reader.release()
@@ -317,7 +320,7 @@ class Channel(Closing):
     def _wake_next_reader(self) -> None:
         """Wake one of the callers that slept while another one was reading."""
         for ticket in tuple(self._sleepers.values()):
-            if ticket.got is None:
+            if ticket.response is None:
                 ticket.wake()
                 return
 
@@ -332,29 +335,31 @@ class Channel(Closing):
             if self._tls is not None and count:
                 data = self._tls.decrypt(data)
                 if self._tls.has_output:
-                    self._outbox.append(b"")  # an empty write, which sends it
+                    self._outbox.append(b"")  # an empty write flushes the pending TLS output
             if data:
-                self._heard = True
-                self._take(data)
+                self._has_received = True
+                self._dispatch(data)
         except BlockingIOError:
             return
         except OSError as error:
-            self._fail(RmqkitError(f"the connection broke ({reason(error)})", hint=LOST_HINT))
+            self._fail(RmqkitError(f"the connection broke ({describe_error(error)})", hint=LOST_HINT))
             return
         except RmqkitError as error:  # of TLS, or bytes that are not a frame
             self._fail(error)
             return
         if not count or (self._tls is not None and self._tls.closed):
-            cut = f" in the middle of a frame ({self._decoder.buffered} bytes of it)"
-            hint = LOST_HINT if self._heard or self._tls is not None else PLAIN_HINT
-            self._fail(RmqkitError(f"the peer closed the connection{cut if self._decoder.buffered else ''}", hint=hint))
+            position = f" in the middle of a frame ({self._decoder.buffered} bytes of it)"
+            hint = LOST_HINT if self._has_received or self._tls is not None else PLAIN_HINT
+            self._fail(
+                RmqkitError(f"the peer closed the connection{position if self._decoder.buffered else ''}", hint=hint)
+            )
 
-    def _take(self, data: bytes | memoryview) -> None:
+    def _dispatch(self, data: bytes | memoryview) -> None:
         for command in self._decoder.feed(data):
             if not command.is_response:
                 self._requests.append(command)
             elif (ticket := self._tickets.pop(command.opaque, None)) is not None:
-                ticket.got = command
+                ticket.response = command
                 ticket.finish()
         self._close_if_retired()
 
@@ -377,14 +382,14 @@ class Channel(Closing):
                 while self._outbox and self._failure is None:
                     self._send_all(self._outbox.popleft(), 0, time.monotonic() + _OWN_ANSWER_TIMEOUT_S, 0.0)
             except (TransportError, WireError):
-                self._fail(RmqkitError("the peer does not take the answer to its own request"))
+                self._fail(RmqkitError("the peer does not read the answer to its own request"))
             finally:
                 self._writer.release()
             if self._failure is not None:
                 self._close_if_unused()
 
     def _answer(self, command: Command) -> Command:
-        """The answer to a request of the peer."""
+        """Return the answer to a request of the peer."""
         code, remark = ResponseCode.REQUEST_CODE_NOT_SUPPORTED, f"rmqkit does not answer {request_name(command.code)}"
         try:
             answer = None if self._on_request is None else self._on_request(self.address, command)
@@ -392,7 +397,7 @@ class Channel(Closing):
                 return answer
         except Exception as error:  # noqa: BLE001 - must not reach the caller whose thread reads
             error.add_note(f"in the handler of {request_name(command.code)} from {self.address}")
-            report(error)
+            report_uncaught(error)
             code, remark = ResponseCode.SYSTEM_ERROR, f"rmqkit failed to handle it: {type(error).__name__}: {error}"
         return Command.answer(command, code=code, remark=remark)
 
@@ -403,7 +408,7 @@ class Ticket:
     With ``done``, which is called when the request has ended, the caller must watch the deadline itself.
     """
 
-    __slots__ = ("_done", "asleep", "channel", "code", "deadline", "got", "opaque", "timeout_s")
+    __slots__ = ("_done", "channel", "code", "deadline", "opaque", "response", "timeout_s", "wakeup")
 
     def __init__(self, channel: Channel, opaque: int, code: int, timeout_s: float, done: Done | None) -> None:
         self.channel = channel
@@ -411,9 +416,9 @@ class Ticket:
         self.code = code
         self.timeout_s = timeout_s
         self.deadline = time.monotonic() + timeout_s
-        self.got: Command | None = None
+        self.response: Command | None = None
         """The answer, or None if it has not arrived."""
-        self.asleep: threading.Lock | None = None  # created when the owner has to sleep; locked until something happens
+        self.wakeup: threading.Lock | None = None  # created when the owner has to sleep; locked until something happens
         self._done = done
 
     def answer(self) -> Command:
@@ -430,7 +435,7 @@ class Ticket:
     def expire(self) -> RmqkitError:
         """Abandon the request, retire its channel, and return the timeout error."""
         self.abandon()
-        return self.channel._timed_out(self.code, self.timeout_s, sent=True, why="no answer came")  # noqa: SLF001
+        return self.channel._timeout_error(self.code, self.timeout_s, sent=True, reason="no answer came")  # noqa: SLF001
 
     def abandon(self) -> None:
         """Drop the answer when it arrives. May be called twice."""
@@ -444,9 +449,9 @@ class Ticket:
 
     def wake(self) -> None:
         """Wake the owner if it sleeps: the request has ended, or nobody is reading."""
-        if self.asleep is not None:
+        if self.wakeup is not None:
             with contextlib.suppress(RuntimeError):  # already awake
-                self.asleep.release()
+                self.wakeup.release()
 
 
 def read_any(channels: Iterable[Channel], *, timeout_s: float) -> None:
@@ -464,7 +469,7 @@ def read_any(channels: Iterable[Channel], *, timeout_s: float) -> None:
         open_channels[descriptor].read()
 
 
-def report(error: Exception) -> None:
+def report_uncaught(error: Exception) -> None:
     """Show an error that no caller can handle, like one that ends a thread."""
     threading.excepthook(
         threading.ExceptHookArgs((type(error), error, error.__traceback__, threading.current_thread()))

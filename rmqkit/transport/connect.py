@@ -54,8 +54,8 @@ class Tls:
         try:
             object.__setattr__(self, "verify", Verify(self.verify))
         except ValueError:
-            known = ", ".join(Verify)
-            raise UsageError(f"TLS certificates cannot be verified {self.verify!r}", hint=f"use {known}") from None
+            modes = ", ".join(Verify)
+            raise UsageError(f"TLS certificates cannot be verified {self.verify!r}", hint=f"use {modes}") from None
         if self.key is not None and self.certificate is None:
             raise UsageError(
                 f"the key {self.key} was given without its certificate", hint="name the client's certificate, too"
@@ -80,7 +80,7 @@ def split_addresses(text: str) -> list[str]:
 
 
 def parse_address(address: str) -> tuple[str, int]:
-    """``(host, port)`` of ``host:port`` or ``[ipv6]:port``. Raises :class:`UsageError` for anything else."""
+    """Return ``(host, port)`` of ``host:port`` or ``[ipv6]:port``. Raises :class:`UsageError` for anything else."""
     host, separator, port_text = address.rpartition(":")
     if host.startswith("[") and host.endswith("]"):
         host = host[1:-1]
@@ -107,20 +107,20 @@ def dial(address: str, *, timeout_s: float) -> socket.socket:
         for family, kind, protocol, _, target in socket.getaddrinfo(host, port, type=socket.SOCK_STREAM):
             try:
                 left_s = max(started + timeout_s - time.monotonic(), 0.001)
-                return _connected(socket.socket(family, kind, protocol), target, timeout_s=left_s)
+                return _connect(socket.socket(family, kind, protocol), target, timeout_s=left_s)
             except OSError as error:
                 failure = error
     except (OSError, UnicodeError) as error:  # the host name does not resolve
         failure = error
     raise ConnectFailedError(
-        f"cannot connect to {address} ({reason(failure)}, after {time.monotonic() - started:.2f} s)",
+        f"cannot connect to {address} ({describe_error(failure)}, after {time.monotonic() - started:.2f} s)",
         address=address,
         request_sent=False,
         hint="is the process running, and does it listen on this port and interface?",
     ) from failure
 
 
-def _connected(stream: socket.socket, target: Any, *, timeout_s: float) -> socket.socket:
+def _connect(stream: socket.socket, target: Any, *, timeout_s: float) -> socket.socket:
     """Connect ``stream``, which is closed if that fails."""
     try:
         stream.settimeout(timeout_s)
@@ -135,8 +135,8 @@ def _connected(stream: socket.socket, target: Any, *, timeout_s: float) -> socke
     return stream
 
 
-def reason(error: Exception) -> str:
-    """The system's message for a socket error."""
+def describe_error(error: Exception) -> str:
+    """Return the system's message for a socket error."""
     if isinstance(error, socket.gaierror | UnicodeError):
         return f"the host name does not resolve: {error.args[-1]}"
     if isinstance(error, TimeoutError) and not error.errno:
@@ -158,7 +158,7 @@ class TlsClient:
         self._lock = threading.Lock()
         self._context: ssl.SSLContext | None = None
 
-    def handshake(self, stream: socket.socket, address: str, *, timeout_s: float) -> Records:
+    def handshake(self, stream: socket.socket, address: str, *, timeout_s: float) -> TlsRecords:
         """Make the handshake on a new connection, which is closed if that fails.
 
         Raises :class:`ConnectFailedError` within ``timeout_s``, and :class:`UsageError` for unusable files.
@@ -168,26 +168,26 @@ class TlsClient:
             with self._lock:
                 if self._context is None:
                     self._context = _ssl_context(self._tls)
-            records = Records(self._context, self._tls.server_name or parse_address(address)[0])
-            why, hint = _shake_hands(stream, records, Deadline(started + timeout_s))
+            records = TlsRecords(self._context, self._tls.server_name or parse_address(address)[0])
+            reason, hint = _handshake(stream, records, Deadline(started + timeout_s))
         except BaseException:
             stream.close()
             raise
-        if not why:
+        if not reason:
             return records
         stream.close()
         raise ConnectFailedError(
-            f"cannot connect to {address} with TLS ({why}, after {time.monotonic() - started:.2f} s)",
+            f"cannot connect to {address} with TLS ({reason}, after {time.monotonic() - started:.2f} s)",
             address=address,
             request_sent=False,
             hint=hint,
         )
 
 
-def _shake_hands(stream: socket.socket, records: Records, deadline: Deadline) -> tuple[str, str]:
+def _handshake(stream: socket.socket, records: TlsRecords, deadline: Deadline) -> tuple[str, str]:
     """Make a handshake. Returns two empty strings, or the reason why it failed and a hint."""
     data = b""
-    heard = False
+    has_received = False
     try:
         while True:
             done = records.continue_handshake(data)
@@ -198,19 +198,19 @@ def _shake_hands(stream: socket.socket, records: Records, deadline: Deadline) ->
             stream.settimeout(max(deadline.left_s, 0.001))
             data = stream.recv(_READ_BYTES)
             if not data:
-                return "the peer closed the connection", _ENDED_HINT if heard else _REFUSED_HINT
-            heard = True
+                return "the peer closed the connection", _ENDED_HINT if has_received else _REFUSED_HINT
+            has_received = True
     except ssl.SSLError as error:
         with contextlib.suppress(OSError):  # tells the peer the reason
             stream.sendall(records.encrypt(b""))
-        return _message_of(error), _hint_for(error)
+        return _describe_tls_error(error), _tls_hint(error)
     except TimeoutError:
         return "no answer", _SILENT_HINT
     except OSError as error:
-        return reason(error), _REFUSED_HINT
+        return describe_error(error), _REFUSED_HINT
 
 
-class Records:
+class TlsRecords:
     """Encrypts and decrypts the data of one connection. One thread may read while another one writes."""
 
     def __init__(self, context: ssl.SSLContext, server_name: str) -> None:
@@ -238,7 +238,7 @@ class Records:
             return True
 
     def encrypt(self, data: bytes) -> bytes:
-        """The TLS records to send for ``data``. Send them in this order and completely.
+        """Return the TLS records to send for ``data``. Send them in this order and completely.
 
         Raises :class:`RmqkitError` if the connection cannot send any more.
         """
@@ -248,7 +248,7 @@ class Records:
                 while view:
                     view = view[self._object.write(view) :]
             except ssl.SSLError as error:
-                raise _broken(error) from error
+                raise _broken_connection_error(error) from error
             return self._outgoing.read()
 
     def decrypt(self, data: bytes | memoryview) -> bytes:
@@ -263,7 +263,7 @@ class Records:
             except ssl.SSLWantReadError:
                 pass
             except ssl.SSLError as error:
-                raise _broken(error) from error
+                raise _broken_connection_error(error) from error
             return parts[0] if len(parts) == 1 else b"".join(parts)
 
 
@@ -275,23 +275,23 @@ _ENDED_HINT = (
     "the server ended the handshake: it may want a client certificate (tls.server.need.client.auth=require), or one"
     " that its tls.server.trustCertPath knows"
 )
-_SILENT_HINT = "the process is paused, cut off or overloaded; or something else than RocketMQ listens there"
+_SILENT_HINT = "the process is paused, cut off or overloaded; or something other than RocketMQ listens there"
 
 
-def _broken(error: ssl.SSLError) -> RmqkitError:
-    """The error for TLS that failed on an open connection."""
-    return RmqkitError(f"the connection broke (TLS: {_message_of(error)})", hint=_hint_for(error))
+def _broken_connection_error(error: ssl.SSLError) -> RmqkitError:
+    """Return the error for TLS that failed on an open connection."""
+    return RmqkitError(f"the connection broke (TLS: {_describe_tls_error(error)})", hint=_tls_hint(error))
 
 
-def _message_of(error: ssl.SSLError) -> str:
-    """The message of a TLS error."""
+def _describe_tls_error(error: ssl.SSLError) -> str:
+    """Return the message of a TLS error."""
     if isinstance(error, ssl.SSLCertVerificationError):
         return f"its certificate is not accepted: {error.verify_message}"
     return (error.reason or str(error)).replace("_", " ").lower()
 
 
-def _hint_for(error: ssl.SSLError) -> str:
-    """A hint for the user about a TLS error."""
+def _tls_hint(error: ssl.SSLError) -> str:
+    """Return a hint for the user about a TLS error."""
     if isinstance(error, ssl.SSLCertVerificationError):
         if error.verify_code in (62, 64):  # X509_V_ERR_HOSTNAME_MISMATCH, X509_V_ERR_IP_ADDRESS_MISMATCH
             return (
@@ -315,41 +315,41 @@ def _hint_for(error: ssl.SSLError) -> str:
         )
     if "WRONG_VERSION_NUMBER" in name or "UNKNOWN_PROTOCOL" in name:
         return "the answer was not TLS: is this a RocketMQ port?"
-    return "see the server's log (remoting.log) for its side"
+    return "the server's log (remoting.log) may say more"
 
 
 def _ssl_context(tls: Tls) -> ssl.SSLContext:
-    """The SSL context for these settings. Raises :class:`UsageError` that names the unusable file."""
+    """Return the SSL context for these settings. Raises :class:`UsageError` that names the unusable file."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = tls.verify is Verify.FULL
     context.verify_mode = ssl.CERT_NONE if tls.verify is Verify.NONE else ssl.CERT_REQUIRED
     if tls.ca is not None:
-        with _reading("certificate authority", tls.ca):
+        with _file_errors("certificate authority", tls.ca):
             context.load_verify_locations(tls.ca)
     elif tls.verify is not Verify.NONE:
         context.load_default_certs()
     if tls.certificate is not None:
         # With None instead of an empty password, OpenSSL would ask for one at the terminal.
-        word = tls.key_password.reveal() if tls.key_password is not None else ""
-        with _reading("client certificate", *filter(None, (tls.certificate, tls.key))):
-            context.load_cert_chain(tls.certificate, tls.key, password=word)
+        password = tls.key_password.reveal() if tls.key_password is not None else ""
+        with _file_errors("client certificate", *filter(None, (tls.certificate, tls.key))):
+            context.load_cert_chain(tls.certificate, tls.key, password=password)
     return context
 
 
 @contextlib.contextmanager
-def _reading(what: str, *files: Path) -> Iterator[None]:
+def _file_errors(role: str, *files: Path) -> Iterator[None]:
     """Turn errors into a :class:`UsageError` that names the file."""
-    shown = " with key ".join(map(str, files))
+    names = " with key ".join(map(str, files))
     try:
         yield
     except FileNotFoundError:
         missing = next((file for file in files if not file.exists()), files[0])
-        raise UsageError(f"the {what} {shown}: {missing} does not exist", hint="name an existing PEM file") from None
+        raise UsageError(f"the {role} {names}: {missing} does not exist", hint="name an existing PEM file") from None
     except PermissionError:
-        raise UsageError(f"the {what} {shown} cannot be read by this user", hint="check its owner and mode") from None
+        raise UsageError(f"the {role} {names} cannot be read by this user", hint="check its owner and mode") from None
     except (ssl.SSLError, OSError) as error:
-        why = getattr(error, "reason", None) or error.strerror or type(error).__name__
+        reason = getattr(error, "reason", None) or error.strerror or type(error).__name__
         raise UsageError(
-            f"the {what} {shown} cannot be used: {str(why).replace('_', ' ').lower()}",
+            f"the {role} {names} cannot be used: {str(reason).replace('_', ' ').lower()}",
             hint="use PEM files; the key must belong to the certificate, and an encrypted key needs its password",
         ) from None

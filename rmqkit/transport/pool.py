@@ -63,31 +63,31 @@ class ChannelPool(Closing):
         self, address: str, commands: Sequence[Request], *, timeout_s: float, done: Done | None = None
     ) -> list[Ticket]:
         """Send one or more requests with one write, without waiting for the answers. See :meth:`Channel.begin`."""
-        requests = [self._signed(command) for command in commands]
-        return self._on_a_channel(
+        requests = [self._sign(command) for command in commands]
+        return self._with_channel(
             address, lambda channel, left_s: channel.begin(requests, timeout_s=left_s, done=done), timeout_s
         )
 
     def oneway(self, address: str, command: Request, *, timeout_s: float) -> None:
         """Send ``command`` to ``address`` as a one-way request."""
-        request = self._signed(command)
-        self._on_a_channel(address, lambda channel, left_s: channel.oneway(request, timeout_s=left_s), timeout_s)
+        request = self._sign(command)
+        self._with_channel(address, lambda channel, left_s: channel.oneway(request, timeout_s=left_s), timeout_s)
 
     def connect_all(self, addresses: Iterable[str], *, timeout_s: float) -> Mapping[str, TransportError]:
         """Connect to all addresses at once that have no channel. Returns the errors of those that cannot be reached."""
         deadline = Deadline.after(timeout_s)
-        failed: dict[str, TransportError] = {}
+        errors: dict[str, TransportError] = {}
 
         def connect(address: str) -> None:
             try:
                 self._channel(address, deadline)
             except TransportError as error:
-                failed[address] = error
+                errors[address] = error
 
-        if missing := [address for address in dict.fromkeys(addresses) if self._usable(address) is None]:
+        if missing := [address for address in dict.fromkeys(addresses) if self._usable_channel(address) is None]:
             with ThreadPoolExecutor(len(missing), thread_name_prefix="rmqkit-connect") as threads:
                 list(threads.map(connect, missing))
-        return failed
+        return errors
 
     def close(self) -> None:
         """Close all channels. Requests in flight raise :class:`ConnectionLostError`."""
@@ -98,40 +98,40 @@ class ChannelPool(Closing):
         for channel in channels:
             channel.close()
 
-    def _signed(self, command: Request) -> Request:
+    def _sign(self, command: Request) -> Request:
         credentials = self.access.credentials
         return command if credentials is None else SignedRequest(command, credentials)
 
-    def _on_a_channel(self, address: str, act: Callable[[Channel, float], T], timeout_s: float) -> T:
-        """Call ``act`` with the existing channel, and again with a new one if that turns out to be closed."""
+    def _with_channel(self, address: str, action: Callable[[Channel, float], T], timeout_s: float) -> T:
+        """Call ``action`` with the existing channel, and again with a new one if that turns out to be closed."""
         deadline = Deadline.after(timeout_s)
         channel, is_new = self._channel(address, deadline)
         try:
-            return act(channel, deadline.left_s)
+            return action(channel, deadline.left_s)
         except ConnectionLostError as error:
             if error.request_sent or is_new:
                 raise
-        return act(self._channel(address, deadline)[0], deadline.left_s)
+        return action(self._channel(address, deadline)[0], deadline.left_s)
 
-    def _usable(self, address: str) -> Channel | None:
+    def _usable_channel(self, address: str) -> Channel | None:
         channel = self._channels.get(address)
         return channel if channel is not None and channel.is_usable else None
 
     def _channel(self, address: str, deadline: Deadline) -> tuple[Channel, bool]:
-        """The channel to ``address``, and whether it is new."""
-        channel = self._usable(address)
+        """Return the channel to ``address``, and whether it is new."""
+        channel = self._usable_channel(address)
         if channel is not None:
             return channel, False
         with self._lock:
             opening = self._opening.setdefault(address, threading.Lock())
         if not opening.acquire(timeout=deadline.left_s):
             raise RequestTimeoutError(
-                f"{address}: another request was still connecting when the time was over",
+                f"{address}: timed out while another request was still connecting",
                 address=address,
                 request_sent=False,
             )
         try:
-            channel = self._usable(address)
+            channel = self._usable_channel(address)
             if channel is not None:
                 return channel, False
             if self._closed:

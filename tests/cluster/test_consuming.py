@@ -164,7 +164,7 @@ def test_a_message_sent_back_comes_again_and_ends_among_the_dead_letters(
         wait_until(buried, label="the dead letter", timeout_s=60)
         consumer.commit()
         wait_drained(consumer)
-        assert consumer.trouble is None
+        assert consumer.problem is None
     assert Counter(seen) == {
         (b"no good", rmq_topic, 0): 1,
         (b"no good", rmq_topic, 1): 1,
@@ -275,7 +275,7 @@ def test_what_cannot_be_consumed_is_a_named_error(healthy_cluster: Cluster, rmq_
 
     with pytest.raises(NotFoundError, match="no route for topic 'NoSuchTopic'"):
         enter(topics={rmq_topic: "*", "NoSuchTopic": "*"})
-    with pytest.raises(UsageError, match="does not take the SQL92 expression"):
+    with pytest.raises(UsageError, match="rejects the SQL92 expression"):
         enter(topics={rmq_topic: Sql92("a > 1")})
     with pytest.raises(TransportError, match=r"127\.0\.0\.1:9"):
         enter(topics={rmq_topic: "*"}, nameservers=["127.0.0.1:9"])

@@ -72,7 +72,7 @@ def test_everything_acknowledged_arrives_though_the_leader_is_killed_while_it_is
             traffic.wait_acknowledged(200, timeout_s=60)
 
             def follows() -> bool | Pending:
-                return consumer.trouble is None or Pending(str(consumer.trouble))
+                return consumer.problem is None or Pending(str(consumer.problem))
 
             wait_until(follows, label=f"the consumer follows {failover.successor}", timeout_s=30)
     acknowledged = {record.message_id for record in history.sends() if record.outcome is Outcome.ACKNOWLEDGED}
@@ -84,7 +84,7 @@ def test_everything_acknowledged_arrives_though_the_leader_is_killed_while_it_is
 
     def at_the_end() -> list[str]:
         return [
-            f"trouble: {consumer.trouble}",
+            f"trouble: {consumer.problem}",
             f"jumps: {consumer.jumps}",
             *(str(each) for each in consumer.lag()),
             *(f"thread {thread.name}: {'alive' if thread.is_alive() else 'ended'}" for thread in threading.enumerate()),

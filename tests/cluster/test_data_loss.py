@@ -107,8 +107,8 @@ def test_what_was_sent_after_the_state_that_all_stores_were_put_back_to_is_lost(
     assert places is not None
     assert_data_loss(places, lost)
     for place in places.places[:LIMIT]:  # brokers are asked about these
-        assert place.told is not None
-        assert place.told.outcome == "acknowledged"
+        assert place.send is not None
+        assert place.send.outcome == "acknowledged"
         assert all(view.holds is False and not view.unread for view in place.views), str(place)
         assert any(view.served is False and view.keyed is False for view in place.views), str(place)
     # The same questions about messages that are there: all replicas must be found to have them.

@@ -16,7 +16,7 @@ from audits import held_by_every_replica
 from rmqkit.checks import Thresholds, VerdictStatus, judge
 from rmqkit.client.message import OutgoingMessage
 from rmqkit.client.outcomes import OutcomeUnknown, Receipt, Refused, SendOutcome
-from rmqkit.client.producer import PipelinedProducer, Producer, QueueTarget, batch_to
+from rmqkit.client.producer import PipelinedProducer, Producer, QueueTarget, send_batch_to
 from rmqkit.client.pull import read_topic_from
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.topics import create_topic, delete_topic, wait_topic_everywhere
@@ -184,7 +184,7 @@ def test_a_batch_is_numbered_in_a_row_or_refused_by_name_of_the_version(
         leader = healthy_cluster.leader().address
         assert leader is not None
         target = QueueTarget.of(leader, topic=topic, queue_id=0, group="g")
-        outcomes = batch_to(healthy_cluster.pool, target, batch, group="g", timeout_s=5)
+        outcomes = send_batch_to(healthy_cluster.pool, target, batch, group="g", timeout_s=5)
         assert {(type(outcome), outcome.attempts[0].code) for outcome in outcomes} == {(Refused, 13)}
         assert not {message.message_id for message in batch} & held_by_every_replica(healthy_cluster, topic).keys()
         return

@@ -155,14 +155,14 @@ def test_a_transaction_whose_leader_dies_before_the_commit_is_committed_when_the
         result = producer.send(message, local)
         assert isinstance(result.half, Receipt)
         assert isinstance(result.outcome, OutcomeUnknown), "its leader is dead: nobody confirmed the commit"
-        assert "the broker asks back" in result.outcome.reason
+        assert "the broker will check the transaction" in result.outcome.reason
         leader = asking_cluster.leader().address
         assert leader not in (None, result.half.address)
 
         def committed() -> StoredMessage | Pending:
             there = [each for each in read_topic_from(asking_cluster.pool, str(leader), "Orders") if each.tags == "Pay"]
             found = [each for each in there if each.unique_key == message.message_id]
-            return found[0] if found else Pending(f"{len(there)} others; asked back about {asked}: {producer.checks}")
+            return found[0] if found else Pending(f"{len(there)} others; asked about {asked}: {producer.checks}")
 
         stored = wait_until(committed, label=f"{leader} asks back, and has the message in its topic", timeout_s=60)
         assert stored.body == message.body

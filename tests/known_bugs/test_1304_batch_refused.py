@@ -24,7 +24,7 @@ from known_bug import BugFinding, red_and_green
 from rmqkit.checks import Thresholds
 from rmqkit.client.message import OutgoingMessage
 from rmqkit.client.outcomes import SendOutcome
-from rmqkit.client.producer import QueueTarget, batch_to, send_to
+from rmqkit.client.producer import QueueTarget, send_batch_to, send_to
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.topics import create_topic
 from rmqkit.history import History
@@ -50,7 +50,7 @@ def send_both_ways(cluster: Cluster, target: QueueTarget, topic: str, history: H
         since = time.monotonic_ns()
         record(SINGLY, [one], [send_to(cluster.pool, target, one, timeout_s=3)], since)
         since = time.monotonic_ns()
-        record(IN_BATCHES, three, batch_to(cluster.pool, target, three, group="known_bugs", timeout_s=3), since)
+        record(IN_BATCHES, three, send_batch_to(cluster.pool, target, three, group="known_bugs", timeout_s=3), since)
         return end.passed or Pending(f"{history.send_count} messages sent")
 
     wait_until(both, label="both have sent for long enough", timeout_s=60, every_s=0.05)

@@ -68,7 +68,7 @@ def test_what_the_group_of_a_chaos_run_has_committed_is_on_record(monkeypatch: p
         return made
 
     monkeypatch.setattr(scenario, "CommittedOffsets", committed)
-    monkeypatch.setattr(scenario, "Listeners", listeners)
+    monkeypatch.setattr(scenario, "SteadyConsumer", listeners)
     monkeypatch.setattr(scenario, "delete_topic", lambda _cluster, topic, **_: deleted.append(topic))
     monkeypatch.setattr(scenario, "delete_consumer_group", lambda _cluster, name, **_: deleted.append(name))
     cluster: Any = SimpleNamespace(nameservers=["127.0.0.1:1"], access=OPEN)

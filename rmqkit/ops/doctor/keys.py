@@ -11,7 +11,7 @@ from typing import Final
 
 from rmqkit.ops.doctor.model import TRIMS_SINCE, ConfigSnapshot, Member, Occurrence, Register, entries, wrong_value
 from rmqkit.resources import broker_keys
-from rmqkit.spec.versions import cuts_queue_ends
+from rmqkit.spec.versions import needs_reput_recheck
 
 RELEASES: Final[tuple[str, ...]] = ("4.5.1", "4.9.8", "5.3.2", "5.5.0")
 
@@ -341,7 +341,9 @@ def _force(member: Member) -> bool:
 )
 @wrong_value("enableDLegerCommitLog")
 def _ends(member: Member) -> bool:
-    return member.flag("enableDLegerCommitLog") and not member.flag(_RECHECK) and cuts_queue_ends(member.version or "")
+    return (
+        member.flag("enableDLegerCommitLog") and not member.flag(_RECHECK) and needs_reput_recheck(member.version or "")
+    )
 
 
 @finding.warning(

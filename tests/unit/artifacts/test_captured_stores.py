@@ -36,7 +36,7 @@ def test_every_acknowledged_message_is_found_at_its_offset(version: str) -> None
     expected = sent(version)
     with read_store(VECTORS / version) as reading:
         assert reading.damage == []
-        assert not reading.begins_late
+        assert not reading.is_trimmed
         assert reading.committed_index == reading.end_index >= len(expected)
         assert str(reading).count("of term") >= 2, "a leader was killed in the middle"
         found = reading.find(expected)

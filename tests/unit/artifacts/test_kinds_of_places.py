@@ -16,8 +16,8 @@ from rmqkit.artifacts.locate import (
     ReplicaView,
     SendInfo,
     classify,
-    received_of,
-    told_of,
+    find_deliveries,
+    find_sends,
 )
 from rmqkit.checks import judge, lost_ids
 from rmqkit.history import History, Outcome, RangeRecord, ReadRecord, ReceiveRecord, SendRecord
@@ -94,22 +94,22 @@ def test_each_pattern_of_evidence_has_its_kind(
 
 def test_a_deliverable_message_not_received_was_missed_by_the_consumer() -> None:
     views = named([has(), has(), has()])
-    assert classify("m", views, handed_out=False).kind is Kind.CONSUMER_MISSED
-    assert classify("m", views, handed_out=True).kind is Kind.PRESENT
-    assert classify("m", views, handed_out=None).kind is Kind.PRESENT
-    assert classify("m", named([lacks()] * 3), handed_out=False).kind is Kind.DATA_LOSS
+    assert classify("m", views, was_received=False).kind is Kind.CONSUMER_MISSED
+    assert classify("m", views, was_received=True).kind is Kind.PRESENT
+    assert classify("m", views, was_received=None).kind is Kind.PRESENT
+    assert classify("m", named([lacks()] * 3), was_received=False).kind is Kind.DATA_LOSS
 
 
 def places() -> LocationReport:
-    told = SendInfo("acknowledged", "T", 1, 3, "127.0.0.1:10911")
-    lost = classify("m1", named([lacks(leads=True), DOWN_WITH, GONE, lacks(), lacks()]), told=told)
+    send = SendInfo("acknowledged", "T", 1, 3, "127.0.0.1:10911")
+    lost = classify("m1", named([lacks(leads=True), DOWN_WITH, GONE, lacks(), lacks()]), send=send)
     behind = classify("m2", named([has(leads=True), has(), lacks()]))
     return LocationReport((lost, behind), left_out=3)
 
 
 def test_the_text_explains_location_and_advice() -> None:
     queued = "in its consume queue 1 at offset 3"
-    everything = f"entry 7 of term 2 at byte 900, committed, {queued}; a pull gives it; found by its key"
+    everything = f"entry 7 of term 2 at byte 900, committed, {queued}; a pull returns it; found by its key"
     assert str(places()).splitlines() == [
         "data loss: 1 of 2 messages that were looked for",
         (
@@ -117,21 +117,21 @@ def test_the_text_explains_location_and_advice() -> None:
             "no majority of 5 replicas keeps it"
         ),
         "    result of the send: acknowledged by 127.0.0.1:10911, T queue 1 offset 3",
-        "    n0 (leads): not in its log (entries 0 to 4 of term 2); no pull gives it; not found by its key",
+        "    n0 (leads): not in its log (entries 0 to 4 of term 2); a pull does not return it; not found by its key",
         "    n1: entry 7 of term 2 at byte 900, not known to be committed, not in its consume queue 1 at offset 3",
         "    n2: its files were not read (the cluster is attached to); no answer (refused)",
-        "    n3: not in its log (entries 0 to 4 of term 2); no pull gives it; not found by its key",
-        "    n4: not in its log (entries 0 to 4 of term 2); no pull gives it; not found by its key",
+        "    n3: not in its log (entries 0 to 4 of term 2); a pull does not return it; not found by its key",
+        "    n4: not in its log (entries 0 to 4 of term 2); a pull does not return it; not found by its key",
         (
             "  What to do: the group continues without it, so send it again. If the files of a stopped peer still"
             " have it, copy them before that peer starts: a follower removes everything that its leader does not have"
         ),
         "lost on: 1 of 2 messages that were looked for",
         "  m2: lost on n2: n0, n1 have it, n2 not",
-        "    result of the send: nothing that the history knows",
+        "    result of the send: not in the history",
         f"    n0 (leads): {everything}",
         f"    n1: {everything}",
-        "    n2: not in its log (entries 0 to 4 of term 2); no pull gives it; not found by its key",
+        "    n2: not in its log (entries 0 to 4 of term 2); a pull does not return it; not found by its key",
         f"  What to do: {ADVICE[Kind.LOST_ON]}",
         "3 more were not looked for",
     ]
@@ -182,7 +182,7 @@ def history() -> History:
 
 def test_the_outcome_of_the_send_is_shown() -> None:
     ids = ["run-1-2", "run-2-1", "AC110001000018B4AAC20000000000FF", "never sent"]
-    assert told_of(history(), ids) == {
+    assert find_sends(history(), ids) == {
         "run-1-2": {"T": SendInfo("acknowledged", "T", 1, 6, "a:1")},
         "run-2-1": {"T": SendInfo("refused", "T", -1, -1, "a:1", "14 SERVICE_NOT_AVAILABLE")},
         "AC110001000018B4AAC20000000000FF": {"T": SendInfo("acknowledged", "T", 2, 7, "a:1")},
@@ -196,18 +196,18 @@ def test_an_acknowledgement_outweighs_a_later_failure(again: Outcome) -> None:
     sent = SendRecord("m", "T", 0, 1, Outcome.ACKNOWLEDGED, -1, -1, "a:1", "")
     made.add_send(sent)
     made.add_send(replace(sent, outcome=again, reason="no answer"))
-    assert told_of(made, ["m"]) == {"m": {"T": SendInfo("acknowledged", "T", -1, -1, "a:1")}}
+    assert find_sends(made, ["m"]) == {"m": {"T": SendInfo("acknowledged", "T", -1, -1, "a:1")}}
     made.add_send(replace(sent, queue=2, offset=7))
     made.add_send(replace(sent, outcome=again, reason="no answer"))
-    assert told_of(made, ["m"]) == {"m": {"T": SendInfo("acknowledged", "T", 2, 7, "a:1")}}
+    assert find_sends(made, ["m"]) == {"m": {"T": SendInfo("acknowledged", "T", 2, 7, "a:1")}}
 
 
 def test_received_messages_are_shown() -> None:
     made = history()
-    assert received_of(made, ["run-1-1"]) is None
+    assert find_deliveries(made, ["run-1-1"]) is None
     made.add_receive(ReceiveRecord("g/0", "run-1-1", "T", 0, 5, 9))
     made.add_receive(ReceiveRecord("g/0", "run-1-1", "T", -1, -1, 10))  # again, from the retry topic
-    assert received_of(made, ["run-1-1", "run-1-2"]) == {"run-1-1": {"T": SendInfo("", "T", 0, 5)}}
+    assert find_deliveries(made, ["run-1-1", "run-1-2"]) == {"run-1-1": {"T": SendInfo("", "T", 0, 5)}}
 
 
 def test_all_lost_ids_are_returned() -> None:

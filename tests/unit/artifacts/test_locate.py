@@ -103,7 +103,7 @@ def test_received_messages_are_searched_at_their_offset(
     monkeypatch.setattr(ReplicaQuery, "view", lambda self, mid, where: asked.append(where) or view(self, mid, where))
     (place,) = locate(silent_cluster, ["gone"], record, stores=stores(tmp_path, made(5), made(5), made(5))).places
     assert asked == [SendInfo("", "T", 3, 7)] * 3
-    assert (place.kind, place.told) == (Kind.DATA_LOSS, SendInfo("unknown", "T", -1, -1, "a:1", "no answer"))
+    assert (place.kind, place.send) == (Kind.DATA_LOSS, SendInfo("unknown", "T", -1, -1, "a:1", "no answer"))
 
 
 def test_a_scheduled_message_is_not_deliverable_yet(silent_cluster: Cluster, tmp_path: Path) -> None:
@@ -113,7 +113,7 @@ def test_a_scheduled_message_is_not_deliverable_yet(silent_cluster: Cluster, tmp
     folders = stores(tmp_path, *(made(5, topic="SCHEDULE_TOPIC_XXXX") for _ in range(3)))
     (place,) = locate(silent_cluster, ["m2"], record, stores=folders).places
     assert (place.kind, place.peers) == (Kind.NOT_DISPATCHED, ("n0", "n1", "n2"))
-    assert place.told == SendInfo("acknowledged", "T", -1, -1, "a:1")
+    assert place.send == SendInfo("acknowledged", "T", -1, -1, "a:1")
     assert "in SCHEDULE_TOPIC_XXXX, and not in its own topic" in str(LocationReport((place,)))
     folders = stores(tmp_path / "due", *(made(5) for _ in range(3)))
     assert locate(silent_cluster, ["m2"], record, stores=folders).places[0].kind is Kind.PRESENT
@@ -125,7 +125,7 @@ def test_an_id_in_two_topics_counts_as_two_messages(silent_cluster: Cluster, tmp
     record.add_receive(ReceiveRecord("g/0", "m2", "T", 0, 2, 2))
     folders = stores(tmp_path, *(made(5) for _ in range(3)))
     places = locate(silent_cluster, ["m2"], record, stores=folders).places
-    assert [(place.told.topic, place.kind) for place in places if place.told] == [
+    assert [(place.send.topic, place.kind) for place in places if place.send] == [
         ("T", Kind.PRESENT),
         ("U", Kind.DATA_LOSS),
     ]
@@ -165,8 +165,8 @@ def test_messages_that_cannot_be_located_are_counted(
 ) -> None:
     places = locate(silent_cluster, ["m0", "m1", "m0", "m2", "m3"], limit=2)
     assert ([place.message_id for place in places.places], places.left_out) == (["m0", "m1"], 2)
-    assert places.places[0].told is None
-    monkeypatch.setitem(locate.__globals__, "IN_FILES", 3)
+    assert places.places[0].send is None
+    monkeypatch.setitem(locate.__globals__, "MAX_IDS_IN_FILES", 3)
     places = locate(silent_cluster, [f"m{n}" for n in range(5)], stores=stores(tmp_path, made(5)), limit=2)
     assert (len(places.places), places.left_out) == (3, 2)
 

@@ -32,7 +32,7 @@ def test_an_intact_store_is_described(tmp_path: Path) -> None:
     with read_store(store.write(tmp_path)) as reading:
         entries = "entries 0 to 2 of term 1, 3 to 4 of term 4"
         assert str(reading) == f"{entries}; committed up to 4 (checkpoint); nothing is written at {store.at}"
-        assert (reading.damage, reading.cut_short, reading.begins_late) == ([], False, False)
+        assert (reading.damage, reading.is_truncated, reading.is_trimmed) == ([], False, False)
 
 
 def test_messages_are_found_with_position_and_state(tmp_path: Path) -> None:
@@ -55,12 +55,12 @@ def test_a_log_may_begin_in_term_minus_one(tmp_path: Path) -> None:
     store.append(2, term=0)
     with read_store(store.write(tmp_path)) as reading:
         assert str(reading).startswith("entries 0 to 2 of term -1, 3 to 4 of term 0;")
-        assert (reading.damage, reading.cut_short) == ([], False)
+        assert (reading.damage, reading.is_truncated) == ([], False)
         assert set(reading.find(["m0", "m4"])) == {"m0", "m4"}
     older = MadeStore()
     older.append(1, term=-2)
     with read_store(older.write(tmp_path / "older")) as reading:
-        assert (reading.end_index, reading.cut_short) == (-1, True)
+        assert (reading.end_index, reading.is_truncated) == (-1, True)
 
 
 def test_ids_with_a_common_prefix_are_distinguished(tmp_path: Path) -> None:
@@ -85,7 +85,7 @@ def test_a_log_may_begin_at_a_later_file(tmp_path: Path) -> None:
     del store.data[0], store.data[2048]
     with read_store(store.write(tmp_path)) as reading:
         assert str(reading).startswith(f"entries {gone} to 39 of term 1;")
-        assert (reading.damage, reading.begins_late) == ([], True)
+        assert (reading.damage, reading.is_trimmed) == ([], True)
         assert sorted(reading.find(["m0", "m39"])) == ["m39"]
 
 
@@ -121,7 +121,7 @@ def test_a_log_without_dledger_has_messages_alone(tmp_path: Path) -> None:
     (log / f"{256:020}").write_bytes(second.ljust(256, b"\0"))
     (consumed / f"{0:020}").write_bytes(queue)
     with read_store(tmp_path) as reading:
-        assert (reading.end_index, reading.damage, reading.begins_late) == (number, [], False)
+        assert (reading.end_index, reading.damage, reading.is_trimmed) == (number, [], False)
         assert reading.ended == f"nothing is written at {256 + len(second)}"
         found = reading.find(["m0", f"m{number}"])
         assert [(places[0].entry.position, places[0].dispatched) for places in found.values()] == [
@@ -131,7 +131,7 @@ def test_a_log_without_dledger_has_messages_alone(tmp_path: Path) -> None:
     (log / f"{0:020}").write_bytes(b"damaged " * 32)
     with read_store(tmp_path) as reading:
         assert reading.damage == [f"the log ends before {256:020}, which was written to"]
-        assert reading.cut_short
+        assert reading.is_truncated
 
 
 def test_other_folders_are_refused(tmp_path: Path) -> None:
@@ -154,7 +154,7 @@ def test_the_remains_of_a_truncated_log_are_ignored(tmp_path: Path) -> None:
     store.data[0] += old.data[0][store.at :]
     store.index += old.index[len(store.index) :]
     with read_store(store.write(tmp_path)) as reading:
-        assert (reading.end_index, reading.damage, reading.cut_short) == (3, [], False)
+        assert (reading.end_index, reading.damage, reading.is_truncated) == (3, [], False)
         assert "the rest of a truncated log, or damage" in reading.ended
         assert set(reading.find(["m2", "m3", "m4", "m5"])) == {"m2", "m3"}
 
@@ -185,7 +185,7 @@ def test_an_overwritten_entry_ends_the_log(tmp_path: Path) -> None:
     store.data[0][store.positions[2] : store.positions[2] + 8] = b"\xde\xad\xbe\xef" * 2
     with read_store(store.write(tmp_path)) as reading:
         assert reading.end_index == 1
-        assert reading.cut_short
+        assert reading.is_truncated
         assert "that are no entry" in reading.ended
         assert "the index goes on to entry 5, the data files end with entry 1" in reading.damage
         assert "the log ends with entry 1, but its checkpoint says that it had entry 5" in reading.damage

@@ -117,7 +117,7 @@ def test_specification_schedule_status_and_logs_are_kept(cluster: Any, collector
         "namesrv0/console.log": "namesrv0 says é\n",
         "namesrv0/namesrv.log": "n",
     }
-    assert collector.trouble == []
+    assert collector.problems == []
 
 
 def _files(collector: ArtifactCollector) -> list[Path]:
@@ -165,7 +165,7 @@ def test_missing_evidence_is_reported_and_hides_no_error(cluster: Any, collector
     with pytest.raises(KeyError, match="the run's own"), collecting_artifacts(cluster, collector):
         raise KeyError("the run's own")
     assert all("EngineError: the engine is gone" in each["error"] for each in samples(collector.folder))
-    assert [line for line in collector.trouble if "n0" in line] == [
+    assert [line for line in collector.problems if "n0" in line] == [
         "the console of n0 could not be read: the engine is gone",
         "the log files of n0 could not be read: the engine is gone",
     ]
@@ -176,13 +176,13 @@ def test_an_unwritable_folder_does_not_end_the_run(cluster: Any, tmp_path: Path)
     collector = ArtifactCollector(tmp_path / "gone")
     with collecting_artifacts(cluster, collector):
         pass
-    assert len(collector.trouble) >= 2
-    assert all("could not be written" in line for line in collector.trouble)
+    assert len(collector.problems) >= 2
+    assert all("could not be written" in line for line in collector.problems)
 
 
 def test_a_shortened_log_begins_with_a_whole_line(monkeypatch: pytest.MonkeyPatch) -> None:
     """Half a line may be half a secret, which nobody would know for one."""
-    monkeypatch.setattr(copying, "MOST_BYTES", 8)
+    monkeypatch.setattr(copying, "MAX_BYTES", 8)
     said = b"secret\nwhole\n"
     assert list(copying.wanted_ends([("broker.log", io.BytesIO(said))])) == [("broker.log", b"whole\n")]
 
@@ -192,7 +192,7 @@ def test_of_an_attached_cluster_only_the_status_is_kept(cluster: Any, collector:
     with collecting_artifacts(cluster, collector):
         pass
     assert [path.name for path in collector.folder.iterdir()] == ["status.jsonl"]
-    assert collector.trouble == []
+    assert collector.problems == []
 
 
 def test_the_folder_is_gone_afterwards() -> None:

@@ -135,7 +135,7 @@ def test_an_outage_of_many_clients_is_reported_in_one_line() -> None:
         history.add_send(record)
     clients = [each for each in windows(history) if each.kind == "client"]
     assert [(each.name, each.lasted_s, each.others) for each in clients] == [("java/49", 9.9, 99), ("java/7", 3.0, 0)]
-    assert str(clients[0]).endswith("(0 refused, 0 unknown); 99 more of its driver for no longer")
+    assert str(clients[0]).endswith("(0 refused, 0 unknown); 99 more of its driver, none for longer")
 
 
 def test_rare_sends_do_not_extend_an_outage() -> None:

@@ -38,7 +38,7 @@ PROGRESS = Progress(
     received=9_000,
     errors={"refused": 60, "unknown": 40, "flow control": 0},
     lag={f"b/{queue}": queue for queue in range(20)},
-    trouble="no leader",
+    problem="no leader",
 )
 
 

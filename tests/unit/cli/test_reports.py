@@ -170,7 +170,7 @@ def lossy_result() -> RunResult:
         record.reader_done(name, reached_end=True)
     peers = [Peer("g", f"n{number}", f"a:{number}", f"b:{number}") for number in range(3)]
     views = [ReplicaView(peer.id, served=False, keyed=False, extent="entries 0 to 1 of term 1") for peer in peers]
-    places = LocationReport((classify("r-1", views, told=SendInfo("acknowledged", "T", 0, 1, "a:1")),))
+    places = LocationReport((classify("r-1", views, send=SendInfo("acknowledged", "T", 0, 1, "a:1")),))
     injection = Injection(Kill(), (peers[0],), "n0")
     verdict = judge(record)
     assert [violation.ids for violation in verdict.violations] == [("r-1",)] * 3

@@ -8,7 +8,7 @@ import pytest
 
 from rmqkit.client.access import access_of, read_client_config
 from rmqkit.client.outcomes import classify
-from rmqkit.client.request import refusal
+from rmqkit.client.request import refusal_error
 from rmqkit.errors import UsageError
 from rmqkit.history import Outcome
 from rmqkit.protocol.codes import RequestCode
@@ -179,7 +179,7 @@ REMARKS = {
 def test_an_access_control_error_explains_reason_and_fix(remark: str, said: str) -> None:
     full = f"org.apache.rocketmq.acl.common.AclException: {remark}, org.apache.rocketmq.acl.plain.PlainPermissionLoader"
     answer = Command(1, remark=full, flag=1)
-    text = str(refusal("h:1", RequestCode.GET_BROKER_CONFIG, answer))
+    text = str(refusal_error("h:1", RequestCode.GET_BROKER_CONFIG, answer))
     assert said in text
     assert remark in text
     rule = classify(1, full)

@@ -159,7 +159,7 @@ def test_messages_deleted_by_retention_are_skipped_with_a_warning(peer: Loopback
     with consumer(peer) as member:
         assert [m.queue_offset for m in take(member, 2)] == [4, 5]
         (jump,) = member.jumps
-        assert (jump.start, jump.to, jump.why) == (0, 4, "OFFSET_TOO_SMALL")
+        assert (jump.start, jump.to, jump.reason) == (0, 4, "OFFSET_TOO_SMALL")
         assert "from offset 0 to 4" in str(jump)
 
 
@@ -200,14 +200,14 @@ def test_a_broker_that_is_behind_does_not_reset_the_consumer(peer: LoopbackGroup
         peer.override[RequestCode.PULL_MESSAGE] = lambda command: moved(command, 0, remark="OFFSET_OVERFLOW_BADLY")
         peer.queues[0] = 4  # ends the pull that is held
         take(member, 1)
-        until(lambda: member.trouble is not None)
+        until(lambda: member.problem is not None)
         with pytest.raises(RemoteError, match="only up to before offset 4"):
             until(lambda: member.poll(0.05))
         assert member.jumps == ()
         assert member.positions()[MessageQueue("T", "b", 0)] == 4
         del peer.override[RequestCode.PULL_MESSAGE]
         peer.queues[0] = 5
-        until(lambda: member.trouble is None)
+        until(lambda: member.problem is None)
         assert [m.queue_offset for m in take(member, 1)] == [4]
 
 
@@ -273,13 +273,13 @@ def test_errors_before_and_after_a_working_leader_are_not_added_up(peer: Loopbac
         serving.hold_s = 60.0
         peer.override[RequestCode.PULL_MESSAGE] = lambda c: Command.answer(c, code=16, remark="no such topic")
         with consumer(peer, give_up_s=1.2) as member:
-            until(lambda: member.trouble is not None)
+            until(lambda: member.problem is not None)
             peer.leader = serving.address
-            until(lambda: member.trouble is None)
+            until(lambda: member.problem is None)
             began = time.monotonic()
             until(lambda: member.poll(0.05) != () or time.monotonic() > began + 1.2)
             peer.leader = ""
-            until(lambda: member.trouble is not None)
+            until(lambda: member.problem is not None)
             assert member.poll(0.0) == ()
             with pytest.raises(RemoteError, match="no such topic"):
                 until(lambda: member.poll(0.1))

@@ -24,4 +24,4 @@ def test_a_nameserver_that_still_names_the_dead_leader_does_not_keep_a_member_fr
                 assert [message.queue_offset for message in take(member, 1)] == [number - 1]
                 asked = len(behind.asked)
                 until(lambda asked=asked: len(behind.asked) > asked + 2)  # looked at again, and not followed
-                assert member.trouble is None
+                assert member.problem is None

@@ -7,7 +7,7 @@ from captured_answers import say
 from scripted_pool import ScriptedPool
 
 from rmqkit.client.broker import BrokerClient
-from rmqkit.client.consumer import ask_lag
+from rmqkit.client.consumer import query_lag
 from rmqkit.client.group import check_subscriptions
 from rmqkit.client.message import MessageQueue
 from rmqkit.errors import ClusterError, OtherSubscriptionError, RemoteError, UsageError
@@ -57,7 +57,7 @@ def test_a_group_without_members_is_no_error(pool: ScriptedPool, broker: BrokerC
 def test_lag_joins_what_the_master_has_with_what_a_member_holds(pool: ScriptedPool, broker: BrokerClient) -> None:
     pool.on(ADDRESS, RequestCode.GET_CONSUME_STATS, say(body=STATS))
     own = {MessageQueue("T", "b", 1): 8}
-    rows = ask_lag([broker], "g", ("T",), own)
+    rows = query_lag([broker], "g", ("T",), own)
     assert [(row.queue.queue_id, row.committed, row.acknowledged, row.behind) for row in rows] == [
         (0, 5, None, 0),
         (1, 4, 8, 1),
@@ -68,10 +68,10 @@ def test_lag_joins_what_the_master_has_with_what_a_member_holds(pool: ScriptedPo
 def test_a_queue_missing_in_the_answer_does_not_count_as_no_lag(pool: ScriptedPool, broker: BrokerClient) -> None:
     pool.on(ADDRESS, RequestCode.GET_CONSUME_STATS, say(body=b'{"offsetTable":{}}'))
     with pytest.raises(ClusterError, match="how far g is in T"):
-        ask_lag([broker], "g", ("T",), {})
+        query_lag([broker], "g", ("T",), {})
     pool.on(ADDRESS, RequestCode.GET_CONSUME_STATS, say(body=STATS))
     with pytest.raises(ClusterError, match="T b/2"):
-        ask_lag([broker], "g", ("T",), {MessageQueue("T", "b", 2): 0})
+        query_lag([broker], "g", ("T",), {MessageQueue("T", "b", 2): 0})
 
 
 @pytest.mark.parametrize(
@@ -105,6 +105,6 @@ def test_another_subscription_of_the_group_is_refused(pool: ScriptedPool, broker
 
 def test_a_missing_retry_topic_counts_as_no_lag(pool: ScriptedPool, broker: BrokerClient) -> None:
     pool.on(ADDRESS, RequestCode.GET_CONSUME_STATS, say(code=17, remark="no topic"))
-    assert ask_lag([broker], "g", ("%RETRY%g",), {}) == ()
+    assert query_lag([broker], "g", ("%RETRY%g",), {}) == ()
     with pytest.raises(RemoteError):
-        ask_lag([broker], "g", ("T",), {})
+        query_lag([broker], "g", ("T",), {})

@@ -7,8 +7,8 @@ from dataclasses import replace
 import pytest
 from memory_broker import stored
 
-from rmqkit.client.group import Sql92, differences, read_subscription
-from rmqkit.client.pull import only_tagged
+from rmqkit.client.group import Sql92, compare_subscriptions, read_subscription
+from rmqkit.client.pull import filter_by_tags
 from rmqkit.errors import UsageError
 from rmqkit.protocol.bodies import ConsumerConnections, Subscription
 
@@ -33,8 +33,8 @@ def test_tags_with_equal_hash_codes_are_filtered_exactly() -> None:
     messages = [
         replace(stored(0, n), properties_bytes=f"TAGS\x01{tag}\x02".encode()) for n, tag in enumerate(("AaAa", "BBBB"))
     ]
-    assert [message.tags for message in only_tagged(messages, ("AaAa",))] == ["AaAa"]
-    assert len(only_tagged(messages, ())) == 2
+    assert [message.tags for message in filter_by_tags(messages, ("AaAa",))] == ["AaAa"]
+    assert len(filter_by_tags(messages, ())) == 2
 
 
 def online(
@@ -62,7 +62,7 @@ def online(
 def test_members_with_a_different_subscription_are_reported(
     ours: str, theirs: ConsumerConnections, line: str | None
 ) -> None:
-    found = differences((read_subscription("T", ours),), theirs, retry_topic="%RETRY%g")
+    found = compare_subscriptions((read_subscription("T", ours),), theirs, retry_topic="%RETRY%g")
     assert (line in found) if line else found == ()
 
 

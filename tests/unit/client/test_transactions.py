@@ -74,8 +74,13 @@ def test_a_half_message_and_its_commit_are_linked(broker: LoopbackBroker) -> Non
     [
         (Decision.COMMIT, {}, Receipt, ""),
         (Decision.ROLLBACK, {}, Refused, "rolled back by the local transaction"),
-        (Decision.UNKNOWN, {}, OutcomeUnknown, "left to the broker's asking back"),
-        (Decision.COMMIT, {"code": 11}, OutcomeUnknown, "commit not confirmed, so the broker asks back: 11"),
+        (Decision.UNKNOWN, {}, OutcomeUnknown, "the broker will check the transaction later"),
+        (
+            Decision.COMMIT,
+            {"code": 11},
+            OutcomeUnknown,
+            "commit not confirmed, so the broker will check the transaction: 11",
+        ),
         (Decision.ROLLBACK, {"code": 1, "remark": "UNKNOWN_ERROR"}, OutcomeUnknown, "rollback not confirmed"),
         (Decision.COMMIT, None, OutcomeUnknown, "no answer came"),
     ],

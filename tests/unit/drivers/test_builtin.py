@@ -87,5 +87,5 @@ def test_later_returns_the_message_to_the_broker(consumer: BuiltInConsumer) -> N
     consumer.later(messages[:1])
     consumer.ack(messages[1:])
     assert did(consumer)[-2:] == ["sent back 0/0", "committed"]
-    with pytest.raises(UsageError, match="was answered for already"):
+    with pytest.raises(UsageError, match="has already been acknowledged or returned"):
         consumer.later(messages[:1])

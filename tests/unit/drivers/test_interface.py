@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from rmqkit.drivers import DRIVERS, Target, known_driver, open_consumer, open_producer
+from rmqkit.drivers import DRIVERS, Target, check_driver, open_consumer, open_producer
 from rmqkit.errors import UsageError
 from rmqkit.protocol.frames import Credentials, Secret
 from rmqkit.spec.spec import ClusterSpec, TlsSpec
@@ -23,7 +23,7 @@ def test_the_nameservers_of_a_target_are_a_sequence(nameservers: object) -> None
 
 
 def test_an_unknown_driver_is_an_error_that_lists_the_known() -> None:
-    assert [known_driver(name) for name in DRIVERS] == list(DRIVERS)
+    assert [check_driver(name) for name in DRIVERS] == list(DRIVERS)
     for use in (lambda: open_producer("rust", TARGET), lambda: open_consumer("rust", TARGET, topic="T", group="g")):
         with pytest.raises(
             UsageError, match="there is no driver 'rust'\nWhat to do: use one of built-in, native, java"

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from rmqkit.client.outcomes import OutcomeUnknown, Receipt, Refused, RequestKind, SendOutcome
-from rmqkit.drivers.java import attempt_of, outcomes_of
+from rmqkit.drivers.java import classify_attempt, classify_outcomes
 from rmqkit.history import Outcome
 
 BROKER = "127.0.0.1:30911"
@@ -31,12 +31,12 @@ def answer(*attempts: dict[str, Any], error: str | None = None, **fields: Any) -
 
 def outcome_of(line: dict[str, Any]) -> SendOutcome:
     """The outcome of a single message."""
-    (outcome,) = outcomes_of(line, ["m"])
+    (outcome,) = classify_outcomes(line, ["m"])
     return outcome
 
 
 def batch_outcomes(line: dict[str, Any], *message_ids: str) -> tuple[SendOutcome, ...]:
-    return outcomes_of(line, message_ids, RequestKind.BATCH)
+    return classify_outcomes(line, message_ids, RequestKind.BATCH)
 
 
 STORED = {"status": "SEND_OK", "offsetMsgId": "7F00", "queueId": 3, "queueOffset": 9, "brokerName": "RaftNode00"}
@@ -80,7 +80,7 @@ def test_stored_but_not_confirmed_is_unknown(status: str, code: int) -> None:
     ],
 )
 def test_exceptions_are_interpreted_as_in_the_client_source(error: str, message: str, outcome: Outcome) -> None:
-    assert attempt_of(attempt(error, message)).outcome is outcome
+    assert classify_attempt(attempt(error, message)).outcome is outcome
     kind = Refused if outcome is Outcome.REFUSED else OutcomeUnknown
     assert isinstance(outcome_of(answer(attempt(error, message), error=error)), kind)
 

@@ -219,7 +219,7 @@ def test_a_process_that_stops_reading_blocks_nothing(
     with JavaProducer(TARGET, image="i:1") as producer:
         outcomes = [producer.send(OutgoingMessage("T", b"x" * 200_000), timeout_s=0.1) for _ in range(2)]
         assert [type(outcome) for outcome in outcomes] == [OutcomeUnknown, Refused]
-        assert "was killed: it took no input for 0.3 s" in outcomes[1].reason  # type: ignore[union-attr]
+        assert "was killed: it read no input for 0.3 s" in outcomes[1].reason  # type: ignore[union-attr]
     assert time.monotonic() - began < 10
 
 

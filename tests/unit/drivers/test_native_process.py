@@ -100,7 +100,7 @@ def test_a_message_not_read_by_a_stopped_process_is_refused(second: Second, monk
         os.kill(pid, signal.SIGSTOP)
         outcome = producer.send(OutgoingMessage("T", b"x" * 1_000_000), timeout_s=0.2)
         assert isinstance(outcome, Refused)
-        assert f"process {pid} was killed: it took no input for 1.5 s" in outcome.reason
+        assert f"process {pid} was killed: it read no input for 1.5 s" in outcome.reason
         assert isinstance(producer.send(OutgoingMessage("T", b"x" * 1_000_000)), Receipt)
     assert len(second.calls("SetByteMessageBody")) == 1
 
@@ -215,7 +215,7 @@ def test_a_missing_library_is_reported_with_the_searched_paths(second: Second, m
 def test_a_library_of_the_wrong_generation_is_reported(second: Second, monkeypatch: pytest.MonkeyPatch) -> None:
     """2.0.0's module on the library that 0.4.4 brings: that one has no CreateOrderlyProducer."""
     monkeypatch.setenv("FAKE_ROCKETMQ_WITHOUT", "CreateOrderlyProducer")
-    with pytest.raises(DriverMissingError, match=r"does not fit to it: .*undefined symbol: CreateOrderlyProducer"):
+    with pytest.raises(DriverMissingError, match=r"does not match it: .*undefined symbol: CreateOrderlyProducer"):
         second.producer()
 
 

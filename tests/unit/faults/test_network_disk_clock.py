@@ -35,7 +35,7 @@ from rmqkit.faults import (
     SlowDisk,
     SlowNetwork,
 )
-from rmqkit.faults.disk_clock import PARTS, filled
+from rmqkit.faults.disk_clock import PARTS, fill_script
 from rmqkit.faults.fault import Fault
 from rmqkit.faults.network import NetworkFault
 from rmqkit.spec.spec import ClusterSpec
@@ -232,7 +232,7 @@ def fill(folder: Path, *, used_after: int) -> subprocess.CompletedProcess[str]:
         f"df() {{ echo size used; if [ -e asked ]; then echo 1000000 {used_after}; else echo 1000000 100000; fi; }}\n"
         'fallocate() { echo "$2" >asked; }\n'
     )
-    script = fakes + filled("./file", 0.96)
+    script = fakes + fill_script("./file", 0.96)
     return subprocess.run(["bash", "-ec", script], cwd=folder, check=False, capture_output=True, text=True)
 
 

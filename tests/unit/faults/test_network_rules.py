@@ -29,7 +29,7 @@ def pairs(flows: tuple[Flow, ...], peers: tuple[PeerSpec, ...] = GROUP.peers) ->
 
 
 def test_a_cut_link_blocks_both_directions_and_replication() -> None:
-    flows = network.link(N0, N1)
+    flows = network.link_flows(N0, N1)
     assert pairs(flows) == {("n0", "n1"), ("n1", "n0")}
     copied = {(flow.uid, flow.port) for flow in flows} - {(N0.uid, N1.raft_port), (N1.uid, N0.raft_port)}
     assert copied == {
@@ -41,27 +41,27 @@ def test_a_cut_link_blocks_both_directions_and_replication() -> None:
 
 
 def test_isolated_peers_still_reach_each_other() -> None:
-    flows = network.isolated(SPEC, GROUP, [N0, N1])
+    flows = network.isolation_flows(SPEC, GROUP, [N0, N1])
     assert pairs(flows) == {("n0", "n2"), ("n2", "n0"), ("n1", "n2"), ("n2", "n1")}
 
 
 @pytest.mark.parametrize("peers", [GROUP.peers, FIVE])
 def test_in_a_ring_each_peer_pushes_to_a_bare_majority_and_no_two_to_the_same(peers: tuple[PeerSpec, ...]) -> None:
-    cut = pairs(network.ring(peers), peers)
+    cut = pairs(network.ring_flows(peers), peers)
     reached = {one.id: frozenset(other.id for other in peers if (one.id, other.id) not in cut) for one in peers}
     assert {len(each) for each in reached.values()} == {len(peers) // 2 + 1}
     assert len(set(reached.values())) == len(peers)
 
 
 def test_only_packets_of_this_fault_are_counted() -> None:
-    one = rules(*network.link(N0, N1))
+    one = rules(*network.link_flows(N0, N1))
     saved = (
         "[900:9] -A OUTPUT -j RMQKIT-c0ffee-O\n[3:180] -A RMQKIT-c0ffee-O -p tcp -j DROP\n"
         "[40:99] -A RMQKIT-c0ffee-O -p udp -j DROP\n[500:1] -A RMQKIT-beef-O -j DROP\n:RMQKIT-c0ffee-O - [0:0]\n"
     )
 
     def counted(iptables_save: str) -> str:
-        script = f"iptables-save() {{ {iptables_save}; }}\n{one.taken()}"
+        script = f"iptables-save() {{ {iptables_save}; }}\n{one.count_script()}"
         done = subprocess.run(["bash", "-c", script], check=False, capture_output=True, text=True)
         return done.stdout
 
@@ -72,14 +72,14 @@ def test_only_packets_of_this_fault_are_counted() -> None:
 
 def test_nameserver_faults_only_concern_the_given_peer() -> None:
     first, second = SPEC.nameservers
-    assert network.to_nameservers(SPEC, N0, [second.name]) == (Flow(second.port, N0.uid),)
-    assert {flow.port for flow in network.to_nameservers(SPEC, N0)} == {first.port, second.port}
+    assert network.nameserver_flows(SPEC, N0, [second.name]) == (Flow(second.port, N0.uid),)
+    assert {flow.port for flow in network.nameserver_flows(SPEC, N0)} == {first.port, second.port}
     with pytest.raises(NotFoundError, match="no NameServer 'namesrv9'"):
-        network.to_nameservers(SPEC, N0, ["namesrv9"])
+        network.nameserver_flows(SPEC, N0, ["namesrv9"])
 
 
 def test_client_faults_only_concern_traffic_from_clients() -> None:
-    flows = network.from_clients(SPEC, N0)
+    flows = network.client_flows(SPEC, N0)
     assert {flow.port for flow in flows} == {N0.listen_port, N0.vip_port}
     matches = [flow.match for flow in flows]
     assert f"! -i lo -p tcp -m tcp --dport {N0.listen_port}" in matches
@@ -88,7 +88,7 @@ def test_client_faults_only_concern_traffic_from_clients() -> None:
 
 
 def test_each_fault_uses_its_own_commented_chains() -> None:
-    made = rules(Flow(1234, 7), Flow(4321, outside=True)).made()
+    made = rules(Flow(1234, 7), Flow(4321, outside=True)).creation_input()
     assert made == (
         "*filter\n"
         ":RMQKIT-c0ffee-O - [0:0]\n"
@@ -106,7 +106,7 @@ def test_each_fault_uses_its_own_commented_chains() -> None:
 
 
 def test_only_the_chains_of_the_fault_are_removed() -> None:
-    removed = rules(Flow(1234, 7)).removed()
+    removed = rules(Flow(1234, 7)).removal_input()
     assert removed == (
         "*filter\n"
         '-D OUTPUT -m comment --comment "rmqkit.run=rmqkit-1-aa" -j RMQKIT-c0ffee-O\n'
@@ -129,11 +129,11 @@ def test_only_the_chains_of_the_fault_are_removed() -> None:
     ],
 )
 def test_a_fault_counts_as_removed_only_if_its_rules_are_gone(saved: str, code: int) -> None:
-    script = f"iptables-save() {{ {saved}; }}\n{rules(Flow(1, 7)).gone()}\n"
+    script = f"iptables-save() {{ {saved}; }}\n{rules(Flow(1, 7)).check_script()}\n"
     # bash: a function of that name is none in POSIX sh.
     assert subprocess.run(["bash", "-c", script], check=False, capture_output=True).returncode == code
 
 
 def test_latency_is_added_by_netem() -> None:
     shape = Shape("0001e240", "r", (Flow(1234, 7),), device="lo", rate_kbit=1, netem="delay 100ms 20ms")
-    assert "tc qdisc add dev lo parent e243:10 netem delay 100ms 20ms\n" in shape.do()
+    assert "tc qdisc add dev lo parent e243:10 netem delay 100ms 20ms\n" in shape.apply_script()

@@ -6,7 +6,7 @@ import pytest
 
 from rmqkit.errors import UsageError
 from rmqkit.faults import Isolate, Kill, NameServerKill, Pause, Schedule, Step, Stop, Transfer
-from rmqkit.faults.schedule import kinds_of, scenarios, step_of
+from rmqkit.faults.schedule import parse_kinds, parse_scenarios, scenario_step
 
 
 @pytest.mark.parametrize(
@@ -23,15 +23,15 @@ from rmqkit.faults.schedule import kinds_of, scenarios, step_of
     ],
 )
 def test_a_scenario_name_is_a_fault_with_a_role(name: str, step: Step) -> None:
-    assert step_of(name) == step
+    assert scenario_step(name) == step
 
 
 def test_common_names_of_faults_are_accepted() -> None:
-    assert kinds_of("kill,pause,partition") == [Kill, Pause, Isolate]
-    assert kinds_of("partition,isolate") == [Isolate], "the same fault, once"
+    assert parse_kinds("kill,pause,partition") == [Kill, Pause, Isolate]
+    assert parse_kinds("partition,isolate") == [Isolate], "the same fault, once"
     assert Schedule.parse('{"steps": [{"fault": "partition"}]}').steps == (Step(Isolate()),)
     with pytest.raises(UsageError, match="no fault 'explode'") as refused:
-        kinds_of("explode")
+        parse_kinds("explode")
     assert "partition" in str(refused.value.hint)
 
 
@@ -48,5 +48,5 @@ def test_common_names_of_faults_are_accepted() -> None:
 )
 def test_unknown_scenarios_are_refused(text: str, words: str) -> None:
     with pytest.raises(UsageError, match=words) as refused:
-        scenarios(text)
+        parse_scenarios(text)
     assert refused.value.hint

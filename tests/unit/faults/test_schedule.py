@@ -16,7 +16,7 @@ from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.peers import from_spec
 from rmqkit.errors import FaultError, NotFoundError, UsageError
 from rmqkit.faults import FAULTS, Kill, NameServerKill, Pause, Schedule, Step, Transfer, make
-from rmqkit.faults.schedule import STEP_KEYS, possible, values_of
+from rmqkit.faults.schedule import STEP_KEYS, changed_fields, split_supported
 from rmqkit.spec.spec import ClusterSpec
 
 EVERY = list(FAULTS.values())
@@ -174,9 +174,9 @@ def test_the_time_limit_of_a_fault_needs_seconds(kind: type[Any], value: float) 
 
 def test_unsupported_faults_are_skipped_with_a_message() -> None:
     cluster = fake_cluster()
-    assert possible(cluster, [Kill, NameServerKill]) == ([Kill, NameServerKill], [])
+    assert split_supported(cluster, [Kill, NameServerKill]) == ([Kill, NameServerKill], [])
     attached = Cluster(members=cluster.members, nameservers=cluster.nameservers, pool=cluster.pool)
-    can, left_out = possible(attached, [Kill, Transfer])
+    can, left_out = split_supported(attached, [Kill, Transfer])
     assert can == []
     assert [line.split(":")[0] for line in left_out] == ["kill is left out", "transfer is left out"]
     assert all("read-only" in line for line in left_out)
@@ -191,7 +191,7 @@ def test_every_fault_survives_json() -> None:
         names = {each.name for each in fields(cast("Any", fault))}
         assert not names & set(STEP_KEYS), f"{kind}: a step has these already"
         for made in (fault(), *(fault.random(Random(seed)) for seed in range(10))):
-            values = values_of(made)
+            values = changed_fields(made)
             assert make(kind, **json.loads(json.dumps(values))) == made
             assert made.describe()
 
@@ -201,10 +201,10 @@ def test_a_schedule_for_a_group_without_traffic_is_refused() -> None:
     cluster = cast("Cluster", SimpleNamespace(members=members))
     other = Step(Kill("RaftNode01/leader"))
     with pytest.raises(UsageError, match="no step of the schedule affects RaftNode00"):
-        Schedule((other,)).check_meets(cluster, "RaftNode00")
-    Schedule((other,)).check_meets(cluster, "RaftNode01")
+        Schedule((other,)).check_affects(cluster, "RaftNode00")
+    Schedule((other,)).check_affects(cluster, "RaftNode01")
     for mine in (Step(Kill(group="RaftNode00")), Step(NameServerKill())):
-        Schedule((other, mine)).check_meets(cluster, "RaftNode00")
+        Schedule((other, mine)).check_affects(cluster, "RaftNode00")
 
 
 @pytest.mark.parametrize("how", [{"kinds": []}, {"duration_s": 0.0}, {"duration_s": float("inf")}])

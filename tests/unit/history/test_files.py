@@ -179,8 +179,8 @@ def test_rows_that_are_gone_are_noticed(whole: History, tmp_path: Path) -> None:
     ("line", "why"),
     [
         ('{"type": "part", "table": "sends"}', "missing 2 required"),
-        ('{"type": "part", "table": "sents", "file": "x", "rows": 1}', "names a part that cannot be"),
-        ('{"type": "part", "table": "sends", "file": "../x", "rows": 1}', "names a part that cannot be"),
+        ('{"type": "part", "table": "sents", "file": "x", "rows": 1}', "names an invalid part"),
+        ('{"type": "part", "table": "sends", "file": "../x", "rows": 1}', "names an invalid part"),
         ("garbage", "line 2 is not a line of a history"),
     ],
 )

@@ -19,12 +19,12 @@ QUEUES = 4
 
 
 class FakeGroup:
-    """``trouble`` is raised by the next poll of anybody; ``opened`` counts members that joined."""
+    """``problem`` is raised by the next poll of anybody; ``opened`` counts members that joined."""
 
     def __init__(self, *, members: int = 1) -> None:
         self.members = members
         self.opened = self.closed = 0
-        self.trouble: list[RmqkitError] = []
+        self.problem: list[RmqkitError] = []
         self.handed: list[str] = []
         self.hold_back: set[str] = set()
         self._lock = threading.Lock()
@@ -47,8 +47,8 @@ class FakeGroup:
 
     def take(self, queues: Sequence[int]) -> list[StoredMessage]:
         with self._lock:
-            if self.trouble:
-                raise self.trouble.pop()
+            if self.problem:
+                raise self.problem.pop()
             found = [m for queue in queues for m in self._waiting[queue] if m.unique_key not in self.hold_back]
             for queue in queues:
                 self._waiting[queue] = [m for m in self._waiting[queue] if m.unique_key in self.hold_back]

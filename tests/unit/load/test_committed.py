@@ -153,7 +153,7 @@ def test_only_brokers_that_call_themselves_master_are_asked(topic: Topic) -> Non
     history = History()
     with sampled(history) as offsets:
         assert topic.asked.acquire(timeout=10)
-    assert (history.offset_count, offsets.trouble) == (0, "")
+    assert (history.offset_count, offsets.problem) == (0, "")
 
 
 def test_queues_of_several_groups_of_brokers_are_not_mixed_up(topic: Topic) -> None:
@@ -162,11 +162,11 @@ def test_queues_of_several_groups_of_brokers_are_not_mixed_up(topic: Topic) -> N
     with sampled(history) as offsets:
         pass
     assert history.offset_count == 0
-    assert offsets.trouble == "T is on 2 groups of brokers, whose queues have the same numbers"
+    assert offsets.problem == "T is on 2 groups of brokers, whose queues have the same numbers"
 
 
 def test_a_cluster_that_does_not_answer_ends_no_load(topic: Topic) -> None:
     history = History()
     with CommittedOffsets(["127.0.0.1:9", "127.0.0.1:8"], group="g", topic="T", history=history) as offsets:
         pass
-    assert "127.0.0.1:8" in offsets.trouble
+    assert "127.0.0.1:8" in offsets.problem

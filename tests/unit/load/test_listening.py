@@ -10,11 +10,11 @@ from fake_group import QUEUES, FakeGroup
 
 from rmqkit.errors import ClusterError
 from rmqkit.history import History
-from rmqkit.load.clients import Listeners
+from rmqkit.load.clients import SteadyConsumer
 
 
-def listeners(group: FakeGroup, history: History) -> AbstractContextManager[Listeners]:
-    return Listeners(["127.0.0.1:1"], topic="TopicTest", queues=QUEUES, history=history, open_consumer=group.open)
+def listeners(group: FakeGroup, history: History) -> AbstractContextManager[SteadyConsumer]:
+    return SteadyConsumer(["127.0.0.1:1"], topic="TopicTest", queues=QUEUES, history=history, open_consumer=group.open)
 
 
 def test_a_drained_group_has_recorded_all_messages() -> None:
@@ -43,7 +43,7 @@ def test_a_group_that_is_not_drained_in_time_is_reported() -> None:
 def test_errors_of_the_cluster_are_tolerated() -> None:
     group, history = FakeGroup(), History()
     with listeners(group, history) as listening:
-        group.trouble.append(ClusterError("no leader"))
+        group.problem.append(ClusterError("no leader"))
         group.put("after")
         assert listening.drain(timeout_s=30)
     assert [each.message_id for each in history.receives()] == ["after"]

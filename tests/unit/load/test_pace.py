@@ -11,7 +11,7 @@ def driven(pace: Pace, now: float, answers: list[float]) -> tuple[list[float], l
     for answer_s in answers:
         now += pace.left_s(now)
         sent.append(now)
-        due.append(pace.sends(now))
+        due.append(pace.record_send(now))
         now += answer_s
     return sent, due
 

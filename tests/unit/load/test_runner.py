@@ -146,7 +146,7 @@ def test_a_message_that_is_not_received_is_missing(monkeypatch: pytest.MonkeyPat
 )
 def test_errors_of_the_cluster_do_not_end_a_consumer(trouble: RmqkitError) -> None:
     group = FakeGroup()
-    group.trouble = [trouble] * 3
+    group.problem = [trouble] * 3
     sender = FakeProducer(group)
     given = parts(
         send=SendPlan(threads=1, count=10),

@@ -9,7 +9,7 @@ import pytest
 from rmqkit.client.outcomes import OutcomeUnknown, Receipt, Refused, SendOutcome
 from rmqkit.history import History, Outcome
 from rmqkit.load.plan import SendPlan
-from rmqkit.load.recording import Ending, SendRow, ending_of, record_sends
+from rmqkit.load.recording import Ending, SendRow, classify_ending, record_sends
 from rmqkit.load.statistics import Statistics
 
 MS = 1_000_000
@@ -41,7 +41,7 @@ def batch(*sends: tuple[int, float, float, float, SendOutcome]) -> list[SendRow]
             int(due * MS),
             int(start * MS),
             int(end * MS),
-            ending_of(outcome),
+            classify_ending(outcome),
             outcome,
         )
         for sequence, (worker, due, start, end, outcome) in enumerate(sends)
@@ -63,7 +63,7 @@ def batch(*sends: tuple[int, float, float, float, SendOutcome]) -> list[SendRow]
     ],
 )
 def test_flow_control_is_counted_separately(outcome: SendOutcome, ending: Ending) -> None:
-    assert ending_of(outcome) is ending
+    assert classify_ending(outcome) is ending
 
 
 def test_sends_are_counted_in_the_second_they_ended() -> None:

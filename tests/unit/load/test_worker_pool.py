@@ -35,7 +35,7 @@ def run_out(pool: WorkerPool) -> list[SendRow]:
 
 def test_every_message_is_reported_once(loopback_cluster: LoopbackCluster) -> None:
     with WorkerPool("ab12", SendPlan(threads=3, count=300), [loopback_cluster.address]) as pool:
-        pool.go(time.monotonic_ns())
+        pool.start(time.monotonic_ns())
         told = rows_of(run_out(pool))
         pool.finish()
     assert pool.failure is None
@@ -48,7 +48,7 @@ def test_every_message_is_reported_once(loopback_cluster: LoopbackCluster) -> No
 def test_windows_and_batches_tell_every_message_too(loopback_cluster: LoopbackCluster, window: int, batch: int) -> None:
     plan = SendPlan(threads=2, window=window, batch=batch, count=200)
     with WorkerPool("ab12", plan, [loopback_cluster.address]) as pool:
-        pool.go(time.monotonic_ns())
+        pool.start(time.monotonic_ns())
         told = rows_of(run_out(pool))
         pool.finish()
     assert pool.failure is None
@@ -58,7 +58,7 @@ def test_windows_and_batches_tell_every_message_too(loopback_cluster: LoopbackCl
 def test_stopping_waits_for_messages_in_flight(loopback_cluster: LoopbackCluster) -> None:
     plan = SendPlan(threads=4)
     with WorkerPool("ab12", plan, [loopback_cluster.address]) as pool:
-        pool.go(time.monotonic_ns())
+        pool.start(time.monotonic_ns())
         batches: list[SendRow] = []
 
         def some() -> bool | Pending:
@@ -88,7 +88,7 @@ def test_messages_sent_before_an_error_are_reported(loopback_cluster: LoopbackCl
     loopback_cluster.answer = replaced  # type: ignore[method-assign]
     plan = SendPlan(threads=2, batch=2)
     with WorkerPool("ab12", plan, [loopback_cluster.address]) as pool:
-        pool.go(time.monotonic_ns())
+        pool.start(time.monotonic_ns())
         told = rows_of(run_out(pool))
     assert "runs RocketMQ 4.5.1, whose DLedger mode has no batches" in str(pool.failure)
     assert len(told) == 2 * sent

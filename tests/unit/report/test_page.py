@@ -11,7 +11,7 @@ from xml.etree import ElementTree as ET
 import pytest
 from report_runs import big, empty, fault, small
 
-from rmqkit.artifacts.run_folder import gathered
+from rmqkit.artifacts.run_folder import build_saved_run
 from rmqkit.checks import Thresholds, judge
 from rmqkit.errors import UsageError
 from rmqkit.history import Event, History
@@ -98,7 +98,7 @@ def drawn(
 ) -> dict[str, str]:
     """Every text file of a report."""
     verdict = judge(history, Thresholds()) if judged else None
-    artifacts = gathered(
+    artifacts = build_saved_run(
         history,
         summary or {"format": 1, "command": "drill"},
         thresholds=Thresholds() if judged else None,
@@ -237,7 +237,7 @@ def test_a_run_that_recorded_only_faults_has_a_timeline() -> None:
     ],
 )
 def test_an_invalid_summary_is_refused(part: str, value: Any) -> None:
-    with pytest.raises(UsageError, match=rf"summary\.json: {part} is not what format 1 says"):
+    with pytest.raises(UsageError, match=rf"summary\.json: {part} does not match format 1"):
         drawn(small(), {**LOAD, "start_ns": 5, part: value})
 
 
@@ -245,7 +245,7 @@ def test_an_invalid_summary_is_refused(part: str, value: Any) -> None:
 def test_a_verdict_of_another_version_has_a_warning() -> None:
     history = small()
     verdict = judge(history, Thresholds())
-    artifacts = gathered(
+    artifacts = build_saved_run(
         history, {"format": 1, "command": "x"}, thresholds=Thresholds(), verdict=verdict, title="", command=[]
     )
     assert "it was FAILED" in page.drawn(artifacts, verdict, "it was FAILED")["index.html"].decode()

@@ -42,7 +42,7 @@ def rendered(spec: ClusterSpec) -> dict[str, Any]:
         (lambda: TlsSpec(mode="disabled"), "tls.mode='disabled'"),  # type: ignore[arg-type]
         (lambda: TlsSpec(nameserver_mode="maybe"), "tls.nameserver_mode='maybe'"),
         (lambda: TlsSpec(client_auth=True), "tls.client_auth without"),
-        (lambda: PLAIN.replace(acl=ACL, config={"aclEnable": "true"}), "aclEnable in config beside acl"),
+        (lambda: PLAIN.replace(acl=ACL, config={"aclEnable": "true"}), "aclEnable is in config although acl is set"),
         (lambda: PLAIN.replace(tls=TlsSpec(mode="enforcing")), "no leader is ever elected"),  # type: ignore[arg-type]
         (
             lambda: PLAIN.replace(tls=TlsSpec(mode="enforcing"), version="4.9.8"),  # type: ignore[arg-type]
@@ -143,8 +143,8 @@ def test_the_acl_file_of_rocketmq_is_read() -> None:
 )
 def test_address_patterns_match_as_in_rocketmq(pattern: str, inside: str, outside: str) -> None:
     acl = AclFile((), (pattern,))
-    assert not inside or acl.lets_in(inside)
-    assert not outside or not acl.lets_in(outside)
+    assert not inside or acl.allows(inside)
+    assert not outside or not acl.allows(outside)
 
 
 @pytest.mark.parametrize(

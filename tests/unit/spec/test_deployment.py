@@ -127,7 +127,7 @@ MISTAKES: list[tuple[str, str, int, str, str]] = [
     ("10.0.0.2", "10.0.0.2:9876", 6, "hosts[1].address: address='10.0.0.2:9876'", "no port"),
     ("10.0.0.2", "10.0.0.256", 6, "hosts[1].address: address='10.0.0.256'", "host alone"),
     ("    address: 10.0.0.3\n", "", 7, "hosts[2].address: is missing", "add `address:`"),
-    ("10.0.0.3", "10.0.0.1", 4, "10.0.0.1 is there more than once", "give each its own"),
+    ("10.0.0.3", "10.0.0.1", 4, "10.0.0.1 occurs more than once", "use a different value for each"),
     ("name: orders", "name: Orders", 1, "name: name='Orders'", "lower-case"),
     ("groups: 2", "groups: many", 11, "groups: is 'many'", "digits"),
     ("groups: 2", "groups: 100", 11, "groups: is 100", "1 to 99 groups"),

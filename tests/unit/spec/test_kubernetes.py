@@ -224,7 +224,7 @@ def test_rendering_is_reproducible_and_a_new_group_changes_no_other() -> None:
         (ONE_GROUP + ACL, "without a signature", "network: host"),
         (ONE_GROUP.replace("name: orders", "name: my_orders"), "'my_orders' cannot be a namespace", "'-'"),
         (f"name: o\n{HOSTS}groups: [{{name: 7up}}]\n", "'7up' cannot name services", "begin with a letter"),
-        (f"name: o\n{HOSTS}groups: [{{name: a-b}}, {{name: ab}}]\n", "ab is there more than once", "its own"),
+        (f"name: o\n{HOSTS}groups: [{{name: a-b}}, {{name: ab}}]\n", "ab occurs more than once", "different value"),
         (
             ONE_GROUP.replace("4.9.8", "5.5.0") + "mode: controller\n",
             "mode=controller on Kubernetes",

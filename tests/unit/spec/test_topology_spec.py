@@ -103,14 +103,14 @@ BAD_PEERS: list[tuple[dict[str, Any], str]] = [
     ({"listen_port": 65535}, "65536 is not a port"),
     ({"listen_port": True}, "listen_port=True"),
     ({"raft_port": 0}, "raft_port=0"),
-    ({"raft_port": 20013}, "20013 is there more than once"),
+    ({"raft_port": 20013}, "20013 occurs more than once"),
     ({"host": "10.0.0.1:99"}, "10.0.0.1:99"),
     ({"host": "::1"}, "IPv6"),
     ({"host": ""}, "host=''"),
     ({"uid": 0}, "(?s)uid=0.*nothing of the cluster runs as root"),
     ({"config": {"listenPort": "1"}}, "(?s)listenPort=1 is decided.*PeerSpec.listen_port"),
     ({"config": {"brokerId": "1"}}, "(?s)brokerId=1 is decided.*set PeerSpec.id"),
-    ({"config": {"transientStorePoolEnable": "true"}}, "(?s)PoolEnable=true is decided.*take it out: DLedger does not"),
+    ({"config": {"transientStorePoolEnable": "true"}}, "(?s)PoolEnable=true is decided.*remove it: DLedger does not"),
     ({"config": {"a-b": "1"}}, "'a-b' is not a configuration key"),
     ({"config": {"ok": 1}}, '(?s)value of ok is 1, which is not text.*"1"'),
     ({"config": {"ok": "a\nb"}}, "not one trimmed line"),
@@ -144,8 +144,8 @@ BAD_CLUSTERS: list[tuple[dict[str, Any], str]] = [
     ({"store": "limited:256m"}, "store='limited:256m' on hosts"),
     ({"nameservers": ()}, "nameservers is empty"),
     ({"groups": ()}, "groups is empty"),
-    ({"nameservers": (NameServerSpec(uid=21101),)}, "uid: 21101 is there more than once"),
-    ({"nameservers": (NameServerSpec(uid=1, name="n1"),)}, "service name: n1 is there more than once"),
+    ({"nameservers": (NameServerSpec(uid=21101),)}, "uid: 21101 occurs more than once"),
+    ({"nameservers": (NameServerSpec(uid=1, name="n1"),)}, "service name: n1 occurs more than once"),
     ({"nameservers": (NameServerSpec(uid=1, port=20025),)}, "port 20025 on 127.0.0.1 is claimed by namesrv0"),
     ({"nameserver_config": {"listenPort": "1"}}, "(?s)listenPort=1.*NameServerSpec.port"),
     ({"topology": Topology.POD, "restart": True}, "restart=True in a pod"),
@@ -166,7 +166,7 @@ def test_two_peers_may_not_share_a_port() -> None:
 
 
 def test_a_nameserver_and_its_controller_may_not_share_a_port() -> None:
-    with pytest.raises(SpecError, match="9877 is there more than once"):
+    with pytest.raises(SpecError, match="9877 occurs more than once"):
         NameServerSpec(uid=1, port=9877, controller_port=9877)
 
 
@@ -176,7 +176,7 @@ def test_loopback_and_other_addresses_do_not_mix() -> None:
 
 
 def test_two_peer_ids_with_the_same_number_are_refused() -> None:
-    with pytest.raises(SpecError, match="the number in a peer's id: 0 is there more than once"):
+    with pytest.raises(SpecError, match="the number in a peer's id: 0 occurs more than once"):
         GroupSpec(peers=(peer(0), peer(1, id="m0")))
 
 

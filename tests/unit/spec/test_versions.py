@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from rmqkit.errors import SpecError
-from rmqkit.spec.versions import hands_over, with_version
+from rmqkit.spec.versions import supports_transfer, with_version
 
 SPEC = """\
 # our cluster
@@ -53,4 +53,4 @@ def test_a_version_that_cannot_be_changed_is_reported(text: str, version: str, s
     ("version", "can"), [("4.5.1", False), ("4.7.1", False), ("4.8.0", True), ("5.3.2", True), ("main", None)]
 )
 def test_leadership_is_handed_over_since_4_8_0(version: str, can: bool | None) -> None:
-    assert hands_over(version) is can
+    assert supports_transfer(version) is can

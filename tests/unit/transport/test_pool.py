@@ -155,7 +155,9 @@ def test_several_requests_go_out_in_one_write_and_come_back_through_one_queue(st
         tickets = pool.begin(address, commands, timeout_s=2, done=done.append)
         while len(done) < 10:
             read_any([tickets[0].channel], timeout_s=1)
-        assert [ticket.got.ext["n"] for ticket in done if ticket.got is not None] == [str(n) for n in range(10)]
+        assert [ticket.response.ext["n"] for ticket in done if ticket.response is not None] == [
+            str(n) for n in range(10)
+        ]
         for ticket in tickets:
             ticket.abandon()
 

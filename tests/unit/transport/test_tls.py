@@ -103,7 +103,7 @@ def test_a_peer_that_does_not_read_causes_a_timeout(start_peer: Start, certifica
     release = threading.Event()
     peer = start_peer(server(certificates, lambda _stream: release.wait(10) and None))
     with pool(ca=certificates.ca) as made:
-        with pytest.raises(RequestTimeoutError, match="takes no bytes"):
+        with pytest.raises(RequestTimeoutError, match="does not read"):
             ask(made, peer.address, bytes(15_000_000), timeout_s=1.0)
         release.set()
         with pytest.raises(TransportError):  # a new connection, which this peer ends at once

@@ -1,11 +1,11 @@
-"""Promises of locating messages in store files alone: nobody answers, and what the files say is what counts."""
+"""Locating messages in store files when no broker answers."""
 
 from __future__ import annotations
 
 from pathlib import Path
 
 import pytest
-from made_store import MadeStore
+from store_builder import StoreBuilder
 
 from rmqkit.artifacts.locate import Kind, LocationReport, ReplicaQuery, SendInfo, locate
 from rmqkit.cluster.cluster import Cluster
@@ -17,19 +17,19 @@ from rmqkit.transport.pool import ChannelPool
 NOBODY = "127.0.0.1:1"
 
 
-def made(count: int, *, dispatched: bool = True, topic: str = "T") -> MadeStore:
-    store = MadeStore(topic=topic)
+def made(count: int, *, dispatched: bool = True, topic: str = "T") -> StoreBuilder:
+    store = StoreBuilder(topic=topic)
     store.append(count, dispatched=dispatched)
     return store
 
 
-def stores(folder: Path, *logs: MadeStore | None) -> dict[str, Path]:
+def stores(folder: Path, *logs: StoreBuilder | None) -> dict[str, Path]:
     return {f"n{n}": log.write(folder / f"n{n}") for n, log in enumerate(logs) if log is not None}
 
 
 @pytest.fixture
 def silent_cluster() -> Cluster:
-    """Three peers of which nobody answers, and that the kit did not start."""
+    """A cluster of three unreachable peers that rmqkit did not start."""
     peers = tuple(Peer("g", f"n{number}", NOBODY, NOBODY) for number in range(3))
     return Cluster(members=Members(peers), nameservers=[NOBODY], pool=ChannelPool())
 
@@ -94,7 +94,7 @@ def test_unread_replicas_may_have_the_message(silent_cluster: Cluster, tmp_path:
 def test_received_messages_are_searched_at_their_offset(
     silent_cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Its producer was never told a place, and no log has it any more."""
+    """The producer got no offset, and no log has the message any more."""
     record = history(5)
     record.add_send(SendRecord("gone", "T", 0, 1, Outcome.UNKNOWN, -1, -1, "a:1", "no answer"))
     record.add_receive(ReceiveRecord("g/0", "gone", "T", 3, 7, 2))
@@ -107,7 +107,7 @@ def test_received_messages_are_searched_at_their_offset(
 
 
 def test_a_scheduled_message_is_not_deliverable_yet(silent_cluster: Cluster, tmp_path: Path) -> None:
-    """Its receipt names a place in the schedule's queue, which says nothing of its own."""
+    """The receipt has an offset in the queue of the delay level, not in the topic."""
     record = History()
     record.add_send(SendRecord("m2", "T", 0, 1, Outcome.ACKNOWLEDGED, 0, 2, "a:1", "", delay_ms=1000))
     folders = stores(tmp_path, *(made(5, topic="SCHEDULE_TOPIC_XXXX") for _ in range(3)))
@@ -139,7 +139,7 @@ def test_an_id_in_two_topics_counts_as_two_messages(silent_cluster: Cluster, tmp
 def test_only_the_first_ids_are_looked_up_at_the_brokers(
     silent_cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A run may lose hundreds, and nobody can look for them again when its cluster is gone."""
+    """A run may lose hundreds of messages, and they cannot be located after its cluster is gone."""
     answering = GroupStatus("g", tuple(map(PeerStatus, silent_cluster.peers)), None, (), {}, (), ())
     monkeypatch.setattr(Cluster, "status", lambda *_, **__: ClusterStatus((answering,), ()))
     asked: list[str] = []
@@ -172,8 +172,8 @@ def test_messages_that_cannot_be_located_are_counted(
 
 
 def test_a_log_shortened_by_retention_is_no_proof_of_loss(silent_cluster: Cluster, tmp_path: Path) -> None:
-    """Retention does that to each of them in time: what it removed was not lost."""
-    logs = [MadeStore(begin=7) for _ in range(3)]
+    """Retention shortens every log sooner or later. The messages that it deletes are not lost."""
+    logs = [StoreBuilder(begin=7) for _ in range(3)]
     for log in logs:
         log.append(3)
     places = locate(silent_cluster, ["m2", "m8"], history(9), stores=stores(tmp_path, *logs)).places

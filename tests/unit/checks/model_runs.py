@@ -24,7 +24,7 @@ class Run:
     faults: list[Event] = field(default_factory=list)
 
     def history(self) -> History:
-        """The run, recorded."""
+        """Return the run as a history."""
         history = History()
         history.add_run_prefix(PREFIX)
         history.faults += self.faults
@@ -37,7 +37,7 @@ class Run:
         return history
 
     def with_reads(self, reads: list[ReadRecord]) -> Run:
-        """The same run, read back otherwise."""
+        """Return the same run with other reads."""
         return replace(self, reads=reads)
 
 

@@ -1,4 +1,4 @@
-"""Promises about outages: every window without an acknowledgement is told, of each client and each group."""
+"""Every window without an acknowledgement is reported, for each client and each group."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ def test_pauses_without_sends_are_no_outage() -> None:
 
 
 def one_of_four_is_cut_off() -> History:
-    """The leader is killed at 10 s. All are served again from 12 s on but built-in/3, which is refused until 55 s."""
+    """The leader is killed at 10 s. Clients are served from 12 s on, except built-in/3, until 55 s."""
     sends, reads = [], []
     for sender in range(4):
         offset = 0
@@ -95,7 +95,7 @@ def test_an_outage_limit_needs_sends_during_the_fault(until_s: float, tried: boo
     ids=["in all", "in the first", "in the one around another", "in none"],
 )
 def test_every_fault_needs_sends_while_it_lasts(sent: tuple[tuple[int, int], ...], untried: tuple[str, ...]) -> None:
-    """Four faults, the last one within the third; one that was tried says nothing of the others."""
+    """Of four faults, the last lies within the third. Sends during one say nothing about the others."""
     faults = {"n0": (10, 20), "n1": (30, 40), "n2": (50, 80), "n3": (65, 70)}
     history = History()
     for number, second in enumerate(second for since, until in sent for second in range(since, until)):
@@ -113,7 +113,7 @@ def test_every_fault_needs_sends_while_it_lasts(sent: tuple[tuple[int, int], ...
     [(0.0, "PASSED", set()), (9.0, "INCONCLUSIVE", {"outage-not-over"}), (6.5, "FAILED", {"outage"})],
 )
 def test_an_outage_that_lasts_until_the_end_is_inconclusive(at_most_s: float, status: str, found: set[str]) -> None:
-    """Also where somebody else had to wait for longer, and was served."""
+    """This also holds if another client waited longer and was served."""
     run = plain_run(before=20, after=20)
     away = replace(send("x", REFUSED, at_s=16), sender="built-in/1", start_ns=9 * SECOND)
     served = replace(send("b20", ACKED, at_s=16, queue=0, offset=20), sender="built-in/2", start_ns=8 * SECOND)
@@ -125,7 +125,7 @@ def test_an_outage_that_lasts_until_the_end_is_inconclusive(at_most_s: float, st
 
 
 def test_an_outage_of_many_clients_is_reported_in_one_line() -> None:
-    """The longest, with its client's name, and how many more."""
+    """The line has the longest window, its client, and the number of other clients."""
     sends = []
     for number in range(100):
         sends += [sent(f"java/{number}", 0, 0.1), sent(f"java/{number}", 1, 6 + number % 50 / 10)]
@@ -139,7 +139,7 @@ def test_an_outage_of_many_clients_is_reported_in_one_line() -> None:
 
 
 def test_rare_sends_do_not_extend_an_outage() -> None:
-    """Refused once, and served when it tried again: it was not necessarily unavailable for all of that time."""
+    """A client that was refused once and served much later may not have had an outage all that time."""
     others = [sent("java/0", at / 2, at / 2 + 0.1) for at in range(120)]
     seldom = [sent("java/1", 0, 0.1), sent("java/1", 20, 20.1, REFUSED), sent("java/1", 40, 40.1)]
     assert seen(*others, *seldom) == []
@@ -160,7 +160,7 @@ def test_outages_are_reported_by_broker_group() -> None:
 
 
 def test_a_group_without_sends_has_no_outage() -> None:
-    """Sends that found no route name no address; whose they were is not known."""
+    """Sends without a route have no address, so their group is unknown."""
     sends = [sent("java/0", at, at + 0.1, REFUSED if at % 10 else ACKED, address="") for at in range(31)]
     sends = [replace(each, address="a:1") if each.outcome is ACKED else each for each in sends]
     found = seen(*sends, peers={"a:1": "one", "b:1": "two"}, min_s=5)
@@ -210,7 +210,7 @@ def _in_order(send: SendRecord) -> tuple[int, bool, int]:
 
 
 def tried_again() -> Run:
-    """The plain run, in which somebody tried until the service was back."""
+    """Return the plain run with a client that retried until the service was back."""
     run = plain_run()
     return replace(run, sends=[*run.sends, replace(send("again", REFUSED, at_s=15.999), start_ns=12 * SECOND)])
 
@@ -235,7 +235,7 @@ def test_a_run_fails_if_an_outage_exceeds_its_limit(at_most_s: float, status: st
 
 @pytest.mark.parametrize(("at_most_s", "found"), [(0.0, 0), (0.5, 2), (0.8, 0), (1.5, 0)])
 def test_the_limit_may_be_shorter_than_the_reported_windows(at_most_s: float, found: int) -> None:
-    """The longest time without an acknowledgement is 0.7 s, and windows of a second or more are told."""
+    """The longest window lasts 0.7 s, and only those of a second or more are reported."""
     ends = (1.0, 1.1, 1.8, 1.9)
     sends = [send(f"m{number}", ACKED, at_s=at, queue=0, offset=number) for number, at in enumerate(ends)]
     sends[2] = replace(sends[2], start_ns=sends[1].end_ns)

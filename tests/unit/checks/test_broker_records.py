@@ -1,4 +1,4 @@
-"""Promises about what brokers say: what they deleted is not lost, offsets do not move back, halves and delays end."""
+"""Rules about retention, committed offsets, delayed messages and transactions."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def kinds(found: Verdict) -> tuple[list[str], list[str]]:
 
 
 def held(history: History, first: int, *, on: tuple[str, ...] = REPLICAS, at_ns: int = LATE) -> History:
-    """The history with what each replica said of its queue."""
+    """Return the history with the offset range that each replica reported."""
     for replica in on:
         history.add_range(RangeRecord(replica, TOPIC, 0, first, 10, at_ns))
     return history
@@ -66,7 +66,7 @@ def test_without_an_offset_in_the_receipt_other_replicas_show_what_was_deleted()
 
 @pytest.mark.parametrize("read", [True, False])
 def test_a_group_that_missed_deleted_messages_is_inconclusive(read: bool) -> None:
-    """So it may where the replica that deleted it could not be read to its end."""
+    """The same holds if the replica that deleted the message was not read to its end."""
     whole = plain_run(before=8)
     history = held(cut(whole, 3, on=("n1",)).history(), 3, on=("n1",))
     history.reader_done("n1", reached_end=read)
@@ -82,7 +82,7 @@ def test_a_group_that_missed_deleted_messages_is_inconclusive(read: bool) -> Non
 
 
 def committed(*answers: tuple[int, int, int], deliberate: int = -1) -> History:
-    """A good run with answers: asked at, answered at, offset; the number ``deliberate`` of them was set on purpose."""
+    """Return a good run with offsets (asked at, answered at, offset). Number ``deliberate`` is a reset."""
     history = plain_run().history()
     for number, (start, end, offset) in enumerate(answers):
         history.add_offset(OffsetRecord("g", TOPIC, 0, offset, start, end, deliberate=number == deliberate))
@@ -123,7 +123,7 @@ def test_offsets_read_during_a_reset_are_not_compared(under_way: tuple[int, int,
 
 
 def late(outcome: Outcome = ACKED) -> SendRecord:
-    """A send of the tenth second, delayed by five."""
+    """Return a send at 10 s with a delay of 5 s."""
     return replace(send("late", outcome, at_s=10.0, queue=4, offset=0), delay_ms=5000)
 
 
@@ -135,7 +135,7 @@ def with_late(*, read_ns: int, there: bool) -> History:
 
 @pytest.mark.parametrize(("read_s", "found"), [(49, INCONCLUSIVE), (51, FAILED)])
 def test_a_retried_delayed_message_is_due_later(read_s: int, found: VerdictStatus) -> None:
-    """Nobody knows whether the first of them was stored; that which was acknowledged at 35 s is due at 40 s."""
+    """The first attempt may not have been stored. The one acknowledged at 35 s is due at 40 s."""
     run = plain_run()
     again = replace(late(), start_ns=20 * SECOND, end_ns=35 * SECOND)
     sends = [*run.sends, replace(late(UNKNOWN), queue=-1, offset=-1), again]
@@ -200,7 +200,7 @@ def test_every_half_message_must_be_committed_or_rolled_back(
     ("commits", "copies", "found"), [(1, 2, ["duplicated"] * 3), (2, 2, []), (2, 3, ["duplicated"] * 3)]
 )
 def test_repeated_commits_may_store_a_message_repeatedly(commits: int, copies: int, found: list[str]) -> None:
-    """The answer to the first is lost with its leader, and the next one asks back."""
+    """The leader dies before it answers the first commit, and its successor checks the transaction."""
     steps = [(COMMIT, UNKNOWN)] * (commits - 1)
     history = transaction((HALF, ACKED), *steps, (COMMIT, ACKED), seen=True)
     for replica in REPLICAS:
@@ -210,7 +210,7 @@ def test_repeated_commits_may_store_a_message_repeatedly(commits: int, copies: i
 
 
 def test_rolled_back_messages_are_no_evidence() -> None:
-    """Nothing of it could have been lost."""
+    """A rolled-back message cannot be lost."""
     run = plain_run(before=1, after=1)
     steps = [(f"x{n}", at, step) for n in range(9) for at in (2.0, 17.0) for step in (HALF, ROLLBACK)]
     rows = [replace(send(f"{name}-{at}", ACKED, at_s=at), transaction=step) for name, at, step in steps]

@@ -1,4 +1,4 @@
-"""Promises of the outage's bounds: what the sends prove of a service that nobody sees go or come back."""
+"""The lower and upper bounds of an outage, derived from the sends around it."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ def test_unknown_sends_prove_no_outage() -> None:
 
 
 def test_the_last_started_acknowledged_send_limits_the_outage() -> None:
-    """Of several threads, the latest start of what was acknowledged before the gap counts."""
+    """With several threads, the acknowledged send that started last before the gap counts."""
     outage = only(history((9.0, 9.9, ACK), (9.5, 9.8, ACK), (15.0, 15.5, ACK)))
     assert outage.last_ack_ns == int(9.9 * SECOND)
     assert outage.upper_s is not None
@@ -111,7 +111,7 @@ def test_workers_of_a_driver_are_combined_by_default() -> None:
 
 
 def took_s(made: History) -> float:
-    """Of this process alone, the shortest of three times."""
+    """Return the shortest processor time of three runs."""
     times = []
     for _ in range(3):
         began = time.process_time()
@@ -121,7 +121,7 @@ def took_s(made: History) -> float:
 
 
 def test_many_faults_are_evaluated_quickly() -> None:
-    """A run of hours has hundreds, and millions of sends: each fault looks at those around it."""
+    """A run of several hours has hundreds of faults and millions of sends."""
     made = History()
     ends = range(0, 1000 * SECOND, SECOND // 100)
     for at in ends:

@@ -1,4 +1,4 @@
-"""Promises of a fault's timeline: every phase once, from whom it is, in order, and how finely it is known."""
+"""The timeline of a fault has each event once, in order, with its source and precision."""
 
 from __future__ import annotations
 
@@ -105,7 +105,7 @@ def test_events_of_clients_and_brokers_form_one_timeline() -> None:
 
 
 def test_phases_begin_after_the_injection() -> None:
-    """The last look was before the order; what was seen long before it is none of its phases, and stays as it is."""
+    """An event cannot precede the injection if only the previous poll did. Earlier events are unchanged."""
     history = History()
     history.faults += [
         step("left", "n2", 9.0, within_s=0.5),
@@ -148,7 +148,7 @@ def test_the_first_acknowledgement_of_each_client_is_recorded() -> None:
 
 
 def slowest_of(history: History) -> list[list[tuple[str, float]]]:
-    """Of each fault the slowest clients, and how long they waited."""
+    """Return the slowest clients of each fault, and how long they waited."""
     return [
         [(each.target, each.took_ns / 1e9) for each in found.events if each.step == "slowest-client"]
         for found in timelines(history)
@@ -173,7 +173,7 @@ def test_the_slowest_client_is_determined_for_each_fault() -> None:
 def test_clients_without_sends_during_the_fault_are_ignored(
     again_s: float, served_s: float, slowest: list[tuple[str, float]]
 ) -> None:
-    """Refused before it, and served when it tried again."""
+    """A client was refused before the fault and served after it."""
     history = killed()
     sent(history, "c-1", 1, 1.5, ACK, worker=5)
     sent(history, "c-2", 2, 4, REFUSED, worker=5)
@@ -197,7 +197,7 @@ def test_the_text_has_one_line_per_phase_or_fault() -> None:
 
 
 def test_each_injection_has_its_own_timeline() -> None:
-    """Who watches begins before the injection, so what is seen after the recovery is of the next fault."""
+    """Watching begins before the injection, so events after a recovery belong to the next fault."""
     history = killed()
     history.faults += [
         step("left", "n0", 29.9, within_s=0.02),

@@ -1,12 +1,12 @@
-"""Promises of the verdict: each violation that replicas show, one at a time, and what is said of it."""
+"""Each violation that replicas can show, and how it is reported."""
 
 from __future__ import annotations
 
 from dataclasses import replace
 
 import pytest
-from judged import ENOUGH, FAILED, INCONCLUSIVE, NOTHING_NEEDED, PASSED, also, kinds, verdict, without
 from model_runs import REPLICAS, SECOND, TOPIC, plain_run, send
+from verdict_helpers import ENOUGH, FAILED, INCONCLUSIVE, NOTHING_NEEDED, PASSED, also, kinds, verdict, without
 
 from rmqkit.checks import judge, lost_ids
 from rmqkit.history import History, Outcome, RangeRecord, ReadRecord, ReceiveRecord
@@ -114,7 +114,7 @@ def test_two_replicas_with_different_messages_at_one_place_diverge() -> None:
 
 @pytest.mark.parametrize("message_id", ["unknown", "other", ""])
 def test_a_message_missing_on_one_replica_is_divergence(message_id: str) -> None:
-    """Whosever message it is: two replicas of one log differ."""
+    """Two replicas of one log must not differ, whoever sent the message."""
     found = verdict(also(plain_run(), message_id, on=("n0", "n1")))
     (divergent,) = found.violations
     assert divergent.kind == "divergent"
@@ -127,7 +127,7 @@ def test_a_message_missing_on_one_replica_is_divergence(message_id: str) -> None
     ids=["came later", "was there", "was shown before"],
 )
 def test_messages_stored_after_a_replica_was_read_are_no_divergence(end: int, read_s: int, found: set[str]) -> None:
-    """A request that its client gave up is with the broker as soon as the network is whole again."""
+    """An abandoned request reaches the broker when the network is repaired."""
     history = also(plain_run(), "unknown", on=("n1", "n2"), offset=10).history()
     history.add_range(RangeRecord("n0", "T", 0, 0, end, read_s * SECOND))
     for replica in ("n1", "n2"):
@@ -136,7 +136,7 @@ def test_messages_stored_after_a_replica_was_read_are_no_divergence(end: int, re
 
 
 def test_a_late_copy_of_a_retried_message_is_no_divergence() -> None:
-    """Given up, sent again and acknowledged; then the first request is with the broker, too."""
+    """A request times out and its retry is acknowledged. Then the first request arrives, too."""
     run = plain_run()
     run = replace(run, sends=[*run.sends, send("a3", Outcome.UNKNOWN, at_s=0.5)])
     history = also(run, "a3", on=("n1", "n2"), offset=10).history()

@@ -1,12 +1,12 @@
-"""Promises of the verdict on what consumer groups were handed."""
+"""Rules about the messages that consumer groups received."""
 
 from __future__ import annotations
 
 from dataclasses import replace
 
 import pytest
-from judged import ENOUGH, INCONCLUSIVE, PASSED, kinds
 from model_runs import SECOND, TOPIC, Run, plain_run
+from verdict_helpers import ENOUGH, INCONCLUSIVE, PASSED, kinds
 
 from rmqkit.checks import judge
 from rmqkit.history import History, ReceiveRecord
@@ -15,7 +15,7 @@ from rmqkit.history import History, ReceiveRecord
 def received(
     run: Run, *deliveries: ReceiveRecord, drained: bool | None = True, topics: tuple[str, ...] = ()
 ) -> History:
-    """The run with what group ``g`` was handed; ``drained`` None: its end was not recorded."""
+    """Return the run with the deliveries to group ``g``. With ``drained=None``, its end is not recorded."""
     history = run.history()
     for delivery in deliveries:
         history.add_receive(delivery)
@@ -25,7 +25,7 @@ def received(
 
 
 def handed(run: Run, consumer: str = "g/0") -> list[ReceiveRecord]:
-    """What replica n0 shows, one message a second, after the last send."""
+    """Return the messages of replica n0 as deliveries, one each second after the last send."""
     log = [read for read in run.reads if read.replica == "n0"]
     places = [(each.message_id, each.topic, each.queue, each.offset) for each in log]
     return [ReceiveRecord(consumer, *place, (30 + n) * SECOND) for n, place in enumerate(places)]

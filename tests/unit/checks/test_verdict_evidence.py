@@ -1,12 +1,12 @@
-"""Promises of the verdict: each lack of evidence, one at a time, and that a violation decides over any of them."""
+"""Each kind of missing evidence makes a run inconclusive, unless there is a violation."""
 
 from __future__ import annotations
 
 from dataclasses import replace
 
 import pytest
-from judged import ENOUGH, FAILED, INCONCLUSIVE, NOTHING_NEEDED, PASSED, also, doubts, verdict, without
 from model_runs import INJECTED, REPLICAS, SECOND, TOPIC, Run, faults, plain_run, send
+from verdict_helpers import ENOUGH, FAILED, INCONCLUSIVE, NOTHING_NEEDED, PASSED, also, doubts, verdict, without
 
 from rmqkit.checks import Thresholds, judge
 from rmqkit.history import Event, History, Outcome, RangeRecord, ReadRecord
@@ -31,7 +31,7 @@ def test_missing_evidence_is_inconclusive(run: Run, doubt: str) -> None:
 
 
 def test_a_fault_without_a_failover_ends_when_it_is_undone() -> None:
-    """Killed followers: nobody elects, so no phase ``acked`` comes."""
+    """If followers are killed, there is no election and no ``acked`` event."""
     steps = [Event("kill", "injected", "n1", INJECTED), Event("kill", "healed", "n1", 15 * SECOND)]
     assert verdict(replace(plain_run(), faults=steps)).status is PASSED
 
@@ -62,7 +62,7 @@ def test_an_empty_run_never_passes() -> None:
 
 
 def test_a_violation_outweighs_missing_evidence() -> None:
-    """What was seen lost stays lost, however little was tested."""
+    """A lost message fails the run, however little was tested."""
     found = verdict(replace(without(plain_run(before=1), "a0", on="n0"), faults=[]))
     assert {"no-fault", "too-little-traffic"} <= doubts(found)
     assert found.status is FAILED
@@ -89,7 +89,7 @@ def test_a_replica_that_only_reported_its_offsets_was_not_read() -> None:
 
 @pytest.mark.parametrize("shown", [{*range(10)}, {*range(11)} - {4}], ids=["the end", "one between"])
 def test_a_reader_with_gaps_did_not_read_the_whole_replica(shown: set[int]) -> None:
-    """Whatever it says: nobody knows what it left out."""
+    """The missing part might change any verdict."""
     run = plain_run()
     log = [each.message_id for each in run.sends if each.outcome is Outcome.ACKNOWLEDGED]
     log.insert(4 if 10 in shown else 10, "of-others")
@@ -133,7 +133,7 @@ def test_fewer_replicas_may_be_requested() -> None:
 
 
 def trimmed(sends: int, *, to: int, on: tuple[str, ...], placed: bool = True) -> History:
-    """Half of the sends before the fault; those replicas deleted all below ``to`` by themselves."""
+    """Half of the sends precede the fault, and these replicas have deleted all offsets below ``to``."""
     run = plain_run(before=sends // 2, after=sends // 2)
     if not placed:
         run = replace(run, sends=[replace(each, queue=-1, offset=-1) for each in run.sends])

@@ -1,4 +1,4 @@
-"""Promises about when and of whom it was asked: nothing is lost where nobody looked, or before it was there."""
+"""A message is only lost if the right replicas were read after it was acknowledged."""
 
 from __future__ import annotations
 
@@ -7,8 +7,8 @@ from dataclasses import replace
 from typing import Any
 
 import pytest
-from judged import ENOUGH, FAILED, INCONCLUSIVE, PASSED, doubts, kinds
 from model_runs import REPLICAS, SECOND, TOPIC, Run, plain_run, send
+from verdict_helpers import ENOUGH, FAILED, INCONCLUSIVE, PASSED, doubts, kinds
 
 from rmqkit.checks import judge, lost_ids
 from rmqkit.history import COMMIT, HALF, History, Outcome, RangeRecord, ReadRecord, ReceiveRecord
@@ -20,7 +20,7 @@ OTHER = "U"
 def asked(
     history: History, topic: str, *ids: str, by: Sequence[str] = REPLICAS, at_s: float = 60, end: int | None = None
 ) -> History:
-    """What replicas said of the topic's only queue at that time, and the messages ``ids`` that they showed in it."""
+    """Record the range that replicas reported for the topic's only queue, and the messages ``ids`` in it."""
     for name in by:
         length = len(ids) if end is None else end
         history.add_range(RangeRecord(name, topic, 0, 0, length, int(at_s * SECOND)))
@@ -53,7 +53,7 @@ def test_messages_acknowledged_after_a_replica_was_read_are_not_lost() -> None:
 
 
 def test_a_late_retry_need_not_be_on_a_replica_read_before() -> None:
-    """The attempt that nobody heard of was stored; the next one was acknowledged, and is there twice in the end."""
+    """The unanswered attempt was stored and the retry was acknowledged, so the message is stored twice."""
     run = plain_run()
     late = send("unknown", ACKED, at_s=70, queue=0, offset=11)
     history = asked(replace(run, sends=[*run.sends, late]).history(), TOPIC, *log_of(run), "unknown")
@@ -64,7 +64,7 @@ def test_a_late_retry_need_not_be_on_a_replica_read_before() -> None:
 
 @pytest.mark.parametrize(("readers", "passes"), [((), False), (("n0", "n1"), False), (REPLICAS, True)])
 def test_a_topic_must_have_been_read_from_every_replica(readers: tuple[str, ...], passes: bool) -> None:
-    """Where nobody looked for it, its messages are neither there nor lost."""
+    """If a topic was not read from a replica, its messages are neither present nor lost there."""
     history = asked(asked(with_other().history(), TOPIC, end=10), OTHER, "x", by=readers)
     found = judge(history, ENOUGH)
     assert found.violations == ()
@@ -109,7 +109,7 @@ def test_a_topic_on_two_broker_groups_is_inconclusive() -> None:
 
 @pytest.mark.parametrize("address", ["127.0.0.1:1", ""], ids=["", "whom the client asked is not known"])
 def test_a_broker_group_without_the_messages_lost_nothing(address: str) -> None:
-    """Both groups have the topic, and all that was sent went to one of them."""
+    """Both groups have the topic, but all messages were sent to one of them."""
     run, others = plain_run(), ("m0", "m1", "m2")
     history = replace(run, sends=[replace(each, address=address) for each in run.sends]).history()
     asked(history, TOPIC, end=10)
@@ -133,7 +133,7 @@ def test_the_last_reading_of_a_replica_counts() -> None:
 
 @pytest.mark.parametrize(("at_s", "found"), [(70, set()), (50, {"divergent"})])
 def test_messages_stored_between_two_readings_are_no_divergence(at_s: float, found: set[str]) -> None:
-    """Its sender had given it up. Where the one had it before the others were asked, they lack it."""
+    """The send timed out. If one replica had the message before the others were read, they lack it."""
     history = asked(plain_run().history(), TOPIC, *log_of(plain_run()))
     asked(history, TOPIC, *log_of(plain_run()), "unknown", by=["n0"], at_s=at_s)
     asked(history, TOPIC, *log_of(plain_run()), "unknown", by=["n0"], at_s=80)
@@ -145,7 +145,7 @@ def test_messages_stored_between_two_readings_are_no_divergence(at_s: float, fou
     [([{"delay_ms": 60_000}], "delayed-lost"), ([{"transaction": HALF}, {"transaction": COMMIT}], "half-unsettled")],
 )
 def test_reading_again_later_gives_a_clear_verdict(sent: list[dict[str, Any]], found: str) -> None:
-    """A delayed message that was not due yet, a half that nobody had asked back for."""
+    """A delayed message was not due yet, or a half message had not been checked yet."""
     run = plain_run()
     more = [replace(send("x", UNKNOWN if "transaction" in each else ACKED, at_s=17), **each) for each in sent]
     more[0] = replace(more[0], outcome=ACKED)
@@ -171,7 +171,7 @@ def test_messages_acknowledged_after_a_group_ended_are_not_lost() -> None:
     ids=["", "later", "deleted"],
 )
 def test_a_received_message_must_be_on_some_replica(handed_s: int, first: int, found: set[str]) -> None:
-    """Its sender never had an answer, so nobody has acknowledged it; but only what is committed is handed out."""
+    """The message was never acknowledged, but brokers only deliver committed messages."""
     history = asked(plain_run().history(), TOPIC, end=10)
     history.add_range(RangeRecord("n0", TOPIC, 0, first, 10, 60 * SECOND))
     history.add_receive(ReceiveRecord("g/0", "unknown", TOPIC, 0, 10, handed_s * SECOND))
@@ -180,7 +180,7 @@ def test_a_received_message_must_be_on_some_replica(handed_s: int, first: int, f
 
 
 def test_an_overwritten_log_is_detected_by_received_messages() -> None:
-    """The sender had no answer and tried again, so that the message is there: but not where it was handed out from."""
+    """A retry stored the message again, but it is no longer at the offset from which it was delivered."""
     run = plain_run()
     again = send("unknown", ACKED, at_s=17, queue=0, offset=10)
     history = asked(replace(run, sends=[*run.sends, again]).history(), TOPIC, *log_of(run), "unknown")

@@ -84,7 +84,7 @@ def test_any_history_is_judged_as_by_the_reference(history: History, ordered: bo
 
 
 def test_a_history_without_offsets_is_judged() -> None:
-    """As the native driver's, where no replica was read back."""
+    """The native driver records such a history if no replica is read back."""
     history = History()
     history.add_send(SendRecord("r-1", "T", 1, 2, Outcome.ACKNOWLEDGED, -1, -1, "", ""))
     history.add_receive(ReceiveRecord("g", "r-1", "T", 0, -1, 5))

@@ -28,7 +28,7 @@ for room in (LOAD_TESTS, LOAD_TESTS.parent / "transport", LOAD_TESTS.parent / "c
     sys.path.append(str(room))
 
 from loopback_cluster import LoopbackCluster  # noqa: E402 - found by the lines above
-from test_summary import SUMMARY  # noqa: E402
+from test_statistics import SUMMARY  # noqa: E402
 
 PROGRESS = Progress(
     phase="sending",

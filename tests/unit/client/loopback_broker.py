@@ -14,17 +14,17 @@ from rmqkit.protocol.codes import RequestCode
 from rmqkit.protocol.frames import Command, FrameDecoder, encode
 
 Answer = Callable[[Command, int], Command | None]
-"""Takes a send and its number among all sends, from 0; None is silence. Raise ConnectionError to hang up."""
+"""Called with a send and its number, from 0. Returns None for no answer, or raises ConnectionError to disconnect."""
 
 
 def stored(command: Command, number: int) -> Command:
-    """The answer of a broker that stores."""
+    """Return the answer of a broker that has stored the message."""
     ext = {"msgId": f"7F0000010000000F{number:016X}", "queueId": command.ext["e"], "queueOffset": number}
     return Command.answer(command, ext=ext)
 
 
 def until(condition: Callable[[], bool]) -> None:
-    """Wait for what another thread does; fail after ten seconds."""
+    """Wait for a condition that another thread brings about. Fail after ten seconds."""
     end = time.monotonic() + 10
     while not condition():
         assert time.monotonic() < end, "the other thread did not get there"
@@ -62,7 +62,7 @@ class LoopbackBroker:
             thread.join(timeout=5)
 
     def ask(self, command: Command, *, after: int) -> None:
-        """Make a request of the client whose connection sent code ``after`` last."""
+        """Send a request to the client that last sent the code ``after``."""
         self._last_from[after].sendall(encode(command))
 
     def hang_up(self) -> None:

@@ -16,7 +16,7 @@ HOST = host_bytes("127.0.0.1", 30_911)
 
 
 def stored(queue_id: int, queue_offset: int, *, topic: str = "T") -> StoredMessage:
-    """A message whose body tells where it is."""
+    """Return a message whose body contains its position."""
     body = f"{queue_id}/{queue_offset}".encode()
     return StoredMessage(
         queue_id=queue_id,
@@ -43,7 +43,7 @@ class MemoryBroker:
         self.queues = queues
         self.batch = 2
         self.arriving: list[StoredMessage] = []
-        """Stored, and not in their queues yet: each answer about the broker's state enters one."""
+        """Messages that are stored but not dispatched. Each status request dispatches one."""
         for code, handler in (
             (RequestCode.PULL_MESSAGE, self.pull),
             (RequestCode.GET_MAX_OFFSET, lambda c: self._offset(c, self._end)),

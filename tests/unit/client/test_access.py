@@ -1,4 +1,4 @@
-"""Promises about credentials and TLS by options and environment, and about what a refusal says."""
+"""Credentials and TLS settings from options and the environment, and the errors of access control."""
 
 from __future__ import annotations
 

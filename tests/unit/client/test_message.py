@@ -1,4 +1,4 @@
-"""Promises of rmqkit.client.message, uniqkey and targets."""
+"""Outgoing messages, their ids, and the choice of their queue."""
 
 from __future__ import annotations
 

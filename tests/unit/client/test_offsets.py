@@ -1,4 +1,4 @@
-"""Promises about where a consumer group starts, and about the offsets that it commits."""
+"""Where a consumer group starts, and which offsets it has committed."""
 
 from __future__ import annotations
 

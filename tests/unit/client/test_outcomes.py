@@ -1,4 +1,4 @@
-"""Promises of rmqkit.client.outcomes: the meaning of each answer to a send in DLedger mode."""
+"""The meaning of each answer to a send."""
 
 from __future__ import annotations
 
@@ -100,7 +100,7 @@ def test_response_codes_are_interpreted_as_in_the_broker_source(code: int, remar
 
 
 @pytest.mark.parametrize(("code", "remark", "outcome"), OF_BATCHES)
-def test_a_batch_is_refused_only_where_no_part_of_it_was_appended(code: int, remark: str, outcome: Outcome) -> None:
+def test_a_batch_is_refused_only_if_no_part_of_it_was_appended(code: int, remark: str, outcome: Outcome) -> None:
     assert classify(code, remark, RequestKind.BATCH).outcome is outcome
 
 

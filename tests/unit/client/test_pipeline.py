@@ -1,4 +1,4 @@
-"""Promises of rmqkit.client.producer, against a real socket on loopback."""
+"""The pipelined producer, tested against a real socket on loopback."""
 
 from __future__ import annotations
 

@@ -1,18 +1,24 @@
-"""Promises of rmqkit.client.producer."""
+"""Sending single messages: requests, routes, retries and outcomes."""
 
 from __future__ import annotations
 
 import pytest
-from captured_answers import fail, play, say
+from captured_answers import VERSIONS, fail, play, request, say
 from scripted_pool import Handler, ScriptedPool
 
 from rmqkit.client.message import OutgoingMessage
 from rmqkit.client.outcomes import OutcomeUnknown, Receipt, Refused
-from rmqkit.client.producer import Producer
-from rmqkit.errors import ConnectFailedError, ConnectionLostError, RequestTimeoutError, UsageError
+from rmqkit.client.producer import Producer, send_once
+from rmqkit.errors import (
+    ConnectFailedError,
+    ConnectionLostError,
+    RequestTimeoutError,
+    UsageError,
+    WireError,
+)
 from rmqkit.history import Outcome
 from rmqkit.protocol.codes import RequestCode
-from rmqkit.protocol.frames import Command
+from rmqkit.protocol.frames import Command, decode
 from rmqkit.protocol.messages import decode_properties
 from rmqkit.transport.channel import PLAIN_HINT
 
@@ -32,7 +38,7 @@ def route(addresses: str, *, queues: int = 4, perm: int = 6) -> Handler:
 
 
 def two_groups(pool: ScriptedPool) -> None:
-    """Groups a, led at OLD, and b, led at NEW, with four queues each; OLD is frozen, and NameServers know no better."""
+    """Group a is led at OLD and b at NEW, with four queues each. OLD is frozen, but still in the route."""
     brokers = (
         f'{{"brokerAddrs":{{0:"{address}"}},"brokerName":"{name}","cluster":"c"}}' for name, address in GROUPS.items()
     )
@@ -55,7 +61,7 @@ def pool() -> ScriptedPool:
 
 @pytest.fixture
 def producer(pool: ScriptedPool, monkeypatch: pytest.MonkeyPatch) -> Producer:
-    """One whose turn begins at the first queue."""
+    """Return a producer that starts with the first queue."""
     monkeypatch.setattr("rmqkit.client.producer.first_turn", lambda: 0)
     return Producer(pool, [NAMESERVER])
 
@@ -223,3 +229,74 @@ def test_too_few_replicas_mean_refused_unless_dledger_appends_first(
     pool.on(OLD, RequestCode.GET_BROKER_RUNTIME_INFO, say(body=b'{"table":{"brokerVersionDesc":"V5_3_2"}}'))
     pool.on(OLD, RequestCode.GET_BROKER_CONFIG, say(body=f"enableDLegerCommitLog={dledger}".encode()))
     assert isinstance(producer.send("T", b"x"), outcome)
+
+
+ADDRESS = "127.0.0.1:30911"
+MESSAGE = OutgoingMessage("T", b"body", message_id="ID1")
+
+
+@pytest.mark.parametrize("version", VERSIONS)
+def test_the_send_request_matches_a_captured_one(pool: ScriptedPool, version: str) -> None:
+    pool.on(ADDRESS, SEND, play(version, "send"))
+    message = OutgoingMessage(
+        "VectorTopic",
+        "body 0: 你好".encode(),
+        tags="TagA",
+        keys=["order-0"],
+        properties={"colour": "blue"},
+        message_id=f"KIT{0:029d}",
+    )
+    receipt = send_once(pool, ADDRESS, message, queue_id=0, broker_name="RaftNode00")
+    assert isinstance(receipt, Receipt)
+    assert (receipt.message_id, receipt.queue_id, receipt.queue_offset) == (message.message_id, 0, 0)
+    assert receipt.msg_id.startswith("7F000001")
+    assert (receipt.address, receipt.broker_name) == (ADDRESS, "RaftNode00")
+    assert receipt.latency_ms >= 0
+
+    taken, sent = decode(request(version, "send")), pool.asked[0].command
+    assert sent.body == taken.body
+    told = dict(sent.ext)
+    assert told.pop("n") == "RaftNode00"
+    assert told.pop("g") != "0"
+    assert told == {name: value for name, value in taken.ext.items() if name != "g"}
+
+
+@pytest.mark.parametrize(
+    ("code", "remark", "kind"),
+    [
+        (14, "service not available now", Refused),
+        (1, "[PC_SYNCHRONIZED]broker busy, start flow control for a while", OutcomeUnknown),
+        (2, "[TIMEOUT_CLEAN_QUEUE]broker busy", Refused),
+        (99, "something new", OutcomeUnknown),
+    ],
+)
+def test_error_codes_become_outcomes(pool: ScriptedPool, code: int, remark: str, kind: type) -> None:
+    pool.on(ADDRESS, SEND, say(code=code, remark=remark))
+    outcome = send_once(pool, ADDRESS, MESSAGE, queue_id=1)
+    assert type(outcome) is kind
+    assert isinstance(outcome, Refused | OutcomeUnknown)
+    assert (outcome.code, outcome.remark, outcome.message_id) == (code, remark, "ID1")
+    assert outcome.reason.startswith(str(code))
+
+
+@pytest.mark.parametrize(
+    ("error", "kind"),
+    [
+        (ConnectFailedError("refused", address=ADDRESS, request_sent=False), Refused),
+        (ConnectionLostError("reset", address=ADDRESS, request_sent=True), OutcomeUnknown),
+        (ConnectionLostError("stale", address=ADDRESS, request_sent=False), Refused),
+        (RequestTimeoutError("silent", address=ADDRESS, request_sent=True), OutcomeUnknown),
+        (RequestTimeoutError("stuck", address=ADDRESS, request_sent=False), Refused),
+        (WireError("garbage"), OutcomeUnknown),
+    ],
+)
+def test_a_network_error_is_only_a_refusal_if_nothing_was_sent(
+    pool: ScriptedPool, error: Exception, kind: type
+) -> None:
+    pool.on(ADDRESS, SEND, fail(error))
+    outcome = send_once(pool, ADDRESS, MESSAGE, queue_id=1)
+    assert type(outcome) is kind
+    assert isinstance(outcome, Refused | OutcomeUnknown)
+    assert (outcome.code, outcome.reason) == (None, str(error))
+    (attempt,) = outcome.attempts
+    assert attempt.outcome is (Outcome.REFUSED if kind is Refused else Outcome.UNKNOWN)

@@ -1,4 +1,4 @@
-"""Promises of rmqkit.client.pull."""
+"""Reading a queue from any replica, including gaps and damaged messages."""
 
 from __future__ import annotations
 
@@ -81,7 +81,7 @@ def test_a_topic_missing_on_a_follower_differs_from_an_unknown_topic(
         (20, None, []),
     ],
 )
-def test_a_part_of_a_queue_is_read_whatever_the_batches(
+def test_a_range_of_a_queue_is_read_with_any_batch_size(
     pool: ScriptedPool, start: int | None, end: int | None, expected: list[int]
 ) -> None:
     broker = MemoryBroker(pool, ADDRESS, queues={0: [stored(0, offset) for offset in range(5, 12)]})
@@ -126,7 +126,7 @@ def test_a_message_that_the_broker_cannot_read_is_reported_and_skipped(pool: Scr
     assert [(gap.start, gap.end, "IndexOutOfBounds" in gap.damage) for gap in gaps] == [(2, 3, True)]
 
 
-def test_empty_entries_of_a_consume_queue_are_a_gap_where_the_broker_does_not_answer(pool: ScriptedPool) -> None:
+def test_empty_queue_entries_are_a_gap_if_the_broker_does_not_answer(pool: ScriptedPool) -> None:
     broker = MemoryBroker(pool, ADDRESS, queues={0: [stored(0, offset) for offset in range(8)]})
     broker.batch = 32
     damaged = {3, 4}

@@ -1,4 +1,4 @@
-"""Promises of rmqkit.client.transactions, against a real socket on loopback."""
+"""Transactional messages, tested against a real socket on loopback."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ POSITION = 0x1234
 
 
 def half_stored(command: Command, number: int) -> Command | None:
-    """A broker that stores half messages and takes every decision."""
+    """A broker that stores half messages and accepts every decision."""
     if command.code == SEND:
         ext = {"msgId": f"7F000001000078BF{POSITION:016X}", "queueId": command.ext["e"], "queueOffset": 42}
         return Command.answer(command, ext=ext)

@@ -22,7 +22,7 @@ FAILED = 11
 
 
 class Function:
-    """What ctypes gives for an exported function: it may be told its types, and called."""
+    """A function as ctypes exports it: it has settable types and can be called."""
 
     argtypes: Any = None
     restype: Any = None

@@ -1,4 +1,4 @@
-"""Promises of the built-in client behind the drivers' interface: the adapter; the clients have tests of their own."""
+"""The adapter between the built-in client and the drivers' interface."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ TARGET = Target(nameservers=("127.0.0.1:1",))
 
 
 class Group:
-    """Stands where the group consumer stands."""
+    """A fake group consumer."""
 
     def __init__(self, nameservers: tuple[str, ...], **options: Any) -> None:
         self.nameservers, self.options = nameservers, options

@@ -1,15 +1,19 @@
-"""Promises of the drivers' interface: names, capabilities, the id of a message, what a target must be."""
+"""What all drivers share: names, targets, and the check of a group's subscription."""
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from types import SimpleNamespace
 from typing import Any
 
 import pytest
+from loopback_group import LoopbackGroup
+from test_group import ONLINE
 
 from rmqkit.drivers import DRIVERS, Target, check_driver, open_consumer, open_producer
-from rmqkit.errors import UsageError
-from rmqkit.protocol.frames import Credentials, Secret
+from rmqkit.errors import OtherSubscriptionError, UsageError
+from rmqkit.protocol.codes import RequestCode
+from rmqkit.protocol.frames import Command, Credentials, Secret
 from rmqkit.spec.spec import ClusterSpec, TlsSpec
 from rmqkit.transport.connect import OPEN, Access
 
@@ -22,7 +26,7 @@ def test_the_nameservers_of_a_target_are_a_sequence(nameservers: object) -> None
         Target(nameservers=nameservers)  # type: ignore[arg-type]
 
 
-def test_an_unknown_driver_is_an_error_that_lists_the_known() -> None:
+def test_an_unknown_driver_is_an_error_that_lists_all_drivers() -> None:
     assert [check_driver(name) for name in DRIVERS] == list(DRIVERS)
     for use in (lambda: open_producer("rust", TARGET), lambda: open_consumer("rust", TARGET, topic="T", group="g")):
         with pytest.raises(
@@ -47,9 +51,44 @@ def test_the_native_driver_refuses_credentials() -> None:
         open_producer("native", Target(nameservers=("h:1",), access=access))
 
 
-def test_a_target_speaks_to_a_cluster_as_the_cluster_does_unless_it_is_told_otherwise() -> None:
+def test_a_target_uses_the_access_settings_of_its_cluster_by_default() -> None:
     access, other = (Access(credentials=Credentials(name, Secret("hunter2"))) for name in ("operator", "service"))
     cluster: Any = SimpleNamespace(nameservers=["h:1"], access=access, spec=None)
     assert Target.of(cluster).access == access
     assert Target(nameservers=("h:1",), cluster=cluster, access=other).access == other
     assert Target(nameservers=("h:1",)).access == OPEN
+
+
+CLASSES = {"java": "rmqkit.drivers.java.JavaConsumer", "native": "rmqkit.drivers.python_client.NativeConsumer"}
+
+
+@pytest.fixture
+def cluster() -> Iterator[LoopbackGroup]:
+    """A broker whose group g is online and subscribes to tag A of topic T."""
+    cluster = LoopbackGroup()
+    cluster.override[RequestCode.GET_CONSUMER_CONNECTION_LIST] = lambda asked: Command.answer(asked, body=ONLINE)
+    yield cluster
+    cluster.close()
+
+
+@pytest.fixture(params=sorted(CLASSES))
+def driver(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> str:
+    """Each driver that has its own client. No client is started here."""
+    name: str = request.param
+    monkeypatch.setattr(CLASSES[name], lambda _target, **options: options)
+    return name
+
+
+def opened(driver: str, address: str, **options: Any) -> Any:
+    return open_consumer(driver, Target(nameservers=(address,)), **{"topic": "T", "group": "g", **options})
+
+
+def test_joining_a_group_with_a_different_subscription_is_refused(cluster: LoopbackGroup, driver: str) -> None:
+    with pytest.raises(OtherSubscriptionError, match="T: they have A, this consumer B"):
+        opened(driver, cluster.address, expression="B")
+
+
+def test_joining_with_the_same_or_an_unknown_subscription_is_allowed(cluster: LoopbackGroup, driver: str) -> None:
+    assert opened(driver, cluster.address, expression="A")["expression"] == "A"
+    assert opened(driver, cluster.address, topic="not there yet")["topic"] == "not there yet"
+    assert opened(driver, "127.0.0.1:1")["expression"] == "*"

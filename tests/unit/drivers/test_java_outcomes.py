@@ -1,4 +1,4 @@
-"""Promises of the table from the Java client's answers to outcomes."""
+"""The outcomes of the Java client's answers."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ BROKER = "127.0.0.1:30911"
 
 
 def attempt(error: str | None = None, message: str = "", code: int | None = None, **fields: Any) -> dict[str, Any]:
-    """An attempt as the driver's hook tells it."""
+    """Return an attempt as the driver's hook reports it."""
     out: dict[str, Any] = {"broker": BROKER, "queueId": 3, "startNanos": 1_000_000, "endNanos": 3_000_000, **fields}
     if error is not None:
         out["error"] = {"class": error, "message": message, **({} if code is None else {"code": code})}
@@ -46,7 +46,7 @@ NO_CONNECTION = ("RemotingConnectException", "connect to 127.0.0.1:30911 failed"
 NOT_LEADER = ("MQBrokerException", "broker is not the master")
 
 
-def test_send_ok_is_a_receipt_with_its_place_and_the_times_of_the_java_process() -> None:
+def test_send_ok_is_a_receipt_with_offset_and_latency() -> None:
     outcome = outcome_of(answer(attempt(status="SEND_OK"), **STORED))
     assert isinstance(outcome, Receipt)
     assert (outcome.message_id, outcome.address, outcome.msg_id) == ("m", BROKER, "7F00")
@@ -126,14 +126,14 @@ def test_a_batch_has_a_receipt_for_each_message_at_consecutive_offsets() -> None
     ]
 
 
-def test_a_batch_with_the_wrong_number_of_ids_is_unknown_and_a_refused_one_is_refused_whole() -> None:
+def test_a_batch_that_is_not_acknowledged_has_one_outcome_for_all_messages() -> None:
     short = batch_outcomes(answer(attempt(status="SEND_OK"), **STORED), "x", "y")
     assert [type(outcome) for outcome in short] == [OutcomeUnknown, OutcomeUnknown]
     line = answer(attempt("MQBrokerException", "message illegal", 13), error="MQBrokerException")
     assert [type(outcome) for outcome in batch_outcomes(line, "x", "y")] == [Refused, Refused]
 
 
-def test_a_batch_that_the_store_turned_away_may_be_stored_in_part() -> None:
+def test_a_batch_that_the_store_rejected_may_be_partly_stored() -> None:
     line = answer(attempt("MQBrokerException", "[PC_SYNCHRONIZED]broker busy", 2), error="MQBrokerException")
     assert [type(outcome) for outcome in batch_outcomes(line, "x", "y")] == [OutcomeUnknown] * 2
     assert isinstance(outcome_of(line), Refused)

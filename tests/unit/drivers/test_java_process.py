@@ -1,4 +1,4 @@
-"""Promises of the Java driver's process that need no Java: a `docker` of the test's own plays the program's part."""
+"""The Java driver's process. A fake `docker` command stands in for it, so these tests need no Java."""
 
 from __future__ import annotations
 
@@ -84,7 +84,7 @@ def test_a_missing_or_old_image_must_be_rebuilt(docker: Callable[[str], None], s
 def test_a_process_that_exits_during_its_start_is_reported_at_once(
     docker: Callable[[str], None], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A busy machine may take its time between one thread and the next."""
+    """On a busy machine, the second thread may start much later than the first."""
     start = threading.Thread.start
 
     def slowly(thread: threading.Thread) -> None:
@@ -98,7 +98,7 @@ def test_a_process_that_exits_during_its_start_is_reported_at_once(
         JavaProcess(PLACE, start_s=5)
 
 
-def test_another_protocol_and_silence_are_refused(docker: Callable[[str], None]) -> None:
+def test_a_process_with_another_protocol_or_no_output_is_refused(docker: Callable[[str], None]) -> None:
     docker(program(hello=HELLO.replace('"protocol": 1', '"protocol": 7')))
     with pytest.raises(DriverMissingError, match="speaks protocol 7"):
         JavaProcess(PLACE)
@@ -141,8 +141,8 @@ def test_answers_may_arrive_in_any_order(docker: Callable[[str], None]) -> None:
         """)
     )
     with JavaProcess(PLACE) as process:
-        first, second = process.submit("first"), process.submit("second")
-        words = [process.answer(each, timeout_s=10, what="it")["word"] for each in (first, second)]
+        first, native_v2 = process.submit("first"), process.submit("second")
+        words = [process.answer(each, timeout_s=10, what="it")["word"] for each in (first, native_v2)]
         assert words == ["first", "second"]
         assert process.client == "rocketmq-client 4.9.8 (Java 1.8)"
 
@@ -206,7 +206,7 @@ def test_a_send_without_an_answer_ends_in_time_as_unknown(
 def test_a_process_that_stops_reading_blocks_nothing(
     docker: Callable[[str], None], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """More than a pipe holds: the write itself must be bounded, too."""
+    """The message is larger than a pipe's buffer, so the write itself needs a timeout."""
     docker(
         program("""
         if verb == "send":

@@ -1,4 +1,4 @@
-"""Promises about the native client's process: whatever it does, there is an outcome, and nothing is left behind."""
+"""Whatever the native client's process does, every send has an outcome and nothing is left behind."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
-from second_generation import TARGET, Second
+from native_v2 import TARGET, NativeV2
 
 from rmqkit.client.message import OutgoingMessage
 from rmqkit.client.outcomes import OutcomeUnknown, Receipt, Refused, SendOutcome
@@ -31,13 +31,13 @@ def until(condition: Callable[[], bool], what: str) -> None:
     wait_until(lambda: condition() or Pending("not yet"), label=what, timeout_s=15)
 
 
-def test_a_send_is_unknown_if_its_process_is_killed(second: Second) -> None:
-    with second.producer() as producer:
+def test_a_send_is_unknown_if_its_process_is_killed(native_v2: NativeV2) -> None:
+    with native_v2.producer() as producer:
         first = producer.pid
         outcomes: list[SendOutcome] = []
         thread = threading.Thread(target=lambda: outcomes.append(producer.send(OutgoingMessage("hang", b"x"))))
         thread.start()
-        until(lambda: bool(second.calls("SendMessageSync")), "the send is in the library")
+        until(lambda: bool(native_v2.calls("SendMessageSync")), "the send is in the library")
         os.kill(first, signal.SIGKILL)
         thread.join(10)
         (outcome,) = outcomes
@@ -52,16 +52,16 @@ def test_a_send_is_unknown_if_its_process_is_killed(second: Second) -> None:
     ("topic", "how"),
     [("abort", "signal 6 (SIGABRT)"), ("segfault", "signal 11 (SIGSEGV)"), ("end", "ended with code 3")],
 )
-def test_a_crash_of_the_native_library_does_not_end_the_test(second: Second, topic: str, how: str) -> None:
-    with second.producer() as producer:
+def test_a_crash_of_the_native_library_does_not_end_the_test(native_v2: NativeV2, topic: str, how: str) -> None:
+    with native_v2.producer() as producer:
         outcome = producer.send(OutgoingMessage(topic, b"x"))
         assert isinstance(outcome, OutcomeUnknown)
         assert how in outcome.reason
         assert isinstance(producer.send(OutgoingMessage("T", b"x")), Receipt)
 
 
-def test_a_hanging_send_is_unknown_and_blocks_no_other(second: Second) -> None:
-    with second.producer() as producer:
+def test_a_hanging_send_is_unknown_and_blocks_no_other(native_v2: NativeV2) -> None:
+    with native_v2.producer() as producer:
         pid = producer.pid
         outcome = producer.send(OutgoingMessage("hang", b"x"), timeout_s=0.3)
         assert isinstance(outcome, OutcomeUnknown)
@@ -70,8 +70,8 @@ def test_a_hanging_send_is_unknown_and_blocks_no_other(second: Second) -> None:
         assert producer.pid == pid, "it answers pings: no reason to end what others have in flight"
 
 
-def test_a_process_with_hanging_calls_is_replaced(second: Second) -> None:
-    with second.producer(stuck_after_s=0.2) as producer:
+def test_a_process_with_hanging_calls_is_replaced(native_v2: NativeV2) -> None:
+    with native_v2.producer(stuck_after_s=0.2) as producer:
         pid = producer.pid
         producer.send(OutgoingMessage("hang", b"x"), timeout_s=0.1)
 
@@ -81,8 +81,8 @@ def test_a_process_with_hanging_calls_is_replaced(second: Second) -> None:
         until(replaced, "another process")
 
 
-def test_a_stopped_process_is_replaced(second: Second) -> None:
-    with second.producer() as producer:
+def test_a_stopped_process_is_replaced(native_v2: NativeV2) -> None:
+    with native_v2.producer() as producer:
         pid = producer.pid
         os.kill(pid, signal.SIGSTOP)
         outcome = producer.send(OutgoingMessage("T", b"x"), timeout_s=0.2)
@@ -92,21 +92,23 @@ def test_a_stopped_process_is_replaced(second: Second) -> None:
         assert isinstance(producer.send(OutgoingMessage("T", b"x")), Receipt)
 
 
-def test_a_message_not_read_by_a_stopped_process_is_refused(second: Second, monkeypatch: pytest.MonkeyPatch) -> None:
-    """More than a pipe holds: the write itself must be bounded, too."""
+def test_a_message_not_read_by_a_stopped_process_is_refused(
+    native_v2: NativeV2, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The message is larger than a pipe's buffer, so the write itself needs a timeout."""
     monkeypatch.setattr("rmqkit.drivers.line_process.WRITE_S", 1.5)
-    with second.producer(max_body_bytes=4 << 20) as producer:
+    with native_v2.producer(max_body_bytes=4 << 20) as producer:
         pid = producer.pid
         os.kill(pid, signal.SIGSTOP)
         outcome = producer.send(OutgoingMessage("T", b"x" * 1_000_000), timeout_s=0.2)
         assert isinstance(outcome, Refused)
         assert f"process {pid} was killed: it read no input for 1.5 s" in outcome.reason
         assert isinstance(producer.send(OutgoingMessage("T", b"x" * 1_000_000)), Receipt)
-    assert len(second.calls("SetByteMessageBody")) == 1
+    assert len(native_v2.calls("SetByteMessageBody")) == 1
 
 
-def test_a_message_is_refused_if_no_new_process_starts(second: Second, monkeypatch: pytest.MonkeyPatch) -> None:
-    with second.producer() as producer:
+def test_a_message_is_refused_if_no_new_process_starts(native_v2: NativeV2, monkeypatch: pytest.MonkeyPatch) -> None:
+    with native_v2.producer() as producer:
         os.kill(producer.pid, signal.SIGKILL)
         until(lambda: not producer._process.alive, "it is gone")
         with monkeypatch.context() as busy:  # a machine on which nothing starts in time
@@ -118,10 +120,10 @@ def test_a_message_is_refused_if_no_new_process_starts(second: Second, monkeypat
 
 
 def test_a_consumer_reports_a_dead_process_once_and_starts_a_new_one(
-    second: Second, monkeypatch: pytest.MonkeyPatch
+    native_v2: NativeV2, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("rmqkit.drivers.python_client._CONSUMER_PING_S", 2.0)
-    with second.consumer() as consumer:
+    with native_v2.consumer() as consumer:
         while len(consumer.poll(1)):
             pass
         os.kill(consumer.pid, signal.SIGKILL)
@@ -136,13 +138,13 @@ def test_a_consumer_reports_a_dead_process_once_and_starts_a_new_one(
         assert consumer.poll(5)
 
 
-def test_the_process_ends_with_its_parent(second: Second, tmp_path: Path) -> None:
+def test_the_process_ends_with_its_parent(native_v2: NativeV2, tmp_path: Path) -> None:
     program = f"""
 import os, sys, time
 sys.path.insert(0, {str(Path(__file__).parent)!r})
 from rmqkit.drivers.python_client import NativeProducer
 from rmqkit.drivers import Target
-producer = NativeProducer(Target(nameservers=("127.0.0.1:1",)), path={second.path!r})
+producer = NativeProducer(Target(nameservers=("127.0.0.1:1",)), path={native_v2.path!r})
 print(producer.pid, flush=True)
 time.sleep(3600)
 """
@@ -161,11 +163,11 @@ time.sleep(3600)
 
 
 def test_closing_ends_the_process_and_removes_its_home(
-    second: Second, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    native_v2: NativeV2, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
     before = set(tmp_path.iterdir())
-    producer = second.producer()
+    producer = native_v2.producer()
     pid = producer.pid
     producer.close()
     producer.close()
@@ -200,23 +202,25 @@ def test_a_missing_package_is_reported_with_the_extra_to_install(tmp_path: Path)
     assert "rmqkit[native]" in text
 
 
-def test_a_missing_library_is_reported_with_the_searched_paths(second: Second, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_missing_library_is_reported_with_the_searched_paths(
+    native_v2: NativeV2, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setenv("FAKE_ROCKETMQ_FOUND", "")
     with pytest.raises(DriverMissingError) as caught:
-        second.producer()
+        native_v2.producer()
     text = str(caught.value)
     assert "rocketmq-client-python 2.0.0 in " in text
     assert "finds no librocketmq: rocketmq dynamic library not found" in text
-    assert f"beside the package: {second.path[0]}/rocketmq/librocketmq.so" in text
+    assert f"beside the package: {native_v2.path[0]}/rocketmq/librocketmq.so" in text
     assert "by the system's loader (ldconfig; LD_LIBRARY_PATH is " in text
     assert "What to do: install librocketmq 2.x" in text
 
 
-def test_a_library_of_the_wrong_generation_is_reported(second: Second, monkeypatch: pytest.MonkeyPatch) -> None:
-    """2.0.0's module on the library that 0.4.4 brings: that one has no CreateOrderlyProducer."""
+def test_a_library_of_the_wrong_generation_is_reported(native_v2: NativeV2, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The package 2.0.0 is used with the library of 0.4.4, which has no CreateOrderlyProducer."""
     monkeypatch.setenv("FAKE_ROCKETMQ_WITHOUT", "CreateOrderlyProducer")
     with pytest.raises(DriverMissingError, match=r"does not match it: .*undefined symbol: CreateOrderlyProducer"):
-        second.producer()
+        native_v2.producer()
 
 
 def test_a_different_package_of_the_same_name_is_reported(tmp_path: Path) -> None:

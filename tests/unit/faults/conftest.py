@@ -1,4 +1,4 @@
-"""The scripted group of the cluster's tests serves here too."""
+"""Makes the scripted group of the cluster's tests available here."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A real ``Cluster`` of a scripted group, whose engine only remembers: for the order of acts, not for what they do."""
+"""A real ``Cluster`` of a scripted group, with an engine that only records the order of its calls."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from rmqkit.spec.spec import ClusterSpec
 
 
 class FakeEngine(Backend):
-    """``did`` is every act in order; an act in ``fails`` is refused, after it was remembered."""
+    """``did`` lists all calls in order. A call in ``fails`` is recorded and then raises an error."""
 
     name = "fake"
 
@@ -66,7 +66,7 @@ class FakeEngine(Backend):
         return ProcessState(container, container, running, container in self.frozen, 0, False, "", {})
 
     def logs(self, container: str, *, tail: int | None = 40) -> list[str]:
-        """What a sidecar says when it has made its change, which is an act, too."""
+        """Record the call, and return the output of a sidecar that has applied its fault."""
         del tail
         if container.startswith("sidecar") and container not in self.changed:
             self.changed.add(container)
@@ -82,7 +82,7 @@ class FakeEngine(Backend):
 def fake_cluster(
     group: ScriptedGroup | None = None, *, engine: FakeEngine | None = None, nameservers: int = 1
 ) -> Cluster:
-    """Three peers, n0 leads; containers are called as their services."""
+    """Return a cluster of three peers led by n0. Containers are named after their services."""
     group = group or ScriptedGroup()
     services = [*(peer.service for peer in group.members.peers), *(f"namesrv{i}" for i in range(nameservers))]
     return Cluster(

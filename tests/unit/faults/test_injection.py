@@ -1,4 +1,4 @@
-"""Promises of the wrapper around every fault: healthy before, guarded, undone whatever happens, in the history."""
+"""Every fault needs a healthy cluster, keeps the quorum, is recorded, and is always reverted."""
 
 from __future__ import annotations
 
@@ -243,7 +243,7 @@ def test_a_peer_that_does_not_stop_is_killed_before_the_restart(
     assert engine.did == ["term n1", "kill n1", "start n1"]
 
 
-def test_freezing_is_tried_again_where_the_runtime_gives_up(
+def test_freezing_is_retried_if_the_runtime_gives_up(
     cluster: Cluster, engine: FakeEngine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     act, refusals = engine.pause, iter([True, True, False])
@@ -260,7 +260,7 @@ def test_freezing_is_tried_again_where_the_runtime_gives_up(
 
 @dataclass(frozen=True, slots=True)
 class Counting(PeerFault):
-    """A fault that took so many packets; None where it has no rules."""
+    """A fault that affected this many packets; None if it has no rules."""
 
     kind: ClassVar[str] = "counting"
     leaves_running: ClassVar[bool] = True
@@ -284,7 +284,7 @@ def test_a_network_fault_without_effect_is_recorded_as_unfelt(
 
 
 def test_peers_isolated_by_another_fault_count_for_the_quorum(cluster: Cluster, engine: FakeEngine) -> None:
-    """One that is cut off from its group runs, and names its old leader for six seconds more."""
+    """An isolated peer still runs, and names its old leader for another six seconds."""
     with inject(cluster, Counting("n2")):
         with pytest.raises(FaultError, match="no majority without n1: 1 of 3 peers"), inject(cluster, Kill("n1")):
             pytest.fail("entered")

@@ -1,4 +1,4 @@
-"""Which packets a network fault takes, as the text that iptables and tc would read. No rule is set here."""
+"""The iptables and tc rules of network faults, as text. No rule is applied here."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def rules(*flows: Flow, **changes: object) -> Rules:
 
 
 def pairs(flows: tuple[Flow, ...], peers: tuple[PeerSpec, ...] = GROUP.peers) -> set[tuple[str, str]]:
-    """Who cannot push to whom: every flow of Raft traffic as (initiator, target)."""
+    """Return every blocked flow of Raft traffic as (initiator, target)."""
     by_uid = {peer.uid: peer.id for peer in peers}
     by_port = {peer.raft_port: peer.id for peer in peers}
     return {(by_uid[flow.uid], by_port[flow.port]) for flow in flows if flow.uid and flow.port in by_port}
@@ -46,7 +46,7 @@ def test_isolated_peers_still_reach_each_other() -> None:
 
 
 @pytest.mark.parametrize("peers", [GROUP.peers, FIVE])
-def test_in_a_ring_each_peer_pushes_to_a_bare_majority_and_no_two_to_the_same(peers: tuple[PeerSpec, ...]) -> None:
+def test_each_peer_of_a_ring_reaches_a_different_bare_majority(peers: tuple[PeerSpec, ...]) -> None:
     cut = pairs(network.ring_flows(peers), peers)
     reached = {one.id: frozenset(other.id for other in peers if (one.id, other.id) not in cut) for one in peers}
     assert {len(each) for each in reached.values()} == {len(peers) // 2 + 1}

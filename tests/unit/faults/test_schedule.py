@@ -1,4 +1,4 @@
-"""Promises of a schedule: the same seed draws the same one, and what is written down comes back."""
+"""Schedules of faults: generated from a seed, read from JSON, or given as the name of a scenario."""
 
 from __future__ import annotations
 
@@ -15,8 +15,15 @@ from rmqkit import faults
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.peers import from_spec
 from rmqkit.errors import FaultError, NotFoundError, UsageError
-from rmqkit.faults import FAULTS, Kill, NameServerKill, Pause, Schedule, Step, Transfer, make
-from rmqkit.faults.schedule import STEP_KEYS, changed_fields, split_supported
+from rmqkit.faults import FAULTS, Isolate, Kill, NameServerKill, Pause, Schedule, Step, Stop, Transfer, make
+from rmqkit.faults.schedule import (
+    STEP_KEYS,
+    changed_fields,
+    parse_kinds,
+    parse_scenarios,
+    scenario_step,
+    split_supported,
+)
 from rmqkit.spec.spec import ClusterSpec
 
 EVERY = list(FAULTS.values())
@@ -27,7 +34,7 @@ def drawn(seed: int, **how: Any) -> Schedule:
 
 
 def test_a_seed_always_gives_the_same_schedule() -> None:
-    """Neither a release of the kit nor a Python may change what a seed means without this being seen."""
+    """The meaning of a seed must not change unnoticed with the version of rmqkit or Python."""
     schedule = drawn(7, duration_s=30.0, kinds=[Kill, Pause])
     assert schedule.lines() == [
         "1. after 3.4 s: kill a follower, for 10.4 s",
@@ -155,7 +162,7 @@ def test_steps_that_would_fail_later_are_reported_before_the_run(
 
 
 def test_steps_that_may_become_possible_are_accepted(monkeypatch: pytest.MonkeyPatch) -> None:
-    """n0 leads now, and does not when it has been killed."""
+    """n0 leads now, but not after it has been killed."""
     every_tool_is_there(monkeypatch)
     Schedule.parse(
         '{"steps": [{"fault": "kill"}, {"fault": "transfer", "target": "n0"},'
@@ -213,3 +220,46 @@ def test_an_empty_schedule_is_refused(how: dict[str, Any]) -> None:
         drawn(1, **how)
     with pytest.raises(UsageError, match="without a step"):
         Schedule(())
+
+
+@pytest.mark.parametrize(
+    ("name", "step"),
+    [
+        ("kill", Step(Kill())),
+        ("leader-kill", Step(Kill(target="leader"))),
+        ("follower-stop", Step(Stop(target="follower"))),
+        ("majority-pause", Step(Pause(target="majority"), allow_quorum_loss=True)),
+        ("partition", Step(Isolate())),
+        ("follower-partition", Step(Isolate(target="follower"))),
+        ("transfer", Step(Transfer())),
+        ("nameserver-kill", Step(NameServerKill())),
+    ],
+)
+def test_a_scenario_name_is_a_fault_with_a_role(name: str, step: Step) -> None:
+    assert scenario_step(name) == step
+
+
+def test_common_names_of_faults_are_accepted() -> None:
+    assert parse_kinds("kill,pause,partition") == [Kill, Pause, Isolate]
+    assert parse_kinds("partition,isolate") == [Isolate], "the same fault, once"
+    assert Schedule.parse('{"steps": [{"fault": "partition"}]}').steps == (Step(Isolate()),)
+    with pytest.raises(UsageError, match="no fault 'explode'") as refused:
+        parse_kinds("explode")
+    assert "partition" in str(refused.value.hint)
+
+
+@pytest.mark.parametrize(
+    ("text", "words"),
+    [
+        ("explode", "no scenario 'explode'"),
+        ("boss-kill", "no scenario 'boss-kill'"),
+        ("leader-", "no scenario 'leader-'"),
+        ("kill,leader-explode", "no scenario 'leader-explode'"),
+        ("leader-nameserver-kill", "nameserver-kill has no peers as targets"),
+        (" , ", "no scenario is named"),
+    ],
+)
+def test_unknown_scenarios_are_refused(text: str, words: str) -> None:
+    with pytest.raises(UsageError, match=words) as refused:
+        parse_scenarios(text)
+    assert refused.value.hint

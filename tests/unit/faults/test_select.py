@@ -1,4 +1,4 @@
-"""Promises of who is meant by a role or a name."""
+"""Selecting peers by role or name."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from rmqkit.spec.spec import ClusterSpec
 
 
 def of(peers: int, *, groups: int = 1) -> Any:
-    """The part of a cluster that choosing asks: its first peers lead."""
+    """The part of a cluster that ``select`` uses. The first peer of each group leads."""
     members: Members = from_spec(ClusterSpec.pod(base_port=20000, name="t", peers=peers, groups=groups))
     return SimpleNamespace(
         members=members,

@@ -1,4 +1,4 @@
-"""Promises of leadership transfer: asked of the leader, again while it passes, and refused where brokers cannot."""
+"""Leadership transfer is requested from the leader, retried, and refused if the brokers do not support it."""
 
 from __future__ import annotations
 

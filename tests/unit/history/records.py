@@ -52,7 +52,7 @@ offsets = st.builds(OffsetRecord, st.text(), st.text(), numbers, numbers, number
 faults = st.builds(Event, st.text(), st.text(), st.text(), numbers, within_ns=numbers, took_ns=numbers)
 send_lists, read_lists = st.lists(sends), st.lists(reads)
 receive_lists = st.lists(st.one_of(receives, offsets))
-"""What consumers did: what they were handed, and how far they said that they were."""
+"""The deliveries to consumers and their committed offsets."""
 
 
 def filled(
@@ -82,7 +82,7 @@ def filled(
 
 
 def content(history: History, *, like: History | None = None) -> tuple[Any, ...]:
-    """Everything in it; ``like`` gives the time at which it was begun."""
+    """Return the whole content of a history. ``like`` provides its start time."""
     return (
         (like or history).wall_start,
         (like or history).start_ns,

@@ -1,4 +1,4 @@
-"""Promises of a history on disk: it comes back as it was or is refused; what a killed run left is not called whole."""
+"""A saved history is loaded unchanged or refused. That of a killed run is marked as incomplete."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ CUT = "history.jsonl was cut short"
 
 
 def rewrite(part: Path, select: str, limit: str = "") -> None:
-    """Replace a Parquet file by what a query makes of it."""
+    """Replace a Parquet file with the result of a query on it."""
     duckdb.sql(f"COPY ({select} FROM '{part}' {limit}) TO '{part}.new' (FORMAT parquet)")
     Path(f"{part}.new").rename(part)
 
@@ -56,7 +56,7 @@ def whole() -> History:
 
 @settings(deadline=None, max_examples=20, suppress_health_check=[HealthCheck.too_slow])
 @given(send_lists, read_lists, receive_lists, st.booleans())
-def test_a_history_survives_a_folder(
+def test_a_saved_history_is_loaded_unchanged(
     tmp_path_factory: pytest.TempPathFactory, sent: list, found: list, handed: list, recorded: bool
 ) -> None:
     folder = tmp_path_factory.mktemp("history") / "h"
@@ -95,9 +95,7 @@ def test_parquet_files_contain_plain_text_columns(whole: History, tmp_path: Path
     assert rows == [("T", "ACKNOWLEDGED", "dm", 1)]
 
 
-def test_many_operations_are_in_files_already_while_they_are_recorded(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_large_history_is_written_while_it_is_recorded(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("rmqkit.history.table.PART_ROWS", 100)
     sends = [replace(SEND, message_id=f"m-{number}", start_ns=number) for number in range(1000)]
     with record_history(tmp_path / "h") as history:
@@ -157,7 +155,7 @@ def test_a_missing_or_changed_part_is_refused(whole: History, tmp_path: Path) ->
         load_history(tmp_path / "h")
 
 
-def test_damage_inside_of_a_part_is_a_usage_error(whole: History, tmp_path: Path) -> None:
+def test_a_damaged_part_is_a_usage_error(whole: History, tmp_path: Path) -> None:
     save_history(whole, tmp_path / "h")
     part = tmp_path / "h" / "sends-000000.parquet"
     good = part.read_bytes()
@@ -168,7 +166,7 @@ def test_damage_inside_of_a_part_is_a_usage_error(whole: History, tmp_path: Path
             read(history)
 
 
-def test_rows_that_are_gone_are_noticed(whole: History, tmp_path: Path) -> None:
+def test_missing_rows_are_noticed(whole: History, tmp_path: Path) -> None:
     save_history(whole, tmp_path / "h")
     rewrite(tmp_path / "h" / "sends-000000.parquet", "SELECT *", "LIMIT 0")
     with pytest.raises(UsageError, match="has 0 rows; 1 were written"):
@@ -184,7 +182,7 @@ def test_rows_that_are_gone_are_noticed(whole: History, tmp_path: Path) -> None:
         ("garbage", "line 2 is not a line of a history"),
     ],
 )
-def test_a_bad_line_of_the_last_file_is_refused(tmp_path: Path, line: str, why: str) -> None:
+def test_an_invalid_line_of_the_index_is_refused(tmp_path: Path, line: str, why: str) -> None:
     save_history(History(), tmp_path / "h")
     path = tmp_path / "h" / files.INDEX
     first, _ = path.read_text(encoding="utf-8").splitlines()
@@ -202,7 +200,7 @@ def test_false_as_text_is_not_true(tmp_path: Path) -> None:
     assert query(load_history(tmp_path / "h"), "SELECT reached_end FROM readers")[1] == [(False,)]
 
 
-def test_a_record_that_comes_too_late_does_not_damage_what_is_saved(
+def test_a_late_record_does_not_damage_the_saved_history(
     whole: History, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     before = list(whole.sends())

@@ -1,4 +1,4 @@
-"""Promises of rmqkit.history: what went in comes out, in memory and by way of a file, or the file is refused."""
+"""A history returns what was recorded, from memory and from an exported file."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def exported(history: History, tmp_path: Path) -> list[str]:
 
 @settings(deadline=None, max_examples=40)
 @given(send_lists, read_lists, receive_lists, st.lists(faults), st.dictionaries(st.text(), st.booleans()))
-def test_a_history_survives_a_file(
+def test_an_exported_history_is_loaded_unchanged(
     tmp_path_factory: pytest.TempPathFactory,
     some: list[SendRecord],
     found: list[ReadRecord],
@@ -74,7 +74,7 @@ def test_concurrent_writers_lose_nothing() -> None:
     assert all(each.message_id == f"{each.topic}-{each.start_ns}" for each in records), "columns have slipped"
 
 
-def test_what_is_read_does_not_change_meanwhile() -> None:
+def test_new_records_do_not_affect_a_running_read() -> None:
     history = filled(readers={"n0": True})
     history.add_peer("a:1", "broker-a")
     history.consumer_done("g", drained=True)
@@ -107,7 +107,7 @@ def test_a_group_is_drained_only_if_all_members_were() -> None:
 
 
 def test_a_single_topic_may_be_given_as_a_string() -> None:
-    """Taken letter by letter it would be topics that nobody sent to, of which nothing can be missing."""
+    """Read as a sequence of letters, it would name unused topics, and no message could be missing."""
     history = History()
     history.consumer_done("g", drained=True, topics="orders")
     assert history.consumers["g"].topics == ("orders",)
@@ -132,8 +132,8 @@ def test_an_empty_id_prefix_is_refused() -> None:
         History().add_run_prefix("")
 
 
-def test_what_only_starts_up_does_not_pay_for_duckdb() -> None:
-    """`rmqkit status` and the plugin's start; a history that was only begun."""
+def test_duckdb_is_not_imported_at_startup() -> None:
+    """Neither `rmqkit status`, the plugin nor a new history needs DuckDB."""
     code = """
 import sys
 import rmqkit.cli.app, rmqkit.cli.status, rmqkit.cli.runs, rmqkit.fixtures.fixtures, rmqkit.scenario
@@ -148,7 +148,7 @@ assert "duckdb" not in sys.modules
 
 
 def test_a_run_is_recorded_judged_and_checked_without_numpy(tmp_path: Path) -> None:
-    """Only reports may need it, because matplotlib does. It is larger than all of the rest."""
+    """Only reports may need numpy, through matplotlib. It is larger than all other dependencies."""
     code = """
 import pkgutil, sys
 from pathlib import Path
@@ -198,7 +198,7 @@ def test_an_existing_file_is_never_overwritten(tmp_path: Path) -> None:
 
 
 def test_a_truncated_history_is_refused(tmp_path: Path) -> None:
-    """Also between two lines: half a history must not be judged as if it were whole."""
+    """Even if it ends after a whole line, a truncated history must not be judged as complete."""
     lines = exported(filled(SEND, READ, RECEIVE, readers={"n0": True}), tmp_path)
     whole = "".join(lines)
     boundaries = {len("".join(lines[:count])) for count in range(len(lines))}

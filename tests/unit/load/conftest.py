@@ -1,4 +1,4 @@
-"""What the client's and the transport's tests use serves here too: a broker in memory, peers on loopback."""
+"""Makes the helpers of the client's and the transport's tests available here."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ for room in ("client", "transport"):
 
 @pytest.fixture
 def loopback_cluster() -> Iterator[object]:
-    """A NameServer and one broker on one loopback port; see there."""
+    """A NameServer and a broker on one loopback port."""
     from loopback_cluster import LoopbackCluster
 
     with LoopbackCluster() as cluster:

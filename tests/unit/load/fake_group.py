@@ -1,4 +1,4 @@
-"""Members of a group in memory: each owns a part of four queues, and hands out what a test puts into them."""
+"""A consumer group in memory. Its members share four queues, which a test fills."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ QUEUES = 4
 
 
 class FakeGroup:
-    """``problem`` is raised by the next poll of anybody; ``opened`` counts members that joined."""
+    """The next poll of any member raises an error from ``problem``. ``opened`` counts the members that joined."""
 
     def __init__(self, *, members: int = 1) -> None:
         self.members = members

@@ -1,11 +1,18 @@
-"""Promises of a load's plan: what cannot be is refused by the name of its option, before anything is asked or sent."""
+"""The options of a load, its pace, and the checks of the cluster before it starts."""
 
 from __future__ import annotations
 
-import pytest
+import socket
+import threading
 
-from rmqkit.errors import UsageError
-from rmqkit.load.plan import ReceivePlan, SendPlan
+import pytest
+from loopback_cluster import QUEUES, LoopbackCluster
+
+from rmqkit.errors import ClusterError, NoLeaderError, NotFoundError, NotSupportedError, UsageError
+from rmqkit.load.plan import ClusterFacts, Pace, ReceivePlan, SendPlan, survey
+from rmqkit.protocol.codes import RequestCode
+from rmqkit.protocol.frames import Command
+from rmqkit.transport.pool import ChannelPool
 
 
 def test_the_defaults_match_the_benchmark_of_the_tutorial() -> None:
@@ -78,3 +85,134 @@ def test_bodies_are_reproducible_and_incompressible() -> None:
     body = SendPlan(size=1000, seed=3).body
     assert body == SendPlan(size=1000, seed=3).body != SendPlan(size=1000, seed=4).body
     assert len(set(body)) > 200
+
+
+def driven(pace: Pace, now: float, answers: list[float]) -> tuple[list[float], list[float]]:
+    """Return when messages were sent and when they were due, given the latency of each answer."""
+    sent, due = [], []
+    for answer_s in answers:
+        now += pace.left_s(now)
+        sent.append(now)
+        due.append(pace.record_send(now))
+        now += answer_s
+    return sent, due
+
+
+def test_the_rate_does_not_depend_on_the_latency() -> None:
+    sent, due = driven(Pace(10.0, interval_s=2.0), 7.0, [0.5, 1.5, 0.0, 1.0])
+    assert sent == due == [10.0, 12.0, 14.0, 16.0]
+
+
+def test_without_a_fixed_schedule_a_pause_causes_no_burst() -> None:
+    sent, _ = driven(Pace(10.0, interval_s=2.0), 10.0, [9.0, 0.5, 0.0, 0.0])
+    assert sent == [10.0, 19.0, 19.5, 21.0]
+
+
+def test_a_fixed_schedule_catches_up_after_a_pause() -> None:
+    """A tool that restarts its schedule after a slow answer hides the delay (coordinated omission)."""
+    sent, due = driven(Pace(10.0, interval_s=2.0, catch_up=True), 10.0, [9.0, 0.5, 0.0, 0.0, 0.0, 0.0])
+    assert due == [10.0, 12.0, 14.0, 16.0, 18.0, 20.0]
+    assert sent == [10.0, 19.0, 19.5, 19.5, 19.5, 20.0]
+
+
+def surveyed(cluster: LoopbackCluster, plan: SendPlan | None = None, *, topic: str = "TopicTest") -> ClusterFacts:
+    with ChannelPool() as pool:
+        return survey(pool, [cluster.address], topic=topic, plan=plan)
+
+
+def test_the_survey_describes_topic_and_brokers(loopback_cluster: LoopbackCluster) -> None:
+    ground = surveyed(loopback_cluster, SendPlan())
+    assert ground.queues == {"b": QUEUES}
+    assert not ground.made_topic
+    told = ground.as_dict()
+    assert told["nameservers"] == (loopback_cluster.address,)
+    assert told["brokers"] == {"b": {"address": loopback_cluster.address, "version": "V4_9_8"}}
+    assert loopback_cluster.ids == []
+
+
+@pytest.mark.parametrize(
+    ("version", "dledger", "works"), [("V4_5_1", "true", False), ("V4_5_1", "false", True), ("V4_8_0", "true", True)]
+)
+def test_batches_are_refused_if_the_broker_does_not_support_them(
+    loopback_cluster: LoopbackCluster, version: str, dledger: str, works: bool
+) -> None:
+    loopback_cluster.version, loopback_cluster.config["enableDLegerCommitLog"] = version, dledger
+    if works:
+        assert surveyed(loopback_cluster, SendPlan(batch=2))
+        return
+    with pytest.raises(NotSupportedError, match=r"runs RocketMQ 4\.5\.1, whose DLedger mode has no batches"):
+        surveyed(loopback_cluster, SendPlan(batch=2))
+    assert surveyed(loopback_cluster, SendPlan(batch=1))
+
+
+def test_a_missing_topic_is_created_if_brokers_allow_it(loopback_cluster: LoopbackCluster) -> None:
+    ground = surveyed(loopback_cluster, SendPlan(topic="New"), topic="New")
+    assert ground.made_topic
+    assert "New" in loopback_cluster.topics
+
+
+def test_a_topic_missing_only_at_the_nameserver_is_not_created_again(loopback_cluster: LoopbackCluster) -> None:
+    """Creating it again would replace its number of queues with the default (rocketmq #3381)."""
+    answer, asked = loopback_cluster.answer, list[int]()
+
+    def registered_late(command: Command) -> Command | None:
+        asked.append(command.code)
+        if command.code == RequestCode.GET_ROUTEINTO_BY_TOPIC and asked.count(command.code) < 4:
+            return Command.answer(command, code=17, remark="no route")
+        return answer(command)
+
+    loopback_cluster.answer = registered_late  # type: ignore[method-assign]
+    ground = surveyed(loopback_cluster, SendPlan())
+    assert (ground.queues, ground.made_topic) == ({"b": QUEUES}, False)
+    assert RequestCode.UPDATE_AND_CREATE_TOPIC not in asked
+
+
+def test_a_missing_topic_is_an_error_if_brokers_do_not_create_topics(loopback_cluster: LoopbackCluster) -> None:
+    loopback_cluster.config["autoCreateTopicEnable"] = "false"
+    with pytest.raises(NotFoundError, match=r"no topic 'New', and b at .* does not create topics by itself") as caught:
+        surveyed(loopback_cluster, SendPlan(topic="New"), topic="New")
+    assert "rmqkit create-topic New" in caught.value.hint
+    assert "New" not in loopback_cluster.topics
+
+
+def test_a_consumer_creates_no_topic(loopback_cluster: LoopbackCluster) -> None:
+    with pytest.raises(NotFoundError, match="no topic 'New'"):
+        surveyed(loopback_cluster, None, topic="New")
+    assert "New" not in loopback_cluster.topics
+
+
+def test_a_nameserver_that_does_not_answer_is_named(loopback_cluster: LoopbackCluster) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        dead = f"127.0.0.1:{listener.getsockname()[1]}"
+    with ChannelPool() as pool:
+        with pytest.raises(ClusterError, match=f"no NameServer answers at {dead}"):
+            survey(pool, [dead], topic="T", plan=SendPlan())
+        ground = survey(pool, [dead, loopback_cluster.address], topic="TopicTest", plan=SendPlan())
+        assert ground.queues
+        assert {master["address"]: name for name, master in ground.brokers.items()}.items() <= ground.peers.items()
+        with pytest.raises(UsageError, match="not an address: 'nonsense'"):
+            survey(pool, ["nonsense"], topic="T", plan=SendPlan())
+        with pytest.raises(UsageError, match="no NameServer is named"):
+            survey(pool, [], topic="T", plan=SendPlan())
+
+
+def test_a_nameserver_that_closes_the_connection_may_need_tls() -> None:
+    def close_unheard() -> None:
+        stream, _ = listener.accept()
+        with stream:
+            stream.recv(4096)
+
+    with socket.create_server(("127.0.0.1", 0)) as listener, ChannelPool() as pool:
+        closing = threading.Thread(target=close_unheard)
+        closing.start()
+        address = f"127.0.0.1:{listener.getsockname()[1]}"
+        with pytest.raises(ClusterError, match="no NameServer answers") as caught:
+            survey(pool, [address], topic="T", plan=SendPlan())
+        closing.join()
+    assert "tls.enable=true" in caught.value.hint
+
+
+def test_a_load_does_not_start_without_a_master(loopback_cluster: LoopbackCluster) -> None:
+    loopback_cluster.broker_id = "2"
+    with pytest.raises(NoLeaderError, match="no master is registered"):
+        surveyed(loopback_cluster, SendPlan())

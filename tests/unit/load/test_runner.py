@@ -1,4 +1,4 @@
-"""Promises of a load as a whole: it ends when it should, orderly, and its summary is what happened."""
+"""A whole load ends cleanly and at the right time, and its summary is correct."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def parts(cluster: LoopbackCluster | None = None, **changes: Any) -> LoadParts:
 
 
 class FakeProducer:
-    """Acknowledges every message, which then is in the group's queues at once."""
+    """Acknowledge every message, and put it into the group's queues at once."""
 
     capabilities = frozenset[str]()
 

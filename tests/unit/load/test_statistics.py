@@ -1,8 +1,11 @@
-"""Promises of a load's numbers: each operation counts once, in its second, and percentiles are those of the values."""
+"""The counts and percentiles of a load, and its summary."""
 
 from __future__ import annotations
 
+import dataclasses
+import json
 import random
+from types import MappingProxyType
 
 import pytest
 
@@ -10,7 +13,17 @@ from rmqkit.client.outcomes import OutcomeUnknown, Receipt, Refused, SendOutcome
 from rmqkit.history import History, Outcome
 from rmqkit.load.plan import SendPlan
 from rmqkit.load.recording import Ending, SendRow, classify_ending, record_sends
-from rmqkit.load.statistics import Statistics
+from rmqkit.load.statistics import (
+    Consumption,
+    ErrorCount,
+    Percentiles,
+    Production,
+    Statistics,
+    Summary,
+    Tally,
+    Traffic,
+    Window,
+)
 
 MS = 1_000_000
 SECOND = 1000 * MS
@@ -29,7 +42,7 @@ def unknown(reason: str = "no answer", *, code: int | None = None, remark: str =
 
 
 BUSY_OR_STORED = unknown("either", code=1, remark="[PC_SYNCHRONIZED]broker busy, start flow control for a while")
-"""What 4.x says of a message that it turned away, and of one that no majority had in time."""
+"""4.x gives this answer both for a rejected message and for one that had no majority in time."""
 
 
 def batch(*sends: tuple[int, float, float, float, SendOutcome]) -> list[SendRow]:
@@ -149,3 +162,103 @@ def test_the_outage_is_the_longest_gap_of_a_driver() -> None:
     assert (by_driver["built-in"].outage_s, by_driver["java"].outage_s) == (0.498, 0.699)
     assert (by_driver["java"].sent, by_driver["java"].acknowledged, by_driver["java"].refused) == (4, 3, 1)
     assert statistics.traffic(1.0).outage_s == 0.498
+
+
+def sends() -> list[SendRow]:
+    outcomes = [receipt(), receipt(), refused(), unknown(), receipt()]
+    return batch(*[(number % 2, 0, 0, 1, outcome) for number, outcome in enumerate(outcomes)])
+
+
+def test_acknowledged_messages_that_were_not_received_are_missing() -> None:
+    tally = Tally("ab12")
+    tally.sent(sends())
+    assert tally.missing == 3
+    tally.received(["ab12-0-0", "ab12-1-1"])
+    assert (tally.own, tally.again, tally.missing) == (2, 0, 1)
+    tally.received(["ab12-0-4"])
+    assert tally.missing == 0
+
+
+def test_messages_may_arrive_before_their_acknowledgement() -> None:
+    tally = Tally("ab12")
+    tally.received(["ab12-0-0", "ab12-1-1", "ab12-0-4"])
+    tally.sent(sends())
+    assert (tally.own, tally.missing) == (3, 0)
+
+
+def test_redelivered_messages_are_counted() -> None:
+    tally = Tally("ab12")
+    tally.received(["ab12-0-9000", "ab12-0-9000", "ab12-0-9000", "ab12-0-1"])
+    assert (tally.own, tally.again) == (2, 2)
+
+
+def test_messages_of_other_runs_are_ignored() -> None:
+    tally = Tally("ab12")
+    tally.received(["", "ab12", "ab12-0", "ab12-0-1x", "xab12-0-1", "cd34-0-1", "ab12--1-1", "7F0000010001"])
+    assert (tally.own, tally.again, tally.missing) == (0, 0, 0)
+
+
+LATENCY = Percentiles(count=2, mean_ms=1.23456789, p50_ms=1, p90_ms=2, p99_ms=2, p999_ms=2, max_ms=2)
+TRAFFIC = Traffic(
+    driver="built-in",
+    threads=1,
+    sent=3,
+    acknowledged=2,
+    refused=1,
+    unknown=0,
+    flow_control=1,
+    unknown_busy=0,
+    acked_per_s=2.0,
+    outage_s=0.5,
+    latency=LATENCY,
+    service=LATENCY,
+)
+SUMMARY = Summary(
+    command="run",
+    run="ab12",
+    seed=7,
+    started_at="2026-01-01T00:00:00+00:00",
+    start_ns=5,
+    duration_s=1.0,
+    ended_by="count",
+    topic="T",
+    options=MappingProxyType({"threads": 1}),
+    produced=Production(
+        traffic=TRAFFIC,
+        drivers=(TRAFFIC,),
+        errors=(ErrorCount(kind="flow control", reason="busy", count=1),),
+        body_bytes=4,
+        unsent=0,
+        backed_off_s=0.01,
+        cpu_us_per_message=60.0,
+    ),
+    consumed=Consumption(
+        group="g",
+        members=1,
+        received=2,
+        own=2,
+        again=0,
+        missing=0,
+        received_per_s=2.0,
+        drained=True,
+        lag=MappingProxyType({"b/0": 0}),
+        cpu_us_per_message=10.0,
+    ),
+    windows=(Window(second=0, acknowledged=2, latency=LATENCY),),
+)
+
+
+def test_the_json_summary_has_the_field_names() -> None:
+    plain = json.loads(json.dumps(SUMMARY.as_dict()))
+    assert plain["format"] == 1
+    assert set(plain) == {"format"} | {each.name for each in dataclasses.fields(Summary)}
+    assert plain["produced"]["traffic"]["latency"]["mean_ms"] == 1.2346
+    assert plain["produced"]["errors"] == [{"kind": "flow control", "reason": "busy", "count": 1}]
+    assert plain["consumed"]["lag"] == {"b/0": 0}
+    assert plain["windows"][0]["latency"]["count"] == 2
+
+
+def test_missing_parts_are_null() -> None:
+    plain = dataclasses.replace(SUMMARY, produced=None, consumed=None).as_dict()
+    assert plain["produced"] is None
+    assert plain["consumed"] is None

@@ -1,4 +1,4 @@
-"""Bodies that are not in the captured frames (test_captured_frames.py), and the two formats of bodies."""
+"""Parsers of bodies that are not among the captured frames, and of JSON and Java properties."""
 
 from __future__ import annotations
 
@@ -100,7 +100,7 @@ def test_any_text_gives_a_value_or_a_wire_error(text: str) -> None:
 
 
 @given(values, st.data())
-def test_a_text_cut_short_is_a_wire_error(value: Any, data: st.DataObject) -> None:
+def test_truncated_json_is_a_wire_error(value: Any, data: st.DataObject) -> None:
     text = write([value], "")
     cut = data.draw(st.integers(0, len(text) - 1))
     with pytest.raises(WireError):

@@ -1,4 +1,4 @@
-"""Promises of rmqkit.protocol.frames."""
+"""Encoding and decoding of frames."""
 
 from __future__ import annotations
 
@@ -71,7 +71,7 @@ def test_another_protocol_is_reported_with_its_first_bytes(first_bytes: bytes) -
     assert repr(first_bytes[:4])[2:-1] in str(caught.value)
 
 
-def test_commands_before_the_garbage_are_still_given() -> None:
+def test_commands_before_the_garbage_are_still_returned() -> None:
     decoded = FrameDecoder().feed(encode(Command(1)) + b"HTTP/1.1")
     assert next(decoded).code == 1
     with pytest.raises(WireError, match="a frame announces"):

@@ -76,7 +76,7 @@ def messages(draw: st.DrawFn) -> StoredMessage:
 
 
 @given(st.lists(messages(), max_size=4))
-def test_messages_survive_encoding_one_after_the_other(sent: list[StoredMessage]) -> None:
+def test_consecutive_messages_survive_encoding(sent: list[StoredMessage]) -> None:
     records = [encode_stored(message) for message in sent]
     got = decode_messages(b"".join(records))
     assert [replace(message, stored_bytes=0) for message in got] == sent
@@ -116,7 +116,7 @@ def test_a_message_has_the_documented_attributes() -> None:
     assert message.msg_id == "7F000001000078BF0000000000001000"
 
 
-def test_an_offset_id_names_broker_and_position_and_reads_back() -> None:
+def test_an_offset_id_contains_broker_and_position() -> None:
     four = offset_id(host_bytes("127.0.0.1", 10_911), 500)
     six = offset_id(host_bytes("::1", 10_911), 500)
     assert (len(four), len(six)) == (32, 56)

@@ -1,4 +1,4 @@
-"""What broker.conf and namesrv.conf hold, and who wins where two say the same."""
+"""The content of broker.conf and namesrv.conf, and the precedence of their keys."""
 
 from __future__ import annotations
 
@@ -29,8 +29,8 @@ def test_the_first_peer_of_the_stock_cluster_has_the_tutorials_broker_conf() -> 
     assert config["sendMessageThreadPoolNums"] == "auto"
 
 
-def test_every_broker_is_told_what_to_advertise() -> None:
-    """Left to itself it takes the first interface it finds, and followers then copy from the wrong address."""
+def test_every_broker_has_an_advertised_address() -> None:
+    """By default a broker advertises its first interface, and followers then copy from the wrong address."""
     spec = ClusterSpec.pod(base_port=20000, name="t", advertise="10.1.2.3")
     assert {broker_config(spec, g, p)["brokerIP1"] for g, p in spec.all_peers()} == {"10.1.2.3"}
 
@@ -41,7 +41,7 @@ def test_every_broker_registers_with_every_nameserver() -> None:
         assert broker_config(spec, group, peer)["namesrvAddr"] == "127.0.0.1:20000;127.0.0.1:20001;127.0.0.1:20002"
 
 
-def test_in_controller_mode_two_brokers_have_each_acknowledged_message_unless_the_user_decides_otherwise() -> None:
+def test_controller_mode_acknowledges_two_copies_by_default() -> None:
     spec = ClusterSpec.pod(base_port=20000, mode="controller", version="5.3.2")
     config = broker_config(spec, spec.groups[0], spec.groups[0].peers[0])
     assert {"allAckInSyncStateSet": "true", "minInSyncReplicas": "2"}.items() <= config.items()

@@ -1,4 +1,4 @@
-"""What the committed Compose files promise, without an engine."""
+"""The committed Compose files, checked without an engine."""
 
 from __future__ import annotations
 
@@ -131,7 +131,7 @@ def test_every_variable_is_documented_with_its_default() -> None:
 
 
 def test_every_host_specific_value_is_a_variable() -> None:
-    """Numbers and addresses stand in the file only as defaults of variables."""
+    """Numbers and addresses occur in the file only as defaults of variables."""
     stripped = BODY
     while (inner := _INNERMOST.sub("", stripped)) != stripped:
         stripped = inner

@@ -52,5 +52,5 @@ def test_a_version_that_cannot_be_changed_is_reported(text: str, version: str, s
 @pytest.mark.parametrize(
     ("version", "can"), [("4.5.1", False), ("4.7.1", False), ("4.8.0", True), ("5.3.2", True), ("main", None)]
 )
-def test_leadership_is_handed_over_since_4_8_0(version: str, can: bool | None) -> None:
+def test_leadership_transfer_is_supported_since_4_8_0(version: str, can: bool | None) -> None:
     assert supports_transfer(version) is can

@@ -1,4 +1,4 @@
-"""The writer of YAML promises that a YAML library reads back exactly what was given."""
+"""A YAML library reads back exactly what was written."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ trees: st.SearchStrategy[Any] = st.dictionaries(
 
 @given(tree=trees)
 @settings(deadline=None)
-def test_a_yaml_library_reads_back_what_was_written(tree: dict[str, Node]) -> None:
+def test_a_yaml_library_reads_back_the_same_values(tree: dict[str, Node]) -> None:
     assert (yaml.safe_load(yaml_text(tree)) or {}) == tree
 
 

@@ -27,7 +27,7 @@ def echo(stream: socket.socket) -> None:
 
 
 def until(condition: Callable[[], bool]) -> None:
-    """Wait for what another thread does; fail after ten seconds."""
+    """Wait for a condition that another thread brings about. Fail after ten seconds."""
     end = time.monotonic() + 10
     while not condition():
         assert time.monotonic() < end, "the other thread did not get there"
@@ -35,7 +35,7 @@ def until(condition: Callable[[], bool]) -> None:
 
 
 class LoopbackPeer:
-    """Listens on loopback; every connection is handled by ``behave`` in a thread of its own, then closed."""
+    """Listens on loopback. ``behave`` handles each connection in its own thread; then it is closed."""
 
     def __init__(self, behave: Behaviour) -> None:
         self.connections = 0

@@ -1,4 +1,4 @@
-"""Promises of rmqkit.transport.channel, against real sockets on loopback."""
+"""A channel, tested against real sockets on loopback."""
 
 from __future__ import annotations
 
@@ -219,7 +219,7 @@ def test_a_peer_that_never_stops_sending_does_not_delay_a_timeout(start_peer: St
 
 
 def test_an_answer_received_in_time_can_be_read_later(start_peer: Start) -> None:
-    """As when somebody waited for a frozen peer's answer before: the others' have been here for long."""
+    """This happens if the caller first waited for a frozen peer, while the other answers had arrived."""
     with Channel.open(start_peer(echo).address) as channel:
         early = [*channel.begin([Command.request(1, ext={"text": text}) for text in "ab"], timeout_s=0.1)]
         until(lambda: time.monotonic() > early[1].deadline and bool(select.select([channel], [], [], 0)[0]))

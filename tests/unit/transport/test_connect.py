@@ -1,4 +1,4 @@
-"""Promises of rmqkit.transport.pool."""
+"""Addresses, and TCP connections with a deadline."""
 
 from __future__ import annotations
 
@@ -64,7 +64,7 @@ def test_a_socket_connected_to_itself_is_refused(monkeypatch: pytest.MonkeyPatch
 
 @pytest.fixture
 def silent_addresses() -> Iterator[list[str]]:
-    """Three addresses that drop connection requests, as hosts do that are powered off: their queues are full."""
+    """Three addresses with full backlogs, which drop connection requests like hosts that are powered off."""
     with ExitStack() as stack:
         addresses = []
         for _ in range(3):

@@ -1,4 +1,4 @@
-"""Promises of rmqkit.transport.pool."""
+"""The pool shares connections and replaces broken ones."""
 
 from __future__ import annotations
 
@@ -106,7 +106,7 @@ def test_after_a_timeout_a_new_connection_is_used(
         assert poll.result(5) == "poll"
 
 
-def test_connecting_counts_into_the_time_of_the_request() -> None:
+def test_the_timeout_of_a_request_includes_connecting() -> None:
     with socket.socket() as listener:
         listener.bind(("127.0.0.1", 0))
         listener.listen(0)

@@ -1,4 +1,4 @@
-"""Promises about TLS, against Python's own TLS server on loopback."""
+"""TLS, tested against Python's own TLS server on loopback."""
 
 from __future__ import annotations
 
@@ -60,7 +60,7 @@ def ask(made: ChannelPool, address: str, body: bytes = b"hello", *, timeout_s: f
 
 
 @pytest.mark.parametrize("version", [ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3])
-def test_requests_and_answers_of_every_size_go_through(
+def test_requests_and_answers_of_every_size_are_transmitted(
     start_peer: Start, certificates: Certificates, version: ssl.TLSVersion
 ) -> None:
     peer = start_peer(server(certificates, version=version))
@@ -160,7 +160,9 @@ def test_verification_can_be_turned_off(
 
 
 @pytest.mark.parametrize("version", [ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3])
-def test_a_client_shows_its_certificate(start_peer: Start, certificates: Certificates, version: ssl.TLSVersion) -> None:
+def test_a_client_presents_its_certificate(
+    start_peer: Start, certificates: Certificates, version: ssl.TLSVersion
+) -> None:
     peer = start_peer(server(certificates, client_ca=certificates.ca, version=version))
     locked = certificates.locked(certificates.client_key, password="opens it")
     own = {"certificate": certificates.client}

@@ -1,0 +1,366 @@
+"""The group consumer's offsets, errors and threads. tests/cluster tests it against real brokers."""
+
+from __future__ import annotations
+
+import contextlib
+import socket
+import threading
+import time
+from collections.abc import Callable, Iterator
+from contextlib import closing
+from typing import Any
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+from loopback_group import LoopbackGroup
+from memory_broker import stored
+from stored_bytes import encode_stored
+
+import rmqkit.client.consumer
+from rmqkit.client.consumer import GroupConsumer, QueueState
+from rmqkit.client.message import MessageQueue
+from rmqkit.errors import (
+    ClusterError,
+    NoLeaderError,
+    NotFoundError,
+    RemoteError,
+    RequestTimeoutError,
+    UsageError,
+    WireError,
+)
+from rmqkit.protocol.codes import RequestCode
+from rmqkit.protocol.frames import FLAG_ONEWAY, Command
+from rmqkit.protocol.messages import StoredMessage
+
+
+@pytest.fixture
+def peer() -> Iterator[LoopbackGroup]:
+    peer = LoopbackGroup()
+    yield peer
+    peer.close()
+    assert not [thread.name for thread in threading.enumerate() if thread.name.startswith("rmqkit-g-")]
+
+
+def consumer(peer: LoopbackGroup, **options: Any) -> GroupConsumer:
+    return GroupConsumer([peer.address], **{"group": "g", "topics": {"T": "*"}, "timeout_s": 1, **options})
+
+
+def until(condition: Callable[[], object], *, within_s: float = 5.0) -> None:
+    end = time.monotonic() + within_s
+    while not condition():
+        assert time.monotonic() < end, "it did not come to that"
+        time.sleep(0.005)
+
+
+def take(member: GroupConsumer, count: int, *, within_s: float = 5.0) -> list[StoredMessage]:
+    got: list[StoredMessage] = []
+    until(lambda: got.extend(member.poll(0.05)) or len(got) >= count, within_s=within_s)
+    return got
+
+
+def test_messages_arrive_once_and_are_committed_after_the_next_poll(peer: LoopbackGroup) -> None:
+    peer.queues.update({0: 40, 1: 3})
+    with consumer(peer) as member:
+        assert peer.committed == {("T", 0): 0, ("T", 1): 0}, "where the group begins is kept at once"
+        got = take(member, 43)
+        assert sorted((m.queue_id, m.queue_offset) for m in got) == [(0, n) for n in range(40)] + [
+            (1, 0),
+            (1, 1),
+            (1, 2),
+        ]
+        peer.queues[1] = 4
+        assert [m.queue_offset for m in take(member, 1)] == [3]
+        member.commit()
+        assert peer.committed == {("T", 0): 40, ("T", 1): 4}
+        assert {queue.queue_id: offset for queue, offset in member.positions().items()} == {0: 40, 1: 4}
+    assert peer.codes(RequestCode.UNREGISTER_CLIENT)
+
+
+def test_empty_answers_do_not_cause_a_busy_loop(peer: LoopbackGroup) -> None:
+    def nothing(command: Command) -> Command:
+        return Command.answer(command, code=20, remark="", ext={"nextBeginOffset": 0, "minOffset": 0, "maxOffset": 0})
+
+    peer.override[RequestCode.PULL_MESSAGE] = nothing
+    with consumer(peer) as member:
+        assert member.poll(1.0) == ()
+        assert 2 <= len(peer.codes(RequestCode.PULL_MESSAGE)) <= 24
+
+
+@pytest.mark.parametrize(
+    ("options", "words"),
+    [
+        ({"group": "bad group"}, "not a group name"),
+        ({"topics": {"bad topic": "*"}}, "not a topic name"),
+        ({"topics": {}}, "give a mapping"),
+        ({"topics": {"T": "A ||"}}, "has the tag ''"),
+        ({"buffer_messages": -1}, "buffer_messages"),
+        ({"max_reconsume_times": -1}, "max_reconsume_times"),
+        ({"give_up_s": 0}, "give_up_s"),
+    ],
+)
+def test_invalid_options_are_refused_without_a_request(
+    peer: LoopbackGroup, options: dict[str, Any], words: str
+) -> None:
+    with pytest.raises(UsageError, match=words):
+        consumer(peer, **options)
+    assert peer.asked == []
+
+
+def test_joining_without_a_leader_times_out_with_the_reason(peer: LoopbackGroup) -> None:
+    peer.master = False
+    began = time.monotonic()
+    with pytest.raises(NoLeaderError, match="names no master"):
+        consumer(peer, join_timeout_s=0.5).__enter__()
+    with pytest.raises(NotFoundError, match="'U'"):
+        consumer(peer, topics={"U": "*"}, join_timeout_s=0.5).__enter__()
+    assert time.monotonic() - began < 5
+
+
+def test_after_a_broken_connection_the_consumer_registers_again(peer: LoopbackGroup) -> None:
+    peer.hold_s = 10
+    with consumer(peer) as member:
+        for number in range(1, 4):
+            beats = len(peer.codes(RequestCode.HEART_BEAT))
+            peer.cut()
+            until(lambda beats=beats: len(peer.codes(RequestCode.HEART_BEAT)) > beats)
+            peer.queues[0] = number
+            assert [m.queue_offset for m in take(member, 1)] == [number - 1]
+
+
+def test_a_new_member_triggers_a_rebalance_at_once(peer: LoopbackGroup) -> None:
+    with consumer(peer) as member:
+        assert len(member.assignment) == 2
+        with consumer(peer) as second:
+            notice = Command(code=RequestCode.NOTIFY_CONSUMER_IDS_CHANGED, flag=FLAG_ONEWAY, ext={"consumerGroup": "g"})
+            peer.tell(notice)
+            until(lambda: [len(member.assignment), len(second.assignment)] == [1, 1], within_s=3)
+        until(lambda: len(peer._clients) == 1)
+        peer.tell(notice)
+        until(lambda: len(member.assignment) == 2, within_s=3)
+
+
+def test_a_reset_request_moves_the_assigned_queues(peer: LoopbackGroup) -> None:
+    peer.queues[0] = 5
+    with consumer(peer) as member:
+        take(member, 5)
+        body = b'{"offsetTable":{{"brokerName":"b","queueId":0,"topic":"T"}:2}}'
+        ext = {"topic": "T", "group": "g", "timestamp": "0"}
+        peer.tell(Command(code=RequestCode.RESET_CONSUMER_CLIENT_OFFSET, flag=FLAG_ONEWAY, ext=ext, body=body))
+        assert [m.queue_offset for m in take(member, 3)] == [2, 3, 4]
+
+
+def moved(command: Command, to: int, *, remark: str) -> Command:
+    return Command.answer(command, code=21, remark=remark, ext={"nextBeginOffset": to, "minOffset": to, "maxOffset": 9})
+
+
+def test_messages_deleted_by_retention_are_skipped_with_a_warning(peer: LoopbackGroup) -> None:
+    def trimmed(command: Command) -> Command | None:
+        if command.ext["queueId"] == "0" and int(command.ext["queueOffset"]) < 4:
+            return moved(command, 4, remark="OFFSET_TOO_SMALL")
+        return peer._pull(command, next(iter(s for s, name in peer._clients.items() if name)))
+
+    peer.queues[0] = 6
+    peer.override[RequestCode.PULL_MESSAGE] = trimmed
+    with consumer(peer) as member:
+        assert [m.queue_offset for m in take(member, 2)] == [4, 5]
+        (jump,) = member.jumps
+        assert (jump.start, jump.to, jump.reason) == (0, 4, "OFFSET_TOO_SMALL")
+        assert "from offset 0 to 4" in str(jump)
+
+
+def test_an_empty_answer_of_a_follower_skips_no_message(peer: LoopbackGroup) -> None:
+    def refuse(command: Command) -> Command:
+        return Command.answer(
+            command, code=20, remark="FOUND", ext={"nextBeginOffset": 5, "minOffset": 0, "maxOffset": 5}
+        )
+
+    peer.queues[0] = 5
+    peer.override[RequestCode.PULL_MESSAGE] = refuse
+    with consumer(peer) as member:
+        assert member.poll(0.5) == ()
+        del peer.override[RequestCode.PULL_MESSAGE]
+        assert [m.queue_offset for m in take(member, 5)] == [0, 1, 2, 3, 4]
+
+
+def test_gaps_in_the_offsets_are_reported(peer: LoopbackGroup) -> None:
+    def with_hole(command: Command) -> Command | None:
+        ext = {"nextBeginOffset": 3, "minOffset": 0, "maxOffset": 3}
+        body = b"".join(encode_stored(stored(0, offset)) for offset in (0, 2))
+        if command.ext["queueOffset"] == "0" and command.ext["queueId"] == "0":
+            return Command.answer(command, code=0, remark="FOUND", ext=ext, body=body)
+        return None
+
+    peer.override[RequestCode.PULL_MESSAGE] = with_hole
+    with consumer(peer) as member:
+        assert [m.queue_offset for m in take(member, 2)] == [0, 2]
+        assert [str(jump) for jump in member.jumps] == [
+            f"T b/0: from offset 0 to 3, as {peer.address} says (the broker gave 2 messages for these offsets)"
+        ]
+
+
+def test_a_broker_that_is_behind_does_not_reset_the_consumer(peer: LoopbackGroup) -> None:
+    peer.queues[0] = 3
+    with consumer(peer, give_up_s=0.5) as member:
+        take(member, 3)
+        peer.override[RequestCode.PULL_MESSAGE] = lambda command: moved(command, 0, remark="OFFSET_OVERFLOW_BADLY")
+        peer.queues[0] = 4  # ends the pull that is held
+        take(member, 1)
+        until(lambda: member.problem is not None)
+        with pytest.raises(RemoteError, match="only up to before offset 4"):
+            until(lambda: member.poll(0.05))
+        assert member.jumps == ()
+        assert member.positions()[MessageQueue("T", "b", 0)] == 4
+        del peer.override[RequestCode.PULL_MESSAGE]
+        peer.queues[0] = 5
+        until(lambda: member.problem is None)
+        assert [m.queue_offset for m in take(member, 1)] == [4]
+
+
+def test_flow_control_stops_pulling_until_messages_are_taken(peer: LoopbackGroup) -> None:
+    peer.queues.update({0: 10_000, 1: 0})
+    with consumer(peer, buffer_messages=64) as member:
+        until(lambda: len(peer.codes(RequestCode.PULL_MESSAGE)) >= 3)
+        time.sleep(0.3)
+        pulls = [c for c in peer.codes(RequestCode.PULL_MESSAGE) if c.ext["queueId"] == "0"]
+        assert [int(c.ext["queueOffset"]) for c in pulls] == [0, 32]
+        assert len(take(member, 10_000, within_s=20)) == 10_000
+
+
+def test_a_failed_commit_on_close_is_reported(peer: LoopbackGroup) -> None:
+    peer.queues[0] = 2
+    member = consumer(peer).__enter__()
+    take(member, 2)
+    peer.override[RequestCode.UPDATE_CONSUMER_OFFSET] = lambda c: Command.answer(c, code=1, remark="disk gone")
+    with pytest.raises(RemoteError, match="disk gone"):
+        member.commit()
+    with pytest.raises(ClusterError, match="could not be committed") as caught:
+        member.close()
+    assert "disk gone" in str(caught.value)
+
+
+def test_undecodable_messages_raise_an_error(peer: LoopbackGroup) -> None:
+    def garbage(command: Command) -> Command:
+        ext = {"nextBeginOffset": 5, "minOffset": 0, "maxOffset": 5}
+        return Command.answer(command, code=0, remark="FOUND", ext=ext, body=b"garbage")
+
+    peer.override[RequestCode.PULL_MESSAGE] = garbage
+    with pytest.raises(WireError), consumer(peer) as member:
+        member.poll(3)
+    assert peer.committed == {("T", 0): 0, ("T", 1): 0}
+
+
+def test_a_consumer_must_be_used_as_a_context_manager(peer: LoopbackGroup) -> None:
+    member = consumer(peer)
+    for call in (lambda: member.poll(0), member.commit, member.lag, lambda: member.seek(MessageQueue("T", "b", 0), 0)):
+        with pytest.raises(UsageError, match="is not open"):
+            call()
+    with member:
+        with pytest.raises(UsageError, match="not an offset"):
+            member.seek(MessageQueue("T", "b", 0), -1)
+        with pytest.raises(UsageError, match="opened once"):
+            member.__enter__()
+    member.close()
+    with pytest.raises(UsageError, match="is not open"):
+        member.poll(0)
+
+
+def test_a_refused_heartbeat_prevents_joining(peer: LoopbackGroup) -> None:
+    peer.override[RequestCode.HEART_BEAT] = lambda command: Command.answer(command, code=1, remark="go away")
+    with pytest.raises(RemoteError, match="go away"):
+        consumer(peer, join_timeout_s=0.5).__enter__()
+
+
+def test_errors_before_and_after_a_working_leader_are_not_added_up(peer: LoopbackGroup) -> None:
+    """A leader is killed, its successor holds the pulls of an idle queue, then a broker claims to lead and refuses: the
+    time before the successor must not count (a consumer gave up two seconds after such a claim)."""
+    serving = LoopbackGroup()
+    with contextlib.closing(serving):
+        serving.hold_s = 60.0
+        peer.override[RequestCode.PULL_MESSAGE] = lambda c: Command.answer(c, code=16, remark="no such topic")
+        with consumer(peer, give_up_s=1.2) as member:
+            until(lambda: member.problem is not None)
+            peer.leader = serving.address
+            until(lambda: member.problem is None)
+            began = time.monotonic()
+            until(lambda: member.poll(0.05) != () or time.monotonic() > began + 1.2)
+            peer.leader = ""
+            until(lambda: member.problem is not None)
+            assert member.poll(0.0) == ()
+            with pytest.raises(RemoteError, match="no such topic"):
+                until(lambda: member.poll(0.1))
+
+
+@pytest.fixture
+def holding_peer() -> Iterator[LoopbackGroup]:
+    """A broker that holds pulls for longer than a test waits."""
+    with closing(LoopbackGroup()) as holding_peer:
+        holding_peer.hold_s = 10
+        yield holding_peer
+
+
+def test_no_message_is_lost_after_a_timeout(holding_peer: LoopbackGroup, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A timeout replaces the connection, while the answers to the pulls would arrive on the old one.
+
+    The old connection must not close before the new one has had a heartbeat, or the member would briefly leave the
+    group.
+    """
+    answer, connections = holding_peer._answer, list[int]()
+
+    def counted(command: Command, stream: socket.socket) -> Command | None:
+        if command.code == RequestCode.HEART_BEAT:
+            connections.append(len(holding_peer._clients))
+        return answer(command, stream)
+
+    monkeypatch.setattr(holding_peer, "_answer", counted)
+    with consumer(holding_peer, timeout_s=0.3) as member:
+        holding_peer.override[RequestCode.GET_CONSUME_STATS] = lambda _command: None
+        with pytest.raises(RequestTimeoutError):
+            member.lag()
+        until(lambda: len(connections) > 1)
+        assert connections[1] == 2
+        holding_peer.queues[0] = 1
+        assert [message.queue_offset for message in take(member, 1)] == [0]
+        until(lambda: len(holding_peer._clients) == 1)
+
+
+def test_every_new_connection_starts_with_a_heartbeat(holding_peer: LoopbackGroup) -> None:
+    """Otherwise the broker removes the member from the group when the old connection closes."""
+    with consumer(holding_peer) as member:
+        member._pool._channels[holding_peer.address].retire()
+        until(lambda: len(holding_peer.codes(RequestCode.HEART_BEAT)) > 1)
+
+
+def test_the_new_leader_is_found_although_a_nameserver_names_the_dead_one(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(rmqkit.client.consumer, "ROUTES_EVERY_S", 0.05)
+    with closing(LoopbackGroup()) as peer, closing(LoopbackGroup()) as behind:
+        behind.leader = "127.0.0.1:1"  # cut off from the brokers, it goes on naming whom it knew
+        with GroupConsumer([behind.address, peer.address], group="g", topics={"T": "*"}, timeout_s=5) as member:
+            for number in range(1, 6):
+                peer.queues[0] = number
+                assert [message.queue_offset for message in take(member, 1)] == [number - 1]
+                asked = len(behind.asked)
+                until(lambda asked=asked: len(behind.asked) > asked + 2)  # looked at again, and not followed
+                assert member.problem is None
+
+
+QUEUE = MessageQueue("T", "b", 0)
+MESSAGE = stored(0, 0)
+
+
+@given(st.lists(st.sampled_from(["pull", "empty", "hand", "all"]), max_size=40))
+def test_consumed_and_committed_positions_keep_their_order(steps: list[str]) -> None:
+    state = QueueState(QUEUE, 10)
+    acknowledged = 10
+    for step in steps:
+        if step in ("pull", "empty"):
+            state.add_batch(state.pull_offset + 3, [MESSAGE] * (step == "pull"), 1)
+        elif step == "all":
+            state.returned.clear()
+        elif state.pulled:
+            state.take_batch()
+        assert acknowledged <= state.acknowledged <= state.position <= state.pull_offset
+        assert state.acknowledged <= min((batch.start for batch in state.returned), default=state.pull_offset)
+        acknowledged = state.acknowledged

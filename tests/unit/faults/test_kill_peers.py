@@ -1,0 +1,73 @@
+"""Killing peers, and the clusters on which that is refused."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Any
+
+import pytest
+from fake_engine import FakeEngine, fake_cluster
+
+from rmqkit.cluster.cluster import Cluster
+from rmqkit.cluster.peers import from_spec
+from rmqkit.errors import ReadOnlyClusterError
+from rmqkit.faults import kill_leader, kill_peers, stop_leader
+from rmqkit.spec.spec import ClusterSpec
+from rmqkit.transport.pool import ChannelPool
+
+
+@pytest.fixture
+def engine() -> FakeEngine:
+    return FakeEngine()
+
+
+@pytest.fixture
+def cluster(engine: FakeEngine) -> Cluster:
+    return fake_cluster(engine=engine)
+
+
+def test_only_the_named_peers_are_killed_and_restarted(cluster: Cluster, engine: FakeEngine) -> None:
+    _, n1, n2 = cluster.peers
+    with kill_peers(cluster, [n2, n1], allow_quorum_loss=True) as injection:
+        assert injection.targets == (n1, n2)
+        assert engine.down == {"n1", "n2"}
+    assert engine.down == set()
+
+
+def test_the_next_fault_waits_until_the_cluster_has_recovered(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    waited: list[str | None] = []
+    monkeypatch.setattr(cluster, "wait_caught_up", lambda group, **_: waited.append(group))
+    with pytest.raises(ZeroDivisionError), kill_peers(cluster, cluster.peers[1:2]):
+        raise ZeroDivisionError
+    assert waited == []
+    cluster.wait_recovered()
+    assert waited == ["RaftNode00"]
+
+
+# ---- a cluster that is only attached to
+
+
+@contextmanager
+def attached() -> Iterator[Cluster]:
+    members = from_spec(ClusterSpec.pod(base_port=20000, name="t"))
+    with ChannelPool() as pool:
+        yield Cluster(members=members, nameservers=["127.0.0.1:20000"], pool=pool)
+
+
+@pytest.mark.parametrize("fault", [kill_leader, stop_leader], ids=lambda fault: fault.__name__)
+def test_killing_the_leader_of_an_attached_cluster_is_refused(fault: Any) -> None:
+    with attached() as cluster:
+        with pytest.raises(
+            ReadOnlyClusterError, match="only known by its NameServer, and therefore read-only"
+        ) as caught:
+            fault(cluster).__enter__()
+        assert "rmqkit up" in caught.value.hint
+
+
+@pytest.mark.parametrize("act", ["kill", "terminate", "start_peer", "pause", "unpause", "state", "logs"])
+def test_processes_of_an_attached_cluster_cannot_be_changed(act: str) -> None:
+    with attached() as cluster, pytest.raises(ReadOnlyClusterError):
+        getattr(cluster, act)(cluster.peer("n0"))

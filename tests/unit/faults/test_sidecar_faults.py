@@ -1,0 +1,263 @@
+"""Network, disk and clock faults: their descriptions, their targets and the scripts of their sidecars.
+
+The scripts run in a real shell, with the commands that would touch the machine replaced.
+"""
+
+from __future__ import annotations
+
+import signal
+import subprocess
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any, cast
+
+import pytest
+
+from rmqkit.cluster.backends.docker import DockerBackend
+from rmqkit.cluster.cluster import Cluster
+from rmqkit.cluster.peers import from_spec
+from rmqkit.cluster.sidecar import CHANGED, LEFT, SidecarTask
+from rmqkit.errors import NotFoundError, UsageError
+from rmqkit.faults import (
+    FAULTS,
+    ClockSkew,
+    CutClients,
+    CutLink,
+    CutNameServer,
+    Damage,
+    DiskFull,
+    Halves,
+    Isolate,
+    Latency,
+    Loss,
+    PowerCut,
+    Ring,
+    SlowDisk,
+    SlowNetwork,
+)
+from rmqkit.faults.disk_clock import PARTS, fill_script
+from rmqkit.faults.fault import Fault
+from rmqkit.faults.network import NetworkFault
+from rmqkit.spec.spec import ClusterSpec
+from rmqkit.waiting import Pending, wait_until
+
+SPEC = ClusterSpec.pod(base_port=20000)
+NETWORK = [kind for kind in FAULTS.values() if issubclass(kind, NetworkFault)]
+
+
+def cluster_of(spec: ClusterSpec = SPEC, **facts: str) -> Cluster:
+    """What a fault asks of a cluster before it does anything; n0 leads."""
+    members = from_spec(spec)
+    return cast(
+        "Cluster",
+        SimpleNamespace(
+            spec=spec,
+            run="t",
+            backend=object.__new__(DockerBackend),
+            unsupported_reason=lambda _feature: "",
+            members=members,
+            services=("net",),
+            leader=lambda _group=None: members.peers[0],
+            followers=lambda _group=None: members.peers[1:],
+            build_info=lambda: SimpleNamespace(facts={"iptables": "yes", "tc": "yes", "faketime": "yes"} | facts),
+        ),
+    )
+
+
+# ---- whom, and whether ----------------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("kind", NETWORK)
+def test_an_image_without_iptables_is_reported(kind: type[Fault]) -> None:
+    assert "no iptables" in kind().unsupported_reason(cluster_of(iptables="no"))
+
+
+@pytest.mark.parametrize("kind", [Isolate, Halves, CutLink, CutNameServer, CutClients, Loss, Ring])
+def test_network_faults_work_on_clusters_started_by_the_kit(kind: type[Fault]) -> None:
+    assert kind().unsupported_reason(cluster_of()) == ""
+
+
+@pytest.mark.parametrize("kind", NETWORK)
+def test_no_rules_are_set_in_the_network_of_the_host(kind: type[Fault]) -> None:
+    why = kind().unsupported_reason(cluster_of(ClusterSpec.stock()))
+    assert "no network of their own" in why
+    assert "ClusterSpec.pod" in why
+
+
+def test_clients_in_the_network_of_the_brokers_cannot_be_cut_off() -> None:
+    spec = ClusterSpec.pod(base_port=20000, advertise="10.1.2.3")
+    assert "advertises 10.1.2.3" in CutClients().unsupported_reason(cluster_of(spec))
+    assert "advertises 10.1.2.3" in Isolate(traffic="all").unsupported_reason(cluster_of(spec))
+    assert Isolate().unsupported_reason(cluster_of(spec)) == ""
+
+
+@pytest.mark.parametrize(("direction", "senders"), [("out", {21101}), ("in", {21102, 21103})])
+def test_a_peer_can_be_isolated_in_one_direction(direction: str, senders: set[int]) -> None:
+    cluster = cluster_of()
+    fault = Isolate(direction=direction)
+    flows = fault.flows(cluster, fault.targets(cluster))
+    assert {flow.uid for flow in flows} == senders
+
+
+def test_a_peer_is_isolated_from_its_controllers_in_both_directions() -> None:
+    spec = ClusterSpec.pod(base_port=20000, mode="controller", version="5.5.0")
+    cluster = cluster_of(spec)
+    flows = Isolate().flows(cluster, cluster.members.peers[:1])
+    (server,), peer = spec.nameservers, spec.groups[0].peers[0]
+    assert {(server.controller_port, peer.uid), (peer.listen_port, server.uid)} <= {(f.port, f.uid) for f in flows}
+
+
+def test_a_link_has_two_ends_and_names_its_direction() -> None:
+    cluster = cluster_of()
+    fault = CutLink(target="n1", to="leader", one_way=True)
+    ends = fault.targets(cluster)
+    assert [peer.id for peer in ends] == ["n1", "n0"]
+    assert fault.target_text(cluster, ends) == "n1->n0"
+    assert {flow.uid for flow in fault.flows(cluster, ends)} == {21102}
+    assert CutLink().target_text(cluster, ends) == "n1--n0"
+    assert list(fault.out_of_service(ends)) == [(ends[0],), (ends[1],)]
+
+
+@pytest.mark.parametrize(
+    "fault", [CutLink(target="n1", to="n1"), CutLink(target="all"), CutLink(to="majority", target="n0")]
+)
+def test_a_link_needs_exactly_two_peers(fault: CutLink) -> None:
+    with pytest.raises(UsageError, match="a link between"):
+        fault.targets(cluster_of())
+
+
+@pytest.mark.parametrize(
+    ("fault", "name"),
+    [(CutLink(to="n7"), "n7"), (CutLink(target="n8"), "n8"), (CutNameServer(nameserver="ns9"), "ns9")],
+)
+def test_an_unknown_name_is_refused_before_the_injection(fault: Fault, name: str) -> None:
+    with pytest.raises(NotFoundError, match=name) as caught:
+        fault.targets(cluster_of())
+    assert caught.value.hint
+
+
+def test_only_faults_on_raft_traffic_count_for_the_quorum() -> None:
+    peers = from_spec(SPEC).peers[:1]
+    assert list(Isolate().out_of_service(peers)) == [peers]
+    assert list(Isolate(traffic="nameserver,client").out_of_service(peers)) == []
+    assert list(Loss(probability=0.9).out_of_service(peers)) == [peers]
+    assert list(Loss(probability=0.1).out_of_service(peers)) == []
+
+
+@pytest.mark.parametrize(
+    ("kind", "values"),
+    [
+        (Isolate, {"traffic": "udp"}),
+        (Isolate, {"direction": "up"}),
+        (CutLink, {"traffic": "client"}),
+        (Ring, {"traffic": "udp"}),
+        (Loss, {"probability": 1.0}),
+        (SlowNetwork, {"kbit": 1}),
+        (SlowNetwork, {"traffic": "all"}),
+        (Latency, {"ms": 0}),
+        (Latency, {"ms": 5, "jitter_ms": 6}),
+        (DiskFull, {"ratio": 1.1}),
+        (SlowDisk, {"kib_per_s": 0}),
+        (ClockSkew, {"by_s": 0}),
+    ],
+)
+def test_invalid_values_are_refused(kind: Any, values: dict[str, object]) -> None:
+    with pytest.raises(UsageError):
+        kind(**values)
+
+
+def test_disk_and_clock_faults_need_a_prepared_cluster() -> None:
+    for fault in (DiskFull(), PowerCut()):
+        assert "limited:1g" in fault.unsupported_reason(cluster_of())
+        assert fault.unsupported_reason(cluster_of(SPEC.replace(store="limited:64m"))) == ""
+    assert "own_clocks=True" in ClockSkew().unsupported_reason(cluster_of())
+    assert ClockSkew().unsupported_reason(cluster_of(SPEC.replace(own_clocks=True))) == ""
+    assert "no faketime" in ClockSkew().unsupported_reason(cluster_of(SPEC.replace(own_clocks=True), faketime="no"))
+
+
+@pytest.mark.parametrize("part", PARTS)
+def test_only_stores_of_dledger_have_an_index_and_a_term(part: str) -> None:
+    fault = Damage(part=part)
+    assert fault.unsupported_reason(cluster_of()) == ""
+    why = fault.unsupported_reason(cluster_of(ClusterSpec.pod(base_port=20000, mode="controller", version="5.5.0")))
+    assert ("do not use DLedger" in why) == (part in ("index", "term"))
+
+
+# ---- the guard's scripts --------------------------------------------------------------------------------------------
+
+
+def task_of(folder: Path, *, undo: str = "rm -f done\n") -> SidecarTask:
+    return SidecarTask(what="t", do=": >done", undo=undo, gone="! ls done")
+
+
+def guarding(task: SidecarTask, folder: Path, *, auto_revert_s: float) -> subprocess.Popen[str]:
+    script = task.script(auto_revert_s).replace("sleep ", "touch waiting; sleep ", 1)
+    return subprocess.Popen(["sh", "-c", script], cwd=folder, text=True, stdout=subprocess.PIPE, stderr=subprocess.PIPE)
+
+
+def test_a_fault_is_undone_at_its_deadline(tmp_path: Path) -> None:
+    guard = guarding(task_of(tmp_path), tmp_path, auto_revert_s=0.1)
+    said, _ = guard.communicate(timeout=20)
+    assert (guard.returncode, (tmp_path / "done").exists()) == (0, False)
+    assert "reverted by its timer" in said
+
+
+def test_a_fault_is_undone_on_request(tmp_path: Path) -> None:
+    guard = guarding(task_of(tmp_path), tmp_path, auto_revert_s=30)
+    ready = tmp_path / "waiting"
+    wait_until(lambda: ready.exists() or Pending("not yet"), label="the guard waits", timeout_s=20)
+    assert (tmp_path / "done").exists()
+    guard.send_signal(signal.SIGTERM)
+    said, _ = guard.communicate(timeout=20)
+    assert (guard.returncode, (tmp_path / "done").exists()) == (0, False)
+    assert "timer" not in said
+
+
+def test_a_sidecar_stops_at_the_first_error(tmp_path: Path) -> None:
+    task = SidecarTask(what="t", do="(exit 7)\n: >done", undo=":", gone=":")
+    said, _ = guarding(task, tmp_path, auto_revert_s=0.1).communicate(timeout=20)
+    assert f"{CHANGED}7" in said.splitlines()
+    assert not (tmp_path / "done").exists()
+
+
+def test_an_incomplete_undo_has_its_own_exit_code(tmp_path: Path) -> None:
+    guard = guarding(task_of(tmp_path, undo="false\n"), tmp_path, auto_revert_s=0.1)
+    guard.communicate(timeout=20)
+    assert guard.returncode == LEFT
+
+
+def fill(folder: Path, *, used_after: int) -> subprocess.CompletedProcess[str]:
+    """Fill a disk of 1,000,000 bytes of which 100,000 are used; ``used_after`` is what df says at the end."""
+    fakes = (
+        f"df() {{ echo size used; if [ -e asked ]; then echo 1000000 {used_after}; else echo 1000000 100000; fi; }}\n"
+        'fallocate() { echo "$2" >asked; }\n'
+    )
+    script = fakes + fill_script("./file", 0.96)
+    return subprocess.run(["bash", "-ec", script], cwd=folder, check=False, capture_output=True, text=True)
+
+
+def test_a_disk_is_filled_up_to_the_ratio(tmp_path: Path) -> None:
+    assert fill(tmp_path, used_after=960_000).returncode == 0
+    assert (tmp_path / "asked").read_text() == "860000\n"
+
+
+def test_a_clock_fault_is_set_and_removed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("rmqkit.faults.disk_clock.store_of", lambda *_: "volume")
+    task = ClockSkew(by_s=-5).task(cluster_of(), from_spec(SPEC).peers[0])
+    assert task.user == "21101:21101"
+    here = tmp_path / "conf" / "faketime"
+    here.parent.mkdir()
+
+    said: list[bytes] = []
+
+    def run(script: str) -> int:
+        script = script.replace("/store/", f"{tmp_path}/")
+        done = subprocess.run(["sh", "-ec", script], check=False, capture_output=True)
+        said[:] = [done.stdout + done.stderr]
+        return done.returncode
+
+    assert run(task.do) != 0, "a broker that has no clock of its own was not noticed"
+    assert b"without libfaketime" in said[0]
+    here.write_text("+0\n")
+    assert (run(task.do), here.read_text(), run(task.gone)) == (0, "-5.000\n", 1)
+    assert (run(task.undo), here.read_text(), run(task.gone)) == (0, "+0\n", 0)

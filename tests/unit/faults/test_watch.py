@@ -1,0 +1,229 @@
+"""Watching a failover records each step once and in time, and names a step that is missing."""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections import Counter
+from collections.abc import Callable, Collection, Iterator, Sequence
+from dataclasses import replace
+from itertools import product
+from typing import Any
+from unittest.mock import patch
+
+import pytest
+from fake_engine import FakeEngine, fake_cluster
+from scripted_group import FIVE, N0, N1, N2, PEERS, ScriptedGroup
+from scripted_pool import Handler
+
+from rmqkit.cluster.peers import Peer
+from rmqkit.errors import FaultError, RequestTimeoutError
+from rmqkit.faults import Injection, kill_leader
+from rmqkit.history import History
+from rmqkit.protocol.codes import DLedgerCode, RequestCode
+from rmqkit.protocol.frames import Command
+from rmqkit.waiting import Pending, wait_until
+
+RAFT, BROKER, TABLE = DLedgerCode.METADATA, RequestCode.GET_BROKER_CONFIG, RequestCode.GET_BROKER_CLUSTER_INFO
+
+
+class Switching(ScriptedGroup):
+    """Does the next of ``steps`` once everybody who is ``asked`` has been answered since the last one.
+
+    Each address is asked by a thread of its own, one question after the other: by the second one the first is dealt
+    with. ``frozen`` addresses take connections and answer nobody: each question costs its whole time. All that begins
+    when ``started`` is set.
+    """
+
+    def __init__(
+        self,
+        *steps: Callable[[ScriptedGroup], None],
+        peers: Sequence[Peer] = PEERS,
+        frozen: Collection[tuple[str, int]] = (),
+    ) -> None:
+        self._steps: Iterator[Callable[[ScriptedGroup], None]] = iter(steps)
+        self._lock = threading.Lock()
+        self._asked: Counter[tuple[str, int]] = Counter()
+        self._frozen = frozen
+        self.started = False
+        self._everybody = {("namesrv", TABLE), *product((peer.id for peer in peers[1:]), (RAFT, BROKER))} - {*frozen}
+        super().__init__(peers)
+
+    def _answer(self, name: str, say: object) -> Handler:
+        answer = super()._answer(name, say)
+
+        def answered(command: Command) -> Command:
+            asked = name, command.code
+            if not self.started:
+                return answer(command)
+            if asked in self._frozen:
+                threading.Event().wait(0.25)
+                raise RequestTimeoutError(f"{name} is frozen", address=name, request_sent=True)
+            if asked in self._everybody:
+                self._turn(asked)
+            return answer(command)
+
+        return answered
+
+    def _turn(self, asked: tuple[str, int]) -> None:
+        with self._lock:
+            self._asked[asked] += 1
+            if all(self._asked[each] > 1 for each in self._everybody):
+                self._asked.clear()
+                next(self._steps, wait)(self)
+
+
+def kill_n0(group: ScriptedGroup) -> None:
+    group.silent.add("n0")
+    group.votes = dict.fromkeys(group.votes, None)
+
+
+def elect(peer: str) -> Callable[[ScriptedGroup], None]:
+    def step(group: ScriptedGroup) -> None:
+        group.votes = dict.fromkeys(group.votes, peer)
+
+    return step
+
+
+def serve(peer: str) -> Callable[[ScriptedGroup], None]:
+    def step(group: ScriptedGroup) -> None:
+        group.masters = {peer}
+
+    return step
+
+
+def register(peer: Any) -> Callable[[ScriptedGroup], None]:
+    def step(group: ScriptedGroup) -> None:
+        group.registered = {0: peer.address}
+
+    return step
+
+
+def wait(_group: ScriptedGroup) -> None:
+    """A step that changes nothing."""
+
+
+class KillingEngine(FakeEngine):
+    """Killing the leader changes the scripted group as a real failover would."""
+
+    def __init__(self, group: Switching, while_killing: Callable[[ScriptedGroup], None]) -> None:
+        super().__init__()
+        self._group = group
+        self._while_killing = while_killing
+
+    def kill(self, container: str, *, signal: str = "SIGKILL") -> None:
+        super().kill(container, signal=signal)
+        self._while_killing(self._group)
+        kill_n0(self._group)
+        self._group.started = True
+
+
+def observed(
+    group: Switching,
+    history: History | None = None,
+    *,
+    timeout_s: float = 20,
+    while_killing: Callable[[ScriptedGroup], None] = wait,
+    on_event: Callable[[str], None] = lambda _text: None,
+) -> Injection:
+    """Kill the leader, and return when the failover has been seen."""
+    cluster = fake_cluster(group, engine=KillingEngine(group, while_killing))
+    with (
+        patch("rmqkit.faults.injection.ChannelPool", lambda **_: group.pool),
+        kill_leader(cluster, history=history, timeout_s=timeout_s, on_event=on_event, wait=False) as failover,
+    ):
+        return replace(failover, events=list(failover.events))
+
+
+def steps(failover: Injection) -> list[str]:
+    return [event.step for event in failover.events if event.step != "left"]
+
+
+def test_every_phase_of_a_failover_is_recorded() -> None:
+    history = History()
+    found = observed(Switching(wait, elect("n2"), wait, serve("n2"), register(N2)), history)
+    assert (found.victim, found.successor, found.elections) == (N0, N2, 1)
+    assert found.at("injected") <= found.at("elected") <= found.at("serves") <= found.outage_s == found.at("acked")
+    seen = sorted(history.faults, key=lambda event: event.at_ns)
+    assert {(event.step, event.target) for event in seen if event.step == "left"} == {("left", "n1"), ("left", "n2")}
+    assert [(event.step, event.target) for event in seen if event.step != "left"] == [
+        ("injected", "n0"),
+        ("elected", "n2"),
+        ("serves", "n2"),
+        ("registered", "n2"),
+        ("acked", "n2"),
+        ("healed", "n0"),
+    ]
+    assert all(event.within_ns > 0 for event in seen[1:-1]), "how finely each is known is recorded"
+
+
+def silent(group: ScriptedGroup) -> None:
+    group.silent.add("n2")
+
+
+def quiet(_group: ScriptedGroup) -> None:
+    began = time.monotonic()
+    wait_until(lambda: time.monotonic() - began > 1 or Pending("not yet"), label="1 s of silence", timeout_s=20)
+
+
+def speak(group: ScriptedGroup) -> None:
+    group.silent.remove("n2")
+
+
+def test_missing_answers_make_the_time_of_a_phase_less_precise() -> None:
+    """n2 is silent for a while and then casts the deciding vote, which it may have had all along."""
+    found = observed(Switching(wait, silent, elect("n2"), quiet, speak, wait, serve("n2"), register(N2)))
+    known = {event.step: event.within_ns / 1e9 for event in found.events}
+    assert known["elected"] >= 1
+    assert known["serves"] < known["elected"] > known["registered"]
+
+
+@pytest.mark.parametrize(
+    ("peers", "frozen"),
+    [
+        pytest.param(FIVE, {("n4", RAFT), ("n4", BROKER)}, id="one that is frozen"),
+        pytest.param(PEERS, {("n1", BROKER)}, id="one that only its clients cannot reach"),
+    ],
+)
+def test_a_silent_address_does_not_reduce_the_precision(
+    peers: Sequence[Peer], frozen: Collection[tuple[str, int]]
+) -> None:
+    """One good attempt of several is enough, because a busy machine may delay any of them."""
+    worst = []
+    for _ in range(20):
+        found = observed(Switching(wait, elect("n2"), wait, serve("n2"), register(N2), peers=peers, frozen=frozen))
+        worst.append(max(event.within_ns for event in found.events) / 1e9)
+        if worst[-1] <= 0.05:
+            break
+    assert min(worst) <= 0.05, worst
+
+
+def test_a_second_election_restarts_the_timeline() -> None:
+    """A fresh leader may step down and another be elected (dledger #60)."""
+    found = observed(Switching(elect("n1"), serve("n1"), elect("n2"), wait, serve("n2"), register(N2)))
+    assert found.successor == N2
+    assert found.elections == 2
+    assert steps(found) == ["injected", "elected", "serves", "elected", "serves", "registered", "acked"]
+
+
+def test_the_killed_leader_is_not_its_own_successor() -> None:
+    """For a moment the survivors still name the dead leader."""
+    found = observed(Switching(elect("n0"), elect("n0"), elect("n1"), serve("n1"), register(N1)))
+    assert (found.successor, found.elections) == (N1, 1)
+
+
+def test_a_timeout_names_the_missing_phase() -> None:
+    with pytest.raises(FaultError) as caught:
+        observed(Switching(elect("n1"), register(N1)), timeout_s=3)
+    assert caught.value.details[0] == "reached: injected, elected, registered"
+    assert "n1 is elected; not yet: serves" in caught.value.details[1]
+
+
+def test_the_failover_is_complete_only_after_an_acknowledged_write() -> None:
+    group = Switching(elect("n1"), serve("n1"), register(N1))
+    group.refusal = (14, "service not available now")
+    with pytest.raises(FaultError) as caught:
+        observed(group, timeout_s=3)
+    assert caught.value.details[0] == "reached: injected, elected, serves, registered"
+    assert "probe write to n1" in caught.value.details[1]
+    assert set(group.sends) == {"n1"}

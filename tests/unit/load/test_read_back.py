@@ -1,0 +1,209 @@
+"""Reading replicas back. A replica is either read completely or recorded as incomplete."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from itertools import chain, repeat
+
+import pytest
+from memory_broker import MemoryBroker, stored
+from scripted_pool import ScriptedPool
+
+from rmqkit.checks import Thresholds, VerdictStatus, judge
+from rmqkit.history import History, Outcome, ReadRecord, SendRecord
+from rmqkit.load import read_back
+from rmqkit.protocol.codes import RequestCode, ResponseCode
+from rmqkit.protocol.frames import Command
+
+REPLICAS = {"n0": "127.0.0.1:30911", "n1": "127.0.0.1:30921"}
+
+
+@pytest.fixture
+def pool() -> ScriptedPool:
+    return ScriptedPool()
+
+
+def acknowledged(queue: int) -> SendRecord:
+    return SendRecord("m", "T", 1, 2, Outcome.ACKNOWLEDGED, queue, 0, "", "")
+
+
+def test_every_message_of_every_queue_and_replica_is_recorded(pool: ScriptedPool) -> None:
+    queues = {0: [stored(0, 0), stored(0, 1), stored(0, 2)], 1: [stored(1, 5)]}
+    for address in REPLICAS.values():
+        MemoryBroker(pool, address, queues=queues)
+    history = History()
+    assert read_back(pool, REPLICAS, topic="T", history=history) == {}
+    assert history.readers == {"n0": True, "n1": True}
+    # What is below the first offset the broker has deleted: the verdict must know.
+    held = [(each.replica, each.topic, each.queue, each.first, each.end) for each in history.ranges]
+    assert held == [(replica, "T", *each) for replica in REPLICAS for each in ((0, 0, 3), (1, 5, 6))]
+    assert history.start_ns <= min(each.at_ns for each in history.ranges)
+    places = [(0, 0), (0, 1), (0, 2), (1, 5)]
+    assert list(history.reads()) == [
+        ReadRecord(replica, f"ID{queue}.{offset}", "T", queue, offset)
+        for replica in REPLICAS
+        for queue, offset in places
+    ]
+
+
+def test_followers_may_catch_up_while_they_are_read(pool: ScriptedPool) -> None:
+    """Without further traffic, followers show the last message a second after their leader."""
+    MemoryBroker(pool, REPLICAS["n0"], queues={0: [stored(0, 0), stored(0, 1)]})
+    follower = MemoryBroker(pool, REPLICAS["n1"], queues={0: [stored(0, 0)]})
+
+    def a_moment_later(command: Command) -> Command:
+        answer = follower._stats(command)
+        follower.queues = {0: [stored(0, 0), stored(0, 1)]}
+        return answer
+
+    pool.on(REPLICAS["n1"], RequestCode.GET_TOPIC_STATS_INFO, a_moment_later)
+    history = History()
+    assert read_back(pool, REPLICAS, topic="T", history=history) == {}
+    assert [(each.replica, each.end) for each in history.ranges] == [("n0", 2), ("n1", 2)]
+    assert history.read_count == 4
+
+
+def test_a_replica_that_stays_behind_is_read_as_it_is(pool: ScriptedPool, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("rmqkit.load.recording.LAG_S", 0.1)
+    MemoryBroker(pool, REPLICAS["n0"], queues={0: [stored(0, 0), stored(0, 1)]})
+    MemoryBroker(pool, REPLICAS["n1"], queues={0: [stored(0, 0)]})
+    history = History()
+    assert read_back(pool, REPLICAS, topic="T", history=history) == {}
+    assert [(each.replica, each.end) for each in history.ranges] == [("n0", 2), ("n1", 1)]
+
+
+def test_messages_deleted_while_reading_are_not_lost(pool: ScriptedPool) -> None:
+    """Retention and a full disk do not wait for the reader."""
+    broker = MemoryBroker(pool, REPLICAS["n0"], queues={0: [stored(0, offset) for offset in range(5)]})
+
+    def only_now(command: Command) -> Command:
+        broker.queues = {0: [stored(0, 3), stored(0, 4)]}
+        return broker.pull(command)
+
+    answers = chain([broker._stats, no_topic], repeat(broker._stats))  # as between two copies of its topics
+
+    def stats(command: Command) -> Command:
+        return next(answers)(command)
+
+    pool.on(REPLICAS["n0"], RequestCode.PULL_MESSAGE, only_now)
+    pool.on(REPLICAS["n0"], RequestCode.GET_TOPIC_STATS_INFO, stats)
+    history = History()
+    for offset in range(5):
+        history.add_send(SendRecord(f"ID0.{offset}", "T", 1, 2, Outcome.ACKNOWLEDGED, 0, offset, "", ""))
+    assert read_back(pool, {"n0": REPLICAS["n0"]}, topic="T", history=history) == {}
+    assert [(each.first, each.end) for each in history.ranges] == [(0, 5), (3, 5)]
+    assert len({each.at_ns for each in history.ranges}) == 1, "what came later was not asked for"
+    found = judge(history, Thresholds(min_acked_before=2, fault_required=False))
+    assert (found.status, {note.kind for note in found.notes}) == (VerdictStatus.PASSED, {"trimmed"})
+
+
+def test_a_silent_replica_is_reported_as_unread(pool: ScriptedPool) -> None:
+    MemoryBroker(pool, REPLICAS["n1"], queues={0: [stored(0, 0)]})
+    history = History()
+    failed = read_back(pool, REPLICAS, topic="T", history=history)
+    assert failed.keys() == {"n0"}
+    assert "cannot connect" in failed["n0"]
+    assert history.readers == {"n0": False, "n1": True}
+
+
+def test_a_replica_without_a_used_queue_is_incomplete(pool: ScriptedPool) -> None:
+    """A successor that recreated the topic with fewer queues has the messages, but nobody can consume them."""
+    broker = MemoryBroker(pool, REPLICAS["n0"], queues={0: [stored(0, 0)]})
+
+    def refuse_other_queues(command: Command) -> Command:
+        if int(command.ext["queueId"]) not in broker.queues:
+            return Command.answer(command, code=1, remark="queueId[7] is illegal")
+        return broker._offset(command, broker._start)
+
+    pool.on(REPLICAS["n0"], RequestCode.GET_MIN_OFFSET, refuse_other_queues)
+    history = History()
+    history.add_send(acknowledged(7))
+    failed = read_back(pool, {"n0": REPLICAS["n0"]}, topic="T", history=history)
+    assert "queueId[7] is illegal" in failed["n0"]
+    assert history.readers == {"n0": False}
+
+
+def test_a_partly_read_replica_is_incomplete(pool: ScriptedPool) -> None:
+    broker = MemoryBroker(pool, REPLICAS["n0"], queues={0: [stored(0, 0), stored(0, 1), stored(0, 2)]})
+
+    def broken(command: Command) -> Command:
+        return Command.answer(command, code=1, remark="disk error")
+
+    pool.on(REPLICAS["n0"], RequestCode.PULL_MESSAGE, broker.pull, broken)
+    history = History()
+    failed = read_back(pool, {"n0": REPLICAS["n0"]}, topic="T", history=history)
+    assert "disk error" in failed["n0"]
+    assert history.read_count == 2
+    assert history.readers == {"n0": False}
+
+
+def test_messages_in_a_gap_or_damaged_beyond_decoding_are_named(pool: ScriptedPool) -> None:
+    messages = [stored(0, offset) for offset in range(6)]
+    MemoryBroker(pool, REPLICAS["n0"], queues={0: messages})
+    broken = MemoryBroker(pool, REPLICAS["n1"], queues={0: [*messages[:2], *messages[3:]]})
+
+    def damaged(command: Command) -> Command:
+        answer = broken.pull(command)
+        return replace(answer, body=answer.body.replace(b"0/4\x01T", b"0/4\xffT"))  # the length of the topic
+
+    pool.on(REPLICAS["n1"], RequestCode.PULL_MESSAGE, damaged)
+    history = History()
+    for offset in range(6):
+        history.add_send(SendRecord(f"ID0.{offset}", "T", 1, 2, Outcome.ACKNOWLEDGED, 0, offset, "", ""))
+    assert read_back(pool, REPLICAS, topic="T", history=history) == {}
+    found = judge(history, Thresholds(min_acked_before=2, fault_required=False))
+    assert {violation.kind: violation.ids for violation in found.violations} == {
+        "acknowledged-lost": ("ID0.2", "ID0.4"),
+        "corrupt": ("a message without an id at T queue 0 offset 4 on n1",),
+        "divergent": ("T queue 0 offset 4: ID0.4 on n0 / a message without an id on n1",),
+    }
+
+
+def test_a_message_found_by_the_second_read_is_not_missing(pool: ScriptedPool) -> None:
+    broker = MemoryBroker(pool, REPLICAS["n0"], queues={0: [stored(0, 0), stored(0, 2)]})
+
+    def once(command: Command) -> Command:
+        answer = broker.pull(command)
+        broker.queues = {0: [stored(0, 0), stored(0, 1), stored(0, 2)]}
+        return answer
+
+    pool.on(REPLICAS["n0"], RequestCode.PULL_MESSAGE, once)
+    history = History()
+    assert read_back(pool, {"n0": REPLICAS["n0"]}, topic="T", history=history) == {}
+    assert sorted(read.offset for read in history.reads()) == [0, 1, 2]
+
+
+def test_a_body_that_does_not_match_its_checksum_is_recorded_as_damaged(pool: ScriptedPool) -> None:
+    damaged = replace(stored(0, 1), stored_body=b"0/X")
+    MemoryBroker(pool, REPLICAS["n0"], queues={0: [stored(0, 0), damaged]})
+    history = History()
+    assert read_back(pool, {"n0": REPLICAS["n0"]}, topic="T", history=history) == {}
+    assert [read.intact for read in history.reads()] == [True, False]
+
+
+def no_topic(command: Command) -> Command:
+    return Command.answer(command, code=ResponseCode.TOPIC_NOT_EXIST, remark="topic[T] not exist")
+
+
+@pytest.mark.parametrize("code", [RequestCode.GET_TOPIC_STATS_INFO, RequestCode.PULL_MESSAGE])
+def test_a_follower_without_topics_is_asked_again(pool: ScriptedPool, code: RequestCode) -> None:
+    """From 5.3.2 to 5.4.0, a follower has no topics while it copies them (rocketmq #9984)."""
+    broker = MemoryBroker(pool, REPLICAS["n0"], queues={0: [stored(0, 0)]})
+    answers = chain([no_topic], repeat(broker.pull if code == RequestCode.PULL_MESSAGE else broker._stats))
+
+    def answer(command: Command) -> Command:
+        return next(answers)(command)
+
+    pool.on(REPLICAS["n0"], code, answer)
+    history = History()
+    assert read_back(pool, {"n0": REPLICAS["n0"]}, topic="T", history=history) == {}
+    assert history.read_count == 1
+
+
+def test_a_missing_topic_is_reported_with_the_message_of_the_broker(
+    pool: ScriptedPool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("rmqkit.client.pull.COPYING_S", 0.1)
+    pool.on(REPLICAS["n0"], RequestCode.GET_TOPIC_STATS_INFO, no_topic)
+    failed = read_back(pool, {"n0": REPLICAS["n0"]}, topic="T", history=History())
+    assert "topic[T] not exist" in failed["n0"]

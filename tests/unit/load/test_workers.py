@@ -1,0 +1,233 @@
+"""Sending threads send each message once, pause only for flow control, and report every outcome."""
+
+from __future__ import annotations
+
+import itertools
+import threading
+import time
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from functools import partial
+from itertools import pairwise
+from typing import Any
+
+import pytest
+from loopback_cluster import LoopbackCluster
+from test_statistics import BUSY_OR_STORED, receipt, refused, unknown
+
+from rmqkit.client.message import OutgoingMessage
+from rmqkit.client.outcomes import SendOutcome
+from rmqkit.client.producer import OnDone
+from rmqkit.load.clients import PROBE_EVERY_S, Worker, WorkerPool
+from rmqkit.load.plan import FIRST_BACKOFF_S, SendPlan
+from rmqkit.load.recording import SendRow
+from rmqkit.protocol.codes import RequestCode
+from rmqkit.protocol.frames import Command
+from rmqkit.waiting import Pending, wait_until
+
+WINDOW = 64
+
+
+class FakeSender:
+    """Answers with ``answer``: at once, or with a ``window`` when it is polled or the window is full."""
+
+    def __init__(self, answer: Callable[[int], SendOutcome], *, window: bool = False) -> None:
+        self.ids: list[str] = []
+        self.calls: list[int] = []
+        self.open = 0
+        self._answer = answer
+        self._window = window
+        self._waiting: list[Callable[[], None]] = []
+
+    def send(self, messages: Sequence[OutgoingMessage], on_done: OnDone) -> None:
+        self.calls.append(len(messages))
+        if len(self._waiting) >= WINDOW:
+            self.poll(0)
+        for message in messages:
+            self.ids.append(message.message_id)
+            outcome = self._answer(len(self.ids) - 1)
+            if self._window:
+                self._waiting.append(partial(on_done, message, outcome))
+            else:
+                on_done(message, outcome)
+
+    def poll(self, timeout_s: float) -> int:
+        for each in self._waiting:
+            each()
+        self._waiting.clear()
+        return 0
+
+    def drain(self) -> None:
+        self.poll(0)
+
+    @contextmanager
+    def opener(self) -> Iterator[Any]:
+        self.open += 1
+        yield self
+        self.open -= 1
+
+
+def worker_of(plan: SendPlan, record: Callable[[SendRow], None], *, number: int = 0, start_ns: int = 0) -> Worker:
+    return Worker("ab12", plan, number, start_ns=start_ns or time.monotonic_ns(), body=b"x", record=record)
+
+
+def worked(sender: FakeSender, plan: SendPlan) -> tuple[Worker, list[SendRow]]:
+    rows: list[SendRow] = []
+    worker = worker_of(plan, rows.append)
+    worker.run(sender.opener(), threading.Event())
+    assert sender.open == 0
+    return worker, rows
+
+
+def test_the_count_is_exact_with_batches() -> None:
+    sender = FakeSender(lambda _number: receipt())
+    worked(sender, SendPlan(threads=1, count=10, batch=4))
+    assert sender.calls == [4, 4, 2]
+    assert len(set(sender.ids)) == 10
+
+
+def test_after_a_stop_messages_in_flight_are_recorded() -> None:
+    sender = FakeSender(lambda _number: receipt(), window=True)
+    stop = threading.Event()
+    rows: list[SendRow] = []
+    worker = worker_of(SendPlan(threads=1, rate=1000, window=4), rows.append)
+    thread = threading.Thread(target=worker.run, args=(sender.opener(), stop))
+    thread.start()
+    while not rows:
+        time.sleep(0.001)
+    stop.set()
+    thread.join(timeout=10)
+    assert not thread.is_alive()
+    assert len(rows) == len(sender.ids)
+
+
+def test_only_flow_control_causes_a_backoff() -> None:
+    busy = refused(code=2)
+    plan = SendPlan(threads=1, count=4, seed=1)
+    worker, rows = worked(FakeSender(lambda number: busy if number < 3 else receipt()), plan)
+    waits = [(later.start_ns - earlier.start_ns) / 1e9 for earlier, later in pairwise(rows)]
+    assert all(wait >= FIRST_BACKOFF_S / 2 * 2**step for step, wait in enumerate(waits))
+    assert worker.backed_off_s >= sum(FIRST_BACKOFF_S / 2 * 2**step for step in range(3))
+    worker, rows = worked(FakeSender(lambda _number: refused()), plan)
+    assert worker.backed_off_s == 0
+    for outcome in (unknown(), BUSY_OR_STORED):
+        worker, rows = worked(FakeSender(lambda _number, it=outcome: it), SendPlan(threads=1, count=4, rate=1000))
+        assert worker.backed_off_s == 0
+
+
+def test_a_refused_batch_causes_one_backoff() -> None:
+    sender = FakeSender(lambda number: refused(code=2) if number < 8 else receipt())
+    worker, _ = worked(sender, SendPlan(threads=1, count=16, batch=8, seed=1))
+    assert FIRST_BACKOFF_S / 2 <= worker.backed_off_s < 1, "each refusal was waited for"
+
+
+def test_refused_connections_cause_no_busy_loop() -> None:
+    """Ten threads in a busy loop would slow down the election that they measure."""
+    _, rows = worked(FakeSender(lambda _number: refused(code=None)), SendPlan(threads=1, count=5))
+    starts = [row.start_ns / 1e9 for row in rows]
+    assert all(later - earlier >= PROBE_EVERY_S * 0.99 for earlier, later in pairwise(starts))
+
+
+def test_with_a_rate_latency_includes_the_delay() -> None:
+    def slow_first(number: int) -> SendOutcome:
+        if number == 0:
+            time.sleep(0.1)
+        return receipt()
+
+    _, rows = worked(FakeSender(slow_first), SendPlan(threads=1, rate=100, count=8))
+    due = [row.due_ns for row in rows]
+    assert all(later - earlier == pytest.approx(10_000_000, abs=2) for earlier, later in pairwise(due))
+    late_s = [(row.start_ns - row.due_ns) / 1e9 for row in rows]
+    assert late_s[1] >= 0.085
+    assert late_s[1] > late_s[4]
+    assert all(row.due_ns <= row.start_ns <= row.end_ns for row in rows)
+
+
+def test_threads_share_the_rate() -> None:
+    plan = SendPlan(threads=4, rate=100, count=8)
+    began = time.monotonic_ns()
+    due: list[int] = []
+    for number in range(4):
+        worker = worker_of(plan, lambda row: due.append(row.due_ns), number=number, start_ns=began)
+        worker.run(FakeSender(lambda _number: receipt()).opener(), threading.Event())
+    assert [round((each - began) / 1e6) for each in sorted(due)] == [0, 10, 20, 30, 40, 50, 60, 70]
+
+
+def rows_of(sends: list[SendRow]) -> list[str]:
+    return [row.message_id for row in sends]
+
+
+def run_out(pool: WorkerPool) -> list[SendRow]:
+    """Collect sends until all threads have ended."""
+    batches: list[SendRow] = []
+
+    def ended() -> bool | Pending:
+        batches.extend(pool.take())
+        return not pool.running or Pending(f"{len(batches)} batches")
+
+    wait_until(ended, label="the senders end", timeout_s=60, every_s=0.02)
+    batches.extend(pool.take())
+    return batches
+
+
+def test_every_message_is_reported_once(loopback_cluster: LoopbackCluster) -> None:
+    with WorkerPool("ab12", SendPlan(threads=3, count=300), [loopback_cluster.address]) as pool:
+        pool.start(time.monotonic_ns())
+        told = rows_of(run_out(pool))
+        pool.finish()
+    assert pool.failure is None
+    assert sorted(told) == sorted(loopback_cluster.ids)
+    assert len(set(told)) == 300
+    assert pool.cpu_s > 0
+
+
+@pytest.mark.parametrize(("window", "batch"), [(16, 1), (0, 5)])
+def test_windows_and_batches_also_report_every_message(
+    loopback_cluster: LoopbackCluster, window: int, batch: int
+) -> None:
+    plan = SendPlan(threads=2, window=window, batch=batch, count=200)
+    with WorkerPool("ab12", plan, [loopback_cluster.address]) as pool:
+        pool.start(time.monotonic_ns())
+        told = rows_of(run_out(pool))
+        pool.finish()
+    assert pool.failure is None
+    assert sorted(told) == sorted(f"ab12-{worker}-{number}" for worker in range(2) for number in range(100))
+
+
+def test_stopping_waits_for_messages_in_flight(loopback_cluster: LoopbackCluster) -> None:
+    plan = SendPlan(threads=4)
+    with WorkerPool("ab12", plan, [loopback_cluster.address]) as pool:
+        pool.start(time.monotonic_ns())
+        batches: list[SendRow] = []
+
+        def some() -> bool | Pending:
+            batches.extend(pool.take())
+            return bool(batches) or Pending("none")
+
+        wait_until(some, label="sends", timeout_s=60)
+        pool.stop()
+        told = rows_of(batches + run_out(pool))
+        pool.finish()
+    assert sorted(told) == sorted(loopback_cluster.ids)
+
+
+def test_messages_sent_before_an_error_are_reported(loopback_cluster: LoopbackCluster) -> None:
+    """These messages are stored. If the history lacked them, they would be judged as phantoms."""
+    answer, requests = loopback_cluster.answer, itertools.count(1)
+    sent = 0
+
+    def replaced(command: Command) -> Command | None:
+        nonlocal sent
+        if command.code == RequestCode.SEND_BATCH_MESSAGE:
+            sent = next(requests)
+            if sent == 50:
+                loopback_cluster.version = "V4_5_1"  # the next leader, which takes no batches
+        return answer(command)
+
+    loopback_cluster.answer = replaced  # type: ignore[method-assign]
+    plan = SendPlan(threads=2, batch=2)
+    with WorkerPool("ab12", plan, [loopback_cluster.address]) as pool:
+        pool.start(time.monotonic_ns())
+        told = rows_of(run_out(pool))
+    assert "runs RocketMQ 4.5.1, whose DLedger mode has no batches" in str(pool.failure)
+    assert len(told) == 2 * sent

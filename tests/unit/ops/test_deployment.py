@@ -1,0 +1,292 @@
+"""cluster.yaml: every mistake is reported with its line, and the placement is balanced and reproducible."""
+
+from __future__ import annotations
+
+from collections import Counter
+
+import pytest
+import yaml
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from rmqkit.errors import SpecError
+from rmqkit.ops.deployment import Plan, load_deployment, parse_deployment
+from rmqkit.ops.host_files import deployment_files
+from rmqkit.spec.broker_conf import broker_config
+from rmqkit.spec.spec import AclSpec, ClusterSpec, TlsSpec
+
+SPEC = """\
+name: orders
+version: 4.9.8
+environment: production
+hosts:
+  - {name: a, address: 10.0.0.1, cores: 16, memory: 32g, store: /srv/rocketmq}
+  - {name: b, address: 10.0.0.2, cores: 8, memory: 16g}
+  - name: c
+    address: 10.0.0.3
+    cores: 16
+    memory: 32g
+groups: 2
+"""
+
+
+def plan(text: str = SPEC) -> Plan:
+    return load_deployment(text, source="cluster.yaml")
+
+
+def test_three_hosts_get_a_nameserver_and_a_replica_of_each_group() -> None:
+    made = plan()
+    assert [server.address for server in made.spec.nameservers] == [f"10.0.0.{n}:9876" for n in (1, 2, 3)]
+    assert [group.name for group in made.spec.groups] == ["RaftNode00", "RaftNode01"]
+    for group in made.spec.groups:
+        assert [peer.host for peer in group.peers] == ["10.0.0.1", "10.0.0.2", "10.0.0.3"]
+    assert made.spec.group("RaftNode00").dledger_peers == "n0-10.0.0.1:40911;n1-10.0.0.2:40912;n2-10.0.0.3:40913"
+
+
+def test_the_first_group_has_the_tutorials_ports() -> None:
+    stock = ClusterSpec.stock().groups[0]
+    mine = plan().spec.groups[0]
+    assert [(p.listen_port, p.raft_port, p.uid) for p in mine.peers] == [
+        (p.listen_port, p.raft_port, p.uid) for p in stock.peers
+    ]
+
+
+def test_three_hosts_in_controller_mode_have_three_controllers() -> None:
+    made = plan(SPEC.replace("4.9.8", "5.5.0\nmode: controller"))
+    addresses = ";".join(f"10.0.0.{n}:9877" for n in (1, 2, 3))
+    for group, peer in made.spec.all_peers():
+        config = broker_config(made.spec, group, peer)
+        assert config["controllerAddr"] == addresses
+        assert config["brokerIP2"] == peer.host
+        assert "dLegerPeers" not in config
+    env = deployment_files(made)["b/.env"]
+    assert f"RMQ_CONTROLLER_ADDR={addresses}\n" in env
+    assert "RMQ_CONTROLLER_PEERS=n0-10.0.0.1:9877;n1-10.0.0.2:9877;n2-10.0.0.3:9877\n" in env
+    assert "RMQ_TIMING" not in env
+
+
+SECURED = (
+    SPEC
+    + """\
+acl:
+  file: /etc/rocketmq/plain_acl.yml
+tls:
+  certificate: /etc/rocketmq/server.pem
+  key: /etc/rocketmq/server.key
+  ca: /etc/rocketmq/ca.pem
+  nameserver_mode: enforcing
+  client_auth: true
+"""
+)
+
+
+def test_accounts_and_certificates_are_paths_of_each_host() -> None:
+    spec = plan(SECURED).spec
+    assert spec.acl == AclSpec(file="/etc/rocketmq/plain_acl.yml")
+    assert spec.tls == TlsSpec(
+        certificate="/etc/rocketmq/server.pem",
+        key="/etc/rocketmq/server.key",
+        ca="/etc/rocketmq/ca.pem",
+        nameserver_mode="enforcing",
+        client_auth=True,
+    )
+    files = deployment_files(plan(SECURED))
+    assert "\naclEnable=true\n" in files["a/raftnode00-n0/broker.conf"]
+    # Without Docker the JVM reads them where they are.
+    for file in ("a/raftnode00-n0/broker.conf", "a/namesrv0/namesrv.conf"):
+        assert "-Dtls.server.keyPath=/etc/rocketmq/server.key" in files[file]
+    assert "-Dtls.server.mode=enforcing" in files["a/namesrv0/namesrv.conf"]
+    assert plan().spec.acl is plan().spec.tls is None
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "line", "said"),
+    [
+        ("  file: /etc/rocketmq/plain_acl.yml", "  file: plain_acl.yml", 13, "acl.file='plain_acl.yml' is not the"),
+        ("  file: /etc", "  path: /etc", 13, "acl.path: unknown key"),
+        ("  key: /etc/rocketmq/server.key\n", "", 15, "tls.key: is missing"),
+        ("enforcing", "perhaps", 18, "tls.nameserver_mode='perhaps'"),
+        ("client_auth: true", "client_auth: perhaps", 19, "tls.client_auth: is 'perhaps'"),
+        ("  client_auth: true", "  mode: enforcing", 19, "no leader is ever elected"),
+        ("  client_auth: true", "  client_cert: a", 19, "tls.client_cert: unknown key"),
+    ],
+)
+def test_errors_in_accounts_and_certificates_name_the_line(old: str, new: str, line: int, said: str) -> None:
+    assert old in SECURED
+    parsed = parse_deployment(SECURED.replace(old, new))
+    found = [(p.line, p.what if p.what.startswith(p.path) else f"{p.path}: {p.what}") for p in parsed.problems]
+    assert any(at == line and said in text for at, text in found), found
+
+
+MISTAKES: list[tuple[str, str, int, str, str]] = [
+    ("environment:", "enviroment:", 3, "enviroment: unknown key", "did you mean 'environment'"),
+    ("environment: production", "environment: prod", 3, "environment: is 'prod'", "staging or production"),
+    ("cores: 8", "coars: 8", 6, "hosts[1].coars: unknown key", "did you mean 'cores'"),
+    ("cores: 8", "cores: eight", 6, "hosts[1].cores: is 'eight'", "digits only"),
+    ("memory: 16g", "memory: 16", 6, "hosts[1].memory: memory='16' is not a size", "512m or 32g"),
+    ("10.0.0.2", "10.0.0.2:9876", 6, "hosts[1].address: address='10.0.0.2:9876'", "no port"),
+    ("10.0.0.2", "10.0.0.256", 6, "hosts[1].address: address='10.0.0.256'", "host alone"),
+    ("    address: 10.0.0.3\n", "", 7, "hosts[2].address: is missing", "add `address:`"),
+    ("10.0.0.3", "10.0.0.1", 4, "10.0.0.1 occurs more than once", "use a different value for each"),
+    ("name: orders", "name: Orders", 1, "name: name='Orders'", "lower-case"),
+    ("groups: 2", "groups: many", 11, "groups: is 'many'", "digits"),
+    ("groups: 2", "groups: 100", 11, "groups: is 100", "1 to 99 groups"),
+    ("groups: 2", "groups:\n  - {name: A, replicas: 4}", 1, "4 replicas on 3 hosts", "share_hosts"),
+    ("groups: 2", "groups:\n  - {name: A, on: [a, b, x]}", 1, "there is no host 'x'", "the hosts are a, b, c"),
+    ("groups: 2", "groups:\n  - {name: A, on: [a, a, b]}", 1, "names a more than once", "share_hosts"),
+    ("groups: 2", "groups:\n  - {name: A, on: [a, b]}", 12, "on names 2 hosts for 3 replicas", "leave `on` out"),
+    ("groups: 2", "groups: 2\ngroups: 3", 12, "groups: occurs twice", "keep one"),
+    ("groups: 2", "groups: 2\nshare_hosts: maybe", 12, "share_hosts: is 'maybe'", "true or false"),
+    ("groups: 2", "groups: 2\nbrokers: {config: {listenPort: 1}}", 12, "listenPort=1 is decided", "ports.listen"),
+    ("groups: 2", "groups: 2\nbrokers: {heap: 8}", 12, "brokers.heap: heap='8'", "512m or 8g"),
+    ("groups: 2", "groups: 2\nbrokers: {memory_limit: much}", 12, "brokers.memory_limit: memory_limit='much'", "512m"),
+    ("groups: 2", "groups: 2\nbrokers: {java_opts: Xss1m}", 12, "brokers.java_opts: java_opts='Xss1m'", "java command"),
+    ("groups: 2", "groups: 2\nnameservers: {on: c}", 12, "nameservers.on: is not a list", "on: [a, b, c]"),
+    ("groups: 2", "groups: 2\nports: [1]", 12, "ports: is not a mapping", "listen, raft"),
+    ("groups: 2", "groups: 2\nmode: single", 12, "mode='single' does not work on hosts", "dledger or controller"),
+    ("groups: 2", "groups: 2\nmode: controller", 1, "RocketMQ 4.9.8 has no Controller mode", "later version"),
+    (
+        "4.9.8",
+        "5.5.0\nmode: controller\nbrokers: {timing: fast}",
+        4,
+        "brokers.timing=fast with mode=controller",
+        "leave it out",
+    ),
+    ("store: /srv/rocketmq", "store: srv", 5, "hosts[0].store: store='srv'", "absolute"),
+    ("hosts:", "hosts: [", 5, "not YAML", "indentation"),
+]
+
+
+@pytest.mark.parametrize(("old", "new", "line", "words", "fix"), MISTAKES)
+def test_errors_name_file_line_path_and_fix(old: str, new: str, line: int, words: str, fix: str) -> None:
+    assert old in SPEC
+    with pytest.raises(SpecError) as caught:
+        plan(SPEC.replace(old, new, 1))
+    matching = [text for text in caught.value.details if words in text]
+    assert matching, caught.value
+    assert matching[0].startswith(f"cluster.yaml:{line}: "), caught.value
+    assert fix in matching[0]
+
+
+def test_all_errors_are_reported_at_once() -> None:
+    broken = SPEC.replace("cores: 8", "coars: 8").replace("environment:", "enviroment:")
+    with pytest.raises(SpecError, match="4 mistakes") as caught:
+        plan(broken)
+    assert len(caught.value.details) == 4  # two unknown keys, and what is missing for them
+
+
+def spec_text(hosts: int, replicas: list[int], *, share: bool = False) -> str:
+    return yaml.safe_dump(
+        {
+            "name": "t",
+            "version": "4.9.8",
+            "environment": "staging",
+            "hosts": [
+                {"name": f"h{n}", "address": f"10.0.1.{n + 1}", "cores": 4, "memory": "64g"} for n in range(hosts)
+            ],
+            "groups": [{"name": f"G{n}", "replicas": count} for n, count in enumerate(replicas)],
+            "share_hosts": share,
+        }
+    )
+
+
+@given(hosts=st.integers(3, 9), replicas=st.lists(st.sampled_from([1, 3]), min_size=1, max_size=12))
+@settings(deadline=None, max_examples=40)
+def test_placement_is_balanced_and_no_group_has_two_replicas_on_a_host(hosts: int, replicas: list[int]) -> None:
+    made = plan(spec_text(hosts, replicas))
+    load = Counter({f"10.0.1.{n + 1}": 0 for n in range(hosts)})
+    for group in made.spec.groups:
+        addresses = [peer.host for peer in group.peers]
+        assert len(set(addresses)) == len(addresses)
+        load.update(addresses)
+    assert max(load.values()) - min(load.values()) <= 1
+    ports = [port for _, peer in made.spec.all_peers() for port in peer.claimed_ports()]
+    assert len(set(ports)) == len(ports)
+
+
+@given(replicas=st.lists(st.sampled_from([1, 3]), min_size=2, max_size=8))
+@settings(deadline=None, max_examples=20)
+def test_adding_a_group_moves_no_broker(replicas: list[int]) -> None:
+    before, after = plan(spec_text(5, replicas[:-1])), plan(spec_text(5, replicas))
+    assert after.spec.groups[:-1] == before.spec.groups
+
+
+def test_nameservers_and_brokers_may_have_separate_hosts() -> None:
+    text = SPEC.replace("store: /srv/rocketmq", "runs: [nameserver]") + "share_hosts: true\n"
+    made = plan(text.replace("name: b,", "name: b, runs: [broker],"))
+    assert [made.host_of[server.name] for server in made.spec.nameservers] == ["a", "c"]
+    assert {peer.host for _, peer in made.spec.all_peers()} == {"10.0.0.2", "10.0.0.3"}
+
+
+def test_the_heap_sizes_match_the_tutorial() -> None:
+    text = SPEC.replace("cores: 16, memory: 32g, store: /srv/rocketmq", "cores: 8, memory: 16g, runs: [nameserver]")
+    made = plan(text.replace("groups: 2", "groups: [{name: A, replicas: 1, on: [c]}]"))
+    a, _, c = made.deployment.hosts
+    assert (made.nameserver_heap_mb(a), made.broker_heap_mb(c), made.broker_direct_mb(c)) == (4096, 8192, 8192)
+    assert made.threads(c) == 16
+
+
+def test_each_host_gets_its_env_file_the_compose_file_and_its_broker_files() -> None:
+    files = deployment_files(plan())
+    assert sorted(path for path in files if path.startswith("b/")) == [
+        "b/.env",
+        "b/docker-compose.yml",
+        "b/namesrv1/namesrv.conf",
+        "b/raftnode00-n1/broker.conf",
+        "b/raftnode01-n1/broker.conf",
+    ]
+    assert files["a/docker-compose.yml"] == files["b/docker-compose.yml"] == files["c/docker-compose.yml"]
+    assert "build:" not in files["a/docker-compose.yml"]
+
+
+def test_a_broker_conf_is_complete_commented_and_specific_to_its_host() -> None:
+    made = plan()
+    text = deployment_files(made)["b/raftnode01-n1/broker.conf"]
+    lines = text.splitlines()
+    values = dict(line.split("=", 1) for line in lines if "=" in line and not line.startswith("#"))
+    group = made.spec.groups[1]
+    expected = broker_config(made.spec, group, group.peers[1])
+    root = "/var/lib/rocketmq/raftnode01-n1/store"
+    assert values == expected | {
+        "sendMessageThreadPoolNums": "8",
+        "storePathRootDir": root,
+        "storePathCommitLog": f"{root}/commitlog",
+    }
+    for number, line in enumerate(lines):
+        if line and not line.startswith("#"):
+            assert lines[number - 1].startswith("# "), f"{line} has no comment"
+    sizes = "-Xms2048m -Xmx2048m -Xmn1024m -XX:MaxDirectMemorySize=2048m"
+    home = root.removesuffix("/store")
+    assert lines[1] == f"#     JAVA_OPT_EXT='{sizes} -Duser.home={home}' bin/mqbroker -c THIS-FILE"
+    keys = list(values)
+    assert keys[:3] == ["brokerClusterName", "brokerName", "listenPort"]
+    assert deployment_files(made)["a/raftnode00-n0/broker.conf"].count("/srv/rocketmq/raftnode00-n0/store") == 2
+
+
+def test_an_env_file_has_the_local_services_and_the_other_addresses() -> None:
+    text = deployment_files(plan())["b/.env"]
+    values = dict(line.split("=", 1) for line in text.splitlines() if "=" in line and not line.startswith("#"))
+    on = {name for name, value in values.items() if value == "1"}
+    assert on == {"RMQ_NAMESRV1", "RMQ_RAFTNODE00_N1", "RMQ_RAFTNODE01_N1"}
+    assert values["RMQ_RAFTNODE00_N0_HOST"] == "10.0.0.1"
+    assert values["RMQ_NAMESRV_ADDR"] == "10.0.0.1:9876;10.0.0.2:9876;10.0.0.3:9876"
+    assert (values["RMQ_BROKER_HEAP"], values["RMQ_SEND_THREADS"]) == ("2048m", "8")
+    assert (values["RMQ_VERSION"], values["RMQ_IMAGE"]) == ("4.9.8", "rmqkit/rocketmq:4.9.8")
+
+
+def test_a_timing_profile_is_set_in_the_env_file_and_noted_in_broker_conf() -> None:
+    files = deployment_files(plan(SPEC + "brokers: {timing: 1000ms}\n"))
+    assert "RMQ_TIMING=1000ms" in files["a/.env"].splitlines()
+    assert "`timing: 1000ms` does not apply" in files["a/raftnode00-n0/broker.conf"]
+    stock = deployment_files(plan())
+    assert "RMQ_TIMING=stock" in stock["a/.env"].splitlines()
+    assert "timing" not in stock["a/raftnode00-n0/broker.conf"]
+
+
+def test_passwords_in_jvm_options_are_in_a_private_file() -> None:
+    secret = "-Dtls.server.keyPassword=of-the-key"
+    files = deployment_files(
+        plan(SPEC + f'brokers: {{java_opts: "{secret}"}}\nnameservers: {{java_opts: "{secret}"}}\n')
+    )
+    assert {path.rpartition("/")[2] for path, text in files.items() if "of-the-key" in text} == {".env"}
+    assert "-Dtls.server.keyPassword=***" in files["a/raftnode00-n0/broker.conf"]

@@ -1,0 +1,255 @@
+"""Rendered manifests are valid for Kubernetes, and clients, peers and followers can reach their addresses."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from typing import Any
+
+import kubernetes_validate
+import pytest
+import yaml
+
+from rmqkit.errors import SpecError
+from rmqkit.ops.deployment import Plan, load_deployment
+from rmqkit.ops.kubernetes import kubernetes_files, namesrv_addr
+from rmqkit.spec.broker_conf import broker_config
+
+OLDEST, NEWEST = "1.25", "1.37"
+
+HOSTS = """\
+version: 4.9.8
+environment: production
+image: images.example/rocketmq:4.9.8
+hosts:
+  - {name: a, address: 10.0.0.1, cores: 16, memory: 32g, store: "/srv/rmq $store"}
+  - {name: b, address: 10.0.0.2, cores: 8, memory: 16g}
+  - {name: c, address: 10.0.0.3, cores: 16, memory: 32g}
+"""
+ONE_GROUP = f"name: orders\n{HOSTS}groups: 1\n"
+TWO_GROUPS = f"name: orders\n{HOSTS}groups: 2\n"
+TLS = """\
+tls:
+  certificate: /etc/rocketmq/server.pem
+  key: /etc/rocketmq/server.key
+  ca: /etc/rocketmq/ca.pem
+  nameserver_mode: enforcing
+  client_auth: true
+"""
+ACL = "acl: {file: /etc/rocketmq/plain_acl.yml}\n"
+ON_HOSTS = "kubernetes: {network: host}\n"
+OPTIONS = f"""\
+name: my-orders-2
+{HOSTS.replace("4.9.8", "4.5.1")}share_hosts: true
+groups:
+  - {{name: Orders-EU_1, replicas: 5}}
+  - {{name: audit, replicas: 1, on: [b], config: {{fileReservedTime: "48"}}}}
+nameservers: {{on: [c], heap: 512m, memory_limit: 1g, java_opts: "-Dname=server"}}
+brokers:
+  heap: 1g
+  direct: 512m
+  threads: 24
+  java_opts: "-XX:+UseG1GC -Dbroker=yes"
+  memory_limit: 4g
+  config: {{brokerIP2: "$(HOSTNAME) $$", msgTraceTopicName: "a: #b"}}
+kubernetes: {{store_size: 500g, storage_class: fast.ssd}}
+"""
+
+SPECIFICATIONS = {
+    "one group": ONE_GROUP,
+    "two groups": TWO_GROUPS,
+    "tls": ONE_GROUP + TLS,
+    "options": OPTIONS,
+    "on hosts": TWO_GROUPS + ON_HOSTS,
+    "accounts and tls on hosts": TWO_GROUPS + ON_HOSTS + ACL + TLS,
+}
+
+Object = dict[str, Any]
+
+
+def plan(text: str) -> Plan:
+    """Return the placement of the specification."""
+    return load_deployment(text, source="cluster.yaml")
+
+
+def objects(text: str) -> list[Object]:
+    return [each for file in kubernetes_files(plan(text)).values() for each in yaml.safe_load_all(file)]
+
+
+def of_kind(found: list[Object], kind: str) -> dict[str, Object]:
+    return {each["metadata"]["name"]: each for each in found if each["kind"] == kind}
+
+
+def pod_of(stateful_set: Object) -> Object:
+    pod: Object = stateful_set["spec"]["template"]
+    return pod
+
+
+def environment(stateful_set: Object) -> dict[str, str]:
+    """A container's environment as the kubelet gives it: in a value, `$$` is a dollar sign and `$(NAME)` a variable."""
+    (container,) = pod_of(stateful_set)["spec"]["containers"]
+    found = {}
+    for each in container["env"]:
+        assert "$(" not in each["value"].replace("$$", ""), "it would be replaced"
+        found[each["name"]] = each["value"].replace("$$", "$")
+    return found
+
+
+def selected(selector: Mapping[str, str], stateful_sets: Mapping[str, Object]) -> set[str]:
+    return {
+        name for name, each in stateful_sets.items() if selector.items() <= pod_of(each)["metadata"]["labels"].items()
+    }
+
+
+@pytest.mark.parametrize(
+    ("name", "version"), [*((name, NEWEST) for name in SPECIFICATIONS), ("options", OLDEST), ("on hosts", OLDEST)]
+)
+def test_every_object_is_valid_by_the_kubernetes_schema(name: str, version: str) -> None:
+    found = objects(SPECIFICATIONS[name])
+    assert {"StatefulSet", "PodDisruptionBudget"} <= {each["kind"] for each in found}
+    for each in found:
+        kubernetes_validate.validate(each, version, strict=True)
+
+
+@pytest.mark.parametrize("name", [name for name, text in SPECIFICATIONS.items() if ON_HOSTS not in text])
+def test_every_advertised_address_is_a_service_of_the_right_pod(name: str) -> None:
+    text = SPECIFICATIONS[name]
+    found = objects(text)
+    services, sets = of_kind(found, "Service"), of_kind(found, "StatefulSet")
+    namespace = plan(text).deployment.name
+
+    def listener(address: str) -> str:
+        host, _, port = address.rpartition(":")
+        service = services[host.removesuffix(f".{namespace}.svc")]
+        assert int(port) in [each["port"] for each in service["spec"]["ports"]]
+        (name,) = selected(service["spec"]["selector"], sets)
+        return name
+
+    for name, each in sets.items():
+        config = environment(each)
+        if "RMQ_CONF_brokerIP1" not in config:
+            continue
+        listen = int(config["RMQ_CONF_listenPort"])
+        for port in (listen, listen - 2):  # followers copy topics from their leader's second port
+            assert listener(f"{config['RMQ_CONF_brokerIP1']}:{port}") == name
+        peers = dict(peer.split("-") for peer in config["RMQ_CONF_dLegerPeers"].split(";"))  # as DLedger 0.1 does
+        assert listener(peers[config["RMQ_CONF_dLegerSelfId"]]) == name
+        assert len({listener(address) for address in peers.values()}) == len(peers)
+        servers = config["RMQ_CONF_namesrvAddr"]
+        assert servers == namesrv_addr(plan(text))
+        assert {listener(address) for address in servers.split(";")} == {n for n in sets if n.startswith("namesrv")}
+
+
+def test_on_hosts_each_process_has_its_nodes_address_and_stays_there() -> None:
+    made = plan(TWO_GROUPS + ON_HOSTS + ACL)
+    found = objects(TWO_GROUPS + ON_HOSTS + ACL)
+    assert of_kind(found, "Service") == {}
+    for group, peer in made.spec.all_peers():
+        each = of_kind(found, "StatefulSet")[f"{group.name.lower()}{peer.id}"]
+        host = made.deployment.host(made.host_of[made.spec.service_of(group, peer)])
+        assert host is not None
+        expected = broker_config(made.spec, group, peer) | {"sendMessageThreadPoolNums": str(host.cores)}
+        given = {key[9:]: value for key, value in environment(each).items() if key.startswith("RMQ_CONF_")}
+        assert given == expected
+        assert given["brokerIP1"] == host.address
+        pod = pod_of(each)["spec"]
+        assert pod["hostNetwork"]
+        assert pod["nodeSelector"] == {"rmqkit.host": host.name}
+        stores = [volume["hostPath"]["path"] for volume in pod["volumes"] if "hostPath" in volume]
+        assert stores == ([f"/srv/rmq $store/{group.name.lower()}-{peer.id}"] if host.name == "a" else [])
+        assert ("volumeClaimTemplates" in each["spec"]) == (host.name != "a")
+
+
+def test_replicas_are_on_different_nodes_and_evicted_one_at_a_time() -> None:
+    found = objects(TWO_GROUPS)
+    sets = of_kind(found, "StatefulSet")
+    for group in ("raftnode00", "raftnode01"):
+        members = {f"{group}n{number}" for number in range(3)}
+        budget = of_kind(found, "PodDisruptionBudget")[f"group-{group}"]["spec"]
+        assert budget["maxUnavailable"] == 1
+        assert selected(budget["selector"]["matchLabels"], sets) == members
+        for name in members:
+            rules = pod_of(sets[name])["spec"]["affinity"]["podAntiAffinity"]
+            (rule,) = rules["requiredDuringSchedulingIgnoredDuringExecution"]
+            assert rule["topologyKey"] == "kubernetes.io/hostname"
+            assert selected(rule["labelSelector"]["matchLabels"], sets) == members
+            assert sets[name]["spec"]["updateStrategy"] == {"type": "OnDelete"}
+
+
+def test_containers_have_the_user_and_limits_of_the_specification() -> None:
+    sets = of_kind(objects(OPTIONS), "StatefulSet")
+    each = sets["orderseu1n1"]
+    pod = pod_of(each)["spec"]
+    assert pod["securityContext"]["runAsUser"] == 21102
+    assert pod["securityContext"]["runAsNonRoot"]
+    (container,) = pod["containers"]
+    assert container["resources"]["requests"]["memory"] == "2Gi"  # heap 1g, direct memory 512m, and the JVM's rest
+    assert container["resources"]["limits"] == {"memory": "4Gi"}
+    assert environment(each)["RMQ_CONF_brokerIP2"] == "$(HOSTNAME) $$"
+    (claim,) = each["spec"]["volumeClaimTemplates"]
+    assert claim["spec"]["resources"]["requests"]["storage"] == "500Gi"
+    assert claim["spec"]["storageClassName"] == "fast.ssd"
+
+
+def test_secrets_are_referenced_and_mounted_privately() -> None:
+    found = of_kind(objects(ONE_GROUP + ON_HOSTS + ACL + TLS), "StatefulSet")
+    pod = pod_of(found["raftnode00n1"])["spec"]
+    secrets = {each["secret"]["secretName"]: each["secret"] for each in pod["volumes"] if "secret" in each}
+    assert {name: each["defaultMode"] for name, each in secrets.items()} == {
+        "rocketmq-acl": 0o440,
+        "rocketmq-tls": 0o440,
+    }
+    assert {each["mountPath"] for each in pod["containers"][0]["volumeMounts"]} == {
+        "/var/lib/rocketmq",
+        "/opt/rocketmq/conf/plain_acl.yml",
+        "/etc/rocketmq/tls",
+    }
+    assert "Secret" not in {each["kind"] for each in objects(ONE_GROUP + ON_HOSTS + ACL + TLS)}
+
+
+def test_rendering_is_reproducible_and_a_new_group_changes_no_other() -> None:
+    one, two = kubernetes_files(plan(ONE_GROUP)), kubernetes_files(plan(TWO_GROUPS))
+    assert one == kubernetes_files(plan(f"# a comment\n{ONE_GROUP}"))
+    assert set(two) - set(one) == {"kubernetes/group-raftnode01.yaml"}
+    fixed = re.compile("RMQ_|image|name:|mountPath|port")
+    for path, text in one.items():
+        assert [line for line in text.splitlines() if fixed.search(line) and "_HEAP" not in line] == [
+            line for line in two[path].splitlines() if fixed.search(line) and "_HEAP" not in line
+        ]
+
+
+@pytest.mark.parametrize(
+    ("text", "said", "fix"),
+    [
+        (ONE_GROUP + ACL, "without a signature", "network: host"),
+        (ONE_GROUP.replace("name: orders", "name: my_orders"), "'my_orders' cannot be a namespace", "'-'"),
+        (f"name: o\n{HOSTS}groups: [{{name: 7up}}]\n", "'7up' cannot name services", "begin with a letter"),
+        (f"name: o\n{HOSTS}groups: [{{name: a-b}}, {{name: ab}}]\n", "ab occurs more than once", "different value"),
+        (
+            ONE_GROUP.replace("4.9.8", "5.5.0") + "mode: controller\n",
+            "mode=controller on Kubernetes",
+            "deploy to hosts instead",
+        ),
+        (ONE_GROUP + "brokers: {heap: 4g, memory_limit: 8g}\n", "less than the 8704m", "raise it"),
+    ],
+)
+def test_unsupported_settings_are_refused_with_the_reason(text: str, said: str, fix: str) -> None:
+    with pytest.raises(SpecError) as caught:
+        kubernetes_files(plan(text))
+    assert said in caught.value.what
+    assert fix in caught.value.hint
+
+
+@pytest.mark.parametrize(
+    ("section", "said"),
+    [
+        ("{network: both}", "network='both'"),
+        ("{store_size: 1g}", "less than the files that an empty broker makes"),
+        ("{storage_class: A B}", "storage_class='A B'"),
+        ("{storageclass: fast}", "unknown key"),
+    ],
+)
+def test_errors_in_the_kubernetes_section_name_the_line(section: str, said: str) -> None:
+    with pytest.raises(SpecError) as caught:
+        plan(f"{ONE_GROUP}kubernetes: {section}\n")
+    assert any(text.startswith("cluster.yaml:10: kubernetes") and said in text for text in caught.value.details)

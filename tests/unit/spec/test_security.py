@@ -1,0 +1,172 @@
+"""Access control and TLS in a specification: validation, JVM options and rendered files."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+import yaml
+
+from rmqkit.errors import SpecError
+from rmqkit.spec.compose import compose_file, pod_file
+from rmqkit.spec.security import AclFile
+from rmqkit.spec.spec import AclSpec, ClusterSpec, TlsSpec
+
+PLAIN = ClusterSpec.pod(base_port=20_000)
+ACL = AclSpec(file="/etc/rocketmq/plain_acl.yml")
+TLS = TlsSpec(certificate="/tls/server.pem", key="/tls/server.key", ca="/tls/ca.pem")
+MUTUAL = TlsSpec(
+    certificate="/tls/server.pem",
+    key="/tls/server.key",
+    ca="/tls/ca.pem",
+    client_auth=True,
+    client_certificate="/tls/me.pem",
+    client_key="/tls/me.key",
+    nameserver_mode="enforcing",
+)
+
+
+def rendered(spec: ClusterSpec) -> dict[str, Any]:
+    data: dict[str, Any] = yaml.safe_load(compose_file(spec).text)
+    return data
+
+
+@pytest.mark.parametrize(
+    ("make", "said"),
+    [
+        (lambda: AclSpec(file="plain_acl.yml"), "acl.file='plain_acl.yml' is not the absolute path"),
+        (lambda: AclSpec(file="/a:b"), "acl.file"),
+        (lambda: AclSpec(file="/a$b"), "acl.file"),
+        (lambda: TlsSpec(certificate="/a"), "tls.certificate and tls.key go together"),
+        (lambda: TlsSpec(client_key="/a"), "tls.client_certificate and tls.client_key go together"),
+        (lambda: TlsSpec(mode="disabled"), "tls.mode='disabled'"),  # type: ignore[arg-type]
+        (lambda: TlsSpec(nameserver_mode="maybe"), "tls.nameserver_mode='maybe'"),
+        (lambda: TlsSpec(client_auth=True), "tls.client_auth without"),
+        (lambda: PLAIN.replace(acl=ACL, config={"aclEnable": "true"}), "aclEnable is in config although acl is set"),
+        (lambda: PLAIN.replace(tls=TlsSpec(mode="enforcing")), "no leader is ever elected"),  # type: ignore[arg-type]
+        (
+            lambda: PLAIN.replace(tls=TlsSpec(mode="enforcing"), version="4.9.8"),  # type: ignore[arg-type]
+            "no leader is ever elected",
+        ),
+    ],
+)
+def test_invalid_combinations_are_refused(make: Any, said: str) -> None:
+    with pytest.raises(SpecError) as error:
+        make()
+    assert said in str(error.value)
+
+
+def test_the_compose_file_of_a_pod_contains_no_path_of_a_secret() -> None:
+    text = pod_file(PLAIN.replace(acl=ACL, tls=MUTUAL), labels={})
+    assert "/tls/server" not in text.replace("/etc/rocketmq/tls/server", "")
+    assert ACL.file not in text
+    services = yaml.safe_load(text)["services"]
+    broker, nameserver = (services[name]["environment"]["RMQ_JAVA_OPTS"].split() for name in ("n0", "namesrv0"))
+    assert services["n0"]["environment"]["RMQ_CONF_aclEnable"] == "true"
+    assert "RMQ_CONF_aclEnable" not in services["namesrv0"]["environment"]
+    assert "-Dtls.server.mode=permissive" in broker
+    assert "-Dtls.server.mode=enforcing" in nameserver
+    for options in (broker, nameserver):
+        assert "-Dtls.test.mode.enable=false" in options
+        assert "-Dtls.server.need.client.auth=require" in options
+    assert {"-Dtls.enable=true", "-Dtls.client.authServer=true"} <= set(broker)
+    assert not any("tls.client" in option for option in nameserver)
+
+
+def test_secret_files_are_mounted_read_only_and_never_created() -> None:
+    services = rendered(ClusterSpec.stock(acl=ACL, tls=TLS))["services"]
+
+    def mounted(service: str) -> dict[str, str]:
+        binds = [each for each in services[service]["volumes"] if isinstance(each, dict)]
+        assert all(each["read_only"] and each["bind"] == {"create_host_path": False} for each in binds)
+        return {each["target"]: each["source"].partition(":-")[2].rstrip("}") for each in binds}
+
+    certificates = {
+        "/etc/rocketmq/tls/server.pem": "/tls/server.pem",
+        "/etc/rocketmq/tls/server.key": "/tls/server.key",
+        "/etc/rocketmq/tls/ca.pem": "/tls/ca.pem",
+    }
+    assert mounted("namesrv0") == certificates
+    assert mounted("n1") == {**certificates, "/opt/rocketmq/conf/plain_acl.yml": ACL.file}
+    assert [each for each in rendered(ClusterSpec.stock())["services"]["n1"]["volumes"] if isinstance(each, dict)] == []
+
+
+# ---- plain_acl.yml
+
+STOCK = """\
+globalWhiteRemoteAddresses:
+- 10.10.103.*
+- 192.168.0.*
+
+accounts:
+- accessKey: RocketMQ
+  secretKey: 12345678
+  whiteRemoteAddress:
+  admin: false
+  topicPerms:
+  - topicA=DENY
+- accessKey: rocketmq2
+  secretKey: 12345678
+  whiteRemoteAddress: 192.168.1.*
+  admin: true
+"""
+
+
+def test_the_acl_file_of_rocketmq_is_read() -> None:
+    acl = AclFile.parse(STOCK, where="plain_acl.yml")
+    assert [(each.access_key, each.secret_key, each.admin) for each in acl.accounts] == [
+        ("RocketMQ", "12345678", False),
+        ("rocketmq2", "12345678", True),
+    ]
+    first, named = acl.account(""), acl.account("RocketMQ")
+    assert first is not None
+    assert first.access_key == "rocketmq2"
+    assert named is not None
+    assert acl.account("nobody") is None
+    assert "12345678" not in repr(acl)
+    assert acl.unlisted(["192.168.0.7", "192.168.1.7", "10.10.103.255"]) == ("192.168.1.7",)
+
+
+@pytest.mark.parametrize(
+    ("pattern", "inside", "outside"),
+    [
+        ("*", "1.2.3.4", ""),
+        ("*.*.*.*", "1.2.3.4", ""),
+        ("127.0.0.1", "127.0.0.1", "127.0.0.2"),
+        ("10.0.0.{1,2,5}", "10.0.0.5", "10.0.0.3"),
+        ("10.0.0.1,10.0.0.2", "10.0.0.2", "10.0.0.3"),
+        ("10.0.0.*", "10.0.0.200", "10.0.1.1"),
+        ("10.0.*.*", "10.0.9.1", "10.1.0.1"),
+        ("10.0.0.5-9", "10.0.0.9", "10.0.0.10"),
+        ("", "", "127.0.0.1"),
+    ],
+)
+def test_address_patterns_match_as_in_rocketmq(pattern: str, inside: str, outside: str) -> None:
+    acl = AclFile((), (pattern,))
+    assert not inside or acl.allows(inside)
+    assert not outside or not acl.allows(outside)
+
+
+@pytest.mark.parametrize(
+    ("text", "said"),
+    [
+        ("", "holds nothing"),
+        ("- a", "holds nothing"),
+        ("accounts: {", " is not YAML"),
+        ("accounts: a", "accounts is not a list"),
+        ("accounts:\n- hunter2hunter2", "accounts[0] is not an account"),
+        ("accounts:\n- accessKey: rocketmq\n", "accounts[0]: its secretKey is missing"),
+        ("accounts:\n- accessKey: rocketmq\n  secretKey: hunter\n", "accounts[0]: its secretKey is too short"),
+        ("accounts:\n- accessKey: rmq\n  secretKey: hunter2hunter2\n", "accounts[0]: its accessKey is too short"),
+    ],
+)
+def test_an_invalid_acl_file_is_refused_without_showing_it(text: str, said: str) -> None:
+    with pytest.raises(SpecError) as error:
+        AclFile.parse(text, where="plain_acl.yml")
+    assert said in str(error.value)
+    assert "hunter" not in str(error.value)
+
+
+def test_a_specification_with_acl_and_tls_survives_json() -> None:
+    for spec in (PLAIN, PLAIN.replace(acl=ACL), PLAIN.replace(tls=MUTUAL), PLAIN.replace(acl=ACL, tls=TLS)):
+        assert ClusterSpec.from_json(spec.to_json()) == spec

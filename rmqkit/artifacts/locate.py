@@ -325,7 +325,9 @@ class LocationReport:
 
 def _parse_location(data: Mapping[str, Any]) -> MessageLocation:
     send = SendInfo(**data["told"]) if data["told"] is not None else None
-    views = (ReplicaView(**{**view, "log": tuple(LogPlace(**e) for e in view["log"])}) for view in data["replicas"])
+    views = (
+        ReplicaView(**{**view, "log": tuple(LogPlace(**entry) for entry in view["log"])}) for view in data["replicas"]
+    )
     return MessageLocation(data["id"], Kind(data["kind"]), tuple(data["peers"]), data["why"], send, tuple(views))
 
 
@@ -370,7 +372,7 @@ def _describe_entry(entry: LogPlace) -> str:
     return f"{prefix}at byte {entry.position}, {committed}, {queued}"
 
 
-# ---- searching ---------------------------------------------------------------------------------------------------
+# -- Searching
 
 
 @dataclass(frozen=True, slots=True)
@@ -441,8 +443,8 @@ def pair_by_topic(
     if topic in sent:
         sent = {topic: sent[topic]}
     elif len(sent) < 2:  # any received message with this id must be this one, whatever its topic
-        best = max(received.values(), key=lambda info: info.offset, default=None)
-        return [(next(iter(sent.values()), None), best)]
+        delivery = max(received.values(), key=lambda info: info.offset, default=None)
+        return [(next(iter(sent.values()), None), delivery)]
     return [(info, received.get(name)) for name, info in sent.items()]
 
 

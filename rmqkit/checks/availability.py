@@ -55,7 +55,7 @@ def intervals(events: Iterable[Event]) -> list[Interval]:
     A fault ends at the first send that a new leader acknowledges (``acked``). If there is none, for example because
     only followers were killed, it ends when its target is healed.
     """
-    faults = [fault for group in _by_fault(events) if (fault := _interval(group)) is not None]
+    faults = [fault for group in _group_by_fault(events) if (fault := _interval(group)) is not None]
     return sorted(faults, key=lambda fault: fault.start_ns)
 
 
@@ -68,7 +68,7 @@ def _interval(events: Sequence[Event]) -> Interval | None:
     return Interval(injected.kind, injected.target, injected.at_ns, end_ns)
 
 
-def _by_fault(events: Iterable[Event]) -> list[list[Event]]:
+def _group_by_fault(events: Iterable[Event]) -> list[list[Event]]:
     """Group events by fault.
 
     Events between a fault's recovery and the next injection of the same kind belong to the next fault, because
@@ -162,13 +162,13 @@ def windows(history: History, *, min_s: float = 1.0) -> tuple[Window, ...]:
     the longest is.
     """
     with open_database(history) as db:
-        return windows_in(db, min_s=min_s)
+        return query_windows(db, min_s=min_s)
 
 
-def windows_in(db: DuckDBPyConnection, *, min_s: float = 1.0) -> tuple[Window, ...]:
+def query_windows(db: DuckDBPyConnection, *, min_s: float = 1.0) -> tuple[Window, ...]:
     """Return the windows of an open database, as :func:`windows` does."""
     result: list[Window] = []
-    for _, driver_windows in sorted(client_windows(db, min_s=min_s).items()):
+    for _, driver_windows in sorted(query_client_windows(db, min_s=min_s).items()):
         # A client that was not served again is always reported, even if others had longer windows.
         parts = [
             [window for window in driver_windows if window.is_ongoing is is_ongoing] for is_ongoing in (False, True)
@@ -181,7 +181,7 @@ def windows_in(db: DuckDBPyConnection, *, min_s: float = 1.0) -> tuple[Window, .
     return (*result, *_windows(db, "group", "sends JOIN asked_groups USING (address)", min_s=min_s))
 
 
-def client_windows(db: DuckDBPyConnection, *, min_s: float = 1.0) -> dict[str, list[Window]]:
+def query_client_windows(db: DuckDBPyConnection, *, min_s: float = 1.0) -> dict[str, list[Window]]:
     """Return every window of each driver's clients, including those that overlap a longer one."""
     drivers: dict[str, list[Window]] = {}
     for window in _windows(
@@ -308,7 +308,7 @@ def outages(history: History, *, each_sender: bool = False) -> tuple[Outage, ...
         return ()
     with open_database(history) as db:
         insert_faults(db, history.faults)
-        return outages_in(db, each_sender=each_sender)
+        return query_outages(db, each_sender=each_sender)
 
 
 def insert_faults(db: DuckDBPyConnection, events: Iterable[Event]) -> None:
@@ -353,7 +353,7 @@ GROUP BY number, l.name, kind, target, f.start_ns, gap ORDER BY number, l.name
 """Its columns are the fields of :class:`Outage`."""
 
 
-def outages_in(db: DuckDBPyConnection, *, each_sender: bool = False) -> tuple[Outage, ...]:
+def query_outages(db: DuckDBPyConnection, *, each_sender: bool = False) -> tuple[Outage, ...]:
     """Return the outages of an open database with the table ``faults``, as :func:`outages` does."""
     name = "sender" if each_sender else "split_part(sender, '/', 1)"
     return tuple(Outage(*row) for row in db.execute(_OUTAGES.format(name=name)).fetchall())
@@ -429,15 +429,15 @@ def timelines(history: History) -> tuple[Timeline, ...]:
         return ()
     with open_database(history) as db:
         insert_faults(db, history.faults)
-        drivers, clients = (_by_injection(outages_in(db, each_sender=item)) for item in (False, True))
-        longest_first = [sorted(group, key=lambda item: -item.lasted_s) for group in client_windows(db).values()]
+        drivers, clients = (_group_by_injection(query_outages(db, each_sender=item)) for item in (False, True))
+        longest_first = [sorted(group, key=lambda item: -item.lasted_s) for group in query_client_windows(db).values()]
         served_ns = {
             injection: min((item.first_ack_ns for item in group if item.first_ack_ns is not None), default=None)
             for injection, group in drivers.items()
         }
         consumed = _first_consumed(db, served_ns.values())
     result = []
-    for recorded in _by_fault(history.faults):
+    for recorded in _group_by_fault(history.faults):
         fault = _interval(recorded)
         if fault is None:
             result.append(Timeline(recorded[0].kind, recorded[0].target, None, _sort_events(recorded)))
@@ -446,7 +446,7 @@ def timelines(history: History) -> tuple[Timeline, ...]:
         outages_of_fault = drivers.get(injection, [])
         events = [_clamp_to_injection(fault, event) for event in recorded]
         events += [event for outage in outages_of_fault for event in _outage_events(outage)]
-        events += _slowest(fault, longest_first, outages_of_fault)
+        events += _slowest_events(fault, longest_first, outages_of_fault)
         events += [Event(fault.kind, FIRST_CONSUMED, *item) for item in consumed.get(served_ns.get(injection), [])]
         of_clients = [event for outage in clients.get(injection, []) for event in _outage_events(outage)]
         first_acks = _sort_events(event for event in of_clients if event.step == FIRST_ACK)
@@ -473,7 +473,7 @@ def _clamp_to_injection(fault: Interval, event: Event) -> Event:
     return replace(event, within_ns=min(event.within_ns, event.at_ns - fault.start_ns))
 
 
-def _by_injection(all_outages: Iterable[Outage]) -> dict[tuple[int, str, str], list[Outage]]:
+def _group_by_injection(all_outages: Iterable[Outage]) -> dict[tuple[int, str, str], list[Outage]]:
     """Group outages by the injection, kind and target of their faults."""
     faults: dict[tuple[int, str, str], list[Outage]] = {}
     for outage in all_outages:
@@ -491,7 +491,7 @@ def _outage_events(outage: Outage) -> Iterator[Event]:
         yield Event(outage.fault, FIRST_ACK, sender, outage.first_ack_ns, within_ns, took_ns)
 
 
-def _slowest(fault: Interval, drivers: Iterable[Iterable[Window]], outages: Iterable[Outage]) -> Iterator[Event]:
+def _slowest_events(fault: Interval, drivers: Iterable[Iterable[Window]], outages: Iterable[Outage]) -> Iterator[Event]:
     """Yield the longest window of a client of each driver around a fault, unless all were served at about that time.
 
     A driver counts as served again when one of its clients is, but another one may wait much longer.

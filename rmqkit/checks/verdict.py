@@ -12,7 +12,7 @@ from dataclasses import asdict, dataclass, replace
 from enum import StrEnum
 from typing import TYPE_CHECKING, Any
 
-from rmqkit.checks.availability import Window, insert_faults, windows_in
+from rmqkit.checks.availability import Window, insert_faults, query_windows
 from rmqkit.checks.rules import DOUBT, NOTE, RULES, TABLES, VIOLATION, Finding, Rule, Severity, Thresholds
 from rmqkit.errors import printable
 from rmqkit.history import History, driver_of, open_database
@@ -94,10 +94,10 @@ def judge(history: History, thresholds: Thresholds | None = None) -> Verdict:
     bound_s = thresholds.max_outage_s
     # Windows above the limit are always listed, even if they are shorter than min_window_s.
     min_s = min(thresholds.min_window_s, bound_s) if bound_s > 0 else thresholds.min_window_s
-    with _database(history, thresholds) as db:
-        windows = windows_in(db, min_s=min_s)
+    with _open_tables(history, thresholds) as db:
+        windows = query_windows(db, min_s=min_s)
         numbers = _numbers(history, db)
-        findings = _findings(db, thresholds, numbers)
+        findings = _evaluate_rules(db, thresholds, numbers)
     violations = [*findings[VIOLATION], *_outage_violations(windows, bound_s)]
     doubts = [*findings[DOUBT], *_open_outage_doubts(windows, bound_s)]
     notes = findings[NOTE]
@@ -115,15 +115,15 @@ def lost_ids(history: History, thresholds: Thresholds | None = None) -> tuple[st
     This takes as long as ``judge``.
     """
     thresholds = thresholds or Thresholds()
-    with _database(history, thresholds) as db:
-        findings = _findings(db, thresholds, _numbers(history, db), all_examples=True)
+    with _open_tables(history, thresholds) as db:
+        findings = _evaluate_rules(db, thresholds, _numbers(history, db), all_examples=True)
     return tuple(
         sorted({message_id for finding in findings[VIOLATION] if finding.kind in LOST for message_id in finding.ids})
     )
 
 
 @contextmanager
-def _database(history: History, thresholds: Thresholds) -> Iterator[DuckDBPyConnection]:
+def _open_tables(history: History, thresholds: Thresholds) -> Iterator[DuckDBPyConnection]:
     """Open a database with the tables that the rules read."""
     with open_database(history) as db:
         insert_faults(db, history.faults)
@@ -140,20 +140,20 @@ def _execute(db: DuckDBPyConnection, sql: str, thresholds: Thresholds) -> DuckDB
     return db.execute(sql, {name: value for name, value in values.items() if f"${name}" in sql})
 
 
-def _findings(
+def _evaluate_rules(
     db: DuckDBPyConnection, thresholds: Thresholds, numbers: Mapping[str, int], *, all_examples: bool = False
 ) -> dict[Severity, list[Finding]]:
     findings: dict[Severity, list[Finding]] = {severity: [] for severity in Severity}
     for rule in RULES:
         severity = NOTE if rule.only_note(thresholds) else rule.severity
-        findings[severity] += _findings_of(rule, db, thresholds, numbers, all_examples=all_examples)
+        findings[severity] += _evaluate_rule(rule, db, thresholds, numbers, all_examples=all_examples)
     if any(finding.kind == "several-groups" for finding in findings[DOUBT]):
         findings[NOTE] += _mark_not_counted([finding for finding in findings[VIOLATION] if finding.kind in _BY_PLACE])
         findings[VIOLATION] = [finding for finding in findings[VIOLATION] if finding.kind not in _BY_PLACE]
     return findings
 
 
-def _findings_of(
+def _evaluate_rule(
     rule: Rule,
     db: DuckDBPyConnection,
     thresholds: Thresholds,

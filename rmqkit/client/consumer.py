@@ -22,11 +22,11 @@ from rmqkit.client.group import (
     allocate_averagely,
     check_group,
     check_subscriptions,
-    heartbeat,
+    heartbeat_command,
     new_client_id,
-    read_subscriptions,
+    parse_subscriptions,
     readable_queues,
-    unregister,
+    unregister_command,
 )
 from rmqkit.client.message import RETRY_PREFIX, MessageQueue, retry_topic
 from rmqkit.client.nameserver import Routes
@@ -37,8 +37,8 @@ from rmqkit.client.pull import (
     PullStatus,
     filter_by_tags,
     first_offset,
+    parse_pull_result,
     pull_command,
-    pull_result,
 )
 from rmqkit.client.request import ask_each
 from rmqkit.errors import (
@@ -274,7 +274,7 @@ class GroupConsumer:
         access: Access = OPEN,
     ) -> None:
         check_group(group)
-        subscriptions = (*read_subscriptions(topics), Subscription(retry_topic(group)))
+        subscriptions = (*parse_subscriptions(topics), Subscription(retry_topic(group)))
         limits = {
             "max_reconsume_times": max_reconsume_times + 1,
             "buffer_messages": buffer_messages,
@@ -394,8 +394,8 @@ class GroupConsumer:
         if threads:
             self._member.join(deadline.left_s)
         try:
-            failed = self._commit(tuple(self._states.values()))
-            self._ask_all(unregister(self.client_id, consumerGroup=self.group))
+            errors = self._commit(tuple(self._states.values()))
+            self._ask_all(unregister_command(self.client_id, consumerGroup=self.group))
         finally:
             self._pool.close()
         for thread in threads:
@@ -409,10 +409,10 @@ class GroupConsumer:
         if self._failure is not None:
             if not self._failure_raised:
                 raise self._failure
-        elif failed:
+        elif errors:
             raise ClusterError(
                 f"the last offsets of {self.group} could not be committed",
-                details=[f"{queue}: {error}" for queue, error in failed.items()],
+                details=[f"{queue}: {error}" for queue, error in errors.items()],
                 hint="messages consumed since the last commit are delivered again to the next member",
             )
 
@@ -635,7 +635,7 @@ class GroupConsumer:
         """Process the answer to a pull. Runs in the thread that reads the connection."""
         address = ticket.channel.address
         try:
-            result = pull_result(address, ticket.answer())
+            result = parse_pull_result(address, ticket.answer())
             with self._lock:
                 if state.pull is pull:  # else it was given up, after a seek or for another master or owner
                     self._accept(state, pull, result, address)
@@ -823,7 +823,7 @@ class GroupConsumer:
         Followers get it, too, so that they know the group when they become leaders
         (MQClientInstance.sendHeartbeatToAllBroker).
         """
-        command = heartbeat(
+        command = heartbeat_command(
             self.client_id, consumer_group=self.group, subscriptions=tuple(self._subscriptions.values())
         )
         problem: RmqkitError | None = None
@@ -901,12 +901,12 @@ class GroupConsumer:
             with self._lock:
                 masters = self._masters
                 offsets = {state: state.acknowledged for state in queues if state.acknowledged != state.committed}
-            failed: dict[MessageQueue, RmqkitError] = {}
+            errors: dict[MessageQueue, RmqkitError] = {}
             requests: dict[QueueState, tuple[str, Command]] = {}
             for state, offset in offsets.items():
                 queue = state.queue
                 if queue.broker_name not in masters:
-                    failed[queue] = NoLeaderError(f"no master is known for {queue}")
+                    errors[queue] = NoLeaderError(f"no master is known for {queue}")
                     continue
                 ext = {
                     "consumerGroup": self.group,
@@ -918,7 +918,7 @@ class GroupConsumer:
                 requests[state] = masters[queue.broker_name], command
             for state, result in ask_each(self._pool, requests, timeout_s=self._timeout_s).items():
                 if isinstance(result, RmqkitError):
-                    failed[state.queue] = result
+                    errors[state.queue] = result
                 elif self._masters is masters:  # a new master needs its own commit
                     state.committed = offsets[state]
-        return failed
+        return errors

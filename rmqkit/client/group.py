@@ -49,7 +49,7 @@ _SHARED = "CLUSTERING"
 """The MessageModel of groups whose members share the queues."""
 
 
-def heartbeat(
+def heartbeat_command(
     client_id: str,
     *,
     producer_groups: Sequence[str] = (),
@@ -77,7 +77,7 @@ def heartbeat(
     return Command.request(RequestCode.HEART_BEAT, body=json.dumps(data, separators=(",", ":")).encode())
 
 
-def unregister(client_id: str, **groups: str) -> Command:
+def unregister_command(client_id: str, **groups: str) -> Command:
     """Return an UNREGISTER_CLIENT request: the client leaves its ``producerGroup`` or ``consumerGroup`` immediately.
 
     Without it, a broker forgets a client 120 s after its last heartbeat.
@@ -99,7 +99,7 @@ class Sql92:
             raise UsageError(f"not an SQL92 expression: {self.expression!r}", hint="give one, or '*' for all messages")
 
 
-def read_subscription(topic: str, expression: str | Sql92) -> Subscription:
+def parse_subscription(topic: str, expression: str | Sql92) -> Subscription:
     """Create a subscription from ``*``, ``A || B``, or an :class:`Sql92`.
 
     Raises :class:`UsageError` for an invalid topic, and for what is most likely a mistake: an empty tag, or a single
@@ -129,14 +129,14 @@ def read_subscription(topic: str, expression: str | Sql92) -> Subscription:
     return Subscription(topic, expression, version=version)
 
 
-def read_subscriptions(topics: Mapping[str, str | Sql92]) -> tuple[Subscription, ...]:
+def parse_subscriptions(topics: Mapping[str, str | Sql92]) -> tuple[Subscription, ...]:
     """Create the subscriptions to all ``topics``.
 
-    Raises :class:`UsageError` if there is none, and the errors of :func:`read_subscription`.
+    Raises :class:`UsageError` if there is none, and the errors of :func:`parse_subscription`.
     """
     if isinstance(topics, str) or not isinstance(topics, Mapping) or not topics:
         raise UsageError(f"topics is {topics!r}", hint='give a mapping of topic to expression: {"Orders": "*"}')
-    return tuple(read_subscription(topic, expression) for topic, expression in topics.items())
+    return tuple(parse_subscription(topic, expression) for topic, expression in topics.items())
 
 
 def compare_subscriptions(

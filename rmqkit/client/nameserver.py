@@ -91,25 +91,25 @@ class Routes:
         with self._lock:
             doubted = {*doubted, self._doubted.pop(topic, "")}
         failures: list[RmqkitError] = []
-        best: TopicRoute | None = None
+        best_route: TopicRoute | None = None
         for address in self._nameservers:
-            timeout_s = self._timeout_s if best is None else min(self._timeout_s, SECOND_OPINION_S)
+            timeout_s = self._timeout_s if best_route is None else min(self._timeout_s, SECOND_OPINION_S)
             try:
                 route = NameServerClient(self._pool, address, timeout_s=timeout_s).topic_route(topic)
             except (NotFoundError, TransportError, RemoteError, WireError) as error:
                 failures.append(error)
                 continue
-            if best is None or _count_masters(route, doubted) > _count_masters(best, doubted):
-                best = route
-            if _count_masters(best, doubted) == len(best.brokers):
+            if best_route is None or _count_masters(route, doubted) > _count_masters(best_route, doubted):
+                best_route = route
+            if _count_masters(best_route, doubted) == len(best_route.brokers):
                 break
-        if best is None:
+        if best_route is None:
             self.forget(topic)
             unknown = [error for error in failures if isinstance(error, NotFoundError)]
             raise (unknown or failures)[-1]
         with self._lock:
-            self._routes[topic] = best
-        return best
+            self._routes[topic] = best_route
+        return best_route
 
 
 def _count_masters(route: TopicRoute, doubted: Collection[str]) -> int:

@@ -121,18 +121,19 @@ class Rule:
         return self.error in (None, error) and re.search(self.text, text) is not None
 
 
-_C = ResponseCode
-_R = Outcome.REFUSED
-_U = Outcome.UNKNOWN
+Code = ResponseCode
+ACKNOWLEDGED, REFUSED, UNKNOWN = Outcome.ACKNOWLEDGED, Outcome.REFUSED, Outcome.UNKNOWN
 
 _ACCESS: tuple[Rule, ...] = (
     *(
         # NettyRemotingAbstract.processRequestCommand: hooks run first; PlainPermissionLoader.validate
-        Rule(_C.SYSTEM_ERROR, rf"^\S*AclException\b.*{cause.remark}", _R, f"access control: {cause.reason}")
+        Rule(Code.SYSTEM_ERROR, rf"^\S*AclException\b.*{cause.remark}", REFUSED, f"access control: {cause.reason}")
         for cause in ACCESS_ERRORS
     ),
     # NettyRemotingAbstract.processRequestCommand: hooks run first
-    Rule(_C.SYSTEM_ERROR, r"^\S*AclException\b", _R, "access control refused the request before it was processed"),
+    Rule(
+        Code.SYSTEM_ERROR, r"^\S*AclException\b", REFUSED, "access control refused the request before it was processed"
+    ),
 )
 
 # A batch is not atomic: an answer that proves that a single message was not appended proves nothing for a batch.
@@ -141,103 +142,132 @@ RULES: tuple[Rule, ...] = (
     # DLedgerServer.handleAppend (dledger 0.3.1.2) appends a batch entry by entry, and answers position -1 for an
     # exception at any of them; the ones before it stay in the log
     Rule(
-        _C.SYSTEM_BUSY, r"^\[PC_SYNCHRONIZED\]", _U, "the store refused the batch, or a part of it", RequestKind.BATCH
+        Code.SYSTEM_BUSY,
+        r"^\[PC_SYNCHRONIZED\]",
+        UNKNOWN,
+        "the store refused the batch, or a part of it",
+        RequestKind.BATCH,
     ),
     # DLedgerCommitLog.MessageSerializer.serialize(MessageExtBatch), before the append (4.9.8, 5.3.2)
     Rule(
-        _C.SYSTEM_ERROR,
+        Code.SYSTEM_ERROR,
         r"^java\.lang\.RuntimeException: (message( body)? size|Properties size of messageExtBatch) exceeded",
-        _R,
+        REFUSED,
         "the batch is longer than the broker's maxMessageSize",
         RequestKind.BATCH,
     ),
     # DLedgerCommitLog.putMessage SUCCESS
-    Rule(_C.SUCCESS, "", Outcome.ACKNOWLEDGED, "a majority of the group has it"),
+    Rule(Code.SUCCESS, "", ACKNOWLEDGED, "a majority of the group has it"),
     # SendMessageProcessor.sendMessage, first check: startAcceptSendRequestTimeStamp
-    Rule(_C.SYSTEM_ERROR, r"^broker unable to service, until", _R, "the broker does not accept sends yet"),
+    Rule(Code.SYSTEM_ERROR, r"^broker unable to service, until", REFUSED, "the broker does not accept sends yet"),
     # AbstractSendMessageProcessor.msgCheck (4.x)
-    Rule(_C.SYSTEM_ERROR, r"^request queueId\[\d+\] is illegal", _R, "the topic has no such queue on this broker"),
+    Rule(
+        Code.SYSTEM_ERROR, r"^request queueId\[\d+\] is illegal", REFUSED, "the topic has no such queue on this broker"
+    ),
     # AbstractSendMessageProcessor.msgCheck (4.5.1)
-    Rule(_C.SYSTEM_ERROR, r"^the topic\[.*\] is conflict with system reserved words", _R, "the topic name is reserved"),
+    Rule(
+        Code.SYSTEM_ERROR,
+        r"^the topic\[.*\] is conflict with system reserved words",
+        REFUSED,
+        "the topic name is reserved",
+    ),
     # TopicValidator.validateTopic (4.9), called by AbstractSendMessageProcessor.msgCheck
     Rule(
-        _C.SYSTEM_ERROR, r"^The specified topic (is blank|is longer|contains illegal)", _R, "the topic name is invalid"
+        Code.SYSTEM_ERROR,
+        r"^The specified topic (is blank|is longer|contains illegal)",
+        REFUSED,
+        "the topic name is invalid",
     ),
     # SendMessageProcessor.handleRetryAndDLQ: topic[…] not exist
-    Rule(_C.SYSTEM_ERROR, r"^topic\[.*\] not exist", _R, "the topic does not exist"),
+    Rule(Code.SYSTEM_ERROR, r"^topic\[.*\] not exist", REFUSED, "the topic does not exist"),
     # HookUtils.handleScheduleMessage, before the store (5.x)
-    Rule(_C.SYSTEM_ERROR, r"^(accurate )?timer message is ", _R, "the broker does not accept delays in milliseconds"),
+    Rule(
+        Code.SYSTEM_ERROR,
+        r"^(accurate )?timer message is ",
+        REFUSED,
+        "the broker does not accept delays in milliseconds",
+    ),
     *_ACCESS,
     # DLedgerCommitLog.putMessage: position -1, WAIT_QUORUM_ACK_TIMEOUT, LEADER_PENDING_FULL
     Rule(
-        _C.SYSTEM_ERROR,
+        Code.SYSTEM_ERROR,
         r"^\[PC_SYNCHRONIZED\]",
-        _U,
+        UNKNOWN,
         "refused before the append (not leader, too many pending, disk full), or appended without a quorum in"
         " 2.5 s: 4.x says both with one text",
     ),
     # DLedgerCommitLog.asyncPutMessage WAIT_QUORUM_ACK_TIMEOUT (5.x)
-    Rule(_C.SYSTEM_ERROR, r"^in-sync replicas not enough", _U, "appended on the leader, no quorum in 2.5 s"),
+    Rule(Code.SYSTEM_ERROR, r"^in-sync replicas not enough", UNKNOWN, "appended on the leader, no quorum in 2.5 s"),
     # SendMessageProcessor: UNKNOWN_ERROR and exceptions (TERM_CHANGED ends here, after the append)
-    Rule(_C.SYSTEM_ERROR, "", _U, "the broker failed at an unknown step"),
+    Rule(Code.SYSTEM_ERROR, "", UNKNOWN, "the broker failed at an unknown step"),
     # SendMessageProcessor.rejectRequest: brokerRole is SLAVE (from 5.0 on), or isOSPageCacheBusy
-    Rule(_C.SYSTEM_BUSY, r"^\[REJECTREQUEST\]", _R, "this broker is not the leader (5.x), or its page cache is busy"),
+    Rule(
+        Code.SYSTEM_BUSY,
+        r"^\[REJECTREQUEST\]",
+        REFUSED,
+        "this broker is not the leader (5.x), or its page cache is busy",
+    ),
     # NettyRemotingAbstract [OVERLOAD]; BrokerFastFailure [TIMEOUT_CLEAN_QUEUE] and [PCBUSY_CLEAN_QUEUE] take the task
     # from its queue first; [PC_SYNCHRONIZED] with this code (5.x) means position -1 or LEADER_PENDING_FULL
-    Rule(_C.SYSTEM_BUSY, "", _R, "the broker rejected the request before it reached the store"),
+    Rule(Code.SYSTEM_BUSY, "", REFUSED, "the broker rejected the request before it reached the store"),
     # NettyRemotingAbstract.processRequestCommand: no processor
-    Rule(_C.REQUEST_CODE_NOT_SUPPORTED, "", _R, "this peer does not accept sends"),
+    Rule(Code.REQUEST_CODE_NOT_SUPPORTED, "", REFUSED, "this peer does not accept sends"),
     # CommitLog.handleDiskFlush. A DLedger leader never answers this or the next two.
-    Rule(_C.FLUSH_DISK_TIMEOUT, "", _U, "stored, its flush was not confirmed"),
+    Rule(Code.FLUSH_DISK_TIMEOUT, "", UNKNOWN, "stored, its flush was not confirmed"),
     # CommitLog.handleHA
-    Rule(_C.SLAVE_NOT_AVAILABLE, "", _U, "stored, no slave was there to copy it"),
+    Rule(Code.SLAVE_NOT_AVAILABLE, "", UNKNOWN, "stored, no slave was there to copy it"),
     # CommitLog.handleHA
-    Rule(_C.FLUSH_SLAVE_TIMEOUT, "", _U, "stored, no slave confirmed it in time"),
+    Rule(Code.FLUSH_SLAVE_TIMEOUT, "", UNKNOWN, "stored, no slave confirmed it in time"),
     # DefaultMessageStore.putMessage checks; DLedgerCommitLog.putMessages (4.5.1)
-    Rule(_C.MESSAGE_ILLEGAL, "", _R, "the message is too long, or this version has no batches in DLedger mode"),
+    Rule(Code.MESSAGE_ILLEGAL, "", REFUSED, "the message is too long, or this version has no batches in DLedger mode"),
     # DefaultMessageStore.putMessage: SLAVE role, shutdown, not writeable. DLedgerCommitLog could map NOT_LEADER to it
     # after the append, but no such completion follows a given position in dledger
-    Rule(_C.SERVICE_NOT_AVAILABLE, "", _R, "this broker is not the leader, is stopping, or cannot write"),
+    Rule(Code.SERVICE_NOT_AVAILABLE, "", REFUSED, "this broker is not the leader, is stopping, or cannot write"),
     # AbstractSendMessageProcessor.msgCheck
-    Rule(_C.NO_PERMISSION, "", _R, "broker or topic do not allow sending"),
+    Rule(Code.NO_PERMISSION, "", REFUSED, "broker or topic do not allow sending"),
     # AbstractSendMessageProcessor.msgCheck
-    Rule(_C.TOPIC_NOT_EXIST, "", _R, "the topic does not exist and is not created automatically"),
+    Rule(Code.TOPIC_NOT_EXIST, "", REFUSED, "the topic does not exist and is not created automatically"),
     # SendMessageProcessor.handleRetryAndDLQ
-    Rule(_C.SUBSCRIPTION_GROUP_NOT_EXIST, "", _R, "the retry topic's group does not exist"),
+    Rule(Code.SUBSCRIPTION_GROUP_NOT_EXIST, "", REFUSED, "the retry topic's group does not exist"),
     # AbstractSendMessageProcessor.msgCheck (5.x)
-    Rule(_C.INVALID_PARAMETER, "", _R, "topic name or queue are not valid"),
+    Rule(Code.INVALID_PARAMETER, "", REFUSED, "topic name or queue are not valid"),
 )
 
 # Here, "acknowledged" means that the broker carried out the decision.
 END_RULES: tuple[Rule, ...] = (
     # EndTransactionProcessor: sendFinalMessage answered PUT_OK, or checkPrepareMessage success
-    Rule(_C.SUCCESS, "", Outcome.ACKNOWLEDGED, "the broker carried the decision out"),
+    Rule(Code.SUCCESS, "", ACKNOWLEDGED, "the broker carried the decision out"),
     *_ACCESS,
     # EndTransactionProcessor.checkPrepareMessage, TransactionalMessageServiceImpl.getHalfMessageByOffset
     Rule(
-        _C.SYSTEM_ERROR,
+        Code.SYSTEM_ERROR,
         r"^(Find prepared transaction message failed|The producer group wrong|"
         r"The (transaction state table|commit log) offset wrong)",
-        _R,
+        REFUSED,
         "the broker does not find the half message, or it is another one",
     ),
     # EndTransactionProcessor.sendFinalMessage
-    Rule(_C.SYSTEM_ERROR, "", _U, "the broker failed at an unknown step"),
+    Rule(Code.SYSTEM_ERROR, "", UNKNOWN, "the broker failed at an unknown step"),
     # EndTransactionProcessor.processRequest, first check: in this place 11 means SLAVE
-    Rule(_C.SLAVE_NOT_AVAILABLE, "", _R, "this broker is no longer the leader"),
+    Rule(Code.SLAVE_NOT_AVAILABLE, "", REFUSED, "this broker is no longer the leader"),
     # NettyRemotingAbstract, BrokerFastFailure
-    Rule(_C.SYSTEM_BUSY, "", _R, "the broker rejected the request"),
+    Rule(Code.SYSTEM_BUSY, "", REFUSED, "the broker rejected the request"),
     # NettyRemotingAbstract: no processor
-    Rule(_C.REQUEST_CODE_NOT_SUPPORTED, "", _R, "this peer does not accept sends"),
+    Rule(Code.REQUEST_CODE_NOT_SUPPORTED, "", REFUSED, "this peer does not accept sends"),
     # EndTransactionProcessor.sendFinalMessage
-    Rule(_C.MESSAGE_ILLEGAL, "", _R, "the final message is too long"),
+    Rule(Code.MESSAGE_ILLEGAL, "", REFUSED, "the final message is too long"),
     # DefaultMessageStore.putMessage, as for a send
-    Rule(_C.SERVICE_NOT_AVAILABLE, "", _R, "this broker is not the leader, is stopping, or cannot write"),
+    Rule(Code.SERVICE_NOT_AVAILABLE, "", REFUSED, "this broker is not the leader, is stopping, or cannot write"),
     # EndTransactionProcessor.rejectCommitOrRollback (5.x)
-    Rule(_C.ILLEGAL_OPERATION, "", _R, "the decision came after the message's immunity time: the broker will check it"),
+    Rule(
+        Code.ILLEGAL_OPERATION,
+        "",
+        REFUSED,
+        "the decision came after the message's immunity time: the broker will check it",
+    ),
 )
 
-_UNKNOWN_ANSWER = Rule(None, "", _U, "an answer that rmqkit does not know")
+_UNKNOWN_ANSWER = Rule(None, "", UNKNOWN, "an answer that rmqkit does not know")
 _STORED = next(rule for rule in RULES if rule.outcome is Outcome.ACKNOWLEDGED)
 _BUSY = re.compile(r"(system|broker|page ?cache) busy|flow control", re.IGNORECASE)
 
@@ -246,7 +276,7 @@ def classify(code: int, remark: str, request_kind: RequestKind = RequestKind.SEN
     """Return the first rule that matches the answer. An answer without a rule is unknown."""
     if request_kind is RequestKind.END_TRANSACTION:
         rules = END_RULES
-    elif code == _C.SUCCESS:
+    elif code == Code.SUCCESS:
         return _STORED
     else:
         rules = RULES
@@ -278,4 +308,4 @@ def is_flow_control(code: int | None, remark: str) -> bool:
     """
     if remark.startswith("[REJECTREQUEST]"):
         return False
-    return code in (_C.SYSTEM_BUSY, _C.FLOW_CONTROL) or (code is not None and bool(_BUSY.search(remark)))
+    return code in (Code.SYSTEM_BUSY, Code.FLOW_CONTROL) or (code is not None and bool(_BUSY.search(remark)))

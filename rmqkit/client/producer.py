@@ -546,10 +546,10 @@ class Producer:
 def merge_outcomes(outcomes: Sequence[SendOutcome], *, latency_ms: float) -> SendOutcome:
     """Combine the outcomes of several attempts into one that lists all attempts."""
     attempts = tuple(attempt for outcome in outcomes for attempt in outcome.attempts)
-    best = next((outcome for outcome in outcomes if isinstance(outcome, Receipt)), None) or next(
+    decisive = next((outcome for outcome in outcomes if isinstance(outcome, Receipt)), None) or next(
         (outcome for outcome in reversed(outcomes) if isinstance(outcome, OutcomeUnknown)), outcomes[-1]
     )
-    return replace(best, attempts=attempts, latency_ms=latency_ms)
+    return replace(decisive, attempts=attempts, latency_ms=latency_ms)
 
 
 # -- Many messages in flight from one thread

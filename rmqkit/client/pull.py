@@ -163,7 +163,7 @@ def pull_once(
     command = pull_command(group, Subscription(topic), queue_id, offset, max_messages=max_messages)
     answer = pool.request(address, command, timeout_s=timeout_s)
     try:
-        return pull_result(address, answer)
+        return parse_pull_result(address, answer)
     except RemoteError as error:
         if "IndexOutOfBoundsException" in error.remark:
             # The consume queue says that a message has 0 bytes (PullMessageProcessor.readGetMessageResult).
@@ -171,7 +171,7 @@ def pull_once(
         raise
 
 
-def pull_result(address: str, answer: Command) -> PullResult:
+def parse_pull_result(address: str, answer: Command) -> PullResult:
     """Return the result in an answer to a pull. Raises the errors of :func:`pull_once`."""
     if answer.code not in tuple(PullStatus):
         raise refusal_error(address, RequestCode.PULL_MESSAGE, answer)
@@ -383,10 +383,10 @@ def first_offset(broker: BrokerClient, pool: ChannelPool, queue: MessageQueue, b
         return first
     if begin == LAST:
         return max(broker.max_offset(queue.topic, queue.queue_id), first)
-    return offset_at(broker, pool, queue, begin.timestamp_ms)
+    return search_offset(broker, pool, queue, begin.timestamp_ms)
 
 
-def offset_at(broker: BrokerClient, pool: ChannelPool, queue: MessageQueue, when_ms: int) -> int:
+def search_offset(broker: BrokerClient, pool: ChannelPool, queue: MessageQueue, when_ms: int) -> int:
     """Return the first offset of ``queue`` stored at or after ``when_ms``, or the end of the queue if there is none.
 
     The broker's own search (SEARCH_OFFSET_BY_TIMESTAMP) returns the nearest message, before or after that time.

@@ -19,7 +19,7 @@ from enum import Enum
 from functools import partial
 from typing import Self
 
-from rmqkit.client.group import HEARTBEAT_EVERY_S, heartbeat, new_client_id, unregister
+from rmqkit.client.group import HEARTBEAT_EVERY_S, heartbeat_command, new_client_id, unregister_command
 from rmqkit.client.message import PRODUCER_GROUP, TRANSACTION_PREPARED, OutgoingMessage
 from rmqkit.client.outcomes import Attempt, OutcomeUnknown, Receipt, Refused, RequestKind, SendOutcome
 from rmqkit.client.producer import QueueSelector, QueueTarget, classify_attempt, exchange, send_to
@@ -248,7 +248,7 @@ class TransactionProducer:
                     report_uncaught(error)
         for address in tuple(self._heartbeat_due):
             with suppress(TransportError, WireError):  # the broker may be gone
-                leave = unregister(self.client_id, producerGroup=self.group)
+                leave = unregister_command(self.client_id, producerGroup=self.group)
                 self._heartbeat_pool.oneway(address, leave, timeout_s=_LISTEN_S)
 
     def _answer(self, address: str, command: Command) -> None:
@@ -278,7 +278,7 @@ class TransactionProducer:
     def _send_heartbeat(self, address: str) -> None:
         """Tell a broker that this producer can be asked about transactions of its group, over this connection."""
         self._heartbeat_due[address] = time.monotonic() + HEARTBEAT_EVERY_S
-        command = heartbeat(self.client_id, producer_groups=[self.group])
+        command = heartbeat_command(self.client_id, producer_groups=[self.group])
         with suppress(TransportError, WireError):  # tried again in the next round
             (ticket,) = self._heartbeat_pool.begin(address, [command], timeout_s=self._timeout_s)
             ticket.answer()

@@ -152,17 +152,14 @@ class DriverClient(Protocol):
     @property
     def name(self) -> str:
         """One of :data:`DRIVERS`."""
-        ...
 
     @property
     def client(self) -> str:
         """The client and its version, such as ``rocketmq 0.4.4``."""
-        ...
 
     @property
     def capabilities(self) -> frozenset[str]:
         """The features that the driver supports: constants of this module such as ``DELAY``."""
-        ...
 
     def close(self) -> None:
         """End the client within a limited time.
@@ -170,7 +167,6 @@ class DriverClient(Protocol):
         Pending sends end as unknown. Messages that were not acknowledged are delivered again to the group's other or
         next members.
         """
-        ...
 
     def __enter__(self) -> Self: ...
 
@@ -190,11 +186,9 @@ class DriverProducer(DriverClient, Protocol):
         The call ends within ``timeout_s`` (None: the client's default) plus a few seconds. The Receipt has queue_id and
         queue_offset -1 if the client does not report them.
         """
-        ...
 
     def send_oneway(self, message: OutgoingMessage, *, timeout_s: float | None = None) -> SendOutcome:
         """Send without an answer: OutcomeUnknown if the request may have been sent, Refused if it certainly was not."""
-        ...
 
 
 @runtime_checkable
@@ -212,18 +206,15 @@ class DriverConsumer(DriverClient, Protocol):
         problem lasts for the whole time, the result is empty, or an RmqkitError is raised if the client reports the
         reason.
         """
-        ...
 
     def ack(self, messages: Sequence[Received]) -> None:
         """Mark the messages as consumed. The group's offset is committed some time later."""
-        ...
 
     def later(self, messages: Sequence[Received]) -> None:
         """Have the messages delivered again later (RECONSUME_LATER).
 
         Raises UsageError without the capability ``later``.
         """
-        ...
 
 
 def check_group_subscription(target: Target, *, topic: str, group: str, expression: str) -> None:

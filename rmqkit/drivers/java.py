@@ -20,6 +20,8 @@ from typing import Any, Literal
 
 from rmqkit.client.message import OutgoingMessage
 from rmqkit.client.outcomes import (
+    REFUSED,
+    UNKNOWN,
     Attempt,
     OutcomeUnknown,
     Receipt,
@@ -71,36 +73,34 @@ STATUS_CODES = {
 """The response code from which MQClientAPIImpl.processSendResponse makes each SendStatus."""
 
 
-_R, _U = Outcome.REFUSED, Outcome.UNKNOWN
-
 # The client retries by itself and reports only its last attempt, so its exception alone proves little: an earlier
 # attempt may have been stored. Therefore the driver reports every attempt that reached the network, from the client's
 # own hook (SendMessageHook, called by DefaultMQProducerImpl.sendKernelImpl around each request). A send is *refused*
 # only if all of its attempts are. If the hook was never called, nothing was written.
 RULES: tuple[Rule, ...] = (
     # NettyRemotingClient.invokeSync throws it where there is no active channel, before the write
-    Rule("RemotingConnectException", "", _R, "no connection to the broker: nothing was written"),
+    Rule("RemotingConnectException", "", REFUSED, "no connection to the broker: nothing was written"),
     # sendKernelImpl and MQClientAPIImpl.sendMessage: 'call timeout' before invokeSync; invokeOneway: too fast
-    Rule("RemotingTooMuchRequestException", "", _R, "the time was over before the request was written"),
+    Rule("RemotingTooMuchRequestException", "", REFUSED, "the time was over before the request was written"),
     # NettyRemotingClient.invokeSync: the connection took it all; NettyRemotingAbstract: no permit in time
     Rule(
         "RemotingTimeoutException",
         r"^(invokeSync call|invokeAsyncImpl|invokeOnewayImpl)\b",
-        _R,
+        REFUSED,
         "the time was over before the request was written",
     ),
     # NettyRemotingAbstract.invokeSyncImpl: 'wait response on the channel', after the write
-    Rule("RemotingTimeoutException", "", _U, "no answer in time"),
+    Rule("RemotingTimeoutException", "", UNKNOWN, "no answer in time"),
     # NettyRemotingAbstract.failFast and requestFail: a channel that closes fails every request that is under way
     Rule(
         "RemotingSendRequestException",
         "",
-        _U,
+        UNKNOWN,
         "the write failed, or the connection broke before the answer: the client has one exception for both",
     ),
     # NettyRemotingAbstract.invokeSyncImpl waits interruptibly, after the write
-    Rule("InterruptedException", "", _U, "the client was closed while the answer was awaited"),
-    Rule(None, "", _U, "an exception that rmqkit does not know"),
+    Rule("InterruptedException", "", UNKNOWN, "the client was closed while the answer was awaited"),
+    Rule(None, "", UNKNOWN, "an exception that rmqkit does not know"),
 )
 
 
@@ -109,7 +109,7 @@ def classify_attempt(fields: Mapping[str, Any], request_kind: RequestKind = Requ
 
     The meaning of a broker's code depends on the request ``request_kind``.
     """
-    outcome, code, remark, reason = _U, None, "", "the client reported no result"
+    outcome, code, remark, reason = UNKNOWN, None, "", "the client reported no result"
     error, status = fields.get("error"), fields.get("status")
     if error is not None:
         name, remark = str(error.get("class", "")), str(error.get("message") or "")
@@ -147,7 +147,7 @@ def classify_outcomes(
     """
     if "attempts" not in answer:
         raise DriverError(
-            f"the Java driver did not send {message_ids[0]}: {error_text(answer.get('error'))}",
+            f"the Java driver did not send {message_ids[0]}: {format_error(answer.get('error'))}",
             hint="was the producer closed?",
         )
     attempts = tuple(classify_attempt(item, request_kind) for item in answer["attempts"])
@@ -177,12 +177,12 @@ def classify_outcomes(
         outcome = combine_failures("", attempts, latency_ms=latency_ms)
     else:
         error = answer.get("error") or {}
-        reason, remark = f"the client wrote nothing: {error_text(error)}", str(error.get("message") or "")
+        reason, remark = f"the client wrote nothing: {format_error(error)}", str(error.get("message") or "")
         outcome = Refused(message_id="", latency_ms=latency_ms, remark=remark, reason=reason)
     return tuple(replace(outcome, message_id=message_id) for message_id in message_ids)
 
 
-def error_text(error: Mapping[str, Any] | None) -> str:
+def format_error(error: Mapping[str, Any] | None) -> str:
     """Format an exception and its causes as one line, without RocketMQ's links to its web pages."""
     parts = []
     while error:
@@ -322,7 +322,7 @@ class JavaProcess(LineProcess, Closing):
         answer = self.answer(self.submit(verb, **fields), timeout_s=timeout_s, what=verb)
         if not answer.get("ok"):
             raise DriverError(
-                f"the Java client refused {verb}: {error_text(answer.get('error'))}",
+                f"the Java client refused {verb}: {format_error(answer.get('error'))}",
                 hint="this is the client's own message",
             )
         return answer

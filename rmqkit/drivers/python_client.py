@@ -25,7 +25,7 @@ from typing import Any, ClassVar
 
 from rmqkit.client.group import check_group
 from rmqkit.client.message import DEFAULT_DELAYS_S, SHARDING_KEY, OutgoingMessage
-from rmqkit.client.outcomes import OutcomeUnknown, Receipt, Refused, Rule, SendOutcome
+from rmqkit.client.outcomes import ACKNOWLEDGED, REFUSED, UNKNOWN, OutcomeUnknown, Receipt, Refused, Rule, SendOutcome
 from rmqkit.drivers import (
     BINARY_RECEIVE,
     DELAY,
@@ -277,14 +277,14 @@ class PythonProducer(_Client):
             answer = future.result(deadline.left_s)
             outcome, reason = _classify(answer, self.rules)
         except ProcessEndedError as error:
-            outcome, reason = Outcome.UNKNOWN, f"in flight when {error.what}"
+            outcome, reason = UNKNOWN, f"in flight when {error.what}"
         except (DriverError, DriverMissingError) as error:  # it was not written, or no new process starts
-            outcome, reason = Outcome.REFUSED, f"never reached the {self.name} client: {brief(error)}"
+            outcome, reason = REFUSED, f"never reached the {self.name} client: {brief(error)}"
         except FutureTimeoutError:
-            outcome, reason = Outcome.UNKNOWN, self._describe_timeout(process, future)
+            outcome, reason = UNKNOWN, self._describe_timeout(process, future)
         # The outcome lists no attempts, because the client does not report them.
         latency_ms = (time.perf_counter() - started) * 1000
-        if outcome is Outcome.ACKNOWLEDGED:
+        if outcome is ACKNOWLEDGED:
             return Receipt(
                 message_id=message.message_id,
                 address="",
@@ -293,7 +293,7 @@ class PythonProducer(_Client):
                 queue_id=-1,
                 queue_offset=-1,
             )
-        kind: type[Refused | OutcomeUnknown] = Refused if outcome is Outcome.REFUSED else OutcomeUnknown
+        kind: type[Refused | OutcomeUnknown] = Refused if outcome is REFUSED else OutcomeUnknown
         remark = f"{answer['error']}: {answer['text']}" if "error" in answer else ""
         return kind(message_id=message.message_id, latency_ms=latency_ms, remark=remark, reason=reason)
 
@@ -338,10 +338,10 @@ def _classify(answer: Mapping[str, Any], rules: Sequence[Rule]) -> tuple[Outcome
         rule = next(rule for rule in rules if rule.matches(answer["error"], answer["text"]))
         return rule.outcome, rule.reason
     if "oneway" in answer:
-        return Outcome.UNKNOWN, "one-way: nobody answers"
+        return UNKNOWN, "one-way: nobody answers"
     if answer["status"] == 0:
-        return Outcome.ACKNOWLEDGED, ""
-    return Outcome.UNKNOWN, STATUSES.get(answer["status"], "a status that rmqkit does not know")
+        return ACKNOWLEDGED, ""
+    return UNKNOWN, STATUSES.get(answer["status"], "a status that rmqkit does not know")
 
 
 class PythonConsumer(_Client):
@@ -425,45 +425,42 @@ def _to_received(message: Mapping[str, Any], pid: int) -> Received:
 # refused only if the source shows that it happens before the first attempt.
 NATIVE_RULES: tuple[Rule, ...] = (
     # CProducer.cpp: NULL_POINTER, the first check
-    Rule("NullPointerException", "", Outcome.REFUSED, "the library was given nothing to send"),
+    Rule("NullPointerException", "", REFUSED, "the library was given nothing to send"),
     # Validators::checkMessage, first line of DefaultMQProducer::send
     Rule(
-        None,
-        r"\bthe message body is empty\b",
-        Outcome.REFUSED,
-        "the client refuses an empty body before it looks for a broker",
+        None, r"\bthe message body is empty\b", REFUSED, "the client refuses an empty body before it looks for a broker"
     ),
     # Validators::checkMessage; DefaultMQProducer: m_maxMessageSize(1024 * 128)
     Rule(
         None,
         r"\bthe message body size over max value, MAX: \d+",
-        Outcome.REFUSED,
+        REFUSED,
         "the body is above the client's own limit (128 KiB unless max_body_bytes sets another)",
     ),
     # Validators::checkTopic
     Rule(
         None,
         r"\bthe specified topic (is blank|is longer than|\[)|\bthe topic\[.*\] is conflict with default topic",
-        Outcome.REFUSED,
+        REFUSED,
         "the client refuses the topic's name before it looks for a broker",
     ),
     # DefaultMQProducer::sendSelectImpl, which tries once and throws this before it has a queue
-    Rule(None, r"\bNo route info for this topic\b", Outcome.REFUSED, "no NameServer gave a route; nothing was sent"),
+    Rule(None, r"\bNo route info for this topic\b", REFUSED, "no NameServer gave a route; nothing was sent"),
     # DefaultMQProducer::sendDefaultImpl and sendAutoRetrySelectImpl: catch (...) and continue
     Rule(
         None,
         r"\bNo route info of this topic\b",
-        Outcome.UNKNOWN,
+        UNKNOWN,
         "the client reports this after its last attempt, however the attempts ended",
     ),
     # MQClientAPIImpl::sendMessageSync: catch (...) around processSendResponse
     Rule(
         None,
         r"\bresponse is null\b",
-        Outcome.UNKNOWN,
+        UNKNOWN,
         "no answer in time, no connection, or an error answer: the client reports all of them with the same message",
     ),
-    Rule(None, "", Outcome.UNKNOWN, "the client failed with a message that rmqkit does not know"),
+    Rule(None, "", UNKNOWN, "the client failed with a message that rmqkit does not know"),
 )
 
 _NATIVE_HINTS = {
@@ -577,25 +574,20 @@ GRPC_RULES: tuple[Rule, ...] = (
     Rule(
         None,
         r"no available message queues",
-        Outcome.REFUSED,
+        REFUSED,
         "the client's route is from a moment without a leader; it asks for a new one every 30 s; nothing was sent",
     ),
     # Producer.send, __send_req; Message
-    Rule("IllegalArgumentException", "", Outcome.REFUSED, "the client refuses the message before it sends it"),
+    Rule("IllegalArgumentException", "", REFUSED, "the client refuses the message before it sends it"),
     # ClientRouteManager.retrieve_topic_route_data, before the first attempt
-    Rule(
-        None,
-        r"failed to fetch topic:.* route",
-        Outcome.REFUSED,
-        "the proxy gave no route for the topic; nothing was sent",
-    ),
+    Rule(None, r"failed to fetch topic:.* route", REFUSED, "the proxy gave no route for the topic; nothing was sent"),
     # GrpcValidator and SendMessageActivity of the proxy, before it looks for a broker
     *(
-        Rule(f"{error}Exception", "", Outcome.REFUSED, "the proxy refuses the message itself, in every attempt")
+        Rule(f"{error}Exception", "", REFUSED, "the proxy refuses the message itself, in every attempt")
         for error in ("BadRequest", "PayloadTooLarge", "PayloadEmpty", "RequestHeaderFieldsTooLarge")
     ),
     # Producer.__send
-    Rule(None, "", Outcome.UNKNOWN, "the client reports only its last attempt; an earlier one may have arrived"),
+    Rule(None, "", UNKNOWN, "the client reports only its last attempt; an earlier one may have arrived"),
 )
 
 _GRPC_HINTS = {

@@ -17,7 +17,7 @@ from rmqkit.cluster.replication import DLEDGER
 from rmqkit.cluster.sidecar import Sidecar, SidecarTask, sidecar_unsupported_reason, store_of
 from rmqkit.errors import UsageError
 from rmqkit.faults.fault import USE_DOCKER, PeerFault, Revert, SidecarFault, apply_to_all, reverted_on_error
-from rmqkit.faults.network import spec_of, tool_reason
+from rmqkit.faults.network import missing_tool_reason, spec_of
 from rmqkit.faults.process import ProcessFault
 from rmqkit.spec.rules import store_limit
 
@@ -25,7 +25,7 @@ OWN_DISKS: Final[Mapping[str, Any]] = {"store": "limited:1g"}
 """The argument of ``ClusterSpec.pod`` that gives each broker a disk of its own. Unused space costs nothing."""
 
 
-def own_disk_reason(cluster: Cluster, kind: str) -> str:
+def disk_unsupported_reason(cluster: Cluster, kind: str) -> str:
     """Return why the brokers of a cluster have no disks of their own; "" if they do."""
     store = spec_of(cluster).store
     if store_limit(store):
@@ -53,7 +53,7 @@ class PowerCut(ProcessFault):
     flush_config: bool = True
 
     def unsupported_reason(self, cluster: Cluster) -> str:
-        return ProcessFault.unsupported_reason(self, cluster) or own_disk_reason(cluster, self.kind)
+        return ProcessFault.unsupported_reason(self, cluster) or disk_unsupported_reason(cluster, self.kind)
 
     def apply(self, cluster: Cluster, targets: Sequence[Peer]) -> Revert:
         """Freeze all targets, so that none acknowledges anything after the power failure, and stop their disks."""
@@ -134,7 +134,7 @@ class DiskFull(StoreFault):
             )
 
     def unsupported_reason(self, cluster: Cluster) -> str:
-        return PeerFault.unsupported_reason(self, cluster) or own_disk_reason(cluster, self.kind)
+        return PeerFault.unsupported_reason(self, cluster) or disk_unsupported_reason(cluster, self.kind)
 
     def task(self, cluster: Cluster, peer: Peer) -> SidecarTask:
         path = f"{STORE}/{FILLER}.{secrets.token_hex(4)}"
@@ -267,7 +267,7 @@ class ClockSkew(StoreFault):
             return reason
         if cluster.spec is not None and not cluster.spec.own_clocks:
             return "its brokers share the machine's clock; start one with ClusterSpec(own_clocks=True)"
-        return tool_reason(cluster, "faketime", "clocks of their own")
+        return missing_tool_reason(cluster, "faketime", "clocks of their own")
 
     def task(self, cluster: Cluster, peer: Peer) -> SidecarTask:
         path = f"{STORE}/{FAKETIME}"

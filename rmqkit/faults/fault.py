@@ -149,8 +149,8 @@ class PeerFault(Fault):
         return select(cluster, self.target, group=self.group, rng=Random(self.seed))
 
     def describe(self) -> str:
-        of = f" of {self.group}" if self.group else ""
-        return f"{self.kind} {ROLE_TEXT.get(self.target, self.target)}{of}"
+        suffix = f" of {self.group}" if self.group else ""
+        return f"{self.kind} {ROLE_TEXT.get(self.target, self.target)}{suffix}"
 
     @classmethod
     def random(cls, rng: Random) -> Self:
@@ -160,7 +160,7 @@ class PeerFault(Fault):
         return cls(**values, **{name: rng.choice(choices) for name, choices in cls.random_values.items()})
 
 
-# ---- targets -----------------------------------------------------------------------------------------------------
+# -- Targets
 
 
 def group_of(cluster: Cluster, target: str, *, group: str | None = None) -> str:
@@ -217,7 +217,7 @@ def select(cluster: Cluster, target: str, *, group: str | None = None, rng: Rand
     return tuple(peer for peer in peers if peer.id in ids)
 
 
-# ---- reverting ---------------------------------------------------------------------------------------------------
+# -- Reverting
 
 
 @contextmanager

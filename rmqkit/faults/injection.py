@@ -286,7 +286,7 @@ def inject(
     cluster is not healthy, a group would lose its majority without ``allow_quorum_loss``, or no new leader serves;
     NotFoundError for an unknown name; UsageError for invalid targets; NotReadyError if the cluster does not recover.
     """
-    targets, leaders = _check(cluster, fault, allow_quorum_loss=allow_quorum_loss, failover=failover)
+    targets, leaders = _check_injectable(cluster, fault, allow_quorum_loss=allow_quorum_loss, failover=failover)
     groups = [leader.group for leader in leaders]
     target = fault.target_text(cluster, targets)
     injection = Injection(fault, targets, target, cluster.members, history if history is not None else History())
@@ -306,7 +306,7 @@ def inject(
         injection.record("restored")
 
 
-def _check(
+def _check_injectable(
     cluster: Cluster, fault: Fault, *, allow_quorum_loss: bool, failover: bool
 ) -> tuple[tuple[Peer, ...], list[Peer]]:
     """Return the targets of a fault and the leaders of its groups. Raises an error if the fault is not possible."""
@@ -317,7 +317,7 @@ def _check(
     if failover and (reason := cluster.members.replication.no_successor):
         hint = "test failovers with --mode dledger or controller (--rmq-mode)"
         raise FaultError(f"cannot {fault} and wait for the next leader: {reason}", hint=hint)
-    leaders = [healthy_leader(cluster, group) for group in fault.groups(cluster)]
+    leaders = [wait_healthy(cluster, group) for group in fault.groups(cluster)]
     targets = fault.targets(cluster)
     for peers in fault.out_of_service(targets):
         check_quorum(cluster, peers, allow_quorum_loss=allow_quorum_loss)
@@ -489,7 +489,7 @@ def _out_of_service(cluster: Cluster, fault: Fault, targets: Sequence[Peer]) -> 
         cluster.kept_out.remove(peer_sets)
 
 
-def healthy_leader(cluster: Cluster, group: str | None) -> Peer:
+def wait_healthy(cluster: Cluster, group: str | None) -> Peer:
     """Return the leader of a healthy group. Raises NoLeaderError or FaultError if it is not healthy.
 
     A single answer may be late on a busy machine, so the group has ``HEALTHY_WITHIN_S`` seconds to be healthy.

@@ -65,7 +65,7 @@ class Flow:
         return f"-p tcp {others} -m tcp --dport {self.port}"
 
 
-# ---- flows ------------------------------------------------------------------------------------------------------
+# -- Flows
 
 
 def flows_between(initiator: PeerSpec, target: PeerSpec, kinds: frozenset[Traffic] = PEERS) -> tuple[Flow, ...]:
@@ -133,7 +133,7 @@ def ring_flows(peers: Sequence[PeerSpec], kinds: frozenset[Traffic] = PEERS) -> 
     return tuple(flows)
 
 
-# ---- the rules ---------------------------------------------------------------------------------------------------
+# -- The rules
 
 
 @dataclass(frozen=True, slots=True)
@@ -287,8 +287,8 @@ class NetworkFault(SidecarFault):
         """Check that the cluster has its own network, and ``iptables``."""
         return (
             PeerFault.unsupported_reason(self, cluster)
-            or network_reason(cluster, self.kind)
-            or tool_reason(cluster, "iptables", "faults of network links")
+            or network_unsupported_reason(cluster, self.kind)
+            or missing_tool_reason(cluster, "iptables", "faults of network links")
         )
 
     def flows(self, cluster: Cluster, targets: Sequence[Peer]) -> tuple[Flow, ...]:
@@ -320,7 +320,7 @@ class NetworkFault(SidecarFault):
         return Sidecar.start(cluster, task, auto_revert_s=self.auto_revert_s).stop
 
 
-def network_reason(cluster: Cluster, kind: str) -> str:
+def network_unsupported_reason(cluster: Cluster, kind: str) -> str:
     """Return why the cluster has no network of its own in which rules can be set; "" if it has one."""
     if reason := cluster.unsupported_reason(Feature.SIDECARS):
         return (
@@ -335,7 +335,7 @@ def network_reason(cluster: Cluster, kind: str) -> str:
     )
 
 
-def tool_reason(cluster: Cluster, tool: str, purpose: str) -> str:
+def missing_tool_reason(cluster: Cluster, tool: str, purpose: str) -> str:
     """Return why ``tool`` is missing in the cluster's image, or on the machine of plain processes; "" if it exists."""
     assert cluster.backend is not None
     missing, fix = cluster.backend.missing_tool(tool, cluster.build_info())
@@ -425,7 +425,7 @@ class Isolate(GroupLinksFault):
     def unsupported_reason(self, cluster: Cluster) -> str:
         if reason := NetworkFault.unsupported_reason(self, cluster):
             return reason
-        return clients_reason(cluster) if Traffic.CLIENT in parse_traffic(self.traffic) else ""
+        return clients_unsupported_reason(cluster) if Traffic.CLIENT in parse_traffic(self.traffic) else ""
 
     def out_of_service(self, targets: Sequence[Peer]) -> Iterable[Sequence[Peer]]:
         return (targets,) if targets and Traffic.RAFT in parse_traffic(self.traffic) else ()
@@ -562,14 +562,14 @@ class CutClients(NetworkFault):
     keeps_service: ClassVar[bool] = True
 
     def unsupported_reason(self, cluster: Cluster) -> str:
-        return NetworkFault.unsupported_reason(self, cluster) or clients_reason(cluster)
+        return NetworkFault.unsupported_reason(self, cluster) or clients_unsupported_reason(cluster)
 
     def flows(self, cluster: Cluster, targets: Sequence[Peer]) -> tuple[Flow, ...]:
         _, peers = specs_of(cluster, targets)
         return tuple(flow for peer in peers for flow in client_flows(spec_of(cluster), peer))
 
 
-def clients_reason(cluster: Cluster) -> str:
+def clients_unsupported_reason(cluster: Cluster) -> str:
     """Return why client traffic cannot be distinguished from traffic between brokers; "" if it can."""
     if not uses_published_ports(spec_of(cluster)):
         return ""
@@ -633,7 +633,9 @@ class ShapedFault(GroupLinksFault):
 
     def unsupported_reason(self, cluster: Cluster) -> str:
         """Check for ``tc``, and for its disciplines in the kernel. These are tried in a separate network."""
-        if reason := NetworkFault.unsupported_reason(self, cluster) or tool_reason(cluster, "tc", "slow networks"):
+        if reason := NetworkFault.unsupported_reason(self, cluster) or missing_tool_reason(
+            cluster, "tc", "slow networks"
+        ):
             return reason
         for name in self.disciplines:
             task = SidecarTask(what=f"look for {name}", do=":", undo=":", gone=":", capabilities=NET_ADMIN)

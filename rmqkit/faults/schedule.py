@@ -57,7 +57,7 @@ STEP_KEYS: Final = ("fault", "gap_s", "hold_s", "failover", "allow_quorum_loss")
 EXAMPLE: Final = 'for example {"steps": [{"fault": "kill", "target": "leader", "gap_s": 5, "hold_s": 10}]}'
 
 
-# ---- faults by name ----------------------------------------------------------------------------------------------
+# -- Faults by name
 
 
 def parse_kind(name: str) -> type[Fault]:
@@ -129,7 +129,7 @@ def _split(text: str) -> list[str]:
     return [name.strip() for name in text.split(",") if name.strip()]
 
 
-# ---- schedules ---------------------------------------------------------------------------------------------------
+# -- Schedules
 
 
 @dataclass(frozen=True, slots=True)
@@ -336,7 +336,7 @@ def _parse_step(data: Any, where: str) -> Step:
         raise UsageError(f"{where}: {error.what}", hint=error.hint, details=error.details) from error
 
 
-# ---- scenarios: one step by name, for example "leader-kill" ------------------------------------------------------
+# -- Scenarios: one step by name, for example "leader-kill"
 
 
 def parse_scenarios(text: str) -> tuple[str, ...]:

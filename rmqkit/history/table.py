@@ -152,7 +152,8 @@ class Table(Generic[Record]):
         for part in parts:
             with reading_files(), connect() as db:
                 db.execute(
-                    f"SELECT {columns} FROM {rows_of(part.path)} {condition}", None if ids is None else [list(ids)]
+                    f"SELECT {columns} FROM {read_parquet_sql(part.path)} {condition}",
+                    None if ids is None else [list(ids)],
                 )
                 while batch := db.fetchmany(PART_ROWS):
                     yield from map(self._record_of, batch)
@@ -177,11 +178,11 @@ class Table(Generic[Record]):
             raise UsageError(f"{path} is missing, and was a part of the history", hint=_DAMAGED)
         try:
             with connect() as db:
-                db.execute(f"SELECT * EXCLUDE file_row_number FROM {rows_of(path)} LIMIT 0")
+                db.execute(f"SELECT * EXCLUDE file_row_number FROM {read_parquet_sql(path)} LIMIT 0")
                 types = {name: str(kind) for name, kind, *_ in db.description or ()}
                 if types != self.columns:
                     raise UsageError(f"{path} is not a part of a history that can be read: {types}", hint=_DAMAGED)
-                (count,) = db.execute(f"SELECT count(*) FROM {rows_of(path)}").fetchone() or (0,)
+                (count,) = db.execute(f"SELECT count(*) FROM {read_parquet_sql(path)}").fetchone() or (0,)
                 if rows not in (count, None):
                     raise UsageError(f"{path} has {count} rows; {rows} were written", hint=_DAMAGED)
         except duckdb.Error as error:
@@ -209,7 +210,7 @@ class Table(Generic[Record]):
         selects = []
         if parts:
             names = ", ".join(f'"{name}"' for name in self.columns)
-            selects.append(f"SELECT {names} FROM {rows_of(*(part.path for part in parts))}")
+            selects.append(f"SELECT {names} FROM {read_parquet_sql(*(part.path for part in parts))}")
         if rows or not parts:
             # As a table, because queries may contain this one several times.
             db.execute(f"CREATE OR REPLACE TEMP TABLE new_{self.name} AS {self._select_new(db, rows)}")
@@ -287,7 +288,7 @@ def write_parquet(db: DuckDBPyConnection, select: str, path: Path) -> int:
     unfinished = Path(f"{path}.unfinished")
     try:
         options = "(FORMAT parquet, COMPRESSION zstd, PARQUET_VERSION v2)"
-        (rows,) = db.execute(f"COPY ({select}) TO {literal(unfinished)} {options}").fetchone() or (0,)
+        (rows,) = db.execute(f"COPY ({select}) TO {sql_literal(unfinished)} {options}").fetchone() or (0,)
         unfinished.rename(path)
     except (OSError, duckdb.Error) as error:
         with suppress(OSError):
@@ -300,23 +301,24 @@ def insert(db: DuckDBPyConnection, table: str, rows: Sequence[Sequence[Any]]) ->
     """Add a few rows to a table."""
     if rows:
         columns = [
-            [utf8(value) if isinstance(value, str) else value for value in column] for column in zip(*rows, strict=True)
+            [escape_surrogates(value) if isinstance(value, str) else value for value in column]
+            for column in zip(*rows, strict=True)
         ]
         values = ", ".join(f"unnest(${number})" for number in range(1, len(columns) + 1))
         db.execute(f"INSERT INTO {table} SELECT {values}", columns)
 
 
-def rows_of(*paths: Path) -> str:
+def read_parquet_sql(*paths: Path) -> str:
     """Return SQL for the rows of Parquet files, with their numbers (``file_row_number``).
 
     By default, DuckDB takes ``*``, ``?`` and ``[`` in a path for a pattern, and ``name=value`` for a column. Folders
     that are named after a test have both.
     """
-    files = ", ".join(literal(re.sub(r"([*?\[])", r"[\1]", str(path))) for path in paths)
+    files = ", ".join(sql_literal(re.sub(r"([*?\[])", r"[\1]", str(path))) for path in paths)
     return f"read_parquet([{files}], file_row_number = true, hive_partitioning = false)"
 
 
-def literal(value: object) -> str:
+def sql_literal(value: object) -> str:
     """Return a text as an SQL literal."""
     return "'" + str(value).replace("'", "''") + "'"
 
@@ -432,6 +434,6 @@ def _text_buffers(values: Iterable[str]) -> tuple[array[int], array[int]]:
     return array("i", accumulate(map(len, encoded), initial=0)), array("b", b"".join(encoded))
 
 
-def utf8(text: str) -> str:
+def escape_surrogates(text: str) -> str:
     """Replace lone surrogates, which UTF-8 cannot encode, by escape sequences."""
     return text.encode("utf-8", "backslashreplace").decode()

@@ -112,7 +112,7 @@ class ThreadGroup:
             self.errors.append(error)
 
 
-# ---- receiving ---------------------------------------------------------------------------------------------------
+# -- Receiving
 
 
 POLL_S = 0.2
@@ -268,7 +268,7 @@ def _by_number(queue: str) -> tuple[str, int]:
     return broker, int(number)
 
 
-# ---- sending -----------------------------------------------------------------------------------------------------
+# -- Sending
 
 
 class Sender:

@@ -334,7 +334,7 @@ def read_back(
     queue counts as not read to its end, rather than as empty. Nothing more is read after ``deadline``.
     """
     sent_to = history.sent_to().get(topic, set())
-    failed: dict[str, str] = {}
+    errors: dict[str, str] = {}
     end_offsets: dict[int, int] = {}
     for name, address in replicas.items():
         try:
@@ -358,9 +358,9 @@ def read_back(
                     history.add_read(ReadRecord(name, "", topic, gap.queue_id, gap.start, intact=False))
             _record_deleted(ranges, broker, topic, history)
         except RmqkitError as error:
-            failed[name] = brief(error)
-        history.reader_done(name, reached_end=name not in failed, reason=failed.get(name, ""))
-    return failed
+            errors[name] = brief(error)
+        history.reader_done(name, reached_end=name not in errors, reason=errors.get(name, ""))
+    return errors
 
 
 def _check_time(deadline: Deadline | None) -> None:

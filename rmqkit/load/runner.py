@@ -170,7 +170,7 @@ class Load:
         """Wait until ``at_s`` seconds after the start; return False if the traffic ends earlier."""
         return not self._ending.wait(max(0.0, at_s - self._elapsed_s()))
 
-    # ---- the steps --------------------------------------------------------------------------------------
+    # -- The steps
 
     def _open_consumers(self, stack: ExitStack, plan: ReceivePlan) -> None:
         """Start the members of the group and, if anything will be sent, wait until they have every queue."""
@@ -261,7 +261,7 @@ class Load:
         plan = consumers.plan
         self.history.consumer_done(plan.group, drained=self._drained, topics=(plan.topic,), reason=reason)
 
-    # ---- collecting -------------------------------------------------------------------------------------
+    # -- Collecting
 
     def _collect(self) -> None:
         """Count and record what was sent and received. Raises KeyboardInterrupt after the third signal."""
@@ -304,7 +304,7 @@ class Load:
             problem=self._consumers.problem if self._consumers else "",
         )
 
-    # ---- the summary ------------------------------------------------------------------------------------
+    # -- The summary
 
     def _notes(self) -> Iterator[str]:
         if self.failure is not None:

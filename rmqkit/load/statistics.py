@@ -281,7 +281,7 @@ class Statistics:
         # The gaps of a single driver are those of all senders, and sorting them twice would take time.
         self._all_gaps = next(iter(self._drivers.values())).gaps if len(self._drivers) == 1 else Gaps()
 
-    # ---- counting
+    # -- Counting
 
     def add_sends(self, rows: Sequence[SendRow]) -> None:
         """Count finished sends."""
@@ -335,7 +335,7 @@ class Statistics:
             reason = _OTHER
         self._errors[kind, reason] += 1
 
-    # ---- reading
+    # -- Reading
 
     @property
     def sent(self) -> int:

@@ -14,7 +14,7 @@ import yaml
 from rmqkit.errors import SpecError
 from rmqkit.spec import layout, rules
 from rmqkit.spec.layout import CONTROLLER, DLEDGER
-from rmqkit.spec.rules import Config, checked_config
+from rmqkit.spec.rules import Config, validate_config
 from rmqkit.spec.security import AclSpec, TlsSpec
 from rmqkit.spec.spec import (
     BROKER_OWNED_KEYS,
@@ -145,7 +145,7 @@ class NameServers:
         if self.memory_limit:
             rules.check_heap("memory_limit", self.memory_limit)
         rules.check_java_opts("java_opts", self.java_opts)
-        checked = checked_config("config", self.config, owned=NAMESERVER_OWNED_KEYS)
+        checked = validate_config("config", self.config, owned=NAMESERVER_OWNED_KEYS)
         object.__setattr__(self, "config", checked)
 
 
@@ -182,7 +182,7 @@ class Brokers:
             )
         if not 1024 <= self.nofile <= 2**30:
             raise SpecError(f"nofile={self.nofile} is not a usable limit of open files", hint="give 655350")
-        object.__setattr__(self, "config", checked_config("config", self.config, owned=DERIVED_KEYS))
+        object.__setattr__(self, "config", validate_config("config", self.config, owned=DERIVED_KEYS))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -203,7 +203,7 @@ class Group:
                 f"on names {len(self.on)} hosts for {self.replicas} replicas",
                 hint="name one host for each replica, or leave `on` out",
             )
-        object.__setattr__(self, "config", checked_config("config", self.config, owned=DERIVED_KEYS))
+        object.__setattr__(self, "config", validate_config("config", self.config, owned=DERIVED_KEYS))
 
 
 class PodNetwork(StrEnum):

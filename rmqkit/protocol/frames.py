@@ -46,11 +46,9 @@ class Request(Protocol):
     @property
     def code(self) -> int:
         """The request's code, for error messages."""
-        ...
 
     def frame(self, opaque: int, *, oneway: bool = False) -> bytes:
         """Return the encoded frame with request number ``opaque``. The peer does not answer a ``oneway`` request."""
-        ...
 
 
 @dataclass(frozen=True, slots=True)
@@ -185,7 +183,7 @@ class FrameDecoder:
             decode_header = _DECODERS.get(kind)
             if decode_header is None or header_end > frame_end:
                 problem = f"of {total} bytes has a header of type {kind} and {word & 0xFFFFFF} bytes"
-                raise _not_a_frame(problem, bytes(data[at : at + 24]))
+                raise _frame_error(problem, bytes(data[at : at + 24]))
             at, start = frame_end, at + 8
             yield decode_header(bytes(data[start:header_end]), bytes(data[header_end:frame_end]))
         if at < end:
@@ -194,7 +192,7 @@ class FrameDecoder:
             if len(self._buffer) >= 4 and not 4 <= total <= MAX_FRAME_BYTES:
                 problem = f"announces {total} bytes, and the protocol allows 4 to {MAX_FRAME_BYTES}"
                 error_type = FrameTooLargeError if total > MAX_FRAME_BYTES else WireError
-                raise _not_a_frame(problem, bytes(self._buffer[:24]), error_type)
+                raise _frame_error(problem, bytes(self._buffer[:24]), error_type)
 
 
 def _as_text(ext: Mapping[str, object]) -> Mapping[str, str]:
@@ -271,7 +269,7 @@ _DECODERS = {0: _decode_json, 1: _decode_binary}
 """By the type of the header (SerializeType)."""
 
 
-def _not_a_frame(problem: str, first: bytes, kind: type[WireError] = WireError) -> WireError:
+def _frame_error(problem: str, first: bytes, kind: type[WireError] = WireError) -> WireError:
     return kind(
         f"a frame {problem}; first bytes {first!r}",
         hint="is this a RocketMQ port, and not one of HTTP or TLS? NameServers listen on 9876, brokers on their"

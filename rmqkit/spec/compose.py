@@ -116,8 +116,8 @@ def pod_file(
     address that the pod advertises.
     ``disks``: the device of each service whose store is on a disk of its own.
     """
-    shared = {**labels, layout.LABEL_VERSION: spec.version}
-    common = {
+    cluster_labels = {**labels, layout.LABEL_VERSION: spec.version}
+    defaults = {
         "image": spec.image_ref,
         "pull_policy": "never",
         "cap_drop": ["ALL"],
@@ -126,14 +126,14 @@ def pod_file(
         # Readiness is asked over the protocol. Probes every few seconds would take the test's processor time.
         "healthcheck": {"disable": True},
     }
-    net_labels = {**shared, layout.LABEL_ROLE: layout.ROLE_NET}
+    net_labels = {**cluster_labels, layout.LABEL_ROLE: layout.ROLE_NET}
     # Ports can only be published on an IP address, and only that consists of digits and dots.
     own_address = spec.advertise if spec.advertise.replace(".", "").isdigit() else LOOPBACK
     addresses = publish or dict.fromkeys([LOOPBACK, own_address])
     services: dict[str, Any] = {
         # The container that owns the network namespace: one address for clients, peers and followers.
         NET_SERVICE: {
-            **common,
+            **defaults,
             "command": ["idle"],
             "user": str(NET_UID),
             "ports": [f"{address}:{port}:{port}" for address in addresses for port in spec.ports()],
@@ -152,10 +152,10 @@ def pod_file(
             "RMQ_TIMING": spec.timing if is_broker and spec.heartbeat_ms is not None else "",
             "RMQ_FAKETIME": "yes" if is_broker and spec.own_clocks else "",
         }
-        own_labels = {**shared, layout.LABEL_ROLE: role, layout.LABEL_PEER: name, **own_labels}
+        own_labels = {**cluster_labels, layout.LABEL_ROLE: role, layout.LABEL_PEER: name, **own_labels}
         has_volume = not spec.store.startswith("/")
         services[name] = {
-            **common,
+            **defaults,
             "network_mode": f"service:{NET_SERVICE}",
             "command": [command],
             "user": str(uid),

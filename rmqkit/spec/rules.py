@@ -21,7 +21,7 @@ class Config(dict[str, str]):
         return hash(frozenset(self.items()))
 
 
-def checked_config(field: str, items: Mapping[str, str], *, owned: Mapping[str, str]) -> Config:
+def validate_config(field: str, items: Mapping[str, str], *, owned: Mapping[str, str]) -> Config:
     """Return ``items`` as a :class:`Config`. ``owned`` maps keys that rmqkit sets itself to the fields they come from.
 
     Raises :class:`SpecError` for an owned key, and for a key or value that does not fit on one line of a properties

@@ -204,9 +204,10 @@ class AclFile:
             raise SpecError(f"{where}{line} is not YAML", hint="fix the line's indentation or quoting") from None
         if not isinstance(data, dict) or not data:
             raise SpecError(f"{where} holds nothing", hint="a broker with aclEnable=true needs accounts in it")
-        listed = _list(data, "globalWhiteRemoteAddresses", where)
+        listed = _parse_list(data, "globalWhiteRemoteAddresses", where)
         accounts = tuple(
-            _account(entry, f"{where}: accounts[{place}]") for place, entry in enumerate(_list(data, "accounts", where))
+            _parse_account(entry, f"{where}: accounts[{place}]")
+            for place, entry in enumerate(_parse_list(data, "accounts", where))
         )
         return cls(accounts, tuple(str(address).strip() for address in listed if address is not None))
 
@@ -224,7 +225,7 @@ class AclFile:
         return tuple(address for address in dict.fromkeys(addresses) if not self.allows(address))
 
 
-def _list(data: dict[str, Any], key: str, where: str) -> list[Any]:
+def _parse_list(data: dict[str, Any], key: str, where: str) -> list[Any]:
     value = data.get(key)
     if value is None:
         return []
@@ -233,7 +234,7 @@ def _list(data: dict[str, Any], key: str, where: str) -> list[Any]:
     return value
 
 
-def _account(entry: Any, where: str) -> Account:
+def _parse_account(entry: Any, where: str) -> Account:
     if not isinstance(entry, dict):
         raise SpecError(f"{where} is not an account", hint="write accessKey: and secretKey: after the dash")
     keys = {}

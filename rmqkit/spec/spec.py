@@ -12,7 +12,7 @@ from typing import Any, Final
 from rmqkit.errors import NotFoundError, SpecError
 from rmqkit.spec import layout, rules
 from rmqkit.spec.layout import CONTROLLER, DLEDGER, HA_OFFSET, LOOPBACK, SINGLE, USUAL_PEERS, VIP_OFFSET
-from rmqkit.spec.rules import Config, checked_config
+from rmqkit.spec.rules import Config, validate_config
 from rmqkit.spec.security import AclSpec, TlsSpec, check_enforcing
 from rmqkit.spec.timing import STOCK, heartbeat_ms, timing_of
 from rmqkit.spec.versions import check_version
@@ -90,8 +90,8 @@ class PeerSpec:
             rules.check_host(f"peer {self.id}: raft_host", self.raft_host)
         rules.check_uid(f"peer {self.id}: uid", self.uid)
         check_unique(f"peer {self.id}: port (L, L-2, L+1 or the Raft port)", self.claimed_ports())
-        checked = checked_config(f"peer {self.id}: config", self.config, owned=BROKER_OWNED_KEYS)
-        object.__setattr__(self, "config", checked)
+        config = validate_config(f"peer {self.id}: config", self.config, owned=BROKER_OWNED_KEYS)
+        object.__setattr__(self, "config", config)
 
     @property
     def address(self) -> str:
@@ -267,10 +267,10 @@ class ClusterSpec:
         rules.check_store("store", self.store)
         # Other modes keep RocketMQ's own timers: controllers see at once that a broker is dead.
         object.__setattr__(self, "timing", timing_of(heartbeat_ms(self.timing)) if self.mode == DLEDGER else STOCK)
-        checked = checked_config("config", self.config, owned=BROKER_OWNED_KEYS)
-        object.__setattr__(self, "config", checked)
-        checked = checked_config("nameserver_config", self.nameserver_config, owned=NAMESERVER_OWNED_KEYS)
-        object.__setattr__(self, "nameserver_config", checked)
+        config = validate_config("config", self.config, owned=BROKER_OWNED_KEYS)
+        object.__setattr__(self, "config", config)
+        config = validate_config("nameserver_config", self.nameserver_config, owned=NAMESERVER_OWNED_KEYS)
+        object.__setattr__(self, "nameserver_config", config)
         check_enforcing(self.tls, version=self.version)
         if self.acl is not None and "aclEnable" in self.config:
             raise SpecError("aclEnable is in config although acl is set", hint="acl sets it: remove the key")

@@ -22,7 +22,6 @@ class Requester(Protocol):
 
     def request(self, address: str, command: Command, *, timeout_s: float) -> Command:
         """Return the answer to ``command``, or raise a :class:`TransportError`."""
-        ...
 
 
 class ChannelPool(Closing):

@@ -28,7 +28,7 @@ from by_verdict import acknowledged, judged
 from known_bug import BugFinding, Seen
 
 from rmqkit.checks import Thresholds, VerdictStatus
-from rmqkit.client.group import heartbeat
+from rmqkit.client.group import heartbeat_command
 from rmqkit.client.message import retry_topic
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.topics import create_topic, wait_topic_everywhere
@@ -62,7 +62,7 @@ def beat_and_close(cluster: Cluster, topic: str, client_id: str, *, answered: bo
     assert address is not None
     # As old as can be: the broker keeps the subscription that it has.
     subscriptions = [Subscription(name) for name in (topic, retry_topic(GROUP))]
-    command = heartbeat(client_id, producer_groups=LONG, consumer_group=GROUP, subscriptions=subscriptions)
+    command = heartbeat_command(client_id, producer_groups=LONG, consumer_group=GROUP, subscriptions=subscriptions)
     with Channel.open(address) as channel:
         (under_way,) = channel.begin([command], timeout_s=10)
         if answered:

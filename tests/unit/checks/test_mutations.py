@@ -16,7 +16,7 @@ from mutants_delivered import DOUBTS, WAYS
 from stories import Story, good
 
 from rmqkit.checks import Thresholds, Verdict, VerdictStatus, judge
-from rmqkit.checks.availability import client_windows
+from rmqkit.checks.availability import query_client_windows
 from rmqkit.history import History, driver_of, load_history, open_database
 
 ENOUGH = Thresholds(min_acked_before=0, min_acked_after=0, fault_required=False, ordered=True)
@@ -111,7 +111,7 @@ def assert_silence_is_found(count: int) -> None:
         driver = driver_of(client)
         assert any(f"to client {driver}/" in text for text in outages_in(verdict)), run
         with open_database(history) as db:
-            own = [each.lasted_s for each in client_windows(db, min_s=0.01)[driver] if each.name == client]
+            own = [each.lasted_s for each in query_client_windows(db, min_s=0.01)[driver] if each.name == client]
         assert any(abs(each - lasted_s) < 1e-6 for each in own), f"{run}\n{own}"
 
 

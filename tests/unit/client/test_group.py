@@ -12,7 +12,13 @@ from scripted_pool import ScriptedPool
 
 from rmqkit.client.broker import BrokerClient
 from rmqkit.client.consumer import query_lag
-from rmqkit.client.group import Sql92, allocate_averagely, check_subscriptions, compare_subscriptions, read_subscription
+from rmqkit.client.group import (
+    Sql92,
+    allocate_averagely,
+    check_subscriptions,
+    compare_subscriptions,
+    parse_subscription,
+)
 from rmqkit.client.message import MessageQueue, java_order
 from rmqkit.client.pull import filter_by_tags
 from rmqkit.errors import ClusterError, OtherSubscriptionError, RemoteError, UsageError
@@ -21,19 +27,19 @@ from rmqkit.protocol.codes import RequestCode
 
 
 def test_expressions_are_parsed_as_in_java() -> None:
-    assert read_subscription("T", "*").tags == ()
-    assert read_subscription("T", "A").tags == ("A",)
-    both = read_subscription("T", " A ||B|| A")
+    assert parse_subscription("T", "*").tags == ()
+    assert parse_subscription("T", "A").tags == ("A",)
+    both = parse_subscription("T", " A ||B|| A")
     assert both.tags == ("A", "B")
     assert both.data()["codeSet"] == [65, 66]
-    sql = read_subscription("T", Sql92("a > 1"))
+    sql = parse_subscription("T", Sql92("a > 1"))
     assert (sql.kind, sql.tags, sql.data()["expressionType"], sql.data()["tagsSet"]) == ("SQL92", (), "SQL92", [])
 
 
 @pytest.mark.parametrize("bad", ["", " ", "||", "A||", "|| A", "A | B", "A || *", None, 3])
 def test_an_invalid_expression_is_refused(bad: str) -> None:
     with pytest.raises(UsageError, match="subscription"):
-        read_subscription("T", bad)
+        parse_subscription("T", bad)
 
 
 def test_tags_with_equal_hash_codes_are_filtered_exactly() -> None:
@@ -69,14 +75,14 @@ def online(
 def test_members_with_a_different_subscription_are_reported(
     ours: str, theirs: ConsumerConnections, line: str | None
 ) -> None:
-    found = compare_subscriptions((read_subscription("T", ours),), theirs, retry_topic="%RETRY%g")
+    found = compare_subscriptions((parse_subscription("T", ours),), theirs, retry_topic="%RETRY%g")
     assert (line in found) if line else found == ()
 
 
 @pytest.mark.parametrize("topic", ["%RETRY%g", "%DLQ%g"])
 def test_retry_and_dead_letter_topics_cannot_be_subscribed(topic: str) -> None:
     with pytest.raises(UsageError, match="cannot subscribe"):
-        read_subscription(topic, "*")
+        parse_subscription(topic, "*")
 
 
 @pytest.mark.parametrize("bad", ["", " ", None])

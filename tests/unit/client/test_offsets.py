@@ -12,7 +12,7 @@ from scripted_pool import ScriptedPool
 
 from rmqkit.client.broker import BrokerClient
 from rmqkit.client.message import MessageQueue
-from rmqkit.client.pull import FIRST, LAST, Begin, first_offset, offset_at, timestamp_ms
+from rmqkit.client.pull import FIRST, LAST, Begin, first_offset, search_offset, timestamp_ms
 from rmqkit.client.request import ask_each
 from rmqkit.errors import ConnectFailedError, RemoteError, RmqkitError, UsageError
 from rmqkit.protocol.codes import RequestCode
@@ -39,7 +39,7 @@ def queue_stored_at(pool: ScriptedPool, times: list[int], *, first: int = 10) ->
 )
 def test_the_first_offset_at_a_time_is_exact(pool: ScriptedPool, when: int, found: int) -> None:
     broker = queue_stored_at(pool, [100, 100, 200, 200, 200, 300, 300])
-    assert offset_at(broker, pool, QUEUE, when) == found
+    assert search_offset(broker, pool, QUEUE, when) == found
 
 
 def test_a_missing_offset_differs_from_offset_zero(pool: ScriptedPool) -> None:

@@ -133,7 +133,7 @@ def test_impossible_steps_are_reported_before_the_run() -> None:
 
 
 def every_tool_is_there(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("rmqkit.faults.network.tool_reason", lambda *_: "")
+    monkeypatch.setattr("rmqkit.faults.network.missing_tool_reason", lambda *_: "")
 
 
 @pytest.mark.parametrize(

@@ -139,12 +139,12 @@ def test_the_text_explains_location_and_advice() -> None:
 
 def test_messages_without_an_answer_are_counted() -> None:
     unasked = replace(has(), served=None, keyed=None, unasked="not asked")
-    found = LocationReport(
+    report = LocationReport(
         tuple(classify(f"m{n}", named(views)) for n, views in enumerate(([has()] * 3, [unasked] * 3)))
     )
-    assert (found.of(Kind.PRESENT), found.as_dict()["unanswered"]) == (("m0", "m1"), 1)
-    assert found.lines()[-1] == "For 1 no broker was asked, or none answered: only store files can show where they are"
-    assert sum(line.endswith("; no answer (not asked)") for line in found.lines()) == 3
+    assert (report.of(Kind.PRESENT), report.as_dict()["unanswered"]) == (("m0", "m1"), 1)
+    assert report.lines()[-1] == "For 1 no broker was asked, or none answered: only store files can show where they are"
+    assert sum(line.endswith("; no answer (not asked)") for line in report.lines()) == 3
 
 
 def test_the_json_contains_all_details() -> None:
@@ -166,7 +166,7 @@ def test_every_kind_has_its_advice() -> None:
 
 
 def history() -> History:
-    made = History()
+    run = History()
     rows = [
         ("run-1-1", Outcome.ACKNOWLEDGED, 0, 5, ""),
         ("run-1-2", Outcome.UNKNOWN, -1, -1, "no answer"),
@@ -176,8 +176,8 @@ def history() -> History:
         ("AC110001000018B4AAC20000000000FF", Outcome.ACKNOWLEDGED, 2, 7, ""),
     ]
     for message_id, outcome, queue, offset, reason in rows:
-        made.add_send(SendRecord(message_id, "T", 0, 1, outcome, queue, offset, "a:1", reason))
-    return made
+        run.add_send(SendRecord(message_id, "T", 0, 1, outcome, queue, offset, "a:1", reason))
+    return run
 
 
 def test_the_outcome_of_the_send_is_shown() -> None:
@@ -192,74 +192,74 @@ def test_the_outcome_of_the_send_is_shown() -> None:
 @pytest.mark.parametrize("again", [Outcome.REFUSED, Outcome.UNKNOWN])
 def test_an_acknowledgement_outweighs_a_later_failure(again: Outcome) -> None:
     """The native driver reports no offset."""
-    made = History()
+    run = History()
     sent = SendRecord("m", "T", 0, 1, Outcome.ACKNOWLEDGED, -1, -1, "a:1", "")
-    made.add_send(sent)
-    made.add_send(replace(sent, outcome=again, reason="no answer"))
-    assert find_sends(made, ["m"]) == {"m": {"T": SendInfo("acknowledged", "T", -1, -1, "a:1")}}
-    made.add_send(replace(sent, queue=2, offset=7))
-    made.add_send(replace(sent, outcome=again, reason="no answer"))
-    assert find_sends(made, ["m"]) == {"m": {"T": SendInfo("acknowledged", "T", 2, 7, "a:1")}}
+    run.add_send(sent)
+    run.add_send(replace(sent, outcome=again, reason="no answer"))
+    assert find_sends(run, ["m"]) == {"m": {"T": SendInfo("acknowledged", "T", -1, -1, "a:1")}}
+    run.add_send(replace(sent, queue=2, offset=7))
+    run.add_send(replace(sent, outcome=again, reason="no answer"))
+    assert find_sends(run, ["m"]) == {"m": {"T": SendInfo("acknowledged", "T", 2, 7, "a:1")}}
 
 
 def test_received_messages_are_shown() -> None:
-    made = history()
-    assert find_deliveries(made, ["run-1-1"]) is None
-    made.add_receive(ReceiveRecord("g/0", "run-1-1", "T", 0, 5, 9))
-    made.add_receive(ReceiveRecord("g/0", "run-1-1", "T", -1, -1, 10))  # again, from the retry topic
-    assert find_deliveries(made, ["run-1-1", "run-1-2"]) == {"run-1-1": {"T": SendInfo("", "T", 0, 5)}}
+    run = history()
+    assert find_deliveries(run, ["run-1-1"]) is None
+    run.add_receive(ReceiveRecord("g/0", "run-1-1", "T", 0, 5, 9))
+    run.add_receive(ReceiveRecord("g/0", "run-1-1", "T", -1, -1, 10))  # again, from the retry topic
+    assert find_deliveries(run, ["run-1-1", "run-1-2"]) == {"run-1-1": {"T": SendInfo("", "T", 0, 5)}}
 
 
 def test_all_lost_ids_are_returned() -> None:
-    made = History()
+    run = History()
     for number in range(40):
-        made.add_send(SendRecord(f"r-{number}", "T", 0, 1, Outcome.ACKNOWLEDGED, 0, number, "a:1", ""))
+        run.add_send(SendRecord(f"r-{number}", "T", 0, 1, Outcome.ACKNOWLEDGED, 0, number, "a:1", ""))
     for replica, count in (("n0", 40), ("n1", 15), ("n2", 0)):
         for number in range(count):
-            made.add_read(ReadRecord(replica, f"r-{number}", "T", 0, number))
-        made.reader_done(replica, reached_end=replica != "n2")
-    assert lost_ids(made) == tuple(sorted(f"r-{number}" for number in range(15, 40)))
-    made.consumer_done("g", drained=True)
+            run.add_read(ReadRecord(replica, f"r-{number}", "T", 0, number))
+        run.reader_done(replica, reached_end=replica != "n2")
+    assert lost_ids(run) == tuple(sorted(f"r-{number}" for number in range(15, 40)))
+    run.consumer_done("g", drained=True)
     for number in range(1, 40):
-        made.add_receive(ReceiveRecord("g/0", f"r-{number}", "T", 0, number, number))
-    assert lost_ids(made) == tuple(sorted([*(f"r-{number}" for number in range(15, 40)), "r-0"]))
+        run.add_receive(ReceiveRecord("g/0", f"r-{number}", "T", 0, number, number))
+    assert lost_ids(run) == tuple(sorted([*(f"r-{number}" for number in range(15, 40)), "r-0"]))
     assert lost_ids(History()) == ()
 
 
-def beside_trimmed(lost: str, *, trimmed: int) -> History:
+def history_with_trimmed_messages(lost: str, *, trimmed: int) -> History:
     """n1 has lost one message, and has deleted those before its first offset."""
-    made = History()
+    run = History()
     for number in range(trimmed + 20):
-        made.add_send(SendRecord(f"r-{number}", "T", 0, 1, Outcome.ACKNOWLEDGED, 0, number, "a:1", ""))
+        run.add_send(SendRecord(f"r-{number}", "T", 0, 1, Outcome.ACKNOWLEDGED, 0, number, "a:1", ""))
         for replica in ("n0", "n1"):
             if replica == "n0" or (number >= trimmed and f"r-{number}" != lost):
-                made.add_read(ReadRecord(replica, f"r-{number}", "T", 0, number))
+                run.add_read(ReadRecord(replica, f"r-{number}", "T", 0, number))
     for replica, first in (("n0", 0), ("n1", trimmed)):
-        made.add_range(RangeRecord(replica, "T", 0, first, trimmed + 20, 9))
-        made.reader_done(replica, reached_end=True)
-    return made
+        run.add_range(RangeRecord(replica, "T", 0, first, trimmed + 20, 9))
+        run.reader_done(replica, reached_end=True)
+    return run
 
 
-def lost_of(history: History) -> int:
+def count_lost(history: History) -> int:
     """Return the total number of messages that the verdict counts as lost."""
-    return sum(each.count for each in judge(history).violations if each.kind.endswith("-lost"))
+    return sum(finding.count for finding in judge(history).violations if finding.kind.endswith("-lost"))
 
 
 def test_messages_deleted_by_retention_are_not_lost() -> None:
-    made = beside_trimmed("r-160", trimmed=150)
-    assert lost_ids(made) == ("r-160",)
-    assert lost_of(made) == 1
+    run = history_with_trimmed_messages("r-160", trimmed=150)
+    assert lost_ids(run) == ("r-160",)
+    assert count_lost(run) == 1
 
 
 @pytest.mark.parametrize(("read_s", "lost"), [(20, ()), (26, ("late",))])
 def test_delayed_messages_not_due_yet_are_not_lost(read_s: int, lost: tuple[str, ...]) -> None:
-    made = History()
+    run = History()
     second = 1_000_000_000
-    made.add_send(
+    run.add_send(
         SendRecord("late", "T", 10 * second, 11 * second, Outcome.ACKNOWLEDGED, 4, 0, "a:1", "", delay_ms=5000)
     )
-    made.add_range(RangeRecord("n0", "T", 0, 0, 0, read_s * second))
-    made.reader_done("n0", reached_end=True)
-    made.consumer_done("g", drained=True, at_ns=read_s * second)
-    assert lost_ids(made) == lost
-    assert lost_of(made) == 2 * len(lost)
+    run.add_range(RangeRecord("n0", "T", 0, 0, 0, read_s * second))
+    run.reader_done("n0", reached_end=True)
+    run.consumer_done("g", drained=True, at_ns=read_s * second)
+    assert lost_ids(run) == lost
+    assert count_lost(run) == 2 * len(lost)

@@ -31,7 +31,7 @@ SPEC = ClusterSpec.pod(base_port=20000, name="t")
 SCHEDULE = Schedule((Step(Kill()),), seed=7)
 
 
-def packed(**files: bytes) -> list[bytes]:
+def tar_chunks(**files: bytes) -> list[bytes]:
     """Return a tar archive in arbitrary chunks, as an engine sends it."""
     whole = io.BytesIO()
     with tarfile.open(fileobj=whole, mode="w") as archive:
@@ -56,8 +56,8 @@ class Cluster:
         self.access = OPEN
         self.spec: ClusterSpec | None = SPEC
         self.services = ("n0", "namesrv0", "net")
-        self.archives = {"n0": packed(**{"broker.log": b"b", "gc-1.log.0.current": b"g", "stats.log": b"s"})}
-        self.archives["namesrv0"] = packed(**{"namesrv.log": b"n", "namesrv_default.log": b""})
+        self.archives = {"n0": tar_chunks(**{"broker.log": b"b", "gc-1.log.0.current": b"g", "stats.log": b"s"})}
+        self.archives["namesrv0"] = tar_chunks(**{"namesrv.log": b"n", "namesrv_default.log": b""})
         self.backend: Any = DockerBackend(cast("Any", SimpleNamespace(api=self)))
         self.backend.logs = self._console
 
@@ -104,7 +104,7 @@ def test_specification_schedule_status_and_logs_are_kept(cluster: Any, collector
         pass
     assert ClusterSpec.from_json((collector.folder / "spec.json").read_text()) == SPEC
     assert Schedule.parse((collector.folder / "schedule.json").read_text()) == SCHEDULE
-    assert [each["healthy"] for each in samples(collector.folder)] == [True, True], (
+    assert [sample["healthy"] for sample in samples(collector.folder)] == [True, True], (
         "one at the beginning, one at the end"
     )
     logs = {
@@ -130,16 +130,16 @@ def test_logs_are_kept_without_the_secrets_of_accounts(
     accounts = tmp_path / "plain_acl.yml"
     accounts.write_text("accounts:\n- {accessKey: operator, secretKey: hunter2hunter2, admin: true}\n")
     cluster.spec = SPEC.replace(acl=AclSpec(file=str(accounts)))
-    said = b'x hunter2hunter2\nBroker plain acl conf data is : {"secretKey":"of-last-week"}\n\xff kept\n'
-    cluster.archives["n0"] = packed(**{"broker.log": said})
+    log = b'x hunter2hunter2\nBroker plain acl conf data is : {"secretKey":"of-last-week"}\n\xff kept\n'
+    cluster.archives["n0"] = tar_chunks(**{"broker.log": log})
     with collecting_artifacts(cluster, collector):
         pass
     assert (collector.folder / "logs" / "n0" / "broker.log").read_bytes() == (
         b"x ***\nBroker plain acl conf data is : ***\n\xff kept\n"
     )
-    kept = b"".join(path.read_bytes() for path in collector.folder.rglob("*") if path.is_file() and path != accounts)
-    assert b"hunter2" not in kept
-    assert b"of-last-week" not in kept
+    content = b"".join(path.read_bytes() for path in collector.folder.rglob("*") if path.is_file() and path != accounts)
+    assert b"hunter2" not in content
+    assert b"of-last-week" not in content
 
 
 def test_status_samples_are_recorded_in_order(cluster: Any, tmp_path: Path) -> None:
@@ -148,7 +148,7 @@ def test_status_samples_are_recorded_in_order(cluster: Any, tmp_path: Path) -> N
             assert cluster.asked.acquire(timeout=10)
     found = samples(tmp_path)
     assert len(found) >= 5
-    assert [each["at_ns"] for each in found] == sorted(each["at_ns"] for each in found)
+    assert [item["at_ns"] for item in found] == sorted(item["at_ns"] for item in found)
 
 
 def test_samples_are_written_at_once(cluster: Any, tmp_path: Path) -> None:
@@ -164,7 +164,7 @@ def test_missing_artifacts_are_reported_and_hide_no_error(cluster: Any, collecto
     cluster.error = EngineError("the engine is gone")
     with pytest.raises(KeyError, match="the run's own"), collecting_artifacts(cluster, collector):
         raise KeyError("the run's own")
-    assert all("EngineError: the engine is gone" in each["error"] for each in samples(collector.folder))
+    assert all("EngineError: the engine is gone" in sample["error"] for sample in samples(collector.folder))
     assert [line for line in collector.problems if "n0" in line] == [
         "the console of n0 could not be read: the engine is gone",
         "the log files of n0 could not be read: the engine is gone",
@@ -183,8 +183,8 @@ def test_an_unwritable_folder_does_not_end_the_run(cluster: Any, tmp_path: Path)
 def test_a_shortened_log_begins_with_a_whole_line(monkeypatch: pytest.MonkeyPatch) -> None:
     """A partial line may contain part of a secret, which would not be redacted."""
     monkeypatch.setattr(copying, "MAX_BYTES", 8)
-    said = b"secret\nwhole\n"
-    assert list(copying.wanted_ends([("broker.log", io.BytesIO(said))])) == [("broker.log", b"whole\n")]
+    log = b"secret\nwhole\n"
+    assert list(copying.wanted_ends([("broker.log", io.BytesIO(log))])) == [("broker.log", b"whole\n")]
 
 
 def test_only_the_status_of_an_attached_cluster_is_kept(cluster: Any, collector: ArtifactCollector) -> None:

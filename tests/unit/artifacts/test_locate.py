@@ -17,7 +17,7 @@ from rmqkit.transport.pool import ChannelPool
 NOBODY = "127.0.0.1:1"
 
 
-def made(count: int, *, dispatched: bool = True, topic: str = "T") -> StoreBuilder:
+def build_store(count: int, *, dispatched: bool = True, topic: str = "T") -> StoreBuilder:
     store = StoreBuilder(topic=topic)
     store.append(count, dispatched=dispatched)
     return store
@@ -42,17 +42,19 @@ def history(count: int) -> History:
 
 
 def test_a_message_in_no_log_is_lost(silent_cluster: Cluster, tmp_path: Path) -> None:
-    folders = stores(tmp_path, made(5), made(5), made(3))
+    folders = stores(tmp_path, build_store(5), build_store(5), build_store(3))
     places = locate(silent_cluster, ["m2", "m4", "m7"], history(9), stores=folders)
-    found = {place.message_id: (place.kind, place.peers) for place in places.places}
-    assert found == {"m2": (Kind.PRESENT, ()), "m4": (Kind.LOST_ON, ("n2",)), "m7": (Kind.DATA_LOSS, ())}
+    locations = {place.message_id: (place.kind, place.peers) for place in places.places}
+    assert locations == {"m2": (Kind.PRESENT, ()), "m4": (Kind.LOST_ON, ("n2",)), "m7": (Kind.DATA_LOSS, ())}
     (entry,) = places.places[0].views[0].log
     assert (entry.index, entry.term, entry.offset, entry.committed, entry.dispatched) == (2, 1, 2, True, True)
     assert all("127.0.0.1:1" in view.unasked for view in places.places[0].views)
 
 
 def test_a_message_on_a_single_replica_is_lost_and_its_replica_named(silent_cluster: Cluster, tmp_path: Path) -> None:
-    places = locate(silent_cluster, ["m4"], history(9), stores=stores(tmp_path, made(3), made(5), made(3)))
+    places = locate(
+        silent_cluster, ["m4"], history(9), stores=stores(tmp_path, build_store(3), build_store(5), build_store(3))
+    )
     (place,) = places.places
     assert (place.kind, place.why) == (Kind.DATA_LOSS, "only n1 still has it: no majority of 3 replicas keeps it")
 
@@ -60,13 +62,13 @@ def test_a_message_on_a_single_replica_is_lost_and_its_replica_named(silent_clus
 def test_a_committed_message_without_a_consume_queue_entry_was_not_dispatched(
     silent_cluster: Cluster, tmp_path: Path
 ) -> None:
-    folders = stores(tmp_path, made(5), made(5, dispatched=False), made(5))
+    folders = stores(tmp_path, build_store(5), build_store(5, dispatched=False), build_store(5))
     (place,) = locate(silent_cluster, ["m4"], history(9), stores=folders).places
     assert (place.kind, place.peers) == (Kind.NOT_DISPATCHED, ("n1",))
 
 
 def test_messages_after_the_last_checkpoint_are_undecided(silent_cluster: Cluster, tmp_path: Path) -> None:
-    logs = [made(5) for _ in range(3)]
+    logs = [build_store(5) for _ in range(3)]
     for log in logs:
         log.states["checkpoint"] = "endIndex=3\ncommittedIndex=3\n"
     (place,) = locate(silent_cluster, ["m4"], history(9), stores=stores(tmp_path, *logs)).places
@@ -74,15 +76,17 @@ def test_messages_after_the_last_checkpoint_are_undecided(silent_cluster: Cluste
 
 
 def test_a_truncated_log_is_no_proof_of_loss(silent_cluster: Cluster, tmp_path: Path) -> None:
-    spoilt = made(5)
-    spoilt.data[0][spoilt.positions[2] : spoilt.positions[2] + 4] = b"\xff" * 4
-    places = locate(silent_cluster, ["m1", "m4"], history(9), stores=stores(tmp_path, spoilt, made(5), made(3)))
+    damaged = build_store(5)
+    damaged.data[0][damaged.positions[2] : damaged.positions[2] + 4] = b"\xff" * 4
+    places = locate(
+        silent_cluster, ["m1", "m4"], history(9), stores=stores(tmp_path, damaged, build_store(5), build_store(3))
+    )
     assert [place.kind for place in places.places] == [Kind.PRESENT, Kind.UNDECIDED]
     assert "they are damaged" in places.places[1].views[0].unread
 
 
 def test_unread_replicas_may_have_the_message(silent_cluster: Cluster, tmp_path: Path) -> None:
-    folders = {**stores(tmp_path, made(5)), "n2": tmp_path / "nowhere"}
+    folders = {**stores(tmp_path, build_store(5)), "n2": tmp_path / "nowhere"}
     places = locate(silent_cluster, ["m4", "m7"], history(9), stores=folders)
     assert [(place.kind, place.peers) for place in places.places] == [(Kind.UNDECIDED, ("n1", "n2"))] * 2
     unread = [view.unread for view in places.places[0].views]
@@ -101,7 +105,9 @@ def test_received_messages_are_searched_at_their_offset(
     asked: list[SendInfo | None] = []
     view = ReplicaQuery.view
     monkeypatch.setattr(ReplicaQuery, "view", lambda self, mid, where: asked.append(where) or view(self, mid, where))
-    (place,) = locate(silent_cluster, ["gone"], record, stores=stores(tmp_path, made(5), made(5), made(5))).places
+    (place,) = locate(
+        silent_cluster, ["gone"], record, stores=stores(tmp_path, build_store(5), build_store(5), build_store(5))
+    ).places
     assert asked == [SendInfo("", "T", 3, 7)] * 3
     assert (place.kind, place.send) == (Kind.DATA_LOSS, SendInfo("unknown", "T", -1, -1, "a:1", "no answer"))
 
@@ -110,12 +116,12 @@ def test_a_scheduled_message_is_not_deliverable_yet(silent_cluster: Cluster, tmp
     """The receipt has an offset in the queue of the delay level, not in the topic."""
     record = History()
     record.add_send(SendRecord("m2", "T", 0, 1, Outcome.ACKNOWLEDGED, 0, 2, "a:1", "", delay_ms=1000))
-    folders = stores(tmp_path, *(made(5, topic="SCHEDULE_TOPIC_XXXX") for _ in range(3)))
+    folders = stores(tmp_path, *(build_store(5, topic="SCHEDULE_TOPIC_XXXX") for _ in range(3)))
     (place,) = locate(silent_cluster, ["m2"], record, stores=folders).places
     assert (place.kind, place.peers) == (Kind.NOT_DISPATCHED, ("n0", "n1", "n2"))
     assert place.send == SendInfo("acknowledged", "T", -1, -1, "a:1")
     assert "in SCHEDULE_TOPIC_XXXX, and not in its own topic" in str(LocationReport((place,)))
-    folders = stores(tmp_path / "due", *(made(5) for _ in range(3)))
+    folders = stores(tmp_path / "due", *(build_store(5) for _ in range(3)))
     assert locate(silent_cluster, ["m2"], record, stores=folders).places[0].kind is Kind.PRESENT
 
 
@@ -123,7 +129,7 @@ def test_an_id_in_two_topics_counts_as_two_messages(silent_cluster: Cluster, tmp
     record = history(3)
     record.add_send(SendRecord("m2", "U", 0, 1, Outcome.ACKNOWLEDGED, 0, 0, "a:1", ""))
     record.add_receive(ReceiveRecord("g/0", "m2", "T", 0, 2, 2))
-    folders = stores(tmp_path, *(made(5) for _ in range(3)))
+    folders = stores(tmp_path, *(build_store(5) for _ in range(3)))
     places = locate(silent_cluster, ["m2"], record, stores=folders).places
     assert [(place.send.topic, place.kind) for place in places if place.send] == [
         ("T", Kind.PRESENT),
@@ -145,7 +151,7 @@ def test_only_the_first_ids_are_looked_up_at_the_brokers(
     asked: list[str] = []
     monkeypatch.setattr(ReplicaQuery, "_serves", lambda _self, _address, mid, _where: asked.append(mid) is None)
     monkeypatch.setattr(ReplicaQuery, "_knows_key", lambda *_: True)
-    folders = stores(tmp_path, made(300), made(300), made(280))
+    folders = stores(tmp_path, build_store(300), build_store(300), build_store(280))
     ids = [f"m{number}" for number in range(400)]
     places = locate(silent_cluster, [*ids, *ids], history(400), stores=folders, limit=2)
     assert asked == ["m0"] * 3 + ["m1"] * 3
@@ -167,7 +173,7 @@ def test_messages_that_cannot_be_located_are_counted(
     assert ([place.message_id for place in places.places], places.left_out) == (["m0", "m1"], 2)
     assert places.places[0].send is None
     monkeypatch.setitem(locate.__globals__, "MAX_IDS_IN_FILES", 3)
-    places = locate(silent_cluster, [f"m{n}" for n in range(5)], stores=stores(tmp_path, made(5)), limit=2)
+    places = locate(silent_cluster, [f"m{n}" for n in range(5)], stores=stores(tmp_path, build_store(5)), limit=2)
     assert (len(places.places), places.left_out) == (3, 2)
 
 

@@ -22,14 +22,14 @@ from rmqkit.errors import StoreError
 from rmqkit.protocol.messages import MAGIC_FILLER
 
 
-def made(count: int = 5, **options: int) -> StoreBuilder:
+def build_store(count: int = 5, **options: int) -> StoreBuilder:
     store = StoreBuilder(**options)
     store.append(count)
     return store
 
 
 def test_an_intact_store_is_described(tmp_path: Path) -> None:
-    store = made(3)
+    store = build_store(3)
     store.append(2, term=4)
     with read_store(store.write(tmp_path)) as reading:
         entries = "entries 0 to 2 of term 1, 3 to 4 of term 4"
@@ -38,13 +38,13 @@ def test_an_intact_store_is_described(tmp_path: Path) -> None:
 
 
 def test_messages_are_found_with_position_and_state(tmp_path: Path) -> None:
-    store = made(4)
+    store = build_store(4)
     store.append(1, term=2, dispatched=False)
     store.states["checkpoint"] = "endIndex=4\ncommittedIndex=3\n"
     with read_store(store.write(tmp_path)) as reading:
-        found = reading.find(["m2", "m4", "not there", "m22", ""])
-    assert set(found) == {"m2", "m4"}
-    ((two,), (four,)) = found["m2"], found["m4"]
+        matches = reading.find(["m2", "m4", "not there", "m22", ""])
+    assert set(matches) == {"m2", "m4"}
+    ((two,), (four,)) = matches["m2"], matches["m4"]
     assert (two.entry.index, two.entry.term, two.entry.position) == (2, 1, store.positions[2])
     assert (two.committed, two.dispatched, two.message.queue_offset) == (True, True, 2)
     assert (four.entry.term, four.committed, four.dispatched) == (2, False, False)
@@ -66,23 +66,23 @@ def test_a_log_may_begin_in_term_minus_one(tmp_path: Path) -> None:
 
 
 def test_ids_with_a_common_prefix_are_distinguished(tmp_path: Path) -> None:
-    with read_store(made(12).write(tmp_path)) as reading:
+    with read_store(build_store(12).write(tmp_path)) as reading:
         assert {name: len(places) for name, places in reading.find(["m1", "m11"]).items()} == {"m1": 1, "m11": 1}
         assert reading.find(["m"]) == {}
         assert set(reading.find(["m", "m1", "m11", "m2x", "n3", "m3" * 999, "m.", "3"])) == {"m1", "m11"}
 
 
 def test_a_consume_queue_entry_must_point_to_the_message(tmp_path: Path) -> None:
-    store = made(3)
+    store = build_store(3)
     unit = QUEUE_UNIT.pack(store.positions[0] + ENTRY_HEADER.size, 100, 0)
     store.queue[QUEUE_UNIT.size : 2 * QUEUE_UNIT.size] = unit
     with read_store(store.write(tmp_path)) as reading:
-        found = reading.find(["m0", "m1", "m2"])
-    assert [found[name][0].dispatched for name in ("m0", "m1", "m2")] == [True, False, True]
+        matches = reading.find(["m0", "m1", "m2"])
+    assert [matches[name][0].dispatched for name in ("m0", "m1", "m2")] == [True, False, True]
 
 
 def test_a_log_may_begin_at_a_later_file(tmp_path: Path) -> None:
-    store = made(40, segment=2048)
+    store = build_store(40, segment=2048)
     gone = next(number for number, position in enumerate(store.positions) if position >= 4096)
     del store.data[0], store.data[2048]
     with read_store(store.write(tmp_path)) as reading:
@@ -93,7 +93,7 @@ def test_a_log_may_begin_at_a_later_file(tmp_path: Path) -> None:
 
 def test_a_log_may_begin_in_the_middle_of_a_file(tmp_path: Path) -> None:
     """MmapFileList.rebuildWithPos: a follower that was too far behind begins at its leader's position."""
-    store = made(6)
+    store = build_store(6)
     store.data[0][: store.positions[3]] = bytes(store.positions[3])
     store.index[: 3 * INDEX_UNIT.size] = bytes(3 * INDEX_UNIT.size)
     with read_store(store.write(tmp_path)) as reading:
@@ -102,7 +102,7 @@ def test_a_log_may_begin_in_the_middle_of_a_file(tmp_path: Path) -> None:
 
 
 def test_the_folder_of_the_log_is_accepted(tmp_path: Path) -> None:
-    with read_store(made().write(tmp_path) / "dledger-n0") as reading:
+    with read_store(build_store().write(tmp_path) / "dledger-n0") as reading:
         assert reading.end_index == 4
         assert reading.find(["m1"])["m1"][0].dispatched
 
@@ -125,8 +125,8 @@ def test_a_log_without_dledger_contains_only_messages(tmp_path: Path) -> None:
     with read_store(tmp_path) as reading:
         assert (reading.end_index, reading.damage, reading.is_trimmed) == (number, [], False)
         assert reading.ended == f"nothing is written at {256 + len(second)}"
-        found = reading.find(["m0", f"m{number}"])
-        assert [(places[0].entry.position, places[0].dispatched) for places in found.values()] == [
+        matches = reading.find(["m0", f"m{number}"])
+        assert [(places[0].entry.position, places[0].dispatched) for places in matches.values()] == [
             (0, True),
             (256, False),
         ]
@@ -150,8 +150,8 @@ def test_other_folders_are_refused(tmp_path: Path) -> None:
 
 def test_the_remains_of_a_truncated_log_are_ignored(tmp_path: Path) -> None:
     """A follower replaced entries of term 1 with one of term 3. The old bytes remain after it."""
-    old = made(6)
-    store = made(3)
+    old = build_store(6)
+    store = build_store(3)
     store.append(1, term=3)
     store.data[0] += old.data[0][store.at :]
     store.index += old.index[len(store.index) :]
@@ -162,19 +162,19 @@ def test_the_remains_of_a_truncated_log_are_ignored(tmp_path: Path) -> None:
 
 
 def test_a_partly_written_entry_ends_the_log(tmp_path: Path) -> None:
-    store = made(4)
+    store = build_store(4)
     del store.data[0][store.positions[3] + 20 :]
     with read_store(store.write(tmp_path / "header", spare=0)) as reading:
         assert reading.end_index == 2
         assert "only 20 bytes are there" in reading.ended
         assert "the index goes on to entry 3" in "\n".join(reading.damage)
         assert "its checkpoint says that it had entry 3" in "\n".join(reading.damage)
-    store = made(4)
+    store = build_store(4)
     del store.data[0][store.positions[3] + 60 :]
     with read_store(store.write(tmp_path / "cut", spare=0)) as reading:
         assert reading.end_index == 2
         assert "only 60 bytes are there" in reading.ended
-    store = made(4)
+    store = build_store(4)
     store.data[0][store.positions[3] + 60 :] = bytes(len(store.data[0]) - store.positions[3] - 60)
     with read_store(store.write(tmp_path / "zeros")) as reading:
         assert reading.end_index == 3
@@ -183,7 +183,7 @@ def test_a_partly_written_entry_ends_the_log(tmp_path: Path) -> None:
 
 
 def test_an_overwritten_entry_ends_the_log(tmp_path: Path) -> None:
-    store = made(6)
+    store = build_store(6)
     store.data[0][store.positions[2] : store.positions[2] + 8] = b"\xde\xad\xbe\xef" * 2
     with read_store(store.write(tmp_path)) as reading:
         assert reading.end_index == 1
@@ -194,16 +194,16 @@ def test_an_overwritten_entry_ends_the_log(tmp_path: Path) -> None:
 
 
 def test_a_missing_file_is_reported(tmp_path: Path) -> None:
-    store = made(40, segment=2048)
+    store = build_store(40, segment=2048)
     del store.data[2048]
     with read_store(store.write(tmp_path)) as reading:
         assert reading.ended == "the data file that begins at 2048 is missing"
-        assert any("the log ends before 00000000000000004096" in each for each in reading.damage)
+        assert any("the log ends before 00000000000000004096" in line for line in reading.damage)
 
 
 def test_an_index_behind_the_data_is_no_damage(tmp_path: Path) -> None:
     """The index is written after the data, and the two are copied at different times."""
-    store = made(6)
+    store = build_store(6)
     store.index[4 * INDEX_UNIT.size :] = b""
     with read_store(store.write(tmp_path)) as reading:
         assert (reading.end_index, reading.damage) == (5, [])
@@ -211,7 +211,7 @@ def test_an_index_behind_the_data_is_no_damage(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("text", ["endIndex=x\ncommittedIndex=1\n", "endIndex=4\n", "", "endIndex=\\uZZZZ\n"])
 def test_a_damaged_checkpoint_is_reported(tmp_path: Path, text: str) -> None:
-    store = made()
+    store = build_store()
     store.states["checkpoint"] = text
     with read_store(store.write(tmp_path)) as reading:
         assert "checkpoint is damaged" in "\n".join(reading.damage)
@@ -219,7 +219,7 @@ def test_a_damaged_checkpoint_is_reported(tmp_path: Path, text: str) -> None:
 
 
 def test_a_checkpoint_that_is_being_replaced_is_read(tmp_path: Path) -> None:
-    store = made()
+    store = build_store()
     store.states["checkpoint.bak"] = "endIndex=1\ncommittedIndex=1\n"
     store.states["checkpoint.tmp"] = store.states.pop("checkpoint")
     with read_store(store.write(tmp_path)) as reading:
@@ -227,7 +227,7 @@ def test_a_checkpoint_that_is_being_replaced_is_read(tmp_path: Path) -> None:
 
 
 def test_without_a_checkpoint_nothing_is_known_to_be_committed(tmp_path: Path) -> None:
-    store = made()
+    store = build_store()
     del store.states["checkpoint"]
     with read_store(store.write(tmp_path)) as reading:
         assert reading.committed_index == -1
@@ -240,7 +240,7 @@ def test_without_a_checkpoint_nothing_is_known_to_be_committed(tmp_path: Path) -
 @settings(max_examples=200, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(data=st.data())
 def test_damaged_bytes_never_crash_the_reader(tmp_path_factory: pytest.TempPathFactory, data: st.DataObject) -> None:
-    store = made(12, segment=1024)
+    store = build_store(12, segment=1024)
     for content in data.draw(st.lists(st.sampled_from([*store.data.values(), store.index, store.queue]), max_size=3)):
         at = data.draw(st.integers(0, len(content)))
         piece = data.draw(st.binary(max_size=64))
@@ -285,13 +285,13 @@ def test_every_acknowledged_message_is_found_at_its_offset(version: str) -> None
         assert not reading.is_trimmed
         assert reading.committed_index == reading.end_index >= len(expected)
         assert str(reading).count("of term") >= 2, "a leader was killed in the middle"
-        found = reading.find(expected)
+        matches = reading.find(expected)
         places = {
-            name: [(one.message.queue_id, one.message.queue_offset) for one in many] for name, many in found.items()
+            name: [(one.message.queue_id, one.message.queue_offset) for one in many] for name, many in matches.items()
         }
         assert places == {name: [place] for name, place in expected.items()}
-        assert all(one.committed and one.dispatched for many in found.values() for one in many)
-        for many in found.values():
+        assert all(one.committed and one.dispatched for many in matches.values() for one in many)
+        for many in matches.values():
             for one in many:
                 assert one.message.physical_offset == one.entry.position + ENTRY_HEADER.size
                 assert one.message.body_is_intact
@@ -311,10 +311,10 @@ def test_a_truncated_data_file_ends_the_log(version: str, tmp_path: Path) -> Non
     with read_store(store) as reading:
         assert 0 < reading.end_index < 5000 // ENTRY_HEADER.size
         assert "that is cut off" in reading.ended
-        told = "\n".join(reading.damage)
-        assert "the log ends before" in told
-        assert "the index goes on to entry" in told
-        assert "but its checkpoint says" in told
+        damage = "\n".join(reading.damage)
+        assert "the log ends before" in damage
+        assert "the index goes on to entry" in damage
+        assert "but its checkpoint says" in damage
         assert 0 < len(reading.find(sent(version))) < len(sent(version))
 
 

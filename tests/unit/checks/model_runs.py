@@ -58,6 +58,6 @@ def plain_run(*, before: int = 5, after: int = 5, replicas: tuple[str, ...] = RE
     times = [("a", 1.0 + i / 100) for i in range(before)] + [("b", 16.0 + i / 100) for i in range(after)]
     sends = [send(f"{kind}{i}", Outcome.ACKNOWLEDGED, at_s=at, queue=0, offset=i) for i, (kind, at) in enumerate(times)]
     sends += [send("unknown", Outcome.UNKNOWN, at_s=11.0), send("refused", Outcome.REFUSED, at_s=12.0)]
-    log = [each.message_id for each in sends if each.outcome is Outcome.ACKNOWLEDGED]
+    log = [item.message_id for item in sends if item.outcome is Outcome.ACKNOWLEDGED]
     reads = [ReadRecord(replica, mid, TOPIC, 0, i) for replica in replicas for i, mid in enumerate(log)]
     return Run(sends, reads, dict.fromkeys(replicas, True), faults())

@@ -22,14 +22,14 @@ def sent(sender: str, start_s: float, end_s: float, outcome: Outcome = ACKED, *,
     return SendRecord(f"m-{start_s}", "T", *times, outcome, 0, 0, address, "", sender)
 
 
-def seen(*sends: SendRecord, peers: dict[str, str] | None = None, min_s: float = 1.0) -> list[tuple[object, ...]]:
+def windows_of(*sends: SendRecord, peers: dict[str, str] | None = None, min_s: float = 1.0) -> list[tuple[object, ...]]:
     history = History()
     for record in sends:
         history.add_send(record)
     for address, group in (peers or {}).items():
         history.add_peer(address, group)
-    found = windows(history, min_s=min_s)
-    return [(each.kind, each.name, each.at_s, each.lasted_s, each.refused, each.unknown, each.open) for each in found]
+    result = windows(history, min_s=min_s)
+    return [(item.kind, item.name, item.at_s, item.lasted_s, item.refused, item.unknown, item.open) for item in result]
 
 
 def test_every_window_without_acknowledgements_is_reported() -> None:
@@ -37,16 +37,16 @@ def test_every_window_without_acknowledgements_is_reported() -> None:
     sends += [sent("java/0", 3, 4, REFUSED), sent("java/0", 4, 7, UNKNOWN), sent("java/0", 7, 7.5)]
     sends += [sent("java/0", 8, 12, UNKNOWN), sent("java/0", 12, 12.5)]
     expected = [(3, 4.5, 1, 1, ""), (8, 4.5, 0, 1, "")]
-    assert seen(*sends) == [
-        (*who, *each) for who in (("client", "java/0"), ("group", "all brokers")) for each in expected
+    assert windows_of(*sends) == [
+        (*who, *item) for who in (("client", "java/0"), ("group", "all brokers")) for item in expected
     ]
 
 
 def test_pauses_without_sends_are_no_outage() -> None:
-    assert seen(sent("java/0", 0, 0.1), sent("java/0", 50, 50.1), sent("java/0", 99, 99.1)) == []
+    assert windows_of(sent("java/0", 0, 0.1), sent("java/0", 50, 50.1), sent("java/0", 99, 99.1)) == []
 
 
-def one_of_four_is_cut_off() -> History:
+def run_with_one_client_cut_off() -> History:
     """The leader is killed at 10 s. Clients are served from 12 s on, except built-in/3, until 55 s."""
     sends, reads = [], []
     for sender in range(4):
@@ -65,7 +65,7 @@ def one_of_four_is_cut_off() -> History:
 
 def test_an_outage_of_a_single_client_fails_the_run() -> None:
     """Each thread has a connection and a route of its own, as separate services have."""
-    history = one_of_four_is_cut_off()
+    history = run_with_one_client_cut_off()
     (finding,) = judge(history, Thresholds(max_outage_s=5)).violations
     assert finding.text == "outage: nothing acknowledged to client built-in/3 for up to 44.80 s; 5 s are allowed"
     assert judge(history, Thresholds(max_outage_s=46)).status is VerdictStatus.PASSED
@@ -74,14 +74,14 @@ def test_an_outage_of_a_single_client_fails_the_run() -> None:
 @pytest.mark.parametrize(("until_s", "tried"), [(9.9, False), (10.1, True), (15.1, True)])
 def test_an_outage_limit_needs_sends_during_the_fault(until_s: float, tried: bool) -> None:
     run = plain_run(before=20, after=20)
-    sends = [each for each in run.sends if each.outcome is ACKED]
+    sends = [item for item in run.sends if item.outcome is ACKED]
     run = replace(run, sends=[*sends, replace(send("x", UNKNOWN, at_s=until_s), start_ns=9 * SECOND)])
     untried = [] if tried else ["fault-untried"]
-    found = judge(run.history(), Thresholds(max_outage_s=30))
-    assert [each.kind for each in found.doubts] == untried
+    result = judge(run.history(), Thresholds(max_outage_s=30))
+    assert [item.kind for item in result.doubts] == untried
     without = judge(run.history())
     assert without.status is VerdictStatus.PASSED, "what was acknowledged before outlived the fault"
-    assert [each.kind for each in without.notes if each.kind == "fault-untried"] == untried, "and no more is shown"
+    assert [item.kind for item in without.notes if item.kind == "fault-untried"] == untried, "and no more is shown"
 
 
 @pytest.mark.parametrize(
@@ -103,23 +103,23 @@ def test_every_fault_needs_sends_while_it_lasts(sent: tuple[tuple[int, int], ...
     for target, (since, until) in faults.items():
         history.add_fault("pause", "injected", target, at_ns=since * SECOND)
         history.add_fault("pause", "healed", target, at_ns=until * SECOND)
-    doubts = {each.kind: each for each in judge(history, Thresholds(max_outage_s=99)).doubts}
-    found = doubts["fault-untried"].ids if "fault-untried" in doubts else ()
-    assert found == tuple(f"pause of {target}" for target in untried)
+    doubts = {finding.kind: finding for finding in judge(history, Thresholds(max_outage_s=99)).doubts}
+    result = doubts["fault-untried"].ids if "fault-untried" in doubts else ()
+    assert result == tuple(f"pause of {target}" for target in untried)
 
 
 @pytest.mark.parametrize(
-    ("at_most_s", "status", "found"),
+    ("at_most_s", "status", "result"),
     [(0.0, "PASSED", set()), (9.0, "INCONCLUSIVE", {"outage-not-over"}), (6.5, "FAILED", {"outage"})],
 )
-def test_an_outage_that_lasts_until_the_end_is_inconclusive(at_most_s: float, status: str, found: set[str]) -> None:
+def test_an_outage_that_lasts_until_the_end_is_inconclusive(at_most_s: float, status: str, result: set[str]) -> None:
     """This also holds if another client waited longer and was served."""
     run = plain_run(before=20, after=20)
     away = replace(send("x", REFUSED, at_s=16), sender="built-in/1", start_ns=9 * SECOND)
     served = replace(send("b20", ACKED, at_s=16, queue=0, offset=20), sender="built-in/2", start_ns=8 * SECOND)
     verdict = judge(replace(run, sends=[*run.sends, away, served]).history(), Thresholds(max_outage_s=at_most_s))
     assert str(verdict.status) == status, verdict
-    assert {each.kind for each in (*verdict.violations, *verdict.doubts)} >= found
+    assert {finding.kind for finding in (*verdict.violations, *verdict.doubts)} >= result
     text = "nothing had been acknowledged to client built-in/1 for 7.00 s when the traffic ended"
     assert (text in str(verdict)) == (status == "INCONCLUSIVE")
 
@@ -133,8 +133,8 @@ def test_an_outage_of_many_clients_is_reported_in_one_line() -> None:
     history = History()
     for record in sends:
         history.add_send(record)
-    clients = [each for each in windows(history) if each.kind == "client"]
-    assert [(each.name, each.lasted_s, each.others) for each in clients] == [("java/49", 9.9, 99), ("java/7", 3.0, 0)]
+    clients = [item for item in windows(history) if item.kind == "client"]
+    assert [(item.name, item.lasted_s, item.others) for item in clients] == [("java/49", 9.9, 99), ("java/7", 3.0, 0)]
     assert str(clients[0]).endswith("(0 refused, 0 unknown); 99 more of its driver, none for longer")
 
 
@@ -142,11 +142,11 @@ def test_rare_sends_do_not_extend_an_outage() -> None:
     """A client that was refused once and served much later may not have had an outage all that time."""
     others = [sent("java/0", at / 2, at / 2 + 0.1) for at in range(120)]
     seldom = [sent("java/1", 0, 0.1), sent("java/1", 20, 20.1, REFUSED), sent("java/1", 40, 40.1)]
-    assert seen(*others, *seldom) == []
+    assert windows_of(*others, *seldom) == []
     twice = [*seldom[:2], sent("java/1", 30, 30.1, REFUSED), seldom[2]]
-    assert seen(*others, *twice) == [("client", "java/1", 20.0, 10.2, 2, 0, "")]
+    assert windows_of(*others, *twice) == [("client", "java/1", 20.0, 10.2, 2, 0, "")]
     at_once = [*seldom, sent("java/1", 20.05, 40.2)]
-    assert seen(*others, *at_once) == [("client", "java/1", 20.0, 20.1, 1, 0, "")], "another send was under way"
+    assert windows_of(*others, *at_once) == [("client", "java/1", 20.0, 20.1, 1, 0, "")], "another send was under way"
 
 
 def test_outages_are_reported_by_broker_group() -> None:
@@ -154,25 +154,27 @@ def test_outages_are_reported_by_broker_group() -> None:
     sends += [sent("java/0", 0, 0.5, address="b:1"), sent("java/0", 2, 3, REFUSED, address="")]
     sends += [sent("java/0", 6, 6.5, address="b:2")]
     peers = {"a:1": "one", "b:1": "two", "b:2": "two"}
-    assert seen(*sends, peers=peers) == [("group", "two", 2.0, 1.5, 1, 0, "")]
+    assert windows_of(*sends, peers=peers) == [("group", "two", 2.0, 1.5, 1, 0, "")]
     tried = sent("java/0", 5, 5.9, REFUSED, address="b:1")
-    assert seen(*sends, tried, peers=peers) == [("group", "two", 2.0, 4.4, 2, 0, "")]
+    assert windows_of(*sends, tried, peers=peers) == [("group", "two", 2.0, 4.4, 2, 0, "")]
 
 
 def test_a_group_without_sends_has_no_outage() -> None:
     """Sends without a route have no address, so their group is unknown."""
     sends = [sent("java/0", at, at + 0.1, REFUSED if at % 10 else ACKED, address="") for at in range(31)]
-    sends = [replace(each, address="a:1") if each.outcome is ACKED else each for each in sends]
-    found = seen(*sends, peers={"a:1": "one", "b:1": "two"}, min_s=5)
-    assert {each[1] for each in found} == {"java/0", "one"}
-    nobody = [replace(each, address="") for each in sends if each.outcome is REFUSED]
-    assert {each[1] for each in seen(*nobody, peers={"a:1": "one", "b:1": "two"})} == {"java/0", "all brokers"}
+    sends = [replace(item, address="a:1") if item.outcome is ACKED else item for item in sends]
+    result = windows_of(*sends, peers={"a:1": "one", "b:1": "two"}, min_s=5)
+    assert {item[1] for item in result} == {"java/0", "one"}
+    nobody = [replace(item, address="") for item in sends if item.outcome is REFUSED]
+    assert {item[1] for item in windows_of(*nobody, peers={"a:1": "one", "b:1": "two"})} == {"java/0", "all brokers"}
 
 
 def test_windows_at_the_start_or_end_are_marked_as_open() -> None:
-    assert [each[2:] for each in seen(sent("x", 0, 3, UNKNOWN), sent("x", 3, 3.5))] == [(0.0, 3.5, 0, 1, "start")] * 2
-    assert [each[2:] for each in seen(sent("x", 0, 3, UNKNOWN))] == [(0.0, 3.0, 0, 1, "both")] * 2
-    assert seen() == []
+    assert [window[2:] for window in windows_of(sent("x", 0, 3, UNKNOWN), sent("x", 3, 3.5))] == [
+        (0.0, 3.5, 0, 1, "start")
+    ] * 2
+    assert [window[2:] for window in windows_of(sent("x", 0, 3, UNKNOWN))] == [(0.0, 3.0, 0, 1, "both")] * 2
+    assert windows_of() == []
 
 
 records = st.builds(
@@ -188,35 +190,35 @@ records = st.builds(
 def test_windows_equal_those_of_a_simple_search(sends: list[SendRecord], min_s: float) -> None:
     expected = []
     for kind, name, of in (("client", "a/0", "a/0"), ("client", "b/0", "b/0"), ("group", "all brokers", "")):
-        mine = sorted((each for each in sends if each.sender.startswith(of)), key=_in_order)
+        own_sends = sorted((item for item in sends if item.sender.startswith(of)), key=_in_order)
         last_ns, waiting = None, []
-        for number, each in enumerate(mine):
-            waiting.append(each)
-            if each.outcome is ACKED or number == len(mine) - 1:
+        for number, item in enumerate(own_sends):
+            waiting.append(item)
+            if item.outcome is ACKED or number == len(own_sends) - 1:
                 since = min(other.start_ns for other in waiting)
                 since = since if last_ns is None else max(since, last_ns)
-                lasted = each.end_ns - since
-                if each.outcome is ACKED and len(waiting) > 1:
-                    tried = min(other.start_ns for other in mine[number:])
+                lasted = item.end_ns - since
+                if item.outcome is ACKED and len(waiting) > 1:
+                    tried = min(other.start_ns for other in own_sends[number:])
                     lasted -= max(0, tried - waiting[-2].end_ns)
                 if lasted >= min_s * SECOND:
                     expected.append((kind, name, lasted / SECOND))
-                last_ns, waiting = each.end_ns, []
-    assert [(kind, name, lasted_s) for kind, name, _, lasted_s, *_ in seen(*sends, min_s=min_s)] == expected
+                last_ns, waiting = item.end_ns, []
+    assert [(kind, name, lasted_s) for kind, name, _, lasted_s, *_ in windows_of(*sends, min_s=min_s)] == expected
 
 
 def _in_order(send: SendRecord) -> tuple[int, bool, int]:
     return send.end_ns, send.outcome is ACKED, send.start_ns
 
 
-def tried_again() -> Run:
+def run_with_retries() -> Run:
     """Return the plain run with a client that retried until the service was back."""
     run = plain_run()
     return replace(run, sends=[*run.sends, replace(send("again", REFUSED, at_s=15.999), start_ns=12 * SECOND)])
 
 
 def with_windows(at_most_s: float) -> tuple[Run, Thresholds]:
-    return tried_again(), Thresholds(min_acked_before=5, min_acked_after=5, min_replicas=3, max_outage_s=at_most_s)
+    return run_with_retries(), Thresholds(min_acked_before=5, min_acked_after=5, min_replicas=3, max_outage_s=at_most_s)
 
 
 @pytest.mark.parametrize(("at_most_s", "status"), [(0.0, "PASSED"), (6.0, "PASSED"), (4.0, "FAILED")])
@@ -226,29 +228,32 @@ def test_a_run_fails_if_an_outage_exceeds_its_limit(at_most_s: float, status: st
     assert str(verdict.status) == status, verdict
     assert len(verdict.windows) == 2
     if status == "FAILED":
-        texts = [each.text for each in verdict.violations]
+        texts = [finding.text for finding in verdict.violations]
         assert texts == [
             "outage: nothing acknowledged to client (unnamed) for up to 5.00 s; 4 s are allowed",
             "outage: nothing acknowledged by group all brokers for up to 5.00 s; 4 s are allowed",
         ]
 
 
-@pytest.mark.parametrize(("at_most_s", "found"), [(0.0, 0), (0.5, 2), (0.8, 0), (1.5, 0)])
-def test_the_limit_may_be_shorter_than_the_reported_windows(at_most_s: float, found: int) -> None:
+@pytest.mark.parametrize(("at_most_s", "result"), [(0.0, 0), (0.5, 2), (0.8, 0), (1.5, 0)])
+def test_the_limit_may_be_shorter_than_the_reported_windows(at_most_s: float, result: int) -> None:
     """The longest window lasts 0.7 s, and only those of a second or more are reported."""
     ends = (1.0, 1.1, 1.8, 1.9)
     sends = [send(f"m{number}", ACKED, at_s=at, queue=0, offset=number) for number, at in enumerate(ends)]
     sends[2] = replace(sends[2], start_ns=sends[1].end_ns)
     verdict = judge(Run(sends).history(), Thresholds(max_outage_s=at_most_s))
-    texts = [each.text for each in verdict.violations if each.kind == "outage"]
-    assert len(texts) == found, verdict
+    texts = [finding.text for finding in verdict.violations if finding.kind == "outage"]
+    assert len(texts) == result, verdict
     assert all("for up to 0.70 s; 0.5 s are allowed" in text for text in texts)
 
 
 def test_windows_are_in_the_text_and_in_json() -> None:
-    verdict = judge(tried_again().history(), ENOUGH)
+    verdict = judge(run_with_retries().history(), ENOUGH)
     assert verdict.status is VerdictStatus.PASSED
     assert "group all brokers: nothing acknowledged for 5.00 s from 10.00 s on (2 refused, 1 unknown)" in str(verdict)
-    told = json.loads(json.dumps(verdict.as_dict()))["windows"]
-    assert [(each["kind"], each["refused"], each["unknown"]) for each in told] == [("client", 2, 1), ("group", 2, 1)]
-    assert Window(**told[0]) == verdict.windows[0]
+    plain_windows = json.loads(json.dumps(verdict.as_dict()))["windows"]
+    assert [(item["kind"], item["refused"], item["unknown"]) for item in plain_windows] == [
+        ("client", 2, 1),
+        ("group", 2, 1),
+    ]
+    assert Window(**plain_windows[0]) == verdict.windows[0]

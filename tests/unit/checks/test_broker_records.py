@@ -28,8 +28,8 @@ ENOUGH = Thresholds(min_acked_before=5, min_acked_after=5, min_replicas=3)
 LATE = 1000 * SECOND
 
 
-def kinds(found: Verdict) -> tuple[list[str], list[str]]:
-    return [each.kind for each in found.violations], [each.kind for each in found.doubts]
+def kinds(result: Verdict) -> tuple[list[str], list[str]]:
+    return [finding.kind for finding in result.violations], [finding.kind for finding in result.doubts]
 
 
 def held(history: History, first: int, *, on: tuple[str, ...] = REPLICAS, at_ns: int = LATE) -> History:
@@ -49,19 +49,19 @@ def cut(run: Run, first: int, *, on: tuple[str, ...]) -> Run:
 def test_messages_deleted_by_retention_are_not_lost() -> None:
     run = cut(plain_run(before=8), 3, on=("n1",))
     assert kinds(judge(run.history(), ENOUGH))[0] == ["acknowledged-lost"]
-    found = judge(held(run.history(), 3, on=("n1",)), ENOUGH)
-    assert found.status is PASSED, found
-    assert "trimmed: 3 of 13 acknowledged were deleted by n1 itself" in str(found)
+    result = judge(held(run.history(), 3, on=("n1",)), ENOUGH)
+    assert result.status is PASSED, result
+    assert "trimmed: 3 of 13 acknowledged were deleted by n1 itself" in str(result)
 
 
 def test_without_an_offset_in_the_receipt_other_replicas_show_what_was_deleted() -> None:
     run = plain_run(before=8)
-    hidden = replace(run, sends=[replace(each, queue=-1, offset=-1) for each in run.sends])
+    hidden = replace(run, sends=[replace(send, queue=-1, offset=-1) for send in run.sends])
     one = held(cut(hidden, 3, on=("n1",)).history(), 3, on=("n1",))
     assert judge(one, ENOUGH).status is PASSED
     every = held(cut(hidden, 3, on=REPLICAS).history(), 3)
-    found = judge(every, ENOUGH)
-    assert (found.status, set(kinds(found)[1])) == (INCONCLUSIVE, {"trimmed-untold"})
+    result = judge(every, ENOUGH)
+    assert (result.status, set(kinds(result)[1])) == (INCONCLUSIVE, {"trimmed-untold"})
 
 
 @pytest.mark.parametrize("read", [True, False])
@@ -70,12 +70,12 @@ def test_a_group_that_missed_deleted_messages_is_inconclusive(read: bool) -> Non
     whole = plain_run(before=8)
     history = held(cut(whole, 3, on=("n1",)).history(), 3, on=("n1",))
     history.reader_done("n1", reached_end=read)
-    for number, each in enumerate(each for each in whole.reads if each.replica == "n0" and each.offset >= 3):
-        history.add_receive(ReceiveRecord("g/0", each.message_id, TOPIC, 0, each.offset, (30 + number) * SECOND))
+    for number, item in enumerate(item for item in whole.reads if item.replica == "n0" and item.offset >= 3):
+        history.add_receive(ReceiveRecord("g/0", item.message_id, TOPIC, 0, item.offset, (30 + number) * SECOND))
     history.consumer_done("g", drained=True)
-    found = judge(history, ENOUGH)
-    assert found.status is INCONCLUSIVE, found
-    assert "trimmed-unreceived" in kinds(found)[1]
+    result = judge(history, ENOUGH)
+    assert result.status is INCONCLUSIVE, result
+    assert "trimmed-unreceived" in kinds(result)[1]
 
 
 # ---- committed offsets
@@ -91,9 +91,11 @@ def committed(*answers: tuple[int, int, int], deliberate: int = -1) -> History:
 
 def test_a_committed_offset_must_not_move_back_unless_allowed() -> None:
     history = committed((1, 2, 5), (3, 4, 7), (5, 6, 6))
-    found = judge(history, ENOUGH)
-    assert [(each.kind, each.ids) for each in found.violations] == [("offset-moved-back", ("T queue 0: 6 after 7",))]
-    assert found.numbers["committed_offsets"] == 3
+    result = judge(history, ENOUGH)
+    assert [(finding.kind, finding.ids) for finding in result.violations] == [
+        ("offset-moved-back", ("T queue 0: 6 after 7",))
+    ]
+    assert result.numbers["committed_offsets"] == 3
     allowed = judge(history, replace(ENOUGH, offsets_may_move_back=True))
     assert allowed.status is PASSED
     assert "offset-moved-back" in [note.kind for note in allowed.notes]
@@ -129,25 +131,25 @@ def late(outcome: Outcome = ACKED) -> SendRecord:
 
 def with_late(*, read_ns: int, there: bool) -> History:
     run = plain_run()
-    reads = [ReadRecord(each, "late", TOPIC, 0, 10) for each in REPLICAS] if there else []
+    reads = [ReadRecord(replica, "late", TOPIC, 0, 10) for replica in REPLICAS] if there else []
     return held(Run([*run.sends, late()], [*run.reads, *reads], run.readers, run.faults).history(), 0, at_ns=read_ns)
 
 
-@pytest.mark.parametrize(("read_s", "found"), [(49, INCONCLUSIVE), (51, FAILED)])
-def test_a_retried_delayed_message_is_due_later(read_s: int, found: VerdictStatus) -> None:
+@pytest.mark.parametrize(("read_s", "result"), [(49, INCONCLUSIVE), (51, FAILED)])
+def test_a_retried_delayed_message_is_due_later(read_s: int, result: VerdictStatus) -> None:
     """The first attempt may not have been stored. The one acknowledged at 35 s is due at 40 s."""
     run = plain_run()
     again = replace(late(), start_ns=20 * SECOND, end_ns=35 * SECOND)
     sends = [*run.sends, replace(late(UNKNOWN), queue=-1, offset=-1), again]
     history = held(Run(sends, run.reads, run.readers, run.faults).history(), 0, at_ns=read_s * SECOND)
-    assert judge(history, ENOUGH).status is found
+    assert judge(history, ENOUGH).status is result
 
 
 def test_a_message_with_an_unknown_delay_is_not_called_lost() -> None:
     run = plain_run()
     sends = [*run.sends, replace(late(), delay_ms=-1)]
-    found = judge(held(Run(sends, run.reads, run.readers, run.faults).history(), 0), ENOUGH)
-    assert (found.status, set(kinds(found)[1])) == (INCONCLUSIVE, {"delayed-pending"})
+    result = judge(held(Run(sends, run.reads, run.readers, run.faults).history(), 0), ENOUGH)
+    assert (result.status, set(kinds(result)[1])) == (INCONCLUSIVE, {"delayed-pending"})
 
 
 @pytest.mark.parametrize(("after_s", "early"), [(4.9, True), (4.99, False), (5.0, False), (60.0, False)])
@@ -166,7 +168,7 @@ def transaction(*steps: tuple[str, Outcome], seen: bool, read_ns: int = LATE) ->
     """A good run with one transactional message of these steps, on all replicas or on none."""
     run = plain_run()
     rows = [replace(send("tx", what, at_s=16.0 + n), transaction=name) for n, (name, what) in enumerate(steps)]
-    reads = [ReadRecord(each, "tx", TOPIC, 0, 10) for each in REPLICAS] if seen else []
+    reads = [ReadRecord(replica, "tx", TOPIC, 0, 10) for replica in REPLICAS] if seen else []
     history = Run([*run.sends, *rows], [*run.reads, *reads], run.readers, run.faults).history()
     return held(history, 0, at_ns=read_ns)
 
@@ -197,16 +199,16 @@ def test_every_half_message_must_be_committed_or_rolled_back(
 
 
 @pytest.mark.parametrize(
-    ("commits", "copies", "found"), [(1, 2, ["duplicated"] * 3), (2, 2, []), (2, 3, ["duplicated"] * 3)]
+    ("commits", "copies", "result"), [(1, 2, ["duplicated"] * 3), (2, 2, []), (2, 3, ["duplicated"] * 3)]
 )
-def test_repeated_commits_may_store_a_message_repeatedly(commits: int, copies: int, found: list[str]) -> None:
+def test_repeated_commits_may_store_a_message_repeatedly(commits: int, copies: int, result: list[str]) -> None:
     """The leader dies before it answers the first commit, and its successor checks the transaction."""
     steps = [(COMMIT, UNKNOWN)] * (commits - 1)
     history = transaction((HALF, ACKED), *steps, (COMMIT, ACKED), seen=True)
     for replica in REPLICAS:
         for copy in range(1, copies):
             history.add_read(ReadRecord(replica, "tx", TOPIC, 0, 10 + copy))
-    assert kinds(judge(history, ENOUGH)) == (found, [])
+    assert kinds(judge(history, ENOUGH)) == (result, [])
 
 
 def test_rolled_back_messages_are_no_evidence() -> None:
@@ -214,8 +216,8 @@ def test_rolled_back_messages_are_no_evidence() -> None:
     run = plain_run(before=1, after=1)
     steps = [(f"x{n}", at, step) for n in range(9) for at in (2.0, 17.0) for step in (HALF, ROLLBACK)]
     rows = [replace(send(f"{name}-{at}", ACKED, at_s=at), transaction=step) for name, at, step in steps]
-    found = judge(replace(run, sends=[*run.sends, *rows]).history(), ENOUGH)
-    assert (found.status, kinds(found)[1]) == (INCONCLUSIVE, ["too-little-traffic"] * 2)
+    result = judge(replace(run, sends=[*run.sends, *rows]).history(), ENOUGH)
+    assert (result.status, kinds(result)[1]) == (INCONCLUSIVE, ["too-little-traffic"] * 2)
 
 
 def test_a_rolled_back_message_that_is_found_is_a_phantom() -> None:
@@ -232,5 +234,5 @@ def test_an_unknown_transaction_step_is_refused() -> None:
 
 
 def test_a_violation_comes_with_advice() -> None:
-    shown = str(judge(cut(plain_run(), 3, on=("n1",)).history(), ENOUGH))
-    assert "      → see where each of them is: `rmqkit locate --history FOLDER`" in shown
+    text = str(judge(cut(plain_run(), 3, on=("n1",)).history(), ENOUGH))
+    assert "      → see where each of them is: `rmqkit locate --history FOLDER`" in text

@@ -51,15 +51,15 @@ def assert_good(seeds: range) -> None:
 def mutants(name: str, count: int) -> dict[int, Story]:
     """``count`` stories in which ``name`` went wrong, by their seeds."""
     ways = {**WAYS, **DOUBTS}
-    made: dict[int, Story] = {}
+    cases: dict[int, Story] = {}
     for seed in range(FIRST_SEED, FIRST_SEED + 400 * count):
         story = good(seed)
         changed = ways[name][1](story.copy(), Random(seed)) if story.sure or name in WAYS else None
         if changed is not None:
-            made[seed] = changed
-            if len(made) == count:
-                return made
-    raise AssertionError(f"of {400 * count} runs only {len(made)} could be changed so that {name}")
+            cases[seed] = changed
+            if len(cases) == count:
+                return cases
+    raise AssertionError(f"of {400 * count} runs only {len(cases)} could be changed so that {name}")
 
 
 def overlooked(name: str, count: int) -> list[str]:
@@ -68,9 +68,9 @@ def overlooked(name: str, count: int) -> list[str]:
     missed = []
     for seed, story in mutants(name, count).items():
         verdict = judge(story.history(), ENOUGH if name in WAYS else FAULTS)
-        seen = findings(verdict) if name in WAYS else {doubt.kind for doubt in verdict.doubts}
+        kinds = findings(verdict) if name in WAYS else {doubt.kind for doubt in verdict.doubts}
         expected = verdict.status is VerdictStatus.FAILED if name in WAYS else verdict.status != VerdictStatus.PASSED
-        if kind not in seen or not expected:
+        if kind not in kinds or not expected:
             missed.append(f"seed {seed}: {kind} was not found\n{verdict}")
     return missed
 
@@ -88,7 +88,7 @@ def test_every_injected_defect_is_found(name: str) -> None:
 def silenced(silence: Silence, count: int) -> Iterator[tuple[str, str, float, History, Verdict]]:
     """``count`` runs that were silenced so, judged by a bound that is a little shorter than the silence: what to call a
     run in a failure, who was silenced, for how long, its history and the verdict."""
-    found = 0
+    detected = 0
     for seed in range(FIRST_SEED, FIRST_SEED + 400 * count):
         changed = silence(good(seed).copy(), Random(seed))
         if changed is None or changed[2] < 0.05:
@@ -99,10 +99,10 @@ def silenced(silence: Silence, count: int) -> Iterator[tuple[str, str, float, Hi
         )
         verdict = judge(history := story.history(), at_most)
         yield f"seed {seed}: {name} {lasted_s} s\n{verdict}", name, lasted_s, history, verdict
-        found += 1
-        if found == count:
+        detected += 1
+        if detected == count:
             return
-    raise AssertionError(f"only {found} runs could be silenced")
+    raise AssertionError(f"only {detected} runs could be silenced")
 
 
 def assert_silence_is_found(count: int) -> None:
@@ -111,19 +111,19 @@ def assert_silence_is_found(count: int) -> None:
         driver = driver_of(client)
         assert any(f"to client {driver}/" in text for text in outages_in(verdict)), run
         with open_database(history) as db:
-            own = [each.lasted_s for each in query_client_windows(db, min_s=0.01)[driver] if each.name == client]
-        assert any(abs(each - lasted_s) < 1e-6 for each in own), f"{run}\n{own}"
+            own = [item.lasted_s for item in query_client_windows(db, min_s=0.01)[driver] if item.name == client]
+        assert any(abs(item - lasted_s) < 1e-6 for item in own), f"{run}\n{own}"
 
 
 def assert_a_silent_group_is_found(count: int) -> None:
     for run, group, lasted_s, _, verdict in silenced(with_a_silent_group, count):
         assert any(f"by group {group} " in text for text in outages_in(verdict)), run
-        own = [each.lasted_s for each in verdict.windows if (each.kind, each.name) == ("group", group)]
-        assert any(abs(each - lasted_s) < 1e-6 for each in own), f"{run}\n{own}"
+        own = [item.lasted_s for item in verdict.windows if (item.kind, item.name) == ("group", group)]
+        assert any(abs(item - lasted_s) < 1e-6 for item in own), f"{run}\n{own}"
 
 
 def outages_in(verdict: Verdict) -> list[str]:
-    return [each.text for each in verdict.violations if each.kind == "outage"]
+    return [finding.text for finding in verdict.violations if finding.kind == "outage"]
 
 
 def test_an_injected_outage_of_a_client_is_found() -> None:
@@ -175,8 +175,8 @@ def test_every_defect_is_found_in_many_runs(capsys: pytest.CaptureFixture[str]) 
     assert_silence_is_found(MUTANTS_LONG)
     assert_a_silent_group_is_found(MUTANTS_LONG)
     with capsys.disabled():
-        for name, (found, made) in score.items():
-            print(f"{found}/{made} {(WAYS.get(name) or DOUBTS[name])[0]}: {name.replace('_', ' ')}")
-        for whose in ("a client's", "a group's"):
-            print(f"{MUTANTS_LONG}/{MUTANTS_LONG} outage: {whose} acknowledgements are taken away")
+        for name, (detected, cases) in score.items():
+            print(f"{detected}/{cases} {(WAYS.get(name) or DOUBTS[name])[0]}: {name.replace('_', ' ')}")
+        for party in ("a client's", "a group's"):
+            print(f"{MUTANTS_LONG}/{MUTANTS_LONG} outage: {party} acknowledgements are taken away")
     assert not missed, f"{len(missed)} were overlooked: " + "\n".join(missed[:3])

@@ -16,19 +16,19 @@ Sent = tuple[float, float, Outcome]
 
 
 def history(*sent: Sent, sender: str = "built-in/0", into: History | None = None, steps: bool = True) -> History:
-    made = into if into is not None else History()
+    run = into if into is not None else History()
     if into is None and steps:
-        made.faults += faults()  # from 10 s to 15 s
+        run.faults += faults()  # from 10 s to 15 s
     for number, (start_s, end_s, outcome) in enumerate(sent):
         start, end = int(start_s * SECOND), int(end_s * SECOND)
-        made.add_send(
+        run.add_send(
             SendRecord(f"{sender}-{number}", "T", start, end, outcome, -1, -1, "", "", sender=sender),
         )
-    return made
+    return run
 
 
-def only(made: History) -> Outage:
-    (outage,) = outages(made)
+def only(run: History) -> Outage:
+    (outage,) = outages(run)
     return outage
 
 
@@ -83,56 +83,56 @@ def test_only_gaps_during_the_fault_count() -> None:
 
 
 def test_outages_are_measured_per_driver_and_fault() -> None:
-    made = history(*PLAIN)
-    history(*((s, e, o) for s, e, o in PLAIN if o is not ACK or s < 10), (16.9, 17.0, ACK), sender="java/0", into=made)
-    made.faults += [
+    run = history(*PLAIN)
+    history(*((s, e, o) for s, e, o in PLAIN if o is not ACK or s < 10), (16.9, 17.0, ACK), sender="java/0", into=run)
+    run.faults += [
         Event("pause", "injected", "n1", 30 * SECOND),
         Event("pause", "healed", "n1", 31 * SECOND),
     ]
-    found = outages(made)
-    assert [(each.fault, each.sender) for each in found] == [
+    result = outages(run)
+    assert [(item.fault, item.sender) for item in result] == [
         ("kill-leader", "built-in"),
         ("kill-leader", "java"),
         ("pause", "built-in"),
         ("pause", "java"),
     ]
-    assert found[1].first_ack_ns == 17 * SECOND
-    assert found[2].upper_s is None, "nothing was sent after the second fault"
+    assert result[1].first_ack_ns == 17 * SECOND
+    assert result[2].upper_s is None, "nothing was sent after the second fault"
 
 
 def test_workers_of_a_driver_are_combined_by_default() -> None:
-    made = history((9.0, 9.1, ACK), (20.0, 20.1, ACK))
-    history((9.0, 9.1, ACK), (15.0, 15.1, ACK), sender="built-in/1", into=made)
-    assert round(only(made).gap_s, 6) == 6.0
-    assert [(each.sender, round(each.gap_s, 6)) for each in outages(made, each_sender=True)] == [
+    run = history((9.0, 9.1, ACK), (20.0, 20.1, ACK))
+    history((9.0, 9.1, ACK), (15.0, 15.1, ACK), sender="built-in/1", into=run)
+    assert round(only(run).gap_s, 6) == 6.0
+    assert [(outage.sender, round(outage.gap_s, 6)) for outage in outages(run, each_sender=True)] == [
         ("built-in/0", 11.0),
         ("built-in/1", 6.0),
     ]
 
 
-def took_s(made: History) -> float:
+def took_s(run: History) -> float:
     """Return the shortest processor time of three runs."""
     times = []
     for _ in range(3):
         began = time.process_time()
-        outages(made)
+        outages(run)
         times.append(time.process_time() - began)
     return min(times)
 
 
 def test_many_faults_are_evaluated_quickly() -> None:
     """A run of several hours has hundreds of faults and millions of sends."""
-    made = History()
+    run = History()
     ends = range(0, 1000 * SECOND, SECOND // 100)
     for at in ends:
-        made.add_send(SendRecord(f"m-{at}", "T", at, at, ACK, -1, -1, "", ""))
-    made.faults += [Event("pause", "injected", "n0", 0), Event("pause", "healed", "n0", SECOND)]
-    one_s = took_s(made)
+        run.add_send(SendRecord(f"m-{at}", "T", at, at, ACK, -1, -1, "", ""))
+    run.faults += [Event("pause", "injected", "n0", 0), Event("pause", "healed", "n0", SECOND)]
+    one_s = took_s(run)
     for at_s in range(5, 500, 5):
-        made.faults.append(Event("pause", "injected", "n0", at_s * SECOND))
-        made.faults.append(Event("pause", "healed", "n0", (at_s + 1) * SECOND))
-    assert len(outages(made)) == 100
-    assert took_s(made) < 10 * one_s
+        run.faults.append(Event("pause", "injected", "n0", at_s * SECOND))
+        run.faults.append(Event("pause", "healed", "n0", (at_s + 1) * SECOND))
+    assert len(outages(run)) == 100
+    assert took_s(run) < 10 * one_s
 
 
 def test_without_faults_or_sends_there_is_no_outage() -> None:

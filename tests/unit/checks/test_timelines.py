@@ -69,15 +69,15 @@ def killed() -> History:
 
 
 def only(history: History) -> Timeline:
-    (found,) = timelines(history)
-    return found
+    (timeline,) = timelines(history)
+    return timeline
 
 
 def test_events_of_clients_and_brokers_form_one_timeline() -> None:
-    found = only(killed())
-    assert (found.fault, found.target, found.injected_ns) == ("kill-leader", "n0", at(10))
-    seen = [(each.step, each.target, found.since_s(each), each.within_ns / 1e9) for each in found.events]
-    assert seen == [
+    timeline = only(killed())
+    assert (timeline.fault, timeline.target, timeline.injected_ns) == ("kill-leader", "n0", at(10))
+    events = [(event.step, event.target, timeline.since_s(event), event.within_ns / 1e9) for event in timeline.events]
+    assert events == [
         ("last-ack", "java", -0.2, 0.1),
         ("last-ack", "built-in", -0.1, 0.1),
         ("injected", "n0", 0.0, 0.2),
@@ -94,8 +94,8 @@ def test_events_of_clients_and_brokers_form_one_timeline() -> None:
         ("healed", "n0", 8.0, 0.0),
         ("restored", "n0", 15.0, 0.0),
     ]
-    assert [each["step"] for each in found.as_dict()["events"]] == [name for name, *_ in seen]
-    assert found.as_dict()["events"][3] == {
+    assert [event["step"] for event in timeline.as_dict()["events"]] == [name for name, *_ in events]
+    assert timeline.as_dict()["events"][3] == {
         "kind": "kill-leader",
         "step": "left",
         "target": "n1",
@@ -113,9 +113,9 @@ def test_phases_begin_after_the_injection() -> None:
         step("left", "n1", 10.1, within_s=0.5),
         step("elected", "n1", 12.0, within_s=0.5),
     ]
-    found = only(history)
-    assert [each.within_ns / 1e9 for each in found.events] == [0.5, 0.0, 0.1, 0.5]
-    order = found.events[1]
+    timeline = only(history)
+    assert [event.within_ns / 1e9 for event in timeline.events] == [0.5, 0.0, 0.1, 0.5]
+    order = timeline.events[1]
     assert order.meaning == "fault injected (took 0.300 s)"
     assert order.as_dict(since_ns=None)["took_s"] == 0.3
 
@@ -125,12 +125,12 @@ def test_the_slowest_client_is_named() -> None:
     history = killed()
     for name, start_s, end_s, outcome in (("c-1", 9.8, 9.9, ACK), ("c-2", 11, 40, REFUSED), ("c-3", 40, 55.5, ACK)):
         sent(history, name, start_s, end_s, outcome, worker=3)
-    found = only(history)
-    (slowest,) = (each for each in found.events if each.step == "slowest-client")
-    assert (slowest.target, found.since_s(slowest), slowest.took_ns / 1e9) == ("built-in/3", 45.5, 44.5)
+    timeline = only(history)
+    (slowest,) = (event for event in timeline.events if event.step == "slowest-client")
+    assert (slowest.target, timeline.since_s(slowest), slowest.took_ns / 1e9) == ("built-in/3", 45.5, 44.5)
     assert slowest.meaning == "built-in/3: the longest time without an acknowledgement, 44.50 s"
-    assert [found.since_s(each) for each in found.events if each.step == "first-ack"] == [5.3, 6.5]
-    assert "slowest-client built-in/3 45.50 s" in str(found)
+    assert [timeline.since_s(event) for event in timeline.events if event.step == "first-ack"] == [5.3, 6.5]
+    assert "slowest-client built-in/3 45.50 s" in str(timeline)
 
 
 def test_the_first_acknowledgement_of_each_client_is_recorded() -> None:
@@ -140,18 +140,18 @@ def test_the_first_acknowledgement_of_each_client_is_recorded() -> None:
         sent(history, f"{worker}-2", 15.1, served_s, ACK, worker=worker)
     sent(history, "3-1", 9.0, 9.5, ACK, worker=3)
     sent(history, "3-2", 15.0, 45.0, REFUSED, worker=3)
-    found = only(history)
-    assert [(each["target"], each["at_s"], each["within_s"]) for each in found.as_dict()["clients"]] == [
+    timeline = only(history)
+    assert [(event["target"], event["at_s"], event["within_s"]) for event in timeline.as_dict()["clients"]] == [
         ("built-in/0", 5.3, 0.2), ("built-in/1", 5.35, 0.25), ("built-in/2", 5.9, 0.8), ("java/0", 6.5, 0.5)
     ]  # fmt: skip
-    assert "built-in/2" not in "\n".join(found.lines()), "there may be hundreds"
+    assert "built-in/2" not in "\n".join(timeline.lines()), "there may be hundreds"
 
 
 def slowest_of(history: History) -> list[list[tuple[str, float]]]:
     """Return the slowest clients of each fault, and how long they waited."""
     return [
-        [(each.target, each.took_ns / 1e9) for each in found.events if each.step == "slowest-client"]
-        for found in timelines(history)
+        [(event.target, event.took_ns / 1e9) for event in timeline.events if event.step == "slowest-client"]
+        for timeline in timelines(history)
     ]
 
 
@@ -209,11 +209,13 @@ def test_each_injection_has_its_own_timeline() -> None:
     sent(history, "a-6", 34.1, 34.2, ACK)
     received(history, "a-6", 34.5)
     first, second = timelines(history)
-    assert [each.step for each in second.events] == [
+    assert [event.step for event in second.events] == [
         "last-ack", "last-ack", "left", "injected", "elected", "first-ack", "first-consumed", "restored"
     ]  # fmt: skip
-    assert [each.target for each in second.events if each.step == "first-consumed"] == ["g"], "h got nothing after it"
-    assert [first.since_s(each) for each in first.events if each.step == "first-consumed"] == [5.25, 7.0]
+    assert [event.target for event in second.events if event.step == "first-consumed"] == ["g"], (
+        "h got nothing after it"
+    )
+    assert [first.since_s(event) for event in first.events if event.step == "first-consumed"] == [5.25, 7.0]
 
 
 def test_events_of_overlapping_faults_are_kept_apart() -> None:
@@ -227,7 +229,7 @@ def test_events_of_overlapping_faults_are_kept_apart() -> None:
         step("unfelt", "n2", 6, kind="isolate"),
         step("healed", "n2", 6, kind="isolate"),
     ]
-    assert [(each.target, [event.step for event in each.events]) for each in timelines(history)] == [
+    assert [(timeline.target, [event.step for event in timeline.events]) for timeline in timelines(history)] == [
         ("n1", ["injected", "healed", "restored"]),
         ("n2", ["injected", "elected", "unfelt", "healed"]),
     ]
@@ -237,12 +239,16 @@ def test_missing_events_are_left_out() -> None:
     assert timelines(History()) == ()
     history = History()
     history.faults.append(step("elected", "n1", 5))
-    found = only(history)
-    assert (found.injected_ns, found.since_s(found.events[0]), found.lines()[1][:11]) == (None, None, "       –   ")
-    assert str(found) == "kill-leader of n1: elected"
+    timeline = only(history)
+    assert (timeline.injected_ns, timeline.since_s(timeline.events[0]), timeline.lines()[1][:11]) == (
+        None,
+        None,
+        "       –   ",
+    )
+    assert str(timeline) == "kill-leader of n1: elected"
     history = killed()
     history.faults = [step("injected", "n0", 50)]
-    names = [each.step for each in only(history).events]
+    names = [event.step for event in only(history).events]
     assert names == ["last-ack", "last-ack", "injected"], "nothing was acknowledged after it, and so nothing consumed"
 
 
@@ -251,5 +257,5 @@ def test_only_acknowledged_messages_show_that_the_service_is_back() -> None:
     sent(history, "u", 12.0, 15.35, Outcome.UNKNOWN)
     received(history, "u", 15.21)
     received(history, "somebody-elses", 15.22)
-    found = only(history)
-    assert [found.since_s(each) for each in found.events if each.step == "first-consumed"] == [5.25, 7.0]
+    timeline = only(history)
+    assert [timeline.since_s(event) for event in timeline.events if event.step == "first-consumed"] == [5.25, 7.0]

@@ -15,11 +15,11 @@ ACKED = Outcome.ACKNOWLEDGED
 
 
 def test_a_good_run_with_enough_evidence_passes() -> None:
-    found = verdict(plain_run())
-    assert found.status is PASSED
-    assert found.exit_code == 0
-    assert (found.violations, found.doubts) == ((), ())
-    assert found.numbers == {
+    result = verdict(plain_run())
+    assert result.status is PASSED
+    assert result.exit_code == 0
+    assert (result.violations, result.doubts) == ((), ())
+    assert result.numbers == {
         "sent": 12,
         "acknowledged": 10,
         "refused": 1,
@@ -36,10 +36,10 @@ def test_a_good_run_with_enough_evidence_passes() -> None:
 
 
 def test_an_acknowledged_message_missing_on_a_replica_is_lost() -> None:
-    found = verdict(without(plain_run(), "a3", on="n1"))
-    assert found.status is FAILED
-    assert found.exit_code == 1
-    (lost,) = found.violations
+    result = verdict(without(plain_run(), "a3", on="n1"))
+    assert result.status is FAILED
+    assert result.exit_code == 1
+    (lost,) = result.violations
     assert (lost.kind, lost.count, lost.ids) == ("acknowledged-lost", 1, ("a3",))
     assert lost.text == "acknowledged-lost: 1 of 10 acknowledged not on n1"
 
@@ -48,8 +48,8 @@ def test_the_verdict_says_how_long_before_a_power_failure_lost_messages_were_ack
     run = plain_run()
     for lost in ("a2", "a4", "b6"):
         run = without(run, lost, on="n1")
-    found = verdict(replace(run, faults=[replace(event, kind="power-cut") for event in run.faults]))
-    assert [(note.text, note.ids) for note in found.notes if note.kind == "lost-at-power-cut"] == [
+    result = verdict(replace(run, faults=[replace(event, kind="power-cut") for event in run.faults]))
+    assert [(note.text, note.ids) for note in result.notes if note.kind == "lost-at-power-cut"] == [
         ("1 lost messages had been acknowledged after the last power failure", ("b6",)),
         ("2 lost messages had been acknowledged up to 20 ms before the power failure of n0", ("a2: 20 ms", "a4: 0 ms")),
     ]
@@ -57,21 +57,21 @@ def test_the_verdict_says_how_long_before_a_power_failure_lost_messages_were_ack
 
 def test_nothing_is_lost_on_a_partly_read_replica() -> None:
     run = without(plain_run(), "a3", on="n1")
-    found = verdict(replace(run, readers={**run.readers, "n1": False}))
-    assert kinds(found) == set()
-    assert found.status is INCONCLUSIVE
+    result = verdict(replace(run, readers={**run.readers, "n1": False}))
+    assert kinds(result) == set()
+    assert result.status is INCONCLUSIVE
 
 
-@pytest.mark.parametrize(("shown", "lost"), [((TOPIC, "U"), 0), (("U",), 1), ((), 2)])
+@pytest.mark.parametrize(("examples", "lost"), [((TOPIC, "U"), 0), (("U",), 1), ((), 2)])
 @pytest.mark.parametrize("placed", [False, True], ids=["no places", "places"])
-def test_an_id_that_was_sent_to_two_topics_must_be_on_both(shown: tuple[str, ...], lost: int, placed: bool) -> None:
+def test_an_id_that_was_sent_to_two_topics_must_be_on_both(examples: tuple[str, ...], lost: int, placed: bool) -> None:
     run, places = plain_run(), {TOPIC: 10, "U": 0}
     known = [{"queue": 0, "offset": offset} if placed else {} for offset in places.values()]
-    twice = [replace(send("x", ACKED, at_s=17, **each), topic=topic) for topic, each in zip(places, known, strict=True)]
-    reads = [ReadRecord(replica, "x", topic, 0, places[topic]) for replica in REPLICAS for topic in shown]
+    twice = [replace(send("x", ACKED, at_s=17, **item), topic=topic) for topic, item in zip(places, known, strict=True)]
+    reads = [ReadRecord(replica, "x", topic, 0, places[topic]) for replica in REPLICAS for topic in examples]
     run = replace(run, sends=[*run.sends, *twice], reads=[*run.reads, *reads])
-    found = verdict(run)
-    assert [(each.kind, each.count) for each in found.violations] == [("acknowledged-lost", lost)] * (3 if lost else 0)
+    result = verdict(run)
+    assert [(item.kind, item.count) for item in result.violations] == [("acknowledged-lost", lost)] * (3 if lost else 0)
     assert lost_ids(run.history()) == (("x",) if lost else ())
 
 
@@ -89,16 +89,16 @@ def test_a_group_must_receive_an_id_from_both_topics() -> None:
 
 
 def test_a_message_stored_twice_is_duplicated() -> None:
-    found = verdict(also(plain_run(), "a3"))
-    assert [(twice.kind, twice.ids) for twice in found.violations] == [("duplicated", ("a3",))] * 3
-    assert found.violations[1].text == "duplicated: 1 stored more often than sent on n1"
-    assert found.status is FAILED
+    result = verdict(also(plain_run(), "a3"))
+    assert [(twice.kind, twice.ids) for twice in result.violations] == [("duplicated", ("a3",))] * 3
+    assert result.violations[1].text == "duplicated: 1 stored more often than sent on n1"
+    assert result.status is FAILED
 
 
 def test_a_stored_message_with_unknown_outcome_is_recovered() -> None:
-    found = verdict(also(plain_run(), "unknown"))
-    assert found.status is PASSED
-    (note,) = found.notes
+    result = verdict(also(plain_run(), "unknown"))
+    assert result.status is PASSED
+    (note,) = result.notes
     assert (note.kind, note.count) == ("recovered", 1)
     assert note.text == "1 sends of unknown outcome; 1 of them are there (recovered)"
 
@@ -106,33 +106,33 @@ def test_a_stored_message_with_unknown_outcome_is_recovered() -> None:
 def test_two_replicas_with_different_messages_at_one_place_diverge() -> None:
     run = plain_run()
     reads = [replace(r, message_id="unknown") if (r.replica, r.message_id) == ("n2", "b9") else r for r in run.reads]
-    found = verdict(run.with_reads(reads))
-    assert kinds(found) == {"divergent", "acknowledged-lost"}
-    (divergent,) = (finding for finding in found.violations if finding.kind == "divergent")
+    result = verdict(run.with_reads(reads))
+    assert kinds(result) == {"divergent", "acknowledged-lost"}
+    (divergent,) = (finding for finding in result.violations if finding.kind == "divergent")
     assert divergent.ids == ("T queue 0 offset 9: b9 on n0, n1 / unknown on n2",)
 
 
 @pytest.mark.parametrize("message_id", ["unknown", "other", ""])
 def test_a_message_missing_on_one_replica_is_divergence(message_id: str) -> None:
     """Two replicas of one log must not differ, whoever sent the message."""
-    found = verdict(also(plain_run(), message_id, on=("n0", "n1")))
-    (divergent,) = found.violations
+    result = verdict(also(plain_run(), message_id, on=("n0", "n1")))
+    (divergent,) = result.violations
     assert divergent.kind == "divergent"
     assert divergent.ids[0].endswith(" / nothing on n2")
 
 
 @pytest.mark.parametrize(
-    ("end", "read_s", "found"),
+    ("end", "read_s", "result"),
     [(10, 90, set()), (11, 90, {"divergent"}), (10, 99, {"divergent"})],
     ids=["came later", "was there", "was shown before"],
 )
-def test_messages_stored_after_a_replica_was_read_are_no_divergence(end: int, read_s: int, found: set[str]) -> None:
+def test_messages_stored_after_a_replica_was_read_are_no_divergence(end: int, read_s: int, result: set[str]) -> None:
     """An abandoned request reaches the broker when the network is repaired."""
     history = also(plain_run(), "unknown", on=("n1", "n2"), offset=10).history()
     history.add_range(RangeRecord("n0", "T", 0, 0, end, read_s * SECOND))
     for replica in ("n1", "n2"):
         history.add_range(RangeRecord(replica, "T", 0, 0, 11, 95 * SECOND))
-    assert kinds(judge(history, ENOUGH)) == found
+    assert kinds(judge(history, ENOUGH)) == result
 
 
 def test_a_late_copy_of_a_retried_message_is_no_divergence() -> None:
@@ -166,10 +166,10 @@ def test_at_most_ten_examples_are_shown() -> None:
 
 
 def test_the_json_has_the_same_findings() -> None:
-    found = verdict(without(plain_run(), "a3", on="n1"))
-    plain = found.as_dict()
+    result = verdict(without(plain_run(), "a3", on="n1"))
+    plain = result.as_dict()
     assert plain["status"] == "FAILED"
     assert plain["violations"] == [
-        {"kind": "acknowledged-lost", "count": 1, "text": found.violations[0].text, "ids": ["a3"]}
+        {"kind": "acknowledged-lost", "count": 1, "text": result.violations[0].text, "ids": ["a3"]}
     ]
-    assert plain["numbers"] == found.numbers
+    assert plain["numbers"] == result.numbers

@@ -27,15 +27,15 @@ def received(
 def handed(run: Run, consumer: str = "g/0") -> list[ReceiveRecord]:
     """Return the messages of replica n0 as deliveries, one each second after the last send."""
     log = [read for read in run.reads if read.replica == "n0"]
-    places = [(each.message_id, each.topic, each.queue, each.offset) for each in log]
+    places = [(item.message_id, item.topic, item.queue, item.offset) for item in log]
     return [ReceiveRecord(consumer, *place, (30 + n) * SECOND) for n, place in enumerate(places)]
 
 
 def test_a_group_that_received_everything_passes() -> None:
     run = plain_run()
-    found = judge(received(run, *handed(run)), replace(ENOUGH, min_consumers=1, ordered=True))
-    assert found.status is PASSED, found
-    assert (found.numbers["consumers"], found.numbers["received"]) == (1, 10)
+    result = judge(received(run, *handed(run)), replace(ENOUGH, min_consumers=1, ordered=True))
+    assert result.status is PASSED, result
+    assert (result.numbers["consumers"], result.numbers["received"]) == (1, 10)
 
 
 def test_messages_never_received_by_a_drained_group_are_lost() -> None:
@@ -45,7 +45,7 @@ def test_messages_never_received_by_a_drained_group_are_lost() -> None:
 
 def test_members_of_a_group_share_the_messages() -> None:
     run = plain_run()
-    both = [replace(each, consumer=f"g/{number % 2}") for number, each in enumerate(handed(run))]
+    both = [replace(item, consumer=f"g/{number % 2}") for number, item in enumerate(handed(run))]
     assert judge(received(run, *both), ENOUGH).status is PASSED
 
 
@@ -55,15 +55,15 @@ def test_members_of_a_group_share_the_messages() -> None:
 )
 def test_a_group_that_was_not_drained_proves_nothing(drained: bool | None, text: str) -> None:
     run = plain_run()
-    found = judge(received(run, *handed(run)[:3], drained=drained), ENOUGH)
-    assert found.status is INCONCLUSIVE
-    assert [(doubt.kind, doubt.text) for doubt in found.doubts] == [("consumer-undrained", text)]
+    result = judge(received(run, *handed(run)[:3], drained=drained), ENOUGH)
+    assert result.status is INCONCLUSIVE
+    assert [(doubt.kind, doubt.text) for doubt in result.doubts] == [("consumer-undrained", text)]
 
 
 def test_too_few_drained_groups_are_inconclusive() -> None:
     run = plain_run()
-    found = judge(received(run, *handed(run)), replace(ENOUGH, min_consumers=2))
-    assert [(doubt.kind, doubt.text) for doubt in found.doubts] == [
+    result = judge(received(run, *handed(run)), replace(ENOUGH, min_consumers=2))
+    assert [(doubt.kind, doubt.text) for doubt in result.doubts] == [
         ("consumers-undrained", "only 1 consumer groups were drained; 2 needed")
     ]
 

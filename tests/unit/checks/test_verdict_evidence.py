@@ -23,11 +23,11 @@ UNFELT = Event("kill-leader", "unfelt", "n0", faults()[-1].at_ns)
     ],
 )
 def test_missing_evidence_is_inconclusive(run: Run, doubt: str) -> None:
-    found = verdict(run)
-    assert found.status is INCONCLUSIVE
-    assert found.exit_code == 3
-    assert doubt in doubts(found)
-    assert found.violations == ()
+    result = verdict(run)
+    assert result.status is INCONCLUSIVE
+    assert result.exit_code == 3
+    assert doubt in doubts(result)
+    assert result.violations == ()
 
 
 def test_a_fault_without_a_failover_ends_when_it_is_undone() -> None:
@@ -47,34 +47,34 @@ def test_repeated_acknowledgements_of_one_message_count_once() -> None:
     run = plain_run(before=1)
     again = [send("a0", Outcome.ACKNOWLEDGED, at_s=2 + i / 10) for i in range(30)]
     after = [send("a0", Outcome.ACKNOWLEDGED, at_s=18 + i / 10) for i in range(30)]
-    found = verdict(replace(run, sends=[*run.sends, *again, *after]))
-    assert (found.status, doubts(found)) == (INCONCLUSIVE, {"too-little-traffic"})
-    assert found.doubts[0].text == "only 1 messages acknowledged before the fault; 5 needed"
-    numbers = found.numbers
+    result = verdict(replace(run, sends=[*run.sends, *again, *after]))
+    assert (result.status, doubts(result)) == (INCONCLUSIVE, {"too-little-traffic"})
+    assert result.doubts[0].text == "only 1 messages acknowledged before the fault; 5 needed"
+    numbers = result.numbers
     assert [numbers[f"acknowledged_{when}_fault"] for when in ("before", "during", "after")] == [1, 0, 5]
 
 
 def test_an_empty_run_never_passes() -> None:
     for thresholds in (ENOUGH, Thresholds(), NOTHING_NEEDED):
-        found = judge(History(), thresholds)
-        assert found.status is INCONCLUSIVE
-        assert "empty" in doubts(found)
+        result = judge(History(), thresholds)
+        assert result.status is INCONCLUSIVE
+        assert "empty" in doubts(result)
 
 
 def test_a_violation_outweighs_missing_evidence() -> None:
     """A lost message fails the run, however little was tested."""
-    found = verdict(replace(without(plain_run(before=1), "a0", on="n0"), faults=[]))
-    assert {"no-fault", "too-little-traffic"} <= doubts(found)
-    assert found.status is FAILED
+    result = verdict(replace(without(plain_run(before=1), "a0", on="n0"), faults=[]))
+    assert {"no-fault", "too-little-traffic"} <= doubts(result)
+    assert result.status is FAILED
 
 
 def test_an_incomplete_history_is_always_inconclusive() -> None:
     history = without(plain_run(), "a3", on="n1").history()
     history.incomplete = "the run was killed"
-    found = judge(history, ENOUGH)
-    assert found.status is INCONCLUSIVE
-    assert found.doubts[0].text == "the history is incomplete: the run was killed"
-    assert found.notes[0].text == "not counted: acknowledged-lost: 1 of 10 acknowledged not on n1"
+    result = judge(history, ENOUGH)
+    assert result.status is INCONCLUSIVE
+    assert result.doubts[0].text == "the history is incomplete: the run was killed"
+    assert result.notes[0].text == "not counted: acknowledged-lost: 1 of 10 acknowledged not on n1"
 
 
 # ---- which replicas were read
@@ -83,27 +83,27 @@ def test_an_incomplete_history_is_always_inconclusive() -> None:
 def test_a_replica_that_only_reported_its_offsets_was_not_read() -> None:
     history = plain_run(replicas=("n0", "n1")).history()
     history.add_range(RangeRecord("n2", TOPIC, 0, 0, 10, 99 * SECOND))
-    found = judge(history, replace(ENOUGH, min_replicas=2))
-    assert (found.status, doubts(found)) == (INCONCLUSIVE, {"reader-incomplete"})
+    result = judge(history, replace(ENOUGH, min_replicas=2))
+    assert (result.status, doubts(result)) == (INCONCLUSIVE, {"reader-incomplete"})
 
 
-@pytest.mark.parametrize("shown", [{*range(10)}, {*range(11)} - {4}], ids=["the end", "one between"])
-def test_a_reader_with_gaps_did_not_read_the_whole_replica(shown: set[int]) -> None:
+@pytest.mark.parametrize("offsets", [{*range(10)}, {*range(11)} - {4}], ids=["the end", "one between"])
+def test_a_reader_with_gaps_did_not_read_the_whole_replica(offsets: set[int]) -> None:
     """The missing part might change any verdict."""
     run = plain_run()
-    log = [each.message_id for each in run.sends if each.outcome is Outcome.ACKNOWLEDGED]
-    log.insert(4 if 10 in shown else 10, "of-others")
-    sends = [replace(each, queue=-1, offset=-1) for each in run.sends]
-    reads = [ReadRecord(name, log[offset], TOPIC, 0, offset) for name in REPLICAS for offset in sorted(shown)]
-    for end, passes in ((11, False), (10, 10 not in shown)):
+    log = [send.message_id for send in run.sends if send.outcome is Outcome.ACKNOWLEDGED]
+    log.insert(4 if 10 in offsets else 10, "of-others")
+    sends = [replace(send, queue=-1, offset=-1) for send in run.sends]
+    reads = [ReadRecord(name, log[offset], TOPIC, 0, offset) for name in REPLICAS for offset in sorted(offsets)]
+    for end, passes in ((11, False), (10, 10 not in offsets)):
         history = replace(run, sends=sends, reads=reads).history()
         for name in REPLICAS:
             history.add_range(RangeRecord(name, TOPIC, 0, 0, end, 99 * SECOND))
-        found = judge(history, ENOUGH)
-        assert (found.status is PASSED) == passes, found
+        result = judge(history, ENOUGH)
+        assert (result.status is PASSED) == passes, result
         if not passes:
-            assert doubts(found) == {"reader-incomplete"}
-            assert found.doubts[0].ids == (f"{TOPIC} queue 0: {len(shown & {*range(end)})} of {end}",)
+            assert doubts(result) == {"reader-incomplete"}
+            assert result.doubts[0].ids == (f"{TOPIC} queue 0: {len(offsets & {*range(end)})} of {end}",)
 
 
 def read_back(*replicas: str, peers: int) -> History:
@@ -118,10 +118,10 @@ def read_back(*replicas: str, peers: int) -> History:
     [(REPLICAS, 3, True), (("n0", "n1"), 3, False), (("n0",), 3, False), (("n0",), 0, True), (("n0",), 1, True)],
 )
 def test_by_default_every_replica_must_be_read(replicas: tuple[str, ...], peers: int, passes: bool) -> None:
-    found = judge(read_back(*replicas, peers=peers))
-    assert (found.status is PASSED) == passes, found
+    result = judge(read_back(*replicas, peers=peers))
+    assert (result.status is PASSED) == passes, result
     if not passes:
-        (doubt,) = found.doubts
+        (doubt,) = result.doubts
         assert doubt.text == f"only {len(replicas)} replicas were read back; {peers} needed"
 
 
@@ -136,7 +136,7 @@ def trimmed(sends: int, *, to: int, on: tuple[str, ...], placed: bool = True) ->
     """Half of the sends precede the fault, and these replicas have deleted all offsets below ``to``."""
     run = plain_run(before=sends // 2, after=sends // 2)
     if not placed:
-        run = replace(run, sends=[replace(each, queue=-1, offset=-1) for each in run.sends])
+        run = replace(run, sends=[replace(send, queue=-1, offset=-1) for send in run.sends])
     history = run.with_reads([read for read in run.reads if read.replica not in on or read.offset >= to]).history()
     for replica in REPLICAS:
         history.add_range(RangeRecord(replica, TOPIC, 0, to if replica in on else 0, sends, 99 * SECOND))
@@ -152,16 +152,16 @@ def trimmed(sends: int, *, to: int, on: tuple[str, ...], placed: bool = True) ->
     ],
 )
 def test_deleted_messages_are_no_evidence(sends: int, to: int, on: tuple[str, ...]) -> None:
-    found = judge(trimmed(sends, to=to, on=on))
-    assert (found.status, doubts(found)) == (INCONCLUSIVE, {"much-trimmed"}), found
+    result = judge(trimmed(sends, to=to, on=on))
+    assert (result.status, doubts(result)) == (INCONCLUSIVE, {"much-trimmed"}), result
     left = max(0, sends // 2 - to)
-    said = f"replicas deleted {min(to, sends // 2)} themselves, or may have: {left} are left"
-    assert any(said in doubt.text for doubt in found.doubts)
+    text = f"replicas deleted {min(to, sends // 2)} themselves, or may have: {left} are left"
+    assert any(text in doubt.text for doubt in result.doubts)
 
 
 def test_a_single_fault_without_effect_is_only_a_note() -> None:
-    found = verdict(replace(plain_run(), faults=[*faults(), *faults(), UNFELT]))
-    assert "fault-unfelt" not in doubts(found)
-    assert [note.text for note in found.notes if note.kind == "fault-unfelt"] == [
+    result = verdict(replace(plain_run(), faults=[*faults(), *faults(), UNFELT]))
+    assert "fault-unfelt" not in doubts(result)
+    assert [note.text for note in result.notes if note.kind == "fault-unfelt"] == [
         "no packet met the rules of kill-leader of n0"
     ]

@@ -30,7 +30,7 @@ def asked(
 
 
 def log_of(run: Run) -> list[str]:
-    return [each.message_id for each in run.sends if each.outcome is ACKED and each.topic == TOPIC]
+    return [send.message_id for send in run.sends if send.outcome is ACKED and send.topic == TOPIC]
 
 
 def with_other(*, topic: str = OTHER, at_s: float = 17.0) -> Run:
@@ -43,11 +43,11 @@ def test_messages_acknowledged_after_a_replica_was_read_are_not_lost() -> None:
     run = plain_run()
     late = send("late", ACKED, at_s=70, queue=0, offset=10)
     history = asked(replace(run, sends=[*run.sends, late]).history(), TOPIC, end=10)
-    found = judge(history, ENOUGH)
-    assert (found.status, doubts(found)) == (INCONCLUSIVE, {"read-too-early"}), found
+    result = judge(history, ENOUGH)
+    assert (result.status, doubts(result)) == (INCONCLUSIVE, {"read-too-early"}), result
     assert lost_ids(history) == ()
     again = asked(history, TOPIC, *log_of(run), by=["n1"], at_s=80)
-    assert [each.text for each in judge(again, ENOUGH).violations] == [
+    assert [finding.text for finding in judge(again, ENOUGH).violations] == [
         "acknowledged-lost: 1 of 11 acknowledged not on n1"
     ]
 
@@ -66,11 +66,11 @@ def test_a_late_retry_need_not_be_on_a_replica_read_before() -> None:
 def test_a_topic_must_have_been_read_from_every_replica(readers: tuple[str, ...], passes: bool) -> None:
     """If a topic was not read from a replica, its messages are neither present nor lost there."""
     history = asked(asked(with_other().history(), TOPIC, end=10), OTHER, "x", by=readers)
-    found = judge(history, ENOUGH)
-    assert found.violations == ()
-    assert (found.status is PASSED) == passes, found
+    result = judge(history, ENOUGH)
+    assert result.violations == ()
+    assert (result.status is PASSED) == passes, result
     if not passes:
-        assert f"U was read back from {len(readers)} replicas only; 3 needed" in str(found)
+        assert f"U was read back from {len(readers)} replicas only; 3 needed" in str(result)
 
 
 def test_an_empty_topic_on_a_replica_is_a_loss() -> None:
@@ -83,7 +83,7 @@ def of_two_groups(topic: str, *, shown: bool = True) -> History:
     """The plain run on n0 to n2 of one group, and one message on m0 to m2 of another."""
     run = with_other(topic=topic)
     others = ("m0", "m1", "m2")
-    sends = [replace(each, address="b:0") if each.message_id == "x" else each for each in run.sends]
+    sends = [replace(send, address="b:0") if send.message_id == "x" else send for send in run.sends]
     history = asked(replace(run, sends=sends).history(), TOPIC, end=10)
     for number in range(3):
         history.add_peer(f"127.0.0.1:{number + 1}", "one")
@@ -101,26 +101,26 @@ def test_each_broker_group_is_judged_by_its_own_replicas() -> None:
 def test_a_topic_on_two_broker_groups_is_inconclusive() -> None:
     """Each group has a queue 0 of its own."""
     history = of_two_groups(TOPIC)
-    found = judge(history, replace(ENOUGH, min_replicas=0))
-    assert (found.status, doubts(found), lost_ids(history)) == (INCONCLUSIVE, {"several-groups"}, ()), found
-    assert "T is on 2 groups of brokers, one, two" in str(found)
-    assert "not counted: divergent" in str(found)
+    result = judge(history, replace(ENOUGH, min_replicas=0))
+    assert (result.status, doubts(result), lost_ids(history)) == (INCONCLUSIVE, {"several-groups"}, ()), result
+    assert "T is on 2 groups of brokers, one, two" in str(result)
+    assert "not counted: divergent" in str(result)
 
 
 @pytest.mark.parametrize("address", ["127.0.0.1:1", ""], ids=["", "whom the client asked is not known"])
 def test_a_broker_group_without_the_messages_lost_nothing(address: str) -> None:
     """Both groups have the topic, but all messages were sent to one of them."""
     run, others = plain_run(), ("m0", "m1", "m2")
-    history = replace(run, sends=[replace(each, address=address) for each in run.sends]).history()
+    history = replace(run, sends=[replace(send, address=address) for send in run.sends]).history()
     asked(history, TOPIC, end=10)
     for number in range(3):
         history.add_peer(f"127.0.0.1:{number + 1}", "one")
         history.add_peer(f"b:{number}", "two")
     for name in others:
         history.reader_done(name, reached_end=True)
-    found = judge(asked(history, TOPIC, by=others), replace(ENOUGH, min_replicas=0))
-    assert (found.status, doubts(found), lost_ids(history)) == (INCONCLUSIVE, {"several-groups"}, ()), found
-    assert "T was read from 6 replicas, and its group has 3" in str(found)
+    result = judge(asked(history, TOPIC, by=others), replace(ENOUGH, min_replicas=0))
+    assert (result.status, doubts(result), lost_ids(history)) == (INCONCLUSIVE, {"several-groups"}, ()), result
+    assert "T was read from 6 replicas, and its group has 3" in str(result)
 
 
 def test_the_last_reading_of_a_replica_counts() -> None:
@@ -131,27 +131,27 @@ def test_the_last_reading_of_a_replica_counts() -> None:
     assert (kinds(judge(cut, ENOUGH)), lost_ids(cut)) == ({"acknowledged-lost"}, ("b8", "b9"))
 
 
-@pytest.mark.parametrize(("at_s", "found"), [(70, set()), (50, {"divergent"})])
-def test_messages_stored_between_two_readings_are_no_divergence(at_s: float, found: set[str]) -> None:
+@pytest.mark.parametrize(("at_s", "result"), [(70, set()), (50, {"divergent"})])
+def test_messages_stored_between_two_readings_are_no_divergence(at_s: float, result: set[str]) -> None:
     """The send timed out. If one replica had the message before the others were read, they lack it."""
     history = asked(plain_run().history(), TOPIC, *log_of(plain_run()))
     asked(history, TOPIC, *log_of(plain_run()), "unknown", by=["n0"], at_s=at_s)
     asked(history, TOPIC, *log_of(plain_run()), "unknown", by=["n0"], at_s=80)
-    assert kinds(judge(history, ENOUGH)) == found
+    assert kinds(judge(history, ENOUGH)) == result
 
 
 @pytest.mark.parametrize(
-    ("sent", "found"),
+    ("sent", "result"),
     [([{"delay_ms": 60_000}], "delayed-lost"), ([{"transaction": HALF}, {"transaction": COMMIT}], "half-unsettled")],
 )
-def test_reading_again_later_gives_a_clear_verdict(sent: list[dict[str, Any]], found: str) -> None:
+def test_reading_again_later_gives_a_clear_verdict(sent: list[dict[str, Any]], result: str) -> None:
     """A delayed message was not due yet, or a half message had not been checked yet."""
     run = plain_run()
-    more = [replace(send("x", UNKNOWN if "transaction" in each else ACKED, at_s=17), **each) for each in sent]
+    more = [replace(send("x", UNKNOWN if "transaction" in item else ACKED, at_s=17), **item) for item in sent]
     more[0] = replace(more[0], outcome=ACKED)
     history = asked(replace(run, sends=[*run.sends, *more]).history(), TOPIC, *log_of(run))
     assert judge(history, ENOUGH).status is INCONCLUSIVE
-    assert kinds(judge(asked(history, TOPIC, *log_of(run), at_s=600), ENOUGH)) == {found}
+    assert kinds(judge(asked(history, TOPIC, *log_of(run), at_s=600), ENOUGH)) == {result}
 
 
 def test_messages_acknowledged_after_a_group_ended_are_not_lost() -> None:
@@ -159,24 +159,24 @@ def test_messages_acknowledged_after_a_group_ended_are_not_lost() -> None:
     for offset, message_id in enumerate(log_of(plain_run())[:9]):
         history.add_receive(ReceiveRecord("g/0", message_id, TOPIC, 0, offset, 50 * SECOND))
     history.consumer_done("g", drained=True, at_ns=int(16.01 * SECOND))
-    found = judge(history, ENOUGH)
-    assert (found.status, doubts(found)) == (INCONCLUSIVE, {"ended-too-early"}), found
+    result = judge(history, ENOUGH)
+    assert (result.status, doubts(result)) == (INCONCLUSIVE, {"ended-too-early"}), result
     history.consumer_done("h", drained=True, at_ns=50 * SECOND)
     assert kinds(judge(history, ENOUGH)) == {"consumer-lost"}
 
 
 @pytest.mark.parametrize(
-    ("handed_s", "first", "found"),
+    ("handed_s", "first", "result"),
     [(50, 0, {"vanished"}), (70, 0, set()), (50, 3, set())],
     ids=["", "later", "deleted"],
 )
-def test_a_received_message_must_be_on_some_replica(handed_s: int, first: int, found: set[str]) -> None:
+def test_a_received_message_must_be_on_some_replica(handed_s: int, first: int, result: set[str]) -> None:
     """The message was never acknowledged, but brokers only deliver committed messages."""
     history = asked(plain_run().history(), TOPIC, end=10)
     history.add_range(RangeRecord("n0", TOPIC, 0, first, 10, 60 * SECOND))
     history.add_receive(ReceiveRecord("g/0", "unknown", TOPIC, 0, 10, handed_s * SECOND))
-    assert kinds(judge(history, ENOUGH)) == found
-    assert lost_ids(history) == (("unknown",) if found else ())
+    assert kinds(judge(history, ENOUGH)) == result
+    assert lost_ids(history) == (("unknown",) if result else ())
 
 
 def test_an_overwritten_log_is_detected_by_received_messages() -> None:
@@ -189,9 +189,9 @@ def test_an_overwritten_log_is_detected_by_received_messages() -> None:
     history.add_receive(ReceiveRecord("g/0", "unknown", TOPIC, 0, 11, 59 * SECOND))
     assert kinds(judge(history, ENOUGH)) == set()
     history.add_receive(ReceiveRecord("g/0", "unknown", TOPIC, 0, 5, 14 * SECOND))
-    found = judge(history, ENOUGH)
-    assert kinds(found) == {"misplaced"}
-    assert "unknown: T queue 0 offset 5 holds b" in str(found)
+    result = judge(history, ENOUGH)
+    assert kinds(result) == {"misplaced"}
+    assert "unknown: T queue 0 offset 5 holds b" in str(result)
 
 
 def test_a_received_message_may_be_on_a_partly_read_replica() -> None:
@@ -200,10 +200,10 @@ def test_a_received_message_may_be_on_a_partly_read_replica() -> None:
     assert kinds(judge(history, ENOUGH)) == set()
 
 
-@pytest.mark.parametrize(("read", "found"), [(REPLICAS[:1], set()), (REPLICAS[:2], {"vanished"})])
-def test_a_received_message_may_be_on_unread_replicas(read: tuple[str, ...], found: set[str]) -> None:
+@pytest.mark.parametrize(("read", "result"), [(REPLICAS[:1], set()), (REPLICAS[:2], {"vanished"})])
+def test_a_received_message_may_be_on_unread_replicas(read: tuple[str, ...], result: set[str]) -> None:
     history = asked(plain_run(replicas=read).history(), TOPIC, by=read, end=10)
     for number in range(len(REPLICAS)):
         history.add_peer(f"127.0.0.1:{number + 1}", "one")
     history.add_receive(ReceiveRecord("g/0", "unknown", TOPIC, 0, 10, 50 * SECOND))
-    assert kinds(judge(history, ENOUGH)) == found
+    assert kinds(judge(history, ENOUGH)) == result

@@ -16,12 +16,12 @@ def verdict(run: Run, thresholds: Thresholds = ENOUGH) -> Verdict:
     return judge(run.history(), thresholds)
 
 
-def kinds(found: Verdict) -> set[str]:
-    return {finding.kind for finding in found.violations}
+def kinds(result: Verdict) -> set[str]:
+    return {finding.kind for finding in result.violations}
 
 
-def doubts(found: Verdict) -> set[str]:
-    return {finding.kind for finding in found.doubts}
+def doubts(result: Verdict) -> set[str]:
+    return {finding.kind for finding in result.doubts}
 
 
 def without(run: Run, message_id: str, *, on: str) -> Run:
@@ -31,4 +31,6 @@ def without(run: Run, message_id: str, *, on: str) -> Run:
 def also(
     run: Run, message_id: str, *, on: tuple[str, ...] = REPLICAS, queue: int = 0, offset: int = 99, intact: bool = True
 ) -> Run:
-    return run.with_reads([*run.reads, *(ReadRecord(each, message_id, TOPIC, queue, offset, intact) for each in on)])
+    return run.with_reads(
+        [*run.reads, *(ReadRecord(replica, message_id, TOPIC, queue, offset, intact) for replica in on)]
+    )

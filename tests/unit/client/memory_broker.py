@@ -55,19 +55,19 @@ class MemoryBroker:
 
     def pull(self, command: Command) -> Command:
         queue_id, offset = int(command.ext["queueId"]), int(command.ext["queueOffset"])
-        found = [message for message in self.queues[queue_id] if message.queue_offset >= offset]
-        found = found[: min(self.batch, int(command.ext["maxMsgNums"]))]
-        following = found[-1].queue_offset + 1 if found else offset
+        messages = [message for message in self.queues[queue_id] if message.queue_offset >= offset]
+        messages = messages[: min(self.batch, int(command.ext["maxMsgNums"]))]
+        following = messages[-1].queue_offset + 1 if messages else offset
         return Command.answer(
             command,
-            code=0 if found else 19,
-            remark="FOUND" if found else "OFFSET_OVERFLOW_ONE",
+            code=0 if messages else 19,
+            remark="FOUND" if messages else "OFFSET_OVERFLOW_ONE",
             ext={
                 "nextBeginOffset": following,
                 "minOffset": self._start(queue_id),
                 "maxOffset": self._end(queue_id),
             },
-            body=b"".join(map(encode_stored, found)),
+            body=b"".join(map(encode_stored, messages)),
         )
 
     def _start(self, queue_id: int) -> int:

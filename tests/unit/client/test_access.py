@@ -41,7 +41,7 @@ def test_keys_come_from_the_environment_or_a_file(file: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("environ", "said"),
+    ("environ", "text"),
     [
         ({"RMQKIT_ACCESS_KEY": "a"}, "RMQKIT_SECRET_KEY is not set"),
         ({"RMQKIT_SECRET_KEY": "hunter3"}, "RMQKIT_ACCESS_KEY is not set"),
@@ -55,10 +55,10 @@ def test_keys_come_from_the_environment_or_a_file(file: Path) -> None:
         ({"RMQKIT_TLS": "perhaps"}, "RMQKIT_TLS"),
     ],
 )
-def test_invalid_credentials_are_refused_without_showing_a_secret(environ: dict[str, str], said: str) -> None:
+def test_invalid_credentials_are_refused_without_showing_a_secret(environ: dict[str, str], text: str) -> None:
     with pytest.raises(UsageError) as error:
         access(environ)
-    assert said in str(error.value)
+    assert text in str(error.value)
     assert "hunter" not in str(error.value)
 
 
@@ -175,12 +175,12 @@ REMARKS = {
 }
 
 
-@pytest.mark.parametrize(("remark", "said"), REMARKS.items())
-def test_an_access_control_error_explains_reason_and_fix(remark: str, said: str) -> None:
+@pytest.mark.parametrize(("remark", "expected"), REMARKS.items())
+def test_an_access_control_error_explains_reason_and_fix(remark: str, expected: str) -> None:
     full = f"org.apache.rocketmq.acl.common.AclException: {remark}, org.apache.rocketmq.acl.plain.PlainPermissionLoader"
     answer = Command(1, remark=full, flag=1)
     text = str(refusal_error("h:1", RequestCode.GET_BROKER_CONFIG, answer))
-    assert said in text
+    assert expected in text
     assert remark in text
     rule = classify(1, full)
     assert rule.outcome is Outcome.REFUSED

@@ -101,7 +101,7 @@ def test_delay_levels_are_checked_against_the_broker_configuration(pool: Scripte
 
 
 @pytest.mark.parametrize(
-    ("messages", "told"),
+    ("messages", "text"),
     [
         ([], "the batch is empty"),
         ([OutgoingMessage("A", b"x"), OutgoingMessage("B", b"x")], "2 topics: A, B"),
@@ -111,8 +111,8 @@ def test_delay_levels_are_checked_against_the_broker_configuration(pool: Scripte
         ([OutgoingMessage("%RETRY%g", b"x")], "retry topic"),
     ],
 )
-def test_an_invalid_batch_is_refused_before_sending(messages: list[OutgoingMessage], told: str) -> None:
-    with pytest.raises(UsageError, match=told):
+def test_an_invalid_batch_is_refused_before_sending(messages: list[OutgoingMessage], text: str) -> None:
+    with pytest.raises(UsageError, match=text):
         check_batch(messages)
 
 

@@ -87,13 +87,13 @@ def test_creating_a_topic_waits_until_the_broker_has_it(pool: ScriptedPool) -> N
 
 
 @pytest.mark.parametrize(
-    ("queues", "seen"), [(2, "not in the broker's table"), (5, "write_queues=2")], ids=["absent", "different"]
+    ("queues", "text"), [(2, "not in the broker's table"), (5, "write_queues=2")], ids=["absent", "different"]
 )
-def test_creating_a_topic_fails_if_its_settings_do_not_appear(pool: ScriptedPool, queues: int, seen: str) -> None:
+def test_creating_a_topic_fails_if_its_settings_do_not_appear(pool: ScriptedPool, queues: int, text: str) -> None:
     pool.on(ADDRESS, RequestCode.UPDATE_AND_CREATE_TOPIC, say())
     absent = say(body=b'{"topicConfigTable":{}}')
     pool.on(ADDRESS, RequestCode.GET_ALL_TOPIC_CONFIG, absent if queues == 2 else play("4.5.1", "topic_configs"))
-    with pytest.raises(WaitTimeoutError, match=seen):
+    with pytest.raises(WaitTimeoutError, match=text):
         BrokerClient(pool, ADDRESS, timeout_s=0.2).create_topic(TOPIC, queues=queues)
 
 

@@ -54,17 +54,17 @@ def until(condition: Callable[[], object], *, within_s: float = 5.0) -> None:
 
 
 def take(member: GroupConsumer, count: int, *, within_s: float = 5.0) -> list[StoredMessage]:
-    got: list[StoredMessage] = []
-    until(lambda: got.extend(member.poll(0.05)) or len(got) >= count, within_s=within_s)
-    return got
+    messages: list[StoredMessage] = []
+    until(lambda: messages.extend(member.poll(0.05)) or len(messages) >= count, within_s=within_s)
+    return messages
 
 
 def test_messages_arrive_once_and_are_committed_after_the_next_poll(peer: LoopbackGroup) -> None:
     peer.queues.update({0: 40, 1: 3})
     with consumer(peer) as member:
         assert peer.committed == {("T", 0): 0, ("T", 1): 0}, "where the group begins is kept at once"
-        got = take(member, 43)
-        assert sorted((m.queue_id, m.queue_offset) for m in got) == [(0, n) for n in range(40)] + [
+        messages = take(member, 43)
+        assert sorted((m.queue_id, m.queue_offset) for m in messages) == [(0, n) for n in range(40)] + [
             (1, 0),
             (1, 1),
             (1, 2),

@@ -53,12 +53,12 @@ def test_tags_with_equal_hash_codes_are_filtered_exactly() -> None:
 def online(
     expression: str = "*", *, topic: str = "T", model: str = "CLUSTERING", kind: str = "TAG"
 ) -> ConsumerConnections:
-    there = (Subscription(topic, expression, kind=kind), Subscription("%RETRY%g"))
-    return ConsumerConnections({"c": "1:1"}, there, model)
+    subscriptions = (Subscription(topic, expression, kind=kind), Subscription("%RETRY%g"))
+    return ConsumerConnections({"c": "1:1"}, subscriptions, model)
 
 
 @pytest.mark.parametrize(
-    ("ours", "theirs", "line"),
+    ("expression", "connections", "line"),
     [
         ("A||B", online("B || A"), None),
         ("*", online(), None),
@@ -73,10 +73,10 @@ def online(
     ],
 )
 def test_members_with_a_different_subscription_are_reported(
-    ours: str, theirs: ConsumerConnections, line: str | None
+    expression: str, connections: ConsumerConnections, line: str | None
 ) -> None:
-    found = compare_subscriptions((parse_subscription("T", ours),), theirs, retry_topic="%RETRY%g")
-    assert (line in found) if line else found == ()
+    differences = compare_subscriptions((parse_subscription("T", expression),), connections, retry_topic="%RETRY%g")
+    assert (line in differences) if line else differences == ()
 
 
 @pytest.mark.parametrize("topic", ["%RETRY%g", "%DLQ%g"])
@@ -212,9 +212,9 @@ def test_offsets_to_reset_are_read_in_both_forms(body: bytes) -> None:
 
 
 def test_invalid_sql_is_a_usage_error_with_the_message_of_the_broker(pool: ScriptedPool, broker: BrokerClient) -> None:
-    said = "The broker does not support consumer to filter message by SQL92"
-    pool.on(ADDRESS, RequestCode.CHECK_CLIENT_CONFIG, say(code=1, remark=said), say(code=23, remark="bad"))
-    for message in (said, "bad"):
+    expected = "The broker does not support consumer to filter message by SQL92"
+    pool.on(ADDRESS, RequestCode.CHECK_CLIENT_CONFIG, say(code=1, remark=expected), say(code=23, remark="bad"))
+    for message in (expected, "bad"):
         with pytest.raises(UsageError, match=message):
             check_subscriptions([broker], "me", "g", [Subscription("T", "a > 1", kind="SQL92")])
 

@@ -32,7 +32,7 @@ def test_ids_keys_delay_and_sharding_key_travel_as_properties() -> None:
 
 
 @pytest.mark.parametrize(
-    ("given", "told"),
+    ("options", "text"),
     [
         ({"topic": ""}, "not a topic name"),
         ({"topic": "T" * 128}, "not a topic name"),
@@ -57,10 +57,10 @@ def test_ids_keys_delay_and_sharding_key_travel_as_properties() -> None:
         ({"tags": "\udcff"}, r"hold '\udcff', which is half of a surrogate pair"),
     ],
 )
-def test_messages_that_would_arrive_changed_are_refused(given: dict[str, Any], told: str) -> None:
+def test_messages_that_would_arrive_changed_are_refused(options: dict[str, Any], text: str) -> None:
     with pytest.raises(UsageError) as caught:
-        OutgoingMessage(**({"topic": "T", "body": b"x"} | given))
-    assert told in caught.value.what
+        OutgoingMessage(**({"topic": "T", "body": b"x"} | options))
+    assert text in caught.value.what
 
 
 def test_the_largest_allowed_message_fits_into_a_frame() -> None:
@@ -82,13 +82,13 @@ def test_long_bodies_are_compressed_where_it_helps() -> None:
 def test_message_ids_are_unique_even_if_the_clock_jumps(monkeypatch: pytest.MonkeyPatch) -> None:
     now = [1_790_000_000_000_000_000]
     monkeypatch.setattr(time, "time_ns", lambda: now[0])
-    seen = set()
+    values = set()
     for number in range(70_000):
         if number % 1000 == 0:
             now[0] += (-1) ** (number // 1000) * 40 * 86_400 * 10**9  # to and fro by more than a month
-        seen.add(new_message_id())
-    assert len(seen) == 70_000
-    assert {len(each) for each in seen} == {32}
+        values.add(new_message_id())
+    assert len(values) == 70_000
+    assert {len(item) for item in values} == {32}
 
 
 def targets(*groups: tuple[str, int, str | None]) -> TopicTargets:

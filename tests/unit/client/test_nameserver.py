@@ -65,8 +65,10 @@ def test_if_a_nameserver_knows_no_master_the_next_one_is_asked(pool: ScriptedPoo
     (led,) = Routes(pool, [ONE, TWO]).get("VectorTopic").brokers
     assert led.master is not None
     pool.on(TWO, ROUTE, say(body=LEADERLESS))
-    (unled,) = Routes(pool, [ONE, TWO]).get("VectorTopic").brokers
-    assert dict(unled.addresses) == {2: "10.0.0.2:30921"}, "where nobody knows a master, what is known is the route"
+    (leaderless,) = Routes(pool, [ONE, TWO]).get("VectorTopic").brokers
+    assert dict(leaderless.addresses) == {2: "10.0.0.2:30921"}, (
+        "where nobody knows a master, what is known is the route"
+    )
 
 
 def led_by(address: str) -> Handler:

@@ -35,11 +35,11 @@ def queue_stored_at(pool: ScriptedPool, times: list[int], *, first: int = 10) ->
 
 
 @pytest.mark.parametrize(
-    ("when", "found"), [(0, 10), (100, 10), (101, 12), (200, 12), (201, 15), (300, 15), (301, 17), (999, 17)]
+    ("when", "expected"), [(0, 10), (100, 10), (101, 12), (200, 12), (201, 15), (300, 15), (301, 17), (999, 17)]
 )
-def test_the_first_offset_at_a_time_is_exact(pool: ScriptedPool, when: int, found: int) -> None:
+def test_the_first_offset_at_a_time_is_exact(pool: ScriptedPool, when: int, expected: int) -> None:
     broker = queue_stored_at(pool, [100, 100, 200, 200, 200, 300, 300])
-    assert search_offset(broker, pool, QUEUE, when) == found
+    assert search_offset(broker, pool, QUEUE, when) == expected
 
 
 def test_a_missing_offset_differs_from_offset_zero(pool: ScriptedPool) -> None:

@@ -253,12 +253,12 @@ def test_the_send_request_matches_a_captured_one(pool: ScriptedPool, version: st
     assert (receipt.address, receipt.broker_name) == (ADDRESS, "RaftNode00")
     assert receipt.latency_ms >= 0
 
-    taken, sent = decode(request(version, "send")), pool.asked[0].command
-    assert sent.body == taken.body
-    told = dict(sent.ext)
-    assert told.pop("n") == "RaftNode00"
-    assert told.pop("g") != "0"
-    assert told == {name: value for name, value in taken.ext.items() if name != "g"}
+    captured, sent = decode(request(version, "send")), pool.asked[0].command
+    assert sent.body == captured.body
+    fields = dict(sent.ext)
+    assert fields.pop("n") == "RaftNode00"
+    assert fields.pop("g") != "0"
+    assert fields == {name: value for name, value in captured.ext.items() if name != "g"}
 
 
 @pytest.mark.parametrize(

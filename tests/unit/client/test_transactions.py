@@ -70,7 +70,7 @@ def test_a_half_message_and_its_commit_are_linked(broker: LoopbackBroker) -> Non
 
 
 @pytest.mark.parametrize(
-    ("decision", "answer", "kind", "told"),
+    ("decision", "answer", "kind", "text"),
     [
         (Decision.COMMIT, {}, Receipt, ""),
         (Decision.ROLLBACK, {}, Refused, "rolled back by the local transaction"),
@@ -86,7 +86,7 @@ def test_a_half_message_and_its_commit_are_linked(broker: LoopbackBroker) -> Non
     ],
 )
 def test_only_a_confirmed_commit_or_rollback_is_certain(
-    broker: LoopbackBroker, decision: Decision, answer: dict[str, object] | None, kind: type, told: str
+    broker: LoopbackBroker, decision: Decision, answer: dict[str, object] | None, kind: type, text: str
 ) -> None:
     def behave(command: Command, number: int) -> Command | None:
         if command.code != END:
@@ -98,7 +98,7 @@ def test_only_a_confirmed_commit_or_rollback_is_certain(
         result = producer.send(OutgoingMessage("T", b"x"), lambda _message: decision)
     assert isinstance(result.outcome, kind)
     assert result.decision is decision
-    assert told in getattr(result.outcome, "reason", "")
+    assert text in getattr(result.outcome, "reason", "")
     assert len(taken(broker, END)) == (decision is not Decision.UNKNOWN)
 
 
@@ -124,7 +124,7 @@ def test_an_error_in_the_local_transaction_leaves_the_message_pending(broker: Lo
     assert taken(broker, END) == []
 
 
-def ask_back(broker: LoopbackBroker, message_id: str) -> None:
+def check_transaction(broker: LoopbackBroker, message_id: str) -> None:
     message = StoredMessage(
         queue_id=3,
         queue_offset=42,
@@ -151,7 +151,7 @@ def test_checks_by_the_broker_are_answered(broker: LoopbackBroker) -> None:
     with open_producer(broker, lambda message: decisions[message.unique_key]) as producer:
         producer.send(OutgoingMessage("T", b"x"), lambda _message: Decision.UNKNOWN)
         for message_id in decisions:
-            ask_back(broker, message_id)
+            check_transaction(broker, message_id)
         until(lambda: len(producer.checks) == 3)
         checks = producer.checks
     assert [(check.message_id, check.decision, check.outcome) for check in checks] == [
@@ -170,14 +170,14 @@ def test_checks_by_the_broker_are_answered(broker: LoopbackBroker) -> None:
 def test_checks_are_answered_before_the_first_send(broker: LoopbackBroker) -> None:
     with TransactionProducer([broker.address], group="g", check=lambda _m: Decision.COMMIT, topics=["T"]) as producer:
         until(lambda: bool(taken(broker, BEAT)))
-        ask_back(broker, "of one that died")
+        check_transaction(broker, "of one that died")
         until(lambda: bool(producer.checks))
     assert producer.checks[0].message_id == "of one that died"
 
 
 def test_a_failed_check_does_not_stop_later_ones(broker: LoopbackBroker) -> None:
-    shown: list[threading.ExceptHookArgs] = []
-    hook, threading.excepthook = threading.excepthook, shown.append
+    reports: list[threading.ExceptHookArgs] = []
+    hook, threading.excepthook = threading.excepthook, reports.append
 
     def check(message: StoredMessage) -> Decision:
         if message.unique_key == "bad":
@@ -187,13 +187,13 @@ def test_a_failed_check_does_not_stop_later_ones(broker: LoopbackBroker) -> None
     try:
         with open_producer(broker, check) as producer:
             producer.send(OutgoingMessage("T", b"x"), lambda _message: Decision.UNKNOWN)
-            ask_back(broker, "bad")
-            ask_back(broker, "good")
+            check_transaction(broker, "bad")
+            check_transaction(broker, "good")
             until(lambda: bool(producer.checks))
     finally:
         threading.excepthook = hook
     assert [check.message_id for check in producer.checks] == ["good"]
-    assert str(shown[0].exc_value) == "who knows"
+    assert str(reports[0].exc_value) == "who knows"
 
 
 def test_wrong_use_of_transactions_is_refused(broker: LoopbackBroker) -> None:

@@ -80,8 +80,8 @@ class Library:
         return self.error
 
     def do_SendMessageSync(self, _producer: int, message: Any, result: Any) -> int:
-        made = self.messages[message._handle]
-        topic = made["topic"].decode()
+        record = self.messages[message._handle]
+        topic = record["topic"].decode()
         if topic == "hang":
             time.sleep(3600)
         if topic == "abort":
@@ -91,7 +91,7 @@ class Library:
         if topic == "end":
             os._exit(3)
         if topic == "fail":
-            self.error = made["body"]
+            self.error = record["body"]
             return FAILED
         if topic == "null":
             return 1

@@ -22,8 +22,8 @@ class NativeV2:
 
     def calls(self, name: str = "") -> list[list[Any]]:
         lines = self.log.read_text(encoding="utf-8").splitlines() if self.log.exists() else []
-        found = [json.loads(line) for line in lines]
-        return [call for call in found if call[0] == name] if name else found
+        records = [json.loads(line) for line in lines]
+        return [call for call in records if call[0] == name] if name else records
 
     def producer(self, **options: Any) -> NativeProducer:
         return NativeProducer(TARGET, path=self.path, **options)

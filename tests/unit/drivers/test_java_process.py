@@ -141,8 +141,8 @@ def test_answers_may_arrive_in_any_order(docker: Callable[[str], None]) -> None:
         """)
     )
     with JavaProcess(PLACE) as process:
-        first, native_v2 = process.submit("first"), process.submit("second")
-        words = [process.answer(each, timeout_s=10, what="it")["word"] for each in (first, native_v2)]
+        first, second = process.submit("first"), process.submit("second")
+        words = [process.answer(item, timeout_s=10, what="it")["word"] for item in (first, second)]
         assert words == ["first", "second"]
         assert process.client == "rocketmq-client 4.9.8 (Java 1.8)"
 
@@ -241,9 +241,9 @@ def test_a_consumer_returns_messages_and_acknowledges_them(docker: Callable[[str
     docker(program(MESSAGE))
     with JavaConsumer(TARGET, topic="T", group="g", image="i:1") as consumer:
         assert isinstance(consumer, DriverConsumer)
-        came = list(consumer.poll(10))
-        while len(came) < 2:
-            came += consumer.poll(10)
-        assert [(m.body, m.message_id, m.queue_offset) for m in came] == [(b"hi", "id", 1), (b"hi", "id", 2)]
-        consumer.ack(came)
+        messages = list(consumer.poll(10))
+        while len(messages) < 2:
+            messages += consumer.poll(10)
+        assert [(m.body, m.message_id, m.queue_offset) for m in messages] == [(b"hi", "id", 1), (b"hi", "id", 2)]
+        consumer.ack(messages)
         assert consumer.poll(0.05) == ()

@@ -49,14 +49,14 @@ def test_a_send_is_unknown_if_its_process_is_killed(native_v2: NativeV2) -> None
 
 
 @pytest.mark.parametrize(
-    ("topic", "how"),
+    ("topic", "action"),
     [("abort", "signal 6 (SIGABRT)"), ("segfault", "signal 11 (SIGSEGV)"), ("end", "ended with code 3")],
 )
-def test_a_crash_of_the_native_library_does_not_end_the_test(native_v2: NativeV2, topic: str, how: str) -> None:
+def test_a_crash_of_the_native_library_does_not_end_the_test(native_v2: NativeV2, topic: str, action: str) -> None:
     with native_v2.producer() as producer:
         outcome = producer.send(OutgoingMessage(topic, b"x"))
         assert isinstance(outcome, OutcomeUnknown)
-        assert how in outcome.reason
+        assert action in outcome.reason
         assert isinstance(producer.send(OutgoingMessage("T", b"x")), Receipt)
 
 

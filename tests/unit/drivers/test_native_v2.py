@@ -69,22 +69,22 @@ def test_only_the_status_ok_means_stored(native_v2: NativeV2) -> None:
 def test_a_consumer_receives_acknowledges_and_returns_messages(native_v2: NativeV2) -> None:
     with native_v2.consumer(properties=["colour"]) as consumer:
         assert isinstance(consumer, DriverConsumer)
-        came: dict[int | None, object] = {}
+        messages: dict[int | None, object] = {}
 
         def all_three() -> bool | Pending:
             for message in consumer.poll(0.1):
-                came[message.queue_id] = message
+                messages[message.queue_id] = message
                 assert message.body == b"body %d" % message.queue_id
                 assert (message.message_id, message.unique_key) == (f"ID{message.queue_id}", f"U{message.queue_id}")
                 assert message.keys == (f"K{message.queue_id}", "other")
                 assert (message.tags, message.properties["colour"]) == ("TagA", "blue")
                 assert message.queue_offset == message.queue_id * 10
-            return len(came) == 3 or Pending(f"{len(came)} came")
+            return len(messages) == 3 or Pending(f"{len(messages)} came")
 
         wait_until(all_three, label="three messages", timeout_s=10)
         assert not native_v2.calls("delivered"), "none is answered for before the caller has"
-        consumer.ack([came[0]])  # type: ignore[list-item]
-        consumer.later([came[1]])  # type: ignore[list-item]
+        consumer.ack([messages[0]])  # type: ignore[list-item]
+        consumer.later([messages[1]])  # type: ignore[list-item]
 
         def answered() -> bool | Pending:
             done = {call[1]: call[2] for call in native_v2.calls("delivered")}

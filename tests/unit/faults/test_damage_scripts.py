@@ -65,6 +65,6 @@ def test_a_flipped_bit_is_in_the_body_of_a_message_of_the_topic(tmp_path: Path) 
     perl(DAMAGE, store, "body", "VectorTopic", tmp_path / "record")
     with read_store(store) as reading:
         sent = json.loads((VECTORS / "4.9.8" / "sent.json").read_text(encoding="utf-8"))
-        found = reading.find([message_id for message_id, _, _ in sent])
-    damaged = [places[0].message for places in found.values() if not places[0].message.body_is_intact]
+        matches = reading.find([message_id for message_id, _, _ in sent])
+    damaged = [places[0].message for places in matches.values() if not places[0].message.body_is_intact]
     assert [message.topic for message in damaged] == ["VectorTopic"]

@@ -270,17 +270,17 @@ class Counting(PeerFault):
         return lambda: self.packets
 
 
-@pytest.mark.parametrize(("packets", "said"), [(0, ["unfelt"]), (3, []), (None, [])])
+@pytest.mark.parametrize(("packets", "lines"), [(0, ["unfelt"]), (3, []), (None, [])])
 def test_a_network_fault_without_effect_is_recorded_as_unfelt(
-    cluster: Cluster, packets: int | None, said: list[str]
+    cluster: Cluster, packets: int | None, lines: list[str]
 ) -> None:
     history = History()
     with inject(cluster, Counting(packets=packets), history=history) as injection:
         pass
     assert injection.packets == packets
-    assert [event.step for event in history.faults] == ["injected", *said, "healed", "restored"]
-    assert ("unfelt" in str(injection)) is bool(said)
-    assert [each.end_ns is not None for each in intervals(history.faults)] == [True]
+    assert [event.step for event in history.faults] == ["injected", *lines, "healed", "restored"]
+    assert ("unfelt" in str(injection)) is bool(lines)
+    assert [fault.end_ns is not None for fault in intervals(history.faults)] == [True]
 
 
 def test_peers_isolated_by_another_fault_count_for_the_quorum(cluster: Cluster, engine: FakeEngine) -> None:

@@ -49,7 +49,7 @@ def test_isolated_peers_still_reach_each_other() -> None:
 def test_each_peer_of_a_ring_reaches_a_different_bare_majority(peers: tuple[PeerSpec, ...]) -> None:
     cut = pairs(network.ring_flows(peers), peers)
     reached = {one.id: frozenset(other.id for other in peers if (one.id, other.id) not in cut) for one in peers}
-    assert {len(each) for each in reached.values()} == {len(peers) // 2 + 1}
+    assert {len(item) for item in reached.values()} == {len(peers) // 2 + 1}
     assert len(set(reached.values())) == len(peers)
 
 
@@ -88,8 +88,8 @@ def test_client_faults_only_concern_traffic_from_clients() -> None:
 
 
 def test_each_fault_uses_its_own_commented_chains() -> None:
-    made = rules(Flow(1234, 7), Flow(4321, outside=True)).creation_input()
-    assert made == (
+    script = rules(Flow(1234, 7), Flow(4321, outside=True)).creation_input()
+    assert script == (
         "*filter\n"
         ":RMQKIT-c0ffee-O - [0:0]\n"
         ":RMQKIT-c0ffee-I - [0:0]\n"

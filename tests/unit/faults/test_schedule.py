@@ -29,8 +29,8 @@ from rmqkit.spec.spec import ClusterSpec
 EVERY = list(FAULTS.values())
 
 
-def drawn(seed: int, **how: Any) -> Schedule:
-    return Schedule.random(seed, **{"duration_s": 120.0, "kinds": EVERY, **how})
+def drawn(seed: int, **options: Any) -> Schedule:
+    return Schedule.random(seed, **{"duration_s": 120.0, "kinds": EVERY, **options})
 
 
 def test_a_seed_always_gives_the_same_schedule() -> None:
@@ -43,7 +43,7 @@ def test_a_seed_always_gives_the_same_schedule() -> None:
 
 
 def test_every_fault_of_the_package_can_be_in_a_schedule() -> None:
-    classes = {each for each in vars(faults).values() if isinstance(each, type) and issubclass(each, faults.Fault)}
+    classes = {item for item in vars(faults).values() if isinstance(item, type) and issubclass(item, faults.Fault)}
     assert classes - {faults.Fault} == set(EVERY), "add it to FAULTS in faults/schedule.py, and to faults/__init__.py"
 
 
@@ -95,7 +95,7 @@ def test_a_schedule_can_be_written_by_hand() -> None:
 
 
 @pytest.mark.parametrize(
-    ("text", "said"),
+    ("text", "expected"),
     [
         ("kill the leader", "is not JSON"),
         ('{"steps": 3}', "has no list of steps"),
@@ -111,10 +111,10 @@ def test_a_schedule_can_be_written_by_hand() -> None:
         ('{"steps": [{"fault": "kill", "allow_quorum_loss": 1}]}', "step 1: allow_quorum_loss=1"),
     ],
 )
-def test_errors_in_a_schedule_name_the_step(text: str, said: str) -> None:
+def test_errors_in_a_schedule_name_the_step(text: str, expected: str) -> None:
     with pytest.raises(UsageError) as caught:
         Schedule.parse(text, where="f.json")
-    assert said in caught.value.what
+    assert expected in caught.value.what
 
 
 # ---- what a cluster can have
@@ -137,7 +137,7 @@ def every_tool_is_there(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.parametrize(
-    ("text", "said"),
+    ("text", "expected"),
     [
         (
             '{"fault": "isolate", "hold_s": 300}',
@@ -151,14 +151,14 @@ def every_tool_is_there(monkeypatch: pytest.MonkeyPatch) -> None:
     ],
 )
 def test_steps_that_would_fail_later_are_reported_before_the_run(
-    text: str, said: str, monkeypatch: pytest.MonkeyPatch
+    text: str, expected: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     every_tool_is_there(monkeypatch)
     schedule = Schedule.parse(f'{{"steps": [{{"fault": "kill"}}, {text}]}}')
     with pytest.raises(FaultError, match="1 of 2 steps") as caught:
         schedule.check(fake_cluster())
     assert caught.value.details[0].startswith("step 2, ")
-    assert said in caught.value.details[0]
+    assert expected in caught.value.details[0]
 
 
 def test_steps_that_may_become_possible_are_accepted(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -183,8 +183,8 @@ def test_unsupported_faults_are_skipped_with_a_message() -> None:
     cluster = fake_cluster()
     assert split_supported(cluster, [Kill, NameServerKill]) == ([Kill, NameServerKill], [])
     attached = Cluster(members=cluster.members, nameservers=cluster.nameservers, pool=cluster.pool)
-    can, left_out = split_supported(attached, [Kill, Transfer])
-    assert can == []
+    supported, left_out = split_supported(attached, [Kill, Transfer])
+    assert supported == []
     assert [line.split(":")[0] for line in left_out] == ["kill is left out", "transfer is left out"]
     assert all("read-only" in line for line in left_out)
 
@@ -195,12 +195,12 @@ def test_unsupported_faults_are_skipped_with_a_message() -> None:
 def test_every_fault_survives_json() -> None:
     for kind, fault in FAULTS.items():
         assert fault.kind == kind
-        names = {each.name for each in fields(cast("Any", fault))}
+        names = {field.name for field in fields(cast("Any", fault))}
         assert not names & set(STEP_KEYS), f"{kind}: a step has these already"
-        for made in (fault(), *(fault.random(Random(seed)) for seed in range(10))):
-            values = changed_fields(made)
-            assert make(kind, **json.loads(json.dumps(values))) == made
-            assert made.describe()
+        for instances in (fault(), *(fault.random(Random(seed)) for seed in range(10))):
+            values = changed_fields(instances)
+            assert make(kind, **json.loads(json.dumps(values))) == instances
+            assert instances.describe()
 
 
 def test_a_schedule_for_a_group_without_traffic_is_refused() -> None:
@@ -210,14 +210,14 @@ def test_a_schedule_for_a_group_without_traffic_is_refused() -> None:
     with pytest.raises(UsageError, match="no step of the schedule affects RaftNode00"):
         Schedule((other,)).check_affects(cluster, "RaftNode00")
     Schedule((other,)).check_affects(cluster, "RaftNode01")
-    for mine in (Step(Kill(group="RaftNode00")), Step(NameServerKill())):
-        Schedule((other, mine)).check_affects(cluster, "RaftNode00")
+    for own_steps in (Step(Kill(group="RaftNode00")), Step(NameServerKill())):
+        Schedule((other, own_steps)).check_affects(cluster, "RaftNode00")
 
 
-@pytest.mark.parametrize("how", [{"kinds": []}, {"duration_s": 0.0}, {"duration_s": float("inf")}])
-def test_an_empty_schedule_is_refused(how: dict[str, Any]) -> None:
+@pytest.mark.parametrize("options", [{"kinds": []}, {"duration_s": 0.0}, {"duration_s": float("inf")}])
+def test_an_empty_schedule_is_refused(options: dict[str, Any]) -> None:
     with pytest.raises(UsageError):
-        drawn(1, **how)
+        drawn(1, **options)
     with pytest.raises(UsageError, match="without a step"):
         Schedule(())
 

@@ -24,12 +24,12 @@ def of(peers: int, *, groups: int = 1) -> Any:
     )
 
 
-def ids(cluster: Any, target: str, **how: Any) -> list[str]:
-    return [peer.id for peer in select(cluster, target, **how)]
+def ids(cluster: Any, target: str, **options: Any) -> list[str]:
+    return [peer.id for peer in select(cluster, target, **options)]
 
 
 @pytest.mark.parametrize(
-    ("peers", "target", "chosen"),
+    ("peers", "target", "selection"),
     [
         (3, "leader", ["n0"]),
         (3, "follower", ["n1"]),
@@ -46,8 +46,8 @@ def ids(cluster: Any, target: str, **how: Any) -> list[str]:
         (3, "RaftNode00/leader", ["n0"]),
     ],
 )
-def test_roles_and_names_select_peers(peers: int, target: str, chosen: list[str]) -> None:
-    assert ids(of(peers), target) == chosen
+def test_roles_and_names_select_peers(peers: int, target: str, selection: list[str]) -> None:
+    assert ids(of(peers), target) == selection
 
 
 def test_random_choices_follow_the_seed() -> None:
@@ -55,10 +55,10 @@ def test_random_choices_follow_the_seed() -> None:
     for target in ("follower", "minority", "majority"):
         drawn = [ids(cluster, target, rng=Random(seed)) for seed in range(200)]
         assert drawn == [ids(cluster, target, rng=Random(seed)) for seed in range(200)]
-        assert {each for chosen in drawn for each in chosen} == set(ids(cluster, "all")) - (
+        assert {item for selection in drawn for item in selection} == set(ids(cluster, "all")) - (
             {"n0"} if target == "follower" else set()
         )
-        assert all(chosen == sorted(set(chosen)) for chosen in drawn)
+        assert all(selection == sorted(set(selection)) for selection in drawn)
 
 
 @pytest.mark.parametrize("target", ["n9", "", "Leader", "leaders", "RaftNode00/n9"])

@@ -190,40 +190,40 @@ def task_of(folder: Path, *, undo: str = "rm -f done\n") -> SidecarTask:
     return SidecarTask(what="t", do=": >done", undo=undo, gone="! ls done")
 
 
-def guarding(task: SidecarTask, folder: Path, *, auto_revert_s: float) -> subprocess.Popen[str]:
+def run_sidecar(task: SidecarTask, folder: Path, *, auto_revert_s: float) -> subprocess.Popen[str]:
     script = task.script(auto_revert_s).replace("sleep ", "touch waiting; sleep ", 1)
     return subprocess.Popen(["sh", "-c", script], cwd=folder, text=True, stdout=subprocess.PIPE, stderr=subprocess.PIPE)
 
 
 def test_a_fault_is_undone_at_its_deadline(tmp_path: Path) -> None:
-    guard = guarding(task_of(tmp_path), tmp_path, auto_revert_s=0.1)
-    said, _ = guard.communicate(timeout=20)
-    assert (guard.returncode, (tmp_path / "done").exists()) == (0, False)
-    assert "reverted by its timer" in said
+    sidecar = run_sidecar(task_of(tmp_path), tmp_path, auto_revert_s=0.1)
+    output, _ = sidecar.communicate(timeout=20)
+    assert (sidecar.returncode, (tmp_path / "done").exists()) == (0, False)
+    assert "reverted by its timer" in output
 
 
 def test_a_fault_is_undone_on_request(tmp_path: Path) -> None:
-    guard = guarding(task_of(tmp_path), tmp_path, auto_revert_s=30)
+    sidecar = run_sidecar(task_of(tmp_path), tmp_path, auto_revert_s=30)
     ready = tmp_path / "waiting"
     wait_until(lambda: ready.exists() or Pending("not yet"), label="the guard waits", timeout_s=20)
     assert (tmp_path / "done").exists()
-    guard.send_signal(signal.SIGTERM)
-    said, _ = guard.communicate(timeout=20)
-    assert (guard.returncode, (tmp_path / "done").exists()) == (0, False)
-    assert "timer" not in said
+    sidecar.send_signal(signal.SIGTERM)
+    output, _ = sidecar.communicate(timeout=20)
+    assert (sidecar.returncode, (tmp_path / "done").exists()) == (0, False)
+    assert "timer" not in output
 
 
 def test_a_sidecar_stops_at_the_first_error(tmp_path: Path) -> None:
     task = SidecarTask(what="t", do="(exit 7)\n: >done", undo=":", gone=":")
-    said, _ = guarding(task, tmp_path, auto_revert_s=0.1).communicate(timeout=20)
-    assert f"{CHANGED}7" in said.splitlines()
+    output, _ = run_sidecar(task, tmp_path, auto_revert_s=0.1).communicate(timeout=20)
+    assert f"{CHANGED}7" in output.splitlines()
     assert not (tmp_path / "done").exists()
 
 
 def test_an_incomplete_undo_has_its_own_exit_code(tmp_path: Path) -> None:
-    guard = guarding(task_of(tmp_path, undo="false\n"), tmp_path, auto_revert_s=0.1)
-    guard.communicate(timeout=20)
-    assert guard.returncode == LEFT
+    sidecar = run_sidecar(task_of(tmp_path, undo="false\n"), tmp_path, auto_revert_s=0.1)
+    sidecar.communicate(timeout=20)
+    assert sidecar.returncode == LEFT
 
 
 def fill(folder: Path, *, used_after: int) -> subprocess.CompletedProcess[str]:
@@ -248,16 +248,16 @@ def test_a_clock_fault_is_set_and_removed(tmp_path: Path, monkeypatch: pytest.Mo
     here = tmp_path / "conf" / "faketime"
     here.parent.mkdir()
 
-    said: list[bytes] = []
+    output: list[bytes] = []
 
     def run(script: str) -> int:
         script = script.replace("/store/", f"{tmp_path}/")
         done = subprocess.run(["sh", "-ec", script], check=False, capture_output=True)
-        said[:] = [done.stdout + done.stderr]
+        output[:] = [done.stdout + done.stderr]
         return done.returncode
 
     assert run(task.do) != 0, "a broker that has no clock of its own was not noticed"
-    assert b"without libfaketime" in said[0]
+    assert b"without libfaketime" in output[0]
     here.write_text("+0\n")
     assert (run(task.do), here.read_text(), run(task.gone)) == (0, "-5.000\n", 1)
     assert (run(task.undo), here.read_text(), run(task.gone)) == (0, "+0\n", 0)

@@ -39,11 +39,11 @@ def test_a_transfer_without_effect_is_an_error(monkeypatch: pytest.MonkeyPatch) 
 
 
 @pytest.mark.parametrize(
-    ("target", "said"), [("n0", "n0 leads RaftNode00 already"), ("all", "cannot be transferred to 3 peers")]
+    ("target", "text"), [("n0", "n0 leads RaftNode00 already"), ("all", "cannot be transferred to 3 peers")]
 )
-def test_a_transfer_needs_exactly_one_target(target: str, said: str) -> None:
+def test_a_transfer_needs_exactly_one_target(target: str, text: str) -> None:
     group = Transferring(200)
-    with pytest.raises(UsageError, match=said), inject(fake_cluster(group), Transfer(target)):
+    with pytest.raises(UsageError, match=text), inject(fake_cluster(group), Transfer(target)):
         pytest.fail("entered")
     assert group.asked == []
 

@@ -68,7 +68,7 @@ class Switching(ScriptedGroup):
     def _turn(self, asked: tuple[str, int]) -> None:
         with self._lock:
             self._asked[asked] += 1
-            if all(self._asked[each] > 1 for each in self._everybody):
+            if all(self._asked[item] > 1 for item in self._everybody):
                 self._asked.clear()
                 next(self._steps, wait)(self)
 
@@ -141,12 +141,18 @@ def steps(failover: Injection) -> list[str]:
 
 def test_every_phase_of_a_failover_is_recorded() -> None:
     history = History()
-    found = observed(Switching(wait, elect("n2"), wait, serve("n2"), register(N2)), history)
-    assert (found.victim, found.successor, found.elections) == (N0, N2, 1)
-    assert found.at("injected") <= found.at("elected") <= found.at("serves") <= found.outage_s == found.at("acked")
-    seen = sorted(history.faults, key=lambda event: event.at_ns)
-    assert {(event.step, event.target) for event in seen if event.step == "left"} == {("left", "n1"), ("left", "n2")}
-    assert [(event.step, event.target) for event in seen if event.step != "left"] == [
+    injection = observed(Switching(wait, elect("n2"), wait, serve("n2"), register(N2)), history)
+    assert (injection.victim, injection.successor, injection.elections) == (N0, N2, 1)
+    assert (
+        injection.at("injected")
+        <= injection.at("elected")
+        <= injection.at("serves")
+        <= injection.outage_s
+        == injection.at("acked")
+    )
+    events = sorted(history.faults, key=lambda event: event.at_ns)
+    assert {(event.step, event.target) for event in events if event.step == "left"} == {("left", "n1"), ("left", "n2")}
+    assert [(event.step, event.target) for event in events if event.step != "left"] == [
         ("injected", "n0"),
         ("elected", "n2"),
         ("serves", "n2"),
@@ -154,7 +160,7 @@ def test_every_phase_of_a_failover_is_recorded() -> None:
         ("acked", "n2"),
         ("healed", "n0"),
     ]
-    assert all(event.within_ns > 0 for event in seen[1:-1]), "how finely each is known is recorded"
+    assert all(event.within_ns > 0 for event in events[1:-1]), "how finely each is known is recorded"
 
 
 def silent(group: ScriptedGroup) -> None:
@@ -172,8 +178,8 @@ def speak(group: ScriptedGroup) -> None:
 
 def test_missing_answers_make_the_time_of_a_phase_less_precise() -> None:
     """n2 is silent for a while and then casts the deciding vote, which it may have had all along."""
-    found = observed(Switching(wait, silent, elect("n2"), quiet, speak, wait, serve("n2"), register(N2)))
-    known = {event.step: event.within_ns / 1e9 for event in found.events}
+    injection = observed(Switching(wait, silent, elect("n2"), quiet, speak, wait, serve("n2"), register(N2)))
+    known = {event.step: event.within_ns / 1e9 for event in injection.events}
     assert known["elected"] >= 1
     assert known["serves"] < known["elected"] > known["registered"]
 
@@ -191,8 +197,8 @@ def test_a_silent_address_does_not_reduce_the_precision(
     """One good attempt of several is enough, because a busy machine may delay any of them."""
     worst = []
     for _ in range(20):
-        found = observed(Switching(wait, elect("n2"), wait, serve("n2"), register(N2), peers=peers, frozen=frozen))
-        worst.append(max(event.within_ns for event in found.events) / 1e9)
+        injection = observed(Switching(wait, elect("n2"), wait, serve("n2"), register(N2), peers=peers, frozen=frozen))
+        worst.append(max(event.within_ns for event in injection.events) / 1e9)
         if worst[-1] <= 0.05:
             break
     assert min(worst) <= 0.05, worst
@@ -200,16 +206,16 @@ def test_a_silent_address_does_not_reduce_the_precision(
 
 def test_a_second_election_restarts_the_timeline() -> None:
     """A fresh leader may step down and another be elected (dledger #60)."""
-    found = observed(Switching(elect("n1"), serve("n1"), elect("n2"), wait, serve("n2"), register(N2)))
-    assert found.successor == N2
-    assert found.elections == 2
-    assert steps(found) == ["injected", "elected", "serves", "elected", "serves", "registered", "acked"]
+    injection = observed(Switching(elect("n1"), serve("n1"), elect("n2"), wait, serve("n2"), register(N2)))
+    assert injection.successor == N2
+    assert injection.elections == 2
+    assert steps(injection) == ["injected", "elected", "serves", "elected", "serves", "registered", "acked"]
 
 
 def test_the_killed_leader_is_not_its_own_successor() -> None:
     """For a moment the survivors still name the dead leader."""
-    found = observed(Switching(elect("n0"), elect("n0"), elect("n1"), serve("n1"), register(N1)))
-    assert (found.successor, found.elections) == (N1, 1)
+    injection = observed(Switching(elect("n0"), elect("n0"), elect("n1"), serve("n1"), register(N1)))
+    assert (injection.successor, injection.elections) == (N1, 1)
 
 
 def test_a_timeout_names_the_missing_phase() -> None:

@@ -60,18 +60,18 @@ def test_concurrent_writers_lose_nothing() -> None:
         for number in range(10_000):
             history.add_send(SendRecord(f"{name}-{number}", name, number, number, Outcome.UNKNOWN, 0, 0, name, name))
 
-    seen: list[int] = []
+    counts: list[int] = []
     threads = [threading.Thread(target=write, args=(str(i),)) for i in range(4)]
     for thread in threads:
         thread.start()
     while any(thread.is_alive() for thread in threads):
-        seen += [history.send_count, sum(1 for _ in history.sends()), history.send_count]
+        counts += [history.send_count, sum(1 for _ in history.sends()), history.send_count]
     for thread in threads:
         thread.join()
     records = list(history.sends())
     assert len(records) == history.send_count == 40_000
-    assert seen == sorted(seen), "what was seen once is seen ever after"
-    assert all(each.message_id == f"{each.topic}-{each.start_ns}" for each in records), "columns have slipped"
+    assert counts == sorted(counts), "what was seen once is seen ever after"
+    assert all(record.message_id == f"{record.topic}-{record.start_ns}" for record in records), "columns have slipped"
 
 
 def test_new_records_do_not_affect_a_running_read() -> None:

@@ -49,11 +49,11 @@ class FakeGroup:
         with self._lock:
             if self.problem:
                 raise self.problem.pop()
-            found = [m for queue in queues for m in self._waiting[queue] if m.unique_key not in self.hold_back]
+            messages = [m for queue in queues for m in self._waiting[queue] if m.unique_key not in self.hold_back]
             for queue in queues:
                 self._waiting[queue] = [m for m in self._waiting[queue] if m.unique_key in self.hold_back]
-            self.handed += [message.unique_key for message in found]
-            return found
+            self.handed += [message.unique_key for message in messages]
+            return messages
 
     def lag(self) -> tuple[QueueLag, ...]:
         with self._lock:
@@ -71,10 +71,10 @@ class FakeMember:
         self._nothing = threading.Event()
 
     def poll(self, timeout_s: float) -> Sequence[StoredMessage]:
-        found = self._group.take(self._queues)
-        if not found:
+        messages = self._group.take(self._queues)
+        if not messages:
             self._nothing.wait(min(timeout_s, 0.01))
-        return found
+        return messages
 
     @property
     def assignment(self) -> tuple[MessageQueue, ...]:

@@ -23,7 +23,7 @@ def test_the_defaults_match_the_benchmark_of_the_tutorial() -> None:
 
 
 @pytest.mark.parametrize(
-    ("changes", "said"),
+    ("changes", "text"),
     [
         ({"rate": 0.0}, "--rate 0 is"),
         ({"rate": -1.0}, "--rate -1 is"),
@@ -55,15 +55,15 @@ def test_the_defaults_match_the_benchmark_of_the_tutorial() -> None:
         ({"drivers": ("native",), "batch": 8}, "--batch only works with the built-in driver"),
     ],
 )
-def test_invalid_plans_are_refused(changes: dict[str, object], said: str) -> None:
+def test_invalid_plans_are_refused(changes: dict[str, object], text: str) -> None:
     with pytest.raises(UsageError) as caught:
         SendPlan(**changes)  # type: ignore[arg-type]
-    assert said in caught.value.what
+    assert text in caught.value.what
     assert caught.value.hint
 
 
 @pytest.mark.parametrize(
-    ("changes", "said"),
+    ("changes", "text"),
     [
         ({"group": "a group"}, "not a group name: 'a group'"),
         ({"group": ""}, "not a group name: ''"),
@@ -75,10 +75,10 @@ def test_invalid_plans_are_refused(changes: dict[str, object], said: str) -> Non
         ({"count": -1}, "--count -1 is"),
     ],
 )
-def test_invalid_consumers_are_refused(changes: dict[str, object], said: str) -> None:
+def test_invalid_consumers_are_refused(changes: dict[str, object], text: str) -> None:
     with pytest.raises(UsageError) as caught:
         ReceivePlan(**changes)  # type: ignore[arg-type]
-    assert said in caught.value.what
+    assert text in caught.value.what
 
 
 def test_bodies_are_reproducible_and_incompressible() -> None:
@@ -87,7 +87,7 @@ def test_bodies_are_reproducible_and_incompressible() -> None:
     assert len(set(body)) > 200
 
 
-def driven(pace: Pace, now: float, answers: list[float]) -> tuple[list[float], list[float]]:
+def simulate_pace(pace: Pace, now: float, answers: list[float]) -> tuple[list[float], list[float]]:
     """Return when messages were sent and when they were due, given the latency of each answer."""
     sent, due = [], []
     for answer_s in answers:
@@ -99,34 +99,34 @@ def driven(pace: Pace, now: float, answers: list[float]) -> tuple[list[float], l
 
 
 def test_the_rate_does_not_depend_on_the_latency() -> None:
-    sent, due = driven(Pace(10.0, interval_s=2.0), 7.0, [0.5, 1.5, 0.0, 1.0])
+    sent, due = simulate_pace(Pace(10.0, interval_s=2.0), 7.0, [0.5, 1.5, 0.0, 1.0])
     assert sent == due == [10.0, 12.0, 14.0, 16.0]
 
 
 def test_without_a_fixed_schedule_a_pause_causes_no_burst() -> None:
-    sent, _ = driven(Pace(10.0, interval_s=2.0), 10.0, [9.0, 0.5, 0.0, 0.0])
+    sent, _ = simulate_pace(Pace(10.0, interval_s=2.0), 10.0, [9.0, 0.5, 0.0, 0.0])
     assert sent == [10.0, 19.0, 19.5, 21.0]
 
 
 def test_a_fixed_schedule_catches_up_after_a_pause() -> None:
     """A tool that restarts its schedule after a slow answer hides the delay (coordinated omission)."""
-    sent, due = driven(Pace(10.0, interval_s=2.0, catch_up=True), 10.0, [9.0, 0.5, 0.0, 0.0, 0.0, 0.0])
+    sent, due = simulate_pace(Pace(10.0, interval_s=2.0, catch_up=True), 10.0, [9.0, 0.5, 0.0, 0.0, 0.0, 0.0])
     assert due == [10.0, 12.0, 14.0, 16.0, 18.0, 20.0]
     assert sent == [10.0, 19.0, 19.5, 19.5, 19.5, 20.0]
 
 
-def surveyed(cluster: LoopbackCluster, plan: SendPlan | None = None, *, topic: str = "TopicTest") -> ClusterFacts:
+def run_survey(cluster: LoopbackCluster, plan: SendPlan | None = None, *, topic: str = "TopicTest") -> ClusterFacts:
     with ChannelPool() as pool:
         return survey(pool, [cluster.address], topic=topic, plan=plan)
 
 
 def test_the_survey_describes_topic_and_brokers(loopback_cluster: LoopbackCluster) -> None:
-    ground = surveyed(loopback_cluster, SendPlan())
-    assert ground.queues == {"b": QUEUES}
-    assert not ground.made_topic
-    told = ground.as_dict()
-    assert told["nameservers"] == (loopback_cluster.address,)
-    assert told["brokers"] == {"b": {"address": loopback_cluster.address, "version": "V4_9_8"}}
+    facts = run_survey(loopback_cluster, SendPlan())
+    assert facts.queues == {"b": QUEUES}
+    assert not facts.made_topic
+    summary = facts.as_dict()
+    assert summary["nameservers"] == (loopback_cluster.address,)
+    assert summary["brokers"] == {"b": {"address": loopback_cluster.address, "version": "V4_9_8"}}
     assert loopback_cluster.ids == []
 
 
@@ -138,16 +138,16 @@ def test_batches_are_refused_if_the_broker_does_not_support_them(
 ) -> None:
     loopback_cluster.version, loopback_cluster.config["enableDLegerCommitLog"] = version, dledger
     if works:
-        assert surveyed(loopback_cluster, SendPlan(batch=2))
+        assert run_survey(loopback_cluster, SendPlan(batch=2))
         return
     with pytest.raises(NotSupportedError, match=r"runs RocketMQ 4\.5\.1, whose DLedger mode has no batches"):
-        surveyed(loopback_cluster, SendPlan(batch=2))
-    assert surveyed(loopback_cluster, SendPlan(batch=1))
+        run_survey(loopback_cluster, SendPlan(batch=2))
+    assert run_survey(loopback_cluster, SendPlan(batch=1))
 
 
 def test_a_missing_topic_is_created_if_brokers_allow_it(loopback_cluster: LoopbackCluster) -> None:
-    ground = surveyed(loopback_cluster, SendPlan(topic="New"), topic="New")
-    assert ground.made_topic
+    facts = run_survey(loopback_cluster, SendPlan(topic="New"), topic="New")
+    assert facts.made_topic
     assert "New" in loopback_cluster.topics
 
 
@@ -162,22 +162,22 @@ def test_a_topic_missing_only_at_the_nameserver_is_not_created_again(loopback_cl
         return answer(command)
 
     loopback_cluster.answer = registered_late  # type: ignore[method-assign]
-    ground = surveyed(loopback_cluster, SendPlan())
-    assert (ground.queues, ground.made_topic) == ({"b": QUEUES}, False)
+    facts = run_survey(loopback_cluster, SendPlan())
+    assert (facts.queues, facts.made_topic) == ({"b": QUEUES}, False)
     assert RequestCode.UPDATE_AND_CREATE_TOPIC not in asked
 
 
 def test_a_missing_topic_is_an_error_if_brokers_do_not_create_topics(loopback_cluster: LoopbackCluster) -> None:
     loopback_cluster.config["autoCreateTopicEnable"] = "false"
     with pytest.raises(NotFoundError, match=r"no topic 'New', and b at .* does not create topics by itself") as caught:
-        surveyed(loopback_cluster, SendPlan(topic="New"), topic="New")
+        run_survey(loopback_cluster, SendPlan(topic="New"), topic="New")
     assert "rmqkit create-topic New" in caught.value.hint
     assert "New" not in loopback_cluster.topics
 
 
 def test_a_consumer_creates_no_topic(loopback_cluster: LoopbackCluster) -> None:
     with pytest.raises(NotFoundError, match="no topic 'New'"):
-        surveyed(loopback_cluster, None, topic="New")
+        run_survey(loopback_cluster, None, topic="New")
     assert "New" not in loopback_cluster.topics
 
 
@@ -187,9 +187,9 @@ def test_a_nameserver_that_does_not_answer_is_named(loopback_cluster: LoopbackCl
     with ChannelPool() as pool:
         with pytest.raises(ClusterError, match=f"no NameServer answers at {dead}"):
             survey(pool, [dead], topic="T", plan=SendPlan())
-        ground = survey(pool, [dead, loopback_cluster.address], topic="TopicTest", plan=SendPlan())
-        assert ground.queues
-        assert {master["address"]: name for name, master in ground.brokers.items()}.items() <= ground.peers.items()
+        facts = survey(pool, [dead, loopback_cluster.address], topic="TopicTest", plan=SendPlan())
+        assert facts.queues
+        assert {master["address"]: name for name, master in facts.brokers.items()}.items() <= facts.peers.items()
         with pytest.raises(UsageError, match="not an address: 'nonsense'"):
             survey(pool, ["nonsense"], topic="T", plan=SendPlan())
         with pytest.raises(UsageError, match="no NameServer is named"):
@@ -215,4 +215,4 @@ def test_a_nameserver_that_closes_the_connection_may_need_tls() -> None:
 def test_a_load_does_not_start_without_a_master(loopback_cluster: LoopbackCluster) -> None:
     loopback_cluster.broker_id = "2"
     with pytest.raises(NoLeaderError, match="no master is registered"):
-        surveyed(loopback_cluster, SendPlan())
+        run_survey(loopback_cluster, SendPlan())

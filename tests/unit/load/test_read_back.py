@@ -35,9 +35,9 @@ def test_every_message_of_every_queue_and_replica_is_recorded(pool: ScriptedPool
     assert read_back(pool, REPLICAS, topic="T", history=history) == {}
     assert history.readers == {"n0": True, "n1": True}
     # What is below the first offset the broker has deleted: the verdict must know.
-    held = [(each.replica, each.topic, each.queue, each.first, each.end) for each in history.ranges]
-    assert held == [(replica, "T", *each) for replica in REPLICAS for each in ((0, 0, 3), (1, 5, 6))]
-    assert history.start_ns <= min(each.at_ns for each in history.ranges)
+    held = [(item.replica, item.topic, item.queue, item.first, item.end) for item in history.ranges]
+    assert held == [(replica, "T", *item) for replica in REPLICAS for item in ((0, 0, 3), (1, 5, 6))]
+    assert history.start_ns <= min(item.at_ns for item in history.ranges)
     places = [(0, 0), (0, 1), (0, 2), (1, 5)]
     assert list(history.reads()) == [
         ReadRecord(replica, f"ID{queue}.{offset}", "T", queue, offset)
@@ -59,7 +59,7 @@ def test_followers_may_catch_up_while_they_are_read(pool: ScriptedPool) -> None:
     pool.on(REPLICAS["n1"], RequestCode.GET_TOPIC_STATS_INFO, a_moment_later)
     history = History()
     assert read_back(pool, REPLICAS, topic="T", history=history) == {}
-    assert [(each.replica, each.end) for each in history.ranges] == [("n0", 2), ("n1", 2)]
+    assert [(record.replica, record.end) for record in history.ranges] == [("n0", 2), ("n1", 2)]
     assert history.read_count == 4
 
 
@@ -69,7 +69,7 @@ def test_a_replica_that_stays_behind_is_read_as_it_is(pool: ScriptedPool, monkey
     MemoryBroker(pool, REPLICAS["n1"], queues={0: [stored(0, 0)]})
     history = History()
     assert read_back(pool, REPLICAS, topic="T", history=history) == {}
-    assert [(each.replica, each.end) for each in history.ranges] == [("n0", 2), ("n1", 1)]
+    assert [(record.replica, record.end) for record in history.ranges] == [("n0", 2), ("n1", 1)]
 
 
 def test_messages_deleted_while_reading_are_not_lost(pool: ScriptedPool) -> None:
@@ -91,10 +91,10 @@ def test_messages_deleted_while_reading_are_not_lost(pool: ScriptedPool) -> None
     for offset in range(5):
         history.add_send(SendRecord(f"ID0.{offset}", "T", 1, 2, Outcome.ACKNOWLEDGED, 0, offset, "", ""))
     assert read_back(pool, {"n0": REPLICAS["n0"]}, topic="T", history=history) == {}
-    assert [(each.first, each.end) for each in history.ranges] == [(0, 5), (3, 5)]
-    assert len({each.at_ns for each in history.ranges}) == 1, "what came later was not asked for"
-    found = judge(history, Thresholds(min_acked_before=2, fault_required=False))
-    assert (found.status, {note.kind for note in found.notes}) == (VerdictStatus.PASSED, {"trimmed"})
+    assert [(record.first, record.end) for record in history.ranges] == [(0, 5), (3, 5)]
+    assert len({record.at_ns for record in history.ranges}) == 1, "what came later was not asked for"
+    verdict = judge(history, Thresholds(min_acked_before=2, fault_required=False))
+    assert (verdict.status, {note.kind for note in verdict.notes}) == (VerdictStatus.PASSED, {"trimmed"})
 
 
 def test_a_silent_replica_is_reported_as_unread(pool: ScriptedPool) -> None:
@@ -151,8 +151,8 @@ def test_messages_in_a_gap_or_damaged_beyond_decoding_are_named(pool: ScriptedPo
     for offset in range(6):
         history.add_send(SendRecord(f"ID0.{offset}", "T", 1, 2, Outcome.ACKNOWLEDGED, 0, offset, "", ""))
     assert read_back(pool, REPLICAS, topic="T", history=history) == {}
-    found = judge(history, Thresholds(min_acked_before=2, fault_required=False))
-    assert {violation.kind: violation.ids for violation in found.violations} == {
+    verdict = judge(history, Thresholds(min_acked_before=2, fault_required=False))
+    assert {violation.kind: violation.ids for violation in verdict.violations} == {
         "acknowledged-lost": ("ID0.2", "ID0.4"),
         "corrupt": ("a message without an id at T queue 0 offset 4 on n1",),
         "divergent": ("T queue 0 offset 4: ID0.4 on n0 / a message without an id on n1",),

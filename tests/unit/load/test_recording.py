@@ -79,12 +79,12 @@ def test_committed_offsets_are_recorded() -> None:
     body = json.dumps({"offsetTable": table}).encode()
     pool.on(LEADER, RequestCode.GET_ALL_CONSUMER_OFFSET, lambda command: Command.answer(command, body=body))
     assert sample_offsets(pool, LEADER, group="g", topic="T", history=history) == {0: 5, 1: 9}
-    found = list(history.offsets())
-    assert [replace(each, start_ns=0, end_ns=0) for each in found] == [
+    records = list(history.offsets())
+    assert [replace(item, start_ns=0, end_ns=0) for item in records] == [
         OffsetRecord("g", "T", 0, 5, 0, 0),
         OffsetRecord("g", "T", 1, 9, 0, 0),
     ]
-    assert all(history.start_ns <= each.start_ns <= each.end_ns for each in found)
+    assert all(history.start_ns <= item.start_ns <= item.end_ns for item in records)
 
 
 @pytest.mark.parametrize(
@@ -103,12 +103,14 @@ def test_each_step_of_a_transaction_is_a_record(
     half: SendOutcome, decision: Decision | None, outcome: SendOutcome, steps: list[tuple[str, Outcome]]
 ) -> None:
     history = History()
-    came = TransactionOutcome(half=half, decision=decision, outcome=outcome)
-    record_transaction(history, "m", "T", came, start_ns=2, end_ns=3, sender="built-in/0")
-    found = list(history.sends())
-    assert [(each.transaction, each.outcome) for each in found] == steps
-    assert {(each.message_id, each.start_ns, each.end_ns, each.sender) for each in found} == {("m", 2, 3, "built-in/0")}
-    assert [each.attempts for each in found] == [1, 0][: len(found)]
+    result = TransactionOutcome(half=half, decision=decision, outcome=outcome)
+    record_transaction(history, "m", "T", result, start_ns=2, end_ns=3, sender="built-in/0")
+    records = list(history.sends())
+    assert [(item.transaction, item.outcome) for item in records] == steps
+    assert {(item.message_id, item.start_ns, item.end_ns, item.sender) for item in records} == {
+        ("m", 2, 3, "built-in/0")
+    }
+    assert [item.attempts for item in records] == [1, 0][: len(records)]
 
 
 # ---- sampled while a load goes on
@@ -151,9 +153,9 @@ class Topic:
 
 @pytest.fixture
 def topic(monkeypatch: pytest.MonkeyPatch) -> Topic:
-    found = Topic()
-    monkeypatch.setattr("rmqkit.load.recording.ChannelPool", lambda **_: found.pool)
-    return found
+    records = Topic()
+    monkeypatch.setattr("rmqkit.load.recording.ChannelPool", lambda **_: records.pool)
+    return records
 
 
 def sampled(history: History, *, every_s: float = 60.0) -> CommittedOffsets:
@@ -166,7 +168,7 @@ def test_offsets_are_sampled_from_the_start_to_the_last_commit(topic: Topic) -> 
         for _ in range(3):
             assert topic.asked.acquire(timeout=10)
         topic.committed = 9
-    offsets = [each.offset for each in history.offsets()]
+    offsets = [record.offset for record in history.offsets()]
     assert (offsets[0], offsets[-1]) == (5, 9)
     assert len(offsets) >= 4
     assert judge(history, ANY).violations == (), "they only rose"
@@ -178,7 +180,7 @@ def test_sampled_offsets_show_an_offset_that_moves_back(topic: Topic) -> None:
         assert topic.asked.acquire(timeout=10)
         wait_until(lambda: history.offset_count > 0 or Pending("none yet"), label="the first one", timeout_s=10)
         topic.committed = 4
-    assert [each.kind for each in judge(history, ANY).violations] == ["offset-moved-back"]
+    assert [finding.kind for finding in judge(history, ANY).violations] == ["offset-moved-back"]
 
 
 def test_only_brokers_that_call_themselves_master_are_asked(topic: Topic) -> None:

@@ -33,8 +33,8 @@ def _quickly(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def parts(cluster: LoopbackCluster | None = None, **changes: Any) -> LoadParts:
-    given = {"command": "run", "run": "ab12"}
-    return LoadParts(nameservers=(cluster.address if cluster else "127.0.0.1:1",), **(given | changes))
+    options = {"command": "run", "run": "ab12"}
+    return LoadParts(nameservers=(cluster.address if cluster else "127.0.0.1:1",), **(options | changes))
 
 
 class FakeProducer:
@@ -103,14 +103,14 @@ def test_the_load_ends_when_all_messages_were_received() -> None:
     group = FakeGroup(members=2)
     sender = FakeProducer(group)
     history = History()
-    given = parts(
+    options = parts(
         send=SendPlan(threads=1, count=50),
         receive=ReceivePlan(threads=2),
         open_consumer=group.open,
         queues=QUEUES,
         producers={"built-in": sender},
     )
-    summary = Load(given, history=history).run()
+    summary = Load(options, history=history).run()
     assert summary.consumed is not None
     assert (summary.consumed.own, summary.consumed.again, summary.consumed.missing) == (50, 0, 0)
     assert summary.consumed.drained
@@ -126,36 +126,36 @@ def test_a_message_that_is_not_received_is_missing(monkeypatch: pytest.MonkeyPat
     group = FakeGroup()
     group.hold_back.add("ab12-0-3")
     history = History()
-    given = parts(
+    options = parts(
         send=SendPlan(threads=1, count=10),
         receive=ReceivePlan(),
         open_consumer=group.open,
         queues=QUEUES,
         producers={"built-in": FakeProducer(group)},
     )
-    summary = Load(given, history=history).run()
+    summary = Load(options, history=history).run()
     assert summary.consumed is not None
     assert (summary.consumed.own, summary.consumed.missing, summary.consumed.drained) == (9, 1, False)
     assert not history.consumers["test_consumer_group"].drained
 
 
 @pytest.mark.parametrize(
-    "trouble",
+    "problem",
     [ConnectionLostError("lost", address="a:1", request_sent=True), NotFoundError("there is no topic 'TopicTest'")],
     ids=["a lost connection", "a route that the NameServers dropped in a long outage"],
 )
-def test_errors_of_the_cluster_do_not_end_a_consumer(trouble: RmqkitError) -> None:
+def test_errors_of_the_cluster_do_not_end_a_consumer(problem: RmqkitError) -> None:
     group = FakeGroup()
-    group.problem = [trouble] * 3
+    group.problem = [problem] * 3
     sender = FakeProducer(group)
-    given = parts(
+    options = parts(
         send=SendPlan(threads=1, count=10),
         receive=ReceivePlan(),
         open_consumer=group.open,
         queues=QUEUES,
         producers={"built-in": sender},
     )
-    summary = Load(given).run()
+    summary = Load(options).run()
     assert summary.consumed is not None
     assert summary.consumed.missing == 0
     assert group.opened == 4
@@ -176,7 +176,7 @@ def test_sending_starts_after_all_queues_are_assigned(monkeypatch: pytest.Monkey
     monkeypatch.setattr(rmqkit.load.runner, "ASSIGNED_WITHIN_S", 0.2)
     group = FakeGroup()
     sender = FakeProducer(group)
-    given = parts(
+    options = parts(
         send=SendPlan(threads=1, count=10),
         receive=ReceivePlan(),
         open_consumer=group.open,
@@ -184,7 +184,7 @@ def test_sending_starts_after_all_queues_are_assigned(monkeypatch: pytest.Monkey
         producers={"built-in": sender},
     )
     with pytest.raises(WaitTimeoutError, match="4 of 5 queues"):
-        Load(given).run()
+        Load(options).run()
     assert sender.ids == []
 
 
@@ -204,8 +204,8 @@ def test_a_consumer_ends_after_its_count_or_duration(plan: dict[str, Any], why: 
 def test_a_signal_ends_the_load_cleanly(loopback_cluster: LoopbackCluster, number: int) -> None:
     before = signal.getsignal(signal.SIGINT), signal.getsignal(signal.SIGTERM)
     history = History()
-    seen: list[Progress] = []
-    load = Load(parts(loopback_cluster, send=SendPlan(threads=4)), history=history, on_progress=seen.append)
+    reports: list[Progress] = []
+    load = Load(parts(loopback_cluster, send=SendPlan(threads=4)), history=history, on_progress=reports.append)
 
     def soon() -> None:
         while not loopback_cluster.ids:
@@ -223,14 +223,14 @@ def test_a_signal_ends_the_load_cleanly(loopback_cluster: LoopbackCluster, numbe
 def test_ctrl_c_before_the_start_sends_nothing() -> None:
     group = FakeGroup()
     sender = FakeProducer(group)
-    given = parts(
+    options = parts(
         send=SendPlan(threads=1, duration_s=5),
         receive=ReceivePlan(),
         open_consumer=group.open,
         queues=QUEUES + 1,  # they never come to have all
         producers={"built-in": sender},
     )
-    load = Load(given)
+    load = Load(options)
     load.stop()
     began = time.monotonic()
     with pytest.raises(KeyboardInterrupt):
@@ -253,17 +253,17 @@ def test_the_third_ctrl_c_interrupts_at_once() -> None:
 def test_an_error_in_a_parallel_action_fails_the_load(
     loopback_cluster: LoopbackCluster,
 ) -> None:
-    happened: list[float] = []
+    times: list[float] = []
 
     def act(load: Load) -> None:
         assert load.wait_for(0.1)
-        happened.append((time.monotonic_ns() - load.start_ns) / 1e9)
+        times.append((time.monotonic_ns() - load.start_ns) / 1e9)
         load.history.add_fault("kill-leader", "injected", "n0")
         raise ZeroDivisionError("the act failed")
 
     load = Load(parts(loopback_cluster, send=SendPlan(threads=1)), alongside=act)
     summary = load.run()
-    assert 0.1 <= happened[0] < 5
+    assert 0.1 <= times[0] < 5
     assert isinstance(load.failure, ZeroDivisionError)
     assert summary.ended_by == "error"
     assert [(step.kind, step.step, step.target) for step in summary.faults] == [("kill-leader", "injected", "n0")]
@@ -271,10 +271,10 @@ def test_an_error_in_a_parallel_action_fails_the_load(
 
 
 def test_progress_is_reported_every_second(loopback_cluster: LoopbackCluster) -> None:
-    seen: list[Progress] = []
+    reports: list[Progress] = []
     plan = SendPlan(threads=1, rate=50, duration_s=2.3)
-    Load(parts(loopback_cluster, send=plan), on_progress=seen.append).run()
-    assert 1 <= len(seen) <= 4
-    assert seen[-1].phase == "sending"
-    assert seen[-1].acknowledged > 0
-    assert seen[-1].window.latency.count > 0
+    Load(parts(loopback_cluster, send=plan), on_progress=reports.append).run()
+    assert 1 <= len(reports) <= 4
+    assert reports[-1].phase == "sending"
+    assert reports[-1].acknowledged > 0
+    assert reports[-1].window.latency.count > 0

@@ -111,7 +111,7 @@ def test_unknown_sends_with_flow_control_are_counted_separately() -> None:
     traffic = statistics.traffic(1.0)
     assert (traffic.unknown, traffic.unknown_busy, traffic.refused, traffic.flow_control) == (2, 1, 1, 1)
     assert statistics.windows(0)[0].unknown == statistics.error_kinds()["unknown"] == 2
-    assert ("unknown", "either", 1) in [(each.kind, each.reason, each.count) for each in statistics.errors()]
+    assert ("unknown", "either", 1) in [(error.kind, error.reason, error.count) for error in statistics.errors()]
     history = History()
     record_sends(history, SendPlan(threads=1), sends)
     assert [record.outcome for record in history.sends()] == [Outcome.UNKNOWN, Outcome.UNKNOWN, Outcome.REFUSED]
@@ -143,7 +143,7 @@ def test_percentiles_are_accurate() -> None:
     took_ms = [random.lognormvariate(2, 2) for _ in range(20_000)]
     statistics = Statistics(0, SendPlan(threads=1))
     for start in range(0, len(took_ms), 3000):
-        statistics.add_sends(batch(*[(0, 0, 0, each, receipt()) for each in took_ms[start : start + 3000]]))
+        statistics.add_sends(batch(*[(0, 0, 0, item, receipt()) for item in took_ms[start : start + 3000]]))
     latency = statistics.traffic(1.0).latency
     assert latency.count == len(took_ms)
     took_ms.sort()
@@ -158,7 +158,7 @@ def test_the_outage_is_the_longest_gap_of_a_driver() -> None:
     built_in = [(0, 0, 0, end, receipt()) for end in (1, 2, 500, 501)]
     java = [(3, 0, 0, end, receipt()) for end in (1, 700, 701)] + [(2, 0, 0, 300, refused())]
     statistics.add_sends(batch(*built_in, *java))
-    by_driver = {each.driver: each for each in statistics.by_driver(1.0)}
+    by_driver = {driver.driver: driver for driver in statistics.by_driver(1.0)}
     assert (by_driver["built-in"].outage_s, by_driver["java"].outage_s) == (0.498, 0.699)
     assert (by_driver["java"].sent, by_driver["java"].acknowledged, by_driver["java"].refused) == (4, 3, 1)
     assert statistics.traffic(1.0).outage_s == 0.498
@@ -251,7 +251,7 @@ SUMMARY = Summary(
 def test_the_json_summary_has_the_field_names() -> None:
     plain = json.loads(json.dumps(SUMMARY.as_dict()))
     assert plain["format"] == 1
-    assert set(plain) == {"format"} | {each.name for each in dataclasses.fields(Summary)}
+    assert set(plain) == {"format"} | {field.name for field in dataclasses.fields(Summary)}
     assert plain["produced"]["traffic"]["latency"]["mean_ms"] == 1.2346
     assert plain["produced"]["errors"] == [{"kind": "flow control", "reason": "busy", "count": 1}]
     assert plain["consumed"]["lag"] == {"b/0": 0}

@@ -116,10 +116,10 @@ def test_threads_keep_the_rate(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_an_error_in_a_thread_is_raised(monkeypatch: pytest.MonkeyPatch) -> None:
-    happened = threading.Event()
+    event = threading.Event()
 
     def bug(_message: OutgoingMessage) -> SendOutcome:
-        happened.set()
+        event.set()
         raise ZeroDivisionError("a bug")
 
     answer_with(monkeypatch, bug)
@@ -127,9 +127,9 @@ def test_an_error_in_a_thread_is_raised(monkeypatch: pytest.MonkeyPatch) -> None
         running.wait_acknowledged(1, timeout_s=20)
     with pytest.raises(ZeroDivisionError, match="a bug"), traffic(History()) as running:
         running.run_for(120)
-    happened.clear()
+    event.clear()
     with pytest.raises(ZeroDivisionError, match="a bug"), traffic(History()):
-        assert happened.wait(20)
+        assert event.wait(20)
 
 
 def test_an_error_in_the_block_is_not_hidden(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -226,7 +226,7 @@ def test_a_drained_group_has_recorded_all_messages() -> None:
         for number in range(50):
             group.put(f"m-{number}", queue=number % QUEUES)
         assert listening.drain(timeout_s=30)
-        assert {each.message_id for each in history.receives()} == {f"m-{number}" for number in range(50)}
+        assert {record.message_id for record in history.receives()} == {f"m-{number}" for number in range(50)}
     (end,) = history.consumers.values()
     assert (end.group, end.drained, end.topics) == ("TopicTest_group", True, ("TopicTest",))
     assert not [thread for thread in threading.enumerate() if thread.name.startswith("rmqkit-load")]
@@ -249,7 +249,7 @@ def test_errors_of_the_cluster_are_tolerated() -> None:
         group.problem.append(ClusterError("no leader"))
         group.put("after")
         assert listening.drain(timeout_s=30)
-    assert [each.message_id for each in history.receives()] == ["after"]
+    assert [record.message_id for record in history.receives()] == ["after"]
 
 
 def test_an_error_in_the_block_is_raised(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -52,8 +52,8 @@ class FakeSender:
                 on_done(message, outcome)
 
     def poll(self, timeout_s: float) -> int:
-        for each in self._waiting:
-            each()
+        for item in self._waiting:
+            item()
         self._waiting.clear()
         return 0
 
@@ -71,7 +71,7 @@ def worker_of(plan: SendPlan, record: Callable[[SendRow], None], *, number: int 
     return Worker("ab12", plan, number, start_ns=start_ns or time.monotonic_ns(), body=b"x", record=record)
 
 
-def worked(sender: FakeSender, plan: SendPlan) -> tuple[Worker, list[SendRow]]:
+def run_worker(sender: FakeSender, plan: SendPlan) -> tuple[Worker, list[SendRow]]:
     rows: list[SendRow] = []
     worker = worker_of(plan, rows.append)
     worker.run(sender.opener(), threading.Event())
@@ -81,7 +81,7 @@ def worked(sender: FakeSender, plan: SendPlan) -> tuple[Worker, list[SendRow]]:
 
 def test_the_count_is_exact_with_batches() -> None:
     sender = FakeSender(lambda _number: receipt())
-    worked(sender, SendPlan(threads=1, count=10, batch=4))
+    run_worker(sender, SendPlan(threads=1, count=10, batch=4))
     assert sender.calls == [4, 4, 2]
     assert len(set(sender.ids)) == 10
 
@@ -104,26 +104,26 @@ def test_after_a_stop_messages_in_flight_are_recorded() -> None:
 def test_only_flow_control_causes_a_backoff() -> None:
     busy = refused(code=2)
     plan = SendPlan(threads=1, count=4, seed=1)
-    worker, rows = worked(FakeSender(lambda number: busy if number < 3 else receipt()), plan)
+    worker, rows = run_worker(FakeSender(lambda number: busy if number < 3 else receipt()), plan)
     waits = [(later.start_ns - earlier.start_ns) / 1e9 for earlier, later in pairwise(rows)]
     assert all(wait >= FIRST_BACKOFF_S / 2 * 2**step for step, wait in enumerate(waits))
     assert worker.backed_off_s >= sum(FIRST_BACKOFF_S / 2 * 2**step for step in range(3))
-    worker, rows = worked(FakeSender(lambda _number: refused()), plan)
+    worker, rows = run_worker(FakeSender(lambda _number: refused()), plan)
     assert worker.backed_off_s == 0
     for outcome in (unknown(), BUSY_OR_STORED):
-        worker, rows = worked(FakeSender(lambda _number, it=outcome: it), SendPlan(threads=1, count=4, rate=1000))
+        worker, rows = run_worker(FakeSender(lambda _number, it=outcome: it), SendPlan(threads=1, count=4, rate=1000))
         assert worker.backed_off_s == 0
 
 
 def test_a_refused_batch_causes_one_backoff() -> None:
     sender = FakeSender(lambda number: refused(code=2) if number < 8 else receipt())
-    worker, _ = worked(sender, SendPlan(threads=1, count=16, batch=8, seed=1))
+    worker, _ = run_worker(sender, SendPlan(threads=1, count=16, batch=8, seed=1))
     assert FIRST_BACKOFF_S / 2 <= worker.backed_off_s < 1, "each refusal was waited for"
 
 
 def test_refused_connections_cause_no_busy_loop() -> None:
     """Ten threads in a busy loop would slow down the election that they measure."""
-    _, rows = worked(FakeSender(lambda _number: refused(code=None)), SendPlan(threads=1, count=5))
+    _, rows = run_worker(FakeSender(lambda _number: refused(code=None)), SendPlan(threads=1, count=5))
     starts = [row.start_ns / 1e9 for row in rows]
     assert all(later - earlier >= PROBE_EVERY_S * 0.99 for earlier, later in pairwise(starts))
 
@@ -134,7 +134,7 @@ def test_with_a_rate_latency_includes_the_delay() -> None:
             time.sleep(0.1)
         return receipt()
 
-    _, rows = worked(FakeSender(slow_first), SendPlan(threads=1, rate=100, count=8))
+    _, rows = run_worker(FakeSender(slow_first), SendPlan(threads=1, rate=100, count=8))
     due = [row.due_ns for row in rows]
     assert all(later - earlier == pytest.approx(10_000_000, abs=2) for earlier, later in pairwise(due))
     late_s = [(row.start_ns - row.due_ns) / 1e9 for row in rows]
@@ -150,14 +150,14 @@ def test_threads_share_the_rate() -> None:
     for number in range(4):
         worker = worker_of(plan, lambda row: due.append(row.due_ns), number=number, start_ns=began)
         worker.run(FakeSender(lambda _number: receipt()).opener(), threading.Event())
-    assert [round((each - began) / 1e6) for each in sorted(due)] == [0, 10, 20, 30, 40, 50, 60, 70]
+    assert [round((item - began) / 1e6) for item in sorted(due)] == [0, 10, 20, 30, 40, 50, 60, 70]
 
 
 def rows_of(sends: list[SendRow]) -> list[str]:
     return [row.message_id for row in sends]
 
 
-def run_out(pool: WorkerPool) -> list[SendRow]:
+def take_until_done(pool: WorkerPool) -> list[SendRow]:
     """Collect sends until all threads have ended."""
     batches: list[SendRow] = []
 
@@ -173,11 +173,11 @@ def run_out(pool: WorkerPool) -> list[SendRow]:
 def test_every_message_is_reported_once(loopback_cluster: LoopbackCluster) -> None:
     with WorkerPool("ab12", SendPlan(threads=3, count=300), [loopback_cluster.address]) as pool:
         pool.start(time.monotonic_ns())
-        told = rows_of(run_out(pool))
+        rows = rows_of(take_until_done(pool))
         pool.finish()
     assert pool.failure is None
-    assert sorted(told) == sorted(loopback_cluster.ids)
-    assert len(set(told)) == 300
+    assert sorted(rows) == sorted(loopback_cluster.ids)
+    assert len(set(rows)) == 300
     assert pool.cpu_s > 0
 
 
@@ -188,10 +188,10 @@ def test_windows_and_batches_also_report_every_message(
     plan = SendPlan(threads=2, window=window, batch=batch, count=200)
     with WorkerPool("ab12", plan, [loopback_cluster.address]) as pool:
         pool.start(time.monotonic_ns())
-        told = rows_of(run_out(pool))
+        rows = rows_of(take_until_done(pool))
         pool.finish()
     assert pool.failure is None
-    assert sorted(told) == sorted(f"ab12-{worker}-{number}" for worker in range(2) for number in range(100))
+    assert sorted(rows) == sorted(f"ab12-{worker}-{number}" for worker in range(2) for number in range(100))
 
 
 def test_stopping_waits_for_messages_in_flight(loopback_cluster: LoopbackCluster) -> None:
@@ -206,9 +206,9 @@ def test_stopping_waits_for_messages_in_flight(loopback_cluster: LoopbackCluster
 
         wait_until(some, label="sends", timeout_s=60)
         pool.stop()
-        told = rows_of(batches + run_out(pool))
+        rows = rows_of(batches + take_until_done(pool))
         pool.finish()
-    assert sorted(told) == sorted(loopback_cluster.ids)
+    assert sorted(rows) == sorted(loopback_cluster.ids)
 
 
 def test_messages_sent_before_an_error_are_reported(loopback_cluster: LoopbackCluster) -> None:
@@ -228,6 +228,6 @@ def test_messages_sent_before_an_error_are_reported(loopback_cluster: LoopbackCl
     plan = SendPlan(threads=2, batch=2)
     with WorkerPool("ab12", plan, [loopback_cluster.address]) as pool:
         pool.start(time.monotonic_ns())
-        told = rows_of(run_out(pool))
+        rows = rows_of(take_until_done(pool))
     assert "runs RocketMQ 4.5.1, whose DLedger mode has no batches" in str(pool.failure)
-    assert len(told) == 2 * sent
+    assert len(rows) == 2 * sent

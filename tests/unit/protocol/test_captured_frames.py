@@ -95,15 +95,15 @@ def test_broker_configurations_contain_the_role(version: str) -> None:
 
 @pytest.mark.parametrize("peer", ["leader", "follower"])
 def test_pulled_messages_are_what_was_sent(version: str, peer: str) -> None:
-    found = decode_messages(answer(version, f"pull_found_{peer}").body)
-    assert [message.queue_offset for message in found] == [0, 1, 2, 3]
-    first, packed = found[0], found[3]
+    messages = decode_messages(answer(version, f"pull_found_{peer}").body)
+    assert [message.queue_offset for message in messages] == [0, 1, 2, 3]
+    first, packed = messages[0], messages[3]
     assert first.body.decode() == "body 0: 你好"
     assert first.unique_key == f"KIT{0:029d}"
     assert first.keys == (first.unique_key, "order-0")
     assert (first.tags, first.properties["colour"], first.topic) == ("TagA", "blue", "VectorTopic")
     assert first.msg_id == answer(version, "send").ext["msgId"]
-    assert all(message.body_is_intact for message in found)
+    assert all(message.body_is_intact for message in messages)
     assert (packed.body, packed.flag) == (b"squeezed " * 100, 5)
 
 

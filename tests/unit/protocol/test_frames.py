@@ -29,10 +29,10 @@ commands = st.builds(
 def test_frames_are_found_in_any_split_of_the_bytes(sent: list[Command], data: st.DataObject) -> None:
     stream = b"".join(encode(command) for command in sent)
     cuts = sorted(data.draw(st.lists(st.integers(0, len(stream)), max_size=6)))
-    decoder, got = FrameDecoder(), []
+    decoder, decoded = FrameDecoder(), []
     for start, end in zip([0, *cuts], [*cuts, len(stream)], strict=True):
-        got += list(decoder.feed(stream[start:end]))
-    assert got == sent
+        decoded += list(decoder.feed(stream[start:end]))
+    assert decoded == sent
     assert decoder.buffered == 0
 
 

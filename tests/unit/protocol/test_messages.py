@@ -78,9 +78,9 @@ def messages(draw: st.DrawFn) -> StoredMessage:
 @given(st.lists(messages(), max_size=4))
 def test_consecutive_messages_survive_encoding(sent: list[StoredMessage]) -> None:
     records = [encode_stored(message) for message in sent]
-    got = decode_messages(b"".join(records))
-    assert [replace(message, stored_bytes=0) for message in got] == sent
-    assert [message.stored_bytes for message in got] == [len(record) for record in records]
+    decoded = decode_messages(b"".join(records))
+    assert [replace(message, stored_bytes=0) for message in decoded] == sent
+    assert [message.stored_bytes for message in decoded] == [len(record) for record in records]
 
 
 @given(messages(), st.data())
@@ -90,9 +90,9 @@ def test_a_damaged_record_only_raises_wire_errors(message: StoredMessage, data: 
         record[at] = data.draw(st.integers(0, 255))
     cut = data.draw(st.integers(0, len(record)))
     try:
-        for got in decode_messages(bytes(record[:cut])):
-            assert got.properties is not None
-            assert got.msg_id
+        for decoded in decode_messages(bytes(record[:cut])):
+            assert decoded.properties is not None
+            assert decoded.msg_id
     except WireError:
         pass
 

@@ -30,16 +30,16 @@ def signed(command: Command, credentials: Credentials) -> Command:
 
 
 def unsigned(command: Command) -> Command:
-    ours = ("Signature", "AccessKey", "SecurityToken")
-    return replace(command, ext={name: value for name, value in command.ext.items() if name not in ours})
+    added_fields = ("Signature", "AccessKey", "SecurityToken")
+    return replace(command, ext={name: value for name, value in command.ext.items() if name not in added_fields})
 
 
 @pytest.mark.parametrize("name", FRAMES)
 def test_requests_are_signed_as_in_the_java_client(name: str) -> None:
     credentials, frame = FRAMES[name]
-    theirs = decode(base64.b64decode(frame))
-    assert theirs.ext["Signature"]
-    assert signed(unsigned(theirs), credentials).ext == theirs.ext
+    captured = decode(base64.b64decode(frame))
+    assert captured.ext["Signature"]
+    assert signed(unsigned(captured), credentials).ext == captured.ext
 
 
 def test_requests_with_their_own_encoder_are_signed_too() -> None:
@@ -58,9 +58,9 @@ def test_fields_that_releases_sign_differently_are_left_out() -> None:
 
 
 def test_secrets_are_never_shown() -> None:
-    shown = [repr(WITH_TOKEN), str(WITH_TOKEN), f"{WITH_TOKEN.secret_key}", format(WITH_TOKEN), str(asdict(WITH_TOKEN))]
-    assert not any("s3cr" in text or "token-1" in text for text in shown)
-    assert all("rmqkit-密钥" in text for text in shown if "Credentials" in text)
+    texts = [repr(WITH_TOKEN), str(WITH_TOKEN), f"{WITH_TOKEN.secret_key}", format(WITH_TOKEN), str(asdict(WITH_TOKEN))]
+    assert not any("s3cr" in text or "token-1" in text for text in texts)
+    assert all("rmqkit-密钥" in text for text in texts if "Credentials" in text)
     with pytest.raises(TypeError):
         json.dumps(asdict(WITH_TOKEN))
     with pytest.raises(UsageError) as error:

@@ -179,8 +179,8 @@ def test_a_limited_store_is_on_the_disk_of_its_broker() -> None:
 
 def test_brokers_only_have_their_own_clock_on_request() -> None:
     services = document(pod(own_clocks=True))["services"]
-    having = {name for name, each in services.items() if "RMQ_FAKETIME" in each.get("environment", {})}
-    assert having == {"n0", "n1", "n2"}
+    names = {name for name, service in services.items() if "RMQ_FAKETIME" in service.get("environment", {})}
+    assert names == {"n0", "n1", "n2"}
     assert "RMQ_FAKETIME" not in pod_file(pod(), labels={})
 
 

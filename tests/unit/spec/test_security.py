@@ -32,7 +32,7 @@ def rendered(spec: ClusterSpec) -> dict[str, Any]:
 
 
 @pytest.mark.parametrize(
-    ("make", "said"),
+    ("make", "text"),
     [
         (lambda: AclSpec(file="plain_acl.yml"), "acl.file='plain_acl.yml' is not the absolute path"),
         (lambda: AclSpec(file="/a:b"), "acl.file"),
@@ -50,10 +50,10 @@ def rendered(spec: ClusterSpec) -> dict[str, Any]:
         ),
     ],
 )
-def test_invalid_combinations_are_refused(make: Any, said: str) -> None:
+def test_invalid_combinations_are_refused(make: Any, text: str) -> None:
     with pytest.raises(SpecError) as error:
         make()
-    assert said in str(error.value)
+    assert text in str(error.value)
 
 
 def test_the_compose_file_of_a_pod_contains_no_path_of_a_secret() -> None:
@@ -77,9 +77,9 @@ def test_secret_files_are_mounted_read_only_and_never_created() -> None:
     services = rendered(ClusterSpec.stock(acl=ACL, tls=TLS))["services"]
 
     def mounted(service: str) -> dict[str, str]:
-        binds = [each for each in services[service]["volumes"] if isinstance(each, dict)]
-        assert all(each["read_only"] and each["bind"] == {"create_host_path": False} for each in binds)
-        return {each["target"]: each["source"].partition(":-")[2].rstrip("}") for each in binds}
+        binds = [item for item in services[service]["volumes"] if isinstance(item, dict)]
+        assert all(item["read_only"] and item["bind"] == {"create_host_path": False} for item in binds)
+        return {item["target"]: item["source"].partition(":-")[2].rstrip("}") for item in binds}
 
     certificates = {
         "/etc/rocketmq/tls/server.pem": "/tls/server.pem",
@@ -88,7 +88,7 @@ def test_secret_files_are_mounted_read_only_and_never_created() -> None:
     }
     assert mounted("namesrv0") == certificates
     assert mounted("n1") == {**certificates, "/opt/rocketmq/conf/plain_acl.yml": ACL.file}
-    assert [each for each in rendered(ClusterSpec.stock())["services"]["n1"]["volumes"] if isinstance(each, dict)] == []
+    assert [item for item in rendered(ClusterSpec.stock())["services"]["n1"]["volumes"] if isinstance(item, dict)] == []
 
 
 # ---- plain_acl.yml
@@ -114,7 +114,7 @@ accounts:
 
 def test_the_acl_file_of_rocketmq_is_read() -> None:
     acl = AclFile.parse(STOCK, where="plain_acl.yml")
-    assert [(each.access_key, each.secret_key, each.admin) for each in acl.accounts] == [
+    assert [(account.access_key, account.secret_key, account.admin) for account in acl.accounts] == [
         ("RocketMQ", "12345678", False),
         ("rocketmq2", "12345678", True),
     ]
@@ -148,7 +148,7 @@ def test_address_patterns_match_as_in_rocketmq(pattern: str, inside: str, outsid
 
 
 @pytest.mark.parametrize(
-    ("text", "said"),
+    ("text", "expected"),
     [
         ("", "holds nothing"),
         ("- a", "holds nothing"),
@@ -160,10 +160,10 @@ def test_address_patterns_match_as_in_rocketmq(pattern: str, inside: str, outsid
         ("accounts:\n- accessKey: rmq\n  secretKey: hunter2hunter2\n", "accounts[0]: its accessKey is too short"),
     ],
 )
-def test_an_invalid_acl_file_is_refused_without_showing_it(text: str, said: str) -> None:
+def test_an_invalid_acl_file_is_refused_without_showing_it(text: str, expected: str) -> None:
     with pytest.raises(SpecError) as error:
         AclFile.parse(text, where="plain_acl.yml")
-    assert said in str(error.value)
+    assert expected in str(error.value)
     assert "hunter" not in str(error.value)
 
 

@@ -36,7 +36,7 @@ def with_variables(body: str = BODY, **variables: str) -> dict[str, Any]:
             return [filled(item) for item in value]
         if not isinstance(value, str):
             return value
-        while (again := _INNERMOST.sub(lambda found: variables.get(found[1]) or found[2], value)) != value:
+        while (again := _INNERMOST.sub(lambda values: variables.get(values[1]) or values[2], value)) != value:
             value = again
         return value
 
@@ -45,8 +45,8 @@ def with_variables(body: str = BODY, **variables: str) -> dict[str, Any]:
 
 
 def environment(tree: Mapping[str, Any], service: str) -> dict[str, str]:
-    found: dict[str, str] = tree["services"][service]["environment"]
-    return found
+    variables: dict[str, str] = tree["services"][service]["environment"]
+    return variables
 
 
 @pytest.mark.parametrize(("mode", "version"), [(DLEDGER, "store_with_dledger"), (CONTROLLER, "5.5.0")])
@@ -55,10 +55,10 @@ def test_without_variables_it_is_the_stock_specification(mode: str, version: str
     spec = ClusterSpec.stock(mode=mode, version=version)
     rendered: dict[str, Any] = with_variables(compose_file(spec).text)
     for service in ("namesrv0", "n0", "n1", "n2"):
-        mine, theirs = tree["services"][service], rendered["services"][service]
-        del theirs["deploy"]  # in a deployment, the `.env` of each host turns its services on
-        del theirs["depends_on" if service != "namesrv0" else "labels"]
-        assert theirs.items() <= mine.items()
+        actual, expected = tree["services"][service], rendered["services"][service]
+        del expected["deploy"]  # in a deployment, the `.env` of each host turns its services on
+        del expected["depends_on" if service != "namesrv0" else "labels"]
+        assert expected.items() <= actual.items()
     assert rendered["volumes"].items() <= tree["volumes"].items()
 
 

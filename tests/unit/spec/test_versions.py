@@ -37,20 +37,20 @@ def test_comments_and_quotes_are_kept(line: str, becomes: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("text", "version", "said"),
+    ("text", "version", "expected"),
     [
         ("{name: a, version: 4.5.1}", "4.9.8", "no line begins with `version:`"),
         ("hosts:\n  - version: 4.5.1\n", "4.9.8", "no line begins with `version:`"),
         (SPEC, "4.9.8/x", "cannot be an image tag"),
     ],
 )
-def test_a_version_that_cannot_be_changed_is_reported(text: str, version: str, said: str) -> None:
-    with pytest.raises(SpecError, match=said):
+def test_a_version_that_cannot_be_changed_is_reported(text: str, version: str, expected: str) -> None:
+    with pytest.raises(SpecError, match=expected):
         with_version(text, version)
 
 
 @pytest.mark.parametrize(
-    ("version", "can"), [("4.5.1", False), ("4.7.1", False), ("4.8.0", True), ("5.3.2", True), ("main", None)]
+    ("version", "expected"), [("4.5.1", False), ("4.7.1", False), ("4.8.0", True), ("5.3.2", True), ("main", None)]
 )
-def test_leadership_transfer_is_supported_since_4_8_0(version: str, can: bool | None) -> None:
-    assert supports_transfer(version) is can
+def test_leadership_transfer_is_supported_since_4_8_0(version: str, expected: bool | None) -> None:
+    assert supports_transfer(version) is expected

@@ -40,11 +40,11 @@ def reset(stream: socket.socket) -> None:
 
 def test_answers_may_arrive_in_any_order(start_peer: Start) -> None:
     def answer_backwards(stream: socket.socket) -> None:
-        kept: list[Command] = []
+        requests: list[Command] = []
         for command in commands_from(stream):
-            kept.append(command)
-            if len(kept) == 8:
-                for held in reversed(kept):
+            requests.append(command)
+            if len(requests) == 8:
+                for held in reversed(requests):
                     stream.sendall(encode(Command.answer(held, ext=held.ext)))
 
     with Channel.open(start_peer(answer_backwards).address) as channel, ThreadPoolExecutor(8) as threads:

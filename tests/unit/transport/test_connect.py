@@ -96,6 +96,6 @@ def test_all_addresses_of_a_host_are_tried(monkeypatch: pytest.MonkeyPatch) -> N
         other.close()
         targets = [(socket.AF_INET, socket.SOCK_STREAM, 6, "", ("127.0.0.1", number)) for number in (dead_port, port)]
         monkeypatch.setattr(socket, "getaddrinfo", lambda *_args, **_options: targets)
-        made = dial(f"two-addresses:{port}", timeout_s=5)
-        assert made.getpeername() == ("127.0.0.1", port)
-        made.close()
+        stream = dial(f"two-addresses:{port}", timeout_s=5)
+        assert stream.getpeername() == ("127.0.0.1", port)
+        stream.close()

@@ -80,8 +80,8 @@ def test_an_error_in_a_handler_is_returned_to_the_peer(start_peer: Start) -> Non
 
     asker = Asker(Command(39, opaque=9))
     address = start_peer(asker).address
-    shown: list[threading.ExceptHookArgs] = []
-    hook, threading.excepthook = threading.excepthook, shown.append
+    reports: list[threading.ExceptHookArgs] = []
+    hook, threading.excepthook = threading.excepthook, reports.append
     try:
         with ChannelPool(on_request=broken) as pool:
             pool.oneway(address, Command.request(34), timeout_s=2)
@@ -92,5 +92,5 @@ def test_an_error_in_a_handler_is_returned_to_the_peer(start_peer: Start) -> Non
         threading.excepthook = hook
     assert [(a.code, a.opaque) for a in asker.answers] == [(1, 9)]
     assert "ValueError: no idea" in asker.answers[0].remark
-    assert str(shown[0].exc_value) == "no idea"
-    assert "CHECK_TRANSACTION_STATE" in shown[0].exc_value.__notes__[0]  # type: ignore[union-attr]
+    assert str(reports[0].exc_value) == "no idea"
+    assert "CHECK_TRANSACTION_STATE" in reports[0].exc_value.__notes__[0]  # type: ignore[union-attr]

@@ -45,11 +45,11 @@ def test_a_connection_that_closed_while_idle_is_replaced(start_peer: Start) -> N
 
 
 def test_a_request_that_may_have_arrived_is_not_repeated(start_peer: Start) -> None:
-    seen: list[str] = []
+    requests: list[str] = []
 
     def take_and_close(stream: socket.socket) -> None:
         for command in commands_from(stream):
-            seen.append(command.ext["text"])
+            requests.append(command.ext["text"])
             if command.ext["text"] == "lost":
                 return
             stream.sendall(encode(Command.answer(command, ext=command.ext)))
@@ -60,7 +60,7 @@ def test_a_request_that_may_have_arrived_is_not_repeated(start_peer: Start) -> N
         with pytest.raises(ConnectionLostError) as caught:
             ask(pool, address, "lost")
     assert caught.value.request_sent
-    assert seen == ["kept", "lost"]
+    assert requests == ["kept", "lost"]
 
 
 def test_a_restarted_peer_is_reached_again(start_peer: Start, dead_address: str) -> None:
@@ -127,14 +127,14 @@ def test_the_timeout_of_a_request_includes_connecting() -> None:
 
 
 def test_a_oneway_request_survives_a_stale_connection(start_peer: Start) -> None:
-    seen: list[str] = []
-    came = threading.Event()
+    requests: list[str] = []
+    arrival = threading.Event()
 
     def one_command(stream: socket.socket) -> None:
         command = next(commands_from(stream))
-        seen.append(command.ext["text"])
+        requests.append(command.ext["text"])
         if command.is_oneway:
-            came.set()
+            arrival.set()
         else:
             stream.sendall(encode(Command.answer(command, ext=command.ext)))
 
@@ -143,8 +143,8 @@ def test_a_oneway_request_survives_a_stale_connection(start_peer: Start) -> None
         ask(pool, peer.address, "first")
         until(lambda: peer.ended == 1)
         pool.oneway(peer.address, Command.request(1, ext={"text": "oneway"}), timeout_s=1)
-        assert came.wait(5)
-    assert seen == ["first", "oneway"]
+        assert arrival.wait(5)
+    assert requests == ["first", "oneway"]
 
 
 def test_several_requests_go_out_in_one_write_and_come_back_through_one_queue(start_peer: Start) -> None:

@@ -51,12 +51,12 @@ def server(
 
 @contextlib.contextmanager
 def pool(**tls: object) -> Iterator[ChannelPool]:
-    with ChannelPool(access=Access(tls=Tls(**tls))) as made:  # type: ignore[arg-type]
-        yield made
+    with ChannelPool(access=Access(tls=Tls(**tls))) as client:  # type: ignore[arg-type]
+        yield client
 
 
-def ask(made: ChannelPool, address: str, body: bytes = b"hello", *, timeout_s: float = 5) -> bytes:
-    return made.request(address, Command.request(1, body=body), timeout_s=timeout_s).body
+def ask(client: ChannelPool, address: str, body: bytes = b"hello", *, timeout_s: float = 5) -> bytes:
+    return client.request(address, Command.request(1, body=body), timeout_s=timeout_s).body
 
 
 @pytest.mark.parametrize("version", [ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3])
@@ -64,10 +64,10 @@ def test_requests_and_answers_of_every_size_are_transmitted(
     start_peer: Start, certificates: Certificates, version: ssl.TLSVersion
 ) -> None:
     peer = start_peer(server(certificates, version=version))
-    with pool(ca=certificates.ca) as made:
+    with pool(ca=certificates.ca) as client:
         for size in (0, 1, 16_383, 16_384, 16_385, 100_000, 4_000_000):
             body = bytes(range(256)) * (size // 256) + b"x" * (size % 256)
-            assert ask(made, peer.address, body) == body
+            assert ask(client, peer.address, body) == body
     assert peer.connections == 1
 
 
@@ -76,9 +76,9 @@ def test_threads_share_a_connection(start_peer: Start, certificates: Certificate
 
     def work(number: int) -> bool:
         bodies = [f"{number}/{turn}".encode() * (1 + 997 * turn) for turn in range(30)]
-        return all(ask(made, peer.address, body, timeout_s=20) == body for body in bodies)
+        return all(ask(client, peer.address, body, timeout_s=20) == body for body in bodies)
 
-    with pool(ca=certificates.ca) as made, ThreadPoolExecutor(8) as threads:
+    with pool(ca=certificates.ca) as client, ThreadPoolExecutor(8) as threads:
         assert all(threads.map(work, range(8)))
     assert peer.connections == 1
 
@@ -86,28 +86,28 @@ def test_threads_share_a_connection(start_peer: Start, certificates: Certificate
 def test_a_frozen_server_does_not_delay_other_connections(start_peer: Start, certificates: Certificates) -> None:
     with contextlib.ExitStack() as stack:
         frozen = [stack.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(3)]
-        silent = [f"127.0.0.1:{each.getsockname()[1]}" for each in frozen]
+        silent = [f"127.0.0.1:{item.getsockname()[1]}" for item in frozen]
         peers = [start_peer(server(certificates)) for _ in range(3)]
-        made = stack.enter_context(pool(ca=certificates.ca))
+        client = stack.enter_context(pool(ca=certificates.ca))
         began = time.monotonic()
-        failed = made.connect_all([*silent, *(peer.address for peer in peers)], timeout_s=0.6)
+        failed = client.connect_all([*silent, *(peer.address for peer in peers)], timeout_s=0.6)
         assert time.monotonic() - began < 1.5
         assert sorted(failed) == sorted(silent)
         assert all("with TLS (no answer, after" in str(error) for error in failed.values())
         for peer in peers:
-            assert ask(made, peer.address) == b"hello"
+            assert ask(client, peer.address) == b"hello"
         assert [peer.connections for peer in peers] == [1, 1, 1]
 
 
 def test_a_peer_that_does_not_read_causes_a_timeout(start_peer: Start, certificates: Certificates) -> None:
     release = threading.Event()
     peer = start_peer(server(certificates, lambda _stream: release.wait(10) and None))
-    with pool(ca=certificates.ca) as made:
+    with pool(ca=certificates.ca) as client:
         with pytest.raises(RequestTimeoutError, match="does not read"):
-            ask(made, peer.address, bytes(15_000_000), timeout_s=1.0)
+            ask(client, peer.address, bytes(15_000_000), timeout_s=1.0)
         release.set()
         with pytest.raises(TransportError):  # a new connection, which this peer ends at once
-            ask(made, peer.address, timeout_s=0.5)
+            ask(client, peer.address, timeout_s=0.5)
     assert peer.connections == 2
 
 
@@ -115,7 +115,7 @@ def test_a_peer_that_does_not_read_causes_a_timeout(start_peer: Start, certifica
 
 
 @pytest.mark.parametrize(
-    ("own", "tls", "said"),
+    ("own", "tls", "text"),
     [
         ("server", {"ca": "other_ca"}, "its certificate is not accepted: unable to get local issuer"),
         ("server", {}, "tls.client.trustCertPath"),
@@ -126,14 +126,14 @@ def test_a_peer_that_does_not_read_causes_a_timeout(start_peer: Start, certifica
     ],
 )
 def test_an_untrusted_server_is_refused_with_the_reason(
-    start_peer: Start, certificates: Certificates, own: str, tls: dict[str, str], said: str
+    start_peer: Start, certificates: Certificates, own: str, tls: dict[str, str], text: str
 ) -> None:
     pair = (getattr(certificates, own), getattr(certificates, f"{own}_key"))
     peer = start_peer(server(certificates, own=pair))
-    wanted = {key: getattr(certificates, value, value) if key == "ca" else value for key, value in tls.items()}
-    with pool(**wanted) as made, pytest.raises(ConnectFailedError) as error:
-        ask(made, peer.address)
-    assert said in str(error.value)
+    options = {key: getattr(certificates, value, value) if key == "ca" else value for key, value in tls.items()}
+    with pool(**options) as client, pytest.raises(ConnectFailedError) as error:
+        ask(client, peer.address)
+    assert text in str(error.value)
     assert peer.address in str(error.value)
     assert not error.value.request_sent
 
@@ -151,9 +151,9 @@ def test_verification_can_be_turned_off(
 ) -> None:
     pair = (getattr(certificates, own), getattr(certificates, f"{own}_key"))
     peer = start_peer(server(certificates, own=pair))
-    wanted = {key: getattr(certificates, value) if key == "ca" else value for key, value in tls.items()}
-    with pool(**wanted) as made:
-        assert ask(made, peer.address) == b"hello"
+    options = {key: getattr(certificates, value) if key == "ca" else value for key, value in tls.items()}
+    with pool(**options) as client:
+        assert ask(client, peer.address) == b"hello"
 
 
 # -- who the client is
@@ -166,10 +166,10 @@ def test_a_client_presents_its_certificate(
     peer = start_peer(server(certificates, client_ca=certificates.ca, version=version))
     locked = certificates.locked(certificates.client_key, password="opens it")
     own = {"certificate": certificates.client}
-    with pool(ca=certificates.ca, key=certificates.client_key, **own) as made:
-        assert ask(made, peer.address) == b"hello"
-    with pool(ca=certificates.ca, key=locked, key_password=Secret("opens it"), **own) as made:
-        assert ask(made, peer.address) == b"hello"
+    with pool(ca=certificates.ca, key=certificates.client_key, **own) as client:
+        assert ask(client, peer.address) == b"hello"
+    with pool(ca=certificates.ca, key=locked, key_password=Secret("opens it"), **own) as client:
+        assert ask(client, peer.address) == b"hello"
 
 
 @pytest.mark.parametrize("version", [ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3])
@@ -179,8 +179,8 @@ def test_a_missing_client_certificate_is_reported(
 ) -> None:
     peer = start_peer(server(certificates, client_ca=certificates.ca, version=version))
     own = {} if who is None else {"certificate": certificates.stranger, "key": certificates.stranger_key}
-    with pool(ca=certificates.ca, **own) as made, pytest.raises(TransportError) as error:
-        ask(made, peer.address)
+    with pool(ca=certificates.ca, **own) as client, pytest.raises(TransportError) as error:
+        ask(client, peer.address)
     assert "tls.client.certPath" in str(error.value) or "client certificate" in str(error.value)
 
 
@@ -192,16 +192,16 @@ def test_a_server_without_tls_is_recognised(start_peer: Start, certificates: Cer
         stream.recv(1)
 
     peer = start_peer(refuse)
-    with pool(ca=certificates.ca) as made, pytest.raises(ConnectFailedError, match=r"tls\.server\.mode=disabled"):
-        ask(made, peer.address)
+    with pool(ca=certificates.ca) as client, pytest.raises(ConnectFailedError, match=r"tls\.server\.mode=disabled"):
+        ask(client, peer.address)
 
     def web(stream: socket.socket) -> None:
         stream.recv(9999)
         stream.sendall(b"HTTP/1.1 400 Bad Request\r\n\r\n")
 
     http = start_peer(web)
-    with pool(ca=certificates.ca) as made, pytest.raises(ConnectFailedError, match="not TLS"):
-        ask(made, http.address)
+    with pool(ca=certificates.ca) as client, pytest.raises(ConnectFailedError, match="not TLS"):
+        ask(client, http.address)
 
 
 def test_a_client_without_tls_is_told_about_tls(start_peer: Start) -> None:
@@ -209,8 +209,8 @@ def test_a_client_without_tls_is_told_about_tls(start_peer: Start) -> None:
         assert stream.recv(1) != b"\x16"
 
     peer = start_peer(enforce)
-    with ChannelPool() as made, pytest.raises(ConnectionLostError, match=r"tls\.server\.mode=enforcing"):
-        ask(made, peer.address)
+    with ChannelPool() as client, pytest.raises(ConnectionLostError, match=r"tls\.server\.mode=enforcing"):
+        ask(client, peer.address)
 
 
 # -- files
@@ -222,7 +222,7 @@ def test_an_unusable_certificate_file_is_named(certificates: Certificates, start
     garbage.write_text("no certificate")
     locked = certificates.locked(certificates.client_key, password="opens it")
     missing = tmp_path / "missing.pem"
-    for tls, said in (
+    for tls, text in (
         ({"ca": missing}, f"the certificate authority {missing}: {missing} does not exist"),
         ({"ca": garbage}, f"the certificate authority {garbage} cannot be used"),
         ({"certificate": certificates.client, "key": certificates.server_key}, "key values mismatch"),
@@ -230,9 +230,9 @@ def test_an_unusable_certificate_file_is_named(certificates: Certificates, start
         ({"certificate": certificates.client, "key": locked, "key_password": Secret("wrong one")}, "cannot be used"),
         ({"certificate": certificates.client, "key": missing}, f"{missing} does not exist"),
     ):
-        with pool(**tls) as made, pytest.raises(UsageError) as error:
-            ask(made, peer.address)
-        assert said in str(error.value)
+        with pool(**tls) as client, pytest.raises(UsageError) as error:
+            ask(client, peer.address)
+        assert text in str(error.value)
         assert "wrong one" not in str(error.value)
     with pytest.raises(UsageError, match="was given without its certificate"):
         Tls(key=certificates.client_key)
@@ -244,25 +244,25 @@ def test_an_unusable_certificate_file_is_named(certificates: Certificates, start
 
 
 def test_every_request_of_a_pool_with_credentials_is_signed(start_peer: Start) -> None:
-    seen: list[Command] = []
+    requests: list[Command] = []
 
     def note(stream: socket.socket) -> None:
         for command in commands_from(stream):
-            seen.append(command)
+            requests.append(command)
             if not command.is_oneway:
                 stream.sendall(encode(Command.answer(command)))
 
     peer = start_peer(note)
     command = Command.request(1, ext={"a": "b"}, body=b"body")
-    with ChannelPool(access=Access(credentials=Credentials("RocketMQ", Secret("12345678")))) as made:
-        made.request(peer.address, command, timeout_s=5)
-        for ticket in made.begin(peer.address, [command] * 4, timeout_s=5):
+    with ChannelPool(access=Access(credentials=Credentials("RocketMQ", Secret("12345678")))) as client:
+        client.request(peer.address, command, timeout_s=5)
+        for ticket in client.begin(peer.address, [command] * 4, timeout_s=5):
             ticket.answer()
-        made.oneway(peer.address, command, timeout_s=5)
-        made.request(peer.address, command, timeout_s=5)
-    assert len(seen) == 7
-    assert {each.ext["AccessKey"] for each in seen} == {"RocketMQ"}
-    assert len({each.ext["Signature"] for each in seen}) == 1
-    with ChannelPool() as made:
-        made.request(peer.address, command, timeout_s=5)
-    assert seen[-1].ext == {"a": "b"}
+        client.oneway(peer.address, command, timeout_s=5)
+        client.request(peer.address, command, timeout_s=5)
+    assert len(requests) == 7
+    assert {item.ext["AccessKey"] for item in requests} == {"RocketMQ"}
+    assert len({item.ext["Signature"] for item in requests}) == 1
+    with ChannelPool() as client:
+        client.request(peer.address, command, timeout_s=5)
+    assert requests[-1].ext == {"a": "b"}

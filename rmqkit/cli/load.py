@@ -309,11 +309,11 @@ def _run(
             summary = load.run()
         fault_timelines = timelines(load.history)
         record = {**summary.as_dict(), "timelines": [timeline.as_dict() for timeline in fault_timelines]}
-        record["notes"] = [*record["notes"], *collector.trouble]
+        record["notes"] = [*record["notes"], *collector.problems]
         if output.as_json:
             show_json(record)
         else:
-            show_text([*summary_lines(summary, fault_timelines), *collector.trouble])
+            show_text([*summary_lines(summary, fault_timelines), *collector.problems])
         output.keep(record, history, collector)
     if load.failure is not None:
         raise load.failure
@@ -342,7 +342,7 @@ def _collect_artifacts(stack: ExitStack, target: Target, collector: ArtifactColl
     try:
         cluster = target.cluster or stack.enter_context(Cluster.attach(target.nameservers, access=target.access))
     except RmqkitError as error:
-        collector.trouble.append(f"cannot attach to the cluster, so its status is not recorded: {error.what}")
+        collector.problems.append(f"cannot attach to the cluster, so its status is not recorded: {error.what}")
     else:
         stack.enter_context(collecting_artifacts(cluster, collector))
 
@@ -384,8 +384,8 @@ def progress_line(progress: Progress, *, sends: bool, receives: bool) -> str:
         parts += [f"{count} {kind}" for kind, count in progress.errors.items() if count]
     if receives:
         parts.append(f"{window.received} received/s, {progress.received} in all, lag {sum(progress.lag.values())}")
-    if progress.trouble:
-        parts.append(progress.trouble)
+    if progress.problem:
+        parts.append(progress.problem)
     return printable("  ".join(parts))
 
 

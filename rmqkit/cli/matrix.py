@@ -39,7 +39,7 @@ from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.ownership import sigterm_as_exception
 from rmqkit.errors import MachineError, RmqkitError, UsageError
 from rmqkit.faults import Schedule, Step
-from rmqkit.faults.schedule import scenarios, step_of
+from rmqkit.faults.schedule import parse_scenarios, scenario_step
 from rmqkit.history import History
 from rmqkit.report import matrix as matrix_report
 from rmqkit.report.matrix import ERROR, FAILED, IMPOSSIBLE, PASSED, Cell, Matrix, Run
@@ -96,7 +96,7 @@ def matrix(
         timing=read_settings(timing=timing).timing or STOCK,
         timeout_s=timeout,
     )
-    names, version_names = scenarios(scenario), _split_option("--versions", versions)
+    names, version_names = parse_scenarios(scenario), _split_option("--versions", versions)
     modes, keys = _split_option("--mode", read_settings(mode=mode).mode), tuple(config or ())
     check_traffic(rate, threads)
     if not 1 <= hold <= 250:
@@ -331,7 +331,7 @@ def do_run(
 
     Raises KeyboardInterrupt, which leaves nothing of the run.
     """
-    step = step_of(cell.scenario, gap_s=GAP_S, hold_s=options.hold_s)
+    step = scenario_step(cell.scenario, gap_s=GAP_S, hold_s=options.hold_s)
     started = time.monotonic()
     run = Run(cell=cell, number=number, status=ERROR, exit_code=0, load=round(os.getloadavg()[0], 1))
     try:

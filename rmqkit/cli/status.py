@@ -32,7 +32,7 @@ from rmqkit.errors import EngineError, NotFoundError, StoppedError, UsageError, 
 from rmqkit.settings import Settings
 from rmqkit.spec.layout import LABEL_KEPT, LABEL_RUN, LABEL_SPEC, LABEL_STARTED_FROM, LABEL_VERSION
 from rmqkit.spec.spec import ClusterSpec
-from rmqkit.spec.timing import explained
+from rmqkit.spec.timing import describe_timing
 from rmqkit.transport.connect import OPEN, split_addresses
 from rmqkit.transport.pool import ChannelPool
 
@@ -384,7 +384,7 @@ def view_lines(status: ClusterStatus) -> list[str]:
             lines.append(f"NameServer {nameserver.address}: nothing is registered")
     lines += status.stray_controllers.values()
     if status.timing:
-        lines.append(f"timing: {explained(status.timing, status.mode)}")
+        lines.append(f"timing: {describe_timing(status.timing, status.mode)}")
     addresses = [nameserver.address for nameserver in status.nameservers]
     for group in status.groups:
         if group.in_sync:

@@ -6,37 +6,25 @@ import threading
 from collections.abc import Collection, Sequence
 from typing import Final
 
-from rmqkit.client.request import ask
+from rmqkit.client.request import ServerClient
 from rmqkit.errors import NotFoundError, RemoteError, RmqkitError, TransportError, UsageError, WireError
-from rmqkit.protocol.bodies import (
-    ClusterInfo,
-    TopicRoute,
-    parse_cluster_info,
-    parse_route,
-    parse_topic_list,
-)
+from rmqkit.protocol.bodies import ClusterInfo, TopicRoute, parse_cluster_info, parse_route, parse_topic_list
 from rmqkit.protocol.codes import RequestCode, ResponseCode
-from rmqkit.protocol.frames import Command
 from rmqkit.transport.pool import Requester
 
 
-class NameServerClient:
+class NameServerClient(ServerClient):
     """One NameServer. What it knows may differ from what other NameServers know.
 
     Methods raise :class:`~rmqkit.errors.TransportError` if it does not answer.
     """
 
-    def __init__(self, pool: Requester, address: str, *, timeout_s: float = 3.0) -> None:
-        self.address = address
-        self._pool = pool
-        self._timeout_s = timeout_s
-
     def cluster_info(self) -> ClusterInfo:
-        """All registered clusters and broker groups. Empty if nothing has registered."""
+        """Return all registered clusters and broker groups. Empty if nothing has registered."""
         return parse_cluster_info(self._ask(RequestCode.GET_BROKER_CLUSTER_INFO).body)
 
     def topic_route(self, topic: str) -> TopicRoute:
-        """The route of ``topic``. Raises :class:`NotFoundError` if this NameServer has none."""
+        """Return the route of ``topic``. Raises :class:`NotFoundError` if this NameServer has none."""
         answer = self._ask(
             RequestCode.GET_ROUTEINTO_BY_TOPIC,
             accept=(ResponseCode.TOPIC_NOT_EXIST,),
@@ -52,15 +40,12 @@ class NameServerClient:
         return parse_route(answer.body)
 
     def topics(self) -> tuple[str, ...]:
-        """Names of all topics, including system topics."""
+        """Return the names of all topics, including system topics."""
         return parse_topic_list(self._ask(RequestCode.GET_ALL_TOPIC_LIST_FROM_NAMESERVER).body)
 
     def delete_topic(self, topic: str) -> None:
         """Delete the route of ``topic``. A master that has the topic restores the route at its next registration."""
         self._ask(RequestCode.DELETE_TOPIC_IN_NAMESRV, topic=topic)
-
-    def _ask(self, code: RequestCode, *, accept: tuple[int, ...] = (), **ext: object) -> Command:
-        return ask(self._pool, self.address, code, ext=ext, accept=accept, timeout_s=self._timeout_s)
 
 
 SECOND_OPINION_S: Final = 0.3
@@ -77,18 +62,18 @@ class Routes:
         self._nameservers = tuple(nameservers)
         self._timeout_s = timeout_s
         self._lock = threading.Lock()
-        self._known: dict[str, TopicRoute] = {}
+        self._routes: dict[str, TopicRoute] = {}
         self._doubted: dict[str, str] = {}
 
     def get(self, topic: str) -> TopicRoute:
-        """The last known route, or a new one. Raises the errors of :meth:`refresh`."""
-        route = self._known.get(topic)
+        """Return the last known route, or a new one. Raises the errors of :meth:`refresh`."""
+        route = self._routes.get(topic)
         return route if route is not None else self.refresh(topic)
 
     def forget(self, topic: str, *, failed: str = "") -> None:
         """Drop a route after a failure. The next :meth:`refresh` does not count ``failed`` as a master."""
         with self._lock:
-            self._known.pop(topic, None)
+            self._routes.pop(topic, None)
             self._doubted[topic] = failed
 
     def refresh(self, topic: str, *, doubted: Collection[str] = ()) -> TopicRoute:
@@ -106,27 +91,27 @@ class Routes:
         with self._lock:
             doubted = {*doubted, self._doubted.pop(topic, "")}
         failures: list[RmqkitError] = []
-        best: TopicRoute | None = None
+        best_route: TopicRoute | None = None
         for address in self._nameservers:
-            timeout_s = self._timeout_s if best is None else min(self._timeout_s, SECOND_OPINION_S)
+            timeout_s = self._timeout_s if best_route is None else min(self._timeout_s, SECOND_OPINION_S)
             try:
                 route = NameServerClient(self._pool, address, timeout_s=timeout_s).topic_route(topic)
             except (NotFoundError, TransportError, RemoteError, WireError) as error:
                 failures.append(error)
                 continue
-            if best is None or _led(route, doubted) > _led(best, doubted):
-                best = route
-            if _led(best, doubted) == len(best.brokers):
+            if best_route is None or _count_masters(route, doubted) > _count_masters(best_route, doubted):
+                best_route = route
+            if _count_masters(best_route, doubted) == len(best_route.brokers):
                 break
-        if best is None:
+        if best_route is None:
             self.forget(topic)
             unknown = [error for error in failures if isinstance(error, NotFoundError)]
             raise (unknown or failures)[-1]
         with self._lock:
-            self._known[topic] = best
-        return best
+            self._routes[topic] = best_route
+        return best_route
 
 
-def _led(route: TopicRoute, doubted: Collection[str]) -> int:
-    """Number of broker groups with a master that is not in ``doubted``."""
+def _count_masters(route: TopicRoute, doubted: Collection[str]) -> int:
+    """Count the broker groups with a master that is not in ``doubted``."""
     return sum(broker.master is not None and broker.master not in doubted for broker in route.brokers)

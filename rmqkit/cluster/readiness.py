@@ -235,7 +235,9 @@ def wait_caught_up(
         return Pending("; ".join(describe_behind(behind)))
 
     try:
-        return wait_until(probe, label=f"every peer of {group} has caught up", timeout_s=timeout_s, every_s=START_POLL_S)
+        return wait_until(
+            probe, label=f"every peer of {group} has caught up", timeout_s=timeout_s, every_s=START_POLL_S
+        )
     except WaitTimeoutError as error:
         alive()
         raise NotReadyError(

@@ -42,9 +42,9 @@ JAVA = "java"
 GRPC = "grpc"
 _CLASSES = {
     BUILT_IN: ("builtin", "BuiltIn"),
-    NATIVE: ("native", "Native"),
+    NATIVE: ("python_client", "Native"),
     JAVA: ("java", "Java"),
-    GRPC: ("grpc", "Grpc"),
+    GRPC: ("python_client", "Grpc"),
 }
 """The module of each driver, and the first part of the names of its classes.
 
@@ -135,15 +135,10 @@ def message_id_of(properties: Mapping[str, str]) -> str:
     return properties.get(RMQKIT_ID) or properties.get(UNIQUE_KEY, "")
 
 
-def cannot(capabilities: frozenset[str], *, driver: str, what: str) -> UsageError:
-    """Return the error for something that a driver cannot do."""
-    return UsageError(f"the {driver} driver cannot do this: {what}", hint=f"it can: {', '.join(sorted(capabilities))}")
-
-
 def check_plain_text(target: Target, *, driver: str) -> None:
     """Raise UsageError if the cluster's NameServers only accept TLS, because this client does not support it."""
     spec = target.cluster.spec if target.cluster is not None else None
-    if spec is not None and spec.tls is not None and spec.tls.of_nameservers is TlsMode.ENFORCING:
+    if spec is not None and spec.tls is not None and spec.tls.nameserver_tls_mode is TlsMode.ENFORCING:
         raise UsageError(
             f"the {driver} driver uses plain text, but this cluster's NameServers only accept TLS",
             hint="use the built-in driver, or TlsSpec(nameserver_mode='permissive')",
@@ -157,17 +152,14 @@ class DriverClient(Protocol):
     @property
     def name(self) -> str:
         """One of :data:`DRIVERS`."""
-        ...
 
     @property
     def client(self) -> str:
         """The client and its version, such as ``rocketmq 0.4.4``."""
-        ...
 
     @property
     def capabilities(self) -> frozenset[str]:
         """The features that the driver supports: constants of this module such as ``DELAY``."""
-        ...
 
     def close(self) -> None:
         """End the client within a limited time.
@@ -175,7 +167,6 @@ class DriverClient(Protocol):
         Pending sends end as unknown. Messages that were not acknowledged are delivered again to the group's other or
         next members.
         """
-        ...
 
     def __enter__(self) -> Self: ...
 
@@ -195,11 +186,9 @@ class DriverProducer(DriverClient, Protocol):
         The call ends within ``timeout_s`` (None: the client's default) plus a few seconds. The Receipt has queue_id and
         queue_offset -1 if the client does not report them.
         """
-        ...
 
     def send_oneway(self, message: OutgoingMessage, *, timeout_s: float | None = None) -> SendOutcome:
         """Send without an answer: OutcomeUnknown if the request may have been sent, Refused if it certainly was not."""
-        ...
 
 
 @runtime_checkable
@@ -217,21 +206,18 @@ class DriverConsumer(DriverClient, Protocol):
         problem lasts for the whole time, the result is empty, or an RmqkitError is raised if the client reports the
         reason.
         """
-        ...
 
     def ack(self, messages: Sequence[Received]) -> None:
         """Mark the messages as consumed. The group's offset is committed some time later."""
-        ...
 
     def later(self, messages: Sequence[Received]) -> None:
         """Have the messages delivered again later (RECONSUME_LATER).
 
         Raises UsageError without the capability ``later``.
         """
-        ...
 
 
-def check_alike(target: Target, *, topic: str, group: str, expression: str) -> None:
+def check_group_subscription(target: Target, *, topic: str, group: str, expression: str) -> None:
     """Raise :class:`~rmqkit.errors.OtherSubscriptionError` if ``group`` is online with another subscription.
 
     If no broker answers, nothing is raised: the client that starts next reports the problem.
@@ -254,7 +240,7 @@ def open_producer(driver: str, target: Target, *, group: str = "rmqkit_producer"
 
     Raises UsageError for an unknown driver and DriverMissingError if its client is not installed.
     """
-    producer: DriverProducer = _class(driver, "Producer")(target, group=group, **options)
+    producer: DriverProducer = _import_class(driver, "Producer")(target, group=group, **options)
     return producer
 
 
@@ -266,21 +252,21 @@ def open_consumer(
     Raises the same errors as :func:`open_producer`, and OtherSubscriptionError if the group is online with another
     subscription.
     """
-    consumer_class = _class(driver, "Consumer")
+    consumer_class = _import_class(driver, "Consumer")
     if driver != BUILT_IN:  # the built-in consumer checks this itself
         check_plain_text(target, driver=driver)
-        check_alike(target, topic=topic, group=group, expression=expression)
+        check_group_subscription(target, topic=topic, group=group, expression=expression)
     consumer: DriverConsumer = consumer_class(target, topic=topic, group=group, expression=expression, **options)
     return consumer
 
 
-def known_driver(name: str) -> str:
+def check_driver(name: str) -> str:
     """Return ``name`` if it is a driver. Otherwise raises UsageError with a list of drivers."""
     if name not in DRIVERS:
         raise UsageError(f"there is no driver {name!r}", hint=f"use one of {', '.join(DRIVERS)}")
     return name
 
 
-def _class(driver: str, role: str) -> Any:
-    module, prefix = _CLASSES[known_driver(driver)]
+def _import_class(driver: str, role: str) -> Any:
+    module, prefix = _CLASSES[check_driver(driver)]
     return getattr(importlib.import_module(f"rmqkit.drivers.{module}"), prefix + role)

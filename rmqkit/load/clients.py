@@ -1,32 +1,47 @@
-"""The threads that send and receive the messages of a load, and their clients, for every driver."""
+"""The threads that send and receive messages, for every driver: those of a load, and the steady traffic of a test."""
 
 from __future__ import annotations
 
 import math
+import secrets
 import threading
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from functools import partial
-from types import TracebackType
-from typing import NamedTuple, Self
+from typing import NamedTuple, Self, TypeVar
 
 from rmqkit.client.consumer import GroupConsumer
 from rmqkit.client.message import OutgoingMessage
-from rmqkit.client.outcomes import SendOutcome
-from rmqkit.client.pipeline import OnDone, PipelinedProducer
-from rmqkit.client.producer import Producer
+from rmqkit.client.outcomes import Receipt, SendOutcome
+from rmqkit.client.producer import OnDone, PipelinedProducer, Producer
 from rmqkit.drivers import BUILT_IN, DriverProducer
-from rmqkit.errors import NotFoundError, RmqkitError, UsageError, brief
+from rmqkit.errors import NotFoundError, RmqkitError, UsageError, WaitTimeoutError, brief
+from rmqkit.history import History
 from rmqkit.load.plan import ROUNDING_S, Backoff, Pace, ReceivePlan, SendPlan
-from rmqkit.load.recording import Ending, ReceivedRow, SendRow, ending_of, unique_key
+from rmqkit.load.recording import (
+    Ending,
+    ReceivedRow,
+    SendRow,
+    classify_ending,
+    record_received,
+    send_record,
+    unique_key,
+)
 from rmqkit.protocol.messages import StoredMessage
 from rmqkit.resources import Closing
 from rmqkit.transport.connect import OPEN, Access
 from rmqkit.transport.pool import ChannelPool
 from rmqkit.waiting import Deadline, Pending, wait_until
 
-# ---- threads -----------------------------------------------------------------------------------------------------
+T = TypeVar("T")
+
+
+def _take_all(rows: list[T]) -> list[T]:
+    """Remove and return the rows of a list to which other threads append."""
+    batch = rows[:]
+    del rows[: len(batch)]
+    return batch
 
 
 class ThreadGroup:
@@ -60,6 +75,23 @@ class ThreadGroup:
         if self.failure is not None:
             raise self.failure
 
+    def wait_until(
+        self,
+        probe: Callable[[], bool | Pending],
+        *,
+        label: str,
+        timeout_s: float,
+        hint: str = "",
+        every_s: float = 0.05,
+    ) -> None:
+        """Wait as :func:`~rmqkit.waiting.wait_until` does, but raise the first error of a thread at once."""
+
+        def checked_probe() -> bool | Pending:
+            self.check()
+            return probe()
+
+        wait_until(checked_probe, label=label, timeout_s=timeout_s, hint=hint, every_s=every_s)
+
     def join(self, timeout_s: float) -> None:
         """Stop all threads and wait for them. Raises RmqkitError with the names of those that do not end."""
         self.stop.set()
@@ -80,7 +112,7 @@ class ThreadGroup:
             self.errors.append(error)
 
 
-# ---- receiving ---------------------------------------------------------------------------------------------------
+# -- Receiving
 
 
 POLL_S = 0.2
@@ -125,16 +157,14 @@ class Consumers:
         self._record = record or self._received.extend
         self._views: dict[int, _View] = {}
         self._threads = ThreadGroup(self._work, range(plan.threads), name="rmqkit-load-consumer")
-        self._served = False
-        self.trouble: str = ""
+        self._has_joined = False
+        self.problem: str = ""
 
     def __enter__(self) -> Self:
         self._threads.start()
         return self
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
         try:
             self.finish()
         except RmqkitError:
@@ -146,9 +176,8 @@ class Consumers:
         return self._threads.failure
 
     def take(self) -> list[ReceivedRow]:
-        rows = self._received[:]
-        del self._received[: len(rows)]
-        return rows
+        """Return the messages that were received since the last call."""
+        return _take_all(self._received)
 
     def finish(self) -> None:
         """End all members; :meth:`take` then returns their last messages.
@@ -163,36 +192,35 @@ class Consumers:
 
         If members disagree, the lowest value counts: a member knows its own queues better than the broker does.
         """
-        every = [view.lag for view in tuple(self._views.values())]
-        queues = sorted({queue for lags in every for queue in lags}, key=_by_number)
-        return {queue: min(lags[queue] for lags in every if queue in lags) for queue in queues}
+        member_lags = [view.lag for view in tuple(self._views.values())]
+        queues = sorted({queue for lags in member_lags for queue in lags}, key=_by_number)
+        return {queue: min(lags[queue] for lags in member_lags if queue in lags) for queue in queues}
 
     def drained_since(self, moment_s: float) -> bool:
-        """Whether a member that was asked after ``moment_s`` (monotonic clock) found nothing left in any queue."""
+        """Return whether a member that was asked after ``moment_s`` (monotonic clock) saw no lag in any queue."""
         views = tuple(self._views.values())
         return any(view.lag and not any(view.lag.values()) for view in views if view.asked_s >= moment_s)
 
     def wait_assigned(self, queues: int, *, timeout_s: float, check: Callable[[], None] = lambda: None) -> None:
         """Wait until the members have all ``queues`` of the topic, and call ``check`` meanwhile."""
 
-        def assigned() -> bool | Pending:
+        def probe() -> bool | Pending:
             check()
-            self._threads.check()
-            have = sum(view.queues for view in tuple(self._views.values()))
-            return have >= queues or Pending(f"{have} of {queues} queues {self.trouble}".strip())
+            count = sum(view.queues for view in tuple(self._views.values()))
+            return count >= queues or Pending(f"{count} of {queues} queues {self.problem}".strip())
 
-        hint = "is somebody else in this group? Name one of your own with --group"
-        wait_until(assigned, label=f"{self.plan.group} has every queue", timeout_s=timeout_s, hint=hint)
+        hint = "does the group have other members? Choose another one with --group"
+        self._threads.wait_until(probe, label=f"{self.plan.group} has every queue", timeout_s=timeout_s, hint=hint)
 
     def _work(self, number: int, stop: threading.Event) -> None:
         while not stop.is_set():
             try:
                 with self._open_consumer() as consumer:
-                    self._served = True
+                    self._has_joined = True
                     self._receive(consumer, number, stop)
             except RmqkitError as error:
                 # A load must survive a group without a leader, so a new member tries again.
-                self._note(error)
+                self._record_problem(error)
                 stop.wait(_PAUSE_S)
 
     def _receive(self, consumer: GroupConsumer, number: int, stop: threading.Event) -> None:
@@ -204,31 +232,31 @@ class Consumers:
                 self._record([self._row(message, number, now_ns) for message in messages])
             if time.monotonic() - asked_s >= LAG_EVERY_S:
                 asked_s = time.monotonic()
-                self._look(consumer, number, asked_s)
+                self._update_view(consumer, number, asked_s)
 
-    def _look(self, consumer: GroupConsumer, number: int, now_s: float) -> None:
+    def _update_view(self, consumer: GroupConsumer, number: int, now_s: float) -> None:
         """Update the member's view. Only the topic's own queues count, not that of the group's retry topic."""
         queues = sum(queue.topic == self.plan.topic for queue in consumer.assignment)
         before = self._views.get(number, _View(0, {}, 0.0))
         self._views[number] = before._replace(queues=queues)
         try:
-            found = [each for each in consumer.lag() if each.queue.topic == self.plan.topic]
+            lags = [item for item in consumer.lag() if item.queue.topic == self.plan.topic]
         except RmqkitError as error:  # expected while there is no leader
-            self._note(error)
+            self._record_problem(error)
             return
-        self.trouble = ""
-        lag = {f"{each.queue.broker_name}/{each.queue.queue_id}": each.behind for each in found}
+        self.problem = ""
+        lag = {f"{item.queue.broker_name}/{item.queue.queue_id}": item.behind for item in lags}
         self._views[number] = _View(queues, lag, now_s)
 
-    def _note(self, error: RmqkitError) -> None:
-        """Keep a cluster problem in ``trouble``; raise a mistake of the user.
+    def _record_problem(self, error: RmqkitError) -> None:
+        """Keep a cluster problem in ``problem``; raise a mistake of the user.
 
         A missing topic that was consumed before is not a mistake: a NameServer drops the routes of brokers that have
         been away for long.
         """
-        if isinstance(error, UsageError) and not (self._served and isinstance(error, NotFoundError)):
+        if isinstance(error, UsageError) and not (self._has_joined and isinstance(error, NotFoundError)):
             raise error
-        self.trouble = brief(error)
+        self.problem = brief(error)
 
     def _row(self, message: StoredMessage, member: int, now_ns: int) -> ReceivedRow:
         retried = message.reconsume_times > 0  # then queue and offset are those in the group's retry topic
@@ -240,7 +268,7 @@ def _by_number(queue: str) -> tuple[str, int]:
     return broker, int(number)
 
 
-# ---- sending -----------------------------------------------------------------------------------------------------
+# -- Sending
 
 
 class Sender:
@@ -279,11 +307,8 @@ class WindowSender(Sender):
         self._pipeline.flush()
 
 
-OpenSender = Callable[[], AbstractContextManager[Sender]]
-
-
 @contextmanager
-def built_in_sender(
+def open_built_in_sender(
     nameservers: Sequence[str], plan: SendPlan, *, shared: ChannelPool | None = None, access: Access = OPEN
 ) -> Iterator[Sender]:
     """Open a sender of the built-in client. Each thread has its own route and connections, as separate services do.
@@ -305,7 +330,7 @@ def built_in_sender(
 
 
 @contextmanager
-def newcomer(nameservers: Sequence[str], plan: SendPlan, *, access: Access = OPEN) -> Iterator[Sender]:
+def open_newcomer(nameservers: Sequence[str], plan: SendPlan, *, access: Access = OPEN) -> Iterator[Sender]:
     """Open a sender that uses a new built-in client for each message, which first asks the NameServers for the route.
 
     A client that is being served keeps its route, so it does not notice that a NameServer has lost the leader.
@@ -326,7 +351,7 @@ A port that nothing listens on refuses a connection within microseconds. Ten thr
 processor time from the brokers whose election they measure, and 5 ms are finer than any outage.
 """
 
-_LOOK_S = 0.05
+_SENDER_POLL_S = 0.05
 
 
 class Worker:
@@ -360,38 +385,38 @@ class Worker:
         self._limit = plan.share(number)
         self._sequence = 0
         self._end_s = math.inf if plan.duration_s is None else start_ns / 1e9 + plan.duration_s
-        self._held_from_s = self._held_until_s = 0.0
+        self._backoff_from_s = self._backoff_until_s = 0.0
         self._failed_s: float | None = None
         self.backed_off_s = 0.0
         """How long the worker waited because of flow control."""
 
-    def owed(self, until_ns: int) -> int:
+    def count_overdue(self, until_ns: int) -> int:
         """Return the number of messages that were due by ``until_ns`` but not sent."""
-        owed = self._pace.owed(min(until_ns / 1e9, self._end_s)) * self._plan.batch
-        return owed if self._limit is None else min(owed, self._limit - self._sequence)
+        overdue = self._pace.count_overdue(min(until_ns / 1e9, self._end_s)) * self._plan.batch
+        return overdue if self._limit is None else min(overdue, self._limit - self._sequence)
 
-    def run(self, open_sender: OpenSender, stop: threading.Event) -> None:
+    def run(self, sender_context: AbstractContextManager[Sender], stop: threading.Event) -> None:
         """Send the messages. Returns when every send has an outcome."""
-        with open_sender() as sender:
+        with sender_context as sender:
             while self._sequence != self._limit and self._wait_turn(sender, stop):
-                self._send_some(sender)
+                self._send_next(sender)
             sender.drain()
 
     def _wait_turn(self, sender: Sender, stop: threading.Event) -> bool:
         """Wait until the next message is due; return False if there is no next message."""
         while True:
             now_s = time.monotonic()
-            at_s = max(now_s + self._pace.left_s(now_s), self._held_until_s)
+            at_s = max(now_s + self._pace.left_s(now_s), self._backoff_until_s)
             if self._failed_s is not None:
                 at_s, self._failed_s = max(at_s, self._failed_s + PROBE_EVERY_S), None
-            goes_on = _wait(sender, stop, min(at_s, self._end_s)) and at_s < self._end_s - ROUNDING_S
-            if not goes_on or at_s >= self._held_until_s:  # else flow control began meanwhile
+            has_next = _wait(sender, stop, min(at_s, self._end_s)) and at_s < self._end_s - ROUNDING_S
+            if not has_next or at_s >= self._backoff_until_s:  # else flow control began meanwhile
                 break
-        self.backed_off_s += max(0.0, min(time.monotonic(), self._held_until_s) - self._held_from_s)
-        self._held_from_s = self._held_until_s
-        return goes_on
+        self.backed_off_s += max(0.0, min(time.monotonic(), self._backoff_until_s) - self._backoff_from_s)
+        self._backoff_from_s = self._backoff_until_s
+        return has_next
 
-    def _send_some(self, sender: Sender) -> None:
+    def _send_next(self, sender: Sender) -> None:
         first, plan = self._sequence, self._plan
         self._sequence += plan.batch if self._limit is None else min(plan.batch, self._limit - first)
         messages = [
@@ -399,19 +424,19 @@ class Worker:
             for number in range(first, self._sequence)
         ]
         start_ns = time.monotonic_ns()
-        due_ns = min(int(self._pace.sends(start_ns / 1e9) * 1e9), start_ns)
-        sender.send(messages, partial(self._done, due_ns, start_ns))
+        due_ns = min(int(self._pace.record_send(start_ns / 1e9) * 1e9), start_ns)
+        sender.send(messages, partial(self._on_done, due_ns, start_ns))
 
-    def _done(self, due_ns: int, start_ns: int, message: OutgoingMessage, outcome: SendOutcome) -> None:
-        ending = ending_of(outcome)
+    def _on_done(self, due_ns: int, start_ns: int, message: OutgoingMessage, outcome: SendOutcome) -> None:
+        ending = classify_ending(outcome)
         self._record(SendRow(self._number, message.message_id, due_ns, start_ns, time.monotonic_ns(), ending, outcome))
         if ending is Ending.ACKNOWLEDGED:
-            self._backoff.served()
+            self._backoff.reset()
         elif ending is not Ending.FLOW_CONTROL:
             self._failed_s = None if self._plan.rate else start_ns / 1e9
-        elif start_ns / 1e9 >= self._held_until_s:  # later answers of the same burst do not extend the wait
-            self._held_from_s = time.monotonic()
-            self._held_until_s = self._held_from_s + self._backoff.refused()
+        elif start_ns / 1e9 >= self._backoff_until_s:  # later answers of the same burst do not extend the wait
+            self._backoff_from_s = time.monotonic()
+            self._backoff_until_s = self._backoff_from_s + self._backoff.next_wait_s()
 
 
 def _wait(sender: Sender, stop: threading.Event, until_s: float) -> bool:
@@ -420,7 +445,7 @@ def _wait(sender: Sender, stop: threading.Event, until_s: float) -> bool:
         left_s = until_s - time.monotonic()
         if left_s <= 0:
             return True
-        if not sender.poll(min(left_s, _LOOK_S)):
+        if not sender.poll(min(left_s, _SENDER_POLL_S)):
             return not stop.wait(max(0.0, until_s - time.monotonic()))
     return False
 
@@ -431,7 +456,9 @@ def longest_end_s(nameservers: Sequence[str], timeout_s: float) -> float:
 
 
 class WorkerPool(Closing):
-    """All senders of ``plan``. Call :meth:`go`, then :meth:`take` until :attr:`running` is false, then :meth:`finish`.
+    """All senders of ``plan``.
+
+    Call :meth:`start`, then :meth:`take` until :attr:`running` is false, then :meth:`finish`.
 
     ``producers`` are those of drivers other than the built-in one. All threads of a driver share its producer, as they
     do in a service.
@@ -455,14 +482,14 @@ class WorkerPool(Closing):
         self._threads = ThreadGroup(self._work, range(plan.senders), name="rmqkit-load")
         self._workers: list[Worker] = []
         self.cpu_s = 0.0
-        """The processor time of this process from :meth:`go` to :meth:`finish`."""
+        """The processor time of this process from :meth:`start` to :meth:`finish`."""
         self._stopped_ns = 0
         # Clients of other drivers retry by themselves, for as long as they decide.
-        foreign_s = 60 if set(plan.drivers) - {BUILT_IN} else 0
-        self.longest_end_s = longest_end_s(nameservers, plan.timeout_s) + foreign_s
+        other_drivers_s = 60 if set(plan.drivers) - {BUILT_IN} else 0
+        self.longest_end_s = longest_end_s(nameservers, plan.timeout_s) + other_drivers_s
         """How long the senders may take to end after :meth:`stop`."""
 
-    def go(self, start_ns: int) -> None:
+    def start(self, start_ns: int) -> None:
         """Begin at ``start_ns`` on the monotonic clock."""
         body, record = self.plan.body, self._sends.append
         self._workers = [
@@ -494,9 +521,7 @@ class WorkerPool(Closing):
         """Return the sends that finished since the last call. After an error of a thread, the others are stopped."""
         if self.failure is not None:
             self.stop()
-        rows = self._sends[:]
-        del self._sends[: len(rows)]
-        return rows
+        return _take_all(self._sends)
 
     def finish(self) -> None:
         """Stop and wait for all threads. Raises RmqkitError if one does not end."""
@@ -509,7 +534,7 @@ class WorkerPool(Closing):
     @property
     def unsent(self) -> int:
         """How many messages were due but not sent."""
-        return sum(worker.owed(self._stopped_ns) for worker in self._workers)
+        return sum(worker.count_overdue(self._stopped_ns) for worker in self._workers)
 
     @property
     def backed_off_s(self) -> float:
@@ -519,9 +544,189 @@ class WorkerPool(Closing):
     def _work(self, number: int, stop: threading.Event) -> None:
         producer = self._producers.get(self.plan.driver_of(number))
         if producer is not None:
-            self._workers[number].run(lambda: nullcontext(Sender(partial(map, producer.send))), stop)
+            self._workers[number].run(nullcontext(Sender(partial(map, producer.send))), stop)
         else:
-            self._workers[number].run(
-                partial(built_in_sender, self._nameservers, self.plan, shared=self._pool, access=self._pool.access),
-                stop,
+            sender = open_built_in_sender(self._nameservers, self.plan, shared=self._pool, access=self._pool.access)
+            self._workers[number].run(sender, stop)
+
+
+# -- Steady traffic during a test
+
+
+NEWCOMER = "newcomer"
+"""Replaces the driver in the names of senders that use a new client for each message."""
+
+
+class SteadyTraffic:
+    """Sends ``rate`` messages per second to one topic from ``threads`` threads; use it with ``with``.
+
+    Each thread has its own connections and route, as separate services do. A pause of the cluster is not followed by a
+    burst. Every outcome is written to the history at once.
+
+    With ``always_new`` each message is sent by a new client, like the first message of a service that has just started.
+    Only such clients notice that a NameServer has lost the leader, because others keep their route. The history names
+    them ``newcomer/0`` and so on. Senders of a second traffic in the same history get their own names, such as
+    ``built-in/1-0``, because outages are judged per sender.
+
+    Leaving the block ends the traffic and raises the first error of a thread. That is a bug of rmqkit: cluster problems
+    are recorded as outcomes.
+    """
+
+    def __init__(
+        self,
+        nameservers: Sequence[str],
+        *,
+        topic: str,
+        history: History,
+        threads: int = 4,
+        rate: float = 200.0,
+        body: bytes = b"Test",
+        timeout_s: float = 3.0,
+        access: Access = OPEN,
+        always_new: bool = False,
+    ) -> None:
+        if not rate > 0 or threads < 1:
+            raise UsageError(
+                f"rate={rate}, threads={threads}: both must be positive", hint="for example rate=200, threads=4"
             )
+        self.nameservers = tuple(nameservers)
+        self.access = access
+        self.topic = topic
+        self.history = history
+        self.body = body
+        self.timeout_s = timeout_s
+        self.always_new = always_new
+        self.run = secrets.token_hex(4)
+        self._plan = SendPlan(topic=topic, tag="", threads=threads, rate=rate, timeout_s=timeout_s)
+        self._start_ns = 0
+        self._threads = ThreadGroup(self._work, range(threads), name="rmqkit-load")
+        self._lock = threading.Lock()
+        self._acked = 0
+        self._served_ns: dict[int, int] = {}
+        """For each thread, when its last acknowledged send began."""
+        self._name_prefix = ""
+
+    @property
+    def acknowledged(self) -> int:
+        """How many sends have been acknowledged so far."""
+        return self._acked
+
+    def __enter__(self) -> Self:
+        earlier_runs = len(self.history.run_prefixes)
+        self._name_prefix = f"{earlier_runs}-" if earlier_runs else ""
+        self.history.add_run_prefix(f"{self.run}-")
+        self._start_ns = time.monotonic_ns()
+        self._threads.start()
+        return self
+
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        try:
+            self._threads.join(longest_end_s(self.nameservers, self.timeout_s))
+        except RmqkitError:
+            if kind is None and not self._threads.errors:
+                raise
+        if kind is None:
+            self._threads.check()
+
+    def wait_acknowledged(self, count: int, *, timeout_s: float) -> None:
+        """Wait until ``count`` further sends are acknowledged. Raises WaitTimeoutError with the number so far."""
+        goal = self._acked + count
+        self._threads.wait_until(
+            lambda: self._acked >= goal or Pending(f"{self._acked} of {goal} acknowledged"),
+            label=f"{count} more sends are acknowledged",
+            timeout_s=timeout_s,
+            hint="does the group have a leader? See `rmqkit status`",
+            every_s=0.02,
+        )
+
+    def wait_all_served(self, *, timeout_s: float) -> bool:
+        """Wait until each thread has begun a send and got it acknowledged; return False if one has not in time.
+
+        Call this before the traffic ends if outages are limited (``Thresholds(max_outage_s=…)``): if a client is still
+        without service at the end, the length of its outage is unknown.
+        """
+        since = time.monotonic_ns()
+
+        def probe() -> bool | Pending:
+            unserved = [number for number in range(self._plan.threads) if self._served_ns.get(number, 0) < since]
+            return not unserved or Pending(f"threads {unserved} are not")
+
+        try:
+            self._threads.wait_until(probe, label="every thread is served", timeout_s=timeout_s, every_s=0.02)
+        except WaitTimeoutError:
+            return False
+        return True
+
+    def run_for(self, seconds: float) -> None:
+        """Let the traffic run for ``seconds``, whatever the outcomes are. Raises the first error of a thread."""
+        end = Deadline.after(seconds)
+        self._threads.wait_until(
+            lambda: end.passed or Pending(f"{self._acked} sends acknowledged so far"),
+            label=f"{seconds:g} s of traffic",
+            timeout_s=seconds + 60,  # only matters if this process stops for a while
+        )
+
+    def _work(self, number: int, stop: threading.Event) -> None:
+        worker = Worker(
+            self.run, self._plan, number, start_ns=self._start_ns, body=self.body, record=self._record, catch_up=False
+        )
+        open_sender = open_newcomer if self.always_new else open_built_in_sender
+        worker.run(open_sender(self.nameservers, self._plan, access=self.access), stop)
+
+    def _record(self, row: SendRow) -> None:
+        sender = f"{NEWCOMER if self.always_new else BUILT_IN}/{self._name_prefix}{row.worker}"
+        self.history.add_send(send_record(row.outcome, self.topic, row.start_ns, row.end_ns, sender))
+        if isinstance(row.outcome, Receipt):
+            self._served_ns[row.worker] = row.start_ns
+            with self._lock:
+                self._acked += 1
+
+
+class SteadyConsumer(Consumers):
+    """A consumer group with one member that receives every message of ``topic``; use it with ``with``.
+
+    Entering waits until the member has all ``queues`` of the topic. Call :meth:`drain` once nothing is sent any more.
+    """
+
+    def __init__(
+        self,
+        nameservers: Sequence[str],
+        *,
+        topic: str,
+        queues: int,
+        history: History,
+        access: Access = OPEN,
+        open_consumer: OpenConsumer | None = None,
+    ) -> None:
+        self.group = f"{topic}_group"
+        self._queues = queues
+        self._history = history
+        plan = ReceivePlan(topic=topic, group=self.group)
+        record = partial(record_received, history, plan)
+        super().__init__(plan, nameservers, access=access, record=record, open_consumer=open_consumer)
+
+    def __enter__(self) -> Self:
+        super().__enter__()
+        try:
+            self.wait_assigned(self._queues, timeout_s=60)
+        except BaseException as error:
+            self.__exit__(type(error))
+            raise
+        return self
+
+    def drain(self, *, timeout_s: float) -> bool:
+        """Wait until the group has received every message now in the queues, record the result and return it.
+
+        Call it once every replica has caught up: a message enters its queue shortly after its acknowledgement.
+        """
+        since, reason = time.monotonic(), ""
+
+        def probe() -> bool | Pending:
+            return self.drained_since(since) or Pending(self.problem or f"{sum(self.lag.values())} behind")
+
+        try:
+            self._threads.wait_until(probe, label=f"{self.group} has received everything", timeout_s=timeout_s)
+        except WaitTimeoutError as error:
+            reason = f"after {error.waited_s:.0f} s: {error.last_seen}"
+        self._history.consumer_done(self.group, drained=not reason, topics=(self.plan.topic,), reason=reason)
+        return not reason

@@ -14,7 +14,7 @@ from rmqkit.cluster.peers import recognize
 from rmqkit.spec.broker_conf import CONF
 from rmqkit.spec.layout import CONTROLLER, LABEL_VERSION
 from rmqkit.spec.security import SECRET_NAME
-from rmqkit.spec.versions import BATCH_PUSH, Mixing, hands_over, mixing
+from rmqkit.spec.versions import BATCH_PUSH, Mixing, mixing, supports_transfer
 
 _CONTROLLERS: Final = "controllerDLegerPeers"
 _UPGRADE_REASONS: Final = ("version ", "image ")
@@ -390,8 +390,8 @@ class UpgradePlan:
             if not change.interrupts or change.key not in self.rollout.leaders.items():
                 continue
             running = _version_of(change)
-            if hands_over(running) is False or hands_over(self.version) is False:
-                version = running if hands_over(running) is False else self.version
+            if supports_transfer(running) is False or supports_transfer(self.version) is False:
+                version = running if supports_transfer(running) is False else self.version
                 remarks.append(
                     f"; it leads {change.group}, and {version} does not support leadership transfer: about 10 s "
                     "without service"
@@ -402,7 +402,7 @@ class UpgradePlan:
 
     def _batch_push_objections(self) -> list[str]:
         """Object to batch pushes if a version has DLedger 0.1, which would never store the batches of DLedger 0.2."""
-        without = [version for version in (*self.before, self.version) if hands_over(version) is False]
+        without = [version for version in (*self.before, self.version) if supports_transfer(version) is False]
         if not without or not self.mixes:
             return []
         brokers = [change.before for change in self.updates if change.before and change.before.group]

@@ -266,7 +266,7 @@ def build_distribution(
         check_git_ref(request)
         try:
             if published:
-                folder = _from_jars(published, request, why=note, cache=cache, java=java, on_line=on_line)
+                folder = _from_jars(published, request, note=note, cache=cache, java=java, on_line=on_line)
             else:
                 folder = _from_source(request, arguments, cache=cache, java=java, maven=maven, on_line=on_line)
             (folder / BUILT_FROM).write_text(f"{key}\n", encoding="ascii")

@@ -28,7 +28,7 @@ for room in (LOAD_TESTS, LOAD_TESTS.parent / "transport", LOAD_TESTS.parent / "c
     sys.path.append(str(room))
 
 from loopback_cluster import LoopbackCluster  # noqa: E402 - found by the lines above
-from test_summary import SUMMARY  # noqa: E402
+from test_statistics import SUMMARY  # noqa: E402
 
 PROGRESS = Progress(
     phase="sending",
@@ -38,7 +38,7 @@ PROGRESS = Progress(
     received=9_000,
     errors={"refused": 60, "unknown": 40, "flow control": 0},
     lag={f"b/{queue}": queue for queue in range(20)},
-    trouble="no leader",
+    problem="no leader",
 )
 
 

@@ -16,7 +16,7 @@ HOST = host_bytes("127.0.0.1", 30_911)
 
 
 def stored(queue_id: int, queue_offset: int, *, topic: str = "T") -> StoredMessage:
-    """A message whose body tells where it is."""
+    """Return a message whose body contains its position."""
     body = f"{queue_id}/{queue_offset}".encode()
     return StoredMessage(
         queue_id=queue_id,
@@ -43,7 +43,7 @@ class MemoryBroker:
         self.queues = queues
         self.batch = 2
         self.arriving: list[StoredMessage] = []
-        """Stored, and not in their queues yet: each answer about the broker's state enters one."""
+        """Messages that are stored but not dispatched. Each status request dispatches one."""
         for code, handler in (
             (RequestCode.PULL_MESSAGE, self.pull),
             (RequestCode.GET_MAX_OFFSET, lambda c: self._offset(c, self._end)),
@@ -55,19 +55,19 @@ class MemoryBroker:
 
     def pull(self, command: Command) -> Command:
         queue_id, offset = int(command.ext["queueId"]), int(command.ext["queueOffset"])
-        found = [message for message in self.queues[queue_id] if message.queue_offset >= offset]
-        found = found[: min(self.batch, int(command.ext["maxMsgNums"]))]
-        following = found[-1].queue_offset + 1 if found else offset
+        messages = [message for message in self.queues[queue_id] if message.queue_offset >= offset]
+        messages = messages[: min(self.batch, int(command.ext["maxMsgNums"]))]
+        following = messages[-1].queue_offset + 1 if messages else offset
         return Command.answer(
             command,
-            code=0 if found else 19,
-            remark="FOUND" if found else "OFFSET_OVERFLOW_ONE",
+            code=0 if messages else 19,
+            remark="FOUND" if messages else "OFFSET_OVERFLOW_ONE",
             ext={
                 "nextBeginOffset": following,
                 "minOffset": self._start(queue_id),
                 "maxOffset": self._end(queue_id),
             },
-            body=b"".join(map(encode_stored, found)),
+            body=b"".join(map(encode_stored, messages)),
         )
 
     def _start(self, queue_id: int) -> int:

@@ -1,4 +1,4 @@
-"""Promises of the built-in client behind the drivers' interface: the adapter; the clients have tests of their own."""
+"""The adapter between the built-in client and the drivers' interface."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ TARGET = Target(nameservers=("127.0.0.1:1",))
 
 
 class Group:
-    """Stands where the group consumer stands."""
+    """A fake group consumer."""
 
     def __init__(self, nameservers: tuple[str, ...], **options: Any) -> None:
         self.nameservers, self.options = nameservers, options
@@ -87,5 +87,5 @@ def test_later_returns_the_message_to_the_broker(consumer: BuiltInConsumer) -> N
     consumer.later(messages[:1])
     consumer.ack(messages[1:])
     assert did(consumer)[-2:] == ["sent back 0/0", "committed"]
-    with pytest.raises(UsageError, match="was answered for already"):
+    with pytest.raises(UsageError, match="has already been acknowledged or returned"):
         consumer.later(messages[:1])

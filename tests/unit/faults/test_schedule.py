@@ -1,4 +1,4 @@
-"""Promises of a schedule: the same seed draws the same one, and what is written down comes back."""
+"""Schedules of faults: generated from a seed, read from JSON, or given as the name of a scenario."""
 
 from __future__ import annotations
 
@@ -15,19 +15,26 @@ from rmqkit import faults
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.peers import from_spec
 from rmqkit.errors import FaultError, NotFoundError, UsageError
-from rmqkit.faults import FAULTS, Kill, NameServerKill, Pause, Schedule, Step, Transfer, make
-from rmqkit.faults.schedule import STEP_KEYS, possible, values_of
+from rmqkit.faults import FAULTS, Isolate, Kill, NameServerKill, Pause, Schedule, Step, Stop, Transfer, make
+from rmqkit.faults.schedule import (
+    STEP_KEYS,
+    changed_fields,
+    parse_kinds,
+    parse_scenarios,
+    scenario_step,
+    split_supported,
+)
 from rmqkit.spec.spec import ClusterSpec
 
 EVERY = list(FAULTS.values())
 
 
-def drawn(seed: int, **how: Any) -> Schedule:
-    return Schedule.random(seed, **{"duration_s": 120.0, "kinds": EVERY, **how})
+def drawn(seed: int, **options: Any) -> Schedule:
+    return Schedule.random(seed, **{"duration_s": 120.0, "kinds": EVERY, **options})
 
 
 def test_a_seed_always_gives_the_same_schedule() -> None:
-    """Neither a release of the kit nor a Python may change what a seed means without this being seen."""
+    """The meaning of a seed must not change unnoticed with the version of rmqkit or Python."""
     schedule = drawn(7, duration_s=30.0, kinds=[Kill, Pause])
     assert schedule.lines() == [
         "1. after 3.4 s: kill a follower, for 10.4 s",
@@ -36,7 +43,7 @@ def test_a_seed_always_gives_the_same_schedule() -> None:
 
 
 def test_every_fault_of_the_package_can_be_in_a_schedule() -> None:
-    classes = {each for each in vars(faults).values() if isinstance(each, type) and issubclass(each, faults.Fault)}
+    classes = {item for item in vars(faults).values() if isinstance(item, type) and issubclass(item, faults.Fault)}
     assert classes - {faults.Fault} == set(EVERY), "add it to FAULTS in faults/schedule.py, and to faults/__init__.py"
 
 
@@ -88,7 +95,7 @@ def test_a_schedule_can_be_written_by_hand() -> None:
 
 
 @pytest.mark.parametrize(
-    ("text", "said"),
+    ("text", "expected"),
     [
         ("kill the leader", "is not JSON"),
         ('{"steps": 3}', "has no list of steps"),
@@ -104,10 +111,10 @@ def test_a_schedule_can_be_written_by_hand() -> None:
         ('{"steps": [{"fault": "kill", "allow_quorum_loss": 1}]}', "step 1: allow_quorum_loss=1"),
     ],
 )
-def test_errors_in_a_schedule_name_the_step(text: str, said: str) -> None:
+def test_errors_in_a_schedule_name_the_step(text: str, expected: str) -> None:
     with pytest.raises(UsageError) as caught:
         Schedule.parse(text, where="f.json")
-    assert said in caught.value.what
+    assert expected in caught.value.what
 
 
 # ---- what a cluster can have
@@ -126,11 +133,11 @@ def test_impossible_steps_are_reported_before_the_run() -> None:
 
 
 def every_tool_is_there(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("rmqkit.faults.network.tool_reason", lambda *_: "")
+    monkeypatch.setattr("rmqkit.faults.network.missing_tool_reason", lambda *_: "")
 
 
 @pytest.mark.parametrize(
-    ("text", "said"),
+    ("text", "expected"),
     [
         (
             '{"fault": "isolate", "hold_s": 300}',
@@ -144,18 +151,18 @@ def every_tool_is_there(monkeypatch: pytest.MonkeyPatch) -> None:
     ],
 )
 def test_steps_that_would_fail_later_are_reported_before_the_run(
-    text: str, said: str, monkeypatch: pytest.MonkeyPatch
+    text: str, expected: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     every_tool_is_there(monkeypatch)
     schedule = Schedule.parse(f'{{"steps": [{{"fault": "kill"}}, {text}]}}')
     with pytest.raises(FaultError, match="1 of 2 steps") as caught:
         schedule.check(fake_cluster())
     assert caught.value.details[0].startswith("step 2, ")
-    assert said in caught.value.details[0]
+    assert expected in caught.value.details[0]
 
 
 def test_steps_that_may_become_possible_are_accepted(monkeypatch: pytest.MonkeyPatch) -> None:
-    """n0 leads now, and does not when it has been killed."""
+    """n0 leads now, but not after it has been killed."""
     every_tool_is_there(monkeypatch)
     Schedule.parse(
         '{"steps": [{"fault": "kill"}, {"fault": "transfer", "target": "n0"},'
@@ -174,10 +181,10 @@ def test_the_time_limit_of_a_fault_needs_seconds(kind: type[Any], value: float) 
 
 def test_unsupported_faults_are_skipped_with_a_message() -> None:
     cluster = fake_cluster()
-    assert possible(cluster, [Kill, NameServerKill]) == ([Kill, NameServerKill], [])
+    assert split_supported(cluster, [Kill, NameServerKill]) == ([Kill, NameServerKill], [])
     attached = Cluster(members=cluster.members, nameservers=cluster.nameservers, pool=cluster.pool)
-    can, left_out = possible(attached, [Kill, Transfer])
-    assert can == []
+    supported, left_out = split_supported(attached, [Kill, Transfer])
+    assert supported == []
     assert [line.split(":")[0] for line in left_out] == ["kill is left out", "transfer is left out"]
     assert all("read-only" in line for line in left_out)
 
@@ -188,12 +195,12 @@ def test_unsupported_faults_are_skipped_with_a_message() -> None:
 def test_every_fault_survives_json() -> None:
     for kind, fault in FAULTS.items():
         assert fault.kind == kind
-        names = {each.name for each in fields(cast("Any", fault))}
+        names = {field.name for field in fields(cast("Any", fault))}
         assert not names & set(STEP_KEYS), f"{kind}: a step has these already"
-        for made in (fault(), *(fault.random(Random(seed)) for seed in range(10))):
-            values = values_of(made)
-            assert make(kind, **json.loads(json.dumps(values))) == made
-            assert made.describe()
+        for instances in (fault(), *(fault.random(Random(seed)) for seed in range(10))):
+            values = changed_fields(instances)
+            assert make(kind, **json.loads(json.dumps(values))) == instances
+            assert instances.describe()
 
 
 def test_a_schedule_for_a_group_without_traffic_is_refused() -> None:
@@ -201,15 +208,58 @@ def test_a_schedule_for_a_group_without_traffic_is_refused() -> None:
     cluster = cast("Cluster", SimpleNamespace(members=members))
     other = Step(Kill("RaftNode01/leader"))
     with pytest.raises(UsageError, match="no step of the schedule affects RaftNode00"):
-        Schedule((other,)).check_meets(cluster, "RaftNode00")
-    Schedule((other,)).check_meets(cluster, "RaftNode01")
-    for mine in (Step(Kill(group="RaftNode00")), Step(NameServerKill())):
-        Schedule((other, mine)).check_meets(cluster, "RaftNode00")
+        Schedule((other,)).check_affects(cluster, "RaftNode00")
+    Schedule((other,)).check_affects(cluster, "RaftNode01")
+    for own_steps in (Step(Kill(group="RaftNode00")), Step(NameServerKill())):
+        Schedule((other, own_steps)).check_affects(cluster, "RaftNode00")
 
 
-@pytest.mark.parametrize("how", [{"kinds": []}, {"duration_s": 0.0}, {"duration_s": float("inf")}])
-def test_an_empty_schedule_is_refused(how: dict[str, Any]) -> None:
+@pytest.mark.parametrize("options", [{"kinds": []}, {"duration_s": 0.0}, {"duration_s": float("inf")}])
+def test_an_empty_schedule_is_refused(options: dict[str, Any]) -> None:
     with pytest.raises(UsageError):
-        drawn(1, **how)
+        drawn(1, **options)
     with pytest.raises(UsageError, match="without a step"):
         Schedule(())
+
+
+@pytest.mark.parametrize(
+    ("name", "step"),
+    [
+        ("kill", Step(Kill())),
+        ("leader-kill", Step(Kill(target="leader"))),
+        ("follower-stop", Step(Stop(target="follower"))),
+        ("majority-pause", Step(Pause(target="majority"), allow_quorum_loss=True)),
+        ("partition", Step(Isolate())),
+        ("follower-partition", Step(Isolate(target="follower"))),
+        ("transfer", Step(Transfer())),
+        ("nameserver-kill", Step(NameServerKill())),
+    ],
+)
+def test_a_scenario_name_is_a_fault_with_a_role(name: str, step: Step) -> None:
+    assert scenario_step(name) == step
+
+
+def test_common_names_of_faults_are_accepted() -> None:
+    assert parse_kinds("kill,pause,partition") == [Kill, Pause, Isolate]
+    assert parse_kinds("partition,isolate") == [Isolate], "the same fault, once"
+    assert Schedule.parse('{"steps": [{"fault": "partition"}]}').steps == (Step(Isolate()),)
+    with pytest.raises(UsageError, match="no fault 'explode'") as refused:
+        parse_kinds("explode")
+    assert "partition" in str(refused.value.hint)
+
+
+@pytest.mark.parametrize(
+    ("text", "words"),
+    [
+        ("explode", "no scenario 'explode'"),
+        ("boss-kill", "no scenario 'boss-kill'"),
+        ("leader-", "no scenario 'leader-'"),
+        ("kill,leader-explode", "no scenario 'leader-explode'"),
+        ("leader-nameserver-kill", "nameserver-kill has no peers as targets"),
+        (" , ", "no scenario is named"),
+    ],
+)
+def test_unknown_scenarios_are_refused(text: str, words: str) -> None:
+    with pytest.raises(UsageError, match=words) as refused:
+        parse_scenarios(text)
+    assert refused.value.hint

@@ -1,4 +1,4 @@
-"""Members of a group in memory: each owns a part of four queues, and hands out what a test puts into them."""
+"""A consumer group in memory. Its members share four queues, which a test fills."""
 
 from __future__ import annotations
 
@@ -19,12 +19,12 @@ QUEUES = 4
 
 
 class FakeGroup:
-    """``trouble`` is raised by the next poll of anybody; ``opened`` counts members that joined."""
+    """The next poll of any member raises an error from ``problem``. ``opened`` counts the members that joined."""
 
     def __init__(self, *, members: int = 1) -> None:
         self.members = members
         self.opened = self.closed = 0
-        self.trouble: list[RmqkitError] = []
+        self.problem: list[RmqkitError] = []
         self.handed: list[str] = []
         self.hold_back: set[str] = set()
         self._lock = threading.Lock()
@@ -47,13 +47,13 @@ class FakeGroup:
 
     def take(self, queues: Sequence[int]) -> list[StoredMessage]:
         with self._lock:
-            if self.trouble:
-                raise self.trouble.pop()
-            found = [m for queue in queues for m in self._waiting[queue] if m.unique_key not in self.hold_back]
+            if self.problem:
+                raise self.problem.pop()
+            messages = [m for queue in queues for m in self._waiting[queue] if m.unique_key not in self.hold_back]
             for queue in queues:
                 self._waiting[queue] = [m for m in self._waiting[queue] if m.unique_key in self.hold_back]
-            self.handed += [message.unique_key for message in found]
-            return found
+            self.handed += [message.unique_key for message in messages]
+            return messages
 
     def lag(self) -> tuple[QueueLag, ...]:
         with self._lock:
@@ -71,10 +71,10 @@ class FakeMember:
         self._nothing = threading.Event()
 
     def poll(self, timeout_s: float) -> Sequence[StoredMessage]:
-        found = self._group.take(self._queues)
-        if not found:
+        messages = self._group.take(self._queues)
+        if not messages:
             self._nothing.wait(min(timeout_s, 0.01))
-        return found
+        return messages
 
     @property
     def assignment(self) -> tuple[MessageQueue, ...]:

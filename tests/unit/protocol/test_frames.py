@@ -1,4 +1,4 @@
-"""Promises of rmqkit.protocol.frames."""
+"""Encoding and decoding of frames."""
 
 from __future__ import annotations
 
@@ -29,10 +29,10 @@ commands = st.builds(
 def test_frames_are_found_in_any_split_of_the_bytes(sent: list[Command], data: st.DataObject) -> None:
     stream = b"".join(encode(command) for command in sent)
     cuts = sorted(data.draw(st.lists(st.integers(0, len(stream)), max_size=6)))
-    decoder, got = FrameDecoder(), []
+    decoder, decoded = FrameDecoder(), []
     for start, end in zip([0, *cuts], [*cuts, len(stream)], strict=True):
-        got += list(decoder.feed(stream[start:end]))
-    assert got == sent
+        decoded += list(decoder.feed(stream[start:end]))
+    assert decoded == sent
     assert decoder.buffered == 0
 
 
@@ -71,7 +71,7 @@ def test_another_protocol_is_reported_with_its_first_bytes(first_bytes: bytes) -
     assert repr(first_bytes[:4])[2:-1] in str(caught.value)
 
 
-def test_commands_before_the_garbage_are_still_given() -> None:
+def test_commands_before_the_garbage_are_still_returned() -> None:
     decoded = FrameDecoder().feed(encode(Command(1)) + b"HTTP/1.1")
     assert next(decoded).code == 1
     with pytest.raises(WireError, match="a frame announces"):

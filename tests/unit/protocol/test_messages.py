@@ -76,11 +76,11 @@ def messages(draw: st.DrawFn) -> StoredMessage:
 
 
 @given(st.lists(messages(), max_size=4))
-def test_messages_survive_encoding_one_after_the_other(sent: list[StoredMessage]) -> None:
+def test_consecutive_messages_survive_encoding(sent: list[StoredMessage]) -> None:
     records = [encode_stored(message) for message in sent]
-    got = decode_messages(b"".join(records))
-    assert [replace(message, stored_bytes=0) for message in got] == sent
-    assert [message.stored_bytes for message in got] == [len(record) for record in records]
+    decoded = decode_messages(b"".join(records))
+    assert [replace(message, stored_bytes=0) for message in decoded] == sent
+    assert [message.stored_bytes for message in decoded] == [len(record) for record in records]
 
 
 @given(messages(), st.data())
@@ -90,9 +90,9 @@ def test_a_damaged_record_only_raises_wire_errors(message: StoredMessage, data: 
         record[at] = data.draw(st.integers(0, 255))
     cut = data.draw(st.integers(0, len(record)))
     try:
-        for got in decode_messages(bytes(record[:cut])):
-            assert got.properties is not None
-            assert got.msg_id
+        for decoded in decode_messages(bytes(record[:cut])):
+            assert decoded.properties is not None
+            assert decoded.msg_id
     except WireError:
         pass
 
@@ -116,7 +116,7 @@ def test_a_message_has_the_documented_attributes() -> None:
     assert message.msg_id == "7F000001000078BF0000000000001000"
 
 
-def test_an_offset_id_names_broker_and_position_and_reads_back() -> None:
+def test_an_offset_id_contains_broker_and_position() -> None:
     four = offset_id(host_bytes("127.0.0.1", 10_911), 500)
     six = offset_id(host_bytes("::1", 10_911), 500)
     assert (len(four), len(six)) == (32, 56)

@@ -11,7 +11,7 @@ from xml.etree import ElementTree as ET
 import pytest
 from report_runs import big, empty, fault, small
 
-from rmqkit.artifacts.run_folder import gathered
+from rmqkit.artifacts.run_folder import build_saved_run
 from rmqkit.checks import Thresholds, judge
 from rmqkit.errors import UsageError
 from rmqkit.history import Event, History
@@ -98,7 +98,7 @@ def rendered(
 ) -> dict[str, str]:
     """Every text file of a report."""
     verdict = judge(history, Thresholds()) if judged else None
-    artifacts = gathered(
+    artifacts = build_saved_run(
         history,
         summary or {"format": 1, "command": "drill"},
         thresholds=Thresholds() if judged else None,
@@ -248,7 +248,7 @@ def test_an_invalid_summary_is_refused(part: str, value: Any) -> None:
 def test_a_verdict_of_another_version_has_a_warning() -> None:
     history = small()
     verdict = judge(history, Thresholds())
-    artifacts = gathered(
+    artifacts = build_saved_run(
         history, {"format": 1, "command": "x"}, thresholds=Thresholds(), verdict=verdict, title="", command=[]
     )
     assert "it was FAILED" in page.render_files(artifacts, verdict, "it was FAILED")["index.html"].decode()

@@ -1,4 +1,4 @@
-"""Promises of rmqkit.transport.pool."""
+"""Addresses, and TCP connections with a deadline."""
 
 from __future__ import annotations
 
@@ -64,7 +64,7 @@ def test_a_socket_connected_to_itself_is_refused(monkeypatch: pytest.MonkeyPatch
 
 @pytest.fixture
 def silent_addresses() -> Iterator[list[str]]:
-    """Three addresses that drop connection requests, as hosts do that are powered off: their queues are full."""
+    """Three addresses with full backlogs, which drop connection requests like hosts that are powered off."""
     with ExitStack() as stack:
         addresses = []
         for _ in range(3):
@@ -96,6 +96,6 @@ def test_all_addresses_of_a_host_are_tried(monkeypatch: pytest.MonkeyPatch) -> N
         other.close()
         targets = [(socket.AF_INET, socket.SOCK_STREAM, 6, "", ("127.0.0.1", number)) for number in (dead_port, port)]
         monkeypatch.setattr(socket, "getaddrinfo", lambda *_args, **_options: targets)
-        made = dial(f"two-addresses:{port}", timeout_s=5)
-        assert made.getpeername() == ("127.0.0.1", port)
-        made.close()
+        stream = dial(f"two-addresses:{port}", timeout_s=5)
+        assert stream.getpeername() == ("127.0.0.1", port)
+        stream.close()

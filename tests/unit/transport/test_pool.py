@@ -1,4 +1,4 @@
-"""Promises of rmqkit.transport.pool."""
+"""The pool shares connections and replaces broken ones."""
 
 from __future__ import annotations
 
@@ -45,11 +45,11 @@ def test_a_connection_that_closed_while_idle_is_replaced(start_peer: Start) -> N
 
 
 def test_a_request_that_may_have_arrived_is_not_repeated(start_peer: Start) -> None:
-    seen: list[str] = []
+    requests: list[str] = []
 
     def take_and_close(stream: socket.socket) -> None:
         for command in commands_from(stream):
-            seen.append(command.ext["text"])
+            requests.append(command.ext["text"])
             if command.ext["text"] == "lost":
                 return
             stream.sendall(encode(Command.answer(command, ext=command.ext)))
@@ -60,7 +60,7 @@ def test_a_request_that_may_have_arrived_is_not_repeated(start_peer: Start) -> N
         with pytest.raises(ConnectionLostError) as caught:
             ask(pool, address, "lost")
     assert caught.value.request_sent
-    assert seen == ["kept", "lost"]
+    assert requests == ["kept", "lost"]
 
 
 def test_a_restarted_peer_is_reached_again(start_peer: Start, dead_address: str) -> None:
@@ -106,7 +106,7 @@ def test_after_a_timeout_a_new_connection_is_used(
         assert poll.result(5) == "poll"
 
 
-def test_connecting_counts_into_the_time_of_the_request() -> None:
+def test_the_timeout_of_a_request_includes_connecting() -> None:
     with socket.socket() as listener:
         listener.bind(("127.0.0.1", 0))
         listener.listen(0)
@@ -127,14 +127,14 @@ def test_connecting_counts_into_the_time_of_the_request() -> None:
 
 
 def test_a_oneway_request_survives_a_stale_connection(start_peer: Start) -> None:
-    seen: list[str] = []
-    came = threading.Event()
+    requests: list[str] = []
+    arrival = threading.Event()
 
     def one_command(stream: socket.socket) -> None:
         command = next(commands_from(stream))
-        seen.append(command.ext["text"])
+        requests.append(command.ext["text"])
         if command.is_oneway:
-            came.set()
+            arrival.set()
         else:
             stream.sendall(encode(Command.answer(command, ext=command.ext)))
 
@@ -143,8 +143,8 @@ def test_a_oneway_request_survives_a_stale_connection(start_peer: Start) -> None
         ask(pool, peer.address, "first")
         until(lambda: peer.ended == 1)
         pool.oneway(peer.address, Command.request(1, ext={"text": "oneway"}), timeout_s=1)
-        assert came.wait(5)
-    assert seen == ["first", "oneway"]
+        assert arrival.wait(5)
+    assert requests == ["first", "oneway"]
 
 
 def test_several_requests_go_out_in_one_write_and_come_back_through_one_queue(start_peer: Start) -> None:
@@ -155,7 +155,9 @@ def test_several_requests_go_out_in_one_write_and_come_back_through_one_queue(st
         tickets = pool.begin(address, commands, timeout_s=2, done=done.append)
         while len(done) < 10:
             read_any([tickets[0].channel], timeout_s=1)
-        assert [ticket.got.ext["n"] for ticket in done if ticket.got is not None] == [str(n) for n in range(10)]
+        assert [ticket.response.ext["n"] for ticket in done if ticket.response is not None] == [
+            str(n) for n in range(10)
+        ]
         for ticket in tickets:
             ticket.abandon()
 

@@ -26,6 +26,7 @@ MAY = {
     "client/broker.py": "whether a date that a broker gives is plausible",
     "client/producer.py": "when a message was born, a field of it",
     "client/message.py": "part of a unique key; one never comes twice whatever it says (test_message.py)",
+    "cluster/backends/distribution.py": "the date of a build, in the name of its folder",
     "cluster/backends/supervisor.py": "when a process began and ended, as dates, as an engine says it of containers",
     "drivers/child.py": "when a delayed message is due, which gRPC clients give as a date",
     "cluster/backends/docker_command.py": "it is what is measured: how far a host's clock is off",

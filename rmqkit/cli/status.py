@@ -197,7 +197,7 @@ def _process_clusters(settings: Settings) -> dict[str, RunningCluster]:
 
 def _container_build(container: str) -> str:
     try:
-        result = LOCAL.tried("cp", f"{container}:{BUILD_INFO_PATH}", "-", timeout_s=10)
+        result = LOCAL.try_run("cp", f"{container}:{BUILD_INFO_PATH}", "-", timeout_s=10)
     except EngineError:
         return ""
     if result.returncode != 0:
@@ -213,7 +213,9 @@ def _docker_clusters() -> dict[str, RunningCluster]:
     template = "\t".join(["{{.ID}}", *(f'{{{{.Label "{name}"}}}}' for name in labels)])
     hint = "is Docker Engine installed and running? Or name a cluster with --namesrv host:port"
     try:
-        result = LOCAL.tried("ps", "--no-trunc", "--filter", f"label={LABEL_SPEC}", "--format", template, timeout_s=30)
+        result = LOCAL.try_run(
+            "ps", "--no-trunc", "--filter", f"label={LABEL_SPEC}", "--format", template, timeout_s=30
+        )
     except EngineError as error:
         raise EngineError(f"cannot ask the Docker engine for clusters: {error.what}", hint=hint) from error
     if result.returncode != 0:

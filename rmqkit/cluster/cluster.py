@@ -137,7 +137,7 @@ class Cluster:
                 block = stack.enter_context(reserve_block(pod_ports_needed(**size)))
                 spec = ClusterSpec.pod(base_port=block.base, version=version, image=image_name(version), **pod)
             # Two clusters in one Compose project would take over each other's containers.
-            spec = backend.placed(spec.replace(name=run))
+            spec = backend.place(spec.replace(name=run))
             access = access_for(spec) if access is None else access
             began = time.monotonic()
             containers = stack.enter_context(backend.running(spec, run=run, keep=keep))

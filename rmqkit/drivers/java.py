@@ -353,7 +353,7 @@ class JavaProcess(LineProcess, Closing):
         # By name, because the container may exist even if ``docker run`` was interrupted while starting it. If Docker
         # does not answer, the program ends by itself when its input is closed.
         with suppress(EngineError):
-            LOCAL.tried("rm", "--force", "--volumes", self.container)
+            LOCAL.try_run("rm", "--force", "--volumes", self.container)
         super().terminate()
 
     def _rebuild_hint(self) -> str:

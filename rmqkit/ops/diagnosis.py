@@ -418,7 +418,7 @@ def _run_probe(engine: DockerCommand, places: Sequence[str], *, image: str, file
     The container gets the limit of open ``files`` that the brokers need (0: the default). Only trying shows whether the
     engine allows it: a privileged engine can give a container more than it has itself.
     """
-    result = engine.tried(
+    result = engine.try_run(
         *("run", "--rm", "--network", "host", "--pull", "never", "--cap-drop", "ALL"),
         *(("--ulimit", f"nofile={files}:{files}") if files else ()),
         *("--mount", "type=bind,source=/,target=/host,readonly", "--entrypoint", "sh"),

@@ -275,7 +275,7 @@ class HealthMonitor:
                     continue
                 where = f"{view.engine.host}: {container.service}"
                 lines.append(f"{where} is {container.status} {container.health}, exit code {container.exit_code}")
-                lines += [f"{where} last said: {redact((), line)}" for line in view.engine.logs(container.id, tail=2)]
+                lines += [f"{where} last logged: {redact((), line)}" for line in view.engine.logs(container.id, tail=2)]
         return lines
 
     def _current_members(self, groups: Collection[str]) -> tuple[Members, list[str]]:
@@ -467,7 +467,7 @@ def prepare_stores(engine: DockerCommand, stores: Mapping[str, int], *, image: s
     for number, (path, uid) in enumerate(stores.items()):
         mounts += ["--volume", f"{path}:/stores/{number}"]
         arguments += [f"/stores/{number}", str(uid)]
-    result = engine.tried(
+    result = engine.try_run(
         *("run", "--rm", "--network", "none", "--pull", "never", "--user", "0:0"),
         *("--cap-drop", "ALL", "--cap-add", "CHOWN", "--cap-add", "DAC_READ_SEARCH", *mounts, "--entrypoint", "sh"),
         *(image, "-c", _PREPARE, "prepare", *arguments),
@@ -813,8 +813,8 @@ def _apply(monitor: HealthMonitor, batch: Batch) -> None:
     for change in batch.changes:
         if change.action in (Action.MOVE, Action.REMOVE) and change.before is not None:
             engine, container = monitor.site.engines[change.before.host], change.before
-            engine.done("stop", "--time", "30", container.id, doing=f"stop {container.service}")
-            engine.done("rm", container.id, doing=f"remove {container.service}")
+            engine.run("stop", "--time", "30", container.id, doing=f"stop {container.service}")
+            engine.run("rm", container.id, doing=f"remove {container.service}")
 
     def start(engine: DockerCommand) -> None:
         if services := [c.service for c in batch.changes if c.desired is not None and c.host == engine.host]:
@@ -843,6 +843,6 @@ def _replace_leaders(monitor: HealthMonitor, batch: Batch) -> None:
             transferred |= hand_over(monitor.pool, group, successors, replication=replication, on_step=monitor.on_step)
         elif successors and group.raft_leader is not None and (master := stopping[group.raft_leader.id]) is not None:
             monitor.on_step(f"{name}: kill {group.raft_leader}, so that another master is elected at once")
-            monitor.site.engines[master.host].done("kill", master.id, doing=f"kill {master.service}")
+            monitor.site.engines[master.host].run("kill", master.id, doing=f"kill {master.service}")
     if transferred:
         monitor.wait_before(batch)

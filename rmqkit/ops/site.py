@@ -139,7 +139,7 @@ class RemoteBackend(Backend):
 
     def logs(self, container_id: str, *, tail: int | None = 40) -> list[str]:
         engine = self.engines[container_id]
-        result = engine.tried("logs", "--tail", "all" if tail is None else str(tail), container_id)
+        result = engine.try_run("logs", "--tail", "all" if tail is None else str(tail), container_id)
         if result.returncode != 0:
             raise EngineError(
                 f"{engine}: could not read the log of {container_id[:12]}",
@@ -151,7 +151,7 @@ class RemoteBackend(Backend):
     def _run(self, *arguments: str) -> str:
         """Run a docker command on the host of the container, which is the last argument."""
         container_id = arguments[-1]
-        return self.engines[container_id].done(*arguments, doing=f"{arguments[0]} {container_id[:12]}")
+        return self.engines[container_id].run(*arguments, doing=f"{arguments[0]} {container_id[:12]}")
 
 
 def attached(
@@ -241,7 +241,7 @@ class Site:
 
     def _compose(self, host: str, *arguments: str, doing: str) -> None:
         engine, quiet = self.engines[host], ("compose", "--ansi", "never", "--progress", "plain")
-        result = engine.tried(*quiet, *_files(self.folder / host), *arguments, timeout_s=COMPOSE_TIMEOUT_S)
+        result = engine.try_run(*quiet, *_files(self.folder / host), *arguments, timeout_s=COMPOSE_TIMEOUT_S)
         if result.returncode != 0:
             raise compose_error(engine, f"could not {doing}", result.stderr)
 
@@ -298,7 +298,7 @@ def _files(folder: Path) -> tuple[str, ...]:
 
 
 def _output(docker: DockerCommand, *arguments: str) -> str:
-    result = docker.tried(*arguments, timeout_s=CONFIG_TIMEOUT_S, environment=docker_environment())
+    result = docker.try_run(*arguments, timeout_s=CONFIG_TIMEOUT_S, environment=docker_environment())
     if result.returncode != 0:
         raise compose_error(docker, "Compose rejects the rendered folder", result.stderr)
     return result.stdout
@@ -595,7 +595,7 @@ def _copy(image: str, source: DockerCommand, target: DockerCommand) -> None:
         assert saving.stdout is not None
         assert saving.stderr is not None
         try:
-            load = target.tried("load", stdin=saving.stdout, timeout_s=SHIP_TIMEOUT_S)
+            load = target.try_run("load", stdin=saving.stdout, timeout_s=SHIP_TIMEOUT_S)
         except BaseException:
             saving.kill()
             raise
@@ -618,7 +618,7 @@ def pull(image: str, engines: Sequence[DockerCommand], *, on_step: Callable[[str
     """
     images: dict[str, Image] = {}
     for engine in engines:
-        result = engine.tried("pull", "--quiet", image, timeout_s=SHIP_TIMEOUT_S)
+        result = engine.try_run("pull", "--quiet", image, timeout_s=SHIP_TIMEOUT_S)
         pulled = engine.image(image) if result.returncode == 0 else None
         if pulled is None:
             raise ImageError(

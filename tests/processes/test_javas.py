@@ -18,7 +18,7 @@ def test_every_java_here_that_fits_takes_its_options_without_a_word(
 ) -> None:
     (tmp_path / "logs").mkdir()
     fit = fit_of("4.9.8")
-    javas = [java for java in machine.javas if not fit.against(java)]
+    javas = [java for java in machine.javas if not fit.unsupported_reason(java)]
     assert javas, f"none of {machine.javas} runs {fit.what}"
     for java in javas:
         chosen = jvm_options(role, major=java.major, heap=512, data=tmp_path, home=tmp_path)

@@ -147,7 +147,7 @@ class Backend(Closing):
 
     # ---- clusters ---------------------------------------------------------------------------------------
 
-    def placed(self, spec: ClusterSpec) -> ClusterSpec:
+    def place(self, spec: ClusterSpec) -> ClusterSpec:
         """Return ``spec`` with the address and ports at which a new cluster can be reached."""
         return spec
 

@@ -105,7 +105,7 @@ class Cache:
         """The folder of the current build."""
         return self.root / FORMAT / "building"
 
-    def made(self, folder: Path) -> Path:
+    def mkdir(self, folder: Path) -> Path:
         """Create a folder of this cache if it is missing, and return it."""
         folder.mkdir(parents=True, exist_ok=True)
         return folder
@@ -116,7 +116,7 @@ class Cache:
 
         ``on_wait`` is called once if it is taken.
         """
-        self.made(self.root / FORMAT)
+        self.mkdir(self.root / FORMAT)
         with (self.root / FORMAT / f"{name}.lock").open("w", encoding="utf-8") as file:
             take_lock(
                 lambda: fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB), label=f"the lock {file.name}", on_wait=on_wait
@@ -206,7 +206,7 @@ def publish(cache: Cache, version: str, folder: Path) -> Distribution:
     Older ones are removed, unless a cluster runs from them.
     """
     now = datetime.now(tz=UTC).strftime("%Y%m%dT%H%M%S%fZ")
-    folder.rename(cache.made(cache.distributions) / f"{tag_of(version)}@{now}")
+    folder.rename(cache.mkdir(cache.distributions) / f"{tag_of(version)}@{now}")
     for older in _folders_of(cache, version)[:-1]:
         with suppress(OSError), (older / IN_USE).open("w", encoding="utf-8") as file:
             fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -301,7 +301,7 @@ def _from_jars(
     on_line: OnLine,
 ) -> Path:
     folder = cache.staging / "distribution"
-    home, downloads = folder / "rocketmq", cache.made(cache.downloads)
+    home, downloads = folder / "rocketmq", cache.mkdir(cache.downloads)
     facts = unpack_jars(
         release,
         home,
@@ -413,7 +413,7 @@ def _from_source(
         "rocketmq-lib": Path("out/rocketmq/lib"),
         "run/secrets/ca_bundle": request.ca_bundle and request.ca_bundle.absolute(),
         "run/secrets/maven_settings": _maven_settings(request).absolute(),
-        "var/cache/rmqkit-m2": cache.made(cache.downloads),
+        "var/cache/rmqkit-m2": cache.mkdir(cache.downloads),
     }
     for name, target in links.items():
         if target is not None:

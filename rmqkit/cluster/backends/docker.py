@@ -213,7 +213,7 @@ class DockerBackend(Backend):
         if os.environ.get("DOCKER_CONTEXT"):
             # testcontainers ignores this variable, but the docker CLI prefers it to DOCKER_HOST.
             address = ("context", "inspect", "--format", "{{.Endpoints.docker.Host}}")
-            os.environ["DOCKER_HOST"] = LOCAL.done(*address, doing="find the engine of DOCKER_CONTEXT").strip()
+            os.environ["DOCKER_HOST"] = LOCAL.run(*address, doing="find the engine of DOCKER_CONTEXT").strip()
             del os.environ["DOCKER_CONTEXT"]
         own_host = os.environ.get("DOCKER_HOST")
         try:
@@ -403,7 +403,7 @@ class DockerBackend(Backend):
             return LOOPBACK
         return address if testcontainers_config.tc_host_override or not _is_local(address) else LOOPBACK
 
-    def placed(self, spec: ClusterSpec) -> ClusterSpec:
+    def place(self, spec: ClusterSpec) -> ClusterSpec:
         """Let a pod on another machine advertise that machine's address, and move it if its ports are taken there.
 
         The ports were reserved on this machine, which says nothing about the other one.

@@ -142,7 +142,7 @@ class DockerCommand:
             return {key: value for key, value in os.environ.items() if key != "DOCKER_CONTEXT"} | {"DOCKER_HOST": host}
         return dict(os.environ)
 
-    def tried(
+    def try_run(
         self,
         *arguments: str,
         timeout_s: float = ACTS_WITHIN_S,
@@ -175,12 +175,12 @@ class DockerCommand:
                 hint="run `docker info` on that host to check its engine",
             ) from error
 
-    def done(self, *arguments: str, doing: str, timeout_s: float = ACTS_WITHIN_S) -> str:
+    def run(self, *arguments: str, doing: str, timeout_s: float = ACTS_WITHIN_S) -> str:
         """Run a docker command and return its output.
 
         Raises EngineError with the host, what was attempted (``doing``) and the last lines of output if it fails.
         """
-        result = self.tried(*arguments, timeout_s=timeout_s)
+        result = self.try_run(*arguments, timeout_s=timeout_s)
         if result.returncode != 0:
             raise EngineError(f"{self}: could not {doing}", details=last_lines(result.stderr or result.stdout))
         return result.stdout
@@ -192,7 +192,7 @@ class DockerCommand:
         """
         before = time.time()
         try:
-            result = self.tried("info", "--format", "{{json .}}", timeout_s=REACHED_WITHIN_S)
+            result = self.try_run("info", "--format", "{{json .}}", timeout_s=REACHED_WITHIN_S)
         except EngineError as error:
             if "PATH" in error.what:
                 raise
@@ -212,15 +212,15 @@ class DockerCommand:
         hints = {"ssh": "that ssh logs in by key without a question, and that docker runs there for that user"}
         check = hints.get(self.reference.partition("://")[0], "that the engine runs, and that this user may use it")
         return EngineError(
-            f"{self.host}: its Docker engine is not reached at {self.reference or 'the default place'}",
+            f"{self.host}: cannot reach its Docker engine at {self.reference or 'the default socket'}",
             details=details,
-            hint=f"try `{tried}`: check {check}; another way to it is `engine:` of that host in the specification, "
-            f"or --engine {self.host}=…",
+            hint=f"try `{tried}`: check {check}; to use another address, set `engine:` for that host in cluster.yaml, "
+            f"or pass --engine {self.host}=…",
         )
 
     def image(self, image: str) -> Image | None:
         """Return an image of this engine, or None if it has no image of that name."""
-        result = self.tried("image", "inspect", "--format", "{{.Id}} {{.Created}} {{json .RootFS.Layers}}", image)
+        result = self.try_run("image", "inspect", "--format", "{{.Id}} {{.Created}} {{json .RootFS.Layers}}", image)
         if result.returncode == 0:
             image_id, _, content = result.stdout.strip().partition(" ")
             return Image(image_id, content)
@@ -231,13 +231,13 @@ class DockerCommand:
     def containers(self, project: str) -> tuple[Container, ...]:
         """Return every container of a Compose project, running or not, in the order of services."""
         doing = f"list the containers of Compose project {project}"
-        output = self.done(
+        output = self.run(
             "ps", "--all", "--quiet", "--no-trunc", "--filter", f"label={LABEL_PROJECT}={project}", doing=doing
         )
         ids = output.split()
         if not ids:
             return ()
-        inspected = json.loads(self.done("inspect", "--type", "container", *ids, doing=doing))
+        inspected = json.loads(self.run("inspect", "--type", "container", *ids, doing=doing))
         read = (_container(self.host, container) for container in inspected)
         return tuple(
             sorted((container for container in read if container.service), key=lambda container: container.service)
@@ -245,12 +245,12 @@ class DockerCommand:
 
     def volumes(self, project: str) -> frozenset[str]:
         doing = f"list the volumes of Compose project {project}"
-        return frozenset(self.done("volume", "ls", "--quiet", "--filter", f"name={project}_", doing=doing).split())
+        return frozenset(self.run("volume", "ls", "--quiet", "--filter", f"name={project}_", doing=doing).split())
 
     def logs(self, container: str, *, tail: int) -> list[str]:
         """Return the last lines of a container's log, or one line with the error if the engine does not answer."""
         try:
-            result = self.tried("logs", "--tail", str(tail), container, timeout_s=REACHED_WITHIN_S)
+            result = self.try_run("logs", "--tail", str(tail), container, timeout_s=REACHED_WITHIN_S)
         except EngineError as error:
             return [error.what]
         return last_lines(result.stdout + result.stderr, most=tail)

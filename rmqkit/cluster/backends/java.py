@@ -63,7 +63,7 @@ class Fit:
     fix: str = ""
     """What to do other than installing another Java if one is too old; "" if there is nothing."""
 
-    def against(self, java: Java, *, build: bool = False) -> str:
+    def unsupported_reason(self, java: Java, *, build: bool = False) -> str:
         """Return why this Java cannot be used; "" if it can."""
         if java.major < self.oldest:
             return f"{java} is too old for {self.what}: it needs {self.versions}"
@@ -198,7 +198,7 @@ def pick_java(javas: Sequence[Java], fit: Fit, *, build: bool = False) -> Java:
     """Return the first suitable Java. Raises JavaError with the reason why each one is unsuitable, and what to do."""
     reasons = []
     for java in javas:
-        reason = fit.against(java, build=build)
+        reason = fit.unsupported_reason(java, build=build)
         if not reason:
             return java
         reasons.append(reason)

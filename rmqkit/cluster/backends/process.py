@@ -192,7 +192,7 @@ def end_run(folder: Path) -> None:
     shutil.rmtree(folder, ignore_errors=True)
 
 
-TRIED = (*supervisor.PYTHON, supervisor.__file__, "try")
+ISOLATION_CHECK = (*supervisor.PYTHON, supervisor.__file__, "try")
 """The command that checks whether processes can be isolated. Even root often lacks the rights in a container."""
 
 
@@ -202,7 +202,7 @@ def isolation_unsupported_reason(advertise: str = LOOPBACK) -> str:
         return "its owner is not root"
     if advertise != LOOPBACK:
         return f"it advertises {advertise}, which a network of its own does not have"
-    result = subprocess.run(TRIED, capture_output=True, text=True, errors="replace", check=False)
+    result = subprocess.run(ISOLATION_CHECK, capture_output=True, text=True, errors="replace", check=False)
     if result.returncode != 0:
         reason = (result.stderr.strip().splitlines() or [f"exit code {result.returncode}"])[-1]
         return f"its owner is root, but may not make networks and change users ({reason})"

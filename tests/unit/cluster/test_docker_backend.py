@@ -152,17 +152,17 @@ def remote(host: str, *, published: Iterable[int] = ()) -> DockerBackend:
 
 def test_a_cluster_on_a_remote_engine_advertises_the_address_of_that_machine() -> None:
     spec = ClusterSpec.pod(base_port=20_000)
-    placed = remote("192.0.2.7").placed(spec)
+    placed = remote("192.0.2.7").place(spec)
     assert placed == ClusterSpec.pod(base_port=20_000, advertise="192.0.2.7")
-    assert remote("127.0.0.1").placed(spec) == spec
+    assert remote("127.0.0.1").place(spec) == spec
 
 
 def test_a_cluster_on_a_remote_engine_avoids_ports_that_are_taken_there() -> None:
     spec = ClusterSpec.pod(base_port=20_000)
     taken = set(range(20_012, 30_000))
-    assert taken.isdisjoint(remote("192.0.2.7", published=taken).placed(spec).ports())
+    assert taken.isdisjoint(remote("192.0.2.7", published=taken).place(spec).ports())
 
 
 def test_an_unresolvable_remote_engine_names_the_variable_to_set() -> None:
     with pytest.raises(EngineError, match="TESTCONTAINERS_HOST_OVERRIDE"):
-        remote("build-machine.invalid").placed(ClusterSpec.pod(base_port=20_000))
+        remote("build-machine.invalid").place(ClusterSpec.pod(base_port=20_000))

@@ -82,7 +82,7 @@ def test_all_versions_run_on_java_8_to_21(tmp_path: Path, version: str) -> None:
     """As its sources and the table of options are made for."""
     fit = fit_of(version)
     javas = {major: fake_java(tmp_path / str(major), f"{major}.0.1") for major in (7, 8, 11, 17, 21, 22)}
-    assert [major for major, java in javas.items() if not fit.against(java, build=True)] == [8, 11, 17, 21]
+    assert [major for major, java in javas.items() if not fit.unsupported_reason(java, build=True)] == [8, 11, 17, 21]
 
 
 def test_a_java_older_than_the_build_jdk_is_not_used(tmp_path: Path) -> None:

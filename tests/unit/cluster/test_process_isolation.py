@@ -11,11 +11,11 @@ from rmqkit.cluster.backends.process import isolation_unsupported_reason
 @pytest.fixture(autouse=True)
 def _root(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(process.os, "geteuid", lambda: 0)
-    monkeypatch.setattr(process, "TRIED", ("true",))
+    monkeypatch.setattr(process, "ISOLATION_CHECK", ("true",))
 
 
 def test_a_root_user_without_the_capability_is_told_what_failed(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(process, "TRIED", ("sh", "-c", "echo 'unshare: Operation not permitted' >&2; exit 1"))
+    monkeypatch.setattr(process, "ISOLATION_CHECK", ("sh", "-c", "echo 'unshare: Operation not permitted' >&2; exit 1"))
     reason = isolation_unsupported_reason()
     assert "may not make networks and change users (unshare: Operation not permitted)" in reason
 

@@ -29,11 +29,11 @@ class Docker(DockerCommand):
         super().__init__(host)
         object.__setattr__(self, "did", [])
 
-    def done(self, *arguments: str, **_: Any) -> str:
+    def run(self, *arguments: str, **_: Any) -> str:
         self.did.append(" ".join(arguments))
         return json.dumps([{"Name": "/x", "Config": {"Labels": {}}, "State": STATE}])
 
-    def tried(self, *arguments: str, **_: Any) -> CompletedProcess[str]:
+    def try_run(self, *arguments: str, **_: Any) -> CompletedProcess[str]:
         return CompletedProcess(arguments, 0, "", "")
 
 
@@ -91,7 +91,7 @@ def test_each_command_goes_to_the_engine_of_its_host() -> None:
 
 def test_commands_for_an_unreachable_host_are_refused() -> None:
     there, engines = hosts(0, 2)
-    why = "rmq-b: its Docker engine is not reached at ssh://10.0.0.2"
+    why = "rmq-b: cannot reach its Docker engine at ssh://10.0.0.2"
     with Cluster.attach(NAMESERVERS, backend=there, project="orders", out_of_reach=why) as cluster:
         assert Kill().unsupported_reason(cluster) == ""
         assert NameServerKill().unsupported_reason(cluster) == why

@@ -130,7 +130,7 @@ def test_a_master_in_controller_mode_is_killed_because_a_handover_could_lose_mes
     started: list[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(Views, "members", Members((), CONTROLLER))
-    monkeypatch.setattr(DockerCommand, "done", lambda _self, *command, **_: started.append(" ".join(command)))
+    monkeypatch.setattr(DockerCommand, "run", lambda _self, *command, **_: started.append(" ".join(command)))
     upgrade()
     assert started == ["raftnode00-n0", "raftnode00-n2", "kill container of raftnode00-n1", "raftnode00-n1"]
 
@@ -140,7 +140,7 @@ def test_a_master_that_no_other_broker_can_replace_is_not_killed(
 ) -> None:
     monkeypatch.setattr(Views, "members", Members((), CONTROLLER))
     monkeypatch.setattr(Views, "peers", ("n1",))
-    monkeypatch.setattr(DockerCommand, "done", lambda _self, *command, **_: started.append(" ".join(command)))
+    monkeypatch.setattr(DockerCommand, "run", lambda _self, *command, **_: started.append(" ".join(command)))
     upgrade()
     assert started == ["raftnode00-n0", "raftnode00-n2", "raftnode00-n1"]
 

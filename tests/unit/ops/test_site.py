@@ -104,7 +104,7 @@ def test_an_unreachable_engine_is_reported_with_a_command_to_test_it(docker: Doc
     with pytest.raises(EngineError) as caught:
         DockerCommand("rmq-b", "ssh://10.0.0.2").facts()
     text = str(caught.value)
-    assert text.startswith("rmq-b: its Docker engine is not reached at ssh://10.0.0.2")
+    assert text.startswith("rmq-b: cannot reach its Docker engine at ssh://10.0.0.2")
     assert "docker --host ssh://10.0.0.2 info" in text
     assert "--engine rmq-b=" in text
 
@@ -368,7 +368,7 @@ def engines(monkeypatch: pytest.MonkeyPatch, *unreached: str) -> list[str]:
     def facts(engine: DockerCommand) -> None:
         asked.append(engine.reference)
         if engine.host in unreached:
-            raise EngineError(f"{engine.host}: its Docker engine is not reached at {engine.reference}")
+            raise EngineError(f"{engine.host}: cannot reach its Docker engine at {engine.reference}")
 
     def containers(engine: DockerCommand, project: str) -> tuple[Container, ...]:
         made = {"id": f"{project} on {engine.host}", "service": "s", "hash": "", "image_id": "", "status": "running"}
@@ -417,7 +417,7 @@ def test_unreachable_hosts_are_reported_and_the_others_used(
     with attached(plan()):
         pass
     assert [each.host for each in attach_arguments["backend"].containers] == ["10.0.0.1", "10.0.0.3"]
-    assert attach_arguments["out_of_reach"] == "b: its Docker engine is not reached at ssh://10.0.0.2"
+    assert attach_arguments["out_of_reach"] == "b: cannot reach its Docker engine at ssh://10.0.0.2"
     engines(monkeypatch, "a", "b", "c")
     with attached(plan()):
         pass

@@ -6,6 +6,7 @@ import secrets
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import asdict, dataclass
+from functools import cached_property
 from statistics import median
 from typing import TYPE_CHECKING, Any
 
@@ -65,7 +66,7 @@ class DrillPlan:
         )
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class RunResult:
     """The result of a run: the faults that were injected under traffic, and the verdict."""
 
@@ -84,21 +85,19 @@ class RunResult:
         """The longest time between two acknowledgements."""
         return longest_gap_s(self.history)
 
-    @property
+    @cached_property
     def outages(self) -> tuple[Outage, ...]:
         """How long the service was unavailable around each fault."""
         return outages(self.history)
 
-    @property
+    @cached_property
     def timelines(self) -> tuple[Timeline, ...]:
         """The events of each fault, including those that the clients saw."""
         return timelines(self.history)
 
-    def as_dict(self) -> dict[str, Any]:
-        """Return the result as plain values for ``--json``."""
+    def faults_dict(self) -> dict[str, Any]:
+        """Return the planned and the injected faults, and the replicas that were not read, as plain values."""
         return {
-            "verdict": self.verdict.as_dict(),
-            "group": self.group,
             "schedule": self.schedule.as_dict(),
             "faults": [
                 {
@@ -109,10 +108,18 @@ class RunResult:
                 }
                 for injection in self.injections
             ],
+            "unread": dict(self.unread),
+        }
+
+    def as_dict(self) -> dict[str, Any]:
+        """Return the result as plain values for ``--json``."""
+        return {
+            "verdict": self.verdict.as_dict(),
+            "group": self.group,
+            **self.faults_dict(),
             "timelines": [timeline.as_dict() for timeline in self.timelines],
             "unavailable_s": round(self.unavailable_s, 4),
             "outages": [asdict(outage) for outage in self.outages],
-            "unread": dict(self.unread),
             "lost": self.places.as_dict() if self.places is not None else None,
         }
 

@@ -242,13 +242,12 @@ class RunReport:
         self._title = f"{self.fault} on {info.short}" if info else self.fault
         with self.watching(cluster, schedule=schedule):
             result = scenario.chaos(cluster, schedule, group=group, plan=plan, history=self.history, on_step=on_step)
-            facts = result.as_dict()
             self.ended(
                 result.verdict,
                 seed=schedule.seed,
-                chaos={name: facts[name] for name in ("schedule", "faults", "unread")},
-                timelines=facts["timelines"],
-                lost=facts["lost"],
+                chaos=result.faults_dict(),
+                timelines=[timeline.as_dict() for timeline in result.timelines],
+                lost=result.places.as_dict() if result.places is not None else None,
             )
         return result
 

@@ -51,7 +51,7 @@ from rmqkit.settings import DEFAULT_ACKED, DEFAULT_MODE, DEFAULT_VERSION, Settin
 from rmqkit.spec.layout import MASTER_SLAVE, SINGLE
 from rmqkit.spec.rules import check_mode
 from rmqkit.spec.spec import ClusterSpec
-from rmqkit.spec.timing import STOCK, describe_timing
+from rmqkit.spec.timing import FAST, STOCK, describe_timing
 
 OnStep = Callable[[str], None]
 DEFAULT_DURATION_S: Final = 60.0
@@ -526,6 +526,9 @@ def new_cluster(
             for name, value in pod.items()
             if not backend.unsupported_reason(needs.get(name, Feature.CONTAINERS))
         }
+        if settings.timing == FAST:
+            # A run sends no timed messages, and their wheel takes a fifth of the processor time of a 5.x broker.
+            config = {"timerWheelEnable": "false", **config}
         cluster = stack.enter_context(
             Cluster.start(
                 spec,

@@ -422,7 +422,7 @@ def test_unreachable_hosts_are_reported_and_the_others_used(
     with attached(plan()):
         pass
     assert (attach_arguments["backend"], attach_arguments["project"]) == (None, "")
-    assert attach_arguments["out_of_reach"].count("is not reached") == 3
+    assert attach_arguments["out_of_reach"].count("cannot reach") == 3
 
 
 CONTAINER_STATE = {

@@ -184,7 +184,7 @@ def test_a_shortened_log_begins_with_a_whole_line(monkeypatch: pytest.MonkeyPatc
     """A partial line may contain part of a secret, which would not be redacted."""
     monkeypatch.setattr(copying, "MAX_BYTES", 8)
     log = b"secret\nwhole\n"
-    assert list(copying.wanted_ends([("broker.log", io.BytesIO(log))])) == [("broker.log", b"whole\n")]
+    assert list(copying.read_log_tails([("broker.log", io.BytesIO(log))])) == [("broker.log", b"whole\n")]
 
 
 def test_only_the_status_of_an_attached_cluster_is_kept(cluster: Any, collector: ArtifactCollector) -> None:

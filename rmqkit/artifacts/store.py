@@ -146,7 +146,8 @@ class Log:
             raise _LogEndError(f"nothing is written at {at}")
         if rest < ENTRY_HEADER.size:
             raise _LogEndError(f"an entry at {at} that is cut off: only {rest} bytes are there")
-        is_next = index == self.end + 1 if self.positions else index >= 0
+        # Older entries may have been deleted, but each of them took at least a header's space.
+        is_next = index == self.end + 1 if self.positions else 0 <= index <= at // ENTRY_HEADER.size
         is_intact = magic == MAGIC and position == at and 0 < body == size - ENTRY_HEADER.size
         if not (is_intact and is_next and term >= next(reversed(self.terms), FIRST_TERM)):
             raise _LogEndError(f"bytes at {at} that are no entry: the rest of a truncated log, or damage")

@@ -234,6 +234,14 @@ def test_without_a_checkpoint_nothing_is_known_to_be_committed(tmp_path: Path) -
         assert not reading.find(["m0"])["m0"][0].committed
 
 
+def test_a_damaged_index_in_the_first_entry_is_not_believed(tmp_path: Path) -> None:
+    store = build_store(1)
+    store.data[0][8] = 1  # the highest byte of the index
+    with read_store(store.write(tmp_path)) as reading:
+        assert reading.end_index == -1
+        assert "damage" in reading.ended
+
+
 # ---- whatever is in the files, no traceback -----------------------------------------------------
 
 

@@ -13,41 +13,39 @@ from typing import Any, Final, cast
 
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.errors import FaultError, NotFoundError, UsageError
-from rmqkit.faults.disk_clock import ClockSkew, Damage, DiskFull, PowerCut, SlowDisk
+from rmqkit.faults import disk_clock, network, process
 from rmqkit.faults.fault import ROLES, Fault, PeerFault
 from rmqkit.faults.injection import check_quorum
-from rmqkit.faults.network import CutClients, CutLink, CutNameServer, Halves, Isolate, Latency, Loss, Ring, SlowNetwork
-from rmqkit.faults.process import Kill, NameServerKill, NameServerPause, Pause, Restart, RollingRestart, Stop, Transfer
 
 FAULTS: Final[Mapping[str, type[Fault]]] = {
     fault.kind: fault
     for fault in (
-        Kill,
-        Stop,
-        Restart,
-        Pause,
-        PowerCut,
-        Isolate,
-        Halves,
-        Ring,
-        CutLink,
-        CutNameServer,
-        CutClients,
-        Loss,
-        SlowNetwork,
-        Latency,
-        Damage,
-        DiskFull,
-        SlowDisk,
-        ClockSkew,
-        RollingRestart,
-        Transfer,
-        NameServerKill,
-        NameServerPause,
+        process.Kill,
+        process.Stop,
+        process.Restart,
+        process.Pause,
+        disk_clock.PowerCut,
+        network.Isolate,
+        network.Halves,
+        network.Ring,
+        network.CutLink,
+        network.CutNameServer,
+        network.CutClients,
+        network.Loss,
+        network.SlowNetwork,
+        network.Latency,
+        disk_clock.Damage,
+        disk_clock.DiskFull,
+        disk_clock.SlowDisk,
+        disk_clock.ClockSkew,
+        process.RollingRestart,
+        process.Transfer,
+        process.NameServerKill,
+        process.NameServerPause,
     )
 }
 """Every fault by its kind. Add a new fault here to use it in schedules and on the command line."""
-ALIASES: Final = {"partition": Isolate.kind}
+ALIASES: Final = {"partition": network.Isolate.kind}
 ALL_FAULTS: Final = "all"
 NAMES: Final = (*sorted({*FAULTS, *ALIASES}),)
 

@@ -82,7 +82,7 @@ def test_an_image_that_is_nowhere_is_told_before_anything_starts(three_hosts: tu
 def test_an_engine_that_is_not_reached_is_told_by_its_host(spec: Path, three_hosts: tuple[Host, ...]) -> None:
     ran = rmqkit("deploy", spec, "--engine", "rmq-b=unix:///nonexistent/docker.sock")
     assert ran.code == 4, str(ran)
-    assert ran.err.splitlines()[0].startswith("rmqkit: rmq-b: its Docker engine is not reached")
+    assert ran.err.splitlines()[0].startswith("rmqkit: rmq-b: cannot reach its Docker engine")
     assert len(ran.err.splitlines()) < 25
     assert not any(host.docker("ps", "--all", "--quiet") for host in three_hosts)
 
@@ -144,7 +144,7 @@ def test_acknowledged_messages_survive_the_end_of_a_whole_host(
             assert successor != leader
             seen = rmqkit("status", spec)
             assert seen.code == 1, str(seen)
-            assert f"{victim.name}: its Docker engine is not reached" in seen.out
+            assert f"{victim.name}: cannot reach its Docker engine" in seen.out
             assert f"{successor} leads" in seen.out
             victim.power_on()
             history.add_fault("host-off", "healed", victim.name)

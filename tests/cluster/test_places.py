@@ -20,7 +20,7 @@ from rmqkit.faults import Stop, inject, kill_peers
 from rmqkit.fixtures.helpers import RmqProducer
 from rmqkit.history import History, Outcome, ReceiveRecord, SendRecord, export_jsonl
 from rmqkit.spec.broker_conf import STORE_DIR
-from rmqkit.spec.layout import LABEL_RUN
+from rmqkit.spec.layout import LABEL_PEER, LABEL_ROLE, LABEL_RUN
 
 pytestmark = [pytest.mark.cluster, pytest.mark.dledger]  # they look into its folders
 
@@ -88,8 +88,8 @@ def test_a_container_beside_a_broker_says_why_it_failed_and_changes_nothing_unle
     with pytest.raises(EngineError, match="Read-only file system"):
         run_beside(healthy_cluster, peer, ["touch", f"{STORE_DIR}/mine"])
     assert healthy_cluster.backend is not None
-    left = healthy_cluster.backend.containers({LABEL_RUN: healthy_cluster.run})
-    assert not [container.name for container in left if "-beside-" in container.name]
+    left = healthy_cluster.backend.containers({LABEL_RUN: healthy_cluster.run, LABEL_PEER: None})
+    assert not [container.name for container in left if LABEL_ROLE not in container.labels]
     copied = copy_store(healthy_cluster, peer, tmp_path / "copy")
     assert {path.name for path in copied.iterdir()} >= {f"dledger-{peer.id}", "config"}
     written = sum(path.stat().st_blocks * 512 for path in copied.rglob("*") if path.is_file())

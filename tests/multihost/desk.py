@@ -16,12 +16,14 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from commands import Ran
+from commands import VERSION, Ran
 from hosts import Host
 
 from rmqkit.waiting import Pending, wait_until
 
 DOCS = Path(__file__).resolve().parents[2] / "docs"
+DOCUMENTED_VERSION = "4.9.8"
+"""The version that the documents deploy, and upgrade to."""
 _BLOCK = re.compile(r"^```(\w+)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 
 
@@ -104,9 +106,11 @@ class Desk:
         return self.folder / "stores"
 
     def own(self, text: str) -> str:
-        """A document's text, with what these hosts have in the place of its addresses and directories."""
+        """A document's text, with what these hosts have in the place of its addresses, image and directories."""
         for number, host in enumerate(self.hosts, 1):
             text = re.sub(rf"\b10\.0\.0\.{number}\b", host.address, text)
+        for prefix in ("rmqkit/rocketmq:", "version: "):
+            text = text.replace(f"{prefix}{DOCUMENTED_VERSION}", f"{prefix}{VERSION}")
         return text.replace("/etc/", f"{self.folder}/etc/").replace("/srv/rocketmq", str(self.stores))
 
     def edit(self, old: str, new: str) -> None:

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 from commands import VERSION, write_spec
-from desk import Desk, commands
+from desk import DOCUMENTED_VERSION, Desk, commands
 from hosts import Host
 from loads import loaded
 
@@ -45,7 +45,7 @@ def test_an_upgrade_under_load_loses_nothing_that_was_acknowledged(desk: Desk, t
     (upgrade,) = commands("Another version", of="production.md")
     with Cluster.attach(";".join(f"{host.address}:9876" for host in three_hosts), timeout_s=240) as cluster:
         cluster.wait_ready()
-        change = f"{BEFORE} to {VERSION}"
+        change = f"{BEFORE} to {DOCUMENTED_VERSION}"
         with loaded(cluster, "upgrade") as load:
             load.note("upgrade", "injected", change)
             ran = desk.type(upgrade)
@@ -55,10 +55,10 @@ def test_an_upgrade_under_load_loses_nothing_that_was_acknowledged(desk: Desk, t
             cluster.wait_ready()
             load.note("upgrade", "restored", change)
         versions = {cluster.broker(peer).runtime_info().version for peer in cluster.peers}
-        assert versions == {f"V{VERSION.replace('.', '_')}"}
-    assert f"version: {VERSION}  # before: {BEFORE}" in desk.spec.read_text(encoding="utf-8")
+        assert versions == {f"V{DOCUMENTED_VERSION.replace('.', '_')}"}
+    assert f"version: {DOCUMENTED_VERSION}  # before: {BEFORE}" in desk.spec.read_text(encoding="utf-8")
     images = {host.docker("ps", "--format", "{{.Image}}").strip() for host in three_hosts}
-    assert images == {f"rmqkit/rocketmq:{VERSION}\nrmqkit/rocketmq:{VERSION}"}
+    assert images == {f"rmqkit/rocketmq:{DOCUMENTED_VERSION}\nrmqkit/rocketmq:{DOCUMENTED_VERSION}"}
 
 
 @pytest.fixture

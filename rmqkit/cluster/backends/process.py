@@ -202,7 +202,12 @@ def isolation_unsupported_reason(advertise: str = LOOPBACK) -> str:
         return "its owner is not root"
     if advertise != LOOPBACK:
         return f"it advertises {advertise}, which a network of its own does not have"
-    result = subprocess.run(ISOLATION_CHECK, capture_output=True, text=True, errors="replace", check=False)
+    try:
+        result = subprocess.run(
+            ISOLATION_CHECK, capture_output=True, text=True, errors="replace", timeout=30, check=False
+        )
+    except (OSError, subprocess.TimeoutExpired) as error:
+        return f"the check whether its owner may make networks failed: {error}"
     if result.returncode != 0:
         reason = (result.stderr.strip().splitlines() or [f"exit code {result.returncode}"])[-1]
         return f"its owner is root, but may not make networks and change users ({reason})"

@@ -137,7 +137,7 @@ def _own_file(path: str, flags: int) -> IO[bytes]:
     return open(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_NOFOLLOW | flags, 0o644), "wb")  # noqa: PTH123
 
 
-def _given_to(uid: int, folder: str) -> None:
+def _chown(uid: int, folder: str) -> None:
     """Make a user the owner of a folder and everything in it."""
     for path, folders, files in os.walk(folder):
         for name in (".", *folders, *files):
@@ -244,7 +244,7 @@ class Child:
             return
         uid = self.plan.get("uid")
         if uid is not None and self.process is None:
-            _given_to(uid, self.plan["cwd"])
+            _chown(uid, self.plan["cwd"])
         with _own_file(self.plan["console"], os.O_APPEND) as console:
             self.process = subprocess.Popen(
                 self.plan["argv"],
@@ -275,11 +275,19 @@ class Child:
             raise ProcessLookupError("it does not run")
         os.killpg(self.process.pid, number)
 
-    def wait_for_effect(self, number: int) -> None:
-        """Wait until the process has exited after SIGKILL, or has stopped after SIGSTOP."""
-        if self.process is not None and number in (signal.SIGKILL, signal.SIGSTOP):
-            stopped = os.WSTOPPED if number == signal.SIGSTOP else 0
-            os.waitid(os.P_PID, self.process.pid, os.WEXITED | stopped | os.WNOWAIT)
+    def wait_for_effect(self, number: int, *, timeout_s: float = 20.0) -> None:
+        """Wait until the process has exited after SIGKILL, or has stopped after SIGSTOP.
+
+        Raises TimeoutError if it does not, because the supervisor answers no other request in the meantime.
+        """
+        if self.process is None or number not in (signal.SIGKILL, signal.SIGSTOP):
+            return
+        states = os.WEXITED | (os.WSTOPPED if number == signal.SIGSTOP else 0)
+        deadline = time.monotonic() + timeout_s
+        while os.waitid(os.P_PID, self.process.pid, states | os.WNOWAIT | os.WNOHANG) is None:
+            if time.monotonic() > deadline:
+                raise TimeoutError(f"the signal had no effect within {timeout_s:g} s; does the process hang on a disk?")
+            time.sleep(0.002)
 
     def state(self) -> dict[str, Any]:
         """Return the state as JSON values.
@@ -335,12 +343,12 @@ class Supervisor:
             with peer.makefile("rwb") as stream:
                 request = json.loads(stream.readline())
                 try:
-                    answer = {"ok": self._done(request)}
+                    answer = {"ok": self._handle(request)}
                 except (OSError, subprocess.SubprocessError, KeyError, AttributeError) as error:
                     answer = {"error": str(error) or type(error).__name__}
                 stream.write(json.dumps(answer).encode() + b"\n")
 
-    def _done(self, request: Mapping[str, Any]) -> Any:
+    def _handle(self, request: Mapping[str, Any]) -> Any:
         verb = request["do"]
         if verb == "end":
             self.over = True
@@ -364,7 +372,7 @@ class Supervisor:
             child.signal(number)
             child.wait_for_effect(number)
         elif verb == "remove":
-            self._killed([self.children.pop(request["service"])])
+            self._kill_all([self.children.pop(request["service"])])
         return {**child.state(), "supervisor": os.getpid()}
 
     def _stop_disks(self, services: Sequence[str], *, flush_config: bool) -> None:
@@ -376,7 +384,7 @@ class Supervisor:
 
     def end(self) -> None:
         """Kill every child, remove the folder, and release the locks. May be called twice."""
-        self._killed(self.children.values())
+        self._kill_all(self.children.values())
         for disk in self.disks.values():
             with contextlib.suppress(OSError):  # the second time, it is no longer mounted
                 disk.unmount()
@@ -385,7 +393,7 @@ class Supervisor:
             os.close(self.locks.pop())
 
     @staticmethod
-    def _killed(children: Collection[Child]) -> None:
+    def _kill_all(children: Collection[Child]) -> None:
         for child in children:
             with contextlib.suppress(OSError):
                 child.signal(signal.SIGKILL)

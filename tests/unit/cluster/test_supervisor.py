@@ -145,3 +145,22 @@ def test_the_timer_slack_is_set_for_children(folder: Path) -> None:
             preexec_fn=supervisor.bound_to_parent(os.getpid(), {}, timer_slack_ns=slack),
         )
         assert done.stdout == seen
+
+
+def test_a_process_that_a_signal_does_not_reach_blocks_nobody_for_long(tmp_path: Path) -> None:
+    plan = {
+        "argv": ["/bin/sleep", "60"],
+        "env": {},
+        "cwd": str(tmp_path),
+        "console": str(tmp_path / "log"),
+        "limits": {},
+    }
+    child = supervisor.Child(plan)
+    child.start()
+    try:
+        with pytest.raises(TimeoutError, match="no effect"):
+            child.wait_for_effect(signal.SIGKILL, timeout_s=0.05)
+    finally:
+        child.signal(signal.SIGKILL)
+        child.wait_for_effect(signal.SIGKILL)
+    assert not child.running

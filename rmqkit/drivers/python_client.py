@@ -353,6 +353,7 @@ class PythonConsumer(_Client):
 
     def __init__(self, job: Mapping[str, Any], **process: Any) -> None:
         super().__init__({**job, "role": "consumer"}, **process)
+        self._end_reported = False
 
     def poll(self, timeout_s: float) -> tuple[Received, ...]:
         """Return new messages, waiting up to ``timeout_s`` for the first.
@@ -360,7 +361,9 @@ class PythonConsumer(_Client):
         Raises DriverError if the process ended or does not answer a ping. The next poll starts a new process, and
         messages that were not acknowledged are delivered again.
         """
-        process = self._running_process()
+        # A process that has ended between two polls is reported, too, before it is replaced.
+        process = self._running_process() if self._end_reported or self._closed else self._process
+        self._end_reported = False
         deadline = Deadline.after(timeout_s)
         messages: list[Received] = []
         while True:
@@ -370,11 +373,14 @@ class PythonConsumer(_Client):
                 break
             if message is None:
                 if messages:
+                    process.messages.put(None)  # for the next poll
                     break
+                self._end_reported = True
                 raise DriverError(process.end_error().what, hint="poll again: a new process takes its place")
             messages.append(_to_received(message, process.pid))
         if not messages and not process.answers(_CONSUMER_PING_S):
             process.kill()
+            self._end_reported = True
             raise DriverError(
                 f"the {self.name} client's process {process.pid} hangs: it does not answer a ping; it was killed",
                 hint="poll again: a new process takes its place",

@@ -127,6 +127,9 @@ def test_a_consumer_reports_a_dead_process_once_and_starts_a_new_one(
         while len(consumer.poll(1)):
             pass
         os.kill(consumer.pid, signal.SIGKILL)
+        wait_until(
+            lambda: not Path(f"/proc/{consumer.pid}").exists() or Pending("it runs"), label="it has ended", timeout_s=30
+        )
         with pytest.raises(DriverError, match=r"was ended by signal 9 \(SIGKILL\)"):
             consumer.poll(5)
         assert consumer.poll(5), "what was not acknowledged comes again"

@@ -6,6 +6,7 @@ import fnmatch
 import json
 import tarfile
 import tempfile
+import threading
 import time
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping
@@ -103,10 +104,12 @@ class StatusSamples(Sampler):
         self._cluster = cluster
         self._path = path
         self._samples: deque[tuple[int, str]] = deque(maxlen=MAX_SAMPLES)
+        self._sampled = threading.Event()
         self.problem = ""
 
     def since(self, at_ns: int) -> list[str]:
         """Return the samples since ``at_ns`` (monotonic clock) and the last one before, which shows the state then."""
+        self._sampled.wait(1.0)  # a test can fail before the first sample is complete
         samples = list(self._samples)
         older = sum(sample_ns < at_ns for sample_ns, _ in samples)
         return [line for _, line in samples[max(0, older - 1) :]]
@@ -118,6 +121,7 @@ class StatusSamples(Sampler):
         except Exception as error:  # noqa: BLE001 - a failed sample must not end a run
             line = status_line({"error": f"{type(error).__name__}: {error}"})
         self._samples.append((time.monotonic_ns(), line))
+        self._sampled.set()
         if self._path is not None:
             try:
                 with self._path.open("a", encoding="utf-8") as file:

@@ -240,7 +240,7 @@ def test_a_run_that_recorded_only_faults_has_a_timeline() -> None:
     ],
 )
 def test_an_invalid_summary_is_refused(part: str, value: Any) -> None:
-    with pytest.raises(UsageError, match=rf"summary\.json: {part} is not what format 1 says"):
+    with pytest.raises(UsageError, match=rf"summary\.json: {part} does not match format 1"):
         rendered(small(), {**LOAD, "start_ns": 5, part: value})
 
 

@@ -27,7 +27,7 @@ from rmqkit.cluster import Cluster
 from rmqkit.cluster.backends.docker import DockerBackend
 from rmqkit.cluster.peers import Peer
 from rmqkit.faults import kill_leader
-from rmqkit.scenario import full_speed
+from rmqkit.scenario import measure_throughput
 from rmqkit.waiting import Pending, wait_until
 
 FREEZES_S: Final = (0.25, 0.5, 0.75, 1.0, 1.5, 2.0, 3.0, 4.0, 5.0, 6.0, 7.0)
@@ -40,7 +40,7 @@ PRODUCTION: Final = {"java_opts": "", "timer_slack_ms": 0, "broker_heap": "1g"}
 def term(cluster: Cluster) -> int:
     """The group's term: each election begins a new one."""
     cluster.wait_ready()
-    return max(view.term or 0 for view in cluster.status(figures=True).groups[0].peers)
+    return max(view.term or 0 for view in cluster.status(metrics=True).groups[0].peers)
 
 
 def elections(cluster: Cluster, act: Callable[[], object]) -> int:
@@ -102,7 +102,7 @@ def row(version: str, timing: str, load_s: float) -> str:
     """Measure one interval on a cluster of its own."""
     with Cluster.start(version=version, pod={**PRODUCTION, "timing": timing}, timeout_s=180) as cluster:
         speeds: list[float] = []
-        under_load = elections(cluster, lambda: speeds.append(full_speed(cluster, seconds=load_s)))
+        under_load = elections(cluster, lambda: speeds.append(measure_throughput(cluster, seconds=load_s)))
         collecting = sum(
             elections(cluster, lambda: collect(java_pid(cluster, cluster.leader()))) for _ in range(COLLECTIONS)
         )

@@ -57,7 +57,7 @@ def first_write(spec: ClusterSpec, began: float) -> float:
     with ChannelPool() as pool:
         while time.perf_counter() - began < 120:
             # As rmqkit waits for its own clusters: a server that takes a connection and says nothing costs a second.
-            group = ask(pool, members, [spec.nameservers[0].address], timeout_s=1.0, full=False).groups[0]
+            group = ask(pool, members, [spec.nameservers[0].address], timeout_s=1.0, metrics=False).groups[0]
             leader = group.raft_leader
             if leader and leader in group.serving and isinstance(probe_write(pool, leader), Receipt):
                 return time.perf_counter() - began

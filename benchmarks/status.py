@@ -40,7 +40,7 @@ def main() -> None:
 def in_process(namesrv: str) -> list[float]:
     """Median seconds of a status: views, and views with figures."""
     with Cluster.attach(namesrv) as cluster:
-        acts = [cluster.status, partial(cluster.status, figures=True)]
+        acts = [cluster.status, partial(cluster.status, metrics=True)]
         return [sorted(timed(act) for _ in range(_SINGLE))[_SINGLE // 2] for act in acts]
 
 
@@ -73,7 +73,7 @@ def compare(site: Site, *, rounds: int) -> None:
         by_address.append(timed(lambda: run(attached)))
         java.append(timed(lambda: run(admin)))
     row(f"status in process (p50 of {_SINGLE}, each round)", views)
-    row("status(figures=True), likewise", figures)
+    row("status(metrics=True), likewise", figures)
     row("rmqkit status --run, whole process", whole)
     row("rmqkit status --namesrv, whole process", by_address)
     row("mqadmin clusterList, whole process", java)

@@ -8,7 +8,7 @@ from contextlib import contextmanager
 from dataclasses import asdict, dataclass
 from functools import cached_property
 from statistics import median
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from rmqkit.artifacts.locate import LocationReport, locate
 from rmqkit.checks import (
@@ -35,10 +35,8 @@ from rmqkit.load import SteadyTraffic, read_back
 from rmqkit.load.clients import SteadyConsumer
 from rmqkit.load.plan import SendPlan
 from rmqkit.load.recording import CommittedOffsets
+from rmqkit.load.runner import Load, LoadParts
 from rmqkit.settings import DEFAULT_ACKED, DEFAULT_RATE, DEFAULT_THREADS
-
-if TYPE_CHECKING:
-    from rmqkit.load.runner import Load
 
 
 @dataclass(frozen=True, slots=True)
@@ -77,7 +75,7 @@ class RunResult:
     history: History
     unread: Mapping[str, str]
     """Replicas that were not read to their end, and why."""
-    places: LocationReport | None = None
+    locations: LocationReport | None = None
     """Where the lost messages are; None if the verdict found none."""
 
     @property
@@ -120,11 +118,11 @@ class RunResult:
             "timelines": [timeline.as_dict() for timeline in self.timelines],
             "unavailable_s": round(self.unavailable_s, 4),
             "outages": [asdict(outage) for outage in self.outages],
-            "lost": self.places.as_dict() if self.places is not None else None,
+            "lost": self.locations.as_dict() if self.locations is not None else None,
         }
 
 
-def leader_kill(cluster: Cluster, group: str | None = None) -> Schedule:
+def drill_schedule(cluster: Cluster, group: str | None = None) -> Schedule:
     """Return the schedule of a drill: kill the leader, and restart it when a new one serves."""
     group = cluster.members.of(group)[0].group if len(cluster.members.groups) > 1 else None
     return Schedule((Step(Kill("leader", group=group), gap_s=0, hold_s=0, failover=True),))
@@ -166,7 +164,7 @@ def chaos(
         cluster.restart_exited(exited),
         _new_topic(cluster, group=name, queues=plan.queues, on_step=on_step) as topic,
     ):
-        with _listeners(cluster, topic, group=name, plan=plan, history=history) as listeners:
+        with _consumer_group(cluster, topic, group=name, plan=plan, history=history) as consumer:
             with _traffic(cluster, topic, plan=plan, history=history, on_step=on_step) as traffic:
                 traffic.wait_acknowledged(plan.acked_before, timeout_s=cluster.timeout_s)
                 for number, step in enumerate(schedule.steps, 1):
@@ -191,16 +189,14 @@ def chaos(
                         break
                     on_step(f"{injection}; {traffic.acknowledged} sends acknowledged so far")
                 traffic.wait_acknowledged(plan.acked_after, timeout_s=cluster.timeout_s)
-            unread = _read_all_back(
-                cluster, members, topic=topic, history=history, listeners=listeners, on_step=on_step
-            )
+            unread = _read_all_back(cluster, members, topic=topic, history=history, consumer=consumer, on_step=on_step)
         if not_recovered is not None and not unread:
             # Every replica is back after all, but a verdict would hide that faults are missing.
             raise not_recovered
         verdict = judge(history, plan.thresholds(len(members)))
         # This must happen before the topic is deleted, because its consume queues are deleted with it.
-        places = find_lost(cluster, verdict, history, group=name, on_step=on_step)
-    return RunResult(name, schedule, tuple(injections), verdict, history, unread, places)
+        locations = find_lost(cluster, verdict, history, group=name, on_step=on_step)
+    return RunResult(name, schedule, tuple(injections), verdict, history, unread, locations)
 
 
 def find_lost(
@@ -222,14 +218,12 @@ def find_lost(
     return locate(cluster, lost, history, group=group)
 
 
-def full_speed(cluster: Cluster, *, group: str | None = None, threads: int = 10, seconds: float = 5.0) -> float:
+def measure_throughput(cluster: Cluster, *, group: str | None = None, threads: int = 10, seconds: float = 5.0) -> float:
     """Measure how many messages per second the cluster acknowledges to ``threads`` threads.
 
     The result is the median of all full seconds but the first, in which connections are opened. Raises
     KeyboardInterrupt after Ctrl-C.
     """
-    from rmqkit.load.runner import Load, LoadParts  # noqa: PLC0415
-
     name = cluster.members.of(group)[0].group
     topic = f"rmqkit_speed_{secrets.token_hex(4)}"
     create_topic(cluster, topic, group=name)
@@ -277,7 +271,7 @@ def _traffic(
 
 
 @contextmanager
-def _listeners(
+def _consumer_group(
     cluster: Cluster, topic: str, *, group: str, plan: DrillPlan, history: History
 ) -> Iterator[SteadyConsumer | None]:
     """Receive with a consumer group during the block and record its committed offsets, then delete the group."""
@@ -285,13 +279,13 @@ def _listeners(
         yield None
         return
     options: dict[str, Any] = {"topic": topic, "history": history, "access": cluster.access}
-    listeners = SteadyConsumer(cluster.nameservers, queues=plan.queues, **options)
+    consumer = SteadyConsumer(cluster.nameservers, queues=plan.queues, **options)
     try:
-        with CommittedOffsets(cluster.nameservers, group=listeners.group, **options), listeners:
-            yield listeners
+        with CommittedOffsets(cluster.nameservers, group=consumer.group, **options), consumer:
+            yield consumer
     finally:
-        delete_topic(cluster, retry_topic(listeners.group), group=group)
-        delete_consumer_group(cluster, listeners.group, group=group)
+        delete_topic(cluster, retry_topic(consumer.group), group=group)
+        delete_consumer_group(cluster, consumer.group, group=group)
 
 
 def _read_all_back(
@@ -300,10 +294,10 @@ def _read_all_back(
     *,
     topic: str,
     history: History,
-    listeners: SteadyConsumer | None = None,
+    consumer: SteadyConsumer | None = None,
     on_step: Callable[[str], None],
 ) -> dict[str, str]:
-    """Wait until ``listeners`` have every message, then read every replica. Returns the unread replicas and why.
+    """Wait until ``consumer`` has every message, then read every replica. Returns the unread replicas and why.
 
     A replica that has not caught up is not read, because what it lacks is not lost.
     """
@@ -312,8 +306,8 @@ def _read_all_back(
     for replica, reason in unread.items():
         on_step(f"{replica} has not caught up, and is not read: {reason}")
         history.reader_done(replica, reached_end=False, reason=reason)
-    if listeners is not None and not listeners.drain(timeout_s=cluster.timeout_s):
-        on_step(f"{listeners.group} did not receive everything in time")
+    if consumer is not None and not consumer.drain(timeout_s=cluster.timeout_s):
+        on_step(f"{consumer.group} did not receive everything in time")
     replicas = replica_addresses(tuple(peer for peer in members if peer.id not in unread))
     on_step(f"reading {len(replicas)} replicas back")
     return {**unread, **read_back(cluster.pool, replicas, topic=topic, history=history)}
@@ -328,7 +322,7 @@ def _left_behind(cluster: Cluster, group: str) -> dict[str, str]:
     try:
         cluster.wait_caught_up(group)
     except NotReadyError:
-        status = cluster.status(figures=True)
+        status = cluster.status(metrics=True)
         group_status = status.group(group)
         if group_status.leader is None:
             raise

@@ -29,7 +29,7 @@ IdOf = Callable[[StoredMessage], str]
 """Returns the id of a message."""
 
 
-class Kind(StrEnum):
+class Fate(StrEnum):
     """What happened to a message, from the worst case to the most harmless one.
 
     * DATA_LOSS: no majority of the replicas has the message as committed. The group broke its promise.
@@ -128,7 +128,7 @@ class MessageLocation:
     """The result for one message. ``peers`` are those that ``kind`` refers to, ``why`` gives the reason."""
 
     message_id: str
-    kind: Kind
+    kind: Fate
     peers: tuple[str, ...]
     why: str
     send: SendInfo | None
@@ -142,12 +142,12 @@ class MessageLocation:
     @property
     def title(self) -> str:
         """The kind with its peers: ``lost on n1, n2``."""
-        if self.kind is Kind.LOST_ON:
+        if self.kind is Fate.LOST_ON:
             return f"{self.kind} {', '.join(self.peers)}"
         return f"{self.kind} on {', '.join(self.peers)}" if self.peers else str(self.kind)
 
 
-_Ruling = tuple[Kind, tuple[str, ...], str]
+_Ruling = tuple[Fate, tuple[str, ...], str]
 """The kind, its peers and the reason, as in :class:`MessageLocation`."""
 
 
@@ -159,13 +159,13 @@ def classify(
         _check_missing(views)
         or _check_committed(views)
         or _check_deliverable(views)
-        or (Kind.PRESENT, (), "every replica that could be asked or read has it and would deliver it")
+        or (Fate.PRESENT, (), "every replica that could be asked or read has it and would deliver it")
     )
-    if kind is Kind.DATA_LOSS and was_received:
+    if kind is Fate.DATA_LOSS and was_received:
         why += "; a consumer received it"
-    elif kind is Kind.PRESENT and was_received is False:
-        kind, why = Kind.CONSUMER_MISSED, "every replica can deliver it, but no consumer received it"
-    elif kind is Kind.PRESENT and (unindexed := [view.peer for view in views if view.keyed is False]):
+    elif kind is Fate.PRESENT and was_received is False:
+        kind, why = Fate.CONSUMER_MISSED, "every replica can deliver it, but no consumer received it"
+    elif kind is Fate.PRESENT and (unindexed := [view.peer for view in views if view.keyed is False]):
         why += f"; but it is not found by its key on {', '.join(unindexed)}"
     return MessageLocation(message_id, kind, peers, why, send, tuple(views))
 
@@ -179,7 +179,7 @@ def _check_missing(views: Sequence[ReplicaView]) -> _Ruling | None:
     majority = DLEDGER.acknowledged_copies(len(views))
     if non_holders and all(view.trimmed for view in non_holders):
         return (
-            Kind.TRIMMED,
+            Fate.TRIMMED,
             peers,
             "the queue starts after it: it was deleted by retention or because the disk was full",
         )
@@ -187,16 +187,16 @@ def _check_missing(views: Sequence[ReplicaView]) -> _Ruling | None:
         where = f"only {', '.join(holders)} still has it" if holders else "no replica's log has it"
         if unknown:
             where = f"{where}; {', '.join(unknown)} could not be read, and cannot make a majority"
-        return (Kind.DATA_LOSS, (), f"{where}: no majority of {len(views)} replicas keeps it")
+        return (Fate.DATA_LOSS, (), f"{where}: no majority of {len(views)} replicas keeps it")
     if len(holders) < majority:
         text = f"{', '.join(unknown)} neither answered nor could be read, and may have it"
-        return (Kind.UNDECIDED, tuple(unknown), text)
+        return (Fate.UNDECIDED, tuple(unknown), text)
     if non_holders:
         text = f"{', '.join(holders)} {'has' if len(holders) == 1 else 'have'} it, {', '.join(peers)} not"
         leaders = [view.peer for view in non_holders if view.leads]
         if leaders:
             text = f"{text}; {leaders[0]} leads, so consumers do not get it"
-        return (Kind.LOST_ON, peers, text)
+        return (Fate.LOST_ON, peers, text)
     return None
 
 
@@ -209,12 +209,12 @@ def _check_committed(views: Sequence[ReplicaView]) -> _Ruling | None:
         return None
     if None in states:
         text = "it is in the logs, but not known to be committed: the peers that have it are down"
-        return (Kind.UNDECIDED, tuple(view.peer for view in views if view.log), text)
+        return (Fate.UNDECIDED, tuple(view.peer for view in views if view.log), text)
     text = (
         "it is in the logs, but not committed: it may still be committed or removed, and counts as not "
         "stored until then"
     )
-    return (Kind.DATA_LOSS, (), text)
+    return (Fate.DATA_LOSS, (), text)
 
 
 def _check_deliverable(views: Sequence[ReplicaView]) -> _Ruling | None:
@@ -225,36 +225,36 @@ def _check_deliverable(views: Sequence[ReplicaView]) -> _Ruling | None:
     peers = tuple(view.peer for view in undeliverable)
     text = f"it is in the log, but {', '.join(peers)} would not deliver it"
     if any(view.leads for view in undeliverable):
-        return (Kind.NOT_DISPATCHED, peers, f"{text}, and a consumer asks the leader")
-    return (Kind.NOT_DISPATCHED, peers, f"{text}: consumers only miss it if one of them becomes the leader")
+        return (Fate.NOT_DISPATCHED, peers, f"{text}, and a consumer asks the leader")
+    return (Fate.NOT_DISPATCHED, peers, f"{text}: consumers only miss it if one of them becomes the leader")
 
 
 SHOWN: Final = 10
 
 ADVICE: Final = {
-    Kind.DATA_LOSS: (
+    Fate.DATA_LOSS: (
         "the group continues without it, so send it again. If the files of a stopped peer still have it, "
         "copy them before that peer starts: a follower removes everything that its leader does not have"
     ),
-    Kind.LOST_ON: (
+    Fate.LOST_ON: (
         "wait until the replica has caught up, and look again. If it still lacks the message, stop that "
         "peer, move its store away and start it again: it copies everything from the leader. Until then it "
         "must not become the leader"
     ),
-    Kind.NOT_DISPATCHED: (
+    Fate.NOT_DISPATCHED: (
         "the message is safe, but consumers do not get it. Restart that broker, so that it adds the missing "
         "entries to its queues. If that does not help, stop it, move its consumequeue folder away and start "
         "it again: it rebuilds the queues from the log (from 5.0 on only with "
         "recheckReputOffsetFromCq=true). If another message has the same offset, neither helps: send the "
         "message again (docs/known-bugs.md, brokerRole)"
     ),
-    Kind.CONSUMER_MISSED: (
+    Fate.CONSUMER_MISSED: (
         "the brokers work correctly: check the group's offsets (were they set beyond the message?), its "
         "subscription and tags, and how its members handled the message"
     ),
-    Kind.TRIMMED: "raise fileReservedTime, give the store a larger disk, or consume sooner",
-    Kind.UNDECIDED: "start the peers again, or pass copies of their stores, and look again",
-    Kind.PRESENT: "look again: the replicas were read too early, or at another place",
+    Fate.TRIMMED: "raise fileReservedTime, give the store a larger disk, or consume sooner",
+    Fate.UNDECIDED: "start the peers again, or pass copies of their stores, and look again",
+    Fate.PRESENT: "look again: the replicas were read too early, or at another place",
 }
 
 
@@ -265,7 +265,7 @@ class LocationReport:
     places: tuple[MessageLocation, ...]
     left_out: int = 0
 
-    def of(self, kind: Kind) -> tuple[str, ...]:
+    def of(self, kind: Fate) -> tuple[str, ...]:
         """Return the ids of the messages of one kind."""
         return tuple(place.message_id for place in self.places if place.kind is kind)
 
@@ -280,7 +280,7 @@ class LocationReport:
     def lines(self, *, shown: int = SHOWN) -> list[str]:
         """Describe each kind with its number of messages, advice, and the first ``shown`` messages in detail."""
         text: list[str] = []
-        for kind in Kind:
+        for kind in Fate:
             of_kind = [place for place in self.places if place.kind is kind]
             if not of_kind:
                 continue
@@ -301,7 +301,7 @@ class LocationReport:
     def as_dict(self) -> dict[str, Any]:
         """Return the results as plain values for JSON."""
         return {
-            "kinds": {str(kind): len(self.of(kind)) for kind in Kind if self.of(kind)},
+            "kinds": {str(kind): len(self.of(kind)) for kind in Fate if self.of(kind)},
             "unanswered": self.unanswered,
             "left_out": self.left_out,
             "places": [
@@ -328,7 +328,7 @@ def _parse_location(data: Mapping[str, Any]) -> MessageLocation:
     views = (
         ReplicaView(**{**view, "log": tuple(LogPlace(**entry) for entry in view["log"])}) for view in data["replicas"]
     )
-    return MessageLocation(data["id"], Kind(data["kind"]), tuple(data["peers"]), data["why"], send, tuple(views))
+    return MessageLocation(data["id"], Fate(data["kind"]), tuple(data["peers"]), data["why"], send, tuple(views))
 
 
 def _describe_location(place: MessageLocation) -> Iterator[str]:
@@ -623,7 +623,7 @@ def locate(
         searched = searched[:limit]
     sends = find_sends(history, searched) if history is not None else {}
     received = find_deliveries(history, searched) if history is not None else None
-    status = cluster.status(timeout_s=_ANSWER_S, figures=True).group(name)
+    status = cluster.status(timeout_s=_ANSWER_S, metrics=True).group(name)
     replicas = [
         ReplicaQuery(cluster.pool, view, files[view.peer.id], id_of=id_of, leads=view.peer == status.raft_leader)
         for view in status.peers

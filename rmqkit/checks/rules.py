@@ -1,4 +1,4 @@
-"""The rules of the verdict. Each is one SQL query, with its definition above it.
+"""The rules of the verdict as SQL queries, each with its definition. The limit on outages is in ``verdict.py``.
 
 Queries read the tables of the history (``rmqkit/history/database.py``) and those made from them (:data:`TABLES`). Every
 row of a result is something that was found. ``about`` says what it concerns, such as a replica: rows with the same
@@ -117,7 +117,7 @@ CREATE VIEW receipts AS
 
 -- The offsets of each queue on each replica: ``first_offset`` is the first that it has not deleted, ``end_offset``
 -- the end when it was last asked. If it ``shrank``, the replica cut its log after it had been read.
-CREATE TABLE held AS
+CREATE TABLE queue_ranges AS
   SELECT replica, topic, queue, max(first_offset) AS first_offset,
     arg_max(first_offset, (at_ns, seq)) AS last_first_offset,
     arg_max(end_offset, (at_ns, seq)) AS end_offset, max(at_ns) AS asked_ns,
@@ -133,16 +133,17 @@ CREATE TABLE replicas AS
   FROM (SELECT DISTINCT replica FROM reads UNION SELECT replica FROM readers UNION SELECT replica FROM ranges)
   LEFT JOIN readers USING (replica)
   LEFT JOIN (SELECT replica, min(asked_ns) AS began_ns
-    FROM (SELECT replica, topic, max(asked_ns) AS asked_ns FROM held GROUP BY ALL) GROUP BY ALL) USING (replica);
+    FROM (SELECT replica, topic, max(asked_ns) AS asked_ns FROM queue_ranges GROUP BY ALL) GROUP BY ALL)
+    USING (replica);
 CREATE MACRO has(replicas, number) AS coalesce((replicas >> number) & 1 = 1, false);
 CREATE MACRO found(replicas) AS coalesce(replicas <> 0, false);
 
 -- Each message at each place, and the replicas that have it there; none if it was cut off after it had been read.
-CREATE TABLE places AS
+CREATE TABLE locations AS
   SELECT topic, queue, queue_offset, message,
     bit_or(if(queue_offset >= end_offset, 0, bit)) AS replicas
   FROM reads JOIN replicas USING (replica)
-  LEFT JOIN (SELECT replica, topic, queue, end_offset FROM held WHERE shrank) USING (replica, topic, queue)
+  LEFT JOIN (SELECT replica, topic, queue, end_offset FROM queue_ranges WHERE shrank) USING (replica, topic, queue)
   GROUP BY ALL;
 
 -- What each consumer group received, and how often.
@@ -165,49 +166,52 @@ CREATE TABLE messages AS
       min(start_ns + least(greatest(delay_ms, 0), century_ms()) * 999000 - 10000000) FILTER (NOT refused) AS soonest_ns
     FROM sent GROUP BY message),
   found AS (
-    SELECT message, bit_or(replicas) AS replicas, count(*) AS places FROM places
+    SELECT message, bit_or(replicas) AS replicas, count(*) AS places FROM locations
     WHERE message <> 0 AND found(replicas) GROUP BY message)
   FROM expected LEFT JOIN found USING (message);
 INSERT INTO messages BY NAME
   SELECT message, false AS sent, false AS acknowledged, false AS possible,
     false AS rolled_back, 0 AS attempts, false AS delayed,
     bit_or(replicas) AS replicas, count(replicas) AS places
-  FROM (SELECT message, replicas FROM places WHERE found(replicas) UNION ALL SELECT message, NULL FROM received)
+  FROM (SELECT message, replicas FROM locations WHERE found(replicas) UNION ALL SELECT message, NULL FROM received)
   ANTI JOIN messages USING (message)
   WHERE message <> 0 AND message < ids()
     AND EXISTS (FROM id_prefixes WHERE starts_with(message_id(message), prefix)) GROUP BY message;
 
 -- When each replica was last asked for each topic that was sent to: 0 if it was not, never() if the history does not
 -- tell.
-CREATE TABLE asked AS
+CREATE TABLE read_times AS
   SELECT replica, topic, complete, CASE
       WHEN began_ns IS NULL OR asked_ns = 0 THEN never()
       WHEN asked_ns IS NOT NULL THEN asked_ns
       WHEN has(shown_by, number) THEN never()
       ELSE 0 END AS at_ns
   FROM replicas CROSS JOIN (SELECT DISTINCT topic FROM sends)
-  LEFT JOIN (SELECT replica, topic, max(asked_ns) AS asked_ns FROM held GROUP BY ALL) USING (replica, topic)
-  LEFT JOIN (SELECT topic, bit_or(replicas) AS shown_by FROM places GROUP BY topic) USING (topic);
+  LEFT JOIN (SELECT replica, topic, max(asked_ns) AS asked_ns FROM queue_ranges GROUP BY ALL) USING (replica, topic)
+  LEFT JOIN (SELECT topic, bit_or(replicas) AS shown_by FROM locations GROUP BY topic) USING (topic);
 
--- Each acknowledged message that a replica does not have, and why (``why``). ``place`` is "not on" the replica.
--- ``trimmed``: the replica has deleted it, or may have.
-CREATE TABLE absent AS
+-- Each acknowledged message that a replica does not have.
+CREATE TABLE not_on_replica AS
   SELECT replica, complete, began_ns, m.*
   FROM (FROM messages WHERE acknowledged AND replicas IS DISTINCT FROM (SELECT bit_or(bit) FROM replicas)) m
   CROSS JOIN replicas r WHERE NOT has(m.replicas, r.number);
+
+-- The same messages, with the reason in ``why``. ``place`` is "not on" and the name of the replica. ``trimmed`` is
+-- true if the replica has deleted the message, or may have.
 CREATE TABLE missing AS
   WITH in_time AS (  -- had it been acknowledged when the replica was asked for its topic?
     SELECT replica, message, bool_or(end_ns <= at_ns) AS in_time, bool_or(at_ns = 0) AS not_asked
-    FROM absent JOIN sent USING (message) JOIN asked USING (replica, topic) WHERE stored GROUP BY ALL),
+    FROM not_on_replica JOIN sent USING (message) JOIN read_times USING (replica, topic) WHERE stored GROUP BY ALL),
   known_places AS (
     SELECT message, topic, queue, queue_offset, true AS receipt FROM receipts
-    UNION ALL SELECT message, topic, queue, queue_offset, false FROM places),
+    UNION ALL SELECT message, topic, queue, queue_offset, false FROM locations),
   deletions AS (  -- receipts tell whether it was deleted; without any, the places where other replicas have it
     SELECT replica, message, coalesce(bool_and(deleted(queue_offset, first_offset)) FILTER (receipt),
       bool_and(deleted(queue_offset, first_offset)) FILTER (NOT receipt)) AS deleted
-    FROM absent JOIN known_places USING (message) LEFT JOIN held USING (replica, topic, queue) GROUP BY ALL),
-  perhaps_deleted AS (SELECT DISTINCT replica, message FROM absent JOIN sends USING (message)
-    JOIN (FROM held WHERE first_offset > 0) USING (replica, topic) WHERE outcome = 'ACKNOWLEDGED')
+    FROM not_on_replica JOIN known_places USING (message) LEFT JOIN queue_ranges USING (replica, topic, queue)
+    GROUP BY ALL),
+  perhaps_deleted AS (SELECT DISTINCT replica, message FROM not_on_replica JOIN sends USING (message)
+    JOIN (FROM queue_ranges WHERE first_offset > 0) USING (replica, topic) WHERE outcome = 'ACKNOWLEDGED')
   SELECT 'not on ' || replica AS place, replica AS owner, message, CASE
       WHEN complete AND NOT in_time THEN if(not_asked, 'not-asked', 'read-too-early')
       WHEN deleted THEN 'trimmed'
@@ -217,11 +221,13 @@ CREATE TABLE missing AS
       WHEN due_ns > coalesce(nullif(began_ns, 0) - $delay_grace_ns, -1) THEN 'delayed-pending'
       ELSE 'delayed-lost' END AS why,
     why NOT IN ('not-asked', 'read-too-early') AND coalesce(deleted, p.message IS NOT NULL) AS trimmed
-  FROM absent LEFT JOIN in_time USING (replica, message) LEFT JOIN deletions USING (replica, message)
+  FROM not_on_replica LEFT JOIN in_time USING (replica, message) LEFT JOIN deletions USING (replica, message)
   LEFT JOIN perhaps_deleted p USING (replica, message);
+
+-- The messages that some replica has deleted, or may have.
 CREATE TABLE trimmed AS SELECT DISTINCT message FROM missing WHERE trimmed;
 
--- The same for messages that a drained consumer group never received: ``place`` is "never received by" the group.
+-- Add the messages that a drained consumer group never received. ``place`` is "never received by" and the group.
 INSERT INTO missing
   SELECT 'never received by ' || consumer_group, consumer_group, message, CASE
       WHEN message IN (FROM trimmed) THEN 'trimmed-unreceived'
@@ -235,39 +241,39 @@ INSERT INTO missing
 
 -- Messages that some replica does not have at the place that a receipt names (``receipt``), or from which a consumer
 -- group received them. ``there``: the replicas that have it there.
-CREATE TABLE elsewhere AS
+CREATE TABLE displaced AS
   SELECT known.*, p.replicas AS there
   FROM (SELECT *, true AS receipt FROM receipts UNION ALL
     SELECT message, topic, queue, queue_offset, at_ns, false FROM receives WHERE queue_offset >= 0) known
-  LEFT JOIN places p USING (message, topic, queue, queue_offset)
+  LEFT JOIN locations p USING (message, topic, queue, queue_offset)
   WHERE p.replicas IS DISTINCT FROM (SELECT bit_or(bit) FROM replicas);
 
 -- Places with several ``messages``, or where one replica that was read to its end has a message and another has none.
 -- ``there``: those that have one.
-CREATE TABLE uneven AS
+CREATE TABLE divergent_offsets AS
   SELECT topic, queue, queue_offset, any_value(message) AS message, count(*) AS messages,
     bit_or(replicas) & complete AS there
-  FROM places, (SELECT bit_or(bit) AS complete FROM replicas WHERE complete)
+  FROM locations, (SELECT bit_or(bit) AS complete FROM replicas WHERE complete)
   GROUP BY topic, queue, queue_offset, complete
   HAVING count(*) > 1 OR found(bit_or(replicas) & complete) AND bit_or(replicas) & complete <> complete;
 
 -- Messages that a consumer group received before they can have been there (``early``), or more often than they were
 -- sent; and whether several of its members received them.
-CREATE TABLE odd_deliveries AS
-  WITH odd AS (
+CREATE TABLE unexpected_deliveries AS
+  WITH unexpected AS (
     SELECT consumer_group, message, delayed, coalesce(first_ns < soonest_ns, false) AS early,
       message <> 0 AND times > greatest(1, attempts) AS again
     FROM received JOIN messages USING (message) WHERE early OR again)
-  SELECT odd.*, min(consumer) <> max(consumer) AS by_several
-  FROM odd JOIN receives USING (consumer_group, message) GROUP BY ALL;
+  SELECT unexpected.*, min(consumer) <> max(consumer) AS by_several
+  FROM unexpected JOIN receives USING (consumer_group, message) GROUP BY ALL;
 
 -- Messages of unknown outcome that a consumer group received, and that no replica has.
-CREATE TABLE nowhere AS
+CREATE TABLE received_not_stored AS
   SELECT DISTINCT message FROM messages JOIN received USING (message)
   WHERE possible AND NOT acknowledged AND NOT found(replicas);
 
 -- Acknowledged messages with a sharding key that were sent once. A delay or a transaction may change their order.
-CREATE TABLE keyed AS
+CREATE TABLE keyed_messages AS
   SELECT message, any_value(topic) AS topic, any_value(sharding_key) AS sharding_key,
     any_value(start_ns) AS start_ns, any_value(end_ns) AS end_ns
   FROM sends WHERE sharding_key <> '' AND delay_ms = 0 AND transaction = ''
@@ -276,7 +282,7 @@ CREATE TABLE keyed AS
 -- Half messages that were stored, and of which no end is known: neither was an end acknowledged, nor a rollback
 -- decided, nor has anybody seen the message. ``overdue``: the broker should have asked the producer long before the
 -- read-back.
-CREATE TABLE unsettled AS
+CREATE TABLE unsettled_halves AS
   WITH halves AS (
     SELECT message, min(end_ns) FILTER (transaction = 'half' AND outcome = 'ACKNOWLEDGED') AS half_ns,
       bool_or(transaction = 'rollback' OR transaction = 'commit' AND outcome = 'ACKNOWLEDGED') AS settled,
@@ -290,15 +296,19 @@ CREATE TABLE unsettled AS
 -- The groups of brokers that acknowledged messages of each topic. Each group has a queue 0 of its own.
 CREATE TABLE groups_of_topics AS
   SELECT DISTINCT topic, broker_group FROM sends JOIN brokers USING (address) WHERE outcome = 'ACKNOWLEDGED';
+
+-- The topics that are on several groups of brokers.
 CREATE TABLE shared_topics AS
   SELECT topic, list(broker_group ORDER BY broker_group) AS broker_groups FROM groups_of_topics
   GROUP BY topic HAVING count(*) > 1;
 
--- The faults during which nothing was sent; and those that met no packet, and whether that is true of all.
-CREATE TABLE untried AS
+-- The faults during which nothing was sent.
+CREATE TABLE faults_without_sends AS
   SELECT kind || ' of ' || target AS fault FROM faults f WHERE NOT EXISTS (
     FROM sends s WHERE s.start_ns <= coalesce(f.end_ns, never()) AND s.end_ns >= f.start_ns);
-CREATE TABLE unfelt AS
+
+-- The faults that matched no packet. ``all_faults`` is true if this applies to every fault.
+CREATE TABLE faults_without_effect AS
   SELECT kind || ' of ' || target AS fault, count(*) OVER () = (
     SELECT count(*) FROM fault_events WHERE step = 'injected') AS all_faults
   FROM fault_events WHERE step = 'unfelt';
@@ -313,7 +323,9 @@ CREATE TABLE evidence AS
     FROM messages CROSS JOIN (
       SELECT min(start_ns) AS first_ns, if(bool_or(end_ns IS NULL), NULL, max(end_ns)) AS last_ns FROM faults)
     WHERE acknowledged);
-CREATE TABLE sides AS
+
+-- The same counts as one row for "before" and one for "after", each with the number that is ``needed``.
+CREATE TABLE evidence_by_side AS
   SELECT 'before' AS side, before AS acked, trimmed_before AS trimmed, $min_acked_before AS needed FROM evidence
   UNION ALL SELECT 'after', after, trimmed_after, $min_acked_after FROM evidence WHERE $fault_required;
 """
@@ -356,13 +368,13 @@ RULES = (
         -- do not count, nor messages that were acknowledged or received after the replica had been read.
         SELECT DISTINCT replica AS about, format('{}: {} queue {} offset {} holds {}', message_id(e.message), e.topic,
           e.queue, e.queue_offset, coalesce(readable_id(other.message), 'nothing')) AS example
-        FROM elsewhere e JOIN messages m USING (message)
+        FROM displaced e JOIN messages m USING (message)
         JOIN (FROM replicas WHERE complete) r ON has(m.replicas, r.number) AND NOT has(e.there, r.number)
-        JOIN asked USING (replica, topic) LEFT JOIN held USING (replica, topic, queue)
-        LEFT JOIN places other ON (other.topic, other.queue, other.queue_offset) = (e.topic, e.queue, e.queue_offset)
+        JOIN read_times USING (replica, topic) LEFT JOIN queue_ranges USING (replica, topic, queue)
+        LEFT JOIN locations other ON (other.topic, other.queue, other.queue_offset) = (e.topic, e.queue, e.queue_offset)
           AND has(other.replicas, r.number)
         WHERE (receipt OR other.message IS NOT NULL) AND NOT deleted(e.queue_offset, first_offset)
-          AND e.at_ns <= asked.at_ns
+          AND e.at_ns <= read_times.at_ns
         """,
         text="misplaced: {count} not where a receipt or a delivery says on {about}",
         advice="the log was changed later: did the broker acknowledge or deliver the message before a majority had it?",
@@ -393,7 +405,7 @@ RULES = (
         """
         -- A replica has a message of this run at more places than the client may have transmitted it.
         SELECT replica AS about, message_id(message) AS example
-        FROM (FROM messages WHERE places > greatest(1, attempts)) m JOIN places p USING (message)
+        FROM (FROM messages WHERE places > greatest(1, attempts)) m JOIN locations p USING (message)
         JOIN replicas ON has(p.replicas, number)
         GROUP BY replica, message, attempts HAVING count(*) > greatest(1, attempts)
         """,
@@ -411,22 +423,23 @@ RULES = (
         -- then.
         WITH gaps AS (
           SELECT topic, queue, queue_offset, replica
-          FROM (FROM uneven WHERE messages = 1) u JOIN (FROM replicas WHERE complete) r ON NOT has(there, number)
-          LEFT JOIN held h USING (replica, topic, queue) LEFT JOIN messages m USING (message)
+          FROM (FROM divergent_offsets WHERE messages = 1) u
+          JOIN (FROM replicas WHERE complete) r ON NOT has(there, number)
+          LEFT JOIN queue_ranges h USING (replica, topic, queue) LEFT JOIN messages m USING (message)
           WHERE (replica, message) NOT IN (SELECT (owner, message) FROM missing)
             AND NOT deleted(queue_offset, first_offset)
             AND NOT coalesce(delayed AND last_due_ns > coalesce(nullif(began_ns, 0) - $delay_grace_ns, -1), false)
             AND (h.end_offset IS NULL OR queue_offset < h.end_offset OR EXISTS (
               FROM (FROM replicas WHERE complete) o
               LEFT JOIN ranges e ON (e.replica, e.topic, e.queue) = (o.replica, u.topic, u.queue)
-              LEFT JOIN held l ON (l.replica, l.topic, l.queue) = (o.replica, u.topic, u.queue)
+              LEFT JOIN queue_ranges l ON (l.replica, l.topic, l.queue) = (o.replica, u.topic, u.queue)
               WHERE has(u.there, o.number) AND (coalesce(l.asked_ns, 0) <= h.asked_ns
                 OR e.at_ns <= h.asked_ns AND e.end_offset > u.queue_offset)))),
         contents AS (
           SELECT topic, queue, queue_offset, replica, readable_id(message) AS content
           FROM (SELECT topic, queue, queue_offset FROM gaps
-            UNION SELECT topic, queue, queue_offset FROM uneven WHERE messages > 1)
-          JOIN places USING (topic, queue, queue_offset) LEFT JOIN replicas ON has(replicas, number)
+            UNION SELECT topic, queue, queue_offset FROM divergent_offsets WHERE messages > 1)
+          JOIN locations USING (topic, queue, queue_offset) LEFT JOIN replicas ON has(replicas, number)
           UNION ALL SELECT *, 'nothing' FROM gaps),
         differing AS (
           SELECT topic, queue, queue_offset,
@@ -462,9 +475,10 @@ RULES = (
         -- out what a majority has, so it was committed and then lost. Nothing is said if there may be another reason:
         -- a majority of a group was not read, a replica was not read to its end, or one has deleted messages.
         SELECT DISTINCT '' AS about, message_id(message) AS example
-        FROM nowhere JOIN receives r USING (message)
+        FROM received_not_stored JOIN receives r USING (message)
         JOIN (SELECT topic, min(asked_ns) AS read_ns
-          FROM (SELECT replica, topic, max(asked_ns) AS asked_ns FROM held GROUP BY ALL) GROUP BY topic) USING (topic)
+          FROM (SELECT replica, topic, max(asked_ns) AS asked_ns FROM queue_ranges GROUP BY ALL) GROUP BY topic)
+          USING (topic)
         WHERE r.at_ns < read_ns AND NOT EXISTS (FROM ranges WHERE first_offset > 0)
           AND NOT EXISTS (FROM replicas WHERE complete IS NOT TRUE)
           AND (SELECT count(*) FROM brokers) - (SELECT count(*) FROM readers)
@@ -480,7 +494,7 @@ RULES = (
         """
         -- The commit of a transactional message was decided, but settle_s after its half was stored the message is
         -- nowhere. The broker should have asked the producer.
-        SELECT '' AS about, message_id(message) AS example FROM unsettled WHERE overdue
+        SELECT '' AS about, message_id(message) AS example FROM unsettled_halves WHERE overdue
         """,
         text="half-unsettled: {count} half messages whose commit was decided are not there {settle_s:g} s later",
         advice="check that a producer of its group is running, so that the broker can ask it",
@@ -504,7 +518,8 @@ RULES = (
         """
         -- A consumer group received a delayed message before its delay had passed since its first send began. 10 ms
         -- and a thousandth of the delay are tolerated: brokers count in milliseconds, and clocks are adjusted.
-        SELECT consumer_group AS about, message_id(message) AS example FROM odd_deliveries WHERE early AND delayed
+        SELECT consumer_group AS about, message_id(message) AS example
+        FROM unexpected_deliveries WHERE early AND delayed
         """,
         text="delayed-early: {count} received by {about} before they were due",
         advice="compare the brokers' clocks",
@@ -543,8 +558,8 @@ RULES = (
         -- one had been acknowledged when this one was sent. Messages that were sent more than once have no such
         -- order.
         WITH came AS (
-          SELECT keyed.*, consumer_group, min((at_ns, seq)) AS came
-          FROM keyed JOIN receives USING (message) GROUP BY ALL),
+          SELECT keyed_messages.*, consumer_group, min((at_ns, seq)) AS came
+          FROM keyed_messages JOIN receives USING (message) GROUP BY ALL),
         so_far AS (
           SELECT consumer_group, topic, sharding_key, end_ns, max((came, message)) OVER (
             PARTITION BY consumer_group, topic, sharding_key ORDER BY end_ns) AS last FROM came)
@@ -601,7 +616,8 @@ RULES = (
         DOUBT,
         """
         -- A fault is required, and none had an effect: no packet met their rules.
-        SELECT string_agg(fault, ', ') AS about FROM unfelt HAVING $fault_required AND bool_and(all_faults)
+        SELECT string_agg(fault, ', ') AS about FROM faults_without_effect
+        HAVING $fault_required AND bool_and(all_faults)
         """,
         text="no packet met the rules of {about}: nothing was tested",
         advice="let the fault last longer, or choose traffic that exists: followers copy topics, and brokers "
@@ -612,7 +628,7 @@ RULES = (
         NOTE,
         """
         -- Some of the faults had no effect, or none is required.
-        SELECT fault AS about FROM unfelt WHERE NOT ($fault_required AND all_faults)
+        SELECT fault AS about FROM faults_without_effect WHERE NOT ($fault_required AND all_faults)
         """,
         text="no packet met the rules of {about}",
     ),
@@ -621,7 +637,7 @@ RULES = (
         DOUBT,
         """
         -- The length of outages is limited, but nothing was sent during a fault.
-        SELECT '' AS about, fault AS example FROM untried WHERE $fault_required AND $max_outage_s > 0
+        SELECT '' AS about, fault AS example FROM faults_without_sends WHERE $fault_required AND $max_outage_s > 0
         """,
         text="nothing was sent during {count} of the faults: for how long they interrupted the service is not known",
         advice="send steadily while it lasts, as SteadyTraffic does; or judge without max_outage_s",
@@ -631,7 +647,7 @@ RULES = (
         NOTE,
         """
         -- Nothing was sent during any fault. Messages that had been acknowledged before still have to survive.
-        SELECT '' AS about FROM untried
+        SELECT '' AS about FROM faults_without_sends
         HAVING $max_outage_s <= 0 AND count(*) > 0 AND count(*) = (SELECT count(*) FROM faults)
         """,
         text="nothing was sent during a fault: how it affected sends is not known",
@@ -662,7 +678,7 @@ RULES = (
         """
         -- Fewer messages than required were acknowledged before the first fault, or after the end of the last one.
         SELECT format('{} messages acknowledged {} the fault; {} needed', acked, side, needed) AS about
-        FROM sides WHERE acked < needed
+        FROM evidence_by_side WHERE acked < needed
         """,
         text="only {about}",
         advice="send more, or for longer, on that side of the fault",
@@ -676,7 +692,7 @@ RULES = (
         SELECT format('{} messages were acknowledged {} the fault, but replicas deleted {} themselves,',
             acked, side, trimmed)
           || format(' or may have: {} are left as evidence; {} needed', acked - trimmed, needed) AS about
-        FROM sides WHERE acked >= needed AND acked - trimmed < needed
+        FROM evidence_by_side WHERE acked >= needed AND acked - trimmed < needed
         """,
         text="{about}",
         advice="read back sooner, or let the brokers keep more: fileReservedTime, a larger disk",
@@ -696,7 +712,8 @@ RULES = (
         DOUBT,
         """
         -- A message was received before it was sent.
-        SELECT consumer_group AS about, message_id(message) AS example FROM odd_deliveries WHERE early AND NOT delayed
+        SELECT consumer_group AS about, message_id(message) AS example
+        FROM unexpected_deliveries WHERE early AND NOT delayed
         """,
         text="{count} received by {about} before they were sent: the times are not from one clock",
         advice="record every operation with the monotonic clock of one machine",
@@ -735,7 +752,8 @@ RULES = (
           SELECT topic, count(*) AS size FROM groups_of_topics JOIN brokers USING (broker_group) GROUP BY topic)
         SELECT format('{} was read back from {} replicas only; {} needed', topic, count(*) FILTER (at_ns > 0), needed)
           AS about
-        FROM (SELECT *, coalesce(size, greatest(1, $min_replicas)) AS needed FROM asked LEFT JOIN sizes USING (topic))
+        FROM (SELECT *, coalesce(size, greatest(1, $min_replicas)) AS needed
+          FROM read_times LEFT JOIN sizes USING (topic))
         WHERE complete AND topic IN (SELECT topic FROM sent WHERE stored)
         GROUP BY topic, needed HAVING count(*) FILTER (at_ns > 0) < least(count(*), needed)
         """,
@@ -749,11 +767,11 @@ RULES = (
         -- A replica that was read to its end showed fewer messages than it had reported, so there are gaps.
         WITH shown AS (
           SELECT h.*, count(there) AS shown
-          FROM held h JOIN (FROM replicas WHERE complete) r USING (replica)
-          LEFT JOIN (SELECT topic, queue, queue_offset, bit_or(replicas) AS there FROM places GROUP BY ALL) p
+          FROM queue_ranges h JOIN (FROM replicas WHERE complete) r USING (replica)
+          LEFT JOIN (SELECT topic, queue, queue_offset, bit_or(replicas) AS there FROM locations GROUP BY ALL) p
             ON (p.topic, p.queue) = (h.topic, h.queue) AND has(there, number)
               AND queue_offset >= last_first_offset AND queue_offset < end_offset
-          WHERE h.topic IN (SELECT topic FROM asked) GROUP BY ALL)
+          WHERE h.topic IN (SELECT topic FROM read_times) GROUP BY ALL)
         SELECT replica AS about,
           format('{} queue {}: {} of {}', topic, queue, shown, end_offset - last_first_offset) AS example
         FROM shown WHERE shown < end_offset - last_first_offset
@@ -786,7 +804,7 @@ RULES = (
         DOUBT,
         """
         -- A half message was neither committed nor rolled back, but that may still have happened after the read-back.
-        SELECT '' AS about, message_id(message) AS example FROM unsettled WHERE NOT overdue
+        SELECT '' AS about, message_id(message) AS example FROM unsettled_halves WHERE NOT overdue
         """,
         text="{count} half messages were neither committed nor rolled back when the replicas were read",
         advice="wait until the broker has asked back before the replicas are read",
@@ -882,7 +900,7 @@ RULES = (
         most AS (SELECT topic, sum(size) AS most FROM groups_of_topics JOIN sizes USING (broker_group) GROUP BY topic)
         SELECT format('{} was read from {} replicas, and its group has {}', topic, count(*), replicas_of_group) AS about
         FROM (SELECT topic, coalesce(most, (SELECT max(size) FROM sizes)) AS replicas_of_group
-          FROM asked JOIN replicas USING (replica) LEFT JOIN most USING (topic)
+          FROM read_times JOIN replicas USING (replica) LEFT JOIN most USING (topic)
           WHERE began_ns IS NOT NULL AND at_ns <> 0)
         WHERE (SELECT count(*) FROM sizes) > 1 AND topic IN (SELECT topic FROM sent WHERE stored)
         GROUP BY topic, replicas_of_group HAVING count(*) > replicas_of_group
@@ -951,7 +969,7 @@ RULES = (
         """
         -- One member of a consumer group received a message more often than it was sent. Delivery is at least once.
         SELECT consumer_group AS about, message_id(message) AS example
-        FROM odd_deliveries WHERE again AND NOT by_several
+        FROM unexpected_deliveries WHERE again AND NOT by_several
         """,
         text="redelivered: {count} received more often than sent by {about}, each by one member",
     ),
@@ -960,7 +978,8 @@ RULES = (
         NOTE,
         """
         -- The same, but several members of the group received it, as after a rebalance.
-        SELECT consumer_group AS about, message_id(message) AS example FROM odd_deliveries WHERE again AND by_several
+        SELECT consumer_group AS about, message_id(message) AS example
+        FROM unexpected_deliveries WHERE again AND by_several
         """,
         text="redelivered-elsewhere: {count} received more often than sent by {about}, by several members (rebalance)",
     ),

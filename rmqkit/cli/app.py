@@ -19,7 +19,7 @@ from rmqkit.cli.options import with_option_groups
 from rmqkit.cli.output import EXIT_CODES, EXIT_INTERRUPTED, EXIT_OK, EXIT_USAGE
 
 
-class Command(NamedTuple):
+class Subcommand(NamedTuple):
     """A command: the ``function`` of that name in ``rmqkit.cli.<module>``.
 
     Its help begins with ``summary``, followed by the function's docstring.
@@ -30,35 +30,35 @@ class Command(NamedTuple):
     summary: str
 
 
-COMMANDS: Final[Mapping[str, Mapping[str, Command]]] = {
+COMMANDS: Final[Mapping[str, Mapping[str, Subcommand]]] = {
     "Test a failover": {
-        "drill": Command("runs", "drill", "Start a cluster, kill its leader and report lost messages."),
-        "chaos": Command("runs", "chaos", "Break a cluster again and again and report lost messages."),
-        "matrix": Command("matrix", "matrix", "Compare versions or replication modes under the same faults."),
+        "drill": Subcommand("runs", "drill", "Start a cluster, kill its leader and report lost messages."),
+        "chaos": Subcommand("runs", "chaos", "Break a cluster again and again and report lost messages."),
+        "matrix": Subcommand("matrix", "matrix", "Compare versions or replication modes under the same faults."),
     },
     "Run a cluster": {
-        "up": Command("clusters", "up", "Start a cluster on this machine."),
-        "status": Command("status", "status", "Show brokers, the leader and the health of a cluster."),
-        "logs": Command("clusters", "logs", "Print the logs of a cluster."),
-        "create-topic": Command("clusters", "create_topic", "Create a topic, or change its number of queues."),
-        "kill-leader": Command("clusters", "kill_leader", "Kill the leader of a cluster and time the failover."),
-        "load": Command("load", "app", "Send and receive messages, and count every outcome."),
-        "down": Command("clusters", "down", "Stop and remove a cluster."),
-        "build": Command("clusters", "build", "Build a RocketMQ version."),
+        "up": Subcommand("clusters", "up", "Start a cluster on this machine."),
+        "status": Subcommand("status", "status", "Show brokers, the leader and the health of a cluster."),
+        "logs": Subcommand("clusters", "logs", "Print the logs of a cluster."),
+        "create-topic": Subcommand("clusters", "create_topic", "Create a topic, or change its number of queues."),
+        "kill-leader": Subcommand("clusters", "kill_leader", "Kill the leader of a cluster and time the failover."),
+        "load": Subcommand("load", "app", "Send and receive messages, and count every outcome."),
+        "down": Subcommand("clusters", "down", "Stop and remove a cluster."),
+        "build": Subcommand("clusters", "build", "Build a RocketMQ version."),
     },
     "Look at results": {
-        "check": Command("saved_runs", "check", "Judge a finished run again."),
-        "report": Command("saved_runs", "report", "Create the HTML report of a finished run."),
-        "sql": Command("saved_runs", "sql", "Query the history of a finished run."),
-        "replay": Command("runs", "replay", "Repeat a finished run on a new cluster."),
-        "shrink": Command("shrink", "shrink", "Find out which faults a failed run needs."),
-        "locate": Command("saved_runs", "locate", "Find out where missing messages are."),
+        "check": Subcommand("saved_runs", "check", "Judge a finished run again."),
+        "report": Subcommand("saved_runs", "report", "Create the HTML report of a finished run."),
+        "sql": Subcommand("saved_runs", "sql", "Query the history of a finished run."),
+        "replay": Subcommand("runs", "replay", "Repeat a finished run on a new cluster."),
+        "shrink": Subcommand("shrink", "shrink", "Find out which faults a failed run needs."),
+        "locate": Subcommand("saved_runs", "locate", "Find out where missing messages are."),
     },
     "Deploy to hosts": {
-        "doctor": Command("deployments", "doctor", "Check configuration files and suggest fixes."),
-        "deploy": Command("deployments", "deploy", "Deploy a cluster to several hosts."),
-        "upgrade": Command("deployments", "upgrade", "Upgrade a deployed cluster, one host at a time."),
-        "render": Command("deployments", "render", "Write the files of each host, or Kubernetes manifests."),
+        "doctor": Subcommand("deployments", "doctor", "Check configuration files and suggest fixes."),
+        "deploy": Subcommand("deployments", "deploy", "Deploy a cluster to several hosts."),
+        "upgrade": Subcommand("deployments", "upgrade", "Upgrade a deployed cluster, one host at a time."),
+        "render": Subcommand("deployments", "render", "Write the files of each host, or Kubernetes manifests."),
     },
 }
 """Each command under its heading in ``rmqkit --help``."""
@@ -87,7 +87,7 @@ class LazyGroup(TyperGroup):
                 formatter.write_dl([(name.ljust(width), command.summary) for name, command in section.items()])
 
 
-def _load_command(name: str, command: Command) -> Any:
+def _load_command(name: str, command: Subcommand) -> Any:
     """Import a command's function, and turn it into a click command."""
     try:
         function = getattr(import_module(f"rmqkit.cli.{command.module}"), command.function)

@@ -21,7 +21,7 @@ from rmqkit.ops import kubernetes
 from rmqkit.ops.changes import RolloutPlan, UpgradePlan, rollback_command
 from rmqkit.ops.deployment import Environment, Plan, load_deployment, read_deployment, read_text
 from rmqkit.ops.diagnosis import Diagnosis, examine_paths, local_facts, network_facts
-from rmqkit.ops.doctor.model import Finding, Rule, Severity
+from rmqkit.ops.doctor.model import Check, Level, Problem
 from rmqkit.ops.host_files import deployment_files, write_folder
 from rmqkit.ops.rollout import STEP_TIMEOUT_S, DeployOptions, DeployResult
 from rmqkit.ops.rollout import deploy as roll_out
@@ -99,41 +99,41 @@ def doctor(
     if as_json:
         show_json(_diagnosis_as_dict(diagnosis))
     else:
-        lines = [line for rule, places in _group_by_rule(diagnosis) for line in _lines(rule, places)]
+        lines = [line for check, places in _group_by_check(diagnosis) for line in _lines(check, places)]
         if lines:
             show_text(lines)
         say(_summary(diagnosis))
-    if diagnosis.has(Severity.ERROR):
+    if diagnosis.has(Level.ERROR):
         return EXIT_FAILED
     return EXIT_OK if diagnosis.healthy else EXIT_USAGE
 
 
-def _group_by_rule(diagnosis: Diagnosis) -> list[tuple[Rule, list[Finding]]]:
-    """Group the findings by rule, so that each explanation is printed once."""
-    groups: dict[str, list[Finding]] = {}
+def _group_by_check(diagnosis: Diagnosis) -> list[tuple[Check, list[Problem]]]:
+    """Group the findings by check, so that each explanation is printed once."""
+    groups: dict[str, list[Problem]] = {}
     for finding in (*diagnosis.findings, *diagnosis.advice):
-        groups.setdefault(finding.rule.name, []).append(finding)
-    return [(findings[0].rule, findings) for findings in groups.values()]
+        groups.setdefault(finding.check.name, []).append(finding)
+    return [(findings[0].check, findings) for findings in groups.values()]
 
 
-def _lines(rule: Rule, places: Sequence[Finding]) -> list[str]:
-    """Describe a rule and where it is violated. Except for errors, only the first few locations are listed."""
-    listed = places if rule.severity is Severity.ERROR or len(places) <= MAX_LOCATIONS + 1 else places[:MAX_LOCATIONS]
+def _lines(check: Check, places: Sequence[Problem]) -> list[str]:
+    """Describe a failed check and its locations. Except for errors, only the first few locations are listed."""
+    listed = places if check.severity is Level.ERROR or len(places) <= MAX_LOCATIONS + 1 else places[:MAX_LOCATIONS]
     more = [f"    and {len(places) - len(listed)} more places"] if len(listed) < len(places) else []
     return [
-        f"{rule.severity}: {rule.name}: {rule.what}",
+        f"{check.severity}: {check.name}: {check.what}",
         *(f"    {finding.where}: {finding.detail}" for finding in listed),
         *more,
-        f"    why: {rule.why}",
-        f"    fix: {rule.fix}",
+        f"    why: {check.why}",
+        f"    fix: {check.fix}",
         "",
     ]
 
 
 def _summary(diagnosis: Diagnosis) -> str:
-    numbers = Counter(finding.rule.severity for finding in diagnosis.findings)
-    counts = [_plural(numbers[Severity.ERROR], "error"), _plural(numbers[Severity.WARNING], "warning")]
-    if unchecked := numbers[Severity.UNCHECKED]:
+    numbers = Counter(finding.check.severity for finding in diagnosis.findings)
+    counts = [_plural(numbers[Level.ERROR], "error"), _plural(numbers[Level.WARNING], "warning")]
+    if unchecked := numbers[Level.UNCHECKED]:
         counts.append(f"{unchecked} not checked")
     inputs = ", ".join(
         _plural(count, noun)
@@ -151,10 +151,10 @@ def _plural(count: int, noun: str) -> str:
 
 
 def _diagnosis_as_dict(diagnosis: Diagnosis) -> dict[str, object]:
-    def plain(findings: Sequence[Finding]) -> list[dict[str, str]]:
+    def plain(findings: Sequence[Problem]) -> list[dict[str, str]]:
         names = ("name", "severity", "what", "why", "fix")
         return [
-            {"where": finding.where, "seen": finding.detail, **{name: getattr(finding.rule, name) for name in names}}
+            {"where": finding.where, "seen": finding.detail, **{name: getattr(finding.check, name) for name in names}}
             for finding in findings
         ]
 

@@ -44,7 +44,7 @@ from rmqkit.errors import MachineError, ReadOnlyClusterError, RmqkitError, Usage
 from rmqkit.history import History, record_history, save_history
 from rmqkit.load.plan import LONGEST_S, ReceivePlan, SendPlan, survey
 from rmqkit.load.runner import Load, LoadParts, Progress
-from rmqkit.load.statistics import Consumption, Percentiles, Production, Summary, Traffic
+from rmqkit.load.statistics import Consumption, Percentiles, Production, SendStats, Summary
 from rmqkit.report import prepare_report
 from rmqkit.scenario import kill_leader_during
 from rmqkit.settings import Settings
@@ -230,7 +230,7 @@ def run(
             f"--kill-leader-at {kill_leader_at:g} is not within the load",
             hint="leave about 10 s for the failover, and some time for traffic after it",
         )
-    kill = Kill(kill_leader_at, kill_leader_of) if kill_leader_at is not None else None
+    kill = PlannedKill(kill_leader_at, kill_leader_of) if kill_leader_at is not None else None
     return _run("run", cluster, output, send=plan, receive=receive, kill=kill, yes=yes, timeout=timeout)
 
 
@@ -242,7 +242,7 @@ for _command in (produce, consume, run):
 
 
 @dataclass(frozen=True, slots=True)
-class Kill:
+class PlannedKill:
     """A leader kill in the middle of a load."""
 
     at_s: float
@@ -256,7 +256,7 @@ def _run(
     *,
     send: SendPlan | None = None,
     receive: ReceivePlan | None = None,
-    kill: Kill | None = None,
+    kill: PlannedKill | None = None,
     yes: bool = False,
     timeout: float | None = None,
 ) -> int:
@@ -321,7 +321,13 @@ def _run(
 
 
 def _find_cluster(
-    stack: ExitStack, *, run: str | None, settings: Settings, drivers: tuple[str, ...], kill: Kill | None, yes: bool
+    stack: ExitStack,
+    *,
+    run: str | None,
+    settings: Settings,
+    drivers: tuple[str, ...],
+    kill: PlannedKill | None,
+    yes: bool,
 ) -> tuple[Cluster | None, tuple[str, ...]]:
     """Return the cluster and its NameServers. The cluster is None if it was named with --namesrv."""
     if settings.namesrv is None:
@@ -455,7 +461,7 @@ def _production_lines(produced: Production) -> list[str]:
     return lines
 
 
-def _outage(driver: Traffic) -> str:
+def _outage(driver: SendStats) -> str:
     return (
         f"{driver.driver}: nothing acknowledged for {driver.outage_s:.2f} s at most; {driver.acknowledged} of"
         f" {driver.sent} acknowledged, p99 {driver.latency.p99_ms:.1f} ms"

@@ -44,7 +44,7 @@ from rmqkit.history import History
 from rmqkit.report import matrix as matrix_report
 from rmqkit.report.matrix import ERROR, FAILED, IMPOSSIBLE, PASSED, Cell, Matrix, Run
 from rmqkit.resources import Closing
-from rmqkit.scenario import DrillPlan, full_speed
+from rmqkit.scenario import DrillPlan, measure_throughput
 from rmqkit.settings import DEFAULT_HOLD_S, DEFAULT_MODE, DEFAULT_RATE, DEFAULT_THREADS, Settings
 from rmqkit.spec.rules import check_mode
 from rmqkit.spec.timing import STOCK
@@ -377,7 +377,7 @@ def _run_on_cluster(
             on_step("measuring how fast it takes messages")
             # After the fault, because brokers are slower just after their start.
             with suppress(RmqkitError):
-                run = replace(run, sends_per_s=full_speed(cluster, group=group, threads=SPEED_THREADS))
+                run = replace(run, sends_per_s=measure_throughput(cluster, group=group, threads=SPEED_THREADS))
         return replace(
             run,
             status=str(result.verdict.status),

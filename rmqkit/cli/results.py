@@ -70,7 +70,7 @@ def detail_lines(
     timelines: Sequence[Timeline],
     outages: Sequence[Outage],
     *,
-    places: LocationReport | None = None,
+    locations: LocationReport | None = None,
     unread: Mapping[str, str] | None = None,
 ) -> list[str]:
     """Describe a run in detail: the phases of each fault, the traffic, the findings, and lost messages."""
@@ -88,7 +88,7 @@ def detail_lines(
         *(f"{replica} was not read to its end: {reason}" for replica, reason in (unread or {}).items()),
         "",
         *str(verdict).splitlines(),
-        *(["", *places.lines()] if places is not None else []),
+        *(["", *locations.lines()] if locations is not None else []),
     ]
 
 
@@ -247,7 +247,7 @@ class RunReport:
                 seed=schedule.seed,
                 chaos=result.faults_dict(),
                 timelines=[timeline.as_dict() for timeline in result.timelines],
-                lost=result.places.as_dict() if result.places is not None else None,
+                lost=result.locations.as_dict() if result.locations is not None else None,
             )
         return result
 

@@ -210,7 +210,7 @@ def _draw_schedule(source: _FaultSource, cluster: Cluster, group: str, *, rate: 
     Raises FaultError if it supports none of the faults.
     """
     if not source.kinds:
-        return scenario.leader_kill(cluster, group)
+        return scenario.drill_schedule(cluster, group)
     supported, left_out = split_supported(cluster, source.kinds)
     if DiskFull in supported and (message_count := rate * source.seconds) > MESSAGES_KEPT:
         supported.remove(DiskFull)
@@ -553,7 +553,7 @@ def _print_result(options: RunOptions, cluster: Cluster, result: RunResult, step
         if options.verbose:
             lines.append(f"build: {cluster.build_info()}")
             lines += detail_lines(
-                result.verdict, result.timelines, result.outages, places=result.places, unread=result.unread
+                result.verdict, result.timelines, result.outages, locations=result.locations, unread=result.unread
             )
         show_text(lines)
     step("taking the cluster down" if options.run is None else "done; the cluster is still running")

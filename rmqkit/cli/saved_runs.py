@@ -9,7 +9,7 @@ from typing import Annotated
 
 import typer
 
-from rmqkit.artifacts.locate import Kind, LocationReport
+from rmqkit.artifacts.locate import Fate, LocationReport
 from rmqkit.artifacts.locate import locate as locate_messages
 from rmqkit.artifacts.run_folder import HISTORY
 from rmqkit.checks import lost_ids
@@ -26,7 +26,7 @@ from rmqkit.report import check as check_run
 from rmqkit.settings import Settings
 
 _MAX_TOPICS_SHOWN = 3
-_FAILURES = (Kind.DATA_LOSS, Kind.LOST_ON, Kind.NOT_DISPATCHED, Kind.CONSUMER_MISSED)
+_FAILURES = (Fate.DATA_LOSS, Fate.LOST_ON, Fate.NOT_DISPATCHED, Fate.CONSUMER_MISSED)
 
 
 # ---- check and report ------------------------------------------------------------------------------------------------
@@ -54,9 +54,9 @@ def check(
     else:
         lines = result_lines(checked.verdict, checked.timelines)
         if verbose:
-            places = _recorded_locations(checked)
+            locations = _recorded_locations(checked)
             lines += ["", checked.saved.title, *checked.notes]
-            lines += detail_lines(checked.verdict, checked.timelines, checked.outages, places=places)
+            lines += detail_lines(checked.verdict, checked.timelines, checked.outages, locations=locations)
         show_text(lines)
     for remark in checked.remarks:
         say(f"rmqkit: {remark}")
@@ -165,7 +165,7 @@ def locate(
         show_text(locations.lines())
     if any(locations.of(kind) for kind in _FAILURES):
         return EXIT_FAILED
-    return EXIT_INCONCLUSIVE if locations.of(Kind.UNDECIDED) or locations.left_out else EXIT_OK
+    return EXIT_INCONCLUSIVE if locations.of(Fate.UNDECIDED) or locations.left_out else EXIT_OK
 
 
 def _search(

@@ -99,7 +99,7 @@ class Jump:
 
 
 @dataclass(slots=True, eq=False)
-class Batch:
+class PulledBatch:
     """The messages of a pull, for the offsets from ``start`` to before ``end``. ``size`` is their number of bytes."""
 
     start: int
@@ -127,8 +127,8 @@ class QueueState:
         self.queue = queue
         self.position = self.pull_offset = offset
         self.committed: int | None = offset  # None if the master may have another offset
-        self.pulled: deque[Batch] = deque()
-        self.returned: list[Batch] = []  # not acknowledged yet
+        self.pulled: deque[PulledBatch] = deque()
+        self.returned: list[PulledBatch] = []  # not acknowledged yet
         self.buffered_bytes = 0
         self.pull: _Pull | None = None
         self.retry_at = 0.0
@@ -153,7 +153,7 @@ class QueueState:
     def add_batch(self, end: int, messages: Sequence[StoredMessage], size: int) -> None:
         """Store the messages of a pull from ``pull_offset`` to before ``end``, which have ``size`` bytes."""
         if messages:
-            self.pulled.append(Batch(self.pull_offset, end, messages, size))
+            self.pulled.append(PulledBatch(self.pull_offset, end, messages, size))
             self.buffered_bytes += size
         elif self.pulled:  # extend the previous batch over these offsets
             self.pulled[-1].end = end

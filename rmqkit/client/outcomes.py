@@ -102,7 +102,7 @@ def combine_failures(message_id: str, attempts: Sequence[Attempt], *, latency_ms
 
 
 @dataclass(frozen=True, slots=True)
-class Rule:
+class ResponseRule:
     """What the answer of a broker, or the exception of an official client, means for a send.
 
     ``error`` is the code of the answer, or the name of the exception; None matches all. ``text`` is a pattern for the
@@ -124,24 +124,26 @@ class Rule:
 Code = ResponseCode
 ACKNOWLEDGED, REFUSED, UNKNOWN = Outcome.ACKNOWLEDGED, Outcome.REFUSED, Outcome.UNKNOWN
 
-_ACCESS: tuple[Rule, ...] = (
+_ACCESS: tuple[ResponseRule, ...] = (
     *(
         # NettyRemotingAbstract.processRequestCommand: hooks run first; PlainPermissionLoader.validate
-        Rule(Code.SYSTEM_ERROR, rf"^\S*AclException\b.*{cause.remark}", REFUSED, f"access control: {cause.reason}")
+        ResponseRule(
+            Code.SYSTEM_ERROR, rf"^\S*AclException\b.*{cause.remark}", REFUSED, f"access control: {cause.reason}"
+        )
         for cause in ACCESS_ERRORS
     ),
     # NettyRemotingAbstract.processRequestCommand: hooks run first
-    Rule(
+    ResponseRule(
         Code.SYSTEM_ERROR, r"^\S*AclException\b", REFUSED, "access control refused the request before it was processed"
     ),
 )
 
 # A batch is not atomic: an answer that proves that a single message was not appended proves nothing for a batch.
 # SYSTEM_ERROR means refused or unknown, and only the remark tells them apart.
-RULES: tuple[Rule, ...] = (
+RULES: tuple[ResponseRule, ...] = (
     # DLedgerServer.handleAppend (dledger 0.3.1.2) appends a batch entry by entry, and answers position -1 for an
     # exception at any of them; the ones before it stay in the log
-    Rule(
+    ResponseRule(
         Code.SYSTEM_BUSY,
         r"^\[PC_SYNCHRONIZED\]",
         UNKNOWN,
@@ -149,7 +151,7 @@ RULES: tuple[Rule, ...] = (
         RequestKind.BATCH,
     ),
     # DLedgerCommitLog.MessageSerializer.serialize(MessageExtBatch), before the append (4.9.8, 5.3.2)
-    Rule(
+    ResponseRule(
         Code.SYSTEM_ERROR,
         r"^java\.lang\.RuntimeException: (message( body)? size|Properties size of messageExtBatch) exceeded",
         REFUSED,
@@ -157,31 +159,33 @@ RULES: tuple[Rule, ...] = (
         RequestKind.BATCH,
     ),
     # DLedgerCommitLog.putMessage SUCCESS
-    Rule(Code.SUCCESS, "", ACKNOWLEDGED, "a majority of the group has it"),
+    ResponseRule(Code.SUCCESS, "", ACKNOWLEDGED, "a majority of the group has it"),
     # SendMessageProcessor.sendMessage, first check: startAcceptSendRequestTimeStamp
-    Rule(Code.SYSTEM_ERROR, r"^broker unable to service, until", REFUSED, "the broker does not accept sends yet"),
+    ResponseRule(
+        Code.SYSTEM_ERROR, r"^broker unable to service, until", REFUSED, "the broker does not accept sends yet"
+    ),
     # AbstractSendMessageProcessor.msgCheck (4.x)
-    Rule(
+    ResponseRule(
         Code.SYSTEM_ERROR, r"^request queueId\[\d+\] is illegal", REFUSED, "the topic has no such queue on this broker"
     ),
     # AbstractSendMessageProcessor.msgCheck (4.5.1)
-    Rule(
+    ResponseRule(
         Code.SYSTEM_ERROR,
         r"^the topic\[.*\] is conflict with system reserved words",
         REFUSED,
         "the topic name is reserved",
     ),
     # TopicValidator.validateTopic (4.9), called by AbstractSendMessageProcessor.msgCheck
-    Rule(
+    ResponseRule(
         Code.SYSTEM_ERROR,
         r"^The specified topic (is blank|is longer|contains illegal)",
         REFUSED,
         "the topic name is invalid",
     ),
     # SendMessageProcessor.handleRetryAndDLQ: topic[…] not exist
-    Rule(Code.SYSTEM_ERROR, r"^topic\[.*\] not exist", REFUSED, "the topic does not exist"),
+    ResponseRule(Code.SYSTEM_ERROR, r"^topic\[.*\] not exist", REFUSED, "the topic does not exist"),
     # HookUtils.handleScheduleMessage, before the store (5.x)
-    Rule(
+    ResponseRule(
         Code.SYSTEM_ERROR,
         r"^(accurate )?timer message is ",
         REFUSED,
@@ -189,7 +193,7 @@ RULES: tuple[Rule, ...] = (
     ),
     *_ACCESS,
     # DLedgerCommitLog.putMessage: position -1, WAIT_QUORUM_ACK_TIMEOUT, LEADER_PENDING_FULL
-    Rule(
+    ResponseRule(
         Code.SYSTEM_ERROR,
         r"^\[PC_SYNCHRONIZED\]",
         UNKNOWN,
@@ -197,11 +201,13 @@ RULES: tuple[Rule, ...] = (
         " 2.5 s: 4.x says both with one text",
     ),
     # DLedgerCommitLog.asyncPutMessage WAIT_QUORUM_ACK_TIMEOUT (5.x)
-    Rule(Code.SYSTEM_ERROR, r"^in-sync replicas not enough", UNKNOWN, "appended on the leader, no quorum in 2.5 s"),
+    ResponseRule(
+        Code.SYSTEM_ERROR, r"^in-sync replicas not enough", UNKNOWN, "appended on the leader, no quorum in 2.5 s"
+    ),
     # SendMessageProcessor: UNKNOWN_ERROR and exceptions (TERM_CHANGED ends here, after the append)
-    Rule(Code.SYSTEM_ERROR, "", UNKNOWN, "the broker failed at an unknown step"),
+    ResponseRule(Code.SYSTEM_ERROR, "", UNKNOWN, "the broker failed at an unknown step"),
     # SendMessageProcessor.rejectRequest: brokerRole is SLAVE (from 5.0 on), or isOSPageCacheBusy
-    Rule(
+    ResponseRule(
         Code.SYSTEM_BUSY,
         r"^\[REJECTREQUEST\]",
         REFUSED,
@@ -209,37 +215,41 @@ RULES: tuple[Rule, ...] = (
     ),
     # NettyRemotingAbstract [OVERLOAD]; BrokerFastFailure [TIMEOUT_CLEAN_QUEUE] and [PCBUSY_CLEAN_QUEUE] take the task
     # from its queue first; [PC_SYNCHRONIZED] with this code (5.x) means position -1 or LEADER_PENDING_FULL
-    Rule(Code.SYSTEM_BUSY, "", REFUSED, "the broker rejected the request before it reached the store"),
+    ResponseRule(Code.SYSTEM_BUSY, "", REFUSED, "the broker rejected the request before it reached the store"),
     # NettyRemotingAbstract.processRequestCommand: no processor
-    Rule(Code.REQUEST_CODE_NOT_SUPPORTED, "", REFUSED, "this peer does not accept sends"),
+    ResponseRule(Code.REQUEST_CODE_NOT_SUPPORTED, "", REFUSED, "this peer does not accept sends"),
     # CommitLog.handleDiskFlush. A DLedger leader never answers this or the next two.
-    Rule(Code.FLUSH_DISK_TIMEOUT, "", UNKNOWN, "stored, its flush was not confirmed"),
+    ResponseRule(Code.FLUSH_DISK_TIMEOUT, "", UNKNOWN, "stored, its flush was not confirmed"),
     # CommitLog.handleHA
-    Rule(Code.SLAVE_NOT_AVAILABLE, "", UNKNOWN, "stored, no slave was there to copy it"),
+    ResponseRule(Code.SLAVE_NOT_AVAILABLE, "", UNKNOWN, "stored, no slave was there to copy it"),
     # CommitLog.handleHA
-    Rule(Code.FLUSH_SLAVE_TIMEOUT, "", UNKNOWN, "stored, no slave confirmed it in time"),
+    ResponseRule(Code.FLUSH_SLAVE_TIMEOUT, "", UNKNOWN, "stored, no slave confirmed it in time"),
     # DefaultMessageStore.putMessage checks; DLedgerCommitLog.putMessages (4.5.1)
-    Rule(Code.MESSAGE_ILLEGAL, "", REFUSED, "the message is too long, or this version has no batches in DLedger mode"),
+    ResponseRule(
+        Code.MESSAGE_ILLEGAL, "", REFUSED, "the message is too long, or this version has no batches in DLedger mode"
+    ),
     # DefaultMessageStore.putMessage: SLAVE role, shutdown, not writeable. DLedgerCommitLog could map NOT_LEADER to it
     # after the append, but no such completion follows a given position in dledger
-    Rule(Code.SERVICE_NOT_AVAILABLE, "", REFUSED, "this broker is not the leader, is stopping, or cannot write"),
+    ResponseRule(
+        Code.SERVICE_NOT_AVAILABLE, "", REFUSED, "this broker is not the leader, is stopping, or cannot write"
+    ),
     # AbstractSendMessageProcessor.msgCheck
-    Rule(Code.NO_PERMISSION, "", REFUSED, "broker or topic do not allow sending"),
+    ResponseRule(Code.NO_PERMISSION, "", REFUSED, "broker or topic do not allow sending"),
     # AbstractSendMessageProcessor.msgCheck
-    Rule(Code.TOPIC_NOT_EXIST, "", REFUSED, "the topic does not exist and is not created automatically"),
+    ResponseRule(Code.TOPIC_NOT_EXIST, "", REFUSED, "the topic does not exist and is not created automatically"),
     # SendMessageProcessor.handleRetryAndDLQ
-    Rule(Code.SUBSCRIPTION_GROUP_NOT_EXIST, "", REFUSED, "the retry topic's group does not exist"),
+    ResponseRule(Code.SUBSCRIPTION_GROUP_NOT_EXIST, "", REFUSED, "the retry topic's group does not exist"),
     # AbstractSendMessageProcessor.msgCheck (5.x)
-    Rule(Code.INVALID_PARAMETER, "", REFUSED, "topic name or queue are not valid"),
+    ResponseRule(Code.INVALID_PARAMETER, "", REFUSED, "topic name or queue are not valid"),
 )
 
 # Here, "acknowledged" means that the broker carried out the decision.
-END_RULES: tuple[Rule, ...] = (
+END_RULES: tuple[ResponseRule, ...] = (
     # EndTransactionProcessor: sendFinalMessage answered PUT_OK, or checkPrepareMessage success
-    Rule(Code.SUCCESS, "", ACKNOWLEDGED, "the broker carried the decision out"),
+    ResponseRule(Code.SUCCESS, "", ACKNOWLEDGED, "the broker carried the decision out"),
     *_ACCESS,
     # EndTransactionProcessor.checkPrepareMessage, TransactionalMessageServiceImpl.getHalfMessageByOffset
-    Rule(
+    ResponseRule(
         Code.SYSTEM_ERROR,
         r"^(Find prepared transaction message failed|The producer group wrong|"
         r"The (transaction state table|commit log) offset wrong)",
@@ -247,19 +257,21 @@ END_RULES: tuple[Rule, ...] = (
         "the broker does not find the half message, or it is another one",
     ),
     # EndTransactionProcessor.sendFinalMessage
-    Rule(Code.SYSTEM_ERROR, "", UNKNOWN, "the broker failed at an unknown step"),
+    ResponseRule(Code.SYSTEM_ERROR, "", UNKNOWN, "the broker failed at an unknown step"),
     # EndTransactionProcessor.processRequest, first check: in this place 11 means SLAVE
-    Rule(Code.SLAVE_NOT_AVAILABLE, "", REFUSED, "this broker is no longer the leader"),
+    ResponseRule(Code.SLAVE_NOT_AVAILABLE, "", REFUSED, "this broker is no longer the leader"),
     # NettyRemotingAbstract, BrokerFastFailure
-    Rule(Code.SYSTEM_BUSY, "", REFUSED, "the broker rejected the request"),
+    ResponseRule(Code.SYSTEM_BUSY, "", REFUSED, "the broker rejected the request"),
     # NettyRemotingAbstract: no processor
-    Rule(Code.REQUEST_CODE_NOT_SUPPORTED, "", REFUSED, "this peer does not accept sends"),
+    ResponseRule(Code.REQUEST_CODE_NOT_SUPPORTED, "", REFUSED, "this peer does not accept sends"),
     # EndTransactionProcessor.sendFinalMessage
-    Rule(Code.MESSAGE_ILLEGAL, "", REFUSED, "the final message is too long"),
+    ResponseRule(Code.MESSAGE_ILLEGAL, "", REFUSED, "the final message is too long"),
     # DefaultMessageStore.putMessage, as for a send
-    Rule(Code.SERVICE_NOT_AVAILABLE, "", REFUSED, "this broker is not the leader, is stopping, or cannot write"),
+    ResponseRule(
+        Code.SERVICE_NOT_AVAILABLE, "", REFUSED, "this broker is not the leader, is stopping, or cannot write"
+    ),
     # EndTransactionProcessor.rejectCommitOrRollback (5.x)
-    Rule(
+    ResponseRule(
         Code.ILLEGAL_OPERATION,
         "",
         REFUSED,
@@ -267,12 +279,12 @@ END_RULES: tuple[Rule, ...] = (
     ),
 )
 
-_UNKNOWN_ANSWER = Rule(None, "", UNKNOWN, "an answer that rmqkit does not know")
+_UNKNOWN_ANSWER = ResponseRule(None, "", UNKNOWN, "an answer that rmqkit does not know")
 _STORED = next(rule for rule in RULES if rule.outcome is Outcome.ACKNOWLEDGED)
 _BUSY = re.compile(r"(system|broker|page ?cache) busy|flow control", re.IGNORECASE)
 
 
-def classify(code: int, remark: str, request_kind: RequestKind = RequestKind.SEND) -> Rule:
+def classify(code: int, remark: str, request_kind: RequestKind = RequestKind.SEND) -> ResponseRule:
     """Return the first rule that matches the answer. An answer without a rule is unknown."""
     if request_kind is RequestKind.END_TRANSACTION:
         rules = END_RULES

@@ -76,7 +76,7 @@ class Cluster:
         run: str = "",
         containers: Mapping[str, str] | None = None,
         timeout_s: float = 90.0,
-        out_of_reach: str = "",
+        read_only_reason: str = "",
         unnamed_nameservers: Sequence[str] = (),
     ) -> None:
         self.members = members
@@ -86,11 +86,11 @@ class Cluster:
         self.backend = backend
         self.run = run
         self.timeout_s = timeout_s
-        self.out_of_reach = out_of_reach
+        self.read_only_reason = read_only_reason
         self.unnamed_nameservers = tuple(unnamed_nameservers)
         self._containers = dict(containers or {})
         self.start_times: StartTimes | None = None
-        self.kept_out: list[Sequence[Sequence[Peer]]] = []
+        self.excluded_by_faults: list[Sequence[Sequence[Peer]]] = []
         """For each active fault, the sets of peers of which it keeps one out of service, even if those peers still
         run."""
         self.expected_down: set[str] = set()
@@ -163,14 +163,14 @@ class Cluster:
         project: str = "",
         timeout_s: float = 90.0,
         access: Access = OPEN,
-        out_of_reach: str = "",
+        read_only_reason: str = "",
     ) -> Iterator[Cluster]:
         """Attach to a running cluster by the addresses of its NameServers (``host:port;host:port``).
 
         The cluster is read-only: nothing is written to it, and acting on its processes raises ReadOnlyClusterError.
         With ``backend`` and ``project``, a Compose project such as ``rocketmq-dledger``, the processes of that project
         can be killed, stopped, frozen and started. A fault that measures the failover then writes its probe messages to
-        the cluster. ``access`` has the credentials and TLS settings, if the brokers need them. ``out_of_reach``
+        the cluster. ``access`` has the credentials and TLS settings, if the brokers need them. ``read_only_reason``
         replaces the standard text that explains why a process cannot be acted on.
 
         Raises ClusterError if no server answers, and NotFoundError if the project has none of the brokers.
@@ -192,7 +192,7 @@ class Cluster:
                 backend=backend,
                 containers=layout.containers,
                 timeout_s=timeout_s,
-                out_of_reach=out_of_reach,
+                read_only_reason=read_only_reason,
                 unnamed_nameservers=layout.unnamed_nameservers,
             )
 
@@ -235,8 +235,8 @@ class Cluster:
         Raises ReadOnlyClusterError if the cluster is read-only, and NotFoundError if it has no such service.
         """
         if self.backend is None or not self._containers:
-            if self.out_of_reach:
-                raise ReadOnlyClusterError(f"cannot act on {target}: {self.out_of_reach}")
+            if self.read_only_reason:
+                raise ReadOnlyClusterError(f"cannot act on {target}: {self.read_only_reason}")
             raise ReadOnlyClusterError(
                 f"cannot act on {target}: this cluster is only known by its NameServer, and therefore read-only",
                 hint="start one with rmqkit (rmqkit up, Cluster.start), attach by run (Cluster.attach_run), "
@@ -248,7 +248,7 @@ class Cluster:
                 f"there is no service {service!r} in run {self.run}"
                 if self.run
                 else f"{target} has no container in the Compose project that this cluster is attached to with",
-                hint=self.out_of_reach or f"services: {', '.join(self.services)}",
+                hint=self.read_only_reason or f"services: {', '.join(self.services)}",
             )
         return self._containers[service]
 
@@ -272,7 +272,7 @@ class Cluster:
     def unsupported_reason(self, feature: Feature) -> str:
         """Return why this cluster's backend does not support ``feature``; "" if it does."""
         if self.backend is None:
-            return self.out_of_reach or "this cluster is only known by its NameServer, and therefore read-only"
+            return self.read_only_reason or "this cluster is only known by its NameServer, and therefore read-only"
         return self.backend.unsupported_reason(feature, self.run)
 
     def kill(self, peer: Peer | str) -> None:
@@ -373,19 +373,19 @@ class Cluster:
         peer = self.peer(peer) if isinstance(peer, str) else peer
         return RaftClient(self.pool, peer.raft_address, group=peer.group, peer_id=peer.id)
 
-    def status(self, *, timeout_s: float = 2.0, figures: bool = False) -> ClusterStatus:
+    def status(self, *, timeout_s: float = 2.0, metrics: bool = False) -> ClusterStatus:
         """Ask every peer, broker and NameServer for its current view.
 
-        Never writes, and does not fail if a server is down. With ``figures``, also ask for each peer's term and for the
-        runtime figures of its broker (version, positions, rates). This takes the brokers twice as long. A single
+        Never writes, and does not fail if a server is down. With ``metrics``, also ask for each peer's term and for the
+        runtime metrics of its broker (version, positions, rates). This takes the brokers twice as long. A single
         answer does not tell whether a replica lacks messages: see :meth:`wait_caught_up`.
         """
-        return ask(self.pool, self.members, self.nameservers, timeout_s=timeout_s, full=figures)
+        return ask(self.pool, self.members, self.nameservers, timeout_s=timeout_s, metrics=metrics)
 
     def leader(self, group: str | None = None) -> Peer:
         """Return the leader on which all views agree. Raises NoLeaderError with the views that differ."""
         name = self.members.of(group)[0].group
-        status = ask(self.pool, self.members, self.nameservers, full=False).group(name)
+        status = ask(self.pool, self.members, self.nameservers, metrics=False).group(name)
         if status.leader is None:
             raise NoLeaderError(
                 f"group {name} has no agreed leader: {'; '.join(status.disagreements)}",
@@ -481,7 +481,7 @@ class Cluster:
             wait_ended(self, peer)
             start_again(self, peer)
 
-    def recovers_later(self, group: str) -> None:
+    def mark_recovering(self, group: str) -> None:
         """Record that a peer of ``group`` was restarted, so that :meth:`wait_recovered` waits for it."""
         self._recovering.add(group)
 
@@ -514,7 +514,7 @@ class Cluster:
             self.start_peer(service)
             for peer in self.peers:
                 if peer.service == service:
-                    self.recovers_later(peer.group)
+                    self.mark_recovering(peer.group)
 
         self._on_exit = restart
         try:

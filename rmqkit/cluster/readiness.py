@@ -31,8 +31,8 @@ ALIVE_EVERY_S = 1.0
 RESTART_AFTER_S = 45.0
 """How long a slave may take to get into the SyncStateSet. Usually it takes six seconds."""
 
-FIGURES_WITHIN_S = 10.0
-"""How long a broker may take to report its figures. For each report, brokers of 5.x count all slots of their timer
+METRICS_TIMEOUT_S = 10.0
+"""How long a broker may take to report its metrics. For each report, brokers of 5.x count all slots of their timer
 wheel (TimerWheel.getAllNum), which takes 75 ms of processor time. On a busy machine these are seconds."""
 
 
@@ -153,7 +153,7 @@ def wait_ready(
 
     def probe() -> ClusterStatus | Pending:
         check_alive()
-        status = ask(pool, members, nameservers, timeout_s=1.0, full=False)
+        status = ask(pool, members, nameservers, timeout_s=1.0, metrics=False)
         last[:] = [status]
         for group in status.groups:
             out_of_sync.look(group)
@@ -219,9 +219,9 @@ def wait_caught_up(
     def probe() -> GroupStatus | Pending:
         nonlocal written, hint
         check_alive()
-        # The figures last: they cost a broker of 5.x 80 ms of processor time, while others may still be starting.
-        for full in (False, True):
-            status = ask(pool, members, nameservers, timeout_s=FIGURES_WITHIN_S, full=full).group(group)
+        # Ask for metrics last: they cost a 5.x broker 80 ms of CPU time, while others may still be starting.
+        for metrics in (False, True):
+            status = ask(pool, members, nameservers, timeout_s=METRICS_TIMEOUT_S, metrics=metrics).group(group)
             out_of_sync.look(status)
             if not status.healthy:
                 return Pending(status.summary)

@@ -258,22 +258,22 @@ def _peer_dict(view: PeerStatus) -> dict[str, Any]:
     }
 
 
-def ask_peer(pool: ChannelPool, peer: Peer, members: Members, *, timeout_s: float, full: bool = True) -> PeerStatus:
+def ask_peer(pool: ChannelPool, peer: Peer, members: Members, *, timeout_s: float, metrics: bool = True) -> PeerStatus:
     """Ask one peer for its view. Errors are part of the result, never raised."""
-    view = _ask_leader(pool, peer, members, timeout_s=timeout_s, full=full)
-    return replace(_ask_broker(pool, peer, members, timeout_s=timeout_s, full=full), **view)
+    view = _ask_leader(pool, peer, members, timeout_s=timeout_s, metrics=metrics)
+    return replace(_ask_broker(pool, peer, members, timeout_s=timeout_s, metrics=metrics), **view)
 
 
-def _ask_leader(pool: ChannelPool, peer: Peer, members: Members, *, timeout_s: float, full: bool) -> dict[str, Any]:
+def _ask_leader(pool: ChannelPool, peer: Peer, members: Members, *, timeout_s: float, metrics: bool) -> dict[str, Any]:
     """Return the fields of :class:`PeerStatus` that tell who leads according to a peer."""
     try:
-        view = members.replication.view(pool, peer, members.of(peer.group), term=full, timeout_s=timeout_s)
+        view = members.replication.view(pool, peer, members.of(peer.group), term=metrics, timeout_s=timeout_s)
     except RmqkitError as error:
         return {"raft_error": brief(error)}
     return {"raft_leader": view.leader_id, "term": view.term, "in_sync": view.in_sync}
 
 
-def _ask_broker(pool: ChannelPool, peer: Peer, members: Members, *, timeout_s: float, full: bool) -> PeerStatus:
+def _ask_broker(pool: ChannelPool, peer: Peer, members: Members, *, timeout_s: float, metrics: bool) -> PeerStatus:
     if peer.address is None:
         return PeerStatus(peer, broker_error="not registered at any NameServer")
     status = PeerStatus(peer)
@@ -286,7 +286,7 @@ def _ask_broker(pool: ChannelPool, peer: Peer, members: Members, *, timeout_s: f
             role=config.get("brokerRole", ""),
             timing=members.replication.timing(config),
         )
-        if full:
+        if metrics:
             # Not needed for health. A 4.9 broker rejects this request for a moment after its start, because the
             # statistics of its store are not available yet, although it answers all others.
             with suppress(RemoteError):
@@ -314,10 +314,10 @@ def ask(
     nameservers: Sequence[str],
     *,
     timeout_s: float = 2.0,
-    full: bool = True,
+    metrics: bool = True,
 ) -> ClusterStatus:
     """Ask all peers and NameServers at once, so several that do not answer cost one ``timeout_s`` together."""
-    options: dict[str, Any] = {"members": members, "timeout_s": timeout_s, "full": full}
+    options: dict[str, Any] = {"members": members, "timeout_s": timeout_s, "metrics": metrics}
     with ThreadPoolExecutor(2 * len(members.peers) + len(nameservers) + 1, thread_name_prefix="rmqkit-ask") as threads:
         controllers = threads.submit(members.replication.controllers, pool, members.peers, timeout_s=timeout_s)
         leaders = threads.map(lambda peer: _ask_leader(pool, peer, **options), members.peers)

@@ -27,7 +27,7 @@ from rmqkit.client.outcomes import (
     Receipt,
     Refused,
     RequestKind,
-    Rule,
+    ResponseRule,
     SendOutcome,
     classify,
     combine_failures,
@@ -77,30 +77,30 @@ STATUS_CODES = {
 # attempt may have been stored. Therefore the driver reports every attempt that reached the network, from the client's
 # own hook (SendMessageHook, called by DefaultMQProducerImpl.sendKernelImpl around each request). A send is *refused*
 # only if all of its attempts are. If the hook was never called, nothing was written.
-RULES: tuple[Rule, ...] = (
+RULES: tuple[ResponseRule, ...] = (
     # NettyRemotingClient.invokeSync throws it where there is no active channel, before the write
-    Rule("RemotingConnectException", "", REFUSED, "no connection to the broker: nothing was written"),
+    ResponseRule("RemotingConnectException", "", REFUSED, "no connection to the broker: nothing was written"),
     # sendKernelImpl and MQClientAPIImpl.sendMessage: 'call timeout' before invokeSync; invokeOneway: too fast
-    Rule("RemotingTooMuchRequestException", "", REFUSED, "the time was over before the request was written"),
+    ResponseRule("RemotingTooMuchRequestException", "", REFUSED, "the time was over before the request was written"),
     # NettyRemotingClient.invokeSync: the connection took it all; NettyRemotingAbstract: no permit in time
-    Rule(
+    ResponseRule(
         "RemotingTimeoutException",
         r"^(invokeSync call|invokeAsyncImpl|invokeOnewayImpl)\b",
         REFUSED,
         "the time was over before the request was written",
     ),
     # NettyRemotingAbstract.invokeSyncImpl: 'wait response on the channel', after the write
-    Rule("RemotingTimeoutException", "", UNKNOWN, "no answer in time"),
+    ResponseRule("RemotingTimeoutException", "", UNKNOWN, "no answer in time"),
     # NettyRemotingAbstract.failFast and requestFail: a channel that closes fails every request that is under way
-    Rule(
+    ResponseRule(
         "RemotingSendRequestException",
         "",
         UNKNOWN,
         "the write failed, or the connection broke before the answer: the client has one exception for both",
     ),
     # NettyRemotingAbstract.invokeSyncImpl waits interruptibly, after the write
-    Rule("InterruptedException", "", UNKNOWN, "the client was closed while the answer was awaited"),
-    Rule(None, "", UNKNOWN, "an exception that rmqkit does not know"),
+    ResponseRule("InterruptedException", "", UNKNOWN, "the client was closed while the answer was awaited"),
+    ResponseRule(None, "", UNKNOWN, "an exception that rmqkit does not know"),
 )
 
 
@@ -419,7 +419,7 @@ Check = Literal["commit", "rollback", "unknown"]
 
 
 @dataclass(frozen=True, slots=True)
-class CheckBack:
+class JavaCheckBack:
     """A broker's question about the state of a half message, with the Java client's ``answer``."""
 
     message_id: str
@@ -515,7 +515,7 @@ class JavaProducer(_Client):
         capabilities = {ONEWAY, ORDERLY, DELAY, RECEIPT_NAMES_QUEUE, OWN_MESSAGE_ID, LARGE_BODIES}
         self.capabilities = frozenset(capabilities | ({HIDDEN_RETRIES} if retries else set()))
         self._timeout_s = timeout_s
-        self._checks: list[CheckBack] = []
+        self._checks: list[JavaCheckBack] = []
         fields = {
             "group": group,
             "retries": retries,
@@ -569,7 +569,7 @@ class JavaProducer(_Client):
         fields = {**_fields(message), "local": local, "checks": list(checks)}
         return self._send("transaction", fields, [message], timeout_s)[0]
 
-    def check_backs(self) -> tuple[CheckBack, ...]:
+    def check_backs(self) -> tuple[JavaCheckBack, ...]:
         """Return the brokers' transaction checks so far, in the order of their arrival."""
         return tuple(self._checks)
 
@@ -602,7 +602,7 @@ class JavaProducer(_Client):
         return classify_outcomes(answer, ids, RequestKind.BATCH if verb == "batch" else RequestKind.SEND)
 
     def _record_check(self, event: dict[str, Any]) -> None:
-        check = CheckBack(
+        check = JavaCheckBack(
             message_id=str(event.get("messageId", "")),
             answer=str(event["answer"]),
             at_ns=int(event["nanos"]),

@@ -25,7 +25,16 @@ from typing import Any, ClassVar
 
 from rmqkit.client.group import check_group
 from rmqkit.client.message import DEFAULT_DELAYS_S, SHARDING_KEY, OutgoingMessage
-from rmqkit.client.outcomes import ACKNOWLEDGED, REFUSED, UNKNOWN, OutcomeUnknown, Receipt, Refused, Rule, SendOutcome
+from rmqkit.client.outcomes import (
+    ACKNOWLEDGED,
+    REFUSED,
+    UNKNOWN,
+    OutcomeUnknown,
+    Receipt,
+    Refused,
+    ResponseRule,
+    SendOutcome,
+)
 from rmqkit.drivers import (
     BINARY_RECEIVE,
     DELAY,
@@ -246,7 +255,7 @@ class PythonProducer(_Client):
     once, so rmqkit's id is sent in KEYS and in the property rmqkit-id.
     """
 
-    rules: ClassVar[tuple[Rule, ...]]
+    rules: ClassVar[tuple[ResponseRule, ...]]
     """What the client's exceptions mean. The last rule matches all."""
 
     def __init__(
@@ -332,7 +341,7 @@ class PythonProducer(_Client):
             process.kill()
 
 
-def _classify(answer: Mapping[str, Any], rules: Sequence[Rule]) -> tuple[Outcome, str]:
+def _classify(answer: Mapping[str, Any], rules: Sequence[ResponseRule]) -> tuple[Outcome, str]:
     """Return the outcome of a send and its reason."""
     if "error" in answer:
         rule = next(rule for rule in rules if rule.matches(answer["error"], answer["text"]))
@@ -429,44 +438,44 @@ def _to_received(message: Mapping[str, Any], pid: int) -> Received:
 # packages. ``DefaultMQProducer::sendDefaultImpl`` tries up to five times (m_retryTimes), also after a status other than
 # SEND_OK, drops each attempt's error (``catch (...)``) and reports all failures with one text. So a failure counts as
 # refused only if the source shows that it happens before the first attempt.
-NATIVE_RULES: tuple[Rule, ...] = (
+NATIVE_RULES: tuple[ResponseRule, ...] = (
     # CProducer.cpp: NULL_POINTER, the first check
-    Rule("NullPointerException", "", REFUSED, "the library was given nothing to send"),
+    ResponseRule("NullPointerException", "", REFUSED, "the library was given nothing to send"),
     # Validators::checkMessage, first line of DefaultMQProducer::send
-    Rule(
+    ResponseRule(
         None, r"\bthe message body is empty\b", REFUSED, "the client refuses an empty body before it looks for a broker"
     ),
     # Validators::checkMessage; DefaultMQProducer: m_maxMessageSize(1024 * 128)
-    Rule(
+    ResponseRule(
         None,
         r"\bthe message body size over max value, MAX: \d+",
         REFUSED,
         "the body is above the client's own limit (128 KiB unless max_body_bytes sets another)",
     ),
     # Validators::checkTopic
-    Rule(
+    ResponseRule(
         None,
         r"\bthe specified topic (is blank|is longer than|\[)|\bthe topic\[.*\] is conflict with default topic",
         REFUSED,
         "the client refuses the topic's name before it looks for a broker",
     ),
     # DefaultMQProducer::sendSelectImpl, which tries once and throws this before it has a queue
-    Rule(None, r"\bNo route info for this topic\b", REFUSED, "no NameServer gave a route; nothing was sent"),
+    ResponseRule(None, r"\bNo route info for this topic\b", REFUSED, "no NameServer gave a route; nothing was sent"),
     # DefaultMQProducer::sendDefaultImpl and sendAutoRetrySelectImpl: catch (...) and continue
-    Rule(
+    ResponseRule(
         None,
         r"\bNo route info of this topic\b",
         UNKNOWN,
         "the client reports this after its last attempt, however the attempts ended",
     ),
     # MQClientAPIImpl::sendMessageSync: catch (...) around processSendResponse
-    Rule(
+    ResponseRule(
         None,
         r"\bresponse is null\b",
         UNKNOWN,
         "no answer in time, no connection, or an error answer: the client reports all of them with the same message",
     ),
-    Rule(None, "", UNKNOWN, "the client failed with a message that rmqkit does not know"),
+    ResponseRule(None, "", UNKNOWN, "the client failed with a message that rmqkit does not know"),
 )
 
 _NATIVE_HINTS = {
@@ -575,25 +584,27 @@ class NativeConsumer(PythonConsumer):
 # -- The gRPC client (rocketmq-python-client), which talks to RocketMQ's proxy
 
 
-GRPC_RULES: tuple[Rule, ...] = (
+GRPC_RULES: tuple[ResponseRule, ...] = (
     # QueueSelector.producer_queue_selector, ClientRouteManager.start_scheduler
-    Rule(
+    ResponseRule(
         None,
         r"no available message queues",
         REFUSED,
         "the client's route is from a moment without a leader; it asks for a new one every 30 s; nothing was sent",
     ),
     # Producer.send, __send_req; Message
-    Rule("IllegalArgumentException", "", REFUSED, "the client refuses the message before it sends it"),
+    ResponseRule("IllegalArgumentException", "", REFUSED, "the client refuses the message before it sends it"),
     # ClientRouteManager.retrieve_topic_route_data, before the first attempt
-    Rule(None, r"failed to fetch topic:.* route", REFUSED, "the proxy gave no route for the topic; nothing was sent"),
+    ResponseRule(
+        None, r"failed to fetch topic:.* route", REFUSED, "the proxy gave no route for the topic; nothing was sent"
+    ),
     # GrpcValidator and SendMessageActivity of the proxy, before it looks for a broker
     *(
-        Rule(f"{error}Exception", "", REFUSED, "the proxy refuses the message itself, in every attempt")
+        ResponseRule(f"{error}Exception", "", REFUSED, "the proxy refuses the message itself, in every attempt")
         for error in ("BadRequest", "PayloadTooLarge", "PayloadEmpty", "RequestHeaderFieldsTooLarge")
     ),
     # Producer.__send
-    Rule(None, "", UNKNOWN, "the client reports only its last attempt; an earlier one may have arrived"),
+    ResponseRule(None, "", UNKNOWN, "the client reports only its last attempt; an earlier one may have arrived"),
 )
 
 _GRPC_HINTS = {

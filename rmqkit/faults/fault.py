@@ -79,7 +79,7 @@ class Fault(abc.ABC):
     def unsupported_reason(self, cluster: Cluster) -> str:
         """Return why this cluster does not support the fault, and what to do; "" if it does. Changes nothing."""
         if not cluster.services:
-            return cluster.out_of_reach or READ_ONLY
+            return cluster.read_only_reason or READ_ONLY
         if self.own_clusters_only and cluster.spec is None:
             return NOT_STARTED_HERE
         return self.unsupported_by_processes() if cluster.unsupported_reason(Feature.CONTAINERS) else ""

@@ -242,7 +242,7 @@ class Injection:
         if self._revert is not None:
             self.packets = self._revert()
         for group in groups:
-            cluster.recovers_later(group)
+            cluster.mark_recovering(group)
         if self.packets == 0:
             self.record("unfelt")
         if any(event.step == "injected" for event in self.events):
@@ -457,7 +457,7 @@ def check_quorum(cluster: Cluster, targets: Sequence[Peer], *, allow_quorum_loss
     group = cluster.members.of(targets[0].group)
     running = {peer for peer in group if peer not in targets and _is_up(cluster, peer)}
     # If a link is cut, either end may be out of service. Assume the choice that leaves more peers.
-    remaining = max(len(running.difference(*excluded)) for excluded in product(*cluster.kept_out))
+    remaining = max(len(running.difference(*excluded)) for excluded in product(*cluster.excluded_by_faults))
     if remaining < cluster.members.replication.acknowledged_copies(len(group)):
         raise FaultError(
             f"no majority without {', '.join(map(str, targets))}: {remaining} of {len(group)} peers of "
@@ -471,7 +471,7 @@ def _is_up(cluster: Cluster, peer: Peer) -> bool:
     if peer.service:
         state = cluster.state(peer)
         return state.running and not state.paused
-    view = ask_peer(cluster.pool, peer, cluster.members, timeout_s=2.0, full=False)
+    view = ask_peer(cluster.pool, peer, cluster.members, timeout_s=2.0, metrics=False)
     return not view.raft_error and not view.broker_error
 
 
@@ -482,11 +482,11 @@ def _out_of_service(cluster: Cluster, fault: Fault, targets: Sequence[Peer]) -> 
     if not peer_sets:
         yield
         return
-    cluster.kept_out.append(peer_sets)
+    cluster.excluded_by_faults.append(peer_sets)
     try:
         yield
     finally:
-        cluster.kept_out.remove(peer_sets)
+        cluster.excluded_by_faults.remove(peer_sets)
 
 
 def wait_healthy(cluster: Cluster, group: str | None) -> Peer:
@@ -500,7 +500,7 @@ def wait_healthy(cluster: Cluster, group: str | None) -> Peer:
 
     def probe() -> Peer | Pending:
         nonlocal status
-        status = ask(cluster.pool, cluster.members, cluster.nameservers, timeout_s=2.0, full=False).group(name)
+        status = ask(cluster.pool, cluster.members, cluster.nameservers, timeout_s=2.0, metrics=False).group(name)
         return status.leader if status.leader is not None and status.healthy else Pending(status.summary)
 
     try:

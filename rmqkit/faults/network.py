@@ -137,7 +137,7 @@ def ring_flows(peers: Sequence[PeerSpec], kinds: frozenset[Traffic] = PEERS) -> 
 
 
 @dataclass(frozen=True, slots=True)
-class Rules:
+class FirewallRules:
     """The firewall rules of one fault, which drop its packets.
 
     ``token`` names their chains, and ``run`` is in the comment of every rule. Each packet matches with ``probability``.
@@ -231,7 +231,7 @@ def _restore_script(text: str) -> str:
 
 
 @dataclass(frozen=True, slots=True)
-class Shape(Rules):
+class Shape(FirewallRules):
     """Limit the flows on ``device`` to ``rate_kbit`` kbit/s, with optional ``netem`` parameters such as "delay 100ms".
 
     The rules put the packets into a traffic class. A device can have one shape at a time. A second one is rejected, and
@@ -261,14 +261,14 @@ class Shape(Rules):
         tc += f"tc class add dev {self.device} parent {self.major}: {limit}\n"
         if self.netem:
             tc += f"tc qdisc add dev {self.device} parent {self.major}:10 netem {self.netem}\n"
-        return tc + Rules.apply_script(self)
+        return tc + FirewallRules.apply_script(self)
 
     def revert_script(self) -> str:
-        return f"{Rules.revert_script(self)}tc qdisc del dev {self.device} root handle {self.major}:\n"
+        return f"{FirewallRules.revert_script(self)}tc qdisc del dev {self.device} root handle {self.major}:\n"
 
     def check_script(self) -> str:
         return (
-            f"{{ {Rules.check_script(self)}; }} && shown=$(tc qdisc show dev {self.device}) && "
+            f"{{ {FirewallRules.check_script(self)}; }} && shown=$(tc qdisc show dev {self.device}) && "
             f'case "$shown" in *" {self.major}: "*) printf "%s\\n" "$shown" >&2; false ;; esac'
         )
 
@@ -301,9 +301,9 @@ class NetworkFault(SidecarFault):
         self.rules(cluster, targets)
         return targets
 
-    def rules(self, cluster: Cluster, targets: Sequence[Peer]) -> Rules:
+    def rules(self, cluster: Cluster, targets: Sequence[Peer]) -> FirewallRules:
         """Return the firewall rules for these packets. Raises UsageError if there are none."""
-        return Rules(secrets.token_hex(4), cluster.run, self.flows(cluster, targets))
+        return FirewallRules(secrets.token_hex(4), cluster.run, self.flows(cluster, targets))
 
     def apply(self, cluster: Cluster, targets: Sequence[Peer]) -> Revert:
         """Start a sidecar in the cluster's network that sets the rules."""
@@ -602,7 +602,7 @@ class Loss(GroupLinksFault):
         """Return the targets, if so many packets are lost that heartbeats are late."""
         return (targets,) if targets and self.probability > 0.5 else ()
 
-    def rules(self, cluster: Cluster, targets: Sequence[Peer]) -> Rules:
+    def rules(self, cluster: Cluster, targets: Sequence[Peer]) -> FirewallRules:
         return replace(NetworkFault.rules(self, cluster, targets), probability=self.probability)
 
     def describe(self) -> str:
@@ -666,7 +666,7 @@ class SlowNetwork(ShapedFault):
                 f"kbit={self.kbit} is too low", hint="use 8 or more; to stop all traffic, use the fault isolate"
             )
 
-    def rules(self, cluster: Cluster, targets: Sequence[Peer]) -> Rules:
+    def rules(self, cluster: Cluster, targets: Sequence[Peer]) -> FirewallRules:
         return self.shape(cluster, targets, rate_kbit=self.kbit)
 
     def describe(self) -> str:
@@ -692,7 +692,7 @@ class Latency(ShapedFault):
                 hint="ms must be above 0, and jitter_ms at most as high",
             )
 
-    def rules(self, cluster: Cluster, targets: Sequence[Peer]) -> Rules:
+    def rules(self, cluster: Cluster, targets: Sequence[Peer]) -> FirewallRules:
         jitter = f" {self.jitter_ms:g}ms" if self.jitter_ms else ""
         return self.shape(cluster, targets, netem=f"delay {self.ms:g}ms{jitter}")
 

@@ -200,7 +200,9 @@ class NameServerFault(Fault):
             return reason
         reachable, total = len(cluster.nameserver_services), len(cluster.nameservers)
         if reachable < total:
-            return cluster.out_of_reach or f"rmqkit can act on {reachable} of this cluster's {total} NameServers only"
+            return (
+                cluster.read_only_reason or f"rmqkit can act on {reachable} of this cluster's {total} NameServers only"
+            )
         if self.target == "all" and cluster.unnamed_nameservers:
             return (
                 f"its Compose project has NameServers that were not named ({', '.join(cluster.unnamed_nameservers)}), "

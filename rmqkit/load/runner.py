@@ -20,7 +20,7 @@ from rmqkit.history import History
 from rmqkit.load.clients import Consumers, OpenConsumer, WorkerPool
 from rmqkit.load.plan import LONGEST_S, ReceivePlan, SendPlan
 from rmqkit.load.recording import CommittedOffsets, Ending, property_id, record_received, record_sends, unique_key
-from rmqkit.load.statistics import Consumption, Production, Statistics, Summary, Tally, Window
+from rmqkit.load.statistics import Consumption, Production, SecondStats, Statistics, Summary, Tally
 from rmqkit.transport.connect import OPEN, Access
 from rmqkit.waiting import Deadline, Pending, throttled, wait_until
 
@@ -63,7 +63,7 @@ class Progress:
 
     phase: str
     elapsed_s: float
-    window: Window
+    window: SecondStats
     acknowledged: int
     received: int
     errors: Mapping[str, int]

@@ -38,7 +38,7 @@ class Percentiles:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Window:
+class SecondStats:
     """One second of the run, counted from the start. Sends count in the second in which they *ended*.
 
     ``refused`` includes ``flow_control``. ``received`` is the number of messages that consumers got in that second;
@@ -67,7 +67,7 @@ class ErrorCount:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Traffic:
+class SendStats:
     """Results of one driver's senders, or of all senders.
 
     ``latency`` is measured from the time at which a message was *due*: with a fixed rate, a slow answer delays the
@@ -102,8 +102,8 @@ class Production:
     this process divided by the messages sent; it does not include a driver's child process.
     """
 
-    traffic: Traffic
-    drivers: tuple[Traffic, ...]
+    traffic: SendStats
+    drivers: tuple[SendStats, ...]
     errors: tuple[ErrorCount, ...]
     body_bytes: int
     unsent: int
@@ -154,7 +154,7 @@ class Summary:
     cluster: Mapping[str, Any] = field(default_factory=lambda: MappingProxyType({}))
     produced: Production | None = None
     consumed: Consumption | None = None
-    windows: tuple[Window, ...] = ()
+    windows: tuple[SecondStats, ...] = ()
     faults: tuple[Event, ...] = ()
     notes: tuple[str, ...] = ()
 
@@ -277,7 +277,7 @@ class Statistics:
         self._drivers: dict[str, _Driver] = {name: _Driver() for name in (plan.drivers if plan else ())}
         self._errors: Counter[tuple[str, str]] = Counter()
         self._open: defaultdict[int, _Second] = defaultdict(_Second)
-        self._windows: list[Window] = []
+        self._windows: list[SecondStats] = []
         # The gaps of a single driver are those of all senders, and sorting them twice would take time.
         self._all_gaps = next(iter(self._drivers.values())).gaps if len(self._drivers) == 1 else Gaps()
 
@@ -345,22 +345,22 @@ class Statistics:
         """Return the number of sends that ended in this way."""
         return sum(driver.endings[ending] for driver in self._drivers.values())
 
-    def latest(self, now_ns: int) -> Window:
+    def latest(self, now_ns: int) -> SecondStats:
         """Return the last full second for a progress display. Its counts may still grow."""
         number = self._number(now_ns) - 1
         if number < 0:
-            return Window(second=0)
+            return SecondStats(second=0)
         if number < len(self._windows):
             return self._windows[number]
         return _window(number, self._open.get(number, _Second()))
 
-    def windows(self, end_ns: int) -> tuple[Window, ...]:
+    def windows(self, end_ns: int) -> tuple[SecondStats, ...]:
         """Return every second from the start to ``end_ns`` or to the last operation, including empty ones."""
         last = max([self._number(end_ns), *self._open])
         still_open = range(len(self._windows), last + 1)
         return (*self._windows, *(_window(number, self._open.get(number, _Second())) for number in still_open))
 
-    def traffic(self, duration_s: float) -> Traffic:
+    def traffic(self, duration_s: float) -> SendStats:
         """Return the results of all senders together."""
         assert self._plan is not None
         latency, service = Latencies(), Latencies()
@@ -372,7 +372,7 @@ class Statistics:
         total = _Driver(endings, self._all_gaps, latency, service)
         return _traffic("all", total, threads=self._plan.senders, duration_s=duration_s)
 
-    def by_driver(self, duration_s: float) -> tuple[Traffic, ...]:
+    def by_driver(self, duration_s: float) -> tuple[SendStats, ...]:
         """Return the results of each driver's senders."""
         assert self._plan is not None
         threads = self._plan.threads
@@ -395,8 +395,8 @@ class Statistics:
         }
 
 
-def _window(number: int, second: _Second) -> Window:
-    return Window(
+def _window(number: int, second: _Second) -> SecondStats:
+    return SecondStats(
         second=number,
         acknowledged=second.endings[Ending.ACKNOWLEDGED],
         refused=second.endings[Ending.REFUSED] + second.endings[Ending.FLOW_CONTROL],
@@ -407,9 +407,9 @@ def _window(number: int, second: _Second) -> Window:
     )
 
 
-def _traffic(name: str, driver: _Driver, *, threads: int, duration_s: float) -> Traffic:
+def _traffic(name: str, driver: _Driver, *, threads: int, duration_s: float) -> SendStats:
     endings = driver.endings
-    return Traffic(
+    return SendStats(
         driver=name,
         threads=threads,
         sent=endings.total(),

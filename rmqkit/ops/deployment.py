@@ -468,7 +468,7 @@ def _find_host(deployment: Deployment, name: str, role: Role, where: str) -> Hos
 
 
 @dataclass(frozen=True, slots=True)
-class Problem:
+class SpecProblem:
     """One mistake: its line (from 1), its path such as ``hosts[1].address``, what is wrong and how to fix it."""
 
     line: int
@@ -482,7 +482,7 @@ class ParsedDeployment:
     """A plan, or the problems that prevent one. ``lines`` maps each path of the file to its line."""
 
     plan: Plan | None
-    problems: tuple[Problem, ...]
+    problems: tuple[SpecProblem, ...]
     lines: Mapping[str, int]
 
 
@@ -534,7 +534,7 @@ def load_deployment(text: str, *, source: str) -> Plan:
 
 def parse_deployment(text: str) -> ParsedDeployment:
     """Parse a ``cluster.yaml`` and place its processes. Mistakes are returned as problems, never raised."""
-    problems: list[Problem] = []
+    problems: list[SpecProblem] = []
     lines: dict[str, int] = {}
     plan = None
     try:
@@ -542,7 +542,7 @@ def parse_deployment(text: str) -> ParsedDeployment:
     except yaml.YAMLError as error:
         mark = getattr(error, "problem_mark", None)
         what = f"not YAML: {getattr(error, 'problem', None) or error}"
-        problems.append(Problem(mark.line + 1 if mark else 1, "", what, "fix the line's indentation or quoting"))
+        problems.append(SpecProblem(mark.line + 1 if mark else 1, "", what, "fix the line's indentation or quoting"))
         return ParsedDeployment(None, tuple(problems), lines)
     if isinstance(node, yaml.MappingNode):
         top = _Table(node, "", _TOP, problems, lines)
@@ -550,7 +550,7 @@ def parse_deployment(text: str) -> ParsedDeployment:
         if deployment is not None and not problems:
             plan = top.validate(lambda: place_processes(deployment))
     else:
-        problems.append(Problem(1, "", "not a mapping of keys", "begin with `name:`, `version:` and `hosts:`"))
+        problems.append(SpecProblem(1, "", "not a mapping of keys", "begin with `name:`, `version:` and `hosts:`"))
     return ParsedDeployment(plan, tuple(problems), lines)
 
 
@@ -607,7 +607,7 @@ class _Table:
         node: yaml.MappingNode,
         path: str,
         valid_keys: Sequence[str] | None,
-        problems: list[Problem],
+        problems: list[SpecProblem],
         lines: dict[str, int],
     ) -> None:
         self.path = path
@@ -623,10 +623,10 @@ class _Table:
                 matches = difflib.get_close_matches(key, valid_keys, n=1)
                 suggestion = f"did you mean {matches[0]!r}? " if matches else ""
                 fix = f"{suggestion}keys here are {', '.join(valid_keys)}"
-                problems.append(Problem(line, self.path_of(key), "unknown key", fix))
+                problems.append(SpecProblem(line, self.path_of(key), "unknown key", fix))
             elif key in self.entries:
                 what = "occurs twice; YAML would silently use the last one"
-                problems.append(Problem(line, self.path_of(key), what, "keep one of them"))
+                problems.append(SpecProblem(line, self.path_of(key), what, "keep one of them"))
             else:
                 self.entries[key] = value
                 lines[self.path_of(key)] = line
@@ -637,7 +637,7 @@ class _Table:
 
     def report(self, key: str, what: str, fix: str) -> None:
         """Record a problem at the line of a key."""
-        self.problems.append(Problem(self.lines.get(self.path_of(key), self.line), self.path_of(key), what, fix))
+        self.problems.append(SpecProblem(self.lines.get(self.path_of(key), self.line), self.path_of(key), what, fix))
 
     def value(self, key: str, kind: str = "str") -> Any:
         """Return a value of the type ``kind``, as the classes above name it; None if it is missing or wrong."""
@@ -684,7 +684,7 @@ class _Table:
                     yield _Table(item, where, valid_keys, self.problems, self.lines)
                 else:
                     what, fix = "is not an entry of keys", f"its keys are {', '.join(valid_keys)}"
-                    self.problems.append(Problem(item.start_mark.line + 1, where, what, fix))
+                    self.problems.append(SpecProblem(item.start_mark.line + 1, where, what, fix))
 
     def table(self, key: str, valid_keys: Sequence[str] | None) -> _Table | None:
         """Return the table below a key; None if it is missing or not a mapping."""
@@ -736,5 +736,5 @@ class _Table:
         except SpecError as error:
             name = re.split("[=: ]", error.what)[0]
             place = next((place for place in (self.path_of(name), name) if place in self.lines), self.path)
-            self.problems.append(Problem(self.lines.get(place, self.line), place, error.what, error.hint))
+            self.problems.append(SpecProblem(self.lines.get(place, self.line), place, error.what, error.hint))
             return None

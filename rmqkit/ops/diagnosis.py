@@ -22,7 +22,7 @@ from rmqkit.errors import MachineError, RmqkitError, UsageError
 from rmqkit.ops.deployment import MAX_FILE_BYTES, read_text, read_with_encoding
 from rmqkit.ops.doctor import Document, FileKind, build_snapshot, diagnose
 from rmqkit.ops.doctor.machine import parse_int
-from rmqkit.ops.doctor.model import Finding, MachineFacts, Member, NetworkFacts, Severity, StoreFacts
+from rmqkit.ops.doctor.model import Level, MachineFacts, Member, NetworkFacts, Problem, StoreFacts
 from rmqkit.ops.doctor.parsers import BROKER_KEYS, CONTROLLER_KEYS
 from rmqkit.spec.security import AclFile
 from rmqkit.transport.connect import OPEN, Access, parse_address
@@ -170,21 +170,21 @@ def _below(folder: Path, depth: int) -> Iterator[Path]:
 class Diagnosis:
     """The findings, and what was examined."""
 
-    findings: tuple[Finding, ...]
+    findings: tuple[Problem, ...]
     files: tuple[str, ...]
     brokers: int
     nameservers: int
-    advice: tuple[Finding, ...] = ()
+    advice: tuple[Problem, ...] = ()
     """Findings about settings that are not wrong."""
 
-    def has(self, severity: Severity) -> bool:
+    def has(self, severity: Level) -> bool:
         """Return whether there is a finding of this severity."""
-        return any(finding.rule.severity is severity for finding in self.findings)
+        return any(finding.check.severity is severity for finding in self.findings)
 
     @property
     def healthy(self) -> bool:
         """Whether everything was checked, and no error was found."""
-        return not self.has(Severity.ERROR) and not self.has(Severity.UNCHECKED)
+        return not self.has(Level.ERROR) and not self.has(Level.UNCHECKED)
 
 
 Machine = Callable[[Sequence[Member]], MachineFacts]
@@ -232,11 +232,11 @@ def examine_paths(
         snapshot = replace(snapshot, network=network([member for member in snapshot.members if not member.container]))
     findings = diagnose(snapshot)
     return Diagnosis(
-        tuple(finding for finding in findings if finding.rule.severity is not Severity.ADVICE),
+        tuple(finding for finding in findings if finding.check.severity is not Level.ADVICE),
         (*(document.path for document in documents), *mounted),
         _count(snapshot.members),
         _count(snapshot.servers),
-        tuple(finding for finding in findings if finding.rule.severity is Severity.ADVICE),
+        tuple(finding for finding in findings if finding.check.severity is Level.ADVICE),
     )
 
 

@@ -15,7 +15,7 @@ from rmqkit.spec.compose import literal, with_tls
 from rmqkit.spec.security import ACL_PATH
 from rmqkit.spec.spec import GroupSpec, NameServerSpec, PeerSpec, check_unique
 from rmqkit.spec.timing import STOCK
-from rmqkit.spec.yaml_text import Node, Note, yaml_text
+from rmqkit.spec.yaml_text import Commented, Node, yaml_text
 
 NODE_LABEL: Final = layout.LABEL_HOST
 """The label that assigns a node to a host of the specification. Node names are not used."""
@@ -261,18 +261,20 @@ def _pod_labels(plan: Plan, workload: Workload) -> dict[str, str]:
 def _service(plan: Plan, workload: Workload) -> Mapping[str, Node]:
     ports: list[Node] = [{"name": name, "port": port} for name, port in workload.ports.items()]
     spec: dict[str, Node] = {
-        "publishNotReadyAddresses": Note(value=True, comment=NOT_READY),
+        "publishNotReadyAddresses": Commented(value=True, comment=NOT_READY),
         "selector": _pod_labels(plan, workload),
         "ports": ports,
     }
-    return _object(plan, "Service", "v1", _name(workload), _pod_labels(plan, workload)) | {"spec": Note(spec, ADDRESS)}
+    return _object(plan, "Service", "v1", _name(workload), _pod_labels(plan, workload)) | {
+        "spec": Commented(spec, ADDRESS)
+    }
 
 
 def _disruption_budget(plan: Plan, workload: Workload) -> Mapping[str, Node]:
     name = f"group-{_dns_name(workload.group)}" if workload.group else "nameservers"
     spec: Node = {"maxUnavailable": 1, "selector": {"matchLabels": _group_labels(plan, workload)}}
     budget = _object(plan, "PodDisruptionBudget", "policy/v1", name, _group_labels(plan, workload))
-    return budget | {"spec": Note(spec, BUDGET)}
+    return budget | {"spec": Commented(spec, BUDGET)}
 
 
 def _stateful_set(plan: Plan, workload: Workload) -> Mapping[str, Node]:
@@ -285,7 +287,7 @@ def _stateful_set(plan: Plan, workload: Workload) -> Mapping[str, Node]:
         "replicas": 1,
         "serviceName": _name(workload),
         "selector": {"matchLabels": _pod_labels(plan, workload)},
-        "updateStrategy": Note({"type": "OnDelete"}, ON_DELETE),
+        "updateStrategy": Commented({"type": "OnDelete"}, ON_DELETE),
         "template": {"metadata": {"labels": _pod_labels(plan, workload)}, "spec": _pod(plan, workload)},
     }
     if workload.host.store == "volume" or not _uses_host_network(plan):
@@ -318,11 +320,11 @@ def _pod(plan: Plan, workload: Workload) -> Mapping[str, Node]:
     }
     if _uses_host_network(plan):
         pod["hostNetwork"] = True
-        pod["nodeSelector"] = Note({NODE_LABEL: workload.host.name}, f"{PINNED} {NODE_LABEL}={workload.host.name}")
+        pod["nodeSelector"] = Commented({NODE_LABEL: workload.host.name}, f"{PINNED} {NODE_LABEL}={workload.host.name}")
     else:
         pod |= _anti_affinity(plan, workload)
         if workload.group:
-            pod["initContainers"] = Note([_dns_init_container(plan, workload)], RESOLVABLE)
+            pod["initContainers"] = Commented([_dns_init_container(plan, workload)], RESOLVABLE)
     pod["containers"] = [_container(plan, workload)]
     volumes = [volume for volume, _ in _secrets(plan, workload)]
     if _uses_host_network(plan) and workload.host.store != "volume":
@@ -336,7 +338,7 @@ def _pod(plan: Plan, workload: Workload) -> Mapping[str, Node]:
 def _anti_affinity(plan: Plan, workload: Workload) -> dict[str, Node]:
     selector: Node = {"matchLabels": _group_labels(plan, workload)}
     term: Node = {"labelSelector": selector, "topologyKey": "kubernetes.io/hostname"}
-    rule: Node = Note({"requiredDuringSchedulingIgnoredDuringExecution": [term]}, APART)
+    rule: Node = Commented({"requiredDuringSchedulingIgnoredDuringExecution": [term]}, APART)
     if plan.deployment.share_hosts:
         rule = {"preferredDuringSchedulingIgnoredDuringExecution": [{"weight": 100, "podAffinityTerm": term}]}
     spread: Node = {
@@ -347,14 +349,14 @@ def _anti_affinity(plan: Plan, workload: Workload) -> dict[str, Node]:
     }
     return {
         "affinity": {"podAntiAffinity": rule},
-        "topologySpreadConstraints": Note([spread], ZONES),
+        "topologySpreadConstraints": Commented([spread], ZONES),
     }
 
 
 def _container_defaults(plan: Plan) -> dict[str, Node]:
     return {
         "image": plan.spec.image_ref,
-        "imagePullPolicy": "IfNotPresent" if plan.deployment.image else Note("Never", NOT_PULLED),
+        "imagePullPolicy": "IfNotPresent" if plan.deployment.image else Commented("Never", NOT_PULLED),
         "securityContext": {"allowPrivilegeEscalation": False, "capabilities": {"drop": ["ALL"]}},
     }
 
@@ -377,7 +379,7 @@ def _container(plan: Plan, workload: Workload) -> Node:
         "args": [command],
         "env": environment,
         "ports": [{"name": name, "containerPort": port} for name, port in workload.ports.items()],
-        "readinessProbe": Note(
+        "readinessProbe": Commented(
             {"exec": {"command": ["rmq", "health"]}, "periodSeconds": 5, "timeoutSeconds": 3, "failureThreshold": 3},
             READY,
         ),

@@ -12,7 +12,7 @@ from typing import Final
 from rmqkit.client.broker import Capabilities
 from rmqkit.cluster.backends.docker_command import Container, DockerCommand, Process, last_lines
 from rmqkit.cluster.peers import Members, Peer, from_spec
-from rmqkit.cluster.readiness import FIGURES_WITHIN_S, start_copying, wait_ready
+from rmqkit.cluster.readiness import METRICS_TIMEOUT_S, start_copying, wait_ready
 from rmqkit.cluster.replication import Replication
 from rmqkit.cluster.security import redact
 from rmqkit.cluster.status import (
@@ -40,7 +40,7 @@ from rmqkit.ops.changes import Action, Batch, Change, RolloutPlan, compare, orde
 from rmqkit.ops.deployment import Environment, read_text
 from rmqkit.ops.diagnosis import engine_facts
 from rmqkit.ops.doctor import Document, FileKind, build_snapshot, diagnose
-from rmqkit.ops.doctor.model import ConfigSnapshot, Finding, MachineFacts, NetworkFacts, Severity, parse_peers
+from rmqkit.ops.doctor.model import ConfigSnapshot, Level, MachineFacts, NetworkFacts, Problem, parse_peers
 from rmqkit.ops.site import (
     HostView,
     Site,
@@ -115,7 +115,7 @@ class HealthMonitor:
 
         def probe() -> bool | Pending:
             nonlocal leader_ids, views
-            status = ask(self.pool, members, nameservers, full=False)
+            status = ask(self.pool, members, nameservers, metrics=False)
             views = status.lines()
             leaders = {group.name: group.raft_leader for group in status.groups if group.raft_leader in group.serving}
             leader_ids = {name: leader.id for name, leader in leaders.items() if leader is not None}
@@ -195,7 +195,7 @@ class HealthMonitor:
         members, _ = self._current_members(groups)
 
         def find_problems() -> list[str]:
-            status = ask(self.pool, members, (), full=False)
+            status = ask(self.pool, members, (), metrics=False)
             return [group.disagreements[0] for group in status.groups if group.raft_leader is None]
 
         self._wait_until_resolved(
@@ -217,7 +217,7 @@ class HealthMonitor:
     def group(self, name: str) -> GroupStatus:
         """Return the current status of a group."""
         members, nameservers = self._current_members({name})
-        return self._without_unreachable(ask(self.pool, members, nameservers, full=False).group(name))
+        return self._without_unreachable(ask(self.pool, members, nameservers, metrics=False).group(name))
 
     def wait_for_nameservers(self, batch: Batch) -> None:
         """Wait until the NameServers that ``batch`` started answer.
@@ -360,9 +360,11 @@ class HealthMonitor:
     def _check(
         self, members: Members, nameservers: Sequence[str], excused: Collection[Key]
     ) -> tuple[ClusterStatus, list[str]]:
-        """Return the status and what is wrong. Brokers are asked for their figures only if nothing is."""
-        for full in (False, True):
-            status = ask(self.pool, members, nameservers, timeout_s=FIGURES_WITHIN_S if full else 2.0, full=full)
+        """Return the status and what is wrong. Brokers are asked for their metrics only if nothing is."""
+        for metrics in (False, True):
+            status = ask(
+                self.pool, members, nameservers, timeout_s=METRICS_TIMEOUT_S if metrics else 2.0, metrics=metrics
+            )
             status = replace(status, groups=tuple(self._without_unreachable(group) for group in status.groups))
             problems = [line for group in status.groups for line in self._problems(group, status, excused)]
             problems += self._stray_controllers(status, excused)
@@ -386,7 +388,7 @@ class HealthMonitor:
         """
 
         def find_problems() -> list[str]:
-            status = ask(self.pool, members, nameservers, timeout_s=2.0, full=False)
+            status = ask(self.pool, members, nameservers, timeout_s=2.0, metrics=False)
             silent = [f"{server.address}: {server.error}" for server in status.nameservers if server.error]
             # No answer about its leader is only fine for a group that has not served from the beginning.
             serving = [group for group in status.groups if group.raft_leader or group.name in self.served]
@@ -600,11 +602,11 @@ def examine_hosts(
         for _, peer in site.plan.brokers_on(host)
         if (facts := by_host[host.name].facts) is not None
     }
-    known = {(finding.rule.name, finding.where, finding.detail) for finding in diagnose(snapshot)}
-    findings: dict[tuple[str, str, str], Finding] = {}
+    known = {(finding.check.name, finding.where, finding.detail) for finding in diagnose(snapshot)}
+    findings: dict[tuple[str, str, str], Problem] = {}
     for name, machine in machines.items():
         on_host = replace(snapshot, machine=machine, here=members[name], network=NetworkFacts(clock_offsets=offsets))
-        findings |= {(finding.rule.name, finding.where, finding.detail): finding for finding in diagnose(on_host)}
+        findings |= {(finding.check.name, finding.where, finding.detail): finding for finding in diagnose(on_host)}
     return _warnings([findings[key] for key in findings if key not in known], where=f"{where} on its hosts")
 
 
@@ -639,12 +641,12 @@ def _check_ports(machines: Mapping[str, MachineFacts], changes: Sequence[Change]
         )
 
 
-def _warnings(findings: Sequence[Finding], *, where: str) -> list[str]:
+def _warnings(findings: Sequence[Problem], *, where: str) -> list[str]:
     """Return the warnings as lines. Raises UsageError if there is an error."""
-    errors = [finding for finding in findings if finding.rule.severity is Severity.ERROR]
+    errors = [finding for finding in findings if finding.check.severity is Level.ERROR]
     if errors:
         lines = [
-            (f"{finding.rule.name}: {finding.rule.what}: {finding.where}: {finding.detail}. Fix: {finding.rule.fix}")
+            (f"{finding.check.name}: {finding.check.what}: {finding.where}: {finding.detail}. Fix: {finding.check.fix}")
             for finding in errors[:8]
         ]
         if len(errors) > len(lines):
@@ -656,8 +658,8 @@ def _warnings(findings: Sequence[Finding], *, where: str) -> list[str]:
         )
     details: dict[str, list[str]] = {}
     for finding in findings:
-        if finding.rule.severity is not Severity.ADVICE:
-            details.setdefault(finding.rule.name, []).append(finding.detail)
+        if finding.check.severity is not Level.ADVICE:
+            details.setdefault(finding.check.name, []).append(finding.detail)
     return [f"doctor warns: {name}: {'; '.join(dict.fromkeys(places))}" for name, places in details.items()]
 
 

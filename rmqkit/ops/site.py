@@ -196,7 +196,7 @@ def attached(
         project=deployment.name if hosts is not None else "",
         timeout_s=timeout_s,
         access=access,
-        out_of_reach=read_only_reason or "; ".join(view.error.what for view in views if view.error is not None),
+        read_only_reason=read_only_reason or "; ".join(view.error.what for view in views if view.error is not None),
     )
 
 

@@ -120,7 +120,7 @@ def milliseconds(value: float | None) -> str:
 
 
 @dataclass(frozen=True, slots=True)
-class Table:
+class TextTable:
     """A table. The first ``words`` columns contain text, the others numbers."""
 
     columns: Sequence[str]
@@ -162,7 +162,7 @@ def number_events(timelines: Sequence[Timeline], origin_ns: int) -> list[Numbere
 
 
 @dataclass(frozen=True, slots=True)
-class Fault:
+class FaultSpan:
     """A fault from its injection until a send was acknowledged again. ``end_s`` is infinite if none was."""
 
     name: str
@@ -171,7 +171,7 @@ class Fault:
 
 
 @dataclass(frozen=True, slots=True)
-class Part:
+class RunPart:
     """A part of a run. ``ended`` and ``received`` select the sends and the deliveries that belong to it."""
 
     name: str
@@ -237,7 +237,7 @@ class Analysis:
                 self.lag[group or UNNAMED] = curve(self.edges_s, np.cumsum(change).astype(np.float64))
         self.events = number_events(self.timelines, self.origin_ns)
         self.faults = [
-            Fault(
+            FaultSpan(
                 f"{fault.kind} of {fault.target}",
                 self.at_s(fault.start_ns),
                 math.inf if fault.end_ns is None else self.at_s(fault.end_ns),
@@ -292,10 +292,10 @@ class Analysis:
             if end_s - begin_s < self.lasted_s / 3:
                 yield number, begin_s, end_s
 
-    def parts(self) -> Iterator[Part]:
+    def parts(self) -> Iterator[RunPart]:
         """Return the whole run and, if there were faults, its parts. A send belongs to the part in which it ended."""
         ended_s, received_s = self.ended_s, self.received_s
-        yield Part("whole run", self.lasted_s, ended_s >= 0, received_s >= 0)
+        yield RunPart("whole run", self.lasted_s, ended_s >= 0, received_s >= 0)
         if not self.faults:
             return
         first_s = max(0.0, self.faults[0].start_s)
@@ -305,10 +305,10 @@ class Analysis:
             in_faults_s += max(0.0, end_s - max(reached_s, fault.start_s))
             reached_s = max(reached_s, end_s)
         inside, received_inside = self._in_faults(ended_s), self._in_faults(received_s)
-        yield Part("before", first_s, ended_s < first_s, received_s < first_s)
-        yield Part("fault", in_faults_s, inside, received_inside)
+        yield RunPart("before", first_s, ended_s < first_s, received_s < first_s)
+        yield RunPart("fault", in_faults_s, inside, received_inside)
         after, received_after = (ended_s >= first_s) & ~inside, (received_s >= first_s) & ~received_inside
-        yield Part("after", self.lasted_s - first_s - in_faults_s, after, received_after)
+        yield RunPart("after", self.lasted_s - first_s - in_faults_s, after, received_after)
 
     def _in_faults(self, times_s: Floats) -> Bools:
         inside = np.zeros(len(times_s), dtype=np.bool_)

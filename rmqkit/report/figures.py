@@ -28,7 +28,7 @@ from rmqkit.report.analysis import (
     Curve,
     Floats,
     NumberedEvent,
-    Table,
+    TextTable,
     count,
     curve,
     distribution,
@@ -223,7 +223,7 @@ class FigureBlock:
     name: str
     title: str
     note: str
-    table: Table
+    table: TextTable
     figure: Figure
 
 
@@ -272,7 +272,7 @@ def _phases(run: Analysis) -> Iterator[FigureBlock]:
             f"Phases of fault {number}" if len(run.timelines) > 1 else "Phases of the fault",
             f"{plain(timeline.fault)} of {plain(timeline.target)}. A dot marks when a phase was observed; it began "
             "within the bar before the dot.",
-            Table([], []),
+            TextTable([], []),
             figure,
         )
 
@@ -325,7 +325,7 @@ def _throughput(run: Analysis) -> FigureBlock:
         "throughput",
         "Throughput",
         note + _shading_note(run),
-        Table(["", *(part.name for part in parts)], table),
+        TextTable(["", *(part.name for part in parts)], table),
         figure,
     )
 
@@ -349,7 +349,7 @@ def _closeup(run: Analysis, number: int, begin_s: float, end_s: float) -> Figure
         f"fault-{number}",
         f"Fault {number} from near" if len(run.faults) > 1 else "The fault from near",
         f"{plain(fault.name)}, by driver.{_shading_note(run)}",
-        Table(["driver", "gap seen", "refused in it", "unknown"], table),
+        TextTable(["driver", "gap seen", "refused in it", "unknown"], table),
         figure,
     )
 
@@ -376,11 +376,11 @@ def _show_times(axis: Axis) -> None:
     axis.set_minor_locator(NullLocator())
 
 
-def _distributions(latencies: Mapping[str, Floats]) -> Table:
+def _distributions(latencies: Mapping[str, Floats]) -> TextTable:
     """Return a table with a row for each percentile and a column for each name."""
     columns = [distribution(values) for values in latencies.values()]
     numbers = [[name, *(milliseconds(column[name]) for column in columns)] for name in columns[0]]
-    return Table(["", *latencies], [["sends", *(count(len(values)) for values in latencies.values())], *numbers])
+    return TextTable(["", *latencies], [["sends", *(count(len(values)) for values in latencies.values())], *numbers])
 
 
 def _latency_cdf(run: Analysis) -> FigureBlock:
@@ -412,7 +412,7 @@ def _latency_cdf(run: Analysis) -> FigureBlock:
     )
 
 
-def outage_table(run: Analysis) -> Table:
+def outage_table(run: Analysis) -> TextTable:
     """Return a table with the bounds of each driver's outage in each fault."""
     several = len(run.faults) > 1
     table = [
@@ -428,7 +428,7 @@ def outage_table(run: Analysis) -> Table:
         for outage in run.outages
     ]
     columns = ["driver", *(["fault"] if several else []), "at least", "gap seen", "at most", "refused", "unknown"]
-    return Table(columns, table, words=2 if several else 1)
+    return TextTable(columns, table, words=2 if several else 1)
 
 
 OUTAGE_NOTE = (
@@ -487,7 +487,7 @@ def _errors(run: Analysis) -> FigureBlock:
         "errors",
         "Sends that were not acknowledged",
         "Refused: certainly not stored. Unknown: may be stored." + _shading_note(run),
-        Table(["", "outcome", "reason", "sends", "first", "last"], table, words=3),
+        TextTable(["", "outcome", "reason", "sends", "first", "last"], table, words=3),
         figure,
     )
 
@@ -506,7 +506,7 @@ def _lag(run: Analysis) -> FigureBlock:
         "lag",
         "Consumer lag",
         "A message counts from its acknowledgement until it was first delivered to the group." + _shading_note(run),
-        Table(["group", "highest", "at", "at the end"], table),
+        TextTable(["group", "highest", "at", "at the end"], table),
         figure,
     )
 

@@ -22,7 +22,7 @@ from rmqkit.checks import LOST, Outage, Timeline, Verdict, Window, lost_ids, out
 from rmqkit.errors import MachineError, UsageError
 from rmqkit.history import Event, History
 from rmqkit.report import write_files
-from rmqkit.report.analysis import NONE, Table, count, milliseconds, rate
+from rmqkit.report.analysis import NONE, TextTable, count, milliseconds, rate
 from rmqkit.report.figures import colour, fixed_settings, legend, rows, save_figure, tone
 from rmqkit.spec.layout import DLEDGER
 
@@ -287,7 +287,7 @@ def seconds_of(values: Iterable[float | None]) -> str:
     return f"{median(times_s):.2f} s" + (f" ({min(times_s):.2f}–{max(times_s):.2f})" if len(times_s) > 1 else "")
 
 
-def costs(matrix: Matrix) -> Table:
+def costs(matrix: Matrix) -> TextTable:
     """Return a table with the effects of each fault on each version: outages, lost messages and recovery times."""
     rows = []
     for cell in matrix.cells:
@@ -309,7 +309,7 @@ def costs(matrix: Matrix) -> Table:
         )
     names = list(_cell_names(matrix, matrix.cells[0]))
     columns = ["verdict", "without service", "again later", "lost", "duplicated", "all back after"]
-    return Table([*names, *columns], rows, words=len(names) + 1)
+    return TextTable([*names, *columns], rows, words=len(names) + 1)
 
 
 def _verdicts(runs: Sequence[Run]) -> str:
@@ -321,7 +321,7 @@ def _verdicts(runs: Sequence[Run]) -> str:
     return ", ".join(f"{numbers[status]} {status}" for status in order if numbers[status])
 
 
-def phases(matrix: Matrix) -> Table | None:
+def phases(matrix: Matrix) -> TextTable | None:
     """Return a table with the seconds from the fault to each phase of a leader change, and their precision.
 
     Returns None if no leader changed.
@@ -334,10 +334,10 @@ def phases(matrix: Matrix) -> Table | None:
             precision = milliseconds(None if precision_s is None else 1000 * precision_s)
             rows.append([*_cell_names(matrix, cell).values(), *times, precision])
     names = list(_cell_names(matrix, matrix.cells[0]))
-    return Table([*names, *PHASES.values(), "known to"], rows, words=len(names)) if rows else None
+    return TextTable([*names, *PHASES.values(), "known to"], rows, words=len(names)) if rows else None
 
 
-def speeds(matrix: Matrix) -> Table | None:
+def speeds(matrix: Matrix) -> TextTable | None:
     """Return a table with the acknowledged sends per second of each version after the fault.
 
     Returns None if no run has a verdict, because this is measured afterwards.
@@ -348,10 +348,10 @@ def speeds(matrix: Matrix) -> Table | None:
         if rates or any(run.figures is not None for run in runs):
             spread = f"{rate(min(rates))}–{rate(max(rates))}" if len(rates) > 1 else NONE
             rows.append([name, rate(median(rates) if rates else None), spread, str(len(rates))])
-    return Table(["version", "sends a second", "range", "runs"], rows) if rows else None
+    return TextTable(["version", "sends a second", "range", "runs"], rows) if rows else None
 
 
-def tables(matrix: Matrix) -> list[Table]:
+def tables(matrix: Matrix) -> list[TextTable]:
     """Return all tables for which there is data, in the order of the page."""
     return [table for table in (costs(matrix), phases(matrix), speeds(matrix)) if table is not None]
 
@@ -526,7 +526,7 @@ def _lines(matrix: Matrix, plots: Collection[str]) -> Iterator[str]:
 
 
 def _part(
-    heading: str, name: str, plots: Collection[str], table: Table | None, options: Mapping[str, Any]
+    heading: str, name: str, plots: Collection[str], table: TextTable | None, options: Mapping[str, Any]
 ) -> Iterator[str]:
     """Return a section with a figure and its table, or nothing if there is no table."""
     if table is None:

@@ -13,7 +13,7 @@ from markupsafe import Markup
 
 from rmqkit.artifacts.run_folder import SavedRun, reading_summary
 from rmqkit.checks import Verdict
-from rmqkit.report.analysis import NONE, Analysis, Table, count, distribution, milliseconds, rate, seconds
+from rmqkit.report.analysis import NONE, Analysis, TextTable, count, distribution, milliseconds, rate, seconds
 from rmqkit.report.figures import (
     COLOURS,
     OUTAGE_NOTE,
@@ -83,7 +83,7 @@ def _format_value(value: Any) -> str:
     return f"{value:g}" if isinstance(value, float) else str(value)
 
 
-def phases_table(run: Analysis) -> Table | None:
+def phases_table(run: Analysis) -> TextTable | None:
     """Return a table with the phases of every fault, numbered like in the figures."""
     if not run.events:
         return None
@@ -101,7 +101,7 @@ def phases_table(run: Analysis) -> Table | None:
         for step in run.events
     ]
     names = ["what was seen", "since the fault", "step", "known to", "in the run"]
-    return Table(["", *(["fault"] if several else []), *names], rows, words=3 if several else 2)
+    return TextTable(["", *(["fault"] if several else []), *names], rows, words=3 if several else 2)
 
 
 def _microseconds(value: float | None) -> str:
@@ -135,7 +135,7 @@ CONSUMERS: Mapping[str, tuple[str, Callable[[Any], str]]] = {
 """The label of each value of the summary, and how it is shown."""
 
 
-def load_tables(summary: Mapping[str, Any]) -> Iterator[Table]:
+def load_tables(summary: Mapping[str, Any]) -> Iterator[TextTable]:
     """Return tables with the load's own numbers: sends and latencies of each driver, senders, and consumers."""
     produced, consumed = summary.get("produced"), summary.get("consumed")
     if isinstance(produced, Mapping):
@@ -161,14 +161,14 @@ def load_tables(summary: Mapping[str, Any]) -> Iterator[Table]:
             facts = [(label, show(produced[name])) for name, (label, show) in SENDERS.items()]
         columns = ["driver", *(name.replace("_", " ") for name in numbers), "a second", "longest gap"]
         caption = "As the load counted them. Refused sends include flow control, and unknown ones busy brokers"
-        yield Table(columns, sends, caption=caption)
+        yield TextTable(columns, sends, caption=caption)
         columns = ["driver", "from", "mean", "p50", "p90", "p99", "p99.9", "max"]
-        yield Table(columns, latencies, words=2, caption="Latency of acknowledged sends, to three digits")
-        yield Table(["", ""], facts, caption="Senders")
+        yield TextTable(columns, latencies, words=2, caption="Latency of acknowledged sends, to three digits")
+        yield TextTable(["", ""], facts, caption="Senders")
     if isinstance(consumed, Mapping):
         with reading_summary("consumed"):
             facts = [(label, show(consumed[name])) for name, (label, show) in CONSUMERS.items()]
-        yield Table(["", ""], facts, caption="Consumers")
+        yield TextTable(["", ""], facts, caption="Consumers")
 
 
 HERE = Path(__file__).parent

@@ -19,7 +19,7 @@ from rmqkit.spec.broker_conf import CONF, DATA_DIR, broker_config, nameserver_co
 from rmqkit.spec.layout import LOOPBACK, NET_UID, PROXY_UID
 from rmqkit.spec.security import ACL_PATH, CA_PATH, CERTIFICATE_PATH, KEY_PATH
 from rmqkit.spec.spec import NET_SERVICE, PROXY_SERVICE, ClusterSpec, GroupSpec, NameServerSpec, PeerSpec
-from rmqkit.spec.yaml_text import Anchor, Merge, Node, Note, yaml_text
+from rmqkit.spec.yaml_text import Anchor, Commented, Merge, Node, yaml_text
 
 
 @dataclass(frozen=True, slots=True)
@@ -257,15 +257,15 @@ class _Renderer:
     def document(self) -> Mapping[str, Node]:
         tree: dict[str, Node] = {
             "name": self.spec.name,
-            "x-process": Note(Anchor("process", self._process()), "What every process has."),
-            "x-nameserver-environment": Note(
+            "x-process": Commented(Anchor("process", self._process()), "What every process has."),
+            "x-nameserver-environment": Commented(
                 Anchor("nameserver-environment", self._nameserver_environment()),
                 "What every NameServer has. RMQ_CONF_<key>=<value> becomes a line of namesrv.conf.",
             ),
         }
         for group in self.spec.groups:
             anchor = self._anchor(group)
-            tree[f"x-{anchor}"] = Note(
+            tree[f"x-{anchor}"] = Commented(
                 Anchor(anchor, self._group_environment(group)),
                 "What every broker of the group has. RMQ_CONF_<key>=<value> becomes a line of broker.conf; any key of\n"
                 "RocketMQ can be added in a second file, given with another `-f`.",
@@ -275,7 +275,7 @@ class _Renderer:
             services[self.spec.service_of(group, peer)] = self._broker(group, peer)
         tree["services"] = services
         if self.has_volumes:
-            tree["volumes"] = Note(
+            tree["volumes"] = Commented(
                 self._volumes(),
                 "`docker compose down` keeps the stores; `down -v` deletes them, and with them every message.",
             )
@@ -291,30 +291,30 @@ class _Renderer:
         files = self.value("RMQ_NOFILE", 16384, OPEN_FILES)
         return {
             "image": self.value("RMQ_IMAGE", image, IMAGE, nested=True),
-            "cap_drop": Note(["ALL"], "Nothing here needs a privilege, and nothing runs as root."),
+            "cap_drop": Commented(["ALL"], "Nothing here needs a privilege, and nothing runs as root."),
             "security_opt": ["no-new-privileges:true"],
-            "pull_policy": Note(
+            "pull_policy": Commented(
                 self.value("RMQ_PULL_POLICY", "never", PULL),
                 "The image is built here, never looked for under this name in a registry.",
             ),
-            "network_mode": Note(
+            "network_mode": Commented(
                 "host", "Clients, peers and followers must all reach a broker under the one address that it advertises."
             ),
-            "restart": Note(
+            "restart": Commented(
                 self.value("RMQ_RESTART", "unless-stopped" if self.spec.restart else "no", RESTART_POLICY),
                 "A process that dies is back within seconds, often as the leader again. For a failover drill set\n"
                 "RMQ_RESTART=no, or the killed leader returns before another is elected.",
             ),
-            "stop_grace_period": Note(
+            "stop_grace_period": Commented(
                 self.value("RMQ_STOP_GRACE", "30s", STOP_TIME),
                 "A clean stop takes about 5 s, on 5.3.2 about 14 s. A broker that is killed in it checks its last "
                 "files at the\nnext start.",
             ),
-            "ulimits": Note(
+            "ulimits": Commented(
                 {"nofile": {"soft": files, "hard": files}},
                 "Each store file and each connection takes one. Above the engine's own limit nothing would start.",
             ),
-            "healthcheck": Note(
+            "healthcheck": Commented(
                 {
                     "test": ["CMD", "rmq", "health"],
                     "interval": self.value("RMQ_HEALTH_INTERVAL", "5s", HEALTH_INTERVAL),
@@ -381,7 +381,7 @@ class _Renderer:
         environment |= {f"RMQ_CONF_{key}": literal(value) for key, value in peer.config.items()}
         if self.spec.own_clocks:
             environment["RMQ_FAKETIME"] = "yes"
-        started = Note(
+        started = Commented(
             {server.name: {"condition": "service_started", "required": False} for server in self.spec.nameservers},
             "A broker that finds no NameServer at its start registers 10 s later. Not required: it may run elsewhere.",
         )
@@ -425,7 +425,7 @@ class _Renderer:
         for key, value in broker_config(self.spec, group, first).items():
             if key not in _PER_PEER_KEYS:
                 text = self._broker_value(group, first, key, value)
-                environment[f"RMQ_CONF_{key}"] = Note(text, _REASONS[key]) if key in _REASONS else text
+                environment[f"RMQ_CONF_{key}"] = Commented(text, _REASONS[key]) if key in _REASONS else text
         return environment
 
     def _broker_value(self, group: GroupSpec, peer: PeerSpec, key: str, value: str) -> str:

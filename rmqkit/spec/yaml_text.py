@@ -9,7 +9,7 @@ from typing import Any, Final, TypeAlias, Union
 
 import yaml
 
-Node: TypeAlias = Union["Note", "Anchor", "Merge", Mapping[str, "Node"], Sequence["Node"], str, int, bool, None]
+Node: TypeAlias = Union["Commented", "Anchor", "Merge", Mapping[str, "Node"], Sequence["Node"], str, int, bool, None]
 
 _PLAIN = re.compile(r"[A-Za-z_/.][A-Za-z0-9_/.-]*|\$\{[A-Za-z0-9_]+:-[A-Za-z0-9_/.-]*\}")
 _NOT_TEXT = re.compile(r"(?i)y|n|yes|no|on|off|true|false|null|\.nan|[-+]?\.inf|\.|\.[0-9].*")
@@ -17,7 +17,7 @@ _SHORT_ESCAPES = {'"': '\\"', "\\": "\\\\", "\n": "\\n", "\t": "\\t"}
 
 
 @dataclass(frozen=True, slots=True)
-class Note:
+class Commented:
     """A value with a comment above its key."""
 
     value: Node
@@ -45,7 +45,7 @@ def yaml_text(tree: Mapping[str, Node]) -> str:
 
 
 def _entry(key: str, value: Node) -> list[str]:
-    if isinstance(value, Note):
+    if isinstance(value, Commented):
         return [*(f"# {line}".rstrip() for line in value.comment.splitlines()), *_entry(key, value.value)]
     if isinstance(value, Merge):
         return [f"<<: *{value.name}"]

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 
 import pytest
 
-from rmqkit.artifacts.locate import LIMIT, Kind, LocationReport, locate
+from rmqkit.artifacts.locate import LIMIT, Fate, LocationReport, locate
 from rmqkit.checks import Thresholds, Verdict, VerdictStatus, judge, lost_ids
 from rmqkit.cli import main
 from rmqkit.cli.output import EXIT_FAILED, EXIT_OK
@@ -78,7 +78,7 @@ def assert_exactly_lost(history: History, verdict: Verdict, lost: set[str]) -> N
 
 
 def assert_data_loss(places: LocationReport, lost: set[str]) -> None:
-    assert set(places.of(Kind.DATA_LOSS)) == lost, str(places)
+    assert set(places.of(Fate.DATA_LOSS)) == lost, str(places)
     assert len(places.places) == len(lost)
 
 
@@ -113,11 +113,11 @@ def test_what_was_sent_after_the_state_that_all_stores_were_put_back_to_is_lost(
         assert any(view.served is False and view.keyed is False for view in place.views), str(place)
     # The same questions about messages that are there: all replicas must be found to have them.
     there = sorted(kept)[:10] + sorted(later)[:10]
-    assert locate(cluster, there, history).of(Kind.PRESENT) == tuple(there)
+    assert locate(cluster, there, history).of(Fate.PRESENT) == tuple(there)
     # And with the files alone, which is all that is looked at where there are many.
     by_files = locate(cluster, [*there, *sorted(lost)], history, limit=1)
-    assert by_files.of(Kind.PRESENT) == tuple(there), str(by_files)
-    assert by_files.of(Kind.DATA_LOSS) == tuple(sorted(lost)), str(by_files)
+    assert by_files.of(Fate.PRESENT) == tuple(there), str(by_files)
+    assert by_files.of(Fate.DATA_LOSS) == tuple(sorted(lost)), str(by_files)
     assert by_files.unanswered == len(there) + len(lost) - 1
 
 
@@ -214,4 +214,4 @@ def test_two_wiped_stores_lose_nothing_where_the_third_peer_leads_and_restores_t
     verdict = judged(cluster, history, cluster.peers)
     assert verdict.status is VerdictStatus.PASSED, str(verdict)
     assert lost_ids(history) == ()
-    assert set(locate(cluster, sorted(before), history, limit=len(before)).of(Kind.PRESENT)) == before
+    assert set(locate(cluster, sorted(before), history, limit=len(before)).of(Fate.PRESENT)) == before

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from rmqkit.artifacts.locate import Kind, locate
+from rmqkit.artifacts.locate import Fate, locate
 from rmqkit.checks import lost_ids
 from rmqkit.cli import main
 from rmqkit.cli.output import EXIT_FAILED
@@ -49,9 +49,9 @@ def test_what_every_replica_would_deliver_only_the_consumer_missed(
     healthy_cluster.wait_caught_up()
     assert lost_ids(history) == (ids[0],)
     places = locate(healthy_cluster, [*ids, "never-sent-1"], history, topic=copied_topic)
-    assert places.of(Kind.CONSUMER_MISSED) == (ids[0],), str(places)
-    assert places.of(Kind.PRESENT) == tuple(ids[1:]), str(places)
-    assert places.of(Kind.DATA_LOSS) == ("never-sent-1",), str(places)
+    assert places.of(Fate.CONSUMER_MISSED) == (ids[0],), str(places)
+    assert places.of(Fate.PRESENT) == tuple(ids[1:]), str(places)
+    assert places.of(Fate.DATA_LOSS) == ("never-sent-1",), str(places)
     for view in places.places[0].views:
         assert (view.served, view.keyed, view.unread, view.unasked) == (True, True, "", ""), str(places)
         (entry,) = view.log
@@ -72,8 +72,8 @@ def test_a_cluster_that_is_only_attached_to_is_asked_and_its_files_are_not_read(
     healthy_cluster.wait_caught_up()
     with Cluster.attach(healthy_cluster.namesrv_addr) as attached:
         places = locate(attached, [*ids, "never-sent-1"], history, topic=copied_topic)
-    assert places.of(Kind.PRESENT) == tuple(ids), str(places)
-    assert places.of(Kind.UNDECIDED) == ("never-sent-1",), str(places)
+    assert places.of(Fate.PRESENT) == tuple(ids), str(places)
+    assert places.of(Fate.UNDECIDED) == ("never-sent-1",), str(places)
     assert all("read-only" in view.unread for view in places.places[0].views)
 
 
@@ -107,10 +107,10 @@ def test_what_a_follower_that_is_down_has_not_is_lost_on_it_alone_until_it_is_ba
     with kill_peers(healthy_cluster, [follower]):
         ids = sent(rmq_producer, copied_topic, history)
         places = locate(healthy_cluster, ids, history)
-        assert places.of(Kind.LOST_ON) == tuple(ids), str(places)
+        assert places.of(Fate.LOST_ON) == tuple(ids), str(places)
         assert {place.peers for place in places.places} == {(follower.id,)}
     places = locate(healthy_cluster, ids, history)
-    assert places.of(Kind.PRESENT) == tuple(ids), str(places)
+    assert places.of(Fate.PRESENT) == tuple(ids), str(places)
 
 
 @pytest.mark.long
@@ -139,8 +139,8 @@ def test_what_one_peer_has_in_its_log_and_in_no_queue_is_not_dispatched_there_ev
         run_beside(healthy_cluster, follower, ["rm", "-r", files], writable=True)
         while_down = locate(healthy_cluster, ids, history)
     restarted = locate(healthy_cluster, ids, history)
-    there_alone = (Kind.NOT_DISPATCHED, (follower.id,))
-    expected = {each: there_alone if each in gone else (Kind.PRESENT, ()) for each in ids}
+    there_alone = (Fate.NOT_DISPATCHED, (follower.id,))
+    expected = {each: there_alone if each in gone else (Fate.PRESENT, ()) for each in ids}
     for when, places in (("while it is down", while_down), ("after its restart", restarted)):
         found = {place.message_id: (place.kind, place.peers) for place in places.places}
         assert found == expected, f"{when}:\n{places}"

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from rmqkit.artifacts.locate import Kind, locate
+from rmqkit.artifacts.locate import Fate, locate
 from rmqkit.cli import main
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.backends.backend import Backend
@@ -40,7 +40,7 @@ def test_a_slave_has_every_acknowledged_message_and_does_not_succeed_its_master(
             assert read_back(cluster.pool, replica_addresses((slave,)), topic="T", history=history) == {}
             assert {read.message_id for read in history.reads()} == sent
             located = locate(cluster, [*sent, "never-sent"], topic="T")
-            assert set(located.of(Kind.PRESENT)) == sent, str(located)
+            assert set(located.of(Fate.PRESENT)) == sent, str(located)
             assert [view.log != () for view in located.places[0].views] == [True, True], "the store files were not read"
             with pytest.raises(FaultError, match="no elections"), kill_leader(cluster):
                 pytest.fail("entered")

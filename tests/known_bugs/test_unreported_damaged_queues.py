@@ -17,7 +17,7 @@ from known_bug import BugFinding, Seen, red_and_green
 
 from rmqkit.checks import VerdictStatus
 from rmqkit.cluster import Cluster
-from rmqkit.scenario import chaos, leader_kill
+from rmqkit.scenario import chaos, drill_schedule
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
@@ -29,7 +29,7 @@ def kill_leaders(cluster: Cluster) -> BugFinding:
     evidence = []
     seen = Seen.NOT_SEEN
     for _ in range(MOST_KILLS):
-        result = chaos(cluster, leader_kill(cluster))
+        result = chaos(cluster, drill_schedule(cluster))
         (failover,) = result.injections
         damaged = [finding for finding in result.verdict.violations if finding.kind == "corrupt"]
         assert damaged or result.verdict.status is VerdictStatus.PASSED, f"it says nothing of the bug: {result.verdict}"

@@ -16,7 +16,7 @@ from loads import loaded
 
 from rmqkit.checks import VerdictStatus
 from rmqkit.cluster import Cluster
-from rmqkit.scenario import DrillPlan, chaos, leader_kill
+from rmqkit.scenario import DrillPlan, chaos, drill_schedule
 from rmqkit.waiting import Pending, wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
@@ -75,7 +75,9 @@ def test_a_killed_leader_takes_nothing_acknowledged_with_it_and_leaves_the_other
         victim.reached() as engine,
         Cluster.attach(cluster.nameservers, backend=engine, project="orders", timeout_s=180) as there,
     ):
-        result = chaos(there, leader_kill(there, GROUPS[0]), group=GROUPS[0], plan=DrillPlan(rate=100), on_step=print)
+        result = chaos(
+            there, drill_schedule(there, GROUPS[0]), group=GROUPS[0], plan=DrillPlan(rate=100), on_step=print
+        )
         print(f"leader killed: nothing acknowledged for {result.unavailable_s:.1f} s; {result.verdict}")
         assert result.verdict.status is VerdictStatus.PASSED, str(result.verdict)
         assert there.leader(GROUPS[1]) == there.peer(other.id, group=GROUPS[1])

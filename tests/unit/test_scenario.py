@@ -20,14 +20,14 @@ from rmqkit.errors import FaultError, NotReadyError
 from rmqkit.faults import Kill, Schedule, Step
 from rmqkit.history import History, Outcome, ReadRecord, SendRecord, load_history
 from rmqkit.load.runner import Load
-from rmqkit.load.statistics import Summary, Window
+from rmqkit.load.statistics import SecondStats, Summary
 from rmqkit.scenario import (
     DrillPlan,
     RunResult,
     chaos,
-    full_speed,
+    drill_schedule,
     kill_leader_during,
-    leader_kill,
+    measure_throughput,
 )
 from rmqkit.transport.connect import OPEN
 
@@ -72,7 +72,7 @@ def test_what_the_group_of_a_chaos_run_has_committed_is_on_record(monkeypatch: p
     monkeypatch.setattr(scenario, "delete_topic", lambda _cluster, topic, **_: deleted.append(topic))
     monkeypatch.setattr(scenario, "delete_consumer_group", lambda _cluster, name, **_: deleted.append(name))
     cluster: Any = SimpleNamespace(nameservers=["127.0.0.1:1"], access=OPEN)
-    with scenario._listeners(cluster, "T", group="RaftNode00", plan=DrillPlan(), history=History()) as group:
+    with scenario._consumer_group(cluster, "T", group="RaftNode00", plan=DrillPlan(), history=History()) as group:
         assert group is not None
         assert asked == [("T_group", "T")]
         assert deleted == []
@@ -94,14 +94,14 @@ def test_a_drill_is_judged_by_what_its_consumer_group_was_handed(monkeypatch: py
     members = SimpleNamespace(of=lambda _group: (peer,), groups=("RaftNode00",))
     cluster = MagicMock(members=members, timeout_s=1.0)
     monkeypatch.setattr(Schedule, "check", lambda *_: None)
-    monkeypatch.setattr(scenario, "_listeners", lambda *_, **__: nullcontext(Group()))
+    monkeypatch.setattr(scenario, "_consumer_group", lambda *_, **__: nullcontext(Group()))
     monkeypatch.setattr(scenario, "_new_topic", lambda *_, **__: nullcontext("T"))
     inject = MagicMock(return_value=nullcontext(MagicMock()))
     monkeypatch.setattr(scenario, "inject", inject)
     monkeypatch.setattr(scenario, "_traffic", lambda *_, **__: nullcontext(MagicMock()))
     monkeypatch.setattr(scenario, "read_back", lambda *_, **__: {})
     monkeypatch.setattr(scenario, "find_lost", lambda *_, **__: None)
-    verdict = chaos(cluster, leader_kill(cluster), history=recorded).verdict
+    verdict = chaos(cluster, drill_schedule(cluster), history=recorded).verdict
     assert [(each.kind, each.ids) for each in verdict.violations] == [("consumer-lost", ("m0",))]
     assert inject.call_args.args == (cluster, Kill())
     assert inject.call_args.kwargs["failover"], "the old leader is started when a new one serves"
@@ -213,7 +213,7 @@ def measured(monkeypatch: pytest.MonkeyPatch) -> dict[str, Any]:
 
 
 def summary(ended_by: str, *acknowledged: int) -> Summary:
-    windows = tuple(Window(second=second, acknowledged=each) for second, each in enumerate(acknowledged))
+    windows = tuple(SecondStats(second=second, acknowledged=each) for second, each in enumerate(acknowledged))
     return Summary(
         command="produce", run="r", seed=0, started_at="", start_ns=0, duration_s=5.0, ended_by=ended_by, topic="T",
         windows=windows,
@@ -222,7 +222,7 @@ def summary(ended_by: str, *acknowledged: int) -> Summary:
 
 def test_full_speed_is_that_of_the_middle_second_without_the_first_and_what_came_late(measured: dict[str, Any]) -> None:
     measured["summary"] = summary("duration", 5, 900, 1000, 400, 1100, 7)
-    assert full_speed(measured["cluster"]) == 950
+    assert measure_throughput(measured["cluster"]) == 950
     assert not measured["topics"]
 
 
@@ -230,5 +230,5 @@ def test_ctrl_c_while_the_speed_is_measured_ends_more_than_that(measured: dict[s
     """A load takes the first one for its orderly end."""
     measured["summary"] = summary("interrupt", 5, 900)
     with pytest.raises(KeyboardInterrupt):
-        full_speed(measured["cluster"])
+        measure_throughput(measured["cluster"])
     assert not measured["topics"]

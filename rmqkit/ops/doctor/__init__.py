@@ -18,15 +18,15 @@ from rmqkit.ops.doctor import keys, machine, peers
 from rmqkit.ops.doctor.model import (
     CONF_VIEW,
     NAMESERVER,
+    Check,
+    Checks,
     ConfigSnapshot,
-    Container,
-    Finding,
+    ContainerNetwork,
     HostSize,
+    Level,
     Member,
-    Note,
-    Rule,
-    Rules,
-    Severity,
+    ParseNote,
+    Problem,
 )
 from rmqkit.ops.doctor.parsers import (
     EnvFile,
@@ -44,56 +44,56 @@ from rmqkit.resources import stock_compose_file
 from rmqkit.spec.compose import compose_file
 from rmqkit.spec.security import SECRET_NAME, Account, AclFile
 
-rules: Final = Rules()
-rules.error(
+checks: Final = Checks()
+checks.error(
     "spec-invalid",
     what="a mistake in cluster.yaml",
     why="no files can be rendered from it, and an unknown key would have no effect",
     fix="fix the line; docs/production.md describes every key",
 )
-rules.error(
+checks.error(
     "unreadable",
     what="a file that cannot be understood",
     why="Compose and RocketMQ would reject it or misread it",
     fix="fix the line",
 )
-rules.unchecked(
+checks.unchecked(
     "broker-not-read",
     what="a broker whose configuration is not in the files",
     why="it is in the image, in a template, or in a file that was not passed",
     fix="pass every file that the container mounts; render templates first, and write the result of scripts to a file",
 )
-rules.unchecked(
+checks.unchecked(
     "no-brokers",
     what="the files describe no broker",
     why="there was nothing to check",
     fix="pass the broker.conf files, or the Compose file or Kubernetes manifest that runs the brokers",
 )
-rules.warning(
+checks.warning(
     "mounted-file-unused",
     what="a container mounts a broker.conf that the broker does not read",
     why="mqbroker only reads the file of -c. All settings in the other one, such as brokerIP1, have no effect",
     fix="start the broker with `mqbroker -c FILE`, where FILE is the path at which the file is mounted",
 )
-rules.error(
+checks.error(
     "prints-and-exits",
     what="mqbroker with -p or -m",
     why="these options print the configuration. The broker then exits instead of starting (BrokerStartup)",
     fix="remove the option, and put settings such as brokerIP1 into the file of -c",
 )
 
-RULES: Final[Mapping[str, Rule]] = {**rules, **peers.rules, **keys.rules, **machine.rules}
-"""Every rule by name."""
+CHECKS: Final[Mapping[str, Check]] = {**checks, **peers.checks, **keys.checks, **machine.checks}
+"""Every check by name."""
 
 
-def diagnose(snapshot: ConfigSnapshot) -> list[Finding]:
+def diagnose(snapshot: ConfigSnapshot) -> list[Problem]:
     """Run all checks. Errors come first and warnings last; duplicates are removed."""
     findings = []
-    for rule in RULES.values():
-        occurrences = [(note.where, note.detail) for note in snapshot.notes if note.finding == rule.name]
-        occurrences += (occurrence for check in rule.checks for occurrence in check(snapshot))
-        findings += [Finding(rule, where, detail) for where, detail in dict.fromkeys(occurrences)]
-    return sorted(findings, key=lambda finding: list(Severity).index(finding.rule.severity))
+    for check in CHECKS.values():
+        occurrences = [(note.where, note.detail) for note in snapshot.notes if note.finding == check.name]
+        occurrences += (occurrence for detect in check.detectors for occurrence in detect(snapshot))
+        findings += [Problem(check, where, detail) for where, detail in dict.fromkeys(occurrences)]
+    return sorted(findings, key=lambda finding: list(Level).index(finding.check.severity))
 
 
 class FileKind(StrEnum):
@@ -157,12 +157,12 @@ def build_snapshot(
         snapshot.add(_read(document, version, contained=contained))
     for document in (*others, *mounted.values()):
         if reason := _WRONG_ENCODING.get((document.encoding, document.kind)):
-            snapshot.notes.append(Note("unreadable", f"{document.path}:1", reason))
+            snapshot.notes.append(ParseNote("unreadable", f"{document.path}:1", reason))
     snapshot.notes += _acl(documents, snapshot.members)
     explained = switched_off or not _WHY_NO_BROKER.isdisjoint(note.finding for note in snapshot.notes)
     if not snapshot.members and not snapshot.controllers and not explained:
         detail = f"{len(snapshot.servers)} NameServers, no broker"
-        snapshot.notes.append(Note("no-brokers", f"{documents[0].path}:1", detail))
+        snapshot.notes.append(ParseNote("no-brokers", f"{documents[0].path}:1", detail))
     return snapshot
 
 
@@ -187,7 +187,7 @@ def _read(document: Document, version: str | None, *, contained: bool) -> Config
     if document.kind not in (FileKind.BROKER, FileKind.NAMESERVER, FileKind.CONTROLLER):
         return ConfigSnapshot()
     if is_template(document.text):
-        return ConfigSnapshot(notes=[Note("broker-not-read", f"{path}:1", "a template")])
+        return ConfigSnapshot(notes=[ParseNote("broker-not-read", f"{path}:1", "a template")])
     settings, notes = read_properties(document.text, path)
     if document.kind is not FileKind.BROKER:
         process = Member(path, path, CONF_VIEW, settings, host=document.host, version=version, raft=NAMESERVER)
@@ -196,13 +196,13 @@ def _read(document: Document, version: str | None, *, contained: bool) -> Config
         used = "controllerDLegerPeers" in settings and "enableControllerInNamesrv" not in settings
         controllers = controllers_in(process, notes, alone=alone or used)
         return ConfigSnapshot(servers=[] if alone else [process], notes=notes, controllers=controllers)
-    container = Container("", path) if contained else None
+    container = ContainerNetwork("", path) if contained else None
     member = Member(path, path, CONF_VIEW, settings, {}, document.host, version, container, files=document.beside)
     return ConfigSnapshot([member], notes=notes)
 
 
 def _containers(
-    documents: Sequence[Document], version: str | None, notes: list[Note], open_file: Open
+    documents: Sequence[Document], version: str | None, notes: list[ParseNote], open_file: Open
 ) -> Iterator[ServiceReader]:
     """Read the Kubernetes manifests, and the Compose files with the `.env` in their folder.
 
@@ -226,7 +226,7 @@ def _containers(
         for text, source in compose_files:
             services = read_compose(text, source=source, env=env, host=host, version=version, open_file=open_file)
             if services.off and not services.members and not services.servers:
-                notes.append(Note("nothing-runs", f"{document.path}:1", "every process is switched off"))
+                notes.append(ParseNote("nothing-runs", f"{document.path}:1", "every process is switched off"))
             hosts.append((env, services))
             yield services
     manifests = {document.path: document.text for document in documents if document.kind is FileKind.MANIFEST}
@@ -242,7 +242,7 @@ def _containers(
         notes += _switches(hosts)
 
 
-def _switches(hosts: Sequence[tuple[EnvFile, ServiceReader]]) -> Iterator[Note]:
+def _switches(hosts: Sequence[tuple[EnvFile, ServiceReader]]) -> Iterator[ParseNote]:
     """Report peers that run on no host, or on more than one."""
     names = dict.fromkeys(name for _, services in hosts for name in services.switches)
     for name in names:
@@ -251,25 +251,25 @@ def _switches(hosts: Sequence[tuple[EnvFile, ServiceReader]]) -> Iterator[Note]:
         if not running:
             env = hosts[0][0]
             place = env.variables[variable].where if variable in env.variables else f"{env.source}:1"
-            yield Note("runs-nowhere", place, f"{variable} is 0 on all {len(hosts)} hosts")
+            yield ParseNote("runs-nowhere", place, f"{variable} is 0 on all {len(hosts)} hosts")
         for env in running[1:]:
             place = env.variables[variable].where if variable in env.variables else f"{env.source}:1"
-            yield Note("runs-twice", place, f"{variable}=1, as in {running[0].source}")
+            yield ParseNote("runs-twice", place, f"{variable}=1, as in {running[0].source}")
 
 
-def _secrets(documents: Sequence[Document]) -> Iterator[Note]:
+def _secrets(documents: Sequence[Document]) -> Iterator[ParseNote]:
     for document in documents:
         if not document.readable_by_all:
             continue
         if document.kind is FileKind.SECRET:
-            yield Note("secret-readable", f"{document.path}:1", "readable by everyone")
+            yield ParseNote("secret-readable", f"{document.path}:1", "readable by everyone")
         elif document.kind is FileKind.ENV:
             for name, setting in read_env(document.text, document.path).variables.items():
                 if SECRET_NAME.search(name) and setting.value:
-                    yield Note("secret-readable", setting.where, f"{name}, in a file readable by everyone")
+                    yield ParseNote("secret-readable", setting.where, f"{name}, in a file readable by everyone")
 
 
-def _acl(documents: Sequence[Document], members: Sequence[Member]) -> Iterator[Note]:
+def _acl(documents: Sequence[Document], members: Sequence[Member]) -> Iterator[ParseNote]:
     """Compare each plain_acl.yml with the peers of its brokers' groups, and with the files of these peers."""
     groups: dict[str, dict[str, Document]] = {}
     for document in documents:
@@ -288,12 +288,12 @@ def _acl(documents: Sequence[Document], members: Sequence[Member]) -> Iterator[N
             peers = {other.get("brokerIP1") for other in group} | {peer.host for peer in member.peers or ()}
             missing = document.acl.unlisted(sorted(peers - {"", member.get("brokerIP1")}))
             if missing:
-                yield Note("acl-peers-unlisted", f"{document.path}:1", f"{', '.join(missing)} not listed")
+                yield ParseNote("acl-peers-unlisted", f"{document.path}:1", f"{', '.join(missing)} not listed")
     for files in groups.values():
         yield from _accounts({path: file.acl.accounts for path, file in files.items() if file.acl})
 
 
-def _accounts(files: Mapping[str, Sequence[Account]]) -> Iterator[Note]:
+def _accounts(files: Mapping[str, Sequence[Account]]) -> Iterator[ParseNote]:
     first: dict[str, tuple[str, Account]] = {}
     for path, accounts in files.items():
         for account in accounts:
@@ -303,7 +303,7 @@ def _accounts(files: Mapping[str, Sequence[Account]]) -> Iterator[Note]:
         for key, (other, account) in first.items():
             if by_key.get(key) != account:
                 relation = "differs from that in" if key in by_key else "is missing; it is in"
-                yield Note("acl-accounts-differ", f"{path}:1", f"access key {key} {relation} {other}")
+                yield ParseNote("acl-accounts-differ", f"{path}:1", f"access key {key} {relation} {other}")
 
 
 def _spec(document: Document) -> ConfigSnapshot:
@@ -311,7 +311,7 @@ def _spec(document: Document) -> ConfigSnapshot:
     snapshot = ConfigSnapshot()
     for problem in parsed.problems:
         detail = f"{problem.path + ': ' if problem.path else ''}{problem.what} ({problem.fix})"
-        snapshot.notes.append(Note("spec-invalid", f"{document.path}:{problem.line}", detail))
+        snapshot.notes.append(ParseNote("spec-invalid", f"{document.path}:{problem.line}", detail))
     plan = parsed.plan
     if plan is None:
         return snapshot

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from itertools import islice
 from typing import Final
 
-from rmqkit.ops.doctor.model import TRIMS_SINCE, ConfigSnapshot, Member, Occurrence, Rules, entries, wrong_value
+from rmqkit.ops.doctor.model import TRIMS_SINCE, Checks, ConfigSnapshot, Member, Occurrence, entries, wrong_value
 from rmqkit.resources import broker_keys
 from rmqkit.spec.versions import needs_reput_recheck
 
@@ -57,7 +57,7 @@ def _keys() -> Iterator[tuple[str, Key]]:
 KEYS: Final[Mapping[str, Key]] = dict(_keys())
 
 
-rules: Final = Rules()
+checks: Final = Checks()
 _BY_LOWER: Final = {name.lower(): name for name in KEYS}
 _RECHECK: Final = "recheckReputOffsetFromCq"
 """rmqkit sets this key for every version. Releases that do not know it do not need it."""
@@ -87,7 +87,7 @@ def _unknown_keys(member: Member) -> list[str]:
     return list(islice(unknown, 100))
 
 
-@rules.warning(
+@checks.warning(
     "misspelt-key",
     what="an unknown key that is similar to a key of RocketMQ",
     why="RocketMQ silently ignores unknown keys (MixAll.properties2Object)",
@@ -102,7 +102,7 @@ def _misspelt_key(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
                 yield member.where(key), f"{key if key.isprintable() else ascii(key)}: did you mean {suggestion}?"
 
 
-@rules.warning(
+@checks.warning(
     "unknown-key",
     what="keys that no known release of RocketMQ has",
     why="RocketMQ silently ignores them (MixAll.properties2Object)",
@@ -114,7 +114,7 @@ def _unknown_key(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
             yield member.where(unknown[0]), ", ".join(key or "a line without a key" for key in unknown)
 
 
-@rules.warning(
+@checks.warning(
     "key-of-another-release",
     what="a key that this version does not have",
     why="it is silently ignored: the release lacks the feature, or has another name for it (mapedFileSizeCommitLog "
@@ -130,14 +130,14 @@ def _key_of_another_release(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
                 yield member.where(key), f"{key} is known by {releases}, not by {member.version}"
 
 
-rules.warning(
+checks.warning(
     "backslashes-lost",
     what="a Windows path with single backslashes",
     why="java.util.Properties removes them: D:\\rmq\\store becomes D:rmqstore, a folder below the current directory",
     fix="double each backslash, or write D:/rmq/store",
 )
 
-rules.warning(
+checks.warning(
     "key-twice",
     what="a key occurs twice",
     why="the last one is used without a warning (java.util.Properties)",
@@ -145,7 +145,7 @@ rules.warning(
 )
 
 
-@rules.warning(
+@checks.warning(
     "value-unreadable",
     what="a value that RocketMQ cannot parse",
     why="it silently keeps the default (MixAll.properties2Object): with «listenPort=30911 # mine», the port is 10911",
@@ -164,7 +164,7 @@ def _value_unreadable(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
                 yield setting.where, f"{key}={setting.value!r} is not one of {', '.join(_CHOICES[key])}"
 
 
-@rules.warning(
+@checks.warning(
     "trailing-blank",
     what="a text value ends with a blank",
     why="releases before 5.3 keep the blank: «n0 » is not n0, and a path with a blank is another directory",
@@ -178,7 +178,7 @@ def _trailing_blank(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
                 yield setting.where, f"{key}={setting.value!r}"
 
 
-@rules.warning(
+@checks.warning(
     "quoted-value",
     what="a text value is in quotation marks",
     why="the quotation marks become part of the name, address or path (java.util.Properties)",
@@ -192,7 +192,7 @@ def _quoted_value(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
                 yield setting.where, f"{key}={setting.value}"
 
 
-@rules.error(
+@checks.error(
     "delete-when",
     what="deleteWhen is not a number",
     why="nothing is ever deleted, and a disk that is 90 % full accepts no messages (DLedgerUtils.isItTimeToDo)",
@@ -204,7 +204,7 @@ def _delete_when(member: Member) -> bool:
     return bool(text) and not all(hour.strip().isdecimal() for hour in entries(text))
 
 
-@rules.warning(
+@checks.warning(
     "sync-flush-ignored",
     what="flushDiskType=SYNC_FLUSH together with DLedger",
     why="it has no effect: DLedger always flushes every 10 ms. An acknowledged message is in the page cache of a "
@@ -216,7 +216,7 @@ def _sync_flush_ignored(member: Member) -> bool:
     return member.get("flushDiskType") == "SYNC_FLUSH" and member.flag("enableDLegerCommitLog")
 
 
-@rules.error(
+@checks.error(
     "transient-store-pool",
     what="transientStorePoolEnable=true together with DLedger and brokerRole=SLAVE",
     why="such a broker refuses every send when it is the leader (SendMessageProcessor.rejectRequest, #2457)",
@@ -228,7 +228,7 @@ def _transient_store_pool(member: Member) -> bool:
     return slave and member.flag("transientStorePoolEnable") and member.flag("enableDLegerCommitLog")
 
 
-@rules.error(
+@checks.error(
     "controller-and-dledger",
     what="enableControllerMode and enableDLegerCommitLog are both true",
     why="the broker exits when it starts, with exit code 252 (BrokerStartup: -4, since 5.1.1)",
@@ -240,7 +240,7 @@ def _controller_and_dledger(member: Member) -> bool:
     return both and not (member.release and member.release < (5, 1, 1))
 
 
-@rules.warning(
+@checks.warning(
     "acknowledged-by-one",
     what="a master acknowledges messages that no other broker has",
     why="inSyncReplicas is 1 by default, which is the master itself, even with SYNC_MASTER (since 5.0). In controller "
@@ -266,7 +266,7 @@ def _waits_for_others(member: Member) -> bool:
     return member.get("brokerRole") == "SYNC_MASTER" and (before_5 or member.number("inSyncReplicas", 1) > 1)
 
 
-@rules.advice(
+@checks.advice(
     "lost-at-power-failure",
     what="a broker acknowledges messages that are neither on its disk nor on another broker",
     why="with ASYNC_FLUSH, the default, it writes to its disk every 500 ms, or every 10 s if there are few messages "
@@ -280,7 +280,7 @@ def _lost_at_power_failure(member: Member) -> bool:
     return not slave and not flushes and not _waits_for_others(member)
 
 
-@rules.error(
+@checks.error(
     "epoch-file-is-folder",
     what="storePathEpochFile is a folder of the store, not a file",
     why="the broker cannot save its epochs there. A master that was killed then keeps messages that the others lack, "
@@ -295,7 +295,7 @@ def _epoch_file_is_folder(member: Member) -> bool:
     return bool(path) and inside and member.flag("enableControllerMode")
 
 
-@rules.warning(
+@checks.warning(
     "unclean-election",
     what="enableElectUncleanMaster=true",
     why="if no replica with all messages is left, the controllers choose one that lacks some (DefaultElectPolicy)",
@@ -307,7 +307,7 @@ def _unclean_election(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
             yield controller.where("enableElectUncleanMaster"), "enableElectUncleanMaster=true"
 
 
-@rules.warning(
+@checks.warning(
     "preferred-leader",
     what="preferredLeaderId is set",
     why="after a failover, leadership moves back: a second outage. This transfer has known bugs (dledger #85, #106, "
@@ -319,7 +319,7 @@ def _preferred_leader(member: Member) -> bool:
     return bool(member.get("preferredLeaderId"))
 
 
-@rules.error(
+@checks.error(
     "role-not-registered",
     what="forceRegister=false together with DLedger",
     why="a new leader does not register: clients use the dead one until the next full registration "
@@ -332,7 +332,7 @@ def _role_not_registered(member: Member) -> bool:
     return member.get("forceRegister").lower() == "false" and member.flag("enableDLegerCommitLog") and not ignored
 
 
-@rules.warning(
+@checks.warning(
     "queue-ends-cut",
     what="DLedger of 5.2.0 or later without recheckReputOffsetFromCq=true",
     why="after a kill or a power failure, a sixth of the last log file is never delivered, if its messages are small "
@@ -346,7 +346,7 @@ def _queue_ends_cut(member: Member) -> bool:
     )
 
 
-@rules.warning(
+@checks.warning(
     "master-at-start",
     what="DLedger without brokerRole=SLAVE",
     why="a leader that is killed and restarts within seconds accepts messages too early, and half of these are never "
@@ -360,7 +360,7 @@ def _master_at_start(member: Member) -> bool:
     return member.flag("enableDLegerCommitLog") and member.get("brokerRole") != "SLAVE"
 
 
-@rules.error(
+@checks.error(
     "slave-without-id",
     what="brokerRole=SLAVE without a brokerId of 1 or more",
     why="the broker exits when it starts, with exit code 253 (BrokerStartup: -3)",
@@ -372,7 +372,7 @@ def _slave_without_id(member: Member) -> bool:
     return slave and member.number("brokerId", 0) < 1
 
 
-@rules.warning(
+@checks.warning(
     "tls-in-broker-conf",
     what="tls.* keys in broker.conf",
     why="RocketMQ ignores them there, and uses plain text (TlsSystemConfig)",
@@ -385,7 +385,7 @@ def _tls_in_broker_conf(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
                 yield member.where(key), f"{key}={member.get(key)}"
 
 
-@rules.warning(
+@checks.warning(
     "few-send-threads",
     what="sendMessageThreadPoolNums is missing or 1, with DLedger",
     why="4.5.x has one such thread by default, which waits for the quorum of every message; later releases have at most"

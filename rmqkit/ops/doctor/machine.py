@@ -12,11 +12,11 @@ from rmqkit.ops.doctor.model import (
     COMPOSE_VIEW,
     CONF_VIEW,
     CONTROLLER,
+    Checks,
     ConfigSnapshot,
     MachineFacts,
     Member,
     Occurrence,
-    Rules,
     Setting,
     is_loopback,
     wrong_value,
@@ -25,7 +25,7 @@ from rmqkit.spec.layout import HA_OFFSET, VIP_OFFSET
 from rmqkit.spec.security import raft_connects_with_tls
 from rmqkit.spec.timing import STOCK, heartbeat_ms
 
-rules: Final = Rules()
+checks: Final = Checks()
 _VOLATILE = ("/dev/shm", "/run", "/var/run")  # noqa: S108 - looked for, not used
 _TEMPORARY = ("/tmp", "/var/tmp")  # noqa: S108 - looked for, not used
 
@@ -44,7 +44,7 @@ def claimed_ports(process: Member) -> dict[int, str]:
     return ports
 
 
-@rules.error(
+@checks.error(
     "port-clash",
     what="two processes on one machine use the same port",
     why="the process that starts second exits with a BindException. A broker uses listenPort, listenPort-2, "
@@ -65,7 +65,7 @@ def _port_clash(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
                     yield where, f"port {port} ({purpose}) is that of {first} too"
 
 
-@rules.unchecked(
+@checks.unchecked(
     "same-address",
     what="two broker.conf files with the same address have ports or a store in common",
     why="on one machine, the second broker exits when it starts (BindException, «Lock failed,MQ already started»). In "
@@ -85,7 +85,7 @@ def _same_address(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
                 yield member.where("listenPort"), f"{', '.join(common)}: as in {other.source}"
 
 
-@rules.error(
+@checks.error(
     "port-invalid",
     what="listenPort is out of range, or leaves no room for the ports next to it",
     why="listenPort-2 and listenPort+1 are also used: the broker exits when it starts",
@@ -96,7 +96,7 @@ def _port_invalid(member: Member) -> bool:
     return not VIP_OFFSET < member.listen_port < 65535
 
 
-@rules.error(
+@checks.error(
     "store-shared",
     what="two brokers on one machine use the same store",
     why="the second one exits with «Lock failed,MQ already started» (DefaultMessageStore.start)",
@@ -114,7 +114,7 @@ def _store_shared(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
             owners.setdefault(key, member.name)
 
 
-@rules.warning(
+@checks.warning(
     "store-default",
     what="storePathRootDir is not set",
     why="the store is then ~/store of the user who starts the broker: with another user, or sudo, it is empty",
@@ -125,7 +125,7 @@ def _store_default(member: Member) -> bool:
     return not member.get("storePathRootDir") and member.view == CONF_VIEW and not member.container
 
 
-@rules.warning(
+@checks.warning(
     "store-relative",
     what="storePathRootDir is not an absolute path",
     why="it is below the current directory, even with ~ or $HOME: started elsewhere, the broker has no messages",
@@ -138,7 +138,7 @@ def _store_relative(member: Member) -> bool:
     return re.match(r"""$|/|["']|[A-Za-z]:|\\\\""", path) is None
 
 
-@rules.error(
+@checks.error(
     "store-volatile",
     what="the store is in memory (/dev/shm, /run, a tmpfs)",
     why="it is empty after a reboot, and a peer without its votes can help to elect a leader that lacks acknowledged "
@@ -152,7 +152,7 @@ def _store_volatile(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
             yield where, f"{path} is on {fstype}"
 
 
-@rules.warning(
+@checks.warning(
     "store-in-tmp",
     what="the store is below /tmp",
     why="reboots and cleanup jobs delete old files there. The tutorial's store is there, too",
@@ -162,7 +162,7 @@ def _store_in_tmp(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     yield from _below(snapshot, _TEMPORARY)
 
 
-@rules.error(
+@checks.error(
     "replication-off",
     what="the peers or controllers of a group are set, but its mode is not switched on",
     why="the broker runs alone, as an independent master; a NameServer starts without its controller",
@@ -236,7 +236,7 @@ def _settings(snapshot: ConfigSnapshot, key: str) -> Iterator[tuple[str, Setting
     return ((item.name, item.process[key]) for item in snapshot.processes if key in item.process)
 
 
-@rules.error(
+@checks.error(
     "heap-unreadable",
     what="heap or direct memory is not a valid JVM size",
     why="the container exits with code 64, again and again; only `docker compose logs` shows the reason",
@@ -249,7 +249,7 @@ def _heap_unreadable(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
             yield setting.where, f"{name}: {setting.value}"
 
 
-@rules.error(
+@checks.error(
     "compose-refuses",
     what="a value that Docker rejects",
     why="`docker compose up` rejects the whole file",
@@ -269,7 +269,7 @@ def _compose_refuses(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
                 yield setting.where, f"{name}: {setting.value}"
 
 
-@rules.error(
+@checks.error(
     "heap-over-limit",
     what="the heap is at least as large as the memory limit of its process",
     why="the kernel kills the process under load, not at the start (exit code 137)",
@@ -282,7 +282,7 @@ def _heap_over_limit(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
             yield item.process["@heap"].where, f"{item.name}: {_mb(heap)} of heap in {_mb(limit)}"
 
 
-@rules.error(
+@checks.error(
     "heap-over-memory",
     what="the heaps of all processes are together at least as large as the host's memory",
     why="the machine swaps, and a JVM that swaps misses heartbeats: elections without a failure",
@@ -298,7 +298,7 @@ def _heap_over_memory(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
         yield local[0].process["@heap"].where, f"this machine: {_mb(heap)} of {snapshot.machine.memory_mb} MB"
 
 
-@rules.warning(
+@checks.warning(
     "no-page-cache",
     what="heap and direct memory leave less than a quarter of the memory for page cache",
     why="messages are read from mapped files: without cache, consumers that lag behind get 8 messages at a time instead"
@@ -326,7 +326,7 @@ def _memory_by_host(snapshot: ConfigSnapshot) -> Iterator[tuple[str, int, str, i
                 yield host.name, host.memory_mb, host.where, heap, sum(requested_bytes(item.process) for item in local)
 
 
-@rules.warning(
+@checks.warning(
     "few-open-files",
     what="the limit of open files is low",
     why="every store file and connection needs one: at the limit, the broker refuses connections",
@@ -342,7 +342,7 @@ def _few_open_files(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
             yield f"{member.source}:1", f"{machine.nofile_hard} is the limit of this shell"
 
 
-@rules.warning(
+@checks.warning(
     "short-stop",
     what="the stop grace period is shorter than a clean stop",
     why="a broker needs up to 14 s to stop. If Docker kills it before, the next start has to repair the store "
@@ -357,7 +357,7 @@ def _short_stop(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
             yield setting.where, f"{member.name}: {setting.value}"
 
 
-@rules.error(
+@checks.error(
     "timing-refused",
     what="the image refuses this timing profile",
     why="the container exits with code 64, again and again; only `docker compose logs` shows the reason",
@@ -372,7 +372,7 @@ def _timing_refused(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
             yield member.process["@timing"].where, f"{member.name}: {timing}, without enableDLegerCommitLog=true"
 
 
-@rules.warning(
+@checks.warning(
     "timing-differs",
     what="replicas of one group have different timing profiles",
     why="a follower that expects heartbeats more often than its leader sends them starts one election after another "
@@ -388,7 +388,7 @@ def _timing_differs(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
                 yield where, f"{member.name}: {_timing_of(member)}; {valid[0].name}: {_timing_of(valid[0])}"
 
 
-@rules.warning(
+@checks.warning(
     "short-heartbeats",
     what="a production group has a heartbeat interval below 500 ms",
     why="a garbage collection or a short freeze of the leader is enough for an election",
@@ -415,7 +415,7 @@ def _heartbeat_ms(member: Member) -> int | None:
         return None
 
 
-@rules.warning(
+@checks.warning(
     "versions-differ",
     what="replicas of one group run different versions",
     why="this is only intended during an upgrade: an older leader refuses requests that a newer one accepts",
@@ -429,7 +429,7 @@ def _versions_differ(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
                 yield f"{member.source}:1", f"{member.name}: {member.version}; {first.name}: {first.version}"
 
 
-@rules.warning(
+@checks.warning(
     "no-restart",
     what="processes do not restart after a reboot or a failure",
     why="if a peer stays down unnoticed, the next failure stops the group",
@@ -441,42 +441,42 @@ def _no_restart(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
             yield setting.where, f"{name}: restart {setting.value or 'not set'}"
 
 
-rules.warning(
+checks.warning(
     "unknown-variable",
     what="a RMQ_ variable in .env that the Compose file does not read",
     why="Compose ignores it, and uses the default",
     fix="see compose/.env.example for the correct name",
 )
 
-rules.error(
+checks.error(
     "not-a-switch",
     what="a variable that switches a process on or off is neither 0 nor 1",
     why="it is the number of replicas: with 2, two processes use one host's ports and store",
     fix="write 1 on the host that it runs on, and 0 on the others",
 )
 
-rules.error(
+checks.error(
     "runs-nowhere",
     what="a peer is in the group, but no host runs it",
     why="one vote is missing from the start, so the next failure leaves no majority",
     fix="set its variable to 1 on its host",
 )
 
-rules.error(
+checks.error(
     "runs-twice",
     what="two hosts run the same peer",
     why="both vote and store under one id, but their peers reach only one of them (DLedgerServer)",
     fix="set its variable to 1 on only one host",
 )
 
-rules.warning(
+checks.warning(
     "secret-readable",
     what="a file with secrets can be read by everyone",
     why="every user of the host can read passwords or private keys",
     fix="run chmod 600, or 640 with the broker's group",
 )
 
-rules.warning(
+checks.warning(
     "nothing-runs",
     what="a .env that switches every process off",
     why="`docker compose up` starts nothing there, without a warning",
@@ -484,7 +484,7 @@ rules.warning(
 )
 
 
-@rules.warning(
+@checks.warning(
     "acl-file-missing",
     what="aclEnable=true without your own plain_acl.yml",
     why="RocketMQ then uses its own file, whose accounts have the published password 12345678; 4.5.x exits without one "
@@ -512,7 +512,7 @@ def _compose_mounts_acl(snapshot: ConfigSnapshot, member: Member) -> bool:
     )
 
 
-@rules.error(
+@checks.error(
     "tls-file-missing",
     what="JVM options name a TLS file that does not exist",
     why="RocketMQ only logs this. Without its certificate, a server refuses clients with TLS (TlsHelper)",
@@ -526,14 +526,14 @@ def _tls_file_missing(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
                 yield options.where, f"-D{name}={path}"
 
 
-rules.error(
+checks.error(
     "acl-accounts-differ",
     what="replicas of one group have different accounts in plain_acl.yml",
     why="after a failover, the new leader refuses every client whose account it does not have (#1966, #3177)",
     fix="give all replicas the same file",
 )
 
-rules.error(
+checks.error(
     "acl-peers-unlisted",
     what="globalWhiteRemoteAddresses of plain_acl.yml does not contain a peer of the group",
     why="followers copy topics and offsets without a signature, so they are refused. The group seems healthy, but the "
@@ -542,7 +542,7 @@ rules.error(
 )
 
 
-@rules.error(
+@checks.error(
     "tls-enforcing-raft",
     what="brokers of 4.x with tls.server.mode=enforcing",
     why="DLedger connects in plain text, which the brokers then refuse: no leader is ever elected "
@@ -575,7 +575,7 @@ CLEAN_RATIO: Final = 0.85
 SKEW_S: Final = 2.0
 
 
-@rules.warning(
+@checks.warning(
     "broker-ip-not-here",
     what="brokerIP1 is not an address of this machine",
     why="clients and followers connect to another host. That only works until this broker becomes the leader",
@@ -589,7 +589,7 @@ def _broker_ip_not_here(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
             yield member.where("brokerIP1"), f"{address}; here are {', '.join(sorted(machine.addresses))}"
 
 
-@rules.error(
+@checks.error(
     "port-in-use",
     what="something else listens on a port that the broker needs",
     why="the broker exits with a BindException",
@@ -606,7 +606,7 @@ def _port_in_use(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
             yield member.where("listenPort"), f"in use: {ports}"
 
 
-@rules.warning(
+@checks.warning(
     "ephemeral-port",
     what="a port is in the range that the kernel uses for outgoing connections",
     why="if such a connection has the port, the broker exits with a BindException. The tutorial's 40911 to 40913 are in"
@@ -621,7 +621,7 @@ def _ephemeral_port(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
             yield member.where("dLegerPeers"), f"{', '.join(map(str, ports))} in {low}-{high}"
 
 
-@rules.error(
+@checks.error(
     "store-full",
     what="the store's disk is more than 85 % full",
     why="DLedger deletes its oldest files, even if their messages were not consumed, and refuses new ones above 90 % "
@@ -634,7 +634,7 @@ def _store_full(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
             yield where, f"{path}: {100 * (1 - free / total):.0f} % used"
 
 
-@rules.warning(
+@checks.warning(
     "store-small",
     what="less than 4 GiB are free for the store",
     why="files of 1 GiB are created as sparse files: the disk fills up unexpectedly, which kills the JVM with SIGBUS",
@@ -653,7 +653,7 @@ def _stores(snapshot: ConfigSnapshot) -> Iterator[tuple[str, str, str, int, int]
             yield member.store.where, member.store.value, facts.fstype, facts.total, facts.free
 
 
-@rules.error(
+@checks.error(
     "file-limit",
     what="the engine's limit of open files is lower than requested",
     why="a container that requests more than the engine allows does not start",
@@ -667,7 +667,7 @@ def _file_limit(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
             yield setting.where, f"{requested} wanted, {limit} is the limit of the engine"
 
 
-@rules.warning(
+@checks.warning(
     "clock-free-running",
     what="this machine's clock is not synchronised",
     why="elections, delayed messages and retention use the wall clock (DLedgerUtils.elapsed)",
@@ -678,7 +678,7 @@ def _clock_free_running(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
         yield snapshot.machine.name, "not synchronised"
 
 
-@rules.error(
+@checks.error(
     "peer-unreachable",
     what="a peer's Raft address cannot be reached from here",
     why="a firewall, a wrong address, or a peer that is down. If two of three peers are missing, there is no leader",
@@ -694,7 +694,7 @@ def _peer_unreachable(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
                 )
 
 
-@rules.error(
+@checks.error(
     "namesrv-unreachable",
     what="a NameServer cannot be reached from here",
     why="brokers cannot register there, and clients that ask it get no route",
@@ -707,7 +707,7 @@ def _namesrv_unreachable(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
                 yield member.where("namesrvAddr"), f"{address}: {snapshot.network.failures[address]}"
 
 
-@rules.warning(
+@checks.warning(
     "clock-offset",
     what="the clocks of two hosts are more than 2 s apart",
     why="store times, delayed messages and retention jump by this difference after a failover",

@@ -1,4 +1,4 @@
-"""The data that the doctor checks, its findings, and the rules that produce them."""
+"""The doctor's input, its checks, and the problems that they find."""
 
 from __future__ import annotations
 
@@ -48,8 +48,8 @@ class RaftPeer:
 
 
 @dataclass(frozen=True, slots=True)
-class Container:
-    """A container or pod with a network of its own, run by ``file``.
+class ContainerNetwork:
+    """The network of a container or pod that ``file`` runs.
 
     ``names`` are the host names and addresses at which the other containers of a Compose file reach it. ``hosts`` maps
     names to the addresses that only this container has for them (``extra_hosts``).
@@ -79,7 +79,7 @@ class Member:
     process: Mapping[str, Setting] = field(default_factory=dict)
     host: str | None = None
     version: str | None = None
-    container: Container | None = None
+    container: ContainerNetwork | None = None
     line: int = 1
     raft: str = BROKER
     files: tuple[str, ...] = ()
@@ -166,8 +166,8 @@ class Member:
 
 
 @dataclass(frozen=True, slots=True)
-class Note:
-    """A finding that is detected while a file is read."""
+class ParseNote:
+    """A problem that is detected while a file is read."""
 
     finding: str
     where: str
@@ -231,7 +231,7 @@ class ConfigSnapshot:
     servers: list[Member] = field(default_factory=list)
     controllers: list[Member] = field(default_factory=list)
     hosts: list[HostSize] = field(default_factory=list)
-    notes: list[Note] = field(default_factory=list)
+    notes: list[ParseNote] = field(default_factory=list)
     staging: bool = False
     machine: MachineFacts | None = None
     here: Sequence[Member] = ()
@@ -325,7 +325,7 @@ def is_bridge(host: str) -> bool:
     return address in ipaddress.ip_network("172.17.0.0/24") or address.is_unspecified
 
 
-class Severity(StrEnum):
+class Level(StrEnum):
     """``ERROR``: this will fail or lose data. ``UNCHECKED``: the doctor cannot judge it. ``WARNING``: a risk.
 
     ``ADVICE``: nothing is wrong, but another setting may suit you better.
@@ -339,58 +339,58 @@ class Severity(StrEnum):
 
 Occurrence = tuple[str, str]
 """The location, and what was found there."""
-Check = Callable[[ConfigSnapshot], Iterable[Occurrence]]
+Detector = Callable[[ConfigSnapshot], Iterable[Occurrence]]
 
 
-def wrong_value(key: str) -> Callable[[Callable[[Member], bool]], Check]:
+def wrong_value(key: str) -> Callable[[Callable[[Member], bool]], Detector]:
     """Return a decorator for a function that says whether ``key`` is wrong, or missing, in the file of a broker."""
 
-    def decorate(is_wrong: Callable[[Member], bool]) -> Check:
-        def check(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
+    def decorate(is_wrong: Callable[[Member], bool]) -> Detector:
+        def detector(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
             for member in filter(is_wrong, snapshot.members):
                 yield member.where(key), f"{key}={member.get(key)}" if key in member.settings else f"{key} is not set"
 
-        return check
+        return detector
 
     return decorate
 
 
 @dataclass(frozen=True, slots=True)
-class Rule:
-    """A kind of finding with its checks. ``why`` names its source: a class of RocketMQ, or an issue."""
+class Check:
+    """A kind of problem, with its detectors. ``why`` names its source: a class of RocketMQ, or an issue."""
 
     name: str
-    severity: Severity
+    severity: Level
     what: str
     why: str
     fix: str
-    checks: list[Check] = field(default_factory=list)
-    """Empty if the finding is only noted while files are read."""
+    detectors: list[Detector] = field(default_factory=list)
+    """Empty if the problem is only noted while files are read."""
 
 
 @dataclass(frozen=True, slots=True)
-class Finding:
-    """One violation of a rule: its location, and what was found there."""
+class Problem:
+    """A place where a check failed, and what was found there."""
 
-    rule: Rule
+    check: Check
     where: str
     detail: str
 
 
-class Rules(dict[str, Rule]):
-    """The rules of one module by name, in the order of their definition."""
+class Checks(dict[str, Check]):
+    """The checks of one module by name, in the order of their definition."""
 
-    def add(self, severity: Severity, name: str, *, what: str, why: str, fix: str) -> Callable[[Check], Check]:
-        """Register a rule, and return a decorator that adds a check to it."""
-        rule = self[name] = Rule(name, severity, what, why, fix)
+    def add(self, severity: Level, name: str, *, what: str, why: str, fix: str) -> Callable[[Detector], Detector]:
+        """Register a check, and return a decorator that adds a detector to it."""
+        check = self[name] = Check(name, severity, what, why, fix)
 
-        def put(check: Check) -> Check:
-            rule.checks.append(check)
-            return check
+        def put(detector: Detector) -> Detector:
+            check.detectors.append(detector)
+            return detector
 
         return put
 
-    error = partialmethod(add, Severity.ERROR)
-    unchecked = partialmethod(add, Severity.UNCHECKED)
-    warning = partialmethod(add, Severity.WARNING)
-    advice = partialmethod(add, Severity.ADVICE)
+    error = partialmethod(add, Level.ERROR)
+    unchecked = partialmethod(add, Level.UNCHECKED)
+    warning = partialmethod(add, Level.WARNING)
+    advice = partialmethod(add, Level.ADVICE)

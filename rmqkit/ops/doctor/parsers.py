@@ -18,9 +18,9 @@ from rmqkit.ops.doctor.model import (
     CONTROLLER,
     NAMESERVER,
     ConfigSnapshot,
-    Container,
+    ContainerNetwork,
     Member,
-    Note,
+    ParseNote,
     Setting,
 )
 from rmqkit.spec.broker_conf import CONF, DATA_DIR
@@ -50,14 +50,14 @@ def is_template(text: str) -> bool:
     return _PLACEHOLDER.search(text) is not None
 
 
-def read_properties(text: str, source: str, *, first_line: int = 1) -> tuple[dict[str, Setting], list[Note]]:
+def read_properties(text: str, source: str, *, first_line: int = 1) -> tuple[dict[str, Setting], list[ParseNote]]:
     """Read a file as java.util.Properties.load does, which keeps blanks at the end of a value.
 
     Also return notes about keys that are set twice, and about backslashes. ``first_line`` is the number of the first
     line in ``source``.
     """
     settings: dict[str, Setting] = {}
-    notes: list[Note] = []
+    notes: list[ParseNote] = []
     lines = iter(enumerate(re.split(r"\r\n|\r|\n", text), first_line))
     for number, raw in lines:
         line = raw.lstrip(" \t\f")
@@ -73,13 +73,17 @@ def read_properties(text: str, source: str, *, first_line: int = 1) -> tuple[dic
         key, value = _unescape(match[1]), _unescape(match[2])
         where = f"{source}:{number}"
         if key in settings:
-            notes.append(Note("key-twice", where, f"{key}, also at {settings[key].where}"))
+            notes.append(ParseNote("key-twice", where, f"{key}, also at {settings[key].where}"))
         settings[key] = Setting(value, where)
         if re.search(r"(?<!\\)(\\\\)*\\u(?![0-9A-Fa-f]{4})", line):
-            notes.append(Note("unreadable", where, rf"{line[:60]}: Java reads \u as the start of a character's code"))
+            notes.append(
+                ParseNote("unreadable", where, rf"{line[:60]}: Java reads \u as the start of a character's code")
+            )
         elif re.match(r"[A-Za-z]:\\[^\\]", match[2]):
             finding = "backslashes-lost" if value.isprintable() else "unreadable"
-            notes.append(Note(finding, where, f"{key}={match[2]} is read as {value!r}: write / or \\\\ instead of \\"))
+            notes.append(
+                ParseNote(finding, where, f"{key}={match[2]} is read as {value!r}: write / or \\\\ instead of \\")
+            )
     return settings, notes
 
 
@@ -96,7 +100,7 @@ class EnvFile:
 
     source: str
     variables: Mapping[str, Setting]
-    notes: tuple[Note, ...] = ()
+    notes: tuple[ParseNote, ...] = ()
 
     @property
     def values(self) -> dict[str, str]:
@@ -108,7 +112,7 @@ def read_env(text: str, source: str) -> EnvFile:
     """Read a `.env` as Compose does: quotes, comments after a blank, references to earlier variables."""
     variables: dict[str, Setting] = {}
     values: dict[str, str] = {}
-    notes: list[Note] = []
+    notes: list[ParseNote] = []
     budget = MAX_TOTAL_LENGTH
     for number, line in enumerate(text.splitlines(), 1):
         where = f"{source}:{number}"
@@ -116,7 +120,7 @@ def read_env(text: str, source: str) -> EnvFile:
             continue
         match = _LINE.match(line)
         if match is None:
-            notes.append(Note("unreadable", where, f"not NAME=value: {line.strip()[:60]}"))
+            notes.append(ParseNote("unreadable", where, f"not NAME=value: {line.strip()[:60]}"))
             continue
         name, value = match[1], match[2]
         if value.startswith("'") and value.rstrip().endswith("'") and len(value.rstrip()) > 1:
@@ -129,14 +133,14 @@ def read_env(text: str, source: str) -> EnvFile:
             try:
                 value = substitute(value, values)[0]
             except SpecError as error:
-                notes.append(Note("unreadable", where, f"{name}: {error.what}"))
+                notes.append(ParseNote("unreadable", where, f"{name}: {error.what}"))
                 break
         budget -= len(value)
         if budget < 0:
-            notes.append(Note("unreadable", where, f"the variables have more than {MAX_TOTAL_LENGTH} characters"))
+            notes.append(ParseNote("unreadable", where, f"the variables have more than {MAX_TOTAL_LENGTH} characters"))
             break
         if name in variables:
-            notes.append(Note("key-twice", where, f"{name}, also at {variables[name].where}"))
+            notes.append(ParseNote("key-twice", where, f"{name}, also at {variables[name].where}"))
         variables[name] = Setting(value, where)
         values[name] = value
     return EnvFile(source, variables, tuple(notes))
@@ -262,16 +266,16 @@ for _tag in ("str", "int", "float", "bool", "timestamp", "binary"):
     _Loader.add_constructor(f"tag:yaml.org,2002:{_tag}", _text)
 
 
-def controllers_in(process: Member, notes: list[Note], *, alone: bool) -> list[Member]:
+def controllers_in(process: Member, notes: list[ParseNote], *, alone: bool) -> list[Member]:
     """Return the controller of a process: one that runs ``alone``, or one inside a NameServer if that enables it."""
     switch = "enableControllerInNamesrv"
     if not alone and not process.flag(switch):
         value = process.get(switch) or "not set"
         if "controllerDLegerPeers" in process.settings and value.lower() != "false":
-            notes.append(Note("replication-off", process.where(switch), f"{switch}: {value}"))
+            notes.append(ParseNote("replication-off", process.where(switch), f"{switch}: {value}"))
         return []
     if process.get("controllerType").lower() == "jraft":
-        notes.append(Note("controller-not-read", process.where("controllerType"), "a JRaft controller"))
+        notes.append(ParseNote("controller-not-read", process.where("controllerType"), "a JRaft controller"))
         return []
     return [replace(process, raft=CONTROLLER)]
 
@@ -301,12 +305,12 @@ def read_compose(
         return reader
     services = tree.get("services") if isinstance(tree, dict) else None
     if not isinstance(services, dict):
-        reader.notes.append(Note("unreadable", f"{source}:1", "a Compose file without services"))
+        reader.notes.append(ParseNote("unreadable", f"{source}:1", "a Compose file without services"))
         return reader
     reader.volumes, reader.configs = _table(tree.get("volumes")), _table(tree.get("configs"))
     referenced = set(re.findall(r"\$\{?(RMQ_\w+)", text))
     reader.notes += [
-        Note("unknown-variable", setting.where, name)
+        ParseNote("unknown-variable", setting.where, name)
         for name, setting in env.variables.items()
         if name.startswith("RMQ_") and name not in referenced
     ]
@@ -325,7 +329,7 @@ def read_manifests(texts: Mapping[str, str], *, version: str | None = None) -> S
         try:
             loaded = list(yaml.load_all(bounded_yaml(text), Loader=_Loader))
         except yaml.YAMLError as error:
-            template = Note("broker-not-read", f"{source}:1", "a template")
+            template = ParseNote("broker-not-read", f"{source}:1", "a template")
             reader.notes.append(template if "{{" in text else _not_yaml(error, source))
             continue
         objects += [
@@ -351,7 +355,7 @@ def read_manifests(texts: Mapping[str, str], *, version: str | None = None) -> S
             manifest for source, manifest in objects if source == path and manifest.get("kind") == "Broker"
         ):
             where = f"{path}:{getattr(manifest['kind'], 'line', 1)}"
-            reader.notes.append(Note("broker-not-read", where, "a Broker of the RocketMQ operator"))
+            reader.notes.append(ParseNote("broker-not-read", where, "a Broker of the RocketMQ operator"))
     for source, config, key, file in files:
         if file not in reader.files and BROKER_KEYS.search(file.text):
             # No container here mounts it, or a script copies it. How that starts the broker is unknown.
@@ -377,10 +381,10 @@ def _pods(objects: Sequence[Mapping[str, Any]], configs: Mapping[str, Mapping[st
     return services
 
 
-def _not_yaml(error: yaml.YAMLError, source: str) -> Note:
+def _not_yaml(error: yaml.YAMLError, source: str) -> ParseNote:
     mark = getattr(error, "problem_mark", None)
     place = f"{source}:{mark.line + 1 if mark else 1}"
-    return Note("unreadable", place, f"not YAML: {getattr(error, 'problem', None) or error}")
+    return ParseNote("unreadable", place, f"not YAML: {getattr(error, 'problem', None) or error}")
 
 
 def _name(manifest: Mapping[str, Any]) -> str:
@@ -552,7 +556,7 @@ class ServiceReader(ConfigSnapshot):
     def read(self, services: Mapping[Any, Any]) -> None:
         """Add the processes of these services."""
         if len(services) > MAX_SERVICES:
-            self.notes.append(Note("unreadable", f"{self.source}:1", f"more than {MAX_SERVICES} services"))
+            self.notes.append(ParseNote("unreadable", f"{self.source}:1", f"more than {MAX_SERVICES} services"))
             services = {}
         for name, service in services.items():
             self.line = getattr(name, "line", 1)
@@ -560,14 +564,14 @@ class ServiceReader(ConfigSnapshot):
                 if isinstance(service, dict):
                     self.add_service(str(name), service)
             except SpecError as error:
-                self.notes.append(Note("unreadable", f"{self.source}:{self.line}", f"{name}: {error.what}"))
+                self.notes.append(ParseNote("unreadable", f"{self.source}:{self.line}", f"{name}: {error.what}"))
                 break
         for member in self.members if self.servers else ():
             hosts = {address.rpartition(":")[0] for address in member.nameservers}
             known = {"localhost", *self.names, *(member.container.hosts if member.container else hosts)}
             if self.names and hosts and hosts.isdisjoint(known) and not re.search("[.:]", "".join(hosts)):
                 detail = f"no container here has the name {' or '.join(sorted(hosts))}"
-                self.notes.append(Note("namesrv-not-run", member.where("namesrvAddr"), detail))
+                self.notes.append(ParseNote("namesrv-not-run", member.where("namesrvAddr"), detail))
 
     def value(self, service: str, key: str, raw: Any) -> Setting:
         """Return one value with its variables substituted, and its location.
@@ -598,7 +602,7 @@ class ServiceReader(ConfigSnapshot):
             self.switches[name] = used[0]
         if replicas not in ("0", "1"):
             place = self.value(name, "@replicas", raw).where
-            self.notes.append(Note("not-a-switch", place, f"{used[0] if used else name}: {replicas}"))
+            self.notes.append(ParseNote("not-a-switch", place, f"{used[0] if used else name}: {replicas}"))
         if replicas == "0":
             self.off.append(name)
             return
@@ -614,7 +618,7 @@ class ServiceReader(ConfigSnapshot):
         version = self.version or substitute(label, self.variables)[0] or None
         source = self.env.source if self.env.variables else self.source
         display_name = f"{name} on {self.host}" if self.host else name
-        pod = Container(self.source, name) if "@mounts" in service else None
+        pod = ContainerNetwork(self.source, name) if "@mounts" in service else None
         files = tuple(mount.target for mount in mounts)
         member = Member(
             display_name, source, COMPOSE_VIEW, conf, process, self.host, version, container=pod, files=files
@@ -647,7 +651,7 @@ class ServiceReader(ConfigSnapshot):
                 settings["@store"] = mount.source
                 if origin and origin[0] not in "/.~" and origin not in self.volumes:
                     detail = f"{name}: {origin} is neither a directory nor a volume of this file"
-                    self.notes.append(Note("compose-refuses", mount.source.where, detail))
+                    self.notes.append(ParseNote("compose-refuses", mount.source.where, detail))
         return settings
 
     def mounts(self, name: str, service: Mapping[str, Any]) -> list[_Mount]:
@@ -696,10 +700,10 @@ class ServiceReader(ConfigSnapshot):
         if role not in ("broker", "unknown"):
             return
         if "print" in command.options:
-            self.notes.append(Note("prints-and-exits", place, f"{name}: {' '.join(words)}"))
+            self.notes.append(ParseNote("prints-and-exits", place, f"{name}: {' '.join(words)}"))
         elif reason := _unreadable_reason(role, image, command, conf, mounts):
             self.notes.append(
-                Note("broker-not-read", f"{conf.source}:{conf.line}" if conf else place, f"{name} {reason}")
+                ParseNote("broker-not-read", f"{conf.source}:{conf.line}" if conf else place, f"{name} {reason}")
             )
         else:
             self.add_broker(base, service, command, conf, mounts)
@@ -708,7 +712,7 @@ class ServiceReader(ConfigSnapshot):
         """Add a NameServer or a controller. ``path`` is its configuration file; None if it uses the defaults."""
         place = f"{self.source}:{self.line}"
         if program == "controller" and path and conf is None:
-            self.notes.append(Note("controller-not-read", place, f"{base.name} reads {path}, which is not here"))
+            self.notes.append(ParseNote("controller-not-read", place, f"{base.name} reads {path}, which is not here"))
             return
         unknown = path is not None and conf is None
         process = replace(base, settings={"listenPort": Setting("0", place)} if unknown else {}, raft=NAMESERVER)
@@ -733,7 +737,7 @@ class ServiceReader(ConfigSnapshot):
             settings["brokerName"] = Setting("broker-a", place)  # the image's own broker.conf
         if unused and not conf:
             self.file(unused.target, [unused])  # so that it is not taken for another broker's
-            self.notes.append(Note("mounted-file-unused", place, f"{base.name} mounts {unused.target}"))
+            self.notes.append(ParseNote("mounted-file-unused", place, f"{base.name} mounts {unused.target}"))
         process = {"@env-file": Setting("", place)} if service.get("env_file") else {}
         address = self.nameservers(base.name, service, command)
         if address and ("namesrv" in command.options or "namesrvAddr" not in settings):
@@ -759,15 +763,15 @@ class ServiceReader(ConfigSnapshot):
         if name and not member.flag("enableDLegerCommitLog") and not member.flag("enableControllerMode"):
             first = self.ids.setdefault((self.source, member.get("brokerClusterName"), name, number), member.name)
             if first != member.name:
-                self.notes.append(Note("same-broker-id", place, f"{member.name} and {first}: {name}, {number}"))
+                self.notes.append(ParseNote("same-broker-id", place, f"{member.name} and {first}: {name}, {number}"))
 
-    def container(self, name: str, service: Mapping[str, Any]) -> Container | None:
+    def container(self, name: str, service: Mapping[str, Any]) -> ContainerNetwork | None:
         """Return the network of a service; None if it is that of the host."""
         mode = self.value(name, "@network", service.get("network_mode")).value
         if mode == "host":
             return None
         if "@mounts" in service:
-            return Container(self.source, name.partition("/")[0])
+            return ContainerNetwork(self.source, name.partition("/")[0])
         if ":" in mode:
             name = mode.partition(":")[2]
         networks = [_table(item) for item in _table(service.get("networks")).values()]
@@ -780,7 +784,7 @@ class ServiceReader(ConfigSnapshot):
         addresses |= {
             link.rpartition(":")[2]: link.partition(":")[0] for link in map(str, _items(service.get("links")))
         }
-        return Container(self.source, name, frozenset(names) - {"None"}, addresses)
+        return ContainerNetwork(self.source, name, frozenset(names) - {"None"}, addresses)
 
     def nameservers(self, name: str, service: Mapping[str, Any], command: _Command) -> Setting | None:
         """Return the NameServers in the command or the environment of a broker."""

@@ -10,11 +10,11 @@ from typing import Final
 from rmqkit.ops.doctor.model import (
     COMPOSE_VIEW,
     CONTROLLER,
+    Checks,
     ConfigSnapshot,
+    Level,
     Member,
     Occurrence,
-    Rules,
-    Severity,
     entries,
     is_bridge,
     is_loopback,
@@ -22,10 +22,10 @@ from rmqkit.ops.doctor.model import (
 )
 from rmqkit.spec.rules import DASH_SAFE_SINCE, HIGHEST_PORT, is_host
 
-rules: Final = Rules()
+checks: Final = Checks()
 
 
-@rules.error(
+@checks.error(
     "peers-missing",
     what="dLegerPeers, dLegerGroup or dLegerSelfId is not set",
     why="with enableDLegerCommitLog the broker needs all three: it exits with a NullPointerException, or runs alone "
@@ -40,7 +40,7 @@ def _peers_missing(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
                     yield member.where(key), f"{key} is not set"
 
 
-@rules.error(
+@checks.error(
     "malformed-peers",
     what="dLegerPeers is not id-host:port;id-host:port;…",
     why="the broker exits when it starts, with an ArrayIndexOutOfBoundsException or StringIndexOutOfBoundsException "
@@ -54,7 +54,7 @@ def _malformed_peers(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
             yield member.where(key), f"{key}={member.get(key)}"
 
 
-@rules.error(
+@checks.error(
     "duplicate-peer",
     what="two peers in dLegerPeers have the same id or address",
     why="of two ids only the last one counts, and of two addresses only one gets messages: a majority of votes is then "
@@ -69,7 +69,7 @@ def _duplicate_peer(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
                 yield member.where(f"{member.raft}Peers"), f"{value} is there {times} times"
 
 
-@rules.error(
+@checks.error(
     "self-id-malformed",
     what="dLegerSelfId is not one letter and a number",
     why="the broker exits when it starts, with a NumberFormatException that does not name the key (DLedgerCommitLog)",
@@ -81,7 +81,7 @@ def _self_id_malformed(member: Member) -> bool:
     return bool(text) and not re.fullmatch("[A-Za-z](0|[1-9][0-9]*)", text)
 
 
-@rules.error(
+@checks.error(
     "self-id-not-a-peer",
     what="dLegerSelfId is not one of the ids in dLegerPeers",
     why="the broker exits when it starts, with a NullPointerException or «fail to init self address» "
@@ -96,7 +96,7 @@ def _self_id_not_a_peer(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
             yield member.where(key), f"{key}={member.get(key)}, the peers are {ids}"
 
 
-@rules.error(
+@checks.error(
     "duplicate-self-id",
     what="two members of a group have the same dLegerSelfId",
     why="both vote and store under one id, but their peers reach only the one with its address (DLedgerServer)",
@@ -113,7 +113,7 @@ def _duplicate_self_id(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
             first.setdefault(self_id, member.where(key))
 
 
-@rules.error(
+@checks.error(
     "peers-differ",
     what="members of one group have different dLegerPeers",
     why="each member calculates its own majority: the group can elect two leaders, or none (DLedgerLeaderElector)",
@@ -133,7 +133,7 @@ def _peers_differ(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
                 )
 
 
-@rules.error(
+@checks.error(
     "group-names-differ",
     what="members with the same dLegerPeers have different dLegerGroup",
     why="peers refuse requests with another group name: this member cannot vote and gets no messages (DLedgerServer, "
@@ -155,7 +155,7 @@ def _group_names_differ(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
                 yield member.where(key), f"{key}={member.get(key)}, {first.where(key)} has {name}"
 
 
-@rules.warning(
+@checks.warning(
     "replica-count",
     what="a group has one replica, or an even number",
     why="two replicas tolerate no failure, as one does, and four no more than three (MemberState.isQuorum)",
@@ -168,7 +168,7 @@ def _replica_count(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
             yield first.where(key), f"{count} in {key}"
 
 
-@rules.warning(
+@checks.warning(
     "replicas-share-a-host",
     what="two replicas of a group are on one host",
     why="if that host fails, a group of three has no majority",
@@ -190,7 +190,7 @@ def _advertised(members: Sequence[Member]) -> set[str]:
     return {address for member in members if (address := member.get("brokerIP1")) and not is_loopback(address)}
 
 
-@rules.error(
+@checks.error(
     "runs-for-others",
     what="one host runs replicas that have different hosts' addresses",
     why="RMQ_N0, RMQ_N1 and RMQ_N2 are 1 by default, so this host runs all replicas, but their peers and clients look "
@@ -207,7 +207,7 @@ def _runs_for_others(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
                 yield local[0].where("brokerIP1"), f"{host} runs {replicas}"
 
 
-@rules.error(
+@checks.error(
     "peers-loopback",
     what="dLegerPeers has loopback addresses, but the group is on several hosts",
     why="each member connects to itself there, so the group has no leader or too few votes. RocketMQ's examples in "
@@ -222,7 +222,7 @@ def _peers_loopback(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
                 yield member.where(f"{member.raft}Peers"), ";".join(f"{peer.id}-{peer.address}" for peer in local)
 
 
-@rules.error(
+@checks.error(
     "peer-in-another-container",
     what="a broker's own address in dLegerPeers is another broker's container",
     why="the other members connect to that container, and do not find this broker: it gets no votes and no messages",
@@ -242,7 +242,7 @@ def _peer_in_another_container(snapshot: ConfigSnapshot) -> Iterator[Occurrence]
                 )
 
 
-rules.unchecked(
+checks.unchecked(
     "controller-not-read",
     what="a controller whose settings are not checked",
     why="they are not in the files, or it is a JRaft controller, whose rules the doctor does not know",
@@ -250,7 +250,7 @@ rules.unchecked(
 )
 
 
-@rules.error(
+@checks.error(
     "controller-nowhere",
     what="there is no controller at the addresses in controllerAddr",
     why="the broker gets no role and accepts no messages (ReplicasManager.startBasicService)",
@@ -296,7 +296,7 @@ def _wrong_addresses(addresses: Iterable[str], ports: Mapping[str, Collection[in
     return problems
 
 
-@rules.error(
+@checks.error(
     "controller-at-loopback",
     what="a controller has a loopback address in controllerDLegerPeers, but a broker runs elsewhere",
     why="brokers ask for the address of the leading controller, and connect to that one: here, to themselves "
@@ -326,7 +326,7 @@ def _controller_at_loopback(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
                 break
 
 
-@rules.warning(
+@checks.warning(
     "controller-one-of-several",
     what="a controller is missing in controllerAddr, or cannot be found there",
     why="if the others fail, this broker finds no controller, and a dead master is not replaced (ReplicasManager)",
@@ -350,7 +350,7 @@ def _controller_one_of_several(snapshot: ConfigSnapshot) -> Iterator[Occurrence]
             yield where, f"{';'.join(sorted(listed))}, but {len(known[0])} controllers run"
 
 
-@rules.error(
+@checks.error(
     "dashed-host",
     what="a host in dLegerPeers contains '-', and this version cuts it there",
     why="before RocketMQ 4.8.0, DLedger connects to the part between the dashes (MemberState)",
@@ -378,7 +378,7 @@ def _has_remote_nameserver(member: Member) -> bool:
     return any(not is_loopback(address.rpartition(":")[0]) for address in member.nameservers if _is_address(address))
 
 
-@rules.warning(
+@checks.warning(
     "broker-ip-missing",
     what="brokerIP1 is not set",
     why="the broker advertises the first network interface that it finds, such as docker0 or the container's own. If "
@@ -396,7 +396,7 @@ def _broker_ip_missing(member: Member) -> bool:
     return reached and not member.get("brokerIP1")
 
 
-@rules.error(
+@checks.error(
     "broker-ip-malformed",
     what="brokerIP1 is neither an IPv4 address nor a host name",
     why="nobody can connect to it, and every send fails with a NullPointerException, because stored messages contain "
@@ -409,7 +409,7 @@ def _broker_ip_malformed(member: Member) -> bool:
     return bool(address) and not is_host(address)
 
 
-@rules.error(
+@checks.error(
     "broker-ip-unreachable",
     what="brokerIP1 is an address that only its own machine can reach, but its group is on several",
     why="messages are still replicated, so the cluster seems healthy. But clients cannot reach the broker, and the "
@@ -418,10 +418,10 @@ def _broker_ip_malformed(member: Member) -> bool:
 )
 @wrong_value("brokerIP1")
 def _broker_ip_unreachable(member: Member) -> bool:
-    return _only_reached_from_its_machine(member) is Severity.ERROR
+    return _only_reached_from_its_machine(member) is Level.ERROR
 
 
-@rules.warning(
+@checks.warning(
     "broker-ip-local",
     what="brokerIP1 is an address that only this machine, or only its containers, can reach",
     why="clients on other machines, or in other containers, connect to themselves or to nothing",
@@ -429,20 +429,20 @@ def _broker_ip_unreachable(member: Member) -> bool:
 )
 @wrong_value("brokerIP1")
 def _broker_ip_local(member: Member) -> bool:
-    return _only_reached_from_its_machine(member) is Severity.WARNING
+    return _only_reached_from_its_machine(member) is Level.WARNING
 
 
-def _only_reached_from_its_machine(member: Member) -> Severity | None:
+def _only_reached_from_its_machine(member: Member) -> Level | None:
     """Return whether other machines cannot reach brokerIP1: an error if its group is on several, else a warning."""
     address = member.get("brokerIP1")
     # Containers of one host reach each other through docker0 and published ports.
     reached = bool(member.container or (member.own_peer and member.own_peer.host == address))
     if member.spans_hosts and (is_loopback(address) or (is_bridge(address) and not reached)):
-        return Severity.ERROR
-    return Severity.WARNING if is_bridge(address) or (is_loopback(address) and _has_remote_nameserver(member)) else None
+        return Level.ERROR
+    return Level.WARNING if is_bridge(address) or (is_loopback(address) and _has_remote_nameserver(member)) else None
 
 
-@rules.error(
+@checks.error(
     "listen-port-not-published",
     what="a container's listenPort is not published under the same number",
     why="clients connect to brokerIP1:listenPort, and find another broker or none (BrokerController.getBrokerAddr)",
@@ -457,7 +457,7 @@ def _listen_port_not_published(snapshot: ConfigSnapshot) -> Iterator[Occurrence]
             yield port.where, f"{member.name}: listenPort {member.listen_port} is {published}"
 
 
-@rules.warning(
+@checks.warning(
     "broker-ip2-missing",
     what="a container's broker has replicas on other hosts, but brokerIP2 is not set",
     why="they copy its messages from brokerIP2:listenPort+1. By default that is the container's own address. If they"
@@ -478,7 +478,7 @@ def _broker_ip2_missing(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
                 break
 
 
-@rules.error(
+@checks.error(
     "broker-ip-of-another-peer",
     what="brokerIP1 is another peer's address",
     why="the NameServer keeps only one of two brokers with the same address: this works until the first failover "
@@ -499,7 +499,7 @@ def _broker_ip_of_another_peer(snapshot: ConfigSnapshot) -> Iterator[Occurrence]
                 break
 
 
-@rules.error(
+@checks.error(
     "namesrv-missing",
     what="a container's broker has no NameServer: neither namesrvAddr nor -n nor NAMESRV_ADDR",
     why="the broker does not register, so no client can find it (BrokerOuterAPI)",
@@ -512,7 +512,7 @@ def _namesrv_missing(member: Member) -> bool:
     return known and not member.get("namesrvAddr")
 
 
-@rules.error(
+@checks.error(
     "namesrv-malformed",
     what="namesrvAddr is not host:port;host:port",
     why="the broker exits when it starts (exit code 253), or reaches no NameServer. Only ';' separates addresses "
@@ -524,7 +524,7 @@ def _namesrv_malformed(member: Member) -> bool:
     return not all(map(_is_address, member.nameservers))
 
 
-@rules.error(
+@checks.error(
     "namesrv-nowhere",
     what="there is no NameServer at the addresses in namesrvAddr",
     why="the broker registers nowhere, so clients cannot find it. In a container, a loopback address is the container "
@@ -538,7 +538,7 @@ def _namesrv_nowhere(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
             yield member.where("namesrvAddr"), "; ".join(absent.values())
 
 
-@rules.warning(
+@checks.warning(
     "namesrv-not-run",
     what="there is no NameServer at an address in namesrvAddr",
     why="the broker is not registered there. If it is registered nowhere, clients cannot find it",
@@ -568,7 +568,7 @@ def _absent(snapshot: ConfigSnapshot, member: Member) -> dict[str, str]:
     return problems
 
 
-@rules.error(
+@checks.error(
     "namesrv-differ",
     what="members of one group know different NameServers",
     why="after a failover, clients of a NameServer that the new leader does not know find no leader "
@@ -584,7 +584,7 @@ def _namesrv_differ(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
                 yield member.where("namesrvAddr"), f"not in it: {', '.join(sorted(missing))}"
 
 
-@rules.warning(
+@checks.warning(
     "namesrv-one-of-several",
     what="a NameServer of the cluster is missing in namesrvAddr",
     why="clients that ask this NameServer do not find the broker (RouteInfoManager)",
@@ -625,7 +625,7 @@ def _nameservers_at(snapshot: ConfigSnapshot, view: str) -> dict[str, set[int]]:
     return ports if servers else {}
 
 
-@rules.warning(
+@checks.warning(
     "namesrv-single",
     what="a group on several hosts uses only one NameServer",
     why="if its host is down, clients do not learn of a new leader",
@@ -639,7 +639,7 @@ def _namesrv_single(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
                 yield member.where("namesrvAddr"), f"namesrvAddr={addresses[0]}"
 
 
-@rules.warning(
+@checks.warning(
     "group-is-not-broker-name",
     what="dLegerGroup differs from brokerName",
     why="RocketMQ's guide recommends one name. Otherwise logs show one, and mqadmin the other",
@@ -651,7 +651,7 @@ def _group_is_not_broker_name(member: Member) -> bool:
     return bool(group) and bool(name) and group != name
 
 
-rules.error(
+checks.error(
     "same-broker-id",
     what="two containers run brokers with the same brokerName and brokerId",
     why="clients see only one of them, and messages on the other one are not delivered "
@@ -660,7 +660,7 @@ rules.error(
 )
 
 
-@rules.error(
+@checks.error(
     "broker-names-differ",
     what="members of one group have different values of brokerName",
     why="after a failover the queues have another name: consumers start from the beginning, and producers do not find "
@@ -680,7 +680,7 @@ def _differing(members: Sequence[Member], key: str, default: str = "") -> Iterat
             yield member.where(key), f"{key}={value}, {members[0].where(key)} has {first}"
 
 
-@rules.warning(
+@checks.warning(
     "broker-name-missing",
     what="a broker with replicas has no brokerName",
     why="the default is the name of its host, so replicas on different hosts are no group (BrokerConfig)",
@@ -692,7 +692,7 @@ def _broker_name_missing(member: Member) -> bool:
     return (replicated or member.get("brokerRole") == "SLAVE") and not member.get("brokerName")
 
 
-@rules.warning(
+@checks.warning(
     "cluster-names-differ",
     what="brokers have different values of brokerClusterName",
     why="mqadmin and clients that ask by cluster name see only some of the brokers (RouteInfoManager.clusterAddrTable)",

@@ -9,7 +9,7 @@ import pytest
 
 from rmqkit.artifacts.locate import (
     ADVICE,
-    Kind,
+    Fate,
     LocationReport,
     LogPlace,
     MessageLocation,
@@ -52,40 +52,40 @@ def named(views: list[ReplicaView]) -> list[ReplicaView]:
 @pytest.mark.parametrize(
     ("views", "kind", "peers", "why"),
     [
-        ([lacks(), lacks(), lacks()], Kind.DATA_LOSS, (), "no replica's log has it"),
-        ([has(), lacks(), lacks()], Kind.DATA_LOSS, (), "only n0 still has it"),
-        ([DOWN_WITH, lacks(), lacks()], Kind.DATA_LOSS, (), "only n0 still has it"),
-        ([lacks(), lacks(), GONE], Kind.DATA_LOSS, (), "n2 could not be read, and cannot make a majority"),
-        ([has(UNCOMMITTED), has(UNCOMMITTED), lacks()], Kind.LOST_ON, ("n2",), "n0, n1 have it"),
-        ([has(UNCOMMITTED, served=False)] * 3, Kind.DATA_LOSS, (), "not committed"),
-        ([has(), has(), lacks()], Kind.LOST_ON, ("n2",), "n0, n1 have it, n2 not"),
-        ([has(), has(), lacks(leads=True)], Kind.LOST_ON, ("n2",), "n2 leads, so consumers do not get it"),
-        ([has(), has(), DOWN_WITHOUT], Kind.LOST_ON, ("n2",), "n2 not"),
-        ([has(), lacks(), GONE], Kind.UNDECIDED, ("n2",), "n2 neither answered nor could be read"),
-        ([lacks(), GONE, GONE], Kind.UNDECIDED, ("n1", "n2"), "may have it"),
-        ([GONE, GONE, GONE], Kind.UNDECIDED, ("n0", "n1", "n2"), "may have it"),
-        ([DOWN_WITH, DOWN_WITH, DOWN_WITH], Kind.UNDECIDED, ("n0", "n1", "n2"), "not known to be committed"),
-        ([has(UNDISPATCHED, served=False, leads=True), has(), has()], Kind.NOT_DISPATCHED, ("n0",), "asks the leader"),
+        ([lacks(), lacks(), lacks()], Fate.DATA_LOSS, (), "no replica's log has it"),
+        ([has(), lacks(), lacks()], Fate.DATA_LOSS, (), "only n0 still has it"),
+        ([DOWN_WITH, lacks(), lacks()], Fate.DATA_LOSS, (), "only n0 still has it"),
+        ([lacks(), lacks(), GONE], Fate.DATA_LOSS, (), "n2 could not be read, and cannot make a majority"),
+        ([has(UNCOMMITTED), has(UNCOMMITTED), lacks()], Fate.LOST_ON, ("n2",), "n0, n1 have it"),
+        ([has(UNCOMMITTED, served=False)] * 3, Fate.DATA_LOSS, (), "not committed"),
+        ([has(), has(), lacks()], Fate.LOST_ON, ("n2",), "n0, n1 have it, n2 not"),
+        ([has(), has(), lacks(leads=True)], Fate.LOST_ON, ("n2",), "n2 leads, so consumers do not get it"),
+        ([has(), has(), DOWN_WITHOUT], Fate.LOST_ON, ("n2",), "n2 not"),
+        ([has(), lacks(), GONE], Fate.UNDECIDED, ("n2",), "n2 neither answered nor could be read"),
+        ([lacks(), GONE, GONE], Fate.UNDECIDED, ("n1", "n2"), "may have it"),
+        ([GONE, GONE, GONE], Fate.UNDECIDED, ("n0", "n1", "n2"), "may have it"),
+        ([DOWN_WITH, DOWN_WITH, DOWN_WITH], Fate.UNDECIDED, ("n0", "n1", "n2"), "not known to be committed"),
+        ([has(UNDISPATCHED, served=False, leads=True), has(), has()], Fate.NOT_DISPATCHED, ("n0",), "asks the leader"),
         (
             [has(leads=True), has(UNDISPATCHED, served=False), has()],
-            Kind.NOT_DISPATCHED,
+            Fate.NOT_DISPATCHED,
             ("n1",),
             "only miss it if one of them",
         ),
-        ([has(ENTRY, served=False, leads=True), has(), has()], Kind.NOT_DISPATCHED, ("n0",), "would not deliver it"),
-        ([lacks(trimmed=True)] * 3, Kind.TRIMMED, ("n0", "n1", "n2"), "the queue starts after it"),
-        ([has(), has(), lacks(trimmed=True)], Kind.TRIMMED, ("n2",), "deleted by retention"),
-        ([lacks(trimmed=True), lacks(), lacks()], Kind.DATA_LOSS, (), "no replica's log has it"),
-        ([has(), has(), has()], Kind.PRESENT, (), "would deliver it"),
-        ([has(), has(), GONE], Kind.PRESENT, (), "every replica that could be asked"),
-        ([ONLY_ASKED_HAS] * 3, Kind.PRESENT, (), "would deliver it"),
-        ([ONLY_ASKED_LACKS] * 3, Kind.UNDECIDED, ("n0", "n1", "n2"), "may have it"),
-        ([has()], Kind.PRESENT, (), ""),
-        ([lacks()], Kind.DATA_LOSS, (), "no majority of 1 replicas"),
+        ([has(ENTRY, served=False, leads=True), has(), has()], Fate.NOT_DISPATCHED, ("n0",), "would not deliver it"),
+        ([lacks(trimmed=True)] * 3, Fate.TRIMMED, ("n0", "n1", "n2"), "the queue starts after it"),
+        ([has(), has(), lacks(trimmed=True)], Fate.TRIMMED, ("n2",), "deleted by retention"),
+        ([lacks(trimmed=True), lacks(), lacks()], Fate.DATA_LOSS, (), "no replica's log has it"),
+        ([has(), has(), has()], Fate.PRESENT, (), "would deliver it"),
+        ([has(), has(), GONE], Fate.PRESENT, (), "every replica that could be asked"),
+        ([ONLY_ASKED_HAS] * 3, Fate.PRESENT, (), "would deliver it"),
+        ([ONLY_ASKED_LACKS] * 3, Fate.UNDECIDED, ("n0", "n1", "n2"), "may have it"),
+        ([has()], Fate.PRESENT, (), ""),
+        ([lacks()], Fate.DATA_LOSS, (), "no majority of 1 replicas"),
     ],
 )
 def test_each_pattern_of_evidence_has_its_kind(
-    views: list[ReplicaView], kind: Kind, peers: tuple[str, ...], why: str
+    views: list[ReplicaView], kind: Fate, peers: tuple[str, ...], why: str
 ) -> None:
     place = classify("m", named(views))
     assert (place.kind, place.peers) == (kind, peers), place.why
@@ -94,10 +94,10 @@ def test_each_pattern_of_evidence_has_its_kind(
 
 def test_a_deliverable_message_not_received_was_missed_by_the_consumer() -> None:
     views = named([has(), has(), has()])
-    assert classify("m", views, was_received=False).kind is Kind.CONSUMER_MISSED
-    assert classify("m", views, was_received=True).kind is Kind.PRESENT
-    assert classify("m", views, was_received=None).kind is Kind.PRESENT
-    assert classify("m", named([lacks()] * 3), was_received=False).kind is Kind.DATA_LOSS
+    assert classify("m", views, was_received=False).kind is Fate.CONSUMER_MISSED
+    assert classify("m", views, was_received=True).kind is Fate.PRESENT
+    assert classify("m", views, was_received=None).kind is Fate.PRESENT
+    assert classify("m", named([lacks()] * 3), was_received=False).kind is Fate.DATA_LOSS
 
 
 def places() -> LocationReport:
@@ -132,7 +132,7 @@ def test_the_text_explains_location_and_advice() -> None:
         f"    n0 (leads): {everything}",
         f"    n1: {everything}",
         "    n2: not in its log (entries 0 to 4 of term 2); a pull does not return it; not found by its key",
-        f"  What to do: {ADVICE[Kind.LOST_ON]}",
+        f"  What to do: {ADVICE[Fate.LOST_ON]}",
         "3 more were not looked for",
     ]
 
@@ -142,7 +142,7 @@ def test_messages_without_an_answer_are_counted() -> None:
     report = LocationReport(
         tuple(classify(f"m{n}", named(views)) for n, views in enumerate(([has()] * 3, [unasked] * 3)))
     )
-    assert (report.of(Kind.PRESENT), report.as_dict()["unanswered"]) == (("m0", "m1"), 1)
+    assert (report.of(Fate.PRESENT), report.as_dict()["unanswered"]) == (("m0", "m1"), 1)
     assert report.lines()[-1] == "For 1 no broker was asked, or none answered: only store files can show where they are"
     assert sum(line.endswith("; no answer (not asked)") for line in report.lines()) == 3
 
@@ -157,7 +157,7 @@ def test_the_json_contains_all_details() -> None:
 
 
 def test_every_kind_has_its_advice() -> None:
-    for kind in Kind:
+    for kind in Fate:
         place = MessageLocation("m", kind, ("n1",), "so", None, ())
         assert "What to do: " in str(LocationReport((place,)))
 

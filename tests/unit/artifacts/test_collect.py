@@ -86,7 +86,7 @@ class Cluster:
 @pytest.fixture
 def cluster(monkeypatch: pytest.MonkeyPatch) -> Any:
     found = Cluster()
-    monkeypatch.setattr("rmqkit.artifacts.collect.ask", lambda _pool, members, _nameservers, full: members.status())
+    monkeypatch.setattr("rmqkit.artifacts.collect.ask", lambda _pool, members, _nameservers, metrics: members.status())
     return found
 
 

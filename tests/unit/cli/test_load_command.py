@@ -20,7 +20,7 @@ from rmqkit.cli.load import exit_code, progress_line, summary_lines
 from rmqkit.cli.output import EXIT_CLUSTER, EXIT_FAILED, EXIT_INCONCLUSIVE, EXIT_INTERRUPTED, EXIT_OK, EXIT_USAGE
 from rmqkit.history import Event, History, load_history
 from rmqkit.load.runner import Progress
-from rmqkit.load.statistics import ErrorCount, Percentiles, Summary, Window
+from rmqkit.load.statistics import ErrorCount, Percentiles, SecondStats, Summary
 from rmqkit.report import load_report
 
 LOAD_TESTS = Path(__file__).parents[1] / "load"
@@ -33,7 +33,7 @@ from test_statistics import SUMMARY  # noqa: E402
 PROGRESS = Progress(
     phase="sending",
     elapsed_s=12.3,
-    window=Window(second=11, acknowledged=900, received=800, latency=Percentiles(count=900, p50_ms=1.5, p99_ms=9)),
+    window=SecondStats(second=11, acknowledged=900, received=800, latency=Percentiles(count=900, p50_ms=1.5, p99_ms=9)),
     acknowledged=10_000,
     received=9_000,
     errors={"refused": 60, "unknown": 40, "flow control": 0},

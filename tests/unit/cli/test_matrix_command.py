@@ -89,7 +89,7 @@ def runs(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Runs:
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr("rmqkit.cli.matrix.new_cluster", made.cluster)
     monkeypatch.setattr("rmqkit.scenario.chaos", made.chaos)
-    monkeypatch.setattr("rmqkit.cli.matrix.full_speed", lambda *_, **__: 2000.0)
+    monkeypatch.setattr("rmqkit.cli.matrix.measure_throughput", lambda *_, **__: 2000.0)
     monkeypatch.setattr("rmqkit.cli.matrix.RunReport.watching", lambda *_, **__: _nothing())
     monkeypatch.setattr("rmqkit.cli.matrix._ensure_built", made.build)
     # test_matrix.py in tests/unit/report draws them.

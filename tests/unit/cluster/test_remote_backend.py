@@ -92,7 +92,7 @@ def test_each_command_goes_to_the_engine_of_its_host() -> None:
 def test_commands_for_an_unreachable_host_are_refused() -> None:
     there, engines = hosts(0, 2)
     why = "rmq-b: cannot reach its Docker engine at ssh://10.0.0.2"
-    with Cluster.attach(NAMESERVERS, backend=there, project="orders", out_of_reach=why) as cluster:
+    with Cluster.attach(NAMESERVERS, backend=there, project="orders", read_only_reason=why) as cluster:
         assert Kill().unsupported_reason(cluster) == ""
         assert NameServerKill().unsupported_reason(cluster) == why
         with pytest.raises(NotFoundError, match="n1 has no container") as caught:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from rmqkit.client.outcomes import Rule
+from rmqkit.client.outcomes import ResponseRule
 from rmqkit.drivers import Target
 from rmqkit.drivers.python_client import GRPC_RULES, NATIVE_RULES, GrpcProducer
 from rmqkit.errors import UsageError
@@ -45,7 +45,7 @@ def test_unclear_error_texts_are_unknown_outcomes(text: str, outcome: Outcome) -
     assert outcome_of("ProducerSendSyncFailed", text) is outcome
 
 
-def rule_for(error: str, text: str) -> Rule:
+def rule_for(error: str, text: str) -> ResponseRule:
     return next(rule for rule in GRPC_RULES if rule.matches(error, text))
 
 

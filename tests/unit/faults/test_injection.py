@@ -297,7 +297,7 @@ def test_peers_isolated_by_another_fault_count_for_the_quorum(cluster: Cluster, 
         cluster.start_peer(cluster.members.one("n2"))
         with inject(cluster, Kill("n1")):
             pass
-    assert cluster.kept_out == []
+    assert cluster.excluded_by_faults == []
 
 
 def test_a_peer_that_cannot_be_resumed_is_an_error(cluster: Cluster, engine: FakeEngine) -> None:

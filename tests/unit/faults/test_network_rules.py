@@ -8,7 +8,7 @@ import pytest
 
 from rmqkit.errors import NotFoundError
 from rmqkit.faults import network
-from rmqkit.faults.network import Flow, Rules, Shape
+from rmqkit.faults.network import FirewallRules, Flow, Shape
 from rmqkit.spec.spec import ClusterSpec, PeerSpec
 
 SPEC = ClusterSpec.pod(base_port=20000, nameservers=2)
@@ -17,8 +17,8 @@ N0, N1, N2 = GROUP.peers
 FIVE = ClusterSpec.pod(base_port=20000, peers=5).groups[0].peers
 
 
-def rules(*flows: Flow, **changes: object) -> Rules:
-    return Rules("c0ffee", "rmqkit-1-aa", flows, **changes)  # type: ignore[arg-type]
+def rules(*flows: Flow, **changes: object) -> FirewallRules:
+    return FirewallRules("c0ffee", "rmqkit-1-aa", flows, **changes)  # type: ignore[arg-type]
 
 
 def pairs(flows: tuple[Flow, ...], peers: tuple[PeerSpec, ...] = GROUP.peers) -> set[tuple[str, str]]:

@@ -18,11 +18,11 @@ from rmqkit.load.statistics import (
     ErrorCount,
     Percentiles,
     Production,
+    SecondStats,
+    SendStats,
     Statistics,
     Summary,
     Tally,
-    Traffic,
-    Window,
 )
 
 MS = 1_000_000
@@ -199,7 +199,7 @@ def test_messages_of_other_runs_are_ignored() -> None:
 
 
 LATENCY = Percentiles(count=2, mean_ms=1.23456789, p50_ms=1, p90_ms=2, p99_ms=2, p999_ms=2, max_ms=2)
-TRAFFIC = Traffic(
+TRAFFIC = SendStats(
     driver="built-in",
     threads=1,
     sent=3,
@@ -244,7 +244,7 @@ SUMMARY = Summary(
         lag=MappingProxyType({"b/0": 0}),
         cpu_us_per_message=10.0,
     ),
-    windows=(Window(second=0, acknowledged=2, latency=LATENCY),),
+    windows=(SecondStats(second=0, acknowledged=2, latency=LATENCY),),
 )
 
 

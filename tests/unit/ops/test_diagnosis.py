@@ -30,7 +30,7 @@ def listener() -> Iterator[socket.socket]:
 
 
 def names(case: ConfigSnapshot) -> set[str]:
-    return {finding.rule.name for finding in diagnose(case)}
+    return {finding.check.name for finding in diagnose(case)}
 
 
 def test_the_addresses_of_this_machine_can_be_bound() -> None:

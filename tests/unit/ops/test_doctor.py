@@ -15,7 +15,7 @@ from rmqkit.cli.output import EXIT_FAILED, EXIT_OK, EXIT_USAGE
 from rmqkit.errors import UsageError
 from rmqkit.ops.deployment import load_deployment
 from rmqkit.ops.diagnosis import Diagnosis, examine_paths
-from rmqkit.ops.doctor import RULES
+from rmqkit.ops.doctor import CHECKS
 from rmqkit.ops.doctor.parsers import read_compose, read_env, read_properties, substitute
 from rmqkit.ops.host_files import deployment_files, write_folder
 
@@ -36,7 +36,7 @@ Ran = tuple[int, str, str]
 
 
 def shown(seen: Diagnosis) -> list[str]:
-    return [f"{finding.rule.name} {finding.where} {finding.detail}" for finding in seen.findings]
+    return [f"{finding.check.name} {finding.where} {finding.detail}" for finding in seen.findings]
 
 
 @pytest.fixture
@@ -109,8 +109,8 @@ def test_a_manual_edit_on_one_host_is_found_by_comparing_hosts(rendered: Path) -
     env.write_text(text.replace("RMQ_RAFTNODE01_N2_HOST=10.0.0.3", "RMQ_RAFTNODE01_N2_HOST=10.0.0.33"), "utf-8")
     seen = examine_paths([rendered])
     assert not seen.healthy
-    assert {finding.rule.name for finding in seen.findings} == {"peers-differ"}
-    differs = next(finding for finding in seen.findings if finding.rule.name == "peers-differ")
+    assert {finding.check.name for finding in seen.findings} == {"peers-differ"}
+    differs = next(finding for finding in seen.findings if finding.check.name == "peers-differ")
     assert "only here: n2-10.0.0.33:40916" in differs.detail
     assert differs.where.startswith(f"{env}:")
 
@@ -139,7 +139,7 @@ def with_line(folder: Path, line: str) -> Path:
 def test_findings_in_a_specification_name_its_lines(tmp_path: Path) -> None:
     file = tmp_path / "cluster.yaml"
     file.write_text(SPEC.replace('{fileReservedTime: "48"}', '{fileReservedTim: "48", preferredLeaderId: n0}'), "utf-8")
-    found = {(finding.rule.name, finding.where) for finding in examine_paths([file]).findings}
+    found = {(finding.check.name, finding.where) for finding in examine_paths([file]).findings}
     assert found == {("misspelt-key", f"{file}:10"), ("preferred-leader", f"{file}:10")}
 
 
@@ -270,7 +270,7 @@ def test_all_mistakes_of_a_specification_are_reported_at_once(tmp_path: Path, ra
 
 
 def test_every_rule_has_a_description_a_reason_and_a_fix() -> None:
-    for name, about in RULES.items():
+    for name, about in CHECKS.items():
         assert about.name == name
         assert all((about.what, about.why, about.fix))
         assert not about.what.endswith(".")

@@ -23,7 +23,7 @@ services:
 
 
 def found(diagnosis: Diagnosis) -> set[str]:
-    return {finding.rule.name for finding in diagnosis.findings}
+    return {finding.check.name for finding in diagnosis.findings}
 
 
 def examined(folder: Path, **files: str | bytes) -> Diagnosis:
@@ -109,7 +109,7 @@ spec:
 
 def test_the_config_maps_of_a_kubernetes_manifest_are_read_at_their_lines(tmp_path: Path) -> None:
     seen = examined(tmp_path, rocketmq__yaml=MANIFEST)
-    assert {(finding.rule.name, finding.where) for finding in seen.findings} == {
+    assert {(finding.check.name, finding.where) for finding in seen.findings} == {
         ("broker-ip-malformed", f"{tmp_path}/rocketmq.yaml:7"),
         ("port-invalid", f"{tmp_path}/rocketmq.yaml:10"),
     }
@@ -281,7 +281,7 @@ def test_ports_of_controllers_clash_with_each_other_and_with_brokers(
 ) -> None:
     for name, text in files.items():
         (tmp_path / name).write_text(text, encoding="utf-8")
-    clashes = [each.detail for each in examine_paths([tmp_path]).findings if each.rule.name == "port-clash"]
+    clashes = [each.detail for each in examine_paths([tmp_path]).findings if each.check.name == "port-clash"]
     assert len(clashes) == bool(said), clashes
     assert re.search(said, "".join(clashes)), clashes
 

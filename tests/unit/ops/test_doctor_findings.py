@@ -16,15 +16,15 @@ from hypothesis import strategies as st
 from rmqkit.cli import main
 from rmqkit.cli.output import EXIT_FAILED, EXIT_OK, EXIT_USAGE
 from rmqkit.ops.deployment import parse_deployment
-from rmqkit.ops.doctor import RULES, Document, FileKind, build_snapshot, diagnose
+from rmqkit.ops.doctor import CHECKS, Document, FileKind, build_snapshot, diagnose
 from rmqkit.ops.doctor.keys import KEYS
-from rmqkit.ops.doctor.model import Severity
+from rmqkit.ops.doctor.model import Level
 
 ROOT = Path(__file__).resolve().parents[3]
 
 
 def test_every_finding_has_a_bad_and_a_good_set_of_files() -> None:
-    assert sorted(RULES) == NAMES
+    assert sorted(CHECKS) == NAMES
     assert not [name for name in NAMES for kind in ("bad", "good") if not any((FILES / name / kind).iterdir())]
     assert len(NAMES) >= 25
 
@@ -33,25 +33,25 @@ def test_every_finding_has_a_bad_and_a_good_set_of_files() -> None:
 def test_each_finding_is_reported_at_its_location(name: str, tmp_path: Path) -> None:
     case = DoctorCase.prepared(name, "bad", tmp_path)
     seen = case.examine()
-    found = seen.advice if RULES[name].severity is Severity.ADVICE else seen.findings
-    assert {finding.rule.name for finding in found} == {name, *case.said.get("also", [])}
-    places = [case.place(finding.where) for finding in found if finding.rule.name == name]
+    found = seen.advice if CHECKS[name].severity is Level.ADVICE else seen.findings
+    assert {finding.check.name for finding in found} == {name, *case.said.get("also", [])}
+    places = [case.place(finding.where) for finding in found if finding.check.name == name]
     assert places == case.said["at"]
-    assert seen.healthy == all(finding.rule.severity is Severity.WARNING for finding in seen.findings)
+    assert seen.healthy == all(finding.check.severity is Level.WARNING for finding in seen.findings)
 
 
 @pytest.mark.parametrize("name", NAMES)
 def test_correct_files_have_no_findings(name: str, tmp_path: Path) -> None:
     seen = DoctorCase.prepared(name, "good", tmp_path).examine()
-    advice = [finding for finding in seen.advice if finding.rule.name == name]
-    assert [f"{finding.rule.name} {finding.where} {finding.detail}" for finding in (*seen.findings, *advice)] == []
+    advice = [finding for finding in seen.advice if finding.check.name == name]
+    assert [f"{finding.check.name} {finding.where} {finding.detail}" for finding in (*seen.findings, *advice)] == []
     assert seen.files
 
 
 def test_the_documents_list_every_finding() -> None:
     text = (ROOT / "docs" / "doctor.md").read_text(encoding="utf-8")
     rows = [line for line in text.splitlines() if line.startswith("| `")]
-    assert rows == [f"| `{about.name}` | {about.severity} | {about.what} |" for about in RULES.values()]
+    assert rows == [f"| `{about.name}` | {about.severity} | {about.what} |" for about in CHECKS.values()]
 
 
 # ---- files of real users

@@ -392,7 +392,7 @@ def test_in_staging_each_container_belongs_to_its_host(
         (f"orders on {name}", f"10.0.0.{number}") for number, name in enumerate("abc", 1)
     ]
     assert hosts.engines["orders on b"] == DockerCommand("b", "unix:///run/b.sock")
-    assert (attach_arguments["project"], attach_arguments["out_of_reach"]) == ("orders", "")
+    assert (attach_arguments["project"], attach_arguments["read_only_reason"]) == ("orders", "")
     assert attach_arguments["nameservers"] == ["10.0.0.1:9876", "10.0.0.2:9876", "10.0.0.3:9876"]
 
 
@@ -403,11 +403,11 @@ def test_no_docker_engine_of_a_production_cluster_is_used(
     with attached(plan("production")):
         pass
     assert (asked, attach_arguments["backend"], attach_arguments["project"]) == ([], None, "")
-    assert "orders is a deployment for production, and therefore read-only" in attach_arguments["out_of_reach"]
-    assert "`environment: staging`" in attach_arguments["out_of_reach"]
+    assert "orders is a deployment for production, and therefore read-only" in attach_arguments["read_only_reason"]
+    assert "`environment: staging`" in attach_arguments["read_only_reason"]
     with attached(plan(), read_only_reason="not today"):
         pass
-    assert (asked, attach_arguments["backend"], attach_arguments["out_of_reach"]) == ([], None, "not today")
+    assert (asked, attach_arguments["backend"], attach_arguments["read_only_reason"]) == ([], None, "not today")
 
 
 def test_unreachable_hosts_are_reported_and_the_others_used(
@@ -417,12 +417,12 @@ def test_unreachable_hosts_are_reported_and_the_others_used(
     with attached(plan()):
         pass
     assert [each.host for each in attach_arguments["backend"].containers] == ["10.0.0.1", "10.0.0.3"]
-    assert attach_arguments["out_of_reach"] == "b: cannot reach its Docker engine at ssh://10.0.0.2"
+    assert attach_arguments["read_only_reason"] == "b: cannot reach its Docker engine at ssh://10.0.0.2"
     engines(monkeypatch, "a", "b", "c")
     with attached(plan()):
         pass
     assert (attach_arguments["backend"], attach_arguments["project"]) == (None, "")
-    assert attach_arguments["out_of_reach"].count("cannot reach") == 3
+    assert attach_arguments["read_only_reason"].count("cannot reach") == 3
 
 
 CONTAINER_STATE = {

@@ -16,6 +16,11 @@ def printable(text: str) -> str:
     return _CONTROL.sub(lambda match: f"\\u{ord(match[0]):04x}", text)
 
 
+def plural(count: int, noun: str) -> str:
+    """Return a count with its noun, such as "1 error" or "2 errors"."""
+    return f"{count} {noun}{'' if count == 1 else 's'}"
+
+
 class RmqkitError(Exception):
     """Base class of all errors that rmqkit raises on purpose.
 

@@ -64,7 +64,7 @@ def _table_rows(
     for number, window in enumerate(verdict.windows[:_WINDOWS]):
         yield ("windows" if number == 0 else ""), escape_markdown(str(window))
     if len(verdict.windows) > _WINDOWS:
-        yield "", f"and {len(verdict.windows) - _WINDOWS} windows more"
+        yield "", f"and {len(verdict.windows) - _WINDOWS} more"
     cluster = summary.get("cluster")
     if isinstance(cluster, Mapping) and cluster.get("build"):
         yield "cluster", escape_markdown(str(cluster["build"]))

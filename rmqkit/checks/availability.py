@@ -24,6 +24,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import asdict, astuple, dataclass, replace
 from typing import TYPE_CHECKING, Any
 
+from rmqkit.errors import plural
 from rmqkit.history import Event, History, driver_of, insert, open_database
 from rmqkit.history.history import FIRST_ACK, FIRST_CONSUMED, LAST_ACK, MEANING, SLOWEST
 
@@ -142,12 +143,17 @@ class Window:
         """Whether it had not ended when the traffic did."""
         return self.open in ("end", "both")
 
+    @property
+    def subject(self) -> str:
+        """The client or group in words, such as "group RaftNode00"."""
+        return "the cluster" if self.name == _ALL_BROKERS else f"{self.kind} {self.name}"
+
     def __str__(self) -> str:
         endings = {"": "", "start": ", before the first acknowledgement", "end": ", until the traffic ended"}
         ending = endings.get(self.open, ", and none before or after")
-        others = f"; {self.others} more of its driver, none for longer" if self.others else ""
+        others = f"; {plural(self.others, 'other client')} of this driver waited no longer" if self.others else ""
         return (
-            f"{self.kind} {self.name}: nothing acknowledged for {self.lasted_s:.2f} s from {self.at_s:.2f} s on"
+            f"{self.subject}: nothing acknowledged for {self.lasted_s:.2f} s from {self.at_s:.2f} s on"
             f" ({self.refused} refused, {self.unknown} unknown){ending}{others}"
         )
 

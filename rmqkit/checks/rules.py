@@ -917,7 +917,7 @@ RULES = (
         SELECT '' AS about, count(*) AS amount FROM messages WHERE possible AND NOT acknowledged AND found(replicas)
         HAVING (SELECT count(*) FROM sends WHERE outcome = 'UNKNOWN') > 0
         """,
-        text="{unknown} sends of unknown outcome; {count} of them are there (recovered)",
+        text="sends with an unknown outcome: {unknown}, of which {count} stored (recovered)",
     ),
     Rule(
         "lost-at-power-cut",

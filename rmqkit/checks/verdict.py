@@ -1,7 +1,7 @@
 """The verdict: did the cluster keep its promises, and does the history of the run suffice to say so?
 
-The rules and their definitions are in ``rules.py``. If one of them was broken, the verdict is FAILED. If not, but the
-evidence is not sufficient, it is INCONCLUSIVE. An empty run never passes.
+The rules are in ``rules.py``, except for the limit on outages. A broken rule makes the verdict FAILED, unless an
+incomplete history or a topic on several groups may explain it. Without enough evidence, the verdict is INCONCLUSIVE.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 
 from rmqkit.checks.availability import Window, insert_faults, query_windows
 from rmqkit.checks.rules import DOUBT, NOTE, RULES, TABLES, VIOLATION, Finding, Rule, Severity, Thresholds
-from rmqkit.errors import printable
+from rmqkit.errors import plural, printable
 from rmqkit.history import History, driver_of, open_database
 
 if TYPE_CHECKING:
@@ -69,7 +69,7 @@ class Verdict:
                 lines += [f"      → {ADVICE[finding.kind]}"] if mark != "·" and finding.kind in ADVICE else []
         lines += [f"  · {window}" for window in self.windows[:_SHOWN]]
         if len(self.windows) > _SHOWN:
-            lines.append(f"  · and {len(self.windows) - _SHOWN} windows more without an acknowledgement")
+            lines.append(f"  · and {plural(len(self.windows) - _SHOWN, 'more period')} without an acknowledgement")
         return printable("\n".join(lines))
 
     def as_dict(self) -> dict[str, Any]:
@@ -202,7 +202,7 @@ def _open_outage_doubts(windows: Iterable[Window], max_s: float) -> Iterator[Fin
 
 
 def _party(window: Window) -> str:
-    return f"{'to' if window.kind == 'client' else 'by'} {window.kind} {window.name}"
+    return f"{'to' if window.kind == 'client' else 'by'} {window.subject}"
 
 
 def _mark_not_counted(violations: Sequence[Finding]) -> list[Finding]:

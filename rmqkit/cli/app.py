@@ -32,8 +32,8 @@ class Subcommand(NamedTuple):
 
 COMMANDS: Final[Mapping[str, Mapping[str, Subcommand]]] = {
     "Test a failover": {
-        "drill": Subcommand("runs", "drill", "Start a cluster, kill its leader and report lost messages."),
-        "chaos": Subcommand("runs", "chaos", "Break a cluster again and again and report lost messages."),
+        "drill": Subcommand("runs", "drill", "Start a cluster, kill its leader and check for lost messages."),
+        "chaos": Subcommand("runs", "chaos", "Inject random faults and check for lost messages."),
         "matrix": Subcommand("matrix", "matrix", "Compare versions or replication modes under the same faults."),
     },
     "Run a cluster": {
@@ -47,11 +47,11 @@ COMMANDS: Final[Mapping[str, Mapping[str, Subcommand]]] = {
         "build": Subcommand("clusters", "build", "Build a RocketMQ version."),
     },
     "Look at results": {
-        "check": Subcommand("saved_runs", "check", "Judge a finished run again."),
-        "report": Subcommand("saved_runs", "report", "Create the HTML report of a finished run."),
-        "sql": Subcommand("saved_runs", "sql", "Query the history of a finished run."),
-        "replay": Subcommand("runs", "replay", "Repeat a finished run on a new cluster."),
-        "shrink": Subcommand("shrink", "shrink", "Find out which faults a failed run needs."),
+        "check": Subcommand("saved_runs", "check", "Check a saved run again."),
+        "report": Subcommand("saved_runs", "report", "Create the HTML report of a saved run."),
+        "sql": Subcommand("saved_runs", "sql", "Query the history of a saved run."),
+        "replay": Subcommand("runs", "replay", "Repeat a saved run on a new cluster."),
+        "shrink": Subcommand("shrink", "shrink", "Reduce a failed run to the fewest faults that reproduce it."),
         "locate": Subcommand("saved_runs", "locate", "Find out where missing messages are."),
     },
     "Deploy to hosts": {

@@ -41,7 +41,7 @@ from rmqkit.cluster.build import BuildRequest, build_progress, image_name
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.ownership import FIRST_PORT, OwnedRun, reserve_block, signals_deferred, sigterm_as_exception
 from rmqkit.cluster.sidecar import revert_orphaned
-from rmqkit.errors import EngineError, NotFoundError, UsageError
+from rmqkit.errors import EngineError, NotFoundError, UsageError, plural
 from rmqkit.faults import kill_leader as kill_leader_of
 from rmqkit.history import History
 from rmqkit.ops.deployment import read_deployment
@@ -193,7 +193,8 @@ def up(
         port_count = pod_ports_needed(peers=peers, groups=groups)
         spec = spec_at(stack.enter_context(reserve_block(port_count)).base)
         artifact = engine.describe(spec.version)
-        say(f"starting {nameservers} NameServer(s) and {groups} group(s) of {peers} brokers of {artifact}")
+        brokers = f"{plural(groups, 'group')} of {plural(peers, 'broker')}"
+        say(f"starting {plural(nameservers, 'NameServer')} and {brokers} from {artifact}")
         cluster = stack.enter_context(Cluster.start(spec, backend=engine, timeout_s=settings.timeout_s, keep=True))
         ready_s = time.monotonic() - started
         if note := engine.exposure_warning(cluster.run):
@@ -382,7 +383,10 @@ def _down(run: str | None, *, everything: bool, stale: bool, yes: bool) -> int:
             with signals_deferred():
                 removed = [name for backend in backends for name in backend.remove_stale(kept=True)]
             show_text(
-                [f"removed the leftovers of {len(removed)} cluster(s)" + (f": {', '.join(removed)}" if removed else "")]
+                [
+                    f"removed the leftovers of {plural(len(removed), 'cluster')}"
+                    + (f": {', '.join(removed)}" if removed else "")
+                ]
             )
             return EXIT_OK
         owned = {owned_run.run: (backend, owned_run) for backend in backends for owned_run in backend.runs()}

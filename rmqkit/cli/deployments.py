@@ -12,11 +12,11 @@ from typing import Annotated, Final
 
 import typer
 
-from rmqkit.cli.options import AsJson, ClientConfig, Engines, Version, duration, read_settings
+from rmqkit.cli.options import AsJson, ClientConfig, Engines, duration, read_settings
 from rmqkit.cli.output import EXIT_FAILED, EXIT_OK, EXIT_USAGE, say, show_json, show_text
 from rmqkit.cli.status import show_overview
 from rmqkit.client.access import access_of
-from rmqkit.errors import StoppedError, UsageError
+from rmqkit.errors import StoppedError, UsageError, plural
 from rmqkit.ops import kubernetes
 from rmqkit.ops.changes import RolloutPlan, UpgradePlan, rollback_command
 from rmqkit.ops.deployment import Environment, Plan, load_deployment, read_deployment, read_text
@@ -75,7 +75,10 @@ def doctor(
         typer.Argument(help="a cluster.yaml, broker.conf files, a Compose file, a Kubernetes manifest, or a folder"),
     ],
     *,
-    version: Version = None,
+    version: Annotated[
+        str | None,
+        typer.Option("--version", help="RocketMQ version of the brokers, such as 4.9.8; enables checks that need it"),
+    ] = None,
     machine: Annotated[
         bool, typer.Option("--machine", help="also check the ports, disks and limits of this machine")
     ] = False,
@@ -132,11 +135,11 @@ def _lines(check: Check, places: Sequence[Problem]) -> list[str]:
 
 def _summary(diagnosis: Diagnosis) -> str:
     numbers = Counter(finding.check.severity for finding in diagnosis.findings)
-    counts = [_plural(numbers[Level.ERROR], "error"), _plural(numbers[Level.WARNING], "warning")]
+    counts = [plural(numbers[Level.ERROR], "error"), plural(numbers[Level.WARNING], "warning")]
     if unchecked := numbers[Level.UNCHECKED]:
         counts.append(f"{unchecked} not checked")
     inputs = ", ".join(
-        _plural(count, noun)
+        plural(count, noun)
         for count, noun in (
             (len(diagnosis.files), "file"),
             (diagnosis.brokers, "broker"),
@@ -144,10 +147,6 @@ def _summary(diagnosis: Diagnosis) -> str:
         )
     )
     return f"{inputs} read: {', '.join(counts)}"
-
-
-def _plural(count: int, noun: str) -> str:
-    return f"{count} {noun}{'' if count == 1 else 's'}"
 
 
 def _diagnosis_as_dict(diagnosis: Diagnosis) -> dict[str, object]:

@@ -90,7 +90,7 @@ class SendOptions:
     rate: Annotated[float | None, typer.Option(help="messages per second in total (default: as fast as possible)")] = (
         None
     )
-    size: Annotated[int | None, typer.Option(help='bytes of each message body (default: "Test")')] = None
+    size: Annotated[int | None, typer.Option(help='body size in bytes (default: the 4-byte body "Test")')] = None
     batch: Annotated[int, typer.Option(help="messages in one request")] = 1
     window: Annotated[
         int, typer.Option(help="requests that each thread sends without waiting for an answer (0: it always waits)")

@@ -45,17 +45,14 @@ Version = Annotated[
 ]
 BackendName = Annotated[
     str | None,
-    typer.Option(
-        "--backend",
-        help="run clusters in docker, or as plain Java processes (process). Default auto: Docker if it is running",
-    ),
+    typer.Option("--backend", help="docker, process or auto (default: Docker if it is running)"),
 ]
 Timing = Annotated[
     str | None,
     typer.Option(
         "--timing",
         help="how soon a new cluster replaces a dead leader: stock (RocketMQ's own timers, 6 s or more), fast (about "
-        "1 s), or a heartbeat interval such as 500ms",
+        "1 s), or a heartbeat interval such as 500ms (default: stock for drill, chaos and matrix; fast for up)",
     ),
 ]
 Mode = Annotated[

@@ -247,7 +247,7 @@ class Cluster:
             raise NotFoundError(
                 f"there is no service {service!r} in run {self.run}"
                 if self.run
-                else f"{target} has no container in the Compose project that this cluster is attached to with",
+                else f"{target} has no container in the Compose project of this cluster",
                 hint=self.read_only_reason or f"services: {', '.join(self.services)}",
             )
         return self._containers[service]

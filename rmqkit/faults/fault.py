@@ -74,7 +74,7 @@ class Fault(abc.ABC):
         """Return why clusters of plain processes do not support this fault; "" if they do."""
         if not cls.docker_only:
             return ""
-        return f"{cls.kind} needs {cls.docker_only}; this cluster is of plain processes: {USE_DOCKER}"
+        return f"{cls.kind} needs {cls.docker_only}; this cluster runs as plain processes: {USE_DOCKER}"
 
     def unsupported_reason(self, cluster: Cluster) -> str:
         """Return why this cluster does not support the fault, and what to do; "" if it does. Changes nothing."""

@@ -11,7 +11,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from rmqkit.errors import UsageError
+from rmqkit.errors import UsageError, plural
 from rmqkit.ops.deployment import HostSpec, Plan
 from rmqkit.spec.broker_conf import DATA_DIR, broker_config, nameserver_config
 from rmqkit.spec.compose import Variable, compose_file, group_by_section, variable_prefix, with_tls
@@ -225,7 +225,7 @@ def write_folder(folder: Path, files: Mapping[str, str], *, force: bool = False)
         )
         if foreign and not force:
             raise UsageError(
-                f"{folder} holds {len(foreign)} file(s) that were not rendered there, or were changed since",
+                f"{folder} contains {plural(len(foreign), 'file')} that rmqkit did not render, or that changed since",
                 details=[f"{path}{' (changed by hand)' if path in record else ''}" for path in foreign[:20]],
                 hint="move your changes into the specification and remove those files, render into another folder, "
                 "or use --force to overwrite them",

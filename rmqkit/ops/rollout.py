@@ -35,6 +35,7 @@ from rmqkit.errors import (
     TransportError,
     UsageError,
     WaitTimeoutError,
+    plural,
 )
 from rmqkit.ops.changes import Action, Batch, Change, RolloutPlan, compare, order_changes, refusals
 from rmqkit.ops.deployment import Environment, read_text
@@ -652,7 +653,7 @@ def _warnings(findings: Sequence[Problem], *, where: str) -> list[str]:
         if len(errors) > len(lines):
             lines.append(f"and {len(errors) - len(lines)} more")
         raise UsageError(
-            f"the doctor finds {len(errors)} error(s) in {where}; nothing was started",
+            f"the doctor found {plural(len(errors), 'error')} in {where}; nothing was started",
             details=lines,
             hint="fix them; `rmqkit doctor` on the specification explains each one",
         )

@@ -112,7 +112,7 @@ class Reference:
             yield Finding("corrupt", len(corrupt), text, some([*corrupt]))
         if self.unknown:
             recovered = len([mid for mid in self.possible if mid in found and mid not in self.acknowledged])
-            text = f"{self.unknown} sends of unknown outcome; {recovered} of them are there (recovered)"
+            text = f"sends with an unknown outcome: {self.unknown}, of which {recovered} stored (recovered)"
             self.notes.append(Finding("recovered", recovered, text))
 
     def on_replica(self, name: str) -> Iterator[Finding]:

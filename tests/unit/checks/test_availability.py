@@ -135,7 +135,7 @@ def test_an_outage_of_many_clients_is_reported_in_one_line() -> None:
         history.add_send(record)
     clients = [item for item in windows(history) if item.kind == "client"]
     assert [(item.name, item.lasted_s, item.others) for item in clients] == [("java/49", 9.9, 99), ("java/7", 3.0, 0)]
-    assert str(clients[0]).endswith("(0 refused, 0 unknown); 99 more of its driver, none for longer")
+    assert str(clients[0]).endswith("(0 refused, 0 unknown); 99 other clients of this driver waited no longer")
 
 
 def test_rare_sends_do_not_extend_an_outage() -> None:
@@ -231,7 +231,7 @@ def test_a_run_fails_if_an_outage_exceeds_its_limit(at_most_s: float, status: st
         texts = [finding.text for finding in verdict.violations]
         assert texts == [
             "outage: nothing acknowledged to client (unnamed) for up to 5.00 s; 4 s are allowed",
-            "outage: nothing acknowledged by group all brokers for up to 5.00 s; 4 s are allowed",
+            "outage: nothing acknowledged by the cluster for up to 5.00 s; 4 s are allowed",
         ]
 
 
@@ -250,7 +250,7 @@ def test_the_limit_may_be_shorter_than_the_reported_windows(at_most_s: float, re
 def test_windows_are_in_the_text_and_in_json() -> None:
     verdict = judge(run_with_retries().history(), ENOUGH)
     assert verdict.status is VerdictStatus.PASSED
-    assert "group all brokers: nothing acknowledged for 5.00 s from 10.00 s on (2 refused, 1 unknown)" in str(verdict)
+    assert "the cluster: nothing acknowledged for 5.00 s from 10.00 s on (2 refused, 1 unknown)" in str(verdict)
     plain_windows = json.loads(json.dumps(verdict.as_dict()))["windows"]
     assert [(item["kind"], item["refused"], item["unknown"]) for item in plain_windows] == [
         ("client", 2, 1),

@@ -100,7 +100,7 @@ def test_a_stored_message_with_unknown_outcome_is_recovered() -> None:
     assert result.status is PASSED
     (note,) = result.notes
     assert (note.kind, note.count) == ("recovered", 1)
-    assert note.text == "1 sends of unknown outcome; 1 of them are there (recovered)"
+    assert note.text == "sends with an unknown outcome: 1, of which 1 stored (recovered)"
 
 
 def test_the_count_of_the_note_is_the_number_of_recovered_messages() -> None:
@@ -164,7 +164,7 @@ def test_the_text_shows_every_finding_with_examples() -> None:
         "      a3",
     ]
     assert "  ? no fault was recorded: nothing was tested" in text
-    assert "  · 1 sends of unknown outcome; 0 of them are there (recovered)" in text
+    assert "  · sends with an unknown outcome: 1, of which 0 stored (recovered)" in text
 
 
 def test_at_most_ten_examples_are_shown() -> None:

@@ -141,6 +141,6 @@ def test_a_machine_without_docker_gets_no_hint_to_start_it(
 
 def test_a_running_cluster_is_not_stale(machine: ProcessBackend, capsys: Capture) -> None:
     assert main(["down", "--stale"]) == EXIT_OK
-    assert capsys.readouterr().out == "removed the leftovers of 0 cluster(s)\n"
+    assert capsys.readouterr().out == "removed the leftovers of 0 clusters\n"
     assert main(["down", "other"]) == EXIT_USAGE
     assert "clusters: rmqkit-1-abc" in capsys.readouterr().err

@@ -218,7 +218,7 @@ def test_faults_that_cannot_work_say_what_is_missing(cluster: Cluster) -> None:
     for kind in FAULTS.keys() - {"transfer"}:  # which asks the brokers
         why = FAULTS[kind]().unsupported_reason(cluster)
         if FAULTS[kind].docker_only:
-            assert re.match(rf"{kind} needs .*; this cluster is of plain processes: use Docker", why)
+            assert re.match(rf"{kind} needs .*; this cluster runs as plain processes: use Docker", why)
         elif kind in NEEDS_ROOT:
             more = "(start one as root, or )?use Docker"
             assert re.match(rf"{kind} needs .* of their own; this .* has (none|neither): {NOT_ROOT}; {more}", why)

@@ -74,7 +74,7 @@ class PowerCut(ProcessFault):
 
 
 STORE: Final = "/store"
-"""Where a sidecar mounts the store of a broker."""
+"""Where a sidecar mounts the data folder of a broker, which contains ``store``, ``conf`` and ``logs``."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -250,4 +250,5 @@ def assert_as_the_reference(verdict: Verdict, history: History, *, ordered: bool
     expected = Reference(history, ordered=ordered)
     assert as_set(verdict.violations) == as_set(expected.violations), "a new rule must be in reference.py, too"
     # It judges messages, and knows no faults.
-    assert as_set(note for note in verdict.notes if note.kind != "fault-untried") == as_set(expected.notes)
+    notes = [note for note in verdict.notes if note.kind != "fault-untried"]
+    assert as_set(notes) == as_set(expected.notes), "a new rule must be in reference.py, too"

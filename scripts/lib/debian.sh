@@ -1,8 +1,8 @@
 # shellcheck shell=bash
-# What this machine's own apt is configured to use, for scripts that need packages of another Debian release.
-# No mirror is named here: it is read from the machine, so that company mirrors and proxies keep working.
+# Reads this machine's apt configuration, for scripts that need packages from another Debian release. No mirror is
+# hard-coded, so company mirrors and proxies keep working.
 
-# debian_id: debian, ubuntu, or '' for anything else (a derivative counts as what it derives from).
+# debian_id: prints debian, ubuntu, or '' for other systems. A derivative counts as its parent distribution.
 debian_id() {
     local ID='' ID_LIKE=''
     # shellcheck disable=SC1091  # the machine's file, not this repository's
@@ -14,8 +14,8 @@ debian_id() {
     esac
 }
 
-# debian_mirror: the mirror from which a Debian takes its own release; nothing on other systems. indextargets reads both
-# the one-line and the deb822 format; matching the release's own name leaves out -security and -updates.
+# debian_mirror: prints the mirror of the installed Debian release, or nothing on other systems. indextargets reads both
+# the one-line and the deb822 format. Matching the release name excludes -security and -updates.
 debian_mirror() {
     local VERSION_CODENAME=''
     [ "$(debian_id)" = debian ] && command -v apt-get >/dev/null || return 0
@@ -27,7 +27,7 @@ debian_mirror() {
             !found && $3 == "main" && ($2 == own || $2 ~ /^(oldstable|stable|testing|unstable|sid)$/) { print $1; found = 1 }'
 }
 
-# apt_proxy http|https: the proxy that apt is told to use, if any.
+# apt_proxy http|https: prints the proxy that apt uses, if any.
 apt_proxy() {
     command -v apt-config >/dev/null || return 0
     apt-config dump "Acquire::$1::Proxy" 2>/dev/null | sed -n 's/^[^"]*"\(.*\)";$/\1/p' | grep -v '^DIRECT$' | head -n 1 || true

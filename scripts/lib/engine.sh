@@ -1,22 +1,22 @@
 # shellcheck shell=bash
-# Docker Engine and Compose v2 for scripts/test and scripts/drill: found, or installed and started where that is allowed.
-# Sourced; safe under `set -euo pipefail`. Installing is allowed by INSTALL_ENGINE=1 (--install-engine) or CI=true.
+# Finds Docker Engine and Compose v2 for scripts/test and scripts/drill, or installs and starts them if allowed by
+# INSTALL_ENGINE=1 (--install-engine) or CI=true. Source this file; it is safe under `set -euo pipefail`.
 #
-#   engine_ensure    a Docker Engine answers, or an error that says what was seen and what to do
-#   compose_ensure   `docker compose` is v2 and `docker buildx` is there
-#   engine_stop      stops the engine that engine_ensure started; never another one
+#   engine_ensure    makes sure that Docker Engine is running, or exits with an error and advice
+#   compose_ensure   makes sure that `docker compose` is v2 and `docker buildx` is installed
+#   engine_stop      stops the engine if engine_ensure started it
 
 # shellcheck source=scripts/lib/debian.sh
 . "$(dirname "${BASH_SOURCE[0]}")/debian.sh"
 
-# A folder with dockerd.pid and dockerd.log while an engine of ours runs; empty otherwise.
+# The folder with dockerd.pid and dockerd.log if we started the engine, else empty.
 ENGINE_STATE=${ENGINE_STATE:-}
-# The Debian release from which the Compose and buildx plugins are taken where the machine's own has none of v2.
+# The Debian release that provides the Compose and buildx plugins if the installed release has no Compose v2.
 ENGINE_PLUGIN_SUITE=trixie
 
 _engine_say() { printf '    %s\n' "$*" >&2; }
 
-# _engine_die "what" "seen" "what to do"...: one screen. Exit code 4: the machine lacks something.
+# _engine_die MESSAGE DETAILS ADVICE...: prints a short error and exits with 4 (a prerequisite is missing).
 _engine_die() {
     printf 'rmqkit: %s\n' "$1" >&2
     [ -z "${2:-}" ] || printf '%s\n' "$2" | sed 's/^/    /' >&2
@@ -26,9 +26,9 @@ _engine_die() {
     exit 4
 }
 
-_engine_answers() { timeout 20 docker info >/dev/null 2>&1; }
+_engine_is_up() { timeout 20 docker info >/dev/null 2>&1; }
 
-# _engine_may_install THING: returns if this run may install THING here; otherwise the reason goes to stdout.
+# _engine_may_install NAME: succeeds if this run may install NAME. Otherwise prints advice and fails.
 _engine_may_install() {
     if [ "${INSTALL_ENGINE:-}" != 1 ] && [ "${CI:-}" != true ]; then
         echo "install $1, or run again with --install-engine (root, on Debian or Ubuntu) to have it done"
@@ -42,9 +42,9 @@ _engine_may_install() {
     return 1
 }
 
-# _engine_apt PACKAGES...: installs them, quietly; the output is shown if it fails.
+# _engine_apt PACKAGES...: installs packages. Shows apt's output only on failure.
 _engine_apt() {
-    local log began=$SECONDS
+    local log started_at=$SECONDS
     log=$(mktemp)
     if ! { DEBIAN_FRONTEND=noninteractive apt-get update -q &&
         DEBIAN_FRONTEND=noninteractive apt-get install -q -y --no-install-recommends "$@"; } >"$log" 2>&1 </dev/null; then
@@ -54,18 +54,18 @@ _engine_apt() {
         _engine_die "apt-get could not install: $*" "$last" "look at the lines above: is the Debian mirror reachable?"
     fi
     rm -f "$log"
-    _engine_say "installed $* ($((SECONDS - began)) s)"
+    _engine_say "installed $* ($((SECONDS - started_at)) s)"
 }
 
 engine_ensure() {
     local advice
-    if command -v docker >/dev/null && _engine_answers; then
+    if command -v docker >/dev/null && _engine_is_up; then
         _engine_say "Docker Engine $(docker version --format '{{.Server.Version}}' 2>/dev/null) answers"
         return 0
     fi
     local seen
     seen=$(docker info 2>&1 | grep -i -E 'cannot connect|error|denied|not found' | head -n 3 || true)
-    # Somebody chose that engine; starting another one here would not be what they meant.
+    # The user chose that engine, so do not start a different one.
     [ -z "${DOCKER_HOST:-}" ] || [ -n "${RMQKIT_DOCKERD_OPTIONS:-}" ] || _engine_die "the Docker Engine of DOCKER_HOST=$DOCKER_HOST does not answer" \
         "$seen" "start that engine, or unset DOCKER_HOST to use this machine's"
     case "$seen" in
@@ -74,15 +74,15 @@ engine_ensure() {
     esac
     advice=$(_engine_may_install "Docker Engine") || _engine_die "no Docker Engine answers (docker info)" "$seen" "$advice"
     if ! command -v dockerd >/dev/null || ! command -v docker >/dev/null || ! command -v iptables >/dev/null; then
-        # debootstrap belongs to the base images; in one go it costs nothing.
+        # The base images need debootstrap. Installing it now saves a second apt run.
         _engine_apt docker.io iptables iproute2 debootstrap
-        # Since Debian 13 docker.io brings the engine alone, and only recommends the command line.
+        # Since Debian 13, docker.io contains only the engine and merely recommends the CLI.
         command -v docker >/dev/null || _engine_apt docker-cli
-        # With an init system the package has started the engine by itself: it stays the machine's.
+        # With systemd, the package starts the engine itself. We leave that engine running.
         local try
         for try in 1 2 3 4 5; do
             [ -d /run/systemd/system ] || break
-            _engine_answers && { _engine_say "Docker Engine was started by its package"; return 0; }
+            _engine_is_up && { _engine_say "Docker Engine was started by its package"; return 0; }
             sleep "$try"
         done
     fi
@@ -90,43 +90,43 @@ engine_ensure() {
 }
 
 _engine_start() {
-    local began=$SECONDS pid
+    local started_at=$SECONDS pid
     ENGINE_STATE=$(mktemp -d "${TMPDIR:-/tmp}/rmqkit-engine.XXXXXX")
-    # Its own session: a Ctrl-C on the script must not take the engine away before the clean-up has used it.
-    # shellcheck disable=SC2086  # options are words
+    # Use a new session, so that Ctrl-C does not stop the engine while the clean-up still needs it.
+    # shellcheck disable=SC2086  # the options must be split into words
     setsid dockerd --pidfile "$ENGINE_STATE/dockerd.pid" ${RMQKIT_DOCKERD_OPTIONS:-} >"$ENGINE_STATE/dockerd.log" 2>&1 </dev/null &
     pid=$!
-    while ! _engine_answers; do
-        if [ $((SECONDS - began)) -ge 60 ] || ! kill -0 "$pid" 2>/dev/null; then
+    while ! _engine_is_up; do
+        if [ $((SECONDS - started_at)) -ge 60 ] || ! kill -0 "$pid" 2>/dev/null; then
             local last
             last=$(grep -v 'level=info' "$ENGINE_STATE/dockerd.log" | tail -n 6)
             engine_stop
-            _engine_die "Docker Engine was installed but does not come up (waited $((SECONDS - began)) s)" \
+            _engine_die "Docker Engine was installed but does not come up (waited $((SECONDS - started_at)) s)" \
                 "${last:-dockerd wrote nothing}" "start it by hand to see why: dockerd --debug"
         fi
         sleep 0.3
     done
-    _engine_say "Docker Engine $(docker version --format '{{.Server.Version}}') started for this run ($((SECONDS - began)) s)"
+    _engine_say "Docker Engine $(docker version --format '{{.Server.Version}}') started for this run ($((SECONDS - started_at)) s)"
 }
 
 engine_stop() {
     [ -n "$ENGINE_STATE" ] || return 0
-    local pid began=$SECONDS children=''
+    local pid started_at=$SECONDS children=''
     pid=$(cat "$ENGINE_STATE/dockerd.pid" 2>/dev/null || true)
-    # A pid that has another program by now is not ours to end.
+    # Do not kill a process that has reused the pid.
     if [ -n "$pid" ] && [ "$(cat "/proc/$pid/comm" 2>/dev/null)" = dockerd ]; then
         children=$(cat "/proc/$pid/task/$pid/children" 2>/dev/null || true)
         kill -TERM "$pid" 2>/dev/null || true
-        # It stops its containers first, then its containerd; both must be gone before the machine is clean.
+        # dockerd stops its containers first, then containerd. Wait for both daemons to exit.
         local each
         for each in $pid $children; do
-            while kill -0 "$each" 2>/dev/null && [ $((SECONDS - began)) -lt 45 ]; do sleep 0.2; done
+            while kill -0 "$each" 2>/dev/null && [ $((SECONDS - started_at)) -lt 45 ]; do sleep 0.2; done
             if kill -0 "$each" 2>/dev/null; then
                 _engine_say "pid $each of the engine does not end; killing it"
                 kill -KILL "$each" 2>/dev/null || true
             fi
         done
-        _engine_say "Docker Engine stopped ($((SECONDS - began)) s)"
+        _engine_say "Docker Engine stopped ($((SECONDS - started_at)) s)"
     fi
     rm -rf "$ENGINE_STATE"
     ENGINE_STATE=
@@ -136,7 +136,7 @@ _compose_v2() { docker compose version --short 2>/dev/null | grep -Eq '^v?([2-9]
 _buildx() { docker buildx version >/dev/null 2>&1; }
 
 compose_ensure() {
-    local began=$SECONDS advice
+    local started_at=$SECONDS advice
     if ! _compose_v2 || ! _buildx; then
         advice=$(_engine_may_install "the Docker plugins compose (v2) and buildx") || _engine_die \
             "Docker has no Compose v2 or no buildx" \
@@ -152,12 +152,12 @@ compose_ensure() {
                 "look at ${DOCKER_CONFIG:-$HOME/.docker}/cli-plugins: are they there, and executable?"
         fi
     fi
-    _engine_say "Docker Compose $(docker compose version --short), buildx $(docker buildx version | awk '{print $2}') ($((SECONDS - began)) s)"
+    _engine_say "Docker Compose $(docker compose version --short), buildx $(docker buildx version | awk '{print $2}') ($((SECONDS - started_at)) s)"
 }
 
-# Debian 12 has Compose v1 only. The packages of the next release run there (they need nothing but libc): they are
-# downloaded, not installed, by apt with a configuration of its own, so that apt checks signature and checksums as
-# always and the machine's own package lists and sources stay as they are.
+# Debian 12 only has Compose v1. The next release's packages run on it, because they only need libc. apt downloads them
+# with a temporary configuration: it verifies signatures and checksums as usual, but leaves the machine's package lists
+# and sources untouched.
 _compose_from_debian() {
     local root mirror plugins last suite=$ENGINE_PLUGIN_SUITE keyring=/usr/share/keyrings/debian-archive-keyring.gpg
     mirror=$(debian_mirror)
@@ -167,7 +167,7 @@ _compose_from_debian() {
     root=$(mktemp -d "${TMPDIR:-/tmp}/rmqkit-plugins.XXXXXX") ||
         _engine_die "no temporary folder can be made in ${TMPDIR:-/tmp}" "" "make room there, or set TMPDIR"
     mkdir -p "$root"/{lists/partial,cache/archives/partial,deb,unpacked}
-    # check-valid-until=no: a mirror that lags still serves; what it serves is signed all the same.
+    # check-valid-until=no accepts an outdated mirror. Signatures are still verified.
     echo "deb [signed-by=$keyring check-valid-until=no] $mirror $suite main" >"$root/sources.list"
     : >"$root/status"
     local -a own=(-o "Dir::Etc::sourcelist=$root/sources.list" -o Dir::Etc::sourceparts=/dev/null -o "Dir::State::lists=$root/lists"

@@ -13,7 +13,7 @@ ROOT = Path(__file__).resolve().parents[2]
 BASES = ("rmqkit/base-build:jdk8", "rmqkit/base-runtime:jdk8")
 
 ENGINE = """
-_engine_answers() { [ -z "${NO_ENGINE:-}" ]; }
+_engine_is_up() { [ -z "${NO_ENGINE:-}" ]; }
 _engine_apt() { echo "apt $*" >>"$NOTES"; }
 engine_ensure() { echo engine >>"$NOTES"; }
 compose_ensure() { :; }

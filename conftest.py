@@ -1,5 +1,4 @@
-"""The kit's own tests: the plugin comes by its entry point; ``long`` tests run only when asked for, and then instead of
-the ``short`` ones."""
+"""Shared test configuration. ``--all`` runs the ``long`` tests instead of the ``short`` ones."""
 
 from __future__ import annotations
 
@@ -13,8 +12,10 @@ pytest_plugins = ["pytester"]
 
 
 def pytest_configure() -> None:
-    """Take Ctrl-C also where the tests are a shell's background job: SIGINT is ignored in those, Python then has no
-    KeyboardInterrupt, and what is tested of an interruption would hang or pass it by.
+    """Enable Ctrl-C when pytest runs as a background job.
+
+    Shells ignore SIGINT in background jobs. Python then never raises KeyboardInterrupt, so the tests of interruption
+    would hang or miss it.
     """
     if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
         signal.signal(signal.SIGINT, signal.default_int_handler)
@@ -25,7 +26,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Leave the long tests out, visibly deselected and not skipped; with ``--all``, those that stand in for them."""
+    """Deselect (rather than skip) the long tests or, with ``--all``, the short tests that they replace."""
     mark = "short" if config.getoption("--all") else "long"
     left_out = {item for item in items if item.get_closest_marker(mark)}
     if left_out:
@@ -34,7 +35,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 
 
 class Certificates:
-    """Two authorities that are made for these tests, and what they sign; by the ``openssl`` command, in a folder."""
+    """Two test CAs and the certificates that they sign, created in a folder with ``openssl``."""
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
@@ -46,7 +47,7 @@ class Certificates:
         self.stranger, self.stranger_key = self._signed("stranger", by="other", names="DNS:client")
 
     def locked(self, key: Path, *, password: str) -> Path:
-        """A copy of ``key`` that ``password`` opens."""
+        """Return a copy of ``key`` encrypted with ``password``."""
         to = key.with_suffix(".locked.key")
         self._openssl(
             "pkcs8", "-topk8", "-in", str(key), "-out", str(to), "-v2", "aes256", "-passout", f"pass:{password}"
@@ -54,34 +55,34 @@ class Certificates:
         return to
 
     def _authority(self, name: str) -> Path:
-        made, key = self.folder / f"{name}.pem", self.folder / f"{name}.key"
+        cert, key = self.folder / f"{name}.pem", self.folder / f"{name}.key"
         self._openssl(
-            "req", "-x509", *_NEW_KEY, "-keyout", str(key), "-out", str(made), "-days", "3", "-subj", f"/CN={name}"
+            "req", "-x509", *_NEW_KEY, "-keyout", str(key), "-out", str(cert), "-days", "3", "-subj", f"/CN={name}"
         )
-        return made
+        return cert
 
     def _signed(self, name: str, *, by: str, names: str) -> tuple[Path, Path]:
-        made, key, asked = (self.folder / f"{name}.{kind}" for kind in ("pem", "key", "csr"))
-        self._openssl("req", *_NEW_KEY, "-keyout", str(key), "-out", str(asked), "-subj", f"/CN={name}")
+        cert, key, csr = (self.folder / f"{name}.{kind}" for kind in ("pem", "key", "csr"))
+        self._openssl("req", *_NEW_KEY, "-keyout", str(key), "-out", str(csr), "-subj", f"/CN={name}")
         extensions = self.folder / f"{name}.ext"
         extensions.write_text(f"subjectAltName={names}\n")
         signer = ("-CA", str(self.folder / f"{by}.pem"), "-CAkey", str(self.folder / f"{by}.key"), "-CAcreateserial")
         self._openssl(
-            "x509", "-req", "-in", str(asked), *signer, "-days", "3", "-extfile", str(extensions), "-out", str(made)
+            "x509", "-req", "-in", str(csr), *signer, "-days", "3", "-extfile", str(extensions), "-out", str(cert)
         )
-        return made, key
+        return cert, key
 
     @staticmethod
     def _openssl(*arguments: str) -> None:
-        done = subprocess.run(["openssl", *arguments], capture_output=True, text=True, timeout=60, check=False)
-        assert done.returncode == 0, done.stderr
+        result = subprocess.run(["openssl", *arguments], capture_output=True, text=True, timeout=60, check=False)
+        assert result.returncode == 0, result.stderr
 
 
-# PKCS#8 is what netty reads; keys on a curve are made at once, where RSA takes seconds.
+# Netty reads PKCS#8. EC keys are generated instantly, while RSA keys take seconds.
 _NEW_KEY = ("-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-nodes")
 
 
 @pytest.fixture(scope="session")
 def certificates(tmp_path_factory: pytest.TempPathFactory) -> Certificates:
-    """Certificates for the length of the session: right ones, a stranger's, and one of another address."""
+    """Certificates for the session: valid ones, one from another CA, and one for another address."""
     return Certificates(tmp_path_factory.mktemp("certificates"))

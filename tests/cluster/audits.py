@@ -1,4 +1,4 @@
-"""What several of the cluster's tests hold at their end."""
+"""Final checks shared by several cluster tests."""
 
 from __future__ import annotations
 
@@ -19,16 +19,16 @@ from rmqkit.spec.timing import heartbeat_ms
 
 
 def term_of(cluster: Cluster, peer: Peer) -> int:
-    """The term that a peer is in, or the epoch of its master."""
+    """Return a peer's term, or its master's epoch."""
     view = ask_peer(cluster.pool, peer, cluster.members, timeout_s=10)
     assert view.term is not None, view.raft_error
     return view.term
 
 
 def shortest_outage_s(cluster: Cluster) -> float:
-    """A dead leader cannot be missed sooner: followers wait for three heartbeats, and the last one may be one old.
+    """Return the shortest possible outage: followers wait three heartbeats, and the last may be one interval old.
 
-    A controller needs no heartbeat for that: it sees the broker's connection break.
+    A controller does not need heartbeats, because it sees the broker's connection close.
     """
     if cluster.members.replication is not DLEDGER:
         return 0.0
@@ -36,7 +36,7 @@ def shortest_outage_s(cluster: Cluster) -> float:
 
 
 def assert_nothing_lost(cluster: Cluster, topic: str, history: History) -> None:
-    """Every acknowledged message is on every replica, once; and there were enough of them to say so."""
+    """Assert that every acknowledged message is on every replica exactly once, and that there are enough of them."""
     group = cluster.wait_caught_up()
     replicas = replica_addresses(tuple(view.peer for view in group.peers))
     unread = read_back(cluster.pool, replicas, topic=topic, history=history)
@@ -45,7 +45,7 @@ def assert_nothing_lost(cluster: Cluster, topic: str, history: History) -> None:
 
 
 def held_by_every_replica(cluster: Cluster, topic: str) -> Mapping[str, StoredMessage]:
-    """The messages of ``topic`` by their id, the same on every replica and each there once."""
+    """Return the messages of ``topic`` by id, after checking that every replica has each exactly once."""
     group = cluster.wait_caught_up()
     addresses = replica_addresses(tuple(view.peer for view in group.peers))
     assert len(addresses) == 3

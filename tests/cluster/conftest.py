@@ -1,4 +1,4 @@
-"""Fixtures of the kit's own cluster tests."""
+"""Fixtures for rmqkit's cluster tests."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from rmqkit.spec.spec import ClusterSpec, pod_ports_needed
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Leave out tests of gRPC clients without a proxy (``--rmq-proxy``), and tests of DLedger in other modes."""
+    """Deselect gRPC tests if there is no proxy (``--rmq-proxy``), and DLedger tests in other modes."""
     settings = read_settings(config)
     left_out = [
         item
@@ -40,21 +40,21 @@ def _driver_of(item: pytest.Item) -> object:
 
 @pytest.fixture
 def healthy_cluster(rmq_cluster: Cluster) -> Cluster:
-    """The shared cluster, ready at the start of the test, whatever the test before did to it."""
+    """The shared cluster, made healthy again if the previous test broke it."""
     rmq_cluster.wait_ready()
     return rmq_cluster
 
 
 @pytest.fixture
 def copied_topic(healthy_cluster: Cluster, rmq_admin: RmqAdmin, rmq_topic: str) -> str:
-    """A topic that every follower has copied from its leader, also in a test without the marker ``failover``."""
+    """A topic that every follower has copied from its leader, even in tests without the ``failover`` marker."""
     rmq_admin.wait_topic_everywhere(rmq_topic)
     return rmq_topic
 
 
 @pytest.fixture(scope="module")
 def breakable_cluster(rmq_cluster: Cluster) -> Iterator[Cluster]:
-    """A cluster of its own, of the same image, whose brokers have disks and clocks of their own."""
+    """A separate cluster of the same image, in which each broker has its own disk and clock."""
     assert rmq_cluster.spec is not None
     like = rmq_cluster.spec
     with reserve_block(pod_ports_needed()) as block:
@@ -73,20 +73,20 @@ def breakable_cluster(rmq_cluster: Cluster) -> Iterator[Cluster]:
 
 @pytest.fixture
 def without_ryuk(monkeypatch: pytest.MonkeyPatch) -> None:
-    """For testcontainers: the image of Ryuk is on Docker Hub, which not every machine can reach."""
+    """Disable testcontainers' Ryuk. Its image is on Docker Hub, which not every machine can reach."""
     monkeypatch.setattr(testcontainers_config, "ryuk_disabled", True)
     monkeypatch.setenv("TESTCONTAINERS_RYUK_DISABLED", "true")
 
 
 @pytest.fixture
 def group() -> str:
-    """A consumer group of the test's own."""
+    """A unique consumer group for this test."""
     return f"group-{secrets.token_hex(4)}"
 
 
 @pytest.fixture
 def load(tmp_path: Path, healthy_cluster: Cluster) -> Iterator[Any]:
-    """Starts ``rmqkit load COMMAND --run …`` of the shared cluster, and ends it after the test."""
+    """Start ``rmqkit load COMMAND --run …`` on the shared cluster, and stop it after the test."""
     started: list[LoadCommand] = []
 
     def start(command: str, *argv: str, run: bool = True) -> LoadCommand:

@@ -1,4 +1,4 @@
-"""Sending and getting, as the tests of consumer groups do it."""
+"""Helpers that send and receive messages for the consumer group tests."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from rmqkit.waiting import Deadline
 def gather(
     members: Sequence[GroupConsumer], count: int, *, within_s: float = 60.0, settle_s: float = 0.3
 ) -> list[list[StoredMessage]]:
-    """What each member gets until there are ``count`` messages, and then what else comes in ``settle_s``."""
+    """Return each member's messages: poll until there are ``count`` in total, then for another ``settle_s``."""
     got: list[list[StoredMessage]] = [[] for _ in members]
     deadline = Deadline.after(within_s)
     while sum(map(len, got)) < count and not deadline.passed:

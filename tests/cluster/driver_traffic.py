@@ -1,4 +1,4 @@
-"""Traffic through one driver, with every outcome in a history: for the tests that compare what clients see."""
+"""Sends through one driver and records every outcome in a history, for tests that compare clients."""
 
 from __future__ import annotations
 
@@ -17,19 +17,19 @@ from rmqkit.history import History, Outcome, SendRecord
 from rmqkit.waiting import Pending, wait_until
 
 QUICK_S = 0.5
-"""A send that is acknowledged within this time had no time for a second attempt of the client's own."""
+"""A send that is acknowledged within this time cannot have been retried by the client."""
 
 MOST_ATTEMPTS = 5
 
 
 def drivers_of(cluster: Cluster) -> tuple[str, ...]:
-    """Every driver that can talk to this cluster. gRPC clients need a proxy."""
+    """Return the drivers that can talk to this cluster. gRPC clients need a proxy."""
     with_proxy = cluster.spec is not None and cluster.spec.proxy_port is not None
     return DRIVERS if with_proxy else tuple(driver for driver in DRIVERS if driver != GRPC)
 
 
 class DriverTraffic:
-    """A few threads that send one message after the other, until told to stop."""
+    """A few threads that send messages one at a time until stopped."""
 
     def __init__(self, producer: DriverProducer, *, topic: str, threads: int = 2, pause_s: float = 0.02) -> None:
         self.producer = producer
@@ -58,7 +58,7 @@ class DriverTraffic:
         assert not any(thread.is_alive() for thread in threads), f"{self.producer.name} did not end"
 
     def wait_acknowledged(self, more: int, *, timeout_s: float) -> None:
-        """Wait for ``more`` messages that were both sent and acknowledged from now on."""
+        """Wait until ``more`` new messages have been sent and acknowledged."""
         since = time.monotonic()
 
         def enough() -> bool | Pending:
@@ -80,14 +80,14 @@ class DriverTraffic:
         kind, queue, offset, reason = Outcome.REFUSED, -1, -1, getattr(outcome, "reason", "")
         if isinstance(outcome, Receipt):
             kind, queue, offset = Outcome.ACKNOWLEDGED, outcome.queue_id, outcome.queue_offset
-            with self._lock:  # the threads', not the history's
+            with self._lock:  # protects the threads' state, not the history
                 self.acks.append((started / 1e9, ended / 1e9))
         elif isinstance(outcome, OutcomeUnknown):
             kind = Outcome.UNKNOWN
         with self._lock:
             self.outcomes[kind] += 1
 
-        # A client that tries again by itself may have stored a message more than once, and says nothing of it.
+        # A client with internal retries may store a message more than once without reporting it.
         quick = kind is Outcome.ACKNOWLEDGED and ended - started < QUICK_S * 1e9
         attempts = 1 if quick or HIDDEN_RETRIES not in self.producer.capabilities else MOST_ATTEMPTS
         self.history.add_send(

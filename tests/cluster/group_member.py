@@ -1,6 +1,6 @@
-"""A member of a consumer group in a process of its own, to be killed: NAMESERVERS GROUP TOPIC FILE.
+"""A consumer in its own process, so that tests can kill it. Arguments: NAMESERVERS GROUP TOPIC FILE.
 
-Writes the numbers of the queues it holds to FILE, whenever they change, as JSON.
+Writes the ids of its queues to FILE as JSON whenever they change.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ def main() -> None:
     nameservers, group, topic, file = sys.argv[1:]
     written: list[int] | None = None
     with GroupConsumer(nameservers.split(";"), group=group, topics={topic: "*"}) as consumer:
-        while os.getppid() != 1:  # not without the test
+        while os.getppid() != 1:  # do not outlive the test
             consumer.poll(0.05)
             held = [queue.queue_id for queue in consumer.assignment if queue.topic == topic]
             if held != written:

@@ -1,4 +1,4 @@
-"""What a process of the kit has on the engine and in the temporary folder, by the labels that name its owner."""
+"""Finds the Docker resources and temporary folders of an rmqkit process by their owner labels."""
 
 from __future__ import annotations
 
@@ -17,8 +17,8 @@ LISTS = {
 FORMAT = f'{{{{.Label "{LABEL_OWNER_PID}"}}}}\t{{{{.Label "{LABEL_RUN}"}}}}\t'
 
 
-def things_of(pid: int) -> set[str]:
-    """Containers, networks, volumes and temporary folders of the process ``pid``, each with its run."""
+def resources_of(pid: int) -> set[str]:
+    """List the containers, networks, volumes and temporary folders of process ``pid``, each with its run."""
     found = {str(path) for path in Path(tempfile.gettempdir()).glob(f"{TEMP_PREFIX}{pid}@*")}
     for kind, command in LISTS.items():
         name = "{{.Names}}" if kind == "container" else "{{.Name}}"

@@ -1,4 +1,4 @@
-"""``rmqkit load`` as a command of its own, and the read-back of what it sent."""
+"""Runs ``rmqkit load`` in a subprocess and reads back what it sent."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from rmqkit.waiting import Pending, wait_until
 
 
 class LoadCommand:
-    """``rmqkit load`` in a process of its own, which leads a process group, as one that a shell started does."""
+    """``rmqkit load`` in its own process group, as if started from a shell."""
 
     def __init__(self, folder: Path, *argv: str) -> None:
         self.folder = folder
@@ -47,11 +47,11 @@ class LoadCommand:
         return json.loads(self.out)
 
     def ctrl_c(self) -> None:
-        """What a terminal does: the signal goes to the whole group."""
+        """Send SIGINT to the whole process group, as a terminal does."""
         os.killpg(self.process.pid, signal.SIGINT)
 
-    def until_it_runs(self) -> None:
-        """Until the first second was shown."""
+    def wait_until_running(self) -> None:
+        """Wait for the first line of progress."""
 
         def probe() -> bool | Pending:
             assert self.process.poll() is None, self.err
@@ -60,11 +60,11 @@ class LoadCommand:
         wait_until(probe, label="the load runs", timeout_s=60)
 
     def ended(self, timeout_s: float = 120) -> int:
-        """Its exit code."""
+        """Wait for the process and return its exit code."""
         return self.process.wait(timeout=timeout_s)
 
-    def ended_as_its_sends_did(self, timeout_s: float = 120) -> None:
-        """Ended with 0; or with 1, and then a busy broker shed load and nothing else went wrong."""
+    def assert_exit_code_matches_sends(self, timeout_s: float = 120) -> None:
+        """Assert exit code 0, or 1 if the only failures came from a busy broker shedding load."""
         code = self.ended(timeout_s)
         assert code in (0, 1), self.err
         traffic = self.summary["produced"]["traffic"]
@@ -80,12 +80,12 @@ class LoadCommand:
 
 
 def assert_on_every_replica(cluster: Cluster, topic: str, history: History) -> None:
-    """By an independent read: every acknowledged message is on every replica, once, at its place."""
+    """Read back independently, and assert that every replica has each acknowledged message once, at its offset."""
     wait_topic_everywhere(cluster, topic)
     members = cluster.wait_caught_up().peers
     replicas = replica_addresses(tuple(view.peer for view in members))
     unread = read_back(cluster.pool, replicas, topic=topic, history=history)
-    # Where the leader was killed, the next one may know less of what the group has committed (#7790).
+    # After a leader kill, the new leader may have older committed offsets (#7790).
     wanted = Thresholds(min_acked_before=50, min_replicas=3, fault_required=False, offsets_may_move_back=True)
     verdict = judge(history, wanted)
     assert verdict.status is VerdictStatus.PASSED, f"{verdict}\n{unread}"

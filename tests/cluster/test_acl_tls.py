@@ -1,4 +1,4 @@
-"""What users may rely on with access control (plain_acl.yml) and TLS, held against real brokers."""
+"""Access control (plain_acl.yml) and TLS on real brokers."""
 
 from __future__ import annotations
 
@@ -68,7 +68,7 @@ SECRETS = tuple(each.secret_key.reveal() for each in (ADMIN, PRODUCER, CONSUMER)
 
 @pytest.fixture(scope="session")
 def accounts(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """A plain_acl.yml that its owner alone can read."""
+    """A plain_acl.yml that only its owner can read."""
     path = tmp_path_factory.mktemp("acl") / "plain_acl.yml"
     path.touch(mode=0o600)
     path.write_text(ACCOUNTS)
@@ -92,8 +92,10 @@ def tls_spec(certificates: Certificates) -> TlsSpec:
 def rmq_cluster(
     rmq_spec: ClusterSpec, rmq_settings: Settings, rmq_engine: DockerBackend, accounts: Path, tls_spec: TlsSpec
 ) -> Iterator[Cluster]:
-    """Accounts, certificates on both sides, and NameServers that take TLS alone; a cluster of this module's own: the
-    session's goes on to other modules as whoever asked for it first had it."""
+    """A cluster with accounts, mutual TLS and TLS-only NameServers.
+
+    It is private to this module, because other modules reuse the session's cluster with its original settings.
+    """
     lowest = min(rmq_spec.ports()) // 10 * 10
     with reserve_block(max(rmq_spec.ports()) - lowest + 10) as block:
         spec = rmq_spec.shifted(block.base - lowest).replace(acl=AclSpec(file=str(accounts)), tls=tls_spec)
@@ -120,7 +122,7 @@ def send(cluster: Cluster, topic: str, access: Access) -> Any:
 # ---- accounts
 
 
-def test_with_the_right_key_messages_are_sent_and_received(healthy_cluster: Cluster, rmq_topic: str, tls: Tls) -> None:
+def test_the_right_key_can_send_and_receive(healthy_cluster: Cluster, rmq_topic: str, tls: Tls) -> None:
     outcome = send(healthy_cluster, rmq_topic, Access(credentials=PRODUCER, tls=tls))
     assert isinstance(outcome, Receipt)
     access = Access(credentials=CONSUMER, tls=tls)
@@ -143,7 +145,7 @@ def test_with_the_right_key_messages_are_sent_and_received(healthy_cluster: Clus
     ],
     ids=["no key", "unknown key", "wrong key", "no permission"],
 )
-def test_with_another_key_a_send_is_refused_and_the_cause_is_named(
+def test_a_send_with_a_wrong_key_is_rejected_with_the_reason(
     healthy_cluster: Cluster, rmq_topic: str, tls: Tls, credentials: Credentials | None, said: str
 ) -> None:
     outcome = send(healthy_cluster, rmq_topic, Access(credentials=credentials, tls=tls))
@@ -153,7 +155,7 @@ def test_with_another_key_a_send_is_refused_and_the_cause_is_named(
     assert sum(held.max_offset for held in leader.topic_stats(rmq_topic).values()) == 0
 
 
-def test_a_question_without_the_right_key_is_refused_with_what_to_do(healthy_cluster: Cluster, tls: Tls) -> None:
+def test_a_request_without_the_right_key_is_rejected_with_a_hint(healthy_cluster: Cluster, tls: Tls) -> None:
     address = healthy_cluster.leader().address
     assert address is not None
     with ChannelPool(access=Access(tls=tls)) as pool, pytest.raises(RemoteError, match="--client-config FILE") as error:
@@ -164,10 +166,10 @@ def test_a_question_without_the_right_key_is_refused_with_what_to_do(healthy_clu
         BrokerClient(pool, address).create_topic("never-made")
 
 
-def test_messages_topics_and_offsets_outlive_a_leader(
+def test_messages_topics_and_offsets_survive_a_failover(
     healthy_cluster: Cluster, copied_topic: str, tls: Tls, rmq_version: str
 ) -> None:
-    """Followers copy topics and offsets from their leader without a signature: they are listed by their address."""
+    """Followers copy topics and offsets with unsigned requests, so they are whitelisted by address."""
     history = History()
     offsets_wanted = rmq_version != "5.5.0"  # its followers do not copy them (rocketmq #10284)
     access = Access(credentials=CONSUMER, tls=tls)
@@ -202,13 +204,13 @@ def test_messages_topics_and_offsets_outlive_a_leader(
 # ---- TLS
 
 
-def test_a_server_that_enforces_tls_refuses_plain_text_and_the_text_says_so(healthy_cluster: Cluster) -> None:
+def test_a_server_that_enforces_tls_rejects_plaintext_with_a_clear_error(healthy_cluster: Cluster) -> None:
     with ChannelPool() as pool, pytest.raises(ConnectionLostError, match=r"tls\.server\.mode=enforcing") as error:
         NameServerClient(pool, healthy_cluster.nameservers[0]).cluster_info()
     assert "tls.enable=true" in str(error.value)
 
 
-def test_a_client_without_a_certificate_of_its_own_is_refused_and_told(
+def test_a_client_without_a_certificate_is_rejected_with_a_clear_error(
     healthy_cluster: Cluster, certificates: Certificates
 ) -> None:
     for own in ({}, {"certificate": certificates.stranger, "key": certificates.stranger_key}):
@@ -217,15 +219,17 @@ def test_a_client_without_a_certificate_of_its_own_is_refused_and_told(
             NameServerClient(pool, healthy_cluster.nameservers[0]).cluster_info()
 
 
-def test_a_server_of_another_authority_is_refused(healthy_cluster: Cluster, certificates: Certificates) -> None:
+def test_a_server_signed_by_another_ca_is_rejected(healthy_cluster: Cluster, certificates: Certificates) -> None:
     access = Access(tls=Tls(ca=certificates.other_ca, verify=Verify.CA))
     with ChannelPool(access=access) as pool, pytest.raises(TransportError, match="its certificate is not accepted"):
         NameServerClient(pool, healthy_cluster.nameservers[0]).cluster_info()
 
 
-def test_brokers_speak_tls_to_each_other_and_their_nameserver(healthy_cluster: Cluster) -> None:
-    """A NameServer that takes TLS alone knows them; and a follower copies from its leader (see the topic that outlives
-    one): here the leader's port speaks TLS, and plain text, which on 4.x it must, for its group's sake."""
+def test_brokers_use_tls_with_each_other_and_their_nameserver(healthy_cluster: Cluster) -> None:
+    """The brokers are registered with a TLS-only NameServer, and the leader's port accepts TLS.
+
+    On 4.x it must also accept plaintext, which its group needs. The failover test above covers copying by followers.
+    """
     assert healthy_cluster.status().healthy
     leader = healthy_cluster.leader()
     assert leader.address is not None
@@ -237,7 +241,7 @@ def test_brokers_speak_tls_to_each_other_and_their_nameserver(healthy_cluster: C
 # ---- secrets
 
 
-def test_no_secret_is_shown_by_what_is_left_of_a_cluster(
+def test_cluster_artifacts_contain_no_secret(
     healthy_cluster: Cluster, rmq_engine: DockerBackend, tmp_path: Path
 ) -> None:
     shown = [repr(healthy_cluster.access), json.dumps(healthy_cluster.status().as_dict())]
@@ -253,8 +257,8 @@ def test_no_secret_is_shown_by_what_is_left_of_a_cluster(
     assert not [text[:200] for text in shown for secret in SECRETS if secret in text]
 
 
-def test_brokers_write_no_secret_into_their_own_log(healthy_cluster: Cluster, rmq_engine: DockerBackend) -> None:
-    """From 4.9 on they write their whole plain_acl.yml there, and the image's log configuration leaves it out."""
+def test_broker_logs_contain_no_secret(healthy_cluster: Cluster, rmq_engine: DockerBackend) -> None:
+    """Since 4.9, brokers log their whole plain_acl.yml. The image's logging configuration filters it out."""
     written = []
     for peer in healthy_cluster.peers:
         container = rmq_engine.client.containers.get(healthy_cluster.container_of(peer))
@@ -265,7 +269,7 @@ def test_brokers_write_no_secret_into_their_own_log(healthy_cluster: Cluster, rm
     assert not any(secret in text for text in written for secret in SECRETS)
 
 
-def test_secret_files_are_for_their_brokers_user_alone(healthy_cluster: Cluster, rmq_engine: DockerBackend) -> None:
+def test_only_the_broker_user_can_read_secret_files(healthy_cluster: Cluster, rmq_engine: DockerBackend) -> None:
     for path in ("/opt/rocketmq/conf/plain_acl.yml", "/etc/rocketmq/tls/server.key"):
         owners = set()
         for peer in healthy_cluster.peers:
@@ -332,7 +336,9 @@ def test_commands_take_credentials_from_a_file_or_the_environment(
 
 
 @pytest.mark.one_version
-def test_a_cluster_from_the_shell_has_them_and_the_other_commands_know(accounts: Path, rmq_version: str) -> None:
+def test_other_commands_use_the_credentials_of_a_cluster_started_from_the_shell(
+    accounts: Path, rmq_version: str
+) -> None:
     done = rmqkit("up", "--version", rmq_version, "--acl", str(accounts), "--tls", "--json")
     assert done.returncode == 0, done.stderr
     up = json.loads(done.stdout)
@@ -349,14 +355,14 @@ def test_a_cluster_from_the_shell_has_them_and_the_other_commands_know(accounts:
     assert down.returncode == 0, down.stderr
 
 
-# ---- what RocketMQ makes of it
+# ---- RocketMQ's own behaviour
 
 
 @pytest.mark.long
-def test_followers_that_are_not_listed_copy_nothing(
+def test_followers_that_are_not_whitelisted_copy_nothing(
     rmq_spec: ClusterSpec, rmq_engine: DockerBackend, tmp_path: Path
 ) -> None:
-    """Why the kit refuses such a file unless it is told to: RocketMQ's own brokers do not sign what they ask."""
+    """This is why rmqkit rejects such a file by default: brokers do not sign their own requests."""
     file = tmp_path / "plain_acl.yml"
     file.write_text(ACCOUNTS.replace("- 127.0.0.1", "- 192.0.2.1"))
     lowest = min(rmq_spec.ports()) // 10 * 10
@@ -376,10 +382,10 @@ def test_followers_that_are_not_listed_copy_nothing(
 
 
 @pytest.mark.long
-def test_brokers_that_enforce_tls_elect_a_leader_only_where_raft_speaks_it_too(
+def test_brokers_that_enforce_tls_elect_a_leader_only_if_raft_supports_tls(
     rmq_spec: ClusterSpec, rmq_settings: Settings, rmq_engine: DockerBackend
 ) -> None:
-    """Why the kit refuses tls.mode=enforcing on 4.x: the Raft port enforces it, too, and its peers speak plain text."""
+    """This is why rmqkit rejects tls.mode=enforcing on 4.x: the Raft port enforces TLS, but peers send plaintext."""
     lowest = min(rmq_spec.ports()) // 10 * 10
     access = Access(tls=Tls(verify=Verify.NONE))
     with reserve_block(max(rmq_spec.ports()) - lowest + 10) as block:
@@ -398,7 +404,7 @@ def test_brokers_that_enforce_tls_elect_a_leader_only_where_raft_speaks_it_too(
     assert "leader=None" in str(error.value) or "no leader" in str(error.value)
 
 
-def test_without_any_of_it_nothing_changes(healthy_cluster: Cluster) -> None:
+def test_a_cluster_without_acl_or_tls_is_unaffected(healthy_cluster: Cluster) -> None:
     secured = healthy_cluster.spec
     assert secured is not None
     plain = secured.replace(acl=None, tls=None)

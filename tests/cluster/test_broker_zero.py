@@ -1,7 +1,7 @@
-"""Who the NameServer calls broker 0 while a follower restarts: the leader, on every version.
+"""On every version, the leader stays broker 0 in the NameServer while a follower restarts.
 
-Before 4.6.0 a broker that starts as a master registers as broker 0, whoever leads (rocketmq #1464, PR #1471); the kit's
-start as slaves. ``tests/known_bugs`` has the others.
+Before 4.6.0, a broker that starts as a master registers as broker 0 even if another broker leads (rocketmq #1464, PR
+#1471). rmqkit's brokers start as slaves. ``tests/known_bugs`` covers brokers that start as masters.
 """
 
 from __future__ import annotations
@@ -16,8 +16,8 @@ from rmqkit.waiting import Pending, wait_until
 pytestmark = [pytest.mark.cluster, pytest.mark.failover]
 
 
-def others_while_it_restarts(cluster: Cluster, victim: Peer) -> list[str | None]:
-    """Whom the NameServer called broker 0 beside the leader, from the start of a follower until it is back."""
+def other_broker_zeros_during_restart(cluster: Cluster, victim: Peer) -> list[str | None]:
+    """Restart a follower, and return every broker other than the leader that was broker 0 in the meantime."""
     leader, nameserver = cluster.leader(), cluster.nameserver()
     masters: list[str | None] = []
 
@@ -44,4 +44,4 @@ def others_while_it_restarts(cluster: Cluster, victim: Peer) -> list[str | None]
 
 
 def test_a_restarted_follower_never_takes_broker_0_from_the_leader(healthy_cluster: Cluster) -> None:
-    assert others_while_it_restarts(healthy_cluster, healthy_cluster.followers()[0]) == []
+    assert other_broker_zeros_during_restart(healthy_cluster, healthy_cluster.followers()[0]) == []

@@ -1,4 +1,4 @@
-"""The commands to their good end, against a running cluster: what they print is what the cluster did."""
+"""Runs the commands against a real cluster, and checks that their output matches what happened."""
 
 from __future__ import annotations
 
@@ -28,48 +28,48 @@ pytestmark = [pytest.mark.cluster, pytest.mark.one_version]
 
 
 def rmqkit(*argv: str, code: int = 0, timeout_s: float = 240) -> subprocess.CompletedProcess[str]:
-    """A command and its exit code."""
+    """Run an rmqkit command and assert its exit code."""
     command = [sys.executable, "-m", "rmqkit", *argv]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=timeout_s, check=False)
-    assert done.returncode == code, f"{done.stdout}\n{done.stderr}"
-    return done
+    result = subprocess.run(command, capture_output=True, text=True, timeout=timeout_s, check=False)
+    assert result.returncode == code, f"{result.stdout}\n{result.stderr}"
+    return result
 
 
-def test_a_drill_ends_with_its_timeline_and_a_verdict_that_its_artifacts_bear_out(
+def test_a_drill_prints_a_timeline_and_a_verdict_that_match_its_artifacts(
     healthy_cluster: Cluster, tmp_path: Path
 ) -> None:
     artifacts = tmp_path / "report"
     before = healthy_cluster.leader()
-    done = rmqkit("drill", "--run", healthy_cluster.run, "--json", "--report", str(artifacts))
-    said = json.loads(done.stdout)
-    assert said["verdict"]["status"] == "PASSED"
-    (killed,) = said["faults"]
+    result = rmqkit("drill", "--run", healthy_cluster.run, "--json", "--report", str(artifacts))
+    output = json.loads(result.stdout)
+    assert output["verdict"]["status"] == "PASSED"
+    (killed,) = output["faults"]
     assert (killed["fault"], killed["target"]) == ("kill", before.id)
     assert killed["successor"] in {peer.id for peer in healthy_cluster.peers} - {before.id}
-    assert_timeline(said["timelines"], before.id)
-    assert said["unavailable_s"] > shortest_outage_s(healthy_cluster), (
+    assert_timeline(output["timelines"], before.id)
+    assert output["unavailable_s"] > shortest_outage_s(healthy_cluster), (
         "nothing was interrupted: was the leader really killed?"
     )
-    (outage,) = said["outages"]
+    (outage,) = output["outages"]
     assert outage["lower_s"] <= outage["gap_s"] <= outage["upper_s"]
-    assert said["unread"] == {}
+    assert output["unread"] == {}
     verdict = judge(load_history(artifacts / "history"), Thresholds(offsets_may_move_back=True))
     assert verdict.status is VerdictStatus.PASSED
     assert verdict.numbers["received"] >= verdict.numbers["acknowledged"], "the consumer group got everything"
     assert "<html" in (artifacts / "index.html").read_text(encoding="utf-8")
-    has_all_artifacts(artifacts, healthy_cluster)
+    assert_has_all_artifacts(artifacts, healthy_cluster)
     checked = json.loads(rmqkit("check", str(artifacts), "--json").stdout)
-    assert (checked["verdict"], checked["recorded"]) == (said["verdict"], "PASSED")
-    assert checked["timelines"] == check(artifacts).saved.summary["timelines"] == said["timelines"]
+    assert (checked["verdict"], checked["recorded"]) == (output["verdict"], "PASSED")
+    assert checked["timelines"] == check(artifacts).saved.summary["timelines"] == output["timelines"]
     assert (artifacts / "plots" / "phases-1.svg").stat().st_size > 0
 
 
 EXACT = ("injected", "healed", "restored", "slowest-client", "first-consumed")
-"""Phases whose moment is on record."""
+"""Phases whose exact time is recorded."""
 
 
 def assert_timeline(timelines: list[dict[str, Any]], victim: str) -> None:
-    """One fault, all its phases in order: what was asked for is known to a round of questions, whoever was asked."""
+    """Assert one fault with all phases in order. Polled phases are accurate to one round of polling."""
     (found,) = timelines
     assert (found["fault"], found["target"]) == ("kill", victim)
     names = [each["step"] for each in found["events"]]
@@ -79,7 +79,7 @@ def assert_timeline(timelines: list[dict[str, Any]], victim: str) -> None:
     assert names.index("last-ack") < names.index("first-ack")
     assert {"left", "serves", "registered", "first-consumed"} <= set(names)
     seen = {each["step"]: each for each in reversed(found["events"])}
-    # On a busy machine a client may be served before the question about it is answered; not before it can be so.
+    # On a busy machine, a client may be served before the poll notices that service is back, but never before it is.
     assert seen["elected"]["at_s"] - seen["elected"]["within_s"] <= seen["first-ack"]["at_s"]
     assert len({each["target"] for each in found["clients"]}) == DEFAULT_THREADS, "each was served again"
     times = [each["at_s"] for each in found["events"]]
@@ -89,12 +89,12 @@ def assert_timeline(timelines: list[dict[str, Any]], victim: str) -> None:
     assert 0 < min(known) <= 0.05 * waiting, "to 50 ms, where a thread need not wait for others before it may run"
 
 
-def has_all_artifacts(artifacts: Path, cluster: Cluster) -> None:
-    """What the cluster was and said beside the operations: specification, status meanwhile, logs of every process."""
+def assert_has_all_artifacts(artifacts: Path, cluster: Cluster) -> None:
+    """Assert that the specification, the status samples and the logs of every process were saved."""
     assert ClusterSpec.from_json((artifacts / "spec.json").read_text()) == cluster.spec
     samples = [json.loads(line) for line in (artifacts / "status.jsonl").read_text().splitlines()]
     healthy = [each.get("healthy") for each in samples]
-    # One late answer is not ill health.
+    # One late response does not make the cluster unhealthy.
     assert True in healthy[:3]
     assert True in healthy[-3:]
     assert False in healthy, "a leader was killed, and nobody saw it"
@@ -112,13 +112,13 @@ SCHEDULE = '{"seed": 7, "steps": [{"fault": "kill", "target": "leader", "gap_s":
 
 
 @pytest.mark.long
-def test_what_a_run_did_is_done_again_on_a_cluster_of_its_own(healthy_cluster: Cluster, tmp_path: Path) -> None:
+def test_a_run_is_replayed_on_a_new_cluster(healthy_cluster: Cluster, tmp_path: Path) -> None:
     (tmp_path / "steps.json").write_text(SCHEDULE)
     first, second = tmp_path / "first", tmp_path / "second"
     common = ("--schedule", str(tmp_path / "steps.json"), "--rate", "100")
     rmqkit("chaos", "--run", healthy_cluster.run, *common, "--report", str(first), timeout_s=480)
-    done = rmqkit("replay", str(first), "--report", str(second), timeout_s=480)
-    assert f"to repeat this run: rmqkit replay {first}" in done.stderr
+    result = rmqkit("replay", str(first), "--report", str(second), timeout_s=480)
+    assert f"to repeat this run: rmqkit replay {first}" in result.stderr
     assert check(second).verdict.exit_code == check(first).verdict.exit_code == 0
     assert (first / "schedule.json").read_text() == (second / "schedule.json").read_text()
     assert check(first).saved.summary["options"]["rate"] == check(second).saved.summary["options"]["rate"] == 100
@@ -128,17 +128,15 @@ def test_what_a_run_did_is_done_again_on_a_cluster_of_its_own(healthy_cluster: C
 
 
 @pytest.mark.long
-def test_an_interrupted_run_leaves_what_it_recorded_and_that_it_is_not_all(
-    healthy_cluster: Cluster, tmp_path: Path
-) -> None:
+def test_an_interrupted_run_saves_its_history_and_marks_it_incomplete(healthy_cluster: Cluster, tmp_path: Path) -> None:
     argv = ["chaos", "--run", healthy_cluster.run, "--seed", "1", "--report", str(tmp_path / "run")]
     command = [sys.executable, "-m", "rmqkit", *argv]
     with subprocess.Popen(command, stderr=subprocess.PIPE, stdout=subprocess.DEVNULL, text=True) as running:
         assert running.stderr
         try:
-            said = next(line for line in running.stderr if "] 1/" in line)
+            output = next(line for line in running.stderr if "] 1/" in line)
             running.send_signal(signal.SIGINT)
-            assert "rmqkit: interrupted" in running.communicate(timeout=120)[1], said
+            assert "rmqkit: interrupted" in running.communicate(timeout=120)[1], output
             assert running.returncode == 130
         finally:
             running.kill()
@@ -149,32 +147,32 @@ def test_an_interrupted_run_leaves_what_it_recorded_and_that_it_is_not_all(
     healthy_cluster.wait_ready()
 
 
-def test_a_leader_is_killed_and_back_when_the_command_ends(healthy_cluster: Cluster) -> None:
+def test_kill_leader_restarts_the_broker_before_it_returns(healthy_cluster: Cluster) -> None:
     before = healthy_cluster.leader()
-    said = rmqkit("kill-leader", "--run", healthy_cluster.run).stdout
-    assert f"kill of {before.id}" in said
-    assert f"{before.id} is back, and every replica has caught up" in said
+    output = rmqkit("kill-leader", "--run", healthy_cluster.run).stdout
+    assert f"kill of {before.id}" in output
+    assert f"{before.id} is back, and every replica has caught up" in output
     healthy_cluster.wait_ready()
     assert healthy_cluster.leader() != before
 
 
-def test_a_process_last_lines_are_its_own(healthy_cluster: Cluster) -> None:
+def test_logs_shows_the_last_lines_of_the_right_process(healthy_cluster: Cluster) -> None:
     peer = healthy_cluster.peers[1]
     assert peer.service
-    said = rmqkit("logs", peer.service, "--run", healthy_cluster.run).stdout.splitlines()
-    assert len(said) > 5
+    output = rmqkit("logs", peer.service, "--run", healthy_cluster.run).stdout.splitlines()
+    assert len(output) > 5
     assert healthy_cluster.backend is not None
     everything = healthy_cluster.backend.logs(healthy_cluster.container_of(peer), tail=None)
-    assert set(said) <= set(everything)
+    assert set(output) <= set(everything)
 
 
-def test_a_cluster_that_somebody_else_started_says_its_timing_profile(healthy_cluster: Cluster) -> None:
+def test_an_attached_cluster_reports_its_timing_profile(healthy_cluster: Cluster) -> None:
     with Cluster.attach(healthy_cluster.namesrv_addr) as attached:
         assert attached.timing == healthy_cluster.timing
 
 
-def test_status_says_what_the_tutorials_own_tool_says(healthy_cluster: Cluster) -> None:
-    """Cluster, broker name, id, address and version of every broker, beside `mqadmin clusterList`."""
+def test_status_agrees_with_mqadmin(healthy_cluster: Cluster) -> None:
+    """Compare the cluster, name, id, address and version of every broker with `mqadmin clusterList`."""
     leader = healthy_cluster.leader()
     assert healthy_cluster.backend is not None
     container = healthy_cluster.container_of(leader)
@@ -204,31 +202,31 @@ def test_a_topic_is_created_and_gets_more_queues(healthy_cluster: Cluster, rmq_t
 
 
 @pytest.mark.long
-def test_two_groups_and_three_nameservers_come_up_whole_and_go(rmq_version: str, rmq_engine: DockerBackend) -> None:
+def test_two_groups_and_three_nameservers_start_and_stop(rmq_version: str, rmq_engine: DockerBackend) -> None:
     wanted = ("--version", rmq_version, "--groups", "2", "--nameservers", "3", "--timeout", "240")
     said_up = rmqkit("up", *wanted, timeout_s=400).stdout
     ((namesrv, run),) = re.findall(r"NameServer: (\S+)\nto run tests on it: pytest --rmq-cluster (\S+)\n", said_up)
     try:
         assert len(set(namesrv.split(";"))) == 3
-        said = json.loads(rmqkit("status", "--run", run, "--json").stdout)
-        assert said["healthy"]
-        assert [group["name"] for group in said["groups"]] == ["RaftNode00", "RaftNode01"]
-        assert [[peer["id"] for peer in group["peers"]] for group in said["groups"]] == [["n0", "n1", "n2"]] * 2
-        addresses = {peer["address"] for group in said["groups"] for peer in group["peers"]}
+        output = json.loads(rmqkit("status", "--run", run, "--json").stdout)
+        assert output["healthy"]
+        assert [group["name"] for group in output["groups"]] == ["RaftNode00", "RaftNode01"]
+        assert [[peer["id"] for peer in group["peers"]] for group in output["groups"]] == [["n0", "n1", "n2"]] * 2
+        addresses = {peer["address"] for group in output["groups"] for peer in group["peers"]}
         assert len(addresses) == 6
-        for server in said["nameservers"]:
+        for server in output["nameservers"]:
             assert {address for ids in server["table"].values() for address in ids.values()} == addresses
-        assert len(said["nameservers"]) == 3
-        assert len(things_of_run(rmq_engine, run)) > 10, "six brokers, three NameServers, their network and stores"
+        assert len(output["nameservers"]) == 3
+        assert len(resources_of_run(rmq_engine, run)) > 10, "six brokers, three NameServers, their network and stores"
     finally:
         rmqkit("down", run)
-    assert things_of_run(rmq_engine, run) == []
+    assert resources_of_run(rmq_engine, run) == []
     assert run not in rmqkit("status", "--list").stdout
 
 
 @pytest.mark.long
-def test_a_matrix_has_each_faults_cost_and_artifacts_that_bear_it_out(rmq_version: str, tmp_path: Path) -> None:
-    """Of two faults: one that this backend can have, and one that a version may not know."""
+def test_a_matrix_reports_the_cost_of_each_fault_with_matching_artifacts(rmq_version: str, tmp_path: Path) -> None:
+    """Uses two faults: one that this backend supports, and one that some versions do not."""
     folder = tmp_path / "matrix"
     asked = ("--versions", rmq_version, "--backend", "docker", "--scenario", "leader-kill,transfer")
     found = json.loads(rmqkit("matrix", *asked, "--report", str(folder), "--json", timeout_s=500).stdout)
@@ -243,8 +241,8 @@ def test_a_matrix_has_each_faults_cost_and_artifacts_that_bear_it_out(rmq_versio
     assert f"{killed['figures']['away_s']:.2f} s" in (folder / "README.md").read_text(encoding="utf-8")
 
 
-def things_of_run(engine: DockerBackend, run: str) -> list[str]:
-    """Containers, volumes and networks of a run, by their labels."""
+def resources_of_run(engine: DockerBackend, run: str) -> list[str]:
+    """List the containers, volumes and networks of a run by their labels."""
     filters = {"label": f"{LABEL_RUN}={run}"}
     api = engine.client.api
     volumes = [each["Name"] for each in api.volumes(filters=filters)["Volumes"] or ()]

@@ -1,8 +1,7 @@
-"""The committed Compose files, brought up by Compose itself: what their users may rely on.
+"""The repository's Compose files, started with Compose itself.
 
-The stock ports belong to the whole machine, so the tests that take them wait for each other (a lock). 40911-40913 lie
-in the range from which Linux takes ports for outgoing connections: one that is over holds its port for another minute,
-and is waited for, too.
+The default ports are shared by the whole machine, so tests that use them take a lock. 40911-40913 are in Linux's
+ephemeral port range, and a closed outgoing connection holds its port for another minute, so tests also wait for that.
 """
 
 from __future__ import annotations
@@ -50,7 +49,7 @@ QUICK_START = {"RMQ_NAMESRV_JAVA_OPTS": TEST_JAVA_OPTS, "RMQ_BROKER_JAVA_OPTS": 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Project:
-    """One Compose project: the file, a name of its own, and the variables that are set for it."""
+    """A Compose project: its file, a unique name, and its environment variables."""
 
     file: Path
     name: str
@@ -58,7 +57,7 @@ class Project:
     more: tuple[Path, ...] = ()
 
     def run(self, *arguments: str, check: bool = True) -> subprocess.CompletedProcess[str]:
-        """``docker compose`` on this project; nothing of the caller's own RMQ_ variables gets in."""
+        """Run ``docker compose`` on this project, without the caller's RMQ_ variables."""
         environment = {key: value for key, value in os.environ.items() if not key.startswith("RMQ_")}
         files = [word for file in (self.file, *self.more) for word in ("-f", str(file))]
         command = ["docker", "compose", *files, "-p", self.name, *arguments]
@@ -77,9 +76,9 @@ class Project:
         return done
 
     def up(self) -> None:
-        """Start everything and wait until Docker calls each container healthy.
+        """Start all services and wait until they are healthy.
 
-        On a busy machine, a process may listen later than its health check waits, and Compose gives up: then once more.
+        On a busy machine, a health check can time out before its process listens. In that case, try once more.
         """
         for _ in range(2):
             done = self.run("up", "-d", "--wait", "--wait-timeout", str(UP_TIMEOUT_S), check=False)
@@ -90,29 +89,29 @@ class Project:
             pytest.fail(f"docker compose up did not become healthy:\n{done.stderr[-3000:]}\n{logs[-6000:]}")
 
     def states(self) -> dict[str, str]:
-        """Service -> health, of the containers that exist."""
+        """Return the health of each existing container, by service."""
         lines = self.run("ps", "-a", "--format", "json").stdout.splitlines()
         rows = [json.loads(line) for line in lines]
         return {row["Service"]: row["Health"] for row in rows}
 
     def config(self) -> dict[str, Any]:
-        """The file as Compose understands it."""
+        """Return the configuration as resolved by Compose."""
         read: dict[str, Any] = json.loads(self.run("config", "--format", "json").stdout)
         return read
 
 
 @contextmanager
 def project(file: Path = FILE, *more: Path, **variables: str) -> Iterator[Project]:
-    """A project that is gone afterwards, with its volumes, whatever happened."""
-    made = Project(file=file, name=f"rmqkit-filetest-{uuid.uuid4().hex[:8]}", variables=variables, more=more)
+    """A project that is always removed afterwards, with its volumes."""
+    instance = Project(file=file, name=f"rmqkit-filetest-{uuid.uuid4().hex[:8]}", variables=variables, more=more)
     try:
-        yield made
+        yield instance
     finally:
-        made.run("down", "-v", "--timeout", "10", "--remove-orphans")
+        instance.run("down", "-v", "--timeout", "10", "--remove-orphans")
 
 
 @contextmanager
-def ports_for_myself(ports: tuple[int, ...]) -> Iterator[None]:
+def exclusive_ports(ports: tuple[int, ...]) -> Iterator[None]:
     """Hold the lock for fixed ports, and wait until they are free."""
 
     def free() -> bool | Pending:
@@ -121,7 +120,7 @@ def ports_for_myself(ports: tuple[int, ...]) -> Iterator[None]:
 
     with ExitStack() as held:
         lock = held.enter_context(socket.socket(socket.AF_UNIX))
-        # A name in the kernel, not a file: nothing is left of it, whatever happens to this process.
+        # The lock is a name in the kernel, not a file, so it disappears with this process.
         wait_until(lambda: _locked(lock), label="no other run of this test has the stock ports", timeout_s=300)
         held.enter_context(reserved(ports))
         wait_until(
@@ -144,9 +143,9 @@ def _locked(lock: socket.socket) -> bool | Pending:
 
 @contextmanager
 def reserved(ports: tuple[int, ...]) -> Iterator[None]:
-    """Keep the kernel from giving ``ports`` to outgoing connections, as docs/compose.md advises operators; needs root.
+    """Stop the kernel from using ``ports`` for outgoing connections, as docs/compose.md recommends.
 
-    Without root the test runs all the same, and says so if it meets such a connection.
+    This needs root. Without root the test still runs, and reports a conflict with such a connection.
     """
     setting = Path("/proc/sys/net/ipv4/ip_local_reserved_ports")
     try:
@@ -172,7 +171,7 @@ def _is_free(port: int) -> bool:
 
 
 def registered(pool: ChannelPool, namesrv: str) -> Mapping[int, str]:
-    """Broker ids and addresses of the group, as soon as all three are there and one of them is broker 0."""
+    """Wait until all three brokers are registered and one is broker 0, and return their ids and addresses."""
     server = NameServerClient(pool, namesrv)
 
     def probe() -> Mapping[int, str] | Pending:
@@ -190,7 +189,7 @@ def registered(pool: ChannelPool, namesrv: str) -> Mapping[int, str]:
 
 
 def acknowledged(pool: ChannelPool, namesrv: str, body: bytes) -> Receipt:
-    """The receipt of a message in queue 0 of TopicTest, which is made on the leader if it is not there yet."""
+    """Send to queue 0 of TopicTest and return the receipt. Creates the topic on the leader if necessary."""
     producer = Producer(pool, [namesrv])
 
     def probe() -> Receipt | Pending:
@@ -206,7 +205,7 @@ def acknowledged(pool: ChannelPool, namesrv: str, body: bytes) -> Receipt:
 
 @pytest.mark.parametrize("here", [0, 1, 2])
 def test_compose_reads_the_variables_of_three_hosts_from_an_env_file(tmp_path: Path, here: int) -> None:
-    """The same committed file on each host; its `.env` alone says who is where."""
+    """Every host uses the same file. Only its `.env` defines the layout."""
     (tmp_path / "compose").mkdir()
     shutil.copy(FILE, tmp_path / "compose" / FILE.name)
     example = re.findall(r"^#     (RMQ_\w+=.*)$", FILE.read_text(encoding="utf-8"), flags=re.MULTILINE)
@@ -239,7 +238,7 @@ def test_compose_reads_the_variables_of_three_hosts_from_an_env_file(tmp_path: P
         assert service["logging"]["options"] == {"max-size": "50m", "max-file": "5"}
 
 
-def test_a_store_can_be_a_folder_of_the_host() -> None:
+def test_a_store_can_be_a_host_folder() -> None:
     read = Project(file=FILE, name="t", variables={"RMQ_N0_STORE": "/srv/rmq/n0"}).config()
     assert read["services"]["n0"]["volumes"][0] == {
         "type": "bind",
@@ -250,8 +249,8 @@ def test_a_store_can_be_a_folder_of_the_host() -> None:
     assert "n0-data" not in read["volumes"]
 
 
-def test_up_brings_a_cluster_on_the_stock_ports_that_keeps_its_messages_over_down() -> None:
-    with ports_for_myself(STOCK.ports()), project(**QUICK_START) as running, ChannelPool() as pool:
+def test_up_starts_a_cluster_on_the_default_ports_and_messages_survive_down() -> None:
+    with exclusive_ports(STOCK.ports()), project(**QUICK_START) as running, ChannelPool() as pool:
         running.up()
         assert running.states() == dict.fromkeys(("namesrv0", "n0", "n1", "n2"), "healthy")
         addresses = registered(pool, "127.0.0.1:9876")
@@ -265,13 +264,13 @@ def test_up_brings_a_cluster_on_the_stock_ports_that_keeps_its_messages_over_dow
         registered(pool, "127.0.0.1:9876")
         second = acknowledged(pool, "127.0.0.1:9876", b"y")
         assert second.queue_offset > first.queue_offset
-        its_leader_is_killed_and_comes_back(running)
+        kill_and_restart_leader(running)
 
 
-def its_leader_is_killed_and_comes_back(running: Project) -> None:
-    """The kit did not start this cluster: it may look at it, and act on it where it is told which project it is.
+def kill_and_restart_leader(running: Project) -> None:
+    """rmqkit did not start this cluster, so it can only inject faults if it is given the project name.
 
-    Docker takes a kill through its API for a stop, so the file's restart policy leaves the victim to the kit.
+    Docker treats a kill through its API as a stop, so the restart policy leaves the restart to rmqkit.
     """
     with Cluster.attach("127.0.0.1:9876") as cluster:
         cluster.wait_ready()
@@ -290,7 +289,7 @@ def its_leader_is_killed_and_comes_back(running: Project) -> None:
 
 
 def test_acknowledged_messages_survive_a_killed_master_of_the_controller_file(tmp_path: Path) -> None:
-    """With keys of broker.conf in a second file: each replica is read, and an idle broker needs less processor time."""
+    """A second file sets broker.conf keys, so that every replica can be read and idle brokers use less CPU."""
     keys = {f"RMQ_CONF_{key}": TEST_CONFIG[key] for key in ("slaveReadEnable", "timerFlushIntervalMs")}
     second = tmp_path / "more.yml"
     second.write_text(json.dumps({"services": {f"n{i}": {"environment": keys} for i in range(3)}}), encoding="utf-8")
@@ -298,7 +297,7 @@ def test_acknowledged_messages_survive_a_killed_master_of_the_controller_file(tm
     spec = ClusterSpec.stock(mode="controller", version="5.5.0")
     history = History()
     with (
-        ports_for_myself(spec.ports()),
+        exclusive_ports(spec.ports()),
         project(file, second, **QUICK_START) as running,
         DockerBackend.connect() as engine,
     ):
@@ -325,10 +324,10 @@ def test_acknowledged_messages_survive_a_killed_master_of_the_controller_file(tm
             assert_nothing_lost(cluster, "T", history)
 
 
-def test_up_builds_a_missing_image_before_it_makes_a_container(tmp_path: Path) -> None:
-    """With nothing prepared: one build, then four services of that image, although three of them cannot build it.
+def test_up_builds_a_missing_image_before_creating_containers(tmp_path: Path) -> None:
+    """One build serves all four services, although three of them have no build section.
 
-    The build itself is a stand-in that takes a second; its base is the image that the kit has already built.
+    The build is a one-second stub on top of the image that rmqkit has already built.
     """
     image = f"rmqkit/filetest:{uuid.uuid4().hex[:8]}"
     (tmp_path / "compose").mkdir()
@@ -340,7 +339,7 @@ def test_up_builds_a_missing_image_before_it_makes_a_container(tmp_path: Path) -
     file = tmp_path / "compose" / FILE.name
     with project(file, RMQ_IMAGE=image, RMQ_VERSION="stand-in") as prepared:
         try:
-            prepared.run("up", "--no-start")  # builds and creates like any `up`, and takes no port
+            prepared.run("up", "--no-start")  # builds and creates like any `up`, but binds no port
             assert set(prepared.states()) == {"namesrv0", "n0", "n1", "n2"}
             built = subprocess.run(["docker", "inspect", image], capture_output=True, text=True, check=True)
             assert json.loads(built.stdout)[0]["Config"]["Labels"]["filetest"] == "stand-in"

@@ -1,4 +1,4 @@
-"""What a consumer group may rely on: each test is one promise, held against real brokers."""
+"""Guarantees of consumer groups, tested on real brokers."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ def wait_drained(consumer: GroupConsumer) -> None:
 
 
 def wait_shared(shares: object, *, within_s: float = 60.0) -> None:
-    """Until the shares (a callable) are disjoint and together all eight queues, two or three for each of three."""
+    """Wait until the shares (a callable) are disjoint and cover all eight queues, two or three per member."""
 
     def shared() -> bool | Pending:
         now: list[set[int]] = shares()  # type: ignore[operator]
@@ -88,7 +88,7 @@ def test_three_members_share_eight_queues_and_get_every_message_once(
         assert sum(each.committed for each in members[0].lag()) == len(bodies)
 
 
-def test_a_member_that_leaves_is_replaced_at_once_and_nothing_comes_twice(
+def test_a_member_that_leaves_is_replaced_immediately_without_duplicates(
     healthy_cluster: Cluster, rmq_topic: str, rmq_producer: RmqProducer, group: str, bodies: list[bytes]
 ) -> None:
     with GroupConsumer(healthy_cluster.nameservers, group=group, topics={rmq_topic: "*"}) as stays:
@@ -96,7 +96,7 @@ def test_a_member_that_leaves_is_replaced_at_once_and_nothing_comes_twice(
             wait_shared(lambda: held_by(stays, leaves))
             send_all(rmq_producer, rmq_topic, bodies[:200])
             first = gather([stays, leaves], 200)
-        wait_shared(lambda: held_by(stays), within_s=15)  # not at the next rebalance of 20 s
+        wait_shared(lambda: held_by(stays), within_s=15)  # without waiting 20 s for the next rebalance
         send_all(rmq_producer, rmq_topic, bodies[200:300])
         second = gather([stays], 100)
     assert Counter(m.body for mine in (*first, *second) for m in mine) == Counter(bodies[:300])
@@ -129,20 +129,20 @@ def test_a_killed_member_is_replaced_by_the_others(
         child.wait(10)
 
 
-def test_only_the_wanted_tags_come(
+def test_only_subscribed_tags_are_delivered(
     healthy_cluster: Cluster, rmq_topic: str, rmq_producer: RmqProducer, group: str
 ) -> None:
-    # AaAa and BBBB have one hash code: a broker passes both, and the exact filter is ours.
+    # AaAa and BBBB have the same hash code, so the broker passes both and the client must filter.
     for tag in ("AaAa", "BBBB", "C", "D", ""):
         send_all(rmq_producer, rmq_topic, [f"{tag} {number}".encode() for number in range(20)], tags=tag)
     with GroupConsumer(healthy_cluster.nameservers, group=group, topics={rmq_topic: "AaAa || C"}) as consumer:
         ((*got,),) = gather([consumer], 40)
         consumer.commit()
-        wait_drained(consumer)  # what was filtered out counts as consumed
+        wait_drained(consumer)  # filtered messages count as consumed
     assert Counter(message.tags for message in got) == {"AaAa": 20, "C": 20}
 
 
-def test_a_message_sent_back_comes_again_and_ends_among_the_dead_letters(
+def test_a_message_sent_back_is_redelivered_and_ends_in_the_dead_letter_queue(
     healthy_cluster: Cluster, rmq_topic: str, rmq_producer: RmqProducer, group: str, leader: BrokerClient
 ) -> None:
     seen: list[tuple[bytes, str, int]] = []
@@ -152,7 +152,7 @@ def test_a_message_sent_back_comes_again_and_ends_among_the_dead_letters(
     ) as consumer:
         send_all(rmq_producer, rmq_topic, [b"no good", b"good"])
 
-        def buried() -> bool | Pending:
+        def dead_lettered() -> bool | Pending:
             for message in consumer.poll(0.1):
                 seen.append((message.body, message.topic, message.reconsume_times))
                 if message.body == b"no good":
@@ -161,7 +161,7 @@ def test_a_message_sent_back_comes_again_and_ends_among_the_dead_letters(
             found = dead is not None and leader.max_offset(dead.name, 0) == 1
             return found or Pending(f"seen {seen}")
 
-        wait_until(buried, label="the dead letter", timeout_s=60)
+        wait_until(dead_lettered, label="the dead letter", timeout_s=60)
         consumer.commit()
         wait_drained(consumer)
         assert consumer.problem is None
@@ -172,7 +172,7 @@ def test_a_message_sent_back_comes_again_and_ends_among_the_dead_letters(
     }
 
 
-def test_what_poll_gave_can_be_sent_back_too(
+def test_a_polled_message_can_be_sent_back(
     healthy_cluster: Cluster, rmq_topic: str, rmq_producer: RmqProducer, group: str
 ) -> None:
     with GroupConsumer(healthy_cluster.nameservers, group=group, topics={rmq_topic: "*"}) as consumer:
@@ -199,7 +199,7 @@ def poll_and_fail(consumer: GroupConsumer) -> None:
         _ = 1 / 0
 
 
-def test_a_new_member_goes_on_at_what_was_committed(
+def test_a_new_member_resumes_at_the_committed_offset(
     healthy_cluster: Cluster, rmq_topic: str, rmq_producer: RmqProducer, group: str, bodies: list[bytes]
 ) -> None:
     send_all(rmq_producer, rmq_topic, bodies[:50])
@@ -209,7 +209,7 @@ def test_a_new_member_goes_on_at_what_was_committed(
         assert len(gather([consumer], 50)[0]) == 50
         consumer.commit()
         send_all(rmq_producer, rmq_topic, bodies[50:100])
-        with pytest.raises(ZeroDivisionError):  # a failing block does not count what it had in hand
+        with pytest.raises(ZeroDivisionError):  # a block that raises does not commit its current messages
             poll_and_fail(GroupConsumer(healthy_cluster.nameservers, group=f"{group}-x", topics={rmq_topic: "*"}))
     with GroupConsumer(healthy_cluster.nameservers, group=group, topics={rmq_topic: "*"}) as consumer:
         assert Counter(m.body for m in gather([consumer], 50)[0]) == Counter(bodies[50:100])
@@ -217,11 +217,11 @@ def test_a_new_member_goes_on_at_what_was_committed(
         assert Counter(m.body for m in gather([consumer], 100)[0]) == Counter(bodies[:100])
 
 
-def test_a_group_begins_first_last_or_at_a_time_and_can_be_moved(
+def test_a_group_starts_at_the_first_or_last_offset_or_a_time_and_can_be_reset(
     healthy_cluster: Cluster, rmq_topic: str, rmq_producer: RmqProducer, group: str, bodies: list[bytes]
 ) -> None:
     early = send_all(rmq_producer, rmq_topic, bodies[:40])
-    time.sleep(0.05)  # the border between two milliseconds of the broker's clock must be seen
+    time.sleep(0.05)  # the broker's clock must advance to another millisecond
     border = time.time_ns() // 1_000_000
     send_all(rmq_producer, rmq_topic, bodies[40:80])
     with ExitStack() as stack:
@@ -241,7 +241,7 @@ def test_a_group_begins_first_last_or_at_a_time_and_can_be_moved(
             last.seek(MessageQueue(rmq_topic, "nowhere", 0), 0)
 
 
-def test_an_operator_can_reset_a_group_that_is_online(
+def test_an_operator_can_reset_an_online_group(
     healthy_cluster: Cluster, rmq_topic: str, rmq_producer: RmqProducer, group: str, leader: BrokerClient
 ) -> None:
     sent = [f"{number}".encode() for number in range(24)]
@@ -257,19 +257,19 @@ def test_an_operator_can_reset_a_group_that_is_online(
         assert Counter(m.body for m in gather([consumer], 24)[0]) == Counter(sent)
 
 
-def test_another_subscription_of_the_same_group_is_refused_by_name(
+def test_a_conflicting_subscription_in_the_same_group_is_rejected(
     healthy_cluster: Cluster, rmq_topic: str, group: str
 ) -> None:
     with GroupConsumer(healthy_cluster.nameservers, group=group, topics={rmq_topic: "A || B"}) as there:
         with GroupConsumer(healthy_cluster.nameservers, group=group, topics={rmq_topic: "B||A"}):
-            pass  # the same, said otherwise
+            pass  # an equivalent expression
         with pytest.raises(OtherSubscriptionError, match=r"online .* with another subscription") as caught:
             GroupConsumer(healthy_cluster.nameservers, group=group, topics={rmq_topic: "A"}).__enter__()
         assert f"{rmq_topic}: they have A || B, this consumer A" in str(caught.value)
         assert there.client_id in str(caught.value)
 
 
-def test_what_cannot_be_consumed_is_a_named_error(healthy_cluster: Cluster, rmq_topic: str, group: str) -> None:
+def test_invalid_consumption_raises_a_specific_error(healthy_cluster: Cluster, rmq_topic: str, group: str) -> None:
     def enter(*, topics: dict[str, str | Sql92], nameservers: Sequence[str] = healthy_cluster.nameservers) -> None:
         GroupConsumer(nameservers, group=group, topics=topics, join_timeout_s=1.5, timeout_s=5).__enter__()
 

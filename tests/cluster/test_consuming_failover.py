@@ -1,4 +1,4 @@
-"""What a consumer group may rely on while brokers die: each test is one promise, held against real brokers."""
+"""Guarantees of consumer groups during broker failures, tested on real brokers."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ pytestmark = [pytest.mark.cluster, pytest.mark.failover]
 
 
 class Polling:
-    """A thread that polls until the block ends, and keeps everything."""
+    """A thread that polls until the block ends and collects all messages."""
 
     def __init__(self, consumer: GroupConsumer) -> None:
         self.got: list[StoredMessage] = []
@@ -61,7 +61,7 @@ def polled(healthy_cluster: Cluster, copied_topic: str, group: str) -> Iterator[
         yield consumer, polling
 
 
-def test_everything_acknowledged_arrives_though_the_leader_is_killed_while_it_is_consumed(
+def test_every_acknowledged_message_is_consumed_across_a_leader_kill(
     healthy_cluster: Cluster, copied_topic: str, polled: tuple[GroupConsumer, Polling]
 ) -> None:
     consumer, polling = polled
@@ -77,7 +77,7 @@ def test_everything_acknowledged_arrives_though_the_leader_is_killed_while_it_is
             wait_until(follows, label=f"the consumer follows {failover.successor}", timeout_s=30)
     acknowledged = {record.message_id for record in history.sends() if record.outcome is Outcome.ACKNOWLEDGED}
 
-    def all_came() -> bool | Pending:
+    def all_received() -> bool | Pending:
         if polling.failure is not None:
             raise polling.failure
         return acknowledged <= {m.unique_key for m in list(polling.got)} or Pending(f"{len(polling.got)} came")
@@ -91,7 +91,7 @@ def test_everything_acknowledged_arrives_though_the_leader_is_killed_while_it_is
         ]
 
     wait_until(
-        all_came,
+        all_received,
         label=f"all {len(acknowledged)} acknowledged messages",
         timeout_s=60,
         every_s=0.2,
@@ -99,15 +99,15 @@ def test_everything_acknowledged_arrives_though_the_leader_is_killed_while_it_is
     )
     again = len(polling.got) - len({m.unique_key for m in polling.got})
     print(f"{len(acknowledged)} acknowledged, {len(polling.got)} came, {again} of them again; jumps: {consumer.jumps}")
-    # One member that stays has its own positions: a failover alone makes nothing come twice. Only where brokers are so
-    # slow that it let queues go, or one sent it back, it begins again at what was committed last.
+    # A member that stays in the group keeps its own positions, so a failover alone causes no duplicates. It only
+    # restarts from the committed offset if slow brokers made it release its queues, or a broker moved it back.
     kept_its_place = len(polling.shares) == 1 and not consumer.jumps
     assert again <= (0 if kept_its_place else len(acknowledged) // 10), (polling.shares, consumer.jumps)
 
 
 @pytest.mark.long
 @pytest.mark.dledger  # in Controller mode, the last broker becomes the master, and consumers can read from it
-def test_a_consumer_without_a_quorum_says_so_and_goes_on_when_it_is_back(
+def test_a_consumer_reports_a_lost_quorum_and_resumes_when_it_returns(
     healthy_cluster: Cluster, copied_topic: str, rmq_producer: RmqProducer, group: str
 ) -> None:
     down = [healthy_cluster.leader(), healthy_cluster.followers()[0]]
@@ -123,17 +123,17 @@ def test_a_consumer_without_a_quorum_says_so_and_goes_on_when_it_is_back(
             except (TransportError, NoLeaderError, RemoteError) as error:
                 return error
 
-        def told() -> bool | Pending:
-            said = polled()
-            return isinstance(said, TransportError | NoLeaderError) or Pending(f"{said}")
+        def reported() -> bool | Pending:
+            outcome = polled()
+            return isinstance(outcome, TransportError | NoLeaderError) or Pending(f"{outcome}")
 
-        def goes_on() -> bool | Pending:
-            # It may raise a little longer, also what a restarted peer said: until it has found the new leader itself.
-            said = polled()
-            return (not isinstance(said, Exception) and b"after" in said) or Pending(f"{said}")
+        def resumed() -> bool | Pending:
+            # It may keep raising, even errors from a restarted peer, until it has found the new leader.
+            outcome = polled()
+            return (not isinstance(outcome, Exception) and b"after" in outcome) or Pending(f"{outcome}")
 
         with kill_peers(healthy_cluster, down, allow_quorum_loss=True):
-            wait_until(told, label="a poll raises the trouble", timeout_s=30)
+            wait_until(reported, label="a poll raises the trouble", timeout_s=30)
         healthy_cluster.wait_ready()
         send_all(rmq_producer, copied_topic, [b"after"])
-        wait_until(goes_on, label="it gets what was sent since", timeout_s=60)
+        wait_until(resumed, label="it gets what was sent since", timeout_s=60)

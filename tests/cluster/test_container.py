@@ -1,4 +1,4 @@
-"""``RocketMQContainer`` and ``DLedgerCluster``, used like other containers of testcontainers."""
+"""``RocketMQContainer`` and ``DLedgerCluster``, used like any other testcontainers class."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import subprocess
 import sys
 
 import pytest
-from leftovers import things_of
+from leftovers import resources_of
 from testcontainers.core.network import Network
 
 from rmqkit.client.message import OutgoingMessage
@@ -65,13 +65,13 @@ def test_grpc_clients_use_a_container_with_a_proxy(rmq_version: str) -> None:
 
 
 def test_a_failed_start_leaves_nothing_behind_and_removes_what_a_killed_process_left(rmq_version: str) -> None:
-    before = things_of(os.getpid())
+    before = resources_of(os.getpid())
     with subprocess.Popen([sys.executable, "-c", KILLED, rmq_version]) as killed:
         assert killed.wait(timeout=90) == -9
     with pytest.raises(BrokerExitedError, match="'lots' is no JVM size"):
         RocketMQContainer(rmq_version).with_env("RMQ_HEAP", "lots").start()
-    assert things_of(os.getpid()) == before
-    assert things_of(killed.pid) == set()
+    assert resources_of(os.getpid()) == before
+    assert resources_of(killed.pid) == set()
 
 
 def test_a_group_starts_and_stops_like_a_container(rmq_version: str) -> None:
@@ -81,4 +81,4 @@ def test_a_group_starts_and_stops_like_a_container(rmq_version: str) -> None:
         assert group.cluster.leader().id == "n0"
     finally:
         group.stop()
-    assert group.cluster.run not in str(things_of(os.getpid()))
+    assert group.cluster.run not in str(resources_of(os.getpid()))

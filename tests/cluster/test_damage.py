@@ -1,4 +1,4 @@
-"""A damaged store, on real brokers: the verdict names what one replica cannot read any more."""
+"""Damages a store on real brokers. The verdict names the messages that one replica can no longer read."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ pytestmark = [pytest.mark.cluster, pytest.mark.one_version]
 FOUND = {"body": "corrupt", "size": "corrupt", "queue": "acknowledged-lost"}
 
 
-def test_damaged_messages_are_named_and_intact_after_the_repair(healthy_cluster: Cluster, copied_topic: str) -> None:
+def test_damaged_messages_are_reported_and_intact_after_repair(healthy_cluster: Cluster, copied_topic: str) -> None:
     history = History()
     with SteadyTraffic(healthy_cluster.nameservers, topic=copied_topic, history=history, rate=200) as traffic:
         traffic.wait_acknowledged(200, timeout_s=60)

@@ -1,6 +1,6 @@
-"""Real losses: a group that acknowledged messages and then was robbed of them. The verdict must name exactly those.
+"""Destroys acknowledged messages on real brokers. The verdict must name exactly those messages.
 
-A check that never saw a loss proves little; here are two that no broker notices, and one robbery that loses nothing.
+A check that has never seen a loss proves little. Two cases here lose data unnoticed by any broker; one loses nothing.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ EARLIER = f"{STORE_DIR}.earlier"
 
 
 def acknowledged(cluster: Cluster, history: History, count: int) -> set[str]:
-    """Send until ``count`` more are acknowledged; the ids of all that were acknowledged meanwhile."""
+    """Send until ``count`` more messages are acknowledged, and return the ids of all newly acknowledged ones."""
     before = {send.message_id for send in history.sends()}
     with SteadyTraffic(cluster.nameservers, topic=TOPIC, history=history, rate=100) as traffic:
         traffic.wait_acknowledged(count, timeout_s=cluster.timeout_s)
@@ -56,7 +56,7 @@ def start(cluster: Cluster, peers: Sequence[Peer]) -> None:
 
 
 def wait_leader(cluster: Cluster) -> Peer:
-    """The leader of the peers that are up, once every view agrees."""
+    """Wait until all running peers agree on a leader, and return it."""
 
     def agreed() -> Peer | Pending:
         return cluster.leader()
@@ -82,13 +82,13 @@ def assert_data_loss(places: LocationReport, lost: set[str]) -> None:
     assert len(places.places) == len(lost)
 
 
-def test_what_was_sent_after_the_state_that_all_stores_were_put_back_to_is_lost(rmq_fresh_cluster: Cluster) -> None:
+def test_restoring_all_stores_from_a_snapshot_loses_later_messages(rmq_fresh_cluster: Cluster) -> None:
     cluster, history = rmq_fresh_cluster, History()
     create_topic(cluster, TOPIC, queues=4)
     wait_topic_everywhere(cluster, TOPIC)
     kept = acknowledged(cluster, history, 50)
     cluster.wait_caught_up()
-    # Nobody writes: files that are copied one after the other fit together.
+    # Nothing is writing, so files copied one at a time are consistent.
     on_volume(cluster, cluster.peers, f"cp -a {STORE_DIR} {EARLIER}")
     lost = acknowledged(cluster, history, 50)
 
@@ -106,25 +106,25 @@ def test_what_was_sent_after_the_state_that_all_stores_were_put_back_to_is_lost(
     places = find_lost(cluster, verdict, history)  # as a drill does
     assert places is not None
     assert_data_loss(places, lost)
-    for place in places.places[:LIMIT]:  # brokers are asked about these
+    for place in places.places[:LIMIT]:  # these are looked up on the brokers
         assert place.send is not None
         assert place.send.outcome == "acknowledged"
         assert all(view.holds is False and not view.unread for view in place.views), str(place)
         assert any(view.served is False and view.keyed is False for view in place.views), str(place)
-    # The same questions about messages that are there: all replicas must be found to have them.
+    # Repeat the lookup for surviving messages, which must be found on all replicas.
     there = sorted(kept)[:10] + sorted(later)[:10]
     assert locate(cluster, there, history).of(Kind.PRESENT) == tuple(there)
-    # And with the files alone, which is all that is looked at where there are many.
+    # Repeat it with the files only, which is the method used for large numbers of messages.
     by_files = locate(cluster, [*there, *sorted(lost)], history, limit=1)
     assert by_files.of(Kind.PRESENT) == tuple(there), str(by_files)
     assert by_files.of(Kind.DATA_LOSS) == tuple(sorted(lost)), str(by_files)
     assert by_files.unanswered == len(there) + len(lost) - 1
 
 
-def test_an_emptied_follower_is_behind_until_it_is_filled_although_nobody_else_writes(
+def test_a_wiped_follower_is_refilled_even_without_new_writes(
     rmq_fresh_cluster: Cluster, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """DLedger alone leaves it empty (dledger #61)."""
+    """On its own, DLedger leaves it empty (dledger #61)."""
     cluster, history = rmq_fresh_cluster, History()
     create_topic(cluster, TOPIC, queues=4)
     wait_topic_everywhere(cluster, TOPIC)
@@ -153,7 +153,7 @@ def test_an_emptied_follower_is_behind_until_it_is_filled_although_nobody_else_w
 
 
 @pytest.mark.long
-def test_two_wiped_stores_lose_what_only_the_peer_that_stays_down_still_has(rmq_fresh_cluster: Cluster) -> None:
+def test_two_wiped_stores_lose_messages_if_the_third_peer_stays_down(rmq_fresh_cluster: Cluster) -> None:
     cluster, history = rmq_fresh_cluster, History()
     create_topic(cluster, TOPIC, queues=4)
     wait_topic_everywhere(cluster, TOPIC)
@@ -166,7 +166,7 @@ def test_two_wiped_stores_lose_what_only_the_peer_that_stays_down_still_has(rmq_
     on_volume(cluster, wiped, f"rm -rf {STORE_DIR}")
     start(cluster, wiped)
     wait_leader(cluster)
-    create_topic(cluster, TOPIC, queues=4)  # it went with the stores
+    create_topic(cluster, TOPIC, queues=4)  # it was wiped with the stores
 
     def copied() -> bool | Pending:
         without = [peer.id for peer in wiped if TOPIC not in cluster.broker(peer).topic_configs()]
@@ -190,7 +190,7 @@ def test_two_wiped_stores_lose_what_only_the_peer_that_stays_down_still_has(rmq_
 
 
 @pytest.mark.long
-def test_two_wiped_stores_lose_nothing_where_the_third_peer_leads_and_restores_them(rmq_fresh_cluster: Cluster) -> None:
+def test_two_wiped_stores_lose_nothing_if_the_third_peer_leads(rmq_fresh_cluster: Cluster) -> None:
     cluster, history = rmq_fresh_cluster, History()
     create_topic(cluster, TOPIC, queues=4)
     wait_topic_everywhere(cluster, TOPIC)
@@ -201,7 +201,7 @@ def test_two_wiped_stores_lose_nothing_where_the_third_peer_leads_and_restores_t
     third, wiped = cluster.leader(), cluster.followers()
     kill_all(cluster)
     on_volume(cluster, wiped, f"rm -rf {STORE_DIR}")
-    # With the whole one among the first two: a wiped pair that is up alone for a moment may elect one of its own.
+    # Start the intact peer among the first two. Left alone for a moment, the wiped pair may elect one of themselves.
     start(cluster, [third, wiped[0]])
     assert wait_leader(cluster) == third
     start(cluster, wiped[1:])

@@ -1,4 +1,4 @@
-"""What the doctor says of a bad file, held against what a real broker does with that very file."""
+"""Compares the doctor's findings with what a real broker does with the same file."""
 
 from __future__ import annotations
 
@@ -21,14 +21,14 @@ FILES = Path(__file__).resolve().parents[1] / "doctor_files"
 START_TIMEOUT_S = 60
 
 
-def started(name: str, kind: str, *, version: str) -> tuple[int, str]:
-    """Exit code and output of a broker that is given the finding's file; it must end by itself."""
+def run_broker(name: str, kind: str, *, version: str) -> tuple[int, str]:
+    """Run a broker with the finding's file and return its exit code and output. It must exit by itself."""
     container = f"rmqkit-doctor-{uuid.uuid4().hex[:8]}"
     command = ["docker", "run", "--rm", "--name", container, "--network", "none", "--memory", "1g"]
-    # A broker resolves its own host's name first of all, and without a network there is no entry for any other.
+    # A broker first resolves its own host name, and without a network no other name resolves.
     command += ["--hostname", "localhost"]
     command += ["-v", f"{FILES / name / kind / 'broker.conf'}:/etc/rocketmq/broker.conf:ro"]
-    # The store goes where the image may write; nothing else of the file is changed.
+    # Move the store to a writable path. The rest of the file is unchanged.
     command += ["-e", "RMQ_CONF_storePathRootDir=/var/lib/rocketmq/store", "-e", "RMQ_HEAP=256m", "-e"]
     command += ["RMQ_CONF_storePathCommitLog=/var/lib/rocketmq/store/commitlog", image_name(version), "broker"]
     try:
@@ -48,15 +48,15 @@ def started(name: str, kind: str, *, version: str) -> tuple[int, str]:
         ("self-id-not-a-peer", ("NullPointerException", "fail to init self address")),
     ],
 )
-def test_a_broker_ends_at_its_start_as_the_doctor_says(name: str, words: tuple[str, ...], rmq_version: str) -> None:
-    code, said = started(name, "bad", version=rmq_version)
-    assert code != 0, said
-    assert any(word in said for word in words), said[-3000:]
-    assert "MemberState" in said or "DLedger" in said, said[-3000:]
+def test_a_broker_exits_at_startup_as_the_doctor_predicts(name: str, words: tuple[str, ...], rmq_version: str) -> None:
+    code, output = run_broker(name, "bad", version=rmq_version)
+    assert code != 0, output
+    assert any(word in output for word in words), output[-3000:]
+    assert "MemberState" in output or "DLedger" in output, output[-3000:]
 
 
-def test_a_running_cluster_is_reached_and_its_clocks_are_read_over_the_wire(healthy_cluster: Cluster) -> None:
-    """The brokers share this machine's clock, so that the offset is nought within what the protocol can tell."""
+def test_the_doctor_reaches_a_running_cluster_and_reads_its_clocks(healthy_cluster: Cluster) -> None:
+    """The brokers share this machine's clock, so the offset is zero within the protocol's precision."""
     spec = healthy_cluster.spec
     assert spec is not None
     members = [

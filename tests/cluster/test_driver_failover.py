@@ -1,7 +1,7 @@
-"""What a failover is to the users of each client: every driver at once, on one cluster, audited on every replica.
+"""A failover as seen by each client: all drivers run at once on one cluster, and every replica is audited.
 
-The outage that a client sees is the group's own and the client's: the built-in one asks for the route at once when a
-send fails, the other two ask every 30 s. These tests wait for that, so they have no ``failover`` marker.
+A client's outage is the group's outage plus the client's own delay. The built-in client refreshes its route as soon as
+a send fails; the other two do so every 30 s. These tests wait for that, so they have no ``failover`` marker.
 """
 
 from __future__ import annotations
@@ -32,8 +32,8 @@ without a leader, and rejects messages until it asks again."""
 
 
 @dataclass(frozen=True)
-class Seen:
-    """What one driver saw, and what the replicas say of it."""
+class DriverResult:
+    """One driver's observations, and the audit of the replicas."""
 
     driver: str
     client: str
@@ -53,7 +53,7 @@ HEAD = "| driver | client | at least, s | seen, s | at most, s | acknowledged | 
 
 @contextmanager
 def every_driver(cluster: Cluster, topic: str) -> Iterator[list[DriverTraffic]]:
-    """Traffic through every driver; it flows when the block begins, and again when it ends."""
+    """Send through every driver. Waits for traffic to flow before and after the block."""
     with ExitStack() as stack:
         producers = [stack.enter_context(open_producer(driver, Target.of(cluster))) for driver in drivers_of(cluster)]
         traffic = [DriverTraffic(producer, topic=topic) for producer in producers]
@@ -66,7 +66,7 @@ def every_driver(cluster: Cluster, topic: str) -> Iterator[list[DriverTraffic]]:
             each.wait_acknowledged(50, timeout_s=75)
 
 
-def test_producers_and_consumers_of_every_driver_follow_the_leader_and_nothing_acknowledged_is_lost(
+def test_every_driver_follows_the_leader_and_loses_no_acknowledged_message(
     healthy_cluster: Cluster,
     copied_topic: str,
     rmq_producer: RmqProducer,
@@ -86,7 +86,7 @@ def test_producers_and_consumers_of_every_driver_follow_the_leader_and_nothing_a
         after = [rmq_producer.send_acked(copied_topic, b"after", retries=3) for _ in range(8)]
     for consumer in consumers:
         consumer.assert_received(after, within_s=75)
-    seen = audited(healthy_cluster, traffic)
+    seen = audit(healthy_cluster, traffic)
     for each in seen:
         record_property(f"outage_s[{each.driver}]", round(each.outage.gap_s, 2))
     with capsys.disabled():
@@ -98,7 +98,7 @@ def test_producers_and_consumers_of_every_driver_follow_the_leader_and_nothing_a
 
 
 @pytest.mark.long
-def test_a_followers_kill_stops_no_driver(healthy_cluster: Cluster, copied_topic: str) -> None:
+def test_killing_a_follower_stops_no_driver(healthy_cluster: Cluster, copied_topic: str) -> None:
     leader, follower = healthy_cluster.leader(), healthy_cluster.followers()[0]
     with (
         every_driver(healthy_cluster, copied_topic) as traffic,
@@ -106,14 +106,14 @@ def test_a_followers_kill_stops_no_driver(healthy_cluster: Cluster, copied_topic
     ):
         for each in traffic:
             each.wait_acknowledged(50, timeout_s=30)
-    for each in audited(healthy_cluster, traffic):
+    for each in audit(healthy_cluster, traffic):
         failed = each.outcomes.get(Outcome.REFUSED, 0) + each.outcomes.get(Outcome.UNKNOWN, 0)
         assert failed < each.outcomes[Outcome.ACKNOWLEDGED] / 10, str(each)
     assert healthy_cluster.leader() == leader
 
 
 @pytest.mark.long
-def test_what_every_driver_was_acknowledged_survives_two_kills_in_a_row(
+def test_acknowledged_messages_of_every_driver_survive_two_kills_in_a_row(
     healthy_cluster: Cluster, copied_topic: str
 ) -> None:
     with every_driver(healthy_cluster, copied_topic) as traffic:
@@ -124,11 +124,11 @@ def test_what_every_driver_was_acknowledged_survives_two_kills_in_a_row(
                 for each in traffic:
                     each.wait_acknowledged(20, timeout_s=75)
     assert victims[0] != victims[1]
-    audited(healthy_cluster, traffic)
+    audit(healthy_cluster, traffic)
 
 
-def audited(cluster: Cluster, traffic: Sequence[DriverTraffic]) -> list[Seen]:
-    """Read every replica back for each driver, by the kit's own client, and judge: everything must have passed."""
+def audit(cluster: Cluster, traffic: Sequence[DriverTraffic]) -> list[DriverResult]:
+    """Read back every replica with the built-in client, and assert that each driver's verdict is PASSED."""
     group = cluster.wait_caught_up()
     replicas = replica_addresses(tuple(view.peer for view in group.peers))
     seen = []
@@ -146,5 +146,5 @@ def audited(cluster: Cluster, traffic: Sequence[DriverTraffic]) -> list[Seen]:
         verdict = judge(each.history, Thresholds(min_acked_before=30, min_acked_after=30, min_replicas=3))
         assert verdict.status is VerdictStatus.PASSED, f"{each.producer.name}: {verdict}"
         outage = outages(each.history)[0]
-        seen.append(Seen(each.producer.name, each.producer.client, outage, each.outcomes, verdict))
+        seen.append(DriverResult(each.producer.name, each.producer.client, outage, each.outcomes, verdict))
     return seen

@@ -1,4 +1,4 @@
-"""What holds for every driver on real brokers: messages arrive as they were sent, and no client's end ends the test."""
+"""Every driver on real brokers: messages arrive unchanged, and a client crash does not crash the test."""
 
 from __future__ import annotations
 
@@ -32,14 +32,14 @@ Make = Callable[..., RmqProducer]
 
 
 def on_the_leader(cluster: Cluster, topic: str) -> dict[str, StoredMessage]:
-    """What the leader holds, by the kit's id; a message that is there twice is an error."""
+    """Return the leader's messages by rmqkit id. Fails on duplicates."""
     found: dict[str, StoredMessage] = {}
     for message in read_topic_from(cluster.pool, str(cluster.leader().address), topic):
         assert found.setdefault(message_id_of(message.properties), message) is message
     return found
 
 
-def test_what_any_driver_sends_every_driver_receives_as_it_was(
+def test_every_driver_receives_the_messages_of_every_driver_unchanged(
     healthy_cluster: Cluster,
     rmq_topic: str,
     rmq_make_producer: Make,
@@ -67,7 +67,7 @@ def test_what_any_driver_sends_every_driver_receives_as_it_was(
 
 
 @pytest.mark.parametrize("rmq_driver", DRIVERS, indirect=True)
-def test_a_consumer_is_handed_everything_and_goes_on_where_its_group_was(
+def test_a_consumer_receives_everything_and_resumes_at_its_groups_offset(
     healthy_cluster: Cluster, rmq_topic: str, rmq_make_producer: Make, rmq_driver: str
 ) -> None:
     producer, group = rmq_make_producer(driver=BUILT_IN), f"goes-on-{rmq_driver}"
@@ -80,17 +80,17 @@ def test_a_consumer_is_handed_everything_and_goes_on_where_its_group_was(
     with RmqConsumer(
         healthy_cluster.nameservers, topic=rmq_topic, group=group, driver=rmq_driver, cluster=healthy_cluster
     ) as consumer:
-        # The library's pull times out after 30 s: a queue whose answer was lost comes after that.
+        # The library's pull times out after 30 s, so a lost response delays its queue by that long.
         consumer.assert_received(second, within_s=75)
         again = {message.message_id for message in consumer.poll()} & set(first.ids)
-    # The native client may commit a position a moment after its callback returned, and then be gone: at least once.
+    # The native client commits shortly after its callback returns and may exit first. Delivery is at least once.
     assert len(again) < len(first.ids) if rmq_driver == NATIVE else not again
 
 
-def test_native_bodies_of_every_kind_are_stored_whole(
+def test_native_bodies_of_every_kind_are_stored_intact(
     healthy_cluster: Cluster, rmq_topic: str, rmq_make_producer: Make
 ) -> None:
-    """NUL bytes, text that compresses well, and a size beyond the library's own limit where that was raised."""
+    """Covers NUL bytes, compressible text, and a body above the library's default limit, with the limit raised."""
     producer = rmq_make_producer(driver=NATIVE, max_body_bytes=4 << 20)
     bodies = [b"a\0b\0", b"Test " * 4000, os.urandom(1 << 20)]
     sent = producer.send_many(rmq_topic, bodies)
@@ -99,7 +99,7 @@ def test_native_bodies_of_every_kind_are_stored_whole(
     assert [stored[message_id].body for message_id in sent.ids] == bodies
 
 
-def test_native_refuses_by_itself_what_is_above_its_limit(
+def test_native_rejects_oversized_messages_locally(
     healthy_cluster: Cluster, rmq_topic: str, rmq_make_producer: Make
 ) -> None:
     outcome = rmq_make_producer(driver=NATIVE).send(rmq_topic, b"x" * 131_073)
@@ -108,7 +108,7 @@ def test_native_refuses_by_itself_what_is_above_its_limit(
     assert on_the_leader(healthy_cluster, rmq_topic) == {}
 
 
-def test_messages_of_one_sharding_key_go_to_one_queue_in_order_whoever_sends_them(
+def test_every_driver_sends_a_sharding_key_to_the_same_queue_in_order(
     healthy_cluster: Cluster, rmq_topic: str, rmq_make_producer: Make
 ) -> None:
     native, built_in = (rmq_make_producer(driver=driver) for driver in (NATIVE, BUILT_IN))
@@ -120,11 +120,14 @@ def test_messages_of_one_sharding_key_go_to_one_queue_in_order_whoever_sends_the
     assert places == [(places[0][0], offset) for offset in range(10)]
 
 
-def test_native_oneway_arrives_though_nobody_says_so(
+def test_native_oneway_messages_arrive_without_acknowledgement(
     healthy_cluster: Cluster, rmq_topic: str, rmq_make_producer: Make, rmq_consumer: RmqConsumer
 ) -> None:
-    """Once it is connected: while its heartbeat connects to the broker, the library drops what is sent one-way, and
-    says so in its log alone (TcpRemotingClient::CreateTransport)."""
+    """This only holds once the client is connected.
+
+    While its heartbeat connects to the broker, the library drops one-way messages and only logs that
+    (TcpRemotingClient::CreateTransport).
+    """
     producer = rmq_make_producer(driver=NATIVE)
     producer.send_acked(rmq_topic, b"so that it is connected")
     outcome = producer.send_oneway(rmq_topic, b"x")
@@ -134,9 +137,9 @@ def test_native_oneway_arrives_though_nobody_says_so(
 
 @pytest.mark.usefixtures("without_ryuk")
 def test_native_retries_may_store_a_message_twice_under_two_unique_keys(rmq_version: str) -> None:
-    """So rmqkit compares its own ids: an attempt without an answer may have been stored.
+    """An unanswered attempt may have been stored, which is why rmqkit compares its own ids.
 
-    This needs a broker that is frozen for two seconds and not replaced, so it has no group.
+    The broker must be frozen for two seconds without being replaced, so the test uses a single broker.
     """
     with RocketMQContainer(rmq_version) as mq, ChannelPool() as pool, ExitStack() as stack:
         mq.create_topic("Orders")
@@ -168,12 +171,14 @@ def test_native_retries_may_store_a_message_twice_under_two_unique_keys(rmq_vers
         assert len({message.unique_key for message in found}) == len(found)
 
 
-# ---- the process ends, or hangs
+# ---- the client process exits or hangs
 
 
 def under_traffic(producer: NativeProducer, topic: str, harm: Callable[[], None]) -> list[SendOutcome]:
-    """Send from a few threads, do ``harm`` when sends work, go on until they work again. The library asks for routes at
-    its start, and then every 30 s."""
+    """Send from a few threads, call ``harm`` once sends succeed, and continue until they succeed again.
+
+    The library fetches routes at startup and then every 30 s.
+    """
     outcomes: list[SendOutcome] = []
     stop = threading.Event()
 
@@ -205,14 +210,14 @@ def under_traffic(producer: NativeProducer, topic: str, harm: Callable[[], None]
     [(signal.SIGKILL, r"ended by signal 9"), (signal.SIGSTOP, r"hung: no answer in time, nor to a ping")],
     ids=["killed", "stopped"],
 )
-def test_a_native_process_that_is_harmed_in_mid_send_leaves_known_outcomes(
+def test_disrupting_a_native_process_mid_send_leaves_known_outcomes(
     healthy_cluster: Cluster, rmq_topic: str, harm: signal.Signals, reason: str
 ) -> None:
     leader = healthy_cluster.leader()
     with NativeProducer(Target.of(healthy_cluster)) as producer:
 
         def in_mid_send() -> None:
-            """No send ends while the leader is frozen, so every thread has one in flight soon."""
+            """No send completes while the leader is frozen, so every thread soon has one in flight."""
             freeze(healthy_cluster, leader)
             try:
                 under_way = producer._process._pending
@@ -226,18 +231,18 @@ def test_a_native_process_that_is_harmed_in_mid_send_leaves_known_outcomes(
     unknown = [each for each in outcomes if isinstance(each, OutcomeUnknown)]
     ended = [each for each in unknown if reason in each.reason or "in flight when" in each.reason]
     assert 1 <= len(ended) <= 8, f"what was in flight, and no more: {unknown}"
-    # The new process has unknown outcomes of its own: it may begin without a route, or before the leader is thawed.
+    # The new process can have unknown outcomes too: it may start without a route, or while the leader is frozen.
     stored = on_the_leader(healthy_cluster, rmq_topic)
     assert {each.message_id for each in outcomes if isinstance(each, Receipt)} <= stored.keys()
     assert not {each.message_id for each in outcomes if isinstance(each, Refused)} & stored.keys()
 
 
 def until_it_fails(act: Callable[[], object]) -> None:
-    while True:  # ends with the process's messages
+    while True:  # the error lists the process's messages
         act()
 
 
-def test_what_a_killed_native_consumer_had_not_acknowledged_comes_again(
+def test_unacknowledged_messages_of_a_killed_native_consumer_are_redelivered(
     healthy_cluster: Cluster, rmq_topic: str, rmq_make_producer: Make
 ) -> None:
     sent = set(rmq_make_producer(driver=BUILT_IN).send_many(rmq_topic, 5).ids)
@@ -258,7 +263,7 @@ def test_what_a_killed_native_consumer_had_not_acknowledged_comes_again(
 
 
 @pytest.mark.long
-def test_native_later_gives_a_message_again(healthy_cluster: Cluster, rmq_topic: str, rmq_make_producer: Make) -> None:
+def test_native_later_redelivers_a_message(healthy_cluster: Cluster, rmq_topic: str, rmq_make_producer: Make) -> None:
     (message_id,) = rmq_make_producer(driver=BUILT_IN).send_many(rmq_topic, 1).ids
     with NativeConsumer(Target.of(healthy_cluster), topic=rmq_topic, group="later") as consumer:
         times: list[int] = []
@@ -274,12 +279,12 @@ def test_native_later_gives_a_message_again(healthy_cluster: Cluster, rmq_topic:
         assert times == [0, 1]
 
 
-# ---- what a failure says
+# ---- failure messages
 
 
 @pytest.fixture
 def suite(pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch) -> pytest.Pytester:
-    """Pytester gives its runs an empty home; Compose is a plugin in the real one."""
+    """Pytester uses an empty home directory, but the Compose plugin is in the real one."""
     monkeypatch.setenv("DOCKER_CONFIG", os.environ.get("DOCKER_CONFIG") or str(Path.home() / ".docker"))
     return pytester
 
@@ -291,7 +296,7 @@ def lines_of(result: pytest.RunResult, start: str) -> Sequence[str]:
 
 
 @pytest.mark.one_version
-def test_the_text_of_a_missing_message_says_where_it_was_last_seen(
+def test_a_missing_message_is_reported_with_where_it_was_last_seen(
     suite: pytest.Pytester, healthy_cluster: Cluster
 ) -> None:
     suite.makepyfile(
@@ -309,7 +314,7 @@ def test_the_text_of_a_missing_message_says_where_it_was_last_seen(
     result.assert_outcomes(failed=1)
     (head,) = lines_of(result, "AssertionError: 2 of 2 messages did not arrive within 1.0 s")
     assert head.endswith(", group g1)")
-    three = r"\S+, \S+, \S+"  # by their names, or as broker/id where a peer had not registered yet
+    three = r"\S+, \S+, \S+"  # by name, or as broker/id if a peer had not registered yet
     result.stdout.re_match_lines(
         [
             rf"E +[0-9A-F]{{32}}: acknowledged at queue \d offset 0 on 127\.0\.0\.1:\d+; on {three}; .*",
@@ -320,7 +325,7 @@ def test_the_text_of_a_missing_message_says_where_it_was_last_seen(
 
 
 @pytest.mark.one_version
-def test_a_suite_runs_once_for_each_driver_that_is_named(suite: pytest.Pytester, healthy_cluster: Cluster) -> None:
+def test_a_suite_runs_once_for_each_selected_driver(suite: pytest.Pytester, healthy_cluster: Cluster) -> None:
     suite.makepyfile(
         """
         def test_it(rmq_topic, rmq_producer, rmq_consumer, rmq_driver):

@@ -1,4 +1,4 @@
-"""Bad input and failure, with a real engine: one screen that says what to do, and nothing left behind."""
+"""Bad input and failures on a real engine give a short error with advice, and leave nothing behind."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
-from leftovers import things_of
+from leftovers import resources_of
 
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.backends import docker
@@ -47,10 +47,10 @@ PLUGIN_FOLDERS = ("/usr/local/lib", "/usr/local/libexec", "/usr/lib", "/usr/libe
 
 @pytest.fixture(autouse=True)
 def _nothing_left_behind() -> Iterator[None]:
-    """Whatever the test did, this process has afterwards what it had before."""
-    before = things_of(os.getpid())
+    """Assert that the test leaves this process with the same resources as before."""
+    before = resources_of(os.getpid())
     yield
-    assert things_of(os.getpid()) <= before
+    assert resources_of(os.getpid()) <= before
 
 
 @pytest.fixture
@@ -61,14 +61,16 @@ def block() -> Iterator[PortBlock]:
 
 @pytest.fixture
 def spec(pytestconfig: pytest.Config, block: PortBlock) -> ClusterSpec:
-    """A cluster that nobody has started yet, of the first version of this run."""
+    """The specification of a new cluster, with the first version of this run."""
     version = versions(pytestconfig)[0]
     name = f"rmqkit-errors-{os.getpid()}"
     return ClusterSpec.pod(base_port=block.base, name=name, version=version, image=image_name(version))
 
 
-def refused(spec: ClusterSpec, kind: type[RmqkitError], *, timeout_s: float = 60, keep: bool = False) -> RmqkitError:
-    """The error with which the cluster does not start; one screen long."""
+def start_error(
+    spec: ClusterSpec, kind: type[RmqkitError], *, timeout_s: float = 60, keep: bool = False
+) -> RmqkitError:
+    """Return the error from a failed cluster start, and check that it fits on one screen."""
     with pytest.raises(kind) as caught, Cluster.start(spec, timeout_s=timeout_s, keep=keep):
         pytest.fail("it started")
     assert len(str(caught.value).splitlines()) <= SCREEN
@@ -77,14 +79,14 @@ def refused(spec: ClusterSpec, kind: type[RmqkitError], *, timeout_s: float = 60
 
 
 def agreed_leader(cluster: Cluster) -> Peer:
-    """Who leads, as soon as all views agree: on a busy machine an answer may be late."""
+    """Wait until all views agree and return the leader. Responses can be late on a busy machine."""
     leader = cluster.wait_ready(timeout_s=60).groups[0].leader
     assert leader is not None
     return leader
 
 
 def rmqkit(*argv: str) -> subprocess.CompletedProcess[str]:
-    """A command, as users run it."""
+    """Run an rmqkit command in a subprocess."""
     done = subprocess.run(
         [sys.executable, "-m", "rmqkit", *argv], capture_output=True, text=True, timeout=120, check=False
     )
@@ -96,32 +98,32 @@ def rmqkit(*argv: str) -> subprocess.CompletedProcess[str]:
 # ---- starting
 
 
-def test_a_port_that_is_taken_is_named_before_anything_starts(spec: ClusterSpec) -> None:
+def test_a_port_conflict_is_reported_before_anything_starts(spec: ClusterSpec) -> None:
     port = spec.ports()[3]
     with socket.create_server(("127.0.0.1", port)):
-        error = refused(spec, PortInUseError)
+        error = start_error(spec, PortInUseError)
     assert error.what == f"port {port} on 127.0.0.1 already taken"
     assert f"ss -ltnp 'sport = :{port}'" in error.hint
 
 
-def test_a_port_that_is_taken_in_the_last_moment_is_composes_failure(
+def test_a_last_moment_port_conflict_is_reported_as_a_compose_failure(
     spec: ClusterSpec, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(docker, "check_ports", lambda *_: None)
     with socket.create_server(("127.0.0.1", spec.ports()[0])):
-        error = refused(spec, ComposeError)
+        error = start_error(spec, ComposeError)
     assert "docker compose up ended with exit code " in error.what
     assert str(spec.ports()[0]) in error.details[-1]
     assert error.hint.startswith("a port was taken between the check and the start")
 
 
-def test_an_image_that_was_not_built_is_answered_with_the_command_that_builds_it(spec: ClusterSpec) -> None:
-    error = refused(spec.replace(version="0.0.1", image=image_name("0.0.1")), ImageError)
+def test_a_missing_image_error_shows_the_build_command(spec: ClusterSpec) -> None:
+    error = start_error(spec.replace(version="0.0.1", image=image_name("0.0.1")), ImageError)
     assert error.what == "there is no image rmqkit/rocketmq:0.0.1 on this engine"
     assert error.hint.endswith("rmqkit build 0.0.1")
 
 
-def test_a_suite_that_may_not_build_sees_the_same(pytester: pytest.Pytester) -> None:
+def test_a_suite_with_builds_disabled_gets_the_same_error(pytester: pytest.Pytester) -> None:
     pytester.makepyfile("def test_it(rmq_cluster):\n    pass\n")
     result = pytester.runpytest_subprocess("--rmq-version", "0.0.1", "--rmq-build", "never", timeout=60)
     result.assert_outcomes(errors=1)
@@ -130,16 +132,16 @@ def test_a_suite_that_may_not_build_sees_the_same(pytester: pytest.Pytester) -> 
     )
 
 
-def test_a_broker_that_refuses_its_configuration_is_shown_with_its_last_lines(spec: ClusterSpec) -> None:
-    """Its delay levels are no times: a broker gives up at start (ScheduleMessageService.parseDelayLevel)."""
-    error = refused(spec.replace(config={**spec.config, "messageDelayLevel": "1x"}), BrokerExitedError)
+def test_a_broker_that_rejects_its_configuration_is_reported_with_its_log(spec: ClusterSpec) -> None:
+    """Invalid delay levels make a broker exit at startup (ScheduleMessageService.parseDelayLevel)."""
+    error = start_error(spec.replace(config={**spec.config, "messageDelayLevel": "1x"}), BrokerExitedError)
     assert error.what.endswith("exited by itself (exit code 253)")
     assert any("parseDelayLevel exception" in line for line in error.details)
 
 
-def test_a_start_that_takes_too_long_names_the_condition_and_every_view(spec: ClusterSpec) -> None:
-    """Also when it was to be kept: what never was a cluster is not kept."""
-    error = refused(spec, NotReadyError, timeout_s=0.5, keep=True)
+def test_a_start_timeout_names_the_condition_and_every_view(spec: ClusterSpec) -> None:
+    """A cluster that never became ready is removed, even if it was meant to be kept."""
+    error = start_error(spec, NotReadyError, timeout_s=0.5, keep=True)
     assert error.what.startswith("the cluster was not ready after ")
     assert "RaftNode00: DISAGREE: " in error.what
     for peer in ("n0", "n1", "n2"):
@@ -147,11 +149,11 @@ def test_a_start_that_takes_too_long_names_the_condition_and_every_view(spec: Cl
     assert any(line.startswith(f"NameServer {spec.nameservers[0].address}: ") for line in error.details)
 
 
-def test_without_the_docker_command_line_nothing_starts(
+def test_nothing_starts_without_the_docker_cli(
     spec: ClusterSpec, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     monkeypatch.setenv("PATH", str(tmp_path))
-    error = refused(spec, EngineError)
+    error = start_error(spec, EngineError)
     assert error.what == "there is no `docker` in the PATH"
 
 
@@ -166,7 +168,7 @@ exec {docker} "$@"
 """
 
 
-def test_an_engine_without_compose_v2_is_told_from_a_failure_of_compose(
+def test_missing_compose_v2_is_distinguished_from_a_compose_failure(
     spec: ClusterSpec, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     monkeypatch.setenv("DOCKER_CONFIG", str(tmp_path))
@@ -176,14 +178,14 @@ def test_an_engine_without_compose_v2_is_told_from_a_failure_of_compose(
         (tmp_path / "docker").write_text(DOCKER_WITHOUT_COMPOSE.format(docker=docker), encoding="utf-8")
         (tmp_path / "docker").chmod(0o755)
         monkeypatch.setenv("PATH", str(tmp_path), prepend=os.pathsep)
-    error = refused(spec, ComposeError)
+    error = start_error(spec, ComposeError)
     assert "install the Compose plugin" in error.hint
 
 
-def test_a_build_that_fails_shows_mavens_words_and_keeps_the_whole_log(
+def test_a_failed_build_shows_mavens_error_and_keeps_the_full_log(
     rmq_engine: DockerBackend, spec: ClusterSpec, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    """The stand-in for Maven says what Maven says, and fails as it does."""
+    """A Maven stub prints Maven's output and fails like Maven."""
     (tmp_path / "rocketmq").mkdir()
     (tmp_path / "rocketmq" / "Dockerfile").write_text(
         f"FROM {spec.image_ref}\n"
@@ -202,10 +204,10 @@ def test_a_build_that_fails_shows_mavens_words_and_keeps_the_whole_log(
     assert rmq_engine.image_id(request.image) is None
 
 
-# ---- a cluster that runs
+# ---- a running cluster
 
 
-def test_a_cluster_is_named_by_its_run_so_that_two_of_one_spec_never_meet(
+def test_clusters_of_one_spec_get_distinct_names_from_their_runs(
     rmq_engine: DockerBackend, rmq_cluster: Cluster
 ) -> None:
     container = rmq_engine.client.containers.get(rmq_cluster.container_of(rmq_cluster.peers[0]))
@@ -222,7 +224,7 @@ def test_an_attached_clusters_status_names_cluster_group_and_leader(rmq_cluster:
     assert f"RaftNode00: all agree, {leader.id} leads" in done.stdout
 
 
-def test_nothing_of_an_attached_cluster_is_killed(rmq_cluster: Cluster) -> None:
+def test_an_attached_cluster_cannot_be_killed(rmq_cluster: Cluster) -> None:
     leader = agreed_leader(rmq_cluster)
     with Cluster.attach(rmq_cluster.namesrv_addr) as attached:
         assert agreed_leader(attached).address == leader.address
@@ -235,7 +237,7 @@ def test_nothing_of_an_attached_cluster_is_killed(rmq_cluster: Cluster) -> None:
     assert all(rmq_cluster.state(peer).running for peer in rmq_cluster.peers)
 
 
-def test_a_group_or_peer_that_does_not_exist_is_answered_with_those_that_do(rmq_cluster: Cluster) -> None:
+def test_an_unknown_group_or_peer_lists_the_existing_ones(rmq_cluster: Cluster) -> None:
     with pytest.raises(NotFoundError, match="there is no peer 'n9' in group RaftNode00") as caught:
         rmq_cluster.peer("n9")
     assert caught.value.hint == "peers of this group: n0, n1, n2"
@@ -249,7 +251,7 @@ def test_a_group_or_peer_that_does_not_exist_is_answered_with_those_that_do(rmq_
 
 
 @pytest.mark.parametrize("argv", [["status", "--run"], ["kill-leader", "--run"], ["logs", "--run"], ["down"]])
-def test_a_run_that_does_not_exist_is_answered_with_those_that_do(rmq_cluster: Cluster, argv: list[str]) -> None:
+def test_an_unknown_run_lists_the_existing_ones(rmq_cluster: Cluster, argv: list[str]) -> None:
     done = rmqkit(*argv, "no-such-run")
     assert done.returncode == 2
     assert "cluster 'no-such-run'" in done.stderr
@@ -261,7 +263,7 @@ def test_a_run_that_does_not_exist_is_answered_with_those_that_do(rmq_cluster: C
 
 @dataclass(frozen=True)
 class Broken:
-    """A cluster of which only the former leader runs: one follower died by itself, one was killed on purpose."""
+    """A cluster in which only the former leader runs. One follower crashed, and the other was killed on purpose."""
 
     cluster: Cluster
     leader: Peer
@@ -279,7 +281,7 @@ def broken(pytestconfig: pytest.Config, rmq_engine: DockerBackend, rmq_settings:
         yield Broken(cluster, leader, died)
 
 
-def test_a_broker_that_died_by_itself_is_told_from_one_that_was_killed_on_purpose(broken: Broken) -> None:
+def test_a_crashed_broker_is_distinguished_from_a_killed_one(broken: Broken) -> None:
     with pytest.raises(BrokerExitedError) as caught:
         broken.cluster.check_alive()
     assert caught.value.what == f"{broken.died.service} exited by itself (exit code 137)"
@@ -293,7 +295,7 @@ def test_without_a_quorum_there_is_no_leader_to_kill(broken: Broken) -> None:
         status = cluster.status()
         return status if status.groups[0].raft_leader is None else Pending(status.groups[0].summary)
 
-    # One vote of three is no majority for anybody, as soon as the other two no longer answer.
+    # Once the other two stop responding, one vote out of three is not a majority.
     wait_until(leaderless, label="nobody leads", timeout_s=30)
     with pytest.raises(NoLeaderError, match="group RaftNode00 has no agreed leader") as caught:
         cluster.leader()

@@ -1,7 +1,7 @@
-"""Each kind of fault that no other short test injects, for a moment: it is made, undone, and costs no message.
+"""Briefly injects each kind of fault that no other short test covers, reverts it, and checks that nothing is lost.
 
-What each promises beside that is held by the long tests (``test_faults``, ``test_network_faults``), and of most of them
-this, too: then it is left to those where they run.
+The long tests (``test_faults``, ``test_network_faults``) check the other guarantees of each fault. They also cover most
+of these cases, which are deselected when the long tests run.
 """
 
 from __future__ import annotations
@@ -74,7 +74,9 @@ def cluster_and_topic(
     [*FAULTS, *(pytest.param(fault, marks=pytest.mark.short) for fault in IN_LONG_TESTS_TOO)],
     ids=lambda fault: fault.kind,
 )
-def test_a_fault_is_made_and_undone_and_costs_no_message(cluster_and_topic: tuple[Cluster, str], fault: Fault) -> None:
+def test_a_fault_is_injected_and_reverted_without_losing_a_message(
+    cluster_and_topic: tuple[Cluster, str], fault: Fault
+) -> None:
     cluster, topic = cluster_and_topic
     history = History()
     with SteadyTraffic(cluster.nameservers, topic=topic, history=history, rate=200) as traffic:

@@ -1,4 +1,4 @@
-"""What users may rely on when a leader dies: each test is one promise, held against real brokers."""
+"""Guarantees when a leader dies, tested on real brokers."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ def test_a_successor_is_elected_and_serves_topics_and_consumers(
     steps = [event.step for event in sorted(failover.events, key=lambda event: event.at_ns)]
     assert (steps[0], steps[-3:]) == ("injected", ["acked", "healed", "restored"])
     assert {"left", "elected", "serves", "registered"} <= set(steps)
-    # A follower votes when three heartbeats are missing; the last one came at most one interval before the kill.
+    # A follower votes after three missed heartbeats. The last one arrived at most one interval before the kill.
     assert shortest_outage_s(healthy_cluster) < failover.at("elected") < 60.0
 
 
@@ -82,7 +82,7 @@ def test_the_old_leader_comes_back_as_a_follower_and_catches_up(
     assert {read.message_id for read in history.reads()} >= {receipt.message_id for receipt in written}
 
 
-def test_a_followers_kill_stops_no_client(healthy_cluster: Cluster, copied_topic: str) -> None:
+def test_killing_a_follower_stops_no_client(healthy_cluster: Cluster, copied_topic: str) -> None:
     leader, follower = healthy_cluster.leader(), healthy_cluster.followers()[0]
     term = term_of(healthy_cluster, leader)
     history = History()
@@ -95,13 +95,13 @@ def test_a_followers_kill_stops_no_client(healthy_cluster: Cluster, copied_topic
     last = {send.sender: send.message_id for send in history.sends()}
     judged = [send for send in history.sends() if send.message_id not in last.values()]
     failed = [send for send in judged if send.outcome.name != "ACKNOWLEDGED"]
-    # A busy machine may shed load ("2 SYSTEM_BUSY"), with or without a dead follower; anything else is its doing.
+    # A busy machine may shed load ("2 SYSTEM_BUSY") regardless. Any other error is caused by the dead follower.
     assert not [send for send in failed if not send.reason.startswith("2 SYSTEM_BUSY")], failed[:5]
     assert len(failed) < history.send_count / 10
     assert (healthy_cluster.leader(), term_of(healthy_cluster, leader)) == (leader, term), "there was an election"
 
 
-def test_with_two_of_three_down_nothing_is_acknowledged_and_service_returns_with_them(
+def test_nothing_is_acknowledged_until_the_quorum_returns(
     healthy_cluster: Cluster, copied_topic: str, rmq_producer: RmqProducer
 ) -> None:
     leader = healthy_cluster.leader()
@@ -117,7 +117,7 @@ def test_with_two_of_three_down_nothing_is_acknowledged_and_service_returns_with
             assert not isinstance(outcome, Receipt)
             return isinstance(outcome, Refused) or Pending(str(outcome))
 
-        # Before, the leader takes messages and waits for its followers in vain.
+        # Until then, the leader accepts messages and times out waiting for its followers.
         wait_until(refused, label=f"{leader} refuses messages, because it is alone", timeout_s=30)
         assert traffic.acknowledged == 0, "acknowledged without a quorum"
     assert history.send_count > 0, "no traffic: nothing was tried while the quorum was gone"
@@ -125,7 +125,7 @@ def test_with_two_of_three_down_nothing_is_acknowledged_and_service_returns_with
     assert isinstance(rmq_producer.send(copied_topic, b"back again", retries=3), Receipt)
 
 
-def test_a_graceful_stop_of_the_leader_loses_nothing_but_is_no_handover(
+def test_a_graceful_leader_stop_loses_nothing_but_does_not_hand_over(
     healthy_cluster: Cluster, copied_topic: str
 ) -> None:
     history = History()
@@ -134,34 +134,36 @@ def test_a_graceful_stop_of_the_leader_loses_nothing_but_is_no_handover(
         with stop_leader(healthy_cluster, history=history) as failover:
             traffic.wait_acknowledged(100, timeout_s=60)
     assert_nothing_lost(healthy_cluster, copied_topic, history)
-    # Nobody votes before heartbeats have been missing: a stop hands nothing over.
+    # A stop does not hand over leadership, so peers only vote after missed heartbeats.
     assert failover.at("elected") > shortest_outage_s(healthy_cluster)
     assert longest_gap_s(history) > shortest_outage_s(healthy_cluster)
 
 
 @pytest.mark.long
-def test_a_graceful_stop_takes_a_time_of_its_own_before_the_same_election_as_after_a_kill(
+def test_a_graceful_stop_adds_its_shutdown_time_to_the_election_time(
     healthy_cluster: Cluster,
 ) -> None:
-    killed, died_s, code = taken_out(healthy_cluster, kill_leader)
+    killed, died_s, code = take_down_leader(healthy_cluster, kill_leader)
     assert code == 128 + signal.SIGKILL
     assert died_s < killed.at("elected")
-    stopped, ended_s, code = taken_out(healthy_cluster, stop_leader)
+    stopped, ended_s, code = take_down_leader(healthy_cluster, stop_leader)
     assert code == 128 + signal.SIGTERM
     assert stopped.victim == killed.successor
     for failover in (killed, stopped):
         assert failover.successor != failover.victim
         assert {"injected", "elected", "serves", "registered", "acked"} <= {event.step for event in failover.events}
-    # The broker closes its ports to clients at once (BrokerController.shutdown), but is its group's leader for another
-    # second at least, which DefaultMessageStore.shutdown sleeps before it ends Raft. Only from then on are heartbeats
-    # missing, and nobody votes before they have been missing for as long as after a kill.
+    # The broker closes its client ports immediately (BrokerController.shutdown). It stays leader for at least another
+    # second, because DefaultMessageStore.shutdown sleeps before it stops Raft. Only then do heartbeats stop, and the
+    # followers wait as long as after a kill before they vote.
     assert ended_s > 1.0
     assert killed.at("elected") > shortest_outage_s(healthy_cluster)
     assert stopped.at("elected") > 1.0 + shortest_outage_s(healthy_cluster)
 
 
-def taken_out(cluster: Cluster, how: Callable[..., AbstractContextManager[Injection]]) -> tuple[Injection, float, int]:
-    """The switch, the seconds from the signal to the end of the victim's process, and its exit code."""
+def take_down_leader(
+    cluster: Cluster, how: Callable[..., AbstractContextManager[Injection]]
+) -> tuple[Injection, float, int]:
+    """Return the leader switch, the seconds from the signal until the process exited, and its exit code."""
     history = History()
     with how(cluster, history=history) as failover:
 
@@ -172,7 +174,7 @@ def taken_out(cluster: Cluster, how: Callable[..., AbstractContextManager[Inject
         state = wait_until(ended, label=f"{failover.victim} has ended", timeout_s=60)
         (injected,) = [fault for fault in history.faults if fault.step == "injected"]
         signalled = history.wall_start + (injected.at_ns - history.start_ns) / 1e9 - failover.at("injected")
-        # Engines write nanoseconds, which Python does not read.
+        # Docker reports nanoseconds, which Python cannot parse.
         at = datetime.fromisoformat(re.sub(r"(\.\d{6})\d*Z$", r"\1+00:00", state.finished_at)).timestamp()
     healthy = cluster.status(timeout_s=10).groups[0]
     assert next(view for view in healthy.peers if view.peer == failover.victim).role == "SLAVE"

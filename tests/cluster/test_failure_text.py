@@ -1,4 +1,4 @@
-"""The report of a failed test: short, with the user's line first, and without the noise that the kit makes itself."""
+"""The report of a failed test is short, starts with the user's line, and omits noise caused by rmqkit itself."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from rmqkit.cluster import Cluster
 
 pytestmark = pytest.mark.cluster
 
-LOADED = (np, duckdb)  # loaded before pytester remembers which modules there are: they cannot be loaded twice
+LOADED = (np, duckdb)  # import before pytester snapshots sys.modules: they cannot be loaded twice
 SUITE = """
 import pytest
 
@@ -66,7 +66,7 @@ def test_a_failure_is_short_and_shows_the_users_line_the_replicas_and_no_noise(
     parts = re.split(r"^_+ (?:ERROR at setup of )?(\w+)\[\S+ _+$", result.stdout.str(), flags=re.MULTILINE)
     reports = dict(zip(parts[1::2], map(report_lines, parts[2::2]), strict=True))
 
-    logged = {name: logged_in(report, line=LINES[name]) for name, report in reports.items()}
+    logged = {name: broker_log_lines(report, line=LINES[name]) for name, report in reports.items()}
     (complaint,) = logged.pop("test_mistypes_a_topic")
     assert re.match(r"\S+ n\d ERROR the topic ordesr not exist", complaint)
     assert logged == {"test_receives": [], "test_fails_over": [], "test_has_stock": []}, "the kit caused these"
@@ -76,13 +76,13 @@ def test_a_failure_is_short_and_shows_the_users_line_the_replicas_and_no_noise(
 
 
 def report_lines(text: str) -> list[str]:
-    """The lines of one failure, to the path of its artifacts."""
+    """Return the lines of one failure, up to the path of its artifacts."""
     lines = text.strip("\n").splitlines()
     return lines[: next(number for number, line in enumerate(lines) if line.startswith("artifacts: ")) + 1]
 
 
-def logged_in(report: list[str], *, line: str) -> list[str]:
-    """Check what every report promises, and return its lines of the brokers' logs."""
+def broker_log_lines(report: list[str], *, line: str) -> list[str]:
+    """Check the guarantees of every report, and return its broker log lines."""
     assert len(report) <= 25, report
     assert not [each for each in report if re.search(r"rmqkit/\S+\.py:\d+", each)], "frames of the kit"
     user, error, cluster = (
@@ -95,5 +95,5 @@ def logged_in(report: list[str], *, line: str) -> list[str]:
     logged = [each for each in lines if re.match(r"\d\d:\d\d:\d\d ", each)]
     assert max(map(len, lines[:3] + logged)) <= 100, "cut to the width of the terminal"
     assert Path(shlex.split(artifacts)[1], "report.json").is_file(), "the path can be pasted into a shell"
-    # On a busy machine brokers store messages slowly or change their leader meanwhile, and warn of that.
+    # On a busy machine, brokers may warn about slow writes or a leader change.
     return [each for each in logged if not re.search("putMessage|append", each, re.IGNORECASE)]

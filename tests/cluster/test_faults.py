@@ -1,4 +1,4 @@
-"""What each fault promises, held against real brokers: each once, and short."""
+"""The guarantees of each fault, tested briefly on real brokers."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ pytestmark = pytest.mark.cluster
 
 
 def other_leader(cluster: Cluster, before: Peer, *, timeout_s: float = 60) -> Peer:
-    """The leader after ``before``, once every view that can be had agrees."""
+    """Wait until all reachable views agree on a leader other than ``before``, and return it."""
 
     def probe() -> Peer | Pending:
         now = cluster.leader()
@@ -54,7 +54,7 @@ def other_leader(cluster: Cluster, before: Peer, *, timeout_s: float = 60) -> Pe
 
 
 @pytest.mark.failover
-def test_a_frozen_leader_is_succeeded_later_than_a_killed_one_and_nothing_is_lost(
+def test_a_frozen_leader_is_replaced_later_than_a_killed_one_and_nothing_is_lost(
     healthy_cluster: Cluster, copied_topic: str
 ) -> None:
     before = healthy_cluster.leader()
@@ -91,7 +91,7 @@ def test_a_frozen_leader_is_succeeded_later_than_a_killed_one_and_nothing_is_los
 
 @pytest.mark.long
 @pytest.mark.parametrize("fault", [Stop("follower"), Restart("follower")], ids=lambda fault: fault.kind)
-def test_a_follower_that_goes_and_comes_back_changes_no_leader_and_loses_nothing(
+def test_a_follower_outage_keeps_the_leader_and_loses_nothing(
     healthy_cluster: Cluster, copied_topic: str, fault: Fault
 ) -> None:
     leader = healthy_cluster.leader()
@@ -108,7 +108,7 @@ def test_a_follower_that_goes_and_comes_back_changes_no_leader_and_loses_nothing
     assert (healthy_cluster.leader(), term_of(healthy_cluster, leader)) == (leader, term), "there was an election"
 
 
-def test_without_any_nameserver_sends_with_a_route_go_on_and_afterwards_routes_are_back(
+def test_sends_with_a_cached_route_survive_an_outage_of_all_nameservers(
     healthy_cluster: Cluster, copied_topic: str, rmq_admin: RmqAdmin, rmq_producer: RmqProducer
 ) -> None:
     rmq_producer.send_acked(copied_topic, b"with a fresh route")
@@ -124,7 +124,7 @@ def test_without_any_nameserver_sends_with_a_route_go_on_and_afterwards_routes_a
         assert isinstance(newcomer.send(copied_topic, b"with a new route"), Receipt)
 
 
-def test_a_frozen_nameserver_gives_no_route_and_is_the_same_process_afterwards(
+def test_a_frozen_nameserver_serves_no_routes_and_resumes_without_a_restart(
     healthy_cluster: Cluster, copied_topic: str, rmq_producer: RmqProducer
 ) -> None:
     rmq_producer.send_acked(copied_topic, b"with a fresh route")
@@ -139,7 +139,7 @@ def test_a_frozen_nameserver_gives_no_route_and_is_the_same_process_afterwards(
 
 
 @pytest.mark.failover
-def test_leadership_is_transferred_with_nobody_killed_where_the_brokers_can(
+def test_leadership_is_transferred_without_a_kill_if_supported(
     healthy_cluster: Cluster, copied_topic: str, rmq_producer: RmqProducer
 ) -> None:
     before = healthy_cluster.leader()
@@ -165,7 +165,7 @@ def test_leadership_is_transferred_with_nobody_killed_where_the_brokers_can(
             assert other_leader(healthy_cluster, before) == successor
         assert traffic.wait_all_served(timeout_s=60), "a client stays with the former leader"
         traffic.wait_acknowledged(100, timeout_s=60)
-    # Its connection did not break, and nothing but an answer tells it that the leader is another one.
+    # Its connection stays open, so it only learns about the new leader from a response.
     assert rmq_producer.send_acked(copied_topic, b"to the next leader", retries=1).address == successor.address
     assert_nothing_lost(healthy_cluster, copied_topic, history)
     assert term_of(healthy_cluster, successor) > term
@@ -173,7 +173,7 @@ def test_leadership_is_transferred_with_nobody_killed_where_the_brokers_can(
 
 
 @pytest.mark.one_version
-def test_what_would_break_the_quorum_is_refused_before_anything_is_done(healthy_cluster: Cluster) -> None:
+def test_a_fault_that_would_break_the_quorum_is_rejected_up_front(healthy_cluster: Cluster) -> None:
     began = {peer: healthy_cluster.state(peer).started_at for peer in healthy_cluster.peers}
     for fault in (Kill("majority"), Pause("all"), Stop("RaftNode00/all")):
         with pytest.raises(FaultError, match="no majority without"), inject(healthy_cluster, fault):
@@ -183,10 +183,10 @@ def test_what_would_break_the_quorum_is_refused_before_anything_is_done(healthy_
     assert {peer: healthy_cluster.state(peer).started_at for peer in healthy_cluster.peers} == began
 
 
-def test_chaos_draws_its_faults_from_the_seed_and_every_acknowledged_message_survives_them(
+def test_chaos_picks_faults_from_the_seed_and_loses_no_acknowledged_message(
     healthy_cluster: Cluster, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """This seed draws two faults: the leader is killed, then a follower is frozen."""
+    """This seed picks two faults: a leader kill, then a follower freeze."""
     drawn = Schedule.random(729, duration_s=20, kinds=[Kill, Pause])
     options = ["--seed", "729", "--duration", "20", "--faults", "kill,pause"]
     code = main(["chaos", *options, "--run", healthy_cluster.run, "--rate", "100", "--json"])
@@ -200,7 +200,7 @@ def test_chaos_draws_its_faults_from_the_seed_and_every_acknowledged_message_sur
     killed, frozen = (timeline["events"] for timeline in answer["timelines"])
     assert killed[-1]["step"] == frozen[-1]["step"] == "restored"
     assert {"left", "elected", "serves", "registered"} <= {each["step"] for each in killed}
-    # One that thaws may call for a vote before it hears the heartbeats that wait in its socket.
+    # A resumed peer may call an election before it reads the heartbeats queued in its socket.
     thawed_s = next(each["at_s"] for each in frozen if each["step"] == "healed")
     elected = [each for each in frozen if each["step"] == "elected" and each["at_s"] < thawed_s]
     assert not elected, "a follower's pause elects nobody"
@@ -214,7 +214,7 @@ def test_chaos_draws_its_faults_from_the_seed_and_every_acknowledged_message_sur
 
 
 @pytest.mark.one_version
-def test_chaos_restarts_a_broker_that_exits_by_itself_and_has_a_verdict(healthy_cluster: Cluster) -> None:
+def test_chaos_restarts_a_crashed_broker_and_reaches_a_verdict(healthy_cluster: Cluster) -> None:
     follower = healthy_cluster.followers()[0]
 
     def on_step(text: str) -> None:
@@ -229,7 +229,7 @@ def test_chaos_restarts_a_broker_that_exits_by_itself_and_has_a_verdict(healthy_
 
 
 @pytest.mark.one_version
-def test_ctrl_c_in_the_middle_of_chaos_undoes_the_fault_and_leaves_the_cluster_as_it_was(
+def test_ctrl_c_during_chaos_reverts_the_fault_and_restores_the_cluster(
     healthy_cluster: Cluster, rmq_admin: RmqAdmin, tmp_path: Path
 ) -> None:
     topics = set(rmq_admin.topics())

@@ -1,4 +1,4 @@
-"""A version that is not built yet is built by the first test that needs it: once, and visibly."""
+"""The first test that needs a missing version builds it, exactly once and with progress output."""
 
 from __future__ import annotations
 
@@ -40,12 +40,12 @@ docker.images_dir = lambda: Path({folder!r})
 def version(
     rmq_engine: DockerBackend, rmq_version: str, pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch
 ) -> Iterator[str]:
-    """A version of this test alone, whose build takes a second: the image of the version under test, and a line more.
+    """A unique version that builds in a second: the image under test plus one line.
 
-    ``builds`` has a line for each build.
+    ``builds`` gets one line per build.
     """
     name = f"fa{secrets.token_hex(4)}"  # like a commit: other names are looked up in RocketMQ's repository
-    monkeypatch.setenv("DOCKER_CONFIG", DOCKER_CONFIG)  # pytester gives its runs an empty home
+    monkeypatch.setenv("DOCKER_CONFIG", DOCKER_CONFIG)  # pytester uses an empty home directory
     pytester.mkdir("rocketmq").joinpath("Dockerfile").write_text(
         f'FROM {image_name(rmq_version)}\nARG VERSION\nRUN echo "[rmqkit] building $VERSION"\n'
     )
@@ -60,7 +60,7 @@ def version(
         rmq_engine.client.images.remove(image_name(name))
 
 
-def test_two_workers_build_a_missing_version_once_and_say_so(pytester: pytest.Pytester, version: str) -> None:
+def test_two_workers_build_a_missing_version_once_and_report_it(pytester: pytest.Pytester, version: str) -> None:
     pytester.makepyfile(
         """
         import pytest
@@ -76,10 +76,10 @@ def test_two_workers_build_a_missing_version_once_and_say_so(pytester: pytest.Py
     result.stderr.fnmatch_lines_random([f"RocketMQ {version} is not built yet: *", f"  building {version}"])
 
 
-def test_two_that_need_the_same_version_at_once_build_it_once(
+def test_concurrent_requests_for_a_version_build_it_once(
     pytester: pytest.Pytester, version: str, rmq_engine: DockerBackend, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """As two runs of pytest do, or `rmqkit up` beside one."""
+    """This happens with two pytest runs, or with pytest and `rmqkit up`."""
     monkeypatch.setattr(docker, "images_dir", lambda: pytester.path)
     gate = pytester.path / "gate"
     os.mkfifo(gate)

@@ -1,4 +1,4 @@
-"""gRPC clients: they reach the brokers through RocketMQ's proxy."""
+"""gRPC clients, which reach the brokers through RocketMQ's proxy."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def test_a_grpc_client_uses_every_type_of_topic_and_follows_the_leader(
             if sent_type == message_type:
                 rmq_make_consumer(driver=GRPC, topic=topic).assert_received([outcome], within_s=30)
 
-    # With RocketMQ's own settings, the proxy goes on sending to the dead leader for up to 20 s.
+    # With RocketMQ's defaults, the proxy keeps sending to the dead leader for up to 20 s.
     with kill_leader(healthy_cluster):
         wait_until(
             lambda: isinstance(outcome := producer.send(rmq_topic, b"after"), Receipt) or Pending(str(outcome)),

@@ -1,4 +1,4 @@
-"""What the official Java client and the built-in one promise each other: each reads what the other wrote."""
+"""The official Java client and the built-in client can read each other's messages."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def java_process(rmq_cluster: Cluster) -> Iterator[JavaProcess]:
 
 @pytest.fixture(scope="module")
 def java_producer(rmq_cluster: Cluster, java_process: JavaProcess) -> Iterator[JavaProducer]:
-    """A transactional producer, which sends everything else too."""
+    """A transactional producer, also used for all other sends."""
     with JavaProducer(
         Target.of(rmq_cluster), group="interop_java", retries=2, transactional=True, process=java_process
     ) as producer:
@@ -54,7 +54,7 @@ def acked(outcome: SendOutcome) -> Receipt:
 
 
 def refuses_batches(cluster: Cluster) -> bool:
-    """Whether this version is one with DLedger 0.1 (4.5.x), whose broker answers every batch with 13."""
+    """Whether this version uses DLedger 0.1 (4.5.x), which rejects every batch with code 13."""
     info = cluster.build_info()
     return info is not None and info.dledger_version == "0.1"
 
@@ -155,7 +155,7 @@ def test_the_built_in_client_reads_javas_batch(
     ]
 
 
-def test_javas_delayed_message_comes_to_the_built_in_client_when_it_is_due(
+def test_the_built_in_client_receives_javas_delayed_message_when_due(
     java_producer: JavaProducer, rmq_consumer: RmqConsumer, rmq_topic: str, java_process: JavaProcess
 ) -> None:
     message = OutgoingMessage(rmq_topic, b"in a second")
@@ -169,7 +169,7 @@ def test_javas_delayed_message_comes_to_the_built_in_client_when_it_is_due(
     assert came.properties["REAL_TOPIC"] == rmq_topic
 
 
-def test_of_javas_transactions_only_the_committed_one_is_delivered(
+def test_only_javas_committed_transaction_is_delivered(
     java_producer: JavaProducer, rmq_consumer: RmqConsumer, rmq_topic: str
 ) -> None:
     outcomes = {}
@@ -185,10 +185,10 @@ def test_of_javas_transactions_only_the_committed_one_is_delivered(
 
 
 @pytest.mark.long
-def test_an_undecided_transaction_is_asked_back_and_then_delivered(
+def test_an_undecided_transaction_is_checked_back_and_then_delivered(
     java_producer: JavaProducer, rmq_consumer: RmqConsumer, rmq_topic: str
 ) -> None:
-    # TransactionalMessageCheckService asks every 60 s for what is older than 6 s.
+    # TransactionalMessageCheckService runs every 60 s and checks transactions older than 6 s.
     message = OutgoingMessage(rmq_topic, b"asked back")
     acked(java_producer.send_transaction(message, local="unknown", checks=["commit"]))
     (came,) = rmq_consumer.expect(1, within_s=150)

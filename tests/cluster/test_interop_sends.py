@@ -1,4 +1,4 @@
-"""What the built-in producer can beyond a plain send, read by the official Java client; keys go to the same place."""
+"""The Java client reads the built-in producer's special messages, and both clients map keys to the same queues."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def acked(outcome: SendOutcome) -> Receipt:
 
 
 def java_reads(cluster: Cluster, process: JavaProcess, topic: str, count: int) -> list[Received]:
-    """The first ``count`` messages that a new Java consumer is given."""
+    """Return the first ``count`` messages that a new Java consumer receives."""
     came: list[Received] = []
     with JavaConsumer(Target.of(cluster), topic=topic, group=f"s-{topic}", process=process) as consumer:
 
@@ -57,7 +57,7 @@ def java_reads(cluster: Cluster, process: JavaProcess, topic: str, count: int) -
     return came
 
 
-def test_java_unpacks_what_the_built_in_client_compressed(
+def test_java_decompresses_what_the_built_in_client_compressed(
     rmq_cluster: Cluster, java_process: JavaProcess, built_in: Producer, rmq_topic: str
 ) -> None:
     place = acked(built_in.send_message(OutgoingMessage(rmq_topic, LONG), retries=2))
@@ -73,7 +73,7 @@ def test_java_reads_the_built_in_clients_batch(
 ) -> None:
     batch = [OutgoingMessage(rmq_topic, f"b{n}".encode(), tags="T", keys=(f"k{n}",)) for n in range(4)]
     info = rmq_cluster.build_info()
-    if info is not None and info.dledger_version == "0.1":  # 4.5.1: its broker refuses every batch
+    if info is not None and info.dledger_version == "0.1":  # 4.5.1 rejects every batch
         with pytest.raises(NotSupportedError):
             built_in.send_batch(batch)
         return
@@ -85,7 +85,7 @@ def test_java_reads_the_built_in_clients_batch(
     )
 
 
-def test_java_is_given_the_built_in_clients_delayed_message_when_it_is_due(
+def test_java_receives_the_built_in_clients_delayed_message_when_due(
     rmq_cluster: Cluster, java_process: JavaProcess, built_in: Producer, rmq_topic: str
 ) -> None:
     message = OutgoingMessage(rmq_topic, b"later", delay_level=2)
@@ -96,7 +96,7 @@ def test_java_is_given_the_built_in_clients_delayed_message_when_it_is_due(
     assert (came.message_id, came.body) == (message.message_id, b"later")
 
 
-def test_java_is_given_only_the_committed_of_the_built_in_clients_transactions(
+def test_java_receives_only_the_built_in_clients_committed_transaction(
     rmq_cluster: Cluster, java_process: JavaProcess, built_in: Producer, rmq_topic: str
 ) -> None:
     with TransactionProducer(
@@ -114,7 +114,7 @@ def test_java_is_given_only_the_committed_of_the_built_in_clients_transactions(
     assert (came[ids[Decision.COMMIT]].body, came[ids[Decision.COMMIT]].tags) == (b"COMMIT", "Tx")
 
 
-def test_a_sharding_key_means_the_same_queue_to_both_clients(
+def test_both_clients_map_a_sharding_key_to_the_same_queue(
     rmq_cluster: Cluster, java_process: JavaProcess, built_in: Producer, rmq_topic: str
 ) -> None:
     keys = ["order-1", "order-2", "polygenelubricants", "Zürich", "値", "a"]  # the third one's hash is -2^31
@@ -139,7 +139,7 @@ def test_the_built_in_query_finds_javas_message_by_key_and_by_unique_key(
             label=f"the built-in query finds {key}",
             timeout_s=20,
         )
-        # The kit's id is UNIQ_KEY and one of KEYS, so the broker's index has it twice, of one message.
+        # rmqkit's id is both UNIQ_KEY and one of KEYS, so the index has two entries for one message.
         assert {(each.physical_offset, each.unique_key, each.body) for each in found} == {
             (found[0].physical_offset, message.message_id, b"find me")
         }

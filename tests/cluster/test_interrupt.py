@@ -1,4 +1,4 @@
-"""Whenever a run ends, and however, nothing of it stays; what was asked to stay does, until it is taken down."""
+"""A run leaves nothing behind, however it ends. A cluster that should be kept stays until it is taken down."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
-from leftovers import things_of
+from leftovers import resources_of
 
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.ownership import reserve_block
@@ -29,8 +29,7 @@ DOCKER_CONFIG = os.environ.get("DOCKER_CONFIG") or str(Path.home() / ".docker")
 
 
 class Command:
-    """``rmqkit``, or another ``module``, in a process of its own, which leads a process group, as one that a shell
-    started does."""
+    """``rmqkit``, or another ``module``, in its own process group, as if started from a shell."""
 
     def __init__(self, *argv: str, module: str = "rmqkit", folder: Path | None = None) -> None:
         self.output = tempfile.TemporaryFile("w+", encoding="utf-8")  # noqa: SIM115 - closed by close()
@@ -44,21 +43,21 @@ class Command:
         )
         self.pid = self.process.pid
 
-    def said(self) -> str:
-        """Everything that it printed so far."""
+    def read_output(self) -> str:
+        """Return the output so far."""
         self.output.flush()
         return Path(f"/proc/self/fd/{self.output.fileno()}").read_text(encoding="utf-8")
 
     def ctrl_c(self) -> None:
-        """What a terminal does: the signal goes to the whole group, Compose included."""
+        """Send SIGINT to the whole process group, including Compose, as a terminal does."""
         os.killpg(self.pid, signal.SIGINT)
 
     def terminate(self) -> None:
-        """What a supervisor does: the signal goes to the one process that it started."""
+        """Send SIGTERM to the main process only, as a supervisor does."""
         self.process.send_signal(signal.SIGTERM)
 
     def close(self) -> None:
-        """End it, if it has not ended."""
+        """Stop the process if it is still running."""
         if self.process.poll() is None:
             self.process.terminate()
             try:
@@ -68,34 +67,34 @@ class Command:
                 self.process.wait()
         self.output.close()
 
-    # ---- moments
+    # ---- points at which to interrupt
 
     def after(self, seconds: float) -> None:
-        """Wait for a time, in which it may do what it wants."""
+        """Let the command run for a fixed time."""
         try:
             self.process.wait(timeout=seconds)
         except subprocess.TimeoutExpired:
             return
-        pytest.fail(f"it ended by itself: {self.said()}")
+        pytest.fail(f"it ended by itself: {self.read_output()}")
 
     def until_compose_may_start(self) -> None:
-        """Somewhere between the first look at the engine and the first container."""
-        self._until("it begins", lambda: "starting a cluster" in self.said())
+        """Wait until some point between the first engine check and the first container."""
+        self._until("it begins", lambda: "starting a cluster" in self.read_output())
         self.after(0.7)
 
     def until_containers_appear(self) -> None:
-        """Compose is in the middle of its work: the first container is there, the last is not yet."""
-        self._until("its first container is there", lambda: any("container" in each for each in things_of(self.pid)))
+        """Wait until Compose has created the first container, but not yet the last."""
+        self._until("its first container is there", lambda: any("container" in each for each in resources_of(self.pid)))
 
     def until_ready(self) -> None:
-        """The cluster serves."""
-        self._until("its cluster is ready", lambda: "all agree" in self.said())
+        """Wait until the cluster is ready."""
+        self._until("its cluster is ready", lambda: "all agree" in self.read_output())
 
     def _until(self, label: str, holds: Callable[[], bool]) -> None:
         def probe() -> bool | Pending:
             if self.process.poll() is not None:
-                pytest.fail(f"it ended before {label}: {self.said()}")
-            return holds() or Pending(self.said()[-200:])
+                pytest.fail(f"it ended before {label}: {self.read_output()}")
+            return holds() or Pending(self.read_output()[-200:])
 
         wait_until(probe, label=label, timeout_s=120, every_s=0.05)
 
@@ -113,7 +112,7 @@ def drill(version: str) -> Iterator[Command]:
 
 
 def rmqkit(*argv: str) -> subprocess.CompletedProcess[str]:
-    """A command that works."""
+    """Run an rmqkit command that must succeed."""
     command = [sys.executable, "-m", "rmqkit", *argv]
     return subprocess.run(command, capture_output=True, text=True, timeout=180, check=True)
 
@@ -136,22 +135,22 @@ MOMENTS = {
         ),
     ],
 )
-def test_interrupted_at_any_moment_nothing_stays(
+def test_an_interrupt_at_any_point_leaves_nothing_behind(
     drill: Command, interrupt: Callable[[Command], None], moment: str
 ) -> None:
     MOMENTS[moment](drill)
     interrupt(drill)
     code = drill.process.wait(timeout=60)
-    assert things_of(drill.pid) == set()
+    assert resources_of(drill.pid) == set()
     if moment == "while Python starts":
-        # Before there is anything to undo, the signal may end Python itself.
+        # Before there is anything to clean up, the signal may kill Python directly.
         assert code in (130, 1, -signal.SIGINT, -signal.SIGTERM)
         return
-    assert code == 130, drill.said()
-    assert "rmqkit: interrupted; everything that this command had started was removed" in drill.said()
-    assert "Traceback" not in drill.said()
-    # Compose may have had one more container under way when it was ended.
-    still_nothing(drill.pid)
+    assert code == 130, drill.read_output()
+    assert "rmqkit: interrupted; everything that this command had started was removed" in drill.read_output()
+    assert "Traceback" not in drill.read_output()
+    # Compose may have been creating another container when it was stopped.
+    assert_nothing_appears(drill.pid)
 
 
 HOLDS_A_CLUSTER = """
@@ -164,7 +163,7 @@ def test_it(rmq_cluster):
 
 
 @pytest.mark.parametrize("interrupt", [Command.ctrl_c, Command.terminate], ids=["ctrl-c", "sigterm"])
-def test_an_interrupted_test_run_takes_its_cluster_with_it(
+def test_an_interrupted_test_run_removes_its_cluster(
     interrupt: Callable[[Command], None], version: str, tmp_path: Path
 ) -> None:
     (tmp_path / "test_run.py").write_text(HOLDS_A_CLUSTER, encoding="utf-8")
@@ -172,10 +171,10 @@ def test_an_interrupted_test_run_takes_its_cluster_with_it(
     run = Command(*options, "test_run.py", module="pytest", folder=tmp_path)
     try:
         run.until_ready()
-        assert {thing.split()[0] for thing in things_of(run.pid)} >= {"container", "network", "volume"}
+        assert {thing.split()[0] for thing in resources_of(run.pid)} >= {"container", "network", "volume"}
         interrupt(run)
-        assert run.process.wait(timeout=60) == pytest.ExitCode.INTERRUPTED, run.said()
-        still_nothing(run.pid)
+        assert run.process.wait(timeout=60) == pytest.ExitCode.INTERRUPTED, run.read_output()
+        assert_nothing_appears(run.pid)
     finally:
         run.close()
 
@@ -191,41 +190,39 @@ def test_it(rmq_cluster):
 """
 
 
-def test_a_parallel_workers_cluster_goes_where_the_worker_is_killed_before_its_own_clean_up(
-    version: str, tmp_path: Path
-) -> None:
-    """pytest-xdist grants an interrupted worker ten seconds; this one does nothing with them."""
+def test_the_cluster_of_an_xdist_worker_killed_before_clean_up_is_removed(version: str, tmp_path: Path) -> None:
+    """pytest-xdist gives an interrupted worker ten seconds. This worker does not use them to clean up."""
     (tmp_path / "test_run.py").write_text(HOLDS_A_CLUSTER_IN_A_WORKER, encoding="utf-8")
     number = tmp_path / "pid"
     options = ("-n", "1", "-p", "no:cacheprovider", f"--rmq-version={version}", "--rmq-timeout=180")
     run = Command(*options, "test_run.py", module="pytest", folder=tmp_path)
     try:
-        wait_until(lambda: number.exists() or Pending(run.said()), label="its cluster is ready", timeout_s=120)
+        wait_until(lambda: number.exists() or Pending(run.read_output()), label="its cluster is ready", timeout_s=120)
         worker = int(number.read_text(encoding="ascii"))
-        assert things_of(worker)
+        assert resources_of(worker)
         os.kill(worker, signal.SIGSTOP)
         run.process.send_signal(signal.SIGINT)
-        assert run.process.wait(timeout=60) == pytest.ExitCode.INTERRUPTED, run.said()
-        still_nothing(worker)
+        assert run.process.wait(timeout=60) == pytest.ExitCode.INTERRUPTED, run.read_output()
+        assert_nothing_appears(worker)
     finally:
         run.close()
 
 
-def still_nothing(pid: int) -> None:
-    """For a second, nothing appears any more."""
+def assert_nothing_appears(pid: int) -> None:
+    """Assert that no new resource appears for one second."""
     looks = 0
 
     def probe() -> bool | Pending:
         nonlocal looks
-        assert things_of(pid) == set()
+        assert resources_of(pid) == set()
         looks += 1
         return looks > 4 or Pending("nothing yet")
 
     wait_until(probe, label="a second has passed", timeout_s=30, every_s=0.2)
 
 
-def killed_in_the_middle(drill: Command) -> None:
-    """kill -9 when containers are there: nobody cleans up, and Compose goes on for a moment without its caller."""
+def kill_during_start(drill: Command) -> None:
+    """kill -9 once containers exist. Nothing cleans up, and Compose keeps running briefly without its parent."""
     drill.until_containers_appear()
     drill.process.kill()
     drill.process.wait()
@@ -240,17 +237,17 @@ def killed_in_the_middle(drill: Command) -> None:
     wait_until(group_is_empty, label="Compose has ended", timeout_s=60)
 
 
-def test_what_a_killed_owner_left_is_removed_by_hand(drill: Command) -> None:
-    killed_in_the_middle(drill)
+def test_leftovers_of_a_killed_owner_can_be_removed_by_hand(drill: Command) -> None:
+    kill_during_start(drill)
     rmqkit("down", "--stale")
-    assert things_of(drill.pid) == set()
+    assert resources_of(drill.pid) == set()
 
 
-def test_what_a_killed_owner_left_is_removed_at_the_next_start(drill: Command, version: str) -> None:
-    killed_in_the_middle(drill)
+def test_leftovers_of_a_killed_owner_are_removed_at_the_next_start(drill: Command, version: str) -> None:
+    kill_during_start(drill)
     with reserve_block(100) as block:
         spec = ClusterSpec.pod(base_port=block.base, name="never-started", version=version)
-        # A start that gets no further than its ports is enough, and needs no time.
+        # A start that fails at the port check is enough, and is fast.
         taken = spec.ports()[0]
         with (
             socket.create_server(("127.0.0.1", taken)),
@@ -258,51 +255,51 @@ def test_what_a_killed_owner_left_is_removed_at_the_next_start(drill: Command, v
             Cluster.start(spec),
         ):
             pytest.fail("it started")
-    assert things_of(drill.pid) == set()
+    assert resources_of(drill.pid) == set()
 
 
 @pytest.mark.long
-def test_two_clusters_stand_side_by_side_and_fall_alone(rmq_cluster: Cluster, version: str) -> None:
+def test_two_clusters_run_in_parallel_and_stop_independently(rmq_cluster: Cluster, version: str) -> None:
     with Cluster.start(version=version, timeout_s=rmq_cluster.timeout_s) as other:
         assert other.run != rmq_cluster.run
         assert not {peer.address for peer in other.peers} & {peer.address for peer in rmq_cluster.peers}
         assert other.wait_ready().healthy
         assert rmq_cluster.wait_ready().healthy
     assert rmq_cluster.wait_ready().healthy
-    assert {thing.rpartition(" ")[2] for thing in things_of(os.getpid())} == {rmq_cluster.run}
+    assert {thing.rpartition(" ")[2] for thing in resources_of(os.getpid())} == {rmq_cluster.run}
 
 
-def test_up_survives_its_process_until_down(version: str) -> None:
+def test_a_cluster_from_up_runs_until_down(version: str) -> None:
     up = Command("up", "--json", "--version", version)
     run = ""
     try:
-        assert up.process.wait(timeout=180) == 0, up.said()
-        answer = json.loads(up.said()[up.said().index("{") :])
+        assert up.process.wait(timeout=180) == 0, up.read_output()
+        answer = json.loads(up.read_output()[up.read_output().index("{") :])
         run = answer["run"]
-        kept = things_of(up.pid)
+        kept = resources_of(up.pid)
         assert {thing.split()[0] for thing in kept} == {"container", "network", "volume"}
         assert all(thing.endswith(f"of run {run}") for thing in kept)
 
         rmqkit("down", "--stale")
-        assert things_of(up.pid) == kept, "kept on purpose is not left behind"
-        # Without a name it is meant in the folder that it was started from, whatever tests run there at the same time.
+        assert resources_of(up.pid) == kept, "kept on purpose is not left behind"
+        # Without a name, commands use the cluster started from this folder, even if other tests are running.
         assert json.loads(rmqkit("status", "--json").stdout)["healthy"]
         assert run in rmqkit("status", "--list").stdout
         with Cluster.attach(answer["namesrv"]) as attached:
             assert attached.wait_ready().healthy
 
         assert rmqkit("down").stdout == f"removed {run}\n"
-        assert things_of(up.pid) == set()
+        assert resources_of(up.pid) == set()
     finally:
         up.close()
-        if run and things_of(up.pid):
+        if run and resources_of(up.pid):
             rmqkit("down", run)
 
 
-def test_a_kept_cluster_of_a_test_run_is_named_and_survives_until_down(
+def test_a_kept_test_cluster_is_reported_and_runs_until_down(
     pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch, version: str
 ) -> None:
-    # Pytester gives its runs an empty home; Compose is a plugin in the real one.
+    # Pytester uses an empty home directory, but the Compose plugin is in the real one.
     monkeypatch.setenv("DOCKER_CONFIG", DOCKER_CONFIG)
     pytester.makepyfile(
         """
@@ -316,18 +313,18 @@ def test_a_kept_cluster_of_a_test_run_is_named_and_survives_until_down(
     result = pytester.runpytest_subprocess("-s", "--rmq-keep", "--rmq-version", version, timeout=180)
     result.assert_outcomes(passed=1)
     text = result.stdout.str()
-    said = re.search(
+    notice = re.search(
         r"^rmqkit kept (\S+): NameServer 127\.0\.0\.1:\d+; to run tests on it: pytest --rmq-cluster \1; "
         r"to take it down: rmqkit down \1$",
         text,
         re.MULTILINE,
     )
     number = re.search(r"pid (\d+)", text)
-    assert said, text
+    assert notice, text
     assert number
     pid = int(number[1])
     try:
-        assert any(thing.startswith("container") for thing in things_of(pid))
+        assert any(thing.startswith("container") for thing in resources_of(pid))
     finally:
-        rmqkit("down", said[1])
-    assert things_of(pid) == set()
+        rmqkit("down", notice[1])
+    assert resources_of(pid) == set()

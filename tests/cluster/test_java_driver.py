@@ -1,4 +1,4 @@
-"""Promises of the Java driver against real brokers: the official client's answers, and an end that leaves nothing."""
+"""The Java driver on real brokers: it reports the official client's results, and leaves nothing behind."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ pytestmark = pytest.mark.cluster
 
 @pytest.fixture(scope="module")
 def java_process(rmq_cluster: Cluster) -> Iterator[JavaProcess]:
-    """One JVM for the tests of this file that do not end it."""
+    """One JVM, shared by the tests that do not stop it."""
     rmq_cluster.wait_ready()
     with JavaProcess(JavaContainer.inside(rmq_cluster)) as process:
         yield process
@@ -65,7 +65,7 @@ def wait_gone(name: str, *, timeout_s: float) -> None:
     wait_until(lambda: Pending(containers(name)) if containers(name) else True, label="gone", timeout_s=timeout_s)
 
 
-def test_an_acknowledgement_names_the_place_where_the_message_is(
+def test_an_acknowledgement_gives_the_position_of_the_message(
     healthy_cluster: Cluster, rmq_topic: str, producer: JavaProducer
 ) -> None:
     message = OutgoingMessage(rmq_topic, b"from Java", tags="A", keys=("k1",), properties={"x": "1"})
@@ -82,7 +82,7 @@ def test_the_client_is_named(java_process: JavaProcess) -> None:
     assert java_process.client.startswith("rocketmq-client ")
 
 
-def test_what_the_client_refuses_by_itself_was_not_sent(producer: JavaProducer, rmq_topic: str) -> None:
+def test_a_message_rejected_by_the_client_is_reported_as_not_sent(producer: JavaProducer, rmq_topic: str) -> None:
     too_long = producer.send(OutgoingMessage(rmq_topic, b"x" * (4 * 1024 * 1024 + 1)))
     assert isinstance(too_long, Refused)
     assert too_long.attempts == ()
@@ -92,7 +92,7 @@ def test_what_the_client_refuses_by_itself_was_not_sent(producer: JavaProducer, 
     assert "no queue 99" in nowhere.reason
 
 
-def test_a_batch_is_stored_together_or_refused_together(
+def test_a_batch_is_stored_or_rejected_as_a_whole(
     healthy_cluster: Cluster, rmq_topic: str, producer: JavaProducer
 ) -> None:
     batch = [OutgoingMessage(rmq_topic, f"b{number}".encode()) for number in range(5)]
@@ -108,7 +108,7 @@ def test_a_batch_is_stored_together_or_refused_together(
         assert (stored.body, stored.unique_key, stored.msg_id) == (message.body, message.message_id, place.msg_id)
 
 
-def test_a_consumer_gives_each_message_once_it_was_acknowledged_only_once(
+def test_a_consumer_delivers_each_acknowledged_message_only_once(
     rmq_cluster: Cluster, java_process: JavaProcess, producer: JavaProducer, rmq_topic: str
 ) -> None:
     target = Target.of(rmq_cluster)
@@ -131,7 +131,7 @@ def test_a_consumer_gives_each_message_once_it_was_acknowledged_only_once(
         )
 
 
-def test_a_group_that_consumes_something_else_is_refused_before_java_joins_it(
+def test_a_conflicting_subscription_is_rejected_before_java_joins_the_group(
     rmq_cluster: Cluster, java_process: JavaProcess, rmq_topic: str, group: str
 ) -> None:
     target = Target.of(rmq_cluster)
@@ -144,11 +144,11 @@ def test_a_group_that_consumes_something_else_is_refused_before_java_joins_it(
         with pytest.raises(OtherSubscriptionError, match=f"{rmq_topic}: they have A \\|\\| B, this consumer A"):
             joined("A")
         with joined("B||A"):
-            pass  # the same, said otherwise
+            pass  # an equivalent expression
 
 
 @pytest.mark.one_version
-def test_a_killed_java_process_is_an_outcome_and_then_an_error(healthy_cluster: Cluster, rmq_topic: str) -> None:
+def test_a_killed_java_process_gives_an_outcome_and_then_an_error(healthy_cluster: Cluster, rmq_topic: str) -> None:
     target = Target.of(healthy_cluster)
     producer = open_producer("java", target, retries=0)
     assert isinstance(producer, JavaProducer)
@@ -160,7 +160,7 @@ def test_a_killed_java_process_is_an_outcome_and_then_an_error(healthy_cluster: 
         outcome = producer.send(OutgoingMessage(rmq_topic, b"dead"))
         assert isinstance(outcome, Refused)
         assert "exit code 137" in outcome.reason
-        consumer.poll(0.1)  # what had come before is still given
+        consumer.poll(0.1)  # messages received earlier are still delivered
         with pytest.raises(DriverError, match="its process ended"):
             consumer.poll(5.0)
     wait_gone(process.container, timeout_s=60)
@@ -180,7 +180,7 @@ with DockerBackend.connect() as engine, Cluster.attach_run(sys.argv[1], backend=
 
 
 @pytest.mark.one_version
-def test_a_killed_kit_leaves_no_java_process_and_the_cluster_is_left_alone(healthy_cluster: Cluster) -> None:
+def test_killing_rmqkit_stops_the_java_process_but_not_the_cluster(healthy_cluster: Cluster) -> None:
     services = healthy_cluster.services
     with subprocess.Popen(
         [sys.executable, "-c", textwrap.dedent(ORPHAN), healthy_cluster.run], stdout=subprocess.PIPE, text=True
@@ -195,7 +195,7 @@ def test_a_killed_kit_leaves_no_java_process_and_the_cluster_is_left_alone(healt
 
 
 @pytest.mark.long
-def test_a_message_for_later_comes_again_and_says_so(
+def test_a_postponed_message_is_redelivered_and_marked_as_such(
     rmq_cluster: Cluster, java_process: JavaProcess, producer: JavaProducer, rmq_topic: str, rmq_admin: RmqAdmin
 ) -> None:
     sent = receipt(producer.send(OutgoingMessage(rmq_topic, b"not now")))

@@ -1,10 +1,10 @@
-"""kill -9 of a whole test run at random moments: the next one starts clean, and nothing of the dead one is left.
+"""kill -9 a whole test run at random times. The next run must start cleanly and remove all leftovers.
 
-What belongs here: the end that no code of the kit sees. What does not: signals that can be caught (test_interrupt.py).
+Signals that can be caught are covered by test_interrupt.py.
 
-Both runs have the same folder for temporary files, which is theirs alone, so that what is left in it is theirs. Others
-work beside them: whoever starts a cluster removes what a dead owner left, so that it is looked at while the run is
-stopped, and not yet dead; and the dead one's ports are given to nobody before they were looked at.
+The two runs share a private temporary folder, so anything left in it is theirs. Other tests may run in parallel, and
+any cluster start removes the leftovers of dead owners. The run's resources are therefore inspected while it is stopped
+but still alive, and its ports are not reused until they have been checked.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from random import Random, SystemRandom
 from typing import Any
 
 import pytest
-from leftovers import things_of
+from leftovers import resources_of
 
 from rmqkit.cluster.ownership import ports_in_use, reserve_block
 from rmqkit.fixtures.plugin import versions
@@ -33,7 +33,7 @@ pytestmark = [pytest.mark.cluster, pytest.mark.long, pytest.mark.one_version]
 MOMENTS = 8
 FAULTS = ("kill", "pause", "isolate", "power-cut")
 SEED = "RMQKIT_TEST_SEED"
-"""Environment variable: the seed of a run that is to be repeated."""
+"""Environment variable: the seed of a run to reproduce."""
 
 TO_BE_KILLED = """
 import os
@@ -73,27 +73,27 @@ def test_it(rmq_cluster, rmq_topic, rmq_producer):
 
 @pytest.fixture(scope="module")
 def seed() -> int:
-    """Another one each time, unless one is to be repeated."""
+    """Return a random seed, unless one is set to reproduce a run."""
     return int(os.environ.get(SEED) or SystemRandom().randrange(2**32))
 
 
 @dataclass(frozen=True, slots=True)
 class Moment:
-    """When a run dies: so many seconds after it began or, with a ``fault``, after its cluster first served."""
+    """When to kill a run: seconds after its start or, with a ``fault``, after its cluster became ready."""
 
     fault: str
     after_s: float
 
     @classmethod
     def drawn(cls, seed: int, number: int) -> Moment:
-        """Every fifth run dies on its way up; the others before, in and after their faults."""
+        """Every fifth run is killed during startup, the others before, during or after their faults."""
         after = Random(f"{seed}/{number}")
         fault = ("", *FAULTS)[number % 5]
         return cls(fault, after.uniform(0, 15 if fault else 12))
 
 
 class Run:
-    """A pytest run with a process group of its own: all that it starts dies with it, but for what the engine runs."""
+    """A pytest run in its own process group. Everything it starts dies with it, except containers."""
 
     def __init__(self, folder: Path, text: str, *, temporary: Path, version: str, **environment: str) -> None:
         self.folder = folder
@@ -111,31 +111,31 @@ class Run:
             env={**os.environ, "TMPDIR": str(temporary), **environment},
         )
 
-    def said(self) -> str:
+    def read_output(self) -> str:
         return (self.folder / "output").read_text(encoding="utf-8", errors="replace")
 
-    def lives_on(self, seconds: float) -> None:
-        """Let it do what it wants for a time, to the end of which it must live."""
+    def keep_running(self, seconds: float) -> None:
+        """Let it run for a time, and assert that it stays alive."""
         try:
             self.process.wait(timeout=seconds)
         except subprocess.TimeoutExpired:
             return
-        pytest.fail(f"it ended by itself: {self.said()}")
+        pytest.fail(f"it ended by itself: {self.read_output()}")
 
-    def until_it_serves(self) -> None:
+    def wait_until_ready(self) -> None:
         def probe() -> bool | Pending:
             if self.process.poll() is not None:
-                pytest.fail(f"it ended by itself: {self.said()}")
+                pytest.fail(f"it ended by itself: {self.read_output()}")
             return (self.folder / "serves").exists() or Pending("it does not serve yet")
 
         wait_until(probe, label="the run's cluster serves", timeout_s=180, every_s=0.05)
 
     def stop(self) -> None:
-        """SIGSTOP to the whole group: it lives, and does nothing any more."""
+        """Suspend the whole process group with SIGSTOP."""
         os.killpg(self.process.pid, signal.SIGSTOP)
 
     def kill(self) -> None:
-        """SIGKILL to the whole group, however often it is called."""
+        """Send SIGKILL to the whole process group. Safe to call repeatedly."""
         if self.process.returncode is None:
             os.killpg(self.process.pid, signal.SIGKILL)
             self.process.wait()
@@ -143,9 +143,11 @@ class Run:
 
 
 @dataclass(frozen=True, slots=True)
-class Left:
-    """What a run had beside what carries its owner's name: volumes without a label, the loop devices of its disks, the
-    network's namespace with the fault's rules in it, published ports."""
+class UnlabelledResources:
+    """Resources of a run that do not carry its owner's name.
+
+    These are unlabelled volumes, loop devices, the network namespace with the fault's rules, and published ports.
+    """
 
     mounts: frozenset[str]
     disks: frozenset[str]
@@ -153,9 +155,9 @@ class Left:
     ports: tuple[int, ...]
 
     @classmethod
-    def by(cls, pid: int) -> Left:
-        """As its containers tell."""
-        names = [thing.split()[1] for thing in things_of(pid) if thing.startswith("container ")]
+    def by(cls, pid: int) -> UnlabelledResources:
+        """Find the resources by inspecting the run's containers."""
+        names = [thing.split()[1] for thing in resources_of(pid) if thing.startswith("container ")]
         found = inspected(names)
         volumes = {mount["Name"] for each in found for mount in each["Mounts"] if mount["Type"] == "volume"}
         devices = {(each["Options"] or {}).get("device", "") for each in inspected([*volumes])} - {""}
@@ -173,8 +175,8 @@ class Left:
             ),
         )
 
-    def still_there(self) -> set[str]:
-        """Those that have not gone."""
+    def remaining(self) -> set[str]:
+        """Return the resources that still exist."""
         volumes = set(docker("volume", "ls", "--quiet").split())
         return {
             *(f"volume {name}" for name in self.mounts & volumes),
@@ -189,13 +191,13 @@ def docker(*argv: str) -> str:
 
 
 def attached(device: str) -> str:
-    """A loop device and the file behind it; empty if there is none."""
+    """Return a loop device and its backing file, or an empty value if there is none."""
     command = ["losetup", "--noheadings", "--raw", "--output", "NAME,BACK-INO,BACK-MAJ:MIN", device]
     return subprocess.run(command, capture_output=True, text=True, timeout=60, check=False).stdout.strip()
 
 
 def namespaces() -> frozenset[str]:
-    """The names of those network namespaces that a mount holds: of a dead one, an empty file stays for a minute."""
+    """List the network namespaces that are still mounted. A dead one leaves an empty file for a minute."""
     mounts = (line.split() for line in Path("/proc/self/mounts").read_text(encoding="utf-8").splitlines())
     return frozenset(Path(mount[1]).name for mount in mounts if mount[2] == "nsfs")
 
@@ -205,7 +207,7 @@ def inspected(names: Sequence[str]) -> list[dict[str, Any]]:
 
 
 @pytest.mark.parametrize("number", range(MOMENTS))
-def test_after_a_run_was_killed_the_next_one_starts_clean_and_nothing_of_it_is_left(
+def test_a_run_after_a_killed_run_starts_clean_and_removes_the_leftovers(
     number: int, seed: int, tmp_path: Path, pytestconfig: pytest.Config
 ) -> None:
     moment = Moment.drawn(seed, number)
@@ -213,18 +215,18 @@ def test_after_a_run_was_killed_the_next_one_starts_clean_and_nothing_of_it_is_l
     version = versions(pytestconfig)[0]
     temporary = tmp_path / "tmp"
     temporary.mkdir()
-    # One that is to die on its way up may be there already, and then has a fault, too.
+    # A run meant to be killed during startup may already be ready, and then it has a fault too.
     with reserve_block(pod_ports_needed()) as block:
         given = {"FAULT": moment.fault or FAULTS[0], "PORTS": str(block.base)}
         killed = Run(tmp_path / "killed", TO_BE_KILLED, temporary=temporary, version=version, **given)
         pid = killed.process.pid
         try:
             if moment.fault:
-                killed.until_it_serves()
-            killed.lives_on(moment.after_s)
+                killed.wait_until_ready()
+            killed.keep_running(moment.after_s)
             killed.stop()
-            left = Left.by(pid)
-            print(f"left: {things_of(pid)}, {left}")
+            left = UnlabelledResources.by(pid)
+            print(f"left: {resources_of(pid)}, {left}")
         finally:
             killed.kill()
         if moment.fault:
@@ -234,9 +236,9 @@ def test_after_a_run_was_killed_the_next_one_starts_clean_and_nothing_of_it_is_l
 
         following = Run(tmp_path / "next", NEXT, temporary=temporary, version=version)
         try:
-            assert following.process.wait(timeout=300) == 0, following.said()
+            assert following.process.wait(timeout=300) == 0, following.read_output()
         finally:
             following.kill()
-        assert things_of(pid) | things_of(following.process.pid) == set()
+        assert resources_of(pid) | resources_of(following.process.pid) == set()
         assert list(temporary.iterdir()) == []
-        assert left.still_there() == set()
+        assert left.remaining() == set()

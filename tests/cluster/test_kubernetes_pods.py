@@ -1,7 +1,7 @@
-"""The pods of rendered manifests, run as containers: what they are told holds for real brokers, through a failover.
+"""Runs the pods of the rendered manifests as containers, to test their configuration through a failover.
 
-A network of Docker stands in for that of Kubernetes: each service's name has one address there that stays, and its pod
-is what answers. What this cannot show is Kubernetes itself: where pods run, and how a service finds its pod.
+A Docker network stands in for Kubernetes: each service name has a fixed address, which its pod answers on. Kubernetes
+itself (scheduling and service routing) is not tested.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ brokers: {{heap: 256m, direct: 256m, config: {{registerNameServerPeriod: "10000"
 
 
 def stateful_sets() -> dict[str, Any]:
-    """Every StatefulSet that is rendered, by name."""
+    """Return the rendered StatefulSets by name."""
     texts = kubernetes_files(PLAN).values()
     found = [each for text in texts for each in yaml.safe_load_all(text)]
     return {
@@ -58,7 +58,7 @@ def stateful_sets() -> dict[str, Any]:
 
 
 def as_service(name: str, pod: Mapping[str, Any], address: str) -> dict[str, Any]:
-    """A pod as a service of Compose, which reads `$$` in a value as Kubernetes does."""
+    """Convert a pod to a Compose service. Compose treats `$$` in values as Kubernetes does."""
     (container,) = pod["containers"]
     user = pod["securityContext"]
     return {
@@ -72,7 +72,7 @@ def as_service(name: str, pod: Mapping[str, Any], address: str) -> dict[str, Any
 
 
 class Pods:
-    """The containers, by the names of their StatefulSets, and the address of each."""
+    """The containers and their addresses, by StatefulSet name."""
 
     def __init__(self, file: Path) -> None:
         self.project = f"rmqkit-pods-{uuid.uuid4().hex[:8]}"
@@ -91,7 +91,7 @@ class Pods:
         return done.stdout
 
     def resolved(self, host: str) -> str:
-        """What the name service of Kubernetes would answer."""
+        """Resolve a name as the Kubernetes DNS would."""
         return self.addresses.get(host.removesuffix(f".{NAMESPACE}.svc"), host)
 
 
@@ -113,7 +113,7 @@ def pods(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Pods]:
 
 @pytest.fixture
 def cluster(pods: Pods, monkeypatch: pytest.MonkeyPatch) -> Iterator[Cluster]:
-    """The cluster, as a client sees it that resolves the services' names."""
+    """The cluster as seen by a client that can resolve the service names."""
     ask = socket.getaddrinfo
     monkeypatch.setattr(socket, "getaddrinfo", lambda host, *rest, **more: ask(pods.resolved(host), *rest, **more))
     namesrv = namesrv_addr(PLAN)
@@ -139,21 +139,21 @@ def acknowledged(cluster: Cluster, topic: str) -> Receipt:
     return wait_until(probe, label="an acknowledged send", timeout_s=60, every_s=0.2, tolerate=(RmqkitError,))
 
 
-def test_a_broker_finds_its_own_name_before_it_starts(pods: Pods) -> None:
+def test_a_broker_resolves_its_own_name_before_it_starts(pods: Pods) -> None:
     waits = {name: pod["initContainers"][0]["command"] for name, pod in pods.sets.items() if "initContainers" in pod}
     assert len(waits) == 3
     for name, command in waits.items():
-        said = pods.compose("exec", "--no-TTY", name, *command)
-        assert said.split()[0] == pods.addresses[name]
+        output = pods.compose("exec", "--no-TTY", name, *command)
+        assert output.split()[0] == pods.addresses[name]
 
 
-def test_topics_and_service_outlive_a_leader_that_is_known_by_its_services_name(pods: Pods, cluster: Cluster) -> None:
+def test_topics_and_service_survive_a_failover_with_service_names(pods: Pods, cluster: Cluster) -> None:
     leader = cluster.leader()
     name = f"raftnode{leader.id}"
     assert leader.address is not None
     assert leader.address.startswith(f"{name}.{NAMESPACE}.svc:")
     create_topic(cluster, "orders", queues=4)
-    wait_topic_everywhere(cluster, "orders")  # followers ask their leader, under the name that it advertises
+    wait_topic_everywhere(cluster, "orders")  # followers contact the leader by its advertised name
     acknowledged(cluster, "orders")
     pods.compose("kill", name)
 

@@ -1,4 +1,4 @@
-"""What ``rmqkit load`` promises, held against real brokers: the numbers are true, and the end is orderly."""
+"""``rmqkit load`` on real brokers: its numbers are correct, and it shuts down cleanly."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def test_the_summary_agrees_with_the_history_and_with_every_replica(
     path = tmp_path / "history"
     argv = ("--topic", rmq_topic, "--group", group, "--duration", "10", "--history", str(path), "--json")
     command = load("run", *argv)
-    command.ended_as_its_sends_did()
+    command.assert_exit_code_matches_sends()
     summary = command.summary
     traffic, came = summary["produced"]["traffic"], summary["consumed"]
     history = load_history(path)
@@ -47,26 +47,26 @@ def test_the_summary_agrees_with_the_history_and_with_every_replica(
 FASTER = [("--window", "64"), ("--rate", "500")]
 
 
-def test_however_it_is_sent_every_message_is_there_once(
+def test_every_send_mode_stores_each_message_once(
     load: Any, healthy_cluster: Cluster, rmq_topic: str, tmp_path: Path
 ) -> None:
-    """To an attached cluster: load writes to it on purpose."""
+    """Uses an attached cluster, which load is allowed to write to."""
     histories: list[History] = []
     for faster in FASTER:
         path = tmp_path / faster[0]
         argv = ("--topic", rmq_topic, "--count", "1000", "--threads", "2", "--history", str(path), "--json", *faster)
         command = load("produce", *argv, run=False)
-        command.ended_as_its_sends_did()
+        command.assert_exit_code_matches_sends()
         assert command.summary["produced"]["traffic"]["sent"] == 1000
         histories.append(load_history(path))
     for history in histories:
         assert_on_every_replica(healthy_cluster, rmq_topic, history)
 
 
-def test_ctrl_c_ends_both_sides_with_a_summary_and_leaves_nothing(load: Any, rmq_topic: str) -> None:
+def test_ctrl_c_stops_producer_and_consumer_with_a_summary_and_no_leftovers(load: Any, rmq_topic: str) -> None:
     group = f"load_{secrets.token_hex(4)}"
     command = load("run", "--topic", rmq_topic, "--group", group, "--threads", "4")
-    command.until_it_runs()
+    command.wait_until_running()
     command.ctrl_c()
     assert command.ended(60) in (0, 1), command.err
     assert "ended by interrupt" in command.out
@@ -74,14 +74,14 @@ def test_ctrl_c_ends_both_sides_with_a_summary_and_leaves_nothing(load: Any, rmq
     assert "Traceback" not in command.out + command.err
 
 
-def test_a_topic_that_exists_nowhere_is_not_consumed(load: Any) -> None:
+def test_an_unknown_topic_is_not_consumed(load: Any) -> None:
     command = load("consume", "--topic", f"nowhere_{secrets.token_hex(4)}")
     assert command.ended(60) == 2
     assert "there is no topic" in command.err
 
 
-def leaves_what_check_needs(folder: Path, group: str, summary: Any) -> None:
-    """The folder has all artifacts, every phase of the fault, and the offsets that a rule needs."""
+def assert_artifacts_can_be_checked(folder: Path, group: str, summary: Any) -> None:
+    """Assert that the folder has all artifacts, every phase of the fault, and the offsets that the rules need."""
     assert {"spec.json", "status.jsonl", "logs"} <= {path.name for path in folder.iterdir()}
     healthy = [json.loads(line).get("healthy") for line in (folder / "status.jsonl").read_text().splitlines()]
     assert True in healthy[:3], "one late answer is not ill health"
@@ -94,14 +94,14 @@ def leaves_what_check_needs(folder: Path, group: str, summary: Any) -> None:
     assert {"left", "elected", "serves", "registered", "acked"} <= set(names)
     assert [each["target"] for each in timeline["events"] if each["step"] == "first-consumed"] == [group]
     assert checked.verdict.numbers["committed_offsets"] > 8
-    # A successor may have an older copy of what the group has committed; nothing else may be found.
+    # The new leader may have older committed offsets. No other finding is allowed.
     assert {each.kind for each in checked.verdict.violations} <= {"offset-moved-back"}
     assert {each.kind for each in checked.verdict.doubts} == {"replicas-unread"}
 
 
 @pytest.mark.long
 @pytest.mark.failover
-def test_a_leader_kill_is_seen_as_an_outage_and_nothing_acknowledged_is_missing(
+def test_a_leader_kill_shows_as_an_outage_and_loses_no_acknowledged_message(
     load: Any, healthy_cluster: Cluster, copied_topic: str, tmp_path: Path
 ) -> None:
     group = f"load_{secrets.token_hex(4)}"
@@ -110,7 +110,7 @@ def test_a_leader_kill_is_seen_as_an_outage_and_nothing_acknowledged_is_missing(
     command = load("run", *argv, "--history", str(path), "--report", str(tmp_path / "report"), "--json")
     assert command.ended(240) == 0, command.err
     summary = command.summary
-    leaves_what_check_needs(tmp_path / "report", group, summary)
+    assert_artifacts_can_be_checked(tmp_path / "report", group, summary)
     (driver,) = summary["produced"]["drivers"]
     assert driver["driver"] == "built-in"
     assert driver["outage_s"] > 1.0, "nothing was interrupted: was the leader really killed?"
@@ -119,7 +119,7 @@ def test_a_leader_kill_is_seen_as_an_outage_and_nothing_acknowledged_is_missing(
     assert steps[-1] == "restored"
     assert 8 <= summary["faults"][0]["at_s"] < 20, "the leader is killed when all are healthy, as soon as they say so"
     assert summary["consumed"]["missing"] == 0
-    # What was due in the outage is in the figures: as a failure of then, or as an acknowledgement that was late.
+    # Messages due during the outage are counted, either as failures or as late acknowledgements.
     traffic = summary["produced"]["traffic"]
     due = 200 * traffic["outage_s"]
     assert traffic["refused"] + traffic["unknown"] > due / 2 or traffic["latency"]["max_ms"] > 1000
@@ -130,10 +130,10 @@ def test_a_leader_kill_is_seen_as_an_outage_and_nothing_acknowledged_is_missing(
 
 @pytest.mark.long
 @pytest.mark.failover
-def test_one_leader_kill_is_an_outage_to_every_driver(
+def test_every_driver_sees_a_leader_kill_as_an_outage(
     load: Any, healthy_cluster: Cluster, copied_topic: str, tmp_path: Path
 ) -> None:
-    # An outage has an end: the native client may need 75 s to its next acknowledgement (test_driver_failover).
+    # Wait for the outage to end. The native client may need 75 s until its next acknowledgement (test_driver_failover).
     argv = ("--topic", copied_topic, "--duration", "90", "--rate", "150", "--threads", "2", "--kill-leader-at", "8")
     names = drivers_of(healthy_cluster)
     drivers = [part for name in names for part in ("--driver", name)]

@@ -1,4 +1,4 @@
-"""What ``rmqkit load --batch`` promises, on every version: brokers before 4.8.0 have no batches in DLedger mode."""
+"""``rmqkit load --batch`` on every version. Before 4.8.0, brokers do not support batches in DLedger mode."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from rmqkit.history import load_history
 pytestmark = pytest.mark.cluster
 
 
-def test_every_message_of_a_batch_is_there_once_or_batches_are_refused_before_anything_is_sent(
+def test_batched_messages_are_stored_once_or_rejected_before_sending(
     load: Any, healthy_cluster: Cluster, rmq_topic: str, tmp_path: Path
 ) -> None:
     path = tmp_path / "history"
@@ -25,6 +25,6 @@ def test_every_message_of_a_batch_is_there_once_or_batches_are_refused_before_an
         assert "has no batches" in command.err
         assert not path.exists()
         return
-    command.ended_as_its_sends_did()
+    command.assert_exit_code_matches_sends()
     assert command.summary["produced"]["traffic"]["sent"] == 1000
     assert_on_every_replica(healthy_cluster, rmq_topic, load_history(path))

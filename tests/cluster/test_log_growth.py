@@ -1,4 +1,4 @@
-"""The size of a message in the log, as docs/scaling.md has it, against a real broker."""
+"""Checks the size of a message in the log, as given in docs/scaling.md, on a real broker."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ BODY = b"x" * 777
 MESSAGES = 20
 
 
-def test_a_message_takes_as_many_bytes_of_the_log_as_the_documentation_says(
+def test_a_message_takes_the_documented_number_of_log_bytes(
     healthy_cluster: Cluster, rmq_topic: str, rmq_producer: RmqProducer
 ) -> None:
     for _ in range(MESSAGES):
@@ -31,7 +31,7 @@ def test_a_message_takes_as_many_bytes_of_the_log_as_the_documentation_says(
     properties = {len(message.properties_bytes) for message in stored}
     assert len(properties) == 1, "messages that differ in nothing have properties of one length"
     steps = Counter(later.physical_offset - earlier.physical_offset for earlier, later in itertools.pairwise(stored))
-    # Nothing but these messages is written meanwhile, or hardly: the usual step is one message.
+    # Almost nothing else is written in the meantime, so the typical step is one message.
     step, times = steps.most_common(1)[0]
     assert times >= MESSAGES - 3, steps
     assert step == 48 + 91 + len(BODY) + len(rmq_topic) + properties.pop()

@@ -1,8 +1,8 @@
-"""What users may rely on when links break, disks fill and clocks differ, held against real brokers.
+"""Network, disk and clock faults on real brokers.
 
-Cuts and loss are seen to be there (packets were taken), felt or rightly not felt, and gone without a trace at the end.
-Shaped networks are seen slow, or late where the kernel can delay, and their rules and disciplines gone; a slow disk's
-limit is seen set and gone; full disks and skewed clocks are seen by what brokers then do, and healed.
+Each test checks that the fault was applied, had the expected effect (or none), and was fully reverted. The evidence is
+packet counters for partitions and packet loss, send times for shaped networks, the configured limit for slow disks, and
+broker behaviour for full disks and skewed clocks.
 """
 
 from __future__ import annotations
@@ -57,19 +57,19 @@ LOOK = SidecarTask(what="look at the rules", do=":", undo=":", gone=":", network
 
 
 def in_the_pod(cluster: Cluster, script: str) -> list[str]:
-    """Run a command in the cluster's network, as a guard would; it must end well."""
+    """Run a command in the cluster's network, as a guard would. It must succeed."""
     code, lines = run_sidecar(cluster, LOOK, script)
     assert code == 0, lines
     return lines
 
 
 def rules_of(cluster: Cluster) -> list[str]:
-    """Every rule of the kit in the cluster's network, with its counters."""
+    """Return rmqkit's rules in the cluster's network, with their counters."""
     return [line for line in in_the_pod(cluster, "iptables-save -c") if CHAIN_PREFIX in line]
 
 
 def guards_of(cluster: Cluster) -> set[str]:
-    """The guards of the cluster, those too that have ended by themselves: they go with the run."""
+    """Return the cluster's guards, including exited ones, which are removed with the run."""
     assert cluster.backend is not None
     if isinstance(cluster.backend, ProcessBackend):
         return cluster.backend.helpers(cluster.run)
@@ -77,8 +77,8 @@ def guards_of(cluster: Cluster) -> set[str]:
     return {str(container.id) for container in found}
 
 
-def packets_taken(cluster: Cluster) -> int:
-    """How many packets the kit's rules have taken by now."""
+def packets_matched(cluster: Cluster) -> int:
+    """Return the number of packets that rmqkit's rules have matched so far."""
     rules = [line for line in rules_of(cluster) if f"-A {CHAIN_PREFIX}" in line]
     return sum(int(line.partition(":")[0].removeprefix("[")) for line in rules)
 
@@ -88,7 +88,7 @@ def role_of(cluster: Cluster, peer: Peer) -> str:
 
 
 def traffic_through(cluster: Cluster, topic: str, fault: Fault, *, during: int = 100) -> History:
-    """Traffic before, during (so many acknowledged) and after a fault, whose rules took packets and went."""
+    """Send before, during and after a fault. Assert that its rules matched packets and were removed."""
     history = History()
     with SteadyTraffic(cluster.nameservers, topic=topic, history=history, rate=200) as traffic:
         traffic.wait_acknowledged(100, timeout_s=30)
@@ -96,9 +96,9 @@ def traffic_through(cluster: Cluster, topic: str, fault: Fault, *, during: int =
             traffic.wait_acknowledged(during, timeout_s=60)
 
             def met() -> bool | Pending:
-                return packets_taken(cluster) > 0 or Pending("the rules took nothing: no fault was made yet")
+                return packets_matched(cluster) > 0 or Pending("the rules took nothing: no fault was made yet")
 
-            # Followers send a leader little by themselves: they ask for its metadata every 10 s.
+            # Followers rarely contact the leader on their own: they fetch its metadata every 10 s.
             wait_until(met, label="a packet meets the cut", timeout_s=30)
         assert injection.packets, "the guard counted none"
         traffic.wait_acknowledged(100, timeout_s=60)
@@ -129,29 +129,29 @@ def test_a_leader_isolated_from_its_peers_steps_down_and_another_leads(
 
             wait_until(successor, label="another leads", timeout_s=40)
             traffic.wait_acknowledged(100, timeout_s=60)
-            assert packets_taken(healthy_cluster) > 0
+            assert packets_matched(healthy_cluster) > 0
         traffic.wait_acknowledged(100, timeout_s=60)
     assert_nothing_lost(healthy_cluster, copied_topic, history)
     assert rules_of(healthy_cluster) == []
 
 
-def test_a_leader_without_nameservers_leads_on_and_cannot_register(
+def test_a_leader_cut_off_from_the_nameservers_keeps_leading_but_cannot_register(
     healthy_cluster: Cluster, copied_topic: str, rmq_admin: RmqAdmin
 ) -> None:
-    """The same fault with other traffic: what isolation from peers does, this must not do."""
+    """The same fault on other traffic must not have the effect of isolation from the peers."""
     leader = healthy_cluster.leader()
     history, topic = History(), f"{copied_topic}_unseen"
     with SteadyTraffic(healthy_cluster.nameservers, topic=copied_topic, history=history, rate=200) as traffic:
         traffic.wait_acknowledged(100, timeout_s=30)
         with inject(healthy_cluster, CutNameServer(), history=history) as injection:
-            # From 4.9 on the answer waits until every NameServer was told, or registerBrokerTimeoutMills are over.
+            # Since 4.9, the response waits until every NameServer is notified or registerBrokerTimeoutMills expires.
             with suppress(RequestTimeoutError):
                 healthy_cluster.broker(leader).create_topic(topic, queues=4)
             assert topic in healthy_cluster.broker(leader).topic_configs()
             while (time.monotonic_ns() - injection.started_ns) / 1e9 < 3 * shortest_outage_s(healthy_cluster):
                 traffic.wait_acknowledged(50, timeout_s=30)
                 assert role_of(healthy_cluster, leader) == "SYNC_MASTER"
-            assert packets_taken(healthy_cluster) > 0
+            assert packets_matched(healthy_cluster) > 0
             assert topic not in rmq_admin.topics()
         traffic.wait_acknowledged(100, timeout_s=30)
     try:
@@ -166,30 +166,30 @@ def test_a_broken_link_between_leader_and_follower_loses_nothing(
     healthy_cluster: Cluster, copied_topic: str, one_way: bool
 ) -> None:
     if one_way and healthy_cluster.members.replication is not DLEDGER:
-        fault = CutLink("follower", to="leader", one_way=True)  # in the other modes, a master connects to nobody
+        fault = CutLink("follower", to="leader", one_way=True)  # in the other modes, a master opens no connections
     else:
         fault = CutLink(one_way=one_way)
     history = traffic_through(healthy_cluster, copied_topic, fault)
     assert_nothing_lost(healthy_cluster, copied_topic, history)
 
 
-def test_lost_packets_lose_no_message(healthy_cluster: Cluster, copied_topic: str) -> None:
+def test_packet_loss_loses_no_message(healthy_cluster: Cluster, copied_topic: str) -> None:
     history = traffic_through(healthy_cluster, copied_topic, Loss(target="follower", probability=0.2))
     assert_nothing_lost(healthy_cluster, copied_topic, history)
 
 
 @pytest.mark.one_version
-def test_rules_of_others_stay_as_they_are(healthy_cluster: Cluster) -> None:
+def test_unrelated_firewall_rules_are_left_alone(healthy_cluster: Cluster) -> None:
     theirs = "-p tcp -m tcp --dport 1 -m comment --comment theirs -j DROP"
     in_the_pod(healthy_cluster, f"iptables -N THEIRS && iptables -A THEIRS {theirs} && iptables -A OUTPUT {theirs}")
     try:
         fault = CutNameServer(target="follower")
         targets = fault.targets(healthy_cluster)
         undo = fault.apply(healthy_cluster, targets)
-        made = rules_of(healthy_cluster)
+        active_rules = rules_of(healthy_cluster)
         undo()
-        assert made
-        assert all(f"rmqkit.run={healthy_cluster.run}" in rule for rule in made if "-A" in rule)
+        assert active_rules
+        assert all(f"rmqkit.run={healthy_cluster.run}" in rule for rule in active_rules if "-A" in rule)
         assert rules_of(healthy_cluster) == []
         left = in_the_pod(healthy_cluster, "iptables-save")
         assert {f"-A OUTPUT {theirs}", f"-A THEIRS {theirs}"} <= set(left)
@@ -210,7 +210,7 @@ with own_cluster(sys.argv[1], Settings(timeout_s=60)) as cluster:
 
 
 @pytest.mark.one_version
-def test_rules_go_by_themselves_when_the_kit_is_killed(healthy_cluster: Cluster) -> None:
+def test_rules_are_removed_when_rmqkit_is_killed(healthy_cluster: Cluster) -> None:
     command = [sys.executable, "-c", KILLED, healthy_cluster.run, "10"]
     killed = subprocess.run(command, check=False, capture_output=True, text=True, timeout=120, env=dict(os.environ))
     assert killed.returncode == -9, killed.stderr
@@ -238,7 +238,7 @@ def test_the_next_command_reverts_a_fault_whose_run_was_killed(
 
 
 @pytest.mark.one_version
-def test_rules_go_even_when_their_guard_is_killed(healthy_cluster: Cluster) -> None:
+def test_rules_are_removed_even_if_their_guard_is_killed(healthy_cluster: Cluster) -> None:
     assert healthy_cluster.backend is not None
     before = guards_of(healthy_cluster)
     fault = CutNameServer(target="follower")
@@ -252,7 +252,7 @@ def test_rules_go_even_when_their_guard_is_killed(healthy_cluster: Cluster) -> N
 
 
 @pytest.mark.one_version
-def test_a_fault_that_ended_by_itself_is_not_passed_over(healthy_cluster: Cluster) -> None:
+def test_a_fault_that_ended_early_is_reported(healthy_cluster: Cluster) -> None:
     fault = CutNameServer(target="follower", auto_revert_s=5)
     undo = fault.apply(healthy_cluster, fault.targets(healthy_cluster))
     wait_until(lambda: Pending("rules are there") if rules_of(healthy_cluster) else True, label="they go", timeout_s=30)
@@ -261,16 +261,16 @@ def test_a_fault_that_ended_by_itself_is_not_passed_over(healthy_cluster: Cluste
 
 
 @pytest.mark.one_version
-def test_what_this_kernel_cannot_do_is_said(healthy_cluster: Cluster) -> None:
-    """Either the network emulator is there, or the reason names the module that is missing."""
+def test_missing_kernel_support_is_reported(healthy_cluster: Cluster) -> None:
+    """Either the network emulator is available, or the reason names the missing module."""
     why = Latency().unsupported_reason(healthy_cluster)
     assert why == "" or "sch_netem" in why or "no tc" in why, why
 
 
-def test_late_packets_make_sends_late_where_the_kernel_can_delay_them(
+def test_packet_delay_slows_sends_if_the_kernel_supports_it(
     healthy_cluster: Cluster, copied_topic: str, rmq_producer: RmqProducer
 ) -> None:
-    """A push waits 300 ms before it leaves; without the emulator the fault is refused, in the words of its reason."""
+    """Each push is delayed by 300 ms. Without the emulator, the fault is rejected with the reason."""
     fault = Latency(ms=300)
     rmq_producer.send_acked(copied_topic, b"before")
     if why := fault.unsupported_reason(healthy_cluster):
@@ -305,7 +305,7 @@ def test_no_partition_loses_an_acknowledged_message(healthy_cluster: Cluster, co
 
 @pytest.mark.long
 @pytest.mark.parametrize("direction", ["out", "in"])
-def test_a_leader_that_is_cut_in_one_direction_loses_nothing(
+def test_a_one_way_partition_of_the_leader_loses_nothing(
     healthy_cluster: Cluster, copied_topic: str, direction: str
 ) -> None:
     history = traffic_through(healthy_cluster, copied_topic, Isolate(direction=direction), during=200)
@@ -313,14 +313,14 @@ def test_a_leader_that_is_cut_in_one_direction_loses_nothing(
 
 
 @pytest.mark.long
-def test_clients_that_cannot_reach_the_leader_get_no_answer_and_the_leader_leads_on(
+def test_clients_cut_off_from_the_leader_time_out_while_it_keeps_leading(
     healthy_cluster: Cluster, copied_topic: str, rmq_producer: RmqProducer
 ) -> None:
     leader = healthy_cluster.leader()
     rmq_producer.send_acked(copied_topic, b"before")
     with inject(healthy_cluster, CutClients()):
         assert not isinstance(rmq_producer.send(copied_topic, b"nobody takes this"), Receipt)
-        assert packets_taken(healthy_cluster) > 0
+        assert packets_matched(healthy_cluster) > 0
         assert healthy_cluster.status().groups[0].raft_leader == leader
     assert rules_of(healthy_cluster) == []
     assert healthy_cluster.leader() == leader
@@ -328,10 +328,10 @@ def test_clients_that_cannot_reach_the_leader_get_no_answer_and_the_leader_leads
 
 
 @pytest.mark.long
-@pytest.mark.failover(timing="stock")  # 64 KiB hold up the link for a second, and heartbeats with it
+@pytest.mark.failover(timing="stock")  # 64 KiB block the link, and the heartbeats, for a second
 def test_a_slow_network_is_slow(healthy_cluster: Cluster, copied_topic: str, rmq_producer: RmqProducer) -> None:
-    """4 x 64 KiB to both followers through 512 kbit/s take four seconds each at least; without it, milliseconds."""
-    body = secrets.token_bytes(65536)  # what compresses well would pass as a few hundred bytes
+    """At 512 kbit/s, sending 4 x 64 KiB to both followers takes at least four seconds each, not milliseconds."""
+    body = secrets.token_bytes(65536)  # compressible data would shrink to a few hundred bytes
     rmq_producer.send_acked(copied_topic, body)
     with inject(healthy_cluster, SlowNetwork(target="leader", kbit=512)):
         started = time.monotonic()
@@ -363,7 +363,7 @@ def test_a_slow_disk_loses_nothing(healthy_cluster: Cluster, copied_topic: str) 
 
 @pytest.mark.long
 def test_a_full_disk_and_a_skewed_clock(breakable_cluster: Cluster) -> None:
-    """One cluster for both, since it has to be started for them."""
+    """Both faults need a specially started cluster, so they share one."""
     topic = "full_and_skewed"
     RmqAdmin(breakable_cluster).create_topic(topic)
     RmqAdmin(breakable_cluster).wait_topic_everywhere(topic)
@@ -388,7 +388,7 @@ def test_a_full_disk_and_a_skewed_clock(breakable_cluster: Cluster) -> None:
         with inject(breakable_cluster, ClockSkew(target=skewed.id, by_s=3600), history=history):
 
             def ahead() -> bool | Pending:
-                # Its time of day less that of its start (StoreStatsService.getFormatRuntime).
+                # The broker's current time minus its start time (StoreStatsService.getFormatRuntime).
                 up = breakable_cluster.broker(skewed).runtime_info().table["runtime"]
                 return "0 days, 1 hours" in up or Pending(f"it is up for {up}")
 

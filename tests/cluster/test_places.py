@@ -1,5 +1,4 @@
-"""Where a message is, asked of real brokers: what only a consumer missed, what only one peer has not got, and what one
-has and does not deliver."""
+"""Locating messages on real brokers: missed by a consumer, missing on one peer, or stored but not delivered."""
 
 from __future__ import annotations
 
@@ -22,11 +21,11 @@ from rmqkit.history import History, Outcome, ReceiveRecord, SendRecord, export_j
 from rmqkit.spec.broker_conf import STORE_DIR
 from rmqkit.spec.layout import LABEL_RUN
 
-pytestmark = [pytest.mark.cluster, pytest.mark.dledger]  # they look into its folders
+pytestmark = [pytest.mark.cluster, pytest.mark.dledger]  # they read its folders
 
 
 def sent(producer: RmqProducer, topic: str, history: History, count: int = 5) -> list[str]:
-    """Acknowledged messages, in the history as well."""
+    """Send messages, and record their acknowledgements in the history."""
     receipts = [producer.send_acked(topic, b"where am I?", retries=3) for _ in range(count)]
     for receipt in receipts:
         place = (receipt.queue_id, receipt.queue_offset, receipt.address, "")
@@ -34,7 +33,7 @@ def sent(producer: RmqProducer, topic: str, history: History, count: int = 5) ->
     return [receipt.message_id for receipt in receipts]
 
 
-def test_what_every_replica_would_deliver_only_the_consumer_missed(
+def test_a_message_on_every_replica_was_missed_only_by_the_consumer(
     healthy_cluster: Cluster,
     copied_topic: str,
     rmq_producer: RmqProducer,
@@ -64,7 +63,7 @@ def test_what_every_replica_would_deliver_only_the_consumer_missed(
 
 
 @pytest.mark.one_version
-def test_a_cluster_that_is_only_attached_to_is_asked_and_its_files_are_not_read(
+def test_an_attached_cluster_is_queried_without_reading_its_files(
     healthy_cluster: Cluster, copied_topic: str, rmq_producer: RmqProducer
 ) -> None:
     history = History()
@@ -78,9 +77,7 @@ def test_a_cluster_that_is_only_attached_to_is_asked_and_its_files_are_not_read(
 
 
 @pytest.mark.one_version
-def test_a_container_beside_a_broker_says_why_it_failed_and_changes_nothing_unless_it_may(
-    healthy_cluster: Cluster, tmp_path: Path
-) -> None:
+def test_a_sidecar_reports_its_failure_and_is_read_only_by_default(healthy_cluster: Cluster, tmp_path: Path) -> None:
     peer = healthy_cluster.peers[0]
     with pytest.raises(EngineError, match="exit code 3") as caught:
         run_beside(healthy_cluster, peer, ["sh", "-c", "echo not today >&2; exit 3"])
@@ -99,7 +96,7 @@ def test_a_container_beside_a_broker_says_why_it_failed_and_changes_nothing_unle
 
 @pytest.mark.long
 @pytest.mark.failover
-def test_what_a_follower_that_is_down_has_not_is_lost_on_it_alone_until_it_is_back(
+def test_messages_are_missing_only_on_a_stopped_follower_until_it_returns(
     healthy_cluster: Cluster, copied_topic: str, rmq_producer: RmqProducer
 ) -> None:
     history = History()
@@ -115,14 +112,14 @@ def test_what_a_follower_that_is_down_has_not_is_lost_on_it_alone_until_it_is_ba
 
 @pytest.mark.long
 @pytest.mark.failover
-def test_what_one_peer_has_in_its_log_and_in_no_queue_is_not_dispatched_there_even_after_a_restart(
+def test_a_message_in_the_log_but_in_no_queue_stays_undispatched_after_a_restart(
     healthy_cluster: Cluster, copied_topic: str, rmq_producer: RmqProducer
 ) -> None:
-    """One queue's files are gone (rocketmq #7355), and a broker that was stopped in order does not make them anew.
+    """One queue's files are deleted (rocketmq #7355), and a cleanly stopped broker does not rebuild them.
 
-    When it starts, it enters only what lies behind the furthest end of all its queues (4.x), or behind what was
-    committed (5.3.2, unless recheckReputOffsetFromCq is set): DefaultMessageStore.start. Here another queue ends later.
-    It is not killed, because from 5.2.0 on a killed one enters its last log file again (PR #7599).
+    At startup it only dispatches messages after the furthest end of all its queues (4.x), or after the committed
+    position (5.3.2, unless recheckReputOffsetFromCq is set); see DefaultMessageStore.start. Here another queue ends
+    later. The broker is not killed, because since 5.2.0 a killed broker re-dispatches its last log file (PR #7599).
     """
     history = History()
     ids = sent(rmq_producer, copied_topic, history, count=10)

@@ -1,4 +1,4 @@
-"""The plugin in other people's suites, for real: in parallel workers, on a running cluster, with fresh ones."""
+"""The pytest plugin in users' suites, on real clusters: parallel workers, a running cluster, and fresh clusters."""
 
 from __future__ import annotations
 
@@ -19,13 +19,13 @@ from rmqkit.spec.spec import ClusterSpec
 
 pytestmark = [pytest.mark.cluster, pytest.mark.one_version]
 
-LOADED = (np, duckdb)  # loaded before pytester remembers which modules there are: they cannot be loaded twice
+LOADED = (np, duckdb)  # import before pytester snapshots sys.modules: they cannot be loaded twice
 DOCKER_CONFIG = os.environ.get("DOCKER_CONFIG") or str(Path.home() / ".docker")
 
 
 @pytest.fixture(autouse=True)
 def _docker_plugins(pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Pytester gives its runs an empty home; Compose is a plugin in the real one."""
+    """Pytester uses an empty home directory, but the Compose plugin is in the real one."""
     monkeypatch.setenv("DOCKER_CONFIG", DOCKER_CONFIG)
 
 
@@ -67,14 +67,14 @@ def test_two_workers_hold_two_clusters_at_once(pytester: pytest.Pytester, rmq_ve
     result.assert_outcomes(passed=2, failed=1)
     (folder,) = {Path(path) for path in re.findall(r"^artifacts: '(.+)'$", result.stdout.str(), re.MULTILINE)}
     result.stdout.fnmatch_lines([f"artifacts of failed tests: {folder.parent}"])
-    leaves_artifacts(folder)
+    assert_artifacts_saved(folder)
     properties = dict(re.findall(r'<property name="rmqkit.(\w+)" value="([^"]*)"', Path("junit.xml").read_text()))
     assert (properties["artifacts"], properties["acknowledged"], properties["received"]) == (str(folder), "1", "1")
     assert f"test_that_fails[{properties['version']}-fast]" in result.stdout.str()
 
 
-def leaves_artifacts(folder: Path) -> None:
-    """The cluster is gone by now: the folder says what it was, and can be judged."""
+def assert_artifacts_saved(folder: Path) -> None:
+    """The cluster has been removed, but the folder describes it and can be checked."""
     checked = check(folder)
     assert checked.verdict.exit_code == 3, checked.verdict
     assert (checked.verdict.numbers["acknowledged"], checked.verdict.numbers["received"]) == (1, 1)
@@ -84,14 +84,14 @@ def leaves_artifacts(folder: Path) -> None:
     samples = [json.loads(line) for line in (folder / "status.jsonl").read_text().splitlines()]
     assert len(samples) > 2, "the test waited for them"
     assert any(each.get("healthy") for each in samples[-3:]), "one late answer is not ill health"
-    # The message is on every replica: nothing is wanting but the test's own success.
+    # The message is on every replica. The only problem is that the test itself failed.
     assert (checked.verdict.numbers["replicas"], checked.verdict.numbers["read"]) == (3, 3), checked.verdict
     assert {doubt.kind for doubt in checked.verdict.doubts} == {"test-failed", "consumer-undrained"}
     for service in (*(peer.id for _, peer in spec.all_peers()), "namesrv0"):
         assert (folder / "logs" / service / "console.log").stat().st_size > 0
 
 
-def test_a_running_cluster_is_used_by_its_nameserver_and_left_as_it_was(
+def test_a_running_cluster_is_attached_by_nameserver_and_left_unchanged(
     pytester: pytest.Pytester, rmq_cluster: Cluster
 ) -> None:
     pytester.makepyfile(
@@ -110,10 +110,10 @@ def test_a_running_cluster_is_used_by_its_nameserver_and_left_as_it_was(
     assert rmq_cluster.status(timeout_s=10).healthy
 
 
-def test_a_fresh_cluster_is_one_tests_own_and_gone_after_it_however_broken(
+def test_a_fresh_cluster_is_private_to_one_test_and_removed_even_if_broken(
     pytester: pytest.Pytester, rmq_cluster: Cluster, rmq_engine: DockerBackend, rmq_version: str
 ) -> None:
-    """Beside a cluster that is up, which is left alone: the one that this run attaches to."""
+    """The running cluster that this run attaches to must not be affected."""
     pytester.makepyfile(
         """
         from pathlib import Path

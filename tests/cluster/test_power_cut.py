@@ -1,4 +1,4 @@
-"""A power failure, on real brokers: what was not flushed is lost, and nothing else."""
+"""A power failure on real brokers loses unflushed data, and nothing else."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What users may rely on when they send: each feature is proved by reading back over the wire, from every replica."""
+"""Producer features, each verified by reading back from every replica."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ pytestmark = pytest.mark.cluster
 
 @pytest.fixture(scope="module")
 def topic(rmq_cluster: Cluster) -> Iterator[str]:
-    """One topic for all tests, which followers have copied: that takes ten seconds, and each test knows its own ids."""
+    """One topic for all tests, because followers take ten seconds to copy it. Each test tracks its own ids."""
     name = f"Producing-{secrets.token_hex(4)}"
     create_topic(rmq_cluster, name, queues=8)
     wait_topic_everywhere(rmq_cluster, name)
@@ -51,8 +51,8 @@ def receipts(outcomes: Sequence[SendOutcome]) -> tuple[Receipt, ...]:
     return tuple(outcome for outcome in outcomes if isinstance(outcome, Receipt))
 
 
-def assert_told_where(outcomes: Sequence[SendOutcome], held: Mapping[str, StoredMessage]) -> None:
-    """Each receipt names the place at which every replica holds the message."""
+def assert_receipts_match_replicas(outcomes: Sequence[SendOutcome], held: Mapping[str, StoredMessage]) -> None:
+    """Assert that each receipt gives the position of the message on every replica."""
     for receipt in receipts(outcomes):
         message = held[receipt.message_id]
         told = (receipt.queue_id, receipt.queue_offset, receipt.msg_id)
@@ -74,7 +74,7 @@ def broker_can_batch(cluster: Cluster) -> bool:
     return tuple(map(int, version.removeprefix("V").split("_"))) >= (4, 8, 0)
 
 
-def test_tags_keys_properties_and_compressed_bodies_come_back_as_they_were_sent(
+def test_tags_keys_properties_and_compressed_bodies_round_trip(
     healthy_cluster: Cluster, topic: str, producer: Producer
 ) -> None:
     random = os.urandom(6000)
@@ -89,7 +89,7 @@ def test_tags_keys_properties_and_compressed_bodies_come_back_as_they_were_sent(
     }
     outcomes = [producer.send_message(message) for message in sent.values()]
     held = held_by_every_replica(healthy_cluster, topic)
-    assert_told_where(outcomes, held)
+    assert_receipts_match_replicas(outcomes, held)
     for message_id, message in sent.items():
         stored = held[message_id]
         assert stored.body == message.body
@@ -111,7 +111,7 @@ def test_other_clients_find_a_message_by_its_key_and_its_id(
     for key, unique in queries:
 
         def found(key: str = key, unique: bool = unique) -> StoredMessage | Pending:
-            # Java's tools look from one second before the time that lies in the id.
+            # Java's tools search from one second before the timestamp in the id.
             messages = leader.query_messages(topic, key, unique=unique, since_ms=before_ms - 1000)
             return messages[0] if len(messages) == 1 else Pending(f"{len(messages)} messages")
 
@@ -135,7 +135,7 @@ def test_messages_of_one_sharding_key_keep_their_order_in_one_queue(
     assert len({message.queue_id for message in held}) > 1, "all keys in one queue: the key was not looked at"
 
 
-def test_a_delayed_message_comes_after_its_delay_and_an_unknown_level_is_refused_beforehand(
+def test_a_delayed_message_arrives_after_its_delay_and_an_unknown_level_is_rejected(
     healthy_cluster: Cluster,
     rmq_topic: str,
     producer: Producer,
@@ -143,7 +143,7 @@ def test_a_delayed_message_comes_after_its_delay_and_an_unknown_level_is_refused
     rmq_consumer: RmqConsumer,
     rmq_history: History,
 ) -> None:
-    # Not the topic of the other tests: a 4.5 broker that becomes leader delivers delayed messages again (#1934).
+    # Use a separate topic, because a 4.5 broker that becomes leader redelivers delayed messages (#1934).
     receipt = receipts([rmq_producer.send(rmq_topic, b"later", delay_level=1, keys=["d"])])[0]
     (came,) = rmq_consumer.expect(1)
     assert came.message_id == receipt.message_id
@@ -156,7 +156,7 @@ def test_a_delayed_message_comes_after_its_delay_and_an_unknown_level_is_refused
     with pytest.raises(UsageError, match="delay level 19 of 18"):
         producer.send(rmq_topic, b"never", delay_level=19)
 
-    # The fixtures recorded the send with its delay, and when the group was handed the message.
+    # The fixtures recorded the send with its delay, and the time of delivery to the group.
     assert [send.delay_ms for send in rmq_history.sends()] == [1000]
     rmq_history.consumer_done(rmq_consumer.group, drained=True, topics=[rmq_topic])
     unread = read_back(healthy_cluster.pool, {"leader": leader}, topic=rmq_topic, history=rmq_history)
@@ -164,7 +164,7 @@ def test_a_delayed_message_comes_after_its_delay_and_an_unknown_level_is_refused
     assert verdict.status is VerdictStatus.PASSED, f"{verdict}\n{unread}"
 
 
-def test_a_message_for_a_given_time_comes_then_and_at_once_before_rocketmq_5(
+def test_a_scheduled_message_arrives_on_time_or_immediately_before_rocketmq_5(
     healthy_cluster: Cluster, rmq_topic: str, rmq_producer: RmqProducer, rmq_consumer: RmqConsumer
 ) -> None:
     due_s = time.time() + 4
@@ -174,7 +174,7 @@ def test_a_message_for_a_given_time_comes_then_and_at_once_before_rocketmq_5(
     assert (time.time() >= due_s - 1) is has_timer
 
 
-def test_a_batch_is_numbered_in_a_row_or_refused_by_name_of_the_version(
+def test_a_batch_gets_consecutive_offsets_or_is_rejected_naming_the_version(
     healthy_cluster: Cluster, topic: str, producer: Producer
 ) -> None:
     batch = [OutgoingMessage(topic, f"b{n}".encode(), tags="T", keys=[f"k{n}"]) for n in range(20)]
@@ -193,13 +193,13 @@ def test_a_batch_is_numbered_in_a_row_or_refused_by_name_of_the_version(
     assert [r.queue_offset - first[0].queue_offset for r in (*first, *second)] == list(range(21))
     assert len({r.queue_id for r in first}) == 1
     held = held_by_every_replica(healthy_cluster, topic)
-    assert_told_where((*first, *second), held)
+    assert_receipts_match_replicas((*first, *second), held)
     for message in batch:
         stored = held[message.message_id]
         assert (stored.body, stored.tags, stored.keys[1:]) == (message.body, "T", tuple(message.keys))
 
 
-def test_what_a_broker_refuses_for_its_size_is_refused_and_not_stored(
+def test_an_oversized_message_is_rejected_and_not_stored(
     healthy_cluster: Cluster, topic: str, producer: Producer
 ) -> None:
     sent = [OutgoingMessage(topic, os.urandom(4_300_000))]
@@ -212,10 +212,10 @@ def test_what_a_broker_refuses_for_its_size_is_refused_and_not_stored(
     assert not {message.message_id for message in sent} & held_by_every_replica(healthy_cluster, topic).keys()
 
 
-def test_a_oneway_message_arrives_and_is_never_called_acknowledged(
+def test_a_oneway_message_arrives_and_is_never_reported_as_acknowledged(
     healthy_cluster: Cluster, topic: str, producer: Producer
 ) -> None:
-    """Of several, since a broker that is busy drops one without a word."""
+    """Sends several, because a busy broker may drop one silently."""
     messages = [OutgoingMessage(topic, f"fire and forget {number}".encode()) for number in range(5)]
     for message in messages:
         outcome = producer.send_oneway(message)
@@ -234,7 +234,7 @@ def test_a_oneway_message_arrives_and_is_never_called_acknowledged(
     assert found.items() <= ids.items()
 
 
-def test_pipelined_messages_each_get_one_outcome_and_their_place(healthy_cluster: Cluster, topic: str) -> None:
+def test_pipelined_messages_each_get_one_outcome_and_a_position(healthy_cluster: Cluster, topic: str) -> None:
     outcomes: dict[str, list[SendOutcome]] = {}
     with PipelinedProducer(healthy_cluster.pool, healthy_cluster.nameservers, window=32) as pipeline:
         for number in range(1000):
@@ -246,15 +246,15 @@ def test_pipelined_messages_each_get_one_outcome_and_their_place(healthy_cluster
     assert len(outcomes) == 1000
     acknowledged = [each[0] for each in outcomes.values() if isinstance(each[0], Receipt)]
     others = [each[0] for each in outcomes.values() if not isinstance(each[0], Receipt)]
-    # A busy machine may shed load; anything else is a fault.
+    # A busy machine may shed load. Any other error is a failure.
     assert all(not isinstance(each, Receipt) and each.is_flow_control for each in others), others[:3]
     assert len(acknowledged) > 100
     held = held_by_every_replica(healthy_cluster, topic)
-    assert_told_where(acknowledged, held)
+    assert_receipts_match_replicas(acknowledged, held)
 
 
 class Traffic:
-    """Sends until told otherwise, or for 90 s, from a thread of its own; keeps every message's outcomes."""
+    """Sends from a thread until stopped, for at most 90 s, and records every outcome."""
 
     def __init__(self, cluster: Cluster, topic: str) -> None:
         self.done: list[tuple[OutgoingMessage, SendOutcome]] = []
@@ -289,13 +289,13 @@ class Traffic:
         with PipelinedProducer(self._cluster.pool, self._cluster.nameservers, window=64, timeout_s=2.0) as pipeline:
             while time.monotonic() < end and not self._stopping.is_set():
                 if self.done and isinstance(self.done[-1][1], Refused):
-                    self._stopping.wait(0.005)  # paces the sender during the outage: refusals cost nothing
+                    self._stopping.wait(0.005)  # paces the sender during the outage, when rejections return instantly
                 self.submitted += 1
                 pipeline.submit(OutgoingMessage(self._topic, b"x" * 100), on_done=lambda m, o: self.done.append((m, o)))
 
 
 class Batches(Traffic):
-    """The same with batches of ten, one request at a time."""
+    """Like Traffic, but sends batches of ten, one request at a time."""
 
     def _send(self) -> None:
         end = time.monotonic() + 90
@@ -308,7 +308,7 @@ class Batches(Traffic):
 
 
 @pytest.mark.failover
-def test_what_was_acknowledged_survives_a_leader_killed_amid_pipelined_sends_and_batches(
+def test_acknowledged_pipelined_and_batched_messages_survive_a_killed_leader(
     healthy_cluster: Cluster, topic: str
 ) -> None:
     kinds = [Traffic, Batches] if broker_can_batch(healthy_cluster) else [Traffic]
@@ -323,12 +323,12 @@ def test_what_was_acknowledged_survives_a_leader_killed_amid_pipelined_sends_and
     for traffic in traffics:
         ids = [message.message_id for message, _ in traffic.done]
         assert len(ids) == traffic.submitted == len(set(ids)), "exactly one outcome for each"
-        assert_told_where(traffic.of(Receipt), held)  # each of them is there, where it was told to be
+        assert_receipts_match_replicas(traffic.of(Receipt), held)  # each one is at the position in its receipt
         there = [outcome for outcome in traffic.of(Refused) if outcome.message_id in held]
         assert there == [], "called refused, but stored"
     assert traffics[0].of(OutcomeUnknown), "nothing was under way when the leader died: was it killed?"
 
 
-def test_a_mistyped_topic_is_an_error_that_says_how_to_create_it(rmq_producer: RmqProducer) -> None:
+def test_a_mistyped_topic_error_explains_how_to_create_it(rmq_producer: RmqProducer) -> None:
     with pytest.raises(ClusterError, match=r"create it with rmq_admin\.create_topic\('ordesr'\)"):
         rmq_producer.send_acked("ordesr", b"tea")

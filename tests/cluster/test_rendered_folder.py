@@ -1,4 +1,4 @@
-"""Rendered folders as Compose itself reads them: each host runs its own part, configured as the specification says."""
+"""Compose reads the rendered folders correctly: each host runs its part, configured as specified."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ def configuration(service: dict[str, Any]) -> dict[str, str]:
 
 
 @pytest.mark.parametrize("host", PLAN.deployment.hosts, ids=lambda host: host.name)
-def test_compose_runs_on_each_host_what_the_specification_puts_there(tmp_path: Path, host: Any) -> None:
+def test_compose_runs_the_specified_services_on_each_host(tmp_path: Path, host: Any) -> None:
     write_folder(tmp_path, deployment_files(PLAN))
     read = composed(tmp_path / host.name)
     running = {name: each for name, each in read["services"].items() if each["deploy"]["replicas"] == 1}

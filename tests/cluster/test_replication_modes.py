@@ -1,4 +1,4 @@
-"""The replication modes without elections. Controller mode has the tests of DLedger mode: ``scripts/test --all``."""
+"""Replication modes without elections. Controller mode runs the DLedger tests, in ``scripts/test --all``."""
 
 from __future__ import annotations
 
@@ -21,9 +21,7 @@ from rmqkit.spec.spec import ClusterSpec, pod_ports_needed
 pytestmark = [pytest.mark.cluster, pytest.mark.one_version]
 
 
-def test_a_slave_has_every_acknowledged_message_and_does_not_succeed_its_master(
-    rmq_version: str, rmq_engine: Backend
-) -> None:
+def test_a_slave_has_every_acknowledged_message_and_does_not_take_over(rmq_version: str, rmq_engine: Backend) -> None:
     with reserve_block(pod_ports_needed(peers=2)) as block:
         spec = ClusterSpec.pod(
             base_port=block.base, mode="master-slave", version=rmq_version, image=image_name(rmq_version)
@@ -50,7 +48,7 @@ def test_a_slave_has_every_acknowledged_message_and_does_not_succeed_its_master(
 
 
 def test_random_faults_of_a_single_broker_lose_nothing(rmq_version: str, capsys: pytest.CaptureFixture[str]) -> None:
-    """Most random faults are of a follower, and leave a majority in service. Here there is neither."""
+    """Most random faults hit a follower and leave a majority running. A single broker has neither."""
     faults = "restart,partition"
     code = main(["chaos", "--mode", "single", "--version", rmq_version, "--faults", faults, "--duration", "1s"])
     out, err = capsys.readouterr()

@@ -1,4 +1,4 @@
-"""One consumer group of Java and built-in members: eight queues, each with exactly one owner, whoever dies."""
+"""Java and built-in consumers in one group: each of eight queues has exactly one owner, even after a member dies."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ with GroupConsumer(servers.split(";"), group=group, topics={topic: "*"}) as memb
 
 
 class Child:
-    """A built-in member in a process of its own, that can be killed."""
+    """A built-in consumer in its own process, so that it can be killed."""
 
     def __init__(self, cluster: Cluster, *, group: str, topic: str) -> None:
         words = [";".join(cluster.nameservers), group, topic]
@@ -52,9 +52,9 @@ class Child:
     def _read(self) -> None:
         assert self.process.stdout is not None
         for line in self.process.stdout:
-            said = json.loads(line)
-            self.came += said["came"]
-            self.held = said["held"]
+            event = json.loads(line)
+            self.came += event["came"]
+            self.held = event["held"]
 
     def kill(self) -> None:
         self.process.kill()
@@ -75,7 +75,7 @@ def child(healthy_cluster: Cluster, rmq_topic: str, group: str) -> Iterator[Chil
 
 
 def wait_shared(*shares: Callable[[], list[int]], within_s: float) -> None:
-    """Until every queue has exactly one owner among the members, and no member is without one."""
+    """Wait until every queue has exactly one owner and every member has a queue."""
 
     def shared() -> bool | Pending:
         held = [share() for share in shares]

@@ -1,5 +1,7 @@
-"""Transactional messages on real brokers, which ask back every two seconds here about what has been open for
-three: seen once committed, else never."""
+"""Transactional messages on real brokers are visible only once committed.
+
+Here, brokers check back every two seconds on transactions that have been open for three.
+"""
 
 from __future__ import annotations
 
@@ -37,7 +39,7 @@ pytestmark = pytest.mark.cluster
 def asking_cluster(rmq_settings: Settings, rmq_spec: ClusterSpec, rmq_engine: DockerBackend) -> Iterator[Cluster]:
     lowest = min(rmq_spec.ports()) // 10 * 10
     config = {"transactionCheckInterval": "2000", "transactionTimeOut": "3000", "autoCreateTopicEnable": "false"}
-    # From 5.0 on a broker writes down up to 6 s later what became of a half; who asks again before commits twice
+    # Since 5.0, a broker records the result of a half message up to 6 s late. An earlier check-back commits it twice
     # (rocketmq #10199).
     config |= {"transactionOpBatchInterval": "100"}
     with reserve_block(max(rmq_spec.ports()) - lowest + 10) as block:
@@ -49,7 +51,7 @@ def asking_cluster(rmq_settings: Settings, rmq_spec: ClusterSpec, rmq_engine: Do
 
 
 def record_check_backs(history: History, checks: tuple[CheckBack, ...], until_ns: int) -> None:
-    """What brokers were told when they asked back, some time before ``until_ns``, as far as they confirmed it."""
+    """Record the check-back answers that brokers confirmed, at some time before ``until_ns``."""
     for check in checks:
         if check.outcome is Outcome.ACKNOWLEDGED:
             came = (history.start_ns, until_ns, Outcome.ACKNOWLEDGED, -1, -1, check.address, "")
@@ -57,7 +59,7 @@ def record_check_backs(history: History, checks: tuple[CheckBack, ...], until_ns
             history.add_send(SendRecord(check.message_id, "Orders", *came, transaction=step))
 
 
-def test_a_transaction_is_seen_when_it_is_committed_and_never_when_it_is_rolled_back(asking_cluster: Cluster) -> None:
+def test_a_committed_transaction_is_visible_and_a_rolled_back_one_is_not(asking_cluster: Cluster) -> None:
     decided: dict[str, Decision] = {}
 
     def check(message: StoredMessage) -> Decision:
@@ -109,7 +111,7 @@ def test_a_transaction_is_seen_when_it_is_committed_and_never_when_it_is_rolled_
     replicas = replica_addresses(asking_cluster.peers)
     assert read_back(asking_cluster.pool, replicas, topic="Orders", history=history) == {}
     needs = Thresholds(min_acked_before=2, min_replicas=3, fault_required=False)
-    # What was committed when the broker asked back is there. Of what was rolled back then the history knows no end yet.
+    # Messages committed in a check-back are visible. For those rolled back then, the history has no outcome yet.
     verdict = judge(history, needs)
     assert verdict.violations == (), str(verdict)
     assert [(doubt.kind, set(doubt.ids)) for doubt in verdict.doubts] == [("half-pending", dropped)], str(verdict)
@@ -119,7 +121,7 @@ def test_a_transaction_is_seen_when_it_is_committed_and_never_when_it_is_rolled_
     assert verdict.numbers["acknowledged"] == len(expected)
 
 
-def test_an_unknown_topic_is_refused_where_brokers_create_none(asking_cluster: Cluster) -> None:
+def test_an_unknown_topic_is_rejected_if_auto_creation_is_off(asking_cluster: Cluster) -> None:
     outcome = Producer(asking_cluster.pool, asking_cluster.nameservers).send("NobodyMadeThis", b"x")
     assert isinstance(outcome, Refused)
     assert outcome.reason.startswith("no route")
@@ -132,7 +134,7 @@ def test_an_unknown_topic_is_refused_where_brokers_create_none(asking_cluster: C
 
 @pytest.mark.long
 @pytest.mark.failover
-def test_a_transaction_whose_leader_dies_before_the_commit_is_committed_when_the_next_one_asks_back(
+def test_a_transaction_interrupted_by_a_failover_is_committed_by_the_new_leaders_check_back(
     asking_cluster: Cluster,
 ) -> None:
     wait_topic_everywhere(asking_cluster, "Orders")

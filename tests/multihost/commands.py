@@ -1,4 +1,4 @@
-"""Commands of the kit as its users run them, and specifications for the hosts of a test."""
+"""Run rmqkit and Compose as a user would, and write specifications for the test hosts."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from rmqkit.spec.layout import TEST_JAVA_OPTS
 from rmqkit.waiting import Pending, wait_until
 
 VERSION = "4.9.7"
-"""A killed broker is back as a follower within 2 s, on the 4.5 line within 17 s."""
+"""On this version, a killed broker rejoins as a follower within 2 s. On 4.5.x it takes up to 17 s."""
 
 SMALL: Mapping[str, Any] = {
     "nameservers": {"heap": "256m", "java_opts": TEST_JAVA_OPTS},
@@ -29,16 +29,16 @@ SMALL: Mapping[str, Any] = {
         "direct": "256m",
         "nofile": 16384,
         "java_opts": TEST_JAVA_OPTS,
-        # A broker tells NameServers that it is there every 10 s, not every 30: tests wait for that.
+        # Register with the NameServers every 10 s instead of 30 s, because tests wait for it.
         "config": {"registerNameServerPeriod": "10000"},
     },
 }
-"""What a specification says where all its hosts are one small machine."""
+"""Specification keys for hosts that share one small machine."""
 
 
 @dataclass(frozen=True)
-class Ran:
-    """What a command said."""
+class CommandResult:
+    """The exit code and output of a command."""
 
     code: int
     out: str
@@ -48,8 +48,8 @@ class Ran:
         return f"exit code {self.code}\n{self.out}\n{self.err}"
 
 
-def rmqkit(*arguments: object, timeout_s: float = 540, environment: Mapping[str, str] | None = None) -> Ran:
-    """A command of the kit, as a user runs it."""
+def rmqkit(*arguments: object, timeout_s: float = 540, environment: Mapping[str, str] | None = None) -> CommandResult:
+    """Run an rmqkit command in a subprocess."""
     done = subprocess.run(
         [sys.executable, "-m", "rmqkit", *map(str, arguments)],
         capture_output=True,
@@ -58,11 +58,11 @@ def rmqkit(*arguments: object, timeout_s: float = 540, environment: Mapping[str,
         timeout=timeout_s,
         env={**os.environ, "COLUMNS": "200", **(environment or {})},
     )
-    return Ran(done.returncode, done.stdout, done.stderr)
+    return CommandResult(done.returncode, done.stdout, done.stderr)
 
 
 def ship(image: str, to: Sequence[Host]) -> None:
-    """Bring an image of this machine's engine to hosts that lack it: `docker save` into `docker load`."""
+    """Copy a local image to the hosts that lack it, with `docker save` and `docker load`."""
     for host in to:
         if host.docker("images", "--quiet", image).strip():
             continue
@@ -72,21 +72,21 @@ def ship(image: str, to: Sequence[Host]) -> None:
         assert saved.returncode == 0, f"there is no image {image}: rmqkit build"
 
 
-def composed(at: Sequence[Host], deploy: Path, *arguments: str) -> None:
-    """`docker compose` in each host's folder below ``deploy``, on all at once. Plain: no variable of the caller's."""
-    failed = _composed(at, deploy, *arguments)
+def compose(at: Sequence[Host], deploy: Path, *arguments: str) -> None:
+    """Run `docker compose` on all hosts in parallel, in their folders under ``deploy``, with a clean environment."""
+    failed = _compose(at, deploy, *arguments)
     assert not failed, failed
 
 
-def started(at: Sequence[Host], deploy: Path, *options: str, brokers: int) -> None:
-    """`docker compose up` there, until all listen and each broker is known to a NameServer.
+def compose_up(at: Sequence[Host], deploy: Path, *options: str, brokers: int) -> None:
+    """Run `docker compose up` until all processes listen and every broker has registered with a NameServer.
 
-    On a busy machine a process may listen later than its health check waits for it, and then Compose gives up. And who
-    attaches to a cluster before a broker has registered never learns its address.
+    On a busy machine, a health check can time out before its process listens, and Compose gives up. Registration
+    matters because a client that attaches before a broker has registered never learns that broker's address.
     """
 
     def listens() -> bool | Pending:
-        failed = _composed(at, deploy, *options, "up", "--detach", "--wait")
+        failed = _compose(at, deploy, *options, "up", "--detach", "--wait")
         return Pending(failed) if failed else True
 
     def registered() -> bool | Pending:
@@ -99,8 +99,8 @@ def started(at: Sequence[Host], deploy: Path, *options: str, brokers: int) -> No
     wait_until(registered, label=label, timeout_s=180, every_s=0.5, tolerate=(RmqkitError,))
 
 
-def _composed(at: Sequence[Host], deploy: Path, *arguments: str) -> str:
-    """What went wrong, host by host."""
+def _compose(at: Sequence[Host], deploy: Path, *arguments: str) -> str:
+    """Run `docker compose` and return the errors of each host."""
     kept = {key: value for key, value in os.environ.items() if not key.startswith(("RMQ_", "COMPOSE_", "DOCKER_"))}
 
     def run(host: Host) -> str:
@@ -116,11 +116,11 @@ def _composed(at: Sequence[Host], deploy: Path, *arguments: str) -> str:
         return f"{host.name}: {done.stderr}" if done.returncode else ""
 
     with ThreadPoolExecutor(len(at)) as workers:
-        return "\n".join(said for said in workers.map(run, at) if said)
+        return "\n".join(error for error in workers.map(run, at) if error)
 
 
 def write_spec(path: Path, over: Sequence[Host], **changes: Any) -> Path:
-    """A cluster.yaml for these hosts; ``changes`` are keys of it."""
+    """Write a cluster.yaml for these hosts. ``changes`` overrides its keys."""
     host_changes = changes.pop("host_changes", {})
     spec: dict[str, Any] = {
         "name": "orders",

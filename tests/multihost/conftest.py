@@ -1,4 +1,4 @@
-"""Three hosts for the tests of this folder."""
+"""Fixtures that provide three hosts."""
 
 from __future__ import annotations
 
@@ -9,15 +9,15 @@ from hosts import Host, hosts
 
 
 @pytest.fixture(scope="session")
-def made_hosts() -> Iterator[tuple[Host, ...]]:
-    """Three hosts for the whole run; images that were brought there stay."""
+def session_hosts() -> Iterator[tuple[Host, ...]]:
+    """Three hosts for the whole session. Images copied to them are kept."""
     with hosts(["rmq-a", "rmq-b", "rmq-c"]) as made:
         yield made
 
 
 @pytest.fixture(scope="module")
-def three_hosts(made_hosts: tuple[Host, ...]) -> tuple[Host, ...]:
-    """Three hosts that are on; nothing runs there, whatever the file before has left."""
-    for host in made_hosts:
-        host.as_made()
-    return made_hosts
+def three_hosts(session_hosts: tuple[Host, ...]) -> tuple[Host, ...]:
+    """Three powered-on hosts, cleared of anything that the previous test file left."""
+    for host in session_hosts:
+        host.reset()
+    return session_hosts

@@ -1,12 +1,10 @@
-"""Several hosts on one machine: a network namespace each, with a Docker engine of its own, joined by a switch.
+"""Simulates several hosts on one machine, each with its own network namespace and Docker engine.
 
-What belongs here: making them, powering one off and on, and taking everything away, also after Ctrl-C and SIGKILL.
-What does not: RocketMQ, and what is deployed there.
+A host is a process tree under ``unshare``, with its own network, mount and PID namespaces. Killing its first process
+stops the daemon and all containers at once, like a power cut, and removes its mounts. A bridge in a separate namespace
+connects the hosts, so this machine's firewall is neither changed nor involved.
 
-A host is one process tree below ``unshare``, in a network, mount and process namespace of its own: killing its first
-process ends its daemon and every container at once, as a power cut does, and its mounts go with it. The switch is a
-bridge in a namespace of its own, so that no rule of this machine's firewall is changed or met. Needs root, iproute2,
-util-linux and dockerd. ``ip netns exec`` will not do: it hides the cgroup mounts.
+Needs root, iproute2, util-linux and dockerd. ``ip netns exec`` does not work here: it hides the cgroup mounts.
 """
 
 from __future__ import annotations
@@ -31,7 +29,7 @@ from rmqkit.cluster.ownership import signals_deferred, sigterm_as_exception
 from rmqkit.waiting import Pending, wait_until
 
 PREFIX: Final = "rmqkit-hosts-"
-"""Folders and network namespaces are named by this and by the process that made them."""
+"""Folder and namespace names consist of this prefix and the process that created them."""
 _NAMED = re.compile(rf"{PREFIX}(\d+)(?:-.*)?")
 _CGROUPS: Final = Path("/sys/fs/cgroup")
 _DETACH: Final = 2
@@ -40,7 +38,7 @@ _DETACH: Final = 2
 
 @dataclass(slots=True)
 class Host:
-    """One host: its name, its address on the switch, and where its engine listens."""
+    """A host: its name, its address on the bridge, and its engine's socket."""
 
     name: str
     address: str
@@ -53,11 +51,11 @@ class Host:
 
     @property
     def engine(self) -> str:
-        """Its engine, as DOCKER_HOST."""
+        """The value of DOCKER_HOST for this host."""
         return f"unix://{self.folder}/docker.sock"
 
     def docker(self, *arguments: str, check: bool = True) -> str:
-        """What a docker command on its engine prints."""
+        """Run a docker command on this host and return its output."""
         done = subprocess.run(
             ["docker", "--host", self.engine, *arguments], capture_output=True, text=True, check=False, timeout=180
         )
@@ -65,18 +63,18 @@ class Host:
         return done.stdout
 
     @contextmanager
-    def reached(self) -> Iterator[DockerBackend]:
-        """A connection to its engine, for what the kit does to containers."""
+    def connect(self) -> Iterator[DockerBackend]:
+        """Connect to this host's engine, so that rmqkit can control its containers."""
         with DockerBackend(DockerClient(base_url=self.engine, timeout=60)) as engine:
             yield engine
 
     def power_on(self) -> None:
-        """Plug the network in, start the daemon, and wait until it answers."""
+        """Connect the network, start the daemon, and wait until it responds."""
         assert self.process is None, f"{self.name} is on"
         _ip("-n", self.namespace, "link", "set", "eth0", "up")
         for left in ("docker.pid", "docker.sock"):
             (self.folder / left).unlink(missing_ok=True)
-        shutil.rmtree(self.folder / "exec", ignore_errors=True)  # sockets of what a power cut ended
+        shutil.rmtree(self.folder / "exec", ignore_errors=True)  # stale sockets from a power cut
         command = [
             *("setpriv", "--pdeathsig", "KILL", "nsenter", f"--net=/run/netns/{self.namespace}"),
             *("unshare", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"),
@@ -111,7 +109,7 @@ class Host:
         return Pending(f"exit code {self.process.poll()}", details=tuple(log[-15:]))
 
     def power_off(self) -> None:
-        """A power cut: daemon, containers and network end at once. What was written stays."""
+        """Cut the power: stop the daemon, containers and network at once. Files are kept."""
         if self.process is None:
             return
         with suppress(subprocess.CalledProcessError):
@@ -122,8 +120,8 @@ class Host:
         self.process = None
         wait_until(self._empty, label=f"nothing of {self.name} runs any more", timeout_s=60)
 
-    def as_made(self) -> None:
-        """On, at its own address alone, with no container and no volume: whatever a test that failed has left there."""
+    def reset(self) -> None:
+        """Undo whatever a failed test left: power on, restore the address, and remove all containers and volumes."""
         if self.process is not None and self.process.poll() is not None:
             self.power_off()
         if self.process is None:
@@ -136,8 +134,8 @@ class Host:
             self.docker("volume", "rm", "--force", *volumes)
 
     @contextmanager
-    def apart(self, others: Sequence[Host]) -> Iterator[None]:
-        """Cut it off from other hosts, both ways: its own firewall drops their packets. All else still reaches it."""
+    def isolated_from(self, others: Sequence[Host]) -> Iterator[None]:
+        """Drop all packets between this host and the given hosts. Other traffic is unaffected."""
         there = ",".join(other.address for other in others)
         rules = [("INPUT", "--source", there), ("OUTPUT", "--destination", there)]
         with ExitStack() as undo:
@@ -160,12 +158,12 @@ class Host:
 
 @contextmanager
 def hosts(names: Sequence[str], *, tcp: bool = False) -> Iterator[tuple[Host, ...]]:
-    """Start a host for each name. Nothing of them is left at the end, whatever happens."""
+    """Start a host for each name, and always remove them afterwards."""
     remove_leftovers()
     mark = f"{os.getpid()}"
     with ExitStack() as stack:
         stack.enter_context(sigterm_as_exception())
-        stack.callback(_removed, mark)
+        stack.callback(_remove_all, mark)
         folder = Path(tempfile.mkdtemp(prefix=f"{PREFIX}{mark}-"))
         net = _free_network()
         with signals_deferred():
@@ -174,29 +172,29 @@ def hosts(names: Sequence[str], *, tcp: bool = False) -> Iterator[tuple[Host, ..
             _ip("-n", switch, "link", "add", "br0", "type", "bridge")
             _ip("-n", switch, "link", "set", "br0", "up")
             _plug(switch, port="root", inside=f"rmqh{mark}", namespace=None, address=f"{net}.254/24")
-            made = []
+            created = []
             for number, name in enumerate(names, 1):
                 namespace = f"{PREFIX}{mark}-{name}"
                 _ip("netns", "add", namespace)
                 _ip("-n", namespace, "link", "set", "lo", "up")
                 _plug(switch, port=name, inside="eth0", namespace=namespace, address=f"{net}.{number}/24")
                 (folder / name).mkdir()
-                made.append(Host(name, f"{net}.{number}", folder / name, namespace, f"/{PREFIX}{mark}-{name}", tcp))
-        for host in made:
+                created.append(Host(name, f"{net}.{number}", folder / name, namespace, f"/{PREFIX}{mark}-{name}", tcp))
+        for host in created:
             stack.callback(host.power_off)
             host.power_on()
-        yield tuple(made)
+        yield tuple(created)
 
 
 def remove_leftovers() -> None:
-    """What a process that was killed could not take away."""
+    """Remove the hosts of processes that were killed before they could clean up."""
     for mark in _marks():
         if not Path(f"/proc/{mark}").exists():
-            _removed(mark)
+            _remove_all(mark)
 
 
 def leftovers(mark: str) -> list[str]:
-    """Everything that is named after a process that made hosts."""
+    """List all resources that are named after a process that created hosts."""
     found = [f"folder {path}" for path in Path(tempfile.gettempdir()).glob(f"{PREFIX}{mark}-*")]
     found += [f"namespace {name}" for name in _namespaces() if name.startswith(f"{PREFIX}{mark}-")]
     found += [f"cgroup {path}" for path in _CGROUPS.glob(f"*/{PREFIX}{mark}-*")]
@@ -206,10 +204,10 @@ def leftovers(mark: str) -> list[str]:
     return found + [f"mount {line.split()[1]}" for line in mounts if f"{PREFIX}{mark}-" in line.split()[1]]
 
 
-def _removed(mark: str) -> None:
-    """Take away everything that is named after a process; its hosts are off, or it is dead and they with it.
+def _remove_all(mark: str) -> None:
+    """Remove all resources named after a process. Its hosts must be off, or the process dead.
 
-    What a host that was just killed still holds is tried again.
+    Retries resources that a freshly killed host still holds.
     """
 
     def probe() -> bool | Pending:
@@ -250,7 +248,7 @@ def _remove_cgroup(group: Path) -> None:
 
 
 def _members(cgroup: str) -> list[int]:
-    """Processes below a cgroup, whatever the controller."""
+    """List the processes in a cgroup and its children, for all controllers."""
     found: set[int] = set()
     for top in [*_CGROUPS.glob(f"*{cgroup}"), _CGROUPS / cgroup.lstrip("/")]:
         for procs in top.rglob("cgroup.procs"):
@@ -260,7 +258,7 @@ def _members(cgroup: str) -> list[int]:
 
 
 def _plug(switch: str, *, port: str, inside: str, namespace: str | None, address: str) -> None:
-    """A cable from the switch to a namespace (None: this machine's own), with an address at its far end."""
+    """Connect a namespace (None: this machine's) to the bridge, and give it an address."""
     _ip("-n", switch, "link", "add", port, "type", "veth", "peer", "name", inside)
     _ip("-n", switch, "link", "set", inside, "netns", namespace if namespace is not None else str(os.getpid()))
     _ip("-n", switch, "link", "set", port, "master", "br0", "up")
@@ -270,7 +268,7 @@ def _plug(switch: str, *, port: str, inside: str, namespace: str | None, address
 
 
 def _free_network() -> str:
-    """The first three numbers of a /24 to which this machine has no route of its own."""
+    """Return the first three octets of a /24 network that this machine has no route for."""
     routes = subprocess.run(["ip", "-4", "route"], capture_output=True, text=True, check=True, timeout=10).stdout
     for third in range(1, 255):
         network = f"10.213.{(os.getpid() + third) % 254 + 1}"

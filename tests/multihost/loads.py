@@ -1,7 +1,4 @@
-"""Traffic on every group of a cluster at once, and the kit's verdict for each of them.
-
-What belongs here: a topic, a history and a verdict for each group. What does not: what is done to the hosts meanwhile.
-"""
+"""Sends traffic to all groups of a cluster at once, with a topic, a history and a verdict for each group."""
 
 from __future__ import annotations
 
@@ -22,7 +19,7 @@ RATE = 100.0
 
 @dataclass(frozen=True, slots=True)
 class GroupLoad:
-    """Sends to a topic that one group alone has."""
+    """Traffic to a topic that exists on only one group."""
 
     group: str
     topic: str
@@ -32,28 +29,28 @@ class GroupLoad:
 
 @dataclass(frozen=True, slots=True)
 class Load:
-    """The traffic of all groups; what is done to the hosts is noted for each."""
+    """The traffic of all groups. Faults are recorded in the history of each group."""
 
     cluster: Cluster
     groups: tuple[GroupLoad, ...]
 
     def note(self, kind: str, step: str, target: str) -> None:
-        """A step of a fault: injected, healed or restored."""
+        """Record a phase of a fault: injected, healed or restored."""
         for each in self.groups:
             each.history.add_fault(kind, step, target)
 
     def wait_acknowledged(self, more: int, *, timeout_s: float = 120) -> None:
-        """Wait until so many further sends to each group were acknowledged."""
+        """Wait until each group has acknowledged this many more messages."""
         for each in self.groups:
             each.traffic.wait_acknowledged(more, timeout_s=timeout_s)
 
     def outage_s(self, group: str) -> float:
-        """The longest time in which a group acknowledged nothing."""
+        """Return the longest time in which a group acknowledged nothing."""
         return longest_gap_s(next(each.history for each in self.groups if each.group == group))
 
 
 def prepare(cluster: Cluster, name: str) -> dict[str, str]:
-    """Make the topics of :func:`loaded`. Followers copy them within 10 s: who is early need not wait for that."""
+    """Create the topics for :func:`under_load` early, to avoid waiting up to 10 s for followers to copy them."""
     topics = {group: f"{name}_{group}" for group in cluster.members.groups}
     for group, topic in topics.items():
         create_topic(cluster, topic, queues=8, group=group)
@@ -61,11 +58,10 @@ def prepare(cluster: Cluster, name: str) -> dict[str, str]:
 
 
 @contextmanager
-def loaded(cluster: Cluster, name: str, *, acked: int = 100, access: Access | None = None) -> Iterator[Load]:
-    """Traffic on all groups for the length of the block; then every replica is read, and each verdict must be PASSED.
+def under_load(cluster: Cluster, name: str, *, acked: int = 100, access: Access | None = None) -> Iterator[Load]:
+    """Send to all groups during the block. Then read back every replica and assert that each verdict is PASSED.
 
-    ``access`` is the senders', where it is not that of ``cluster``. Prints for each group how long nothing was
-    acknowledged.
+    ``access`` overrides the credentials of ``cluster`` for the producers. Prints the longest outage of each group.
     """
     loads = []
     for group, topic in prepare(cluster, name).items():
@@ -82,20 +78,20 @@ def loaded(cluster: Cluster, name: str, *, acked: int = 100, access: Access | No
         load.wait_acknowledged(acked)
         yield load
         load.wait_acknowledged(acked)
-    # Attached to anew: a broker may have another address by now.
+    # Attach again, because a broker's address may have changed.
     with Cluster.attach(cluster.nameservers, timeout_s=cluster.timeout_s, access=cluster.access) as now:
         now.wait_ready()
         for each in loads:
-            _judged(now, each, name)
+            _judge(now, each, name)
 
 
-def _judged(cluster: Cluster, load: GroupLoad, name: str) -> None:
+def _judge(cluster: Cluster, load: GroupLoad, name: str) -> None:
     members = cluster.members.of(load.group)
     for peer in members:
         assert peer.address is not None
         load.history.add_peer(peer.address, load.group)
     cluster.wait_caught_up(load.group)
-    wait_topic_everywhere(cluster, load.topic, group=load.group)  # a host that began empty has the messages first
+    wait_topic_everywhere(cluster, load.topic, group=load.group)  # a host that started empty gets the messages first
     unread = read_back(cluster.pool, replica_addresses(members), topic=load.topic, history=load.history)
     assert unread == {}, unread
     verdict = judge(load.history, Thresholds(min_acked_before=50, min_acked_after=50, min_replicas=len(members)))

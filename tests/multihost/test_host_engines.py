@@ -1,4 +1,4 @@
-"""The hosts of these tests themselves: separate, back after a power cut, and gone with the process that made them."""
+"""The simulated hosts are isolated, come back after a power cut, and are removed with their owner process."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ with hosts(["one"]) as made:
 
 
 def holding() -> subprocess.Popen[str]:
-    """A process that has a host of its own, and waits."""
+    """A process that creates a host and then waits."""
     code = HELD.format(folder=str(Path(__file__).parent))
     process = subprocess.Popen([sys.executable, "-c", code], stdout=subprocess.PIPE, text=True)
     assert process.stdout is not None
@@ -32,14 +32,14 @@ def holding() -> subprocess.Popen[str]:
 
 
 @pytest.mark.long
-def test_each_host_has_an_engine_an_address_and_nothing_of_the_others(three_hosts: tuple[Host, ...]) -> None:
+def test_each_host_has_its_own_engine_and_address(three_hosts: tuple[Host, ...]) -> None:
     ids = {host.docker("info", "--format", "{{.ID}} {{.DockerRootDir}}") for host in three_hosts}
     assert len(ids) == len(three_hosts) == len({host.address for host in three_hosts})
     assert not any(host.docker("ps", "--all", "--quiet") for host in three_hosts)
 
 
 @pytest.mark.long
-def test_after_ctrl_c_nothing_of_them_is_left() -> None:
+def test_ctrl_c_removes_the_hosts() -> None:
     process = holding()
     assert leftovers(str(process.pid)), "the check sees nothing where there is something"
     process.send_signal(signal.SIGINT)
@@ -48,7 +48,7 @@ def test_after_ctrl_c_nothing_of_them_is_left() -> None:
 
 
 @pytest.mark.long
-def test_what_a_killed_process_leaves_is_removed_by_the_next_one() -> None:
+def test_the_next_run_removes_the_hosts_of_a_killed_process() -> None:
     process = holding()
     process.kill()
     process.wait(timeout=60)

@@ -1,4 +1,4 @@
-"""docs/migrating-to-controller-mode.md: every command of the guide, while services send and receive."""
+"""Runs every command of docs/migrating-to-controller-mode.md while services send and receive."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from itertools import count, pairwise
 from pathlib import Path
 
 import pytest
-from desk import commands
+from doc_runner import commands
 
 from rmqkit.checks import Thresholds, VerdictStatus, judge
 from rmqkit.client.broker import BrokerClient
@@ -51,7 +51,7 @@ PROGRAMS = {
     "mqadmin": 'rmq mqadmin "$@" || rmq mqadmin "$@" || exec rmq mqadmin "$@"',  # it times out on a busy machine
     "mqshutdown": "kill $(cat broker.pid)",
 }
-"""RocketMQ's own commands, by means of the kit's image."""
+"""RocketMQ's own commands, run from rmqkit's image."""
 
 START_OLD_BROKER = f"""
 cat >broker.conf <<END
@@ -76,7 +76,7 @@ def docker(*arguments: str) -> str:
 
 
 class Hosts:
-    """The six hosts of the guide: containers that do nothing until a command starts something."""
+    """The six hosts of the guide, as containers that are idle until a command starts something."""
 
     def __init__(self, run: str, programs: Path) -> None:
         self.run = run
@@ -120,7 +120,7 @@ def hosts(rmq_engine: DockerBackend, tmp_path: Path) -> Iterator[Hosts]:
 
 @contextmanager
 def thread(work: Callable[[int, threading.Event], None]) -> Iterator[None]:
-    """Run ``work`` meanwhile, and raise its error."""
+    """Run ``work`` in a thread during the block, and re-raise its error."""
     running = ThreadGroup(work, range(1), name="migration")
     running.start()
     try:
@@ -131,9 +131,9 @@ def thread(work: Callable[[int, threading.Event], None]) -> Iterator[None]:
 
 
 class Service:
-    """A producer and a consumer of one topic with the official Java client, and what became of each message.
+    """A Java producer and consumer of one topic, with a record of each message.
 
-    If the topic is not ``ordered``, some messages are delayed, transactional, or consumed at the second try.
+    Unless the topic is ``ordered``, some messages are delayed, transactional, or consumed on the second attempt.
     """
 
     def __init__(self, topic: str, target: Target, process: JavaProcess, *, ordered: bool = False) -> None:
@@ -207,11 +207,11 @@ class Service:
             yield consumer
 
     def acknowledged(self, group: str = "") -> list[SendRecord]:
-        """The messages that a group of brokers acknowledged, or any group."""
+        """Return the messages acknowledged by one broker group, or by any group."""
         return [record for record, broker in list(self.sent) if broker and group in ("", broker)]
 
     def wait_consumed(self, group: str = "") -> None:
-        """Wait until all messages that are acknowledged now are consumed."""
+        """Wait until all messages acknowledged so far are consumed."""
         expected = {record.message_id for record in self.acknowledged(group)}
 
         def probe() -> bool | Pending:
@@ -234,7 +234,7 @@ def longest_pause_s(times_ns: Iterable[int]) -> float:
 
 
 def check_nothing_lost(pool: ChannelPool, services: Sequence[Service], group: str, replicas: Sequence[str]) -> None:
-    """Judge what a group of brokers has acknowledged, by its replicas and by the consumers."""
+    """Check the messages that a broker group acknowledged against its replicas and the consumers."""
     history = History()
     for service in services:
         service.wait_consumed(group)
@@ -253,7 +253,7 @@ def check_nothing_lost(pool: ChannelPool, services: Sequence[Service], group: st
     print(group, verdict.numbers)
 
 
-def test_a_dledger_group_is_replaced_by_one_in_controller_mode_and_nothing_is_lost(hosts: Hosts) -> None:
+def test_migrating_from_dledger_to_controller_mode_loses_nothing(hosts: Hosts) -> None:
     began = time.monotonic()
 
     def step(text: str) -> None:

@@ -1,4 +1,4 @@
-"""The Docker engine runs on another machine, as GitLab's service docker:dind does."""
+"""Tests with a Docker engine on another machine, like GitLab's docker:dind service."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ OPTIONS = ("-p", "no:cacheprovider", "-m", "failover", "--rmq-version", VERSION,
 
 @pytest.fixture(scope="module")
 def engine() -> Iterator[Host]:
-    """A host whose engine listens on its address and has the image."""
+    """A host whose engine listens on TCP and has the image."""
     with hosts(["docker"], tcp=True) as (host,):
         ship(f"rmqkit/rocketmq:{VERSION}", [host])
         yield host
@@ -30,13 +30,13 @@ def engine() -> Iterator[Host]:
 
 @pytest.fixture
 def service(tmp_path: Path) -> Path:
-    """The example's service and its failover test, which the README shows, in a folder of their own."""
+    """A folder with the example service and the failover test from the README."""
     for name in ("orders.py", "test_orders.py"):
         shutil.copy(ROOT / "examples" / "order_service" / name, tmp_path)
     return tmp_path
 
 
-def test_the_failover_test_of_the_readme_passes_with_docker_host(engine: Host, service: Path) -> None:
+def test_the_readme_failover_test_passes_with_docker_host(engine: Host, service: Path) -> None:
     done = subprocess.run(
         [sys.executable, "-m", "pytest", *OPTIONS],
         cwd=service,
@@ -50,16 +50,16 @@ def test_the_failover_test_of_the_readme_passes_with_docker_host(engine: Host, s
     assert f"ports are open on {engine.address}" in done.stdout
 
 
-def test_it_passes_in_a_container_to_which_the_socket_is_mounted(engine: Host, service: Path) -> None:
+def test_it_passes_in_a_container_with_the_docker_socket_mounted(engine: Host, service: Path) -> None:
     socket = ("--volume", f"{engine.folder}/docker.sock:/var/run/docker.sock")
     output = in_container(engine.engine, service, [sys.executable, "-m", "pytest", *OPTIONS], *socket)
     assert "1 passed" in output
 
 
-def test_the_recipe_for_gitlab_runs(engine: Host, service: Path) -> None:
-    """The job's own commands, in a container that reaches the other engine under the name of GitLab's service.
+def test_the_gitlab_recipe_runs(engine: Host, service: Path) -> None:
+    """Run the job's commands in a container that reaches the engine under the name of GitLab's service.
 
-    The commands that install things are left out, because the container borrows this machine's Python.
+    Installation commands are skipped, because the container uses this machine's Python.
     """
     page = (ROOT / "docs" / "ci.md").read_text(encoding="utf-8")
     job = yaml.safe_load(page.partition("\n## GitLab CI\n")[2].partition("```yaml\n")[2].partition("```")[0])[
@@ -76,7 +76,7 @@ def test_the_recipe_for_gitlab_runs(engine: Host, service: Path) -> None:
 
 
 def in_container(docker_host: str, folder: Path, command: Sequence[str], *options: str) -> str:
-    """Run a command in a container that borrows Python, the docker command and this environment; return its output."""
+    """Run a command in a container with this machine's Python, docker CLI and venv, and return its output."""
     folders = {"/usr", sys.prefix, sys.base_prefix, str(ROOT), str(Path.home() / ".docker")}
     mounts = [f"--volume={each}:{each}:ro" for each in sorted(folders) if Path(each).exists()]
     environment = ("--env", f"HOME={Path.home()}", "--env", f"PYTHONPATH={ROOT}")

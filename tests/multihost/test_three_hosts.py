@@ -1,4 +1,4 @@
-"""One specification on three hosts: deployed, seen, survived by the end of a whole host, taken down."""
+"""Deploy one specification to three hosts, check its status, power off a host, and take it down."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
-from commands import VERSION, Ran, rmqkit, write_spec
+from commands import VERSION, CommandResult, rmqkit, write_spec
 from hosts import Host
 
 from rmqkit.checks import Thresholds, VerdictStatus, judge, longest_gap_s
@@ -34,7 +34,7 @@ PROCESSES = 6
 
 @contextmanager
 def listening(host: Host, port: int) -> Iterator[None]:
-    """Somebody else's process on a host that has a port."""
+    """Occupy a port on a host with an unrelated process."""
     code = f"import socket; s = socket.create_server(('0.0.0.0', {port})); print('there', flush=True); s.accept()"
     command = ["nsenter", f"--net=/run/netns/{host.namespace}", sys.executable, "-c", code]
     with subprocess.Popen(command, stdout=subprocess.PIPE) as process:
@@ -56,12 +56,12 @@ def spec(three_hosts: tuple[Host, ...], tmp_path_factory: pytest.TempPathFactory
 
 
 @pytest.fixture(scope="module")
-def deployed(spec: Path, three_hosts: tuple[Host, ...]) -> Iterator[Ran]:
-    """The first deploy's answer; what it made is taken down at the end, volumes too."""
+def deployed(spec: Path, three_hosts: tuple[Host, ...]) -> Iterator[CommandResult]:
+    """The result of the first deploy. The deployment and its volumes are removed afterwards."""
     try:
-        ran = rmqkit("deploy", spec, "--json", "--timeout", 300)
-        assert ran.code == 0, str(ran)
-        yield ran
+        result = rmqkit("deploy", spec, "--json", "--timeout", 300)
+        assert result.code == 0, str(result)
+        yield result
     finally:
         gone = rmqkit("down", spec, "--volumes")
     assert gone.code == 0, str(gone)
@@ -71,30 +71,30 @@ def deployed(spec: Path, three_hosts: tuple[Host, ...]) -> Iterator[Ran]:
 
 
 @pytest.mark.long
-def test_an_image_that_is_nowhere_is_told_before_anything_starts(three_hosts: tuple[Host, ...], tmp_path: Path) -> None:
-    ran = rmqkit("deploy", write_spec(tmp_path / "cluster.yaml", three_hosts, image="nobody/has:this"))
-    assert ran.code == 4, str(ran)
-    assert "image nobody/has:this is absent" in ran.err
-    assert "rmq-a, rmq-b, rmq-c" in ran.err
+def test_a_missing_image_is_reported_before_anything_starts(three_hosts: tuple[Host, ...], tmp_path: Path) -> None:
+    result = rmqkit("deploy", write_spec(tmp_path / "cluster.yaml", three_hosts, image="nobody/has:this"))
+    assert result.code == 4, str(result)
+    assert "image nobody/has:this is absent" in result.err
+    assert "rmq-a, rmq-b, rmq-c" in result.err
     assert not any(host.docker("ps", "--all", "--quiet") for host in three_hosts)
 
 
-def test_an_engine_that_is_not_reached_is_told_by_its_host(spec: Path, three_hosts: tuple[Host, ...]) -> None:
-    ran = rmqkit("deploy", spec, "--engine", "rmq-b=unix:///nonexistent/docker.sock")
-    assert ran.code == 4, str(ran)
-    assert ran.err.splitlines()[0].startswith("rmqkit: rmq-b: its Docker engine is not reached")
-    assert len(ran.err.splitlines()) < 25
+def test_an_unreachable_engine_names_the_host(spec: Path, three_hosts: tuple[Host, ...]) -> None:
+    result = rmqkit("deploy", spec, "--engine", "rmq-b=unix:///nonexistent/docker.sock")
+    assert result.code == 4, str(result)
+    assert result.err.splitlines()[0].startswith("rmqkit: rmq-b: its Docker engine is not reached")
+    assert len(result.err.splitlines()) < 25
     assert not any(host.docker("ps", "--all", "--quiet") for host in three_hosts)
 
 
-def test_one_deploy_ships_the_image_and_starts_everything_until_all_views_agree(
-    deployed: Ran, spec: Path, three_hosts: tuple[Host, ...]
+def test_deploy_copies_the_image_and_waits_for_a_healthy_cluster(
+    deployed: CommandResult, spec: Path, three_hosts: tuple[Host, ...]
 ) -> None:
-    said = json.loads(deployed.out)
-    assert said["shipped"] == [host.name for host in three_hosts]
-    assert [change["act"] for change in said["changes"]] == ["create"] * PROCESSES
-    assert said["healthy"]
-    assert [row["well"] for row in said["processes"]] == [True] * PROCESSES
+    report = json.loads(deployed.out)
+    assert report["shipped"] == [host.name for host in three_hosts]
+    assert [change["act"] for change in report["changes"]] == ["create"] * PROCESSES
+    assert report["healthy"]
+    assert [row["well"] for row in report["processes"]] == [True] * PROCESSES
     ids = {host.docker("image", "inspect", "--format", "{{.Id}}", f"rmqkit/rocketmq:{VERSION}") for host in three_hosts}
     assert len(ids) == 1
     with Cluster.attach(namesrv_addr(three_hosts)) as cluster:
@@ -106,19 +106,19 @@ def test_one_deploy_ships_the_image_and_starts_everything_until_all_views_agree(
         }
 
 
-def test_a_second_deploy_changes_nothing_and_says_so(deployed: Ran, spec: Path, three_hosts: tuple[Host, ...]) -> None:
+def test_a_second_deploy_reports_no_changes(deployed: CommandResult, spec: Path, three_hosts: tuple[Host, ...]) -> None:
     def started() -> list[str]:
         return [host.docker("ps", "--format", "{{.ID}} {{.CreatedAt}}", "--no-trunc") for host in three_hosts]
 
     before = started()
-    ran = rmqkit("deploy", spec)
-    assert ran.code == 0, str(ran)
-    assert f"nothing changed: all {PROCESSES} processes run as the cluster.yaml says" in ran.out
+    result = rmqkit("deploy", spec)
+    assert result.code == 0, str(result)
+    assert f"nothing changed: all {PROCESSES} processes run as the cluster.yaml says" in result.out
     assert started() == before
 
 
-def test_acknowledged_messages_survive_the_end_of_a_whole_host(
-    deployed: Ran, spec: Path, three_hosts: tuple[Host, ...]
+def test_acknowledged_messages_survive_the_loss_of_a_host(
+    deployed: CommandResult, spec: Path, three_hosts: tuple[Host, ...]
 ) -> None:
     history = History()
     topic = "host_ends"
@@ -163,7 +163,7 @@ def test_acknowledged_messages_survive_the_end_of_a_whole_host(
 
 
 @pytest.mark.long
-def test_a_port_that_somebody_has_is_told_by_its_host(three_hosts: tuple[Host, ...], tmp_path: Path) -> None:
+def test_a_port_conflict_names_the_host(three_hosts: tuple[Host, ...], tmp_path: Path) -> None:
     other = write_spec(
         tmp_path / "cluster.yaml",
         three_hosts,
@@ -172,16 +172,14 @@ def test_a_port_that_somebody_has_is_told_by_its_host(three_hosts: tuple[Host, .
         ports={"listen": 31911, "raft": 41911},
     )
     with listening(three_hosts[1], 31921):
-        ran = rmqkit("deploy", other)
-    assert ran.code == 4, str(ran)
-    assert "rmq-b: port 31921 is taken by something that is not of this deployment" in ran.err
+        result = rmqkit("deploy", other)
+    assert result.code == 4, str(result)
+    assert "rmq-b: port 31921 is taken by something that is not of this deployment" in result.err
     assert not any("other" in host.docker("ps", "--all", "--format", "{{.Names}}") for host in three_hosts)
 
 
 @pytest.mark.long
-def test_store_directories_are_made_for_the_users_that_write_there(
-    three_hosts: tuple[Host, ...], tmp_path: Path
-) -> None:
+def test_store_directories_are_created_with_the_right_owners(three_hosts: tuple[Host, ...], tmp_path: Path) -> None:
     engine, image = DockerCommand("rmq-a", three_hosts[0].engine), f"rmqkit/rocketmq:{VERSION}"
     site.ship(site.plan_shipment(image, [engine]), on_step=print)
     fresh, used = tmp_path / "fresh" / "n0", tmp_path / "used"

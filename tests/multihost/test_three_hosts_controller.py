@@ -1,4 +1,4 @@
-"""A deployment in Controller mode: three hosts, each with a controller inside its NameServer."""
+"""A deployment in Controller mode on three hosts, with a controller embedded in each NameServer."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import pytest
 import yaml
 from commands import SMALL, rmqkit, write_spec
 from hosts import Host
-from loads import loaded
+from loads import under_load
 
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.replication import CONTROLLER
@@ -24,9 +24,9 @@ BEFORE = "5.3.2"
 
 @pytest.fixture
 def spec(three_hosts: tuple[Host, ...], tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Path]:
-    """The cluster.yaml of a running deployment, which is taken down at the end."""
+    """The cluster.yaml of a running deployment, which is removed afterwards."""
     brokers = SMALL["brokers"]
-    # Each replica is read. And brokers of 5.x would write 39 MB every second (rmqkit.spec.layout.TEST_CONFIG).
+    # The tests read every replica. Also, 5.x brokers would write 39 MB per second (rmqkit.spec.layout.TEST_CONFIG).
     config = {**brokers["config"], "slaveReadEnable": "true", "timerFlushIntervalMs": "10000"}
     path = write_spec(
         tmp_path / "cluster.yaml",
@@ -36,9 +36,9 @@ def spec(three_hosts: tuple[Host, ...], tmp_path: Path, request: pytest.FixtureR
         brokers={**brokers, "config": config},
     )
     try:
-        ran = rmqkit("deploy", path, "--json", "--timeout", 300)
-        assert ran.code == 0, str(ran)
-        assert json.loads(ran.out)["healthy"]
+        result = rmqkit("deploy", path, "--json", "--timeout", 300)
+        assert result.code == 0, str(result)
+        assert json.loads(result.out)["healthy"]
         yield path
     finally:
         gone = rmqkit("down", path, "--volumes")
@@ -54,7 +54,7 @@ def test_acknowledged_messages_survive_a_killed_master(spec: Path, three_hosts: 
         assert cluster.members.replication is CONTROLLER
         assert len(cluster.peers[0].raft_address.split(";")) == 3
         master = cluster.leader()
-        with loaded(cluster, "killed") as load:
+        with under_load(cluster, "killed") as load:
             load.note("kill", "injected", str(master))
             killed = rmqkit("kill-leader", spec, "--yes")
             load.note("kill", "healed", str(master))
@@ -71,29 +71,29 @@ def test_acknowledged_messages_survive_a_killed_master(spec: Path, three_hosts: 
 
 
 @pytest.mark.long
-def test_a_rolling_change_loses_nothing_that_was_acknowledged(spec: Path, three_hosts: tuple[Host, ...]) -> None:
-    with Cluster.attach(namesrv_addr(three_hosts), timeout_s=240) as cluster, loaded(cluster, "rolling") as load:
+def test_a_rolling_config_change_loses_no_acknowledged_message(spec: Path, three_hosts: tuple[Host, ...]) -> None:
+    with Cluster.attach(namesrv_addr(three_hosts), timeout_s=240) as cluster, under_load(cluster, "rolling") as load:
         load.note("restart", "injected", "all processes")
         changed = yaml.safe_load(spec.read_text(encoding="utf-8"))
         changed["nameservers"]["heap"] = "300m"
         changed["brokers"]["config"]["fileReservedTime"] = "48"
         spec.write_text(yaml.safe_dump(changed), encoding="utf-8")
-        ran = rmqkit("deploy", spec, "--timeout", 300)
+        result = rmqkit("deploy", spec, "--timeout", 300)
         load.note("restart", "healed", "all processes")
-        assert ran.code == 0, str(ran)
-        assert "so that another master is elected at once" in ran.err
+        assert result.code == 0, str(result)
+        assert "so that another master is elected at once" in result.err
         cluster.wait_ready()
         load.note("restart", "restored", "all processes")
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("spec", [BEFORE], indirect=True)
-def test_an_upgrade_under_load_loses_nothing_that_was_acknowledged(spec: Path, three_hosts: tuple[Host, ...]) -> None:
-    with Cluster.attach(namesrv_addr(three_hosts), timeout_s=240) as cluster, loaded(cluster, "upgrade") as load:
+def test_an_upgrade_under_load_loses_no_acknowledged_message(spec: Path, three_hosts: tuple[Host, ...]) -> None:
+    with Cluster.attach(namesrv_addr(three_hosts), timeout_s=240) as cluster, under_load(cluster, "upgrade") as load:
         load.note("upgrade", "injected", f"{BEFORE} to {VERSION}")
-        ran = rmqkit("upgrade", spec, "--version", VERSION, "--timeout", 300)
+        result = rmqkit("upgrade", spec, "--version", VERSION, "--timeout", 300)
         load.note("upgrade", "healed", f"{BEFORE} to {VERSION}")
-        assert ran.code == 0, str(ran)
+        assert result.code == 0, str(result)
         cluster.wait_ready()
         load.note("upgrade", "restored", f"{BEFORE} to {VERSION}")
         versions = {cluster.broker(peer).runtime_info().version for peer in cluster.peers}

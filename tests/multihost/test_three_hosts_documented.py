@@ -1,6 +1,6 @@
-"""docs/production.md: its own commands on three hosts, step by step, and those for doing it by hand.
+"""Runs the commands of docs/production.md on three hosts, including the manual procedure.
 
-Runs after the deploy that ships the image: by the name of this file.
+The file name makes it run after the deploy that copies the image.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 import yaml
 from commands import SMALL, VERSION
-from desk import Desk, blocks, commands
+from doc_runner import DocRunner, blocks, commands
 from hosts import Host
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
@@ -30,23 +30,23 @@ def test_an_order_survives_a_dead_leader(rmq_topic, rmq_producer, rmq_consumer, 
 
 
 @pytest.fixture
-def desk(three_hosts: tuple[Host, ...], tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Desk]:
-    """A reader who has written the document's specification, for hosts that are one small machine."""
+def doc_runner(three_hosts: tuple[Host, ...], tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[DocRunner]:
+    """A runner with the document's specification, scaled down for one small machine."""
     monkeypatch.setenv("RMQKIT_TIMEOUT", "180")
-    made = Desk.at(tmp_path, three_hosts)
+    runner = DocRunner.at(tmp_path, three_hosts)
     (text,) = blocks("Step by step", "yaml", of=DOCUMENT)
-    made.spec.write_text(made.own(text) + yaml.safe_dump(dict(SMALL)), encoding="utf-8")
-    made.edit(SIZES, "cores: 2, memory: 4g")
+    runner.spec.write_text(runner.localize(text) + yaml.safe_dump(dict(SMALL)), encoding="utf-8")
+    runner.edit(SIZES, "cores: 2, memory: 4g")
     try:
-        yield made
+        yield runner
     finally:
-        gone = made.type("rmqkit down cluster.yaml")
-        shutil.rmtree(made.stores, ignore_errors=True)
+        gone = runner.run("rmqkit down cluster.yaml")
+        shutil.rmtree(runner.stores, ignore_errors=True)
     assert gone.code == 0, str(gone)
 
 
-def printed(text: str) -> str:
-    """A pattern for an output of which a document shows an example: other seconds, and anything in the place of `…`."""
+def output_pattern(text: str) -> str:
+    """Turn a document's sample output into a pattern in which durations may differ and `…` matches anything."""
     lines = []
     for shown in text.splitlines():
         line = re.sub(r"\d+\\\.\d+(?=\\ s\b)", lambda _seconds: r"\d+\.\d+", re.escape(shown))
@@ -54,52 +54,54 @@ def printed(text: str) -> str:
     return "".join(lines)
 
 
-def test_each_step_does_what_the_document_says(desk: Desk) -> None:
+def test_each_step_works_as_documented(doc_runner: DocRunner) -> None:
     steps = commands("Step by step", of=DOCUMENT)
     check, reach, prepare, deploy, look, create_topic, use, change, break_it, down = steps
     (example,) = blocks("Step by step", "text", of=DOCUMENT)
 
-    assert " 0 errors" in desk.type(check).err
-    assert len(desk.done(reach).split()) == len(desk.hosts)
-    for host in desk.hosts:
-        assert "40911-40916" in desk.done(prepare, on=host)
-    desk.hosts[0].docker("image", "rm", "--force", f"rmqkit/rocketmq:{VERSION}")  # so that it is shipped there
-    made = desk.type(deploy)
-    assert made.code == 0, str(made)
-    assert re.search(printed(desk.own(example)), made.err), f"the document shows\n{example}\nand this came:\n{made.err}"
+    assert " 0 errors" in doc_runner.run(check).err
+    assert len(doc_runner.check_output(reach).split()) == len(doc_runner.hosts)
+    for host in doc_runner.hosts:
+        assert "40911-40916" in doc_runner.check_output(prepare, on=host)
+    doc_runner.hosts[0].docker("image", "rm", "--force", f"rmqkit/rocketmq:{VERSION}")  # so that deploy has to copy it
+    runner = doc_runner.run(deploy)
+    assert runner.code == 0, str(runner)
+    assert re.search(output_pattern(doc_runner.localize(example)), runner.err), (
+        f"the document shows\n{example}\nand this came:\n{runner.err}"
+    )
 
-    brokers = re.findall(r"^(RaftNode\d\d) +n\d ", desk.until_well(look), re.MULTILINE)
+    brokers = re.findall(r"^(RaftNode\d\d) +n\d ", doc_runner.retry_until_ok(look), re.MULTILINE)
     assert sorted(brokers) == ["RaftNode00"] * 3 + ["RaftNode01"] * 3
-    created = desk.type(create_topic)
+    created = doc_runner.run(create_topic)
     assert created.code == 0, str(created)
     assert "topic TopicTest: 8 queues in RaftNode00 and RaftNode01" in created.err
-    desk.done(use)
+    doc_runner.check_output(use)
 
-    desk.edit("environment: production", "environment: staging")
-    assert "nothing would change" in desk.done(change)
-    (desk.folder / "test_service.py").write_text(TEST, encoding="utf-8")
-    assert "1 passed" in desk.done(break_it)
+    doc_runner.edit("environment: production", "environment: staging")
+    assert "nothing would change" in doc_runner.check_output(change)
+    (doc_runner.folder / "test_service.py").write_text(TEST, encoding="utf-8")
+    assert "1 passed" in doc_runner.check_output(break_it)
 
-    desk.done(down)
-    for host in desk.hosts:
+    doc_runner.check_output(down)
+    for host in doc_runner.hosts:
         assert host.docker("ps", "--all", "--quiet") == ""
-    assert len(list(desk.stores.iterdir())) == 9, "stores stay"
+    assert len(list(doc_runner.stores.iterdir())) == 9, "stores stay"
 
 
-def test_by_hand_the_rendered_folders_do_as_well(desk: Desk) -> None:
+def test_the_rendered_folders_can_be_deployed_by_hand(doc_runner: DocRunner) -> None:
     render, bring, stores, examine, start, look = commands("By hand", of=DOCUMENT)
     (tree,) = blocks("By hand", "text", of=DOCUMENT)
 
-    desk.done(render)
+    doc_runner.check_output(render)
     for line in tree.splitlines():
-        assert (desk.folder / line.split()[0]).is_file(), line
-    desk.done(bring)
-    desk.done(stores)
+        assert (doc_runner.folder / line.split()[0]).is_file(), line
+    doc_runner.check_output(bring)
+    doc_runner.check_output(stores)
 
     def on_its_own(host: Host) -> str:
-        desk.done(examine.replace("rmq-a", host.name), on=host)
-        return desk.until_well(start.replace("rmq-a", host.name), on=host)
+        doc_runner.check_output(examine.replace("rmq-a", host.name), on=host)
+        return doc_runner.retry_until_ok(start.replace("rmq-a", host.name), on=host)
 
-    with ThreadPoolExecutor(len(desk.hosts)) as workers:
-        list(workers.map(on_its_own, desk.hosts))
-    desk.until_well(look)
+    with ThreadPoolExecutor(len(doc_runner.hosts)) as workers:
+        list(workers.map(on_its_own, doc_runner.hosts))
+    doc_runner.retry_until_ok(look)

@@ -1,6 +1,6 @@
-"""docs/security.md: accounts and TLS on three hosts by the document's own commands; who is let in, and what is shown.
+"""Sets up accounts and TLS on three hosts with the commands of docs/security.md, and checks access and secrecy.
 
-Runs after the deploy that ships the image: by the name of this file.
+The file name makes it run after the deploy that copies the image.
 """
 
 from __future__ import annotations
@@ -11,9 +11,9 @@ from dataclasses import dataclass, replace
 import pytest
 import yaml
 from commands import write_spec
-from desk import Desk, blocks, commands
+from doc_runner import DocRunner, blocks, commands
 from hosts import Host
-from loads import loaded
+from loads import under_load
 
 from rmqkit.client.access import read_client_config
 from rmqkit.client.outcomes import Receipt, Refused
@@ -35,12 +35,12 @@ DOCUMENT, HEADING = "security.md", "Deployments"
 
 @dataclass(frozen=True, slots=True)
 class Secured:
-    """A deployment that is well, who may speak to it, and what was said while it was made."""
+    """A healthy deployment, its accounts, and the output of the commands that created it."""
 
-    desk: Desk
+    doc_runner: DocRunner
     operator: Access
     service: Access
-    said: str
+    output: str
 
     @property
     def secrets(self) -> list[str]:
@@ -50,47 +50,47 @@ class Secured:
 
 @pytest.fixture(scope="module")
 def secured(three_hosts: tuple[Host, ...], tmp_path_factory: pytest.TempPathFactory) -> Iterator[Secured]:
-    """What the document makes, step by step, with the accounts that it shows."""
-    desk = Desk.at(tmp_path_factory.mktemp("secured"), three_hosts)
-    accounts, named = (desk.own(text) for text in blocks(HEADING, "yaml", of=DOCUMENT))
+    """The deployment and the accounts of the document, created step by step."""
+    doc_runner = DocRunner.at(tmp_path_factory.mktemp("secured"), three_hosts)
+    accounts, named = (doc_runner.localize(text) for text in blocks(HEADING, "yaml", of=DOCUMENT))
     (client_config,) = blocks(HEADING, "properties", of=DOCUMENT)
     certificate, files, last = commands(HEADING, of=DOCUMENT)
     deploy, look = last.splitlines()
-    (desk.folder / "plain_acl.yml").write_text(accounts, encoding="utf-8")
-    (desk.folder / "client.properties").write_text(client_config, encoding="utf-8")
-    write_spec(desk.spec, three_hosts, **yaml.safe_load(named))
+    (doc_runner.folder / "plain_acl.yml").write_text(accounts, encoding="utf-8")
+    (doc_runner.folder / "client.properties").write_text(client_config, encoding="utf-8")
+    write_spec(doc_runner.spec, three_hosts, **yaml.safe_load(named))
     try:
-        desk.done(certificate)
-        desk.done(files)
-        ran = desk.type(deploy)
-        assert ran.code == 0, str(ran)
-        seen = desk.until_well(look)
+        doc_runner.check_output(certificate)
+        doc_runner.check_output(files)
+        result = doc_runner.run(deploy)
+        assert result.code == 0, str(result)
+        seen = doc_runner.retry_until_ok(look)
         service = AclFile.parse(accounts, where="plain_acl.yml").account("orders-service")
         assert service is not None
-        tls = Tls(ca=desk.folder / "ca.pem")
+        tls = Tls(ca=doc_runner.folder / "ca.pem")
         yield Secured(
-            desk,
-            read_client_config(desk.folder / "client.properties"),
+            doc_runner,
+            read_client_config(doc_runner.folder / "client.properties"),
             Access(credentials=Credentials(service.access_key, Secret(service.secret_key)), tls=tls),
-            f"{ran}{seen}",
+            f"{result}{seen}",
         )
     finally:
-        gone = desk.type("rmqkit down cluster.yaml --volumes")
+        gone = doc_runner.run("rmqkit down cluster.yaml --volumes")
     assert gone.code == 0, str(gone)
 
 
 @pytest.fixture
 def cluster(secured: Secured) -> Iterator[Cluster]:
-    """The deployment as its operator sees it, all well."""
-    plan = load_deployment(secured.desk.spec.read_text(encoding="utf-8"), source="cluster.yaml")
+    """The healthy deployment, attached as the operator."""
+    plan = load_deployment(secured.doc_runner.spec.read_text(encoding="utf-8"), source="cluster.yaml")
     with attached(plan, timeout_s=180, access=secured.operator) as found:
         found.wait_ready()
         yield found
 
 
-def test_nothing_that_a_service_was_acknowledged_goes_with_a_killed_leader(secured: Secured, cluster: Cluster) -> None:
-    """Followers copy topics from their leader without a signature, and each host's certificate is looked at."""
-    with loaded(cluster, "secured", access=secured.service) as load:
+def test_acknowledged_messages_survive_a_killed_leader_with_acl_and_tls(secured: Secured, cluster: Cluster) -> None:
+    """Followers copy topics from the leader with unsigned requests, and each host's certificate is verified."""
+    with under_load(cluster, "secured", access=secured.service) as load:
         (group,) = load.groups
         with kill_leader(cluster, history=group.history) as failover:
             assert failover.successor != failover.victim
@@ -98,12 +98,12 @@ def test_nothing_that_a_service_was_acknowledged_goes_with_a_killed_leader(secur
     assert load.outage_s(group.group) > 1, "nothing was interrupted: was the leader really killed?"
 
 
-def test_who_has_no_key_a_wrong_one_or_no_tls_is_refused_and_told_why(secured: Secured, cluster: Cluster) -> None:
+def test_bad_credentials_and_plaintext_are_rejected(secured: Secured, cluster: Cluster) -> None:
     create_topic(cluster, "refused", queues=4)
     service = secured.service
     assert service.credentials is not None
     wrong = replace(service.credentials, secret_key=Secret("not-the-secret-of-this-one"))
-    for access, said in (
+    for access, output in (
         (replace(service, credentials=None), "the broker requires a signature, and the request has none"),
         (replace(service, credentials=wrong), "the secret key is not the one that the broker has"),
         (replace(service, tls=None), "does it accept only TLS?"),
@@ -111,7 +111,7 @@ def test_who_has_no_key_a_wrong_one_or_no_tls_is_refused_and_told_why(secured: S
         with RmqProducer(cluster.nameservers, access=access) as producer:
             outcome = producer.send("refused", b"Test")
         assert isinstance(outcome, Refused), str(outcome)
-        assert said in outcome.reason
+        assert output in outcome.reason
     with RmqProducer(cluster.nameservers, access=service) as producer:
         assert isinstance(producer.send("refused", b"Test"), Receipt)
     cluster.wait_caught_up()
@@ -119,22 +119,24 @@ def test_who_has_no_key_a_wrong_one_or_no_tls_is_refused_and_told_why(secured: S
     assert sum(queue.max_offset for queue in stats.values()) == 1
 
 
-def test_no_secret_is_in_a_rendered_file_a_log_or_what_docker_tells(secured: Secured) -> None:
-    desk = secured.desk
-    desk.done("rmqkit render cluster.yaml -o deploy/")
-    shown = {"what the commands said": secured.said}
-    shown |= {str(path): path.read_text(encoding="utf-8") for path in desk.folder.glob("deploy/**/*") if path.is_file()}
+def test_no_secret_appears_in_rendered_files_logs_or_docker_inspect(secured: Secured) -> None:
+    doc_runner = secured.doc_runner
+    doc_runner.check_output("rmqkit render cluster.yaml -o deploy/")
+    shown = {"what the commands said": secured.output}
+    shown |= {
+        str(path): path.read_text(encoding="utf-8") for path in doc_runner.folder.glob("deploy/**/*") if path.is_file()
+    }
     written = {}
-    for host in desk.hosts:
+    for host in doc_runner.hosts:
         for name in host.docker("ps", "--all", "--format", "{{.Names}}").split():
             shown[f"inspect {name}"] = host.docker("inspect", name)
-            shown[f"logs {name}"] = desk.done(f"docker --host ssh://{host.address} logs {name} 2>&1")
+            shown[f"logs {name}"] = doc_runner.check_output(f"docker --host ssh://{host.address} logs {name} 2>&1")
             if "namesrv" not in name:
                 find = ("find", f"{DATA_DIR}/logs", "-name", "broker.log", "-exec", "cat", "{}", "+")
                 written[f"broker.log of {name}"] = host.docker("exec", name, *find)
-    assert len(written) == len(desk.hosts)
+    assert len(written) == len(doc_runner.hosts)
     assert any("plain acl conf data is : ***" in text for text in written.values()), "where do brokers write it?"
     found = [where for where, text in (shown | written).items() if any(secret in text for secret in secured.secrets)]
     assert not found, f"secret keys are in {', '.join(found)}"
     for name in ("plain_acl.yml", "server.key"):
-        assert (desk.folder / "etc" / "rocketmq" / name).stat().st_mode & 0o007 == 0, f"everybody can read {name}"
+        assert (doc_runner.folder / "etc" / "rocketmq" / name).stat().st_mode & 0o007 == 0, f"everybody can read {name}"

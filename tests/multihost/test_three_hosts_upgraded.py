@@ -1,6 +1,6 @@
-"""A rolling upgrade of three hosts while clients send: from 4.5.1, and to an image whose brokers do not start.
+"""Rolling upgrades of three hosts under load: from 4.5.1, and to an image whose brokers do not start.
 
-The commands are those of docs/production.md, and what the kit itself says.
+The commands come from docs/production.md and from rmqkit's own advice.
 """
 
 from __future__ import annotations
@@ -12,9 +12,9 @@ from pathlib import Path
 
 import pytest
 from commands import VERSION, write_spec
-from desk import Desk, commands
+from doc_runner import DocRunner, commands
 from hosts import Host
-from loads import loaded
+from loads import under_load
 
 from rmqkit.cluster import Cluster
 
@@ -29,41 +29,43 @@ ENTRYPOINT ["sh", "-c", "[ \\"$0\\" != broker ] && exec rmq \\"$0\\" \\"$@\\""]
 
 
 @pytest.fixture
-def desk(three_hosts: tuple[Host, ...], tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Desk]:
-    """An operator of a deployment that runs the older version, or the one that a test names."""
-    made = Desk.at(tmp_path, three_hosts)
-    write_spec(made.spec, three_hosts, version=getattr(request, "param", BEFORE))
+def doc_runner(three_hosts: tuple[Host, ...], tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[DocRunner]:
+    """A runner with a deployment of the older version, or of the version that the test asks for."""
+    runner = DocRunner.at(tmp_path, three_hosts)
+    write_spec(runner.spec, three_hosts, version=getattr(request, "param", BEFORE))
     try:
-        made.done("rmqkit deploy cluster.yaml --timeout 300")
-        yield made
+        runner.check_output("rmqkit deploy cluster.yaml --timeout 300")
+        yield runner
     finally:
-        gone = made.type("rmqkit down cluster.yaml --volumes")
+        gone = runner.run("rmqkit down cluster.yaml --volumes")
     assert gone.code == 0, str(gone)
 
 
-def test_an_upgrade_under_load_loses_nothing_that_was_acknowledged(desk: Desk, three_hosts: tuple[Host, ...]) -> None:
+def test_an_upgrade_under_load_loses_no_acknowledged_message(
+    doc_runner: DocRunner, three_hosts: tuple[Host, ...]
+) -> None:
     (upgrade,) = commands("Another version", of="production.md")
     with Cluster.attach(";".join(f"{host.address}:9876" for host in three_hosts), timeout_s=240) as cluster:
         cluster.wait_ready()
         change = f"{BEFORE} to {VERSION}"
-        with loaded(cluster, "upgrade") as load:
+        with under_load(cluster, "upgrade") as load:
             load.note("upgrade", "injected", change)
-            ran = desk.type(upgrade)
+            result = doc_runner.run(upgrade)
             load.note("upgrade", "healed", change)
-            assert ran.code == 0, str(ran)
-            print(ran.err)
+            assert result.code == 0, str(result)
+            print(result.err)
             cluster.wait_ready()
             load.note("upgrade", "restored", change)
         versions = {cluster.broker(peer).runtime_info().version for peer in cluster.peers}
         assert versions == {f"V{VERSION.replace('.', '_')}"}
-    assert f"version: {VERSION}  # before: {BEFORE}" in desk.spec.read_text(encoding="utf-8")
+    assert f"version: {VERSION}  # before: {BEFORE}" in doc_runner.spec.read_text(encoding="utf-8")
     images = {host.docker("ps", "--format", "{{.Image}}").strip() for host in three_hosts}
     assert images == {f"rmqkit/rocketmq:{VERSION}\nrmqkit/rocketmq:{VERSION}"}
 
 
 @pytest.fixture
 def broken() -> Iterator[str]:
-    """A version whose NameServers start, and whose brokers end at once."""
+    """A version whose NameServers start but whose brokers exit immediately."""
     image = f"rmqkit/rocketmq:{BROKEN}"
     command = ["docker", "build", "--quiet", "--tag", image, "-"]
     subprocess.run(command, input=NO_BROKERS, text=True, check=True, capture_output=True, timeout=120)
@@ -73,25 +75,27 @@ def broken() -> Iterator[str]:
         subprocess.run(["docker", "image", "rm", "--force", image], check=True, capture_output=True, timeout=60)
 
 
-@pytest.mark.parametrize("desk", [VERSION], indirect=True)
-def test_an_upgrade_stops_at_the_first_broker_that_does_not_come_and_its_own_words_lead_back(
-    desk: Desk, broken: str, three_hosts: tuple[Host, ...]
+@pytest.mark.parametrize("doc_runner", [VERSION], indirect=True)
+def test_an_upgrade_stops_at_the_first_failed_broker_and_explains_the_rollback(
+    doc_runner: DocRunner, broken: str, three_hosts: tuple[Host, ...]
 ) -> None:
     with Cluster.attach(";".join(f"{host.address}:9876" for host in three_hosts), timeout_s=240) as cluster:
         cluster.wait_ready()
-        with loaded(cluster, "stopped") as load:
+        with under_load(cluster, "stopped") as load:
             load.note("upgrade", "injected", f"{VERSION} to {broken}")
-            ran = desk.type(f"rmqkit upgrade cluster.yaml --version {broken} --timeout 90")
-            assert ran.code != 0, str(ran)
-            assert re.search(r"^Stopped in step 4 of 6 \(raftnode00-n\d on rmq-\w\)", ran.err, re.MULTILINE), str(ran)
+            result = doc_runner.run(f"rmqkit upgrade cluster.yaml --version {broken} --timeout 90")
+            assert result.code != 0, str(result)
+            assert re.search(r"^Stopped in step 4 of 6 \(raftnode00-n\d on rmq-\w\)", result.err, re.MULTILINE), str(
+                result
+            )
             load.wait_acknowledged(200)
-            back = re.search(r"^to go back at any time: (.+)$", ran.err, re.MULTILINE)
-            assert back is not None, str(ran)
-            desk.done(back[1])
+            back = re.search(r"^to go back at any time: (.+)$", result.err, re.MULTILINE)
+            assert back is not None, str(result)
+            doc_runner.check_output(back[1])
             load.note("upgrade", "healed", f"{VERSION} to {broken}")
             cluster.wait_ready()
             load.note("upgrade", "restored", f"{VERSION} to {broken}")
         assert load.outage_s("RaftNode00") < 5, "one follower was stopped, and nobody else"
-    assert f"version: {VERSION}\n" in desk.spec.read_text(encoding="utf-8")
+    assert f"version: {VERSION}\n" in doc_runner.spec.read_text(encoding="utf-8")
     images = {host.docker("ps", "--format", "{{.Image}}").strip() for host in three_hosts}
     assert images == {f"rmqkit/rocketmq:{VERSION}\nrmqkit/rocketmq:{VERSION}"}

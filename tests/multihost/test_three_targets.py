@@ -1,6 +1,6 @@
-"""One test file against three targets: a pod of its own, a Compose project that runs, a deployment on three hosts.
+"""Runs one test file against a new pod, a running Compose project and a deployment on three hosts.
 
-What belongs here: that the same tests pass there, and leave what was up before them as it was.
+The tests must pass on each target and leave existing clusters unchanged.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from collections.abc import Mapping
 from pathlib import Path
 
 import pytest
-from commands import VERSION, Ran, composed, rmqkit, ship, started, write_spec
+from commands import VERSION, CommandResult, compose, compose_up, rmqkit, ship, write_spec
 from hosts import Host
 
 from rmqkit.cluster import Cluster
@@ -63,14 +63,14 @@ TESTS = 4
 
 @pytest.fixture
 def suite(tmp_path: Path) -> Path:
-    """The test file, in a folder of its own."""
+    """A folder with the test file."""
     file = tmp_path / "test_service.py"
     file.write_text(SUITE, encoding="utf-8")
     return file
 
 
-def run(suite: Path, *options: object, environment: Mapping[str, str] | None = None) -> Ran:
-    """pytest, as the owner of the service runs it."""
+def run(suite: Path, *options: object, environment: Mapping[str, str] | None = None) -> CommandResult:
+    """Run pytest as a user would."""
     words = ("--strict-markers", "-p", "no:cacheprovider", "--rmq-timeout", 180, "--rmq-artifacts", "off", *options)
     done = subprocess.run(
         [sys.executable, "-m", "pytest", suite.name, *map(str, words)],
@@ -82,16 +82,16 @@ def run(suite: Path, *options: object, environment: Mapping[str, str] | None = N
         timeout=900,
     )
     print(done.stdout)
-    return Ran(done.returncode, done.stdout, done.stderr)
+    return CommandResult(done.returncode, done.stdout, done.stderr)
 
 
-def all_passed(ran: Ran) -> None:
-    assert ran.code == 0, str(ran)
-    assert re.search(rf"\b{TESTS} passed\b", ran.out), str(ran)
+def all_passed(result: CommandResult) -> None:
+    assert result.code == 0, str(result)
+    assert re.search(rf"\b{TESTS} passed\b", result.out), str(result)
 
 
-def wait_as_before(nameservers: str, *, brokers: int = 3) -> None:
-    """Wait until every broker is there, all views agree, and none of them has a topic of the tests."""
+def wait_until_unchanged(nameservers: str, *, brokers: int = 3) -> None:
+    """Wait until every broker is up, all views agree, and no broker has a test topic."""
 
     def probe() -> bool | Pending:
         with Cluster.attach(nameservers) as cluster:
@@ -110,12 +110,12 @@ def wait_as_before(nameservers: str, *, brokers: int = 3) -> None:
     )
 
 
-def test_against_a_pod_that_the_tests_start(suite: Path) -> None:
+def test_against_a_pod_started_by_the_tests(suite: Path) -> None:
     all_passed(run(suite, "--rmq-backend", "docker", "--rmq-version", VERSION))
 
 
-def test_against_a_compose_project_that_runs(suite: Path, three_hosts: tuple[Host, ...], tmp_path: Path) -> None:
-    """On the first host, whose engine is the one in reach: nothing else has its ports."""
+def test_against_a_running_compose_project(suite: Path, three_hosts: tuple[Host, ...], tmp_path: Path) -> None:
+    """Uses the first host and its engine, where the ports are free."""
     host = three_hosts[0]
     spec = write_spec(tmp_path / "cluster.yaml", [host], name="alone", share_hosts=True)
     rendered = rmqkit("render", spec, "-o", tmp_path / "deploy")
@@ -123,17 +123,17 @@ def test_against_a_compose_project_that_runs(suite: Path, three_hosts: tuple[Hos
     ship(f"rmqkit/rocketmq:{VERSION}", [host])
     nameserver = f"{host.address}:9876"
     try:
-        started([host], tmp_path / "deploy", brokers=3)
-        wait_as_before(nameserver)
+        compose_up([host], tmp_path / "deploy", brokers=3)
+        wait_until_unchanged(nameserver)
         named = ("--rmq-namesrv", nameserver, "--rmq-project", "alone")
         all_passed(run(suite, *named, "--rmq-allow-faults", environment={"DOCKER_HOST": host.engine}))
-        wait_as_before(nameserver)
+        wait_until_unchanged(nameserver)
     finally:
-        composed([host], tmp_path / "deploy", "down", "--volumes")
+        compose([host], tmp_path / "deploy", "down", "--volumes")
 
 
 def test_against_a_deployment_on_three_hosts(suite: Path, three_hosts: tuple[Host, ...], tmp_path: Path) -> None:
-    """Without leave nothing is broken there; with it a leader is killed by its own host's engine."""
+    """Faults are rejected unless they are allowed. If they are, the leader is killed through its host's engine."""
     spec = write_spec(tmp_path / "cluster.yaml", three_hosts)
     nameservers = ";".join(f"{host.address}:9876" for host in three_hosts)
     try:
@@ -146,7 +146,7 @@ def test_against_a_deployment_on_three_hosts(suite: Path, three_hosts: tuple[Hos
         all_passed(run(suite, "--rmq-cluster", spec, "--rmq-allow-faults"))
         killed = rmqkit("kill-leader", spec, "--timeout", 180)
         assert killed.code == 0, str(killed)
-        wait_as_before(nameservers)
+        wait_until_unchanged(nameservers)
     finally:
         gone = rmqkit("down", spec, "--volumes")
     assert gone.code == 0, str(gone)

@@ -1,7 +1,4 @@
-"""The plain way, as a reader of docs/production.md goes it: a rendered folder on each host, and `docker compose up`.
-
-What belongs here: what holds without `rmqkit deploy`, and what the death or partition of a host's processes costs.
-"""
+"""Deployment without `rmqkit deploy`, as in docs/production.md: a rendered folder and `docker compose up` per host."""
 
 from __future__ import annotations
 
@@ -10,9 +7,9 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
-from commands import VERSION, composed, rmqkit, ship, started, write_spec
+from commands import VERSION, compose, compose_up, rmqkit, ship, write_spec
 from hosts import Host
-from loads import loaded
+from loads import under_load
 
 from rmqkit.checks import VerdictStatus
 from rmqkit.cluster import Cluster
@@ -25,7 +22,7 @@ GROUPS = ("RaftNode00", "RaftNode01")
 
 
 def host_of(cluster: Cluster, hosts: tuple[Host, ...], group: str) -> Host:
-    """The host on which a group's leader runs."""
+    """Return the host that runs a group's leader."""
     address = cluster.leader(group).address
     assert address is not None
     return next(host for host in hosts if address.startswith(f"{host.address}:"))
@@ -33,7 +30,7 @@ def host_of(cluster: Cluster, hosts: tuple[Host, ...], group: str) -> Host:
 
 @contextmanager
 def seen(hosts: tuple[Host, ...]) -> Iterator[Cluster]:
-    """The cluster as its NameServers tell of it, all well."""
+    """The healthy cluster, attached through its NameServers."""
     with Cluster.attach(";".join(f"{host.address}:9876" for host in hosts), timeout_s=180) as cluster:
         cluster.wait_ready()
         yield cluster
@@ -41,22 +38,20 @@ def seen(hosts: tuple[Host, ...]) -> Iterator[Cluster]:
 
 @pytest.fixture(scope="module")
 def running(three_hosts: tuple[Host, ...], tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
-    """The folder of `rmqkit render`; `docker compose up` was said in each host's, and is undone at the end."""
+    """The output folder of `rmqkit render`, with `docker compose up` run on each host and undone afterwards."""
     there = tmp_path_factory.mktemp("by-hand")
     spec = write_spec(there / "cluster.yaml", three_hosts, groups=len(GROUPS))
     rendered = rmqkit("render", spec, "-o", there / "deploy")
     assert rendered.code == 0, str(rendered)
     ship(f"rmqkit/rocketmq:{VERSION}", three_hosts)
     try:
-        started(three_hosts, there / "deploy", brokers=len(three_hosts) * len(GROUPS))
+        compose_up(three_hosts, there / "deploy", brokers=len(three_hosts) * len(GROUPS))
         yield there / "deploy"
     finally:
-        composed(three_hosts, there / "deploy", "down", "--volumes")
+        compose(three_hosts, there / "deploy", "down", "--volumes")
 
 
-def test_three_rendered_folders_and_compose_make_two_groups_on_which_all_agree(
-    running: Path, three_hosts: tuple[Host, ...]
-) -> None:
+def test_three_rendered_folders_form_two_healthy_groups(running: Path, three_hosts: tuple[Host, ...]) -> None:
     with seen(three_hosts) as cluster:
         status = cluster.status()
         assert status.healthy
@@ -66,13 +61,13 @@ def test_three_rendered_folders_and_compose_make_two_groups_on_which_all_agree(
             assert addresses == {host.address for host in three_hosts}
 
 
-def test_a_killed_leader_takes_nothing_acknowledged_with_it_and_leaves_the_other_group_alone(
+def test_a_killed_leader_loses_nothing_and_does_not_affect_the_other_group(
     running: Path, three_hosts: tuple[Host, ...]
 ) -> None:
     with seen(three_hosts) as cluster:
         victim, other = host_of(cluster, three_hosts, GROUPS[0]), cluster.leader(GROUPS[1])
     with (
-        victim.reached() as engine,
+        victim.connect() as engine,
         Cluster.attach(cluster.nameservers, backend=engine, project="orders", timeout_s=180) as there,
     ):
         result = chaos(there, leader_kill(there, GROUPS[0]), group=GROUPS[0], plan=DrillPlan(rate=100), on_step=print)
@@ -81,10 +76,10 @@ def test_a_killed_leader_takes_nothing_acknowledged_with_it_and_leaves_the_other
         assert there.leader(GROUPS[1]) == there.peer(other.id, group=GROUPS[1])
 
 
-def test_a_host_that_the_others_do_not_reach_loses_its_groups_and_nothing_that_was_acknowledged(
+def test_a_partitioned_host_loses_leadership_but_no_acknowledged_message(
     running: Path, three_hosts: tuple[Host, ...]
 ) -> None:
-    """Clients go on reaching it, and the NameServer there goes on naming its brokers."""
+    """Clients can still reach the host, and its NameServer still lists its brokers."""
     with seen(three_hosts) as cluster:
         leader = cluster.leader(GROUPS[0])
         victim = host_of(cluster, three_hosts, GROUPS[0])
@@ -94,8 +89,8 @@ def test_a_host_that_the_others_do_not_reach_loses_its_groups_and_nothing_that_w
             named = [view.raft_leader for view in views if view.peer != leader]
             return True if len(set(named)) == 1 and named[0] not in (None, leader.id) else Pending(f"{named}")
 
-        with loaded(cluster, "host_cut_off") as load:
-            with victim.apart([host for host in three_hosts if host is not victim]):
+        with under_load(cluster, "host_cut_off") as load:
+            with victim.isolated_from([host for host in three_hosts if host is not victim]):
                 load.note("partition", "injected", victim.name)
                 wait_until(led_by_another, label="the others have a leader of their own", timeout_s=60, every_s=0.2)
                 load.wait_acknowledged(200)

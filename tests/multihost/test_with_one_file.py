@@ -1,4 +1,4 @@
-"""The committed Compose file on three hosts: one and the same, with a `.env` of each host's own beside it."""
+"""The repository's Compose file on three hosts, with a different `.env` on each."""
 
 from __future__ import annotations
 
@@ -8,9 +8,9 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from commands import VERSION, composed, rmqkit, ship, started
+from commands import VERSION, compose, compose_up, rmqkit, ship
 from hosts import Host
-from loads import loaded
+from loads import under_load
 
 from rmqkit.cluster import Cluster
 from rmqkit.fixtures.helpers import RmqProducer
@@ -26,11 +26,11 @@ FOR_TESTS = {
     "RMQ_BROKER_JAVA_OPTS": TEST_JAVA_OPTS,
     "RMQ_NAMESRV_JAVA_OPTS": TEST_JAVA_OPTS,
 }
-"""An image that other tests ship too, and JVMs for a small machine."""
+"""The image that the other tests also use, and JVM settings for a small machine."""
 
 
 def example() -> str:
-    """The `.env` of docs/compose.md: that of the second of three hosts."""
+    """Return the sample `.env` of docs/compose.md, which is for the second of three hosts."""
     text = (ROOT / "docs" / "compose.md").read_text(encoding="utf-8").partition("\n## Three hosts\n")[2]
     found = re.search(r"^```text\n(.*?)^```$", text, re.MULTILINE | re.DOTALL)
     assert found is not None, "docs/compose.md shows no `.env`"
@@ -38,7 +38,7 @@ def example() -> str:
 
 
 def for_host(number: int, hosts: tuple[Host, ...]) -> str:
-    """What a reader makes of the example on his host: another one runs here, and the addresses are his."""
+    """Adapt the sample to another host and to the test addresses."""
     lines = []
     for line in example().splitlines():
         name, _, value = line.partition("=")
@@ -52,7 +52,7 @@ def for_host(number: int, hosts: tuple[Host, ...]) -> str:
 
 @pytest.fixture(scope="module")
 def running(three_hosts: tuple[Host, ...], tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
-    """The folder with a folder for each host; `docker compose up` was said in each, and is undone at the end."""
+    """A folder per host, with `docker compose up` run in each and undone afterwards."""
     there = tmp_path_factory.mktemp("one-file")
     for number, host in enumerate(three_hosts):
         (there / host.name).mkdir()
@@ -61,17 +61,17 @@ def running(three_hosts: tuple[Host, ...], tmp_path_factory: pytest.TempPathFact
     ship(f"rmqkit/rocketmq:{VERSION}", three_hosts)
     command = ("--file", FILE.name)
     try:
-        started(three_hosts, there, *command, brokers=len(three_hosts))
+        compose_up(three_hosts, there, *command, brokers=len(three_hosts))
         yield there
     finally:
-        composed(three_hosts, there, *command, "down", "--volumes")
+        compose(three_hosts, there, *command, "down", "--volumes")
 
 
 def namesrv_addr(hosts: tuple[Host, ...]) -> str:
     return ";".join(f"{host.address}:9876" for host in hosts)
 
 
-def test_each_host_runs_its_own_part_and_all_agree(running: Path, three_hosts: tuple[Host, ...]) -> None:
+def test_each_host_runs_its_part_of_a_healthy_cluster(running: Path, three_hosts: tuple[Host, ...]) -> None:
     for number, host in enumerate(three_hosts):
         names = set(host.docker("ps", "--format", "{{.Names}}").split())
         assert names == {f"{PROJECT}-namesrv{number}-1", f"{PROJECT}-n{number}-1"}
@@ -84,12 +84,12 @@ def test_each_host_runs_its_own_part_and_all_agree(running: Path, three_hosts: t
         assert len(group.registered) == len(three_hosts)
 
 
-def test_one_nameserver_of_three_is_enough_for_old_clients_and_for_new_ones(
+def test_one_of_three_nameservers_is_enough_for_existing_and_new_clients(
     running: Path, three_hosts: tuple[Host, ...]
 ) -> None:
     with Cluster.attach(namesrv_addr(three_hosts), timeout_s=180) as cluster:
         cluster.wait_ready()
-        with loaded(cluster, "nameservers") as load:
+        with under_load(cluster, "nameservers") as load:
             dead = [(host, f"{PROJECT}-namesrv{number}-1") for number, host in enumerate(three_hosts[:2])]
             for host, name in dead:
                 host.docker("kill", name)

@@ -1,8 +1,4 @@
-"""An operator's desk: types the commands of a document as they stand there.
-
-What belongs here: finding them, and what each host is and has in the place of what the document names. What does not:
-what must hold afterwards.
-"""
+"""Runs the commands of a document verbatim, with its addresses and paths mapped to the test hosts."""
 
 from __future__ import annotations
 
@@ -16,7 +12,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from commands import Ran
+from commands import CommandResult
 from hosts import Host
 
 from rmqkit.waiting import Pending, wait_until
@@ -26,7 +22,7 @@ _BLOCK = re.compile(r"^```(\w+)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 
 
 def blocks(heading: str, language: str, *, of: str) -> list[str]:
-    """The blocks of a language below a heading of a document, in order."""
+    """Return the code blocks of one language under a heading, in order."""
     _, there, rest = (DOCS / of).read_text(encoding="utf-8").partition(f"\n## {heading}\n")
     found = [text for kind, text in _BLOCK.findall(rest.partition("\n## ")[0]) if kind == language]
     assert there, f"{of} has no heading {heading!r}"
@@ -35,7 +31,7 @@ def blocks(heading: str, language: str, *, of: str) -> list[str]:
 
 
 def commands(heading: str, *, of: str = "operations.md") -> list[str]:
-    """The blocks of commands below a heading, in order."""
+    """Return the bash blocks under a heading, in order."""
     return blocks(heading, "bash", of=of)
 
 
@@ -65,20 +61,20 @@ case ${to#*:} in /*) to=${to#*:} ;; *) to=$home/${to#*:} ;; esac
 exec cp "${options[@]}" "${files[@]}" "$to"
 """,
 }
-"""What a terminal has, in bash. ``reach`` tells how the host of an address is reached here."""
+"""Bash stubs on the runner's PATH. ``reach`` maps an address to the simulated host."""
 
 
 @dataclass(frozen=True, slots=True)
-class Desk:
-    """A terminal in ``folder``, where cluster.yaml is: rmqkit is there, and each host is reached as by ssh."""
+class DocRunner:
+    """A shell in ``folder``, which holds cluster.yaml. It provides rmqkit and simulates ssh to each host."""
 
     folder: Path
     hosts: tuple[Host, ...]
 
     @classmethod
-    def at(cls, folder: Path, hosts: Sequence[Host]) -> Desk:
-        """Set up below ``folder``."""
-        made = cls(folder, tuple(hosts))
+    def at(cls, folder: Path, hosts: Sequence[Host]) -> DocRunner:
+        """Create a runner in ``folder``."""
+        instance = cls(folder, tuple(hosts))
         known = ""
         for host in hosts:
             home = folder / "home" / host.name
@@ -91,33 +87,33 @@ class Desk:
             whole = text.replace("{python}", sys.executable).replace("{docker}", str(shutil.which("docker")))
             (folder / "bin" / name).write_text(f"#!/bin/bash\n{reach}{whole}\n", encoding="utf-8")
             (folder / "bin" / name).chmod(0o755)
-        return made
+        return instance
 
     @property
     def spec(self) -> Path:
-        """The specification."""
+        """The path of cluster.yaml."""
         return self.folder / "cluster.yaml"
 
     @property
     def stores(self) -> Path:
-        """What documents call /srv/rocketmq: one folder for all hosts, whose stores have names of their own."""
+        """The stand-in for /srv/rocketmq. All hosts share it, because their stores have different names."""
         return self.folder / "stores"
 
-    def own(self, text: str) -> str:
-        """A document's text, with what these hosts have in the place of its addresses and directories."""
+    def localize(self, text: str) -> str:
+        """Replace the addresses and directories in a document's text with those of the test hosts."""
         for number, host in enumerate(self.hosts, 1):
             text = re.sub(rf"\b10\.0\.0\.{number}\b", host.address, text)
         return text.replace("/etc/", f"{self.folder}/etc/").replace("/srv/rocketmq", str(self.stores))
 
     def edit(self, old: str, new: str) -> None:
-        """Change the specification, which must have ``old`` in it."""
+        """Replace ``old`` with ``new`` in the specification. Fails if ``old`` is missing."""
         text = self.spec.read_text(encoding="utf-8")
         assert old in text, f"{old!r} is not in\n{text}"
         self.spec.write_text(text.replace(old, new), encoding="utf-8")
 
-    def type(self, block: str, *, on: Host | None = None, timeout_s: float = 900) -> Ran:
-        """Run a block of a document, up to the first command that fails; ``on`` a host, in its own terminal."""
-        command = ["bash", "-e", "-o", "pipefail", "-c", self.own(block)]
+    def run(self, block: str, *, on: Host | None = None, timeout_s: float = 900) -> CommandResult:
+        """Run a block until its first failing command, locally or ``on`` a host."""
+        command = ["bash", "-e", "-o", "pipefail", "-c", self.localize(block)]
         if on is not None:
             command = [str(self.folder / "bin" / "ssh"), on.address, shlex.join(command)]
         done = subprocess.run(
@@ -130,19 +126,19 @@ class Desk:
             check=False,
             timeout=timeout_s,
         )
-        return Ran(done.returncode, done.stdout, done.stderr)
+        return CommandResult(done.returncode, done.stdout, done.stderr)
 
-    def done(self, block: str, *, on: Host | None = None) -> str:
-        """What a block of commands said that went well."""
-        ran = self.type(block, on=on)
-        assert ran.code == 0, str(ran)
-        return ran.out
+    def check_output(self, block: str, *, on: Host | None = None) -> str:
+        """Run a block that must succeed, and return its output."""
+        result = self.run(block, on=on)
+        assert result.code == 0, str(result)
+        return result.out
 
-    def until_well(self, block: str, *, on: Host | None = None) -> str:
-        """What a block that looks at the cluster, or waits for it, says, once it exits with 0."""
+    def retry_until_ok(self, block: str, *, on: Host | None = None) -> str:
+        """Repeat a block until it exits with 0, and return its output."""
 
         def probe() -> str | Pending:
-            seen = self.type(block, on=on)
+            seen = self.run(block, on=on)
             return seen.out if seen.code == 0 else Pending(f"{seen.out[-600:]}{seen.err[-300:]}")
 
         return wait_until(probe, label=f"{block.splitlines()[0]!r} exits with 0", timeout_s=300, every_s=2)

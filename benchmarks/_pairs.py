@@ -1,4 +1,4 @@
-"""What the benchmarks share: options, paired rounds, and how figures are printed."""
+"""Shared by the benchmarks: options, paired rounds and output formatting."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ def options(doc: str, *, rounds: int) -> argparse.Namespace:
 
 
 def timed(act: Callable[[], object]) -> float:
-    """Seconds that ``act`` takes."""
+    """Return how many seconds ``act`` takes."""
     began = time.perf_counter()
     act()
     return time.perf_counter() - began
@@ -32,7 +32,7 @@ def row(name: str, seconds: Sequence[float]) -> None:
 
 
 def ratio(name: str, ours: Sequence[float], theirs: Sequence[float]) -> None:
-    """Ours over theirs, pair by pair."""
+    """The ratio of rmqkit's times to the baseline's, pair by pair."""
     pairs = [mine / other for mine, other in zip(ours, theirs, strict=True)]
     print(
         f"{name:44s} min {min(pairs):10.4f}  median {statistics.median(pairs):10.4f}  max {max(pairs):10.4f}"

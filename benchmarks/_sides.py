@@ -1,7 +1,7 @@
-"""What produce.py and consume.py share: the same place for both sides, the broker's own count, processor time.
+"""Shared by produce.py and consume.py: client placement, message counts and CPU time.
 
-Both sides run inside the pod's network (ours is moved there with nsenter, which wants root), or both outside, through
-the published ports. What was produced is counted at the broker, so that no side counts for itself.
+Both sides run inside the pod's network (rmqkit's side through nsenter, which needs root), or both outside it, through
+the published ports. Messages are counted at the broker, so that neither side counts its own.
 """
 
 from __future__ import annotations
@@ -30,14 +30,14 @@ _TICKS = os.sysconf("SC_CLK_TCK")
 
 
 def add_place(parser: argparse.ArgumentParser) -> None:
-    """``--place``: by default inside where that can be done."""
+    """Add ``--place``, which defaults to inside if possible."""
     can = os.geteuid() == 0 and shutil.which("nsenter") is not None
     parser.add_argument("--place", choices=[INSIDE, OUTSIDE], default=INSIDE if can else OUTSIDE)
 
 
 @dataclass(frozen=True)
 class Site:
-    """One cluster, and where clients run."""
+    """A cluster, and where its clients run."""
 
     cluster: Cluster
     place: str
@@ -48,7 +48,7 @@ class Site:
         return self.cluster.network_mode if self.place == INSIDE else "host"
 
     def ours(self, script: str, *words: str) -> list[str]:
-        """The command that runs one of our scripts in the same place."""
+        """Return the command that runs one of our scripts in the same network."""
         python = [sys.executable, script, *words]
         if self.place == OUTSIDE:
             return python
@@ -57,19 +57,19 @@ class Site:
         return ["nsenter", f"--net=/proc/{container['State']['Pid']}/ns/net", *python]
 
     def broker_pids(self) -> list[int]:
-        """The brokers' processes, as this machine numbers them."""
+        """The brokers' pids on this machine."""
         assert self.cluster.backend is not None
         inspect = self.cluster.backend.client.api.inspect_container
         return [int(inspect(self.cluster.container_of(peer))["State"]["Pid"]) for peer in self.cluster.peers]
 
     def stored(self, topic: str) -> int:
-        """How many messages the leader has in ``topic``, committed."""
+        """Return the number of committed messages in ``topic`` on the leader."""
         stats = self.cluster.broker(self.cluster.leader()).topic_stats(topic)
         return sum(queue.max_offset - queue.min_offset for queue in stats.values())
 
     @contextmanager
     def java_main(self, name: str, *words: str) -> Iterator[int]:
-        """RocketMQ's own benchmark class in a container, with the heap of its benchmark/runclass.sh: its pid."""
+        """Run RocketMQ's benchmark class in a container, with the heap of benchmark/runclass.sh. Gives its pid."""
         assert self.cluster.spec is not None
         assert self.cluster.backend is not None
         container = f"{self.cluster.run}-bench-{secrets.token_hex(3)}"
@@ -88,7 +88,7 @@ class Site:
 
 @contextmanager
 def full_speed(version: str) -> Iterator[Cluster]:
-    """A cluster whose brokers have both of the JVM's compilers, unlike those of tests."""
+    """A cluster whose brokers use both JIT compilers, unlike those in tests."""
     with reserve_block(pod_ports_needed()) as block:
         spec = ClusterSpec.pod(
             base_port=block.base, version=version, image=image_name(version), java_opts="", timer_slack_ms=0
@@ -98,14 +98,14 @@ def full_speed(version: str) -> Iterator[Cluster]:
 
 
 def cpu_s(pid: int) -> float:
-    """Processor time of a process of this machine so far, with its dead children (/proc/PID/stat)."""
+    """Return the CPU time of a local process, including its exited children (/proc/PID/stat)."""
     fields = Path(f"/proc/{pid}/stat").read_text(encoding="utf-8").rpartition(")")[2].split()
     return sum(int(fields[number]) for number in (11, 12, 13, 14)) / _TICKS
 
 
 @dataclass(frozen=True)
 class Rate:
-    """What one side did in one round."""
+    """The result of one side in one round."""
 
     per_s: float
     cpu_us: float
@@ -114,12 +114,12 @@ class Rate:
 
 
 def measured(site: Site, topic: str, pids: Sequence[int], *, warm_s: float, seconds: float) -> Rate:
-    """The broker's count over ``seconds``, after the first message and ``warm_s`` of warming up."""
+    """Count messages at the broker for ``seconds``, after the first message and ``warm_s`` of warm-up."""
     before = site.stored(topic)
     wait_until(
         lambda: site.stored(topic) > before or Pending(f"still {before}"), label="the first message", timeout_s=60
     )
-    time.sleep(warm_s)  # what is measured is the time after it; nothing is waited for
+    time.sleep(warm_s)  # a fixed warm-up time, not a wait for a condition
     brokers = site.broker_pids()
     began, first, cpu = time.perf_counter(), site.stored(topic), sum(map(cpu_s, pids))
     theirs = sum(map(cpu_s, brokers))
@@ -133,7 +133,7 @@ def measured(site: Site, topic: str, pids: Sequence[int], *, warm_s: float, seco
 
 
 def rate_row(name: str, rates: Sequence[Rate]) -> None:
-    """Messages a second, and processor time of the client a message."""
+    """Format messages per second, and client CPU time per message."""
     values = [rate.per_s for rate in rates]
     cpu = statistics.median(rate.cpu_us for rate in rates)
     cores = [rate.broker_cores for rate in rates if rate.broker_cores is not None]

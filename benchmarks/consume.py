@@ -1,11 +1,11 @@
-"""Consuming: draining a topic with the built-in client beside the Java push consumer, on one cluster, in one place.
+"""Consuming: the built-in client and the Java push consumer drain the same topic from the same network.
 
     python benchmarks/consume.py --version 4.9.8 --count 200000 --rounds 3
 
-The topic is filled once. Each side then drains it in turn, every time in a group that is new, from the first message;
-what is measured is from the first message that it gets to the last (and, beside it, from the start of the client). The
-Java side is DefaultMQPushConsumer with its own defaults, under rmqkit's Java driver, which only counts: RocketMQ's
-benchmark Consumer listens in the same way, but prints a rate every ten seconds and never says when it is done.
+The topic is filled once. The sides then take turns draining it from the first message, each time in a new group. The
+time is measured from the first received message to the last, and also from the start of the client. The Java side is
+DefaultMQPushConsumer with its defaults, run by rmqkit's Java driver, which only counts. RocketMQ's benchmark Consumer
+works the same way, but prints a rate every ten seconds and never reports completion.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ SLOWEST_FILL_PER_S = 500
 
 
 def drain(task: dict[str, object]) -> None:
-    """Our side's process: prints when the first and the last message had come, and what it cost."""
+    """The process of the built-in client. Prints the times of the first and last message, and its CPU cost."""
     wanted, topic, group = int(str(task["count"])), str(task["topic"]), str(task["group"])
     servers = str(task["nameservers"]).split(";")
     with GroupConsumer(servers, group=group, topics={topic: "*"}) as consumer:
@@ -58,23 +58,25 @@ def _count(poll: Callable[[float], tuple[object, ...]], wanted: int) -> None:
 
 
 def ours(site: Site, options: argparse.Namespace) -> tuple[Rate, float]:
-    """One drain of ours, and its seconds from the start of the client."""
+    """Drain once with the built-in client. Also returns the seconds since the client started."""
     task = {"count": options.count, "topic": options.topic, "group": f"ours-{secrets.token_hex(4)}"}
     task["nameservers"] = site.cluster.namesrv_addr
     command = site.ours(__file__, "--task", json.dumps(task))
-    said = json.loads(subprocess.run(command, check=True, capture_output=True, text=True, timeout=LIMIT_S + 60).stdout)
-    return Rate(said["count"] / said["drain_s"], said["cpu_s"] * 1e6 / said["count"]), said["whole_s"]
+    report = json.loads(
+        subprocess.run(command, check=True, capture_output=True, text=True, timeout=LIMIT_S + 60).stdout
+    )
+    return Rate(report["count"] / report["drain_s"], report["cpu_s"] * 1e6 / report["count"]), report["whole_s"]
 
 
 def java(site: Site, options: argparse.Namespace) -> tuple[Rate, float]:
-    """One drain of the Java push consumer, and its seconds from the start of the client."""
+    """Drain once with the Java push consumer. Also returns the seconds since the client started."""
     target = Target.of(site.cluster)
     group = f"java-{secrets.token_hex(4)}"
     with JavaProcess(JavaContainer.inside(site.cluster, network=site.network), heap="1g", java_options="") as process:
         assert site.cluster.backend is not None
         pid = int(site.cluster.backend.client.api.inspect_container(process.container)["State"]["Pid"])
         cpu, began = cpu_s(pid), time.monotonic_ns()  # System.nanoTime is the same clock
-        # Its own defaults: 20 threads, a message at a time, 32 a pull.
+        # Its defaults: 20 threads, one message per callback, 32 per pull.
         with JavaConsumer(
             target, topic=options.topic, group=group, process=process, count_only=True, threads=20
         ) as consumer:
@@ -90,20 +92,20 @@ def java(site: Site, options: argparse.Namespace) -> tuple[Rate, float]:
 
 
 def fill(site: Site, options: argparse.Namespace) -> None:
-    """Messages into the topic, by rmqkit's own load, many under way: a million one by one take 15 minutes."""
+    """Fill the topic with pipelined ``rmqkit load``. A million synchronous sends would take 15 minutes."""
     words = ["--namesrv", site.cluster.namesrv_addr, "--topic", options.topic, "--size", str(options.bytes)]
     words += ["--threads", "2", "--window", "32", "--count", str(options.count)]
     began = time.monotonic()
-    # Its exit code is 1 where a busy broker turned one away: what counts is what is there.
-    ran = subprocess.run(
+    # It exits with 1 if a busy broker rejected a message. Only the stored messages matter here.
+    result = subprocess.run(
         site.ours("-m", "rmqkit", "load", "produce", *words),
         check=False,
         capture_output=True,
         text=True,
         timeout=LIMIT_S + options.count / SLOWEST_FILL_PER_S,
     )
-    if ran.returncode not in (0, 1):
-        raise SystemExit(f"the topic could not be filled:\n{ran.stderr}")
+    if result.returncode not in (0, 1):
+        raise SystemExit(f"the topic could not be filled:\n{result.stderr}")
     options.count = site.stored(options.topic)
     print(f"filled: {options.count} messages in {time.monotonic() - began:.1f} s", flush=True)
 
@@ -120,7 +122,8 @@ def main() -> None:
     parser.add_argument("--bytes", type=int, default=128)
     add_place(parser)
     chosen = parser.parse_args()
-    chosen.topic = "rmqkit-benchmark"  # BenchmarkTest is a system topic of 1024 queues, which brokers make themselves
+    # BenchmarkTest is a system topic with 1024 queues, which brokers create themselves.
+    chosen.topic = "rmqkit-benchmark"
     sides: dict[str, Callable[[Site, argparse.Namespace], tuple[Rate, float]]] = {
         "Java push consumer": java,
         "built-in group consumer": ours,

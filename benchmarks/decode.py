@@ -20,7 +20,7 @@ BATCH = 32
 
 
 def cpu_us(act: Callable[[], object], count: int) -> float:
-    """CPU microseconds a message."""
+    """Return the CPU microseconds per message."""
     began = time.process_time()
     for _ in range(count // BATCH):
         act()

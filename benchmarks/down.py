@@ -1,4 +1,4 @@
-"""Taking a cluster down: rmqkit's removal by label beside ``docker compose down --volumes`` of the same file."""
+"""Taking a cluster down: rmqkit's removal by label compared with ``docker compose down --volumes``."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def main() -> None:
             file.write_text(compose_file(spec).text, encoding="utf-8")
             compose = ["docker", "compose", "-f", str(file)]
             subprocess.run([*compose, "up", "-d"], check=True, capture_output=True)
-            time.sleep(8)  # as long as the other side took to be ready; nothing is asserted on it
+            time.sleep(8)  # as long as the other side took to become ready; nothing depends on it
             began = time.perf_counter()
             subprocess.run([*compose, "down", "--volumes"], check=True, capture_output=True)
             theirs.append(time.perf_counter() - began)

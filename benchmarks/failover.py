@@ -1,4 +1,4 @@
-"""The fast timing profile beside RocketMQ's own timers: a start, a new topic, a killed leader. A Markdown table.
+"""Compares the fast timing profile with RocketMQ's defaults for a start, a new topic and a leader kill.
 
     python benchmarks/failover.py --version 4.9.8 --rounds 3
 
@@ -19,7 +19,7 @@ from rmqkit.spec.timing import FAST, STOCK
 
 
 def steps(cluster: Cluster) -> Iterator[tuple[str, float]]:
-    """What each step took, in seconds."""
+    """Yield the duration of each step, in seconds."""
     assert cluster.start_times is not None
     yield "start, to the first acknowledged write", cluster.start_times.first_write_s
     create_topic(cluster, "orders")

@@ -1,18 +1,18 @@
-"""Injecting and healing a fault: rmqkit beside the calls that it cannot do without, alternating. A Markdown table.
+"""Injecting and healing faults: rmqkit compared with the minimum calls needed. Prints a Markdown table.
 
     python benchmarks/faults.py --version 4.9.8 --rounds 3
 
-The calls: for a kill or a pause the engine's one; for a transfer of leadership two requests to the leader; for a fault
-of the network a container in the cluster's own network, a command in it, and its removal; for one of a disk or a clock
-the same with the broker's store. What rmqkit adds is a difference: asking whether it can work is in it, finding its
-target, and shaping, filling or setting; waiting for a healthy cluster before and after is not, nor for a stopped broker
-to end.
+The minimum is one engine call for a kill or pause, and two requests to the leader for a leadership transfer. For a
+network fault, it is starting a container in the cluster's network, running a command and removing the container; disk
+and clock faults do the same with the broker's store. The difference is rmqkit's overhead. It includes checking that the
+fault is supported, finding the target, and the shaping, filling or setting itself. It excludes waiting for a healthy
+cluster before and after, and for a stopped broker to exit.
 
-What an image has and what the engine's kernel can do is looked at once, and remembered as long as a command or a test
-session runs. The rows "first time" have that look in them; it takes a container or two.
+rmqkit probes the features of the image and the engine's kernel once per command or test session. The "first time" rows
+include this probe, which takes one or two containers.
 
-Full disks and skewed clocks want a cluster that is made for them: they come last, on a second one. What cannot be
-measured is named below the table. After a failure, or Ctrl-C, the table has what was measured until then.
+Full disks and skewed clocks need a special cluster, so they run last, on a second one. Faults that cannot be measured
+are listed below the table. After a failure or Ctrl-C, the table shows the results so far.
 """
 
 from __future__ import annotations
@@ -80,7 +80,7 @@ FAULTS: Final[tuple[Fault, ...]] = (
 )
 PREPARED: Final[tuple[Fault, ...]] = (
     DiskFull("follower"),
-    # So little that nobody takes it for missing heartbeats: to set it costs the same.
+    # Too small to look like missing heartbeats. Setting it costs the same as a large value.
     ClockSkew("follower", by_s=1),
 )
 """Those that a cluster must be made for."""
@@ -108,7 +108,7 @@ def ours(cluster: Cluster, fault: Fault) -> Times:
 
 
 def bare(cluster: Cluster, engine: DockerBackend, fault: Fault) -> Times:
-    """The same by the calls alone; 0 where nothing has to be taken back."""
+    """The same with only the minimum calls. The revert time is 0 if there is nothing to revert."""
     follower = cluster.followers()[0]
     nameserver = cluster.nameserver_services[0]
     process = cluster.container_of(nameserver if isinstance(fault, NameServerFault) else follower)
@@ -122,7 +122,7 @@ def bare(cluster: Cluster, engine: DockerBackend, fault: Fault) -> Times:
             fault.wait_before_revert(cluster, (follower,))
             return stop_s, timed(lambda: engine.start(process))
         case Pause() | NameServerPause():
-            # The engine gives up on a process that just then waits for its disk: the call that worked is measured.
+            # The engine gives up on a process that is blocked on its disk, so measure only the successful call.
             pause_s = wait_until(
                 lambda: timed(lambda: engine.pause(process)),
                 label=f"{process[:12]} is frozen",
@@ -132,29 +132,29 @@ def bare(cluster: Cluster, engine: DockerBackend, fault: Fault) -> Times:
             return pause_s, timed(lambda: engine.unpause(process))
         case Transfer():
             leader = cluster.leader()
-            return timed(lambda: _handed_over(cluster, leader, follower)), 0.0
-    return _by_a_container(cluster, engine.client.api, fault)
+            return timed(lambda: _transfer_leadership(cluster, leader, follower)), 0.0
+    return _run_container(cluster, engine.client.api, fault)
 
 
-def _handed_over(cluster: Cluster, leader: Peer, heir: Peer) -> None:
-    """Two requests: for the leader's term, and for the transfer, which is answered when the heir leads."""
+def _transfer_leadership(cluster: Cluster, leader: Peer, heir: Peer) -> None:
+    """Send two requests: one for the leader's term, and the transfer, which returns once the target leads."""
     asked = cluster.raft(leader)
 
     def attempt() -> bool | Pending:
         try:
             asked.transfer_leadership(heir.id, term=asked.term(other_peer_id=heir.id))
         except (RemoteError, RequestTimeoutError) as error:
-            # Refused for a moment; or done, and only the answer was late.
+            # Either temporarily rejected, or done with a late response.
             return cluster.raft(heir).metadata().leader_id == heir.id or Pending(error.what)
         return True
 
     wait_until(attempt, label=f"{heir} leads", timeout_s=20, every_s=0.01, tolerate=(RemoteError, RequestTimeoutError))
 
 
-def _by_a_container(cluster: Cluster, api: Any, fault: Fault) -> Times:
-    """A container where the fault is to be, a command in it that changes nothing, and its removal."""
+def _run_container(cluster: Cluster, api: Any, fault: Fault) -> Times:
+    """Start a container at the fault's location, run a no-op command in it, and remove it."""
     assert cluster.spec is not None
-    image, made = cluster.spec.image_ref, list[str]()
+    image, created = cluster.spec.image_ref, list[str]()
     if isinstance(fault, NetworkFault):
         host = api.create_host_config(network_mode=cluster.network_mode, cap_add=["NET_ADMIN"])
         command = ["iptables", "-w", "-S"]
@@ -172,17 +172,17 @@ def _by_a_container(cluster: Cluster, api: Any, fault: Fault) -> Times:
             host_config=host,
             healthcheck={"test": ["NONE"]},
         )
-        made.append(container["Id"])
-        api.start(made[0])
-        listing = api.exec_create(made[0], command, user="0:0")
+        created.append(container["Id"])
+        api.start(created[0])
+        listing = api.exec_create(created[0], command, user="0:0")
         api.exec_start(listing["Id"])
         api.exec_inspect(listing["Id"])
 
-    return timed(inject), timed(lambda: api.remove_container(made[0], force=True, v=True))
+    return timed(inject), timed(lambda: api.remove_container(created[0], force=True, v=True))
 
 
 class Comparison:
-    """What was measured so far, by the row of the table: pairs of rmqkit's times and those of the calls alone."""
+    """The results so far, by table row: pairs of rmqkit's times and those of the minimum calls."""
 
     def __init__(self, rounds: int) -> None:
         self.rounds = rounds
@@ -190,10 +190,10 @@ class Comparison:
         self.left_out = {RollingRestart.kind: "it is a minute or two of waiting, and each of its steps is a stop"}
 
     def measure(self, cluster: Cluster, faults: Sequence[Fault]) -> None:
-        """Those of ``faults`` that this cluster can have, in turn, each round anew."""
+        """Measure each of ``faults`` that this cluster supports, once per round."""
         engine = cluster.backend
         assert isinstance(engine, DockerBackend)
-        # What this looks at is remembered from now on.
+        # This caches the feature probe.
         whys = {fault.kind: fault.unsupported_reason(cluster) for fault in faults}
         self.left_out |= {kind: why for kind, why in whys.items() if why}
         for number in range(1, self.rounds + 1):
@@ -211,7 +211,7 @@ class Comparison:
             print(f"round {number} of {self.rounds}, {len(faults)} faults: {took_s:.0f} s", file=sys.stderr, flush=True)
 
     def table(self) -> str:
-        """Medians, and what is not in it."""
+        """Format the medians, and list what was not measured."""
         lines = [
             "| fault | inject, the calls alone | added by rmqkit | heal, the calls alone | added by rmqkit |",
             "|---|---|---|---|---|",
@@ -228,14 +228,14 @@ class Comparison:
 
 
 def _for_the_first_time(cluster: Cluster, fault: Fault) -> Times:
-    """With a connection to the engine that knows nothing yet, as each command begins."""
+    """Measure with a new engine connection and an empty cache, as at the start of a command."""
     with DockerBackend.connect() as engine, Cluster.attach_run(cluster.run, backend=engine) as anew:
         anew.wait_caught_up()
         return ours(anew, fault)
 
 
 def main() -> None:
-    """Every fault in its turn, rmqkit and the calls alone, ``--rounds`` times."""
+    """Measure every fault with rmqkit and with the minimum calls, ``--rounds`` times."""
     chosen = options(__doc__ or "", rounds=3)
     compared = Comparison(chosen.rounds)
     try:

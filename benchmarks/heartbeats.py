@@ -1,12 +1,10 @@
-"""What shorter heartbeats of a DLedger group gain, and what they cost: a row of a Markdown table for each interval.
+"""The gains and costs of shorter DLedger heartbeats. Prints a Markdown table with a row per interval.
 
     python benchmarks/heartbeats.py --version 4.9.8 --timings 200ms,500ms,1000ms,stock
 
-Gained is a shorter outage when the leader is killed. The cost are elections that nobody needs: at full speed, when the
-leader's JVM collects its whole heap, and when the leader is frozen for a moment. All of it runs on one machine, where
-producers and brokers share the processors: three hosts have more to spare.
-
-Needs root, to ask a broker's JVM for a collection.
+The gain is a shorter outage after a leader kill. The cost is unnecessary elections: under full load, during a full
+garbage collection on the leader, and when the leader is briefly frozen. Producers and brokers share one machine's CPUs
+here, so three hosts would have more headroom. Needs root to trigger a garbage collection in a broker's JVM.
 """
 
 from __future__ import annotations
@@ -38,28 +36,28 @@ PRODUCTION: Final = {"java_opts": "", "timer_slack_ms": 0, "broker_heap": "1g"}
 
 
 def term(cluster: Cluster) -> int:
-    """The group's term: each election begins a new one."""
+    """Return the group's term, which increases with each election."""
     cluster.wait_ready()
     return max(view.term or 0 for view in cluster.status(figures=True).groups[0].peers)
 
 
 def elections(cluster: Cluster, act: Callable[[], object]) -> int:
-    """How many terms began while ``act`` ran, and until the group was healthy again."""
+    """Count the terms that began from the start of ``act`` until the group was healthy again."""
     before = term(cluster)
     act()
     return term(cluster) - before
 
 
 def java_pid(cluster: Cluster, peer: Peer) -> int:
-    """The process of a peer's JVM, as this machine numbers it."""
+    """Return the pid of a peer's JVM on this machine."""
     assert isinstance(cluster.backend, DockerBackend)
     return int(cluster.backend.client.api.inspect_container(cluster.container_of(peer))["State"]["Pid"])
 
 
 def collect(pid: int) -> None:
-    """Have a JVM in a container collect its whole heap, as ``jcmd 1 GC.run`` does, which a JRE lacks.
+    """Trigger a full garbage collection in a container's JVM, like ``jcmd 1 GC.run``, which a JRE lacks.
 
-    That is HotSpot's attach protocol: version, command and three arguments, each ended by a zero byte.
+    Uses HotSpot's attach protocol: the version, the command and three arguments, each terminated by a zero byte.
     """
     owner = Path(f"/proc/{pid}").stat()
     folder = Path(f"/proc/{pid}/root/tmp")
@@ -69,7 +67,7 @@ def collect(pid: int) -> None:
     os.kill(pid, signal.SIGQUIT)
     wait_until(lambda: listener.exists() or Pending("no socket"), label="the JVM listens", timeout_s=10, every_s=0.05)
     with socket.socket(socket.AF_UNIX) as connection, chdir(folder):
-        # The JVM talks to its own user alone.
+        # The JVM only accepts connections from its own user.
         os.setegid(owner.st_gid)
         os.seteuid(owner.st_uid)
         try:
@@ -84,7 +82,7 @@ def collect(pid: int) -> None:
 
 
 def shortest_freeze(cluster: Cluster) -> str:
-    """The shortest time for which a frozen leader loses its place."""
+    """Find the shortest freeze that makes a leader lose its leadership."""
 
     def freeze(seconds: float) -> None:
         leader = cluster.leader()
@@ -99,7 +97,7 @@ def shortest_freeze(cluster: Cluster) -> str:
 
 
 def row(version: str, timing: str, load_s: float) -> str:
-    """Measure one interval on a cluster of its own."""
+    """Measure one interval on a new cluster."""
     with Cluster.start(version=version, pod={**PRODUCTION, "timing": timing}, timeout_s=180) as cluster:
         speeds: list[float] = []
         under_load = elections(cluster, lambda: speeds.append(full_speed(cluster, seconds=load_s)))

@@ -1,7 +1,7 @@
-"""Memory of a load over time: resident size of ``rmqkit load``, sampled while it runs.
+"""Samples the resident memory of ``rmqkit load`` over time.
 
-The first quarter is left out of the slope: connections, routes and buffers are made in it. With ``--history`` every
-operation is kept; without it nothing grows with the number of messages but a byte each for those that must come back.
+The slope excludes the first quarter, in which connections, routes and buffers are created. With ``--history``, every
+operation is kept. Without it, memory grows only by one byte per message that must be received.
 """
 
 from __future__ import annotations
@@ -62,7 +62,7 @@ def main() -> None:
 
 
 def sampled(load: subprocess.Popen[bytes], *, every_s: float) -> list[tuple[float, float]]:
-    """Seconds and MiB until it ends."""
+    """Sample seconds and MiB until the process exits."""
     began = time.monotonic()
     samples: list[tuple[float, float]] = []
     while True:
@@ -76,7 +76,7 @@ def sampled(load: subprocess.Popen[bytes], *, every_s: float) -> list[tuple[floa
 
 
 def print_slope(samples: list[tuple[float, float]], summary: dict[str, object]) -> None:
-    """How fast it grew after the first quarter, by the hour and by the message."""
+    """Print the growth after the first quarter, per hour and per message."""
     traffic = summary["produced"]["traffic"]  # type: ignore[index]
     settled = samples[len(samples) // 4 :]
     if len(settled) < 3:

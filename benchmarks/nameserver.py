@@ -1,13 +1,15 @@
-"""What one NameServer carries: route queries and registrations a second, beside a broker's answers to the same client.
+"""NameServer throughput: route queries and registrations per second, compared with a broker's responses.
 
     python benchmarks/nameserver.py --version 4.9.8 --rounds 5
 
-The control is GET_BROKER_RUNTIME_INFO, asked of the leader: another small answer, of another process, through the same
-network, by the same client. Registrations are those of a master with so many topics, of which none has changed since
-the last one, or all, as after a change of leader. Every connection has a process of its own, so that Python's lock is
-not what is measured; they begin together, and answers are not decoded. Where client and servers share the cores, what
-an answer costs the server says more than how many there were: a core of a machine of its own carries a second's worth
-of them. What the server does by itself meanwhile is in it; a NameServer does next to nothing.
+The control is GET_BROKER_RUNTIME_INFO on the leader: another small response from another process, with the same network
+and client. Registrations simulate a master with a given number of topics, either all unchanged or all changed, as after
+a failover. Each connection has its own process, so that the GIL is not measured. They start together and do not decode
+responses.
+
+When client and servers share cores, the server's CPU time per response says more than the response rate: it gives the
+rate that a dedicated core could sustain. It includes the server's background work, which is negligible for a
+NameServer.
 """
 
 from __future__ import annotations
@@ -41,7 +43,7 @@ READY, GO = "ready\n", "go\n"
 
 @dataclass(frozen=True)
 class Asked:
-    """One server, one question: ``container`` is whose processor time counts. A registration has ``topics``."""
+    """A request to one server. The CPU time of ``container`` is measured. Registrations also have ``topics``."""
 
     name: str
     address: str
@@ -54,19 +56,19 @@ class Asked:
 
 @dataclass(frozen=True)
 class Turn:
-    """What came of one turn: answers a second over all connections, and the server's processor time for each."""
+    """The result of one turn: responses per second over all connections, and the server's CPU time per response."""
 
     per_s: float
     server_us: float
 
 
 def questions(code: int, topics: int, *, changed: bool) -> Iterator[tuple[dict[str, object], bytes]]:
-    """Header fields and body of one request after the other."""
+    """Yield the header fields and body of each request."""
     if code == RequestCode.GET_ROUTEINTO_BY_TOPIC:
         yield from itertools.repeat(({"topic": TOPIC, "acceptStandardJsonOnly": True}, b""))
     if code != RequestCode.REGISTER_BROKER:
         yield from itertools.repeat(({}, b""))
-    # A broker of nobody: the NameServer forgets it when its connection ends.
+    # A fake broker, which the NameServer forgets when the connection closes.
     ext = {"brokerName": TOPIC, "brokerAddr": "127.0.0.1:1", "clusterName": TOPIC, "haServerAddr": "127.0.0.1:2"}
     for version in itertools.count() if changed else itertools.repeat(0):
         yield {**ext, "brokerId": 0}, registration(topics, version)
@@ -74,7 +76,7 @@ def questions(code: int, topics: int, *, changed: bool) -> Iterator[tuple[dict[s
 
 @cache
 def topic_table(topics: int) -> bytes:
-    """So many topics as TopicConfig is written, with names of 20 letters."""
+    """Return this many topics in TopicConfig format, with 20-letter names."""
     config = '"order":false,"perm":6,"readQueueNums":8,"topicFilterType":"SINGLE_TAG"'
     names = [f"rmqkit-benchm-{number:06d}" for number in range(topics)]
     return ",".join(f'"{n}":{{{config},"topicName":"{n}","topicSysFlag":0,"writeQueueNums":8}}' for n in names).encode()
@@ -89,9 +91,9 @@ def registration(topics: int, version: int) -> bytes:
 
 
 def ask_on(address: str, code: int, topics: int, changed: bool, seconds: float) -> tuple[int, float]:  # noqa: FBT001
-    """One connection's part, in a process of its own: how many answers, in how many seconds.
+    """The process of one connection. Measures the number of responses and the elapsed seconds.
 
-    It connects, says so, and waits for the word to begin.
+    It connects, reports that it is ready, and waits for the start signal.
     """
     count = 0
     asked = questions(code, topics, changed=changed)
@@ -113,7 +115,7 @@ def ask_on(address: str, code: int, topics: int, changed: bool, seconds: float) 
 
 
 def turn(site: Site, asked: Asked, *, seconds: float) -> Turn:
-    """All connections at once."""
+    """Run all connections in parallel."""
     assert site.cluster.backend is not None
     pid = int(site.cluster.backend.client.api.inspect_container(asked.container)["State"]["Pid"])
     told = json.dumps([asked.address, int(asked.code), asked.topics, asked.changed, seconds])
@@ -123,7 +125,7 @@ def turn(site: Site, asked: Asked, *, seconds: float) -> Turn:
             stack.enter_context(subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True))
             for _ in range(asked.connections)
         ]
-        said = []
+        reports = []
         for child in children:
             assert child.stdout is not None
             if child.stdout.readline() != READY:
@@ -135,17 +137,17 @@ def turn(site: Site, asked: Asked, *, seconds: float) -> Turn:
             child.stdin.flush()
         for child in children:
             assert child.stdout is not None
-            said.append(child.stdout.read())
+            reports.append(child.stdout.read())
         spent = cpu_s(pid) - before
     if any(child.returncode for child in children):
         raise SystemExit(f"{asked.name}: a client failed")
-    parts = [json.loads(each) for each in said]
+    parts = [json.loads(each) for each in reports]
     total = sum(count for count, _ in parts)
     return Turn(sum(count / took for count, took in parts), spent * 1e6 / total)
 
 
 def row(name: str, turns: Sequence[Turn]) -> None:
-    """Answers a second, what one costs the server, and how many that makes for a core."""
+    """Format responses per second, the server's CPU time per response, and the resulting rate per core."""
     rates = [each.per_s for each in turns]
     cost = statistics.median(each.server_us for each in turns)
     print(
@@ -157,7 +159,7 @@ def row(name: str, turns: Sequence[Turn]) -> None:
 
 
 def sides(site: Site) -> list[Asked]:
-    """Queries beside the control, over one connection and over ten; then registrations."""
+    """Queries and the control, over one and ten connections, followed by registrations."""
     cluster = site.cluster
     assert cluster.spec is not None
     leader, server = cluster.leader(), cluster.spec.nameservers[0]
@@ -177,14 +179,14 @@ def sides(site: Site) -> list[Asked]:
 
 
 def compare(site: Site, *, rounds: int, seconds: float) -> None:
-    """All of them in turn; a turn of each before that does not count."""
+    """Measure all sides in turn, after one warm-up turn each."""
     figures: dict[str, list[Turn]] = {}
     all_sides = sides(site)
     for number in range(rounds + 1):
         for asked in all_sides:
-            made = turn(site, asked, seconds=seconds)
+            result = turn(site, asked, seconds=seconds)
             if number:
-                figures.setdefault(asked.name, []).append(made)
+                figures.setdefault(asked.name, []).append(result)
     for name, turns in figures.items():
         row(name, turns)
     rates = [[each.per_s for each in turns] for turns in figures.values()]
@@ -194,7 +196,7 @@ def compare(site: Site, *, rounds: int, seconds: float) -> None:
 
 
 def main() -> None:
-    """A cluster with one topic of eight queues, and the turns."""
+    """Start a cluster with one topic of eight queues, and measure."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--version", default=DEFAULT_VERSION)
     parser.add_argument("--rounds", type=int, default=5)

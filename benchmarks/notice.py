@@ -1,7 +1,7 @@
-"""How soon a leader change is noticed: rmqkit's timeline beside a tight loop in another process.
+"""How quickly a leader change is noticed: rmqkit's timeline compared with a tight loop in another process.
 
-The other process asks the survivors for METADATA in a tight loop and notes when a majority first named a new leader;
-the difference to the timeline's "elected" is what noticing costs.
+The other process polls the surviving peers for METADATA, and records when a majority first reports a new leader. The
+difference from the timeline's "elected" is rmqkit's detection delay.
 """
 
 from __future__ import annotations
@@ -22,20 +22,20 @@ from rmqkit.transport.pool import ChannelPool
 
 
 def tight_loop(task: dict[str, object]) -> None:
-    """Print the monotonic time in ns at which the survivors first agreed on somebody else than the victim."""
+    """Print the monotonic time in ns at which the surviving peers first agreed on a new leader."""
     peers = [tuple(peer) for peer in task["peers"]]  # type: ignore[attr-defined]
     with ChannelPool() as pool:
         clients = [RaftClient(pool, raft, group=str(task["group"]), peer_id=name) for name, raft in peers]
         print("ready", flush=True)
         began = time.monotonic()
         while time.monotonic() - began < 120:
-            said = set()
+            leaders = set()
             for client in clients:
                 try:
-                    said.add(client.metadata().leader_id)
+                    leaders.add(client.metadata().leader_id)
                 except RmqkitError:
-                    said.add(None)
-            if len(said) == 1 and said not in ({None}, {task["victim"]}):
+                    leaders.add(None)
+            if len(leaders) == 1 and leaders not in ({None}, {task["victim"]}):
                 print(time.monotonic_ns(), flush=True)
                 return
 

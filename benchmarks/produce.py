@@ -1,10 +1,10 @@
-"""Producing: the built-in client beside RocketMQ's own benchmark Producer, on one cluster, in one place, alternating.
+"""Producing: the built-in client compared with RocketMQ's benchmark Producer, on the same cluster and network.
 
     python benchmarks/produce.py --version 4.9.8 --rounds 4
     python benchmarks/produce.py --version 4.9.8 --modes sync,pipelined,batch --processes 2
 
-Each round gives every side its turn: it warms up, then the broker's count is taken over ``--seconds``. The Java side is
-org.apache.rocketmq.example.benchmark.Producer with ``--threads`` threads that send synchronously, as in the tutorial.
+In each round, every side warms up and is then measured at the broker for ``--seconds``. The Java side is
+org.apache.rocketmq.example.benchmark.Producer with ``--threads`` synchronous threads, as in the tutorial.
 """
 
 from __future__ import annotations
@@ -30,14 +30,14 @@ BATCH = 32
 
 
 def send_for_ever(task: dict[str, object]) -> None:
-    """Our side's process: threads that send until the process is ended."""
+    """The process of the built-in client. Its threads send until it is stopped."""
     modes: dict[str, Callable[[ChannelPool, dict[str, object]], None]] = {
         "sync": _sync,
         "pipelined": _pipelined,
         "batch": _batch,
     }
     work = modes[str(task["mode"])]
-    # One pool and so one connection to a broker for all threads, like the one client of the Java side.
+    # All threads share one pool, and so one connection per broker, like the single Java client.
     with ChannelPool() as pool:
         for _ in range(int(str(task["threads"]))):
             threading.Thread(target=work, args=(pool, task), daemon=True).start()
@@ -73,7 +73,7 @@ def _pipelined(pool: ChannelPool, task: dict[str, object]) -> None:
 
 
 def ours(site: Site, options: argparse.Namespace, mode: str) -> Rate:
-    """One turn of ours: ``--processes`` processes that share the threads; pipelined, a thread each."""
+    """Run one turn of the built-in client, with the threads split over ``--processes`` (one each if pipelined)."""
     per_process = 1 if mode == "pipelined" else max(1, options.threads // options.processes)
     task = {"mode": mode, "threads": per_process, "topic": options.topic, "bytes": options.bytes}
     task |= {"nameservers": site.cluster.namesrv_addr, "window": options.window}
@@ -89,7 +89,7 @@ def ours(site: Site, options: argparse.Namespace, mode: str) -> Rate:
 
 
 def java(site: Site, options: argparse.Namespace) -> Rate:
-    """One turn of RocketMQ's own benchmark class."""
+    """Run one turn of RocketMQ's benchmark class."""
     words = ["-n", site.cluster.namesrv_addr, "-t", options.topic, "-w", str(options.threads), "-s", str(options.bytes)]
     with site.java_main("Producer", *words) as pid:
         return measured(site, options.topic, [pid], warm_s=options.warm, seconds=options.seconds)
@@ -109,7 +109,8 @@ def options() -> argparse.Namespace:
     parser.add_argument("--modes", default="sync", help="of ours, separated by commas: sync, pipelined, batch")
     add_place(parser)
     chosen = parser.parse_args()
-    chosen.topic = "rmqkit-benchmark"  # BenchmarkTest is a system topic of 1024 queues, which brokers make themselves
+    # BenchmarkTest is a system topic with 1024 queues, which brokers create themselves.
+    chosen.topic = "rmqkit-benchmark"
     return chosen
 
 
@@ -124,7 +125,7 @@ def main() -> None:
     with full_speed(chosen.version) as cluster:
         site = Site(cluster, chosen.place)
         create_topic(cluster, chosen.topic, queues=8)
-        _heat(site, chosen, modes)
+        _warm_up(site, chosen, modes)
         for _ in range(chosen.rounds):
             figures.setdefault("Java benchmark Producer", []).append(java(site, chosen))
             for mode in modes:
@@ -133,15 +134,15 @@ def main() -> None:
     show(figures)
 
 
-def _heat(site: Site, chosen: argparse.Namespace, modes: list[str]) -> None:
-    """A turn of each side that does not count: the brokers' JVMs compile while they are new, for a minute."""
+def _warm_up(site: Site, chosen: argparse.Namespace, modes: list[str]) -> None:
+    """Run an unmeasured turn of each side, because the brokers' JIT compilers are busy for the first minute."""
     java(site, chosen)
     for mode in modes:
         ours(site, chosen, mode)
 
 
 def show(figures: dict[str, list[Rate]]) -> None:
-    """The sides' rates, then ours over Java's, and what ours gains over its own synchronous sends."""
+    """Print each side's rate, our ratio to Java, and our gain over our own synchronous sends."""
     for name, rates in figures.items():
         rate_row(name, rates)
     for base in ("Java benchmark Producer", "built-in, sync"):

@@ -1,7 +1,7 @@
-"""Warm start to the first acknowledged write: rmqkit beside a bare ``docker run`` of the same containers.
+"""Warm start to the first acknowledged write: rmqkit compared with a bare ``docker run`` of the same containers.
 
-Both begin with the image on the engine and end at the first acknowledged write, asked for every 20 ms over the wire
-by the same client. The bare side does nothing else: no labels, no checks, no volumes with names.
+Both start with the image on the engine, and end at the first acknowledged write, which the same client attempts every
+20 ms. The bare side does nothing else: no labels, no checks and no named volumes.
 """
 
 from __future__ import annotations
@@ -56,7 +56,7 @@ def first_write(spec: ClusterSpec, began: float) -> float:
     members = from_spec(spec)
     with ChannelPool() as pool:
         while time.perf_counter() - began < 120:
-            # As rmqkit waits for its own clusters: a server that takes a connection and says nothing costs a second.
+            # Same timeout as rmqkit's own wait: a server that accepts a connection but does not respond costs a second.
             group = ask(pool, members, [spec.nameservers[0].address], timeout_s=1.0, full=False).groups[0]
             leader = group.raft_leader
             if leader and leader in group.serving and isinstance(probe_write(pool, leader), Receipt):

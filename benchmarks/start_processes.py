@@ -1,9 +1,8 @@
-"""Warm start to the first acknowledged write: plain processes of rmqkit, bare ``java`` by hand, and Docker.
+"""Warm start to the first acknowledged write: rmqkit's process backend, bare ``java``, and Docker.
 
-All three begin with everything built, and end at the first acknowledged write, asked for over the wire by the same
-client. The bare side starts its four processes at once, with the same commands and configuration, and does nothing
-else: no supervisor, no checks, no limits, no network of its own. Who comes first changes from round to round. At the
-end: the memory of rmqkit itself, at its most during a whole drill.
+All three start with everything built, and end at the first acknowledged write from the same client. The bare side
+starts its four processes at once, with the same commands and configuration, but without a supervisor, checks, limits or
+a separate network. The order changes each round. Finally, it measures rmqkit's peak memory during a whole drill.
 """
 
 from __future__ import annotations
@@ -66,13 +65,13 @@ def bare(machine: ProcessBackend, version: str) -> float:
 
 
 def memory(version: str) -> dict[str, float]:
-    """Megabytes of a drill, its supervisor and its port proxy when they took most: each page by how many share it."""
+    """Return the peak megabytes of a drill, its supervisor and its port proxy, with shared pages split evenly."""
     command = [sys.executable, "-m", "rmqkit", "drill", "--backend", "process", "--version", version]
     most: dict[str, float] = {}
     with subprocess.Popen(command, stdout=subprocess.DEVNULL) as drill:
         while drill.poll() is None:
-            with suppress(OSError, StopIteration):  # one of them has just ended
-                now = {name: _megabytes(pid) for name, pid in _of_the_kit(drill.pid).items()}
+            with suppress(OSError, StopIteration):  # one of them has just exited
+                now = {name: _megabytes(pid) for name, pid in _rmqkit_processes(drill.pid).items()}
                 most = max(most, now, key=lambda found: sum(found.values()))
             time.sleep(0.2)
     if drill.returncode != 0:
@@ -80,8 +79,8 @@ def memory(version: str) -> dict[str, float]:
     return most
 
 
-def _of_the_kit(drill: int) -> dict[str, int]:
-    """A drill's own process, and those of its run, whose folder has its number."""
+def _rmqkit_processes(drill: int) -> dict[str, int]:
+    """List the drill's process and those of its run, whose folder name contains its pid."""
     found = {"drill": drill}
     for folder in Path("/proc").glob("[0-9]*"):
         with suppress(OSError):

@@ -1,7 +1,7 @@
-"""Status in process and as a whole process, beside ``mqadmin clusterList`` in a container of the same cluster.
+"""Status in process and as a command, compared with ``mqadmin clusterList`` in a container of the same cluster.
 
-In process it is asked by a child in the same network as mqadmin (``--place``), of brokers that have answered hundreds
-of times: what a service that watches its cluster sees, not what the first question after a start costs.
+The in-process status is measured by a child in the same network as mqadmin (``--place``), after hundreds of warm-up
+requests. It shows what a monitoring service sees, not the cost of the first request after a start.
 """
 
 from __future__ import annotations
@@ -45,13 +45,13 @@ def in_process(namesrv: str) -> list[float]:
 
 
 def compare(site: Site, *, rounds: int) -> None:
-    """The commands in turn, and the figures of all rounds."""
+    """Run the commands in turn, and print the results of all rounds."""
     cluster = site.cluster
     admin = ["docker", "exec", cluster.container_of("net"), "rmq", "mqadmin", "clusterList", "-n", cluster.namesrv_addr]
     process = [sys.executable, "-m", "rmqkit", "status", "--run", cluster.run]
     attached = [sys.executable, "-m", "rmqkit", "status", "--namesrv", cluster.namesrv_addr]
     asked = site.ours(__file__, "--asked", cluster.namesrv_addr)
-    # An installed Python keeps what it has compiled, also where this machine's developer has switched that off.
+    # An installed Python caches bytecode, so enable that even if the developer has disabled it.
     kept = {name: value for name, value in os.environ.items() if name != "PYTHONDONTWRITEBYTECODE"}
 
     def run(command: list[str]) -> str:

@@ -1,8 +1,7 @@
-"""The verdict over many operations: time and memory for each size of a history.
+"""Time and memory of the verdict for histories of different sizes.
 
-Sends by ten senders into eight queues, the read-back of three replicas, and a group of two consumers that received
-everything, so that there are five rows for each send. Each size is judged in a process of its own, from files, as by
-``rmqkit check``. Needs no cluster.
+Ten producers send to eight queues, three replicas are read back, and two consumers receive everything, which gives five
+rows per send. Each size is checked in its own process, from files, as ``rmqkit check`` does. Needs no cluster.
 """
 
 from __future__ import annotations
@@ -64,7 +63,7 @@ def main() -> None:
 
 
 def write(folder: Path, sends: int) -> None:
-    """Write the operations of a good run."""
+    """Write the operations of a passing run."""
     with connect() as db:
         db.execute(SENDS.format(sends=sends))
         for table, select in {"sends": "FROM sent", "reads": READS, "receives": RECEIVES, "offsets": OFFSETS}.items():
@@ -72,13 +71,13 @@ def write(folder: Path, sends: int) -> None:
 
 
 def judged(folder: Path, sends: int) -> dict[str, float]:
-    """Judge them in this process, which is new."""
+    """Check the operations in this fresh process."""
     began = time.perf_counter()
     history = History()
     history.add_run_prefix("3f2a9c01-")
     for table in history.tables:
         table.load(folder / f"{table.name}.parquet", rows=None)
-    # A fault in the middle, while everything goes on.
+    # A fault in the middle, during which traffic continues.
     history.faults += [Event("kill-leader", step, "n0", sends // 20 * 100_000) for step in ("injected", "acked")]
     for replica in REPLICAS:
         history.reader_done(replica, reached_end=True)

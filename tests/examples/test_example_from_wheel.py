@@ -1,8 +1,4 @@
-"""The kit from outside: its wheel in a venv of its own, a service's tests in a directory without any checkout.
-
-What belongs here: that the wheel is whole and that the example works with it. What does not: what the example's own
-tests prove about RocketMQ; that stands in them.
-"""
+"""Installs the wheel in a new venv, outside any checkout, and checks that it is complete and runs the example."""
 
 from __future__ import annotations
 
@@ -47,7 +43,7 @@ pytestmark = pytest.mark.cluster
 
 @dataclass(frozen=True, slots=True)
 class Outside:
-    """A directory of its own that knows the kit only by its wheel."""
+    """A separate directory in which rmqkit is only available from its wheel."""
 
     folder: Path
     packed: Mapping[str, tuple[bool, str]]
@@ -59,22 +55,22 @@ class Outside:
 
     @property
     def bin(self) -> Path:
-        """Where the environment's commands are."""
+        """The environment's bin directory."""
         return self.folder / "venv" / "bin"
 
     def run(self, *command: str | Path, path: Path | None = None, **environment: str) -> str:
-        """The output of a command that must succeed, run as somebody without a checkout would.
+        """Run a command that must succeed, without access to the checkout, and return its output.
 
-        ``path`` is searched before the PATH.
+        ``path`` is prepended to PATH.
         """
         return _run([str(part) for part in command], cwd=self.example, path=path, **environment)
 
     def pytest(self, *arguments: str) -> str:
-        """The output of the example's own test run."""
+        """Run the example's tests and return the output."""
         return self.run(self.bin / "python", "-m", "pytest", "-p", "no:cacheprovider", *arguments)
 
     def places(self) -> dict[str, Path]:
-        """Where the environment's Python finds the package and its folders."""
+        """Return where the environment's Python finds the package and its folders."""
         answer = self.run(self.bin / "python", "-c", WHERE)
         return {what: Path(path) for what, path in json.loads(answer).items()}
 
@@ -99,7 +95,7 @@ def _run(command: Sequence[str], *, cwd: Path, path: Path | None = None, **more:
 
 
 def _contents(*folders: Path) -> dict[str, tuple[bool, str]]:
-    """Each file below ``folders``: whether it is executable, and its checksum."""
+    """Return the executable bit and checksum of each file under ``folders``."""
     return {
         f"{folder.name}/{file.relative_to(folder)}": (
             bool(file.stat().st_mode & 0o111),
@@ -117,7 +113,7 @@ def _leftovers() -> set[Path]:
 
 @pytest.fixture(scope="module")
 def outside() -> Iterator[Outside]:
-    """The wheel, built from this checkout and installed elsewhere, and the example beside it."""
+    """The wheel built from this checkout and installed elsewhere, with a copy of the example."""
     with tempfile.TemporaryDirectory(prefix="rmqkit-outside-") as name:
         here = Outside(folder=Path(name), packed=_contents(ROOT / "images", ROOT / "compose"))
         before = _leftovers()
@@ -133,7 +129,7 @@ def outside() -> Iterator[Outside]:
         yield here
 
 
-def test_the_wheel_brings_the_package_and_all_that_an_image_is_built_from(outside: Outside) -> None:
+def test_the_wheel_contains_the_package_and_the_image_sources(outside: Outside) -> None:
     found = outside.places()
     for path in found.values():
         assert path.is_relative_to(outside.folder / "venv"), found
@@ -146,7 +142,7 @@ def test_the_wheel_brings_the_package_and_all_that_an_image_is_built_from(outsid
 def test_both_ways_to_build_an_image_use_the_wheels_dockerfile(outside: Outside, tmp_path: Path) -> None:
     found = outside.places()
     context = str(found["images"] / "rocketmq")
-    # A docker that only says what it was asked: the image is there, so the kit goes on to read what it was built from.
+    # A docker stub that only prints its arguments. The image seems to exist, so rmqkit goes on to read its build info.
     docker = tmp_path / "docker"
     docker.write_text(f'#!/bin/sh\nprintf "%s\\n" "$@" >{tmp_path}/asked\n')
     docker.chmod(0o755)
@@ -161,7 +157,7 @@ def test_both_ways_to_build_an_image_use_the_wheels_dockerfile(outside: Outside,
     assert contexts == {context}
 
 
-def test_the_marker_failover_is_known_and_selects(outside: Outside) -> None:
+def test_the_failover_marker_is_registered_and_selects_tests(outside: Outside) -> None:
     def collected(expression: str) -> set[str]:
         lines = outside.pytest("--strict-markers", "--collect-only", "-q", "-m", expression).splitlines()
         return {line.partition("::")[2].partition("[")[0] for line in lines if "::" in line}
@@ -178,8 +174,8 @@ def test_the_examples_tests_pass_against_real_clusters(outside: Outside) -> None
     assert {key: suite.get(key) for key in ("failures", "errors", "skipped")} == dict.fromkeys(
         ("failures", "errors", "skipped"), "0"
     )
-    ran = [str(case.get("name")).partition("[")[0] for case in suite.iter("testcase")]
-    assert sorted(ran) == sorted(FAILOVER | OTHERS)
+    executed = [str(case.get("name")).partition("[")[0] for case in suite.iter("testcase")]
+    assert sorted(executed) == sorted(FAILOVER | OTHERS)
 
 
 def test_python_alone_is_enough_for_a_drill(outside: Outside, tmp_path: Path) -> None:
@@ -191,15 +187,15 @@ def test_python_alone_is_enough_for_a_drill(outside: Outside, tmp_path: Path) ->
     for name in ("python3", "rmqkit"):
         (programs / name).symlink_to(outside.bin / name)
     began = time.monotonic()
-    said = outside.run(
+    output = outside.run(
         *(outside.bin / "rmqkit", "drill", "--timing", "fast"), HOME=str(tmp_path), PATH=str(programs), DOCKER_HOST=""
     )
-    print(f"{time.monotonic() - began:.0f} s:\n{said}")
-    assert "using the published jars of release 4.5.1" in said
-    assert "PASSED: none of the" in said
+    print(f"{time.monotonic() - began:.0f} s:\n{output}")
+    assert "using the published jars of release 4.5.1" in output
+    assert "PASSED: none of the" in output
 
 
-# ---- the recipes of docs/ci.md, as a runner executes them
+# ---- the recipes of docs/ci.md, run as a CI runner would
 
 
 @pytest.fixture
@@ -213,7 +209,7 @@ def repository(outside: Outside) -> Outside:
 
 
 def recipe(language: str, title: str) -> str:
-    """The recipe under a heading of docs/ci.md."""
+    """Return the recipe under a heading of docs/ci.md."""
     section = (ROOT / "docs" / "ci.md").read_text(encoding="utf-8").partition(f"\n## {title}\n")[2]
     return section.partition(f"```{language}\n")[2].partition("```")[0]
 

@@ -1,6 +1,6 @@
-"""Images built for the tests: the git path from two repositories made here, served on the loopback interface.
+"""Builds the test images from two local git repositories, served on the loopback interface.
 
-The sources are the published ones, fetched by the Dockerfile's own fetch stage, so that nothing but Docker is needed.
+The repositories hold the published sources, downloaded by the Dockerfile's fetch stage, so only Docker is needed.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ git rev-parse v0.1
 
 @pytest.fixture(scope="session")
 def test_tag() -> Iterator[Callable[[str], str]]:
-    """Tags of this run alone; their images are removed at the end (the build cache stays)."""
+    """Unique tags for this run. Their images are removed afterwards; the build cache is kept."""
     run, given = uuid.uuid4().hex[:8], set()
 
     def tag(name: str) -> str:
@@ -63,7 +63,7 @@ def test_tag() -> Iterator[Callable[[str], str]]:
 
 @pytest.fixture(scope="session")
 def repositories(test_tag: Callable[[str], str]) -> Iterator[Repositories]:
-    """The published sources of 4.5.1 and its DLedger as git repositories with a marker commit each."""
+    """The published sources of 4.5.1 and its DLedger, as git repositories with one marker commit each."""
     fetched = build(test_tag("sources"), target="fetch", SOURCE="release", RELEASE="4.5.1")
     assert fetched.ok, fetched.output[-3000:]
     name, port = f"rmqkit-test-git-{uuid.uuid4().hex[:8]}", free_port()
@@ -81,7 +81,7 @@ def repositories(test_tag: Callable[[str], str]) -> Iterator[Repositories]:
 
 @pytest.fixture(scope="session")
 def git_image(repositories: Repositories, test_tag: Callable[[str], str]) -> str:
-    """The image of ``SOURCE=auto`` with git hosting that can be reached. The one real build of these tests."""
+    """The image built with ``SOURCE=auto`` and reachable git hosting. This is the only full build in these tests."""
     built = build(test_tag("git"), network="host", VERSION="test-version", **repositories.arguments())
     assert built.ok, built.output[-4000:]
     return test_tag("git")
@@ -89,7 +89,7 @@ def git_image(repositories: Repositories, test_tag: Callable[[str], str]) -> str
 
 @pytest.fixture
 def container(git_image: str) -> Iterator[Callable[..., str]]:
-    """Starts containers of the image; all are gone after the test."""
+    """Start containers of the image, and remove them after the test."""
     started: list[str] = []
 
     def start(*options: str, command: tuple[str, ...]) -> str:
@@ -103,7 +103,7 @@ def container(git_image: str) -> Iterator[Callable[..., str]]:
 
 @pytest.fixture
 def jar_entries(git_image: str, tmp_path: Path) -> Iterator[Path]:
-    """The image's lib/ directory, copied out."""
+    """The contents of the image's lib/ directory."""
     name = docker("create", git_image).stdout.strip()
     try:
         docker("cp", f"{name}:/opt/rocketmq/lib", str(tmp_path / "lib"))

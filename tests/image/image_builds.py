@@ -1,4 +1,4 @@
-"""Building images for tests: the command line, and what came of it."""
+"""Builds images for tests and captures the result."""
 
 from __future__ import annotations
 
@@ -15,14 +15,14 @@ MARKER_DLEDGER = "rmqkit-marker-dledger.properties"
 
 
 def docker(*words: str, check: bool = True, timeout: float = 120) -> subprocess.CompletedProcess[str]:
-    """Runs docker and returns what it said."""
+    """Run docker and return its output."""
     done = subprocess.run(["docker", *words], check=False, text=True, capture_output=True, timeout=timeout)
     assert not check or done.returncode == 0, f"docker {' '.join(words)}\n{done.stdout}{done.stderr}"
     return done
 
 
 def base_and_secrets() -> list[str]:
-    """Base images and secrets as ``rmqkit build`` takes them: from the environment, else what is on this machine."""
+    """Choose base images and secrets as ``rmqkit build`` does: from the environment, else from this machine."""
     options = []
     for key, local in (("BUILD_IMAGE", "rmqkit/base-build:jdk8"), ("RUNTIME_IMAGE", "rmqkit/base-runtime:jdk8")):
         own = os.environ.get(f"RMQKIT_{key}")
@@ -37,22 +37,22 @@ def base_and_secrets() -> list[str]:
 
 
 @dataclass(frozen=True, slots=True)
-class Built:
-    """How a build ended."""
+class BuildResult:
+    """The result of a build."""
 
     ok: bool
     output: str
 
-    def said(self) -> list[str]:
-        """The build scripts' own lines."""
+    def script_lines(self) -> list[str]:
+        """The lines printed by the build scripts."""
         lines = [line for line in self.output.splitlines() if "[rmqkit] " in line and "RUN" not in line]
         return [line.partition("[rmqkit] ")[2] for line in lines]
 
 
 def build(
     tag: str, *, context: Path = CONTEXT, target: str | None = None, network: str | None = None, **args: str
-) -> Built:
-    """One ``docker build`` of the image."""
+) -> BuildResult:
+    """Run ``docker build`` for the image."""
     words = ["docker", "build", "--progress=plain", "-t", tag, *base_and_secrets()]
     for key, value in args.items():
         words += ["--build-arg", f"{key}={value}"]
@@ -66,7 +66,7 @@ def build(
         capture_output=True,
         timeout=900,
     )
-    return Built(ok=done.returncode == 0, output=done.stdout + done.stderr)
+    return BuildResult(ok=done.returncode == 0, output=done.stdout + done.stderr)
 
 
 def free_port() -> int:

@@ -1,4 +1,4 @@
-"""The image at work: configuration, users, signals, health, logs; on the image that the git tests built."""
+"""The running image: configuration, users, signals, health and logs. Uses the image built from git."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from image_builds import build_info, docker
 
 pytestmark = pytest.mark.cluster
 
-UID = "54321"  # of nobody: it stands in no passwd file
+UID = "54321"  # a uid that is in no passwd file
 LOGS = "/var/lib/rocketmq/logs/rocketmqlogs"
 STAMP = re.compile(r"^(\d{4}-\d\d-\d\d \d\d:\d\d:\d\d\.\d{3}) ")
 
@@ -39,7 +39,7 @@ def health(container: str) -> tuple[int, str]:
 
 @pytest.fixture(scope="module")
 def broker(git_image: str) -> Iterator[str]:
-    """A DLedger group of one broker with its NameServer, in another time zone, as an unknown uid: the container."""
+    """A container with a single DLedger broker and its NameServer, in another time zone and with an unknown uid."""
     settings = {
         "listenPort": "30911",
         "namesrvAddr": "127.0.0.1:9876",
@@ -74,7 +74,7 @@ def test_the_build_info_is_a_json_file_in_the_image(git_image: str) -> None:
     assert json.loads(text) == build_info(git_image)
 
 
-def test_the_java_driver_answers_every_line_and_ends_with_its_input(git_image: str) -> None:
+def test_the_java_driver_answers_every_line_and_exits_at_end_of_input(git_image: str) -> None:
     assert build_info(git_image)["driver"] == "yes"
     asked = (
         '{"id": 1, "do": "ping"}\n{"id": 2, "do": "wat"}\nno JSON: Zürich\n{"id": 3, "do": "send", "producer": "p"}\n'
@@ -96,20 +96,20 @@ def test_the_java_driver_answers_every_line_and_ends_with_its_input(git_image: s
     assert closed["message"] == "there is no producer p; open are []"
 
 
-def test_the_image_runs_as_no_root_and_is_labelled(git_image: str) -> None:
+def test_the_image_is_labelled_and_does_not_run_as_root(git_image: str) -> None:
     config = json.loads(docker("image", "inspect", git_image).stdout)[0]["Config"]
     assert config["User"].partition(":")[0] not in ("", "0", "root")
     assert config["Labels"]["rmqkit.image"] == "rocketmq"
     assert config["Labels"]["rmqkit.version"] == "test-version"
 
 
-def test_a_broker_is_the_jvm_itself_and_runs_as_the_uid_it_was_given(broker: str) -> None:
+def test_the_jvm_is_the_main_process_and_runs_as_the_given_uid(broker: str) -> None:
     command = docker("exec", broker, "cat", "/proc/1/cmdline").stdout.split("\0")
     assert command[0] == "java"
     assert docker("exec", broker, "id", "-u").stdout.strip() == UID
 
 
-def test_a_value_arrives_in_the_broker_as_it_was_given(broker: str) -> None:
+def test_a_config_value_reaches_the_broker_unchanged(broker: str) -> None:
     assert "msgTraceTopicName=a\\b" in docker("exec", broker, "cat", f"{LOGS}/broker.log").stdout
 
 
@@ -128,8 +128,8 @@ def test_the_admin_tool_of_the_image_sees_the_broker(broker: str) -> None:
     assert re.search(r"RaftNode00\s+0\s+127\.0\.0\.1:30911", listed), listed
 
 
-def test_health_looks_at_the_containers_own_ports_only(broker: str) -> None:
-    """The NameServer of the same network listens on 9876: that must not make another container healthy."""
+def test_the_health_check_uses_only_the_containers_own_ports(broker: str) -> None:
+    """A NameServer listening on 9876 in the same network must not make another container healthy."""
     shared = ("--network", f"container:{broker}")
     image = docker("inspect", "-f", "{{.Image}}", broker).stdout.strip()
     fake = "mkdir -p conf && echo '2694 9876' >conf/health && rmq health"
@@ -139,14 +139,14 @@ def test_health_looks_at_the_containers_own_ports_only(broker: str) -> None:
     assert alone.returncode == 1
 
 
-def test_docker_itself_finds_the_broker_healthy(broker: str) -> None:
+def test_docker_reports_the_broker_as_healthy(broker: str) -> None:
     def state() -> str:
         return docker("inspect", "-f", "{{.State.Health.Status}}", broker).stdout.strip()
 
     wait_until(lambda: state() == "healthy", timeout_s=30, what="healthy")
 
 
-def test_sigterm_reaches_the_jvm_which_ends_by_itself(container: Callable[..., str]) -> None:
+def test_sigterm_reaches_the_jvm_and_it_exits(container: Callable[..., str]) -> None:
     node = container("--user", UID, command=("namesrv",))
     wait_until(lambda: health(node)[0] == 0, timeout_s=60, what="the NameServer listens")
     began = time.monotonic()
@@ -155,8 +155,8 @@ def test_sigterm_reaches_the_jvm_which_ends_by_itself(container: Callable[..., s
     assert docker("inspect", "-f", "{{.State.ExitCode}}", node).stdout.strip() == "143"
 
 
-def test_a_stopped_broker_shuts_its_store_down_by_itself(container: Callable[..., str]) -> None:
-    """4 to 5 s when nothing else runs; SIGKILL would come after 30, with another exit code."""
+def test_a_stopped_broker_shuts_down_its_store_cleanly(container: Callable[..., str]) -> None:
+    """This takes 4 to 5 s on an idle machine. SIGKILL would follow after 30 s, with a different exit code."""
     raft = ("enableDLegerCommitLog=true", "dLegerPeers=n0-127.0.0.1:40911", "dLegerSelfId=n0")
     env = [word for line in raft for word in ("-e", f"RMQ_CONF_{line}")]
     node = container("--user", UID, *env, command=("broker",))
@@ -167,7 +167,7 @@ def test_a_stopped_broker_shuts_its_store_down_by_itself(container: Callable[...
     assert docker("inspect", "-f", "{{.State.ExitCode}}", node).stdout.strip() == "143"
 
 
-def test_an_idle_container_needs_no_rights_and_ends_at_once(container: Callable[..., str]) -> None:
+def test_an_idle_container_needs_no_privileges_and_stops_immediately(container: Callable[..., str]) -> None:
     idle = container("--user", UID, "--read-only", command=("idle",))
     assert health(idle)[0] == 0
     began = time.monotonic()
@@ -176,7 +176,7 @@ def test_an_idle_container_needs_no_rights_and_ends_at_once(container: Callable[
     assert docker("inspect", "-f", "{{.State.ExitCode}}", idle).stdout.strip() == "0"
 
 
-def test_a_mounted_file_is_where_the_configuration_begins(git_image: str, tmp_path: Path) -> None:
+def test_a_mounted_file_is_the_base_configuration(git_image: str, tmp_path: Path) -> None:
     mounted = tmp_path / "broker.conf"
     mounted.write_text("brokerName=fromFile\nfileReservedTime=48\n")
     mounted.chmod(0o644)
@@ -187,7 +187,7 @@ def test_a_mounted_file_is_where_the_configuration_begins(git_image: str, tmp_pa
     assert "fromFile" not in text
 
 
-def test_a_volume_of_another_uid_is_refused_with_the_reason(git_image: str) -> None:
+def test_a_volume_owned_by_another_uid_is_rejected_with_the_reason(git_image: str) -> None:
     volume = docker("volume", "create").stdout.strip()
     try:
         mounted = ("-v", f"{volume}:/var/lib/rocketmq")
@@ -199,8 +199,8 @@ def test_a_volume_of_another_uid_is_refused_with_the_reason(git_image: str) -> N
         docker("volume", "rm", "-f", volume, check=False)
 
 
-def test_secrets_of_the_build_are_in_no_layer(git_image: str) -> None:
-    """The certificates of the bundle were trusted during the build; nothing of it may travel with the image."""
+def test_no_layer_contains_build_secrets(git_image: str) -> None:
+    """The bundle's certificates were trusted during the build, but must not end up in the image."""
     look = (
         "find /run/rmqkit /run/secrets /rmqkit /tmp /root -type f 2>/dev/null; "
         "find / -xdev '(' -name truststore.jks -o -name ca.pem -o -name settings.xml -o -name .m2 ')'; true"

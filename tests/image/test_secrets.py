@@ -1,6 +1,6 @@
-"""The build's secrets: they reach what needs them, and no layer of any stage keeps them.
+"""Build secrets reach the steps that need them, and no layer of any stage keeps them.
 
-The real Dockerfile and its scripts, with a stand-in for Maven: a build of seconds.
+Uses the real Dockerfile and scripts with a Maven stub, so a build takes seconds.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ PASSWORD = "rmqkit-password-of-a-mirror"
 SETTINGS = f"<settings><servers><server><id>m</id><password>{PASSWORD}</password></server></servers></settings>\n"
 TELLTALE = hashlib.sha256(SETTINGS.encode()).hexdigest()
 
-# Says which settings it was given (mvn_once shows lines that begin like this), and leaves what compile.sh looks for.
+# Prints the settings that it received (mvn_once shows lines with this prefix), and creates what compile.sh expects.
 MVN = """#!/bin/sh
 settings=none
 while [ $# -gt 0 ]; do
@@ -42,7 +42,7 @@ DEPENDENCY = "<project><dependency><artifactId>dledger</artifactId><version>0.1<
 
 @pytest.fixture(scope="module")
 def stand_in(test_tag: Tag, tmp_path_factory: pytest.TempPathFactory) -> str:
-    """The build image with another ``mvn``."""
+    """The build image with a stub for ``mvn``."""
     folder = tmp_path_factory.mktemp("stand-in")
     (folder / "mvn").write_text(MVN, encoding="utf-8")
     (folder / "mvn").chmod(0o755)
@@ -64,7 +64,7 @@ def settings(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 @pytest.fixture
 def context(tmp_path: Path) -> Path:
-    """The image's context with the smallest trees that the build takes for RocketMQ and DLedger."""
+    """The image's build context, with minimal source trees for RocketMQ and DLedger."""
     folder = tmp_path / "context"
     shutil.copytree(CONTEXT, folder)
     for name, text in {
@@ -75,13 +75,13 @@ def context(tmp_path: Path) -> Path:
     }.items():
         (folder / "checkout" / name).parent.mkdir(parents=True, exist_ok=True)
         (folder / "checkout" / name).write_text(text, encoding="utf-8")
-    # Else Docker, which caches by content, would show no output the second time.
+    # Otherwise Docker's cache, which is keyed by content, would hide the output of the second build.
     (folder / "checkout/rocketmq/never-built-before").write_text(uuid.uuid4().hex, encoding="utf-8")
     return folder
 
 
 def own_layers(image: str, base: str, folder: Path) -> Iterator[tuple[str, IO[bytes]]]:
-    """Every layer that ``image`` has beyond ``base``, deleted files and all."""
+    """Return the layers that ``image`` adds to ``base``, including deleted files."""
     known = len(json.loads(docker("inspect", "--format", "{{json .RootFS.Layers}}", base).stdout))
     saved = folder / "saved.tar"
     docker("save", "-o", str(saved), image)
@@ -95,8 +95,8 @@ def own_layers(image: str, base: str, folder: Path) -> Iterator[tuple[str, IO[by
     saved.unlink()
 
 
-def holding(image: str, base: str, needle: str, folder: Path) -> list[str]:
-    """The layers of ``image`` in which ``needle`` stands."""
+def layers_containing(image: str, base: str, needle: str, folder: Path) -> list[str]:
+    """Return the layers of ``image`` that contain ``needle``."""
     found, looked = [], 0
     for name, layer in own_layers(image, base, folder):
         content = layer.read()
@@ -109,7 +109,7 @@ def holding(image: str, base: str, needle: str, folder: Path) -> list[str]:
     return found
 
 
-def test_maven_is_given_the_settings_and_no_stage_keeps_them(
+def test_maven_receives_the_settings_and_no_stage_keeps_them(
     stand_in: str, context: Path, settings: Path, test_tag: Tag, tmp_path: Path
 ) -> None:
     arguments = {"BUILD_IMAGE": stand_in, "SOURCE": "path"}
@@ -122,21 +122,21 @@ def test_maven_is_given_the_settings_and_no_stage_keeps_them(
     assert fetched.ok, fetched.output[-3000:]
     for stage in ("compile", "fetch"):
         image = test_tag(f"settings-{stage}")
-        assert holding(image, stand_in, PASSWORD, tmp_path) == []
+        assert layers_containing(image, stand_in, PASSWORD, tmp_path) == []
         assert PASSWORD not in docker("history", "--no-trunc", image).stdout
 
 
-def test_without_settings_maven_is_given_none(stand_in: str, context: Path, test_tag: Tag, settings: Path) -> None:
+def test_maven_receives_no_settings_by_default(stand_in: str, context: Path, test_tag: Tag, settings: Path) -> None:
     settings.write_text("", encoding="utf-8")
     arguments = {"BUILD_IMAGE": stand_in, "SOURCE": "path", "http_proxy": "", "https_proxy": ""}
     built = build(test_tag("no-settings"), context=context, target="compile", **arguments)
     assert "[INFO] Building rocketmq with settings none" in built.output, built.output[-3000:]
 
 
-def test_a_secret_that_one_layer_has_and_the_next_removes_is_found(
+def test_a_secret_removed_by_a_later_layer_is_still_found(
     stand_in: str, settings: Path, test_tag: Tag, tmp_path: Path
 ) -> None:
-    """What the check above must catch, and a look into a container does not."""
+    """The check above must catch this case, which inspecting a container would miss."""
     (tmp_path / "leak").mkdir()
     (tmp_path / "leak" / "Dockerfile").write_text(
         f"FROM {stand_in}\nARG RUN\n"
@@ -152,4 +152,4 @@ def test_a_secret_that_one_layer_has_and_the_next_removes_is_found(
         env={**os.environ, "DOCKER_BUILDKIT": "1"},
     )
     assert docker("run", "--rm", "--entrypoint", "ls", test_tag("leak"), "-A", "/root/.m2", check=False).returncode != 0
-    assert len(holding(test_tag("leak"), stand_in, PASSWORD, tmp_path)) == 1
+    assert len(layers_containing(test_tag("leak"), stand_in, PASSWORD, tmp_path)) == 1

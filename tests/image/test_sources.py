@@ -1,4 +1,4 @@
-"""Which sources an image is built from: git, the fall-back of auto, a local checkout, and that nothing is hidden."""
+"""An image is built from git, a release or a local checkout, and always reports which."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
-from image_builds import CONTEXT, MARKER_DLEDGER, MARKER_ROCKETMQ, Built, Repositories, build, build_info, docker
+from image_builds import CONTEXT, MARKER_DLEDGER, MARKER_ROCKETMQ, BuildResult, Repositories, build, build_info, docker
 
 pytestmark = pytest.mark.cluster
 
@@ -18,7 +18,7 @@ Tag = Callable[[str], str]
 
 @pytest.fixture
 def unreachable(tmp_path: Path) -> Path:
-    """The build context, with default repositories where nobody answers: one that a test names is no default."""
+    """A build context with unreachable default repositories. One named by a test would not be a default."""
     context = tmp_path / "context"
     shutil.copytree(CONTEXT, context)
     for path in (context / "Dockerfile", context / "build/git-sources.sh"):
@@ -36,7 +36,7 @@ def test_both_builds_from_git_are_in_the_image(jar_entries: Path) -> None:
     assert MARKER_DLEDGER in zipfile.ZipFile(dledger).namelist()
 
 
-def test_the_image_says_what_it_was_built_from(git_image: str, repositories: Repositories, jar_entries: Path) -> None:
+def test_the_image_records_its_sources(git_image: str, repositories: Repositories, jar_entries: Path) -> None:
     info = build_info(git_image)
     dledger_jar = next(jar_entries.glob("dledger-*.jar")).read_bytes()
     expected = {
@@ -58,19 +58,17 @@ def test_the_image_says_what_it_was_built_from(git_image: str, repositories: Rep
     assert "note" not in info
 
 
-def test_a_rebuild_of_the_same_sources_does_nothing_twice(
-    git_image: str, repositories: Repositories, test_tag: Tag
-) -> None:
+def test_a_rebuild_of_the_same_sources_is_cached(git_image: str, repositories: Repositories, test_tag: Tag) -> None:
     again = build(test_tag("git"), network="host", VERSION="test-version", **repositories.arguments())
     assert again.ok, again.output
-    assert again.said() == []
+    assert again.script_lines() == []
     assert again.output.count("\n") > 10
 
 
-def fails(built: Built, *said: str) -> None:
-    """The build failed, with these words, and did not fall back to a release."""
+def assert_fails(built: BuildResult, *said: str) -> None:
+    """Assert that the build failed with this text, and did not fall back to a release."""
     assert not built.ok
-    text = "\n".join(built.said())
+    text = "\n".join(built.script_lines())
     assert "building the source release" not in text, text
     assert "source release" not in text, text
     for each in said:
@@ -81,26 +79,26 @@ def test_a_wrong_ref_fails_and_does_not_fall_back(repositories: Repositories, te
     wrong = build(
         test_tag("x"), network="host", target="fetch", **repositories.arguments(), ROCKETMQ_REF="no_such_branch"
     )
-    fails(wrong, "no branch, tag or commit 'no_such_branch'", "branches there: master store_with_dledger")
+    assert_fails(wrong, "no branch, tag or commit 'no_such_branch'", "branches there: master store_with_dledger")
 
 
 def test_a_wrong_repository_fails_and_does_not_fall_back(repositories: Repositories, test_tag: Tag) -> None:
     urls = repositories.arguments() | {"ROCKETMQ_URL": f"{repositories.url}/no-such"}
-    fails(build(test_tag("x"), network="host", target="fetch", **urls), "cannot list", "not exported")
+    assert_fails(build(test_tag("x"), network="host", target="fetch", **urls), "cannot list", "not exported")
 
 
 def test_a_failed_build_fails_and_does_not_fall_back(repositories: Repositories, test_tag: Tag) -> None:
     broken = build(test_tag("x"), network="host", target="compile", DLEDGER_REF="broken", **repositories.arguments())
-    fails(broken, "DLedger does not build")
+    assert_fails(broken, "DLedger does not build")
     assert "Broken.java" in broken.output
 
 
-def test_a_dledger_of_another_version_is_never_replaced_in_silence(repositories: Repositories, test_tag: Tag) -> None:
+def test_a_dledger_of_another_version_is_never_silently_replaced(repositories: Repositories, test_tag: Tag) -> None:
     other = build(test_tag("x"), network="host", target="fetch", DLEDGER_REF="master", **repositories.arguments())
-    fails(other, "needs DLedger 0.1, but master of", "is version 0.2-SNAPSHOT")
+    assert_fails(other, "needs DLedger 0.1, but master of", "is version 0.2-SNAPSHOT")
 
 
-def test_auto_downloads_a_release_by_its_number_and_asks_no_repository(test_tag: Tag, unreachable: Path) -> None:
+def test_auto_downloads_a_numbered_release_without_using_git(test_tag: Tag, unreachable: Path) -> None:
     built = build(test_tag("named"), context=unreachable, target="fetch", ROCKETMQ_REF="4.9.8")
     assert built.ok, built.output[-3000:]
     meta = docker("run", "--rm", "--entrypoint", "cat", test_tag("named"), "/meta/source.env").stdout
@@ -109,10 +107,10 @@ def test_auto_downloads_a_release_by_its_number_and_asks_no_repository(test_tag:
     assert "note" not in facts
 
 
-def test_auto_falls_back_when_nobody_answers_and_says_so_in_one_line(test_tag: Tag, unreachable: Path) -> None:
+def test_auto_falls_back_with_a_one_line_notice_if_git_is_unreachable(test_tag: Tag, unreachable: Path) -> None:
     fallen = build(test_tag("fallen"), context=unreachable, target="fetch", RELEASE="4.5.1", REFRESH=test_tag("fallen"))
     assert fallen.ok, fallen.output[-3000:]
-    notes = [line for line in fallen.said() if "NOTE" in line]
+    notes = [line for line in fallen.script_lines() if "NOTE" in line]
     assert len(notes) == 1, notes
     assert "git hosting cannot be reached (git://127.0.0.1:9/rocketmq" in notes[0]
     assert "building the source release 4.5.1 instead" in notes[0]
@@ -123,7 +121,7 @@ def test_auto_falls_back_when_nobody_answers_and_says_so_in_one_line(test_tag: T
     assert facts["note"] in notes[0]
 
 
-def test_a_release_without_sources_is_put_together_from_its_published_jars(test_tag: Tag) -> None:
+def test_a_release_without_sources_is_assembled_from_its_published_jars(test_tag: Tag) -> None:
     built = build(test_tag("jars"), target="compile", ROCKETMQ_REF="4.9.7")
     assert built.ok, built.output[-3000:]
     command = "cat /out/build.env; cd /out/rocketmq; ls lib conf"
@@ -131,10 +129,10 @@ def test_a_release_without_sources_is_put_together_from_its_published_jars(test_
     assert {"rocketmq_version=4.9.7", "rocketmq-broker-4.9.7.jar", "logback_broker.xml"} <= set(there)
 
 
-def test_a_local_checkout_is_built_without_asking_any_repository(
+def test_a_local_checkout_is_built_without_contacting_a_repository(
     repositories: Repositories, git_image: str, test_tag: Tag, tmp_path: Path
 ) -> None:
-    """Both trees lie in the build context; the same files as from git, so that Docker need not build them again."""
+    """Both trees are in the build context. They match the git sources, so Docker reuses its cache."""
     shutil.copytree(CONTEXT, tmp_path / "context")
     for name in ("rocketmq", "dledger"):
         docker("cp", f"{repositories.container}:/src/{name}", str(tmp_path / "context/checkout" / name))
@@ -144,7 +142,7 @@ def test_a_local_checkout_is_built_without_asking_any_repository(
     shutil.rmtree(at)
     shutil.unpack_archive(tmp_path / "v0.1.tar", at)
     nobody = {"ROCKETMQ_URL": "git://127.0.0.1:9/rocketmq", "DLEDGER_URL": "git://127.0.0.1:9/dledger"}
-    # (The network is part of what Docker caches by: the same as for the git build.)
+    # The network is part of Docker's cache key, so use the same one as the git build.
     built = build(test_tag("path"), context=tmp_path / "context", network="host", SOURCE="path", **nobody)
     assert built.ok, built.output[-3000:]
     info = build_info(test_tag("path"))
@@ -153,20 +151,20 @@ def test_a_local_checkout_is_built_without_asking_any_repository(
     assert info["rocketmq_checksum"].startswith("sha256:")
 
 
-def test_an_empty_checkout_is_refused_by_name(test_tag: Tag) -> None:
+def test_an_empty_checkout_is_rejected_by_name(test_tag: Tag) -> None:
     built = build(test_tag("x"), target="fetch", SOURCE="path")
-    fails(built, "checkout/ of the build context does not contain RocketMQ")
+    assert_fails(built, "checkout/ of the build context does not contain RocketMQ")
 
 
-def test_an_unknown_kind_of_source_is_refused_by_name(test_tag: Tag) -> None:
-    fails(build(test_tag("x"), target="fetch", SOURCE="svn"), "SOURCE=svn is none of: auto, git, release, path")
+def test_an_unknown_source_kind_is_rejected_by_name(test_tag: Tag) -> None:
+    assert_fails(build(test_tag("x"), target="fetch", SOURCE="svn"), "SOURCE=svn is none of: auto, git, release, path")
 
 
 @pytest.mark.long
-def test_maven_centrals_dledger_in_the_place_of_the_built_one_fails_the_build(
+def test_the_build_fails_if_maven_substitutes_the_published_dledger(
     repositories: Repositories, git_image: str, test_tag: Tag, tmp_path: Path
 ) -> None:
-    """What was built is taken away between the two builds, so that Maven fetches the published jar, in silence."""
+    """The built jar is deleted between the two builds, so Maven silently downloads the published one."""
     shutil.copytree(CONTEXT, tmp_path / "context")
     script = tmp_path / "context/build/compile.sh"
     text = script.read_text()
@@ -176,4 +174,4 @@ def test_maven_centrals_dledger_in_the_place_of_the_built_one_fails_the_build(
     swapped = build(
         test_tag("x"), context=tmp_path / "context", network="host", target="compile", **repositories.arguments()
     )
-    fails(swapped, "the DLedger jar in the distribution is not the one that was built")
+    assert_fails(swapped, "the DLedger jar in the distribution is not the one that was built")

@@ -1,8 +1,4 @@
-"""A bug as the verdict tells it: traffic on record, every replica read back, and the violation that the bug is.
-
-What belongs here: the way from a history to a finding. What does not: how a bug is provoked (one file each), and
-findings that are no verdict's (``known_bug``).
-"""
+"""Turns a history into a finding: read back every replica, and look for the violation that shows the bug."""
 
 from __future__ import annotations
 
@@ -35,7 +31,7 @@ SMALLEST_BYTES = 100
 
 
 def acknowledged(cluster: Cluster, topic: str, history: History, count: int = ENOUGH, *, body: bytes = b"Test") -> None:
-    """Send until so many are acknowledged."""
+    """Send until this many messages are acknowledged."""
     with SteadyTraffic(cluster.nameservers, topic=topic, history=history, rate=100, body=body) as traffic:
         traffic.wait_acknowledged(count, timeout_s=cluster.timeout_s)
 
@@ -44,7 +40,7 @@ def acknowledged(cluster: Cluster, topic: str, history: History, count: int = EN
 def senders(
     cluster: Cluster, topic: str, to: Peer, history: History, *, threads: int = SENDERS
 ) -> Iterator[Callable[[], int]]:
-    """Send to one broker during the block, as clients do that do not know of a new leader yet (for up to 30 s).
+    """Send to one broker during the block, like clients that have not yet seen a new leader (for up to 30 s).
 
     Yields a function that returns how many messages were acknowledged so far.
     """
@@ -66,7 +62,7 @@ def senders(
 
 
 def store_unacknowledged(cluster: Cluster, topic: str, to: Peer, history: History, count: int) -> None:
-    """Send so many messages without waiting for answers, until the broker has stored them."""
+    """Send this many messages without waiting for responses, and wait until the broker has stored them."""
     broker = cluster.broker(to)
     before = broker.runtime_info().committed_position
     for _ in range(count):
@@ -92,12 +88,12 @@ def _send(
     return outcome
 
 
-def judged(
+def judge_topic(
     cluster: Cluster, topic: str, history: History, thresholds: Thresholds, *, on: Sequence[Peer] = ()
 ) -> Verdict:
-    """Read ``topic`` back and judge. ``on``: only these peers, where others are still down; each must lead or have all.
+    """Read back ``topic`` and return the verdict. Anything unreadable becomes a doubt in the verdict.
 
-    What cannot be read is a doubt of the verdict.
+    ``on`` limits the read to these peers while others are down. Each must be the leader or fully caught up.
     """
     if not on:
         cluster.wait_caught_up()
@@ -108,7 +104,7 @@ def judged(
 
 
 def _wait_dispatched(cluster: Cluster, peer: Peer) -> None:
-    """Wait until all that the peer has committed is in its queues, where it can be read."""
+    """Wait until everything that the peer has committed is readable from its queues."""
 
     def dispatched() -> bool | Pending:
         behind = cluster.broker(peer).runtime_info().dispatch_behind_bytes
@@ -121,8 +117,10 @@ def _wait_dispatched(cluster: Cluster, peer: Peer) -> None:
 def found(
     issue: str, title: str, verdict: Verdict, kind: str, *evidence: str, also: Collection[str] = ()
 ) -> BugFinding:
-    """The bug is a violation of ``kind``. Without one the run must have PASSED. One that is neither of ``kind`` nor
-    among ``also`` is another bug."""
+    """Report the bug as reproduced if there is a violation of ``kind``. Otherwise the run must have PASSED.
+
+    A violation that is neither of ``kind`` nor in ``also`` is a different bug.
+    """
     mine = [finding for finding in verdict.violations if finding.kind == kind]
     others = [finding for finding in verdict.violations if finding.kind not in (kind, *also)]
     assert not others, f"something else, too: {verdict}"

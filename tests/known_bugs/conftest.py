@@ -1,4 +1,4 @@
-"""Clusters of the releases that a bug is shown on, built from source where the engine has no image yet."""
+"""Clusters of the releases that a bug is tested on. Missing images are built from source."""
 
 from __future__ import annotations
 
@@ -21,8 +21,8 @@ FINDING = "known bug"
 
 
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
-    """What was found, whether as expected or not: the answer of a one-line command."""
-    # From the reports, which come from parallel workers too.
+    """Print every finding, expected or not."""
+    # Use the reports, because they include those of parallel workers.
     reports = [*terminalreporter.getreports("passed"), *terminalreporter.getreports("failed")]
     if findings := [text for report in reports for name, text in report.user_properties if name == FINDING]:
         terminalreporter.section("known bugs")
@@ -32,7 +32,7 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
 
 @pytest.fixture(scope="session")
 def build_version(rmq_engine: DockerBackend, rmq_settings: Settings) -> Callable[[str], None]:
-    """Builds a version's image unless there is one. A build that fails raises ImageError with Maven's last lines."""
+    """Build a version's image if it is missing. A failed build raises ImageError with Maven's last lines."""
 
     def ensure(version: str) -> None:
         if rmq_engine.image_id(image_name(version)) is None:
@@ -50,13 +50,13 @@ def build_version(rmq_engine: DockerBackend, rmq_settings: Settings) -> Callable
 
 @pytest.fixture
 def config() -> Mapping[str, str]:
-    """Keys of broker.conf beside the kit's own for tests; a bug's file overrides it."""
+    """Extra broker.conf keys. Test files override this fixture."""
     return {}
 
 
 @pytest.fixture
 def pod() -> Mapping[str, Any]:
-    """Arguments of ``ClusterSpec.pod``, such as the replication mode; a bug's file overrides it."""
+    """Arguments for ``ClusterSpec.pod``, such as the replication mode. Test files override this fixture."""
     return {}
 
 
@@ -69,11 +69,11 @@ def cluster(
     rmq_engine: DockerBackend,
     rmq_settings: Settings,
 ) -> Iterator[Cluster]:
-    """A cluster of this test alone, of the release under test: what a bug does to it is nobody else's."""
+    """A private cluster of the release under test, so that a bug cannot affect other tests."""
     build_version(version)
     with reserve_block(pod_ports_needed()) as block:
         if pod.get("mode", DLEDGER) == DLEDGER:
-            # RocketMQ's default. The kit's own brokers have SLAVE, which prevents some of the bugs.
+            # RocketMQ's default. rmqkit's brokers use SLAVE, which prevents some of the bugs.
             config = {"brokerRole": "ASYNC_MASTER", **config}
         spec = ClusterSpec.pod(base_port=block.base, version=version, image=image_name(version), config=config, **pod)
         with Cluster.start(spec, backend=rmq_engine, timeout_s=rmq_settings.timeout_s) as started:
@@ -82,11 +82,11 @@ def cluster(
 
 @pytest.fixture
 def check(version: str, expected: Seen, record_property: Callable[[str, object], None]) -> Callable[[BugFinding], None]:
-    """Holds a finding against what this release is known for, and shows it at the end of the run."""
+    """Compare a finding with the expected result for this release, and print it at the end of the run."""
 
-    def held(finding: BugFinding) -> None:
+    def check_finding(finding: BugFinding) -> None:
         record_property(FINDING, f"{version}: {finding}")
         assert finding.evidence, "a finding without evidence says nothing"
         assert finding.seen is expected, f"on {version}, {expected} was expected of {finding}"
 
-    return held
+    return check_finding

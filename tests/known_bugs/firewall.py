@@ -1,8 +1,4 @@
-"""Rules in a pod's network: what one of its processes may not send.
-
-What belongs here: putting iptables rules in and taking them out, in a helper container that joins the pod's network; no
-broker's own container has the right to. What does not: what a rule is for (the bugs' files).
-"""
+"""Sets iptables rules in a pod's network, from a helper container because brokers lack the capability."""
 
 from __future__ import annotations
 
@@ -17,11 +13,11 @@ from rmqkit.spec.spec import NET_SERVICE
 
 
 def in_network(cluster: Cluster, script: str) -> str:
-    """Run a shell script, as root with NET_ADMIN, in the pod's network. Returns what it printed."""
+    """Run a shell script as root with NET_ADMIN in the pod's network, and return its output."""
     assert cluster.backend is not None
     assert cluster.spec is not None
     with engine_errors("run a helper in the pod's network"):
-        said: bytes = cluster.backend.client.containers.run(
+        output: bytes = cluster.backend.client.containers.run(
             cluster.spec.image_ref,
             entrypoint=["sh", "-euc"],
             command=[script],
@@ -34,12 +30,12 @@ def in_network(cluster: Cluster, script: str) -> str:
             tmpfs={DATA_DIR: ""},  # instead of the image's volume, which docker-py would leave behind
             remove=True,
         )
-    return said.decode()
+    return output.decode()
 
 
 @contextmanager
 def dropped(cluster: Cluster, rules: Sequence[str]) -> Iterator[None]:
-    """Drop what matches one of ``rules`` (iptables' words of a match) for the time of the block."""
+    """Drop packets that match any of ``rules`` (iptables match arguments) during the block."""
     in_network(cluster, "\n".join(f"iptables -w -A OUTPUT {rule} -j DROP" for rule in rules))
     try:
         yield
@@ -48,7 +44,7 @@ def dropped(cluster: Cluster, rules: Sequence[str]) -> Iterator[None]:
 
 
 def ports_towards(cluster: Cluster, *, uid: int, port: int) -> tuple[int, ...]:
-    """The local ports of the connections that the user ``uid`` has to ``port``."""
+    """Return the local ports of the connections from user ``uid`` to ``port``."""
     established = "01"
     return tuple(
         _port(row[1])
@@ -58,7 +54,7 @@ def ports_towards(cluster: Cluster, *, uid: int, port: int) -> tuple[int, ...]:
 
 
 def accepted_from(cluster: Cluster, ports: Sequence[int], *, port: int) -> int:
-    """How many connections from these ports the process at ``port`` still has."""
+    """Count the connections from these ports that the process at ``port`` still has open."""
     established = "01"
     return sum(
         row[3] == established and _port(row[1]) == port and _port(row[2]) in ports for row in _connections(cluster)
@@ -66,12 +62,12 @@ def accepted_from(cluster: Cluster, ports: Sequence[int], *, port: int) -> int:
 
 
 def unsent_from(cluster: Cluster, ports: Sequence[int]) -> int:
-    """How many bytes wait to be sent from these local ports, or to be acknowledged; a closed connection's too."""
+    """Count the unsent or unacknowledged bytes on these local ports, including closed connections."""
     return sum(int(row[4].partition(":")[0], 16) for row in _connections(cluster) if _port(row[1]) in ports)
 
 
 def _connections(cluster: Cluster) -> list[list[str]]:
-    """The kernel's table, a row each: 1 local and 2 remote address, 3 state, 4 queues, 7 user (proc(5))."""
+    """Return the kernel's connection table. Columns: 1 local, 2 remote address, 3 state, 4 queues, 7 user (proc(5))."""
     lines = in_network(cluster, "cat /proc/net/tcp /proc/net/tcp6").splitlines()
     return [line.split() for line in lines if not line.split()[0].startswith("sl")]
 

@@ -1,7 +1,4 @@
-"""What every known bug's file needs: what was found, and the pair of releases that it is shown on.
-
-What belongs here: the words. What does not: how a bug is provoked (one file each), clusters (``conftest.py``).
-"""
+"""Shared by all known-bug tests: findings, and the pair of releases that a bug is tested on."""
 
 from __future__ import annotations
 
@@ -21,7 +18,7 @@ from rmqkit.waiting import Pending, wait_until
 
 
 class Seen(StrEnum):
-    """The two answers. A scenario that could not be played to its end raises instead."""
+    """The two possible results. A scenario that cannot be completed raises instead."""
 
     REPRODUCED = "REPRODUCED"
     NOT_SEEN = "NOT SEEN"
@@ -29,7 +26,7 @@ class Seen(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class BugFinding:
-    """What one run of a scenario found: ``evidence`` is what the kit's own answers said, a line each."""
+    """The result of one scenario. ``evidence`` holds rmqkit's observations, one per line."""
 
     issue: str
     title: str
@@ -41,7 +38,7 @@ class BugFinding:
 
 
 def red_and_green(affected: str, fixed: str) -> pytest.MarkDecorator:
-    """Run the test twice: on the ``affected`` version it must be reproduced, on the ``fixed`` one it must not be."""
+    """Run the test twice. The bug must be reproduced on the ``affected`` version, and not on the ``fixed`` one."""
     return pytest.mark.parametrize(
         ("version", "expected"),
         [
@@ -52,8 +49,8 @@ def red_and_green(affected: str, fixed: str) -> pytest.MarkDecorator:
 
 
 @contextmanager
-def held(cluster: Cluster, fault: Fault) -> Iterator[None]:
-    """A fault without the kit's wrapper, which waits for a healthy group, and writes to it: that would end the bug."""
+def raw_fault(cluster: Cluster, fault: Fault) -> Iterator[None]:
+    """Inject a fault without rmqkit's wrapper, whose health check writes to the group and would hide the bug."""
     undo = fault.apply(cluster, fault.targets(cluster))
     try:
         yield
@@ -66,12 +63,12 @@ ONCE_A_MINUTE = {"registerNameServerPeriod": "60000"}
 
 
 def wait_registered_for(cluster: Cluster, leader: Peer, *, seconds: float) -> None:
-    """Wait until the leader, of a cluster with ``ONCE_A_MINUTE``, does not register periodically for so long."""
+    """Wait until the leader's next periodic registration is at least this far away. Needs ``ONCE_A_MINUTE``."""
     boot_ms = cluster.broker(leader).runtime_info().boot_ms
 
     def far() -> bool | Pending:
         up_s = time.time() - boot_ms / 1000
-        # A moment later than ten seconds: they count from the end of the start.
+        # Slightly more than ten seconds, because they count from the end of startup.
         return (up_s > 12 and (up_s - 12) % 60 < 58 - seconds) or Pending(f"up for {up_s:.0f} s")
 
     wait_until(far, label=f"{leader} has just registered", timeout_s=90, every_s=0.2)
@@ -79,9 +76,9 @@ def wait_registered_for(cluster: Cluster, leader: Peer, *, seconds: float) -> No
 
 @dataclass(slots=True)
 class Watch:
-    """The group's status, looked at again and again: each disagreement of its views, and from when to when.
+    """Polls the group's status, and records when each disagreement was first and last seen.
 
-    The words are ``GroupStatus.disagreements``, as ``rmqkit status`` shows them.
+    The texts are ``GroupStatus.disagreements``, as shown by ``rmqkit status``.
     """
 
     cluster: Cluster
@@ -89,7 +86,7 @@ class Watch:
     spans: dict[str, list[float]] = field(default_factory=dict)
 
     def look(self) -> GroupStatus:
-        """Ask everybody once."""
+        """Poll the status once."""
         group = self.cluster.status(timeout_s=1.0).groups[0]
         at = time.monotonic() - self.began
         for words in group.disagreements:
@@ -97,7 +94,7 @@ class Watch:
         return group
 
     def of(self, words: str) -> tuple[str, ...]:
-        """The disagreements that have ``words`` in them, with their times: evidence."""
+        """Return the disagreements that contain ``words``, with their times, as evidence."""
         return tuple(
             f"{text} (first seen at {first:.1f} s, last at {last:.1f} s)"
             for text, (first, last) in self.spans.items()

@@ -1,10 +1,10 @@
 """rocketmq #1057, #4140, #1810: topics and offsets are not copied when followers cannot reach the leader's brokerIP1.
 
-No release fixes it: it is a trap of the configuration, and silent. Messages are replicated over dLegerPeers, but
-topics, consumer offsets and groups are fetched from the address that the leader advertises to clients
-(SlaveSynchronize). Where only clients reach that, a failover keeps the messages and loses the topics: the successor
-refuses what is sent to them (with autoCreateTopicEnable off, as in production; else it makes them anew, and with fewer
-queues). So it is shown on one release, with and without a rule that keeps brokers from each other's client ports.
+This is a silent configuration trap that no release fixes. Messages are replicated over dLegerPeers, but topics,
+consumer offsets and groups are fetched from the address that the leader advertises to clients (SlaveSynchronize). If
+only clients can reach that address, a failover keeps the messages but loses the topics. With autoCreateTopicEnable off,
+as in production, the new leader rejects sends to them; otherwise it recreates them with fewer queues. The test runs on
+one release, with and without a rule that blocks the client ports between brokers.
 
 Seen on 4.9.8:
     after 45 s: not on RaftNode00/n0
@@ -20,7 +20,7 @@ from collections.abc import Callable, Mapping
 from contextlib import ExitStack
 
 import pytest
-from by_verdict import ENOUGH, found, judged
+from by_verdict import ENOUGH, found, judge_topic
 from firewall import dropped
 from known_bug import BugFinding, Seen
 
@@ -43,12 +43,12 @@ SERVED_WITHIN_S = 10
 
 @pytest.fixture
 def config() -> Mapping[str, str]:
-    """As in production: a topic that a broker does not know is not made by sending to it."""
+    """As in production, sending to an unknown topic does not create it."""
     return {"autoCreateTopicEnable": "false"}
 
 
 def between_brokers(cluster: Cluster) -> list[str]:
-    """What followers send to the ports that a leader advertises to clients (the fast port is two below)."""
+    """Match traffic from followers to the leader's client ports (the fast port is the main port minus two)."""
     assert cluster.spec is not None
     peers = [peer for _, peer in cluster.spec.all_peers()]
     ports = ",".join(str(port) for peer in peers for port in (peer.listen_port, peer.vip_port))
@@ -56,7 +56,7 @@ def between_brokers(cluster: Cluster) -> list[str]:
 
 
 def copying(cluster: Cluster, topic: str) -> str:
-    """What becomes of the topic on the followers, in words."""
+    """Describe whether the followers copy the topic."""
     try:
         wait_topic_everywhere(cluster, topic, timeout_s=COPIED_WITHIN_S)
     except WaitTimeoutError as error:
@@ -76,11 +76,13 @@ def change_the_leader(cluster: Cluster, *, reachable: bool) -> BugFinding:
             with kill_leader(cluster, history=history) as failover:
                 traffic.run_for(SERVED_WITHIN_S + 2)
         successor = cluster.broker(failover.successor)
-        known, held = topic in successor.topic_configs(), successor.max_offset(topic, 0)
-        assert held >= ENOUGH, f"{failover.successor} has {held} messages only: they were to be replicated"
+        known, stored_count = topic in successor.topic_configs(), successor.max_offset(topic, 0)
+        assert stored_count >= ENOUGH, (
+            f"{failover.successor} has {stored_count} messages only: they were to be replicated"
+        )
         bound_s = round(failover.outage_s) + SERVED_WITHIN_S
-        # Without the topic followers do not let it be read either: doubts beside the outage.
-        verdict = judged(cluster, topic, history, Thresholds(min_replicas=3, max_outage_s=bound_s))
+        # Followers without the topic cannot be read either, so the verdict has doubts as well as the outage.
+        verdict = judge_topic(cluster, topic, history, Thresholds(min_replicas=3, max_outage_s=bound_s))
     return found(
         "rocketmq #1057, #4140",
         "topics are not copied when followers cannot reach the leader's brokerIP1",
@@ -88,7 +90,7 @@ def change_the_leader(cluster: Cluster, *, reachable: bool) -> BugFinding:
         "outage",
         copied,
         f"{failover.successor}, elected after {failover.victim} was killed, {'has' if known else 'does not have'} "
-        f"the topic; messages in its queue: {held}",
+        f"the topic; messages in its queue: {stored_count}",
     )
 
 

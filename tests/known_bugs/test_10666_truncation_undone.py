@@ -17,7 +17,7 @@ import secrets
 from collections.abc import Callable, Mapping
 
 import pytest
-from by_verdict import acknowledged, found, judged, senders, store_unacknowledged
+from by_verdict import acknowledged, found, judge_topic, senders, store_unacknowledged
 from known_bug import BugFinding, Seen
 
 from rmqkit.checks import Thresholds
@@ -56,7 +56,7 @@ def replace_the_master(cluster: Cluster, *, kill_again: bool) -> BugFinding:
     controllers = ControllerClient(cluster.pool, old.raft_address.split(";"))
 
     def master_with(members: int) -> Peer:
-        """Wait for a new master with so many members in its SyncStateSet. Sends nothing, as wait_ready would."""
+        """Wait for a new master with this many members in its SyncStateSet. Unlike wait_ready, it sends nothing."""
 
         def probe() -> Peer | Pending:
             state = controllers.state(old.group)
@@ -85,7 +85,7 @@ def replace_the_master(cluster: Cluster, *, kill_again: bool) -> BugFinding:
     cluster.wait_ready()
     history.add_fault("kill", "healed", str(old))
     acknowledged(cluster, topic, history)
-    verdict = judged(cluster, topic, history, Thresholds(min_replicas=3))
+    verdict = judge_topic(cluster, topic, history, Thresholds(min_replicas=3))
     places = find_lost(cluster, verdict, history)
     return found(
         "rocketmq #10666",

@@ -1,7 +1,7 @@
-"""rocketmq #690, #1304, #2139: every batch is refused. 4.5.0 to 4.7.x; batches came with 4.8.0 (PR #2406).
+"""rocketmq #690, #1304, #2139: every batch is rejected. Affects 4.5.0 to 4.7.x; 4.8.0 added batches (PR #2406).
 
-DLedgerCommitLog.putMessages answers MESSAGE_ILLEGAL (13) to each batch, whatever is in it. So a service that sends in
-batches is never served, by the same leader that serves another one, which sends singly.
+DLedgerCommitLog.putMessages returns MESSAGE_ILLEGAL (13) for every batch, regardless of its content. A service that
+sends batches therefore always fails, while the same leader accepts single messages from another service.
 
 Seen on 4.5.1:
     in-batches/0: 120 messages 13 MESSAGE_ILLEGAL
@@ -18,7 +18,7 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 
 import pytest
-from by_verdict import found, judged
+from by_verdict import found, judge_topic
 from known_bug import BugFinding, red_and_green
 
 from rmqkit.checks import Thresholds
@@ -38,7 +38,7 @@ SINGLY, IN_BATCHES = "singly", "in-batches"
 
 
 def send_both_ways(cluster: Cluster, target: QueueTarget, topic: str, history: History) -> None:
-    """Send one message, then three in a batch, again and again, for longer than nobody may go unserved."""
+    """Alternate between one message and a batch of three, for longer than the allowed outage."""
     end = Deadline.after(MAX_OUTAGE_S + 1)
 
     def record(service: str, messages: Sequence[OutgoingMessage], outcomes: Sequence[SendOutcome], since: int) -> None:
@@ -69,12 +69,12 @@ def send_batches(cluster: Cluster) -> BugFinding:
     return found(
         "rocketmq #690, #1304",
         "every batch is refused",
-        judged(cluster, topic, history, Thresholds(fault_required=False, max_outage_s=MAX_OUTAGE_S), on=[leader]),
+        judge_topic(cluster, topic, history, Thresholds(fault_required=False, max_outage_s=MAX_OUTAGE_S), on=[leader]),
         "outage",
         *(f"{sender}: {count} messages {what}" for (sender, what), count in sorted(came.items())),
     )
 
 
 @red_and_green("4.5.1", "4.9.8")
-def test_every_batch_is_refused(cluster: Cluster, check: Callable[[BugFinding], None]) -> None:
+def test_every_batch_is_rejected(cluster: Cluster, check: Callable[[BugFinding], None]) -> None:
     check(send_batches(cluster))

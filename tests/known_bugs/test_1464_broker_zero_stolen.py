@@ -1,9 +1,9 @@
-"""rocketmq #1464: a broker that starts takes broker 0 from the leader. 4.5.x; fixed in 4.6.0 by PR #1471.
+"""rocketmq #1464: a starting broker takes broker 0 from the leader. Affects 4.5.x; fixed in 4.6.0 by PR #1471.
 
-Every starting broker of 4.5.x believes to be the master and registers as broker 0 before it knows its role
-(BrokerController.start). The NameServer keeps who came last, so clients are sent to a broker that refuses them, and
-then to none, until the leader's next periodic registration. Who is being served keeps its route, so the traffic here is
-of clients that have just started. Brokers register once a minute here, and every thirty seconds by default.
+A 4.5.x broker starts as a master, and registers as broker 0 before it knows its role (BrokerController.start). The
+NameServer keeps the latest registration. Clients are sent to a broker that rejects them, and then to no broker at all,
+until the leader's next periodic registration. Existing clients keep their route, so the test uses new clients. Brokers
+register once a minute here; the default is every thirty seconds.
 
 Seen on 4.5.1, n2 leading, n0 restarted:
     NameServer 127.0.0.1:24240 names n0 as broker 0, not n2 (first seen at 12.2 s, last at 13.7 s)
@@ -18,7 +18,7 @@ import secrets
 from collections.abc import Callable, Mapping
 
 import pytest
-from by_verdict import ENOUGH, found, judged
+from by_verdict import ENOUGH, found, judge_topic
 from known_bug import ONCE_A_MINUTE, BugFinding, Watch, red_and_green, wait_registered_for
 
 from rmqkit.checks import Thresholds, windows
@@ -40,12 +40,12 @@ RESTARTS = 5
 
 @pytest.fixture
 def config() -> Mapping[str, str]:
-    """A follower that is taken for the leader must not make the topic, and register anew for that."""
+    """A follower that is mistaken for the leader must not create the topic, because it would then register again."""
     return {**ONCE_A_MINUTE, "autoCreateTopicEnable": "false"}
 
 
 def restart(cluster: Cluster, victim: Peer, history: History, watch: Watch) -> None:
-    """Kill a follower and start it again; returns when every view agrees on the leader."""
+    """Kill and restart a follower, and wait until all views agree on the leader."""
     nameserver = cluster.nameserver()
 
     def unregistered() -> bool | Pending:
@@ -81,7 +81,7 @@ def restart_a_follower(cluster: Cluster) -> BugFinding:
     return found(
         "rocketmq #1464",
         "a restarted follower takes broker 0 from the leader",
-        judged(cluster, topic, history, Thresholds(max_outage_s=MAX_OUTAGE_S), on=[leader]),
+        judge_topic(cluster, topic, history, Thresholds(max_outage_s=MAX_OUTAGE_S), on=[leader]),
         "outage",
         f"{leader} led all the time; {victim} was killed and started again",
         *watch.of(f"names {victim} as broker 0, not {leader}"),

@@ -1,7 +1,7 @@
-"""rocketmq #1934, #2357: delayed messages come again after a change of leader. 4.5.x to 4.8.0; 4.9.0 fixes it (#2518).
+"""rocketmq #1934, #2357: delayed messages are redelivered after a failover. 4.5.x to 4.8.0; fixed in 4.9.0 (#2518).
 
-Followers copy how far delayed messages were delivered into a file (SlaveSynchronize.syncDelayOffset), but one that
-becomes the leader goes on with what it had in memory, from its own start: so it delivers all of them again.
+Followers copy the delivery progress of delayed messages into a file (SlaveSynchronize.syncDelayOffset). But a new
+leader continues from the progress that it loaded at startup, so it delivers all of them again.
 
 Seen on 4.5.1:
     verdict: FAILED
@@ -16,7 +16,7 @@ from collections.abc import Callable
 from dataclasses import replace
 
 import pytest
-from by_verdict import found, judged
+from by_verdict import found, judge_topic
 from known_bug import BugFinding, red_and_green
 
 from rmqkit.checks import Thresholds
@@ -36,7 +36,7 @@ LEVEL = 1  # one second
 
 
 def send_delayed(cluster: Cluster, topic: str, history: History) -> set[str]:
-    """Send with a delay, and wait until each message was delivered to its topic. Returns their ids."""
+    """Send delayed messages, wait until each is delivered to its topic, and return their ids."""
     producer = Producer(cluster.pool, cluster.nameservers)
     ids = set()
     for n in range(MESSAGES):
@@ -44,7 +44,7 @@ def send_delayed(cluster: Cluster, topic: str, history: History) -> set[str]:
         outcome = producer.send(topic, f"{n}".encode(), delay_level=LEVEL, retries=3)
         assert isinstance(outcome, Receipt), outcome
         times = (started, time.monotonic_ns())
-        # Its receipt names a place among the delayed messages, not in the topic: of no use for the judge.
+        # The receipt gives a position in the delay queue, not in the topic, so the checks cannot use it.
         record = SendRecord(outcome.message_id, topic, *times, Outcome.ACKNOWLEDGED, -1, -1, "", "")
         history.add_send(replace(record, attempts=len(outcome.attempts)))
         ids.add(outcome.message_id)
@@ -61,7 +61,7 @@ def send_delayed(cluster: Cluster, topic: str, history: History) -> set[str]:
 
 
 def wait_copied_by_followers(cluster: Cluster, topic: str) -> None:
-    """Wait until every follower has copied its leader's state anew; groups come last (SlaveSynchronize.syncAll)."""
+    """Wait until every follower has copied the leader's state again. Groups come last (SlaveSynchronize.syncAll)."""
     leader = cluster.leader()
     assert leader.address is not None
     group = f"marker-{secrets.token_hex(4)}"
@@ -81,13 +81,13 @@ def change_the_leader(cluster: Cluster) -> BugFinding:
     before = send_delayed(cluster, topic, history)
     wait_copied_by_followers(cluster, topic)
     with kill_leader(cluster, history=history) as failover:
-        # Delivered in the order of sending: when these are there, whatever came again is there too.
+        # Delivery is in send order, so once these arrive, all redelivered messages have arrived too.
         send_delayed(cluster, topic, history)
     thresholds = Thresholds(min_acked_before=MESSAGES, min_acked_after=MESSAGES, min_replicas=3)
     return found(
         "rocketmq #1934, #2357",
         "delayed messages come again after a change of leader",
-        judged(cluster, topic, history, thresholds),
+        judge_topic(cluster, topic, history, thresholds),
         "duplicated",
         f"{len(before)} were delivered, and each follower knew, before {failover.victim} was killed",
         f"{failover.successor} was elected",
@@ -95,7 +95,7 @@ def change_the_leader(cluster: Cluster) -> BugFinding:
 
 
 @red_and_green("4.5.1", "4.9.8")
-def test_delayed_messages_come_again_after_a_change_of_leader(
+def test_delayed_messages_are_redelivered_after_a_failover(
     cluster: Cluster, check: Callable[[BugFinding], None]
 ) -> None:
     check(change_the_leader(cluster))

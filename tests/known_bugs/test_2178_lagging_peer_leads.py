@@ -1,11 +1,13 @@
-"""rocketmq #2178, dledger #52: a peer that lacks acknowledged messages wins the election, and they are gone.
+"""rocketmq #2178, dledger #52: a peer that lacks acknowledged messages wins the election, and they are lost.
 
-DLedger 0.1 (4.5.x). Who asks for votes names the term of its last entry, and whoever has a later one refuses. But a
-follower notes the term in which it was given an entry, not the entry's own (DLedgerMmapFileStore.appendAsFollower:
-``ledgerEndTerm = memberState.currTerm()``). So one that is copying what it missed, from a leader of a new term in which
-nothing was written yet, beats the peers that have everything. Here a follower is cut off while messages are
-acknowledged by the others; these change their leader; it is let in again, over a slow link; and the leader is killed
-while it copies. Later versions note the entry's term.
+Affects DLedger 0.1 (4.5.x). A candidate sends the term of its last entry, and peers with a later term reject it. But a
+follower records the term in which it received an entry, not the entry's own term
+(DLedgerMmapFileStore.appendAsFollower: ``ledgerEndTerm = memberState.currTerm()``). So a follower that is catching up
+from the leader of a new term without entries beats the peers that have everything. Later versions record the entry's
+term.
+
+The test isolates a follower while the others acknowledge messages and change their leader. It then reconnects the
+follower over a slow link, and kills the leader while the follower is catching up.
 
 Seen on store_with_dledger, built from release 4.5.1:
     n2 was killed when n0 had 4427203 bytes of log, and n1 1111061
@@ -22,7 +24,7 @@ from contextlib import ExitStack
 
 import pytest
 from by_verdict import acknowledged
-from known_bug import BugFinding, Seen, held, red_and_green
+from known_bug import BugFinding, Seen, raw_fault, red_and_green
 
 from rmqkit.checks import Thresholds, VerdictStatus, judge
 from rmqkit.cluster import Cluster
@@ -37,14 +39,14 @@ from rmqkit.waiting import Pending, wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
-BODY = secrets.token_bytes(16384)  # what compresses well would pass the slow link at once
+BODY = secrets.token_bytes(16384)  # compressible data would cross the slow link instantly
 MISSED = 100
 KBIT = 512
 """At this rate the missed messages take 25 seconds: time enough to see that they come, and to cut the link again."""
 
 
 def position(cluster: Cluster, peer: Peer) -> int:
-    """How far the peer's log is committed, in bytes."""
+    """Return the committed position of the peer's log, in bytes."""
     return cluster.broker(peer).runtime_info().committed_position
 
 
@@ -57,7 +59,7 @@ def wait_same(cluster: Cluster, one: Peer, other: Peer) -> None:
 
 
 def wait_led(cluster: Cluster, peers: list[Peer], by: list[Peer]) -> Peer:
-    """Wait until all ``peers`` name the same leader, one of ``by``."""
+    """Wait until all ``peers`` agree on a leader that is one of ``by``."""
 
     def led() -> Peer | Pending:
         named = {cluster.raft(peer).metadata().leader_id for peer in peers}
@@ -75,13 +77,13 @@ def kill_while_a_follower_copies(cluster: Cluster) -> BugFinding:
     cluster.wait_caught_up()
     first, (lagging, complete) = cluster.leader(), cluster.followers()
     with ExitStack() as slow:
-        with held(cluster, Isolate(target=lagging.id)):
+        with raw_fault(cluster, Isolate(target=lagging.id)):
             acknowledged(cluster, topic, history, MISSED, body=BODY)
             wait_same(cluster, first, complete)
-            with held(cluster, CutLink(target=first.id, to=complete.id, one_way=True)):
-                # It hears no heartbeat, and its request for votes is heard: a new term, of which there is no entry.
+            with raw_fault(cluster, CutLink(target=first.id, to=complete.id, one_way=True)):
+                # It receives no heartbeats, but its vote requests get through. This starts a new term without entries.
                 wait_led(cluster, [first, complete], [complete])
-            slow.enter_context(held(cluster, SlowNetwork(target=lagging.id, kbit=KBIT)))
+            slow.enter_context(raw_fault(cluster, SlowNetwork(target=lagging.id, kbit=KBIT)))
             had = position(cluster, lagging)
 
         def copies() -> bool | Pending:
@@ -90,7 +92,7 @@ def kill_while_a_follower_copies(cluster: Cluster) -> BugFinding:
         wait_until(copies, label=f"{lagging} copies what it missed", timeout_s=60, every_s=0.02)
         victim = wait_led(cluster, [lagging], [first, complete])
         (witness,) = {first, complete} - {victim}
-        slow.enter_context(held(cluster, CutLink(target=victim.id, to=lagging.id, one_way=True)))
+        slow.enter_context(raw_fault(cluster, CutLink(target=victim.id, to=lagging.id, one_way=True)))
         history.add_fault("kill", "injected", str(victim))
         cluster.kill(victim)
         has, all_of_it = position(cluster, lagging), position(cluster, witness)
@@ -99,7 +101,7 @@ def kill_while_a_follower_copies(cluster: Cluster) -> BugFinding:
     cluster.start_peer(victim)
     cluster.wait_ready()
     history.add_fault("kill", "healed", str(victim))
-    # A peer whose log was cut off below what it knew to be committed follows only when the log is longer than it was.
+    # A peer whose log was truncated below its committed position only follows once the log has outgrown its old length.
     acknowledged(cluster, topic, history, MISSED + 50, body=BODY)
     cluster.wait_caught_up()
     unread = read_back(cluster.pool, replica_addresses(cluster.peers), topic=topic, history=history)

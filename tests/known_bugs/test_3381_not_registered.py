@@ -1,8 +1,8 @@
-"""rocketmq #3381: with forceRegister off a new leader never registers. 4.5.x to 4.9.2; fixed in 4.9.3 by PR #3442.
+"""rocketmq #3381: with forceRegister off, a new leader never registers. 4.5.x to 4.9.2; fixed in 4.9.3 by PR #3442.
 
-A broker with forceRegister=false registers only when its topics changed (BrokerController.needRegister compares their
-versions). Up to 4.9.2 that holds for a change of role too, so that the successor serves, and no client finds it. Here
-it is given two and a half periods for it, and then told to register whatever it has: so the traffic comes to its end.
+A broker with forceRegister=false only registers when its topics have changed (BrokerController.needRegister compares
+their versions). Up to 4.9.2 this also applies after a role change, so the new leader works but no client finds it. The
+test waits two and a half registration periods, and then forces a registration so that the traffic can finish.
 
 Seen on 4.5.1:
     n2 serves, but NameServer 127.0.0.1:26560 has no broker 0 (first seen at 0.0 s, last at 25.1 s)
@@ -18,7 +18,7 @@ from collections.abc import Callable
 from contextlib import suppress
 
 import pytest
-from by_verdict import ENOUGH, found, judged
+from by_verdict import ENOUGH, found, judge_topic
 from known_bug import BugFinding, Watch, red_and_green
 
 from rmqkit.checks import Thresholds
@@ -40,7 +40,7 @@ MAX_OUTAGE_S = 2.5 * PERIOD_S
 
 
 def wait_registered_with_these_topics(cluster: Cluster, topic: str) -> None:
-    """Wait until every peer has copied the topics, and has registered since: then no version differs any more."""
+    """Wait until every peer has copied the topics and then registered, so that all topic versions match."""
     wait_topic_everywhere(cluster, topic)
     copied = time.monotonic()
 
@@ -52,7 +52,7 @@ def wait_registered_with_these_topics(cluster: Cluster, topic: str) -> None:
 
 
 def wait_succeeded(cluster: Cluster, leader: Peer) -> Peer:
-    """Wait until another peer is elected and serves, whoever knows."""
+    """Wait until another peer is elected and accepts writes, whether or not it has registered."""
 
     def serves() -> Peer | Pending:
         group = cluster.status(timeout_s=1.0).groups[0]
@@ -63,7 +63,7 @@ def wait_succeeded(cluster: Cluster, leader: Peer) -> Peer:
 
 
 def wait_registered(successor: Peer, watch: Watch) -> None:
-    """Give the successor the time to register, if it ever does."""
+    """Give the new leader time to register. It may never do so."""
 
     def registered() -> bool | Pending:
         group = watch.look()
@@ -98,7 +98,7 @@ def kill_the_leader(cluster: Cluster) -> BugFinding:
     return found(
         "rocketmq #3381",
         "with forceRegister off a new leader never registers",
-        judged(cluster, topic, history, Thresholds(max_outage_s=MAX_OUTAGE_S), on=[successor]),
+        judge_topic(cluster, topic, history, Thresholds(max_outage_s=MAX_OUTAGE_S), on=[successor]),
         "outage",
         *(f"{successor} serves, but {words}" for words in unregistered),
         f"afterwards: {group.summary}",

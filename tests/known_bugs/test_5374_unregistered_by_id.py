@@ -1,11 +1,11 @@
-"""rocketmq #5374: the late goodbye of a stopped leader removes its successor from the NameServer. 4.x; fixed in 5.x.
+"""rocketmq #5374: a stopped leader's late unregistration removes its successor from the NameServer. Fixed in 5.x.
 
-A broker that stops unregisters last, after its store has ended (BrokerController.shutdown), as broker 0 where it was
-the leader. The NameServer of 4.x removes whatever it has under that id, without a look at the address
-(RouteInfoManager.unregisterBroker). Where the goodbye comes late, that is the successor: clients have no broker to send
-to until its next periodic registration. Here the network delays it: what the old leader has to say to the NameServer is
-held back until the successor is registered and serves, and then delivered by TCP. The traffic is of clients that have
-just started, since who is being served keeps its route.
+A stopping broker unregisters last, after its store has shut down (BrokerController.shutdown). A leader unregisters as
+broker 0. The 4.x NameServer removes that id without checking the address (RouteInfoManager.unregisterBroker). If the
+request arrives late, it removes the successor, and clients have no broker until the next periodic registration.
+
+The test blocks the old leader's traffic to the NameServer until the successor is registered and working. TCP then
+delivers the request. Existing clients keep their route, so the test uses new clients.
 
 Seen on 4.9.8:
     n2 was stopped; n1 was elected, and broker 0 of the NameServer, before its goodbye came
@@ -22,7 +22,7 @@ from collections.abc import Callable, Mapping
 from contextlib import ExitStack
 
 import pytest
-from by_verdict import ENOUGH, found, judged
+from by_verdict import ENOUGH, found, judge_topic
 from firewall import dropped, ports_towards, unsent_from
 from known_bug import ONCE_A_MINUTE, BugFinding, Watch, red_and_green, wait_registered_for
 
@@ -42,12 +42,12 @@ MAX_OUTAGE_S = 5.0
 
 @pytest.fixture
 def config() -> Mapping[str, str]:
-    """An old leader's registration is not to be among what is held back, nor a successor's to come soon."""
+    """The old leader must not register while it is blocked, and its successor must not register again soon."""
     return ONCE_A_MINUTE
 
 
 def wait_succeeded(cluster: Cluster, leader: Peer) -> Peer:
-    """Wait until the leader has ended, and the NameServer has its successor as broker 0."""
+    """Wait until the leader has exited and the NameServer lists its successor as broker 0."""
 
     def ended() -> bool | Pending:
         return not cluster.state(leader).running or Pending("it still runs")
@@ -60,8 +60,8 @@ def wait_succeeded(cluster: Cluster, leader: Peer) -> Peer:
     return wait_until(succeeded, label="a successor is registered", timeout_s=60, every_s=0.05)
 
 
-def look_on(cluster: Cluster, ports: tuple[int, ...]) -> Watch:
-    """Watch the group until the old leader's goodbye is delivered, and twice as long as is allowed from then on."""
+def keep_watching(cluster: Cluster, ports: tuple[int, ...]) -> Watch:
+    """Watch the group until the unregistration is delivered, and then for twice the allowed outage."""
     watch = Watch(cluster)
 
     def delivered() -> bool | Pending:
@@ -101,13 +101,13 @@ def stop_the_leader(cluster: Cluster) -> BugFinding:
             history.add_fault("stop", "acked", str(successor))
             traffic.wait_acknowledged(ENOUGH, timeout_s=60)
             assert unsent_from(cluster, ports), "nothing was held back: the goodbye was delivered early"
-        watch = look_on(cluster, ports)
+        watch = keep_watching(cluster, ports)
     group = watch.look()
     assert group.serving == (successor,), f"{successor} does not serve any more: {group.summary}"
     return found(
         "rocketmq #5374",
         "the goodbye of a stopped leader unregisters its successor",
-        judged(cluster, topic, history, Thresholds(min_acked_before=0, max_outage_s=MAX_OUTAGE_S), on=[successor]),
+        judge_topic(cluster, topic, history, Thresholds(min_acked_before=0, max_outage_s=MAX_OUTAGE_S), on=[successor]),
         "outage",
         f"{leader} was stopped; {successor} was elected, and broker 0 of the NameServer, before its goodbye came",
         *(f"{successor} serves, but {words}" for words in watch.of("has no broker 0")),
@@ -116,7 +116,5 @@ def stop_the_leader(cluster: Cluster) -> BugFinding:
 
 
 @red_and_green("4.9.8", "5.3.2")
-def test_the_goodbye_of_a_stopped_leader_unregisters_its_successor(
-    cluster: Cluster, check: Callable[[BugFinding], None]
-) -> None:
+def test_a_stopped_leader_unregisters_its_successor(cluster: Cluster, check: Callable[[BugFinding], None]) -> None:
     check(stop_the_leader(cluster))

@@ -26,8 +26,8 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 import pytest
-from by_verdict import acknowledged, found, judged
-from known_bug import BugFinding, Seen, held
+from by_verdict import acknowledged, found, judge_topic
+from known_bug import BugFinding, Seen, raw_fault
 
 from rmqkit.checks import Thresholds
 from rmqkit.cluster import Cluster
@@ -48,13 +48,13 @@ MOST_CUTS = 3
 
 @pytest.fixture
 def pod() -> Mapping[str, Any]:
-    """A disk for each broker."""
+    """A separate disk for each broker."""
     return PowerCut.pod
 
 
 @pytest.fixture
 def config() -> Mapping[str, str]:
-    """Without the flush once a minute, which could come at the wrong moment."""
+    """Disable the once-a-minute flush, which could run at the wrong moment."""
     return {"brokerRole": "SLAVE", "flushConsumeQueueThoroughInterval": "600000"}
 
 
@@ -67,21 +67,21 @@ def cut_the_power_of_a_follower(cluster: Cluster, *, rebuild: bool) -> BugFindin
     for _ in range(MOST_CUTS):
         acknowledged(cluster, few, history, FEW)
         acknowledged(cluster, many, History(), MANY)
-        with held(cluster, PowerCut(str(follower))):
+        with raw_fault(cluster, PowerCut(str(follower))):
             pass
         cluster.wait_caught_up()
         kept = cluster.broker(follower).max_offset(few, 0)
         if kept < history.send_count:
             break
     if rebuild:
-        with held(cluster, Kill(str(follower))):
+        with raw_fault(cluster, Kill(str(follower))):
             run_beside(cluster, follower, ["rm", "-r", f"{STORE_DIR}/consumequeue"], writable=True)
         cluster.wait_caught_up()
     sent = history.send_count
     with inject(cluster, Transfer(str(follower)), history=history):
         pass
     acknowledged(cluster, few, history)
-    verdict = judged(cluster, few, history, Thresholds(min_replicas=3))
+    verdict = judge_topic(cluster, few, history, Thresholds(min_replicas=3))
     return found(
         "rocketmq #7355",
         "a broker that lost its power assigns queue offsets again",

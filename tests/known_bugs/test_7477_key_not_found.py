@@ -1,8 +1,8 @@
-"""rocketmq #7477: after all brokers were killed, messages are not found by their ids any more. Seen on 4.9.6.
+"""rocketmq #7477: after all brokers are killed, messages can no longer be found by id. Seen on 4.9.6.
 
-A broker that ended without goodbye deletes the index files that may be incomplete (IndexService.load) and counts on its
-log being dispatched again. In DLedger mode that begins where the consume queues end, so that the index stays empty;
-from 5.2.0 on it begins earlier (PR #7599, made for the tail of consume queues), which fills the index again.
+After an unclean shutdown, a broker deletes index files that may be incomplete (IndexService.load), and relies on its
+log being dispatched again. In DLedger mode, dispatching starts where the consume queues end, so the index stays empty.
+Since 5.2.0 it starts earlier (PR #7599, meant for the tail of the consume queues), which rebuilds the index.
 
 Seen on 4.9.8:
     before: each peer found 10 of 10 by their unique keys
@@ -32,7 +32,7 @@ MESSAGES = 10
 
 
 def found_by_key(cluster: Cluster, topic: str, ids: Mapping[str, int]) -> dict[str, int]:
-    """How many of ``ids`` each peer finds by their unique key."""
+    """Count how many of ``ids`` each peer finds by unique key."""
     return {
         peer.id: sum(bool(cluster.broker(peer).query_messages(topic, each, unique=True)) for each in ids)
         for peer in cluster.peers
@@ -40,7 +40,7 @@ def found_by_key(cluster: Cluster, topic: str, ids: Mapping[str, int]) -> dict[s
 
 
 def found_by_position(cluster: Cluster, ids: Mapping[str, int]) -> dict[str, int]:
-    """How many of ``ids`` each peer shows at their place in the log."""
+    """Count how many of ``ids`` each peer finds by log position."""
     return {
         peer.id: sum(cluster.broker(peer).view_message(at).unique_key == each for each, at in ids.items())
         for peer in cluster.peers

@@ -1,9 +1,10 @@
-"""rocketmq #7790, #3210: consumer offsets go back when the leader changes. Every release: no version fixes it.
+"""rocketmq #7790, #3210: consumer offsets move back when the leader changes. No release fixes it.
 
-A follower copies offsets from its leader every ten seconds, and knows the leader's address only after its own next
-registration (SlaveSynchronize; BrokerController.registerBrokerAll is one-way at a change of role): up to forty seconds.
-What was committed since is gone with the leader, and the group gets those messages again. So it is shown on one
-release, without and with a wait until every follower has the offset, which is what a test that must not see it does.
+A follower copies offsets from its leader every ten seconds, but only learns the leader's address at its own next
+registration (SlaveSynchronize; BrokerController.registerBrokerAll is one-way at a role change). Together that takes up
+to forty seconds. Offsets committed in that time are lost with the leader, and the group receives those messages again.
+The test runs on one release, with and without waiting until every follower has the offset. Tests that must avoid this
+bug wait in the same way.
 
 Seen on 4.9.8:
     offset 10 was committed at n1, which was killed a moment later
@@ -18,7 +19,7 @@ import secrets
 from collections.abc import Callable
 
 import pytest
-from by_verdict import acknowledged, found, judged
+from by_verdict import acknowledged, found, judge_topic
 from known_bug import BugFinding, Seen
 
 from rmqkit.checks import Thresholds
@@ -53,7 +54,7 @@ def wait_copied(cluster: Cluster, topic: str, offset: int) -> None:
 
 
 def committed(cluster: Cluster, topic: str, master: Peer, history: History) -> int:
-    """The group's offset as the master names it, which goes on record."""
+    """Read the group's offset from the master, and record it in the history."""
     assert master.address is not None
     return sample_offsets(cluster.pool, master.address, group=GROUP, topic=topic, history=history)[0]
 
@@ -77,7 +78,7 @@ def change_the_leader(cluster: Cluster, *, wait: bool) -> BugFinding:
     return found(
         "rocketmq #7790, #3210",
         "consumer offsets go back when the leader changes",
-        judged(cluster, topic, history, Thresholds(min_replicas=3)),
+        judge_topic(cluster, topic, history, Thresholds(min_replicas=3)),
         "offset-moved-back",
         f"offset {CONSUMED} was committed at {failover.victim}, which was killed {when}",
         f"committed at its successor {failover.successor}: {now}; {CONSUMED - now} messages come again",

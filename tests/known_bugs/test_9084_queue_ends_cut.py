@@ -1,11 +1,11 @@
-"""rocketmq #9084: brokers that were killed no longer deliver the last part of what they had acknowledged.
+"""rocketmq #9084: killed brokers no longer deliver the last messages that they acknowledged.
 
-A broker that ended without goodbye reads its last log file again (DLedgerCommitLog.dledgerRecoverAbnormally, since PR
-#7599 in 5.2.0) and adds up the sizes of its messages, but not the 48 bytes that DLedger puts before each. So it takes
-the log for shorter than it is, and cuts the consume queues there: of messages of 250 bytes the last sixth of the file.
-Only what came after the last checkpoint, up to 3 s old, enters the queues again. The rest stays in the log, where no
-consumer is given it. The sources of 5.5.0 still have the defect; ``recheckReputOffsetFromCq=true``, which the kit gives
-to every broker, has them enter all of it again.
+After an unclean shutdown, a broker rereads its last log file (DLedgerCommitLog.dledgerRecoverAbnormally, since PR #7599
+in 5.2.0). It adds up the message sizes, but omits DLedger's 48-byte header of each message. It therefore underestimates
+the log's length and truncates the consume queues there: with 250-byte messages, the last sixth of the file. Only
+messages after the last checkpoint, which is up to 3 s old, are dispatched again. The rest stays in the log and never
+reaches a consumer. The 5.5.0 sources still have the defect. ``recheckReputOffsetFromCq=true``, which rmqkit sets on
+every broker, dispatches all of them again.
 
 Seen on 5.3.2 without it; all is well with it, and on 4.9.8:
     verdict: FAILED
@@ -22,7 +22,7 @@ import time
 from collections.abc import Callable, Mapping
 
 import pytest
-from by_verdict import acknowledged, found, judged
+from by_verdict import acknowledged, found, judge_topic
 from known_bug import BugFinding, Seen
 
 from rmqkit.checks import Thresholds
@@ -44,12 +44,12 @@ MESSAGES = 200
 
 @pytest.fixture
 def config(recheck: str) -> Mapping[str, str]:
-    """Whether brokers that start enter again what their queues lack: RocketMQ's default is false, the kit's is true."""
+    """Whether a starting broker dispatches what its queues lack. RocketMQ's default is false, rmqkit's is true."""
     return {"recheckReputOffsetFromCq": recheck}
 
 
 def wait_checkpoint(cluster: Cluster, peer: Peer) -> None:
-    """Wait until the peer has noted anew how far its log is committed, as it does every 3 s."""
+    """Wait for the peer's next checkpoint of its committed position, which it writes every 3 s."""
     since = f"@{time.time():.3f}"
 
     def noted() -> bool:
@@ -59,7 +59,7 @@ def wait_checkpoint(cluster: Cluster, peer: Peer) -> None:
     wait_until(noted, label=f"{peer} writes a checkpoint", timeout_s=30, every_s=0.5, tolerate=(EngineError,))
 
 
-def kill_all_in_a_quiet_moment(cluster: Cluster) -> BugFinding:
+def kill_all_while_idle(cluster: Cluster) -> BugFinding:
     topic, history = f"tail-{secrets.token_hex(4)}", History()
     create_topic(cluster, topic, queues=1)
     wait_topic_everywhere(cluster, topic)
@@ -70,7 +70,7 @@ def kill_all_in_a_quiet_moment(cluster: Cluster) -> BugFinding:
     with kill_peers(cluster, cluster.peers, allow_quorum_loss=True, history=history):
         pass
     acknowledged(cluster, topic, history)
-    verdict = judged(cluster, topic, history, Thresholds(min_acked_before=MESSAGES, min_replicas=3))
+    verdict = judge_topic(cluster, topic, history, Thresholds(min_acked_before=MESSAGES, min_replicas=3))
     places = find_lost(cluster, verdict, history)
     return found(
         "rocketmq #9084",
@@ -88,7 +88,7 @@ def kill_all_in_a_quiet_moment(cluster: Cluster) -> BugFinding:
         pytest.param("5.3.2", "true", Seen.NOT_SEEN, id="5.3.2-rechecked-green"),
     ],
 )
-def test_brokers_that_were_killed_no_longer_deliver_the_last_messages_before(
+def test_killed_brokers_no_longer_deliver_their_last_messages(
     cluster: Cluster, check: Callable[[BugFinding], None]
 ) -> None:
-    check(kill_all_in_a_quiet_moment(cluster))
+    check(kill_all_while_idle(cluster))

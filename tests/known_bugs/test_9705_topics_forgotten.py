@@ -17,8 +17,8 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 import pytest
-from by_verdict import acknowledged, judged
-from known_bug import BugFinding, Seen, held, red_and_green
+from by_verdict import acknowledged, judge_topic
+from known_bug import BugFinding, Seen, raw_fault, red_and_green
 
 from rmqkit.checks import Thresholds, VerdictStatus
 from rmqkit.cluster import Cluster
@@ -36,7 +36,7 @@ QUEUES = 4
 
 @pytest.fixture
 def pod() -> Mapping[str, Any]:
-    """One broker, with a disk of its own."""
+    """One broker with its own disk."""
     return {"mode": SINGLE, **PowerCut.pod}
 
 
@@ -51,14 +51,14 @@ def cut_the_power(cluster: Cluster) -> BugFinding:
     (broker,) = cluster.peers
     create_topic(cluster, topic, queues=QUEUES)
     acknowledged(cluster, topic, history)
-    # The name of the new file is on the disk from now on. Otherwise this would take up to five seconds.
+    # This puts the new file's name on disk, which would otherwise take up to five seconds.
     run_beside(cluster, broker, ["sync", f"{STORE_DIR}/config"])
-    with held(cluster, PowerCut("all", flush_config=False)):
+    with raw_fault(cluster, PowerCut("all", flush_config=False)):
         pass
     cluster.wait_ready()
     forgotten = topic not in cluster.broker(broker).topic_configs()
     create_topic(cluster, topic, queues=QUEUES)
-    verdict = judged(cluster, topic, history, Thresholds(fault_required=False))
+    verdict = judge_topic(cluster, topic, history, Thresholds(fault_required=False))
     assert verdict.status is VerdictStatus.PASSED, f"something else, too: {verdict}"
     return BugFinding(
         "rocketmq #9705",

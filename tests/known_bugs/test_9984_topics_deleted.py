@@ -1,9 +1,9 @@
-"""rocketmq #9984: followers have no topics for a moment, every ten seconds.
+"""rocketmq #9984: followers briefly have no topics, every ten seconds.
 
-A follower that copies the topics of its leader deletes all of its own first, one after the other, and then enters those
-that it was given (SlaveSynchronize.syncTopicConfig, since PR #9207 in 5.3.2; fixed in 5.5.0). Each deletion counts up
-its version, so that the versions never agree, and the next round does the same. Meanwhile it answers "topic not exist"
-to whoever reads there, and one that is elected then knows few. The kit's own readers ask again for three seconds.
+To copy its leader's topics, a follower first deletes its own one by one, and then adds the leader's
+(SlaveSynchronize.syncTopicConfig, since PR #9207 in 5.3.2; fixed in 5.5.0). Each deletion increments its version, so
+the versions never match and every round repeats this. In the meantime readers get "topic not exist", and a follower
+elected at that moment lacks most topics. rmqkit's readers retry for three seconds.
 
 Seen on 5.3.2; on 4.9.8 no look missed one:
     n0 lacked some of 50 topics at 80 looks; it had 0 at the worst

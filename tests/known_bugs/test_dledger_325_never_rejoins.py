@@ -28,7 +28,7 @@ from collections.abc import Callable
 from contextlib import ExitStack
 
 import pytest
-from known_bug import BugFinding, Seen, held
+from known_bug import BugFinding, Seen, raw_fault
 
 from rmqkit.checks import VerdictStatus
 from rmqkit.cluster import Cluster
@@ -55,7 +55,7 @@ def leader_of(cluster: Cluster, peer: Peer) -> str | None:
 
 
 def wait_names(cluster: Cluster, peer: Peer, leader_id: str | None) -> None:
-    """Wait until the peer names this leader, or none."""
+    """Wait until the peer reports this leader, or no leader."""
 
     def names() -> bool | Pending:
         named = leader_of(cluster, peer)
@@ -67,14 +67,14 @@ def wait_names(cluster: Cluster, peer: Peer, leader_id: str | None) -> None:
 
 
 def follow_during_a_vote(cluster: Cluster, leader: Peer, follower: Peer, other: Peer) -> None:
-    """Let ``follower`` ask for votes, and follow ``leader`` again before the vote has ended.
+    """Make ``follower`` request votes, and then follow ``leader`` again before the vote has ended.
 
-    ``other`` has no leader either, so that nobody tells the follower about one.
+    ``other`` has no leader either, so no peer can tell the follower about one.
     """
     with ExitStack() as cuts:
-        cuts.enter_context(held(cluster, Isolate(target=other.id, direction="out")))
-        cuts.enter_context(held(cluster, CutLink(target=leader.id, to=other.id, one_way=True)))
-        cuts.enter_context(held(cluster, CutLink(target=follower.id, to=leader.id, one_way=True)))
+        cuts.enter_context(raw_fault(cluster, Isolate(target=other.id, direction="out")))
+        cuts.enter_context(raw_fault(cluster, CutLink(target=leader.id, to=other.id, one_way=True)))
+        cuts.enter_context(raw_fault(cluster, CutLink(target=follower.id, to=leader.id, one_way=True)))
         wait_names(cluster, other, None)
         freeze(cluster, leader)
         try:

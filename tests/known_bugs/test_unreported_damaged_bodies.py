@@ -20,8 +20,8 @@ from collections.abc import Callable, Mapping
 from functools import partial
 
 import pytest
-from by_verdict import acknowledged, found, judged
-from known_bug import BugFinding, Seen, held
+from by_verdict import acknowledged, found, judge_topic
+from known_bug import BugFinding, Seen, raw_fault
 
 from rmqkit.checks import Thresholds
 from rmqkit.cluster import Cluster
@@ -45,7 +45,7 @@ def pod() -> Mapping[str, str]:
 
 
 def java_consumer(cluster: Cluster, topic: str) -> RmqConsumer:
-    """On a busy machine, a request to the NameServer may fail. A Java client then gives up its start."""
+    """On a busy machine, a NameServer request may fail, which aborts the start of a Java client."""
     start = partial(RmqConsumer, cluster.nameservers, cluster=cluster, driver="java", topic=topic)
     return wait_until(start, label="a Java consumer has started", timeout_s=180, tolerate=(DriverError,))
 
@@ -55,9 +55,9 @@ def flip_a_bit(cluster: Cluster, *, target: str) -> BugFinding:
     create_topic(cluster, topic, queues=1)
     acknowledged(cluster, topic, history, body=BODY)
     cluster.wait_caught_up()
-    with held(cluster, Damage(target, topic=topic)), java_consumer(cluster, topic) as consumer:
+    with raw_fault(cluster, Damage(target, topic=topic)), java_consumer(cluster, topic) as consumer:
         received = consumer.drain(within_s=60)
-        verdict = judged(cluster, topic, history, Thresholds(fault_required=False), on=[cluster.leader()])
+        verdict = judge_topic(cluster, topic, history, Thresholds(fault_required=False), on=[cluster.leader()])
     wrong = [message.body for message in received if message.body != BODY]
     finding = found(
         "unreported",

@@ -16,7 +16,7 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 import pytest
-from known_bug import BugFinding, Seen, held
+from known_bug import BugFinding, Seen, raw_fault
 
 from rmqkit.cluster import Cluster
 from rmqkit.errors import BrokerExitedError
@@ -31,7 +31,7 @@ def pod() -> Mapping[str, Any]:
 
 
 def cut_the_power(cluster: Cluster, *, flushed: bool) -> BugFinding:
-    with held(cluster, PowerCut("all", flush_config=flushed)):
+    with raw_fault(cluster, PowerCut("all", flush_config=flushed)):
         pass
     try:
         seen, evidence = Seen.NOT_SEEN, [cluster.wait_ready().groups[0].summary]

@@ -21,7 +21,7 @@ from collections.abc import Callable, Mapping
 
 import pytest
 from firewall import ports_towards
-from known_bug import BugFinding, Seen, held
+from known_bug import BugFinding, Seen, raw_fault
 
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.readiness import RESTART_AFTER_S
@@ -55,7 +55,7 @@ def change_the_master(cluster: Cluster, *, old_master_runs: bool) -> BugFinding:
 
     if old_master_runs:
         before = copies_from_old()
-        with held(cluster, CutNameServer(f"{old.id},{new.id}")):
+        with raw_fault(cluster, CutNameServer(f"{old.id},{new.id}")):
             transfer()
             wait_until(
                 lambda: bool(copies_from_old() - before) or Pending("not connected"),

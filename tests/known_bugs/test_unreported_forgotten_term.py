@@ -28,7 +28,7 @@ from typing import Any
 
 import pytest
 from by_verdict import acknowledged
-from known_bug import BugFinding, Seen, held
+from known_bug import BugFinding, Seen, raw_fault
 from test_2178_lagging_peer_leads import wait_led
 
 from rmqkit.checks import Thresholds, VerdictStatus, judge
@@ -56,7 +56,7 @@ MOST_CUTS = 6
 
 @pytest.fixture
 def pod() -> Mapping[str, Any]:
-    """A disk for each broker."""
+    """A separate disk for each broker."""
     return PowerCut.pod
 
 
@@ -85,10 +85,10 @@ def let_an_old_leader_return(cluster: Cluster, *, flush_term: bool) -> BugFindin
         producer.send_acked(topic, b"with a route")
         flush(cluster, followers, f"{'dledger-*/*' if flush_term else ''} {RENAMED}")
         history.add_fault("power-cut", "injected", cut.target)
-        with held(cluster, cut):
+        with raw_fault(cluster, cut):
             for _ in range(UNACKNOWLEDGED):
                 producer.send_oneway(topic, b"never acknowledged")
-            producer.send(topic, b"the last one")  # when it is given up, the leader has the others
+            producer.send(topic, b"the last one")  # by the time this one times out, the leader has the others
             cluster.kill(old)
     for _ in range(MOST_CUTS):
         new = wait_led(cluster, followers, followers)
@@ -96,7 +96,7 @@ def let_an_old_leader_return(cluster: Cluster, *, flush_term: bool) -> BugFindin
         if flush_term or new_term <= term:
             break
         flush(cluster, followers, RENAMED)
-        with held(cluster, cut):
+        with raw_fault(cluster, cut):
             pass
     evidence.append(f"{new} leads in term {new_term} after the power failure of {cut.target}")
     history.add_fault("power-cut", "healed", cut.target)

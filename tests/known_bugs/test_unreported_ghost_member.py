@@ -1,14 +1,14 @@
-"""No issue found: a member whose connection is gone keeps its share of the queues for two minutes. 4.5.1 to 5.3.2.
+"""Unreported: a member whose connection is closed keeps its share of the queues for two minutes. 4.5.1 to 5.3.2.
 
-A broker keeps a group's members by connection, and takes one out when that closes. A heartbeat is handled by another
-thread than the end of its connection, and nobody looks whether that is still open (ClientManageProcessor.heartBeat,
-ConsumerManager.doChannelCloseEvent). One that comes late, as TCP delivers it after a cut of the network, enters a dead
-connection, which is forgotten 120 s later (scanNotActiveChannel). Until then the broker lists its client once more than
-there are connections, and Java's clients share the queues out as if that were a member: its share is nobody's.
+A broker tracks group members by connection, and removes a member when its connection closes. Heartbeats and closes are
+handled by different threads, and the heartbeat handler does not check that the connection is still open
+(ClientManageProcessor.heartBeat, ConsumerManager.doChannelCloseEvent). A late heartbeat, such as one that TCP delivers
+after a partition, registers a dead connection, which expires 120 s later (scanNotActiveChannel). Until then the broker
+lists the client once too often. Java clients assign queues to that extra member, and nobody consumes them.
 
-Here a Java consumer is alone in its group, and a heartbeat with its id comes over a second connection that is closed
-at once. It is late because it is long: a broker reads it for longer than it takes to see the connection's end. No
-release fixes it, so it is shown on one, without and with a wait for the answer before the connection is closed.
+In the test, a Java consumer is alone in its group. A heartbeat with its id is sent over a second connection, which is
+closed immediately. The heartbeat is large, so the broker sees the close before it has parsed it. No release fixes this,
+so the test runs on one release, with and without waiting for the response before closing.
 
 Seen on 4.9.8:
     the group's one member has 1 connection; 5 s after the other was closed the broker lists 2
@@ -24,7 +24,7 @@ import time
 from collections.abc import Callable
 
 import pytest
-from by_verdict import acknowledged, judged
+from by_verdict import acknowledged, judge_topic
 from known_bug import BugFinding, Seen
 
 from rmqkit.checks import Thresholds, VerdictStatus
@@ -57,10 +57,10 @@ FORGOTTEN_WITHIN_S = 160.0
 
 
 def beat_and_close(cluster: Cluster, topic: str, client_id: str, *, answered: bool) -> None:
-    """A heartbeat of the group's member over a connection of its own, closed at once, or when it was ``answered``."""
+    """Send the member's heartbeat on a new connection. Close it immediately or, if ``answered``, after the response."""
     address = cluster.leader().address
     assert address is not None
-    # As old as can be: the broker keeps the subscription that it has.
+    # Use the oldest possible version, so that the broker keeps its current subscription.
     subscriptions = [Subscription(name) for name in (topic, retry_topic(GROUP))]
     command = heartbeat_command(client_id, producer_groups=LONG, consumer_group=GROUP, subscriptions=subscriptions)
     with Channel.open(address) as channel:
@@ -72,7 +72,7 @@ def beat_and_close(cluster: Cluster, topic: str, client_id: str, *, answered: bo
 
 
 def second_connection(cluster: Cluster, topic: str, traffic: SteadyTraffic, *, answered: bool) -> tuple[float, int]:
-    """When the member's second connection was closed, and how often the broker lists the member seconds later."""
+    """Return when the second connection was closed, and how many times the broker lists the member seconds later."""
     broker = cluster.broker(cluster.leader())
     (client_id,) = broker.consumer_ids(GROUP)
     for _ in range(TRIES):
@@ -101,10 +101,10 @@ def close_a_connection(cluster: Cluster, *, answered: bool) -> BugFinding:
         except WaitTimeoutError as error:
             undrained = f"after {error.waited_s:.0f} s: {error.last_seen}"
         history.consumer_done(GROUP, drained=not undrained, topics=(topic,), reason=undrained)
-        verdict = judged(cluster, topic, history, Thresholds(min_replicas=3, fault_required=False))
+        verdict = judge_topic(cluster, topic, history, Thresholds(min_replicas=3, fault_required=False))
         consumer.drain(within_s=FORGOTTEN_WITHIN_S)
         received_s = time.monotonic() - closed_at
-    # Nothing is lost, only late: the verdict doubts, and for this reason alone.
+    # Messages are late but not lost, and that must be the verdict's only doubt.
     expected = (VerdictStatus.INCONCLUSIVE, ["consumer-undrained"]) if undrained else (VerdictStatus.PASSED, [])
     assert (verdict.status, [doubt.kind for doubt in verdict.doubts]) == expected, f"something else, too: {verdict}"
     assert listed > 1 or not undrained, f"not for a connection that is gone: {verdict}"
@@ -129,7 +129,7 @@ def close_a_connection(cluster: Cluster, *, answered: bool) -> BugFinding:
         pytest.param("4.9.8", True, Seen.NOT_SEEN, id="4.9.8-answered-green"),
     ],
 )
-def test_a_member_whose_connection_is_gone_keeps_its_share_of_the_queues(
+def test_a_disconnected_member_keeps_its_share_of_the_queues(
     cluster: Cluster, answered: bool, check: Callable[[BugFinding], None]
 ) -> None:
     check(close_a_connection(cluster, answered=answered))

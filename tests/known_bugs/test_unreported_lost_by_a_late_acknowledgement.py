@@ -23,7 +23,7 @@ import secrets
 from collections.abc import Callable, Mapping
 
 import pytest
-from by_verdict import found, judged, senders
+from by_verdict import found, judge_topic, senders
 from firewall import accepted_from, dropped, ports_towards
 from known_bug import BugFinding, red_and_green
 
@@ -73,7 +73,7 @@ def replace_the_master(cluster: Cluster) -> BugFinding:
     return found(
         "not reported",
         "a master that has been replaced acknowledges messages that no other broker has",
-        judged(cluster, topic, history, Thresholds(min_replicas=1, min_acked_after=0), on=[new]),
+        judge_topic(cluster, topic, history, Thresholds(min_replicas=1, min_acked_after=0), on=[new]),
         "acknowledged-lost",
         f"{new} replaced {old}, which was still running",
     )

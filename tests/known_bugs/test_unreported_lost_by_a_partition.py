@@ -20,8 +20,8 @@ import secrets
 from collections.abc import Callable, Mapping
 
 import pytest
-from by_verdict import acknowledged, found, judged, senders
-from known_bug import BugFinding, held, red_and_green
+from by_verdict import acknowledged, found, judge_topic, senders
+from known_bug import BugFinding, raw_fault, red_and_green
 
 from rmqkit.checks import Thresholds
 from rmqkit.client.leadership import ControllerClient
@@ -40,7 +40,7 @@ def pod() -> Mapping[str, str]:
     return {"mode": "controller"}
 
 
-def part_the_master_and_a_slave(cluster: Cluster) -> BugFinding:
+def partition_the_master_and_a_slave(cluster: Cluster) -> BugFinding:
     topic, history = f"parted-{secrets.token_hex(4)}", History()
     create_topic(cluster, topic, queues=1)
     wait_topic_everywhere(cluster, topic)
@@ -55,12 +55,12 @@ def part_the_master_and_a_slave(cluster: Cluster) -> BugFinding:
     with senders(cluster, topic, master, history) as acked:
         wait_until(lambda: acked() >= 100 or Pending(f"{acked()}"), label="100 messages", timeout_s=60)
         history.add_fault("isolate", "injected", f"{master},{companion}")
-        with held(cluster, Isolate(f"{master.id},{companion.id}", traffic="raft,copy,nameserver")):
+        with raw_fault(cluster, Isolate(f"{master.id},{companion.id}", traffic="raft,copy,nameserver")):
             wait_until(elected, label=f"the controllers elect {successor}", timeout_s=60)
         history.add_fault("isolate", "healed", f"{master},{companion}")
     cluster.wait_ready()
     acknowledged(cluster, topic, history)
-    verdict = judged(cluster, topic, history, Thresholds(min_replicas=3))
+    verdict = judge_topic(cluster, topic, history, Thresholds(min_replicas=3))
     places = find_lost(cluster, verdict, history)
     return found(
         "not reported",
@@ -76,4 +76,4 @@ def part_the_master_and_a_slave(cluster: Cluster) -> BugFinding:
 def test_a_master_in_a_partition_acknowledges_messages_that_will_be_lost(
     cluster: Cluster, check: Callable[[BugFinding], None]
 ) -> None:
-    check(part_the_master_and_a_slave(cluster))
+    check(partition_the_master_and_a_slave(cluster))

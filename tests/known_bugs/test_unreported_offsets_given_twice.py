@@ -1,14 +1,15 @@
-"""Not reported: a leader that is back before its followers miss it gives queue offsets twice, and messages are not
-delivered. DLedger groups of 4.5.1, 4.9.8 and 5.3.2: no version fixes it.
+"""Unreported: a leader that restarts before its followers notice assigns queue offsets twice, and messages are lost.
 
-A broker begins as a master (``brokerRole`` is ASYNC_MASTER), and becomes a slave when it follows. One that was killed
-and is started again at once follows nobody: the others still have it as their leader, and elect it again in the same
-term. It takes messages from that moment on, with the queue offsets of its consume queues, which lack what it had
-written last; only then DLedgerRoleChangeHandler waits until they have everything, and counts anew. So two messages have
-one offset, and the consume queue takes the first ("Build consume queue repeatedly" in store.log). The second was
-acknowledged, is in the log of every replica, and no consumer is given it. With ``brokerRole=SLAVE``, which the kit's
-own brokers have, a broker takes nothing until it has counted. Whoever has brokers started again within seconds, as
-systemd does with ``Restart=always``, is concerned.
+Affects DLedger groups on 4.5.1, 4.9.8 and 5.3.2; no version fixes it. A broker starts as a master (``brokerRole`` is
+ASYNC_MASTER) and becomes a slave when it follows a leader. A leader that is killed and restarted immediately never
+follows: the others still regard it as their leader, and re-elect it in the same term. It accepts messages from then on,
+with offsets from its consume queues, which lack its last writes. Only afterwards does DLedgerRoleChangeHandler wait for
+the queues to catch up and recompute the offsets. So two messages get the same offset, and the consume queue keeps the
+first ("Build consume queue repeatedly" in store.log). The second is acknowledged and in every replica's log, but never
+reaches a consumer.
+
+With ``brokerRole=SLAVE``, which rmqkit's brokers use, a broker accepts nothing until it has recomputed the offsets. The
+bug affects any setup that restarts brokers within seconds, such as systemd with ``Restart=always``.
 
 Seen on 4.9.8 without it; all is well with it:
     a leader was killed, started again, and elected again in its term: 2 times; the last was n1
@@ -23,7 +24,7 @@ import secrets
 from collections.abc import Callable, Mapping
 
 import pytest
-from by_verdict import acknowledged, found, judged, senders
+from by_verdict import acknowledged, found, judge_topic, senders
 from known_bug import BugFinding, Seen
 
 from rmqkit.checks import Thresholds
@@ -46,21 +47,20 @@ RESTARTS = 6
 
 @pytest.fixture
 def config(role: str) -> Mapping[str, str]:
-    """What a broker takes itself for until it is elected, or follows."""
+    """The role of a broker until it is elected or follows a leader."""
     return {"brokerRole": role}
 
 
-def led(cluster: Cluster) -> tuple[Peer, int]:
-    """The leader, and its term."""
+def leader_and_term(cluster: Cluster) -> tuple[Peer, int]:
+    """Return the leader and its term."""
     leader, other = cluster.leader(), cluster.followers()[0]
     return leader, cluster.raft(leader).term(other_peer_id=other.id)
 
 
-def back_unmissed(cluster: Cluster, leader: Peer, history: History) -> None:
-    """Kill the leader and start it again; returns when there is one again.
+def restart_unnoticed(cluster: Cluster, leader: Peer, history: History) -> None:
+    """Kill and restart the leader, and wait until there is a leader again.
 
-    One follower is frozen meanwhile, so that the other has no majority to elect somebody with, however long a busy
-    machine takes to start a broker.
+    One follower is frozen in the meantime, so the other cannot win an election, however long the restart takes.
     """
     frozen = cluster.followers()[0]
     freeze(cluster, frozen)
@@ -85,11 +85,11 @@ def restart_the_leader_at_once(cluster: Cluster) -> BugFinding:
     wait_topic_everywhere(cluster, topic)
     again = 0
     for _ in range(RESTARTS):
-        leader, term = led(cluster)
+        leader, term = leader_and_term(cluster)
         with senders(cluster, topic, leader, history) as acked:
             wait_until(lambda: acked() >= 100 or Pending(f"{acked()}"), label="100 messages", timeout_s=60)
-            back_unmissed(cluster, leader, history)
-        again += led(cluster) == (leader, term)
+            restart_unnoticed(cluster, leader, history)
+        again += leader_and_term(cluster) == (leader, term)
         if again == AGAIN:
             break
     else:
@@ -97,7 +97,7 @@ def restart_the_leader_at_once(cluster: Cluster) -> BugFinding:
             f"in {RESTARTS} restarts a leader was elected again in its term {again} times: too little was tried"
         )
     acknowledged(cluster, topic, history)
-    verdict = judged(cluster, topic, history, Thresholds(min_replicas=3))
+    verdict = judge_topic(cluster, topic, history, Thresholds(min_replicas=3))
     places = find_lost(cluster, verdict, history)
     return found(
         "not reported",
@@ -118,7 +118,7 @@ def restart_the_leader_at_once(cluster: Cluster) -> BugFinding:
         pytest.param("5.3.2", "SLAVE", Seen.NOT_SEEN, id="5.3.2-as-slave-green"),
     ],
 )
-def test_a_leader_that_is_back_at_once_gives_queue_offsets_twice(
+def test_a_quickly_restarted_leader_assigns_queue_offsets_twice(
     cluster: Cluster, check: Callable[[BugFinding], None]
 ) -> None:
     check(restart_the_leader_at_once(cluster))

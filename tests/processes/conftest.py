@@ -1,4 +1,4 @@
-"""Fixtures of the tests that are of plain processes alone, whatever ``--rmq-backend`` says."""
+"""Fixtures for tests that always use the process backend, regardless of ``--rmq-backend``."""
 
 from __future__ import annotations
 
@@ -13,11 +13,11 @@ from rmqkit.fixtures.plugin import read_settings
 
 @pytest.fixture(scope="session")
 def machine(pytestconfig: pytest.Config) -> ProcessBackend:
-    """The machine's Javas, and the user's own cache with its distributions."""
+    """Use the machine's Java installations and the user's real cache of distributions."""
     return BackendChoice(read_settings(pytestconfig)).processes()
 
 
 @pytest.fixture(autouse=True)
 def _as_root() -> None:
-    """Networks and users of their own take root; a run that could not test them must not be green."""
+    """Separate networks and users need root. Without root these tests must fail, not pass untested."""
     assert os.geteuid() == 0, "run these tests as root"

@@ -1,5 +1,7 @@
-"""What root gives a cluster of plain processes: a network of its own, and a user for each. With a java that only
-answers, so that it takes no JVM; partitions of real brokers are in tests/cluster/test_network_faults.py."""
+"""As root, the process backend gives a cluster its own network, and each process its own user.
+
+These tests use an echo server instead of a JVM. Real brokers are partitioned in tests/cluster/test_network_faults.py.
+"""
 
 from __future__ import annotations
 
@@ -28,7 +30,7 @@ from rmqkit.spec.spec import ClusterSpec
 from rmqkit.transport.pool import ChannelPool
 from rmqkit.waiting import Pending, wait_until
 
-# On every address, as RocketMQ 4.x does; says back what it hears, with its user's number.
+# Listens on all addresses, like RocketMQ 4.x, and echoes its input with its uid.
 ANSWERS = """#!/usr/bin/env python3
 import os, socket, sys
 words = dict(line.strip().split("=", 1) for line in open(sys.argv[sys.argv.index("-c") + 1]))
@@ -44,7 +46,7 @@ LOOK = SidecarTask(what="look", do=":", undo=":", gone=":", network=True)
 
 @pytest.fixture
 def machine(tmp_path: Path) -> ProcessBackend:
-    """Everything in a folder that only root may enter, as root's home is."""
+    """Put everything in a folder that only root can enter, like root's home."""
     home = tmp_path / "root's own"
     home.mkdir(mode=0o700)
     cache = Cache(home / "cache")
@@ -60,15 +62,15 @@ def cluster(machine: ProcessBackend) -> Iterator[Cluster]:
             cluster = cluster_of(machine, spec, up, pool)
             for _, peer in spec.all_peers():
                 wait_until(
-                    lambda port=peer.listen_port: said(port) or Pending("nobody answers"),  # type: ignore[misc]
+                    lambda port=peer.listen_port: echo_reply(port) or Pending("nobody answers"),  # type: ignore[misc]
                     label=f"{peer.id} answers",
                     timeout_s=60,
                 )
             yield cluster
 
 
-def said(port: int) -> str:
-    """What a client of the machine hears on a port; "" where it is broken off."""
+def echo_reply(port: int) -> str:
+    """Return the reply that a local client gets on a port, or "" if the connection is dropped."""
     try:
         with socket.create_connection(("127.0.0.1", port), timeout=20) as peer:
             peer.sendall(b"hello")
@@ -83,17 +85,17 @@ def rules(cluster: Cluster) -> list[str]:
     return [line for line in lines if CHAIN_PREFIX in line]
 
 
-def test_clients_reach_each_broker_at_its_address_and_nothing_listens_beyond_loopback(cluster: Cluster) -> None:
+def test_brokers_are_reachable_and_listen_only_on_loopback(cluster: Cluster) -> None:
     assert cluster.spec is not None
     for _, peer in cluster.spec.all_peers():
-        assert said(peer.listen_port) == f"{peer.uid} hello"
+        assert echo_reply(peer.listen_port) == f"{peer.uid} hello"
     assert ports_in_use(cluster.spec.ports()) == list(cluster.spec.ports())
     assert ports_in_use(cluster.spec.ports(), host="127.0.0.2") == []
     assert isinstance(cluster.backend, ProcessBackend)
     assert cluster.backend.exposure_warning("r") == ""
 
 
-def test_a_broker_is_a_user_that_may_read_and_nothing_else(cluster: Cluster, machine: ProcessBackend) -> None:
+def test_a_broker_runs_as_a_user_with_read_access_only(cluster: Cluster, machine: ProcessBackend) -> None:
     pid = machine.pid("r/n0")
     status = dict(line.split(":\t", 1) for line in Path(f"/proc/{pid}/status").read_text().splitlines())
     assert status["Uid"].split() == status["Gid"].split() == ["21101"] * 4
@@ -104,7 +106,7 @@ def test_a_broker_is_a_user_that_may_read_and_nothing_else(cluster: Cluster, mac
     assert cluster.network_mode == "host"
 
 
-def test_a_killed_supervisor_takes_users_of_their_own_with_it(cluster: Cluster, machine: ProcessBackend) -> None:
+def test_killing_the_supervisor_also_kills_processes_of_other_users(cluster: Cluster, machine: ProcessBackend) -> None:
     assert cluster.spec is not None
     pids = [machine.pid(f"r/{service}") for service in cluster.services]
     os.kill(parent_of(pids[0]), signal.SIGKILL)
@@ -121,7 +123,7 @@ def parent_of(pid: int) -> int:
     return int(Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[1])
 
 
-def test_rules_are_set_on_the_clusters_network_alone_and_taken_back(cluster: Cluster) -> None:
+def test_rules_apply_only_to_the_clusters_network_and_are_reverted(cluster: Cluster) -> None:
     assert Isolate().unsupported_reason(cluster) == ""
     fault = CutNameServer(target="n0")
     undo = fault.apply(cluster, fault.targets(cluster))
@@ -132,12 +134,12 @@ def test_rules_are_set_on_the_clusters_network_alone_and_taken_back(cluster: Clu
     assert rules(cluster) == []
 
 
-def test_a_command_that_fails_leaves_no_guard(cluster: Cluster, machine: ProcessBackend) -> None:
+def test_a_failed_command_leaves_no_guard(cluster: Cluster, machine: ProcessBackend) -> None:
     assert run_sidecar(cluster, LOOK, "echo why; exit 3") == (3, ["why"])
     assert machine.helpers("r") == set()
 
 
-def test_a_stopped_disk_can_be_repaired_after_an_attempt_that_failed(tmp_path: Path) -> None:
+def test_a_stopped_disk_can_be_repaired_after_a_failed_attempt(tmp_path: Path) -> None:
     file, folder = tmp_path / "disk", tmp_path / "mounted"
     folder.mkdir()
     disk = Disk({"file": str(file), "folder": str(folder), "size": "16M"})

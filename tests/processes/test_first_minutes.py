@@ -1,7 +1,4 @@
-"""`pip install rmqkit && rmqkit drill`, by who has Python, Maven and a JDK, but neither Docker nor git nor root.
-
-What belongs here: that these two commands are enough, from an empty home. What does not: what processes can do.
-"""
+"""`pip install rmqkit && rmqkit drill` works in an empty home with only Python, Maven and a JDK, without root."""
 
 from __future__ import annotations
 
@@ -27,8 +24,8 @@ ROOT = Path(__file__).resolve().parents[2]
 ABSENT = {"docker", "docker-compose", "dockerd", "git", "podman"}
 USER = 21999
 """Nobody's number; the kit's own brokers have 21101 and up."""
-# It may read every file, as the kit's brokers may that are users of their own: Python and the folder of these tests may
-# lie where only root looks. It may do nothing else that root may. Without the bit access(2) forgets that it may.
+# The user may read every file, like rmqkit's broker users, because Python and these tests may be in a folder that only
+# root can read. It has no other root privileges. Without the bit, access(2) ignores the capability.
 READS = "-all,+dac_read_search"
 AS_USER = [
     *("setpriv", "--reuid", str(USER), "--regid", str(USER), "--clear-groups", "--securebits=+no_setuid_fixup"),
@@ -40,13 +37,13 @@ OF_THE_MACHINE = ("RMQKIT_CA_BUNDLE", "RMQKIT_JAVA", "RMQKIT_MAVEN_SETTINGS")
 
 
 class Newcomer:
-    """A user with an empty home, and the kit installed from its wheel."""
+    """A user with an empty home, and rmqkit installed from its wheel."""
 
     def __init__(self, folder: Path) -> None:
         self.home, self.bin, self.programs = folder / "home", folder / "venv" / "bin", folder / "programs"
-        for made in (self.home, self.home / "tmp"):
-            made.mkdir()
-            os.chown(made, USER, USER)
+        for path in (self.home, self.home / "tmp"):
+            path.mkdir()
+            os.chown(path, USER, USER)
         self.programs.mkdir()
         for place in os.environ["PATH"].split(os.pathsep):
             for program in Path(place).iterdir() if Path(place).is_dir() else ():
@@ -54,7 +51,7 @@ class Newcomer:
                     (self.programs / program.name).symlink_to(program)
 
     def environment(self) -> dict[str, str]:
-        """What this machine has for everybody, and the user's own folders."""
+        """The system-wide environment, plus the user's own folders."""
         kept = {name: text for name, text in os.environ.items() if not name.startswith(NOT_THE_USERS)}
         kept |= {name: os.environ[name] for name in OF_THE_MACHINE if name in os.environ}
         if (settings := Path.home() / ".m2" / "settings.xml").is_file():
@@ -62,7 +59,7 @@ class Newcomer:
         return {**kept, "HOME": str(self.home), "TMPDIR": str(self.home / "tmp"), "PATH": str(self.programs)}
 
     def drill(self) -> tuple[dict[str, Any], str]:
-        """What a drill without any choice found, and what it said meanwhile; it has passed."""
+        """Run a drill with default options, assert that it passed, and return its result and output."""
         began = time.monotonic()
         done = subprocess.run(
             [*AS_USER, self.bin / "rmqkit", "drill", "--json", "--timeout", "180"],
@@ -80,7 +77,7 @@ class Newcomer:
 
 @pytest.fixture
 def newcomer(tmp_path: Path) -> Iterator[Newcomer]:
-    """Installed by root, whose settings pip needs to reach the package index; used by the user alone."""
+    """Install as root, because pip needs root's settings to reach the package index. Only the user runs rmqkit."""
     build = [sys.executable, "-m", "build", "--wheel", "--no-isolation", "--outdir", str(tmp_path), str(ROOT)]
     subprocess.run(build, check=True, capture_output=True, cwd=tmp_path)
     (wheel,) = tmp_path.glob("*.whl")
@@ -92,18 +89,18 @@ def newcomer(tmp_path: Path) -> Iterator[Newcomer]:
 
 
 def processes_of_user() -> list[str]:
-    """What runs as the user; one that has ended, and that nobody has asked about, does not."""
+    """List the user's running processes, excluding zombies."""
     done = subprocess.run(
         ["ps", "-U", str(USER), "-o", "stat=,pid=,args="], capture_output=True, text=True, check=False
     )
     return [line for line in done.stdout.splitlines() if not line.startswith("Z")]
 
 
-def test_the_first_command_builds_and_shows_a_failover_and_the_second_starts_at_once(newcomer: Newcomer) -> None:
+def test_the_first_drill_builds_and_the_second_starts_immediately(newcomer: Newcomer) -> None:
     for built in (True, False):
-        found, said = newcomer.drill()
-        assert ("is not built yet" in said) is built
-        assert "as plain processes" in said
+        found, output = newcomer.drill()
+        assert ("is not built yet" in output) is built
+        assert "as plain processes" in output
         assert found["verdict"]["status"] == "PASSED"
         assert found["faults"][0]["target"] != found["faults"][0]["successor"]
         assert found["unavailable_s"] > 1.0, "nothing was interrupted: was the leader really killed?"

@@ -1,4 +1,4 @@
-"""The Javas of this machine and the table of options: a JVM ends at once of one that it does not know (any more)."""
+"""Checks the table of JVM options against every Java on this machine. A JVM exits on an unknown option."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from rmqkit.spec.layout import TEST_JAVA_OPTS
 
 
 @pytest.mark.parametrize("role", MAIN)
-def test_every_java_here_that_fits_takes_its_options_without_a_word(
+def test_every_suitable_java_accepts_its_options_without_warnings(
     machine: ProcessBackend, tmp_path: Path, role: str
 ) -> None:
     (tmp_path / "logs").mkdir()

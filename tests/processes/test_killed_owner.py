@@ -1,4 +1,4 @@
-"""Whoever starts a cluster of plain processes may be killed with SIGKILL at any moment: nothing of it survives."""
+"""Nothing of a process-backend cluster survives if its owner is killed with SIGKILL at any moment."""
 
 from __future__ import annotations
 
@@ -43,9 +43,8 @@ with Cluster.start(ClusterSpec.from_json(sys.argv[3]), backend=machine, timeout_
 
 
 @pytest.fixture
-def alone(machine: ProcessBackend, tmp_path: Path) -> ProcessBackend:
-    """A cache of this test's own, by whose path everything that is started from it is known; the distributions are the
-    user's, and the Java is the one that runs them."""
+def private_cache(machine: ProcessBackend, tmp_path: Path) -> ProcessBackend:
+    """A private cache, whose path identifies everything started from it. Reuses the user's distributions and Java."""
     cache = Cache(tmp_path / "cache")
     cache.distributions.parent.mkdir(parents=True)
     cache.distributions.symlink_to(machine.cache.distributions)
@@ -53,10 +52,10 @@ def alone(machine: ProcessBackend, tmp_path: Path) -> ProcessBackend:
 
 
 def processes_of(cache: Cache) -> Iterator[str]:
-    """Every process that names the cache in its command, or works in it."""
+    """List the processes that have the cache in their command line or as their working directory."""
     mark = os.fsencode(cache.root)
     for entry in Path("/proc").iterdir():
-        # One that ended meanwhile is none.
+        # Ignore processes that have exited in the meantime.
         with suppress(OSError):
             if entry.name.isdigit() and (
                 mark in (entry / "cmdline").read_bytes() or mark in os.fsencode((entry / "cwd").readlink())
@@ -65,7 +64,7 @@ def processes_of(cache: Cache) -> Iterator[str]:
 
 
 def disks_of(cache: Cache) -> Iterator[str]:
-    """Every loop device with a file in the cache behind it."""
+    """List the loop devices that are backed by a file in the cache."""
     for device in Path("/sys/block").glob("loop*"):
         with suppress(OSError):
             if str(cache.root) in (device / "loop" / "backing_file").read_text():
@@ -73,7 +72,7 @@ def disks_of(cache: Cache) -> Iterator[str]:
 
 
 class Owner:
-    """A process that starts a cluster, and keeps it until it is killed."""
+    """A process that starts a cluster and keeps it until it is killed."""
 
     def __init__(self, machine: ProcessBackend, spec: ClusterSpec, temporary: Path) -> None:
         self.machine = machine
@@ -85,8 +84,8 @@ class Owner:
             env={**os.environ, "TMPDIR": str(temporary)},
         )
 
-    def until_it_begins(self) -> None:
-        """Its run has a folder: from now on there is something that may be left."""
+    def wait_for_run_folder(self) -> None:
+        """Wait until the run has a folder. From then on, something could be left behind."""
         folders = f"rmqkit-{self.process.pid}-*"
 
         def probe() -> bool | Pending:
@@ -96,21 +95,21 @@ class Owner:
         wait_until(probe, label="its run begins", timeout_s=120, every_s=0.002)
 
     def serves_within(self, seconds: float) -> bool:
-        """Whether it says so before the time is over."""
+        """Return whether it reports a ready cluster in time."""
         assert self.process.stdout is not None
         ready, _, _ = select.select([self.process.stdout], [], [], seconds)
         assert not ready or self.process.stdout.readline() == b"it serves\n"
         return bool(ready)
 
     def killed(self) -> None:
-        """SIGKILL, to it alone."""
+        """Send SIGKILL to this process only."""
         self.process.kill()
         with self.process:
             pass
 
 
 def test_an_owner_killed_at_any_moment_leaves_nothing_and_the_next_start_is_clean(
-    alone: ProcessBackend, tmp_path: Path
+    private_cache: ProcessBackend, tmp_path: Path
 ) -> None:
     temporary = tmp_path / "tmp"
     temporary.mkdir()
@@ -124,17 +123,17 @@ def test_an_owner_killed_at_any_moment_leaves_nothing_and_the_next_start_is_clea
             listening = [
                 port for host in (spec.advertise, EVERY_ADDRESS) for port in ports_in_use(spec.ports(), host=host)
             ]
-            there = [*processes_of(alone.cache), *disks_of(alone.cache)]
+            there = [*processes_of(private_cache.cache), *disks_of(private_cache.cache)]
             there += (f"port {port}" for port in sorted(set(listening)))
             return not there or Pending(", ".join(there))
 
         span = 0.0
         for number in range(KILLS + 1):
-            owner = Owner(alone, spec, temporary)
+            owner = Owner(private_cache, spec, temporary)
             try:
-                owner.until_it_begins()
+                owner.wait_for_run_folder()
                 began = time.monotonic()
-                # The first one is let come up, and says how long that takes.
+                # Let the first one start completely, to measure how long that takes.
                 moment = rng.uniform(0, span) if number else 180.0
                 served = owner.serves_within(moment)
                 assert served or number, "it never served"
@@ -146,9 +145,9 @@ def test_an_owner_killed_at_any_moment_leaves_nothing_and_the_next_start_is_clea
             when = f"{min(moment, span):.3f} of {span:.3f} s{' (it served)' if served else ''}"
             print(f"killed {when}: all gone after {time.monotonic() - killed:.3f} s")
 
-        with Cluster.start(spec, backend=alone, timeout_s=180) as cluster:
+        with Cluster.start(spec, backend=private_cache, timeout_s=180) as cluster:
             assert cluster.wait_ready().healthy
-            assert [run.name for _, run in process_runs(alone.cache)] == [cluster.run]
-            assert [path.name for path in alone.cache.runs.iterdir()] == [cluster.run]
-    assert list(alone.cache.runs.iterdir()) == []
+            assert [run.name for _, run in process_runs(private_cache.cache)] == [cluster.run]
+            assert [path.name for path in private_cache.cache.runs.iterdir()] == [cluster.run]
+    assert list(private_cache.cache.runs.iterdir()) == []
     assert list(temporary.iterdir()) == []

@@ -322,7 +322,7 @@ def test_every_fault_and_every_violation_is_described() -> None:
 
 
 @pytest.mark.parametrize("document", DOCUMENTS, ids=lambda path: path.relative_to(ROOT).as_posix())
-def test_a_document_says_only_what_exists(document: Path) -> None:
+def test_a_document_mentions_only_things_that_exist(document: Path) -> None:
     text = document.read_text(encoding="utf-8")
     wrong = [*wrong_commands(text), *wrong_scripts(text), *wrong_options(text), *wrong_names(text)]
     wrong += [*wrong_links(text, document), *private_names(text)]
@@ -330,7 +330,7 @@ def test_a_document_says_only_what_exists(document: Path) -> None:
 
 
 @pytest.mark.parametrize("document", DOCUMENTS, ids=lambda path: path.relative_to(ROOT).as_posix())
-def test_blocks_are_closed_and_python_and_settings_in_them_are_readable(document: Path) -> None:
+def test_code_blocks_are_closed_and_their_python_and_settings_parse(document: Path) -> None:
     text = document.read_text(encoding="utf-8")
     assert text.count("\n```") % 2 == 0, "a code block is not closed"
     for language, body in FENCE.findall(text):
@@ -340,13 +340,13 @@ def test_blocks_are_closed_and_python_and_settings_in_them_are_readable(document
             yaml.safe_load(body)
 
 
-def test_the_readmes_example_is_the_one_that_is_run() -> None:
+def test_the_readme_example_matches_the_tested_one() -> None:
     shown = [body for language, body in FENCE.findall(README.read_text(encoding="utf-8")) if language == "python"]
     example = ROOT / "examples" / "order_service"
     assert shown == [(example / name).read_text(encoding="utf-8") for name in ("orders.py", "test_orders.py")]
 
 
-def test_both_readmes_have_the_same_shape() -> None:
+def test_both_readmes_have_the_same_structure() -> None:
     assert not differences(README.read_text(encoding="utf-8"), README_ZH.read_text(encoding="utf-8"))
 
 
@@ -379,7 +379,7 @@ BAD: list[tuple[str, str]] = [
 
 
 @pytest.mark.parametrize(("text", "words"), BAD)
-def test_a_wrong_text_is_found_and_named(text: str, words: str) -> None:
+def test_a_mistake_in_a_document_is_reported(text: str, words: str) -> None:
     found = [*wrong_commands(text), *wrong_scripts(text), *wrong_options(text), *wrong_names(text)]
     found += [*wrong_links(text, README), *private_names(text)]
     assert len(found) == 1, found

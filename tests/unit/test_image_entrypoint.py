@@ -42,9 +42,7 @@ def lines(text: str) -> dict[str, str]:
     return dict(line.split("=", 1) for line in text.splitlines() if "=" in line and not line.startswith("#"))
 
 
-def test_a_container_that_is_started_again_and_again_keeps_the_newest_collections_only(
-    rmq: Rmq, tmp_path: Path
-) -> None:
+def test_a_repeatedly_restarted_container_keeps_only_the_newest_gc_logs(rmq: Rmq, tmp_path: Path) -> None:
     logs = tmp_path / "data" / "logs"
     logs.mkdir()
     for number in range(30):
@@ -56,14 +54,14 @@ def test_a_container_that_is_started_again_and_again_keeps_the_newest_collection
     assert {path.name for path in logs.iterdir()} == {"broker.log", *(f"gc-{number}.log" for number in range(10, 30))}
 
 
-def test_the_environment_becomes_lines_with_the_keys_case_kept(rmq: Rmq) -> None:
+def test_environment_variables_become_properties_and_keep_their_case(rmq: Rmq) -> None:
     done = rmq("conf", "broker", RMQ_CONF_dLegerSelfId="n0", RMQ_CONF_namesrvAddr="127.0.0.1:9876;127.0.0.1:9877")
     assert lines(done.stdout) | {"dLegerSelfId": "n0", "namesrvAddr": "127.0.0.1:9876;127.0.0.1:9877"} == lines(
         done.stdout
     )
 
 
-def test_a_broker_has_defaults_only_for_what_was_not_given(rmq: Rmq, tmp_path: Path) -> None:
+def test_broker_defaults_apply_only_to_unset_keys(rmq: Rmq, tmp_path: Path) -> None:
     plain = lines(rmq("conf", "broker").stdout)
     assert plain == {
         "storePathRootDir": f"{tmp_path}/data/store",
@@ -81,7 +79,7 @@ def test_a_broker_has_defaults_only_for_what_was_not_given(rmq: Rmq, tmp_path: P
     assert lines(rmq("conf", "namesrv").stdout) == {}
 
 
-def test_the_timer_slack_is_handed_on_to_what_the_entrypoint_becomes(rmq: Rmq, tmp_path: Path) -> None:
+def test_the_timer_slack_is_inherited_by_the_main_process(rmq: Rmq, tmp_path: Path) -> None:
     (tmp_path / "bin" / "java").write_text("#!/bin/sh\nread -r slack </proc/self/timerslack_ns && echo $slack\n")
     own = rmq("broker").stdout.split()
     assert rmq("broker", RMQ_TIMER_SLACK_MS="5").stdout.split() == ["5000000"] != own
@@ -133,14 +131,14 @@ def test_values_are_escaped_as_java_properties(rmq: Rmq) -> None:
     ],
     ids=["line break", "not ASCII", "no key", "no such file"],
 )
-def test_a_configuration_that_cannot_be_written_stops_the_start(rmq: Rmq, env: dict[str, str], names: str) -> None:
+def test_an_unwritable_configuration_stops_the_start(rmq: Rmq, env: dict[str, str], names: str) -> None:
     done = rmq("broker", **env)
     assert done.returncode == 64
     assert names in done.stderr
     assert done.stdout == ""
 
 
-def test_the_last_line_of_a_key_and_the_own_raft_port_are_what_health_looks_at(rmq: Rmq, tmp_path: Path) -> None:
+def test_the_health_check_uses_the_last_value_of_a_key_and_its_own_raft_port(rmq: Rmq, tmp_path: Path) -> None:
     peers = "n0-10.0.0.1:40911;n1-10.0.0.2:40912;n10-10.0.0.3:40913"
     rmq(
         "broker",
@@ -154,7 +152,7 @@ def test_the_last_line_of_a_key_and_the_own_raft_port_are_what_health_looks_at(r
     assert (tmp_path / "data/conf/health").read_text().splitlines() == ["2694 9876"]
 
 
-def test_health_wants_the_containers_own_process_to_listen_on_every_port(tmp_path: Path) -> None:
+def test_the_health_check_requires_its_own_process_on_every_port(tmp_path: Path) -> None:
     want, own, table = tmp_path / "health", tmp_path / "sockets", tmp_path / "tcp"
     table.write_text(
         "  sl  local_address rem_address   st tx_queue rx_queue tr tm->when retrnsmt   uid  timeout inode\n"
@@ -178,7 +176,7 @@ def test_health_wants_the_containers_own_process_to_listen_on_every_port(tmp_pat
     ("role", "jdk"),
     [("broker", 8), ("namesrv", 11), ("broker", 17), ("namesrv", 21), ("mqadmin", 8), ("driver", 17)],
 )
-def test_each_jdk_gets_only_options_that_it_knows(rmq: Rmq, tmp_path: Path, jdk: int, role: str) -> None:
+def test_each_jdk_gets_only_options_that_it_supports(rmq: Rmq, tmp_path: Path, jdk: int, role: str) -> None:
     (tmp_path / "lib/driver.jar").write_bytes(b"")
     options = rmq(role, jdk=jdk).stdout.splitlines()
     assert "-Duser.timezone=UTC" in options
@@ -198,7 +196,7 @@ def test_each_jdk_gets_only_options_that_it_knows(rmq: Rmq, tmp_path: Path, jdk:
     ]
 
 
-def test_the_heap_comes_from_the_environment_and_further_options_win(rmq: Rmq) -> None:
+def test_the_heap_comes_from_the_environment_and_extra_options_win(rmq: Rmq) -> None:
     default = rmq("broker").stdout.splitlines()
     assert {"-Xms512m", "-Xmx512m", "-Xmn256m", "-XX:MaxDirectMemorySize=512m", "-XX:-AlwaysPreTouch"} <= set(default)
     assert {"-Xmx256m", "-Xmn128m"} <= set(rmq("namesrv").stdout.splitlines())
@@ -209,12 +207,12 @@ def test_the_heap_comes_from_the_environment_and_further_options_win(rmq: Rmq) -
 
 
 @pytest.mark.parametrize("heap", ["lots", "12x", "1m", ""])
-def test_a_heap_that_is_no_size_is_refused_by_name(rmq: Rmq, heap: str) -> None:
+def test_an_invalid_heap_size_is_rejected_by_name(rmq: Rmq, heap: str) -> None:
     done = rmq("broker", RMQ_HEAP=heap)
     assert (done.returncode == 64 and "RMQ_HEAP" in done.stderr) == (heap != "")
 
 
-def test_the_driver_runs_small_before_rocketmqs_own_jars_or_says_why_there_is_none(rmq: Rmq, tmp_path: Path) -> None:
+def test_the_driver_starts_with_a_small_heap_or_reports_that_it_is_missing(rmq: Rmq, tmp_path: Path) -> None:
     none = rmq("driver")
     assert (none.returncode, "has no Java driver" in none.stderr) == (64, True)
     (tmp_path / "lib/driver.jar").write_bytes(b"")
@@ -225,7 +223,7 @@ def test_the_driver_runs_small_before_rocketmqs_own_jars_or_says_why_there_is_no
 
 
 @pytest.mark.parametrize("timing", ["fast", "500ms", "10000ms"])
-def test_a_timing_profile_means_the_same_to_the_image_as_to_the_kit(rmq: Rmq, tmp_path: Path, timing: str) -> None:
+def test_the_image_and_rmqkit_agree_on_timing_profiles(rmq: Rmq, tmp_path: Path, timing: str) -> None:
     (tmp_path / "lib/launcher.jar").write_bytes(b"")
     options = rmq("broker", RMQ_TIMING=timing, RMQ_CONF_enableDLegerCommitLog="true").stdout.splitlines()
     assert {f"-Drmqkit.heartbeatMs={heartbeat_ms(timing)}", java.LAUNCHER} <= set(options)
@@ -233,7 +231,7 @@ def test_a_timing_profile_means_the_same_to_the_image_as_to_the_kit(rmq: Rmq, tm
 
 
 @pytest.mark.parametrize("environment", [{}, {"RMQ_TIMING": ""}, {"RMQ_TIMING": "stock"}])
-def test_with_stock_timing_a_broker_is_started_as_rocketmq_does_it(rmq: Rmq, environment: dict[str, str]) -> None:
+def test_stock_timing_starts_a_broker_like_rocketmq_does(rmq: Rmq, environment: dict[str, str]) -> None:
     options = rmq("broker", RMQ_CONF_enableDLegerCommitLog="true", **environment).stdout.splitlines()
     assert java.MAIN["broker"] in options
     assert not [option for option in options if "rmqkit" in option or "launcher" in option]
@@ -249,7 +247,7 @@ def test_with_stock_timing_a_broker_is_started_as_rocketmq_does_it(rmq: Rmq, env
         ("fast", "true", False, "cannot change DLedger's heartbeats"),
     ],
 )
-def test_a_timing_profile_that_cannot_be_had_is_refused(
+def test_an_unavailable_timing_profile_is_rejected(
     rmq: Rmq, tmp_path: Path, timing: str, dledger: str, launcher: bool, seen: str
 ) -> None:
     if launcher:
@@ -288,7 +286,7 @@ def test_a_single_broker_registers_with_the_nameserver_in_its_own_jvm(rmq: Rmq, 
     assert written.items() >= {"namesrvAddr": "127.0.0.1:9876", "listenPort": "21000"}.items()
 
 
-def test_an_admin_command_that_failed_does_not_exit_with_0(rmq: Rmq, tmp_path: Path) -> None:
+def test_a_failed_admin_command_exits_with_an_error(rmq: Rmq, tmp_path: Path) -> None:
     """RocketMQ's own script does."""
     java = tmp_path / "bin" / "java"
     for stderr, code, expected in (("", 0, 0), ("", 255, 255), ("SubCommandException: failed", 0, 1)):

@@ -27,12 +27,12 @@ COMPLAINTS = yaml.safe_load((Path(__file__).parent / "git_complaints.yaml").read
 
 
 @pytest.mark.parametrize("said", COMPLAINTS["unreachable"].values(), ids=COMPLAINTS["unreachable"])
-def test_a_host_that_cannot_be_reached_is_told_apart(said: str) -> None:
+def test_an_unreachable_host_is_recognized(said: str) -> None:
     assert run("sh", str(BUILD / "git-unreachable.sh"), stdin=said).returncode == 0
 
 
 @pytest.mark.parametrize("said", COMPLAINTS["reached"].values(), ids=COMPLAINTS["reached"])
-def test_a_host_that_answered_is_never_taken_for_unreachable(said: str) -> None:
+def test_a_host_that_responded_is_not_treated_as_unreachable(said: str) -> None:
     assert run("sh", str(BUILD / "git-unreachable.sh"), stdin=said).returncode == 1
 
 
@@ -54,11 +54,11 @@ def in_common(script: str, tmp_path: Path, **env: str) -> CompletedProcess[str]:
         ("my_store_with_dledger", "my_store_with_dledger"),
     ],
 )
-def test_only_the_default_branch_has_a_release_that_stands_in_for_it(tmp_path: Path, asked: str, release: str) -> None:
+def test_only_the_default_branch_has_a_fallback_release(tmp_path: Path, asked: str, release: str) -> None:
     assert in_common(f"release_line {asked}", tmp_path).stdout == release + "\n"
 
 
-def test_the_repositories_that_nobody_had_to_name_are_the_dockerfiles(tmp_path: Path) -> None:
+def test_the_default_repositories_match_the_dockerfile(tmp_path: Path) -> None:
     """What differs from them was named, and no release stands in for it."""
     known = in_common('echo "$DEFAULT_ROCKETMQ_URL" "$DEFAULT_REF" "$DEFAULT_DLEDGER_URL"', tmp_path).stdout.split()
     lines = (IMAGE / "Dockerfile").read_text().splitlines()
@@ -121,7 +121,7 @@ PARENT_ONLY = (
     ("pom", "version"),
     [(POM.format(version="0.1-SNAPSHOT"), "0.1-SNAPSHOT"), (OWN_BEFORE_PARENT, "5"), (PARENT_ONLY, "7")],
 )
-def test_a_poms_version_is_its_own_or_else_its_parents(tmp_path: Path, pom: str, version: str) -> None:
+def test_a_pom_without_a_version_inherits_its_parents(tmp_path: Path, pom: str, version: str) -> None:
     (tmp_path / "pom.xml").write_text(pom)
     assert in_common(f"pom_version {tmp_path}/pom.xml", tmp_path).stdout.strip() == version
 
@@ -197,14 +197,14 @@ def test_a_branch_a_tag_and_a_bare_commit_are_checked_out(
     assert done.stdout.strip() == wanted, done.stderr
 
 
-def test_a_ref_that_does_not_exist_is_named_with_those_that_do(tmp_path: Path, dledger_repository: Path) -> None:
+def test_an_unknown_ref_lists_the_existing_ones(tmp_path: Path, dledger_repository: Path) -> None:
     done = in_common(f"git_take file://{dledger_repository} no_such_ref {tmp_path}/out", tmp_path)
     assert done.returncode != 0
     assert "no branch, tag or commit 'no_such_ref'" in done.stderr
     assert "branches there: master" in done.stderr
 
 
-def test_what_was_built_is_valid_json_whatever_the_notes_hold(tmp_path: Path) -> None:
+def test_the_build_info_is_valid_json_for_any_notes(tmp_path: Path) -> None:
     notes = tmp_path / "notes.env"
     notes.write_text('source=git\nrocketmq_ref=a"b\\c\nrocketmq_commit=\nnote=x=y: "z"\nunknown=1\n')
     info = json.loads(run("sh", str(BUILD / "build-info.sh"), str(notes)).stdout)
@@ -244,7 +244,7 @@ def logback_after(tmp_path: Path, name: str, text: str = LOGBACK) -> CompletedPr
     return run("sh", str(BUILD / "logs-utc-stdout.sh"), str(tmp_path))
 
 
-def test_logs_are_in_utc_and_the_story_of_the_cluster_is_on_stdout_too(tmp_path: Path) -> None:
+def test_logs_are_in_utc_and_cluster_events_also_go_to_stdout(tmp_path: Path) -> None:
     assert logback_after(tmp_path, "logback_broker.xml").returncode == 0
     document = xml.dom.minidom.parse(str(tmp_path / "logback_broker.xml"))
     patterns = [each.firstChild.data for each in document.getElementsByTagName("pattern")]
@@ -266,7 +266,7 @@ def test_logs_are_in_utc_and_the_story_of_the_cluster_is_on_stdout_too(tmp_path:
     }
 
 
-def test_no_pattern_writes_out_the_accounts_that_a_broker_logs(tmp_path: Path) -> None:
+def test_no_log_pattern_prints_a_brokers_accounts(tmp_path: Path) -> None:
     """That logback makes of it what is wanted is seen on a real broker: tests/multihost/test_three_hosts_secured.py."""
     assert logback_after(tmp_path, "logback_broker.xml").returncode == 0
     document = xml.dom.minidom.parse(str(tmp_path / "logback_broker.xml"))
@@ -290,14 +290,14 @@ def test_the_5x_nameserver_does_not_write_its_water_marks_to_stdout_every_second
     assert all(not each.getElementsByTagName("level") for each in loggers.values())
 
 
-def test_a_tools_standard_output_stays_its_answer(tmp_path: Path) -> None:
+def test_a_tools_standard_output_contains_only_its_result(tmp_path: Path) -> None:
     assert logback_after(tmp_path, "logback_tools.xml").returncode == 0
     after = (tmp_path / "logback_tools.xml").read_text()
     assert "RMQKIT" not in after
     assert "GMT+8" not in after
 
 
-def test_a_log_file_of_unknown_shape_fails_the_build(tmp_path: Path) -> None:
+def test_a_log_file_in_an_unknown_format_fails_the_build(tmp_path: Path) -> None:
     done = logback_after(tmp_path, "logback_broker.xml", "<configuration><other/></configuration>\n")
     assert done.returncode != 0
     assert "logback_broker.xml has no logger" in done.stderr
@@ -315,9 +315,7 @@ def test_the_scripts_of_the_image_are_plain_posix_shell(script: Path) -> None:
 
 
 @pytest.mark.parametrize("misfit", ["none", "driver", "launcher"])
-def test_a_version_that_a_program_does_not_fit_costs_that_program_and_not_the_image(
-    tmp_path: Path, misfit: str
-) -> None:
+def test_an_incompatible_program_is_left_out_without_failing_the_image(tmp_path: Path, misfit: str) -> None:
     tools, out = tmp_path / "bin", tmp_path / "out"
     tools.mkdir()
     javac = f"""#!/bin/sh

@@ -1,4 +1,4 @@
-"""The known bugs' own frame, without Docker: an answer that was not expected fails, and what was found is shown."""
+"""The framework of the known-bug tests, without Docker: an unexpected result fails, and findings are printed."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ def frame(pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch) -> pytest.
     ],
     ids=["as known", "not reproduced", "not fixed", "without evidence"],
 )
-def test_another_answer_than_the_known_one_fails(
+def test_an_unexpected_result_fails(
     frame: pytest.Pytester, answers: str, evidence: tuple[str, ...], outcomes: dict[str, int], words: str
 ) -> None:
     frame.makepyfile(SCENARIO.format(answers=answers, evidence=evidence))
@@ -71,14 +71,14 @@ def found_in(saved: str, *, kind: str, monkeypatch: pytest.MonkeyPatch) -> str:
     return str(found("rocketmq #0", "it breaks", judge(history, ENOUGH), kind, "n0 said so"))
 
 
-def test_a_bug_is_a_violation_of_its_kind_and_not_seen_where_the_run_passed(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_violation_of_its_kind_reproduces_a_bug_and_a_passed_run_does_not(monkeypatch: pytest.MonkeyPatch) -> None:
     red = found_in("failed-offset-moved-back-after-the-fault", kind="offset-moved-back", monkeypatch=monkeypatch)
     assert "REPRODUCED\n  n0 said so\n  verdict: FAILED\n  offset-moved-back: 1 answers name" in red
     green = found_in("passed-drill-4.5.1-leader-killed", kind="offset-moved-back", monkeypatch=monkeypatch)
     assert green.endswith("NOT SEEN\n  n0 said so\n  verdict: PASSED")
 
 
-def test_the_page_lists_every_scenario_and_each_has_both_answers() -> None:
+def test_the_page_lists_every_scenario_and_each_expects_both_results() -> None:
     page = (ROOT / "docs" / "known-bugs.md").read_text(encoding="utf-8")
     scenarios = sorted(FOLDER.glob("test_*.py"))
     assert len(scenarios) >= 5

@@ -47,14 +47,14 @@ def test_the_outage_is_the_longest_time_between_two_acknowledgements() -> None:
     assert longest_gap_s(history((7.0, ok), (1.0, ok), (3.0, no), (1.5, ok), (9.0, no))) == 5.5
 
 
-def test_an_offset_that_moves_back_at_a_change_of_leader_is_told_and_fails_no_run() -> None:
+def test_an_offset_that_moves_back_in_a_failover_is_reported_but_does_not_fail_the_run() -> None:
     recorded = Path(__file__).parents[1] / "histories" / "failed-offset-moved-back-after-the-fault.jsonl"
     verdict = judge(load_history(recorded), DrillPlan(acked_before=10, acked_after=10).thresholds(3))
     assert str(verdict.status) == "PASSED"
     assert "offset-moved-back" in {note.kind for note in verdict.notes}
 
 
-def test_what_the_group_of_a_chaos_run_has_committed_is_on_record(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_chaos_run_records_its_groups_committed_offsets(monkeypatch: pytest.MonkeyPatch) -> None:
     asked: list[tuple[str, str]] = []
     deleted: list[str] = []
 
@@ -79,7 +79,7 @@ def test_what_the_group_of_a_chaos_run_has_committed_is_on_record(monkeypatch: p
     assert deleted == ["%RETRY%T_group", "T_group"]
 
 
-def test_a_drill_is_judged_by_what_its_consumer_group_was_handed(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_drill_checks_what_its_consumer_group_received(monkeypatch: pytest.MonkeyPatch) -> None:
     class Group:
         """Is handed nothing, and finds nothing left."""
 
@@ -152,7 +152,7 @@ def run_without_n2(
 @pytest.mark.parametrize(
     ("on_n1", "status"), [(("m0", "m1"), "INCONCLUSIVE"), (("m0",), "FAILED")], ids=["nothing lost", "one lost"]
 )
-def test_a_replica_that_never_comes_back_is_named_and_the_run_is_judged_by_the_others(
+def test_a_replica_that_never_returns_is_reported_and_the_others_are_checked(
     on_n1: tuple[str, ...], status: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     verdict = run_without_n2(monkeypatch, on_n1=on_n1).verdict
@@ -161,7 +161,7 @@ def test_a_replica_that_never_comes_back_is_named_and_the_run_is_judged_by_the_o
     assert reason.startswith("n2 was not read to its end: n2 is in term 5 and cannot follow n0, the leader of term 4")
 
 
-def test_a_replica_that_is_never_in_sync_again_is_named_although_it_has_the_whole_log(
+def test_a_replica_that_stays_out_of_sync_is_reported_even_with_a_complete_log(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     verdict = run_without_n2(monkeypatch, on_n1=("m0", "m1"), out_of_sync=True).verdict
@@ -170,14 +170,14 @@ def test_a_replica_that_is_never_in_sync_again_is_named_although_it_has_the_whol
     ]
 
 
-def test_a_run_does_not_pass_if_faults_are_missing_because_a_replica_came_back_late(
+def test_a_run_does_not_pass_if_a_late_replica_caused_faults_to_be_skipped(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     with pytest.raises(NotReadyError, match="g did not catch up"):
         run_without_n2(monkeypatch, on_n1=("m0", "m1"), back_at_last=True)
 
 
-def test_a_leader_kill_that_the_traffic_does_not_reach_is_an_error_and_not_a_load_without_a_fault() -> None:
+def test_traffic_that_ends_before_the_leader_kill_is_an_error() -> None:
     class Ended:
         def wait_for(self, at_s: float) -> bool:
             assert at_s == 20.0
@@ -188,7 +188,7 @@ def test_a_leader_kill_that_the_traffic_does_not_reach_is_an_error_and_not_a_loa
 
 
 @pytest.mark.parametrize(("bound_s", "status"), [(0.0, "PASSED"), (60.0, "PASSED"), (2.0, "FAILED")])
-def test_a_bound_on_the_outage_turns_a_drill_into_a_gate(bound_s: float, status: str) -> None:
+def test_an_outage_limit_can_fail_a_drill(bound_s: float, status: str) -> None:
     """The recorded run: a leader of 4.5.1 was killed, and nothing was acknowledged for some six seconds."""
     recorded = Path(__file__).parents[1] / "histories" / "passed-drill-4.5.1-leader-killed.jsonl"
     plan = DrillPlan(acked_before=20, acked_after=20, max_outage_s=bound_s)
@@ -220,13 +220,13 @@ def summary(ended_by: str, *acknowledged: int) -> Summary:
     )  # fmt: skip
 
 
-def test_full_speed_is_that_of_the_middle_second_without_the_first_and_what_came_late(measured: dict[str, Any]) -> None:
+def test_full_speed_is_the_median_second_excluding_warm_up_and_late_results(measured: dict[str, Any]) -> None:
     measured["summary"] = summary("duration", 5, 900, 1000, 400, 1100, 7)
     assert full_speed(measured["cluster"]) == 950
     assert not measured["topics"]
 
 
-def test_ctrl_c_while_the_speed_is_measured_ends_more_than_that(measured: dict[str, Any]) -> None:
+def test_ctrl_c_during_the_speed_measurement_stops_the_whole_run(measured: dict[str, Any]) -> None:
     """A load takes the first one for its orderly end."""
     measured["summary"] = summary("interrupt", 5, 900)
     with pytest.raises(KeyboardInterrupt):

@@ -246,7 +246,7 @@ def test_leftovers_fail_the_run(machine: Machine, left: str, there: str) -> None
     assert done.returncode == int(bool(left))
 
 
-def test_resources_of_other_runs_are_no_leftovers(machine: Machine) -> None:
+def test_resources_of_other_runs_are_not_leftovers(machine: Machine) -> None:
     done = machine.ready().script("test", LEFT="theirs")
     assert list(machine.temp.glob("rmqkit-run-*"))
     assert done.returncode == 0, done.stdout

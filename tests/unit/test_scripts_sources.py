@@ -17,7 +17,7 @@ def machine(tmp_path: Path) -> Machine:
     return Machine(tmp_path)
 
 
-def test_looking_again_gives_the_build_something_new() -> None:
+def test_refresh_changes_the_build_input() -> None:
     assert "REFRESH" not in BuildRequest(version="4.9.8").arguments()
     assert BuildRequest(version="4.9.8", refresh="7").arguments()["REFRESH"] == "7"
 
@@ -48,7 +48,7 @@ def fetched(machine: Machine, **arguments: str) -> str:
 
 
 @pytest.mark.parametrize("source", ["git", "auto"])
-def test_a_token_in_a_repositorys_url_is_neither_shown_nor_kept(machine: Machine, source: str) -> None:
+def test_a_token_in_a_repository_url_is_neither_shown_nor_stored(machine: Machine, source: str) -> None:
     told = fetched(machine, SOURCE=source, ROCKETMQ_REF="store_with_dledger")
     assert "http://127.0.0.1:1/rocketmq.git" in told
     # Git that was asked for by name has no release to fall back on.
@@ -61,7 +61,7 @@ def test_a_token_in_a_repositorys_url_is_neither_shown_nor_kept(machine: Machine
     ("ref", "release"),
     [("store_with_dledger", "store_with_dledger"), ("store_with_dledger", "4.5.1"), ("4.9.8", "4.9.8"), ("4.9.8", "")],
 )
-def test_auto_downloads_a_release_by_its_number_and_takes_git_for_the_default_branch(
+def test_auto_downloads_numbered_releases_and_uses_git_for_the_default_branch(
     machine: Machine, ref: str, release: str
 ) -> None:
     told = fetched(machine, SOURCE="auto", ROCKETMQ_REF=ref, RELEASE=release)
@@ -71,7 +71,7 @@ def test_auto_downloads_a_release_by_its_number_and_takes_git_for_the_default_br
 
 
 @pytest.mark.parametrize("release", ["feature", "4.5.1"])
-def test_a_branch_that_cannot_be_had_is_never_replaced_by_a_release(machine: Machine, release: str) -> None:
+def test_an_unavailable_branch_is_never_replaced_by_a_release(machine: Machine, release: str) -> None:
     told = fetched(machine, SOURCE="auto", ROCKETMQ_REF="feature", RELEASE=release)
     assert "and no release can replace feature" in told
     assert "source release" not in told
@@ -86,9 +86,7 @@ def test_a_branch_that_cannot_be_had_is_never_replaced_by_a_release(machine: Mac
     ],
     ids=["ROCKETMQ_URL", "DLEDGER_URL", "DLEDGER_REF"],
 )
-def test_sources_that_were_named_are_never_replaced_by_a_release(
-    machine: Machine, ref: str, named: dict[str, str]
-) -> None:
+def test_explicit_sources_are_never_replaced_by_a_release(machine: Machine, ref: str, named: dict[str, str]) -> None:
     told = fetched(machine, SOURCE="auto", ROCKETMQ_REF=ref, **named)
     assert f"no release can replace {ref}, because a repository or a ref of DLedger was named" in told
     assert "source release" not in told

@@ -23,7 +23,7 @@ def test_in_its_place(): pass
 @pytest.mark.parametrize(
     ("options", "ran"), [((), "test_always test_in_its_place"), (("--all",), "test_always test_whole")]
 )
-def test_a_short_test_stands_in_for_a_long_one_and_never_runs_beside_it(
+def test_a_short_test_replaces_a_long_one_and_they_never_run_together(
     pytester: pytest.Pytester, options: tuple[str, ...], ran: str
 ) -> None:
     pytester.makeconftest((Path(__file__).parents[2] / "conftest.py").read_text(encoding="utf-8"))

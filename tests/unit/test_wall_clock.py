@@ -53,7 +53,7 @@ def looks(source: str) -> bool:
     return False
 
 
-def test_only_what_says_a_date_looks_at_the_clock_on_the_wall() -> None:
+def test_the_wall_clock_is_only_used_for_timestamps() -> None:
     sources = {str(path.relative_to(PACKAGE)): path.read_text("utf-8") for path in PACKAGE.rglob("*.py")}
     found = {name for name, text in sources.items() if "time" in text and looks(text)}
     assert found == set(MAY)

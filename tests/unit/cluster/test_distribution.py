@@ -22,9 +22,7 @@ def test_a_missing_distribution_names_the_build_command(cache: Cache) -> None:
         find_distribution(cache, "4.9.8")
 
 
-def test_a_new_build_takes_the_place_of_the_old_one_unless_somebody_runs_from_that(
-    cache: Cache, tmp_path: Path
-) -> None:
+def test_a_new_build_replaces_the_old_one_unless_it_is_in_use(cache: Cache, tmp_path: Path) -> None:
     first = fake_distribution(cache)
     with (first.folder / IN_USE).open("w") as file:
         fcntl.flock(file, fcntl.LOCK_SH)

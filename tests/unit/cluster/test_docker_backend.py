@@ -50,7 +50,7 @@ class InterruptedWhileCreating:
         self.there.remove(container)
 
 
-def test_a_ctrl_c_while_a_file_is_read_out_of_an_image_leaves_no_container() -> None:
+def test_ctrl_c_while_reading_a_file_from_an_image_leaves_no_container() -> None:
     api = InterruptedWhileCreating()
     engine = DockerBackend(cast("Any", SimpleNamespace(api=api)))
     with pytest.raises(KeyboardInterrupt):

@@ -11,7 +11,7 @@ from rmqkit.cluster.backends.java import find_javas, fit_of, pick_java
 from rmqkit.errors import JavaError
 
 
-def test_java_home_comes_before_the_path_and_that_before_the_systems_newest_first(tmp_path: Path) -> None:
+def test_the_search_order_is_java_home_then_path_then_newest_system_java(tmp_path: Path) -> None:
     home, path = fake_java(tmp_path / "home", "11.0.1"), fake_java(tmp_path / "path", "21.0.1")
     system = [fake_java(tmp_path / "jvm" / name, version) for name, version in (("a", "8"), ("b", "17.0.1"))]
     (tmp_path / "jvm" / "also-a").symlink_to(tmp_path / "jvm" / "a")

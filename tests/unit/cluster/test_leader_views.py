@@ -88,7 +88,7 @@ def test_each_disagreement_is_reported_and_leaves_no_leader(
     assert status.summary.startswith(f"{GROUP}: DISAGREE: ")
 
 
-def test_a_stopped_peer_is_absent_but_no_disagreement() -> None:
+def test_a_stopped_peer_is_absent_but_not_a_disagreement() -> None:
     status = joined((leader(N0), FOLLOWERS[0], silent(N2)), table(N0, N1))
     assert status.disagreements == ()
     assert status.leader == N0

@@ -94,7 +94,7 @@ def test_connections_wait_while_no_file_descriptor_is_free(inside: socket.socket
         each.close()
 
 
-def test_a_client_for_whom_there_is_no_thread_is_refused_and_the_next_one_accepted(
+def test_a_client_is_refused_if_no_thread_is_available_and_the_next_is_accepted(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(threading.Thread, "start", Mock(side_effect=RuntimeError("can't start new thread")))

@@ -51,7 +51,7 @@ def test_two_processes_never_hold_the_same_ports_and_a_killed_owner_frees_its_ow
             assert mine.base == theirs
 
 
-def test_a_block_with_a_busy_port_is_passed_over() -> None:
+def test_a_block_with_a_busy_port_is_skipped() -> None:
     with reserve_block(40, seed=17) as block:
         wanted = block.base
     with socket.create_server(("127.0.0.1", wanted + 39)), reserve_block(40, seed=17) as block:
@@ -86,7 +86,7 @@ def test_running_out_of_port_blocks_is_reported(monkeypatch: pytest.MonkeyPatch)
         pass
 
 
-def test_a_port_in_use_is_found_whatever_address_its_listener_took() -> None:
+def test_a_port_in_use_is_detected_on_any_listen_address() -> None:
     for host in ("127.0.0.1", "0.0.0.0"):
         with socket.create_server((host, 0)) as listener:
             port = listener.getsockname()[1]
@@ -94,7 +94,7 @@ def test_a_port_in_use_is_found_whatever_address_its_listener_took() -> None:
         assert ports_in_use((port,)) == []
 
 
-def test_a_connection_that_only_lingers_does_not_make_a_port_busy() -> None:
+def test_a_lingering_connection_does_not_make_a_port_busy() -> None:
     """A cluster was just taken down: its clients' connections are in TIME_WAIT for a minute."""
     with socket.create_server(("127.0.0.1", 0)) as listener:
         port = listener.getsockname()[1]

@@ -44,9 +44,7 @@ def gone(pid: int) -> None:
     wait_until(lambda: not start_time(pid) or Pending("it runs"), label=f"{pid} is gone", timeout_s=60, every_s=0.02)
 
 
-def test_each_process_has_a_folder_a_configuration_and_a_home_of_its_own(
-    machine: ProcessBackend, spec: ClusterSpec
-) -> None:
+def test_each_process_has_its_own_folder_configuration_and_home(machine: ProcessBackend, spec: ClusterSpec) -> None:
     with machine.running(spec, run="r") as up:
         assert list(up) == SERVICES
         for service, process in up.items():
@@ -226,7 +224,7 @@ def test_faults_that_cannot_work_say_what_is_missing(cluster: Cluster) -> None:
             assert why == ""
 
 
-def test_commands_beside_a_broker_need_containers(cluster: Cluster) -> None:
+def test_sidecar_commands_need_containers(cluster: Cluster) -> None:
     assert cluster.network_mode == "host"
     assert str(cluster.build_info()).endswith("JDK 17.0.15")
     with pytest.raises(NotSupportedError, match="a command beside n0"):

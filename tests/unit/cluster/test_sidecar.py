@@ -131,7 +131,7 @@ def test_a_sidecar_whose_command_fails_is_removed_and_its_output_is_shown() -> N
 @pytest.mark.parametrize(
     ("said", "taken"), [("packets taken: 12", 12), ("packets taken: 0", 0), ("packets taken: ", None)]
 )
-def test_a_sidecar_reports_how_many_packets_it_took_or_none(said: str, taken: int | None) -> None:
+def test_a_sidecar_reports_its_packet_count_or_none(said: str, taken: int | None) -> None:
     engine = FakeEngine()
     engine.said = said
     sidecar = Sidecar.start(cluster_with(engine), replace(TASK, taken="count"), auto_revert_s=30)

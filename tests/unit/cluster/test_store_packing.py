@@ -43,7 +43,7 @@ def names_in(archive: bytes) -> set[str]:
         return {member.name for member in tar.getmembers() if member.isfile()}
 
 
-def test_a_file_that_was_renamed_between_listing_and_reading_is_no_failure(store: Path) -> None:
+def test_a_file_renamed_between_listing_and_reading_is_not_a_failure(store: Path) -> None:
     done = packed(store, before_tar="mv dledger-n0/checkpoint.tmp dledger-n0/checkpoint")
     assert done.returncode == 0, done.stderr
     assert b"Cannot stat" in done.stderr, "nothing was missed: this proves nothing"

@@ -87,14 +87,14 @@ def cluster(api: ScriptedApi) -> tuple[Cluster, Peer]:
 
 
 @pytest.mark.parametrize("when", ["create", "start", "attach", "remove"])
-def test_a_ctrl_c_leaves_no_container_beside_a_broker(when: str) -> None:
+def test_ctrl_c_leaves_no_sidecar(when: str) -> None:
     api = ScriptedApi(interrupted=when)
     with pytest.raises(KeyboardInterrupt):
         run_beside(*cluster(api), ["true"])
     assert api.there == set()
 
 
-def test_a_container_beside_a_broker_returns_its_whole_output_and_has_the_labels_of_the_run() -> None:
+def test_a_sidecar_returns_its_full_output_and_has_the_runs_labels() -> None:
     api, output = ScriptedApi(), io.BytesIO()
     run_beside(*cluster(api), ["true"], output=output)
     assert output.getvalue() == b"output"
@@ -105,7 +105,7 @@ def test_a_container_beside_a_broker_returns_its_whole_output_and_has_the_labels
     assert api.host["volumes_from"] == ["c0:rw"]
 
 
-def test_a_failed_command_beside_a_broker_shows_its_output() -> None:
+def test_a_failed_sidecar_command_shows_its_output() -> None:
     with pytest.raises(EngineError, match="`tar` beside n0 failed") as caught:
         run_beside(*cluster(ScriptedApi(code=2)), ["tar"])
     assert caught.value.details == ("one", "two", "exit code 2")

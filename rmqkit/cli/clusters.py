@@ -199,7 +199,7 @@ def up(
         ready_s = time.monotonic() - started
         if note := engine.exposure_warning(cluster.run):
             say(note)
-        status = cluster.status(metrics=True)
+        status = cluster.status(metrics=as_json)
         build = str(cluster.build_info())
     if as_json:
         answer = {"run": cluster.run, "namesrv": cluster.namesrv_addr, "ready_s": round(ready_s, 3), "build": build}

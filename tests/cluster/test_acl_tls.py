@@ -343,8 +343,13 @@ def test_other_commands_use_the_credentials_of_a_cluster_started_from_the_shell(
     assert done.returncode == 0, done.stderr
     up = json.loads(done.stdout)
     try:
-        done = rmqkit("status", "--run", up["run"])
-        assert done.returncode == 0, done.stderr
+
+        def healthy() -> bool | Pending:
+            status = rmqkit("status", "--run", up["run"])
+            return status.returncode == 0 or Pending(status.stdout + status.stderr)
+
+        # On a busy machine, new brokers can take longer than the command's 2 s for a TLS handshake and an answer.
+        wait_until(healthy, label="rmqkit status reports a healthy cluster", timeout_s=60)
         done = rmqkit("load", "run", "--run", up["run"], "--count", "100", "--threads", "2")
         assert done.returncode == 0, done.stderr
         done = rmqkit("status", "--namesrv", up["namesrv"])

@@ -61,6 +61,8 @@ class StoreBuilder:
 
     def append(self, count: int, *, term: int = 1, dispatched: bool = True) -> None:
         """Append ``count`` messages, named m0, m1, … by their index in the log."""
+        if self.begin and not self.data:
+            self.at = self.segment  # retention deletes whole files
         self.next = max(self.next, self.begin)
         for _ in range(count):
             size = ENTRY_HEADER.size + len(message(f"m{self.next}", offset=self.offset, position=0, topic=self.topic))

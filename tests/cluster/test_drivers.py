@@ -13,6 +13,7 @@ import pytest
 from driver_traffic import drivers_of
 
 from rmqkit.client.message import OutgoingMessage
+from rmqkit.client.nameserver import NameServerClient
 from rmqkit.client.outcomes import OutcomeUnknown, Receipt, Refused, SendOutcome
 from rmqkit.client.pull import read_topic_from
 from rmqkit.cluster import Cluster
@@ -161,8 +162,10 @@ def test_native_retries_may_store_a_message_twice_under_two_unique_keys(rmq_vers
         (outcome,) = outcomes
         assert isinstance(outcome, Receipt), outcome
 
+        (broker,) = NameServerClient(pool, mq.get_namesrv_address()).topic_route("Orders").brokers
+
         def copies() -> list[StoredMessage] | Pending:
-            stored = read_topic_from(pool, receipt.address, "Orders")
+            stored = read_topic_from(pool, str(broker.master), "Orders")
             found = [message for message in stored if message_id_of(message.properties) == outcome.message_id]
             acknowledged = any(message.unique_key == outcome.msg_id for message in found)
             return found if acknowledged and len(found) > 1 else Pending(f"{len(found)} copies")

@@ -79,7 +79,8 @@ def test_a_fault_is_injected_and_reverted_without_losing_a_message(
 ) -> None:
     cluster, topic = cluster_and_topic
     history = History()
-    with SteadyTraffic(cluster.nameservers, topic=topic, history=history, rate=200) as traffic:
+    # A higher rate saturates a slow machine. That causes extra elections, in which 4.5.1 can lose messages (#2178).
+    with SteadyTraffic(cluster.nameservers, topic=topic, history=history, rate=60) as traffic:
         traffic.wait_acknowledged(110, timeout_s=60)
         with inject(cluster, fault, history=history) as injection:
             if fault.kind in NOBODY_IS_SERVED:

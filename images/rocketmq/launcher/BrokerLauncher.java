@@ -5,6 +5,8 @@ import io.openmessaging.storage.dledger.DLedgerLeaderElector;
 import io.openmessaging.storage.dledger.DLedgerRpcNettyService;
 import io.openmessaging.storage.dledger.DLedgerServer;
 import io.openmessaging.storage.dledger.MemberState;
+import java.lang.management.ManagementFactory;
+import java.lang.management.OperatingSystemMXBean;
 import java.lang.reflect.Field;
 import java.util.Map;
 import java.util.Properties;
@@ -30,17 +32,21 @@ import org.apache.rocketmq.store.dledger.DLedgerCommitLog;
  */
 public final class BrokerLauncher {
     private static final int MISSED_HEARTBEATS = 3;
+    private static final int MISSED_HEARTBEATS_IF_BUSY = 10;
+    private static final int FAST_HEARTBEAT_MS = 200;
     private static final int REGISTER_EVERY = 5;
     private static final int LONGEST_REGISTRATION_MS = 1000;
 
     private final BrokerController broker;
     private final MemberState raft;
+    private final DLedgerConfig config;
     private final BoundedVotes votes;
     private final int heartbeatMs;
 
-    private BrokerLauncher(BrokerController broker, MemberState raft, BoundedVotes votes, int heartbeatMs) {
+    private BrokerLauncher(BrokerController broker, DLedgerServer dledger, BoundedVotes votes, int heartbeatMs) {
         this.broker = broker;
-        this.raft = raft;
+        this.raft = dledger.getMemberState();
+        this.config = dledger.getdLedgerConfig();
         this.votes = votes;
         this.heartbeatMs = heartbeatMs;
     }
@@ -73,15 +79,28 @@ public final class BrokerLauncher {
         shown.setProperty("heartBeatTimeIntervalMs", String.valueOf(heartbeatMs));
         broker.getConfiguration().registerConfig(shown);
         BrokerStartup.start(broker);
-        daemon(new BrokerLauncher(broker, dledger.getMemberState(), votes, heartbeatMs)::run).start();
+        daemon(new BrokerLauncher(broker, dledger, votes, heartbeatMs)::run).start();
     }
 
     /** DLedger's own values are 2000, 3, 300 and 1000. Candidates never wait longer than that for their next vote. */
     private static void configure(DLedgerConfig config, int heartbeatMs) {
         config.setHeartBeatTimeIntervalMs(heartbeatMs);
-        config.setMaxHeartBeatLeak(MISSED_HEARTBEATS);
+        config.setMaxHeartBeatLeak(missedHeartbeats(heartbeatMs));
         config.setMinVoteIntervalMs(Math.min(heartbeatMs / 4, 300));
         config.setMaxVoteIntervalMs(Math.min(heartbeatMs, 1000));
+    }
+
+    /**
+     * Returns after how many missed heartbeats a leader counts as dead. On an overloaded machine, a healthy leader stalls
+     * for longer than three of the shortest heartbeats, so their number grows with the load average of each core.
+     */
+    private static int missedHeartbeats(int heartbeatMs) {
+        if (heartbeatMs > FAST_HEARTBEAT_MS) {
+            return MISSED_HEARTBEATS;
+        }
+        OperatingSystemMXBean system = ManagementFactory.getOperatingSystemMXBean();
+        int load = (int) (system.getSystemLoadAverage() / system.getAvailableProcessors());
+        return Math.max(MISSED_HEARTBEATS, Math.min(load, MISSED_HEARTBEATS_IF_BUSY));
     }
 
     /** Makes the elector ask its peers through {@link BoundedVotes}. This is only possible by reflection. */
@@ -102,6 +121,7 @@ public final class BrokerLauncher {
 
     private void run() {
         for (long round = 0; ; round++) {
+            config.setMaxHeartBeatLeak(missedHeartbeats(heartbeatMs));
             if (!raft.isCandidate()) {
                 votes.reset();
             }

@@ -67,7 +67,7 @@ def test_two_workers_build_a_missing_version_once_and_report_it(pytester: pytest
 
         @pytest.mark.parametrize("number", [1, 2])
         def test_it(rmq_cluster, number):
-            assert rmq_cluster.wait_ready().healthy
+            assert rmq_cluster.status(timeout_s=10).healthy
         """
     )
     result = pytester.runpytest_subprocess("-p", "quick_build", "-n", "2", "--rmq-version", version, timeout=300)

@@ -198,9 +198,7 @@ def test_only_faults_on_broker_processes_are_allowed(monkeypatch: pytest.MonkeyP
             _ = cluster.network_mode
         with pytest.raises(ReadOnlyClusterError, match="image of a cluster that rmqkit did not start"):
             JavaContainer.inside(cluster, network="host")
-    assert possible >= {"kill", "stop", "restart", "pause", "rolling-restart", "transfer"}
-    assert {FAULTS[kind].__module__ for kind in possible} == {"rmqkit.faults.process"}
-    assert possible.isdisjoint({"nameserver-kill", "nameserver-pause"})
+    assert possible == {"kill", "stop", "restart", "pause", "rolling-restart", "transfer"}
     assert len(refused) == 2
     assert "rmqkit can act on 0 of this cluster's 1 NameServers only" in refused
     assert any("rmqkit did not start this cluster" in why for why in refused)

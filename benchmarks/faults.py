@@ -136,19 +136,21 @@ def bare(cluster: Cluster, engine: DockerBackend, fault: Fault) -> Times:
     return _run_container(cluster, engine.client.api, fault)
 
 
-def _transfer_leadership(cluster: Cluster, leader: Peer, heir: Peer) -> None:
+def _transfer_leadership(cluster: Cluster, leader: Peer, target: Peer) -> None:
     """Send two requests: one for the leader's term, and the transfer, which returns once the target leads."""
-    asked = cluster.raft(leader)
+    raft = cluster.raft(leader)
 
     def attempt() -> bool | Pending:
         try:
-            asked.transfer_leadership(heir.id, term=asked.term(other_peer_id=heir.id))
+            raft.transfer_leadership(target.id, term=raft.term(other_peer_id=target.id))
         except (RemoteError, RequestTimeoutError) as error:
             # Either temporarily rejected, or done with a late response.
-            return cluster.raft(heir).metadata().leader_id == heir.id or Pending(error.what)
+            return cluster.raft(target).metadata().leader_id == target.id or Pending(error.what)
         return True
 
-    wait_until(attempt, label=f"{heir} leads", timeout_s=20, every_s=0.01, tolerate=(RemoteError, RequestTimeoutError))
+    wait_until(
+        attempt, label=f"{target} leads", timeout_s=20, every_s=0.01, tolerate=(RemoteError, RequestTimeoutError)
+    )
 
 
 def _run_container(cluster: Cluster, api: Any, fault: Fault) -> Times:

@@ -145,7 +145,7 @@ class Window:
 
     @property
     def subject(self) -> str:
-        """The client or group in words, such as "group RaftNode00"."""
+        """A label for the client or group, such as "group RaftNode00"."""
         return "the cluster" if self.name == _ALL_BROKERS else f"{self.kind} {self.name}"
 
     def __str__(self) -> str:

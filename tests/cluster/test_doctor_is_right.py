@@ -41,17 +41,17 @@ def run_broker(name: str, kind: str, *, version: str) -> tuple[int, str]:
 
 
 @pytest.mark.parametrize(
-    ("name", "words"),
+    ("name", "errors"),
     [
         ("malformed-peers", ("ArrayIndexOutOfBoundsException", "StringIndexOutOfBoundsException")),
         ("self-id-malformed", ("NumberFormatException",)),
         ("self-id-not-a-peer", ("NullPointerException", "fail to init self address")),
     ],
 )
-def test_a_broker_exits_at_startup_as_the_doctor_predicts(name: str, words: tuple[str, ...], rmq_version: str) -> None:
+def test_a_broker_exits_at_startup_as_the_doctor_predicts(name: str, errors: tuple[str, ...], rmq_version: str) -> None:
     code, output = run_broker(name, "bad", version=rmq_version)
     assert code != 0, output
-    assert any(word in output for word in words), output[-3000:]
+    assert any(error in output for error in errors), output[-3000:]
     assert "MemberState" in output or "DLedger" in output, output[-3000:]
 
 

@@ -336,7 +336,7 @@ def test_the_new_leader_is_found_although_a_nameserver_names_the_dead_one(
 ) -> None:
     monkeypatch.setattr(rmqkit.client.consumer, "ROUTES_EVERY_S", 0.05)
     with closing(LoopbackGroup()) as peer, closing(LoopbackGroup()) as behind:
-        behind.leader = "127.0.0.1:1"  # cut off from the brokers, it goes on naming whom it knew
+        behind.leader = "127.0.0.1:1"  # cut off from the brokers, it still lists the old leader
         with GroupConsumer([behind.address, peer.address], group="g", topics={"T": "*"}, timeout_s=5) as member:
             for number in range(1, 6):
                 peer.queues[0] = number

@@ -2,8 +2,13 @@
 
 Queries read the tables of the history (``rmqkit/history/database.py``) and those made from them (:data:`TABLES`). Every
 row of a result is something that was found. ``about`` says what it concerns, such as a replica: rows with the same
-``about`` become one finding, with their number and the first ten values of ``example``. A row with an ``amount`` counts
-that many times, which may be 0. ``$names`` are the fields of :class:`Thresholds`.
+``about`` become one finding, with their number and up to ten examples. The second column is optional:
+
+* ``message``: the examples are the ids of these messages.
+* ``example``: the examples are these strings.
+* ``amount``: the row counts that many times, which may be 0.
+
+``$names`` are the fields of :class:`Thresholds`.
 """
 
 from __future__ import annotations
@@ -339,7 +344,7 @@ RULES = (
         """
         -- An acknowledged message is missing on a replica that was read to its end. Once all replicas have caught up,
         -- each of them must have every acknowledged message.
-        SELECT owner AS about, message_id(message) AS example FROM missing WHERE why = 'acknowledged-lost'
+        SELECT owner AS about, message FROM missing WHERE why = 'acknowledged-lost'
         """,
         text="acknowledged-lost: {count} of {acknowledged} acknowledged not on {about}",
         advice="see where each of them is: `rmqkit locate --history FOLDER` (docs/lost-messages.md)",
@@ -352,7 +357,7 @@ RULES = (
         """
         -- An acknowledged delayed message is missing on a replica, or a drained consumer group never received it,
         -- although it had been due for delay_grace_s when the replica was read or the group ended.
-        SELECT place AS about, message_id(message) AS example FROM missing WHERE why = 'delayed-lost'
+        SELECT place AS about, message FROM missing WHERE why = 'delayed-lost'
         """,
         text="delayed-lost: {count} delayed messages acknowledged and due are {about}",
         advice="see delayOffset.json of the leader of that time: a follower of 4.5 does not read it when it leads",
@@ -393,7 +398,7 @@ RULES = (
           SELECT 'received by ' || consumer_group, impossible.* FROM impossible JOIN received USING (message))
         SELECT format('{} that no send can have stored ({} never sent, {} refused, {} rolled back)', place,
           count(*) FILTER (NOT sent) OVER same, count(*) FILTER (sent AND NOT rolled_back) OVER same,
-          count(*) FILTER (rolled_back) OVER same) AS about, message_id(message) AS example
+          count(*) FILTER (rolled_back) OVER same) AS about, message
         FROM seen WINDOW same AS (PARTITION BY place)
         """,
         text="phantom: {count} {about}",
@@ -404,7 +409,7 @@ RULES = (
         VIOLATION,
         """
         -- A replica has a message of this run at more places than the client may have transmitted it.
-        SELECT replica AS about, message_id(message) AS example
+        SELECT replica AS about, message
         FROM (FROM messages WHERE places > greatest(1, attempts)) m JOIN locations p USING (message)
         JOIN replicas ON has(p.replicas, number)
         GROUP BY replica, message, attempts HAVING count(*) > greatest(1, attempts)
@@ -474,7 +479,7 @@ RULES = (
         -- A consumer group received a message of unknown outcome, and afterwards no replica has it. Brokers only hand
         -- out what a majority has, so it was committed and then lost. Nothing is said if there may be another reason:
         -- a majority of a group was not read, a replica was not read to its end, or one has deleted messages.
-        SELECT DISTINCT '' AS about, message_id(message) AS example
+        SELECT DISTINCT '' AS about, message
         FROM received_not_stored JOIN receives r USING (message)
         JOIN (SELECT topic, min(asked_ns) AS read_ns
           FROM (SELECT replica, topic, max(asked_ns) AS asked_ns FROM queue_ranges GROUP BY ALL) GROUP BY topic)
@@ -494,7 +499,7 @@ RULES = (
         """
         -- The commit of a transactional message was decided, but settle_s after its half was stored the message is
         -- nowhere. The broker should have asked the producer.
-        SELECT '' AS about, message_id(message) AS example FROM unsettled_halves WHERE overdue
+        SELECT '' AS about, message FROM unsettled_halves WHERE overdue
         """,
         text="half-unsettled: {count} half messages whose commit was decided are not there {settle_s:g} s later",
         advice="check that a producer of its group is running, so that the broker can ask it",
@@ -505,7 +510,7 @@ RULES = (
         VIOLATION,
         """
         -- A consumer group that was drained never received an acknowledged message.
-        SELECT owner AS about, message_id(message) AS example FROM missing WHERE why = 'consumer-lost'
+        SELECT owner AS about, message FROM missing WHERE why = 'consumer-lost'
         """,
         text="consumer-lost: {count} acknowledged never received by {about}",
         advice="check the group's committed offset when the queue moved to another member: was it ahead of the "
@@ -518,8 +523,7 @@ RULES = (
         """
         -- A consumer group received a delayed message before its delay had passed since its first send began. 10 ms
         -- and a thousandth of the delay are tolerated: brokers count in milliseconds, and clocks are adjusted.
-        SELECT consumer_group AS about, message_id(message) AS example
-        FROM unexpected_deliveries WHERE early AND delayed
+        SELECT consumer_group AS about, message FROM unexpected_deliveries WHERE early AND delayed
         """,
         text="delayed-early: {count} received by {about} before they were due",
         advice="compare the brokers' clocks",
@@ -712,8 +716,7 @@ RULES = (
         DOUBT,
         """
         -- A message was received before it was sent.
-        SELECT consumer_group AS about, message_id(message) AS example
-        FROM unexpected_deliveries WHERE early AND NOT delayed
+        SELECT consumer_group AS about, message FROM unexpected_deliveries WHERE early AND NOT delayed
         """,
         text="{count} received by {about} before they were sent: the times are not from one clock",
         advice="record every operation with the monotonic clock of one machine",
@@ -784,7 +787,7 @@ RULES = (
         DOUBT,
         """
         -- A message that a replica does not have was acknowledged only after the replica had been read.
-        SELECT owner AS about, message_id(message) AS example FROM missing WHERE why = 'read-too-early'
+        SELECT owner AS about, message FROM missing WHERE why = 'read-too-early'
         """,
         text="{count} not on {about} were acknowledged after it was read: whether it has them is not known",
         advice="read the replicas back when nothing is sent any more",
@@ -794,7 +797,7 @@ RULES = (
         DOUBT,
         """
         -- A delayed message is missing, but it may not have been due when the replica was read or the group ended.
-        SELECT place AS about, message_id(message) AS example FROM missing WHERE why = 'delayed-pending'
+        SELECT place AS about, message FROM missing WHERE why = 'delayed-pending'
         """,
         text="{count} delayed messages are {about}, and may not have been due",
         advice="wait for the longest delay before the replicas are read",
@@ -804,7 +807,7 @@ RULES = (
         DOUBT,
         """
         -- A half message was neither committed nor rolled back, but that may still have happened after the read-back.
-        SELECT '' AS about, message_id(message) AS example FROM unsettled_halves WHERE NOT overdue
+        SELECT '' AS about, message FROM unsettled_halves WHERE NOT overdue
         """,
         text="{count} half messages were neither committed nor rolled back when the replicas were read",
         advice="wait until the broker has asked back before the replicas are read",
@@ -828,7 +831,7 @@ RULES = (
         """
         -- A replica has deleted messages of the topic, and neither a receipt nor another replica tells where this one
         -- was.
-        SELECT owner AS about, message_id(message) AS example FROM missing WHERE why = 'trimmed-untold'
+        SELECT owner AS about, message FROM missing WHERE why = 'trimmed-untold'
         """,
         text="{count} acknowledged are not on {about}, and it is not known whether it deleted them itself",
         advice="use a driver whose receipts name queue and offset, or read back before anything is deleted",
@@ -838,7 +841,7 @@ RULES = (
         DOUBT,
         """
         -- A replica has deleted a message that a drained group never received: perhaps before the group came to it.
-        SELECT owner AS about, message_id(message) AS example FROM missing WHERE why = 'trimmed-unreceived'
+        SELECT owner AS about, message FROM missing WHERE why = 'trimmed-unreceived'
         """,
         text="{count} never received by {about} were deleted by a replica: perhaps before it came to them",
         advice="let the group consume sooner, or let the brokers keep more: fileReservedTime, a larger disk",
@@ -848,7 +851,7 @@ RULES = (
         DOUBT,
         """
         -- A message that a consumer group never received was acknowledged only after the group had ended.
-        SELECT owner AS about, message_id(message) AS example FROM missing WHERE why = 'ended-too-early'
+        SELECT owner AS about, message FROM missing WHERE why = 'ended-too-early'
         """,
         text="{count} never received by {about} were acknowledged after it had ended",
         advice="let the group receive until all sends have ended",
@@ -959,7 +962,7 @@ RULES = (
         """
         -- A replica has deleted an acknowledged message by its retention or disk rules: the first offset that it
         -- still has is higher than the message's.
-        SELECT owner AS about, message_id(message) AS example FROM missing WHERE why = 'trimmed'
+        SELECT owner AS about, message FROM missing WHERE why = 'trimmed'
         """,
         text="trimmed: {count} of {acknowledged} acknowledged were deleted by {about} itself",
     ),
@@ -968,8 +971,7 @@ RULES = (
         NOTE,
         """
         -- One member of a consumer group received a message more often than it was sent. Delivery is at least once.
-        SELECT consumer_group AS about, message_id(message) AS example
-        FROM unexpected_deliveries WHERE again AND NOT by_several
+        SELECT consumer_group AS about, message FROM unexpected_deliveries WHERE again AND NOT by_several
         """,
         text="redelivered: {count} received more often than sent by {about}, each by one member",
     ),
@@ -978,8 +980,7 @@ RULES = (
         NOTE,
         """
         -- The same, but several members of the group received it, as after a rebalance.
-        SELECT consumer_group AS about, message_id(message) AS example
-        FROM unexpected_deliveries WHERE again AND by_several
+        SELECT consumer_group AS about, message FROM unexpected_deliveries WHERE again AND by_several
         """,
         text="redelivered-elsewhere: {count} received more often than sent by {about}, by several members (rebalance)",
     ),

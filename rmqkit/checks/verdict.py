@@ -161,10 +161,16 @@ def _evaluate_rule(
     *,
     all_examples: bool = False,
 ) -> list[Finding]:
+    # Most rules find nothing. Ask for that first, because DuckDB needs longer to plan the lookup of ids than to run it.
+    probe = _execute(db, f"FROM ({rule.sql}) LIMIT 1", thresholds)
+    if not probe.fetchall():
+        return []
+    columns = {column[0] for column in probe.description or ()}
     examples = "NULL"
-    if "AS example" in rule.sql:
-        examples = "list(example)" if all_examples else f"min(example, {_SHOWN})"
-    counted = "sum(amount)" if "AS amount" in rule.sql else "count(*)"
+    if columns & {"message", "example"}:
+        example = "message_id(message)" if "message" in columns else "example"
+        examples = f"list({example})" if all_examples else f"min({example}, {_SHOWN})"
+    counted = "sum(amount)" if "amount" in columns else "count(*)"
     sql = f"SELECT about, {counted}, {examples} FROM ({rule.sql}) GROUP BY about ORDER BY about"
     values = {**asdict(thresholds), **numbers}
     return [

@@ -82,7 +82,7 @@ class Rule:
     """A rule with the lines that the verdict prints: ``text`` for a finding, and below it ``advice``.
 
     ``text`` may contain ``{about}``, ``{count}``, the fields of :class:`Thresholds`, and the verdict's numbers, such as
-    ``{acknowledged}``.
+    ``{acknowledged}``. ``{count:message}`` becomes "1 message" or "2 messages".
     """
 
     kind: str
@@ -201,7 +201,7 @@ CREATE TABLE not_on_replica AS
   FROM (FROM messages WHERE acknowledged AND replicas IS DISTINCT FROM (SELECT bit_or(bit) FROM replicas)) m
   CROSS JOIN replicas r WHERE NOT has(m.replicas, r.number);
 
--- The same messages, with the reason in ``why``. ``place`` is "not on" and the name of the replica. ``trimmed`` is
+-- The same messages, with the reason in ``why``. ``place`` is "missing on" and the replica. ``trimmed`` is
 -- true if the replica has deleted the message, or may have.
 CREATE TABLE missing AS
   WITH in_time AS (  -- had it been acknowledged when the replica was asked for its topic?
@@ -217,7 +217,7 @@ CREATE TABLE missing AS
     GROUP BY ALL),
   perhaps_deleted AS (SELECT DISTINCT replica, message FROM not_on_replica JOIN sends USING (message)
     JOIN (FROM queue_ranges WHERE first_offset > 0) USING (replica, topic) WHERE outcome = 'ACKNOWLEDGED')
-  SELECT 'not on ' || replica AS place, replica AS owner, message, CASE
+  SELECT 'missing on ' || replica AS place, replica AS owner, message, CASE
       WHEN complete AND NOT in_time THEN if(not_asked, 'not-asked', 'read-too-early')
       WHEN deleted THEN 'trimmed'
       WHEN complete IS NOT TRUE THEN 'not-read'
@@ -346,8 +346,8 @@ RULES = (
         -- each of them must have every acknowledged message.
         SELECT owner AS about, message FROM missing WHERE why = 'acknowledged-lost'
         """,
-        text="acknowledged-lost: {count} of {acknowledged} acknowledged not on {about}",
-        advice="see where each of them is: `rmqkit locate --history FOLDER` (docs/lost-messages.md)",
+        text="acknowledged-lost: {about} lacks {count} of {acknowledged:acknowledged message}",
+        advice="to find them, run `rmqkit locate --history FOLDER` (docs/lost-messages.md)",
         finds_lost=True,
         by_place=True,
     ),
@@ -359,8 +359,8 @@ RULES = (
         -- although it had been due for delay_grace_s when the replica was read or the group ended.
         SELECT place AS about, message FROM missing WHERE why = 'delayed-lost'
         """,
-        text="delayed-lost: {count} delayed messages acknowledged and due are {about}",
-        advice="see delayOffset.json of the leader of that time: a follower of 4.5 does not read it when it leads",
+        text="delayed-lost: {count:overdue delayed message} {about}",
+        advice="check delayOffset.json on the former leader; in 4.5, a follower does not load it when it is elected",
         finds_lost=True,
         by_place=True,
     ),
@@ -381,8 +381,8 @@ RULES = (
         WHERE (receipt OR other.message IS NOT NULL) AND NOT deleted(e.queue_offset, first_offset)
           AND e.at_ns <= read_times.at_ns
         """,
-        text="misplaced: {count} not where a receipt or a delivery says on {about}",
-        advice="the log was changed later: did the broker acknowledge or deliver the message before a majority had it?",
+        text="misplaced: {about} does not have {count:message} at the queue and offset that a client was told",
+        advice="the log was rewritten; check whether the broker reported the offset before a majority had the message",
         by_place=True,
     ),
     Rule(
@@ -396,12 +396,12 @@ RULES = (
           SELECT 'found' AS place, * FROM impossible WHERE found(replicas)
           UNION ALL
           SELECT 'received by ' || consumer_group, impossible.* FROM impossible JOIN received USING (message))
-        SELECT format('{} that no send can have stored ({} never sent, {} refused, {} rolled back)', place,
+        SELECT format('{} that should not exist ({} never sent, {} refused, {} rolled back)', place,
           count(*) FILTER (NOT sent) OVER same, count(*) FILTER (sent AND NOT rolled_back) OVER same,
           count(*) FILTER (rolled_back) OVER same) AS about, message
         FROM seen WINDOW same AS (PARTITION BY place)
         """,
-        text="phantom: {count} {about}",
+        text="phantom: {count:message} {about}",
         advice="check which attempt was reported as refused, and what the broker at that address logged",
     ),
     Rule(
@@ -414,8 +414,8 @@ RULES = (
         JOIN replicas ON has(p.replicas, number)
         GROUP BY replica, message, attempts HAVING count(*) > greatest(1, attempts)
         """,
-        text="duplicated: {count} stored more often than sent on {about}",
-        advice="see the retries of that id; a replica that dispatched its log twice shows other messages twice, too",
+        text="duplicated: {about} has more copies of {count:message} than the client sent",
+        advice="check the client's retries; if there are many, the replica may have dispatched its log twice",
     ),
     Rule(
         "divergent",
@@ -454,9 +454,8 @@ RULES = (
           string_agg(part, ' / ' ORDER BY part LIKE 'nothing on %', part)) AS example
         FROM differing GROUP BY topic, queue, queue_offset
         """,
-        text="divergent: replicas differ at {count} places",
-        advice="compare the DLedger logs of the replicas at that place; do not let the replica that differs become "
-        "the leader",
+        text="divergent: the replicas differ at {count:offset}",
+        advice="compare the replicas' DLedger logs there, and do not let the replica that differs become the leader",
         by_place=True,
     ),
     Rule(
@@ -469,7 +468,7 @@ RULES = (
           queue_offset, replica) AS example
         FROM reads WHERE NOT intact
         """,
-        text="corrupt: {count} messages are damaged",
+        text="corrupt: found {count:damaged message}",
         advice="read the message from another replica, and check the disk of this one",
     ),
     Rule(
@@ -489,7 +488,7 @@ RULES = (
           AND (SELECT count(*) FROM brokers) - (SELECT count(*) FROM readers)
             <= coalesce((SELECT min(size) FROM (SELECT count(*) AS size FROM brokers GROUP BY broker_group)), 0) // 2
         """,
-        text="vanished: {count} that a group received are not on any replica any more",
+        text="vanished: a consumer group received {count:message} that no replica has any more",
         advice="check where the replicas' logs were truncated; undo by hand what the group did with these messages",
         finds_lost=True,
     ),
@@ -501,8 +500,8 @@ RULES = (
         -- nowhere. The broker should have asked the producer.
         SELECT '' AS about, message FROM unsettled_halves WHERE overdue
         """,
-        text="half-unsettled: {count} half messages whose commit was decided are not there {settle_s:g} s later",
-        advice="check that a producer of its group is running, so that the broker can ask it",
+        text="half-unsettled: {count:committed transaction} still had no visible message after {settle_s:g} s",
+        advice="keep a producer of the group running, so that the broker can check the transaction",
     ),
     # ---- Deliveries to consumer groups
     Rule(
@@ -512,9 +511,8 @@ RULES = (
         -- A consumer group that was drained never received an acknowledged message.
         SELECT owner AS about, message FROM missing WHERE why = 'consumer-lost'
         """,
-        text="consumer-lost: {count} acknowledged never received by {about}",
-        advice="check the group's committed offset when the queue moved to another member: was it ahead of the "
-        "received messages?",
+        text="consumer-lost: {about} never received {count:acknowledged message}",
+        advice="check whether the committed offset was ahead of the received messages when the queue was reassigned",
         finds_lost=True,
     ),
     Rule(
@@ -525,7 +523,7 @@ RULES = (
         -- and a thousandth of the delay are tolerated: brokers count in milliseconds, and clocks are adjusted.
         SELECT consumer_group AS about, message FROM unexpected_deliveries WHERE early AND delayed
         """,
-        text="delayed-early: {count} received by {about} before they were due",
+        text="delayed-early: {about} received {count:delayed message} too early",
         advice="compare the brokers' clocks",
     ),
     Rule(
@@ -550,7 +548,7 @@ RULES = (
             = (late.consumer_group, late.topic, late.queue, late.queue_offset)
             AND (first.at_ns < late.at_ns OR first.at_ns = late.at_ns AND first.seq < late.seq))
         """,
-        text="out-of-order: {count} received by {about} after a later one of their queue",
+        text="out-of-order: {about} received {count:message} after a later one from the same queue",
         advice="check whether two members had the queue at the same time, or a retry overtook the message",
         only_note=lambda thresholds: not thresholds.ordered,
     ),
@@ -567,13 +565,13 @@ RULES = (
         so_far AS (
           SELECT consumer_group, topic, sharding_key, end_ns, max((came, message)) OVER (
             PARTITION BY consumer_group, topic, sharding_key ORDER BY end_ns) AS last FROM came)
-        SELECT c.consumer_group AS about, format('{}: came before {} of its sharding key {}', message_id(c.message),
-          message_id(last[2]), c.sharding_key) AS example
+        SELECT c.consumer_group AS about, format('{}: came before {}; both have the sharding key {}',
+          message_id(c.message), message_id(last[2]), c.sharding_key) AS example
         FROM came c ASOF JOIN so_far s ON c.consumer_group = s.consumer_group AND c.topic = s.topic
           AND c.sharding_key = s.sharding_key AND c.start_ns >= s.end_ns
         WHERE c.came < last[1]
         """,
-        text="out-of-order: {count} received by {about} before an earlier one of their sharding key",
+        text="out-of-order: {about} received {count:message} before an earlier one with the same sharding key",
         advice="check whether two members had the queue at the same time, or a retry overtook the message",
         only_note=lambda thresholds: not thresholds.ordered,
     ),
@@ -600,7 +598,7 @@ RULES = (
           AND a.queue = s.queue AND a.resets = s.resets AND a.start_ns >= s.end_ns
         WHERE a.committed_offset < s.highest
         """,
-        text="offset-moved-back: {count} answers name a committed offset of {about} below an earlier one",
+        text="offset-moved-back: a committed offset of {about} had moved backwards in {count:sample}",
         advice="followers copy offsets every 10 s; messages received since the last copy are delivered again",
         only_note=lambda thresholds: thresholds.offsets_may_move_back,
     ),
@@ -612,20 +610,19 @@ RULES = (
         -- A fault is required, and none was recorded.
         SELECT '' AS about WHERE $fault_required AND NOT EXISTS (FROM faults)
         """,
-        text="no fault was recorded: nothing was tested",
+        text="no fault was recorded, so nothing was tested",
         advice="inject a fault during the traffic, or set fault_required=False",
     ),
     Rule(
         "fault-unfelt",
         DOUBT,
         """
-        -- A fault is required, and none had an effect: no packet met their rules.
+        -- A fault is required, and none of the faults affected a packet.
         SELECT string_agg(fault, ', ') AS about FROM faults_without_effect
         HAVING $fault_required AND bool_and(all_faults)
         """,
-        text="no packet met the rules of {about}: nothing was tested",
-        advice="let the fault last longer, or choose traffic that exists: followers copy topics, and brokers "
-        "register, every 10 s",
+        text="{about} affected no packets, so nothing was tested",
+        advice="let the fault last longer; brokers register, and followers copy topics, only every 10 s",
     ),
     Rule(
         "fault-unfelt",
@@ -634,7 +631,7 @@ RULES = (
         -- Some of the faults had no effect, or none is required.
         SELECT fault AS about FROM faults_without_effect WHERE NOT ($fault_required AND all_faults)
         """,
-        text="no packet met the rules of {about}",
+        text="{about} affected no packets",
     ),
     Rule(
         "fault-untried",
@@ -643,8 +640,8 @@ RULES = (
         -- The length of outages is limited, but nothing was sent during a fault.
         SELECT '' AS about, fault AS example FROM faults_without_sends WHERE $fault_required AND $max_outage_s > 0
         """,
-        text="nothing was sent during {count} of the faults: for how long they interrupted the service is not known",
-        advice="send steadily while it lasts, as SteadyTraffic does; or judge without max_outage_s",
+        text="nothing was sent during {count:fault}, so the length of the outage is unknown",
+        advice="send steadily during faults, for example with SteadyTraffic, or judge without max_outage_s",
     ),
     Rule(
         "fault-untried",
@@ -654,7 +651,7 @@ RULES = (
         SELECT '' AS about FROM faults_without_sends
         HAVING $max_outage_s <= 0 AND count(*) > 0 AND count(*) = (SELECT count(*) FROM faults)
         """,
-        text="nothing was sent during a fault: how it affected sends is not known",
+        text="nothing was sent during the faults, so their effect on sends is unknown",
     ),
     Rule(
         "fault-not-ended",
@@ -663,8 +660,8 @@ RULES = (
         -- The history has no end for a fault, so it does not tell which messages were sent after it.
         SELECT kind || ' of ' || target AS about FROM faults WHERE end_ns IS NULL
         """,
-        text="{about} has no recorded end: sends during and after it cannot be distinguished",
-        advice="let the traffic go on until the fault is healed",
+        text="{about} has no recorded end, so it is unknown which messages were sent after it",
+        advice="keep sending until the fault is undone",
     ),
     Rule(
         "empty",
@@ -673,8 +670,8 @@ RULES = (
         -- Nothing was acknowledged.
         SELECT '' AS about FROM evidence WHERE acknowledged = 0
         """,
-        text="nothing was acknowledged: there is nothing that could have been lost",
-        advice="check why no send was acknowledged: the route, the topic, and the reasons in the history",
+        text="no message was acknowledged, so none could be lost",
+        advice="check the route, the topic, and the column `reason` of the table `sends`",
     ),
     Rule(
         "too-little-traffic",
@@ -685,7 +682,7 @@ RULES = (
         FROM evidence_by_side WHERE acked < needed
         """,
         text="only {about}",
-        advice="send more, or for longer, on that side of the fault",
+        advice="send faster or for longer",
     ),
     Rule(
         "much-trimmed",
@@ -693,13 +690,13 @@ RULES = (
         """
         -- Enough messages were acknowledged, but replicas have deleted so many of them that too few are left as
         -- evidence.
-        SELECT format('{} messages were acknowledged {} the fault, but replicas deleted {} themselves,',
+        SELECT format('{} messages were acknowledged {} the fault, but retention may have deleted {},',
             acked, side, trimmed)
-          || format(' or may have: {} are left as evidence; {} needed', acked - trimmed, needed) AS about
+          || format(' which leaves {} to check; {} needed', acked - trimmed, needed) AS about
         FROM evidence_by_side WHERE acked >= needed AND acked - trimmed < needed
         """,
         text="{about}",
-        advice="read back sooner, or let the brokers keep more: fileReservedTime, a larger disk",
+        advice="read back sooner, raise fileReservedTime, or use a larger disk",
     ),
     Rule(
         "times-run-back",
@@ -708,7 +705,7 @@ RULES = (
         -- A send ended before it began.
         SELECT '' AS about FROM sends WHERE end_ns < start_ns
         """,
-        text="{count} sends ended before they began: the times are not from one clock",
+        text="{count:send} had a negative duration; the times come from different clocks",
         advice="record every operation with the monotonic clock of one machine",
     ),
     Rule(
@@ -718,7 +715,7 @@ RULES = (
         -- A message was received before it was sent.
         SELECT consumer_group AS about, message FROM unexpected_deliveries WHERE early AND NOT delayed
         """,
-        text="{count} received by {about} before they were sent: the times are not from one clock",
+        text="{about} received {count:message} before the send began; the times come from different clocks",
         advice="record every operation with the monotonic clock of one machine",
     ),
     Rule(
@@ -726,12 +723,12 @@ RULES = (
         DOUBT,
         """
         -- A replica was not read to its end, or nobody recorded whether it was.
-        SELECT concat_ws(': ', if(complete IS NULL, format('whether the reader of {} reached the end was not recorded',
+        SELECT concat_ws(': ', if(complete IS NULL, format('it is unknown whether {} was read to its end',
           replica), format('{} was not read to its end', replica)), nullif(reason, '')) AS about
         FROM replicas WHERE complete IS NOT TRUE
         """,
         text="{about}",
-        advice="read that replica again once it serves, or repair it",
+        advice="repair the replica or wait until it responds, then read it again",
     ),
     Rule(
         "replicas-unread",
@@ -779,8 +776,8 @@ RULES = (
           format('{} queue {}: {} of {}', topic, queue, shown, end_offset - last_first_offset) AS example
         FROM shown WHERE shown < end_offset - last_first_offset
         """,
-        text="the reader of {about} did not reach the end, or met gaps: {about} said that it has more",
-        advice="read that replica again once it serves, or repair it",
+        text="{about} returned fewer messages than it reported to have",
+        advice="repair the replica or wait until it responds, then read it again",
     ),
     Rule(
         "read-too-early",
@@ -789,8 +786,8 @@ RULES = (
         -- A message that a replica does not have was acknowledged only after the replica had been read.
         SELECT owner AS about, message FROM missing WHERE why = 'read-too-early'
         """,
-        text="{count} not on {about} were acknowledged after it was read: whether it has them is not known",
-        advice="read the replicas back when nothing is sent any more",
+        text="{about} was read too early to check {count:message} acknowledged later",
+        advice="stop sending before you read the replicas back",
     ),
     Rule(
         "delayed-pending",
@@ -799,8 +796,8 @@ RULES = (
         -- A delayed message is missing, but it may not have been due when the replica was read or the group ended.
         SELECT place AS about, message FROM missing WHERE why = 'delayed-pending'
         """,
-        text="{count} delayed messages are {about}, and may not have been due",
-        advice="wait for the longest delay before the replicas are read",
+        text="{count:delayed message} {about} may not have been due yet",
+        advice="wait for the longest delay before you read the replicas back",
     ),
     Rule(
         "half-pending",
@@ -809,8 +806,8 @@ RULES = (
         -- A half message was neither committed nor rolled back, but that may still have happened after the read-back.
         SELECT '' AS about, message FROM unsettled_halves WHERE NOT overdue
         """,
-        text="{count} half messages were neither committed nor rolled back when the replicas were read",
-        advice="wait until the broker has asked back before the replicas are read",
+        text="{count:transaction} had no outcome yet when the replicas were read",
+        advice="wait for the broker's transaction check before you read the replicas back",
     ),
     Rule(
         "all-trimmed",
@@ -818,12 +815,12 @@ RULES = (
         """
         -- A replica that was read to its end has deleted every acknowledged message.
         SELECT replica AS about FROM missing JOIN replicas ON owner = replica
-        WHERE complete AND why = 'trimmed' AND place LIKE 'not on %'
+        WHERE complete AND why = 'trimmed' AND place LIKE 'missing on %'
           AND owner IN (SELECT owner FROM missing WHERE why = 'trimmed' GROUP BY owner
             HAVING count(*) = (SELECT acknowledged FROM evidence))
         """,
-        text="{about} deleted all acknowledged messages: nothing is left to check",
-        advice="read back sooner, or let the brokers keep more: fileReservedTime, a larger disk",
+        text="retention deleted every acknowledged message on {about}, so nothing is left to check",
+        advice="read back sooner, raise fileReservedTime, or use a larger disk",
     ),
     Rule(
         "trimmed-untold",
@@ -833,18 +830,18 @@ RULES = (
         -- was.
         SELECT owner AS about, message FROM missing WHERE why = 'trimmed-untold'
         """,
-        text="{count} acknowledged are not on {about}, and it is not known whether it deleted them itself",
-        advice="use a driver whose receipts name queue and offset, or read back before anything is deleted",
+        text="{about} lacks {count:acknowledged message} that retention may have deleted",
+        advice="use a driver that reports queue and offset, or read back before anything is deleted",
     ),
     Rule(
         "trimmed-unreceived",
         DOUBT,
         """
-        -- A replica has deleted a message that a drained group never received: perhaps before the group came to it.
+        -- A replica has deleted a message that a drained group never received, perhaps before the group reached it.
         SELECT owner AS about, message FROM missing WHERE why = 'trimmed-unreceived'
         """,
-        text="{count} never received by {about} were deleted by a replica: perhaps before it came to them",
-        advice="let the group consume sooner, or let the brokers keep more: fileReservedTime, a larger disk",
+        text="{about} never received {count:message} that retention may have deleted first",
+        advice="start the consumers sooner, raise fileReservedTime, or use a larger disk",
     ),
     Rule(
         "ended-too-early",
@@ -853,8 +850,8 @@ RULES = (
         -- A message that a consumer group never received was acknowledged only after the group had ended.
         SELECT owner AS about, message FROM missing WHERE why = 'ended-too-early'
         """,
-        text="{count} never received by {about} were acknowledged after it had ended",
-        advice="let the group receive until all sends have ended",
+        text="{about} ended too early to receive {count:message} acknowledged later",
+        advice="keep the consumers running until all sends have ended",
     ),
     Rule(
         "consumer-undrained",
@@ -864,11 +861,11 @@ RULES = (
         SELECT concat_ws(': ', consumer_group || ' was not drained', nullif(reason, '')) AS about
         FROM consumer_ends WHERE NOT drained
         UNION
-        SELECT 'whether ' || consumer_group || ' was drained was not recorded' FROM received
+        SELECT 'it is unknown whether ' || consumer_group || ' was drained' FROM received
         WHERE consumer_group NOT IN (SELECT consumer_group FROM consumer_ends)
         """,
         text="{about}",
-        advice="let the group receive until its lag is 0, and say so with History.consumer_done",
+        advice="consume until the group's lag is 0, and record that with History.consumer_done",
     ),
     Rule(
         "consumers-undrained",
@@ -877,8 +874,8 @@ RULES = (
         -- Fewer consumer groups than required were drained.
         SELECT count(*) FILTER (drained) AS about FROM consumer_ends HAVING count(*) FILTER (drained) < $min_consumers
         """,
-        text="only {about} consumer groups were drained; {min_consumers} needed",
-        advice="let more groups receive until their lag is 0, and say so with History.consumer_done",
+        text="drained only {about:consumer group}; {min_consumers} needed",
+        advice="consume until each group's lag is 0, and record that with History.consumer_done",
     ),
     Rule(
         "several-groups",
@@ -890,7 +887,7 @@ RULES = (
           array_to_string(broker_groups, ', ')) AS about
         FROM shared_topics WHERE EXISTS (FROM readers)
         """,
-        text="{about}: their replicas cannot be compared",
+        text="{about}, whose replicas cannot be compared",
         advice="use a separate topic, or a separate history, for each group of brokers",
     ),
     Rule(
@@ -901,14 +898,14 @@ RULES = (
         -- too.
         WITH sizes AS (SELECT broker_group, count(*) AS size FROM brokers GROUP BY broker_group),
         most AS (SELECT topic, sum(size) AS most FROM groups_of_topics JOIN sizes USING (broker_group) GROUP BY topic)
-        SELECT format('{} was read from {} replicas, and its group has {}', topic, count(*), replicas_of_group) AS about
+        SELECT format('{} was read from {} replicas, but its group has {}', topic, count(*), replicas_of_group) AS about
         FROM (SELECT topic, coalesce(most, (SELECT max(size) FROM sizes)) AS replicas_of_group
           FROM read_times JOIN replicas USING (replica) LEFT JOIN most USING (topic)
           WHERE began_ns IS NOT NULL AND at_ns <> 0)
         WHERE (SELECT count(*) FROM sizes) > 1 AND topic IN (SELECT topic FROM sent WHERE stored)
         GROUP BY topic, replicas_of_group HAVING count(*) > replicas_of_group
         """,
-        text="{about}: what those of another group show says nothing of it",
+        text="{about}; replicas of another group cannot confirm its messages",
         advice="use a separate topic, or a separate history, for each group of brokers",
     ),
     # ---- Notes
@@ -920,7 +917,7 @@ RULES = (
         SELECT '' AS about, count(*) AS amount FROM messages WHERE possible AND NOT acknowledged AND found(replicas)
         HAVING (SELECT count(*) FROM sends WHERE outcome = 'UNKNOWN') > 0
         """,
-        text="sends with an unknown outcome: {unknown}, of which {count} stored (recovered)",
+        text="recovered: the brokers stored {count} of {unknown:send} with an unknown outcome",
     ),
     Rule(
         "lost-at-power-cut",
@@ -944,7 +941,7 @@ RULES = (
           message_id(message) || coalesce(format(': {:.0f} ms', ms), '') AS example
         FROM before WHERE EXISTS (FROM cuts)
         """,
-        text="{count} lost messages had been acknowledged {about}",
+        text="{count:lost message} had been acknowledged {about}",
     ),
     Rule(
         "exited",
@@ -964,7 +961,7 @@ RULES = (
         -- still has is higher than the message's.
         SELECT owner AS about, message FROM missing WHERE why = 'trimmed'
         """,
-        text="trimmed: {count} of {acknowledged} acknowledged were deleted by {about} itself",
+        text="trimmed: retention deleted {count} of {acknowledged:acknowledged message} on {about}",
     ),
     Rule(
         "redelivered",
@@ -973,7 +970,7 @@ RULES = (
         -- One member of a consumer group received a message more often than it was sent. Delivery is at least once.
         SELECT consumer_group AS about, message FROM unexpected_deliveries WHERE again AND NOT by_several
         """,
-        text="redelivered: {count} received more often than sent by {about}, each by one member",
+        text="redelivered: a member of {about} received {count:message} again",
     ),
     Rule(
         "redelivered-elsewhere",
@@ -982,7 +979,7 @@ RULES = (
         -- The same, but several members of the group received it, as after a rebalance.
         SELECT consumer_group AS about, message FROM unexpected_deliveries WHERE again AND by_several
         """,
-        text="redelivered-elsewhere: {count} received more often than sent by {about}, by several members (rebalance)",
+        text="redelivered-elsewhere: {count:message} went to more than one member of {about} (rebalance)",
     ),
 )
 """Every rule, in the order in which findings are reported."""

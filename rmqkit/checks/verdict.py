@@ -6,10 +6,12 @@ incomplete history or a topic on several groups may explain it. Without enough e
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import asdict, dataclass, replace
 from enum import StrEnum
+from string import Formatter
 from typing import TYPE_CHECKING, Any
 
 from rmqkit.checks.availability import Window, insert_faults, query_windows
@@ -27,10 +29,8 @@ LOST = frozenset(rule.kind for rule in RULES if rule.finds_lost)
 """The kinds of violations that :func:`lost_ids` covers."""
 
 ADVICE = {rule.kind: rule.advice for rule in RULES if rule.advice} | {
-    "outage": (
-        "compare it with the timeline of the fault; any longer outage comes from the client: its time-outs or its route"
-    ),
-    "outage-not-over": "let the traffic go on until every client is served again (SteadyTraffic.wait_all_served)",
+    "outage": "compare it with the fault's timeline; if the failover was faster, check the client's timeouts and route",
+    "outage-not-over": "keep sending until every client is served again (SteadyTraffic.wait_all_served)",
     "incomplete": "repeat the run, and let it finish",
 }
 """Advice for each kind of finding."""
@@ -174,9 +174,19 @@ def _evaluate_rule(
     sql = f"SELECT about, {counted}, {examples} FROM ({rule.sql}) GROUP BY about ORDER BY about"
     values = {**asdict(thresholds), **numbers}
     return [
-        Finding(rule.kind, count, rule.text.format(about=about, count=count, **values), tuple(ids or ()))
+        Finding(
+            rule.kind, count, _PluralFormatter().format(rule.text, about=about, count=count, **values), tuple(ids or ())
+        )
         for about, count, ids in _execute(db, sql, thresholds).fetchall()
     ]
+
+
+class _PluralFormatter(Formatter):
+    """Formats ``{count:message}`` as "1 message" or "2 messages"."""
+
+    def format_field(self, value: Any, format_spec: str) -> str:
+        is_noun = re.fullmatch("[a-z ]{2,}", format_spec)
+        return plural(value, format_spec) if is_noun else format(value, format_spec)
 
 
 def _outage_violations(windows: Iterable[Window], max_s: float) -> Iterator[Finding]:
@@ -204,7 +214,7 @@ def _open_outage_doubts(windows: Iterable[Window], max_s: float) -> Iterator[Fin
     for window in windows:
         if window.is_ongoing and window.lasted_s <= max_s:
             text = f"nothing had been acknowledged {_party(window)} for {window.lasted_s:.2f} s when the traffic ended"
-            yield Finding("outage-not-over", 1, f"{text}: whether it is over within {max_s:g} s is not known")
+            yield Finding("outage-not-over", 1, f"{text}, so the outage may have exceeded {max_s:g} s")
 
 
 def _party(window: Window) -> str:

@@ -315,7 +315,7 @@ class History:
         with self.storage.lock:
             before = self.peers.get(address, group)
             if before != group:
-                raise UsageError(f"{address} is of the groups {before} and {group}", hint="an address is of one group")
+                raise UsageError(f"{address} cannot belong to both {before} and {group}")
             self.peers = {**self.peers, address: group}
 
     def add_fault(

@@ -88,6 +88,6 @@ def test_a_fault_is_injected_and_reverted_without_losing_a_message(
             else:
                 traffic.wait_acknowledged(20, timeout_s=60)
         traffic.wait_acknowledged(60, timeout_s=60)
-    assert injection.packets != 0, "no packet met its rules"
+    assert injection.packets != 0, "it affected no packets"
     assert [event.step for event in injection.events] == ["injected", "healed", "restored"]
     assert_nothing_lost(cluster, topic, history)

@@ -8,7 +8,7 @@ may be elected. No release has a fix yet; PR #10816 marks the end of the log in 
 
 Seen on 5.5.0, if it is killed again:
     verdict: FAILED
-    acknowledged-lost: 189 of 464 acknowledged not on n0
+    acknowledged-lost: n0 lacks 189 of 464 acknowledged messages
 """
 
 from __future__ import annotations

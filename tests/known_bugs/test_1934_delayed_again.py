@@ -5,7 +5,7 @@ leader continues from the progress that it loaded at startup, so it delivers all
 
 Seen on 4.5.1:
     verdict: FAILED
-    duplicated: 20 stored more often than sent on n0
+    duplicated: n0 has more copies of 20 messages than the client sent
 """
 
 from __future__ import annotations

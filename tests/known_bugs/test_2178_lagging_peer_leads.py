@@ -12,7 +12,7 @@ follower over a slow link, and kills the leader while the follower is catching u
 Seen on store_with_dledger, built from release 4.5.1:
     n2 was killed when n0 had 4427203 bytes of log, and n1 1111061
     n1 was elected; the verdict: FAILED
-    acknowledged-lost: 197 of 521 acknowledged not on n1
+    acknowledged-lost: n1 lacks 197 of 521 acknowledged messages
     data loss: 100 of 100 messages that were looked for
 """
 

@@ -14,9 +14,9 @@ On 4.9.8, a broker whose consume queues were deleted before its start builds all
 Seen on 4.9.8:
     after its power failure, n0 had 0 of 54 messages in the queue
     verdict: FAILED
-    acknowledged-lost: 54 of 78 acknowledged not on n0
-    acknowledged-lost: 23 of 78 acknowledged not on n1
-    acknowledged-lost: 23 of 78 acknowledged not on n2
+    acknowledged-lost: n0 lacks 54 of 78 acknowledged messages
+    acknowledged-lost: n1 lacks 23 of 78 acknowledged messages
+    acknowledged-lost: n2 lacks 23 of 78 acknowledged messages
 """
 
 from __future__ import annotations

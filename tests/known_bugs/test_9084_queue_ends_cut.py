@@ -9,9 +9,9 @@ every broker, dispatches all of them again.
 
 Seen on 5.3.2 without it; all is well with it, and on 4.9.8:
     verdict: FAILED
-    acknowledged-lost: 38 of 228 acknowledged not on n0
-    acknowledged-lost: 38 of 228 acknowledged not on n1
-    acknowledged-lost: 38 of 228 acknowledged not on n2
+    acknowledged-lost: n0 lacks 38 of 228 acknowledged messages
+    acknowledged-lost: n1 lacks 38 of 228 acknowledged messages
+    acknowledged-lost: n2 lacks 38 of 228 acknowledged messages
     not dispatched: 38 of 38 messages that were looked for
 """
 

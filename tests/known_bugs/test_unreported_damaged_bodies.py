@@ -10,7 +10,7 @@ Here one bit of the master's log is flipped. In the control, it is a bit of the 
 Seen on 5.5.0:
     1 of 24 messages that a Java consumer received had another body: [b'Uest']
     verdict: FAILED
-    corrupt: 1 messages are damaged
+    corrupt: found 1 damaged message
 """
 
 from __future__ import annotations

@@ -16,7 +16,7 @@ Seen on 4.9.8; all is well if the term was flushed:
     n2 leads in term 1 after the power failure of n0,n2
     n1 leads after the return of n1
     verdict: FAILED
-    acknowledged-lost: 27 of 76 acknowledged not on n0
+    acknowledged-lost: n0 lacks 27 of 76 acknowledged messages
     27 lost messages had been acknowledged after the last power failure
 """
 

@@ -14,7 +14,7 @@ the election, and the last messages do not reach the new master. So each client 
 Seen on 5.5.0 (5.4.0 and 5.5.1 have the same code); on 5.3.2 nothing was lost:
     n0 replaced n1, which was still running
     verdict: FAILED
-    acknowledged-lost: 32 of 795 acknowledged not on n0
+    acknowledged-lost: n0 lacks 32 of 795 acknowledged messages
 """
 
 from __future__ import annotations

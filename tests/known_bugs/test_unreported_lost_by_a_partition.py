@@ -11,7 +11,7 @@ Seen on 5.5.0 (5.4.0 and 5.5.1 have the same code); on 5.3.3 nothing was lost:
     n0 and n1 were cut off from n2 and the controllers, which elected n2
     data loss: 1819 of 1819 messages that were looked for
     verdict: FAILED
-    acknowledged-lost: 1819 of 1954 acknowledged not on n0
+    acknowledged-lost: n0 lacks 1819 of 1954 acknowledged messages
 """
 
 from __future__ import annotations

@@ -73,7 +73,7 @@ def found_in(saved: str, *, kind: str, monkeypatch: pytest.MonkeyPatch) -> str:
 
 def test_a_violation_of_its_kind_reproduces_a_bug_and_a_passed_run_does_not(monkeypatch: pytest.MonkeyPatch) -> None:
     red = found_in("failed-offset-moved-back-after-the-fault", kind="offset-moved-back", monkeypatch=monkeypatch)
-    assert "REPRODUCED\n  n0 said so\n  verdict: FAILED\n  offset-moved-back: 1 answers name" in red
+    assert "REPRODUCED\n  n0 said so\n  verdict: FAILED\n  offset-moved-back: a committed offset of" in red
     green = found_in("passed-drill-4.5.1-leader-killed", kind="offset-moved-back", monkeypatch=monkeypatch)
     assert green.endswith("NOT SEEN\n  n0 said so\n  verdict: PASSED")
 

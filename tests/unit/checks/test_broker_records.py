@@ -222,7 +222,7 @@ def test_rolled_back_messages_are_no_evidence() -> None:
 
 def test_a_rolled_back_message_that_is_found_is_a_phantom() -> None:
     (phantom,) = judge(transaction((HALF, ACKED), (ROLLBACK, ACKED), seen=True), ENOUGH).violations
-    assert phantom.text == "phantom: 1 found that no send can have stored (0 never sent, 0 refused, 1 rolled back)"
+    assert phantom.text == "phantom: 1 message found that should not exist (0 never sent, 0 refused, 1 rolled back)"
 
 
 def test_an_unknown_transaction_step_is_refused() -> None:

@@ -41,7 +41,7 @@ def test_an_acknowledged_message_missing_on_a_replica_is_lost() -> None:
     assert result.exit_code == 1
     (lost,) = result.violations
     assert (lost.kind, lost.count, lost.ids) == ("acknowledged-lost", 1, ("a3",))
-    assert lost.text == "acknowledged-lost: 1 of 10 acknowledged not on n1"
+    assert lost.text == "acknowledged-lost: n1 lacks 1 of 10 acknowledged messages"
 
 
 def test_the_verdict_says_how_long_before_a_power_failure_lost_messages_were_acknowledged() -> None:
@@ -50,7 +50,7 @@ def test_the_verdict_says_how_long_before_a_power_failure_lost_messages_were_ack
         run = without(run, lost, on="n1")
     result = verdict(replace(run, faults=[replace(event, kind="power-cut") for event in run.faults]))
     assert [(note.text, note.ids) for note in result.notes if note.kind == "lost-at-power-cut"] == [
-        ("1 lost messages had been acknowledged after the last power failure", ("b6",)),
+        ("1 lost message had been acknowledged after the last power failure", ("b6",)),
         ("2 lost messages had been acknowledged up to 20 ms before the power failure of n0", ("a2: 20 ms", "a4: 0 ms")),
     ]
 
@@ -91,7 +91,7 @@ def test_a_group_must_receive_an_id_from_both_topics() -> None:
 def test_a_message_stored_twice_is_duplicated() -> None:
     result = verdict(also(plain_run(), "a3"))
     assert [(twice.kind, twice.ids) for twice in result.violations] == [("duplicated", ("a3",))] * 3
-    assert result.violations[1].text == "duplicated: 1 stored more often than sent on n1"
+    assert result.violations[1].text == "duplicated: n1 has more copies of 1 message than the client sent"
     assert result.status is FAILED
 
 
@@ -100,7 +100,7 @@ def test_a_stored_message_with_unknown_outcome_is_recovered() -> None:
     assert result.status is PASSED
     (note,) = result.notes
     assert (note.kind, note.count) == ("recovered", 1)
-    assert note.text == "sends with an unknown outcome: 1, of which 1 stored (recovered)"
+    assert note.text == "recovered: the brokers stored 1 of 1 send with an unknown outcome"
 
 
 def test_the_count_of_the_note_is_the_number_of_recovered_messages() -> None:
@@ -160,11 +160,11 @@ def test_the_text_shows_every_finding_with_examples() -> None:
     text = str(verdict(replace(without(plain_run(), "a3", on="n1"), faults=[])))
     assert text.splitlines()[:3] == [
         "verdict: FAILED",
-        "  ✗ acknowledged-lost: 1 of 10 acknowledged not on n1",
+        "  ✗ acknowledged-lost: n1 lacks 1 of 10 acknowledged messages",
         "      a3",
     ]
-    assert "  ? no fault was recorded: nothing was tested" in text
-    assert "  · sends with an unknown outcome: 1, of which 0 stored (recovered)" in text
+    assert "  ? no fault was recorded, so nothing was tested" in text
+    assert "  · recovered: the brokers stored 0 of 1 send with an unknown outcome" in text
 
 
 def test_at_most_ten_examples_are_shown() -> None:

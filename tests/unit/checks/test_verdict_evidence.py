@@ -74,7 +74,7 @@ def test_an_incomplete_history_is_always_inconclusive() -> None:
     result = judge(history, ENOUGH)
     assert result.status is INCONCLUSIVE
     assert result.doubts[0].text == "the history is incomplete: the run was killed"
-    assert result.notes[0].text == "not counted: acknowledged-lost: 1 of 10 acknowledged not on n1"
+    assert result.notes[0].text == "not counted: acknowledged-lost: n1 lacks 1 of 10 acknowledged messages"
 
 
 # ---- which replicas were read
@@ -163,5 +163,5 @@ def test_a_single_fault_without_effect_is_only_a_note() -> None:
     result = verdict(replace(plain_run(), faults=[*faults(), *faults(), UNFELT]))
     assert "fault-unfelt" not in doubts(result)
     assert [note.text for note in result.notes if note.kind == "fault-unfelt"] == [
-        "no packet met the rules of kill-leader of n0"
+        "kill-leader of n0 affected no packets"
     ]

@@ -48,7 +48,7 @@ def test_messages_acknowledged_after_a_replica_was_read_are_not_lost() -> None:
     assert lost_ids(history) == ()
     again = asked(history, TOPIC, *log_of(run), by=["n1"], at_s=80)
     assert [finding.text for finding in judge(again, ENOUGH).violations] == [
-        "acknowledged-lost: 1 of 11 acknowledged not on n1"
+        "acknowledged-lost: n1 lacks 1 of 11 acknowledged messages"
     ]
 
 

@@ -2,45 +2,36 @@
 
 from __future__ import annotations
 
-from rmqkit.faults.disk_clock import ClockSkew, Damage, DiskFull, PowerCut, SlowDisk
-from rmqkit.faults.fault import Fault, select
-from rmqkit.faults.injection import Injection, inject, kill_leader, kill_peers, stop_leader
-from rmqkit.faults.network import CutClients, CutLink, CutNameServer, Halves, Isolate, Latency, Loss, Ring, SlowNetwork
-from rmqkit.faults.process import Kill, NameServerKill, NameServerPause, Pause, Restart, RollingRestart, Stop, Transfer
-from rmqkit.faults.schedule import FAULTS, Schedule, Step, make
-
-__all__ = [
-    "FAULTS",
-    "ClockSkew",
-    "CutClients",
-    "CutLink",
-    "CutNameServer",
-    "Damage",
-    "DiskFull",
-    "Fault",
-    "Halves",
-    "Injection",
-    "Isolate",
-    "Kill",
-    "Latency",
-    "Loss",
-    "NameServerKill",
-    "NameServerPause",
-    "Pause",
-    "PowerCut",
-    "Restart",
-    "Ring",
-    "RollingRestart",
-    "Schedule",
-    "SlowDisk",
-    "SlowNetwork",
-    "Step",
-    "Stop",
-    "Transfer",
-    "inject",
-    "kill_leader",
-    "kill_peers",
-    "make",
-    "select",
-    "stop_leader",
-]
+from rmqkit.faults.disk_clock import ClockSkew as ClockSkew
+from rmqkit.faults.disk_clock import Damage as Damage
+from rmqkit.faults.disk_clock import DiskFull as DiskFull
+from rmqkit.faults.disk_clock import PowerCut as PowerCut
+from rmqkit.faults.disk_clock import SlowDisk as SlowDisk
+from rmqkit.faults.fault import Fault as Fault
+from rmqkit.faults.fault import select as select
+from rmqkit.faults.injection import Injection as Injection
+from rmqkit.faults.injection import inject as inject
+from rmqkit.faults.injection import kill_leader as kill_leader
+from rmqkit.faults.injection import kill_peers as kill_peers
+from rmqkit.faults.injection import stop_leader as stop_leader
+from rmqkit.faults.network import CutClients as CutClients
+from rmqkit.faults.network import CutLink as CutLink
+from rmqkit.faults.network import CutNameServer as CutNameServer
+from rmqkit.faults.network import Halves as Halves
+from rmqkit.faults.network import Isolate as Isolate
+from rmqkit.faults.network import Latency as Latency
+from rmqkit.faults.network import Loss as Loss
+from rmqkit.faults.network import Ring as Ring
+from rmqkit.faults.network import SlowNetwork as SlowNetwork
+from rmqkit.faults.process import Kill as Kill
+from rmqkit.faults.process import NameServerKill as NameServerKill
+from rmqkit.faults.process import NameServerPause as NameServerPause
+from rmqkit.faults.process import Pause as Pause
+from rmqkit.faults.process import Restart as Restart
+from rmqkit.faults.process import RollingRestart as RollingRestart
+from rmqkit.faults.process import Stop as Stop
+from rmqkit.faults.process import Transfer as Transfer
+from rmqkit.faults.schedule import FAULTS as FAULTS
+from rmqkit.faults.schedule import Schedule as Schedule
+from rmqkit.faults.schedule import Step as Step
+from rmqkit.faults.schedule import make as make

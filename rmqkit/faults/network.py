@@ -280,7 +280,6 @@ NET_ADMIN: Final = ("NET_ADMIN",)
 class NetworkFault(SidecarFault):
     """A fault of the network links of peers."""
 
-    kind: ClassVar[str] = "network"
     leaves_running: ClassVar[bool] = True
 
     def unsupported_reason(self, cluster: Cluster) -> str:

@@ -17,34 +17,25 @@ from rmqkit.faults import disk_clock, network, process
 from rmqkit.faults.fault import ROLES, Fault, PeerFault
 from rmqkit.faults.injection import check_quorum
 
-FAULTS: Final[Mapping[str, type[Fault]]] = {
-    fault.kind: fault
-    for fault in (
-        process.Kill,
-        process.Stop,
-        process.Restart,
-        process.Pause,
-        disk_clock.PowerCut,
-        network.Isolate,
-        network.Halves,
-        network.Ring,
-        network.CutLink,
-        network.CutNameServer,
-        network.CutClients,
-        network.Loss,
-        network.SlowNetwork,
-        network.Latency,
-        disk_clock.Damage,
-        disk_clock.DiskFull,
-        disk_clock.SlowDisk,
-        disk_clock.ClockSkew,
-        process.RollingRestart,
-        process.Transfer,
-        process.NameServerKill,
-        process.NameServerPause,
-    )
-}
-"""Every fault by its kind. Add a new fault here to use it in schedules and on the command line."""
+_SEED_ORDER: Final = (
+    "kill stop restart pause power-cut isolate halves ring cut-link cut-nameserver cut-clients loss slow-network "
+    "latency damage disk-full slow-disk clock-skew rolling-restart transfer nameserver-kill nameserver-pause"
+)
+"""The schedule of a seed depends on the order of the faults. A new fault needs no entry here: it comes after these."""
+
+
+def _find_faults() -> dict[str, type[Fault]]:
+    found = {
+        item.kind: item
+        for module in (process, network, disk_clock)
+        for item in vars(module).values()
+        if isinstance(item, type) and issubclass(item, Fault) and "kind" in vars(item)
+    }
+    return {kind: found[kind] for kind in (*_SEED_ORDER.split(), *found)}
+
+
+FAULTS: Final[Mapping[str, type[Fault]]] = _find_faults()
+"""Every fault by its kind: the classes in ``process``, ``network`` and ``disk_clock`` that set ``kind``."""
 ALIASES: Final = {"partition": network.Isolate.kind}
 ALL_FAULTS: Final = "all"
 NAMES: Final = (*sorted({*FAULTS, *ALIASES}),)

@@ -1,4 +1,4 @@
-"""Briefly injects each kind of fault that no other short test covers, reverts it, and checks that nothing is lost.
+"""Briefly injects each kind of fault, reverts it, and checks that nothing is lost. A new fault is included by itself.
 
 The long tests (``test_faults``, ``test_network_faults``) check the other guarantees of each fault. They also cover most
 of these cases, which are deselected when the long tests run.
@@ -12,39 +12,36 @@ import pytest
 from audits import assert_nothing_lost
 
 from rmqkit.cluster import Cluster
-from rmqkit.faults import (
-    ClockSkew,
-    CutClients,
-    DiskFull,
-    Fault,
-    Halves,
-    PowerCut,
-    Restart,
-    Ring,
-    RollingRestart,
-    SlowDisk,
-    SlowNetwork,
-    Stop,
-    inject,
-)
+from rmqkit.faults import FAULTS, Fault, inject, make
 from rmqkit.fixtures.helpers import RmqAdmin
 from rmqkit.history import History
 from rmqkit.load import SteadyTraffic
 
 pytestmark = pytest.mark.cluster
 
-FAULTS = (CutClients(), SlowNetwork(kbit=512), PowerCut())
-IN_LONG_TESTS_TOO = (
-    Stop("follower"),
-    Restart("follower"),
-    Halves(seed=3),
-    Ring(seed=1),
-    SlowDisk(kib_per_s=64),
-    RollingRestart(),
-    DiskFull(),
-    ClockSkew(by_s=3600),
-)
-NOBODY_IS_SERVED = (CutClients.kind, DiskFull.kind)
+TESTED_ELSEWHERE = {
+    *("kill", "pause", "transfer", "nameserver-kill", "nameserver-pause"),  # test_faults.py
+    *("isolate", "cut-link", "cut-nameserver", "loss", "latency"),  # test_network_faults.py
+    "damage",  # test_damage.py
+}
+IN_LONG_TESTS_TOO = {"stop", "restart", "halves", "ring", "slow-disk", "rolling-restart", "disk-full", "clock-skew"}
+NOBODY_IS_SERVED = {"cut-clients", "disk-full"}
+OPTIONS = {
+    "stop": {"target": "follower"},
+    "restart": {"target": "follower"},
+    "halves": {"seed": 3},
+    "ring": {"seed": 1},
+    "slow-network": {"kbit": 512},
+    "slow-disk": {"kib_per_s": 64},
+    "clock-skew": {"by_s": 3600},
+}
+CASES = [
+    pytest.param(
+        make(kind, **OPTIONS.get(kind, {})), id=kind, marks=pytest.mark.short if kind in IN_LONG_TESTS_TOO else ()
+    )
+    for kind in FAULTS
+    if kind not in TESTED_ELSEWHERE
+]
 
 
 @pytest.fixture(scope="module")
@@ -69,11 +66,7 @@ def cluster_and_topic(
     return cluster, topic
 
 
-@pytest.mark.parametrize(
-    "fault",
-    [*FAULTS, *(pytest.param(fault, marks=pytest.mark.short) for fault in IN_LONG_TESTS_TOO)],
-    ids=lambda fault: fault.kind,
-)
+@pytest.mark.parametrize("fault", CASES)
 def test_a_fault_is_injected_and_reverted_without_losing_a_message(
     cluster_and_topic: tuple[Cluster, str], fault: Fault
 ) -> None:

@@ -23,6 +23,7 @@ from rmqkit.cluster.backends.process import HELPERS, ProcessBackend, process_run
 from rmqkit.cluster.backends.supervisor import start_time
 from rmqkit.cluster.sidecar import copy_store, run_beside
 from rmqkit.errors import EngineError, NotSupportedError
+from rmqkit.faults.network import NetworkFault
 from rmqkit.faults.schedule import FAULTS
 from rmqkit.spec.spec import ClusterSpec
 from rmqkit.transport.pool import ChannelPool
@@ -198,18 +199,7 @@ def cluster(machine: ProcessBackend, spec: ClusterSpec) -> Iterator[Cluster]:
         yield cluster_of(machine, spec, up, pool)
 
 
-NEEDS_ROOT = {
-    "isolate",
-    "halves",
-    "ring",
-    "cut-link",
-    "cut-nameserver",
-    "cut-clients",
-    "loss",
-    "slow-network",
-    "latency",
-    "power-cut",
-}
+NEEDS_ROOT = {"power-cut", *(kind for kind, fault in FAULTS.items() if issubclass(fault, NetworkFault))}
 
 
 def test_faults_that_cannot_work_say_what_is_missing(cluster: Cluster) -> None:

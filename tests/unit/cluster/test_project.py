@@ -18,6 +18,7 @@ from rmqkit.cluster.peers import Members
 from rmqkit.drivers.java import JavaContainer
 from rmqkit.errors import NotFoundError, ReadOnlyClusterError
 from rmqkit.faults import Isolate, NameServerKill, NameServerPause, kill_leader
+from rmqkit.faults.process import ProcessFault
 from rmqkit.faults.schedule import FAULTS
 
 sys.path.append(str(Path(__file__).parents[1] / "faults"))
@@ -198,7 +199,8 @@ def test_only_faults_on_broker_processes_are_allowed(monkeypatch: pytest.MonkeyP
             _ = cluster.network_mode
         with pytest.raises(ReadOnlyClusterError, match="image of a cluster that rmqkit did not start"):
             JavaContainer.inside(cluster, network="host")
-    assert possible == {"kill", "stop", "restart", "pause", "rolling-restart", "transfer"}
+    of_processes = {kind for kind, fault in FAULTS.items() if issubclass(fault, ProcessFault)}
+    assert possible == (of_processes - {"power-cut"}) | {"rolling-restart", "transfer"}
     assert len(refused) == 2
     assert "rmqkit can act on 0 of this cluster's 1 NameServers only" in refused
     assert any("rmqkit did not start this cluster" in why for why in refused)

@@ -1,8 +1,19 @@
-"""Makes the scripted group of the cluster's tests available here."""
+"""Fixtures for the tests of faults. They also use the scripted group of the cluster's tests."""
 
 from __future__ import annotations
 
 import sys
 from pathlib import Path
 
+import pytest
+
 sys.path.append(str(Path(__file__).parents[1] / "cluster"))
+
+from sidecar_store import Store
+
+
+@pytest.fixture
+def store(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Store:
+    """An empty data folder of a broker, on which the commands of sidecars run."""
+    monkeypatch.setattr("rmqkit.faults.disk_clock.STORE", str(tmp_path))
+    return Store(tmp_path)

@@ -51,6 +51,9 @@ class FakeEngine(Backend):
     def stop_disks(self, containers: Sequence[str], *, flush_config: bool) -> None:
         self._act("flush config and stop disk of" if flush_config else "stop disk of", ",".join(containers))
 
+    def build_info(self, version: str, *, image: str | None = None, run: str = "") -> Any:
+        return None
+
     def store_volume(self, container: str) -> str:
         return container
 
@@ -84,12 +87,12 @@ def fake_cluster(
 ) -> Cluster:
     """Return a cluster of three peers led by n0. Containers are named after their services."""
     group = group or ScriptedGroup()
-    services = [*(peer.service for peer in group.members.peers), *(f"namesrv{i}" for i in range(nameservers))]
+    services = [*(peer.service for peer in group.members.peers), *(f"namesrv{i}" for i in range(nameservers)), "net"]
     return Cluster(
         members=group.members,
         nameservers=(NAMESRV,),
         pool=cast("Any", group.pool),
-        spec=ClusterSpec.pod(base_port=20000, name="t", nameservers=nameservers, store="limited:1g"),
+        spec=ClusterSpec.pod(base_port=20000, name="t", nameservers=nameservers, store="limited:1g", own_clocks=True),
         backend=engine or FakeEngine(),
         run="t",
         containers={service: service for service in services},

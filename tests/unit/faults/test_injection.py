@@ -17,12 +17,10 @@ from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.peers import Peer
 from rmqkit.errors import EngineError, FaultError, NoLeaderError, NotFoundError, ReadOnlyClusterError
 from rmqkit.faults import (
-    Damage,
-    DiskFull,
+    FAULTS,
     Fault,
     Kill,
     NameServerKill,
-    NameServerPause,
     Pause,
     PowerCut,
     Restart,
@@ -30,6 +28,7 @@ from rmqkit.faults import (
     Stop,
     inject,
     kill_peers,
+    make,
 )
 from rmqkit.faults.fault import PeerFault, Revert
 from rmqkit.history import History
@@ -41,40 +40,56 @@ def engine() -> FakeEngine:
 
 
 @pytest.fixture
-def cluster(engine: FakeEngine) -> Cluster:
+def cluster(engine: FakeEngine, monkeypatch: pytest.MonkeyPatch) -> Cluster:
+    """A cluster that supports every fault, without trying what its kernel can do."""
+    for module in ("network", "disk_clock"):
+        monkeypatch.setattr(f"rmqkit.faults.{module}.sidecar_unsupported_reason", lambda *_, **__: "")
     return fake_cluster(engine=engine, nameservers=2)
 
 
-@pytest.mark.parametrize(
-    ("fault", "before", "after"),
-    [
-        (Kill(), ["kill n0"], ["start n0"]),
-        (Kill("n2"), ["kill n2"], ["start n2"]),
-        (Stop("n1"), ["term n1"], ["start n1"]),
-        (Restart("n1"), ["kill n1", "start n1"], ["start n1"]),
-        (Pause("leader"), ["pause n0"], ["unpause n0"]),
-        (PowerCut("n1"), ["flush config and stop disk of n1", "kill n1"], ["start n1"]),
-        (
-            DiskFull(),
-            ["run sidecar: fill the store of n0 to 96%"],
-            ["term sidecar: fill the store of n0 to 96%"],
-        ),
-        (
-            Damage("n1", restart=True),
-            ["kill n1", "run sidecar: damage a bit in the body of a message of n1", "start n1"],
-            ["term sidecar: damage a bit in the body of a message of n1", "start n1"],
-        ),
-        (
-            RollingRestart(),
-            ["term n1", "start n1", "term n2", "start n2", "term n0", "start n0"],
-            [],
-        ),
-        (NameServerKill(), ["kill namesrv0", "kill namesrv1"], ["start namesrv1", "start namesrv0"]),
-        (NameServerKill("namesrv1"), ["kill namesrv1"], ["start namesrv1"]),
-        (NameServerPause(), ["pause namesrv0", "pause namesrv1"], ["unpause namesrv1", "unpause namesrv0"]),
-    ],
-    ids=lambda value: str(value) if isinstance(value, Fault) else "",
-)
+def sidecar(what: str) -> tuple[list[str], list[str]]:
+    return [f"run sidecar: {what}"], [f"term sidecar: {what}"]
+
+
+# A fault, the calls to the engine that inject it, and the calls that undo it. n0 leads.
+CALLS = [
+    (make("kill"), ["kill n0"], ["start n0"]),
+    (make("kill", target="n2"), ["kill n2"], ["start n2"]),
+    (make("stop", target="n1"), ["term n1"], ["start n1"]),
+    (make("restart", target="n1"), ["kill n1", "start n1"], ["start n1"]),
+    (make("pause"), ["pause n0"], ["unpause n0"]),
+    (make("rolling-restart"), ["term n1", "start n1", "term n2", "start n2", "term n0", "start n0"], []),
+    (make("nameserver-kill"), ["kill namesrv0", "kill namesrv1"], ["start namesrv1", "start namesrv0"]),
+    (make("nameserver-kill", target="namesrv1"), ["kill namesrv1"], ["start namesrv1"]),
+    (make("nameserver-pause"), ["pause namesrv0", "pause namesrv1"], ["unpause namesrv1", "unpause namesrv0"]),
+    (make("isolate"), *sidecar("isolate the leader (raft+copy)")),
+    (make("halves"), *sidecar("halves a minority (raft+copy)")),
+    (make("ring"), *sidecar("ring all peers")),
+    (make("cut-link"), *sidecar("cut the link leader -- follower (raft+copy)")),
+    (make("cut-nameserver"), *sidecar("cut-nameserver the leader from every NameServer")),
+    (make("cut-clients"), *sidecar("cut-clients the leader")),
+    (make("loss"), *sidecar("loss the leader: 10% of packets (raft+copy)")),
+    (make("slow-network"), *sidecar("slow-network a follower: 256 kbit/s (raft+copy)")),
+    (make("latency"), *sidecar("latency the leader: 100 ms (raft+copy)")),
+    (make("power-cut", target="n1"), ["flush config and stop disk of n1", "kill n1"], ["start n1"]),
+    (make("disk-full"), *sidecar("fill the store of n0 to 96%")),
+    (make("slow-disk"), *sidecar("slow the disk of n0 to 64 KiB/s")),
+    (make("clock-skew", target="n1"), *sidecar("set the clock of n1 +60 s")),
+    (
+        make("damage", target="n1", restart=True),
+        ["kill n1", "run sidecar: damage a bit in the body of a message of n1", "start n1"],
+        ["term sidecar: damage a bit in the body of a message of n1", "start n1"],
+    ),
+]
+WITHOUT_ENGINE = {"transfer"}  # see test_transfer.py
+KINDS = [kind for kind in FAULTS if kind not in WITHOUT_ENGINE]
+
+
+def test_every_fault_has_a_row() -> None:
+    assert {fault.kind for fault, _, _ in CALLS} == set(KINDS), "add a row to CALLS"
+
+
+@pytest.mark.parametrize(("fault", "before", "after"), CALLS, ids=[str(fault) for fault, _, _ in CALLS])
 def test_each_fault_is_injected_and_undone(
     cluster: Cluster, engine: FakeEngine, fault: Fault, before: list[str], after: list[str]
 ) -> None:
@@ -108,7 +123,7 @@ def test_a_fault_is_recorded_before_it_is_injected(
     assert history.faults[0].at_ns <= in_the_call[0] <= history.faults[0].at_ns + history.faults[0].took_ns
 
 
-@pytest.mark.parametrize("fault", [Kill(), Stop(), Pause(), NameServerKill(), NameServerPause()], ids=str)
+@pytest.mark.parametrize("fault", [make(kind) for kind in KINDS], ids=str)
 def test_a_fault_is_undone_when_the_block_fails(cluster: Cluster, engine: FakeEngine, fault: Fault) -> None:
     history = History()
     with pytest.raises(ZeroDivisionError), inject(cluster, fault, history=history):
@@ -203,7 +218,7 @@ def test_an_unhealthy_cluster_gets_no_fault(engine: FakeEngine, monkeypatch: pyt
     assert engine.did == []
 
 
-@pytest.mark.parametrize("fault", [Kill(), Stop(), Restart(), Pause(), RollingRestart(), NameServerKill()], ids=str)
+@pytest.mark.parametrize("fault", [make(kind) for kind in KINDS], ids=str)
 def test_an_attached_cluster_is_read_only(cluster: Cluster, fault: Fault) -> None:
     attached = Cluster(members=cluster.members, nameservers=cluster.nameservers, pool=cluster.pool)
     assert "read-only; start one with rmqkit" in fault.unsupported_reason(attached)

@@ -42,9 +42,13 @@ def test_a_seed_always_gives_the_same_schedule() -> None:
     ]
 
 
+def test_new_faults_come_after_those_that_seeds_depend_on() -> None:
+    assert (EVERY[0], EVERY[5], EVERY[19], EVERY[20]) == (Kill, Isolate, Transfer, NameServerKill)
+
+
 def test_every_fault_of_the_package_can_be_in_a_schedule() -> None:
     classes = {item for item in vars(faults).values() if isinstance(item, type) and issubclass(item, faults.Fault)}
-    assert classes - {faults.Fault} == set(EVERY), "add it to FAULTS in faults/schedule.py, and to faults/__init__.py"
+    assert classes - {faults.Fault} == set(EVERY), "each fault needs its own kind and an export: see ARCHITECTURE.md"
 
 
 def test_a_schedule_fits_into_its_duration() -> None:

@@ -9,9 +9,10 @@ import signal
 import subprocess
 from pathlib import Path
 from types import SimpleNamespace
-from typing import Any, cast
+from typing import cast
 
 import pytest
+from sidecar_store import Store
 
 from rmqkit.cluster.backends.docker import DockerBackend
 from rmqkit.cluster.cluster import Cluster
@@ -26,18 +27,13 @@ from rmqkit.faults import (
     CutNameServer,
     Damage,
     DiskFull,
-    Halves,
     Isolate,
-    Latency,
     Loss,
     PowerCut,
-    Ring,
-    SlowDisk,
-    SlowNetwork,
 )
-from rmqkit.faults.disk_clock import PARTS, fill_script
+from rmqkit.faults.disk_clock import PARTS
 from rmqkit.faults.fault import Fault
-from rmqkit.faults.network import NetworkFault
+from rmqkit.faults.network import NetworkFault, ShapedFault
 from rmqkit.spec.spec import ClusterSpec
 from rmqkit.waiting import Pending, wait_until
 
@@ -72,7 +68,7 @@ def test_an_image_without_iptables_is_reported(kind: type[Fault]) -> None:
     assert "no iptables" in kind().unsupported_reason(cluster_of(iptables="no"))
 
 
-@pytest.mark.parametrize("kind", [Isolate, Halves, CutLink, CutNameServer, CutClients, Loss, Ring])
+@pytest.mark.parametrize("kind", [kind for kind in NETWORK if not issubclass(kind, ShapedFault)])
 def test_network_faults_work_on_clusters_started_by_the_kit(kind: type[Fault]) -> None:
     assert kind().unsupported_reason(cluster_of()) == ""
 
@@ -147,23 +143,23 @@ def test_only_faults_on_raft_traffic_count_for_the_quorum() -> None:
 @pytest.mark.parametrize(
     ("kind", "values"),
     [
-        (Isolate, {"traffic": "udp"}),
-        (Isolate, {"direction": "up"}),
-        (CutLink, {"traffic": "client"}),
-        (Ring, {"traffic": "udp"}),
-        (Loss, {"probability": 1.0}),
-        (SlowNetwork, {"kbit": 1}),
-        (SlowNetwork, {"traffic": "all"}),
-        (Latency, {"ms": 0}),
-        (Latency, {"ms": 5, "jitter_ms": 6}),
-        (DiskFull, {"ratio": 1.1}),
-        (SlowDisk, {"kib_per_s": 0}),
-        (ClockSkew, {"by_s": 0}),
+        ("isolate", {"traffic": "udp"}),
+        ("isolate", {"direction": "up"}),
+        ("cut-link", {"traffic": "client"}),
+        ("ring", {"traffic": "udp"}),
+        ("loss", {"probability": 1.0}),
+        ("slow-network", {"kbit": 1}),
+        ("slow-network", {"traffic": "all"}),
+        ("latency", {"ms": 0}),
+        ("latency", {"ms": 5, "jitter_ms": 6}),
+        ("disk-full", {"ratio": 1.1}),
+        ("slow-disk", {"kib_per_s": 0}),
+        ("clock-skew", {"by_s": 0}),
     ],
 )
-def test_invalid_values_are_refused(kind: Any, values: dict[str, object]) -> None:
+def test_invalid_values_are_refused(kind: str, values: dict[str, object]) -> None:
     with pytest.raises(UsageError):
-        kind(**values)
+        FAULTS[kind](**values)
 
 
 def test_disk_and_clock_faults_need_a_prepared_cluster() -> None:
@@ -183,7 +179,7 @@ def test_only_stores_of_dledger_have_an_index_and_a_term(part: str) -> None:
     assert ("do not use DLedger" in why) == (part in ("index", "term"))
 
 
-# ---- the guard's scripts --------------------------------------------------------------------------------------------
+# ---- the sidecar's script -------------------------------------------------------------------------------------------
 
 
 def task_of(folder: Path, *, undo: str = "rm -f done\n") -> SidecarTask:
@@ -226,38 +222,36 @@ def test_an_incomplete_undo_has_its_own_exit_code(tmp_path: Path) -> None:
     assert sidecar.returncode == LEFT
 
 
-def fill(folder: Path, *, used_after: int) -> subprocess.CompletedProcess[str]:
-    """Fill a disk of 1,000,000 bytes of which 100,000 are used; ``used_after`` is what df says at the end."""
-    fakes = (
-        f"df() {{ echo size used; if [ -e asked ]; then echo 1000000 {used_after}; else echo 1000000 100000; fi; }}\n"
-        'fallocate() { echo "$2" >asked; }\n'
+# ---- the commands of faults of stores -------------------------------------------------------------------------------
+
+
+def test_a_clock_fault_is_set_and_removed(store: Store) -> None:
+    clock = store.write("conf/faketime", "+0\n")
+    with store.injected("clock-skew", by_s=-5) as task:
+        assert (clock.read_text(), task.user) == ("-5.000\n", "21101:21101")
+
+
+def test_a_broker_without_a_clock_of_its_own_is_noticed(store: Store) -> None:
+    store.write("conf/broker.conf")
+    code, output = store.run(store.task("clock-skew").do)
+    assert code != 0
+    assert "without libfaketime" in output
+
+
+def fake_disk(*, used_after: int) -> str:
+    """A disk of 1,000,000 bytes, of which 100,000 are used until ``fallocate`` has written the size into its file."""
+    return (
+        f'df() {{ echo size used; if [ -n "$(ls)" ]; then echo 1000000 {used_after}; else echo 1000000 100000; fi; }}\n'
+        'fallocate() { echo "$2" >"$3"; }'
     )
-    script = fakes + fill_script("./file", 0.96)
-    return subprocess.run(["bash", "-ec", script], cwd=folder, check=False, capture_output=True, text=True)
 
 
-def test_a_disk_is_filled_up_to_the_ratio(tmp_path: Path) -> None:
-    assert fill(tmp_path, used_after=960_000).returncode == 0
-    assert (tmp_path / "asked").read_text() == "860000\n"
+def test_a_disk_is_filled_up_to_the_ratio(store: Store) -> None:
+    store.fakes = fake_disk(used_after=960_000)
+    with store.injected("disk-full", ratio=0.96):
+        assert [path.read_text() for path in store.files()] == ["860000\n"]
 
 
-def test_a_clock_fault_is_set_and_removed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("rmqkit.faults.disk_clock.store_of", lambda *_: "volume")
-    task = ClockSkew(by_s=-5).task(cluster_of(), from_spec(SPEC).peers[0])
-    assert task.user == "21101:21101"
-    here = tmp_path / "conf" / "faketime"
-    here.parent.mkdir()
-
-    output: list[bytes] = []
-
-    def run(script: str) -> int:
-        script = script.replace("/store/", f"{tmp_path}/")
-        done = subprocess.run(["sh", "-ec", script], check=False, capture_output=True)
-        output[:] = [done.stdout + done.stderr]
-        return done.returncode
-
-    assert run(task.do) != 0, "a broker that has no clock of its own was not noticed"
-    assert b"without libfaketime" in output[0]
-    here.write_text("+0\n")
-    assert (run(task.do), here.read_text(), run(task.gone)) == (0, "-5.000\n", 1)
-    assert (run(task.undo), here.read_text(), run(task.gone)) == (0, "+0\n", 0)
+def test_a_disk_that_was_not_filled_is_noticed(store: Store) -> None:
+    store.fakes = fake_disk(used_after=500_000)
+    assert store.run(store.task("disk-full").do) == (1, "only 500000 of 1000000 bytes are used\n")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field, replace
 
-from rmqkit.history import Event, History, Outcome, ReadRecord, SendRecord
+from rmqkit.history import Event, History, OffsetRecord, Outcome, RangeRecord, ReadRecord, ReceiveRecord, SendRecord
 
 TOPIC = "T"
 REPLICAS = ("n0", "n1", "n2")
@@ -12,6 +12,14 @@ SECOND = 1_000_000_000
 PREFIX = "run-"
 """What the ids of these runs begin with, as the history says; the short ones below are told by having been sent."""
 INJECTED, ACKED_AGAIN = 10 * SECOND, 15 * SECOND
+_FIELDS = {
+    SendRecord: "sends",
+    ReadRecord: "reads",
+    ReceiveRecord: "receives",
+    RangeRecord: "ranges",
+    OffsetRecord: "offsets",
+    Event: "faults",
+}
 
 
 @dataclass(frozen=True)
@@ -22,6 +30,11 @@ class Run:
     reads: list[ReadRecord] = field(default_factory=list)
     readers: dict[str, bool] = field(default_factory=dict)
     faults: list[Event] = field(default_factory=list)
+    receives: list[ReceiveRecord] = field(default_factory=list)
+    ranges: list[RangeRecord] = field(default_factory=list)
+    offsets: list[OffsetRecord] = field(default_factory=list)
+    drained: tuple[str, ...] = ()
+    """The consumer groups that were drained."""
 
     def history(self) -> History:
         """Return the run as a history."""
@@ -34,7 +47,23 @@ class Run:
             history.add_read(read)
         for replica, reached_end in self.readers.items():
             history.reader_done(replica, reached_end=reached_end)
+        for receive in self.receives:
+            history.add_receive(receive)
+        for queue_range in self.ranges:
+            history.add_range(queue_range)
+        for offset in self.offsets:
+            history.add_offset(offset)
+        for group in self.drained:
+            history.consumer_done(group, drained=True)
         return history
+
+    def plus(self, *records: SendRecord | ReadRecord | ReceiveRecord | RangeRecord | OffsetRecord | Event) -> Run:
+        """Return the same run with more records."""
+        run = self
+        for record in records:
+            name = _FIELDS[type(record)]
+            run = replace(run, **{name: [*getattr(run, name), record]})
+        return run
 
     def with_reads(self, reads: list[ReadRecord]) -> Run:
         """Return the same run with other reads."""
@@ -61,3 +90,10 @@ def plain_run(*, before: int = 5, after: int = 5, replicas: tuple[str, ...] = RE
     log = [item.message_id for item in sends if item.outcome is Outcome.ACKNOWLEDGED]
     reads = [ReadRecord(replica, mid, TOPIC, 0, i) for replica in replicas for i, mid in enumerate(log)]
     return Run(sends, reads, dict.fromkeys(replicas, True), faults())
+
+
+def handed(run: Run, consumer: str = "g/0") -> list[ReceiveRecord]:
+    """Return the messages of replica n0 as deliveries, one each second after the last send."""
+    log = [read for read in run.reads if read.replica == "n0"]
+    places = [(item.message_id, item.topic, item.queue, item.offset) for item in log]
+    return [ReceiveRecord(consumer, *place, (30 + n) * SECOND) for n, place in enumerate(places)]

@@ -1,13 +1,84 @@
-"""Every rule is a valid query, and every finding that needs action comes with advice."""
+"""A table of runs and what the rules find in them. Every rule has a definition, and advice if it needs action."""
 
 from __future__ import annotations
 
-import pytest
-from model_runs import Run, plain_run
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
 
-from rmqkit.checks import judge
-from rmqkit.checks.rules import NOTE, RULES, Rule
+import pytest
+from model_runs import SECOND, TOPIC, Run, faults, handed, plain_run, send
+from verdict_helpers import ENOUGH, FAILED, INCONCLUSIVE, PASSED, also, without
+
+from rmqkit.checks import Thresholds, judge
+from rmqkit.checks.rules import DOUBT, NOTE, RULES, VIOLATION, Rule, Severity
 from rmqkit.checks.verdict import ADVICE
+from rmqkit.history import Event, OffsetRecord, Outcome, ReadRecord, ReceiveRecord
+
+RUN = plain_run()
+"""Passes. a0 to a4 and b5 to b9 are at the offsets 0 to 9 of queue 0 on n0, n1 and n2. "unknown" and "refused" were
+sent during the fault, and are nowhere."""
+CONSUMED = replace(RUN, receives=handed(RUN), drained=("g",))
+"""The same, and the consumer g/0 received the ten messages, one each second from 30 s on."""
+
+
+@dataclass(frozen=True)
+class Case:
+    """In ``run``, the findings of ``kind`` have ``count`` and ``examples`` in total."""
+
+    kind: str
+    severity: Severity
+    run: Run
+    count: int = 1
+    examples: Sequence[str] = ()
+    text: str = ""
+    """A part of the text of one of them."""
+    besides: Sequence[str] = ()
+    """The other kinds that are found in this run."""
+    thresholds: Thresholds = ENOUGH
+
+
+CASES = [
+    Case("acknowledged-lost", VIOLATION, without(RUN, "a3", on="n1"), 1, ["a3"], text="1 of 10"),
+    Case("duplicated", VIOLATION, also(RUN, "a3"), 3, ["a3"] * 3, text="more often than sent on n1"),
+    Case("phantom", VIOLATION, also(RUN, "refused"), 1, ["refused"]),
+    Case(
+        "divergent",
+        VIOLATION,
+        without(RUN, "b9", on="n2").plus(ReadRecord("n2", "unknown", TOPIC, 0, 9)),
+        examples=["T queue 0 offset 9: b9 on n0, n1 / unknown on n2"],
+        besides=["acknowledged-lost"],
+    ),
+    Case("consumer-lost", VIOLATION, replace(CONSUMED, receives=handed(RUN)[1:]), 1, ["a0"]),
+    Case("consumer-lost", VIOLATION, replace(CONSUMED, receives=[]), 10, [read.message_id for read in RUN.reads[:10]]),
+    Case(
+        "offset-moved-back",
+        VIOLATION,
+        RUN.plus(OffsetRecord("g", TOPIC, 0, 7, 1, 2), OffsetRecord("g", TOPIC, 0, 6, 3, 4)),
+        examples=["T queue 0: 6 after 7"],
+    ),
+    Case("no-fault", DOUBT, replace(RUN, faults=faults()[1:]), besides=["too-little-traffic"]),
+    Case("fault-unfelt", DOUBT, RUN.plus(Event("kill-leader", "unfelt", "n0", 20 * SECOND))),
+    Case("times-run-back", DOUBT, RUN.plus(replace(send("x", Outcome.REFUSED, at_s=12), start_ns=13 * SECOND))),
+    Case("replicas-unread", DOUBT, plain_run(replicas=("n0", "n1")), text="only 2"),
+    Case("consumers-undrained", DOUBT, CONSUMED, text="only 1 ", thresholds=replace(ENOUGH, min_consumers=2)),
+    Case("consumers-undrained", DOUBT, RUN, text="; 2 needed", thresholds=replace(ENOUGH, min_consumers=2)),
+    Case("recovered", NOTE, also(RUN, "unknown"), text="1, of which 1 stored"),
+    Case("redelivered", NOTE, CONSUMED.plus(ReceiveRecord("g/0", "a3", TOPIC, 0, 3, 50 * SECOND)), 1, ["a3"]),
+]
+
+
+@pytest.mark.parametrize("case", CASES, ids=lambda case: case.kind)
+def test_a_rule_finds_what_is_wrong(case: Case) -> None:
+    verdict = judge(case.run.history(), case.thresholds)
+    by_severity = {VIOLATION: verdict.violations, DOUBT: verdict.doubts, NOTE: verdict.notes}
+    found = [finding for finding in by_severity[case.severity] if finding.kind == case.kind]
+    assert sum(finding.count for finding in found) == case.count, verdict
+    assert [example for finding in found for example in finding.ids] == list(case.examples)
+    assert any(case.text in finding.text for finding in found), verdict
+    others = {finding.kind for findings in by_severity.values() for finding in findings if finding not in found}
+    assert others - {"recovered"} == set(case.besides), verdict  # that note is about the send "unknown"
+    expected = (FAILED, 1) if verdict.violations else (INCONCLUSIVE, 3) if verdict.doubts else (PASSED, 0)
+    assert (verdict.status, verdict.exit_code) == expected
 
 
 @pytest.mark.parametrize("rule", [pytest.param(rule, id=f"{n}-{rule.kind}") for n, rule in enumerate(RULES)])

@@ -1,4 +1,4 @@
-"""Each violation that replicas can show, and how it is reported."""
+"""Special cases of the violations that replicas can show, and how they are reported. See also ``test_rules``."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 from model_runs import REPLICAS, SECOND, TOPIC, plain_run, send
-from verdict_helpers import ENOUGH, FAILED, INCONCLUSIVE, NOTHING_NEEDED, PASSED, also, kinds, verdict, without
+from verdict_helpers import ENOUGH, INCONCLUSIVE, NOTHING_NEEDED, PASSED, also, kinds, verdict, without
 
 from rmqkit.checks import judge, lost_ids
 from rmqkit.history import History, Outcome, RangeRecord, ReadRecord, ReceiveRecord
@@ -33,15 +33,6 @@ def test_a_good_run_with_enough_evidence_passes() -> None:
 
 
 # ---- violations
-
-
-def test_an_acknowledged_message_missing_on_a_replica_is_lost() -> None:
-    result = verdict(without(plain_run(), "a3", on="n1"))
-    assert result.status is FAILED
-    assert result.exit_code == 1
-    (lost,) = result.violations
-    assert (lost.kind, lost.count, lost.ids) == ("acknowledged-lost", 1, ("a3",))
-    assert lost.text == "acknowledged-lost: 1 of 10 acknowledged not on n1"
 
 
 def test_the_verdict_says_how_long_before_a_power_failure_lost_messages_were_acknowledged() -> None:
@@ -88,36 +79,12 @@ def test_a_group_must_receive_an_id_from_both_topics() -> None:
     assert judge(history, NOTHING_NEEDED).status is PASSED
 
 
-def test_a_message_stored_twice_is_duplicated() -> None:
-    result = verdict(also(plain_run(), "a3"))
-    assert [(twice.kind, twice.ids) for twice in result.violations] == [("duplicated", ("a3",))] * 3
-    assert result.violations[1].text == "duplicated: 1 stored more often than sent on n1"
-    assert result.status is FAILED
-
-
-def test_a_stored_message_with_unknown_outcome_is_recovered() -> None:
-    result = verdict(also(plain_run(), "unknown"))
-    assert result.status is PASSED
-    (note,) = result.notes
-    assert (note.kind, note.count) == ("recovered", 1)
-    assert note.text == "sends with an unknown outcome: 1, of which 1 stored (recovered)"
-
-
 def test_the_count_of_the_note_is_the_number_of_recovered_messages() -> None:
     run = plain_run()
     run = replace(run, sends=[*run.sends, send("another", Outcome.UNKNOWN, at_s=11.5)])
     assert [(note.kind, note.count) for note in verdict(run).notes] == [("recovered", 0)]
     both = also(also(run, "unknown"), "another", offset=100)
     assert [(note.kind, note.count) for note in verdict(both).notes] == [("recovered", 2)]
-
-
-def test_two_replicas_with_different_messages_at_one_place_diverge() -> None:
-    run = plain_run()
-    reads = [replace(r, message_id="unknown") if (r.replica, r.message_id) == ("n2", "b9") else r for r in run.reads]
-    result = verdict(run.with_reads(reads))
-    assert kinds(result) == {"divergent", "acknowledged-lost"}
-    (divergent,) = (finding for finding in result.violations if finding.kind == "divergent")
-    assert divergent.ids == ("T queue 0 offset 9: b9 on n0, n1 / unknown on n2",)
 
 
 @pytest.mark.parametrize("message_id", ["unknown", "other", ""])

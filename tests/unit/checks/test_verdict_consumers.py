@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 import pytest
-from model_runs import SECOND, TOPIC, Run, plain_run
+from model_runs import TOPIC, Run, handed, plain_run
 from verdict_helpers import ENOUGH, INCONCLUSIVE, PASSED, kinds
 
 from rmqkit.checks import judge
@@ -24,23 +24,11 @@ def received(
     return history
 
 
-def handed(run: Run, consumer: str = "g/0") -> list[ReceiveRecord]:
-    """Return the messages of replica n0 as deliveries, one each second after the last send."""
-    log = [read for read in run.reads if read.replica == "n0"]
-    places = [(item.message_id, item.topic, item.queue, item.offset) for item in log]
-    return [ReceiveRecord(consumer, *place, (30 + n) * SECOND) for n, place in enumerate(places)]
-
-
 def test_a_group_that_received_everything_passes() -> None:
     run = plain_run()
     result = judge(received(run, *handed(run)), replace(ENOUGH, min_consumers=1, ordered=True))
     assert result.status is PASSED, result
     assert (result.numbers["consumers"], result.numbers["received"]) == (1, 10)
-
-
-def test_messages_never_received_by_a_drained_group_are_lost() -> None:
-    (lost,) = judge(received(plain_run()), ENOUGH).violations
-    assert (lost.kind, lost.count) == ("consumer-lost", 10)
 
 
 def test_members_of_a_group_share_the_messages() -> None:
@@ -58,14 +46,6 @@ def test_a_group_that_was_not_drained_proves_nothing(drained: bool | None, text:
     result = judge(received(run, *handed(run)[:3], drained=drained), ENOUGH)
     assert result.status is INCONCLUSIVE
     assert [(doubt.kind, doubt.text) for doubt in result.doubts] == [("consumer-undrained", text)]
-
-
-def test_too_few_drained_groups_are_inconclusive() -> None:
-    run = plain_run()
-    result = judge(received(run, *handed(run)), replace(ENOUGH, min_consumers=2))
-    assert [(doubt.kind, doubt.text) for doubt in result.doubts] == [
-        ("consumers-undrained", "only 1 consumer groups were drained; 2 needed")
-    ]
 
 
 def test_only_messages_of_consumed_topics_can_be_lost() -> None:

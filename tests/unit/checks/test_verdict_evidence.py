@@ -5,29 +5,13 @@ from __future__ import annotations
 from dataclasses import replace
 
 import pytest
-from model_runs import INJECTED, REPLICAS, SECOND, TOPIC, Run, faults, plain_run, send
+from model_runs import INJECTED, REPLICAS, SECOND, TOPIC, faults, plain_run, send
 from verdict_helpers import ENOUGH, FAILED, INCONCLUSIVE, NOTHING_NEEDED, PASSED, also, doubts, verdict, without
 
 from rmqkit.checks import Thresholds, judge
 from rmqkit.history import Event, History, Outcome, RangeRecord, ReadRecord
 
 UNFELT = Event("kill-leader", "unfelt", "n0", faults()[-1].at_ns)
-
-
-@pytest.mark.parametrize(
-    ("run", "doubt"),
-    [
-        pytest.param(replace(plain_run(), faults=faults()[1:]), "no-fault", id="a fault that was not injected"),
-        pytest.param(replace(plain_run(), faults=[*faults(), UNFELT]), "fault-unfelt", id="a fault not felt"),
-        pytest.param(plain_run(replicas=("n0", "n1")), "replicas-unread", id="a replica was not read"),
-    ],
-)
-def test_missing_evidence_is_inconclusive(run: Run, doubt: str) -> None:
-    result = verdict(run)
-    assert result.status is INCONCLUSIVE
-    assert result.exit_code == 3
-    assert doubt in doubts(result)
-    assert result.violations == ()
 
 
 def test_a_fault_without_a_failover_ends_when_it_is_undone() -> None:

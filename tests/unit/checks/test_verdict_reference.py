@@ -5,9 +5,10 @@ from __future__ import annotations
 import pytest
 from hypothesis import HealthCheck, Phase, given, settings
 from hypothesis import strategies as st
-from reference import assert_as_the_reference
+from reference import IMPLEMENTED, NEVER_FOUND, assert_as_the_reference
 
 from rmqkit.checks import Thresholds, VerdictStatus, judge
+from rmqkit.checks.rules import RULES
 from rmqkit.history import History, Outcome, ReadRecord, ReceiveRecord, SendRecord, open_database
 
 # Few of each, so that they meet: ids that the kit gives, official clients' ids, none at all, and what looks alike.
@@ -81,6 +82,10 @@ thorough = settings(
 @given(histories(), st.booleans())
 def test_any_history_is_judged_as_by_the_reference(history: History, ordered: bool) -> None:
     assert_as_the_reference(judge(history, Thresholds(ordered=ordered)), history, ordered=ordered)
+
+
+def test_the_compared_kinds_exist() -> None:
+    assert (IMPLEMENTED | NEVER_FOUND) - {rule.kind for rule in RULES} == {"outage"}  # which is not a query
 
 
 def test_a_history_without_offsets_is_judged() -> None:

@@ -22,8 +22,8 @@ def runs(tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.MonkeyPat
 def run_rmqkit(capsys: pytest.CaptureFixture[str]) -> Callable[..., tuple[int, str, str]]:
     """Run a command in this process, and return its exit code, output and errors. None may show a traceback."""
 
-    def run(*argv: str) -> tuple[int, str, str]:
-        code = main(argv)
+    def run(*argv: str | Path) -> tuple[int, str, str]:
+        code = main([str(word) for word in argv])
         out, err = capsys.readouterr()
         assert "Traceback" not in out + err
         return code, out, err

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import io
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
@@ -12,7 +12,6 @@ import pytest
 sys.path.append(str(Path(__file__).parents[1] / "cluster"))
 from process_parts import fake_distribution, fake_java
 
-from rmqkit.cli import main
 from rmqkit.cli.output import EXIT_INTERRUPTED, EXIT_MACHINE, EXIT_OK, EXIT_USAGE
 from rmqkit.cluster.backends.distribution import Cache
 from rmqkit.cluster.backends.process import ProcessBackend, end_run, process_runs
@@ -38,59 +37,61 @@ def machine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Process
         end_run(folder)
 
 
-Capture = pytest.CaptureFixture[str]
+RunRmqkit = Callable[..., tuple[int, str, str]]
 
 
-def test_clusters_of_processes_are_listed_without_docker(machine: ProcessBackend, capsys: Capture) -> None:
-    assert main(["status", "--list"]) == EXIT_OK
-    assert capsys.readouterr().out == f"rmqkit-1-abc  4.9.8  {started_from()}\n"
+def test_clusters_of_processes_are_listed_without_docker(machine: ProcessBackend, run_rmqkit: RunRmqkit) -> None:
+    code, out, _ = run_rmqkit("status", "--list")
+    assert (code, out) == (EXIT_OK, f"rmqkit-1-abc  4.9.8  {started_from()}\n")
 
 
-def test_logs_are_shown_by_service(machine: ProcessBackend, capsys: Capture) -> None:
+def test_logs_are_shown_by_service(machine: ProcessBackend, run_rmqkit: RunRmqkit) -> None:
     from rmqkit.waiting import Pending, wait_until
 
     wait_until(lambda: machine.logs("rmqkit-1-abc/n1") or Pending("silent"), label="n1 spoke", timeout_s=20)
-    assert main(["logs", "n1"]) == EXIT_OK
-    assert "org.apache.rocketmq.broker.BrokerStartup" in capsys.readouterr().out
-    assert main(["logs", "n7"]) == EXIT_USAGE
-    assert "n0, n1, n2, namesrv0" in capsys.readouterr().err
+    code, out, _ = run_rmqkit("logs", "n1")
+    assert code == EXIT_OK
+    assert "org.apache.rocketmq.broker.BrokerStartup" in out
+    code, _, err = run_rmqkit("logs", "n7")
+    assert code == EXIT_USAGE
+    assert "n0, n1, n2, namesrv0" in err
 
 
 @pytest.mark.parametrize("words", [["rmqkit-1-abc"], [], ["--all"]])
 def test_down_removes_a_cluster_by_name_or_all_of_them(
-    machine: ProcessBackend, capsys: Capture, words: list[str]
+    machine: ProcessBackend, run_rmqkit: RunRmqkit, words: list[str]
 ) -> None:
-    assert main(["down", *words]) == EXIT_OK
-    assert capsys.readouterr().out == "removed rmqkit-1-abc\n"
+    code, out, _ = run_rmqkit("down", *words)
+    assert (code, out) == (EXIT_OK, "removed rmqkit-1-abc\n")
     assert list(process_runs(machine.cache)) == []
 
 
 def test_a_cluster_started_in_another_folder_must_be_named(
-    machine: ProcessBackend, capsys: Capture, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    machine: ProcessBackend, run_rmqkit: RunRmqkit, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     where = started_from()
     monkeypatch.chdir(tmp_path)
     for words in (["kill-leader"], ["load", "run"], ["status"], ["logs"], ["down"]):
-        assert main(words) == EXIT_USAGE
-        err = capsys.readouterr().err
+        code, _, err = run_rmqkit(*words)
+        assert code == EXIT_USAGE
         assert "none of the running clusters was started by you from this folder" in err
         assert f"rmqkit-1-abc  4.9.8  {where}" in err
-    assert main(["down", "rmqkit-1-abc"]) == EXIT_OK
+    assert run_rmqkit("down", "rmqkit-1-abc")[0] == EXIT_OK
 
 
 def test_a_kept_cluster_is_preferred_to_clusters_of_running_tests(
-    machine: ProcessBackend, capsys: Capture, monkeypatch: pytest.MonkeyPatch
+    machine: ProcessBackend, run_rmqkit: RunRmqkit, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with reserve_block(40) as block:
         spec = ClusterSpec.pod(base_port=block.base, version="4.9.8")
         with machine.running(spec, run="rmqkit-2-test"):
-            assert main(["down"]) == EXIT_OK
-            assert capsys.readouterr().out == "removed rmqkit-1-abc\n"
+            code, out, _ = run_rmqkit("down")
+            assert (code, out) == (EXIT_OK, "removed rmqkit-1-abc\n")
             assert [run.name for _, run in process_runs(machine.cache)] == ["rmqkit-2-test"]
 
 
 @pytest.mark.parametrize(
-    ("words", "answer", "code", "left"),
+    ("words", "answer", "expected", "left"),
     [
         (["down"], "n", EXIT_INTERRUPTED, 1),
         (["down"], "", EXIT_OK, 0),
@@ -105,42 +106,43 @@ def test_a_kept_cluster_is_preferred_to_clusters_of_running_tests(
 )
 def test_destructive_commands_ask_before_they_use_an_unnamed_cluster(
     machine: ProcessBackend,
-    capsys: Capture,
+    run_rmqkit: RunRmqkit,
     monkeypatch: pytest.MonkeyPatch,
     words: list[str],
     answer: str | None,
-    code: int,
+    expected: int,
     left: int,
 ) -> None:
     terminal = io.StringIO("" if answer is None else f"{answer}\n")
     monkeypatch.setattr(terminal, "isatty", lambda: True)
     monkeypatch.setattr(sys, "stdin", terminal)
-    assert main(words) == code
+    code, out, err = run_rmqkit(*words)
+    assert code == expected
     assert terminal.read() == "", "the question was not asked"
-    out, err = capsys.readouterr()
     assert "rmqkit-1-abc" in out + err
     assert len(list(process_runs(machine.cache))) == left
 
 
 def test_a_machine_without_docker_gets_no_hint_to_start_it(
-    tmp_path: Path, capsys: Capture, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, run_rmqkit: RunRmqkit, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """On a machine that has run nothing yet."""
     monkeypatch.setenv("RMQKIT_CACHE", str(tmp_path / "cache"))
     monkeypatch.setenv("DOCKER_HOST", "unix:///nowhere.sock")
     monkeypatch.setenv("PATH", "/nowhere")
     for words in (["status"], ["logs"], ["down"], ["kill-leader"]):
-        assert main(words) == EXIT_USAGE
-        said = capsys.readouterr().err
-        assert "no cluster of rmqkit is running" in said
-        assert "start one with `rmqkit up`" in said
-    assert main(["down", "--stale"]) == EXIT_OK
+        code, _, err = run_rmqkit(*words)
+        assert code == EXIT_USAGE
+        assert "no cluster of rmqkit is running" in err
+        assert "start one with `rmqkit up`" in err
+    assert run_rmqkit("down", "--stale")[0] == EXIT_OK
     monkeypatch.setenv("RMQKIT_BACKEND", "docker")
-    assert main(["status"]) == EXIT_MACHINE
+    assert run_rmqkit("status")[0] == EXIT_MACHINE
 
 
-def test_a_running_cluster_is_not_stale(machine: ProcessBackend, capsys: Capture) -> None:
-    assert main(["down", "--stale"]) == EXIT_OK
-    assert capsys.readouterr().out == "removed the leftovers of 0 clusters\n"
-    assert main(["down", "other"]) == EXIT_USAGE
-    assert "clusters: rmqkit-1-abc" in capsys.readouterr().err
+def test_a_running_cluster_is_not_stale(machine: ProcessBackend, run_rmqkit: RunRmqkit) -> None:
+    code, out, _ = run_rmqkit("down", "--stale")
+    assert (code, out) == (EXIT_OK, "removed the leftovers of 0 clusters\n")
+    code, _, err = run_rmqkit("down", "other")
+    assert code == EXIT_USAGE
+    assert "clusters: rmqkit-1-abc" in err

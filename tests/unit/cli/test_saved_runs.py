@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import shlex
 import socket
+from collections.abc import Callable
 from contextlib import contextmanager
 from dataclasses import fields
 from functools import cache
@@ -14,7 +15,6 @@ from typing import Any
 
 import pytest
 
-from rmqkit import cli
 from rmqkit.artifacts.locate import LocationReport, ReplicaView, classify
 from rmqkit.checks import Thresholds, Verdict, judge
 from rmqkit.cli import runs
@@ -24,6 +24,8 @@ from rmqkit.faults import Kill, Pause, Schedule, Step
 from rmqkit.history import History, load_history, save_history
 from rmqkit.report import write_artifacts
 from rmqkit.spec.spec import ClusterSpec
+
+RunRmqkit = Callable[..., tuple[int, str, str]]
 
 SAVED = Path(__file__).parents[2] / "histories"
 ENOUGH = Thresholds(min_acked_before=5, min_acked_after=5, min_replicas=3)
@@ -57,7 +59,7 @@ def artifacts(folder: Path, saved: str, *, thresholds: Thresholds = ENOUGH, **su
 
 
 @pytest.mark.parametrize(
-    ("saved", "code"),
+    ("saved", "expected"),
     [
         ("passed-drill-4.5.1-leader-killed", EXIT_OK),
         ("failed-acknowledged-lost-whole-tail", EXIT_FAILED),
@@ -65,56 +67,58 @@ def artifacts(folder: Path, saved: str, *, thresholds: Thresholds = ENOUGH, **su
     ],
 )
 def test_exit_code_and_text_follow_the_verdict(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str], saved: str, code: int
+    tmp_path: Path, run_rmqkit: RunRmqkit, saved: str, expected: int
 ) -> None:
     folder = artifacts(tmp_path / "run", saved)
     _, verdict = judged(saved, ENOUGH)
-    assert cli.main(["check", str(folder)]) == code
-    out, err = capsys.readouterr()
+    code, out, err = run_rmqkit("check", folder)
+    assert (code, err) == (expected, "")
     assert out.startswith(f"{verdict.status}: ")
     assert str(verdict) not in out
-    assert cli.main(["check", "--verbose", str(folder)]) == code
-    assert str(verdict) in capsys.readouterr().out
-    assert err == ""
-    assert cli.main(["check", str(folder), "--json"]) == code
-    answer = json.loads(capsys.readouterr().out)
+    code, out, _ = run_rmqkit("check", "--verbose", folder)
+    assert code == expected
+    assert str(verdict) in out
+    code, out, _ = run_rmqkit("check", folder, "--json")
+    assert code == expected
+    answer = json.loads(out)
     assert answer["verdict"] == json.loads(json.dumps(verdict.as_dict()))
     assert answer["recorded"] == str(verdict.status)
 
 
-def test_the_locations_of_lost_messages_are_shown(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_the_locations_of_lost_messages_are_shown(tmp_path: Path, run_rmqkit: RunRmqkit) -> None:
     """The drill recorded the locations, and its cluster is gone."""
     view = ReplicaView("n0", served=False)
     places = LocationReport((classify("b5", [view]),), left_out=4)
     folder = artifacts(tmp_path / "run", "failed-acknowledged-lost-whole-tail", lost=places.as_dict())
-    assert cli.main(["check", "-v", str(folder)]) == EXIT_FAILED
-    assert capsys.readouterr().out.endswith(f"\n\n{places}\n")
+    code, out, _ = run_rmqkit("check", "-v", folder)
+    assert code == EXIT_FAILED
+    assert out.endswith(f"\n\n{places}\n")
 
 
-def test_a_different_outage_limit_changes_the_verdict(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_different_outage_limit_changes_the_verdict(tmp_path: Path, run_rmqkit: RunRmqkit) -> None:
     folder = artifacts(tmp_path / "run", "passed-drill-4.5.1-leader-killed")
-    assert cli.main(["check", str(folder), "--max-outage", "2"]) == EXIT_FAILED
-    assert "the recorded verdict was PASSED; it is FAILED now" in capsys.readouterr().err
-    assert cli.main(["check", str(folder), "--max-outage", "0"]) == EXIT_USAGE
+    code, _, err = run_rmqkit("check", folder, "--max-outage", "2")
+    assert code == EXIT_FAILED
+    assert "the recorded verdict was PASSED; it is FAILED now" in err
+    assert run_rmqkit("check", folder, "--max-outage", "0")[0] == EXIT_USAGE
 
 
-def test_markdown_is_appended_to_the_ci_summary(tmp_path: Path) -> None:
+def test_markdown_is_appended_to_the_ci_summary(tmp_path: Path, run_rmqkit: RunRmqkit) -> None:
     folder = artifacts(tmp_path / "run", "failed-acknowledged-lost-whole-tail")
     summary = tmp_path / "summary.md"
     summary.write_text("# A job\n\n")
-    assert cli.main(["check", str(folder), "--markdown", str(summary)]) == EXIT_FAILED
+    assert run_rmqkit("check", folder, "--markdown", summary)[0] == EXIT_FAILED
     assert summary.read_text() == "# A job\n\n" + (folder / "verdict.md").read_text()
     for wrong in (tmp_path, tmp_path / "no" / "x"):
-        assert cli.main(["check", str(folder), "--markdown", str(wrong)]) == EXIT_USAGE
+        assert run_rmqkit("check", folder, "--markdown", wrong)[0] == EXIT_USAGE
 
 
-def test_a_deployment_folder_is_referred_to_doctor(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_deployment_folder_is_referred_to_doctor(tmp_path: Path, run_rmqkit: RunRmqkit) -> None:
     path = tmp_path / "cluster.yaml"
     path.write_text("name: orders\n")
-    assert cli.main(["check", str(path)]) == EXIT_USAGE
-    assert capsys.readouterr().err == (
-        f"rmqkit: {path} describes a cluster, not a run\nWhat to do: to check it: rmqkit doctor {path}\n"
-    )
+    code, _, err = run_rmqkit("check", path)
+    assert code == EXIT_USAGE
+    assert err == f"rmqkit: {path} describes a cluster, not a run\nWhat to do: to check it: rmqkit doctor {path}\n"
 
 
 # ---- replay
@@ -158,10 +162,10 @@ RECORDED = {
 }
 
 
-def test_a_drill_is_repeated_with_its_options(tmp_path: Path, fake_run: FakeRun) -> None:
+def test_a_drill_is_repeated_with_its_options(tmp_path: Path, fake_run: FakeRun, run_rmqkit: RunRmqkit) -> None:
     bound = Thresholds(max_outage_s=12.5)
     folder = artifacts(tmp_path / "run", "passed-drill-4.5.1-leader-killed", thresholds=bound, **RECORDED)
-    assert cli.main(["replay", str(folder), "--report", str(tmp_path / "two")]) == 1
+    assert run_rmqkit("replay", folder, "--report", tmp_path / "two")[0] == 1
     ((command, given),) = fake_run.calls
     spec = given.pop("spec")
     assert given.pop("source").schedule == SCHEDULE
@@ -192,19 +196,18 @@ def test_a_drill_is_repeated_with_its_options(tmp_path: Path, fake_run: FakeRun)
     assert spec == SPEC.shifted(by)
 
 
-def test_a_schedule_is_repeated_with_its_seed(
-    tmp_path: Path, fake_run: FakeRun, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_a_schedule_is_repeated_with_its_seed(tmp_path: Path, fake_run: FakeRun, run_rmqkit: RunRmqkit) -> None:
     folder = artifacts(tmp_path / "a run", "passed-drill-4.5.1-leader-killed", **{**RECORDED, "command": "chaos"})
     fake_run.build = "4.9.8: another commit"
-    assert cli.main(["replay", str(folder), "--max-outage", "9", "--timeout", "44", "--json"]) == 1
+    code, _, err = run_rmqkit("replay", folder, "--max-outage", "9", "--timeout", "44", "--json")
+    assert code == 1
     ((command, given),) = fake_run.calls
     assert command == "chaos"
     assert given["source"].schedule == SCHEDULE
     assert (given["max_outage"], given["timeout"], given["as_json"]) == (9.0, 44.0, True)
     assert shlex.split(given["again"]) == ["rmqkit", "replay", str(folder), "--max-outage", "9", "--timeout", "44"]
     said = "rmqkit: the run was recorded with 4.9.8: as recorded; this image is 4.9.8: another commit"
-    assert said in capsys.readouterr().err
+    assert said in err
 
 
 def damaged(folder: Path) -> None:
@@ -237,15 +240,16 @@ def spec_of_nobody(folder: Path) -> None:
 def test_a_run_without_its_options_cannot_be_repeated(
     tmp_path: Path,
     fake_run: FakeRun,
-    capsys: pytest.CaptureFixture[str],
+    run_rmqkit: RunRmqkit,
     damage: Any,
     summary: dict[str, Any],
     said: str,
 ) -> None:
     folder = artifacts(tmp_path / "run", "passed-drill-4.5.1-leader-killed", **{**RECORDED, **summary})
     damage(folder)
-    assert cli.main(["replay", str(folder)]) == EXIT_USAGE
-    assert said in capsys.readouterr().err
+    code, _, err = run_rmqkit("replay", folder)
+    assert code == EXIT_USAGE
+    assert said in err
     assert fake_run.calls == []
 
 
@@ -256,17 +260,24 @@ RECEIVED = Path(__file__).parents[2] / "histories" / "passed-received-by-a-group
 
 
 @pytest.mark.parametrize("saved", [False, True], ids=["exported", "folder of a report"])
-def test_a_history_can_be_queried(tmp_path: Path, capsys: pytest.CaptureFixture[str], saved: bool) -> None:
+def test_a_history_can_be_queried(tmp_path: Path, run_rmqkit: RunRmqkit, saved: bool) -> None:
     if saved:
         save_history(load_history(RECEIVED), tmp_path / "history")
     sql = "SELECT message_id, consumer_group FROM sends JOIN receives USING (message_id) ORDER BY message_id LIMIT 2"
-    assert cli.main(["sql", str(tmp_path if saved else RECEIVED), sql, "--json"]) == EXIT_OK
-    assert json.loads(capsys.readouterr().out) == [
+    code, out, _ = run_rmqkit("sql", tmp_path if saved else RECEIVED, sql, "--json")
+    assert code == EXIT_OK
+    assert json.loads(out) == [
         {"message_id": "a0", "consumer_group": "g"},
         {"message_id": "a1", "consumer_group": "g"},
     ]
 
 
-def test_an_invalid_query_is_a_usage_error(capsys: pytest.CaptureFixture[str]) -> None:
-    assert cli.main(["sql", str(RECEIVED), "SELECT nothing FROM sends"]) == EXIT_USAGE
-    assert '"nothing" not found' in capsys.readouterr().err
+def test_the_result_of_a_query_is_a_table(run_rmqkit: RunRmqkit) -> None:
+    code, out, _ = run_rmqkit("sql", RECEIVED, "SELECT min(message_id) AS first FROM sends")
+    assert (code, out.split()) == (EXIT_OK, ["first", "a0"])
+
+
+def test_an_invalid_query_is_a_usage_error(run_rmqkit: RunRmqkit) -> None:
+    code, _, err = run_rmqkit("sql", RECEIVED, "SELECT nothing FROM sends")
+    assert code == EXIT_USAGE
+    assert '"nothing" not found' in err

@@ -57,20 +57,16 @@ class PowerCut(ProcessFault):
 
     def apply(self, cluster: Cluster, targets: Sequence[Peer]) -> Revert:
         """Freeze all targets, so that none acknowledges anything after the power failure, and stop their disks."""
-
-        def cut(peers: Sequence[Peer]) -> None:
+        starts = ExitStack()  # if one fails, the others are started all the same
+        for peer in targets:
+            starts.callback(cluster.start_peer, peer)
+        with reverted_on_error(starts.close):
             try:
-                cluster.stop_disks(peers, flush_config=self.flush_config)
+                cluster.stop_disks(targets, flush_config=self.flush_config)
             finally:
-                with ThreadPoolExecutor(len(peers), thread_name_prefix="rmqkit-power") as workers:
-                    list(workers.map(cluster.kill, peers))
-
-        def start(peers: Sequence[Peer]) -> None:
-            with ExitStack() as starts:  # if one fails, the others are started all the same
-                for peer in peers:
-                    starts.callback(cluster.start_peer, peer)
-
-        return apply_to_all([targets], cut, start)
+                with ThreadPoolExecutor(len(targets), thread_name_prefix="rmqkit-power") as workers:
+                    list(workers.map(cluster.kill, targets))
+        return starts.close
 
 
 STORE: Final = "/store"
@@ -88,16 +84,11 @@ class StoreFault(SidecarFault):
         raise NotImplementedError
 
     def apply(self, cluster: Cluster, targets: Sequence[Peer]) -> Revert:
-        sidecars: dict[Peer, Sidecar] = {}
-
-        def start(peer: Peer) -> None:
-            sidecars[peer] = Sidecar.start(cluster, self.task(cluster, peer), auto_revert_s=self.auto_revert_s)
-
-        def stop(peer: Peer) -> None:
-            if peer in sidecars:
-                sidecars.pop(peer).stop()
-
-        return apply_to_all(targets, start, stop)
+        stops = ExitStack()
+        with reverted_on_error(stops.close):
+            for peer in targets:
+                stops.callback(Sidecar.start(cluster, self.task(cluster, peer), auto_revert_s=self.auto_revert_s).stop)
+        return stops.close
 
 
 def user_of(cluster: Cluster, peer: Peer) -> str:

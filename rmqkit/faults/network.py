@@ -355,10 +355,9 @@ def spec_of(cluster: Cluster) -> ClusterSpec:
     return cluster.spec
 
 
-def specs_of(cluster: Cluster, peers: Sequence[Peer]) -> tuple[GroupSpec, tuple[PeerSpec, ...]]:
-    """Return the specification of the peers' group, and of the peers."""
-    group = spec_of(cluster).group(peers[0].group)
-    return group, tuple(group.peer(peer.id) for peer in peers)
+def specs_of(cluster: Cluster, peers: Sequence[Peer]) -> tuple[PeerSpec, ...]:
+    """Return the specifications of these peers."""
+    return tuple(spec_of(cluster).group(peer.group).peer(peer.id) for peer in peers)
 
 
 def parse_traffic(text: str) -> frozenset[Traffic]:
@@ -397,8 +396,8 @@ class GroupLinksFault(NetworkFault):
         parse_traffic(self.traffic)
 
     def flows(self, cluster: Cluster, targets: Sequence[Peer]) -> tuple[Flow, ...]:
-        group, peers = specs_of(cluster, targets)
-        return isolation_flows(spec_of(cluster), group, peers, parse_traffic(self.traffic))
+        spec, peers = spec_of(cluster), specs_of(cluster, targets)
+        return isolation_flows(spec, spec.group(targets[0].group), peers, parse_traffic(self.traffic))
 
 
 DIRECTIONS = ("both", "out", "in")
@@ -431,7 +430,7 @@ class Isolate(GroupLinksFault):
 
     def flows(self, cluster: Cluster, targets: Sequence[Peer]) -> tuple[Flow, ...]:
         flows = GroupLinksFault.flows(self, cluster, targets)
-        own = {peer.uid for peer in specs_of(cluster, targets)[1]}
+        own = {peer.uid for peer in specs_of(cluster, targets)}
         if self.direction == "out":
             return tuple(flow for flow in flows if flow.uid in own)
         if self.direction == "in":
@@ -493,7 +492,7 @@ class CutLink(NetworkFault):
         return ("->" if self.one_way else "--").join(map(str, targets))
 
     def flows(self, cluster: Cluster, targets: Sequence[Peer]) -> tuple[Flow, ...]:
-        _, (first, second) = specs_of(cluster, targets)
+        first, second = specs_of(cluster, targets)
         kinds = parse_traffic(self.traffic)
         return flows_between(first, second, kinds) if self.one_way else link_flows(first, second, kinds)
 
@@ -532,8 +531,7 @@ class Ring(GroupLinksFault):
         return tuple(peers)
 
     def flows(self, cluster: Cluster, targets: Sequence[Peer]) -> tuple[Flow, ...]:
-        _, peers = specs_of(cluster, targets)
-        return ring_flows(peers, parse_traffic(self.traffic))
+        return ring_flows(specs_of(cluster, targets), parse_traffic(self.traffic))
 
 
 @dataclass(frozen=True, slots=True)
@@ -546,7 +544,7 @@ class CutNameServer(NetworkFault):
 
     def flows(self, cluster: Cluster, targets: Sequence[Peer]) -> tuple[Flow, ...]:
         names = [self.nameserver] if self.nameserver else []
-        _, peers = specs_of(cluster, targets)
+        peers = specs_of(cluster, targets)
         return tuple(flow for peer in peers for flow in nameserver_flows(spec_of(cluster), peer, names))
 
     def describe(self) -> str:
@@ -564,8 +562,7 @@ class CutClients(NetworkFault):
         return NetworkFault.unsupported_reason(self, cluster) or clients_unsupported_reason(cluster)
 
     def flows(self, cluster: Cluster, targets: Sequence[Peer]) -> tuple[Flow, ...]:
-        _, peers = specs_of(cluster, targets)
-        return tuple(flow for peer in peers for flow in client_flows(spec_of(cluster), peer))
+        return tuple(flow for peer in specs_of(cluster, targets) for flow in client_flows(spec_of(cluster), peer))
 
 
 def clients_unsupported_reason(cluster: Cluster) -> str:

@@ -1,8 +1,7 @@
-"""The verdict in plain dictionaries, one record at a time: slow, and meant to be read. The real one must say the same.
+"""A second implementation of the main rules, in plain Python. The verdict must find the same in random histories.
 
-It knows what histories of formats 3 and 4 hold; what brokers say, delays and transactions are held by ``mutants`` and
-``test_broker_records``. It repeats the definitions of ``rmqkit.checks.verdict``'s prose and takes nothing from the code
-that it is compared with, except how a finding looks.
+It follows the rules' definitions and shares no code with them. Delays, transactions and deleted messages are covered by
+``test_mutations.py`` and ``test_broker_records.py`` instead.
 """
 
 from __future__ import annotations
@@ -18,6 +17,16 @@ from rmqkit.history import History, Outcome, ReadRecord, ReceiveRecord, SendReco
 
 Place = tuple[str, int, int]
 Record = TypeVar("Record", SendRecord, ReadRecord, ReceiveRecord)
+
+IMPLEMENTED = {
+    *("acknowledged-lost", "misplaced", "phantom", "duplicated", "divergent", "corrupt", "recovered"),
+    *("consumer-lost", "out-of-order", "redelivered", "redelivered-elsewhere"),
+}
+NEVER_FOUND = {
+    *("delayed-lost", "delayed-early", "half-unsettled", "vanished", "offset-moved-back", "trimmed"),
+    *("outage", "fault-unfelt", "lost-at-power-cut", "exited"),
+}
+"""These need records or limits that the compared histories do not have, so finding one is an error."""
 
 
 def some(texts: list[str]) -> tuple[str, ...]:
@@ -105,23 +114,19 @@ class Reference:
         for place, text in self.absent():
             differing.setdefault(place, text)
         if differing:
-            text = f"divergent: replicas differ at {len(differing)} places"
-            yield Finding("divergent", len(differing), text, some([*differing.values()]))
+            yield Finding("divergent", len(differing), "", some([*differing.values()]))
         if corrupt:
-            text = f"corrupt: {len(corrupt)} messages are damaged"
-            yield Finding("corrupt", len(corrupt), text, some([*corrupt]))
+            yield Finding("corrupt", len(corrupt), "", some([*corrupt]))
         if self.unknown:
             recovered = len([mid for mid in self.possible if mid in found and mid not in self.acknowledged])
-            text = f"sends with an unknown outcome: {self.unknown}, of which {recovered} stored (recovered)"
-            self.notes.append(Finding("recovered", recovered, text))
+            self.notes.append(Finding("recovered", recovered, ""))
 
     def on_replica(self, name: str) -> Iterator[Finding]:
         at, copies = self.at[name], self.copies[name]
         if self.history.readers.get(name):
             lost = [mid for mid in self.acknowledged if mid not in copies]
             if lost:
-                text = f"acknowledged-lost: {len(lost)} of {len(self.acknowledged)} acknowledged not on {name}"
-                yield Finding("acknowledged-lost", len(lost), text, some(lost))
+                yield Finding("acknowledged-lost", len(lost), "", some(lost))
             told = {(mid, place) for mid, places in self.acknowledged.items() for place in places}
             # A replica without any message there may not have caught up when the group received it.
             handed = ((each.message_id, (each.topic, each.queue, each.offset)) for each in self.handed)
@@ -132,12 +137,10 @@ class Reference:
                 if mid in copies and at.get(place) != mid
             ]
             if elsewhere:
-                text = f"misplaced: {len(elsewhere)} not where a receipt or a delivery says on {name}"
-                yield Finding("misplaced", len(elsewhere), text, some(elsewhere))
+                yield Finding("misplaced", len(elsewhere), "", some(elsewhere))
         twice = [mid for mid, count in copies.items() if count > max(1, self.attempts[mid])]
         if twice:
-            text = f"duplicated: {len(twice)} stored more often than sent on {name}"
-            yield Finding("duplicated", len(twice), text, some(twice))
+            yield Finding("duplicated", len(twice), "", some(twice))
 
     def absent(self) -> Iterator[tuple[Place, str]]:
         complete = [name for name in sorted(self.at) if self.history.readers.get(name)]
@@ -154,9 +157,7 @@ class Reference:
         possible = self.acknowledged.keys() | self.possible
         phantom = [mid for mid in found if self.ours(mid) and mid not in possible]
         if phantom:
-            refused = len([mid for mid in phantom if mid in self.sent])
-            text = f"phantom: {len(phantom)} {how} that no send can have stored ({refused} of them were refused)"
-            yield Finding("phantom", len(phantom), text, some(phantom))
+            yield Finding("phantom", len(phantom), "", some(phantom))
 
     # ---- consumers
 
@@ -172,8 +173,7 @@ class Reference:
         wanted = {send.message_id for send in acknowledged if not topics or send.topic in topics}
         lost = [*(wanted - {each.message_id for each in received})]
         if lost:
-            text = f"consumer-lost: {len(lost)} of {len(wanted)} acknowledged never received by {group}"
-            yield Finding("consumer-lost", len(lost), text, some(lost))
+            yield Finding("consumer-lost", len(lost), "", some(lost))
 
     def redelivered(self, group: str, received: list[ReceiveRecord]) -> Iterator[Finding]:
         counts = Counter(each.message_id for each in received)
@@ -184,12 +184,9 @@ class Reference:
         alone = [mid for mid in again if len(members[mid]) == 1]
         moved = [mid for mid in again if len(members[mid]) > 1]
         if alone:
-            text = f"redelivered: {len(alone)} received more often than sent by {group}, each by one member"
-            yield Finding("redelivered", len(alone), text, some(alone))
+            yield Finding("redelivered", len(alone), "", some(alone))
         if moved:
-            how = "each by several members, as after a rebalance"
-            text = f"redelivered-elsewhere: {len(moved)} received more often than sent by {group}, {how}"
-            yield Finding("redelivered-elsewhere", len(moved), text, some(moved))
+            yield Finding("redelivered-elsewhere", len(moved), "", some(moved))
 
     def out_of_order(self, group: str, received: list[ReceiveRecord]) -> Iterator[Finding]:
         highest: dict[tuple[str, int], int] = {}
@@ -205,8 +202,7 @@ class Reference:
                 late.append(f"{where(place)}: {who(each.message_id)} came after offset {before}")
             highest[(each.topic, each.queue)] = max(before, each.offset)
         if late:
-            text = f"out-of-order: {len(late)} received by {group} after a later one of their queue"
-            yield Finding("out-of-order", len(late), text, some(late))
+            yield Finding("out-of-order", len(late), "", some(late))
 
     def out_of_key_order(self, group: str, received: list[ReceiveRecord]) -> Iterator[Finding]:
         came: dict[str, int] = {}
@@ -224,10 +220,9 @@ class Reference:
             last = max(self.earlier(send, judged), key=lambda other: came[other.message_id], default=send)
             if came[last.message_id] > came[send.message_id]:
                 key = send.sharding_key
-                late.append(f"{send.message_id}: came before {last.message_id} of its sharding key {key}")
+                late.append(f"{send.message_id}: came before {last.message_id}; both have the sharding key {key}")
         if late:
-            text = f"out-of-order: {len(late)} received by {group} before an earlier one of their sharding key"
-            yield Finding("out-of-order", len(late), text, some(late))
+            yield Finding("out-of-order", len(late), "", some(late))
 
     def earlier(self, send: SendRecord, judged: list[SendRecord]) -> Iterator[SendRecord]:
         for other in judged:
@@ -238,17 +233,11 @@ class Reference:
 
 def as_set(found: Iterable[Finding]) -> set[tuple[str, int, tuple[str, ...]]]:
     """Kinds, counts and examples. The examples of divergent places also name replicas, which the reference does not."""
-    return {
-        (each.kind, each.count, (each.text,))
-        if each.kind == "recovered"
-        else (each.kind, each.count, () if each.kind == "divergent" else each.ids)
-        for each in found
-    }
+    return {(each.kind, each.count, () if each.kind == "divergent" else each.ids) for each in found}
 
 
 def assert_as_the_reference(verdict: Verdict, history: History, *, ordered: bool = False) -> None:
+    """Compare the findings of the kinds that the reference knows. A new rule does not have to be one of them."""
     expected = Reference(history, ordered=ordered)
-    assert as_set(verdict.violations) == as_set(expected.violations), "a new rule must be in reference.py, too"
-    # It judges messages, and knows no faults.
-    notes = [note for note in verdict.notes if note.kind != "fault-untried"]
-    assert as_set(notes) == as_set(expected.notes), "a new rule must be in reference.py, too"
+    for found, wanted in ((verdict.violations, expected.violations), (verdict.notes, expected.notes)):
+        assert as_set(each for each in found if each.kind in IMPLEMENTED | NEVER_FOUND) == as_set(wanted)

@@ -51,7 +51,7 @@ def test_messages_deleted_by_retention_are_not_lost() -> None:
     assert kinds(judge(run.history(), ENOUGH))[0] == ["acknowledged-lost"]
     result = judge(held(run.history(), 3, on=("n1",)), ENOUGH)
     assert result.status is PASSED, result
-    assert "trimmed: 3 of 13 acknowledged were deleted by n1 itself" in str(result)
+    assert "trimmed: retention deleted 3 of 13 acknowledged messages on n1" in str(result)
 
 
 def test_without_an_offset_in_the_receipt_other_replicas_show_what_was_deleted() -> None:
@@ -235,4 +235,4 @@ def test_an_unknown_transaction_step_is_refused() -> None:
 
 def test_a_violation_comes_with_advice() -> None:
     text = str(judge(cut(plain_run(), 3, on=("n1",)).history(), ENOUGH))
-    assert "      → see where each of them is: `rmqkit locate --history FOLDER`" in text
+    assert "      → to find them, run `rmqkit locate --history FOLDER`" in text

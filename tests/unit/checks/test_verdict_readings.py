@@ -120,7 +120,7 @@ def test_a_broker_group_without_the_messages_lost_nothing(address: str) -> None:
         history.reader_done(name, reached_end=True)
     result = judge(asked(history, TOPIC, by=others), replace(ENOUGH, min_replicas=0))
     assert (result.status, doubts(result), lost_ids(history)) == (INCONCLUSIVE, {"several-groups"}, ()), result
-    assert "T was read from 6 replicas, and its group has 3" in str(result)
+    assert "T was read from 6 replicas, but its group has 3" in str(result)
 
 
 def test_the_last_reading_of_a_replica_counts() -> None:

@@ -233,6 +233,10 @@ def query_lag(
     return tuple(sorted(lags, key=lambda lag: lag.queue.order))
 
 
+def _no_master(queue: MessageQueue) -> NoLeaderError:
+    return NoLeaderError(f"no connection to the master of {queue}", hint="wait for the group to have a leader again")
+
+
 class GroupConsumer:
     """Consumes topics as a member of a group. Use it in a ``with`` block, which joins and leaves the group.
 
@@ -391,9 +395,9 @@ class GroupConsumer:
         self._end()
         deadline = Deadline.after(self._close_timeout_s)
         threads = [thread for thread in (self._member, self._puller) if thread.ident is not None]
-        if threads:
-            self._member.join(deadline.left_s)
         try:
+            if threads:
+                self._member.join(deadline.left_s)
             errors = self._commit(tuple(self._states.values()))
             self._ask_all(unregister_command(self.client_id, consumerGroup=self.group))
         finally:
@@ -452,7 +456,8 @@ class GroupConsumer:
         """Return new messages, in order within each queue. Waits up to ``timeout_s`` for the first.
 
         With ``auto_commit``, the messages of the previous call count as consumed. If there are no messages and a queue
-        could not be pulled for longer than ``give_up_s``, raises the error.
+        could not be pulled for longer than ``give_up_s``, raises the error. Returns no messages if another thread
+        closes the consumer meanwhile.
         """
         self._check_open()
         deadline = Deadline.after(timeout_s)
@@ -460,16 +465,32 @@ class GroupConsumer:
             self._acknowledge()
         with self._lock:
             self._arrived.wait_for(
-                lambda: self._failure or any(state.pulled for state in self._states.values()), deadline.left_s
+                lambda: self._stopping.is_set() or any(state.pulled for state in self._states.values()), deadline.left_s
             )
-            self._raise_failure()
-            states = tuple(self._states.values())
-            messages = tuple(message for state in states if state.pulled for message in state.take_batch())
-        for state in states:
-            if state.pull is None:  # its buffer may have been full
-                self._pull(state)
-            if not messages and state.problem and time.monotonic() - state.failing_since > self._give_up_s:
-                raise state.problem
+        self._raise_failure()
+        if self._stopping.is_set():
+            return ()
+        if messages := self._take_messages():
+            return messages
+        for state in tuple(self._states.values()):
+            if (problem := state.problem) and time.monotonic() - state.failing_since > self._give_up_s:
+                raise problem
+        return ()
+
+    def _take_messages(self) -> tuple[StoredMessage, ...]:
+        """Take the next batch of each queue, and continue to pull the queues whose buffers were full."""
+        try:
+            with self._lock:
+                states = tuple(self._states.values())
+                messages = tuple(message for state in states if state.pulled for message in state.take_batch())
+            for state in states:
+                if state.pull is None:
+                    self._pull(state)
+        except BaseException:  # Ctrl-C: the caller does not get these messages, so they must not be acknowledged
+            with self._lock:
+                for state in self._states.values():
+                    state.move_to(state.acknowledged)
+            raise
         return messages
 
     def _acknowledge(self) -> None:
@@ -582,16 +603,19 @@ class GroupConsumer:
         """Send a pull for a queue, unless one is in flight or has just failed, or enough messages are buffered."""
         with self._lock:
             now = time.monotonic()
-            channel = self._connection_to(state.queue.broker_name)
             if (
-                channel is None
-                or state.pull is not None
+                state.pull is not None
                 or state.retry_at > now
                 or state.pull_offset - state.position >= self._buffer_messages
                 or sum(other.buffered_bytes for other in self._states.values()) >= self._buffer_bytes
                 or self._states.get(state.queue) is not state
                 or self._stopping.is_set()
             ):
+                return
+            channel = self._connection_to(state.queue.broker_name)
+            if channel is None:
+                if state.problem is None:  # no pull failed, because none was in flight when the connection was lost
+                    state.record_failure(_no_master(state.queue), retry_s=0.0)
                 return
             pull = state.pull = _Pull(now)
             offset = state.pull_offset
@@ -773,7 +797,7 @@ class GroupConsumer:
     def _master_of(self, queue: MessageQueue) -> BrokerClient:
         address = self._masters.get(queue.broker_name)
         if address is None:
-            raise NoLeaderError(f"no master is known for {queue}", hint="wait for the group to have a leader again")
+            raise _no_master(queue)
         return self._broker(address)
 
     def _refresh_routes(self) -> None:
@@ -906,7 +930,7 @@ class GroupConsumer:
             for state, offset in offsets.items():
                 queue = state.queue
                 if queue.broker_name not in masters:
-                    errors[queue] = NoLeaderError(f"no master is known for {queue}")
+                    errors[queue] = _no_master(queue)
                     continue
                 ext = {
                     "consumerGroup": self.group,

@@ -7,6 +7,7 @@ import socket
 import threading
 import time
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from typing import Any
 
@@ -364,3 +365,71 @@ def test_consumed_and_committed_positions_keep_their_order(steps: list[str]) -> 
         assert acknowledged <= state.acknowledged <= state.position <= state.pull_offset
         assert state.acknowledged <= min((batch.start for batch in state.returned), default=state.pull_offset)
         acknowledged = state.acknowledged
+
+
+def test_closing_ends_a_poll_in_another_thread(peer: LoopbackGroup) -> None:
+    with ThreadPoolExecutor(1) as threads:
+        with consumer(peer) as member:
+            polled = threads.submit(member.poll, 8)
+            until(lambda: member._arrived._waiters)  # type: ignore[attr-defined]
+        assert polled.result(timeout=4) == ()
+
+
+def interrupt(*_args: object, **_options: object) -> None:
+    raise KeyboardInterrupt
+
+
+def poll_interrupted(member: GroupConsumer, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Press Ctrl-C after a poll has emptied the full buffer, while it writes the next pull."""
+    until(lambda: any(state.pulled for state in member._states.values()))
+    with monkeypatch.context() as patch:
+        patch.setattr(member._pool, "begin", interrupt)
+        with pytest.raises(KeyboardInterrupt):
+            member.poll(0)
+
+
+@pytest.fixture
+def one_queue(monkeypatch: pytest.MonkeyPatch) -> Iterator[LoopbackGroup]:
+    """A broker with five messages in its only queue. The consumer's own threads rest after their first round."""
+    monkeypatch.setattr(rmqkit.client.consumer, "_RETRY_S", 1.5)
+    with closing(LoopbackGroup(queues=1)) as peer:
+        peer.queues[0] = 5
+        yield peer
+
+
+def test_messages_of_an_interrupted_poll_are_not_committed(
+    one_queue: LoopbackGroup, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with consumer(one_queue, buffer_messages=5) as member:
+        poll_interrupted(member, monkeypatch)
+    assert one_queue.committed == {("T", 0): 0}
+
+
+def test_the_consumer_continues_after_an_interrupted_poll(
+    one_queue: LoopbackGroup, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with consumer(one_queue, buffer_messages=5) as member:
+        poll_interrupted(member, monkeypatch)
+        one_queue.queues[0] = 6
+        assert [message.queue_offset for message in take(member, 6)] == [0, 1, 2, 3, 4, 5]
+
+
+def test_an_interrupted_close_still_leaves_the_group(peer: LoopbackGroup, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A broker keeps a member, and with it its share of the queues, while the member's connection is open."""
+    member = consumer(peer).__enter__()
+    monkeypatch.setattr(member._member, "join", interrupt)
+    with pytest.raises(KeyboardInterrupt):
+        member.close()
+    until(lambda: not peer._clients and not member._member.is_alive() and not member._puller.is_alive())
+
+
+def test_poll_gives_up_if_the_broker_died_while_no_pull_was_in_flight() -> None:
+    with closing(LoopbackGroup(queues=1)) as peer:
+        peer.queues[0] = 5
+        with consumer(peer, buffer_messages=5, give_up_s=0.3, auto_commit=False) as member:
+            until(lambda: any(state.pulled for state in member._states.values()))
+            peer.close()
+            until(lambda: member.problem is not None)
+            assert len(member.poll(0)) == 5
+            with pytest.raises(NoLeaderError, match="no connection to the master of T b/0"):
+                until(lambda: member.poll(0.05))

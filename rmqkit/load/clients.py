@@ -57,8 +57,12 @@ class ThreadGroup:
         ]
 
     def start(self) -> None:
-        for thread in self._threads:
-            thread.start()
+        try:
+            for thread in self._threads:
+                thread.start()
+        except BaseException:  # Ctrl-C, or too many threads
+            self.stop.set()
+            raise
 
     @property
     def running(self) -> list[str]:
@@ -166,7 +170,8 @@ class Consumers:
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
         try:
-            self.finish()
+            if not self._threads.stop.is_set():  # else finish() has already waited and reported
+                self.finish()
         except RmqkitError:
             if kind is None:
                 raise

@@ -145,19 +145,14 @@ class Load:
             duration_s = max(0.0, self._elapsed_s())
             self._ending.set()
             if self._workers is not None:
-                try:
-                    self._workers.finish()
-                except RmqkitError as error:
-                    self.failure = self.failure or error
-                self._collect()
+                self._finish(self._workers)
                 count = self._workers.plan.count
                 by_count = count is not None and self._statistics.sent >= count
                 self._ended_by = self._ended_by or ("count" if by_count else "duration")
                 if self._consumers is not None or alongside is not None:
                     self._drain(alongside)
             if self._consumers is not None:
-                self._consumers.finish()
-                self._collect()
+                self._finish(self._consumers)
                 if self._is_recording:
                     self._record_end(self._consumers)
         return self._summary(started_at, duration_s, cpu_s=time.process_time() - cpu_began_s)
@@ -230,10 +225,18 @@ class Load:
                 self._ended_by = self._ended_by or "duration"
         return bool(self._ended_by) or Pending("receivers run")
 
+    def _finish(self, clients: WorkerPool | Consumers) -> None:
+        try:
+            clients.finish()
+        except RmqkitError as error:
+            self.failure = self.failure or error
+        self._collect()
+
     def _drain(self, alongside: threading.Thread | None) -> None:
         """Continue receiving until every acknowledged message has arrived and ``alongside`` has returned."""
         self._phase = "draining"
-        interrupts, received, quiet = self._interrupts, -1, Deadline.after(QUIET_S)
+        began_s, received, quiet = time.monotonic(), -1, Deadline.after(QUIET_S)
+        earlier_signals = min(self._interrupts, 1)  # only the first one was for the traffic
 
         def probe() -> bool | Pending:
             nonlocal received, quiet
@@ -243,14 +246,16 @@ class Load:
                 return Pending("the action alongside is still running")
             if self._statistics.received != received:
                 received, quiet = self._statistics.received, Deadline.after(QUIET_S)
-            lag = self._consumers.lag if self._consumers else {}
-            self._drained = bool(lag) and not any(lag.values())
+            if self._consumers is None:
+                return True
+            lag, missing = self._consumers.lag, self._tally.missing
+            # A lag from before the end of the traffic says nothing about the messages that are still missing.
+            self._drained = self._consumers.drained_since(began_s) if missing else bool(lag) and not any(lag.values())
             return (
-                self._consumers is None
-                or (self._drained and not self._tally.missing)
+                (self._drained and not missing)
                 or quiet.passed
                 or self.failure is not None
-                or self._interrupts > interrupts
+                or self._interrupts > earlier_signals
                 or Pending(f"lag {sum(lag.values())}")
             )
 

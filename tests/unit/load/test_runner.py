@@ -278,3 +278,60 @@ def test_progress_is_reported_every_second(loopback_cluster: LoopbackCluster) ->
     assert reports[-1].phase == "sending"
     assert reports[-1].acknowledged > 0
     assert reports[-1].window.latency.count > 0
+
+
+def run_with_a_late_message(*, signals: int, monkeypatch: pytest.MonkeyPatch) -> History:
+    """Press Ctrl-C during the only send. Its message never arrives, and the member only saw the lag before it."""
+    monkeypatch.setattr(rmqkit.load.clients, "LAG_EVERY_S", 60)
+    group, history = FakeGroup(), History()
+    group.hold_back.add("ab12-0-0")
+
+    class Interrupted(FakeProducer):
+        def send(self, message: OutgoingMessage) -> SendOutcome:
+            for _ in range(signals):
+                load.stop()
+            return super().send(message)
+
+    options = parts(
+        send=SendPlan(threads=1, count=1),
+        receive=ReceivePlan(),
+        open_consumer=group.open,
+        queues=QUEUES,
+        producers={"built-in": Interrupted(group)},
+    )
+    load = Load(options, history=history)
+    load.run()
+    return history
+
+
+def test_two_quick_signals_skip_the_drain(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(rmqkit.load.runner, "QUIET_S", 8)
+    began = time.monotonic()
+    run_with_a_late_message(signals=2, monkeypatch=monkeypatch)
+    assert time.monotonic() - began < 8
+
+
+def test_an_outdated_lag_does_not_count_as_drained(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Otherwise the verdict would report the messages that are still in the queues as lost."""
+    monkeypatch.setattr(rmqkit.load.runner, "QUIET_S", 0.2)
+    history = run_with_a_late_message(signals=0, monkeypatch=monkeypatch)
+    assert not history.consumers["test_consumer_group"].drained
+
+
+def test_a_consumer_that_does_not_end_still_leaves_a_summary(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(rmqkit.load.clients, "_JOIN_S", 0.05)
+    group, released = FakeGroup(), threading.Event()
+
+    @contextmanager
+    def stuck() -> Iterator[Any]:
+        with group.open() as member:
+            yield member
+            released.wait(10)
+
+    load = Load(parts(receive=ReceivePlan(duration_s=0.2), open_consumer=stuck))
+    try:
+        summary = load.run()
+    finally:
+        released.set()
+    assert summary.consumed is not None
+    assert "rmqkit-load-consumer-0" in str(load.failure)

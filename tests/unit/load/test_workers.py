@@ -18,7 +18,7 @@ from test_statistics import BUSY_OR_STORED, receipt, refused, unknown
 from rmqkit.client.message import OutgoingMessage
 from rmqkit.client.outcomes import SendOutcome
 from rmqkit.client.producer import OnDone
-from rmqkit.load.clients import PROBE_EVERY_S, Worker, WorkerPool
+from rmqkit.load.clients import PROBE_EVERY_S, ThreadGroup, Worker, WorkerPool
 from rmqkit.load.plan import FIRST_BACKOFF_S, SendPlan
 from rmqkit.load.recording import SendRow
 from rmqkit.protocol.codes import RequestCode
@@ -231,3 +231,19 @@ def test_messages_sent_before_an_error_are_reported(loopback_cluster: LoopbackCl
         rows = rows_of(take_until_done(pool))
     assert "runs RocketMQ 4.5.1, whose DLedger mode has no batches" in str(pool.failure)
     assert len(rows) == 2 * sent
+
+
+def test_threads_end_if_the_start_of_their_group_is_interrupted(monkeypatch: pytest.MonkeyPatch) -> None:
+    """``__exit__`` is not called if ``__enter__`` fails, so nothing else would stop them."""
+
+    def interrupt() -> None:
+        raise KeyboardInterrupt
+
+    def work(_number: int, stop: threading.Event) -> None:
+        stop.wait(10)
+
+    threads = ThreadGroup(work, range(2), name="interrupted")
+    monkeypatch.setattr(threads._threads[1], "start", interrupt)
+    with pytest.raises(KeyboardInterrupt):
+        threads.start()
+    wait_until(lambda: not threads.running or Pending("it runs"), label="the first thread ends", timeout_s=3)

@@ -12,7 +12,7 @@ from pathlib import Path
 
 from _pairs import ratio
 
-from rmqkit.protocol.frames import decode
+from rmqkit.protocol.frames import FrameDecoder
 from rmqkit.protocol.messages import decode_messages
 
 ANSWER = Path(__file__).parents[1] / "tests/vectors/4.9.8/pull_found_leader.answer.bin"
@@ -32,7 +32,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--rounds", type=int, default=9)
     chosen = parser.parse_args()
-    captured = decode(ANSWER.read_bytes()).body
+    captured = next(FrameDecoder().feed(ANSWER.read_bytes())).body
     data = captured * (BATCH // len(decode_messages(captured)))
     fast: list[float] = []
     keyed: list[float] = []

@@ -7,25 +7,12 @@ import re
 import time
 from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Final
 
 from rmqkit.client.request import ServerClient, header_int, refusal_error
 from rmqkit.errors import NotSupportedError, RemoteError, TransportError, UsageError, WireError
-from rmqkit.protocol.bodies import (
-    ConsumerConnections,
-    QueueRange,
-    TopicConfig,
-    parse_consume_stats,
-    parse_consumer_connections,
-    parse_consumer_ids,
-    parse_consumer_offsets,
-    parse_kv_table,
-    parse_properties,
-    parse_queue_entries,
-    parse_subscription_groups,
-    parse_topic_configs,
-    parse_topic_stats,
-)
+from rmqkit.protocol import bodies
+from rmqkit.protocol.bodies import ConsumerConnections, QueueRange, TopicConfig
 from rmqkit.protocol.codes import RequestCode, ResponseCode
 from rmqkit.protocol.messages import TEMPLATE_TOPIC, StoredMessage, decode_messages
 from rmqkit.transport.pool import Requester
@@ -88,10 +75,7 @@ class RuntimeInfo:
         return value if value >= 0 else None
 
     def number(self, name: str) -> float:
-        """Return the first number of an entry.
-
-        Some have the averages of three periods, or blanks until they are known.
-        """
+        """Return the first number of an entry. Some list the averages of three periods, or are blank at first."""
         text = self.table.get(name, "none")
         try:
             return float(text.split()[0]) if text.strip() else 0.0
@@ -114,13 +98,13 @@ class BrokerClient(ServerClient):
 
     def runtime_info(self) -> RuntimeInfo:
         """Return the broker's version, positions and rates (request 28)."""
-        return RuntimeInfo(parse_kv_table(self._ask(RequestCode.GET_BROKER_RUNTIME_INFO).body))
+        return RuntimeInfo(bodies.parse_kv_table(self._ask(RequestCode.GET_BROKER_RUNTIME_INFO).body))
 
     def config(self) -> Mapping[str, str]:
         """Return the broker's live configuration (request 26). brokerId and brokerRole are its current role."""
         body = self._ask(RequestCode.GET_BROKER_CONFIG).body
         try:
-            return parse_properties(body.decode())
+            return bodies.parse_properties(body.decode())
         except UnicodeDecodeError as error:
             raise WireError(f"{self.address} answered a configuration that is not UTF-8: {error}") from error
 
@@ -139,7 +123,7 @@ class BrokerClient(ServerClient):
 
     # -- Topics
 
-    def create_topic(self, name: str, *, queues: int = 8, perm: int = 6, message_type: str = "") -> TopicConfig:
+    def create_topic(self, name: str, *, queues: int = 8, message_type: str = "") -> TopicConfig:
         """Create or change a topic on this broker, and wait until the broker lists it.
 
         The broker tells its NameServers a moment later; until then, clients find no route to a new topic.
@@ -152,7 +136,7 @@ class BrokerClient(ServerClient):
         """
         if message_type not in ("", *MESSAGE_TYPES):
             raise UsageError(f"message_type is {message_type!r}", hint=f"use one of {', '.join(MESSAGE_TYPES)}")
-        attributes: dict[str, Any] = {"attributes": f"+message.type={message_type}"} if message_type else {}
+        perm = bodies.READ_PERMISSION | bodies.WRITE_PERMISSION
         deadline = Deadline.after(self._timeout_s)
         self._ask(
             RequestCode.UPDATE_AND_CREATE_TOPIC,
@@ -164,7 +148,7 @@ class BrokerClient(ServerClient):
             topicFilterType="SINGLE_TAG",
             topicSysFlag=0,
             order=False,
-            **attributes,
+            attributes=f"+message.type={message_type}" if message_type else None,
         )
 
         def probe() -> TopicConfig | Pending:
@@ -188,11 +172,11 @@ class BrokerClient(ServerClient):
 
     def topic_configs(self) -> Mapping[str, TopicConfig]:
         """Return all topics of this broker by name."""
-        return parse_topic_configs(self._ask(RequestCode.GET_ALL_TOPIC_CONFIG).body)
+        return bodies.parse_topic_configs(self._ask(RequestCode.GET_ALL_TOPIC_CONFIG).body)
 
     def topic_stats(self, topic: str) -> Mapping[int, QueueRange]:
         """Return the offsets of each queue of ``topic`` on this broker."""
-        return parse_topic_stats(self._ask(RequestCode.GET_TOPIC_STATS_INFO, topic=topic).body)
+        return bodies.parse_topic_stats(self._ask(RequestCode.GET_TOPIC_STATS_INFO, topic=topic).body)
 
     def max_offset(self, topic: str, queue_id: int) -> int:
         """Return the offset that the next message of the queue will get. Only committed messages count."""
@@ -208,13 +192,13 @@ class BrokerClient(ServerClient):
         0 means that the entry is empty, which only damage can cause.
         """
         answer = self._ask(RequestCode.QUERY_CONSUME_QUEUE, topic=topic, queueId=queue_id, index=start, count=count)
-        return parse_queue_entries(answer.body)
+        return bodies.parse_queue_entries(answer.body)
 
     # -- Consumers
 
     def subscription_groups(self) -> tuple[str, ...]:
         """Return the names of all consumer groups of this broker."""
-        return parse_subscription_groups(self._ask(RequestCode.GET_ALL_SUBSCRIPTIONGROUP_CONFIG).body)
+        return bodies.parse_subscription_groups(self._ask(RequestCode.GET_ALL_SUBSCRIPTIONGROUP_CONFIG).body)
 
     def delete_subscription_group(self, name: str) -> None:
         """Delete a consumer group on this broker only. From 4.9 on, this also deletes its committed offsets."""
@@ -222,7 +206,7 @@ class BrokerClient(ServerClient):
 
     def consumer_offsets(self) -> Mapping[tuple[str, str], Mapping[int, int]]:
         """Return all committed offsets of this broker: (topic, group) to queue id to offset."""
-        return parse_consumer_offsets(self._ask(RequestCode.GET_ALL_CONSUMER_OFFSET).body)
+        return bodies.parse_consumer_offsets(self._ask(RequestCode.GET_ALL_CONSUMER_OFFSET).body)
 
     def query_consumer_offset(self, topic: str, queue_id: int, *, group: str) -> int | None:
         """Return the committed offset, or None if there is none."""
@@ -258,7 +242,7 @@ class BrokerClient(ServerClient):
             RequestCode.GET_CONSUMER_LIST_BY_GROUP, accept=(ResponseCode.SYSTEM_ERROR,), consumerGroup=group
         )
         if answer.code == ResponseCode.SUCCESS:
-            return parse_consumer_ids(answer.body)
+            return bodies.parse_consumer_ids(answer.body)
         if "no consumer for this group" in answer.remark:  # ConsumerManageProcessor, all versions
             return ()
         raise refusal_error(self.address, RequestCode.GET_CONSUMER_LIST_BY_GROUP, answer)
@@ -268,7 +252,9 @@ class BrokerClient(ServerClient):
         answer = self._ask(
             RequestCode.GET_CONSUMER_CONNECTION_LIST, accept=(ResponseCode.CONSUMER_NOT_ONLINE,), consumerGroup=group
         )
-        return None if answer.code == ResponseCode.CONSUMER_NOT_ONLINE else parse_consumer_connections(answer.body)
+        return (
+            None if answer.code == ResponseCode.CONSUMER_NOT_ONLINE else bodies.parse_consumer_connections(answer.body)
+        )
 
     def consume_stats(self, group: str, *, topic: str = "") -> Mapping[tuple[str, str, int], tuple[int, int]]:
         """Return how far ``group`` has consumed each queue on this broker, of ``topic`` or of all its topics.
@@ -276,7 +262,9 @@ class BrokerClient(ServerClient):
         The result maps (topic, broker name, queue id) to the queue's end and the committed offset, or 0. A broker
         leaves out topics that the online members do not subscribe to.
         """
-        return parse_consume_stats(self._ask(RequestCode.GET_CONSUME_STATS, consumerGroup=group, topic=topic).body)
+        return bodies.parse_consume_stats(
+            self._ask(RequestCode.GET_CONSUME_STATS, consumerGroup=group, topic=topic).body
+        )
 
     def check_subscription(self, client_id: str, group: str, subscription: Mapping[str, object]) -> None:
         """Check that the broker accepts a SubscriptionData (request 46).
@@ -307,12 +295,7 @@ class BrokerClient(ServerClient):
     # -- Messages
 
     def view_message(self, physical_offset: int) -> StoredMessage:
-        """Return the message at a byte position of the log (request 33).
-
-        Use only positions below the committed position.
-
-        Raises :class:`~rmqkit.errors.RemoteError` if there is no message.
-        """
+        """Return the message at a byte position below the log's committed position. Raises RemoteError if none is."""
         answer = self._ask(RequestCode.VIEW_MESSAGE_BY_ID, offset=physical_offset)
         messages = decode_messages(answer.body)
         if len(messages) != 1:
@@ -353,15 +336,12 @@ class BrokerClient(ServerClient):
         return header_int(answer, "offset", address=self.address)
 
 
-Version = tuple[int, ...]
-
-
 @dataclass(frozen=True, slots=True)
 class BrokerFacts:
     """What one broker reports about itself: version, such as (4, 9, 8), DLedger mode, and delay levels."""
 
     address: str
-    version: Version
+    version: tuple[int, ...]
     is_dledger: bool
     delay_levels: tuple[str, ...]
 
@@ -420,18 +400,12 @@ class Capabilities:
     def _ask(self, address: str) -> BrokerFacts:
         broker = BrokerClient(self._pool, address, timeout_s=self._timeout_s)
         text, config = broker.runtime_info().version, broker.config()
-        version = parse_version(text)
-        if not version:
+        version = re.match(r"V?(\d+)[._](\d+)[._](\d+)", text)  # such as V4_9_8
+        if version is None:
             raise WireError(f"{address} says that its version is {text!r}")
         return BrokerFacts(
             address=address,
-            version=version,
+            version=tuple(map(int, version.groups())),
             is_dledger=config.get("enableDLegerCommitLog", "").lower() == "true",
             delay_levels=tuple(config.get("messageDelayLevel", "").split()),
         )
-
-
-def parse_version(text: str) -> Version:
-    """Parse the version of a broker, such as V4_9_8. Returns an empty tuple if it has another format."""
-    match = re.match(r"V?(\d+)[._](\d+)[._](\d+)", text)
-    return tuple(map(int, match.groups())) if match else ()

@@ -76,6 +76,8 @@ _RETRY_S = 0.1
 _NO_PROGRESS_S = 0.2
 _BEHIND_RETRY_S = 1.0
 _BACK_AFTER_S = 10.0
+_CLOSE_S = 10.0
+_BUFFER_BYTES = 64 * 1024 * 1024  # of all queues together
 
 RETRY_TOPIC = "RETRY_TOPIC"
 """The property with the original topic of a message that was sent back (MessageConst.PROPERTY_RETRY_TOPIC)."""
@@ -134,7 +136,7 @@ class QueueState:
         self.retry_at = 0.0
         self.problem: Exception | None = None  # why the queue cannot be pulled
         self.failing_since = 0.0
-        self.back_since: float | None = None  # since when the broker only has earlier offsets
+        self.back_since: float | None = None  # when the broker first answered with an earlier offset
 
     @property
     def acknowledged(self) -> int:
@@ -180,9 +182,9 @@ class QueueState:
 
 @dataclass(frozen=True, slots=True)
 class QueueLag:
-    """The lag of one queue. ``end`` is the offset of its next message, ``committed`` that at the master, or 0.
+    """The lag of one queue. ``end`` is the offset that its next message will get.
 
-    ``acknowledged`` is None if another member has the queue.
+    ``committed`` is the group's offset at the master, or 0. ``acknowledged`` is None if another member has the queue.
     """
 
     queue: MessageQueue
@@ -270,11 +272,9 @@ class GroupConsumer:
         auto_commit: bool = True,
         max_reconsume_times: int = 16,
         buffer_messages: int = 1024,
-        buffer_bytes: int = 64 * 1024 * 1024,
         timeout_s: float = 3.0,
         join_timeout_s: float = 15.0,
         give_up_s: float = 30.0,
-        close_timeout_s: float = 10.0,
         access: Access = OPEN,
     ) -> None:
         check_group(group)
@@ -282,11 +282,9 @@ class GroupConsumer:
         limits = {
             "max_reconsume_times": max_reconsume_times + 1,
             "buffer_messages": buffer_messages,
-            "buffer_bytes": buffer_bytes,
             "timeout_s": timeout_s,
             "join_timeout_s": join_timeout_s,
             "give_up_s": give_up_s,
-            "close_timeout_s": close_timeout_s,
         }
         if invalid := [name for name, value in limits.items() if value <= 0]:
             raise UsageError(f"out of range: {', '.join(invalid)}", hint="sizes and times must be positive")
@@ -297,16 +295,16 @@ class GroupConsumer:
         self._auto_commit = auto_commit
         self._max_times = max_reconsume_times
         self._buffer_messages = buffer_messages
-        self._buffer_bytes = buffer_bytes
         self._timeout_s = timeout_s
         self._join_timeout_s = join_timeout_s
         self._give_up_s = give_up_s
-        self._close_timeout_s = close_timeout_s
-        self._pool = ChannelPool(connect_timeout_s=min(timeout_s, 2.0), on_request=self._on_request, access=access)
+        self._pool = ChannelPool(
+            connect_timeout_s=min(timeout_s, 2.0), on_request=self._on_broker_request, access=access
+        )
         self._routes = Routes(self._pool, nameservers, timeout_s=timeout_s)
 
-        # The threads share this state. The lock is for the held queues, and is never kept during a request. Everything
-        # else is replaced as a whole.
+        # The threads share this state. The lock protects the assigned queues, and is never held during a request.
+        # The other values are only ever replaced as a whole.
         self._lock = threading.Lock()
         self._states: dict[MessageQueue, QueueState] = {}
         self._jumps: list[Jump] = []
@@ -321,7 +319,7 @@ class GroupConsumer:
         # For the thread that keeps the membership: its tasks, how often they are done, and when they are due.
         self._tasks: dict[Callable[[], None], float] = {
             self._refresh_routes: ROUTES_EVERY_S,
-            self._check_subscriptions: REBALANCE_EVERY_S,  # before the heartbeat, which replaces the group's
+            self._check_subscriptions: REBALANCE_EVERY_S,  # first: a heartbeat overwrites the subscription
             self._send_heartbeat: HEARTBEAT_EVERY_S,
             self._rebalance: REBALANCE_EVERY_S,
             self._commit_all: COMMIT_EVERY_S,
@@ -334,8 +332,8 @@ class GroupConsumer:
         self._problem: Exception | None = None
         self._committing = threading.Lock()  # an older offset must not overtake a newer one
 
-        self._member = self._thread("member", self._keep_membership)
-        self._puller = self._thread("pull", self._keep_pulling)
+        self._membership_thread = self._new_thread("member", self._keep_membership)
+        self._pull_thread = self._new_thread("pull", self._keep_pulling)
         self._opened = self._closed = False
 
     # -- Joining and leaving
@@ -346,8 +344,8 @@ class GroupConsumer:
         self._opened = True
         try:
             self._join()
-            self._member.start()
-            self._puller.start()
+            self._membership_thread.start()
+            self._pull_thread.start()
         except BaseException:
             with suppress(RmqkitError):
                 self._leave()
@@ -388,16 +386,15 @@ class GroupConsumer:
 
     def _leave(self) -> None:
         """Commit acknowledged offsets, leave the group and end all threads. Raises the errors of :meth:`close`."""
-        if self._closed or not self._opened:
-            self._closed = True
+        was_open, self._closed = self._opened and not self._closed, True
+        if not was_open:
             return
-        self._closed = True
         self._end()
-        deadline = Deadline.after(self._close_timeout_s)
-        threads = [thread for thread in (self._member, self._puller) if thread.ident is not None]
+        deadline = Deadline.after(_CLOSE_S)
+        threads = [thread for thread in (self._membership_thread, self._pull_thread) if thread.ident is not None]
         try:
             if threads:
-                self._member.join(deadline.left_s)
+                self._membership_thread.join(deadline.left_s)
             errors = self._commit(tuple(self._states.values()))
             self._ask_all(unregister_command(self.client_id, consumerGroup=self.group))
         finally:
@@ -407,7 +404,7 @@ class GroupConsumer:
         if running := [thread.name for thread in threads if thread.is_alive()]:
             raise WaitTimeoutError(
                 f"the threads of the consumer of {self.group} to end",
-                waited_s=self._close_timeout_s,
+                waited_s=_CLOSE_S,
                 last_seen=f"{', '.join(running)} still run",
             )
         if self._failure is not None:
@@ -420,7 +417,7 @@ class GroupConsumer:
                 hint="messages consumed since the last commit are delivered again to the next member",
             )
 
-    def _thread(self, name: str, work: Callable[[], None]) -> threading.Thread:
+    def _new_thread(self, name: str, work: Callable[[], None]) -> threading.Thread:
         """Create a thread. An error in it ends the consumer, which raises it to the user."""
 
         def run() -> None:
@@ -607,7 +604,7 @@ class GroupConsumer:
                 state.pull is not None
                 or state.retry_at > now
                 or state.pull_offset - state.position >= self._buffer_messages
-                or sum(other.buffered_bytes for other in self._states.values()) >= self._buffer_bytes
+                or sum(other.buffered_bytes for other in self._states.values()) >= _BUFFER_BYTES
                 or self._states.get(state.queue) is not state
                 or self._stopping.is_set()
             ):
@@ -632,11 +629,10 @@ class GroupConsumer:
             self._on_failure(state, pull, error)
 
     def _check_pull(self, state: QueueState) -> None:
-        """Give up a pull whose answer is overdue or would not be read.
+        """Give up a pull that is overdue, or that was sent over a connection that is no longer read.
 
-        The latter happens if another broker leads now, or if the connection was replaced after a timeout. The old one
-        closes with the last pull. That must not happen before the new one has had a heartbeat: the broker would remove
-        the member from the group.
+        The connection changes when another broker leads, or after a timeout. The old connection closes with its last
+        pull. So keep the pull until the new one has had a heartbeat, or the broker would remove the member.
         """
         pull, now = state.pull, time.monotonic()
         if pull is None or pull.ticket is None:
@@ -770,8 +766,7 @@ class GroupConsumer:
         self._due.update(dict.fromkeys(tasks, 0.0))
         self._wake.set()
 
-    def _on_request(self, _address: str, command: Command) -> Command | None:
-        """Handle a request of a broker."""
+    def _on_broker_request(self, _address: str, command: Command) -> Command | None:
         if command.code == RequestCode.NOTIFY_CONSUMER_IDS_CHANGED:
             if command.ext.get("consumerGroup") == self.group:
                 self._run_soon(self._check_subscriptions, self._rebalance)
@@ -825,11 +820,11 @@ class GroupConsumer:
                     )
         if masters:
             self._brokers = addresses
-            self._follow(masters)
+            self._set_masters(masters)
         if problem is not None:
             raise problem
 
-    def _follow(self, masters: Mapping[str, str]) -> None:
+    def _set_masters(self, masters: Mapping[str, str]) -> None:
         if masters != self._masters:
             with self._lock:
                 self._masters = masters
@@ -888,10 +883,7 @@ class GroupConsumer:
         self._known_queues.update(queue for queues in self._queues.values() for queue in queues)
 
     def _members(self) -> tuple[str, ...]:
-        """Return the client ids of the group, from the first broker that answers.
-
-        Raises the last error if none does.
-        """
+        """Return the client ids of the group, from the first broker that answers. Raises the last error otherwise."""
         problem: RmqkitError = NoLeaderError(f"no broker is known that has the topics of {self.group}")
         for address in self._addresses:
             try:

@@ -130,11 +130,8 @@ def parse_subscription(topic: str, expression: str | Sql92) -> Subscription:
 
 
 def parse_subscriptions(topics: Mapping[str, str | Sql92]) -> tuple[Subscription, ...]:
-    """Create the subscriptions to all ``topics``.
-
-    Raises :class:`UsageError` if there is none, and the errors of :func:`parse_subscription`.
-    """
-    if isinstance(topics, str) or not isinstance(topics, Mapping) or not topics:
+    """Create the subscriptions to all ``topics``. Raises :class:`UsageError` if one is invalid or there is none."""
+    if not isinstance(topics, Mapping) or not topics:
         raise UsageError(f"topics is {topics!r}", hint='give a mapping of topic to expression: {"Orders": "*"}')
     return tuple(parse_subscription(topic, expression) for topic, expression in topics.items())
 

@@ -1,4 +1,4 @@
-"""Who leads a group: ask a DLedger peer or the controllers of RocketMQ's Controller mode, and transfer leadership.
+"""Ask a DLedger peer or the controllers for the leader of a group, and transfer leadership.
 
 Sources: DLedgerServer.handleMetadata and DLedgerLeaderElector.handleHeartBeat, which are equivalent in dledger 0.1 and
 0.3.1.2; ControllerRequestProcessor and ReplicasInfoManager of 5.3.2.

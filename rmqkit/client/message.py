@@ -165,7 +165,6 @@ class OutgoingMessage:
 
 
 def _check_body(body: bytes) -> None:
-    """Raise :class:`UsageError` for a body that cannot be sent."""
     if body.__class__ is not bytes and not isinstance(body, bytes | bytearray | memoryview):
         raise UsageError(f"the body is {_describe_value(body)}", hint='give bytes: for a text, "…".encode()')
     if not body:
@@ -179,17 +178,14 @@ def _freeze_properties(properties: Mapping[str, str]) -> Mapping[str, str]:
     if reserved:
         instead = ", ".join(dict.fromkeys(_RESERVED_PROPERTIES[name] for name in reserved))
         raise UsageError(f"properties may not contain {', '.join(reserved)}", hint=f"use {instead}")
-    not_text = next((name for name, value in properties.items() if not isinstance(value, str)), None)
-    if not_text is not None:
-        raise UsageError(
-            f"property {not_text!r} is {_describe_value(properties[not_text])}", hint="properties are texts: use str()"
-        )
-    empty = next((name for name, value in properties.items() if not value), None)
-    if empty is not None:
-        raise UsageError(
-            f"property {empty!r} is empty",
-            hint="brokers from 4.9 and Java's readers drop it (MessageDecoder.string2messageProperties)",
-        )
+    for name, value in properties.items():
+        if not isinstance(value, str):
+            raise UsageError(f"property {name!r} is {_describe_value(value)}", hint="properties are texts: use str()")
+        if not value:
+            raise UsageError(
+                f"property {name!r} is empty",
+                hint="brokers from 4.9 and Java's readers drop it (MessageDecoder.string2messageProperties)",
+            )
     return MappingProxyType(dict(properties))
 
 
@@ -209,7 +205,6 @@ def _check_size(properties: str) -> None:
 
 
 def _describe_value(value: object) -> str:
-    """Format an invalid value for an error message."""
     text = repr(value)
     return f"{text if len(text) < 50 else f'{text[:45]}…'} ({type(value).__name__})"
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import threading
 from collections.abc import Collection, Sequence
 from typing import Final
 
@@ -61,7 +60,6 @@ class Routes:
         self._pool = pool
         self._nameservers = tuple(nameservers)
         self._timeout_s = timeout_s
-        self._lock = threading.Lock()
         self._routes: dict[str, TopicRoute] = {}
         self._doubted: dict[str, str] = {}
 
@@ -72,9 +70,8 @@ class Routes:
 
     def forget(self, topic: str, *, failed: str = "") -> None:
         """Drop a route after a failure. The next :meth:`refresh` does not count ``failed`` as a master."""
-        with self._lock:
-            self._routes.pop(topic, None)
-            self._doubted[topic] = failed
+        self._doubted[topic] = failed  # first, because another thread refreshes as soon as the route is gone
+        self._routes.pop(topic, None)
 
     def refresh(self, topic: str, *, doubted: Collection[str] = ()) -> TopicRoute:
         """Ask the NameServers for the route and return the one with the most masters, or the first of several.
@@ -88,8 +85,7 @@ class Routes:
 
         If there is no route, raises :class:`NotFoundError` if a NameServer has answered that, else the last error.
         """
-        with self._lock:
-            doubted = {*doubted, self._doubted.pop(topic, "")}
+        doubted = {*doubted, self._doubted.pop(topic, "")}
         failures: list[RmqkitError] = []
         best_route: TopicRoute | None = None
         for address in self._nameservers:
@@ -107,8 +103,7 @@ class Routes:
             self.forget(topic)
             unknown = [error for error in failures if isinstance(error, NotFoundError)]
             raise (unknown or failures)[-1]
-        with self._lock:
-            self._routes[topic] = best_route
+        self._routes[topic] = best_route
         return best_route
 
 

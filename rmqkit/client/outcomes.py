@@ -1,4 +1,4 @@
-"""What the answer to a send means: stored, certainly not stored, or unknown.
+"""The outcome of a send, derived from its answer: stored, certainly not stored, or unknown.
 
 The rules are for brokers in DLedger mode, from the source code of 4.5.1, 4.9.8 and 5.3.2. A rule says *refused* only if
 the source shows that the leader did not append the entry. An appended entry may be committed later, whatever the answer

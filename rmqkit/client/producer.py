@@ -48,15 +48,7 @@ class QueueTarget:
 
     @classmethod
     def of(cls, address: str, *, topic: str, queue_id: int, group: str, broker_name: str = "") -> QueueTarget:
-        """Return the target for ``queue_id`` of ``topic`` at ``address``.
-
-        Raises :class:`UsageError` if it is negative.
-        """
-        if queue_id < 0:
-            raise UsageError(
-                f"queue_id is {queue_id}",
-                hint="a broker would pick a random queue; name one, so that it is known",
-            )
+        """Return the target for ``queue_id`` of ``topic`` at ``address``."""
         header = SendHeader.of(group=group, topic=topic, queue_id=queue_id, broker_name=broker_name)
         return cls(address, broker_name, queue_id, header)
 
@@ -110,13 +102,8 @@ def build_request(
 ) -> SendRequest:
     """Return the request that sends ``message``."""
     body, sys_flag = pack_body(message.body, over=compress_over)
-    return SendRequest(
-        target.header,
-        properties=message.encoded_properties + extra_properties,
-        body=body,
-        sys_flag=sys_flag | flags,
-        born_ms=time.time_ns() // 1_000_000,
-    )
+    properties = message.encoded_properties + extra_properties
+    return SendRequest(target.header, properties, body, sys_flag | flags, born_ms=time.time_ns() // 1_000_000)
 
 
 Answer = Command | RmqkitError | None
@@ -178,8 +165,8 @@ def classify_outcomes(
 ) -> list[SendOutcome]:
     """Return the outcome of each message of a request.
 
-    To a batch, a broker in DLedger mode answers when the last entry has its quorum, with the first of the consecutive
-    queue offsets and all message ids, joined with commas (DLedgerCommitLog.asyncPutMessages of 4.9.8 and 5.3.2).
+    In DLedger mode, a broker answers a batch when its last entry has a quorum. The answer has the first queue offset
+    and all message ids, joined with commas (DLedgerCommitLog.asyncPutMessages of 4.9.8 and 5.3.2).
     """
     attempt = classify_attempt(target.address, target.queue_id, answer, latency_ms, request_kind)
     if attempt.outcome is Outcome.ACKNOWLEDGED:
@@ -221,8 +208,8 @@ def first_turn() -> int:
 class TopicTargets:
     """The queues of one topic according to one route, by broker name and queue id as in Java's clients.
 
-    ``before`` contains those of the previous route, whose round robin is continued. Otherwise, every failure, after
-    which the route is requested again, might lead back to the same queue, whose leader may be the one that hangs.
+    The round robin continues from ``before``, the targets of the previous route. Every failure renews the route, so a
+    fresh start could lead back again and again to the queue whose leader hangs.
     Source: MQClientInstance.topicRouteData2TopicPublishInfo.
     """
 
@@ -270,9 +257,7 @@ class TopicTargets:
             return None, self._no_route_reason("")
         place = self.places[abs(java_hash(key)) % len(self.places)]
         target = self._by_place.get(place)
-        return target, "" if target is not None else self._no_route_reason(
-            f" {place[0]}, to which the sharding key belongs,"
-        )
+        return target, "" if target else self._no_route_reason(f" {place[0]}, to which the sharding key belongs,")
 
     def _no_route_reason(self, condition: str) -> str:
         if not self.places:
@@ -294,8 +279,7 @@ def check_batch(messages: Sequence[OutgoingMessage]) -> None:
             f"the batch has messages for {len(topics)} topics: {', '.join(topics)}",
             hint="send one batch for each topic",
         )
-    first_delayed = next((message for message in messages if message.delay_level), None)
-    if first_delayed is not None:
+    if first_delayed := next((message for message in messages if message.delay_level), None):
         raise UsageError(
             f"message {first_delayed.message_id} of a batch has delay level {first_delayed.delay_level}",
             hint="brokers do not accept delayed messages in batches: send it alone",
@@ -306,8 +290,7 @@ def check_batch(messages: Sequence[OutgoingMessage]) -> None:
             f"the batch has {len(keys)} different sharding keys: {', '.join(map(repr, sorted(keys)))}",
             hint="a batch goes to one queue: send one batch for each key",
         )
-    ids = {message.message_id for message in messages}
-    if len(ids) < len(messages):
+    if len({message.message_id for message in messages}) < len(messages):
         raise UsageError("the batch contains a message twice", hint="create a new OutgoingMessage for each")
     topic = messages[0].topic
     if topic.startswith(RETRY_PREFIX):
@@ -324,27 +307,22 @@ def send_batch_to(
 
     Bodies are never compressed, because the flag would apply to the whole batch.
     """
-    topic = messages[0].topic
     body = encode_batch((message.body, message.encoded_properties) for message in messages)
     check_fits(len(body), what=f"a batch of {len(messages)} messages")
-    request = SendRequest(
-        SendHeader.of(group=group, topic=topic, queue_id=target.queue_id, broker_name=target.broker_name, batch=True),
-        properties="",
-        body=body,
-        sys_flag=0,
-        born_ms=time.time_ns() // 1_000_000,
+    header = SendHeader.of(
+        group=group, topic=messages[0].topic, queue_id=target.queue_id, broker_name=target.broker_name, batch=True
     )
+    request = SendRequest(header, properties="", body=body, sys_flag=0, born_ms=time.time_ns() // 1_000_000)
     answer, latency_ms = exchange(pool, target.address, request, timeout_s=timeout_s)
-    return classify_outcomes(
-        target, [message.message_id for message in messages], answer, latency_ms, RequestKind.BATCH
-    )
+    message_ids = [message.message_id for message in messages]
+    return classify_outcomes(target, message_ids, answer, latency_ms, RequestKind.BATCH)
 
 
 _BUSY_LEADER = re.compile(r"\[(OVERLOAD|TIMEOUT_CLEAN_QUEUE|PCBUSY_CLEAN_QUEUE)\]")
 """Answers of a leader that is only busy. [PC_SYNCHRONIZED] and [REJECTREQUEST] may also come from a former leader."""
 
 
-_MAX_FAILED = 10_000
+_MAX_REMEMBERED_FAILURES = 10_000
 
 
 class QueueSelector:
@@ -355,8 +333,7 @@ class QueueSelector:
         self.routes = Routes(pool, nameservers, timeout_s=timeout_s)
         self.capabilities = Capabilities(pool, timeout_s=timeout_s)
         self._targets: dict[str, TopicTargets] = {}
-        self._failed_at: dict[str, str] = {}
-        """By the id of a message: the address at which it failed last."""
+        self._failed_at: dict[str, str] = {}  # by message id: the address at which it last failed
 
     def choose(self, message: OutgoingMessage, queue_id: int | None) -> QueueTarget | Refused:
         """Return a queue for ``message``, or the outcome of its send if there is none.
@@ -393,7 +370,7 @@ class QueueSelector:
         if isinstance(outcome, Receipt):
             self._failed_at.pop(outcome.message_id, None)
             return outcome
-        if len(self._failed_at) >= _MAX_FAILED:
+        if len(self._failed_at) >= _MAX_REMEMBERED_FAILURES:
             self._failed_at.clear()
         self._failed_at[outcome.message_id] = outcome.address
         if outcome.code == ResponseCode.SYSTEM_BUSY and _BUSY_LEADER.match(outcome.remark):
@@ -500,7 +477,7 @@ class Producer:
         return tuple(self._repeat(lambda: self._attempt_batch(messages, queue_id), retries))
 
     def _repeat(self, attempt: Callable[[], list[SendOutcome]], retries: int) -> list[SendOutcome]:
-        """Repeat ``attempt`` until all messages are acknowledged. Each of the outcomes returned lists all attempts."""
+        """Repeat ``attempt`` until all messages are acknowledged. Each returned outcome lists all attempts."""
         started = time.perf_counter()
         rounds = [attempt()]
         for _ in range(retries):

@@ -8,6 +8,7 @@ range first.
 
 from __future__ import annotations
 
+import time
 from bisect import bisect_left
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass
@@ -26,14 +27,13 @@ from rmqkit.errors import (
     RequestTimeoutError,
     RmqkitError,
     UsageError,
-    WaitTimeoutError,
 )
 from rmqkit.protocol.bodies import QueueRange, Subscription
 from rmqkit.protocol.codes import RequestCode, ResponseCode
 from rmqkit.protocol.frames import Command
 from rmqkit.protocol.messages import StoredMessage, decode_messages
 from rmqkit.transport.pool import ChannelPool
-from rmqkit.waiting import Pending, wait_until
+from rmqkit.waiting import Deadline, Pending, wait_until
 
 T = TypeVar("T")
 
@@ -118,10 +118,7 @@ def pull_command(
     max_messages: int = MAX_MESSAGES,
     suspend_s: float = 0.0,
 ) -> Command:
-    """Return a request for messages from ``offset`` on.
-
-    If there are none, the broker waits up to ``suspend_s`` for one.
-    """
+    """Return a request for messages from ``offset`` on. If there are none, the broker waits up to ``suspend_s``."""
     ext = {
         "consumerGroup": group,
         "topic": subscription.topic,
@@ -155,11 +152,6 @@ def pull_once(
     Raises :class:`~rmqkit.errors.RemoteError` for a code that is not a :class:`PullStatus`, and
     :class:`~rmqkit.errors.DamagedMessageError` if a message is damaged.
     """
-    if queue_id < 0 or offset < 0 or max_messages < 1:
-        raise UsageError(
-            f"invalid pull: queue {queue_id}, offset {offset}, at most {max_messages} messages",
-            hint="queue and offset must not be negative, and max_messages must be at least 1",
-        )
     command = pull_command(group, Subscription(topic), queue_id, offset, max_messages=max_messages)
     answer = pool.request(address, command, timeout_s=timeout_s)
     try:
@@ -192,21 +184,14 @@ def retry_until_copied(ask: Callable[[], T]) -> T:
     A follower of 5.3.2 to 5.4.0 has no topics for half a second whenever it copies them from its leader, every 10 s
     (SlaveSynchronize.syncTopicConfig, rocketmq #9984).
     """
-    refusals: list[RemoteError] = []
-
-    def attempt() -> T | Pending:
+    deadline = Deadline.after(COPYING_S)
+    while True:
         try:
             return ask()
         except RemoteError as error:
-            if error.code != ResponseCode.TOPIC_NOT_EXIST:
+            if error.code != ResponseCode.TOPIC_NOT_EXIST or deadline.passed:
                 raise
-            refusals[:] = [error]
-            return Pending("no such topic")
-
-    try:
-        return wait_until(attempt, label="the topic is copied", timeout_s=COPYING_S)
-    except WaitTimeoutError:
-        raise refusals[0] from None
+        time.sleep(0.05)  # not wait_until, which would replace the peer's error with a timeout
 
 
 def filter_by_tags(messages: Iterable[StoredMessage], tags: Collection[str]) -> tuple[StoredMessage, ...]:
@@ -272,15 +257,14 @@ def _read(
     end = offsets.max_offset
     broker = BrokerClient(pool, address, timeout_s=timeout_s)
     sizes = partial(broker.message_sizes, topic, queue_id, count=MAX_MESSAGES)
+    pull = partial(pull_once, pool, address, topic=topic, queue_id=queue_id, timeout_s=min(timeout_s, ANSWER_S))
 
     def report_gap(gap_end: int) -> None:
         if expected < gap_end:
             on_gap(Gap(address, topic, queue_id, expected, gap_end))
 
     def advance() -> PullResult | Pending:
-        pull = partial(pull_once, pool, address, topic=topic, queue_id=queue_id, offset=offset)
-        pull = partial(pull, timeout_s=min(timeout_s, ANSWER_S))
-        result = _pull_past_damage(pull, offset, sizes=partial(sizes, offset))
+        result = _pull_past_damage(partial(pull, offset=offset), offset, sizes=partial(sizes, offset))
         if result.messages or result.next_offset > offset:
             return result
         return Pending(
@@ -355,25 +339,17 @@ class Begin:
     @classmethod
     def at(cls, when: datetime | int) -> Begin:
         """Start at the first message stored at ``when`` or later: an aware datetime or milliseconds since the epoch."""
-        return cls("timestamp", timestamp_ms(when))
+        if isinstance(when, datetime):
+            if when.tzinfo is None:
+                raise UsageError(f"{when!r} has no time zone", hint="use datetime.now(tz=UTC), or milliseconds")
+            when = int(when.timestamp() * 1000)
+        if isinstance(when, bool) or not isinstance(when, int) or when < 0:
+            raise UsageError(f"not a time: {when!r}", hint="give an aware datetime, or milliseconds since the epoch")
+        return cls("timestamp", when)
 
 
 FIRST = Begin("first")
 LAST = Begin("last")
-
-
-def timestamp_ms(when: datetime | int) -> int:
-    """Convert ``when`` to milliseconds since the epoch.
-
-    Raises :class:`UsageError` for a datetime without a time zone and for a negative number.
-    """
-    if isinstance(when, datetime):
-        if when.tzinfo is None:
-            raise UsageError(f"{when!r} has no time zone", hint="use datetime.now(tz=UTC), or milliseconds")
-        when = int(when.timestamp() * 1000)
-    if isinstance(when, bool) or not isinstance(when, int) or when < 0:
-        raise UsageError(f"not a time: {when!r}", hint="give an aware datetime, or milliseconds since the epoch")
-    return when
 
 
 def first_offset(broker: BrokerClient, pool: ChannelPool, queue: MessageQueue, begin: Begin) -> int:
@@ -381,16 +357,9 @@ def first_offset(broker: BrokerClient, pool: ChannelPool, queue: MessageQueue, b
     first = max(broker.min_offset(queue.topic, queue.queue_id), 0)
     if begin == FIRST:
         return first
+    end = max(broker.max_offset(queue.topic, queue.queue_id), first)
     if begin == LAST:
-        return max(broker.max_offset(queue.topic, queue.queue_id), first)
-    return search_offset(broker, pool, queue, begin.timestamp_ms)
-
-
-def search_offset(broker: BrokerClient, pool: ChannelPool, queue: MessageQueue, when_ms: int) -> int:
-    """Return the first offset of ``queue`` stored at or after ``when_ms``, or the end of the queue if there is none.
-
-    The broker's own search (SEARCH_OFFSET_BY_TIMESTAMP) returns the nearest message, before or after that time.
-    """
+        return end
 
     def stored_ms(offset: int) -> int:
         result = pull_once(
@@ -398,6 +367,5 @@ def search_offset(broker: BrokerClient, pool: ChannelPool, queue: MessageQueue, 
         )
         return result.messages[0].store_ms if result.messages else 0
 
-    first = max(broker.min_offset(queue.topic, queue.queue_id), 0)
-    end = max(broker.max_offset(queue.topic, queue.queue_id), first)
-    return bisect_left(range(end), when_ms, lo=first, hi=end, key=stored_ms)
+    # The broker's own search (SEARCH_OFFSET_BY_TIMESTAMP) returns the nearest message, which may be an earlier one.
+    return bisect_left(range(end), begin.timestamp_ms, lo=first, key=stored_ms)

@@ -18,7 +18,7 @@ K = TypeVar("K")
 # Brokers answer an error of access control with code 1; the remark is the exception's name and message
 # (NettyRemotingAbstract). The messages are the same in PlainPermissionLoader (4.5.1) and in PlainPermissionManager and
 # PlainPermissionChecker (4.9.8, 5.3.2). NameServers and the DLedger port check nothing.
-_REFUSED = re.compile(r"^\S*(AclException|AuthenticationException|AuthorizationException)\b")
+_ACCESS_REFUSED = re.compile(r"^\S*(AclException|AuthenticationException|AuthorizationException)\b")
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,13 +63,6 @@ ACCESS_ERRORS: tuple[AccessError, ...] = (
 _OTHER_ACCESS_ERROR = AccessError(
     "", "access control refused the request", "check the accounts in the broker's plain_acl.yml"
 )
-
-
-def find_access_error(remark: str) -> AccessError | None:
-    """Return the error of access control that ``remark`` reports, or None if it reports something else."""
-    if not _REFUSED.search(remark):
-        return None
-    return next((cause for cause in ACCESS_ERRORS if re.search(cause.remark, remark)), _OTHER_ACCESS_ERROR)
 
 
 _HINTS: Mapping[int, str] = {
@@ -140,8 +133,8 @@ def ask_each(
 def refusal_error(address: str, code: int, answer: Command, *, hint: str = "") -> RemoteError:
     """Return the error for an answer whose code is not success."""
     remark = answer.remark.strip()
-    cause = find_access_error(remark)
-    if cause is not None:
+    if _ACCESS_REFUSED.search(remark):
+        cause = next((cause for cause in ACCESS_ERRORS if re.search(cause.remark, remark)), _OTHER_ACCESS_ERROR)
         remark, hint = f"{cause.reason}: {remark}", cause.hint
     problem = f"refused {request_name(code)}: {response_name(answer.code)}"
     if answer.code == ResponseCode.TOPIC_NOT_EXIST:

@@ -28,7 +28,7 @@ from rmqkit.errors import RmqkitError, TransportError, UsageError, WireError
 from rmqkit.history import Outcome
 from rmqkit.protocol.codes import RequestCode
 from rmqkit.protocol.frames import Command
-from rmqkit.protocol.messages import StoredMessage, decode_messages, encode_properties, parse_offset_id
+from rmqkit.protocol.messages import StoredMessage, decode_messages, encode_properties, physical_offset_of
 from rmqkit.transport.channel import Channel, read_any, report_uncaught
 from rmqkit.transport.connect import OPEN, Access
 from rmqkit.transport.pool import ChannelPool
@@ -78,7 +78,8 @@ class TransactionProducer:
 
     ``check(message)`` is called when a broker asks for the result of the local transaction of ``message``. The message
     may be from another producer of the group, even from one that has died. The function runs in a background thread,
-    which also sends heartbeats. :meth:`send` is thread-safe.
+    which also sends heartbeats. The brokers of ``topics`` can ask before anything is sent, for example after a restart.
+    :meth:`send` is thread-safe.
     """
 
     def __init__(
@@ -91,10 +92,6 @@ class TransactionProducer:
         timeout_s: float = 3.0,
         access: Access = OPEN,
     ) -> None:
-        """Create the producer.
-
-        ``topics`` are topics whose brokers may ask before anything is sent, for example after a restart.
-        """
         self.group = group
         self.client_id = new_client_id()
         self._check = check
@@ -184,13 +181,12 @@ class TransactionProducer:
         if decision is Decision.UNKNOWN:
             reason = "not decided: the broker will check the transaction later"
             return unknown(latency_ms=half.latency_ms, reason=reason, attempts=half.attempts)
-        _, position = parse_offset_id(half.msg_id)
         attempt = self._send_decision(
             target.address,
             target.queue_id,
             decision,
             tranStateTableOffset=half.queue_offset,
-            commitLogOffset=position,
+            commitLogOffset=physical_offset_of(half.msg_id),
             msgId=half.message_id,
             transactionId=half.message_id,
             bname=target.broker_name or None,

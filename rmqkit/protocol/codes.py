@@ -102,7 +102,7 @@ class DLedgerCode(IntEnum):
 class DLedgerResponseCode(IntEnum):
     """``code`` in the JSON body of a DLedger answer (DLedgerResponseCode.java of 0.3.1.2).
 
-    The code of the frame itself is always 200.
+    The code of the frame itself is always 200. The answers to appends and pushes are left out: rmqkit sends neither.
     """
 
     UNKNOWN = -1
@@ -119,24 +119,12 @@ class DLedgerResponseCode(IntEnum):
     NOT_FOLLOWER = 405
     INCONSISTENT_STATE = 406
     INCONSISTENT_TERM = 407
-    INCONSISTENT_INDEX = 408
     INCONSISTENT_LEADER = 409
-    INDEX_OUT_OF_RANGE = 410
     UNEXPECTED_ARGUMENT = 411
-    REPEATED_REQUEST = 412
-    REPEATED_PUSH = 413
-    DISK_ERROR = 414
-    DISK_FULL = 415
     TERM_NOT_READY = 416
     FALL_BEHIND_TOO_MUCH = 417
     TAKE_LEADERSHIP_FAILED = 418
-    INDEX_LESS_THAN_LOCAL_BEGIN = 419
-    REQUEST_WITH_EMPTY_BODYS = 420
-    PUSH_REQUEST_IS_FULL = 421
     INTERNAL_ERROR = 500
-    TERM_CHANGED = 501
-    WAIT_QUORUM_ACK_TIMEOUT = 502
-    LEADER_PENDING_FULL = 503
     ILLEGAL_MEMBER_STATE = 504
     LEADER_NOT_READY = 505
     LEADER_TRANSFERRING = 506

@@ -73,7 +73,6 @@ class Command:
         return bool(self.flag & FLAG_ONEWAY)
 
     def frame(self, opaque: int, *, oneway: bool = False) -> bytes:
-        """Return the encoded frame of this command. Raises the errors of :func:`encode`."""
         return encode(replace(self, flag=self.flag | FLAG_ONEWAY) if oneway else self, opaque=opaque)
 
     @classmethod
@@ -125,18 +124,6 @@ def join_frame(header: bytes, body: bytes) -> bytes:
             hint="send a smaller body; the peer would close the connection",
         )
     return b"".join((_LENGTHS.pack(total, len(header)), header, body))
-
-
-def decode(frame: bytes) -> Command:
-    """Return the command in ``frame``. Raises :class:`WireError` unless that is exactly one complete frame."""
-    decoder = FrameDecoder()
-    commands = list(decoder.feed(frame))
-    if len(commands) != 1 or decoder.buffered:
-        raise WireError(
-            f"expected one whole frame, found {len(commands)} and {decoder.buffered} bytes of another"
-            f" (first bytes {bytes(frame[:16])!r})"
-        )
-    return commands[0]
 
 
 class FrameDecoder:
@@ -196,17 +183,11 @@ class FrameDecoder:
 
 
 def _as_text(ext: Mapping[str, object]) -> Mapping[str, str]:
-    fields: dict[str, str] = {}
-    for name, value in ext.items():
-        if value is None:
-            continue
-        if isinstance(value, bool):
-            fields[name] = "true" if value else "false"
-        elif isinstance(value, int):
-            fields[name] = str(int(value))
-        else:
-            fields[name] = str(value)
-    return fields
+    return {
+        name: str(value).lower() if isinstance(value, bool) else str(value)
+        for name, value in ext.items()
+        if value is not None
+    }
 
 
 def _decode_json(header: bytes, body: bytes) -> Command:
@@ -354,7 +335,6 @@ class SignedRequest:
         self._credentials = credentials
 
     def frame(self, opaque: int, *, oneway: bool = False) -> bytes:
-        """Return the encoded frame. Raises the errors of the request's own ``frame``."""
         frame = self._request.frame(opaque, oneway=oneway)
         end = 8 + int.from_bytes(frame[5:8], "big")
         header, body = json.loads(frame[8:end].decode()), frame[end:]

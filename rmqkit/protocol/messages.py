@@ -12,7 +12,6 @@ import struct
 import zlib
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, fields
-from ipaddress import ip_address
 from json.encoder import encode_basestring_ascii as _json_string
 from types import MappingProxyType
 from typing import Any
@@ -36,7 +35,6 @@ TAGS = "TAGS"
 UNIQUE_KEY = "UNIQ_KEY"
 _TAGS_MARK = b"\x02TAGS\x01"
 _UNIQUE_KEY_MARK = b"\x02UNIQ_KEY\x01"
-_PROPERTY_SEPARATORS = re.compile("[\x01\x02]")
 MAX_PROPERTIES_BYTES = 32_767
 """Brokers refuse messages with more (DefaultMessageStore.checkMessage)."""
 MAX_BODY_BYTES = 16_777_216
@@ -135,8 +133,8 @@ class StoredMessage:
 
     @property
     def msg_id(self) -> str:
-        """The offset message id: address of the broker that wrote the message and physical offset, in hex."""
-        return offset_id(self.store_host_bytes, self.physical_offset)
+        """The broker's address and the position in its log, in hex (MessageDecoder.createMessageId)."""
+        return (self.store_host_bytes + self.physical_offset.to_bytes(8, "big", signed=True)).hex().upper()
 
 
 def _inflate(data: bytes, msg_id: str) -> bytes:
@@ -238,14 +236,11 @@ def encode_properties(properties: Mapping[str, str]) -> str:
     text = "".join([f"{name}\x01{value}\x02" for name, value in properties.items()])
     if text.count("\x01") == text.count("\x02") == len(properties) and "" not in properties:
         return text
-    for name, value in properties.items():
-        if not name or _PROPERTY_SEPARATORS.search(name) or _PROPERTY_SEPARATORS.search(value):
-            raise UsageError(
-                f"message property {name!r}={value!r}: a name must not be empty, and neither may contain"
-                " \\x01 or \\x02",
-                hint="the protocol separates properties with these two characters and cannot escape them",
-            )
-    return text
+    name, value = next(item for item in properties.items() if not item[0] or re.search("[\x01\x02]", "".join(item)))
+    raise UsageError(
+        f"message property {name!r}={value!r}: a name must not be empty, and neither may contain \\x01 or \\x02",
+        hint="the protocol separates properties with these two characters and cannot escape them",
+    )
 
 
 def decode_properties(data: bytes | str) -> dict[str, str]:
@@ -259,38 +254,19 @@ def decode_properties(data: bytes | str) -> dict[str, str]:
     return properties
 
 
-def offset_id(store_host_bytes: bytes, physical_offset: int) -> str:
-    """Return the offset message id (MessageDecoder.createMessageId): 32 hex characters, or 56 for IPv6."""
-    return (store_host_bytes + physical_offset.to_bytes(8, "big", signed=True)).hex().upper()
-
-
-def parse_offset_id(msg_id: str) -> tuple[str, int]:
-    """Return ``(ip:port, physical offset)`` of an offset message id. Raises :class:`WireError` if it is not valid."""
-    try:
-        raw = bytes.fromhex(msg_id)
-    except ValueError:
-        raw = b""
-    if len(raw) not in (16, 28):
+def physical_offset_of(msg_id: str) -> int:
+    """Return the position in the log that a :attr:`StoredMessage.msg_id` contains. Raises :class:`WireError`."""
+    if not re.fullmatch("[0-9A-Fa-f]{32}|[0-9A-Fa-f]{56}", msg_id):
         raise WireError(f"not an offset message id: {msg_id!r}", hint="it has 32 hex characters, or 56 for IPv6")
-    return _format_address(raw[:-8]), int.from_bytes(raw[-8:], "big", signed=True)
-
-
-def _format_address(raw: bytes) -> str:
-    address = ip_address(raw[:-4])
-    port = int.from_bytes(raw[-4:], "big")
-    return f"{address}:{port}" if len(raw) == 8 else f"[{address}]:{port}"
+    return int(msg_id[-16:], 16)
 
 
 def java_hash(text: str) -> int:
     """Return Java's ``String.hashCode()``. Brokers compare tags by it, and clients choose queues by it."""
     value = 0
-    if text.isascii():
-        for unit in text.encode("ascii"):
-            value = (value * 31 + unit) & 0xFFFFFFFF
-    else:
-        units = text.encode("utf-16-be", "surrogatepass")
-        for at in range(0, len(units), 2):
-            value = (value * 31 + (units[at] << 8 | units[at + 1])) & 0xFFFFFFFF
+    units = text.encode() if text.isascii() else memoryview(text.encode("utf-16", "surrogatepass")[2:]).cast("H")
+    for unit in units:  # UTF-16 code units, without the byte order mark
+        value = (value * 31 + unit) & 0xFFFFFFFF
     return value - 0x1_0000_0000 if value & 0x8000_0000 else value
 
 
@@ -335,21 +311,21 @@ class SendHeader:
         return cls(code=code, start=json.dumps(header, separators=(",", ":"))[:-2])
 
 
+@dataclass(slots=True)
 class SendRequest:
     """A request to send one message or one batch. Treat it as read-only: a frozen class would be slower."""
 
-    __slots__ = ("body", "born_ms", "code", "header", "properties", "sys_flag")
+    header: SendHeader
+    properties: str
+    body: bytes
+    sys_flag: int
+    born_ms: int
 
-    def __init__(self, header: SendHeader, *, properties: str, body: bytes, sys_flag: int, born_ms: int) -> None:
-        self.code = header.code
-        self.header = header
-        self.properties = properties
-        self.body = body
-        self.sys_flag = sys_flag
-        self.born_ms = born_ms
+    @property
+    def code(self) -> int:
+        return self.header.code
 
     def frame(self, opaque: int, *, oneway: bool = False) -> bytes:
-        """Return the encoded frame. Raises :class:`~rmqkit.errors.FrameTooLargeError` if it is larger than allowed."""
         text = (
             f'{self.header.start},"f":"{self.sys_flag}","g":"{self.born_ms}","i":{_json_string(self.properties)}}}'
             f',"flag":{FLAG_ONEWAY if oneway else 0},"opaque":{opaque}}}'

@@ -21,13 +21,12 @@ import time
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
-from typing import Self
 
 from rmqkit.errors import ConnectionLostError, RequestTimeoutError, RmqkitError, TransportError, WireError
 from rmqkit.protocol.codes import ResponseCode, request_name
 from rmqkit.protocol.frames import FLAG_RESPONSE, Command, FrameDecoder, Request, encode
 from rmqkit.resources import Closing
-from rmqkit.transport.connect import TlsClient, TlsRecords, describe_error, dial
+from rmqkit.transport.connect import TlsClient, describe_error, dial
 
 _READ_BYTES = 262_144
 _MAX_READS = 32  # more than a socket's receive buffer holds (Linux: 6 MB)
@@ -54,7 +53,7 @@ It runs in the thread that reads the connection, so it must be quick and must no
 
 
 class Channel(Closing):
-    """An open TCP connection for any number of threads. Create one with :meth:`open`.
+    """An open TCP connection for any number of threads.
 
     A lost connection, or bytes that are not a frame, break the channel. A request without an answer retires it, because
     TCP may keep a dead connection for minutes: requests in flight may still be answered, but new ones should use a new
@@ -62,14 +61,24 @@ class Channel(Closing):
     """
 
     def __init__(
-        self, stream: socket.socket, *, address: str, on_request: OnRequest | None = None, tls: TlsRecords | None = None
+        self,
+        address: str,
+        *,
+        connect_timeout_s: float = 3.0,
+        on_request: OnRequest | None = None,
+        tls: TlsClient | None = None,
     ) -> None:
-        """Use a connected socket, and ``tls`` if the TLS handshake was made. Most callers want :meth:`open`."""
+        """Connect to ``host:port``. ``on_request`` is described at :class:`~rmqkit.transport.pool.ChannelPool`.
+
+        Raises :class:`ConnectFailedError` within ``connect_timeout_s``.
+        """
+        end = time.monotonic() + connect_timeout_s
+        stream = dial(address, timeout_s=connect_timeout_s)
+        self._tls = None if tls is None else tls.handshake(stream, address, timeout_s=end - time.monotonic())
         stream.settimeout(None)
         stream.setsockopt(socket.SOL_SOCKET, socket.SO_RCVTIMEO, struct.pack("ll", 0, int(_SLICE_S * 1_000_000)))
         self.address = address
         self._socket = stream
-        self._tls = tls
         self._has_received = False
         self._decoder = FrameDecoder()
         self._buffer = bytearray(_READ_BYTES)
@@ -91,24 +100,6 @@ class Channel(Closing):
         self._retired = False
         self._failure: RmqkitError | None = None
         self._closed = False
-
-    @classmethod
-    def open(
-        cls,
-        address: str,
-        *,
-        connect_timeout_s: float = 3.0,
-        on_request: OnRequest | None = None,
-        tls: TlsClient | None = None,
-    ) -> Self:
-        """Connect to ``host:port``. ``on_request`` is described at :class:`~rmqkit.transport.pool.ChannelPool`.
-
-        Raises :class:`ConnectFailedError` within ``connect_timeout_s``.
-        """
-        end = time.monotonic() + connect_timeout_s
-        stream = dial(address, timeout_s=connect_timeout_s)
-        records = None if tls is None else tls.handshake(stream, address, timeout_s=end - time.monotonic())
-        return cls(stream, address=address, on_request=on_request, tls=records)
 
     @property
     def is_usable(self) -> bool:
@@ -138,7 +129,7 @@ class Channel(Closing):
         for ticket in tickets:
             self._tickets[ticket.opaque] = ticket
         try:
-            self._write(b"".join(frames), code, tickets[0].deadline, timeout_s, check=is_idle)
+            self._write(b"".join(frames), code, tickets[0].deadline, timeout_s, is_idle=is_idle)
         except BaseException:
             for ticket in tickets:
                 ticket.abandon()
@@ -148,7 +139,7 @@ class Channel(Closing):
     def oneway(self, command: Request, *, timeout_s: float) -> None:
         """Send ``command`` as a one-way request, which the peer does not answer."""
         frame = command.frame(next(self._opaques) & _OPAQUE_LIMIT, oneway=True)
-        self._write(frame, command.code, time.monotonic() + timeout_s, timeout_s, check=not self._tickets)
+        self._write(frame, command.code, time.monotonic() + timeout_s, timeout_s, is_idle=not self._tickets)
 
     def read(self) -> None:
         """Handle what has arrived. If another thread is reading, leave it to that one, and wait a moment."""
@@ -171,7 +162,7 @@ class Channel(Closing):
 
     # -- The end of a request and of the connection
 
-    def _settle(self, ticket: Ticket) -> None:
+    def _forget(self, ticket: Ticket) -> None:
         """Forget a request that was answered, or whose answer nobody wants."""
         self._tickets.pop(ticket.opaque, None)
         if self._sleepers.pop(ticket.opaque, None) is not None and not self._reader.locked():
@@ -226,9 +217,9 @@ class Channel(Closing):
 
     # -- Writing
 
-    def _write(self, frame: bytes, code: int, deadline: float, timeout_s: float, *, check: bool) -> None:
-        if check:  # without the writer lock, because this may read an answer whose `done` sends the next request
-            self._is_stale()
+    def _write(self, frame: bytes, code: int, deadline: float, timeout_s: float, *, is_idle: bool) -> None:
+        if is_idle:  # without the writer lock, because this may read an answer whose `done` sends the next request
+            self._read_arrived()
         if not self._writer.acquire(blocking=False) and not self._writer.acquire(
             timeout=max(deadline - time.monotonic(), 0)
         ):
@@ -266,11 +257,8 @@ class Channel(Closing):
                     self._fail(RmqkitError("a request was cut off by its deadline"))
                 raise self._timeout_error(code, timeout_s, sent=sent > 0, reason="the peer does not read")
 
-    def _is_stale(self) -> bool:
-        """Return whether the peer closed the connection while it was idle.
-
-        Reads everything that has arrived until now.
-        """
+    def _read_arrived(self) -> None:
+        """Read everything that has arrived, without waiting. This also notices that the peer has closed."""
         if self._reader.acquire(blocking=False):
             try:
                 for _ in range(_MAX_READS):
@@ -279,7 +267,6 @@ class Channel(Closing):
                     self._receive(socket.MSG_DONTWAIT)
             finally:
                 self._stop_reading()
-        return self._failure is not None
 
     # -- Reading
 
@@ -293,7 +280,8 @@ class Channel(Closing):
             left = ticket.deadline - time.monotonic()
             if left <= 0:
                 # The answer may have arrived already, if the caller was late because it waited for another peer.
-                if not self._is_stale() and ticket.response is None:
+                self._read_arrived()
+                if self._failure is None and ticket.response is None:
                     raise ticket.expire()
             elif self._reader.acquire(blocking=False):
                 try:
@@ -325,10 +313,7 @@ class Channel(Closing):
                 return
 
     def _receive(self, flags: int = 0) -> None:
-        """Read once and handle the bytes. Waits up to ``_SLICE_S``, or not at all with MSG_DONTWAIT.
-
-        Needs the reader lock.
-        """
+        """Read once and handle the bytes. Needs the reader lock. Waits up to ``_SLICE_S``, unless MSG_DONTWAIT."""
         try:
             count = self._socket.recv_into(self._buffer, 0, flags)
             data: bytes | memoryview = self._view[:count]
@@ -389,7 +374,6 @@ class Channel(Closing):
                 self._close_if_unused()
 
     def _answer(self, command: Command) -> Command:
-        """Return the answer to a request of the peer."""
         code, remark = ResponseCode.REQUEST_CODE_NOT_SUPPORTED, f"rmqkit does not answer {request_name(command.code)}"
         try:
             answer = None if self._on_request is None else self._on_request(self.address, command)
@@ -439,7 +423,7 @@ class Ticket:
 
     def abandon(self) -> None:
         """Drop the answer when it arrives. May be called twice."""
-        self.channel._settle(self)  # noqa: SLF001
+        self.channel._forget(self)  # noqa: SLF001
 
     def finish(self) -> None:
         """Tell the owner that there is an answer, or that the connection is lost."""

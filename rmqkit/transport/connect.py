@@ -11,6 +11,7 @@ import time
 from collections.abc import Iterator
 from dataclasses import dataclass
 from enum import StrEnum
+from functools import cached_property
 from pathlib import Path
 from typing import Any
 
@@ -155,8 +156,10 @@ class TlsClient:
 
     def __init__(self, tls: Tls) -> None:
         self._tls = tls
-        self._lock = threading.Lock()
-        self._context: ssl.SSLContext | None = None
+
+    @cached_property
+    def _context(self) -> ssl.SSLContext:
+        return _ssl_context(self._tls)
 
     def handshake(self, stream: socket.socket, address: str, *, timeout_s: float) -> TlsRecords:
         """Make the handshake on a new connection, which is closed if that fails.
@@ -165,9 +168,6 @@ class TlsClient:
         """
         started = time.monotonic()
         try:
-            with self._lock:
-                if self._context is None:
-                    self._context = _ssl_context(self._tls)
             records = TlsRecords(self._context, self._tls.server_name or parse_address(address)[0])
             reason, hint = _handshake(stream, records, Deadline(started + timeout_s))
         except BaseException:
@@ -279,19 +279,16 @@ _SILENT_HINT = "the process is paused, cut off or overloaded; or something other
 
 
 def _broken_connection_error(error: ssl.SSLError) -> RmqkitError:
-    """Return the error for TLS that failed on an open connection."""
     return RmqkitError(f"the connection broke (TLS: {_describe_tls_error(error)})", hint=_tls_hint(error))
 
 
 def _describe_tls_error(error: ssl.SSLError) -> str:
-    """Return the message of a TLS error."""
     if isinstance(error, ssl.SSLCertVerificationError):
         return f"its certificate is not accepted: {error.verify_message}"
     return (error.reason or str(error)).replace("_", " ").lower()
 
 
 def _tls_hint(error: ssl.SSLError) -> str:
-    """Return a hint for the user about a TLS error."""
     if isinstance(error, ssl.SSLCertVerificationError):
         if error.verify_code in (62, 64):  # X509_V_ERR_HOSTNAME_MISMATCH, X509_V_ERR_IP_ADDRESS_MISMATCH
             return (

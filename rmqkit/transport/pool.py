@@ -79,7 +79,7 @@ class ChannelPool(Closing):
 
         def connect(address: str) -> None:
             try:
-                self._channel(address, deadline)
+                self._connect(address, deadline)
             except TransportError as error:
                 errors[address] = error
 
@@ -104,23 +104,20 @@ class ChannelPool(Closing):
     def _with_channel(self, address: str, action: Callable[[Channel, float], T], timeout_s: float) -> T:
         """Call ``action`` with the existing channel, and again with a new one if that turns out to be closed."""
         deadline = Deadline.after(timeout_s)
-        channel, is_new = self._channel(address, deadline)
-        try:
-            return action(channel, deadline.left_s)
-        except ConnectionLostError as error:
-            if error.request_sent or is_new:
-                raise
-        return action(self._channel(address, deadline)[0], deadline.left_s)
+        if (channel := self._usable_channel(address)) is not None:
+            try:
+                return action(channel, deadline.left_s)
+            except ConnectionLostError as error:
+                if error.request_sent:
+                    raise
+        return action(self._connect(address, deadline), deadline.left_s)
 
     def _usable_channel(self, address: str) -> Channel | None:
         channel = self._channels.get(address)
         return channel if channel is not None and channel.is_usable else None
 
-    def _channel(self, address: str, deadline: Deadline) -> tuple[Channel, bool]:
-        """Return the channel to ``address``, and whether it is new."""
-        channel = self._usable_channel(address)
-        if channel is not None:
-            return channel, False
+    def _connect(self, address: str, deadline: Deadline) -> Channel:
+        """Open a channel, or return the one that another thread has opened meanwhile."""
         with self._lock:
             opening = self._opening.setdefault(address, threading.Lock())
         if not opening.acquire(timeout=deadline.left_s):
@@ -130,21 +127,16 @@ class ChannelPool(Closing):
                 request_sent=False,
             )
         try:
-            channel = self._usable_channel(address)
-            if channel is not None:
-                return channel, False
+            if (channel := self._usable_channel(address)) is not None:
+                return channel
             if self._closed:
                 raise UsageError("the channel pool is closed", hint="use it inside its `with` block")
-            channel = Channel.open(
-                address,
-                connect_timeout_s=min(self._connect_timeout_s, deadline.left_s),
-                on_request=self._on_request,
-                tls=self._tls,
-            )
+            timeout_s = min(self._connect_timeout_s, deadline.left_s)
+            channel = Channel(address, connect_timeout_s=timeout_s, on_request=self._on_request, tls=self._tls)
             with self._lock:
                 if not self._closed:
                     self._channels[address] = channel
-                    return channel, True
+                    return channel
             channel.close()
             raise UsageError(f"the channel pool was closed while it connected to {address}")
         finally:

@@ -63,7 +63,7 @@ def beat_and_close(cluster: Cluster, topic: str, client_id: str, *, answered: bo
     # Use the oldest possible version, so that the broker keeps its current subscription.
     subscriptions = [Subscription(name) for name in (topic, retry_topic(GROUP))]
     command = heartbeat_command(client_id, producer_groups=LONG, consumer_group=GROUP, subscriptions=subscriptions)
-    with Channel.open(address) as channel:
+    with Channel(address) as channel:
         (under_way,) = channel.begin([command], timeout_s=10)
         if answered:
             under_way.answer()

@@ -5,8 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 
+from single_frame import decode
+
 from rmqkit.errors import ConnectFailedError
-from rmqkit.protocol.frames import Command, Request, decode
+from rmqkit.protocol.frames import Command, Request
 from rmqkit.transport.connect import OPEN
 
 Handler = Callable[[Command], Command]

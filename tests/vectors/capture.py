@@ -26,7 +26,7 @@ from rmqkit.client.producer import send_once
 from rmqkit.client.pull import pull_once
 from rmqkit.errors import NotFoundError, RemoteError, TransportError
 from rmqkit.protocol.codes import RequestCode
-from rmqkit.protocol.frames import CLIENT_VERSION, Command, Request, decode
+from rmqkit.protocol.frames import CLIENT_VERSION, Command, FrameDecoder, Request
 from rmqkit.protocol.messages import encode_properties
 from rmqkit.waiting import Pending, wait_until
 
@@ -70,7 +70,7 @@ class Recorder:
             (self._directory / f"{self._name}.request.bin").write_bytes(frame)
             (self._directory / f"{self._name}.answer.bin").write_bytes(answer)
         self._name = ""
-        return decode(answer)
+        return next(FrameDecoder().feed(answer))
 
 
 def _with_binary_header(command: Request) -> bytes:

@@ -6,8 +6,9 @@ from dataclasses import replace
 from pathlib import Path
 
 from scripted_pool import Handler
+from single_frame import decode
 
-from rmqkit.protocol.frames import Command, decode
+from rmqkit.protocol.frames import Command
 
 VECTORS = Path(__file__).parents[2] / "vectors"
 VERSIONS = ("4.5.1", "4.9.8")

@@ -417,10 +417,10 @@ def test_the_consumer_continues_after_an_interrupted_poll(
 def test_an_interrupted_close_still_leaves_the_group(peer: LoopbackGroup, monkeypatch: pytest.MonkeyPatch) -> None:
     """A broker keeps a member, and with it its share of the queues, while the member's connection is open."""
     member = consumer(peer).__enter__()
-    monkeypatch.setattr(member._member, "join", interrupt)
+    monkeypatch.setattr(member._membership_thread, "join", interrupt)
     with pytest.raises(KeyboardInterrupt):
         member.close()
-    until(lambda: not peer._clients and not member._member.is_alive() and not member._puller.is_alive())
+    until(lambda: not peer._clients and not member._membership_thread.is_alive() and not member._pull_thread.is_alive())
 
 
 def test_poll_gives_up_if_the_broker_died_while_no_pull_was_in_flight() -> None:

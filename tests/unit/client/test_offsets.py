@@ -12,7 +12,7 @@ from scripted_pool import ScriptedPool
 
 from rmqkit.client.broker import BrokerClient
 from rmqkit.client.message import MessageQueue
-from rmqkit.client.pull import FIRST, LAST, Begin, first_offset, search_offset, timestamp_ms
+from rmqkit.client.pull import FIRST, LAST, Begin, first_offset
 from rmqkit.client.request import ask_each
 from rmqkit.errors import ConnectFailedError, RemoteError, RmqkitError, UsageError
 from rmqkit.protocol.codes import RequestCode
@@ -39,7 +39,7 @@ def queue_stored_at(pool: ScriptedPool, times: list[int], *, first: int = 10) ->
 )
 def test_the_first_offset_at_a_time_is_exact(pool: ScriptedPool, when: int, expected: int) -> None:
     broker = queue_stored_at(pool, [100, 100, 200, 200, 200, 300, 300])
-    assert search_offset(broker, pool, QUEUE, when) == expected
+    assert first_offset(broker, pool, QUEUE, Begin.at(when)) == expected
 
 
 def test_a_missing_offset_differs_from_offset_zero(pool: ScriptedPool) -> None:
@@ -64,10 +64,10 @@ def test_a_new_group_starts_at_the_configured_offset(pool: ScriptedPool) -> None
 
 
 def test_times_are_milliseconds_or_have_a_time_zone() -> None:
-    assert timestamp_ms(datetime(1970, 1, 1, 0, 0, 2, tzinfo=UTC)) == 2000
+    assert Begin.at(datetime(1970, 1, 1, 0, 0, 2, tzinfo=UTC)).timestamp_ms == 2000
     for bad in (datetime(2020, 1, 1), -1, True, "now"):  # noqa: DTZ001 - a naive one is the bad input
         with pytest.raises(UsageError):
-            timestamp_ms(bad)  # type: ignore[arg-type]
+            Begin.at(bad)  # type: ignore[arg-type]
 
 
 def test_an_empty_queue_starts_at_its_end(pool: ScriptedPool) -> None:

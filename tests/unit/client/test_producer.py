@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 from captured_answers import VERSIONS, fail, play, request, say
 from scripted_pool import Handler, ScriptedPool
+from single_frame import decode
 
 from rmqkit.client.message import OutgoingMessage
 from rmqkit.client.outcomes import OutcomeUnknown, Receipt, Refused
@@ -18,7 +19,7 @@ from rmqkit.errors import (
 )
 from rmqkit.history import Outcome
 from rmqkit.protocol.codes import RequestCode
-from rmqkit.protocol.frames import Command, decode
+from rmqkit.protocol.frames import Command
 from rmqkit.protocol.messages import decode_properties
 from rmqkit.transport.channel import PLAIN_HINT
 

@@ -9,12 +9,13 @@ import pytest
 from captured_answers import VERSIONS, play, request, say
 from memory_broker import MemoryBroker, stored
 from scripted_pool import ScriptedPool
+from single_frame import decode
 from stored_bytes import encode_stored
 
 from rmqkit.client.pull import Gap, PullStatus, pull_once, read_queue, read_topic_from
 from rmqkit.errors import ClusterError, RemoteError, RequestTimeoutError, WaitTimeoutError
 from rmqkit.protocol.codes import RequestCode
-from rmqkit.protocol.frames import Command, decode
+from rmqkit.protocol.frames import Command
 
 ADDRESS = "127.0.0.1:30911"
 

@@ -5,10 +5,11 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
+from single_frame import decode
 
 from rmqkit.protocol import bodies
 from rmqkit.protocol.bodies import parse_properties
-from rmqkit.protocol.frames import Command, decode, encode
+from rmqkit.protocol.frames import Command, encode
 from rmqkit.protocol.messages import decode_messages
 
 VECTORS = Path(__file__).parents[2] / "vectors"

@@ -8,9 +8,10 @@ from pathlib import Path
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from single_frame import decode
 
 from rmqkit.errors import FrameTooLargeError, WireError
-from rmqkit.protocol.frames import MAX_FRAME_BYTES, Command, FrameDecoder, decode, encode
+from rmqkit.protocol.frames import MAX_FRAME_BYTES, Command, FrameDecoder, encode
 
 BINARY = Path(__file__).parents[2] / "vectors/4.9.8/route_unknown_binary.answer.bin"
 text = st.text(st.characters(exclude_categories=["Cs"]), max_size=40)

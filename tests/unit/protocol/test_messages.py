@@ -8,10 +8,11 @@ from dataclasses import replace
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from single_frame import decode
 from stored_bytes import encode_stored, host_bytes
 
 from rmqkit.errors import UsageError, WireError
-from rmqkit.protocol.frames import Command, decode, encode
+from rmqkit.protocol.frames import Command, encode
 from rmqkit.protocol.messages import (
     MAGIC_FILLER,
     MAGIC_V1,
@@ -23,8 +24,7 @@ from rmqkit.protocol.messages import (
     decode_properties,
     encode_properties,
     java_hash,
-    offset_id,
-    parse_offset_id,
+    physical_offset_of,
 )
 
 BODY = b"hello"
@@ -117,17 +117,16 @@ def test_a_message_has_the_documented_attributes() -> None:
 
 
 def test_an_offset_id_contains_broker_and_position() -> None:
-    four = offset_id(host_bytes("127.0.0.1", 10_911), 500)
-    six = offset_id(host_bytes("::1", 10_911), 500)
-    assert (len(four), len(six)) == (32, 56)
-    assert parse_offset_id(four) == ("127.0.0.1:10911", 500)
-    assert parse_offset_id(six) == ("[::1]:10911", 500)
+    four, six = "7F00000100002A9F00000000000001F4", f"{1:032X}00002A9F00000000000001F4"
+    assert physical_offset_of(four) == physical_offset_of(six) == 500
+    for ip, msg_id in (("127.0.0.1", four), ("::1", six)):
+        assert replace(MESSAGE, store_host_bytes=host_bytes(ip, 10_911), physical_offset=500).msg_id == msg_id
 
 
 @pytest.mark.parametrize("text", ["", "xyz", "7F", "7F000001000078BF00000000000010"])
 def test_an_invalid_offset_id_is_refused(text: str) -> None:
     with pytest.raises(WireError, match="not an offset message id"):
-        parse_offset_id(text)
+        physical_offset_of(text)
 
 
 @pytest.mark.parametrize("compression_bits", [0, 3 << 8])

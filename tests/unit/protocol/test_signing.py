@@ -8,10 +8,11 @@ from dataclasses import asdict, replace
 from pathlib import Path
 
 import pytest
+from single_frame import decode
 
 from rmqkit.errors import UsageError
 from rmqkit.protocol.codes import RequestCode
-from rmqkit.protocol.frames import Command, Credentials, Secret, SignedRequest, decode
+from rmqkit.protocol.frames import Command, Credentials, Secret, SignedRequest
 from rmqkit.protocol.messages import SendHeader, SendRequest
 
 VECTORS = Path(__file__).parents[2] / "vectors" / "signing"

@@ -47,7 +47,7 @@ def test_answers_may_arrive_in_any_order(start_peer: Start) -> None:
                 for held in reversed(requests):
                     stream.sendall(encode(Command.answer(held, ext=held.ext)))
 
-    with Channel.open(start_peer(answer_backwards).address) as channel, ThreadPoolExecutor(8) as threads:
+    with Channel(start_peer(answer_backwards).address) as channel, ThreadPoolExecutor(8) as threads:
         texts = [str(number) for number in range(8)]
         assert list(threads.map(lambda text: ask(channel, text), texts)) == texts
 
@@ -66,7 +66,7 @@ def test_a_long_poll_does_not_hold_up_other_requests(start_peer: Start) -> None:
                 released.wait(5)
                 stream.sendall(encode(Command.answer(held[0], ext=held[0].ext)))
 
-    with Channel.open(start_peer(behave).address) as channel, ThreadPoolExecutor(1) as threads:
+    with Channel(start_peer(behave).address) as channel, ThreadPoolExecutor(1) as threads:
         poll = threads.submit(ask, channel, "poll")
         assert [ask(channel, text) for text in ("a", "b", "last")] == ["a", "b", "last"]
         assert not poll.done()
@@ -75,7 +75,7 @@ def test_a_long_poll_does_not_hold_up_other_requests(start_peer: Start) -> None:
 
 
 def test_a_request_times_out_and_counts_as_sent(start_peer: Start) -> None:
-    with Channel.open(start_peer(lambda stream: list(commands_from(stream)) and None).address) as channel:
+    with Channel(start_peer(lambda stream: list(commands_from(stream)) and None).address) as channel:
         started = time.monotonic()
         with pytest.raises(RequestTimeoutError) as caught:
             request(channel, Command.request(28), timeout_s=0.2)
@@ -96,7 +96,7 @@ def test_a_late_answer_is_ignored(start_peer: Start) -> None:
                 stream.sendall(encode(Command.answer(held, ext={"text": "too late"})))
             stream.sendall(encode(Command.answer(command, ext=command.ext)))
 
-    with Channel.open(start_peer(behave).address) as channel:
+    with Channel(start_peer(behave).address) as channel:
         (slow,) = channel.begin([Command.request(1, ext={"text": "slow"})], timeout_s=5)
         slow.abandon()
         assert ask(channel, "quick") == "quick"
@@ -105,13 +105,13 @@ def test_a_late_answer_is_ignored(start_peer: Start) -> None:
 
 def test_an_answer_that_leads_to_another_request_does_not_block_the_one_being_sent(start_peer: Start) -> None:
     """As when a consumer commits offsets, finds the answer to a pull, and pulls again."""
-    with Channel.open(start_peer(echo).address) as channel:
+    with Channel(start_peer(echo).address) as channel:
         following: list[Ticket] = []
         pull = Command.request(1, ext={"text": "pull"})
         channel.begin([pull], timeout_s=2, done=lambda _: following.extend(channel.begin([pull], timeout_s=2)))
         until(lambda: bool(select.select([channel], [], [], 0)[0]))
         started = time.monotonic()
-        channel._write(Command.request(1, ext={"text": "commit"}).frame(99), 1, started + 2, 2.0, check=True)
+        channel._write(Command.request(1, ext={"text": "commit"}).frame(99), 1, started + 2, 2.0, is_idle=True)
         assert following[0].answer().ext["text"] == "pull"
         assert time.monotonic() - started < 1
 
@@ -121,7 +121,7 @@ def test_a_connection_lost_after_the_request_leaves_its_effect_unknown(start_pee
         next(commands_from(stream))
         reset(stream)
 
-    with Channel.open(start_peer(behave).address) as channel:
+    with Channel(start_peer(behave).address) as channel:
         with pytest.raises(ConnectionLostError) as caught:
             ask(channel)
         assert caught.value.request_sent
@@ -137,7 +137,7 @@ def test_a_connection_closed_while_idle_is_noticed_before_sending(start_peer: St
         stream.sendall(encode(Command.answer(command, ext=command.ext)))
 
     peer = start_peer(behave)
-    with Channel.open(peer.address) as channel:
+    with Channel(peer.address) as channel:
         assert ask(channel) == "x"
         until(lambda: peer.ended == 1)
         with pytest.raises(ConnectionLostError) as caught:
@@ -151,7 +151,7 @@ def test_an_incomplete_frame_is_reported(start_peer: Start) -> None:
         stream.sendall(encode(Command.answer(command))[:-3])
 
     with (
-        Channel.open(start_peer(behave).address) as channel,
+        Channel(start_peer(behave).address) as channel,
         pytest.raises(ConnectionLostError, match="in the middle of a frame"),
     ):
         ask(channel)
@@ -161,7 +161,7 @@ def test_a_peer_that_does_not_read_causes_a_timeout(start_peer: Start) -> None:
     done = threading.Event()
     big = Command.request(10, body=bytes(12_000_000))
     try:
-        with Channel.open(start_peer(lambda _stream: done.wait(10) and None).address) as channel:
+        with Channel(start_peer(lambda _stream: done.wait(10) and None).address) as channel:
             with pytest.raises(RequestTimeoutError) as caught:
                 request(channel, big, timeout_s=0.3)
             assert caught.value.request_sent, "a part of the frame was written"
@@ -175,7 +175,7 @@ def test_a_request_waiting_behind_a_blocked_one_counts_as_not_sent(start_peer: S
     big = Command.request(10, body=bytes(12_000_000))
     try:
         with (
-            Channel.open(start_peer(lambda _stream: done.wait(10) and None).address) as channel,
+            Channel(start_peer(lambda _stream: done.wait(10) and None).address) as channel,
             ThreadPoolExecutor(1) as threads,
         ):
             stuck = threads.submit(request, channel, big, timeout_s=2.0)
@@ -190,7 +190,7 @@ def test_a_request_waiting_behind_a_blocked_one_counts_as_not_sent(start_peer: S
 
 def test_closing_ends_waiting_requests(start_peer: Start) -> None:
     with ThreadPoolExecutor(1) as threads:
-        channel = Channel.open(start_peer(lambda stream: list(commands_from(stream)) and None).address)
+        channel = Channel(start_peer(lambda stream: list(commands_from(stream)) and None).address)
         waiting = threads.submit(ask, channel)
         until(lambda: bool(channel._tickets) and channel._reader.locked())
         time.sleep(0.1)  # now it waits for bytes
@@ -211,7 +211,7 @@ def test_a_peer_that_never_stops_sending_does_not_delay_a_timeout(start_peer: St
         while True:
             stream.sendall(frames)
 
-    with Channel.open(start_peer(flood).address) as channel:
+    with Channel(start_peer(flood).address) as channel:
         started = time.monotonic()
         with pytest.raises(RequestTimeoutError):
             request(channel, Command.request(1), timeout_s=0.3)
@@ -220,7 +220,7 @@ def test_a_peer_that_never_stops_sending_does_not_delay_a_timeout(start_peer: St
 
 def test_an_answer_received_in_time_can_be_read_later(start_peer: Start) -> None:
     """This happens if the caller first waited for a frozen peer, while the other answers had arrived."""
-    with Channel.open(start_peer(echo).address) as channel:
+    with Channel(start_peer(echo).address) as channel:
         early = [*channel.begin([Command.request(1, ext={"text": text}) for text in "ab"], timeout_s=0.1)]
         until(lambda: time.monotonic() > early[1].deadline and bool(select.select([channel], [], [], 0)[0]))
         assert [ticket.answer().ext["text"] for ticket in early] == ["a", "b"]

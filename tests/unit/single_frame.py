@@ -1,0 +1,15 @@
+"""Decode one captured or encoded frame. rmqkit itself only decodes streams."""
+
+from __future__ import annotations
+
+from rmqkit.errors import WireError
+from rmqkit.protocol.frames import Command, FrameDecoder
+
+
+def decode(frame: bytes) -> Command:
+    """Return the command in ``frame``. Raises :class:`WireError` unless that is exactly one complete frame."""
+    decoder = FrameDecoder()
+    commands = list(decoder.feed(frame))
+    if len(commands) != 1 or decoder.buffered:
+        raise WireError(f"expected one whole frame, found {len(commands)} and {decoder.buffered} bytes of another")
+    return commands[0]

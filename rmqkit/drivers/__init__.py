@@ -48,7 +48,7 @@ _CLASSES = {
 }
 """The module of each driver, and the first part of the names of its classes.
 
-They are names, so that using one client does not import, or even require, the others.
+A module is imported only when its driver is used, so that one client does not require the others.
 """
 DRIVERS = tuple(_CLASSES)
 
@@ -56,22 +56,6 @@ _ANSWER_S = 2.0
 
 RMQKIT_ID = "rmqkit-id"
 """The property that carries rmqkit's message id if the client sets UNIQ_KEY itself."""
-
-# Capabilities. If a message needs one that its driver lacks, a UsageError names it before anything is sent.
-ONEWAY = "oneway"  # send_oneway
-ORDERLY = "orderly"  # messages of one sharding key go to one queue
-DELAY = "delay"  # delay levels
-RECEIPT_NAMES_QUEUE = "receipt-names-queue"  # else a Receipt has queue_id -1
-OWN_MESSAGE_ID = "own-message-id"  # UNIQ_KEY is rmqkit's id and the same for every attempt; else see RMQKIT_ID
-# The client retries by itself, so one send may be stored several times. If an outcome lists no attempts, their number
-# is unknown.
-HIDDEN_RETRIES = "hidden-retries"
-LATER = "later"  # DriverConsumer.later
-SHARED_GROUP = "shared-group"  # consumers of one group share the queues
-TAG_FILTER = "tag-filter"  # a subscription can select tags
-IN_ORDER = "in-order"  # a consumer gets each queue's messages in order; else several threads deliver them
-LARGE_BODIES = "large-bodies"  # more than 128 KiB
-BINARY_RECEIVE = "binary-receive"  # a received body may contain NUL bytes
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -157,10 +141,6 @@ class DriverClient(Protocol):
     def client(self) -> str:
         """The client and its version, such as ``rocketmq 0.4.4``."""
 
-    @property
-    def capabilities(self) -> frozenset[str]:
-        """The features that the driver supports: constants of this module such as ``DELAY``."""
-
     def close(self) -> None:
         """End the client within a limited time.
 
@@ -179,6 +159,9 @@ class DriverProducer(DriverClient, Protocol):
 
     The constructor of a driver's class takes ``(target, *, group: str, ...)``.
     """
+
+    hidden_retries: bool
+    """Whether the client retries by itself, so that one send may be stored several times."""
 
     def send(self, message: OutgoingMessage, *, timeout_s: float | None = None) -> SendOutcome:
         """Send one message, including the client's own retries.
@@ -211,10 +194,7 @@ class DriverConsumer(DriverClient, Protocol):
         """Mark the messages as consumed. The group's offset is committed some time later."""
 
     def later(self, messages: Sequence[Received]) -> None:
-        """Have the messages delivered again later (RECONSUME_LATER).
-
-        Raises UsageError without the capability ``later``.
-        """
+        """Have the messages delivered again (RECONSUME_LATER): after 10 s at first, and later each time."""
 
 
 def check_group_subscription(target: Target, *, topic: str, group: str, expression: str) -> None:
@@ -227,11 +207,7 @@ def check_group_subscription(target: Target, *, topic: str, group: str, expressi
         ChannelPool(connect_timeout_s=_ANSWER_S, access=target.access) as pool,
     ):
         route = Routes(pool, target.nameservers, timeout_s=_ANSWER_S).get(topic)
-        masters = [
-            BrokerClient(pool, broker.master, timeout_s=_ANSWER_S)
-            for broker in route.brokers
-            if broker.master is not None
-        ]
+        masters = [BrokerClient(pool, broker.master, timeout_s=_ANSWER_S) for broker in route.brokers if broker.master]
         check_subscriptions(masters, "", group, (Subscription(topic, expression),))
 
 

@@ -9,23 +9,7 @@ from rmqkit.client.consumer import GroupConsumer
 from rmqkit.client.message import OutgoingMessage
 from rmqkit.client.outcomes import SendOutcome
 from rmqkit.client.producer import Producer
-from rmqkit.drivers import (
-    BINARY_RECEIVE,
-    BUILT_IN,
-    DELAY,
-    IN_ORDER,
-    LARGE_BODIES,
-    LATER,
-    ONEWAY,
-    ORDERLY,
-    OWN_MESSAGE_ID,
-    RECEIPT_NAMES_QUEUE,
-    SHARED_GROUP,
-    TAG_FILTER,
-    Received,
-    Target,
-    message_id_of,
-)
+from rmqkit.drivers import BUILT_IN, Received, Target, message_id_of
 from rmqkit.errors import ClusterError, NotFoundError, RemoteError, TransportError, UsageError
 from rmqkit.protocol.messages import StoredMessage
 from rmqkit.resources import Closing
@@ -39,22 +23,19 @@ class BuiltInProducer(Closing):
 
     name = BUILT_IN
     client = "rmqkit"
-    capabilities = frozenset({RECEIPT_NAMES_QUEUE, OWN_MESSAGE_ID, LARGE_BODIES, ONEWAY, ORDERLY, DELAY})
+    hidden_retries = False
 
-    def __init__(self, target: Target, *, group: str = "rmqkit_producer") -> None:
+    def __init__(self, target: Target, *, group: str) -> None:
         self._pool = ChannelPool(access=target.access)
         self._producer = Producer(self._pool, target.nameservers, group=group)
 
     def close(self) -> None:
-        """Close the connections."""
         self._pool.close()
 
     def send(self, message: OutgoingMessage, *, timeout_s: float | None = None) -> SendOutcome:
-        """Send one message."""
         return self._producer.send_message(message, timeout_s=timeout_s)
 
     def send_oneway(self, message: OutgoingMessage, *, timeout_s: float | None = None) -> SendOutcome:
-        """Send one request that asks for no answer."""
         return self._producer.send_oneway(message, timeout_s=timeout_s)
 
 
@@ -63,7 +44,6 @@ class BuiltInConsumer(Closing):
 
     name = BUILT_IN
     client = "rmqkit"
-    capabilities = frozenset({BINARY_RECEIVE, IN_ORDER, LARGE_BODIES, LATER, SHARED_GROUP, TAG_FILTER})
 
     def __init__(self, target: Target, *, topic: str, group: str, expression: str = "*") -> None:
         consumer = GroupConsumer(
@@ -96,7 +76,6 @@ class BuiltInConsumer(Closing):
         self._commit()
 
     def later(self, messages: Sequence[Received]) -> None:
-        """Have the messages delivered to the group again: after 10 s at first, later each time."""
         for message in messages:
             stored = self._unacknowledged.get(message.token)
             if stored is None:
@@ -112,7 +91,7 @@ class BuiltInConsumer(Closing):
             self._uncommitted = False
 
 
-def to_received(message: StoredMessage, *, token: str = "") -> Received:
+def to_received(message: StoredMessage, *, token: str) -> Received:
     """Convert a stored message to the drivers' type."""
     return Received(
         topic=message.topic,

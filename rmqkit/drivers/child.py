@@ -106,12 +106,6 @@ class Native:
         producer.set_timeout(job["attempt_ms"])
         if job["max_body_bytes"]:
             producer.set_max_message_size(job["max_body_bytes"])
-        if job["compress_over_bytes"] is not None:
-            # Exported by 1.x and 2.x of the library, but bound by neither package.
-            with contextlib.suppress(AttributeError):
-                self.dll.SetProducerCompressMsgBodyOverHowmuch(
-                    ctypes.c_void_p(_handle(producer)), ctypes.c_int(job["compress_over_bytes"])
-                )
         producer.start()
         return producer
 

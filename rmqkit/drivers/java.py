@@ -9,9 +9,8 @@ import re
 import secrets
 import subprocess
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import Future
-from concurrent.futures import TimeoutError as FutureTimeoutError
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from pathlib import PurePosixPath
@@ -35,24 +34,7 @@ from rmqkit.client.outcomes import (
 from rmqkit.cluster.backends.docker_command import LOCAL
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.ownership import OWNERSHIP, Owner
-from rmqkit.drivers import (
-    BINARY_RECEIVE,
-    DELAY,
-    HIDDEN_RETRIES,
-    JAVA,
-    LARGE_BODIES,
-    LATER,
-    ONEWAY,
-    ORDERLY,
-    OWN_MESSAGE_ID,
-    RECEIPT_NAMES_QUEUE,
-    SHARED_GROUP,
-    TAG_FILTER,
-    Received,
-    Target,
-    check_plain_text,
-    message_id_of,
-)
+from rmqkit.drivers import JAVA, Received, Target, check_plain_text, message_id_of
 from rmqkit.drivers.line_process import LineProcess, NotWrittenError
 from rmqkit.errors import DriverError, DriverMissingError, EngineError, ReadOnlyClusterError, UsageError
 from rmqkit.history import Outcome
@@ -105,10 +87,7 @@ RULES: tuple[ResponseRule, ...] = (
 
 
 def classify_attempt(fields: Mapping[str, Any], request_kind: RequestKind = RequestKind.SEND) -> Attempt:
-    """Convert an attempt that the driver's hook reported.
-
-    The meaning of a broker's code depends on the request ``request_kind``.
-    """
+    """Convert an attempt that the driver's hook reported. What a broker's code means depends on ``request_kind``."""
     outcome, code, remark, reason = UNKNOWN, None, "", "the client reported no result"
     error, status = fields.get("error"), fields.get("status")
     if error is not None:
@@ -245,10 +224,7 @@ class JavaContainer:
         return cls(image=image, network=network, labels=Owner.myself().labels(name, kept=False), name=name)
 
     def command(self, name: str, *, heap: str, java_options: str) -> list[str]:
-        """Return the command to run.
-
-        There is no log driver, because it would store every line on disk a second time.
-        """
+        """Return the command to run. It has no log driver, which would store every line on disk a second time."""
         labels = [word for key, value in self.labels.items() for word in ("--label", f"{key}={value}")]
         return [
             *LOCAL.command("run", "--interactive", "--rm", "--pull=never", "--name", name, "--network", self.network),
@@ -296,7 +272,7 @@ class JavaProcess(LineProcess, Closing):
                 hint="install Docker's command line (Debian: docker.io or docker-cli)",
             ) from error
         try:
-            hello = self.answer(self.hello, timeout_s=start_s, what="`docker run`")
+            hello = self._wait(self.hello, timeout_s=start_s, what="`docker run`")
             if hello.get("protocol") != PROTOCOL:
                 raise DriverMissingError(
                     f"the Java driver in {place.image} speaks protocol {hello.get('protocol')}, not {PROTOCOL}",
@@ -313,13 +289,9 @@ class JavaProcess(LineProcess, Closing):
         version = str(hello.get("client", "?")).removeprefix("V").replace("_", ".")
         return f"rocketmq-client {version} (Java {hello.get('java', '?')})"
 
-    def submit(self, verb: str, **fields: Any) -> Future[dict[str, Any]]:
-        """Send a command and return a future for its answer. Raises NotWrittenError if it was not sent."""
-        return self.send({"do": verb, **fields})
-
     def ask(self, verb: str, *, timeout_s: float, **fields: Any) -> dict[str, Any]:
         """Send a command and wait for its answer. Raises DriverError with the Java client's message if it fails."""
-        answer = self.answer(self.submit(verb, **fields), timeout_s=timeout_s, what=verb)
+        answer = self.request(verb, timeout_s=timeout_s, **fields)
         if not answer.get("ok"):
             raise DriverError(
                 f"the Java client refused {verb}: {format_error(answer.get('error'))}",
@@ -327,11 +299,14 @@ class JavaProcess(LineProcess, Closing):
             )
         return answer
 
-    def answer(self, future: Future[dict[str, Any]], *, timeout_s: float, what: str) -> dict[str, Any]:
-        """Wait for the answer to a submitted command. Raises DriverError if there is none in time."""
+    def request(self, verb: str, *, timeout_s: float, **fields: Any) -> dict[str, Any]:
+        """Send a command and return its answer, even one that reports an error. Raises DriverError if none comes."""
+        return self._wait(self.send({"do": verb, **fields}), timeout_s=timeout_s, what=verb)
+
+    def _wait(self, future: Future[dict[str, Any]], *, timeout_s: float, what: str) -> dict[str, Any]:
         try:
             return future.result(timeout=timeout_s)
-        except FutureTimeoutError as error:
+        except TimeoutError as error:
             raise DriverError(
                 f"the Java driver gave no answer to {what} within {timeout_s:g} s",
                 hint=f"`docker top {self.container}` shows whether it runs; is the machine overloaded?",
@@ -398,10 +373,7 @@ DEFAULT_TIMEOUT_S = 3.0
 DEFAULT_RETRIES = 2
 """The default of DefaultMQProducer.retryTimesWhenSendFailed: up to three attempts per send."""
 QUEUE_MEGABYTES = 4
-"""How much the consumer prefetches per queue.
-
-With its default of 100 MiB, eight queues do not fit into a small heap.
-"""
+"""How much the consumer prefetches per queue. With its default of 100 MiB, eight queues overflow a small heap."""
 HEARTBEAT_S = 5.0
 """How often a consumer sends heartbeats to its brokers (the client's default: 30 s).
 
@@ -416,16 +388,6 @@ SLACK_S = 4.0
 
 Local = Literal["commit", "rollback", "unknown", "throw"]
 Check = Literal["commit", "rollback", "unknown"]
-
-
-@dataclass(frozen=True, slots=True)
-class JavaCheckBack:
-    """A broker's question about the state of a half message, with the Java client's ``answer``."""
-
-    message_id: str
-    answer: str
-    at_ns: int
-    known: bool
 
 
 class _Client(Closing):
@@ -475,7 +437,6 @@ class _Client(Closing):
 
     @property
     def client(self) -> str:
-        """The Java client and its version."""
         return self.process.client
 
     def close(self) -> None:
@@ -495,7 +456,7 @@ class JavaProducer(_Client):
     ``retries`` is the client's own setting (its default: 2); the outcome lists every attempt. Bodies longer than
     ``compress_over`` bytes are compressed (the client's default: 4096). Up to ``threads`` sends may be pending.
     ``route_refresh_s`` is how often the client asks for routes (its default: every 30 s, which is the largest part of
-    its outage after a failover). ``process`` are the options ``process``, ``image``, ``network`` and ``heap`` of
+    its outage after a failover). ``options`` are ``process``, ``image``, ``network`` and ``heap`` of
     :class:`_Client`. Raises the same errors as :class:`JavaProcess`.
     """
 
@@ -510,12 +471,12 @@ class JavaProducer(_Client):
         threads: int = 32,
         transactional: bool = False,
         route_refresh_s: float | None = None,
-        **process: Any,
+        **options: Any,
     ) -> None:
-        capabilities = {ONEWAY, ORDERLY, DELAY, RECEIPT_NAMES_QUEUE, OWN_MESSAGE_ID, LARGE_BODIES}
-        self.capabilities = frozenset(capabilities | ({HIDDEN_RETRIES} if retries else set()))
+        self.hidden_retries = retries > 0
         self._timeout_s = timeout_s
-        self._checks: list[JavaCheckBack] = []
+        self.check_backs: list[dict[str, Any]] = []
+        """The brokers' transaction checks so far: ``messageId``, the client's ``answer``, ``known`` and ``nanos``."""
         fields = {
             "group": group,
             "retries": retries,
@@ -526,7 +487,7 @@ class JavaProducer(_Client):
         }
         if route_refresh_s is not None:
             fields["routeRefreshMs"] = _ms(route_refresh_s)
-        super().__init__(target, "producer", fields, self._record_check, **process)
+        super().__init__(target, "producer", fields, self.check_backs.append, **options)
 
     def send(
         self, message: OutgoingMessage, *, timeout_s: float | None = None, queue_id: int | None = None
@@ -539,7 +500,6 @@ class JavaProducer(_Client):
         return self._send("send", fields, [message], timeout_s)[0]
 
     def send_oneway(self, message: OutgoingMessage, *, timeout_s: float | None = None) -> SendOutcome:
-        """Send without an answer: OutcomeUnknown if the request was written, Refused if it certainly was not."""
         return self._send("oneway", _fields(message), [message], timeout_s)[0]
 
     def send_batch(
@@ -569,10 +529,6 @@ class JavaProducer(_Client):
         fields = {**_fields(message), "local": local, "checks": list(checks)}
         return self._send("transaction", fields, [message], timeout_s)[0]
 
-    def check_backs(self) -> tuple[JavaCheckBack, ...]:
-        """Return the brokers' transaction checks so far, in the order of their arrival."""
-        return tuple(self._checks)
-
     def search(self, topic: str, *, key: str | None = None, unique_key: str | None = None) -> tuple[Received, ...]:
         """Find messages by one of their KEYS, or one message by its UNIQ_KEY, with the client's own query.
 
@@ -593,22 +549,13 @@ class JavaProducer(_Client):
         ids = [message.message_id for message in messages]
         began = time.perf_counter()
         try:
-            future = self.process.submit(verb, producer=self.handle, **fields, timeoutMs=_ms(timeout))
-            answer = self.process.answer(future, timeout_s=timeout + SLACK_S, what=verb)
+            fields = {"producer": self.handle, **fields, "timeoutMs": _ms(timeout)}
+            answer = self.process.request(verb, timeout_s=timeout + SLACK_S, **fields)
         except DriverError as error:
             kind = Refused if isinstance(error, NotWrittenError) else OutcomeUnknown
             latency_ms = (time.perf_counter() - began) * 1000
             return tuple(kind(message_id=message_id, latency_ms=latency_ms, reason=error.what) for message_id in ids)
         return classify_outcomes(answer, ids, RequestKind.BATCH if verb == "batch" else RequestKind.SEND)
-
-    def _record_check(self, event: dict[str, Any]) -> None:
-        check = JavaCheckBack(
-            message_id=str(event.get("messageId", "")),
-            answer=str(event["answer"]),
-            at_ns=int(event["nanos"]),
-            known=bool(event["known"]),
-        )
-        self._checks.append(check)
 
 
 class JavaConsumer(_Client):
@@ -616,10 +563,8 @@ class JavaConsumer(_Client):
 
     Up to ``threads`` messages are returned before the first must be acknowledged. ``from_where`` applies to a new
     group; the default is the topic's first message. ``orderly`` consumes each queue in order. With ``count_only``,
-    messages are only counted (:meth:`counted`). ``process`` is as for :class:`JavaProducer`.
+    messages are only counted (:meth:`counted`). ``options`` are as for :class:`JavaProducer`.
     """
-
-    capabilities = frozenset({LATER, SHARED_GROUP, TAG_FILTER, LARGE_BODIES, BINARY_RECEIVE})
 
     def __init__(
         self,
@@ -633,7 +578,7 @@ class JavaConsumer(_Client):
         count_only: bool = False,
         threads: int = 64,
         heartbeat_s: float = HEARTBEAT_S,
-        **process: Any,
+        **options: Any,
     ) -> None:
         self.topic, self.group = topic, group
         self._messages: queue.SimpleQueue[dict[str, Any]] = queue.SimpleQueue()
@@ -648,33 +593,26 @@ class JavaConsumer(_Client):
         }
         if not count_only:
             fields["queueMegabytes"] = QUEUE_MEGABYTES
-        super().__init__(target, "consumer", fields, self._messages.put, **process)
+        super().__init__(target, "consumer", fields, self._messages.put, **options)
 
     def poll(self, timeout_s: float) -> tuple[Received, ...]:
-        """Return new messages, waiting up to ``timeout_s`` for the first.
-
-        Raises DriverError if the process has ended.
-        """
+        """Return new messages, waiting up to ``timeout_s`` for the first. Raises DriverError if the process ended."""
         deadline = Deadline.after(timeout_s)
         while True:
             with suppress(queue.Empty):
                 first = self._messages.get(timeout=min(deadline.left_s, 0.2))
-                return (to_received(first), *self._ready())
+                rest = [self._messages.get() for _ in range(self._messages.qsize())]
+                return tuple(map(to_received, (first, *rest)))
             if deadline.passed:
                 return ()
             if not self.process.alive:
                 raise DriverError(f"the consumer of {self.topic} in {self.group} is gone: its process ended")
-
-    def _ready(self) -> Iterator[Received]:
-        while not self._messages.empty():
-            yield to_received(self._messages.get())
 
     def ack(self, messages: Sequence[Received]) -> None:
         """Mark the messages as consumed. The client commits offsets every 5 s and when it is closed."""
         self._answer(messages, later=False)
 
     def later(self, messages: Sequence[Received]) -> None:
-        """Return the messages to the broker (RECONSUME_LATER), which delivers them again after 10 s or more."""
         self._answer(messages, later=True)
 
     def assignment(self) -> tuple[tuple[str, int], ...]:

@@ -18,7 +18,6 @@ import threading
 import time
 from collections.abc import Mapping, Sequence
 from concurrent.futures import Future
-from concurrent.futures import TimeoutError as FutureTimeoutError
 from pathlib import Path
 from types import MappingProxyType
 from typing import Any, ClassVar
@@ -35,24 +34,7 @@ from rmqkit.client.outcomes import (
     ResponseRule,
     SendOutcome,
 )
-from rmqkit.drivers import (
-    BINARY_RECEIVE,
-    DELAY,
-    GRPC,
-    HIDDEN_RETRIES,
-    LARGE_BODIES,
-    LATER,
-    NATIVE,
-    ONEWAY,
-    ORDERLY,
-    RMQKIT_ID,
-    SHARED_GROUP,
-    TAG_FILTER,
-    Received,
-    Target,
-    check_plain_text,
-    message_id_of,
-)
+from rmqkit.drivers import GRPC, NATIVE, RMQKIT_ID, Received, Target, check_plain_text, message_id_of
 from rmqkit.drivers.line_process import LineProcess, NotWrittenError
 from rmqkit.errors import DriverError, DriverMissingError, UsageError, brief
 from rmqkit.history import Outcome
@@ -62,6 +44,8 @@ from rmqkit.waiting import Deadline
 
 PROGRAM = Path(__file__).with_name("child.py")
 
+START_S = 20.0
+CLOSE_S = 5.0
 PING_S = 2.0
 _SHOWN_LINES = 8
 
@@ -75,10 +59,10 @@ class ClientProcess(LineProcess):
 
     ``job`` is the child's configuration. ``hints`` say how to install what is missing: the ``package``, or its
     ``library``. Raises DriverMissingError if one of them is not usable, and DriverError if the client does not start
-    within ``timeout_s``.
+    within ``START_S``.
     """
 
-    def __init__(self, job: Mapping[str, Any], *, hints: Mapping[str, str], python: str, timeout_s: float) -> None:
+    def __init__(self, job: Mapping[str, Any], *, hints: Mapping[str, str], python: str) -> None:
         self.name = job["client"]
         self.messages: queue.SimpleQueue[dict[str, Any] | None] = queue.SimpleQueue()
         # The clients always write their logs below ~/logs, so give them a temporary home directory.
@@ -96,17 +80,17 @@ class ClientProcess(LineProcess):
         try:
             with contextlib.suppress(NotWrittenError):  # the first line, or its absence, says why it has ended
                 self.write(job)
-            self._check_start(timeout_s, python, hints)
+            self._check_start(python, hints)
         except BaseException:
             self.kill()
             raise
 
-    def _check_start(self, timeout_s: float, python: str, hints: Mapping[str, str]) -> None:
+    def _check_start(self, python: str, hints: Mapping[str, str]) -> None:
         try:
-            line = self.hello.result(timeout_s)
-        except FutureTimeoutError:
+            line = self.hello.result(START_S)
+        except TimeoutError:
             raise DriverError(
-                f"the {self.name} client did not start within {timeout_s:g} s",
+                f"the {self.name} client did not start within {START_S:g} s",
                 hint="does the cluster answer? the process was killed",
                 details=self.last_lines,
             ) from None
@@ -123,20 +107,18 @@ class ClientProcess(LineProcess):
         if "failed" in line:
             raise DriverError(f"the {self.name} client does not start: {line['failed']}", details=self.last_lines)
 
-    def answers(self, timeout_s: float = PING_S) -> bool:
-        """Return whether the process answers a ping. If not, it is stopped or stuck."""
+    def answers(self, op: str, timeout_s: float) -> bool:
+        """Send ``ping`` or ``close``, and return whether the process answers. If not, it is stopped or stuck."""
         try:
-            self.send({"op": "ping"}).result(timeout_s)
-        except (FutureTimeoutError, ProcessEndedError, NotWrittenError):
+            self.send({"op": op}).result(timeout_s)
+        except (TimeoutError, ProcessEndedError, NotWrittenError):
             return False
         return True
 
-    def close(self, timeout_s: float) -> None:
-        """Ask the process to shut down its client; kill it if it has not ended within ``timeout_s``."""
+    def close(self) -> None:
+        """Ask the process to shut down its client, then kill it: librocketmq often hangs in its shutdown."""
         if not self._closing and self.alive:
-            # librocketmq often hangs in its shutdown. The process is killed in any case.
-            with contextlib.suppress(FutureTimeoutError, ProcessEndedError, NotWrittenError):
-                self.send({"op": "close"}).result(timeout_s)
+            self.answers("close", CLOSE_S)
         self.kill()
 
     def release(self) -> None:
@@ -194,20 +176,10 @@ class _Client(Closing):
     hints: ClassVar[Mapping[str, str]]
     """How to install what is missing: the ``package``, or its ``library``."""
 
-    def __init__(
-        self,
-        job: Mapping[str, Any],
-        *,
-        python: str = sys.executable,
-        path: Sequence[str] = (),
-        start_timeout_s: float = 20.0,
-        close_timeout_s: float = 5.0,
-    ) -> None:
+    def __init__(self, job: Mapping[str, Any], *, python: str = sys.executable, path: Sequence[str] = ()) -> None:
         check_group(job["group"])
-        self._job = {**job, "client": self.name, "path": list(path)}
+        self._job = {**job, "client": self.name, "path": list(path or job.get("path", ()))}
         self._python = python
-        self._start_timeout_s = start_timeout_s
-        self._close_timeout_s = close_timeout_s
         self._starting = threading.Lock()
         self._closed = False
         self.processes_started = 0
@@ -225,10 +197,10 @@ class _Client(Closing):
         return self._process.pid
 
     def close(self) -> None:
-        """Shut down the client. Its process is killed if that takes longer than ``close_timeout_s``."""
+        """Shut down the client. Its process is killed if that takes longer than ``CLOSE_S``."""
         with self._starting:
             self._closed = True
-            self._process.close(self._close_timeout_s)
+            self._process.close()
 
     def _running_process(self) -> ClientProcess:
         """Return the process, or a new one if it has ended. Raises DriverError if a new one cannot start."""
@@ -243,13 +215,12 @@ class _Client(Closing):
     def _start_process(self) -> ClientProcess:
         # A client's id is its address and this name. Two members of a group with the same id would count as one.
         instance = f"rmqkit-{os.getpid()}-{secrets.token_hex(4)}"
-        job = {**self._job, "instance": instance}
         self.processes_started += 1
-        return ClientProcess(job, hints=self.hints, python=self._python, timeout_s=self._start_timeout_s)
+        return ClientProcess({**self._job, "instance": instance}, hints=self.hints, python=self._python)
 
 
 class PythonProducer(_Client):
-    """The base of producers. Up to ``job["threads"]`` sends may be pending.
+    """The base of producers. Up to ``threads`` sends may be pending.
 
     These clients try each send several times, and do not report that. One message may therefore be stored more than
     once, so rmqkit's id is sent in KEYS and in the property rmqkit-id.
@@ -257,15 +228,21 @@ class PythonProducer(_Client):
 
     rules: ClassVar[tuple[ResponseRule, ...]]
     """What the client's exceptions mean. The last rule matches all."""
+    hidden_retries = True
 
     def __init__(
-        self, job: Mapping[str, Any], *, default_timeout_s: float, stuck_after_s: float = STUCK_AFTER_S, **process: Any
+        self,
+        job: Mapping[str, Any],
+        *,
+        default_timeout_s: float,
+        group: str = "rmqkit_producer",
+        threads: int = 32,
+        **options: Any,
     ) -> None:
-        self.default_timeout_s = default_timeout_s
-        self._stuck_after_s = stuck_after_s
+        self._default_timeout_s = default_timeout_s
         self._late: list[tuple[Future[dict[str, Any]], float]] = []
         self._lock = threading.Lock()
-        super().__init__({**job, "role": "producer"}, **process)
+        super().__init__({**job, "role": "producer", "group": group, "threads": threads}, **options)
 
     def send(self, message: OutgoingMessage, *, timeout_s: float | None = None) -> SendOutcome:
         """Send one message, including the client's own attempts.
@@ -277,7 +254,7 @@ class PythonProducer(_Client):
 
     def _call(self, op: str, message: OutgoingMessage, timeout_s: float | None) -> SendOutcome:
         started = time.perf_counter()
-        deadline = Deadline.after(self.default_timeout_s if timeout_s is None else timeout_s)
+        deadline = Deadline.after(self._default_timeout_s if timeout_s is None else timeout_s)
         answer: Mapping[str, Any] = {}
         try:
             process = self._running_process()
@@ -289,7 +266,7 @@ class PythonProducer(_Client):
             outcome, reason = UNKNOWN, f"in flight when {error.what}"
         except (DriverError, DriverMissingError) as error:  # it was not written, or no new process starts
             outcome, reason = REFUSED, f"never reached the {self.name} client: {brief(error)}"
-        except FutureTimeoutError:
+        except TimeoutError:
             outcome, reason = UNKNOWN, self._describe_timeout(process, future)
         # The outcome lists no attempts, because the client does not report them.
         latency_ms = (time.perf_counter() - started) * 1000
@@ -323,7 +300,7 @@ class PythonProducer(_Client):
         }
 
     def _describe_timeout(self, process: ClientProcess, future: Future[dict[str, Any]]) -> str:
-        if not process.answers():
+        if not process.answers("ping", PING_S):
             process.kill()
             return (
                 f"the {self.name} client's process {process.pid} hung: no answer in time, nor to a ping; it was killed"
@@ -336,7 +313,7 @@ class PythonProducer(_Client):
         """Replace a process with a stuck send, which would block one of its threads forever."""
         with self._lock:
             self._late = [(future, since) for future, since in self._late if not future.done()]
-            is_stuck = any(time.monotonic() - since > self._stuck_after_s for _, since in self._late)
+            is_stuck = any(time.monotonic() - since > STUCK_AFTER_S for _, since in self._late)
         if is_stuck:
             process.kill()
 
@@ -356,12 +333,15 @@ def _classify(answer: Mapping[str, Any], rules: Sequence[ResponseRule]) -> tuple
 class PythonConsumer(_Client):
     """The base of consumers.
 
-    The client blocks one of its threads for each message until it is acknowledged, so at most that many messages are
-    delivered at the same time.
+    The client blocks one of its ``threads`` for each message until it is acknowledged, so at most that many messages
+    are delivered at the same time.
     """
 
-    def __init__(self, job: Mapping[str, Any], **process: Any) -> None:
-        super().__init__({**job, "role": "consumer"}, **process)
+    def __init__(
+        self, job: Mapping[str, Any], *, topic: str, group: str, expression: str = "*", threads: int = 8, **options: Any
+    ) -> None:
+        subscription = {"group": group, "topic": topic, "expression": expression}
+        super().__init__({**job, **subscription, "role": "consumer", "threads": threads}, **options)
         self._end_reported = False
 
     def poll(self, timeout_s: float) -> tuple[Received, ...]:
@@ -387,7 +367,7 @@ class PythonConsumer(_Client):
                 self._end_reported = True
                 raise DriverError(process.end_error().what, hint="poll again: a new process takes its place")
             messages.append(_to_received(message, process.pid))
-        if not messages and not process.answers(_CONSUMER_PING_S):
+        if not messages and not process.answers("ping", _CONSUMER_PING_S):
             process.kill()
             self._end_reported = True
             raise DriverError(
@@ -397,11 +377,9 @@ class PythonConsumer(_Client):
         return tuple(messages)
 
     def ack(self, messages: Sequence[Received]) -> None:
-        """Mark the messages as consumed."""
         self._answer(messages, ok=True)
 
     def later(self, messages: Sequence[Received]) -> None:
-        """Have the messages delivered again, first after 10 s."""
         self._answer(messages, ok=False)
 
     def _answer(self, messages: Sequence[Received], *, ok: bool) -> None:
@@ -413,22 +391,16 @@ class PythonConsumer(_Client):
                     process.write({"op": "answer", "token": token, "ok": ok})
 
 
-def _to_received(message: Mapping[str, Any], pid: int) -> Received:
-    properties: dict[str, str] = message["properties"]
-    return Received(
-        topic=message["topic"],
-        body=base64.b64decode(message["body"]),
-        message_id=message_id_of(properties),
-        keys=tuple(message["keys"].split()),
-        tags=message["tags"],
-        properties=MappingProxyType(properties),
-        queue_id=message["queue_id"],
-        queue_offset=message["queue_offset"],
-        reconsume_times=message["reconsume_times"],
-        born_ms=message["born_ms"],
-        store_ms=message["store_ms"],
-        token=f"{pid}:{message['token']}",
-    )
+def _to_received(fields: dict[str, Any], pid: int) -> Received:
+    """Convert a message of the child process, whose fields have the names of those of :class:`Received`."""
+    fields |= {
+        "body": base64.b64decode(fields["body"]),
+        "message_id": message_id_of(fields["properties"]),
+        "keys": tuple(fields["keys"].split()),
+        "properties": MappingProxyType(fields["properties"]),
+        "token": f"{pid}:{fields['token']}",
+    }
+    return Received(**fields)
 
 
 # -- The native client (librocketmq)
@@ -488,26 +460,23 @@ _NATIVE_HINTS = {
 NATIVE_ATTEMPTS = 5
 """How many times the library tries each send (DefaultMQProducer: m_retryTimes(5)). This cannot be changed."""
 
-LIBRARY_BODY_LIMIT = 131_072
-"""DefaultMQProducer: m_maxMessageSize(1024 * 128)."""
 
-
-def _check_native_access(target: Target) -> None:
-    """Raise UsageError if the servers require TLS or signed requests, because this client supports neither."""
+def _native_nameservers(target: Target) -> str:
+    """Return the NameServers' addresses. Raises UsageError for TLS and accounts: this client supports neither."""
     check_plain_text(target, driver=NATIVE)
     if target.access.credentials is not None:
         raise UsageError(
             "the native driver does not sign requests, and this cluster requires accounts (aclEnable)",
             hint="use the built-in driver",
         )
+    return ";".join(target.nameservers)
 
 
 class NativeProducer(PythonProducer):
     """Sends through librocketmq.
 
     The library tries each send up to five times, with ``attempt_timeout_s`` each and a new UNIQ_KEY per attempt.
-    ``max_body_bytes`` and ``compress_over_bytes`` default to the library's values (131,072 and 4,096). Up to
-    ``threads`` sends may be pending. ``process`` has options of the process, such as ``python`` and ``path``.
+    ``max_body_bytes`` defaults to the library's 131,072. ``options`` are those of the base classes.
     """
 
     name = NATIVE
@@ -515,28 +484,14 @@ class NativeProducer(PythonProducer):
     rules = NATIVE_RULES
 
     def __init__(
-        self,
-        target: Target,
-        *,
-        group: str = "rmqkit_producer",
-        attempt_timeout_s: float = 3.0,
-        max_body_bytes: int | None = None,
-        compress_over_bytes: int | None = None,
-        threads: int = 32,
-        **process: Any,
+        self, target: Target, *, attempt_timeout_s: float = 3.0, max_body_bytes: int | None = None, **options: Any
     ) -> None:
-        large_bodies = {LARGE_BODIES} if (max_body_bytes or 0) > LIBRARY_BODY_LIMIT else set()
-        self.capabilities = frozenset({ONEWAY, ORDERLY, DELAY, HIDDEN_RETRIES, *large_bodies})
-        _check_native_access(target)
         job = {
-            "nameservers": ";".join(target.nameservers),
-            "group": group,
+            "nameservers": _native_nameservers(target),
             "attempt_ms": int(attempt_timeout_s * 1000),
             "max_body_bytes": max_body_bytes,
-            "compress_over_bytes": compress_over_bytes,
-            "threads": threads,
         }
-        super().__init__(job, default_timeout_s=NATIVE_ATTEMPTS * attempt_timeout_s + 5.0, **process)
+        super().__init__(job, default_timeout_s=NATIVE_ATTEMPTS * attempt_timeout_s + 5.0, **options)
 
     def send_oneway(self, message: OutgoingMessage, *, timeout_s: float | None = None) -> SendOutcome:
         """Send without an answer. The outcome is unknown, unless the library refuses the message."""
@@ -546,7 +501,7 @@ class NativeProducer(PythonProducer):
 
 
 class NativeConsumer(PythonConsumer):
-    """Receives through librocketmq's PushConsumer, with ``threads`` threads.
+    """Receives through librocketmq's PushConsumer.
 
     It returns a message's properties only by name: the usual ones, rmqkit-id and those in ``properties``. A body ends
     at its first NUL byte, because the library returns a C string. The library commits offsets every 5 s and when it is
@@ -556,29 +511,9 @@ class NativeConsumer(PythonConsumer):
 
     name = NATIVE
     hints = _NATIVE_HINTS
-    capabilities = frozenset({LATER, SHARED_GROUP, TAG_FILTER, LARGE_BODIES})
 
-    def __init__(
-        self,
-        target: Target,
-        *,
-        topic: str,
-        group: str,
-        expression: str = "*",
-        threads: int = 8,
-        properties: Sequence[str] = (),
-        **process: Any,
-    ) -> None:
-        _check_native_access(target)
-        job = {
-            "nameservers": ";".join(target.nameservers),
-            "group": group,
-            "topic": topic,
-            "expression": expression,
-            "threads": threads,
-            "properties": list(properties),
-        }
-        super().__init__(job, **process)
+    def __init__(self, target: Target, *, properties: Sequence[str] = (), **options: Any) -> None:
+        super().__init__({"nameservers": _native_nameservers(target), "properties": list(properties)}, **options)
 
 
 # -- The gRPC client (rocketmq-python-client), which talks to RocketMQ's proxy
@@ -615,48 +550,33 @@ GRPC_ATTEMPTS = 3
 """How many times the client tries each send (grpcClientProducerMaxAttempts of the proxy)."""
 
 
-def _grpc_options(target: Target, endpoint: str, process: Mapping[str, Any]) -> tuple[str, dict[str, Any]]:
-    """Return the proxy's address, and the options of the process with the folder in RMQKIT_GRPC_PATH."""
+def _grpc_job(target: Target, endpoint: str, attempt_timeout_s: int) -> dict[str, Any]:
     if not endpoint:
         if target.cluster is None:
             raise UsageError("the grpc driver needs the address of a proxy", hint='give endpoint="HOST:PORT"')
         endpoint = target.cluster.grpc_endpoint
-    path = os.environ.get("RMQKIT_GRPC_PATH")
-    return endpoint, {**({"path": [path]} if path else {}), **process}
+    folder = os.environ.get("RMQKIT_GRPC_PATH")
+    return {"endpoint": endpoint, "attempt_s": attempt_timeout_s, "path": [folder] if folder else []}
 
 
 class GrpcProducer(PythonProducer):
     """Sends through the cluster's proxy, or the one at ``endpoint``.
 
     The client tries each send up to three times, with ``attempt_timeout_s`` each. A message with a delay or a sharding
-    key needs a topic of the type DELAY or FIFO. Up to ``threads`` sends may be pending. ``process`` has options of the
-    process, such as ``python`` and ``path``.
+    key needs a topic of the type DELAY or FIFO. ``options`` are those of the base classes.
     """
 
     name = GRPC
     hints = _GRPC_HINTS
     rules = GRPC_RULES
-    capabilities = frozenset({ORDERLY, DELAY, HIDDEN_RETRIES, LARGE_BODIES})
 
-    def __init__(
-        self,
-        target: Target,
-        *,
-        group: str = "rmqkit_producer",
-        endpoint: str = "",
-        attempt_timeout_s: int = 3,
-        threads: int = 32,
-        **process: Any,
-    ) -> None:
-        endpoint, process = _grpc_options(target, endpoint, process)
-        job = {"endpoint": endpoint, "group": group, "attempt_s": attempt_timeout_s, "threads": threads}
-        super().__init__(job, default_timeout_s=GRPC_ATTEMPTS * attempt_timeout_s + 5.0, **process)
+    def __init__(self, target: Target, *, endpoint: str = "", attempt_timeout_s: int = 3, **options: Any) -> None:
+        job = _grpc_job(target, endpoint, attempt_timeout_s)
+        super().__init__(job, default_timeout_s=GRPC_ATTEMPTS * attempt_timeout_s + 5.0, **options)
 
     def send_oneway(self, message: OutgoingMessage, *, timeout_s: float | None = None) -> SendOutcome:
-        """Raise UsageError: the client always waits for an answer."""
         del message, timeout_s
-        hint = f"it can: {', '.join(sorted(self.capabilities))}"
-        raise UsageError(f"the {self.name} driver cannot do this: send_oneway", hint=hint)
+        raise UsageError("the grpc driver cannot send one-way messages", hint="use send, which waits for the answer")
 
     def _command(self, op: str, message: OutgoingMessage) -> dict[str, Any]:
         # gRPC clients give the time of delivery instead of a level.
@@ -665,31 +585,10 @@ class GrpcProducer(PythonProducer):
 
 
 class GrpcConsumer(PythonConsumer):
-    """Receives through the client's PushConsumer, with ``threads`` threads."""
+    """Receives through the client's PushConsumer."""
 
     name = GRPC
     hints = _GRPC_HINTS
-    capabilities = frozenset({LATER, SHARED_GROUP, TAG_FILTER, LARGE_BODIES, BINARY_RECEIVE})
 
-    def __init__(
-        self,
-        target: Target,
-        *,
-        topic: str,
-        group: str,
-        expression: str = "*",
-        endpoint: str = "",
-        attempt_timeout_s: int = 3,
-        threads: int = 8,
-        **process: Any,
-    ) -> None:
-        endpoint, process = _grpc_options(target, endpoint, process)
-        job = {
-            "endpoint": endpoint,
-            "group": group,
-            "topic": topic,
-            "expression": expression,
-            "attempt_s": attempt_timeout_s,
-            "threads": threads,
-        }
-        super().__init__(job, **process)
+    def __init__(self, target: Target, *, endpoint: str = "", attempt_timeout_s: int = 3, **options: Any) -> None:
+        super().__init__(_grpc_job(target, endpoint, attempt_timeout_s), **options)

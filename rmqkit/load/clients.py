@@ -9,7 +9,7 @@ import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from functools import partial
-from typing import NamedTuple, Self, TypeVar
+from typing import Any, NamedTuple, Self, TypeVar
 
 from rmqkit.client.consumer import GroupConsumer
 from rmqkit.client.message import OutgoingMessage
@@ -45,11 +45,12 @@ def _take_all(rows: list[T]) -> list[T]:
 
 
 class ThreadGroup:
-    """Runs ``work(number, stop)`` in one thread per number and keeps errors for :meth:`check`."""
+    """Runs ``work(number, stop)`` in one thread per number and keeps the first error for :meth:`check`."""
 
     def __init__(self, work: Callable[[int, threading.Event], None], numbers: range, *, name: str) -> None:
         self.stop = threading.Event()
-        self.errors: list[BaseException] = []
+        self.failure: BaseException | None = None
+        """The first error of a thread."""
         self._work = work
         self._threads = [
             threading.Thread(target=self._run, args=(number,), name=f"{name}-{number}", daemon=True)
@@ -69,32 +70,19 @@ class ThreadGroup:
         """The names of the threads that have not ended."""
         return [thread.name for thread in self._threads if thread.is_alive()]
 
-    @property
-    def failure(self) -> BaseException | None:
-        """The first error of a thread, or None."""
-        return self.errors[0] if self.errors else None
-
     def check(self) -> None:
         """Raise the first error of a thread, if any. Problems of the cluster are recorded as outcomes instead."""
         if self.failure is not None:
             raise self.failure
 
-    def wait_until(
-        self,
-        probe: Callable[[], bool | Pending],
-        *,
-        label: str,
-        timeout_s: float,
-        hint: str = "",
-        every_s: float = 0.05,
-    ) -> None:
+    def wait_until(self, probe: Callable[[], bool | Pending], **options: Any) -> None:
         """Wait as :func:`~rmqkit.waiting.wait_until` does, but raise the first error of a thread at once."""
 
         def checked_probe() -> bool | Pending:
             self.check()
             return probe()
 
-        wait_until(checked_probe, label=label, timeout_s=timeout_s, hint=hint, every_s=every_s)
+        wait_until(checked_probe, **options)
 
     def join(self, timeout_s: float) -> None:
         """Stop all threads and wait for them. Raises RmqkitError with the names of those that do not end."""
@@ -113,7 +101,7 @@ class ThreadGroup:
         try:
             self._work(number, self.stop)
         except BaseException as error:  # noqa: BLE001 - raised by check()
-            self.errors.append(error)
+            self.failure = self.failure or error
 
 
 # -- Receiving
@@ -127,7 +115,7 @@ _JOIN_S = 30.0
 OpenConsumer = Callable[[], AbstractContextManager[GroupConsumer]]
 
 
-class _View(NamedTuple):
+class _MemberView(NamedTuple):
     """What a member of the group saw: how many queues it has, and the lag of every queue by ``broker/queue``."""
 
     queues: int
@@ -159,7 +147,7 @@ class Consumers:
         self._id_of = id_of
         self._received: list[ReceivedRow] = []
         self._record = record or self._received.extend
-        self._views: dict[int, _View] = {}
+        self._views: dict[int, _MemberView] = {}
         self._threads = ThreadGroup(self._work, range(plan.threads), name="rmqkit-load-consumer")
         self._has_joined = False
         self.problem: str = ""
@@ -185,10 +173,7 @@ class Consumers:
         return _take_all(self._received)
 
     def finish(self) -> None:
-        """End all members; :meth:`take` then returns their last messages.
-
-        Raises RmqkitError if a member does not end.
-        """
+        """End all members; :meth:`take` then returns their last messages. Raises RmqkitError if one does not end."""
         self._threads.join(_JOIN_S)
 
     @property
@@ -242,7 +227,7 @@ class Consumers:
     def _update_view(self, consumer: GroupConsumer, number: int, now_s: float) -> None:
         """Update the member's view. Only the topic's own queues count, not that of the group's retry topic."""
         queues = sum(queue.topic == self.plan.topic for queue in consumer.assignment)
-        before = self._views.get(number, _View(0, {}, 0.0))
+        before = self._views.get(number, _MemberView(0, {}, 0.0))
         self._views[number] = before._replace(queues=queues)
         try:
             lags = [item for item in consumer.lag() if item.queue.topic == self.plan.topic]
@@ -251,7 +236,7 @@ class Consumers:
             return
         self.problem = ""
         lag = {f"{item.queue.broker_name}/{item.queue.queue_id}": item.behind for item in lags}
-        self._views[number] = _View(queues, lag, now_s)
+        self._views[number] = _MemberView(queues, lag, now_s)
 
     def _record_problem(self, error: RmqkitError) -> None:
         """Keep a cluster problem in ``problem``; raise a mistake of the user.
@@ -291,9 +276,6 @@ class Sender:
         """Handle answers for up to ``timeout_s`` and return how many sends are pending; return at once if none are."""
         return 0
 
-    def drain(self) -> None:
-        """Wait until every pending send has an outcome."""
-
 
 class WindowSender(Sender):
     """Keeps several sends pending at once. Sending another message blocks while the window is full."""
@@ -307,9 +289,6 @@ class WindowSender(Sender):
 
     def poll(self, timeout_s: float) -> int:
         return self._pipeline.poll(timeout_s)
-
-    def drain(self) -> None:
-        self._pipeline.flush()
 
 
 @contextmanager
@@ -335,7 +314,7 @@ def open_built_in_sender(
 
 
 @contextmanager
-def open_newcomer(nameservers: Sequence[str], plan: SendPlan, *, access: Access = OPEN) -> Iterator[Sender]:
+def open_new_client_sender(nameservers: Sequence[str], plan: SendPlan, *, access: Access = OPEN) -> Iterator[Sender]:
     """Open a sender that uses a new built-in client for each message, which first asks the NameServers for the route.
 
     A client that is being served keeps its route, so it does not notice that a NameServer has lost the leader.
@@ -386,7 +365,7 @@ class Worker:
         self._backoff = Backoff(f"{plan.seed}/{number}")
         interval_s = plan.senders * plan.batch / plan.rate if plan.rate else 0.0
         first_s = start_ns / 1e9 + interval_s * number / plan.senders
-        self._pace = Pace(first_s, interval_s=interval_s, catch_up=catch_up and bool(plan.rate))
+        self._pace = Pace(first_s, interval_s=interval_s, catch_up=catch_up)
         self._limit = plan.share(number)
         self._sequence = 0
         self._end_s = math.inf if plan.duration_s is None else start_ns / 1e9 + plan.duration_s
@@ -401,11 +380,10 @@ class Worker:
         return overdue if self._limit is None else min(overdue, self._limit - self._sequence)
 
     def run(self, sender_context: AbstractContextManager[Sender], stop: threading.Event) -> None:
-        """Send the messages. Returns when every send has an outcome."""
+        """Send the messages. Returns when every send has an outcome: leaving ``sender_context`` waits for that."""
         with sender_context as sender:
             while self._sequence != self._limit and self._wait_turn(sender, stop):
                 self._send_next(sender)
-            sender.drain()
 
     def _wait_turn(self, sender: Sender, stop: threading.Event) -> bool:
         """Wait until the next message is due; return False if there is no next message."""
@@ -461,9 +439,7 @@ def longest_end_s(nameservers: Sequence[str], timeout_s: float) -> float:
 
 
 class WorkerPool(Closing):
-    """All senders of ``plan``.
-
-    Call :meth:`start`, then :meth:`take` until :attr:`running` is false, then :meth:`finish`.
+    """All senders of ``plan``. Call :meth:`start`, :meth:`take` until :attr:`running` is false, and :meth:`finish`.
 
     ``producers`` are those of drivers other than the built-in one. All threads of a driver share its producer, as they
     do in a service.
@@ -594,50 +570,43 @@ class SteadyTraffic:
             raise UsageError(
                 f"rate={rate}, threads={threads}: both must be positive", hint="for example rate=200, threads=4"
             )
-        self.nameservers = tuple(nameservers)
-        self.access = access
-        self.topic = topic
-        self.history = history
-        self.body = body
-        self.timeout_s = timeout_s
-        self.always_new = always_new
+        self._nameservers = tuple(nameservers)
+        self._access = access
+        self._history = history
+        self._body = body
+        self._always_new = always_new
         self.run = secrets.token_hex(4)
         self._plan = SendPlan(topic=topic, tag="", threads=threads, rate=rate, timeout_s=timeout_s)
         self._start_ns = 0
         self._threads = ThreadGroup(self._work, range(threads), name="rmqkit-load")
         self._lock = threading.Lock()
-        self._acked = 0
-        self._served_ns: dict[int, int] = {}
-        """For each thread, when its last acknowledged send began."""
+        self.acknowledged = 0
+        """How many sends have been acknowledged so far."""
+        self._served_ns: dict[int, int] = {}  # for each thread, when its last acknowledged send began
         self._name_prefix = ""
 
-    @property
-    def acknowledged(self) -> int:
-        """How many sends have been acknowledged so far."""
-        return self._acked
-
     def __enter__(self) -> Self:
-        earlier_runs = len(self.history.run_prefixes)
+        earlier_runs = len(self._history.run_prefixes)
         self._name_prefix = f"{earlier_runs}-" if earlier_runs else ""
-        self.history.add_run_prefix(f"{self.run}-")
+        self._history.add_run_prefix(f"{self.run}-")
         self._start_ns = time.monotonic_ns()
         self._threads.start()
         return self
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
         try:
-            self._threads.join(longest_end_s(self.nameservers, self.timeout_s))
+            self._threads.join(longest_end_s(self._nameservers, self._plan.timeout_s))
         except RmqkitError:
-            if kind is None and not self._threads.errors:
+            if kind is None and self._threads.failure is None:
                 raise
         if kind is None:
             self._threads.check()
 
     def wait_acknowledged(self, count: int, *, timeout_s: float) -> None:
         """Wait until ``count`` further sends are acknowledged. Raises WaitTimeoutError with the number so far."""
-        goal = self._acked + count
+        goal = self.acknowledged + count
         self._threads.wait_until(
-            lambda: self._acked >= goal or Pending(f"{self._acked} of {goal} acknowledged"),
+            lambda: self.acknowledged >= goal or Pending(f"{self.acknowledged} of {goal} acknowledged"),
             label=f"{count} more sends are acknowledged",
             timeout_s=timeout_s,
             hint="does the group have a leader? See `rmqkit status`",
@@ -666,25 +635,25 @@ class SteadyTraffic:
         """Let the traffic run for ``seconds``, whatever the outcomes are. Raises the first error of a thread."""
         end = Deadline.after(seconds)
         self._threads.wait_until(
-            lambda: end.passed or Pending(f"{self._acked} sends acknowledged so far"),
+            lambda: end.passed or Pending(f"{self.acknowledged} sends acknowledged so far"),
             label=f"{seconds:g} s of traffic",
             timeout_s=seconds + 60,  # only matters if this process stops for a while
         )
 
     def _work(self, number: int, stop: threading.Event) -> None:
         worker = Worker(
-            self.run, self._plan, number, start_ns=self._start_ns, body=self.body, record=self._record, catch_up=False
+            self.run, self._plan, number, start_ns=self._start_ns, body=self._body, record=self._record, catch_up=False
         )
-        open_sender = open_newcomer if self.always_new else open_built_in_sender
-        worker.run(open_sender(self.nameservers, self._plan, access=self.access), stop)
+        open_sender = open_new_client_sender if self._always_new else open_built_in_sender
+        worker.run(open_sender(self._nameservers, self._plan, access=self._access), stop)
 
     def _record(self, row: SendRow) -> None:
-        sender = f"{NEWCOMER if self.always_new else BUILT_IN}/{self._name_prefix}{row.worker}"
-        self.history.add_send(send_record(row.outcome, self.topic, row.start_ns, row.end_ns, sender))
+        sender = f"{NEWCOMER if self._always_new else BUILT_IN}/{self._name_prefix}{row.worker}"
+        self._history.add_send(send_record(row.outcome, self._plan.topic, row.start_ns, row.end_ns, sender))
         if isinstance(row.outcome, Receipt):
             self._served_ns[row.worker] = row.start_ns
             with self._lock:
-                self._acked += 1
+                self.acknowledged += 1
 
 
 class SteadyConsumer(Consumers):

@@ -36,7 +36,7 @@ class Pace:
     def __init__(self, first_due_s: float, *, interval_s: float = 0.0, catch_up: bool = False) -> None:
         self._first_s = self._due_s = first_due_s
         self._interval_s = interval_s
-        self._catch_up = catch_up
+        self._catch_up = catch_up and interval_s > 0
         self._number = 0
 
     def left_s(self, now_s: float) -> float:
@@ -45,7 +45,7 @@ class Pace:
 
     def record_send(self, now_s: float) -> float:
         """Record that the next message is sent now, and return when it was due: ``now_s`` itself in a closed loop."""
-        due_s = self._due_s if self._catch_up and self._interval_s else now_s
+        due_s = self._due_s if self._catch_up else now_s
         self._number += 1
         if self._catch_up:
             # Computed from the first message, so that rounding errors do not add up.
@@ -56,7 +56,7 @@ class Pace:
 
     def count_overdue(self, end_s: float) -> int:
         """Return how many messages were due before ``end_s`` but not sent; 0 without a fixed schedule."""
-        if not self._catch_up or not self._interval_s:
+        if not self._catch_up:
             return 0
         return max(0, math.ceil((end_s - self._due_s - ROUNDING_S) / self._interval_s))
 
@@ -122,7 +122,7 @@ class SendPlan:
         _check_count("--window", self.window, minimum=0, maximum=100_000)
         if self.size is not None:
             _check_count("--size", self.size, maximum=16_777_216)
-        check_limits(self.duration_s, self.count)
+        _check_limits(self.duration_s, self.count)
         if self.rate is not None and not (math.isfinite(self.rate) and self.rate > 0):
             raise UsageError(
                 f"--rate {self.rate:g} is out of range",
@@ -202,11 +202,10 @@ class ReceivePlan:
         if not all(tag.strip() for tag in self.expression.split("||")):
             raise UsageError(f"--expression is {self.expression!r}", hint='"*", or tags: "TagA || TagB"')
         _check_count("--threads", self.threads, maximum=MAX_THREADS)
-        check_limits(self.duration_s, self.count)
+        _check_limits(self.duration_s, self.count)
 
 
-def check_limits(duration_s: float | None, count: int | None) -> None:
-    """Raise UsageError if the duration or the count is out of range."""
+def _check_limits(duration_s: float | None, count: int | None) -> None:
     if duration_s is not None and not 0 < duration_s <= LONGEST_S:
         raise UsageError(
             f"--duration {duration_s:g} is out of range",

@@ -1,4 +1,4 @@
-"""What a run records in the history: sends, deliveries, committed offsets, and what every replica holds."""
+"""Record a run in the history: sends, deliveries, committed offsets, and the messages of every replica."""
 
 from __future__ import annotations
 
@@ -52,12 +52,6 @@ class Ending(IntEnum):
     FLOW_CONTROL = 3
     UNKNOWN_BUSY = 4
 
-    @property
-    def outcome(self) -> Outcome:
-        """The outcome as recorded in the history."""
-        counts_as = {Ending.FLOW_CONTROL: Outcome.REFUSED, Ending.UNKNOWN_BUSY: Outcome.UNKNOWN}
-        return counts_as.get(self) or Outcome(int(self))
-
 
 def classify_ending(outcome: SendOutcome) -> Ending:
     """Return how a send ended. :func:`~rmqkit.client.outcomes.is_flow_control` decides what flow control is."""
@@ -68,16 +62,16 @@ def classify_ending(outcome: SendOutcome) -> Ending:
     return Ending.UNKNOWN_BUSY if outcome.is_flow_control else Ending.UNKNOWN
 
 
+def _outcome_fields(outcome: SendOutcome) -> tuple[Outcome, int, int, str, str]:
+    """Return the fields of a :class:`SendRecord` from ``outcome`` to ``reason``."""
+    if isinstance(outcome, Receipt):
+        return Outcome.ACKNOWLEDGED, outcome.queue_id, outcome.queue_offset, outcome.address, ""
+    return Outcome.REFUSED if isinstance(outcome, Refused) else Outcome.UNKNOWN, -1, -1, outcome.address, outcome.reason
+
+
 def send_record(outcome: SendOutcome, topic: str, start_ns: int, end_ns: int, sender: str, **extra: Any) -> SendRecord:
     """Return the record of a finished send. ``extra`` are further fields of the record."""
-    place = {"queue": -1, "offset": -1}
-    if isinstance(outcome, Receipt):
-        kind, reason = Outcome.ACKNOWLEDGED, ""
-        place = {"queue": outcome.queue_id, "offset": outcome.queue_offset}
-    else:
-        kind, reason = Outcome.REFUSED if isinstance(outcome, Refused) else Outcome.UNKNOWN, outcome.reason
-    fields = {"outcome": kind, "address": outcome.address or "", "reason": reason, "sender": sender, **place, **extra}
-    return SendRecord(outcome.message_id, topic, start_ns, end_ns, **fields)
+    return SendRecord(outcome.message_id, topic, start_ns, end_ns, *_outcome_fields(outcome), sender, **extra)
 
 
 class SendRow(NamedTuple):
@@ -117,31 +111,14 @@ def record_sends(
     workers = {row.worker for row in rows}
     senders = {worker: f"{plan.driver_of(worker)}/{worker % plan.threads}" for worker in workers}
     attempts = {worker: HIDDEN_ATTEMPTS if plan.driver_of(worker) in hidden_retries else 1 for worker in workers}
-    outcomes = {ending: ending.outcome for ending in Ending}
 
     def fields(row: SendRow) -> tuple[Any, ...]:
-        outcome, place, reason = row.outcome, (-1, -1), ""
-        if isinstance(outcome, Receipt):
-            place = outcome.queue_id, outcome.queue_offset
-        else:
-            reason = outcome.reason
-        return (
-            row.message_id,
-            plan.topic,
-            row.start_ns,
-            row.end_ns,
-            outcomes[row.ending],
-            *place,
-            outcome.address or "",
-            reason,
-            senders[row.worker],
-            len(outcome.attempts) or attempts[row.worker],
-            "",
-            0,
-            "",
-        )
+        worker, message_id, _, start_ns, end_ns, _, outcome = row
+        kind, queue, offset, address, reason = _outcome_fields(outcome)
+        sender, count = senders[worker], len(outcome.attempts) or attempts[worker]
+        return message_id, plan.topic, start_ns, end_ns, kind, queue, offset, address, reason, sender, count, "", 0, ""
 
-    history.add_sends(map(fields, rows))
+    history.add_sends(map(fields, rows))  # tuples are faster than records
 
 
 def record_received(history: History, plan: ReceivePlan, rows: Sequence[ReceivedRow]) -> None:
@@ -203,12 +180,10 @@ class Sampler:
 
     def _work(self) -> None:
         with ChannelPool(access=self._access) as pool:
-            last = False
-            while True:
+            self.sample(pool)
+            while not self._stopping.wait(self._every_s):
                 self.sample(pool)
-                if last:
-                    return
-                last = self._stopping.wait(self._every_s)
+            self.sample(pool)
 
 
 class CommittedOffsets(Sampler):
@@ -243,21 +218,17 @@ class CommittedOffsets(Sampler):
 
     def sample(self, pool: ChannelPool) -> None:
         try:
-            self._ask(pool)
+            brokers = Routes(pool, self._nameservers, timeout_s=_ANSWER_S).refresh(self._topic).brokers
+            if len(brokers) > 1:
+                # Offset records name queues by number only, and every group of brokers has a queue 0.
+                raise RmqkitError(
+                    f"{self._topic} is on {len(brokers)} groups of brokers, whose queues have the same numbers"
+                )
+            for address in filter(None, (broker.master for broker in brokers)):
+                if BrokerClient(pool, address, timeout_s=_ANSWER_S).leads():
+                    sample_offsets(pool, address, group=self._group, topic=self._topic, history=self._history)
         except RmqkitError as error:
             self._last_error = error.what
-
-    def _ask(self, pool: ChannelPool) -> None:
-        brokers = Routes(pool, self._nameservers, timeout_s=_ANSWER_S).refresh(self._topic).brokers
-        if len(brokers) > 1:
-            # Offset records name queues by number only, and every group of brokers has a queue 0.
-            self._last_error = (
-                f"{self._topic} is on {len(brokers)} groups of brokers, whose queues have the same numbers"
-            )
-            return
-        for address in filter(None, (broker.master for broker in brokers)):
-            if BrokerClient(pool, address, timeout_s=_ANSWER_S).leads():
-                sample_offsets(pool, address, group=self._group, topic=self._topic, history=self._history)
 
 
 _DECISION_STEPS = {Decision.COMMIT: COMMIT, Decision.ROLLBACK: ROLLBACK}
@@ -318,9 +289,7 @@ def read_back(
     id_of: Callable[[StoredMessage], str] = unique_key,
     deadline: Deadline | None = None,
 ) -> dict[str, str]:
-    """Read ``topic`` from each replica (name to address).
-
-    Returns the reason for each replica that was not read completely.
+    """Read ``topic`` from each replica (name to address). Returns the reason for each one that was not read completely.
 
     Each replica is asked directly. From 5.0 on, a follower serves pulls only with ``slaveReadEnable=true``, which
     rmqkit's own clusters set (PullMessageProcessor.rejectRequest). If a replica returns no message for an offset in its

@@ -11,10 +11,9 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import asdict, dataclass, field
 from datetime import UTC, datetime
 from functools import partial
-from types import FrameType
 from typing import Any
 
-from rmqkit.drivers import HIDDEN_RETRIES, DriverProducer
+from rmqkit.drivers import DriverProducer
 from rmqkit.errors import RmqkitError, UsageError, brief
 from rmqkit.history import History
 from rmqkit.load.clients import Consumers, OpenConsumer, WorkerPool
@@ -98,12 +97,10 @@ class Load:
         self.history = history if history is not None else History()
         self.failure: BaseException | None = None
         self._is_recording = history is not None
-        self._hidden_retries = [
-            name for name, producer in parts.producers.items() if HIDDEN_RETRIES in producer.capabilities
-        ]
+        self._hidden_retries = [name for name, producer in parts.producers.items() if producer.hidden_retries]
         self._on_progress = on_progress
         self._alongside = alongside
-        self._interrupts = 0
+        self._stop_requests = 0
         self._ending = threading.Event()
         self._phase = "starting"
         self._ended_by = ""
@@ -118,10 +115,7 @@ class Load:
         self.start_ns = 0
 
     def run(self) -> Summary:
-        """Run the load and return its summary.
-
-        Raises an error if it cannot start; later errors are kept in ``failure``.
-        """
+        """Run the load and return its summary. Raises an error if it cannot start; later ones go to ``failure``."""
         parts = self.parts
         cpu_began_s = time.process_time()
         self.history.add_run_prefix(f"{parts.run}-")
@@ -159,7 +153,7 @@ class Load:
 
     def stop(self) -> None:
         """Request the end, from any thread or signal handler. Each call counts like one more Ctrl-C."""
-        self._interrupts += 1
+        self._stop_requests += 1
 
     def wait_for(self, at_s: float) -> bool:
         """Wait until ``at_s`` seconds after the start; return False if the traffic ends earlier."""
@@ -182,7 +176,7 @@ class Load:
         )
 
         def check() -> None:
-            if self._interrupts:  # nothing was sent, so there is nothing to summarize
+            if self._stop_requests:  # nothing was sent, so there is nothing to summarize
                 raise KeyboardInterrupt
 
         if parts.send is not None and parts.queues:
@@ -209,8 +203,8 @@ class Load:
         """Stop the traffic if an end was requested or something failed, and return whether it has ended."""
         self._collect()
         plan = self.parts.receive
-        if self._interrupts or self.failure is not None:
-            self._ended_by = self._ended_by or ("interrupt" if self._interrupts else "error")
+        if self._stop_requests or self.failure is not None:
+            self._ended_by = self._ended_by or ("interrupt" if self._stop_requests else "error")
             if self._workers is not None:
                 self._workers.stop()
                 self._stop_by = self._stop_by or Deadline.after(self._workers.longest_end_s)
@@ -236,7 +230,7 @@ class Load:
         """Continue receiving until every acknowledged message has arrived and ``alongside`` has returned."""
         self._phase = "draining"
         began_s, received, quiet = time.monotonic(), -1, Deadline.after(QUIET_S)
-        earlier_signals = min(self._interrupts, 1)  # only the first one was for the traffic
+        earlier_requests = min(self._stop_requests, 1)  # only the first one was for the traffic
 
         def probe() -> bool | Pending:
             nonlocal received, quiet
@@ -255,7 +249,7 @@ class Load:
                 (self._drained and not missing)
                 or quiet.passed
                 or self.failure is not None
-                or self._interrupts > earlier_signals
+                or self._stop_requests > earlier_requests
                 or Pending(f"lag {sum(lag.values())}")
             )
 
@@ -270,23 +264,22 @@ class Load:
 
     def _collect(self) -> None:
         """Count and record what was sent and received. Raises KeyboardInterrupt after the third signal."""
-        if self._interrupts > 2:
+        if self._stop_requests > 2:
             raise KeyboardInterrupt
-        parts = self.parts
-        if self._workers is not None and parts.send is not None:
+        if self._workers is not None:
             sends = self._workers.take()
             self._statistics.add_sends(sends)
             if self._consumers is not None:
-                self._tally.sent(sends)
+                self._tally.add_sent(sends)
             if self._is_recording:
-                record_sends(self.history, parts.send, sends, hidden_retries=self._hidden_retries)
+                record_sends(self.history, self._workers.plan, sends, hidden_retries=self._hidden_retries)
             self.failure = self.failure or self._workers.failure
-        if self._consumers is not None and parts.receive is not None:
+        if self._consumers is not None:
             rows = self._consumers.take()
             self._statistics.add_received(rows)
-            self._tally.received(row.message_id for row in rows)
+            self._tally.add_received(row.message_id for row in rows)
             if self._is_recording:
-                record_received(self.history, parts.receive, rows)
+                record_received(self.history, self._consumers.plan, rows)
             self.failure = self.failure or self._consumers.failure
         self._statistics.settle(time.monotonic_ns())
         self._flush()
@@ -353,16 +346,12 @@ class Load:
         )
 
     def _consumption(self, consumers: Consumers, cpu_s: float, duration_s: float) -> Consumption:
-        only_receives, lag, received, plan = (
-            self._workers is None,
-            consumers.lag,
-            self._statistics.received,
-            consumers.plan,
-        )
+        only_receives = self._workers is None
+        lag, received = consumers.lag, self._statistics.received
         received_s = max(duration_s, self._statistics.received_until_s)
         return Consumption(
-            group=plan.group,
-            members=plan.threads,
+            group=consumers.plan.group,
+            members=consumers.plan.threads,
             received=received,
             own=self._tally.own,
             again=self._tally.again,
@@ -379,11 +368,7 @@ class Load:
         if threading.current_thread() is not threading.main_thread():
             yield
             return
-
-        def count_signal(_signal: int, _frame: FrameType | None) -> None:
-            self._interrupts += 1
-
-        handlers = {number: signal.signal(number, count_signal) for number in (signal.SIGINT, signal.SIGTERM)}
+        handlers = {number: signal.signal(number, lambda *_: self.stop()) for number in (signal.SIGINT, signal.SIGTERM)}
         try:
             yield
         finally:

@@ -23,10 +23,7 @@ FORMAT = 1
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Percentiles:
-    """A latency distribution, exact to three significant digits.
-
-    All values are 0 if ``count`` is 0.
-    """
+    """A latency distribution, exact to three significant digits. All values are 0 if ``count`` is 0."""
 
     count: int = 0
     mean_ms: float = 0.0
@@ -56,10 +53,7 @@ class SecondStats:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ErrorCount:
-    """The number of sends that failed in the same way.
-
-    ``kind`` is ``refused``, ``unknown`` or ``flow control``; ``reason`` is the error message.
-    """
+    """The number of sends that failed for one ``reason``. ``kind`` is refused, unknown or flow control."""
 
     kind: str
     reason: str
@@ -178,7 +172,12 @@ def _to_json(value: Any) -> Any:
 SETTLE_S = 3
 SECOND_NS = 1_000_000_000
 MAX_REASONS = 200
-_OTHER = "other reasons"
+_ERROR_KINDS = {
+    Ending.REFUSED: "refused",
+    Ending.UNKNOWN: "unknown",
+    Ending.UNKNOWN_BUSY: "unknown",
+    Ending.FLOW_CONTROL: "flow control",
+}
 _KEPT_BITS = 11
 """Latencies are rounded down to this many bits, about three significant digits, to keep histograms small."""
 
@@ -215,7 +214,7 @@ def compute_percentiles(latencies: Latencies) -> Percentiles:
     )
 
 
-class Gaps:
+class LongestOutage:
     """The longest time between two acknowledgements, although batches of several workers arrive out of order.
 
     Acknowledgements are kept and sorted until they are ``SETTLE_S`` older than the newest one.
@@ -257,7 +256,7 @@ class _Second:
 @dataclass(slots=True)
 class _Driver:
     endings: Counter[int] = field(default_factory=Counter)
-    gaps: Gaps = field(default_factory=Gaps)
+    outage: LongestOutage = field(default_factory=LongestOutage)
     latency: Latencies = field(default_factory=Counter)
     service: Latencies = field(default_factory=Counter)
 
@@ -278,13 +277,12 @@ class Statistics:
         self._errors: Counter[tuple[str, str]] = Counter()
         self._open: defaultdict[int, _Second] = defaultdict(_Second)
         self._windows: list[SecondStats] = []
-        # The gaps of a single driver are those of all senders, and sorting them twice would take time.
-        self._all_gaps = next(iter(self._drivers.values())).gaps if len(self._drivers) == 1 else Gaps()
+        # With a single driver, its outage is the total one. Sharing it saves sorting the acknowledgements twice.
+        self._total_outage = next(iter(self._drivers.values())).outage if len(self._drivers) == 1 else LongestOutage()
 
     # -- Counting
 
     def add_sends(self, rows: Sequence[SendRow]) -> None:
-        """Count finished sends."""
         assert self._plan is not None
         drivers = list(self._drivers.values())
         acked_ns: list[list[int]] = [[] for _ in drivers]
@@ -302,12 +300,11 @@ class Statistics:
             else:
                 self._add_error(ending, row.outcome.reason)
         for driver, ends_ns in zip(drivers, acked_ns, strict=True):
-            driver.gaps.add(ends_ns)
+            driver.outage.add(ends_ns)
         if len(drivers) > 1:
-            self._all_gaps.add(list(chain(*acked_ns)))
+            self._total_outage.add(list(chain(*acked_ns)))
 
     def add_received(self, rows: list[ReceivedRow]) -> None:
-        """Count received messages."""
         self.received += len(rows)
         if rows:
             self.received_until_s = max(self.received_until_s, (rows[-1].at_ns - self.start_ns) / 1e9)
@@ -319,7 +316,8 @@ class Statistics:
         last = self._number(now_ns) - SETTLE_S - 1
         while len(self._windows) <= last:
             number = len(self._windows)
-            self._windows.append(_window(number, self._open.pop(number, _Second())))
+            self._windows.append(self._window(number))
+            self._open.pop(number, None)
 
     def _second(self, at_ns: int) -> _Second:
         # Messages that arrive after their second was closed count in the oldest open one.
@@ -330,9 +328,9 @@ class Statistics:
         return max(0, at_ns - self.start_ns) // SECOND_NS
 
     def _add_error(self, ending: Ending, reason: str) -> None:
-        kind = "flow control" if ending is Ending.FLOW_CONTROL else ending.outcome.name.lower()
+        kind = _ERROR_KINDS[ending]
         if (kind, reason) not in self._errors and len(self._errors) >= MAX_REASONS:
-            reason = _OTHER
+            reason = "other reasons"
         self._errors[kind, reason] += 1
 
     # -- Reading
@@ -348,28 +346,28 @@ class Statistics:
     def latest(self, now_ns: int) -> SecondStats:
         """Return the last full second for a progress display. Its counts may still grow."""
         number = self._number(now_ns) - 1
-        if number < 0:
-            return SecondStats(second=0)
-        if number < len(self._windows):
-            return self._windows[number]
-        return _window(number, self._open.get(number, _Second()))
+        return SecondStats(second=0) if number < 0 else self._window(number)
 
     def windows(self, end_ns: int) -> tuple[SecondStats, ...]:
         """Return every second from the start to ``end_ns`` or to the last operation, including empty ones."""
-        last = max([self._number(end_ns), *self._open])
-        still_open = range(len(self._windows), last + 1)
-        return (*self._windows, *(_window(number, self._open.get(number, _Second())) for number in still_open))
+        last = max([self._number(end_ns), len(self._windows) - 1, *self._open])
+        return tuple(map(self._window, range(last + 1)))
+
+    def _window(self, number: int) -> SecondStats:
+        if number < len(self._windows):
+            return self._windows[number]
+        second = self._open.get(number, _Second())
+        latency = compute_percentiles(second.latency)
+        return SecondStats(second=number, **_count_outcomes(second.endings), received=second.received, latency=latency)
 
     def traffic(self, duration_s: float) -> SendStats:
         """Return the results of all senders together."""
         assert self._plan is not None
-        latency, service = Latencies(), Latencies()
-        endings: Counter[int] = Counter()
+        total = _Driver(outage=self._total_outage)
         for driver in self._drivers.values():
-            latency.update(driver.latency)
-            service.update(driver.service)
-            endings += driver.endings
-        total = _Driver(endings, self._all_gaps, latency, service)
+            total.endings += driver.endings
+            total.latency += driver.latency
+            total.service += driver.service
         return _traffic("all", total, threads=self._plan.senders, duration_s=duration_s)
 
     def by_driver(self, duration_s: float) -> tuple[SendStats, ...]:
@@ -388,23 +386,19 @@ class Statistics:
 
     def error_kinds(self) -> Mapping[str, int]:
         """Count the sends that were not acknowledged by kind."""
-        return {
-            "refused": self.ended(Ending.REFUSED),
-            "unknown": self.ended(Ending.UNKNOWN) + self.ended(Ending.UNKNOWN_BUSY),
-            "flow control": self.ended(Ending.FLOW_CONTROL),
-        }
+        counts = dict.fromkeys(_ERROR_KINDS.values(), 0)
+        for ending, kind in _ERROR_KINDS.items():
+            counts[kind] += self.ended(ending)
+        return counts
 
 
-def _window(number: int, second: _Second) -> SecondStats:
-    return SecondStats(
-        second=number,
-        acknowledged=second.endings[Ending.ACKNOWLEDGED],
-        refused=second.endings[Ending.REFUSED] + second.endings[Ending.FLOW_CONTROL],
-        unknown=second.endings[Ending.UNKNOWN] + second.endings[Ending.UNKNOWN_BUSY],
-        flow_control=second.endings[Ending.FLOW_CONTROL],
-        received=second.received,
-        latency=compute_percentiles(second.latency),
-    )
+def _count_outcomes(endings: Counter[int]) -> dict[str, int]:
+    return {
+        "acknowledged": endings[Ending.ACKNOWLEDGED],
+        "refused": endings[Ending.REFUSED] + endings[Ending.FLOW_CONTROL],
+        "unknown": endings[Ending.UNKNOWN] + endings[Ending.UNKNOWN_BUSY],
+        "flow_control": endings[Ending.FLOW_CONTROL],
+    }
 
 
 def _traffic(name: str, driver: _Driver, *, threads: int, duration_s: float) -> SendStats:
@@ -413,13 +407,10 @@ def _traffic(name: str, driver: _Driver, *, threads: int, duration_s: float) -> 
         driver=name,
         threads=threads,
         sent=endings.total(),
-        acknowledged=endings[Ending.ACKNOWLEDGED],
-        refused=endings[Ending.REFUSED] + endings[Ending.FLOW_CONTROL],
-        unknown=endings[Ending.UNKNOWN] + endings[Ending.UNKNOWN_BUSY],
-        flow_control=endings[Ending.FLOW_CONTROL],
+        **_count_outcomes(endings),
         unknown_busy=endings[Ending.UNKNOWN_BUSY],
         acked_per_s=endings[Ending.ACKNOWLEDGED] / duration_s if duration_s > 0 else 0.0,
-        outage_s=driver.gaps.longest_s,
+        outage_s=driver.outage.longest_s,
         latency=compute_percentiles(driver.latency),
         service=compute_percentiles(driver.service),
     )
@@ -438,12 +429,12 @@ class Tally:
         self.own = 0
         self.again = 0
 
-    def sent(self, rows: Iterable[SendRow]) -> None:
+    def add_sent(self, rows: Iterable[SendRow]) -> None:
         for row in rows:
             if row.ending is Ending.ACKNOWLEDGED:
                 self._set_flag(row.message_id, _ACKNOWLEDGED)
 
-    def received(self, message_ids: Iterable[str]) -> None:
+    def add_received(self, message_ids: Iterable[str]) -> None:
         """Note received messages. Those of other runs are ignored."""
         for message_id in message_ids:
             before = self._set_flag(message_id, _RECEIVED)

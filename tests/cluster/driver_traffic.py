@@ -12,7 +12,7 @@ from contextlib import contextmanager
 from rmqkit.client.message import OutgoingMessage
 from rmqkit.client.outcomes import OutcomeUnknown, Receipt, SendOutcome
 from rmqkit.cluster import Cluster
-from rmqkit.drivers import DRIVERS, GRPC, HIDDEN_RETRIES, DriverProducer
+from rmqkit.drivers import DRIVERS, GRPC, DriverProducer
 from rmqkit.history import History, Outcome, SendRecord
 from rmqkit.waiting import Pending, wait_until
 
@@ -89,7 +89,7 @@ class DriverTraffic:
 
         # A client with internal retries may store a message more than once without reporting it.
         quick = kind is Outcome.ACKNOWLEDGED and ended - started < QUICK_S * 1e9
-        attempts = 1 if quick or HIDDEN_RETRIES not in self.producer.capabilities else MOST_ATTEMPTS
+        attempts = 1 if quick or not self.producer.hidden_retries else MOST_ATTEMPTS
         self.history.add_send(
             SendRecord(
                 message.message_id,

@@ -193,8 +193,8 @@ def test_an_undecided_transaction_is_checked_back_and_then_delivered(
     acked(java_producer.send_transaction(message, local="unknown", checks=["commit"]))
     (came,) = rmq_consumer.expect(1, within_s=150)
     assert came.unique_key == message.message_id
-    asked = [check for check in java_producer.check_backs() if check.message_id == message.message_id]
-    assert [(check.answer, check.known) for check in asked] == [("commit", True)]
+    asked = [check for check in java_producer.check_backs if check.get("messageId") == message.message_id]
+    assert [(check["answer"], check["known"]) for check in asked] == [("commit", True)]
 
 
 def test_javas_query_finds_the_built_in_clients_message_by_key_and_by_unique_key(

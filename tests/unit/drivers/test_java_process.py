@@ -141,8 +141,8 @@ def test_answers_may_arrive_in_any_order(docker: Callable[[str], None]) -> None:
         """)
     )
     with JavaProcess(PLACE) as process:
-        first, second = process.submit("first"), process.submit("second")
-        words = [process.answer(item, timeout_s=10, what="it")["word"] for item in (first, second)]
+        first, second = process.send({"do": "first"}), process.send({"do": "second"})
+        words = [item.result(timeout=10)["word"] for item in (first, second)]
         assert words == ["first", "second"]
         assert process.client == "rocketmq-client 4.9.8 (Java 1.8)"
 

@@ -70,8 +70,9 @@ def test_a_hanging_send_is_unknown_and_blocks_no_other(native_v2: NativeV2) -> N
         assert producer.pid == pid, "it answers pings: no reason to end what others have in flight"
 
 
-def test_a_process_with_hanging_calls_is_replaced(native_v2: NativeV2) -> None:
-    with native_v2.producer(stuck_after_s=0.2) as producer:
+def test_a_process_with_hanging_calls_is_replaced(native_v2: NativeV2, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("rmqkit.drivers.python_client.STUCK_AFTER_S", 0.2)
+    with native_v2.producer() as producer:
         pid = producer.pid
         producer.send(OutgoingMessage("hang", b"x"), timeout_s=0.1)
 
@@ -112,7 +113,7 @@ def test_a_message_is_refused_if_no_new_process_starts(native_v2: NativeV2, monk
         os.kill(producer.pid, signal.SIGKILL)
         until(lambda: not producer._process.alive, "it is gone")
         with monkeypatch.context() as busy:  # a machine on which nothing starts in time
-            busy.setattr(producer, "_start_timeout_s", 0.001)
+            busy.setattr("rmqkit.drivers.python_client.START_S", 0.001)
             outcome = producer.send(OutgoingMessage("T", b"x"))
         assert isinstance(outcome, Refused)
         assert "the native client did not start within 0.001 s" in outcome.reason

@@ -40,7 +40,7 @@ def parts(cluster: LoopbackCluster | None = None, **changes: Any) -> LoadParts:
 class FakeProducer:
     """Acknowledge every message, and put it into the group's queues at once."""
 
-    capabilities = frozenset[str]()
+    hidden_retries = False
 
     def __init__(self, group: FakeGroup | None = None) -> None:
         self.ids: list[str] = []

@@ -171,30 +171,30 @@ def sends() -> list[SendRow]:
 
 def test_acknowledged_messages_that_were_not_received_are_missing() -> None:
     tally = Tally("ab12")
-    tally.sent(sends())
+    tally.add_sent(sends())
     assert tally.missing == 3
-    tally.received(["ab12-0-0", "ab12-1-1"])
+    tally.add_received(["ab12-0-0", "ab12-1-1"])
     assert (tally.own, tally.again, tally.missing) == (2, 0, 1)
-    tally.received(["ab12-0-4"])
+    tally.add_received(["ab12-0-4"])
     assert tally.missing == 0
 
 
 def test_messages_may_arrive_before_their_acknowledgement() -> None:
     tally = Tally("ab12")
-    tally.received(["ab12-0-0", "ab12-1-1", "ab12-0-4"])
-    tally.sent(sends())
+    tally.add_received(["ab12-0-0", "ab12-1-1", "ab12-0-4"])
+    tally.add_sent(sends())
     assert (tally.own, tally.missing) == (3, 0)
 
 
 def test_redelivered_messages_are_counted() -> None:
     tally = Tally("ab12")
-    tally.received(["ab12-0-9000", "ab12-0-9000", "ab12-0-9000", "ab12-0-1"])
+    tally.add_received(["ab12-0-9000", "ab12-0-9000", "ab12-0-9000", "ab12-0-1"])
     assert (tally.own, tally.again) == (2, 2)
 
 
 def test_messages_of_other_runs_are_ignored() -> None:
     tally = Tally("ab12")
-    tally.received(["", "ab12", "ab12-0", "ab12-0-1x", "xab12-0-1", "cd34-0-1", "ab12--1-1", "7F0000010001"])
+    tally.add_received(["", "ab12", "ab12-0", "ab12-0-1x", "xab12-0-1", "cd34-0-1", "ab12--1-1", "7F0000010001"])
     assert (tally.own, tally.again, tally.missing) == (0, 0, 0)
 
 

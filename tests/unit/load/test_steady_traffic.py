@@ -140,7 +140,7 @@ def test_an_error_in_the_block_is_not_hidden(monkeypatch: pytest.MonkeyPatch) ->
 
     def block() -> None:
         with traffic(History()) as running:
-            while not running._threads.errors:
+            while running._threads.failure is None:
                 time.sleep(0.001)
             raise KeyError("mine")
 

@@ -57,13 +57,11 @@ class FakeSender:
         self._waiting.clear()
         return 0
 
-    def drain(self) -> None:
-        self.poll(0)
-
     @contextmanager
     def opener(self) -> Iterator[Any]:
         self.open += 1
         yield self
+        self.poll(0)
         self.open -= 1
 
 

@@ -43,6 +43,7 @@ from typing import IO, Any
 PYTHON = (sys.executable, "-I", "-S")
 """The command that runs this file. The options keep out the user's environment variables and site packages."""
 SOCKET = "supervisor.sock"
+PORT_PROXY = "port proxy"
 LOOK_S = 0.25
 """How often the supervisor checks whether the owner still runs."""
 ASKED_WITHIN_S = 5.0
@@ -314,12 +315,13 @@ def _now() -> str:
 class Supervisor:
     """Runs one plan until it receives the request to end, or its owner exits."""
 
-    def __init__(self, plan: Mapping[str, Any], folder: Path, locks: Sequence[int], disks: Mapping[str, Disk]) -> None:
+    def __init__(self, plan: Mapping[str, Any], folder: Path, held: Sequence[int], disks: Mapping[str, Disk]) -> None:
         self.folder = folder
         self.disks = disks
         self.owner: tuple[int, str] | None = (int(plan["owner"][0]), str(plan["owner"][1]))
         self.children = {name: Child(service) for name, service in plan["services"].items()}
-        self.locks = list(locks)
+        self.held = list(held)
+        """The descriptors of locks and of the machine's ports."""
         self.over = False
 
     def serve(self, listener: socket.socket) -> None:
@@ -331,6 +333,9 @@ class Supervisor:
                 ready, _, _ = select.select([listener], [], [], LOOK_S)
                 for child in self.children.values():
                     _ = child.running  # reaps it and records the time
+                if PORT_PROXY in self.children:  # no client reaches the cluster without it, so it is restarted
+                    with contextlib.suppress(OSError, subprocess.SubprocessError):  # tried again in the next round
+                        self.children[PORT_PROXY].start()
                 if ready:
                     self._serve_one(listener)
         finally:
@@ -383,14 +388,14 @@ class Supervisor:
             self.disks[service].stop(flush_config=flush_config)
 
     def end(self) -> None:
-        """Kill every child, remove the folder, and release the locks. May be called twice."""
+        """Kill every child, remove the folder, and release locks and ports. May be called twice."""
         self._kill_all(self.children.values())
         for disk in self.disks.values():
             with contextlib.suppress(OSError):  # the second time, it is no longer mounted
                 disk.unmount()
         shutil.rmtree(self.folder, ignore_errors=True)
-        while self.locks:
-            os.close(self.locks.pop())
+        while self.held:
+            os.close(self.held.pop())
 
     @staticmethod
     def _kill_all(children: Collection[Child]) -> None:
@@ -438,7 +443,8 @@ def serve(folder: Path) -> int:
         disks = {service: Disk(disk) for service, disk in plan.get("disks", {}).items()}
         supervisor = Supervisor(plan, folder, locks, disks)
         if network := plan.get("network"):
-            supervisor.children["port proxy"] = start_port_proxy(folder, network["host"], network["ports"])
+            proxy = supervisor.children[PORT_PROXY] = start_port_proxy(folder, network["host"], network["ports"])
+            supervisor.held += proxy.plan["descriptors"]
         listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
         # A relative name, because a socket's path is limited to 107 bytes.
         listener.bind(SOCKET)
@@ -459,8 +465,8 @@ def serve(folder: Path) -> int:
 
 def start_port_proxy(folder: Path, host: str, ports: Sequence[int]) -> Child:
     """Enter a network of the cluster's own, and start the program that forwards the machine's ports into it."""
-    listeners = enter_own_network(host, ports)
-    pairs = [f"{listener.fileno()}:{port}" for listener, port in zip(listeners, ports, strict=True)]
+    descriptors = [listener.detach() for listener in enter_own_network(host, ports)]
+    pairs = [f"{descriptor}:{port}" for descriptor, port in zip(descriptors, ports, strict=True)]
     proxy = Child(
         {
             "argv": [*PYTHON, __file__, "forward", host, *pairs],
@@ -468,12 +474,10 @@ def start_port_proxy(folder: Path, host: str, ports: Sequence[int]) -> Child:
             "cwd": str(folder),
             "console": str(folder / "port_proxy.log"),
             "limits": {"NOFILE": 65_536, "CORE": 0},
-            "descriptors": [listener.fileno() for listener in listeners],
+            "descriptors": descriptors,
         }
     )
     proxy.start()
-    for listener in listeners:
-        listener.close()
     return proxy
 
 

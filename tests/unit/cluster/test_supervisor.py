@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import signal
+import socket
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
@@ -15,6 +16,7 @@ import pytest
 from rmqkit.cluster.backends import supervisor
 from rmqkit.cluster.backends.process import ask_supervisor, end_run, keep_running, start_supervisor, supervisor_answers
 from rmqkit.cluster.backends.supervisor import start_time
+from rmqkit.cluster.ownership import ports_in_use, reserve_block
 from rmqkit.errors import EngineError, WaitTimeoutError
 from rmqkit.waiting import Pending, wait_until
 
@@ -98,6 +100,32 @@ def test_a_store_in_use_by_another_run_is_refused(folder: Path, tmp_path: Path) 
         third.mkdir()
         start_supervisor(third, plan(third, locks=[lock]))
         end_run(third)
+
+
+# Only root can make a network. Here the machine's ports are on 127.0.0.1, and the cluster's on 127.0.0.2.
+WITHOUT_A_NETWORK = f"""
+import socket, sys
+sys.path.append({str(Path(supervisor.__file__).parent)!r})
+import supervisor
+supervisor.enter_own_network = lambda _host, ports: [socket.create_server(("127.0.0.1", port)) for port in ports]
+sys.exit(supervisor.main(sys.argv[2:]))
+"""
+
+
+def test_a_killed_port_proxy_is_restarted_and_its_ports_are_freed_at_the_end(
+    folder: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(supervisor, "PYTHON", (*supervisor.PYTHON, "-c", WITHOUT_A_NETWORK))
+    with reserve_block(10) as block, socket.create_server(("127.0.0.2", block.base)) as server:
+        start_supervisor(folder, plan(folder, network={"host": "127.0.0.2", "ports": [block.base]}))
+        proxy = pid_of(folder, "port proxy")
+        os.kill(proxy, signal.SIGKILL)
+        gone(proxy)
+        server.settimeout(60)
+        with socket.create_connection(("127.0.0.1", block.base)):
+            server.accept()[0].close()
+        end_run(folder)
+        assert ports_in_use((block.base,)) == []
 
 
 def guarded(owner: int, *command: str) -> subprocess.Popen[str]:

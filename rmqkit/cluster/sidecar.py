@@ -137,7 +137,8 @@ class Sidecar:
         code, lines = _stop_and_wait(self.backend, self.container, self.task.what, within_s=within_s)
         # A sidecar that was killed did not revert its change, so the change lasted until now.
         early = ended and code == 0
-        if code != 0:
+        # If the cluster's network is gone, the change is gone with it.
+        if code != 0 and self.backend.network_is_up(self.cluster.run, _network_of(self.cluster, self.task)):
             lines = self._revert_with_another(within_s=within_s)
         taken = _parse_packets(lines)
         self.backend.remove_helper(self.container)
@@ -276,12 +277,12 @@ def _start(cluster: Cluster, task: SidecarTask, script: str) -> str:
 
     Call it with signals deferred: an interruption before the id is known would leave the sidecar behind.
     """
-    return _backend_of(cluster, "a sidecar", Feature.SIDECARS).start_helper(
-        task,
-        script,
-        beside=cluster.container_of(cluster.members.peers[0]),
-        network=cluster.network_mode if task.network else "none",
-    )
+    backend, beside = _backend_of(cluster, "a sidecar", Feature.SIDECARS), cluster.members.peers[0]
+    return backend.start_helper(task, script, beside=cluster.container_of(beside), network=_network_of(cluster, task))
+
+
+def _network_of(cluster: Cluster, task: SidecarTask) -> str:
+    return cluster.network_mode if task.network else "none"
 
 
 # `docker cp` copies every byte, but store files are mostly holes (160 MB of index, 64 MB to 1 GB of data, 6 MB for each

@@ -230,6 +230,10 @@ class Backend(Closing):
         """Return the purpose of each helper of a cluster whose creator was killed."""
         return {}
 
+    def network_is_up(self, run: str, network: str) -> bool:  # noqa: ARG002
+        """Return whether a helper of the cluster can still join ``network``."""
+        return True
+
     def stop_disks(self, container_ids: Sequence[str], *, flush_config: bool) -> None:  # noqa: ARG002
         """Freeze brokers, all within a few ms, and stop their disks. What they had not flushed is lost.
 

@@ -752,6 +752,12 @@ class DockerBackend(Backend):
             if not Owner.of_creator(helper.labels[LABEL_CREATOR]).alive
         }
 
+    def network_is_up(self, run: str, network: str) -> bool:  # noqa: ARG002
+        try:
+            return not network.startswith("container:") or self.state(network.removeprefix("container:")).running
+        except EngineError:  # the container was removed
+            return False
+
     def store_volume(self, container_id: str) -> str:
         with engine_errors(f"inspect the store of {container_id[:12]}"):
             mounts = self.client.api.inspect_container(container_id)["Mounts"]

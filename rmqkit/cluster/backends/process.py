@@ -472,6 +472,9 @@ class ProcessBackend(Backend):
                     orphans[helper] = purpose
         return orphans
 
+    def network_is_up(self, run: str, network: str) -> bool:  # noqa: ARG002
+        return supervisor_answers(self.cache.runs / run)
+
     def remove_helper(self, container_id: str) -> None:
         """Kill a helper if it still runs, and remove its output. Does nothing if it does not exist."""
         folder, service = self._locate(container_id)

@@ -197,3 +197,17 @@ def test_a_sidecar_that_ended_without_undoing_its_change_is_removed() -> None:
     with pytest.raises(FaultError, match="could not be reverted"):
         sidecar.stop(within_s=0.1)
     assert engine.there == []
+
+
+@pytest.mark.parametrize("pod_died", [True, False])
+def test_a_killed_sidecar_is_only_replaced_if_its_network_still_exists(pod_died: bool) -> None:
+    engine = FakeEngine()
+    cluster: Any = cluster_with(engine)
+    cluster.network_mode = "container:net"
+    sidecar = Sidecar.start(cluster, replace(TASK, network=True), auto_revert_s=30)
+    engine.over = {"c1", "net"} if pod_died else {"c1"}
+    engine.codes = {"c1": 137, "c2": 0}
+    engine.refuses = "start c2" if pod_died else ""  # nobody can join the network of a container that has exited
+    assert sidecar.stop(within_s=0.1) is None
+    assert ("create c2" in engine.did) is not pod_died
+    assert engine.there == []

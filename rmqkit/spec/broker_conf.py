@@ -44,9 +44,8 @@ def broker_config(spec: ClusterSpec, group: GroupSpec, peer: PeerSpec) -> dict[s
     }
 
 
-def dledger_config(spec: ClusterSpec, group: GroupSpec, peer: PeerSpec) -> dict[str, str]:
+def dledger_config(_spec: ClusterSpec, group: GroupSpec, peer: PeerSpec) -> dict[str, str]:
     """Return the keys that make a broker a DLedger peer of its group."""
-    del spec
     return {
         "enableDLegerCommitLog": "true",
         "dLegerGroup": group.name,
@@ -67,8 +66,8 @@ def dledger_config(spec: ClusterSpec, group: GroupSpec, peer: PeerSpec) -> dict[
 def controller_config(spec: ClusterSpec, group: GroupSpec, peer: PeerSpec) -> dict[str, str]:
     """Return the keys that let the controllers choose the master of a group, and protect acknowledged messages.
 
-    The controllers assign roles and broker ids. With RocketMQ's own values (``CONTROLLER_STOCK``) the master
-    acknowledges messages that no other broker has, and they are lost if it dies.
+    The controllers assign roles and broker ids. With RocketMQ's own values, ``allAckInSyncStateSet=false`` and
+    ``minInSyncReplicas=1``, the master acknowledges messages that no other broker has. They are lost if it dies.
     """
     return {
         "enableControllerMode": "true",
@@ -85,15 +84,11 @@ def controller_config(spec: ClusterSpec, group: GroupSpec, peer: PeerSpec) -> di
         # Two copies, so that a new master does not acknowledge a message that only it has. A group of two would
         # accept no message while one of them is down.
         "minInSyncReplicas": "2" if len(group.peers) > 2 else "1",
-        # How soon a replica that is back counts again, and how soon it has the last messages (5000).
+        # How soon a restarted replica is in sync again, and sees the last messages. The default is 5000.
         "haSendHeartbeatInterval": "500",
-        # How long a frozen replica holds up all messages (20000).
+        # How long a frozen replica holds up all messages. The default is 20000.
         "haHousekeepingInterval": "3000",
     }
-
-
-CONTROLLER_STOCK: Final[Mapping[str, str]] = {"allAckInSyncStateSet": "false", "minInSyncReplicas": "1"}
-"""RocketMQ's own values in Controller mode, for ``ClusterSpec.config``: messages are lost if the master is killed."""
 
 
 def fixed_master_config(spec: ClusterSpec, group: GroupSpec, peer: PeerSpec) -> dict[str, str]:

@@ -170,8 +170,7 @@ def pod_file(
 
     for server in spec.nameservers:
         add(server.name, layout.ROLE_NAMESERVER, "namesrv", server.uid, nameserver_config(spec, server))
-    for group, peer in spec.all_peers():
-        name = spec.service_of(group, peer)
+    for name, (group, peer) in spec.brokers().items():
         peer_labels = {layout.LABEL_GROUP: group.name, layout.LABEL_PEER: peer.id}
         add(name, layout.ROLE_BROKER, "broker", peer.uid, broker_config(spec, group, peer), **peer_labels)
         services[name]["depends_on"] = [server.name for server in spec.nameservers]
@@ -239,14 +238,11 @@ class _Renderer:
 
     def __init__(self, spec: ClusterSpec) -> None:
         self.spec = spec
-        self.has_volumes = spec.store == "volume"
         self.variables: dict[str, Variable] = {}
+        self.volumes: dict[str, Node] = {}
 
     def value(self, name: str, default: str | int, meaning: Meaning, *, nested: bool = False) -> str:
-        """Return ``${name:-default}``.
-
-        Set ``nested`` if the default contains variables itself, so that it is not escaped again.
-        """
+        """Return ``${name:-default}``. A ``nested`` default contains variables itself, and is not escaped."""
         text = str(default) if nested else literal(str(default))
         resolved = text
         while (inner := _INNERMOST.sub(r"\1", resolved)) != resolved:
@@ -271,12 +267,11 @@ class _Renderer:
                 "RocketMQ can be added in a second file, given with another `-f`.",
             )
         services: dict[str, Node] = {server.name: self._nameserver(server) for server in self.spec.nameservers}
-        for group, peer in self.spec.all_peers():
-            services[self.spec.service_of(group, peer)] = self._broker(group, peer)
+        services |= {name: self._broker(name, group, peer) for name, (group, peer) in self.spec.brokers().items()}
         tree["services"] = services
-        if self.has_volumes:
+        if self.spec.store == "volume":
             tree["volumes"] = Commented(
-                self._volumes(),
+                self.volumes,
                 "`docker compose down` keeps the stores; `down -v` deletes them, and with them every message.",
             )
         return tree
@@ -333,45 +328,36 @@ class _Renderer:
             },
         }
 
-    def _switches(self, prefix: str, kind: str) -> dict[str, Node]:
-        """Return whether a service runs on this host, and its memory limit."""
-        return {
-            "deploy": {"replicas": self.value(prefix, 0, REPLICAS)},
-            "mem_limit": self.value(f"RMQ_{kind}_MEMORY", 0, MEMORY),
-        }
-
-    def _labels(self, role: str, extra: Mapping[str, str] = MappingProxyType({})) -> Mapping[str, Node]:
-        """Return the labels of one object. ``extra`` must be escaped for Compose already."""
-        return {layout.LABEL_VERSION: self._version(), layout.LABEL_ROLE: role, **extra}
-
-    def _peer_labels(self, group: GroupSpec, peer: PeerSpec) -> Mapping[str, str]:
-        return {
-            layout.LABEL_GROUP: self._broker_value(group, peer, "brokerName", group.name),
-            layout.LABEL_PEER: self._broker_value(group, peer, "dLegerSelfId", peer.id),
-        }
-
     # Services
 
+    def _service(self, name: str, *, broker: bool, uid: int, labels: Mapping[str, str], **own: Node) -> Node:
+        """Return a service with its ``own`` keys, and add its volume. ``labels`` must be escaped for Compose."""
+        prefix, command = variable_prefix(name), "broker" if broker else "namesrv"
+        role = layout.ROLE_BROKER if broker else layout.ROLE_NAMESERVER
+        labels = {layout.LABEL_VERSION: self._version(), layout.LABEL_ROLE: role, **labels}
+        self.volumes[volume_name(name)] = {"labels": labels}
+        store = volume_name(name) if self.spec.store == "volume" else f"{literal(self.spec.store)}/{name}"
+        replicas = self.value(prefix, 0, REPLICAS)
+        store = self.value(f"{prefix}_STORE", store, STORE, nested=True)
+        return {
+            "<<": Merge("process"),
+            "command": [command],
+            "user": self.value(f"{prefix}_UID", uid, UID),
+            **own,
+            "volumes": [f"{store}:{DATA_DIR}", *self._mounts(broker=broker)],
+            "labels": labels,
+            "deploy": {"replicas": replicas},
+            "mem_limit": self.value(f"RMQ_{command.upper()}_MEMORY", 0, MEMORY),
+        }
+
     def _nameserver(self, server: NameServerSpec) -> Node:
-        prefix = variable_prefix(server.name)
-        switches = self._switches(prefix, "NAMESRV")
         environment: dict[str, Node] = {"<<": Merge("nameserver-environment")}
         for key, value in nameserver_config(self.spec, server).items():
             environment[f"RMQ_CONF_{key}"] = self._nameserver_value(server, key, value)
-        return {
-            "<<": Merge("process"),
-            "command": ["namesrv"],
-            "user": self.value(f"{prefix}_UID", server.uid, UID),
-            "environment": environment,
-            "volumes": [self._volume(server.name, prefix), *self._mounts(broker=False)],
-            "labels": self._labels(layout.ROLE_NAMESERVER, {layout.LABEL_PEER: server.name}),
-            **switches,
-        }
+        labels = {layout.LABEL_PEER: server.name}
+        return self._service(server.name, broker=False, uid=server.uid, labels=labels, environment=environment)
 
-    def _broker(self, group: GroupSpec, peer: PeerSpec) -> Node:
-        name = self.spec.service_of(group, peer)
-        prefix = variable_prefix(name)
-        switches = self._switches(prefix, "BROKER")
+    def _broker(self, name: str, group: GroupSpec, peer: PeerSpec) -> Node:
         config = broker_config(self.spec, group, peer)
         environment: dict[str, Node] = {"<<": Merge(self._anchor(group))}
         shared = broker_config(self.spec, group, replace(group.peers[0], config={}))
@@ -385,16 +371,13 @@ class _Renderer:
             {server.name: {"condition": "service_started", "required": False} for server in self.spec.nameservers},
             "A broker that finds no NameServer at its start registers 10 s later. Not required: it may run elsewhere.",
         )
-        return {
-            "<<": Merge("process"),
-            "command": ["broker"],
-            "user": self.value(f"{prefix}_UID", peer.uid, UID),
-            "depends_on": started,
-            "environment": environment,
-            "volumes": [self._volume(name, prefix), *self._mounts(broker=True)],
-            "labels": self._labels(layout.ROLE_BROKER, self._peer_labels(group, peer)),
-            **switches,
+        labels = {
+            layout.LABEL_GROUP: self._broker_value(group, peer, "brokerName", group.name),
+            layout.LABEL_PEER: self._broker_value(group, peer, "dLegerSelfId", peer.id),
         }
+        return self._service(
+            name, broker=True, uid=peer.uid, labels=labels, depends_on=started, environment=environment
+        )
 
     # Environment
 
@@ -439,8 +422,7 @@ class _Renderer:
         prefix = variable_prefix(self.spec.service_of(group, peer))
         if key == "brokerIP2" and value == peer.host:
             key = "brokerIP1"
-        has_one_group = len(self.spec.groups) == 1
-        group_variable = "RMQ_GROUP" if has_one_group else f"{variable_prefix(group.name)}_NAME"
+        group_variable = "RMQ_GROUP" if len(self.spec.groups) == 1 else f"{variable_prefix(group.name)}_NAME"
         variables = {
             "listenPort": (f"{prefix}_PORT", PORT),
             "brokerIP1": (f"{prefix}_HOST", HOST),
@@ -456,10 +438,7 @@ class _Renderer:
         return literal(value)
 
     def _namesrv_addr(self) -> str:
-        addresses = []
-        for server in self.spec.nameservers:
-            address = self.value(f"{variable_prefix(server.name)}_HOST", server.host, NAMESRV_HOST)
-            addresses.append(f"{address}:{self._port_of(server)}")
+        addresses = (f"{self._host_of(server)}:{self._port_of(server)}" for server in self.spec.nameservers)
         return self.value("RMQ_NAMESRV_ADDR", ";".join(addresses), NAMESRV_ADDR, nested=True)
 
     def _nameserver_value(self, server: NameServerSpec, key: str, value: str) -> str:
@@ -477,8 +456,7 @@ class _Renderer:
         for server in self.spec.nameservers:
             if server.controller_port is None:
                 continue
-            prefix = variable_prefix(server.name)
-            host = self.value(f"{prefix}_HOST", server.host, NAMESRV_HOST)
+            prefix, host = variable_prefix(server.name), self._host_of(server)
             port = self.value(f"{prefix}_CONTROLLER_PORT", server.controller_port, CONTROLLER_PORT)
             own_id = f"{nameserver_config(self.spec, server)['controllerDLegerSelfId']}-" if ids else ""
             addresses.append(f"{own_id}{host}:{port}")
@@ -488,18 +466,18 @@ class _Renderer:
         prefix = variable_prefix(self.spec.service_of(group, peer))
         peer_id = self.value(f"{prefix}_ID", peer.id, PEER_ID)
         address = self.value(f"{prefix}_HOST", peer.host, HOST)
-        raft = peer.raft_host or address
-        raft = self.value(f"{prefix}_RAFT_HOST", raft, RAFT_HOST, nested=True)
+        raft = self.value(f"{prefix}_RAFT_HOST", peer.raft_host or address, RAFT_HOST, nested=True)
         port = self.value(f"{prefix}_RAFT_PORT", peer.replication_port, RAFT_PORT)
         return f"{peer_id}-{raft}:{port}"
+
+    def _host_of(self, server: NameServerSpec) -> str:
+        return self.value(f"{variable_prefix(server.name)}_HOST", server.host, NAMESRV_HOST)
 
     def _port_of(self, server: NameServerSpec) -> str:
         return self.value(f"{variable_prefix(server.name)}_PORT", server.port, NAMESRV_PORT)
 
     def _anchor(self, group: GroupSpec) -> str:
         return "broker-environment" if len(self.spec.groups) == 1 else f"{group.name.lower()}-environment"
-
-    # Stores
 
     def _mounts(self, *, broker: bool) -> list[Node]:
         """Return bind mounts for secret files. The engine must not create folders in place of missing files."""
@@ -515,21 +493,6 @@ class _Renderer:
             {"type": "bind", "source": source, "target": target, "read_only": True, "bind": bind}
             for target, source in sources.items()
         ]
-
-    def _volume(self, service: str, prefix: str) -> str:
-        source = volume_name(service) if self.has_volumes else f"{literal(self.spec.store)}/{service}"
-        return f"{self.value(f'{prefix}_STORE', source, STORE, nested=True)}:{DATA_DIR}"
-
-    def _volumes(self) -> dict[str, Node]:
-        tree: dict[str, Node] = {}
-        for server in self.spec.nameservers:
-            labels = self._labels(layout.ROLE_NAMESERVER, {layout.LABEL_PEER: server.name})
-            tree[volume_name(server.name)] = {"labels": labels}
-        for group, peer in self.spec.all_peers():
-            labels = self._labels(layout.ROLE_BROKER, self._peer_labels(group, peer))
-            service = self.spec.service_of(group, peer)
-            tree[volume_name(service)] = {"labels": labels}
-        return tree
 
 
 _USAGE: Final = """\

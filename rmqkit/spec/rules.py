@@ -132,14 +132,13 @@ def check_dash_free(field: str, value: str, *, version: str) -> None:
 
 
 def check_port(field: str, value: int, *, lowest: int = 1) -> None:
-    """Check that ``value`` is a port from ``lowest`` on."""
-    if isinstance(value, bool) or not isinstance(value, int) or not lowest <= value <= HIGHEST_PORT:
+    if type(value) is not int or not lowest <= value <= HIGHEST_PORT:
         raise SpecError(f"{field}={value!r} is not a port", hint=f"use {lowest} to {HIGHEST_PORT}")
 
 
 def check_uid(field: str, value: int) -> None:
     """Check a user id. Network partitions use it to tell which peer opened a Raft connection."""
-    if isinstance(value, bool) or not isinstance(value, int) or not 0 < value <= HIGHEST_UID:
+    if type(value) is not int or not 0 < value <= HIGHEST_UID:
         raise SpecError(
             f"{field}={value!r} is not a valid user id",
             hint="use a number above 0: nothing of the cluster runs as root",
@@ -158,7 +157,7 @@ def check_java_opts(field: str, value: str) -> None:
 
 def check_timer_slack(field: str, value: int) -> None:
     """Check the timer slack in ms. It must be well below the shortest timeout of RocketMQ and DLedger (300 ms)."""
-    if isinstance(value, bool) or not isinstance(value, int) or not 0 <= value <= MAX_TIMER_SLACK_MS:
+    if type(value) is not int or not 0 <= value <= MAX_TIMER_SLACK_MS:
         raise SpecError(
             f"{field}={value!r} is not a whole number of milliseconds from 0 to {MAX_TIMER_SLACK_MS}",
             hint="5 saves an idle test cluster 40 % of its processor time; 0 leaves timers as they are",
@@ -189,13 +188,10 @@ def check_mode(value: str, *, version: str) -> None:
 
 def check_store(field: str, value: str) -> None:
     """Check where stores are kept: ``volume``, ``limited:SIZE`` or an absolute path on the host."""
-    if value == "volume":
-        return
     if value.startswith("limited"):
         if not re.fullmatch(_SIZE, store_limit(value)):
             raise SpecError(f"{field}={value!r} has no size", hint="write it as limited:256m or limited:2g")
-        return
-    if not value.startswith("/") or value == "/" or any(mark in value for mark in ":\r\n\0"):
+    elif not re.fullmatch(r"volume|/[^:\r\n\0]+", value):
         raise SpecError(
             f"{field}={value!r} is neither 'volume' nor 'limited:SIZE' nor an absolute path",
             hint="use 'volume' (a named one for each process) or a directory such as /srv/rocketmq",

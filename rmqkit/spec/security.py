@@ -81,8 +81,9 @@ class TlsSpec:
         for name in ("certificate", "key", "ca", "client_certificate", "client_key"):
             if value := getattr(self, name):
                 _check_path(f"tls.{name}", value)
-        _check_pair("tls.certificate", self.certificate, "tls.key", self.key)
-        _check_pair("tls.client_certificate", self.client_certificate, "tls.client_key", self.client_key)
+        for certificate, key in (("certificate", "key"), ("client_certificate", "client_key")):
+            if bool(getattr(self, certificate)) != bool(getattr(self, key)):
+                raise SpecError(f"tls.{certificate} and tls.{key} go together", hint="give both files, or neither")
         for name in ("mode", "nameserver_mode"):
             value = getattr(self, name)
             if value and value not in tuple(TlsMode):
@@ -154,11 +155,6 @@ def _check_path(field: str, value: str) -> None:
             f"{field}={value!r} is not the absolute path of a file",
             hint="write it from / on, without ':' and '$', such as /etc/rocketmq/plain_acl.yml",
         )
-
-
-def _check_pair(first_name: str, first: str, second_name: str, second: str) -> None:
-    if bool(first) != bool(second):
-        raise SpecError(f"{first_name} and {second_name} go together", hint="give both files, or neither")
 
 
 SHORTEST_KEY = 7
@@ -237,7 +233,6 @@ def _parse_list(data: dict[str, Any], key: str, where: str) -> list[Any]:
 def _parse_account(entry: Any, where: str) -> Account:
     if not isinstance(entry, dict):
         raise SpecError(f"{where} is not an account", hint="write accessKey: and secretKey: after the dash")
-    keys = {}
     for name in ("accessKey", "secretKey"):
         value = entry.get(name)
         if value is None or len(str(value)) < SHORTEST_KEY:
@@ -245,8 +240,7 @@ def _parse_account(entry: Any, where: str) -> Account:
                 f"{where}: its {name} is {'missing' if value is None else 'too short'}",
                 hint=f"a broker does not start with a key of fewer than {SHORTEST_KEY} characters",
             )
-        keys[name] = str(value)
-    return Account(keys["accessKey"], keys["secretKey"], entry.get("admin") is True)
+    return Account(str(entry["accessKey"]), str(entry["secretKey"]), entry.get("admin") is True)
 
 
 def _matches(pattern: str, address: str) -> bool:

@@ -17,16 +17,7 @@ from rmqkit.spec.security import AclSpec, TlsSpec, check_enforcing
 from rmqkit.spec.timing import STOCK, heartbeat_ms, timing_of
 from rmqkit.spec.versions import check_version
 
-__all__ = [
-    "AclSpec",
-    "ClusterSpec",
-    "GroupSpec",
-    "NameServerSpec",
-    "PeerSpec",
-    "TlsSpec",
-    "Topology",
-    "pod_ports_needed",
-]
+__all__ = ["AclSpec", "ClusterSpec", "GroupSpec", "NameServerSpec", "PeerSpec", "TlsSpec", "Topology"]
 
 BROKER_OWNED_KEYS: Mapping[str, str] = {
     "brokerClusterName": "ClusterSpec.cluster_name",
@@ -110,7 +101,7 @@ class PeerSpec:
 
     @property
     def replication_port(self) -> int:
-        """The port from or to which the other peers of the group copy the log."""
+        """The port on which the peers of a group replicate the log."""
         return self.listen_port + HA_OFFSET if self.raft_port is None else self.raft_port
 
     def listening_ports(self) -> tuple[int, ...]:
@@ -267,10 +258,8 @@ class ClusterSpec:
         rules.check_store("store", self.store)
         # Other modes keep RocketMQ's own timers: controllers see at once that a broker is dead.
         object.__setattr__(self, "timing", timing_of(heartbeat_ms(self.timing)) if self.mode == DLEDGER else STOCK)
-        config = validate_config("config", self.config, owned=BROKER_OWNED_KEYS)
-        object.__setattr__(self, "config", config)
-        config = validate_config("nameserver_config", self.nameserver_config, owned=NAMESERVER_OWNED_KEYS)
-        object.__setattr__(self, "nameserver_config", config)
+        for name, owned in (("config", BROKER_OWNED_KEYS), ("nameserver_config", NAMESERVER_OWNED_KEYS)):
+            object.__setattr__(self, name, validate_config(name, getattr(self, name), owned=owned))
         check_enforcing(self.tls, version=self.version)
         if self.acl is not None and "aclEnable" in self.config:
             raise SpecError("aclEnable is in config although acl is set", hint="acl sets it: remove the key")
@@ -310,15 +299,10 @@ class ClusterSpec:
         services = [NET_SERVICE, PROXY_SERVICE] if self.topology is Topology.POD else []
         services += [server.name for server in self.nameservers]
         check_unique("service name", services + [self.service_of(group, peer) for group, peer in self.all_peers()])
-        if self.topology is not Topology.POD and rules.store_limit(self.store):
-            raise SpecError(
-                f"store={self.store!r} on hosts: only test pods have disks that rmqkit makes",
-                hint="use 'volume' or a directory",
-            )
         if self.topology is Topology.POD:
             self._check_pod()
         else:
-            self._check_loopback()
+            self._check_hosts()
         self._check_ports()
 
     def _check_pod(self) -> None:
@@ -334,7 +318,12 @@ class ClusterSpec:
                 hint="all processes of a pod share one address: give each of them host=advertise",
             )
 
-    def _check_loopback(self) -> None:
+    def _check_hosts(self) -> None:
+        if rules.store_limit(self.store):
+            raise SpecError(
+                f"store={self.store!r} on hosts: only test pods have disks that rmqkit makes",
+                hint="use 'volume' or a directory",
+            )
         for group in self.groups:
             hosts = {peer.host for peer in group.peers}
             local = sorted(host for host in hosts if host.startswith("127.") or host == "localhost")
@@ -490,8 +479,17 @@ class ClusterSpec:
         """Return every peer with its group."""
         return tuple((group, peer) for group in self.groups for peer in group.peers)
 
+    def brokers(self) -> dict[str, tuple[GroupSpec, PeerSpec]]:
+        """Return every peer with its group, by the name of its service."""
+        return {self.service_of(group, peer): (group, peer) for group, peer in self.all_peers()}
+
+    @property
+    def base_port(self) -> int:
+        """The first port of the block that contains a pod's ports."""
+        return min(self.ports()) // 10 * 10
+
     def proxy_ports(self) -> tuple[int, ...]:
-        """Return the proxy's ports: the first is for gRPC clients, the other for those that speak to brokers."""
+        """Return the proxy's ports: the first is for gRPC clients, the second for remoting clients."""
         return () if self.proxy_port is None else (self.proxy_port, self.proxy_port + 1)
 
     def ports(self) -> tuple[int, ...]:

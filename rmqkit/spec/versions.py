@@ -63,16 +63,13 @@ class Mixing:
 
 
 def mixing(before: str, after: str) -> Mixing:
-    """Return what is known about a group that has brokers of both versions.
+    """Return what is known about a group that has brokers of two different versions.
 
     Peers exchange JSON and ignore unknown fields (fastjson). Each push has one entry unless ``enableBatchPush`` is set;
     dledger 0.1 does not support batches (PushEntryRequest.batchEntry was added in 0.2). The files for entries and their
     index are the same in 0.1, 0.2.2 and 0.3.1.2 (DLedgerEntryCoder, DLedgerMmapFileStore.INDEX_UNIT_SIZE).
     """
-    if before == after:
-        return Mixing(before, after, tried=True, note="the same version")
-    note = TRIED.get(frozenset((before, after)))
-    if note is not None:
+    if note := TRIED.get(frozenset((before, after))):
         return Mixing(before, after, tried=True, note=note)
     unnamed = [version for version in (before, after) if release(version) is None]
     if unnamed:
@@ -95,8 +92,10 @@ def release(version: str) -> tuple[int, ...] | None:
     return tuple(map(int, match.groups())) if match else None
 
 
-def unknown_release_reason(version: str) -> str:
-    """Return why this is not a release with DLedger, or "" if it is, or is newer than ``LAST_PATCH``."""
+def unavailable_reason(version: str) -> str:
+    """Return why this release cannot be built; "" if it probably can, or is newer than ``LAST_PATCH``."""
+    if nearest := NOT_AVAILABLE.get(version):
+        return f"Maven Central has neither the sources nor all jars of RocketMQ {version}; use {nearest}"
     number = release(version)
     if number is None:
         return ""
@@ -107,13 +106,6 @@ def unknown_release_reason(version: str) -> str:
         return ""
     before = max(candidate for candidate in last if candidate < number)
     return f"there is no RocketMQ {version}; the release before it is {'.'.join(map(str, before))}"
-
-
-def unavailable_reason(version: str) -> str:
-    """Return why this release cannot be built, or "" if it probably can."""
-    if nearest := NOT_AVAILABLE.get(version):
-        return f"Maven Central has neither the sources nor all jars of RocketMQ {version}; use {nearest}"
-    return unknown_release_reason(version)
 
 
 def supports_transfer(version: str) -> bool | None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
@@ -67,12 +68,8 @@ def _item(item: Node) -> list[str]:
 
 
 def _scalar(value: Node) -> str:
-    if value is None:
-        return "null"
-    if isinstance(value, bool):
-        return "true" if value else "false"
-    if isinstance(value, int):
-        return str(value)
+    if value is None or isinstance(value, bool | int):
+        return json.dumps(value)
     if isinstance(value, str):
         if _PLAIN.fullmatch(value) and not _NOT_TEXT.fullmatch(value):
             return value

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from rmqkit.errors import SpecError
-from rmqkit.spec.broker_conf import CONTROLLER_STOCK, broker_config, nameserver_config
+from rmqkit.spec.broker_conf import broker_config, nameserver_config
 from rmqkit.spec.spec import ClusterSpec
 
 TUTORIAL = """\
@@ -46,8 +46,9 @@ def test_controller_mode_acknowledges_two_copies_by_default() -> None:
     config = broker_config(spec, spec.groups[0], spec.groups[0].peers[0])
     assert {"allAckInSyncStateSet": "true", "minInSyncReplicas": "2"}.items() <= config.items()
     assert "brokerId" not in config, "the controller assigns it"
-    spec = spec.replace(config=CONTROLLER_STOCK)
-    assert CONTROLLER_STOCK.items() <= broker_config(spec, spec.groups[0], spec.groups[0].peers[0]).items()
+    stock = {"allAckInSyncStateSet": "false", "minInSyncReplicas": "1"}
+    spec = spec.replace(config=stock)
+    assert stock.items() <= broker_config(spec, spec.groups[0], spec.groups[0].peers[0]).items()
 
 
 @pytest.mark.parametrize(("nameservers", "controllers"), [(1, 1), (2, 1), (3, 3)])

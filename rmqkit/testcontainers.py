@@ -18,13 +18,7 @@ from rmqkit.cluster.build import image_name
 from rmqkit.cluster.cluster import Cluster, new_run_id
 from rmqkit.cluster.ownership import Owner, reserve_block
 from rmqkit.cluster.readiness import START_POLL_S, proxy_error
-from rmqkit.errors import (
-    BrokerExitedError,
-    EngineError,
-    RemoteError,
-    TransportError,
-    UsageError,
-)
+from rmqkit.errors import BrokerExitedError, EngineError, RemoteError, TransportError, UsageError
 from rmqkit.settings import Settings
 from rmqkit.spec.broker_conf import CONF
 from rmqkit.spec.layout import LOOPBACK, TEST_CONFIG, TEST_JAVA_OPTS, TEST_TIMER_SLACK_MS
@@ -117,7 +111,11 @@ class RocketMQContainer(DockerContainer):
             def probe() -> bool | Pending:
                 container.reload()
                 if container.status != "running":
-                    raise self._exited()
+                    raise BrokerExitedError(
+                        f"the container exited by itself (exit code {container.attrs['State']['ExitCode']})",
+                        details=self._last_lines(),
+                        hint="see its last lines above; usual causes are an invalid setting or too little memory",
+                    )
                 nameserver = NameServerClient(pool, self.get_namesrv_address(), timeout_s=1)
                 if not nameserver.cluster_info().brokers:
                     return Pending("no broker is registered")
@@ -137,14 +135,6 @@ class RocketMQContainer(DockerContainer):
     def _last_lines(self) -> list[str]:
         output: bytes = self.get_wrapped_container().logs(tail=20)
         return output.decode("utf-8", "replace").splitlines()
-
-    def _exited(self) -> BrokerExitedError:
-        container = self.get_wrapped_container()
-        return BrokerExitedError(
-            f"the container exited by itself (exit code {container.attrs['State']['ExitCode']})",
-            details=self._last_lines(),
-            hint="see its last lines above; usual causes are an invalid setting or too little memory",
-        )
 
 
 class DLedgerCluster:

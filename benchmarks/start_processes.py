@@ -20,9 +20,9 @@ from start import first_write
 
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.backends import distribution
-from rmqkit.cluster.backends.choice import BackendChoice
+from rmqkit.cluster.backends.choice import process_backend
 from rmqkit.cluster.backends.docker import DockerBackend
-from rmqkit.cluster.backends.process import ProcessBackend, plan_processes, service_folders
+from rmqkit.cluster.backends.process import ProcessBackend, plan_processes
 from rmqkit.cluster.backends.supervisor import bound_to_parent
 from rmqkit.cluster.ownership import reserve_block
 from rmqkit.settings import Settings
@@ -35,8 +35,7 @@ def bare(machine: ProcessBackend, version: str) -> float:
     java = machine.java_for(found)
     with reserve_block(pod_ports_needed()) as block, tempfile.TemporaryDirectory(dir=machine.cache.root) as folder:
         spec = ClusterSpec.pod(base_port=block.base, version=version)
-        folders = service_folders(spec, Path(folder))
-        plan = plan_processes(spec, distribution=found, java=java, folder=Path(folder), folders=folders, isolated=False)
+        plan = plan_processes(spec, distribution=found, java=java, folder=Path(folder), isolated=False)
         for service in plan["services"].values():
             for path, text in service["files"].items():
                 Path(path).write_text(text, encoding="ascii")
@@ -101,7 +100,7 @@ def _megabytes(pid: int) -> float:
 def main() -> None:
     """Each of the three in every round, ``--rounds`` times."""
     chosen = options(__doc__ or "", rounds=6)
-    machine = BackendChoice(Settings()).processes()
+    machine = process_backend(Settings())
 
     def started(ground: ProcessBackend | DockerBackend) -> float:
         with Cluster.start(version=chosen.version, backend=ground) as cluster:

@@ -34,7 +34,8 @@ from rmqkit.cli.status import announce, choose_run, confirm, docker_is_absent, s
 from rmqkit.client.access import access_of
 from rmqkit.cluster import topics
 from rmqkit.cluster.backends.backend import DOCKER, PROCESS, Backend, Feature
-from rmqkit.cluster.backends.choice import BackendChoice, build_if_missing
+from rmqkit.cluster.backends.choice import backend_of_run, build_if_missing, connect_backend
+from rmqkit.cluster.backends.distribution import Cache
 from rmqkit.cluster.backends.docker import DockerBackend
 from rmqkit.cluster.backends.process import ProcessBackend
 from rmqkit.cluster.build import BuildRequest, build_progress, image_name
@@ -64,7 +65,7 @@ def own_cluster(
     running = choose_run(run, question=question)
     access = access_of(settings)
     with (
-        BackendChoice(read_settings()).connected_to(running.run) as backend,
+        backend_of_run(read_settings(), running.run) as backend,
         # Without credentials in the settings, those of the cluster's own specification are used.
         Cluster.attach_run(
             running.run, backend=backend, timeout_s=settings.timeout_s, access=None if access == OPEN else access
@@ -131,7 +132,7 @@ def build(
         network=network,
         refresh=str(time.time_ns()) if refresh else None,
     )
-    with sigterm_as_exception(), BackendChoice(settings).connected(request.version) as engine:
+    with sigterm_as_exception(), connect_backend(settings, request.version) as engine:
         without_docker = bool(engine.unsupported_reason(Feature.CONTAINERS))
         artifact = f"RocketMQ {request.version} for plain processes" if without_docker else request.image
         say(f"building {artifact}; a first build takes up to three minutes")
@@ -187,7 +188,7 @@ def up(
             )
 
         spec_at(FIRST_PORT)  # an impossible cluster is refused as such, not because ports are missing
-        engine = stack.enter_context(BackendChoice(settings).connected(settings.version))
+        engine = stack.enter_context(connect_backend(settings, settings.version))
         build_if_missing(settings, backend=engine, say=say)
         started = time.monotonic()
         port_count = pod_ports_needed(peers=peers, groups=groups)
@@ -369,7 +370,7 @@ def down(
 
 def _down(run: str | None, *, everything: bool, stale: bool, yes: bool) -> int:
     settings = read_settings()
-    cache = BackendChoice(settings).processes_cache
+    cache = Cache.at(settings.cache)
     backends: list[Backend] = [] if settings.backend == DOCKER else [ProcessBackend(cache=cache, javas=())]
     with ExitStack() as stack:
         if settings.backend != PROCESS:
@@ -394,7 +395,7 @@ def _down(run: str | None, *, everything: bool, stale: bool, yes: bool) -> int:
         names = _choose_for_removal(run, runs, everything=everything, yes=yes)
         with signals_deferred():
             for name in names:
-                owned[name][0].take_down(name)
+                owned[name][0].remove_run(name)
         show_text([f"removed {', '.join(names)}" if names else "nothing to remove: no cluster of rmqkit is here"])
     return EXIT_OK
 

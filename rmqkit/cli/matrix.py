@@ -34,7 +34,7 @@ from rmqkit.cli.output import columns, exit_code, live, say, show, show_json, sh
 from rmqkit.cli.results import RunReport, timestamped_name, write_anywhere
 from rmqkit.cli.runs import format_options, new_cluster
 from rmqkit.cluster.backends.backend import DOCKER, PROCESS
-from rmqkit.cluster.backends.choice import BackendChoice, build_if_missing
+from rmqkit.cluster.backends.choice import build_if_missing, connect_backend
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.ownership import sigterm_as_exception
 from rmqkit.errors import MachineError, RmqkitError, UsageError
@@ -160,7 +160,7 @@ def _backends(option: str | None, version: str) -> tuple[str, ...]:
     for name in _split_option("--backend", option) if option is not None else (None,):
         settings = read_settings(backend=name)
         if settings.backend not in (DOCKER, PROCESS):
-            with BackendChoice(settings).connected(version) as engine:
+            with connect_backend(settings, version) as engine:
                 backends.append(engine.name)
         else:
             backends.append(settings.backend)
@@ -250,7 +250,7 @@ def _commands(matrix: Matrix, options: MatrixOptions) -> Iterator[str]:
 def _ensure_built(version: str, *, backend: str) -> None:
     """Build the version if it is missing."""
     settings = read_settings(version=version, backend=backend)
-    with BackendChoice(settings).connected(version) as engine:
+    with connect_backend(settings, version) as engine:
         build_if_missing(settings, backend=engine, say=say)
 
 

@@ -37,9 +37,9 @@ from rmqkit.cli.options import (
 from rmqkit.cli.output import say, show_json, show_text, step_printer
 from rmqkit.cli.results import RunReport, detail_lines, export_history, result_lines
 from rmqkit.cluster.backends.backend import Feature
-from rmqkit.cluster.backends.choice import BackendChoice, build_if_missing
+from rmqkit.cluster.backends.choice import build_if_missing, connect_backend
 from rmqkit.cluster.cluster import Cluster
-from rmqkit.cluster.ownership import reserve_block, sigterm_as_exception
+from rmqkit.cluster.ownership import on_free_ports, sigterm_as_exception
 from rmqkit.errors import FaultError, SpecError, UsageError
 from rmqkit.faults import Fault, Schedule, Step
 from rmqkit.faults.disk_clock import MESSAGES_KEPT, DiskFull
@@ -298,7 +298,7 @@ def replay(
     recorded = recorded_run(directory, backend=backend)
     options = recorded.options
     words = format_options({"max-outage": max_outage, "timeout": timeout, "backend": backend})
-    with recorded.on_free_ports() as spec:
+    with on_free_ports(recorded.spec) as spec:
         return _run(
             replace(
                 options,
@@ -327,13 +327,6 @@ class RecordedRun:
     spec: ClusterSpec
     schedule: Schedule
 
-    @contextmanager
-    def on_free_ports(self) -> Iterator[ClusterSpec]:
-        """Yield the cluster's specification with other ports, which are reserved during the block."""
-        lowest = min(self.spec.ports()) // 10 * 10
-        with reserve_block(max(self.spec.ports()) - lowest + 10) as block:
-            yield self.spec.shifted(block.base - lowest)
-
     def repeat(self, schedule: Schedule, *, on_step: OnStep) -> tuple[Verdict, Path | None]:
         """Run it again with the faults of ``schedule``. Returns the verdict, and the folder of a run that did not pass.
 
@@ -344,7 +337,7 @@ class RecordedRun:
             _record_run(
                 self.options, settings, history, command=self.command, source=source, acked=self.acked
             ) as report,
-            self.on_free_ports() as spec,
+            on_free_ports(self.spec) as spec,
             _open_cluster(self.options, settings, on_step, spec=spec) as (cluster, group),
         ):
             plan = _plan(self.options, self.acked)
@@ -408,7 +401,7 @@ def _warn_if_build_differs(saved: SavedRun, spec: ClusterSpec, backend: str | No
 
     Raises ImageError or DistributionError if it is not built.
     """
-    with BackendChoice(read_settings(backend=backend)).connected(spec.version) as engine:
+    with connect_backend(read_settings(backend=backend), spec.version) as engine:
         artifact, info = engine.artifact, engine.build_info(spec.version, image=spec.image_ref)
     recorded_build = (saved.summary.get("cluster") or {}).get("build")
     if recorded_build and str(info) != recorded_build:
@@ -515,7 +508,7 @@ def new_cluster(
     if spec is None:
         check_mode(settings.mode, version=settings.version)  # now, and not after the minutes of a build
     with ExitStack() as stack:
-        backend = stack.enter_context(BackendChoice(settings).connected(settings.version))
+        backend = stack.enter_context(connect_backend(settings, settings.version))
         if spec is None:  # a specification may name an image of its own
             build_if_missing(settings, backend=backend, say=say)
         step(f"starting a cluster of {backend.describe(settings.version)}")

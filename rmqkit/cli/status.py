@@ -185,7 +185,7 @@ def _process_clusters(settings: Settings) -> dict[str, RunningCluster]:
         except FileNotFoundError:  # the run has just ended, and its distribution was replaced
             return ""
 
-    cache = distribution.Cache(settings.cache) if settings.cache is not None else distribution.Cache.default()
+    cache = distribution.Cache.at(settings.cache)
     return {
         run.name: RunningCluster(
             run.name, run.version, run.spec_json, run.owner.started_from, run.kept, partial(read_build, run)

@@ -45,15 +45,10 @@ class BuildInfo:
     @classmethod
     def parse(cls, raw: bytes) -> BuildInfo:
         """Parse the file. Raises ImageError if it is invalid."""
+        names = ("version", "source", "rocketmq_version", "dledger_version")
         try:
             facts = json.loads(raw)
-            return cls(
-                version=str(facts["version"]),
-                source=str(facts["source"]),
-                rocketmq_version=str(facts["rocketmq_version"]),
-                dledger_version=str(facts["dledger_version"]),
-                facts=facts,
-            )
+            return cls(**{name: str(facts[name]) for name in names}, facts=facts)
         except (ValueError, KeyError, TypeError) as error:
             raise ImageError(
                 f"{BUILD_INFO_PATH} of the image is not readable: {error!r}", hint="build it again: rmqkit build"
@@ -68,7 +63,7 @@ class BuildInfo:
 
     @property
     def note(self) -> str:
-        """Why the build is not what its name asks for, because source ``auto`` fell back to a release; else ""."""
+        """Why the build differs from the version that was asked for, such as a fallback to a release; else ""."""
         return str(self.facts.get("note") or "")
 
     def __str__(self) -> str:
@@ -101,10 +96,9 @@ class BuildRequest:
     """What to build.
 
     Without ``source``, the version determines it: a number is a release, ``store_with_dledger`` is ``auto``, and any
-    other name is a git ref. A number is also built from git if a repository or a ref is given. RocketMQ and Java of
-    ``image:apache/rocketmq:5.5.0`` come from that image. ``checkout`` is a local checkout of RocketMQ (source
-    ``path``). ``refresh`` is any text that no earlier build had: then the sources are fetched again, even if Docker's
-    cache has them.
+    other name is a git ref. A number is also built from git if a repository or a ref is given. The version
+    ``image:apache/rocketmq:5.5.0`` takes RocketMQ and Java from that image. ``checkout`` is a local checkout of
+    RocketMQ (source ``path``). A new value of ``refresh`` fetches the sources again, even if Docker has cached them.
     """
 
     version: str
@@ -163,7 +157,7 @@ class BuildRequest:
         if self.from_image:
             args |= {"SOURCE": "image", "ROCKETMQ_REF": self.from_image}
             args |= {"IMAGE": self.from_image, "RUNTIME_IMAGE": self.from_image}
-        elif self.checkout is not None or self.source == "path":
+        elif self.checkout is not None:
             args["SOURCE"] = "path"
         elif self.source is not None:
             args["SOURCE"] = self.source
@@ -190,7 +184,7 @@ def dockerfile_defaults() -> dict[str, str]:
     return dict(re.findall(r"^ARG (\w+)=(\S*)$", text, re.MULTILINE))
 
 
-def check_git_ref(request: BuildRequest, *, within_s: float = 20) -> None:
+def check_git_ref(request: BuildRequest) -> None:
     """Raise UsageError if a version is neither a release nor a branch or tag of RocketMQ's repository.
 
     Otherwise a mistyped version would only be found after the images for the build were downloaded. Nothing is checked
@@ -201,18 +195,15 @@ def check_git_ref(request: BuildRequest, *, within_s: float = 20) -> None:
     if args["SOURCE"] != "git" or request.source or request.rocketmq_url or re.fullmatch("[0-9a-f]{7,40}", ref):
         return
     url = dockerfile_defaults()["ROCKETMQ_URL"]
-    quiet = {"GIT_TERMINAL_PROMPT": "0", "LC_ALL": "C"}
+    environment = os.environ | {"GIT_TERMINAL_PROMPT": "0", "LC_ALL": "C"}
     command = ["git", "ls-remote", "--heads", "--tags", url]
     try:
-        result = subprocess.run(
-            command, env=os.environ | quiet, capture_output=True, text=True, timeout=within_s, check=False
-        )
+        result = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=20, check=False)
     except (FileNotFoundError, subprocess.TimeoutExpired):
         return
     if result.returncode != 0:
-        reason = re.sub(
-            r"^fatal: (unable to access '.*': )?", "", (result.stderr.strip() or "no answer").splitlines()[0]
-        )
+        first_line = (result.stderr.strip() or "no answer").splitlines()[0]
+        reason = re.sub(r"^fatal: (unable to access '.*': )?", "", first_line)
         raise UsageError(
             f"{ref} is not a release number, and branches cannot be built, because git cannot read {url}: {reason}",
             hint=f"use a release, such as 4.9.8, or a checkout: rmqkit build {ref} --checkout DIR. To try it all the "
@@ -221,12 +212,10 @@ def check_git_ref(request: BuildRequest, *, within_s: float = 20) -> None:
     names = re.findall(r"refs/(?:heads|tags)/(\S+?)(?:\^\{\})?$", result.stdout, re.MULTILINE)
     if ref not in names:
         similar = difflib.get_close_matches(ref, names, n=1)
-        raise UsageError(
-            f"{ref} is neither a release number nor a branch or tag of {url}",
-            hint=f"did you mean {similar[0]}?"
-            if similar
-            else "use a release, such as 4.9.8, or a branch, such as develop",
+        hint = (
+            f"did you mean {similar[0]}?" if similar else "use a release, such as 4.9.8, or a branch, such as develop"
         )
+        raise UsageError(f"{ref} is neither a release number nor a branch or tag of {url}", hint=hint)
 
 
 def tag_of(version: str) -> str:
@@ -245,21 +234,14 @@ def stage_checkout(checkout: Path, folder: Path) -> None:
     ``.git`` is copied too, because BUILD-INFO.json contains the commit. Links are kept as links. Raises ImageError with
     the files that could not be copied.
     """
+    ignored = shutil.ignore_patterns("target", ".idea")
     try:
-        shutil.copytree(
-            checkout,
-            folder,
-            dirs_exist_ok=True,
-            symlinks=True,
-            ignore=shutil.ignore_patterns("target", ".idea"),
-        )
+        shutil.copytree(checkout, folder, dirs_exist_ok=True, symlinks=True, ignore=ignored)
     except OSError as error:
-        failures = (
-            [f"{source}: {reason}" for source, _, reason in error.args[0]] if isinstance(error, shutil.Error) else []
-        )
+        failures = error.args[0] if isinstance(error, shutil.Error) else []
         raise ImageError(
             f"the checkout {checkout} could not be copied into the build",
-            details=failures[:10] or [str(error)],
+            details=[f"{source}: {reason}" for source, _, reason in failures[:10]] or [str(error)],
             hint="is the disk full, or a file not readable?",
         ) from error
 
@@ -325,7 +307,6 @@ class BuildLog(Closing):
         self._path, self._file = Path(name), os.fdopen(descriptor, "w", encoding="utf-8")
 
     def add(self, line: str) -> None:
-        """Write a line to the file, and pass it to ``on_line``."""
         self._file.write(f"{line}\n")
         self.last_lines.append(line)
         self._on_line(line)
@@ -336,7 +317,6 @@ class BuildLog(Closing):
         return kept_log(self._path)
 
     def close(self) -> None:
-        """Remove the file, unless it is kept."""
         try:
             self._file.close()  # fails if the disk is full
         finally:
@@ -355,13 +335,12 @@ _MODULE = re.compile(
 _MODULE_DONE = re.compile(r"\[INFO\] BUILD (SUCCESS|FAILURE)")
 
 
-def own_message(line: str) -> str:
+def script_message(line: str) -> str:
     """Return the message if a line comes from the build's own scripts (common.sh), else "".
 
     Errors are left out, because they are shown when the build has ended.
     """
-    # BuildKit also prints each command before it runs. Only in a script's output does the mark follow the time
-    # directly.
+    # BuildKit also prints each command before it runs. In real output, the mark directly follows the time.
     text = line.partition("[rmqkit] ")[2] if line.startswith("[rmqkit] ") or _PRINTED.match(line) else ""
     return "" if text.startswith(("ERROR: ", " ")) else text.strip()
 
@@ -394,7 +373,7 @@ def build_progress(say: Callable[[str], None], *, verbose: bool = False, bar: bo
         task = progress.add_task("fetching sources", total=None)
 
         def see(line: str) -> None:
-            if message := own_message(line):
+            if message := script_message(line):
                 progress.console.print(f"  {message}", markup=False, highlight=False, soft_wrap=True)
             elif module := module_of(line):
                 name, number, count = module
@@ -410,7 +389,7 @@ def _print_progress(say: Callable[[str], None]) -> OnLine:
 
     def see(line: str) -> None:
         nonlocal last
-        message, module = own_message(line), module_of(line)
+        message, module = script_message(line), module_of(line)
         if not message and module and time.monotonic() - last > QUIET_S:
             name, number, count = module
             kind = "file" if name.endswith((".jar", ".zip")) else "module"

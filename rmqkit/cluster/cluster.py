@@ -5,7 +5,6 @@ from __future__ import annotations
 import logging
 import os
 import secrets
-import threading
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, suppress
@@ -91,12 +90,10 @@ class Cluster:
         self._containers = dict(containers or {})
         self.start_times: StartTimes | None = None
         self.excluded_by_faults: list[Sequence[Sequence[Peer]]] = []
-        """For each active fault, the sets of peers of which it keeps one out of service, even if those peers still
-        run."""
+        """For each active fault, sets of peers. One of the sets is out of service, although its peers still run."""
         self.expected_down: set[str] = set()
         self._on_exit: Callable[[str, str], None] | None = None
         self._recovering: set[str] = set()
-        self._lock = threading.Lock()
         self._build_info: BuildInfo | None = None
         self._secrets = secret_keys(spec)
 
@@ -277,22 +274,22 @@ class Cluster:
 
     def kill(self, peer: Peer | str) -> None:
         """Kill a peer with SIGKILL. It stays down until :meth:`start_peer`."""
-        self._act(peer, down=True).kill(self.container_of(peer))
+        self._backend_for(peer, down=True).kill(self.container_of(peer))
 
     def terminate(self, peer: Peer | str) -> None:
         """Send SIGTERM to a peer and return at once. RocketMQ does not transfer leadership when it shuts down."""
-        self._act(peer, down=True).kill(self.container_of(peer), signal="SIGTERM")
+        self._backend_for(peer, down=True).kill(self.container_of(peer), signal="SIGTERM")
 
     def start_peer(self, peer: Peer | str) -> None:
         """Start a peer that is down, with its store and addresses. Does not wait until it is ready."""
-        self._act(peer, down=False).start(self.container_of(peer))
+        self._backend_for(peer, down=False).start(self.container_of(peer))
 
     def pause(self, peer: Peer | str) -> None:
         """Freeze a peer. Its sockets stay open, but it answers nothing."""
-        self._act(peer, down=None).pause(self.container_of(peer))
+        self._backend_for(peer).pause(self.container_of(peer))
 
     def unpause(self, peer: Peer | str) -> None:
-        self._act(peer, down=None).unpause(self.container_of(peer))
+        self._backend_for(peer).unpause(self.container_of(peer))
 
     def stop_disks(self, peers: Sequence[Peer], *, flush_config: bool) -> None:
         """Freeze peers and stop their disks. See :meth:`Backend.stop_disks`."""
@@ -301,23 +298,20 @@ class Cluster:
         self.backend.stop_disks(containers, flush_config=flush_config)
 
     def state(self, peer: Peer | str) -> ProcessState:
-        return self._act(peer, down=None).state(self.container_of(peer))
+        return self._backend_for(peer).state(self.container_of(peer))
 
     def logs(self, target: Peer | str, *, tail: int | None = 200) -> list[str]:
         """Return the last lines that a peer or service printed, with the secret keys of its accounts redacted."""
-        return self._logs(self.container_of(target), tail=tail)
+        lines = self._backend_for(target).logs(self.container_of(target), tail=tail)
+        return [redact(self._secrets, line) for line in lines]
 
-    def _logs(self, container: str, *, tail: int | None) -> list[str]:
-        assert self.backend is not None
-        return [redact(self._secrets, line) for line in self.backend.logs(container, tail=tail)]
-
-    def _act(self, target: Peer | str, *, down: bool | None) -> Backend:
-        self.container_of(target)
+    def _backend_for(self, target: Peer | str, *, down: bool | None = None) -> Backend:
+        """Return the backend that acts on ``target``. ``down`` records whether its process is expected to be down."""
+        self.container_of(target)  # raises an error if there is none
         assert self.backend is not None
         if down is not None:
             service = target.service if isinstance(target, Peer) else target
-            with self._lock:
-                (self.expected_down.add if down else self.expected_down.discard)(service)
+            (self.expected_down.add if down else self.expected_down.discard)(service)
         return self.backend
 
     # ---- clients and status ------------------------------------------------------------------------------
@@ -424,7 +418,6 @@ class Cluster:
         answer gRPC clients. ``on_written`` is called with the name of each group after its first acknowledged write.
         Raises NotReadyError.
         """
-        has_proxy = self.spec is not None and PROXY_SERVICE not in self.expected_down
         return wait_ready(
             self.pool,
             self.members,
@@ -435,17 +428,17 @@ class Cluster:
             on_written=on_written,
             describe=self._last_log_lines,
             restart=self._restart_out_of_sync if self.spec is not None else None,
-            proxy=self.spec.grpc_endpoint if self.spec is not None and has_proxy else "",
+            proxy=self.spec.grpc_endpoint if self.spec is not None and PROXY_SERVICE not in self.expected_down else "",
         )
 
     def _last_log_lines(self) -> list[str]:
         """Return the last log line of each process, because a cluster that fails to start is removed with its logs."""
         lines: list[str] = []
-        for service, container in self._containers.items():
+        for service in self._containers:
             if self.backend is None or service == NET_SERVICE:
                 continue
             try:
-                lines += [f"{service} last logged: {line.strip()}" for line in self._logs(container, tail=1)]
+                lines += [f"{service} last logged: {line.strip()}" for line in self.logs(service, tail=1)]
             except EngineError as error:
                 lines.append(f"{service}: {error.what}")
         return lines
@@ -475,7 +468,7 @@ class Cluster:
             "restarting %s: it is still not in the SyncStateSet, probably because of a bug (docs/known-bugs.md)", peer
         )
         with signals_deferred():  # Ctrl-C in between would leave it down in a cluster that keeps running
-            # Not killed at once: soon after it has removed messages, that can cost others (rocketmq #10666).
+            # SIGTERM first: a broker that is killed soon after truncating its log can lose messages (rocketmq #10666).
             with suppress(EngineError):  # it may have ended
                 self.terminate(peer)
             wait_ended(self, peer)
@@ -506,7 +499,7 @@ class Cluster:
 
         def restart(service: str, reason: str) -> None:
             if service in restarted:
-                self._act(service, down=True)
+                self._backend_for(service, down=True)
                 on_exit(service, f"{service} exited again ({reason}) and stays down")
                 return
             restarted.add(service)
@@ -538,7 +531,7 @@ class Cluster:
                 continue
             raise BrokerExitedError(
                 f"{service} exited by itself ({reason})",
-                details=self._logs(container, tail=20),
+                details=self.logs(service, tail=20),
                 hint="see its last lines above; usual causes are an invalid setting or too little memory",
             )
 
@@ -546,7 +539,7 @@ class Cluster:
 def wait_ended(cluster: Cluster, peer: Peer) -> None:
     """Wait until a peer has exited after SIGTERM. If it does not, :func:`start_again` kills it."""
     with suppress(WaitTimeoutError):
-        _wait_ended(cluster, peer, label=f"{peer} has ended after SIGTERM", timeout_s=30)
+        _wait_ended(cluster, peer, after="SIGTERM", timeout_s=30)
 
 
 def start_again(cluster: Cluster, peer: Peer) -> None:
@@ -556,13 +549,13 @@ def start_again(cluster: Cluster, peer: Peer) -> None:
             # It may exit before the kill, which then fails.
             with suppress(EngineError):
                 cluster.kill(peer)
-            _wait_ended(cluster, peer, label=f"{peer} has ended after SIGKILL", timeout_s=10)
+            _wait_ended(cluster, peer, after="SIGKILL", timeout_s=10)
     finally:
         cluster.start_peer(peer)
 
 
-def _wait_ended(cluster: Cluster, peer: Peer, *, label: str, timeout_s: float) -> None:
+def _wait_ended(cluster: Cluster, peer: Peer, *, after: str, timeout_s: float) -> None:
     def probe() -> bool | Pending:
         return Pending("it still runs") if cluster.state(peer).running else True
 
-    wait_until(probe, label=label, timeout_s=timeout_s, every_s=0.1)
+    wait_until(probe, label=f"{peer} has ended after {after}", timeout_s=timeout_s, every_s=0.1)

@@ -17,7 +17,7 @@ import subprocess
 import sys
 import threading
 from collections.abc import Callable, Iterable, Iterator, Sequence, Set
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from types import FrameType
@@ -26,6 +26,7 @@ from typing import Any, Final
 from rmqkit.errors import PortInUseError
 from rmqkit.resources import pid_namespace, start_time, this_process
 from rmqkit.spec.layout import LABEL_HOST, LABEL_KEPT, LABEL_OWNER_PID, LABEL_RUN, LABEL_STARTED_FROM, LOOPBACK
+from rmqkit.spec.spec import ClusterSpec
 from rmqkit.waiting import Pending, wait_until
 
 
@@ -34,39 +35,34 @@ class Terminated(KeyboardInterrupt):
 
 
 @contextmanager
-def sigterm_as_exception() -> Iterator[None]:
-    """Raise :class:`Terminated` in the main thread on SIGTERM during the block, so that every ``finally`` runs."""
-    if threading.current_thread() is not threading.main_thread():
+def _handling(*numbers: int, handler: Callable[[int, FrameType | None], None]) -> Iterator[None]:
+    """Handle signals during the block. Does nothing outside the main thread, where signals never arrive."""
+    in_main_thread = threading.current_thread() is threading.main_thread()
+    before = {number: signal.signal(number, handler) for number in numbers if in_main_thread}
+    try:
         yield
-        return
+    finally:
+        for number, previous in before.items():
+            signal.signal(number, previous)
+
+
+def sigterm_as_exception() -> AbstractContextManager[None]:
+    """Raise :class:`Terminated` in the main thread on SIGTERM during the block, so that every ``finally`` runs."""
 
     def unwind(_signal: int, _frame: FrameType | None) -> None:
         raise Terminated
 
-    before = signal.signal(signal.SIGTERM, unwind)
-    try:
-        yield
-    finally:
-        signal.signal(signal.SIGTERM, before)
+    return _handling(signal.SIGTERM, handler=unwind)
 
 
 @contextmanager
 def signals_deferred() -> Iterator[None]:
     """Defer SIGINT and SIGTERM until the end of the block. For short, bounded clean-up only."""
-    if threading.current_thread() is not threading.main_thread():
-        yield
-        return
     arrived: list[int] = []
-
-    def remember(number: int, _frame: FrameType | None) -> None:
-        arrived.append(number)
-
-    before = {number: signal.signal(number, remember) for number in (signal.SIGINT, signal.SIGTERM)}
     try:
-        yield
+        with _handling(signal.SIGINT, signal.SIGTERM, handler=lambda number, _frame: arrived.append(number)):
+            yield
     finally:
-        for number, handler in before.items():
-            signal.signal(number, handler)
         if arrived:
             signal.raise_signal(arrived[0])
 
@@ -108,7 +104,6 @@ class Owner:
 
     @classmethod
     def myself(cls) -> Owner:
-        """Return the current process."""
         return cls(this_process(), machine_id(), started_from())
 
     @classmethod
@@ -197,7 +192,7 @@ class PortBlock:
     size: int
 
 
-def ports_in_use(ports: Iterator[int] | range | tuple[int, ...], *, host: str = "127.0.0.1") -> list[int]:
+def ports_in_use(ports: Iterable[int], *, host: str = LOOPBACK) -> list[int]:
     """Return those of ``ports`` on which something else listens."""
     taken = []
     for port in ports:
@@ -206,9 +201,7 @@ def ports_in_use(ports: Iterator[int] | range | tuple[int, ...], *, host: str = 
             try:
                 probe.bind((host, port))
             except OSError as error:
-                # Any other error, such as an address that this machine does not have, does not mean that the port is in
-                # use.
-                if error.errno == errno.EADDRINUSE:
+                if error.errno == errno.EADDRINUSE:  # another error may mean that this machine lacks the address
                     taken.append(port)
     return taken
 
@@ -221,7 +214,7 @@ def check_ports(ports: tuple[int, ...], hosts: Iterable[str]) -> None:
 
 
 def port_in_use(taken: Sequence[int], host: str, command: str) -> PortInUseError:
-    """Return the error for ports on which something else listens. ``command`` shows what."""
+    """Return the error for ports on which something else listens. The hint suggests running ``command``."""
     return PortInUseError(
         f"port{'s' if len(taken) > 1 else ''} {', '.join(map(str, taken))} on {host} already taken",
         hint=f"see what listens with `{command}`, or choose other ports",
@@ -255,6 +248,13 @@ def reserve_block(size: int, *, seed: int | None = None, taken: Set[int] = froze
     )
 
 
+@contextmanager
+def on_free_ports(spec: ClusterSpec) -> Iterator[ClusterSpec]:
+    """Yield a copy of ``spec`` with other ports, which are reserved during the block."""
+    with reserve_block(max(spec.ports()) - spec.base_port + 10) as block:
+        yield spec.shifted(block.base - spec.base_port)
+
+
 def _locked(name: str) -> socket.socket:
     """Take a lock that excludes all other processes of this machine, of any user. Raises OSError if one has it.
 
@@ -284,10 +284,7 @@ def locked_on_this_machine(name: str, *, on_wait: Callable[[], None] = lambda: N
 
 
 def take_lock(take: Callable[[], object], *, label: str, on_wait: Callable[[], None]) -> None:
-    """Call ``take`` until it no longer fails because another process has the lock.
-
-    The kernel frees the lock of a dead process.
-    """
+    """Call ``take`` until it gets the lock. ``on_wait`` is called once if another process has it."""
     waiting = False
 
     def attempt() -> bool | Pending:

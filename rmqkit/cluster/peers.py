@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence, Set
+from collections.abc import Iterable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import dataclass, replace
@@ -15,7 +15,7 @@ from rmqkit.errors import ClusterError, NotFoundError, RemoteError, RmqkitError,
 from rmqkit.spec.broker_conf import broker_config
 from rmqkit.spec.layout import LABEL_GROUP, LABEL_PEER, LABEL_ROLE, LABEL_SERVICE, ROLE_NAMESERVER
 from rmqkit.spec.spec import ClusterSpec
-from rmqkit.transport.connect import parse_address
+from rmqkit.transport.connect import parse_address, split_addresses
 from rmqkit.transport.pool import ChannelPool
 
 if TYPE_CHECKING:  # importing backends takes as long as a whole status query
@@ -70,9 +70,7 @@ class Members:
 
 def from_spec(spec: ClusterSpec) -> Members:
     """Return the peers of a cluster that rmqkit starts. All their addresses are known in advance."""
-    return from_configs(
-        (broker_config(spec, group, peer), spec.service_of(group, peer)) for group, peer in spec.all_peers()
-    )
+    return from_configs((broker_config(spec, group, peer), name) for name, (group, peer) in spec.brokers().items())
 
 
 def from_configs(configs: Iterable[tuple[Mapping[str, str], str]]) -> Members:
@@ -91,13 +89,8 @@ def from_configs(configs: Iterable[tuple[Mapping[str, str], str]]) -> Members:
 
 def _seen_from(address: str, raft_addresses: str) -> str:
     """Return Raft addresses for clients. 127.0.0.1 in broker.conf is the network of the broker at ``address``."""
-    host = address.rpartition(":")[0]
-    seen = (f"{host}:{raft.rpartition(':')[2]}" if raft.startswith("127.") else raft for raft in _parts(raft_addresses))
-    return ";".join(seen)
-
-
-def _parts(addresses: str) -> list[str]:
-    return [address.strip() for address in addresses.split(";") if address.strip()]
+    host, rafts = address.rpartition(":")[0], split_addresses(raft_addresses)
+    return ";".join(f"{host}:{raft.rpartition(':')[2]}" if raft.startswith("127.") else raft for raft in rafts)
 
 
 def discover(pool: ChannelPool, nameservers: Sequence[str], *, timeout_s: float = 3.0) -> Members:
@@ -110,7 +103,7 @@ def discover(pool: ChannelPool, nameservers: Sequence[str], *, timeout_s: float 
         raise UsageError("no NameServer is named", hint="name one or more: host:port;host:port (stock port 9876)")
     for nameserver in nameservers:
         parse_address(nameserver)
-    addresses, errors = _registered(pool, nameservers, timeout_s=timeout_s)
+    addresses, errors = _broker_addresses(pool, nameservers, timeout_s=timeout_s)
     refused = ""
     replication: Replication = DLEDGER
     known: dict[tuple[str, str], Peer] = {}
@@ -144,11 +137,10 @@ def _add_registered(
 ) -> None:
     """Add the peers that no NameServer lists, but that have registered with a controller."""
     for peer in {peer.group: peer for peer in known.values()}.values():
-        registered: Set[str] = frozenset()
         with suppress(RmqkitError):  # the status will show that it does not answer
             registered = replication.registered(pool, peer, timeout_s=timeout_s)
-        for address in registered - {member.address for member in known.values()}:
-            known[peer.group, address] = Peer(peer.group, address, address, peer.raft_address)
+            for address in registered - {member.address for member in known.values()}:
+                known[peer.group, address] = Peer(peer.group, address, address, peer.raft_address)
 
 
 def _configs(
@@ -166,31 +158,24 @@ def _configs(
         return list(zip(addresses, threads.map(ask, addresses), strict=True))
 
 
-def _registered(pool: ChannelPool, nameservers: Iterable[str], *, timeout_s: float) -> tuple[list[str], list[str]]:
-    addresses: dict[str, None] = {}
+def _broker_addresses(
+    pool: ChannelPool, nameservers: Sequence[str], *, timeout_s: float
+) -> tuple[list[str], list[str]]:
+    """Return the addresses that the NameServers list, and their errors. Raises ClusterError if none answers."""
+    addresses: list[str] = []
     errors: list[str] = []
-    answered = 0
-    last: RmqkitError | None = None
     for nameserver in nameservers:
         try:
-            info = NameServerClient(pool, nameserver, timeout_s=timeout_s).cluster_info()
+            brokers = NameServerClient(pool, nameserver, timeout_s=timeout_s).cluster_info().brokers
+            addresses += [address for broker in brokers.values() for address in broker.addresses.values()]
         except RmqkitError as error:
-            last = error
             errors.append(f"NameServer {nameserver}: {brief(error)}")
-            continue
-        answered += 1
-        for broker in info.brokers.values():
-            addresses.update(dict.fromkeys(broker.addresses.values()))
-    if not answered and last is not None:
-        raise ClusterError(
-            f"no NameServer answers at {', '.join(nameservers)}",
-            details=errors,
-            hint=last.hint if "TLS" in last.hint else _NAMESERVER_HINT,
-        ) from last
-    return list(addresses), errors
-
-
-_NAMESERVER_HINT = "is the cluster up, and is this its NameServer's address (stock port 9876)?"
+            if len(errors) == len(nameservers):
+                usual = "is the cluster up, and is this its NameServer's address (stock port 9876)?"
+                hint = error.hint if "TLS" in error.hint else usual
+                what = f"no NameServer answers at {', '.join(nameservers)}"
+                raise ClusterError(what, details=errors, hint=hint) from error
+    return list(dict.fromkeys(addresses)), errors
 
 
 @dataclass(frozen=True, slots=True)
@@ -235,11 +220,8 @@ def find_project(
             "address as RMQ_CONF_brokerIP1 and RMQ_CONF_listenPort in its environment",
         )
     peers = tuple(replace(peer, service=local[peer][0]) if peer in local else peer for peer in members.peers)
-    servers = [
-        server
-        for server in containers
-        if server.labels.get(LABEL_ROLE) == ROLE_NAMESERVER and LABEL_SERVICE in server.labels
-    ]
+    of_compose = (container for container in containers if LABEL_SERVICE in container.labels)
+    servers = [server for server in of_compose if server.labels.get(LABEL_ROLE) == ROLE_NAMESERVER]
     named = {server.labels[LABEL_SERVICE]: server.id for server in servers if _is_one_of(server, nameservers)}
     unnamed = {server.labels[LABEL_SERVICE] for server in servers} - named.keys()
     return Project(replace(members, peers=peers), {**named, **dict(local.values())}, tuple(sorted(unnamed)))

@@ -64,7 +64,7 @@ class OutOfSync:
         self._since: dict[Peer, float] = {}
         self._restarted: set[Peer] = set()
 
-    def look(self, group: GroupStatus) -> None:
+    def check(self, group: GroupStatus) -> None:
         """Call ``restart``, once for each slave that has been out of sync for :data:`RESTART_AFTER_S`."""
         for view in group.peers:
             if view.in_sync is not False or view.raft_error or view.broker_error or group.raft_leader is None:
@@ -156,7 +156,7 @@ def wait_ready(
         status = ask(pool, members, nameservers, timeout_s=1.0, metrics=False)
         last[:] = [status]
         for group in status.groups:
-            out_of_sync.look(group)
+            out_of_sync.check(group)
             if group.name in written or not write:
                 continue
             leader = group.raft_leader
@@ -222,7 +222,7 @@ def wait_caught_up(
         # Ask for metrics last: they cost a 5.x broker 80 ms of CPU time, while others may still be starting.
         for metrics in (False, True):
             status = ask(pool, members, nameservers, timeout_s=METRICS_TIMEOUT_S, metrics=metrics).group(group)
-            out_of_sync.look(status)
+            out_of_sync.check(status)
             if not status.healthy:
                 return Pending(status.summary)
         behind = positions.behind(status)

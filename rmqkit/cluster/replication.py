@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from typing import ClassVar, Final
 
 from rmqkit.client.broker import BrokerClient, Capabilities
-from rmqkit.client.leadership import NOT_LEADING, ControllerClient, RaftClient, SyncState
+from rmqkit.client.leadership import NOT_LEADING, ControllerClient, RaftClient
 from rmqkit.errors import NotSupportedError, RemoteError, RmqkitError, TransportError
 from rmqkit.protocol.codes import DLedgerResponseCode
 from rmqkit.spec.timing import HEARTBEATS_MS, STOCK, timing_of
@@ -71,7 +71,7 @@ class Replication(abc.ABC):
     no_leader: ClassVar[str] = "no majority names a Raft leader"
     """What it means if the views of the replicas name no leader."""
     no_successor: ClassVar[str] = ""
-    """Why nobody succeeds a leader that has died; empty if another replica does."""
+    """Why a dead leader is not replaced; empty if it is."""
     extra_failover_s: ClassVar[float] = 0.0
     """How much longer than the usual time limit a failover may take."""
     visible_after_s: ClassVar[float] = 0.0
@@ -88,20 +88,19 @@ class Replication(abc.ABC):
     def membership(self, config: Mapping[str, str]) -> Membership | None:
         """Read the group from a broker's live configuration; None if the broker is not in this mode."""
 
-    def registered(self, pool: Requester, replica: Peer, *, timeout_s: float) -> Set[str]:
-        """Return the client addresses of all replicas of the group, if somebody keeps such a list."""
-        del pool, replica, timeout_s
+    def registered(self, pool: Requester, replica: Peer, *, timeout_s: float) -> Set[str]:  # noqa: ARG002
+        """Return the client addresses of all replicas of the group; empty in modes that keep no such list."""
         return frozenset()
 
     def timing(self, config: Mapping[str, str]) -> str:
-        """Return the timing profile with which a broker was started. Only DLedger has others than RocketMQ's own."""
+        """Return the timing profile with which a broker was started. Only DLedger has more than one."""
         del config
         return STOCK
 
     # ---- leadership -------------------------------------------------------------------------------------
 
     def voters(self, group: Sequence[Peer]) -> Mapping[str, Peer]:
-        """Return who elects the leader, by name, each with the replica whose :meth:`view` is its opinion."""
+        """Map the name of each voter in an election to the replica whose :meth:`view` shows its opinion."""
         return {replica.id: replica for replica in group}
 
     def controllers(self, pool: Requester, group: Sequence[Peer], *, timeout_s: float) -> Mapping[str, str]:
@@ -150,7 +149,7 @@ class Replication(abc.ABC):
         """Return how many of a group's replicas have stored a message when it is acknowledged."""
 
 
-PASSING: Final = frozenset(
+RETRYABLE: Final = frozenset(
     {
         DLedgerResponseCode.FALL_BEHIND_TOO_MUCH,
         DLedgerResponseCode.TAKE_LEADERSHIP_FAILED,
@@ -194,7 +193,8 @@ class DLedger(Replication):
         A paused leader still names itself after it resumes. The term is the one with which the replica rejects an
         outdated heartbeat, sent in the name of another replica.
         """
-        raft, other = _raft(pool, replica, timeout_s=timeout_s), _other(replica, group)
+        raft = _raft(pool, replica, timeout_s=timeout_s)
+        other = next((member.id for member in group if member.id != replica.id), None)
         leader_id = raft.metadata().leader_id
         return View(leader_id, raft.term(other_peer_id=other) if term and other is not None else None)
 
@@ -222,7 +222,7 @@ class DLedger(Replication):
         try:
             asked.transfer_leadership(target.id, term=asked.term(other_peer_id=target.id))
         except RemoteError as error:
-            if error.code not in PASSING:
+            if error.code not in RETRYABLE:
                 raise
             return Pending(f"{leader}: {error.remark}")
         return Pending(f"{target} took leadership, and does not say so yet")
@@ -233,10 +233,6 @@ class DLedger(Replication):
 
 def _raft(pool: Requester, replica: Peer, *, timeout_s: float = 2.0) -> RaftClient:
     return RaftClient(pool, replica.raft_address, group=replica.group, peer_id=replica.id, timeout_s=timeout_s)
-
-
-def _other(replica: Peer, group: Sequence[Peer]) -> str | None:
-    return next((member.id for member in group if member.id != replica.id), None)
 
 
 NO_CANDIDATE: Final = frozenset({2004, 2012})
@@ -277,12 +273,10 @@ class Controller(Replication):
         return {"controller": group[0]}
 
     def controllers(self, pool: Requester, group: Sequence[Peer], *, timeout_s: float) -> Mapping[str, str]:
-        leaders: dict[str, str] = {}
-        for address in (address for replica in group for address in replica.raft_address.split(";")):
-            if address not in leaders:
-                leaders[address] = ""
-                with suppress(RmqkitError):
-                    leaders[address] = ControllerClient(pool, [address], timeout_s=timeout_s).leader()
+        leaders = {address: "" for replica in group for address in replica.raft_address.split(";")}
+        for address in leaders:
+            with suppress(RmqkitError):
+                leaders[address] = ControllerClient(pool, [address], timeout_s=timeout_s).leader()
         return leaders
 
     def view(
@@ -290,10 +284,10 @@ class Controller(Replication):
     ) -> View:
         state = _controllers(pool, replica, timeout_s=timeout_s).state(replica.group)
         member = state.replica(replica.address)
-        return View(_master_id(state, group), state.epoch if term else None, member is not None and member.in_sync)
+        master_id = next((peer.id for peer in group if state.master and peer.address == state.master), None)
+        return View(master_id, state.epoch if term else None, member is not None and member.in_sync)
 
     def try_transfer(self, pool: Requester, leader: Peer, target: Peer) -> bool | Pending:
-        """Have the controller elect ``target``."""
         assert leader.address is not None
         controllers = _controllers(pool, target)
         try:
@@ -318,10 +312,6 @@ class Controller(Replication):
 
 def _controllers(pool: Requester, replica: Peer, *, timeout_s: float = 2.0) -> ControllerClient:
     return ControllerClient(pool, replica.raft_address.split(";"), timeout_s=timeout_s)
-
-
-def _master_id(state: SyncState, group: Sequence[Peer]) -> str | None:
-    return next((replica.id for replica in group if state.master and replica.address == state.master), None)
 
 
 class FixedMaster(Replication):

@@ -14,7 +14,7 @@ from pathlib import Path
 
 from rmqkit.errors import SpecError
 from rmqkit.protocol.frames import Credentials, Secret
-from rmqkit.spec.security import ACL_PATH, AclFile
+from rmqkit.spec.security import ACL_PATH, AclFile, AclSpec, TlsSpec
 from rmqkit.spec.spec import ClusterSpec, Topology
 from rmqkit.transport.connect import Access, Tls, Verify
 
@@ -36,24 +36,20 @@ def secret_files(spec: ClusterSpec) -> tuple[SecretFile, ...]:
     """Return the secret files for each container of ``spec``. Raises :class:`SpecError` if a file cannot be used."""
     if spec.topology is not Topology.POD:
         return ()
-    acl = b"" if spec.acl is None else _read("acl.file", spec.acl.file)
     if spec.acl is not None:
-        _check_acl(spec, acl)
+        _check_acl(spec.acl, hosts=[peer.host for _, peer in spec.all_peers()])
     tls = {} if spec.tls is None else {path: _read("tls", source) for path, source in spec.tls.files().items()}
-    brokers = {spec.service_of(group, peer): peer.uid for group, peer in spec.all_peers()}
+    brokers = {name: peer.uid for name, (_, peer) in spec.brokers().items()}
     users = {**{server.name: server.uid for server in spec.nameservers}, **brokers}
     files = [SecretFile(name, path, uid, data) for name, uid in users.items() for path, data in tls.items()]
     if spec.acl is not None:
-        files += [SecretFile(name, ACL_PATH, uid, acl) for name, uid in brokers.items()]
+        files += [SecretFile(name, ACL_PATH, uid, _read("acl.file", spec.acl.file)) for name, uid in brokers.items()]
     return tuple(files)
 
 
 def access_for(spec: ClusterSpec) -> Access:
     """Return the credentials and TLS settings for ``spec``. Raises :class:`SpecError` if a file cannot be used."""
-    credentials = None
-    if spec.acl is not None:
-        credentials = _credentials(_acl_file(spec.acl.file), spec.acl.account, spec.acl.file)
-    return Access(credentials=credentials, tls=_tls(spec))
+    return Access(credentials=_credentials(spec.acl) if spec.acl else None, tls=_tls(spec.tls) if spec.tls else None)
 
 
 def secret_keys(spec: ClusterSpec | None) -> tuple[str, ...]:
@@ -80,20 +76,17 @@ def redact(secrets: Sequence[str], text: str) -> str:
     return _WHOLE_FILE.sub(rf"\1 {_HIDDEN}", text)
 
 
-def _credentials(acl: AclFile, account: str, source: str) -> Credentials:
-    entry = acl.account(account)
+def _credentials(acl: AclSpec) -> Credentials:
+    entry = _acl_file(acl.file).account(acl.account)
     if entry is None:
         raise SpecError(
-            f"{source} has no account {account!r}" if account else f"{source} has no account with admin: true",
+            f"{acl.file} has no account {repr(acl.account) if acl.account else 'with admin: true'}",
             hint="rmqkit needs an admin account to create topics: name one with AclSpec(account=…)",
         )
     return Credentials(entry.access_key, Secret(entry.secret_key))
 
 
-def _tls(spec: ClusterSpec) -> Tls | None:
-    tls = spec.tls
-    if tls is None:
-        return None
+def _tls(tls: TlsSpec) -> Tls:
     return Tls(
         ca=Path(tls.ca) if tls.ca else None,
         certificate=Path(tls.client_certificate) if tls.client_certificate else None,
@@ -102,17 +95,13 @@ def _tls(spec: ClusterSpec) -> Tls | None:
     )
 
 
-def _check_acl(spec: ClusterSpec, data: bytes) -> None:
-    assert spec.acl is not None
-    acl = AclFile.parse(data.decode("utf-8", "replace"), where=spec.acl.file)
-    _credentials(acl, spec.acl.account, spec.acl.file)
-    # In a pod, followers connect to the address that their leader advertises, and the connection comes from that
-    # address too.
-    unlisted = acl.unlisted(peer.host for _, peer in spec.all_peers())
-    if unlisted and not spec.acl.unlisted_peers:
+def _check_acl(acl: AclSpec, *, hosts: Sequence[str]) -> None:
+    _credentials(acl)
+    # In a pod, a follower's connection to its leader comes from the address that the leader advertises.
+    unlisted = ", ".join(_acl_file(acl.file).unlisted(hosts))
+    if unlisted and not acl.unlisted_peers:
         raise SpecError(
-            f"{spec.acl.file}: globalWhiteRemoteAddresses does not contain the brokers' own address: "
-            f"{', '.join(unlisted)}",
+            f"{acl.file}: globalWhiteRemoteAddresses does not contain the brokers' own address: {unlisted}",
             hint="add it: otherwise, followers cannot copy topics and consumer offsets, and a failover loses them; "
             "AclSpec(unlisted_peers=True) starts the cluster nevertheless",
         )

@@ -27,9 +27,9 @@ if TYPE_CHECKING:
     from rmqkit.cluster.peers import Peer
 
 
-LEFT = 3
+NOT_REVERTED = 3
 """Exit code of a sidecar that could not revert its change."""
-CHANGES_WITHIN_S = 60.0
+CHANGE_TIMEOUT_S = 60.0
 CHANGED = "the change ended with exit code "
 _PACKETS = "packets taken: "
 
@@ -57,7 +57,7 @@ class SidecarTask(Helper):
             "kill $timer 2>/dev/null\n"
             f"{self._count_packets()}{self.undo}\n"
             f"if ( {self.gone}\n); then exit 0; fi\n"
-            f"exit {LEFT}\n"
+            f"exit {NOT_REVERTED}\n"
             "}\n"
             "trap over TERM INT\n"
             # Short sleeps, because they outlive a killed shell, and keep its mounts in use.
@@ -71,7 +71,7 @@ class SidecarTask(Helper):
             "over\n"
         )
 
-    def once(self) -> str:
+    def revert_script(self) -> str:
         """Return the script of a second sidecar, which reverts the change if the first one was killed."""
         return f"{self._count_packets()}{self.undo}\n{self.gone}\n"
 
@@ -101,7 +101,7 @@ class Sidecar:
             # A signal between the creation of the sidecar and the registration of its clean-up would leave it behind.
             with signals_deferred():
                 sidecar = cls(cluster, task, auto_revert_s=auto_revert_s)
-                undo.push(sidecar._stop_after)
+                undo.push(sidecar._stop_after_error)
             sidecar._wait_for_change()
             undo.pop_all()
         return sidecar
@@ -113,11 +113,11 @@ class Sidecar:
             ended = not running or any(line.startswith(CHANGED) for line in lines)
             return lines if ended else Pending("its command still runs")
 
-        lines = wait_until(probe, label=self.task.what, timeout_s=CHANGES_WITHIN_S, every_s=0.01)
+        lines = wait_until(probe, label=self.task.what, timeout_s=CHANGE_TIMEOUT_S, every_s=0.01)
         if f"{CHANGED}0" not in lines:
             raise FaultError(f"{self.task.what}: the sidecar's command failed", details=lines[-12:])
 
-    def _stop_after(self, _type: object, error: BaseException | None, _trace: object) -> None:
+    def _stop_after_error(self, _type: object, error: BaseException | None, _trace: object) -> None:
         """Stop the sidecar after ``error``. If that fails too, the second error becomes a note on the first."""
         with signals_deferred():
             try:
@@ -139,8 +139,7 @@ class Sidecar:
         early = ended and code == 0
         # If the cluster's network is gone, the change is gone with it.
         if code != 0 and self.backend.network_is_up(self.cluster.run, _network_of(self.cluster, self.task)):
-            lines = self._revert_with_another(within_s=within_s)
-        taken = _parse_packets(lines)
+            lines = self._revert_with_second_sidecar(within_s=within_s)
         self.backend.remove_helper(self.container)
         if early:
             raise FaultError(
@@ -149,7 +148,8 @@ class Sidecar:
                 details=lines,
                 hint="give the fault more time than the test takes",
             )
-        return taken
+        counts = [line.removeprefix(_PACKETS) for line in lines if line.startswith(_PACKETS)]
+        return int(counts[-1]) if counts and counts[-1].isdecimal() else None
 
     def _running(self) -> bool:
         try:
@@ -157,15 +157,15 @@ class Sidecar:
         except EngineError:
             return False
 
-    def _revert_with_another(self, *, within_s: float) -> list[str]:
+    def _revert_with_second_sidecar(self, *, within_s: float) -> list[str]:
         """Revert the change with a second sidecar, because the first one was killed or hangs. Returns the output.
 
         If that fails and the first sidecar still runs, it is kept, because its timer may still revert the change.
         """
         try:
-            code, lines = run_sidecar(self.cluster, self.task, self.task.once(), timeout_s=within_s)
+            code, lines = run_sidecar(self.cluster, self.task, self.task.revert_script(), timeout_s=within_s)
         except RmqkitError as error:
-            code, lines = LEFT, str(error).splitlines()
+            code, lines = NOT_REVERTED, str(error).splitlines()
         if code == 0:
             return lines
         if not self._running():
@@ -184,28 +184,19 @@ def _stop_and_wait(backend: Backend, sidecar: str, what: str, *, within_s: float
             backend.kill(sidecar, signal="SIGTERM")
         return _exit_code(backend, sidecar, f"{what}: reverted", within_s=within_s), backend.logs(sidecar)
     except (EngineError, WaitTimeoutError) as error:
-        return LEFT, str(error).splitlines()
+        return NOT_REVERTED, str(error).splitlines()
 
 
 def _exit_code(backend: Backend, sidecar: str, label: str, *, within_s: float) -> int:
-    def over() -> int | Pending:
+    def probe() -> int | Pending:
         state = backend.state(sidecar)
         return Pending("it still runs") if state.running else state.exit_code
 
-    return wait_until(over, label=label, timeout_s=within_s, every_s=0.01)
-
-
-def _parse_packets(lines: Sequence[str]) -> int | None:
-    """Return how many packets the output reports; None if it reports none."""
-    counts = [word.removeprefix(_PACKETS) for word in lines if word.startswith(_PACKETS)]
-    return int(counts[-1]) if counts and counts[-1].isdecimal() else None
+    return wait_until(probe, label=label, timeout_s=within_s, every_s=0.01)
 
 
 def run_sidecar(cluster: Cluster, task: SidecarTask, script: str, *, timeout_s: float = 10.0) -> tuple[int, list[str]]:
-    """Run ``script`` with the rights of ``task`` until it exits; return its exit code and output.
-
-    Raises WaitTimeoutError.
-    """
+    """Run ``script`` with the rights of ``task``; return its exit code and output. Raises WaitTimeoutError."""
     backend = _backend_of(cluster, "a sidecar", Feature.SIDECARS)
     with ExitStack() as undo:
         # A signal must not arrive before the clean-up is registered, as in Sidecar.start.
@@ -216,17 +207,14 @@ def run_sidecar(cluster: Cluster, task: SidecarTask, script: str, *, timeout_s: 
         return code, backend.logs(container, tail=None)
 
 
-def revert_orphaned(cluster: Cluster, *, within_s: float = 10.0) -> list[str]:
-    """Stop the sidecars whose creator was killed, and return what they did to the cluster. Stopping one reverts it.
-
-    Raises FaultError if something is left of a change.
-    """
+def revert_orphaned(cluster: Cluster) -> list[str]:
+    """Revert the changes of sidecars whose creator was killed, and describe them. Raises FaultError if that fails."""
     assert cluster.backend is not None
     # Workers of pytest-xdist attach to a cluster at the same time and would find the same sidecars.
     with locked_on_this_machine(f"orphaned sidecars of {cluster.run}"):
         orphaned = cluster.backend.orphaned_helpers(cluster.run)
         for sidecar, purpose in orphaned.items():
-            code, lines = _stop_and_wait(cluster.backend, sidecar, purpose, within_s=within_s)
+            code, lines = _stop_and_wait(cluster.backend, sidecar, purpose, within_s=10)
             if code != 0:
                 raise FaultError(
                     f"{purpose}: a killed run left this fault, and it could not be reverted (exit code {code})",
@@ -261,11 +249,8 @@ def store_of(cluster: Cluster, peer: Peer) -> str:
 
 
 def _backend_of(cluster: Cluster, what: str, feature: Feature) -> Backend:
-    """Return the cluster's backend after checking that it supports ``feature``.
-
-    Raises ReadOnlyClusterError if the cluster is read-only, and NotSupportedError if the backend lacks the feature.
-    """
-    cluster.container_of(cluster.members.peers[0])
+    """Return the cluster's backend. Raises NotSupportedError if it lacks ``feature``."""
+    cluster.container_of(cluster.members.peers[0])  # raises an error if the cluster is read-only
     assert cluster.backend is not None
     if reason := cluster.unsupported_reason(feature):
         raise NotSupportedError(f"{what}: {reason}", hint="use Docker (--backend docker, --rmq-backend docker)")
@@ -273,10 +258,7 @@ def _backend_of(cluster: Cluster, what: str, feature: Feature) -> Backend:
 
 
 def _start(cluster: Cluster, task: SidecarTask, script: str) -> str:
-    """Start ``script`` with the rights of ``task``; return the sidecar's id.
-
-    Call it with signals deferred: an interruption before the id is known would leave the sidecar behind.
-    """
+    """Start ``script`` with the rights of ``task``; return the sidecar's id. Call this with signals deferred."""
     backend, beside = _backend_of(cluster, "a sidecar", Feature.SIDECARS), cluster.members.peers[0]
     return backend.start_helper(task, script, beside=cluster.container_of(beside), network=_network_of(cluster, task))
 
@@ -290,18 +272,17 @@ def _network_of(cluster: Cluster, task: SidecarTask) -> str:
 _PACK = """
 cd {store} 2>/dev/null || exec tar --create --file=- --files-from=/dev/null
 exec 3>&1
-# In this order: of a broker that writes meanwhile, what is copied later knows of everything that was copied before.
+# The order matters if the broker is writing: later files then contain everything that earlier ones refer to.
 set -- dledger-*/checkpoint* dledger-*/currterm* dledger-*/index dledger-*/data commitlog consumequeue config abort
 export LC_ALL=C
-said=$(for each; do [ ! -e "$each" ] || echo "$each"; done | tar --create --sparse --file=- --files-from=- 2>&1 >&3)
+errors=$(for path; do [ ! -e "$path" ] || echo "$path"; done | tar --create --sparse --file=- --files-from=- 2>&1 >&3)
 code=$?
-# A running broker changes files (1), writes its checkpoint and term under other names that it renames, and takes its
-# mark of an abort away: one of these was listed and is gone (2) when it is looked at, or a moment later when it is
-# opened. Anything else is a failure.
+# tar exits with 1 if a file changed, and with 2 if one is gone. A running broker renames its checkpoint and term files,
+# and removes its abort file, so these may be gone. Any other error is a failure.
 gone='(/(checkpoint|currterm)[^/:]*|: abort): Cannot (stat|open): No such file or directory$'
 gone="$gone|File removed before we read it$|file changed as we read it$"
-if [ "$code" = 2 ] && ! printf '%s\n' "$said" | grep -qvE "$gone|Exiting with failure status"; then code=1; fi
-printf '%s\n' "$said" >&2
+if [ "$code" = 2 ] && ! printf '%s\n' "$errors" | grep -qvE "$gone|Exiting with failure status"; then code=1; fi
+printf '%s\n' "$errors" >&2
 [ "$code" -le 1 ]
 """
 
@@ -336,11 +317,8 @@ def run_beside(
     """Run ``command`` in a new container with the volumes of a peer, as the broker's user and without a network.
 
     Its standard output goes to ``output``. With ``writable`` it can change the volumes; use that only while the peer is
-    down. Raises EngineError with the last lines of output if it fails, and NotSupportedError on a cluster of plain
-    processes.
+    down. Raises EngineError with the last lines of output if it fails, and NotSupportedError on plain processes.
     """
     backend = _backend_of(cluster, f"a command beside {peer}", Feature.CONTAINERS)
-    container = cluster.container_of(peer)
-    lines = backend.run_beside(container, command, output=output, writable=writable)
-    if lines is not None:
+    if lines := backend.run_beside(cluster.container_of(peer), command, output=output, writable=writable):
         raise EngineError(f"`{command[0]}` beside {peer} failed", details=lines)

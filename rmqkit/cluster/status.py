@@ -339,10 +339,10 @@ class Positions:
 
     def __init__(self) -> None:
         self._marks: dict[str, tuple[int, float]] = {}
-        """For each group the position to reach, and the time since which it is known."""
+        """The mark of each group: the position that its replicas must reach, and when it was set."""
 
     def behind(self, group: GroupStatus) -> dict[str, int | None]:
-        """Return the replicas that answer and have not reached the position, with the missing bytes.
+        """Return the replicas that answer but have not reached the group's mark, with the missing bytes.
 
         If some did not report their position, return only those, each with None.
         """
@@ -357,11 +357,11 @@ class Positions:
         return silent or {peer: mark - at for peer, at in positions.items() if at is not None and at < mark}
 
     def late(self, group: str) -> bool:
-        """Return whether the position to reach has been known for :data:`BEHIND_AFTER_S`."""
+        """Return whether the group's mark was set at least :data:`BEHIND_AFTER_S` ago."""
         return group in self._marks and time.monotonic() - self._marks[group][1] >= BEHIND_AFTER_S
 
     def compared(self, status: ClusterStatus) -> ClusterStatus:
-        """Return the status with the replicas that are behind. Groups without any get a new position to reach."""
+        """Return the status with the replicas that are behind. Groups that have caught up get a new mark."""
         groups = []
         for group in status.groups:
             behind = self.behind(group)
@@ -385,7 +385,7 @@ def ask_and_compare(ask: Callable[[], ClusterStatus]) -> ClusterStatus:
 def join_views(
     name: str, views: tuple[PeerStatus, ...], nameservers: Sequence[NameServerStatus], members: Members
 ) -> GroupStatus:
-    """Compare the views of one group and list the differences. Pure."""
+    """Compare the views of one group and list the differences."""
     raft_leader = majority_leader(views)
     serving = tuple(view.peer for view in views if view.leads)
     registered = {ns.address: ns.table.get(name, {}).get(0) for ns in nameservers if not ns.error}

@@ -85,15 +85,11 @@ def wait_topic_everywhere(
 def delete_topic(cluster: Cluster, name: str, *, group: str | None = None) -> None:
     """Delete a topic from every leader and NameServer that answers; skip the others."""
     for group_name in cluster.members.groups if group is None else (group,):
-        try:
+        with suppress(RmqkitError):
             cluster.broker(cluster.leader(group_name)).delete_topic(name)
-        except RmqkitError:
-            continue
     for index in range(len(cluster.nameservers)):
-        try:
+        with suppress(RmqkitError):
             cluster.nameserver(index).delete_topic(name)
-        except RmqkitError:
-            continue
 
 
 def delete_consumer_group(cluster: Cluster, name: str, *, group: str | None = None) -> None:
@@ -106,7 +102,7 @@ def delete_consumer_group(cluster: Cluster, name: str, *, group: str | None = No
             cluster.broker(peer).delete_subscription_group(name)
 
 
-def wait_deleted(cluster: Cluster, names: Collection[str], *, timeout_s: float = 60.0) -> None:
+def wait_deleted(cluster: Cluster, names: Collection[str]) -> None:
     """Delete topics until no peer that answers has any of them.
 
     A follower rejects deletions and keeps a deleted topic until it copies its leader's topics, every 10 s. If it
@@ -122,4 +118,4 @@ def wait_deleted(cluster: Cluster, names: Collection[str], *, timeout_s: float =
             delete_topic(cluster, name)
         return Pending(f"topics {', '.join(sorted(left))}") if left else True
 
-    wait_until(probe, label="deleted topics are gone from every peer", timeout_s=timeout_s, every_s=1)
+    wait_until(probe, label="deleted topics are gone from every peer", timeout_s=60, every_s=1)

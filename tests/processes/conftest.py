@@ -6,7 +6,7 @@ import os
 
 import pytest
 
-from rmqkit.cluster.backends.choice import BackendChoice
+from rmqkit.cluster.backends.choice import process_backend
 from rmqkit.cluster.backends.process import ProcessBackend
 from rmqkit.fixtures.plugin import read_settings
 
@@ -14,7 +14,7 @@ from rmqkit.fixtures.plugin import read_settings
 @pytest.fixture(scope="session")
 def machine(pytestconfig: pytest.Config) -> ProcessBackend:
     """Use the machine's Java installations and the user's real cache of distributions."""
-    return BackendChoice(read_settings(pytestconfig)).processes()
+    return process_backend(read_settings(pytestconfig))
 
 
 @pytest.fixture(autouse=True)

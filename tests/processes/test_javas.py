@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from rmqkit.cluster.backends.java import MAIN, fit_of, jvm_options
+from rmqkit.cluster.backends.java import MAIN, jvm_options, required_java
 from rmqkit.cluster.backends.process import ProcessBackend
 from rmqkit.spec.layout import TEST_JAVA_OPTS
 
@@ -17,9 +17,9 @@ def test_every_suitable_java_accepts_its_options_without_warnings(
     machine: ProcessBackend, tmp_path: Path, role: str
 ) -> None:
     (tmp_path / "logs").mkdir()
-    fit = fit_of("4.9.8")
-    javas = [java for java in machine.javas if not fit.unsupported_reason(java)]
-    assert javas, f"none of {machine.javas} runs {fit.what}"
+    required = required_java("4.9.8")
+    javas = [java for java in machine.javas if not required.unsupported_reason(java)]
+    assert javas, f"none of {machine.javas} runs {required.what}"
     for java in javas:
         chosen = jvm_options(role, major=java.major, heap=512, data=tmp_path, home=tmp_path)
         words = [java.executable, *chosen, *TEST_JAVA_OPTS.split(), "-version"]

@@ -43,7 +43,7 @@ def test_without_docker_macos_is_told_to_start_docker_desktop(monkeypatch: pytes
     monkeypatch.setattr(choice.DockerBackend, "connect", connect)
     with (
         pytest.raises(EngineError, match="no Docker engine answers"),
-        choice.BackendChoice(Settings()).connected("4.9.8"),
+        choice.connect_backend(Settings(), "4.9.8"),
     ):
         pass
 

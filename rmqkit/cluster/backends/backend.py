@@ -13,7 +13,6 @@ from rmqkit.cluster.build import BuildInfo, BuildRequest, OnLine, ignore
 from rmqkit.cluster.ownership import OwnedRun
 from rmqkit.errors import NotSupportedError
 from rmqkit.resources import Closing
-from rmqkit.spec.layout import LABEL_SERVICE
 from rmqkit.spec.spec import ClusterSpec
 
 DOCKER: Final = "docker"
@@ -35,8 +34,6 @@ class Feature(StrEnum):
 class ProcessState:
     """The state of one process of a cluster, in Docker's terms."""
 
-    name: str
-    service: str
     running: bool
     paused: bool
     exit_code: int
@@ -48,16 +45,14 @@ class ProcessState:
     @classmethod
     def inspected(cls, attributes: Mapping[str, Any]) -> ProcessState:
         """Create it from the output of ``docker inspect`` for a container."""
-        state, labels = attributes["State"], attributes["Config"]["Labels"] or {}
+        state = attributes["State"]
         return cls(
-            name=attributes["Name"].lstrip("/"),
-            service=labels.get(LABEL_SERVICE, ""),
             running=bool(state["Running"]),
             paused=bool(state["Paused"]),
             exit_code=int(state["ExitCode"]),
             oom_killed=bool(state["OOMKilled"]),
             started_at=str(state["StartedAt"]),
-            labels=labels,
+            labels=attributes["Config"]["Labels"] or {},
             finished_at=str(state.get("FinishedAt", "")),
         )
 
@@ -74,10 +69,7 @@ class ProjectContainer:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Helper:
-    """What a helper beside a cluster does, and the only rights that it has.
-
-    ``volumes`` maps names or paths to mount points.
-    """
+    """The purpose and the rights of a helper beside a cluster. ``volumes`` maps names or paths to mount points."""
 
     what: str
     user: str = "0:0"
@@ -139,10 +131,7 @@ class Backend(Closing):
         """Return the last ``tail`` lines that a process printed, or all of them (None)."""
 
     def log_files(self, container_id: str) -> Iterator[tuple[str, IO[bytes]]]:  # noqa: ARG002
-        """Yield the name and content of each file in a process's log folder.
-
-        Read each file before asking for the next one.
-        """
+        """Yield the name and content of each log file of a process. Read each one before asking for the next."""
         return iter(())
 
     # ---- clusters ---------------------------------------------------------------------------------------
@@ -167,15 +156,12 @@ class Backend(Closing):
         """Return rmqkit's clusters here, of all owners."""
         return []
 
-    def take_down(self, run: str) -> None:
+    def remove_run(self, run: str) -> None:
         """Remove a cluster of rmqkit and everything that belongs to it."""
         raise NotImplementedError
 
     def remove_stale(self, *, kept: bool = False) -> list[str]:  # noqa: ARG002
-        """Remove clusters whose owner is dead; return their names.
-
-        ``kept`` includes kept clusters that no longer run.
-        """
+        """Remove clusters whose owner is dead, and with ``kept`` also kept ones that have ended; return their names."""
         return []
 
     def project_containers(self, project: str) -> list[ProjectContainer]:
@@ -237,8 +223,8 @@ class Backend(Closing):
     def stop_disks(self, container_ids: Sequence[str], *, flush_config: bool) -> None:  # noqa: ARG002
         """Freeze brokers, all within a few ms, and stop their disks. What they had not flushed is lost.
 
-        The brokers can only be killed then. Their next start mounts the disks again. ``flush_config`` flushes the
-        configuration files before. Needs limited stores.
+        Kill the brokers afterwards. Their next start mounts the disks again. ``flush_config`` flushes the
+        configuration files first. Needs limited stores.
         """
         raise self._unsupported(f"stopping the disks of {', '.join(container_ids)}")
 
@@ -247,27 +233,13 @@ class Backend(Closing):
         raise self._unsupported(f"the store of {container_id}")
 
     def run_beside(
-        self,
-        container_id: str,
-        command: Sequence[str],
-        *,
-        output: IO[bytes] | None = None,
-        writable: bool = False,
+        self, container_id: str, command: Sequence[str], *, output: IO[bytes] | None = None, writable: bool = False
     ) -> list[str] | None:
-        """Run ``command`` in a new container with the volumes of another.
+        """Run a command with a broker's volumes and user, and without a network. If it fails, return its last lines."""
+        raise NotImplementedError
 
-        Returns None if it succeeds, else its last lines of output. ``writable`` lets it change the volumes; use that
-        only while the broker is down.
-        """
-        del container_id, output, writable
-        raise self._unsupported(f"`{command[0]}` beside a process")
-
-    def pack_store(self, container_id: str, script: str, *, output: IO[bytes]) -> list[str] | None:
-        """Run a ``script`` that packs a broker's store, the folder ``{store}``.
-
-        Returns the same as :meth:`run_beside`.
-        """
-        del container_id, script, output
+    def pack_store(self, container_id: str, script: str, *, output: IO[bytes]) -> list[str] | None:  # noqa: ARG002
+        """Run a ``script`` that packs a broker's store, the folder ``{store}``. If it fails, return its last lines."""
         raise self._unsupported("copying a store")
 
     def _unsupported(self, what: str) -> NotSupportedError:

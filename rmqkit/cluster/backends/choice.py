@@ -6,15 +6,14 @@ import os
 import shutil
 import sys
 import time
-from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager
-from dataclasses import dataclass, replace
+from collections.abc import Callable
+from dataclasses import replace
 
 from rmqkit.cluster.backends.backend import DOCKER, PROCESS, Backend, Feature
 from rmqkit.cluster.backends.distribution import Cache
 from rmqkit.cluster.backends.docker import DockerBackend
 from rmqkit.cluster.backends.docker_command import missing_command
-from rmqkit.cluster.backends.java import OR_DOCKER, find_javas, fit_of, pick_java
+from rmqkit.cluster.backends.java import OR_DOCKER, find_javas, pick_java, required_java
 from rmqkit.cluster.backends.process import ProcessBackend, check_linux, process_runs
 from rmqkit.cluster.build import BuildRequest, build_progress
 from rmqkit.cluster.ownership import sigterm_as_exception
@@ -22,80 +21,59 @@ from rmqkit.errors import BackendError, EngineError, MachineError
 from rmqkit.settings import BUILD_NEVER, Settings
 
 
-@dataclass(frozen=True, slots=True)
-class BackendChoice:
-    """The backend that the settings choose."""
+def connect_backend(settings: Settings, version: str) -> Backend:
+    """Return the backend for a new cluster of ``version``. Close it with ``with``.
 
-    settings: Settings
+    ``auto`` is Docker if its engine answers, otherwise plain processes if a suitable Java is installed. Raises
+    EngineError (docker), JavaError (process) or BackendError (auto, if neither is available).
+    """
+    if settings.backend == PROCESS:
+        return _processes_for(settings, version)
+    # Do not fall back to processes if the user chose an engine, or if this system cannot run them.
+    named = os.environ.get("DOCKER_HOST") or os.environ.get("DOCKER_CONTEXT")
+    if settings.backend == DOCKER or named or sys.platform != "linux":
+        return DockerBackend.connect()
+    try:
+        engine = DockerBackend.connect()
+    except EngineError as error:
+        return _fall_back(settings, version, error)
+    if shutil.which("docker"):  # Compose and builds need the command, too
+        return engine
+    engine.close()
+    return _fall_back(settings, version, missing_command())
 
-    @property
-    def processes_cache(self) -> Cache:
-        """The cache for distributions and runs."""
-        return Cache(self.settings.cache) if self.settings.cache is not None else Cache.default()
 
-    def processes(self) -> ProcessBackend:
-        """Return the backend for plain processes, even if no installed Java fits.
+def backend_of_run(settings: Settings, run: str) -> Backend:
+    """Return the backend of rmqkit's cluster ``run``: plain processes, or else Docker. Close it with ``with``."""
+    processes = {record.name for _, record in process_runs(Cache.at(settings.cache))}
+    if settings.backend == PROCESS or (settings.backend != DOCKER and run in processes):
+        return process_backend(settings)
+    return DockerBackend.connect()
 
-        Raises JavaError if the settings name a Java that is none.
-        """
-        return ProcessBackend(cache=self.processes_cache, javas=find_javas(self.settings.java))
 
-    @contextmanager
-    def connected(self, version: str) -> Iterator[Backend]:
-        """Connect to the backend for a cluster of ``version``.
+def process_backend(settings: Settings) -> ProcessBackend:
+    """Return the backend for plain processes, even if no Java is suitable. Raises JavaError for a wrong RMQKIT_JAVA."""
+    return ProcessBackend(cache=Cache.at(settings.cache), javas=find_javas(settings.java))
 
-        ``auto`` is Docker if its engine answers, otherwise plain processes if a suitable Java is installed. Raises
-        EngineError (docker), JavaError (process) or BackendError (auto, if neither is available).
-        """
-        with ExitStack() as stack:
-            yield self._choose(version, stack)
 
-    @contextmanager
-    def connected_to(self, run: str) -> Iterator[Backend]:
-        """Connect to the backend that runs rmqkit's cluster ``run``: plain processes, or else Docker.
+def _processes_for(settings: Settings, version: str) -> ProcessBackend:
+    check_linux()
+    processes = process_backend(settings)
+    pick_java(processes.javas, required_java(version))
+    return processes
 
-        Raises EngineError if Docker does not answer.
-        """
-        processes = {record.name for _, record in process_runs(self.processes_cache)}
-        if self.settings.backend == PROCESS or (self.settings.backend != DOCKER and run in processes):
-            yield self.processes()
-        else:
-            with DockerBackend.connect() as engine:
-                yield engine
 
-    def _choose(self, version: str, stack: ExitStack) -> Backend:
-        if self.settings.backend == PROCESS:
-            return self._processes_for(version)
-        # Do not fall back to processes if the user chose that engine, or if they need another system.
-        named = os.environ.get("DOCKER_HOST") or os.environ.get("DOCKER_CONTEXT")
-        fixed = bool(self.settings.backend == DOCKER or named or sys.platform != "linux")
-        try:
-            engine = stack.enter_context(DockerBackend.connect())
-            if fixed or shutil.which("docker"):
-                return engine
-            raise missing_command()  # Compose and builds need it, too
-        except EngineError as error:
-            if fixed:
-                raise
-            return self._fall_back(version, error)
-
-    def _processes_for(self, version: str) -> ProcessBackend:
-        check_linux()
-        processes = self.processes()
-        pick_java(processes.javas, fit_of(version))
-        return processes
-
-    def _fall_back(self, version: str, no_engine: EngineError) -> ProcessBackend:
-        try:
-            return self._processes_for(version)
-        except MachineError as no_java:
-            java = no_java.hint.removesuffix(OR_DOCKER)
-            maven = "" if shutil.which("mvn") else "; most versions also need Maven (apt-get install maven)"
-            raise BackendError(
-                f"this machine cannot run a cluster of version {version}: it has neither Docker nor a suitable Java",
-                details=[f"Docker: {no_engine.what}", f"processes: {no_java.what}", *no_java.details],
-                hint=f"install one of these\n  Docker: {no_engine.hint}\n  processes: {java}{maven}",
-            ) from no_engine
+def _fall_back(settings: Settings, version: str, no_engine: EngineError) -> ProcessBackend:
+    try:
+        return _processes_for(settings, version)
+    except MachineError as no_java:
+        java = no_java.hint.removesuffix(OR_DOCKER)
+        maven = "" if shutil.which("mvn") else "; most versions also need Maven (apt-get install maven)"
+        raise BackendError(
+            f"this machine cannot run a cluster of version {version}: it has neither Docker nor a suitable Java",
+            details=[f"Docker: {no_engine.what}", f"processes: {no_java.what}", *no_java.details],
+            hint=f"install one of these\n  Docker: {no_engine.hint}\n  processes: {java}{maven}",
+        ) from no_engine
 
 
 def build_if_missing(settings: Settings, *, backend: Backend, say: Callable[[str], None], bar: bool = True) -> None:

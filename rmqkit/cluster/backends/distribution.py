@@ -33,7 +33,7 @@ from typing import Final
 from xml.etree import ElementTree as ET
 
 from rmqkit.cluster.backends import supervisor
-from rmqkit.cluster.backends.java import Java, find_javas, fit_of, pick_java, without_jdk
+from rmqkit.cluster.backends.java import Java, pick_java, required_java, without_jdk
 from rmqkit.cluster.build import (
     DISK_FULL,
     NO_REPOSITORY,
@@ -68,8 +68,10 @@ class Cache:
     root: Path
 
     @classmethod
-    def default(cls) -> Cache:
-        """Return the user's cache. Raises MachineError if the user has no home folder."""
+    def at(cls, root: Path | None) -> Cache:
+        """Return the cache in ``root``, by default the user's. Raises MachineError if the user has no home folder."""
+        if root is not None:
+            return cls(root)
         base = os.environ.get("XDG_CACHE_HOME", "")
         # The XDG specification says to ignore relative paths.
         if base.startswith("/"):
@@ -89,10 +91,7 @@ class Cache:
 
     @property
     def downloads(self) -> Path:
-        """The local Maven repository of rmqkit's builds.
-
-        It is not the user's, because builds install and remove artifacts.
-        """
+        """The local Maven repository. It is not the user's, because builds install and remove artifacts."""
         return self.root / FORMAT / "maven"
 
     @property
@@ -105,22 +104,12 @@ class Cache:
         """The folder of the current build."""
         return self.root / FORMAT / "building"
 
-    def mkdir(self, folder: Path) -> Path:
-        """Create a folder of this cache if it is missing, and return it."""
-        folder.mkdir(parents=True, exist_ok=True)
-        return folder
-
     @contextmanager
-    def locked(self, name: str, *, on_wait: Callable[[], None] = lambda: None) -> Iterator[None]:
-        """Hold the lock ``name``, which excludes other processes of this user.
-
-        ``on_wait`` is called once if it is taken.
-        """
-        self.mkdir(self.root / FORMAT)
-        with (self.root / FORMAT / f"{name}.lock").open("w", encoding="utf-8") as file:
-            take_lock(
-                lambda: fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB), label=f"the lock {file.name}", on_wait=on_wait
-            )
+    def locked(self, *, on_wait: Callable[[], None] = lambda: None) -> Iterator[None]:
+        """Exclude the builds of other processes of this user. ``on_wait`` is called once if one is building."""
+        (self.root / FORMAT).mkdir(parents=True, exist_ok=True)
+        with (self.root / FORMAT / "build.lock").open("w", encoding="utf-8") as file:
+            take_lock(lambda: fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB), label=file.name, on_wait=on_wait)
             yield
 
 
@@ -139,8 +128,7 @@ def disk_errors(folder: Path) -> Iterator[None]:
 
 INFO: Final = "BUILD-INFO.json"
 IN_USE: Final = "in-use.lock"
-"""A lock file. Every cluster that runs from the distribution holds it (shared), so that a new build does not remove
-it."""
+"""Clusters hold a shared lock on this file, so that a new build does not remove their distribution."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -158,56 +146,47 @@ class Distribution:
 
     @property
     def launcher(self) -> Path:
-        """The jar that starts brokers with a different heartbeat interval.
-
-        Raises DistributionError if it is missing.
-        """
+        """The jar that starts brokers with another heartbeat interval. Raises DistributionError if it is missing."""
         jar = self.folder / "launcher.jar"
         if not jar.is_file():
             raise DistributionError(
                 f"this build of {self.version} cannot change DLedger's heartbeats",
                 details=[f"launcher: {self.info.facts['launcher']}"],
-                hint=f"build it again: {_command(self.version)}; or use RocketMQ's own timers (timing stock)",
+                hint=f"build it again: {_build_command(self.version)}; or use RocketMQ's own timers (timing stock)",
             )
         return jar
 
 
 def find_distribution(cache: Cache, version: str) -> Distribution:
     """Return the newest distribution of a version. Raises DistributionError if it was not built yet."""
-    folders = _folders_of(cache, version)
+    folders = folders_of(cache, version)
     if not folders:
         raise DistributionError(
             f"there is no distribution of version {version} for processes",
-            hint=f"build it from source: {_command(version)}",
+            hint=f"build it from source: {_build_command(version)}",
         )
     try:
         info = BuildInfo.parse((folders[-1] / INFO).read_bytes())
     except (OSError, ImageError) as error:
-        raise DistributionError(f"{folders[-1]}: {error}", hint=f"build it again: {_command(version)}") from error
+        raise DistributionError(f"{folders[-1]}: {error}", hint=f"build it again: {_build_command(version)}") from error
     return Distribution(version, folders[-1], info)
 
 
-def has_distribution(cache: Cache, version: str) -> bool:
-    return bool(_folders_of(cache, version))
-
-
-def _folders_of(cache: Cache, version: str) -> list[Path]:
-    """Return the folders of a version, the newest last."""
+def folders_of(cache: Cache, version: str) -> list[Path]:
+    """Return the folders of a version's distributions, the newest last."""
     return sorted(cache.distributions.glob(f"{tag_of(version)}@*"))
 
 
-def _command(version: str) -> str:
+def _build_command(version: str) -> str:
     return f"rmqkit build --backend process {version}"
 
 
 def publish(cache: Cache, version: str, folder: Path) -> Distribution:
-    """Move a complete folder of the cache to its final place, where it is the distribution of a version.
-
-    Older ones are removed, unless a cluster runs from them.
-    """
+    """Make a finished folder the distribution of a version. Remove older ones, unless a cluster runs from them."""
     now = datetime.now(tz=UTC).strftime("%Y%m%dT%H%M%S%fZ")
-    folder.rename(cache.mkdir(cache.distributions) / f"{tag_of(version)}@{now}")
-    for older in _folders_of(cache, version)[:-1]:
+    cache.distributions.mkdir(parents=True, exist_ok=True)
+    folder.rename(cache.distributions / f"{tag_of(version)}@{now}")
+    for older in folders_of(cache, version)[:-1]:
         with suppress(OSError), (older / IN_USE).open("w", encoding="utf-8") as file:
             fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
             shutil.rmtree(older, ignore_errors=True)
@@ -215,7 +194,7 @@ def publish(cache: Cache, version: str, folder: Path) -> Distribution:
 
 
 BUILT_FROM: Final = "BUILT-FROM"
-LEAST_FREE_BYTES: Final = 32 << 20
+MIN_FREE_BYTES: Final = 32 << 20
 """If a build fails with less free space than this, the full disk is reported as the reason."""
 _IMAGE_OPTIONS = ("build_image", "runtime_image", "network", "tag")
 
@@ -224,7 +203,7 @@ def build_distribution(
     request: BuildRequest,
     *,
     cache: Cache,
-    javas: Sequence[Java] | None = None,
+    javas: Sequence[Java],
     on_line: OnLine = ignore,
     only_if_missing: bool = False,
 ) -> Distribution:
@@ -248,22 +227,22 @@ def build_distribution(
     arguments = request.arguments()
     if arguments["SOURCE"] == "auto" and release_number(arguments["ROCKETMQ_REF"]) and not _needs_git(arguments):
         arguments |= {"SOURCE": "release", "RELEASE": arguments["ROCKETMQ_REF"]}  # as in fetch.sh
-    javas = find_javas() if javas is None else javas
-    published, note = _published(arguments, javas)
-    java = pick_java(javas, fit_of(request.version, published or _version(arguments)), build=not published)
-    maven = "" if published else _program("mvn", "apt-get install maven")
+    published, note = _release_from_jars(arguments, javas)
+    java = pick_java(javas, required_java(request.version, published or _release_of(arguments)), build=not published)
+    maven = "" if published else _find_program("mvn", "apt-get install maven")
     if not published and _needs_git(arguments):
-        _program("git", "apt-get install git")
-    key = _key(request, {**arguments, "JARS": published}, java)
+        _find_program("git", "apt-get install git")
+    key = _cache_key(request, {**arguments, "JARS": published}, java)
     waiting = "[rmqkit] another process is building: waiting"
-    with disk_errors(cache.root), cache.locked("build", on_wait=lambda: on_line(waiting)):
+    with disk_errors(cache.root), cache.locked(on_wait=lambda: on_line(waiting)):
         _remove(cache.staging)  # of a build that was killed
-        if only_if_missing and has_distribution(cache, request.version):
+        if only_if_missing and folders_of(cache, request.version):
             return find_distribution(cache, request.version)
         if (existing := _built_before(cache, request, key)) is not None:
             on_line(f"[rmqkit] nothing has changed since {existing.folder.name} was built")
             return existing
         check_git_ref(request)
+        cache.downloads.mkdir(exist_ok=True)
         try:
             if published:
                 folder = _from_jars(published, request, note=note, cache=cache, java=java, on_line=on_line)
@@ -275,12 +254,12 @@ def build_distribution(
             _remove(cache.staging)
 
 
-def _published(arguments: Mapping[str, str], javas: Sequence[Java]) -> tuple[str, str]:
+def _release_from_jars(arguments: Mapping[str, str], javas: Sequence[Java]) -> tuple[str, str]:
     """Return the release whose published jars are used instead of its sources, or "", and a note if it needs one.
 
     Some releases have no sources. Others are used as jars if this machine cannot build them.
     """
-    release = _version(arguments)
+    release = _release_of(arguments)
     if release in NO_SOURCE_RELEASE:
         return release, ""
     if shutil.which("mvn") and any(java.jdk for java in javas):
@@ -291,31 +270,14 @@ def _published(arguments: Mapping[str, str], javas: Sequence[Java]) -> tuple[str
     return (release if jar_list(release).is_file() else ""), ""
 
 
-def _from_jars(
-    release: str,
-    request: BuildRequest,
-    *,
-    note: str,
-    cache: Cache,
-    java: Java,
-    on_line: OnLine,
-) -> Path:
+def _from_jars(release: str, request: BuildRequest, *, note: str, cache: Cache, java: Java, on_line: OnLine) -> Path:
     folder = cache.staging / "distribution"
-    home, downloads = folder / "rocketmq", cache.mkdir(cache.downloads)
-    facts = unpack_jars(
-        release,
-        home,
-        downloads=downloads,
-        repository=Repository.configured(_maven_settings(request)),
-        ca_bundle=request.ca_bundle,
-        on_line=on_line,
-    )
-    launcher = compile_launcher(home, downloads=downloads, java=java, jar=folder / "launcher.jar")
+    home = folder / "rocketmq"
+    facts = unpack_jars(release, home, request=request, downloads=cache.downloads, on_line=on_line)
+    launcher = compile_launcher(home, downloads=cache.downloads, java=java, jar=folder / "launcher.jar")
     # The script needs sed and awk, which may be missing in the PATH of a service or a test.
     path = os.pathsep.join([os.environ.get("PATH", ""), os.defpath])
-    _run_script(
-        "sh", images_dir() / "rocketmq" / "build" / "logs-utc-stdout.sh", home / "conf", environment={"PATH": path}
-    )
+    _run_script("logs-utc-stdout.sh", home / "conf", environment={"PATH": path})
     notes = "; ".join(filter(None, (note, facts.get("note"))))
     info = {"version": request.version, **facts, "launcher": launcher, "note": notes}
     (folder / INFO).write_text(json.dumps(info, indent=2), encoding="utf-8")
@@ -327,16 +289,15 @@ def _maven_settings(request: BuildRequest) -> Path:
     return request.maven_settings or Path(own)
 
 
-def _run_script(*command: str | Path, environment: Mapping[str, str]) -> str:
+def _run_script(name: str, *arguments: Path, environment: Mapping[str, str]) -> str:
+    command: list[str | Path] = ["sh", images_dir() / "rocketmq" / "build" / name, *arguments]
     result = subprocess.run(command, capture_output=True, encoding="utf-8", env=environment, timeout=60, check=False)
     if result.returncode != 0:
-        raise DistributionError(
-            f"{Path(command[1]).name} failed", details=result.stderr.splitlines()[-10:], hint="is the disk full?"
-        )
+        raise DistributionError(f"{name} failed", details=result.stderr.splitlines()[-10:], hint="is the disk full?")
     return result.stdout
 
 
-def _key(request: BuildRequest, arguments: Mapping[str, str], java: Java) -> str:
+def _cache_key(request: BuildRequest, arguments: Mapping[str, str], java: Java) -> str:
     """Return a checksum of the build's inputs: the arguments, the version of Java and the files of rmqkit.
 
     As with Docker's cache, changes in remote repositories are not detected. Returns "" for a local checkout, whose
@@ -367,7 +328,7 @@ def _built_before(cache: Cache, request: BuildRequest, key: str) -> Distribution
     return distribution if built_from.is_file() and built_from.read_text(encoding="ascii").strip() == key else None
 
 
-def _version(arguments: Mapping[str, str]) -> str:
+def _release_of(arguments: Mapping[str, str]) -> str:
     return arguments.get("RELEASE", "") if arguments["SOURCE"] == "release" else ""
 
 
@@ -384,7 +345,7 @@ def _needs_git(arguments: Mapping[str, str]) -> bool:
     return any(named) or not (ref == DEFAULT_VERSION or release_number(ref))
 
 
-def _program(name: str, fix: str) -> str:
+def _find_program(name: str, fix: str) -> str:
     path = shutil.which(name)
     if path is None:
         raise DistributionError(
@@ -413,7 +374,7 @@ def _from_source(
         "rocketmq-lib": Path("out/rocketmq/lib"),
         "run/secrets/ca_bundle": request.ca_bundle and request.ca_bundle.absolute(),
         "run/secrets/maven_settings": _maven_settings(request).absolute(),
-        "var/cache/rmqkit-m2": cache.mkdir(cache.downloads),
+        "var/cache/rmqkit-m2": cache.downloads,
     }
     for name, target in links.items():
         if target is not None:
@@ -441,10 +402,9 @@ def _from_source(
         }
         for stage in ("fetch", "compile", "driver"):
             if _run_stage(stage, root, log.add, environment=environment) != 0:
-                if shutil.disk_usage(staging).free < LEAST_FREE_BYTES:  # Maven cannot write this to its log
+                if shutil.disk_usage(staging).free < MIN_FREE_BYTES:  # Maven cannot write this to its log
                     log.add("[ERROR] No space left on device")
-                what = f"RocketMQ {request.version}"
-                raise build_failure(DistributionError, what, log.last_lines, log=log.keep())
+                raise build_failure(DistributionError, f"RocketMQ {request.version}", log.last_lines, log=log.keep())
     return _collect(staging, request.version, environment=environment)
 
 
@@ -455,20 +415,13 @@ def _run_stage(name: str, root: Path, on_line: OnLine, *, environment: Mapping[s
     pid, _, started = Owner.myself().pid.partition("@")
     # The supervisor's guard command kills Maven if this process is killed.
     guard = [*supervisor.PYTHON, supervisor.__file__, "guard", pid, started, "--"]
-    return run_lines(
-        [*guard, "sh", f"{root}/rmqkit/build/{name}.sh"],
-        on_line,
-        stdin=subprocess.DEVNULL,
-        cwd=root,
-        env=environment,
-        start_new_session=True,
-    )
+    command = [*guard, "sh", f"{root}/rmqkit/build/{name}.sh"]
+    return run_lines(command, on_line, stdin=subprocess.DEVNULL, cwd=root, env=environment, start_new_session=True)
 
 
 def _collect(staging: Path, version: str, *, environment: Mapping[str, str]) -> Path:
     """Collect the files of the distribution in one folder, write its build information, and return the folder."""
-    out, build = staging / "out", images_dir() / "rocketmq" / "build"
-    folder = staging / "distribution"
+    out, folder = staging / "out", staging / "distribution"
     folder.mkdir()
     (out / "rocketmq").rename(folder / "rocketmq")
     with suppress(FileNotFoundError):  # it may not compile against this version
@@ -476,10 +429,8 @@ def _collect(staging: Path, version: str, *, environment: Mapping[str, str]) -> 
     own = staging / "meta" / "own.env"
     own.write_text(f"version={version}\n", encoding="utf-8")
     notes = [staging / "meta" / "source.env", out / "build.env", out / "driver" / "driver.env", own]
-    _run_script("sh", build / "logs-utc-stdout.sh", folder / "rocketmq" / "conf", environment=environment)
-    text = _run_script(
-        "sh", build / "build-info.sh", *(note for note in notes if note.is_file()), environment=environment
-    )
+    _run_script("logs-utc-stdout.sh", folder / "rocketmq" / "conf", environment=environment)
+    text = _run_script("build-info.sh", *(note for note in notes if note.is_file()), environment=environment)
     (folder / INFO).write_text(text, encoding="utf-8")
     return folder
 
@@ -560,7 +511,7 @@ def download(
     if ca_bundle is not None:
         context.load_verify_locations(ca_bundle)
     opener = urllib.request.build_opener(urllib.request.HTTPSHandler(context=context))
-    missing = [path for path, digest in files.items() if not _has(into / path, digest)]
+    missing = [path for path, digest in files.items() if not _has_checksum(into / path, digest)]
     with ThreadPoolExecutor(_PARALLEL_DOWNLOADS) as pool:
         waiting = {pool.submit(_download, opener, repository, path, files[path], into): path for path in missing}
         try:
@@ -572,7 +523,7 @@ def download(
             raise
 
 
-def _has(file: Path, digest: str) -> bool:
+def _has_checksum(file: Path, digest: str) -> bool:
     return file.is_file() and hashlib.sha256(file.read_bytes()).hexdigest() == digest
 
 
@@ -591,10 +542,10 @@ def _download(
             if refused or attempt == _TRIES:
                 hint = failure_hint(str(error)) or NO_REPOSITORY
                 raise DistributionError(f"{url} cannot be downloaded: {error}", hint=hint) from error
-    if hashlib.sha256(content).hexdigest() != digest:
+    if (received := hashlib.sha256(content).hexdigest()) != digest:
         raise DistributionError(
             f"{url} does not have the expected checksum",
-            details=[f"expected: sha256:{digest}", f"received: sha256:{hashlib.sha256(content).hexdigest()}"],
+            details=[f"expected: sha256:{digest}", f"received: sha256:{received}"],
             hint="does the mirror answer with a login page, or does it have changed files?",
         )
     file = into / path
@@ -605,18 +556,13 @@ def _download(
 
 
 def unpack_jars(
-    release: str,
-    home: Path,
-    *,
-    downloads: Path,
-    repository: Repository,
-    ca_bundle: Path | None,
-    on_line: OnLine,
+    release: str, home: Path, *, request: BuildRequest, downloads: Path, on_line: OnLine
 ) -> Mapping[str, str]:
     """Put the jars of a release into ``home/lib`` and its log configuration into ``home/conf``.
 
     Returns what the build information says about them.
     """
+    repository = Repository.configured(_maven_settings(request))
     text = jar_list(release).read_bytes()
     files = {path: digest for digest, path in (line.split() for line in text.decode().splitlines())}
     on_line(f"[rmqkit] downloading the {len(files)} published files of RocketMQ {release}")
@@ -624,7 +570,7 @@ def unpack_jars(
         {**files, COMPILER[1]: COMPILER[0]},
         into=downloads,
         repository=repository,
-        ca_bundle=ca_bundle,
+        ca_bundle=request.ca_bundle,
         on_file=lambda name, number: on_line(f"[INFO] Downloaded {name} [{number}/{len(files) + 1}]"),
     )
     (home / "lib").mkdir(parents=True)
@@ -654,7 +600,7 @@ def unpack_jars(
 
 
 def _log_configuration(archive: Path) -> Iterator[tuple[str, bytes]]:
-    """Yield the names and contents of the files: 5.x has them in its jars, 4.x only in the source release."""
+    """Yield the name and content of each Logback file: 5.x has them in its jars, 4.x only in the source release."""
     if archive.name.startswith("rocketmq-"):
         with zipfile.ZipFile(archive) as packed:
             for name in packed.namelist():

@@ -21,7 +21,7 @@ from pathlib import Path, PurePosixPath
 from typing import IO, TYPE_CHECKING, Any, ClassVar, Final
 
 from rmqkit.cluster.backends.backend import DOCKER, Backend, Helper, ProcessState, ProjectContainer
-from rmqkit.cluster.backends.docker_command import LABEL_PROJECT, LOCAL, compose_error, missing_command
+from rmqkit.cluster.backends.docker_command import LABEL_PROJECT, LOCAL, compose_error, environment_of, missing_command
 from rmqkit.cluster.build import (
     BUILD_INFO_PATH,
     BuildInfo,
@@ -48,13 +48,7 @@ from rmqkit.cluster.ownership import (
     signals_deferred,
 )
 from rmqkit.cluster.security import SecretFile, secret_files
-from rmqkit.errors import (
-    ComposeError,
-    EngineError,
-    ImageError,
-    NotFoundError,
-    WaitTimeoutError,
-)
+from rmqkit.errors import ComposeError, EngineError, ImageError, NotFoundError, WaitTimeoutError
 from rmqkit.resources import images_dir, remove_stale_files, temp_prefix
 from rmqkit.spec.broker_conf import DATA_DIR, STORE_DIR
 from rmqkit.spec.compose import pod_file
@@ -89,7 +83,9 @@ _HINT_SSH = "pip install paramiko (docker-py needs it for ssh://)"
 ROLE_SIDECAR: Final = "sidecar"
 ROLE_DISKS: Final = "disks"
 """The role of the container that holds the disks of brokers with limited stores."""
-DISKS_WITHIN_S: Final = 60.0
+DISKS_TIMEOUT_S: Final = 60.0
+LOCAL_BASES = {"BUILD_IMAGE": "rmqkit/base-build:jdk8", "RUNTIME_IMAGE": "rmqkit/base-runtime:jdk8"}
+"""The base images that ``scripts/make-base-image`` creates if no container registry can be reached."""
 
 # A disk is a sparse file with ext4 on a loop device. The kernel frees the device when nothing uses it any more: neither
 # the broker's container, which mounts it as a volume, nor this one, which keeps it while the broker is down.
@@ -188,10 +184,7 @@ def engine_errors(doing: str) -> Iterator[None]:
 
 
 class DockerBackend(Backend):
-    """Runs clusters in containers of one Docker engine. Create it with :meth:`connect` and close it with ``with``.
-
-    :class:`Backend` describes the methods that every backend has.
-    """
+    """Runs clusters in containers of one Docker engine. Create it with :meth:`connect` and close it with ``with``."""
 
     name: ClassVar[str] = DOCKER
 
@@ -249,10 +242,9 @@ class DockerBackend(Backend):
             return list(self.client.containers.list(all=True, filters={"label": wanted}, ignore_removed=True))
 
     def project_containers(self, project: str) -> list[ProjectContainer]:
-        containers = self.containers({LABEL_PROJECT: project})
         return [
-            ProjectContainer(str(container.id), container.labels, _environment(container.attrs["Config"]["Env"]))
-            for container in containers
+            ProjectContainer(str(container.id), container.labels, environment_of(container.attrs))
+            for container in self.containers({LABEL_PROJECT: project})
         ]
 
     def state(self, container_id: str) -> ProcessState:
@@ -296,22 +288,39 @@ class DockerBackend(Backend):
             except docker.errors.ImageNotFound:
                 return None
 
-    def file_from_image(self, image: str, path: str, *, labels: Mapping[str, str]) -> bytes:
-        """Read one file from an image, through a container that is created, never started, and removed.
+    def _require_image(self, image: str) -> None:
+        if self.image_id(image) is None:
+            raise ImageError(
+                f"there is no image {image} on this engine",
+                hint=f"build it from source (one to three minutes): rmqkit build {image.rpartition(':')[2]}",
+            )
 
-        ``labels`` identify the container's owner, in case this process is killed before it removes the container.
-        """
-        with (
-            engine_errors(f"read {path} from image {image}"),
-            self._container(image, ["true"], labels=dict(labels), host={}) as container,
-        ):
-            chunks, _ = self.client.api.get_archive(container, path)
-            archive = b"".join(chunks)
-        with tarfile.open(fileobj=io.BytesIO(archive)) as tar:
-            member = tar.extractfile(tar.getmembers()[0])
-            if member is None:
-                raise ImageError(f"{path} in image {image} is not a file", hint="build the image again: rmqkit build")
-            return member.read()
+    def file_from_image(self, image: str, path: str) -> bytes:
+        """Read one file from an image, through a container that is created, never started, and removed."""
+        # If this process is killed, the labels make the container a leftover that the next start removes.
+        labels = Owner.myself().labels(f"rmqkit-look-{os.getpid()}-{secrets.token_hex(3)}", kept=False)
+        doing = f"read {path} from image {image}"
+        with engine_errors(doing), self._container(image, ["true"], labels=labels, host={}) as container:
+            for _, file in self._files(container, path):
+                return file.read()
+        raise ImageError(f"{path} in image {image} is not a file", hint="build the image again: rmqkit build")
+
+    def log_files(self, container_id: str) -> Iterator[tuple[str, IO[bytes]]]:
+        """Yield the log files, even if the container has exited. A file that grows while it is copied is cut off."""
+        with engine_errors(f"copy the log files of {container_id[:12]}"):
+            yield from self._files(container_id, f"{DATA_DIR}/logs")
+
+    def _files(self, container_id: str, path: str) -> Iterator[tuple[str, IO[bytes]]]:
+        """Yield the name and content of a file of a container, or of each file below a folder."""
+        chunks, _ = self.client.api.get_archive(container_id, path)
+        with tempfile.SpooledTemporaryFile(max_size=1 << 20) as packed:
+            for chunk in chunks:
+                packed.write(chunk)
+            packed.seek(0)
+            with tarfile.open(fileobj=packed) as archive:
+                for member in archive:
+                    if member.isfile() and (source := archive.extractfile(member)):
+                        yield PurePosixPath(member.name).name, source
 
     # ---- removal ----------------------------------------------------------------------------------------
 
@@ -390,7 +399,7 @@ class DockerBackend(Backend):
         if host == "localhost" and inside_container():
             with engine_errors("read its host name"):
                 elsewhere = self.client.api.info()["Name"] != socket.gethostname()
-            # Then the socket of the engine is mounted here, and the engine runs on the machine of this container.
+            # If the names differ, the engine runs on this container's host, and its socket is mounted here.
             host = (elsewhere and _gateway()) or host
         try:
             address = socket.gethostbyname(host)
@@ -404,14 +413,14 @@ class DockerBackend(Backend):
         return address if testcontainers_config.tc_host_override or not _is_local(address) else LOOPBACK
 
     def place(self, spec: ClusterSpec) -> ClusterSpec:
-        """Let a pod on another machine advertise that machine's address, and move it if its ports are taken there.
+        """Let a pod on another machine advertise that machine's address, with other ports if its own are taken there.
 
-        The ports were reserved on this machine, which says nothing about the other one.
+        The ports were only reserved on this machine.
         """
         if spec.topology is not Topology.POD or spec.advertise != LOOPBACK or self.address == LOOPBACK:
             return spec
         spec = spec.advertising(self.address)
-        lowest = min(spec.ports()) // 10 * 10
+        lowest = spec.base_port
         bases = list(range(FIRST_PORT, LAST_PORT - (max(spec.ports()) - lowest), 10))
         random.shuffle(bases)
         taken = self.published_ports()
@@ -435,9 +444,7 @@ class DockerBackend(Backend):
     @contextmanager
     def running(self, spec: ClusterSpec, *, run: str, keep: bool = False) -> Iterator[Mapping[str, str]]:
         """Start the containers. Raises ImageError, PortInUseError or ComposeError if that fails, and leaves nothing."""
-        image = spec.image_ref
-        if self.image_id(image) is None:
-            raise missing_image(image)
+        self._require_image(spec.image_ref)
         # Test suites that start at the same time remove the same leftovers. An error there must not prevent this start.
         with suppress(EngineError):
             self.remove_stale()
@@ -448,11 +455,10 @@ class DockerBackend(Backend):
             check_ports(spec.ports(), (LOOPBACK, spec.advertise))
         files = secret_files(spec)
         labels = {**Owner.myself().labels(run, kept=keep), LABEL_SPEC: spec.to_json()}
-        came_up = ended_well = False
+        came_up = kept = False
         fill = partial(self._put_files, run, files) if files else None
-        brokers = [spec.service_of(group, peer) for group, peer in spec.all_peers()]
         # The proxy exits if no master is registered yet.
-        only = [NET_SERVICE, *(server.name for server in spec.nameservers), *brokers] if spec.proxy_port else []
+        only = [NET_SERVICE, *(server.name for server in spec.nameservers), *spec.brokers()] if spec.proxy_port else []
 
         def up(*publish: str) -> None:
             disks = self._make_disks(spec, run=run, kept=keep) if store_limit(spec.store) else {}
@@ -469,15 +475,15 @@ class DockerBackend(Backend):
                 up("0.0.0.0")  # noqa: S104
             came_up = True
             yield self._services(run)
-            ended_well = True
+            kept = keep
         finally:
-            if not (keep and ended_well):
+            if not kept:
                 with signals_deferred():
                     self.remove_run(run, interrupted=not came_up)
 
     def _make_disks(self, spec: ClusterSpec, *, run: str, kept: bool) -> dict[str, str]:
         """Start the container that makes and holds the brokers' disks; return the device of each service."""
-        brokers = [spec.service_of(group, peer) for group, peer in spec.all_peers()]
+        brokers = spec.brokers()
         with engine_errors(f"make the disks of {run}"):
             container = self._start(
                 spec.image_ref,
@@ -506,7 +512,7 @@ class DockerBackend(Backend):
                 "them (disk-full, power-cut), or use another engine",
             )
 
-        lines = wait_until(probe, label=f"the disks of {run} are made", timeout_s=DISKS_WITHIN_S, every_s=0.05)
+        lines = wait_until(probe, label=f"the disks of {run} are made", timeout_s=DISKS_TIMEOUT_S, every_s=0.05)
         return dict(line.split()[1:] for line in lines if line.startswith("disk "))
 
     def stop_disks(self, container_ids: Sequence[str], *, flush_config: bool) -> None:
@@ -585,16 +591,11 @@ class DockerBackend(Backend):
 
     def remove_stale(self, *, kept: bool = False) -> list[str]:  # noqa: ARG002 - the engine restarts kept ones
         """Remove the containers, networks, volumes and temporary files of dead owners; return the names of the runs."""
-        removed = []
-        for leftover in self.runs():
-            if leftover.stale:
-                self.remove_run(leftover.run)
-                removed.append(leftover.run)
+        stale = [owned.run for owned in self.runs() if owned.stale]
+        for run in stale:
+            self.remove_run(run)
         remove_stale_files()
-        return removed
-
-    def take_down(self, run: str) -> None:
-        self.remove_run(run)
+        return stale
 
     # ---- builds --------------------------------------------------------------------------------------------
 
@@ -605,11 +606,7 @@ class DockerBackend(Backend):
         return self.image_id(image_name(version)) is not None
 
     def build(self, request: BuildRequest, *, on_line: OnLine = ignore, only_if_missing: bool = False) -> BuildInfo:
-        """Build an image from source; return what it was built from.
-
-        Raises ImageError with the lines that explain the failure and the path of the full log. The log of a successful
-        build is removed.
-        """
+        """Build an image. Raises ImageError with the lines that explain a failure, and the path of the full log."""
         waiting = "[rmqkit] another process is building it: waiting"
         with locked_on_this_machine(f"build of {request.image}", on_wait=lambda: on_line(waiting)):
             if not only_if_missing or self.image_id(request.image) is None:
@@ -654,15 +651,10 @@ class DockerBackend(Backend):
                 raise build_failure(ImageError, f"image {request.image}", log.last_lines, log=log.keep())
 
     def build_info(self, version: str, *, image: str | None = None, run: str = "") -> BuildInfo:  # noqa: ARG002
-        """Return what the image of ``version``, or another ``image``, was built from.
-
-        Raises ImageError if there is none.
-        """
+        """Return what the image of ``version``, or another ``image``, was built from. Raises ImageError."""
         image = image or image_name(version)
-        if self.image_id(image) is None:
-            raise missing_image(image)
-        labels = Owner.myself().labels(f"rmqkit-look-{os.getpid()}-{secrets.token_hex(3)}", kept=False)
-        return BuildInfo.parse(self.file_from_image(image, BUILD_INFO_PATH, labels=labels))
+        self._require_image(image)
+        return BuildInfo.parse(self.file_from_image(image, BUILD_INFO_PATH))
 
     def missing_tool(self, tool: str, info: BuildInfo | None) -> tuple[str, str]:
         if info is None or info.facts.get(tool) == "yes":
@@ -738,7 +730,6 @@ class DockerBackend(Backend):
         return code, bytes(output).decode("utf-8", "replace").splitlines()
 
     def remove_helper(self, container_id: str) -> None:
-        """Remove a container, running or not. Does nothing if it does not exist. Named volumes are kept."""
         import docker.errors  # noqa: PLC0415
 
         with signals_deferred(), engine_errors(f"remove {container_id[:12]}"), suppress(docker.errors.NotFound):
@@ -769,14 +760,8 @@ class DockerBackend(Backend):
         )
 
     def run_beside(
-        self,
-        container_id: str,
-        command: Sequence[str],
-        *,
-        output: IO[bytes] | None = None,
-        writable: bool = False,
+        self, container_id: str, command: Sequence[str], *, output: IO[bytes] | None = None, writable: bool = False
     ) -> list[str] | None:
-        """Run a command with the volumes of a broker's container, as the broker's user and without a network."""
         from docker.types import LogConfig  # noqa: PLC0415 - costs 0.25 s, so not at start
 
         api = self.client.api
@@ -812,22 +797,6 @@ class DockerBackend(Backend):
     def pack_store(self, container_id: str, script: str, *, output: IO[bytes]) -> list[str] | None:
         return self.run_beside(container_id, ["sh", "-c", script.format(store=STORE_DIR)], output=output)
 
-    def log_files(self, container_id: str) -> Iterator[tuple[str, IO[bytes]]]:
-        """Yield each file in the broker's log folder, even if its container has exited.
-
-        A running process continues to write, so a file that grew while it was copied is cut off.
-        """
-        with engine_errors(f"copy the log files of {container_id[:12]}"):
-            chunks, _ = self.client.api.get_archive(container_id, f"{DATA_DIR}/logs")
-            with tempfile.TemporaryFile() as packed:
-                packed.writelines(chunks)
-                packed.seek(0)
-                with tarfile.open(fileobj=packed) as archive:
-                    for member in archive:
-                        source = archive.extractfile(member) if member.isfile() else None
-                        if source is not None:
-                            yield PurePosixPath(member.name).name, source
-
 
 def _gateway() -> str:
     for line in Path("/proc/net/route").read_text(encoding="ascii").splitlines()[1:]:
@@ -845,22 +814,6 @@ def _is_local(address: str) -> bool:
         except OSError:
             return False
     return True
-
-
-def _environment(lines: Iterable[str] | None) -> dict[str, str]:
-    return dict(line.split("=", 1) for line in lines or () if "=" in line)
-
-
-LOCAL_BASES = {"BUILD_IMAGE": "rmqkit/base-build:jdk8", "RUNTIME_IMAGE": "rmqkit/base-runtime:jdk8"}
-"""The base images that ``scripts/make-base-image`` creates if no container registry can be reached."""
-
-
-def missing_image(image: str) -> ImageError:
-    version = image.rpartition(":")[2]
-    return ImageError(
-        f"there is no image {image} on this engine",
-        hint=f"build it from source (one to three minutes): rmqkit build {version}",
-    )
 
 
 def compose_up(text: str, *, fill: Callable[[], None] | None = None, only: Sequence[str] = ()) -> None:

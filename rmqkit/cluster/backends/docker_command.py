@@ -10,6 +10,7 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import datetime
+from operator import attrgetter
 from pathlib import Path
 from typing import IO, Any, Final
 
@@ -20,9 +21,9 @@ from rmqkit.spec.layout import LABEL_GROUP, LABEL_PEER, LABEL_SERVICE
 LABEL_PROJECT: Final = "com.docker.compose.project"
 LABEL_HASH: Final = "com.docker.compose.config-hash"
 
-REACHED_WITHIN_S: Final = 30.0
+FIRST_ANSWER_TIMEOUT_S: Final = 30.0
 """Time limit for the first answer of an engine. Over ssh, this includes the login."""
-ACTS_WITHIN_S: Final = 300.0
+COMMAND_TIMEOUT_S: Final = 300.0
 _LAST_LINES: Final = 12
 
 
@@ -105,10 +106,7 @@ class Image:
 
 @dataclass(frozen=True, slots=True)
 class EngineFacts:
-    """What an engine reports about itself.
-
-    ``ahead_s`` is how far its clock is ahead of ours, as a minimum and a maximum.
-    """
+    """What an engine reports about itself. ``ahead_s`` is how far its clock is ahead of ours: at least and at most."""
 
     version: str
     root: str
@@ -117,10 +115,7 @@ class EngineFacts:
 
 @dataclass(frozen=True, slots=True)
 class DockerCommand:
-    """The engine of ``host``.
-
-    ``reference`` is a DOCKER_HOST address or the name of a context; empty for docker's default.
-    """
+    """The engine of ``host``. ``reference`` is a DOCKER_HOST address or a context's name; empty for the default."""
 
     host: str
     reference: str = ""
@@ -145,7 +140,7 @@ class DockerCommand:
     def try_run(
         self,
         *arguments: str,
-        timeout_s: float = ACTS_WITHIN_S,
+        timeout_s: float = COMMAND_TIMEOUT_S,
         environment: Mapping[str, str] | None = None,
         stdin: IO[bytes] | int = subprocess.DEVNULL,
     ) -> subprocess.CompletedProcess[str]:
@@ -175,12 +170,12 @@ class DockerCommand:
                 hint="run `docker info` on that host to check its engine",
             ) from error
 
-    def run(self, *arguments: str, doing: str, timeout_s: float = ACTS_WITHIN_S) -> str:
+    def run(self, *arguments: str, doing: str) -> str:
         """Run a docker command and return its output.
 
         Raises EngineError with the host, what was attempted (``doing``) and the last lines of output if it fails.
         """
-        result = self.try_run(*arguments, timeout_s=timeout_s)
+        result = self.try_run(*arguments)
         if result.returncode != 0:
             raise EngineError(f"{self}: could not {doing}", details=last_lines(result.stderr or result.stdout))
         return result.stdout
@@ -192,11 +187,11 @@ class DockerCommand:
         """
         before = time.time()
         try:
-            result = self.try_run("info", "--format", "{{json .}}", timeout_s=REACHED_WITHIN_S)
+            result = self.try_run("info", "--format", "{{json .}}", timeout_s=FIRST_ANSWER_TIMEOUT_S)
         except EngineError as error:
             if "PATH" in error.what:
                 raise
-            raise self._unreachable([f"no answer within {REACHED_WITHIN_S:g} s"]) from error
+            raise self._unreachable([f"no answer within {FIRST_ANSWER_TIMEOUT_S:g} s"]) from error
         after = time.time()
         try:
             info = json.loads(result.stdout)
@@ -209,8 +204,9 @@ class DockerCommand:
 
     def _unreachable(self, details: Sequence[str]) -> EngineError:
         tried = " ".join(self.command("info"))
-        hints = {"ssh": "that ssh logs in by key without a question, and that docker runs there for that user"}
-        check = hints.get(self.reference.partition("://")[0], "that the engine runs, and that this user may use it")
+        check = "that the engine runs, and that this user may use it"
+        if self.reference.startswith("ssh://"):
+            check = "that ssh logs in by key without a question, and that docker runs there for that user"
         return EngineError(
             f"{self.host}: cannot reach its Docker engine at {self.reference or 'the default socket'}",
             details=details,
@@ -231,17 +227,13 @@ class DockerCommand:
     def containers(self, project: str) -> tuple[Container, ...]:
         """Return every container of a Compose project, running or not, in the order of services."""
         doing = f"list the containers of Compose project {project}"
-        output = self.run(
-            "ps", "--all", "--quiet", "--no-trunc", "--filter", f"label={LABEL_PROJECT}={project}", doing=doing
-        )
-        ids = output.split()
+        label = f"label={LABEL_PROJECT}={project}"
+        ids = self.run("ps", "--all", "--quiet", "--no-trunc", "--filter", label, doing=doing).split()
         if not ids:
             return ()
         inspected = json.loads(self.run("inspect", "--type", "container", *ids, doing=doing))
-        read = (_container(self.host, container) for container in inspected)
-        return tuple(
-            sorted((container for container in read if container.service), key=lambda container: container.service)
-        )
+        containers = sorted((_container(self.host, info) for info in inspected), key=attrgetter("service"))
+        return tuple(container for container in containers if container.service)
 
     def volumes(self, project: str) -> frozenset[str]:
         doing = f"list the volumes of Compose project {project}"
@@ -250,7 +242,7 @@ class DockerCommand:
     def logs(self, container: str, *, tail: int) -> list[str]:
         """Return the last lines of a container's log, or one line with the error if the engine does not answer."""
         try:
-            result = self.try_run("logs", "--tail", str(tail), container, timeout_s=REACHED_WITHIN_S)
+            result = self.try_run("logs", "--tail", str(tail), container, timeout_s=FIRST_ANSWER_TIMEOUT_S)
         except EngineError as error:
             return [error.what]
         return last_lines(result.stdout + result.stderr, most=tail)
@@ -283,10 +275,14 @@ def last_lines(text: str, *, most: int = _LAST_LINES) -> list[str]:
     return [line.rstrip() for line in text.splitlines() if line.strip()][-most:]
 
 
+def environment_of(info: Mapping[str, Any]) -> dict[str, str]:
+    """Return a container's environment from the output of ``docker inspect``."""
+    return dict(line.partition("=")[::2] for line in info["Config"]["Env"] or ())
+
+
 def _container(host: str, info: Mapping[str, Any]) -> Container:
     state, config = info["State"], info["Config"]
     labels = config["Labels"] or {}
-    pairs = (line.partition("=")[::2] for line in config["Env"] or ())
     return Container(
         host=host,
         id=info["Id"],
@@ -297,7 +293,7 @@ def _container(host: str, info: Mapping[str, Any]) -> Container:
         health=(state.get("Health") or {}).get("Status", ""),
         started_at=state["StartedAt"],
         exit_code=int(state["ExitCode"]),
-        environment=dict(pairs),
+        environment=environment_of(info),
         labels=labels,
         user=config.get("User", ""),
         store=next((m.get("Name") or m["Source"] for m in info.get("Mounts", ()) if m["Destination"] == DATA_DIR), ""),

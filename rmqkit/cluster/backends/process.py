@@ -27,18 +27,20 @@ from rmqkit.cluster.backends.distribution import (
     build_distribution,
     disk_errors,
     find_distribution,
-    has_distribution,
+    folders_of,
 )
-from rmqkit.cluster.backends.java import Java, fit_of, heap_mb, jvm_command, limited_mb, pick_java, properties_text
+from rmqkit.cluster.backends.java import (
+    Java,
+    heap_mb,
+    jvm_command,
+    limited_mb,
+    pick_java,
+    properties_text,
+    required_java,
+)
 from rmqkit.cluster.build import BuildInfo, BuildRequest, OnLine, ignore, image_name
 from rmqkit.cluster.ownership import OwnedRun, Owner, check_ports, machine_id, signals_deferred
-from rmqkit.errors import (
-    EngineError,
-    MachineError,
-    NotFoundError,
-    NotSupportedError,
-    UsageError,
-)
+from rmqkit.errors import EngineError, MachineError, NotFoundError, NotSupportedError, UsageError
 from rmqkit.resources import remove_stale_files
 from rmqkit.spec import rules
 from rmqkit.spec.broker_conf import broker_config, nameserver_config, proxy_config
@@ -85,18 +87,16 @@ def process_runs(cache: Cache) -> Iterator[tuple[Path, RunRecord]]:
     """Yield the folder and record of each of this user's clusters, ordered by name."""
     with suppress(OSError):
         for folder in sorted(cache.runs.iterdir()):
-            run = RunRecord.read(folder)
-            if run is not None:
-                yield folder, run
+            if record := RunRecord.read(folder):
+                yield folder, record
 
 
-def find_run(cache: Cache, run: str) -> tuple[Path, RunRecord]:
-    """Return a run's folder and record. Raises NotFoundError with the names that exist."""
-    for folder, record in process_runs(cache):
-        if record.name == run:
-            return folder, record
-    names = ", ".join(record.name for _, record in process_runs(cache))
-    raise NotFoundError(f"no run {run!r} of processes is here", hint=f"there are: {names or 'none'}")
+def find_run(cache: Cache, run: str) -> RunRecord:
+    """Return a run's record. Raises NotFoundError with the names that exist."""
+    records = {record.name: record for _, record in process_runs(cache)}
+    if run not in records:
+        raise NotFoundError(f"no run {run!r} of processes is here", hint=f"there are: {', '.join(records) or 'none'}")
+    return records[run]
 
 
 def start_supervisor(folder: Path, plan: Mapping[str, Any]) -> None:
@@ -120,21 +120,14 @@ def start_supervisor(folder: Path, plan: Mapping[str, Any]) -> None:
     if "ready" not in answer:
         reason = answer.get("error", "it ended")
         lines = (folder / "supervisor.log").read_text(encoding="utf-8", errors="replace").splitlines()[-5:]
-        locked = "stop the run that uses this store: rmqkit status --list"
-        raise EngineError(
-            f"the supervisor of the processes did not start: {reason}",
-            details=lines,
-            hint=locked
-            if "is locked by another run" in reason
-            else "is the disk full, or a port taken by now? Try again",
-        )
+        hint = "is the disk full, or a port taken by now? Try again"
+        if "is locked by another run" in reason:
+            hint = "stop the run that uses this store: rmqkit status --list"
+        raise EngineError(f"the supervisor of the processes did not start: {reason}", details=lines, hint=hint)
 
 
 def ask_supervisor(folder: Path, do: str, **more: Any) -> Any:
-    """Send a request to a cluster's supervisor; return its answer.
-
-    Raises EngineError if it reports an error or is gone.
-    """
+    """Send a request to a cluster's supervisor; return its answer. Raises EngineError if it refuses or is gone."""
     what = " ".join([do, *(word for word in more.values() if isinstance(word, str))])
     try:
         with _connect(folder) as stream:
@@ -179,9 +172,8 @@ def supervisor_answers(folder: Path) -> bool:
 
 def keep_running(folder: Path) -> None:
     """Keep a cluster running until it is taken down, even after its owner has exited."""
-    run = RunRecord.read(folder)
-    if run is not None:  # first, so that the run is never kept by its supervisor alone
-        replace(run, kept=True).write(folder)
+    if record := RunRecord.read(folder):  # first, so that no cluster outlives its owner without a record of that
+        replace(record, kept=True).write(folder)
     ask_supervisor(folder, "keep")
 
 
@@ -252,33 +244,26 @@ def check_spec(spec: ClusterSpec) -> None:
 
 def service_folders(spec: ClusterSpec, folder: Path) -> dict[str, str]:
     """Return the folder of each process. ``folder`` is that of the cluster."""
-    names = [server.name for server in spec.nameservers]
-    names += [spec.service_of(group, peer) for group, peer in spec.all_peers()]
+    names = [*(server.name for server in spec.nameservers), *spec.brokers()]
     names += [PROXY_SERVICE] if spec.proxy_port is not None else []
     return {name: f"{spec.store if spec.store.startswith('/') else folder / 'data'}/{name}" for name in names}
 
 
 def plan_processes(
-    spec: ClusterSpec,
-    *,
-    distribution: Distribution,
-    java: Java,
-    folder: Path,
-    folders: Mapping[str, str],
-    isolated: bool,
+    spec: ClusterSpec, *, distribution: Distribution, java: Java, folder: Path, isolated: bool
 ) -> dict[str, Any]:
     """Create the folders of all processes, and return the plan for the supervisor (``supervisor.py serve``).
 
     ``isolated`` processes get a network of their own and run as the users in the specification. NameServers come first,
     because brokers register with them when they start.
     """
-    bound = {"bindAddress": LOOPBACK} if can_bind(distribution.info.rocketmq_version) else {}
+    folders = service_folders(spec, folder)
+    bound = {"bindAddress": LOOPBACK} if has_bind_address(distribution.info.rocketmq_version) else {}
     roles = [
         (server.name, "namesrv", spec.nameserver_heap, bound | nameserver_config(spec, server), server.uid)
         for server in spec.nameservers
     ]
-    for group, peer in spec.all_peers():
-        name = spec.service_of(group, peer)
+    for name, (group, peer) in spec.brokers().items():
         values = _adapt_config(broker_config(spec, group, peer), folders[name]) | bound
         roles.append((name, "broker", spec.broker_heap, values, peer.uid))
     if spec.proxy_port is not None:
@@ -315,9 +300,8 @@ def plan_processes(
         }
     disks = {}
     if size := rules.store_limit(spec.store):
-        for name in (spec.service_of(group, peer) for group, peer in spec.all_peers()):
-            store = f"{services[name]['cwd']}/store"
-            disks[name] = {"file": str(folder / f"{name}.disk"), "size": size, "folder": store}
+        for name in spec.brokers():
+            disks[name] = {"file": str(folder / f"{name}.disk"), "size": size, "folder": f"{folders[name]}/store"}
     pid, _, started = Owner.myself().pid.partition("@")
     return {
         "owner": [pid, started],
@@ -328,7 +312,7 @@ def plan_processes(
     }
 
 
-def can_bind(version: str) -> bool:
+def has_bind_address(version: str) -> bool:
     """Return whether brokers and NameServers can listen on one address only (NettyServerConfig.bindAddress, 5.0).
 
     The Raft port is open on all addresses in every version, because DLedgerRpcNettyService creates its own
@@ -360,10 +344,7 @@ EVERY_ADDRESS = "0.0.0.0"  # noqa: S104 - checked, not listened on
 
 
 class ProcessBackend(Backend):
-    """Runs clusters as plain processes, with the distributions in a cache and the Javas of this machine.
-
-    The id of a process is ``RUN/SERVICE``. :class:`Backend` describes the methods that every backend has.
-    """
+    """Runs clusters as plain processes, with the distributions in a cache and the Javas of this machine."""
 
     name: ClassVar[str] = PROCESS
     artifact: ClassVar[str] = "distribution"
@@ -378,7 +359,7 @@ class ProcessBackend(Backend):
         """Plain processes never have containers. They have their own network, users and disks if root starts them."""
         if feature is Feature.DISKS:
             return isolation_unsupported_reason() or disks_unsupported_reason()
-        if feature is not Feature.SIDECARS:
+        if feature is Feature.CONTAINERS:
             return "this needs a container, but the cluster runs as plain processes"
         record = RunRecord.read(self.cache.runs / run)
         return "its run is gone" if record is None else record.not_isolated
@@ -386,12 +367,9 @@ class ProcessBackend(Backend):
     # ---- one process ------------------------------------------------------------------------------------
 
     def state(self, container_id: str) -> ProcessState:
-        folder, service = self._locate(container_id)
-        run = RunRecord.read(folder)
+        run = RunRecord.read(self._locate(container_id)[0])
         state = self._ask(container_id, "state")
         return ProcessState(
-            name=container_id,
-            service=service,
             running=state["running"],
             paused=state["paused"],
             exit_code=state["exit_code"],
@@ -476,7 +454,6 @@ class ProcessBackend(Backend):
         return supervisor_answers(self.cache.runs / run)
 
     def remove_helper(self, container_id: str) -> None:
-        """Kill a helper if it still runs, and remove its output. Does nothing if it does not exist."""
         folder, service = self._locate(container_id)
         with signals_deferred():
             with suppress(EngineError):
@@ -519,7 +496,7 @@ class ProcessBackend(Backend):
         if record is None or not record.not_isolated:
             return ""
         version = run_info(record).rocketmq_version
-        exposed = "the ports on which brokers replicate" if can_bind(version) else "it"
+        exposed = "the ports on which brokers replicate" if has_bind_address(version) else "it"
         if PROXY_SERVICE in record.services:
             exposed += " and its proxy"
         return (
@@ -567,21 +544,15 @@ class ProcessBackend(Backend):
             services=service_folders(spec, folder),
             not_isolated=not_isolated,
         )
-        ended_well = False
+        kept = False
         try:
             with disk_errors(folder):
                 self.cache.runs.mkdir(parents=True, exist_ok=True)
                 folder.mkdir(mode=0o700)
                 # Written first, so that the folder has an owner even if this process is killed now.
                 record.write(folder)
-                plan = plan_processes(
-                    spec,
-                    distribution=distribution,
-                    java=java,
-                    folder=folder,
-                    folders=record.services,
-                    isolated=not not_isolated,
-                )
+                isolated = not not_isolated
+                plan = plan_processes(spec, distribution=distribution, java=java, folder=folder, isolated=isolated)
                 with signals_deferred():
                     start_supervisor(folder, plan)
             for service in record.services:
@@ -590,21 +561,21 @@ class ProcessBackend(Backend):
             yield {service: f"{run}/{service}" for service in record.services}
             if keep:
                 keep_running(folder)
-            ended_well = True
+                kept = True
         finally:
-            if not (keep and ended_well):
+            if not kept:
                 with signals_deferred():
                     end_run(folder)
 
     def find(self, run: str) -> tuple[ClusterSpec, Mapping[str, str]]:
-        _, record = find_run(self.cache, run)
+        record = find_run(self.cache, run)
         return ClusterSpec.from_json(record.spec_json), {name: f"{run}/{name}" for name in record.services}
 
     def runs(self) -> list[OwnedRun]:
         return [OwnedRun(run.name, run.owner, run.kept) for _, run in process_runs(self.cache)]
 
-    def take_down(self, run: str) -> None:
-        end_run(find_run(self.cache, run)[0])
+    def remove_run(self, run: str) -> None:
+        end_run(self.cache.runs / find_run(self.cache, run).name)
 
     def remove_stale(self, *, kept: bool = False) -> list[str]:
         """Remove temporary files and clusters whose owner or supervisor was killed; return the names of the clusters.
@@ -627,7 +598,7 @@ class ProcessBackend(Backend):
         return f"{version} as plain processes"
 
     def is_built(self, version: str) -> bool:
-        return has_distribution(self.cache, version)
+        return bool(folders_of(self.cache, version))
 
     def build(self, request: BuildRequest, *, on_line: OnLine = ignore, only_if_missing: bool = False) -> BuildInfo:
         return build_distribution(
@@ -637,16 +608,15 @@ class ProcessBackend(Backend):
     def build_info(self, version: str, *, image: str | None = None, run: str = "") -> BuildInfo:  # noqa: ARG002
         """Return what a distribution was built from, and the version of the Java that runs it."""
         if run:
-            return run_info(find_run(self.cache, run)[1])
+            return run_info(find_run(self.cache, run))
         distribution = find_distribution(self.cache, version)
         return _with_java(distribution.info, self.java_for(distribution).version)
 
     def java_for(self, distribution: Distribution) -> Java:
         """Return the Java that runs a distribution on this machine. Raises JavaError."""
         built_by = str(distribution.info.facts.get("build_jdk", ""))
-        return pick_java(
-            self.javas, fit_of(distribution.version, distribution.info.rocketmq_version, built_by=built_by)
-        )
+        needed = required_java(distribution.version, distribution.info.rocketmq_version, built_by=built_by)
+        return pick_java(self.javas, needed)
 
 
 def run_info(run: RunRecord) -> BuildInfo:

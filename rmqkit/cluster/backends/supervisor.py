@@ -44,9 +44,9 @@ PYTHON = (sys.executable, "-I", "-S")
 """The command that runs this file. The options keep out the user's environment variables and site packages."""
 SOCKET = "supervisor.sock"
 PORT_PROXY = "port proxy"
-LOOK_S = 0.25
+POLL_S = 0.25
 """How often the supervisor checks whether the owner still runs."""
-ASKED_WITHIN_S = 5.0
+REQUEST_TIMEOUT_S = 5.0
 """A client has to send its request within this time."""
 _PR_SET_PDEATHSIG = 1
 _PR_SET_SECUREBITS = 28
@@ -65,10 +65,7 @@ _LIBC = ctypes.CDLL(None, use_errno=True)
 
 
 def start_time(pid: int) -> str:
-    """Return the start time of a process; empty if it has exited.
-
-    The unit is clock ticks since boot (field 22 of /proc/PID/stat).
-    """
+    """Return the start time of a process in clock ticks since boot; empty if it has exited."""
     state, _, started = _stat(pid)
     return "" if state in ("", "Z", "X") else started
 
@@ -130,16 +127,12 @@ def _become(uid: int) -> None:
         raise OSError(ctypes.get_errno(), "prctl(PR_CAP_AMBIENT)")
 
 
-def _own_file(path: str, flags: int) -> IO[bytes]:
-    """Open a file for writing, but do not follow a link.
-
-    The folder may belong to a broker's user, who could place a link there, and this process runs as root.
-    """
+def _open_no_follow(path: str, flags: int) -> IO[bytes]:
+    """Open a file for writing. This process runs as root, so it must not follow a link that a broker has placed."""
     return open(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_NOFOLLOW | flags, 0o644), "wb")  # noqa: PTH123
 
 
 def _chown(uid: int, folder: str) -> None:
-    """Make a user the owner of a folder and everything in it."""
     for path, folders, files in os.walk(folder):
         for name in (".", *folders, *files):
             os.chown(os.path.join(path, name), uid, uid, follow_symlinks=False)  # noqa: PTH118 - thousands of files
@@ -201,8 +194,8 @@ class Disk:
         try:
             # The request stops the whole file system that the folder is on. It must be the one on our file.
             device = os.fstat(opened).st_dev
-            behind = Path(f"/sys/dev/block/{os.major(device)}:{os.minor(device)}/loop/backing_file")
-            if os.major(device) != _LOOP_MAJOR or not Path(behind.read_text().rstrip("\n")).samefile(self.file):
+            backing = Path(f"/sys/dev/block/{os.major(device)}:{os.minor(device)}/loop/backing_file")
+            if os.major(device) != _LOOP_MAJOR or not Path(backing.read_text().rstrip("\n")).samefile(self.file):
                 raise OSError(f"{self.folder} is not on {self.file}")
             if flush_config:
                 for pattern in ("config/**/*", "epochFile*", "brokerIdentity*"):  # the last two are of Controller mode
@@ -246,7 +239,7 @@ class Child:
         uid = self.plan.get("uid")
         if uid is not None and self.process is None:
             _chown(uid, self.plan["cwd"])
-        with _own_file(self.plan["console"], os.O_APPEND) as console:
+        with _open_no_follow(self.plan["console"], os.O_APPEND) as console:
             self.process = subprocess.Popen(
                 self.plan["argv"],
                 env=self.plan["env"],
@@ -291,10 +284,7 @@ class Child:
             time.sleep(0.002)
 
     def state(self) -> dict[str, Any]:
-        """Return the state as JSON values.
-
-        After a signal the exit code is 128 plus the signal's number, as in shells and Docker.
-        """
+        """Return the state as JSON values. After a signal, the exit code is 128 plus its number, as in Docker."""
         running = self.running
         code = 0 if self.process is None or running else int(self.process.returncode)
         pid = self.process.pid if self.process is not None else 0
@@ -330,7 +320,7 @@ class Supervisor:
             while not self.over:
                 if self.owner is not None and start_time(self.owner[0]) != self.owner[1]:
                     return
-                ready, _, _ = select.select([listener], [], [], LOOK_S)
+                ready, _, _ = select.select([listener], [], [], POLL_S)
                 for child in self.children.values():
                     _ = child.running  # reaps it and records the time
                 if PORT_PROXY in self.children:  # no client reaches the cluster without it, so it is restarted
@@ -344,7 +334,7 @@ class Supervisor:
     def _serve_one(self, listener: socket.socket) -> None:
         peer, _ = listener.accept()
         with peer, contextlib.suppress(OSError, ValueError):
-            peer.settimeout(ASKED_WITHIN_S)
+            peer.settimeout(REQUEST_TIMEOUT_S)
             with peer.makefile("rwb") as stream:
                 request = json.loads(stream.readline())
                 try:
@@ -408,10 +398,7 @@ class Supervisor:
 
 
 def take_locks(locks: Sequence[Mapping[str, Any]]) -> Iterator[int]:
-    """Lock files and yield their descriptors, which hold the locks.
-
-    Raises BlockingIOError with the file that is in use.
-    """
+    """Lock files and yield their descriptors, which hold the locks. Raises BlockingIOError if one is in use."""
     for lock in locks:
         descriptor = os.open(lock["path"], os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         kind = fcntl.LOCK_SH if lock["shared"] else fcntl.LOCK_EX
@@ -435,7 +422,7 @@ def serve(folder: Path) -> int:
         # Write configurations only with the locks held: a store that the user named may be in use by another run.
         for service in plan["services"].values():
             for path, text in service.get("files", {}).items():
-                with _own_file(path, os.O_TRUNC) as file:
+                with _open_no_follow(path, os.O_TRUNC) as file:
                     file.write(text.encode("ascii"))
         os.chdir(folder)
         if plan.get("disks"):
@@ -454,7 +441,7 @@ def serve(folder: Path) -> int:
         return 1
     for number in (signal.SIGINT, signal.SIGHUP, signal.SIGPIPE):
         signal.signal(number, signal.SIG_IGN)
-    signal.signal(signal.SIGTERM, _ended)
+    signal.signal(signal.SIGTERM, _exit_on_sigterm)
     with listener:
         print(json.dumps({"ready": os.getpid()}), flush=True)  # noqa: T201
         os.dup2(os.open(os.devnull, os.O_RDWR), 1)
@@ -481,14 +468,14 @@ def start_port_proxy(folder: Path, host: str, ports: Sequence[int]) -> Child:
     return proxy
 
 
-def _ended(_number: int, _frame: object) -> None:
+def _exit_on_sigterm(_number: int, _frame: object) -> None:
     raise SystemExit(128 + signal.SIGTERM)
 
 
 def run_bound(pid: int, started: str, command: Sequence[str]) -> int:
     """Run a command; kill it and all its children when the process ``pid`` exits or this process receives SIGTERM."""
     signal.signal(signal.SIGINT, signal.SIG_IGN)
-    signal.signal(signal.SIGTERM, _ended)
+    signal.signal(signal.SIGTERM, _exit_on_sigterm)
     parent = os.getpid()
 
     def prepare() -> None:
@@ -523,18 +510,18 @@ def check_isolation() -> int:
     return 0
 
 
-# ---- the port proxy: a program of its own, which has threads. A socket stays in the namespace in which it was created:
-# the listening sockets are the machine's, those that the program creates are the cluster's.
+# ---- the port proxy: a separate process, because it has threads. A socket stays in the namespace in which it was
+# created. So the inherited sockets listen on the machine's network, and new ones connect to the cluster's.
 
 CHUNK = 1 << 18
-_OWN = 16
+_SPARE = 16
 """Descriptors that are not connections: the standard streams and those of Python itself."""
 _RESET = struct.pack("ii", 1, 0)
 
 
 def forward_ports(host: str, listeners: Sequence[str]) -> None:
     """Forward the connections of inherited sockets, each given as DESCRIPTOR:PORT."""
-    free = threading.Semaphore(max(1, (resource.getrlimit(resource.RLIMIT_NOFILE)[0] - len(listeners) - _OWN) // 2))
+    free = threading.Semaphore(max(1, (resource.getrlimit(resource.RLIMIT_NOFILE)[0] - len(listeners) - _SPARE) // 2))
     for descriptor, port in (listener.split(":") for listener in listeners):
         listener = socket.socket(fileno=int(descriptor))
         threading.Thread(target=accept, args=(listener, host, int(port), free)).start()
@@ -587,7 +574,6 @@ def copy(source: socket.socket, target: socket.socket) -> None:
 
 
 def main(argv: Sequence[str]) -> int:
-    """Run the command that the first argument names."""
     if argv == ["try"]:
         return check_isolation()
     if argv[:1] == ["forward"]:

@@ -41,7 +41,7 @@ def fake_java(home: Path, version: str = "17.0.15", *, program: str = STAYS, jdk
 
 def fake_distribution(cache: Cache, version: str = "4.9.8", *, release: str = "") -> Distribution:
     """Published as a build publishes one."""
-    made = cache.mkdir(cache.root / "made") / version
+    made = cache.root / "made" / version
     for name in ("lib/rocketmq-broker.jar", "conf/logback_broker.xml"):
         (made / "rocketmq" / name).parent.mkdir(parents=True, exist_ok=True)
         (made / "rocketmq" / name).write_text(name, encoding="utf-8")

@@ -10,7 +10,8 @@ import pytest
 from process_parts import fake_java
 
 from rmqkit.cluster.backends import choice
-from rmqkit.cluster.backends.choice import BackendChoice
+from rmqkit.cluster.backends.choice import connect_backend
+from rmqkit.cluster.backends.distribution import Cache
 from rmqkit.cluster.backends.process import ProcessBackend
 from rmqkit.errors import BackendError, EngineError, MachineError
 from rmqkit.settings import Settings
@@ -41,13 +42,13 @@ def java_17(tmp_path: Path) -> Path:
 
 def test_auto_uses_docker_when_the_engine_answers(monkeypatch: pytest.MonkeyPatch, java_17: Path) -> None:
     monkeypatch.setattr(choice, "DockerBackend", AnEngine)
-    with BackendChoice(Settings(java=java_17)).connected("4.9.8") as ground:
+    with connect_backend(Settings(java=java_17), "4.9.8") as ground:
         assert ground == "the engine"
 
 
 @pytest.mark.parametrize("name", ["auto", "process"])
 def test_auto_uses_processes_when_no_engine_answers(name: str, java_17: Path, tmp_path: Path) -> None:
-    with BackendChoice(Settings(backend=name, java=java_17, cache=tmp_path)).connected("4.9.8") as ground:
+    with connect_backend(Settings(backend=name, java=java_17, cache=tmp_path), "4.9.8") as ground:
         assert isinstance(ground, ProcessBackend)
         assert ground.cache.root == tmp_path
         assert [java.home for java in ground.javas] == [java_17]
@@ -57,15 +58,14 @@ def test_an_engine_named_by_the_user_must_answer(monkeypatch: pytest.MonkeyPatch
     monkeypatch.setenv("DOCKER_HOST", "unix:///dead.sock")
     with (
         pytest.raises(EngineError, match="no Docker engine answers"),
-        BackendChoice(Settings(java=java_17)).connected("4.9.8"),
+        connect_backend(Settings(java=java_17), "4.9.8"),
     ):
         pass
 
 
 def test_an_explicit_docker_backend_is_never_replaced(java_17: Path) -> None:
-    chosen = BackendChoice(Settings(backend="docker", java=java_17))
-    with pytest.raises(EngineError, match="no Docker engine answers"), chosen.connected("4.9.8"):
-        pass
+    with pytest.raises(EngineError, match="no Docker engine answers"):
+        connect_backend(Settings(backend="docker", java=java_17), "4.9.8")
 
 
 def test_without_docker_and_java_the_error_explains_how_to_get_either(
@@ -73,7 +73,7 @@ def test_without_docker_and_java_the_error_explains_how_to_get_either(
 ) -> None:
     new = fake_java(tmp_path / "25", "25.0.1").home
     monkeypatch.setenv("PATH", "/nowhere")
-    with pytest.raises(BackendError) as raised, BackendChoice(Settings(java=new)).connected("4.9.8"):
+    with pytest.raises(BackendError) as raised, connect_backend(Settings(java=new), "4.9.8"):
         pass
     text = str(raised.value)
     for words in (
@@ -97,12 +97,12 @@ def test_a_user_without_a_home_directory_must_name_a_cache(monkeypatch: pytest.M
     monkeypatch.delenv("XDG_CACHE_HOME", raising=False)
     monkeypatch.setattr(Path, "home", homeless)
     with pytest.raises(MachineError, match="this user has no home"):
-        _ = BackendChoice(Settings()).processes_cache
+        Cache.at(None)
 
 
 def test_the_cache_follows_xdg_cache_home(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path))
-    assert BackendChoice(Settings()).processes_cache.root == tmp_path / "rmqkit"
+    assert Cache.at(None).root == tmp_path / "rmqkit"
     monkeypatch.setenv("XDG_CACHE_HOME", "relative")
     monkeypatch.setenv("HOME", str(tmp_path))
-    assert BackendChoice(Settings()).processes_cache.root == tmp_path / ".cache" / "rmqkit"
+    assert Cache.at(None).root == tmp_path / ".cache" / "rmqkit"

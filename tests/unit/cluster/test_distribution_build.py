@@ -220,7 +220,7 @@ def test_concurrent_builds_run_one_after_the_other(machine: Machine) -> None:
         except BaseException as error:  # noqa: BLE001 - looked at below
             failures.append(error)
 
-    with cache.locked("build"):
+    with cache.locked():
         threads = [threading.Thread(target=build, args=(request,)) for request in requests]
         for thread in threads:
             thread.start()

@@ -54,7 +54,7 @@ def test_ctrl_c_while_reading_a_file_from_an_image_leaves_no_container() -> None
     api = InterruptedWhileCreating()
     engine = DockerBackend(cast("Any", SimpleNamespace(api=api)))
     with pytest.raises(KeyboardInterrupt):
-        engine.file_from_image("image", "/info.json", labels={})
+        engine.file_from_image("image", "/info.json")
     assert api.there == set()
 
 
@@ -131,7 +131,7 @@ class Restarting:
 @pytest.mark.parametrize("error", [requests.exceptions.ConnectionError, requests.exceptions.ChunkedEncodingError])
 def test_a_cluster_is_removed_although_the_engine_restarts_meanwhile(error: type[Exception]) -> None:
     api = Restarting(away=4, error=error)
-    DockerBackend(cast("Any", SimpleNamespace(api=api))).take_down("rmqkit-1-abc")
+    DockerBackend(cast("Any", SimpleNamespace(api=api))).remove_run("rmqkit-1-abc")
     assert api.there == []
 
 

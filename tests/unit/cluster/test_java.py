@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 from process_parts import fake_java
 
-from rmqkit.cluster.backends.java import find_javas, fit_of, pick_java
+from rmqkit.cluster.backends.java import find_javas, pick_java, required_java
 from rmqkit.errors import JavaError
 
 
@@ -55,9 +55,9 @@ def test_the_first_suitable_java_is_used_and_a_build_needs_a_jdk(tmp_path: Path)
         fake_java(tmp_path / "17", "17.0.1", jdk=False),
         fake_java(tmp_path / "11", "11.0.1"),
     )
-    fit = fit_of("4.9.8")
-    assert pick_java((newest, runtime, jdk), fit) == runtime
-    assert pick_java((newest, runtime, jdk), fit, build=True) == jdk
+    required = required_java("4.9.8")
+    assert pick_java((newest, runtime, jdk), required) == runtime
+    assert pick_java((newest, runtime, jdk), required, build=True) == jdk
 
 
 @pytest.mark.parametrize("version", ["4.5.1", "4.9.8", "5.3.2", "store_with_dledger", "develop"])
@@ -67,7 +67,7 @@ def test_an_unsuitable_java_is_reported_with_version_and_fix(
 ) -> None:
     java = fake_java(tmp_path / "jdk", java_version)
     with pytest.raises(JavaError) as raised:
-        pick_java((java,), fit_of(version))
+        pick_java((java,), required_java(version))
     text = str(raised.value)
     assert word in text
     assert f"Java {java_version}" in text
@@ -80,22 +80,27 @@ def test_an_unsuitable_java_is_reported_with_version_and_fix(
 @pytest.mark.parametrize("version", ["4.5.1", "4.9.8", "5.3.2", "store_with_dledger", "develop"])
 def test_all_versions_run_on_java_8_to_21(tmp_path: Path, version: str) -> None:
     """As its sources and the table of options are made for."""
-    fit = fit_of(version)
+    required = required_java(version)
     javas = {major: fake_java(tmp_path / str(major), f"{major}.0.1") for major in (7, 8, 11, 17, 21, 22)}
-    assert [major for major, java in javas.items() if not fit.unsupported_reason(java, build=True)] == [8, 11, 17, 21]
+    assert [major for major, java in javas.items() if not required.unsupported_reason(java, build=True)] == [
+        8,
+        11,
+        17,
+        21,
+    ]
 
 
 def test_a_java_older_than_the_build_jdk_is_not_used(tmp_path: Path) -> None:
     """Its classes may call what an older library lacks, and a broker that does acknowledges nothing."""
     old, same = fake_java(tmp_path / "11", "11.0.1"), fake_java(tmp_path / "17", "17.0.2")
-    fit = fit_of("4.9.8", "4.9.8", built_by="17.0.15")
-    assert pick_java((old, same), fit) == same
+    required = required_java("4.9.8", "4.9.8", built_by="17.0.15")
+    assert pick_java((old, same), required) == same
     with pytest.raises(JavaError) as raised:
-        pick_java((old,), fit)
+        pick_java((old,), required)
     text = str(raised.value)
     assert "is too old for RocketMQ 4.9.8 as JDK 17 built it: it needs Java 17 to" in text
     assert "build it again with an older JDK (rmqkit build --backend process 4.9.8); or install a JDK" in text
-    assert pick_java((old,), fit_of("4.9.8", "4.9.8", built_by="1.8.0_504")) == old
+    assert pick_java((old,), required_java("4.9.8", "4.9.8", built_by="1.8.0_504")) == old
 
 
 def test_a_folder_without_java_is_skipped(tmp_path: Path) -> None:

@@ -98,7 +98,7 @@ def test_processes_can_be_killed_started_stopped_and_paused(machine: ProcessBack
         machine.kill("r/n0")
         assert not start_time(pid)
         state = machine.state("r/n0")
-        assert (state.running, state.exit_code, state.service) == (False, 137, "n0")
+        assert (state.running, state.exit_code) == (False, 137)
         with pytest.raises(EngineError):
             machine.kill("r/n0")
         machine.start("r/n0")
@@ -136,7 +136,7 @@ def test_only_a_kept_cluster_survives_its_run(machine: ProcessBackend, spec: Clu
         assert found == spec
         assert sorted(containers) == sorted(SERVICES)
         assert [(each.run, each.kept) for each in machine.runs()] == [("r", True)]
-        machine.take_down("r")
+        machine.remove_run("r")
     for pid in pids:
         gone(pid)
     assert list(process_runs(machine.cache)) == []

@@ -41,12 +41,12 @@ def test_a_slave_that_stays_outside_the_sync_state_set_is_restarted_once(monkeyp
     group = ControlledGroup()
     restarted: list[str] = []
     out_of_sync = OutOfSync(lambda peer: restarted.append(peer.id))
-    out_of_sync.look(group.status())
+    out_of_sync.check(group.status())
     assert restarted == []
     group.behind = {N2}
     for silent in (set(), {"n2"}, set()):
         group.silent = silent
-        out_of_sync.look(group.status())
+        out_of_sync.check(group.status())
     assert restarted == ["n2"]
 
 

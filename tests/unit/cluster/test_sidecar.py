@@ -17,7 +17,7 @@ from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.ownership import OWNERSHIP
 from rmqkit.cluster.sidecar import (
     CHANGED,
-    LEFT,
+    NOT_REVERTED,
     Sidecar,
     SidecarTask,
     revert_orphaned,
@@ -84,7 +84,7 @@ class FakeEngine(DockerBackend):
 
     def state(self, container: str) -> ProcessState:
         running = container not in self.over
-        return ProcessState(container, container, running, False, self.codes.get(container, 0), False, "", {})
+        return ProcessState(running, False, self.codes.get(container, 0), False, "", {})
 
     def kill(self, container: str, *, signal: str) -> None:
         self._act(f"{signal} {container}")
@@ -148,7 +148,7 @@ def test_a_sidecar_that_hangs_is_removed_only_after_another_reverted_the_change(
 
 
 def test_a_sidecar_that_hangs_stays_if_no_other_could_revert_the_change() -> None:
-    for refuses, code in (("start c2", 0), ("", LEFT)):
+    for refuses, code in (("start c2", 0), ("", NOT_REVERTED)):
         engine = FakeEngine()
         sidecar = Sidecar.start(cluster_with(engine), TASK, auto_revert_s=30)
         engine.hangs.add("c1")
@@ -193,7 +193,7 @@ def test_a_sidecar_that_ended_without_undoing_its_change_is_removed() -> None:
     engine = FakeEngine()
     sidecar = Sidecar.start(cluster_with(engine), TASK, auto_revert_s=30)
     engine.over.add("c1")
-    engine.codes.update({"c1": LEFT, "c2": LEFT})
+    engine.codes.update({"c1": NOT_REVERTED, "c2": NOT_REVERTED})
     with pytest.raises(FaultError, match="could not be reverted"):
         sidecar.stop(within_s=0.1)
     assert engine.there == []

@@ -82,7 +82,7 @@ def test_a_kept_run_outlives_its_owner(folder: Path, owner: subprocess.Popen[byt
     owner.kill()
     pid = pid_of(folder)
     with pytest.raises(WaitTimeoutError, match="is gone"):
-        gone(pid, within_s=4 * supervisor.LOOK_S)
+        gone(pid, within_s=4 * supervisor.POLL_S)
     end_run(folder)
     gone(pid)
 

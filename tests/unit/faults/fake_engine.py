@@ -63,7 +63,7 @@ class FakeEngine(Backend):
 
     def state(self, container: str) -> ProcessState:
         running = container not in self.down
-        return ProcessState(container, container, running, container in self.frozen, 0, False, "", {})
+        return ProcessState(running, container in self.frozen, 0, False, "", {})
 
     def logs(self, container: str, *, tail: int | None = 40) -> list[str]:
         """Record the call, and return the output of a sidecar that has applied its fault."""

@@ -16,7 +16,7 @@ import pytest
 from rmqkit.cluster.backends.docker import DockerBackend
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.peers import from_spec
-from rmqkit.cluster.sidecar import CHANGED, LEFT, SidecarTask
+from rmqkit.cluster.sidecar import CHANGED, NOT_REVERTED, SidecarTask
 from rmqkit.errors import NotFoundError, UsageError
 from rmqkit.faults import (
     FAULTS,
@@ -223,7 +223,7 @@ def test_a_sidecar_stops_at_the_first_error(tmp_path: Path) -> None:
 def test_an_incomplete_undo_has_its_own_exit_code(tmp_path: Path) -> None:
     sidecar = run_sidecar(task_of(tmp_path, undo="false\n"), tmp_path, auto_revert_s=0.1)
     sidecar.communicate(timeout=20)
-    assert sidecar.returncode == LEFT
+    assert sidecar.returncode == NOT_REVERTED
 
 
 def fill(folder: Path, *, used_after: int) -> subprocess.CompletedProcess[str]:

@@ -452,7 +452,7 @@ esac
     ground.start("c")
     ground.pause("c")
     state = ground.state("c")
-    assert (state.service, state.running, state.paused) == ("n0", True, True)
+    assert (state.labels["com.docker.compose.service"], state.running, state.paused) == ("n0", True, True)
     assert ground.logs("c", tail=None) == ["one", "", "two"]
     with pytest.raises(EngineError, match=r"a \(rack-a\): could not unpause c"):
         ground.unpause("c")

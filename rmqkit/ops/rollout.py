@@ -11,6 +11,7 @@ from typing import Final
 
 from rmqkit.client.broker import Capabilities
 from rmqkit.cluster.backends.docker_command import Container, DockerCommand, Process, last_lines
+from rmqkit.cluster.ownership import signals_deferred
 from rmqkit.cluster.peers import Members, Peer, from_spec
 from rmqkit.cluster.readiness import METRICS_TIMEOUT_S, start_copying, wait_ready
 from rmqkit.cluster.replication import Replication
@@ -751,9 +752,22 @@ def deploy(
             return DeployResult(changes, shipped, None, left)
         if shipment is not None:
             ship(shipment, on_step=on_step)
+        if shipped or options.pull:
+            _check_nothing_started(site, since=hosts)
         for line in examine_hosts(site, snapshot, hosts.views, changes, where=str(spec)):
             on_step(line)
         return DeployResult(changes, shipped, _roll_out(monitor, rollback=rollback), left)
+
+
+def _check_nothing_started(site: Site, *, since: Survey) -> None:
+    """Raise ClusterError if a process has come up since a survey. The plan would stop it without any precaution."""
+    running = {container.id for container in since.present if container.status == "running"}
+    healthy = (c for c in survey(site).require_all().present if c.status == "running" and c.health == "healthy")
+    if started := [f"{c.service} on {c.host}" for c in healthy if c.id not in running]:
+        raise ClusterError(
+            f"{', '.join(started)} started while the image was copied; no process was changed",
+            hint="run the same command again, unless somebody else is deploying",
+        )
 
 
 def plan_rollout(monitor: HealthMonitor) -> RolloutPlan:
@@ -807,45 +821,49 @@ def _roll_out(monitor: HealthMonitor, *, rollback: str) -> ClusterStatus:
 
 def _apply(monitor: HealthMonitor, batch: Batch) -> None:
     """Apply the changes of a batch. Hosts start their services in parallel."""
+    site, masters = monitor.site, []
     if batch.careful:
         # Stop no process while another replica of its group, or another NameServer, is down.
         monitor.wait_before(batch)
-        _replace_leaders(monitor, batch)
+        masters = _replace_leaders(monitor, batch)
     if batch.needs_leader:
         monitor.wait_for_leaders(batch)
-    for change in batch.changes:
-        if change.action in (Action.MOVE, Action.REMOVE) and change.before is not None:
-            engine, container = monitor.site.engines[change.before.host], change.before
-            engine.run("stop", "--time", "30", container.id, doing=f"stop {container.service}")
-            engine.run("rm", container.id, doing=f"remove {container.service}")
 
     def start(engine: DockerCommand) -> None:
         if services := [c.service for c in batch.changes if c.desired is not None and c.host == engine.host]:
-            monitor.site.up(engine.host, services)
+            site.up(engine.host, services)
 
-    monitor.site.map_engines(start)
+    # Docker restarts no container that was killed or stopped. Ctrl-C must wait until it has been replaced.
+    with signals_deferred():
+        for master in masters:
+            monitor.on_step(f"{master.group}: kill {master.key[1]}, so that another master is elected at once")
+            site.engines[master.host].run("kill", master.id, doing=f"kill {master.service}")
+        for change in batch.changes:
+            if change.action in (Action.MOVE, Action.REMOVE) and (old := change.before) is not None:
+                site.engines[old.host].run("stop", "--time", "30", old.id, doing=f"stop {old.service}")
+                site.engines[old.host].run("rm", old.id, doing=f"remove {old.service}")
+        site.map_engines(start)
     monitor.todo -= {change.key for change in batch.changes}
     monitor.wait_for_nameservers(batch)
     if batch.careful:
         monitor.wait_after(batch)
 
 
-def _replace_leaders(monitor: HealthMonitor, batch: Batch) -> None:
+def _replace_leaders(monitor: HealthMonitor, batch: Batch) -> list[Container]:
     """Let other brokers lead instead of those that ``batch`` stops, preferably some that no later batch stops.
 
-    If a transfer of leadership can lose messages, kill the leader instead: another one is elected at once, and not only
-    when the leader has stopped.
+    Returns the leaders to kill instead, because a transfer of their leadership can lose messages. After a kill, another
+    one is elected at once, and not only when the leader has stopped.
     """
-    replication, transferred = monitor.members.replication, False
+    replication, to_kill = monitor.members.replication, []
     for name in dict.fromkeys(change.group for change in batch.changes if change.group and change.interrupts):
         group = monitor.group(name)
         stopping = {change.key[1]: change.before for change in batch.changes if change.group == name}
         changed = {view.peer.id for view in group.peers if (name, view.peer.id) not in monitor.todo}
         successors = transfer_targets(group, stopping=stopping, changed=changed)
         if successors and not replication.transfer_loses:
-            transferred |= hand_over(monitor.pool, group, successors, replication=replication, on_step=monitor.on_step)
+            hand_over(monitor.pool, group, successors, replication=replication, on_step=monitor.on_step)
+            monitor.wait_before(batch)  # also if it failed: the reason may be that the successor has died
         elif successors and group.raft_leader is not None and (master := stopping[group.raft_leader.id]) is not None:
-            monitor.on_step(f"{name}: kill {group.raft_leader}, so that another master is elected at once")
-            monitor.site.engines[master.host].run("kill", master.id, doing=f"kill {master.service}")
-    if transferred:
-        monitor.wait_before(batch)
+            to_kill.append(master)
+    return to_kill

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import signal
 from collections.abc import Mapping
 from pathlib import Path
 from types import SimpleNamespace
@@ -16,12 +17,12 @@ from rmqkit.cluster.backends.docker_command import Container, DockerCommand
 from rmqkit.cluster.peers import Members
 from rmqkit.cluster.replication import CONTROLLER, DLEDGER
 from rmqkit.cluster.status import GroupStatus, ask
-from rmqkit.errors import NotReadyError, UsageError
+from rmqkit.errors import ClusterError, NotReadyError, UsageError
 from rmqkit.ops import rollout
 from rmqkit.ops.changes import Batch
 from rmqkit.ops.deployment import load_deployment
 from rmqkit.ops.rollout import DeployOptions, deploy, hand_over, transfer_targets
-from rmqkit.ops.site import Site, Survey
+from rmqkit.ops.site import HostView, Site, Survey
 
 BROKERS = tuple(broker(host, f"n{number}") for number, host in enumerate(HOSTS))
 BACK = "`rmqkit upgrade cluster.yaml --version 4.8.0`"
@@ -156,6 +157,48 @@ def test_a_failed_step_stops_the_rollout_and_says_how_to_go_back(
         "Stopped in step 2 of 3 (raftnode00-n2 on c). Done: raftnode00-n0 on a. Left: raftnode00-n1 on b.",
         f"To go back, {BACK}: it is done one host at a time, too.",
     ]
+
+
+def test_the_leader_is_not_stopped_if_its_successor_dies_during_the_handover(
+    started: list[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def not_healthy(*_: object) -> None:
+        raise NotReadyError("n0 does not answer")
+
+    monkeypatch.setattr(rollout, "hand_over", lambda *_, **__: monkeypatch.setattr(Views, "wait_before", not_healthy))
+    with pytest.raises(NotReadyError, match="n0 does not answer"):
+        upgrade()
+    assert started == ["raftnode00-n0", "raftnode00-n2"]
+
+
+def test_a_master_that_was_killed_is_started_again_before_ctrl_c_ends_the_deploy(
+    started: list[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(Views, "members", Members((), CONTROLLER))
+    monkeypatch.setattr(DockerCommand, "run", lambda *_, **__: signal.raise_signal(signal.SIGINT))
+    before = signal.signal(signal.SIGINT, signal.default_int_handler)  # a background job ignores it
+    try:
+        with pytest.raises(KeyboardInterrupt):
+            upgrade()
+    finally:
+        signal.signal(signal.SIGINT, before)
+    assert started == ["raftnode00-n0", "raftnode00-n2", "raftnode00-n1"]
+
+
+def test_brokers_that_came_up_while_the_image_was_copied_are_not_stopped_at_once(
+    started: list[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def hosts(status: str) -> Survey:
+        containers = tuple(running(each, image_id="sha256:of 4.8.0", status=status) for each in BROKERS)
+        return Survey((HostView(DockerCommand("a"), containers=containers),), BROKERS)
+
+    surveys = [hosts("exited"), hosts("running")]
+    shipment = SimpleNamespace(ids=dict.fromkeys(HOSTS, "sha256:of 4.9.8"), targets=(DockerCommand("a"),))
+    monkeypatch.setattr(rollout, "survey", lambda _site: surveys.pop(0))
+    monkeypatch.setattr(rollout, "plan_shipment", lambda *_: shipment)
+    with pytest.raises(ClusterError, match=r"raftnode00-n0 on a, .* started while the image was copied"):
+        upgrade()
+    assert started == []
 
 
 def test_a_stopped_group_is_never_started_with_empty_stores(

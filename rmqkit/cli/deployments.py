@@ -102,9 +102,7 @@ def doctor(
     if as_json:
         show_json(_diagnosis_as_dict(diagnosis))
     else:
-        lines = [line for check, places in _group_by_check(diagnosis) for line in _lines(check, places)]
-        if lines:
-            show_text(lines)
+        show_text([line for check, places in _group_by_check(diagnosis) for line in _lines(check, places)])
         say(_summary(diagnosis))
     if diagnosis.has(Level.ERROR):
         return EXIT_FAILED

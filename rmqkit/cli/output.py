@@ -66,7 +66,7 @@ def live(name: str) -> Iterator[Callable[[str], None]]:
 def show(lines: Sequence[str]) -> bool:
     """Print lines on standard output without wrapping. Returns False if the reader has closed the pipe."""
     try:
-        print(printable("\n".join(lines)), flush=True)  # noqa: T201
+        print(printable("".join(f"{line}\n" for line in lines)), end="", flush=True)  # noqa: T201
     except OSError as error:
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())  # Python writes the rest again when it exits
         if not isinstance(error, BrokenPipeError):

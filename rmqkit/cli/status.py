@@ -461,7 +461,7 @@ def _open_display(screen: Console | None, *, wide: bool) -> Iterator[Callable[[C
     screen = screen or console.Console(highlight=False)
     changes = Changes()
     if not screen.is_terminal:
-        yield lambda status: not (new := changes.update(status)) or show(new)
+        yield lambda status: show(changes.update(status))
         return
     with live.Live(console=screen, auto_refresh=False) as display:
 

@@ -13,7 +13,7 @@ import pytest
 import typer
 
 from rmqkit import __version__
-from rmqkit.cli import main
+from rmqkit.cli import main, output
 from rmqkit.cli.app import COMMANDS
 from rmqkit.cli.options import duration
 from rmqkit.cli.output import EXIT_BUG, EXIT_CLUSTER, EXIT_INTERRUPTED, EXIT_MACHINE, EXIT_OK, EXIT_USAGE, exit_code
@@ -285,3 +285,10 @@ def test_durations_accept_units(text: str | float, seconds: float) -> None:
 def test_an_invalid_duration_is_refused_with_an_example(text: str) -> None:
     with pytest.raises(typer.BadParameter, match=r"15s, 1\.5m or 2h"):
         duration(text)
+
+
+def test_no_lines_print_nothing(capsys: pytest.CaptureFixture[str]) -> None:
+    assert output.show([])
+    assert capsys.readouterr().out == ""
+    output.show([""])
+    assert capsys.readouterr().out == "\n"

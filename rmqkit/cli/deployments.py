@@ -21,6 +21,7 @@ from rmqkit.ops import kubernetes
 from rmqkit.ops.changes import RolloutPlan, UpgradePlan, rollback_command
 from rmqkit.ops.deployment import Environment, Plan, load_deployment, read_deployment, read_text
 from rmqkit.ops.diagnosis import Diagnosis, examine_paths, local_facts, network_facts
+from rmqkit.ops.doctor import by_check
 from rmqkit.ops.doctor.model import Check, Level, Problem
 from rmqkit.ops.host_files import deployment_files, write_folder
 from rmqkit.ops.rollout import STEP_TIMEOUT_S, DeployOptions, DeployResult
@@ -102,22 +103,15 @@ def doctor(
     if as_json:
         show_json(_diagnosis_as_dict(diagnosis))
     else:
-        show_text([line for check, places in _group_by_check(diagnosis) for line in _lines(check, places)])
+        for check, places in by_check([*diagnosis.findings, *diagnosis.advice]).items():
+            show_text(_describe_check(check, places))
         say(_summary(diagnosis))
     if diagnosis.has(Level.ERROR):
         return EXIT_FAILED
     return EXIT_OK if diagnosis.healthy else EXIT_USAGE
 
 
-def _group_by_check(diagnosis: Diagnosis) -> list[tuple[Check, list[Problem]]]:
-    """Group the findings by check, so that each explanation is printed once."""
-    groups: dict[str, list[Problem]] = {}
-    for finding in (*diagnosis.findings, *diagnosis.advice):
-        groups.setdefault(finding.check.name, []).append(finding)
-    return [(findings[0].check, findings) for findings in groups.values()]
-
-
-def _lines(check: Check, places: Sequence[Problem]) -> list[str]:
+def _describe_check(check: Check, places: Sequence[Problem]) -> list[str]:
     """Describe a failed check and its locations. Except for errors, only the first few locations are listed."""
     listed = places if check.severity is Level.ERROR or len(places) <= MAX_LOCATIONS + 1 else places[:MAX_LOCATIONS]
     more = [f"    and {len(places) - len(listed)} more places"] if len(listed) < len(places) else []

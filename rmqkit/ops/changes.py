@@ -84,17 +84,13 @@ class Change:
 
         This includes containers that Docker calls unhealthy: on a busy host, a health check may only be late.
         """
-        return (
-            self.before is not None
-            and self.before.status == "running"
-            and self.action in (Action.RECREATE, Action.MOVE)
-        )
+        running = self.before is not None and self.before.status == "running"
+        return running and self.action in (Action.RECREATE, Action.MOVE)
 
     def __str__(self) -> str:
         moved = f" from {self.before.host}" if self.action is Action.MOVE and self.before else ""
-        return (
-            f"{self.host}: {self.action} {self.service}{moved}{': ' if self.reasons else ''}{'; '.join(self.reasons)}"
-        )
+        reasons = f": {'; '.join(self.reasons)}" if self.reasons else ""
+        return f"{self.host}: {self.action} {self.service}{moved}{reasons}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -120,12 +116,8 @@ def compare(processes: Iterable[Desired], present: Iterable[Container], images: 
     changes = []
     for desired, before in pairs:
         # A process that is missing on its host, but exists on another one, has moved.
-        elsewhere = [
-            place
-            for place, container in unmatched.items()
-            if before is None and container.key == desired.key and desired.key[1]
-        ]
-        if elsewhere:
+        elsewhere = [place for place, container in unmatched.items() if container.key == desired.key]
+        if before is None and elsewhere and desired.key[1]:
             reasons = ("its store is not moved: the other replicas fill a new one",) if desired.group else ()
             changes.append(Change(Action.MOVE, desired, unmatched.pop(elsewhere[0]), reasons))
         else:
@@ -154,13 +146,13 @@ def _differences(desired: Desired, container: Container, image_id: str) -> Itera
         return
     versions = container.labels.get(LABEL_VERSION, ""), desired.labels.get(LABEL_VERSION, "")
     reasons = [f"version {versions[0]} → {versions[1]}"] if versions[0] != versions[1] else []
-    reasons += _keys(desired.environment, container.environment)
+    reasons += _changed_keys(desired.environment, container.environment)
     places = (("store", container.store, desired.store), ("user", container.user, desired.user))
     reasons += [f"{name}: {before} → {after}" for name, before, after in places if before != after]
     yield from reasons or ["settings of its container differ (limits, mounted files, labels)"]
 
 
-def _keys(desired: Mapping[str, str], actual: Mapping[str, str]) -> Iterable[str]:
+def _changed_keys(desired: Mapping[str, str], actual: Mapping[str, str]) -> Iterable[str]:
     for key, value in desired.items():
         before = actual.get(key)
         if before != value:
@@ -187,11 +179,8 @@ def refusals(changes: Sequence[Change], *, remove: bool) -> list[str]:
             reasons += _recreate_refusals(change.desired, change.before)
     for group in dict.fromkeys(change.group for change in changes if change.action is Action.MOVE):
         # An even number of NameServers has one without a controller.
-        members = [
-            change
-            for change in changes
-            if change.desired and change.group == group and (group or _CONTROLLERS in change.desired.config)
-        ]
+        processes = [change for change in changes if change.desired and change.group == group]
+        members = [change for change in processes if group or _CONTROLLERS in change.process.config]
         empty = [change.service for change in members if change.action in (Action.CREATE, Action.MOVE)]
         if len(empty) * 2 > len(members):
             owner, loss = (group, "its messages are") if group else ("the controllers", "their records of masters are")
@@ -382,33 +371,31 @@ class UpgradePlan:
             reasons += [f"{mix}; use --untried to upgrade anyway" for mix in self.mixes if not mix.tried]
         return list(dict.fromkeys(reasons))
 
-    def _remarks(self, batch: Batch) -> list[str]:
-        remarks = []
+    def _remarks(self, batch: Batch) -> Iterable[str]:
         for change in batch.changes:
             if change.key in self.rollout.unhealthy:
-                remarks.append(f"; {change.service} is unhealthy, so it comes first")
+                yield f"; {change.service} is unhealthy, so it comes first"
             if not change.interrupts or change.key not in self.rollout.leaders.items():
                 continue
-            running = _version_of(change)
-            if supports_transfer(running) is False or supports_transfer(self.version) is False:
-                version = running if supports_transfer(running) is False else self.version
-                remarks.append(
-                    f"; it leads {change.group}, and {version} does not support leadership transfer: about 10 s "
-                    "without service"
-                )
+            if version := _first_without_transfer(_version_of(change), self.version):
+                reason = f"{version} does not support leadership transfer"
+                yield f"; it leads {change.group}, and {reason}: about 10 s without service"
             else:
-                remarks.append(f"; it leads {change.group}: another broker takes over first")
-        return remarks
+                yield f"; it leads {change.group}: another broker takes over first"
 
     def _batch_push_objections(self) -> list[str]:
         """Object to batch pushes if a version has DLedger 0.1, which would never store the batches of DLedger 0.2."""
-        without = [version for version in (*self.before, self.version) if supports_transfer(version) is False]
-        if not without or not self.mixes:
+        old = _first_without_transfer(*self.before, self.version)
+        if not old or not self.mixes:
             return []
         brokers = [change.before for change in self.updates if change.before and change.before.group]
         services = [broker.service for broker in brokers if broker.config.get(BATCH_PUSH, "").lower() == "true"]
-        advice = f"brokers of {without[0]} take no batches: unset {BATCH_PUSH} first"
+        advice = f"brokers of {old} take no batches: unset {BATCH_PUSH} first"
         return [f"{advice} ({', '.join(services)})"] if services else []
+
+
+def _first_without_transfer(*versions: str) -> str:
+    return next((version for version in versions if supports_transfer(version) is False), "")
 
 
 def _version_of(change: Change) -> str:

@@ -12,8 +12,9 @@ from typing import Any, Final, TypeVar
 
 import yaml
 
-from rmqkit.errors import SpecError, UsageError
+from rmqkit.errors import SpecError, UsageError, plural
 from rmqkit.spec import layout, rules
+from rmqkit.spec.broker_conf import broker_config
 from rmqkit.spec.layout import CONTROLLER, DLEDGER
 from rmqkit.spec.rules import Config, validate_config
 from rmqkit.spec.security import AclSpec, TlsSpec
@@ -141,13 +142,8 @@ class NameServers:
     def __post_init__(self) -> None:
         rules.check_port("port", self.port)
         rules.check_port("controller_port", self.controller_port)
-        if self.heap != AUTO:
-            rules.check_heap("heap", self.heap)
-        if self.memory_limit:
-            rules.check_heap("memory_limit", self.memory_limit)
-        rules.check_java_opts("java_opts", self.java_opts)
-        checked = validate_config("config", self.config, owned=NAMESERVER_OWNED_KEYS)
-        object.__setattr__(self, "config", checked)
+        _check_jvm(self, heap=self.heap)
+        object.__setattr__(self, "config", validate_config("config", self.config, owned=NAMESERVER_OWNED_KEYS))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -170,12 +166,7 @@ class Brokers:
 
     def __post_init__(self) -> None:
         object.__setattr__(self, "timing", timing_of(heartbeat_ms(self.timing)))
-        for name, value in (("heap", self.heap), ("direct", self.direct)):
-            if value != AUTO:
-                rules.check_heap(name, value)
-        if self.memory_limit:
-            rules.check_heap("memory_limit", self.memory_limit)
-        rules.check_java_opts("java_opts", self.java_opts)
+        _check_jvm(self, heap=self.heap, direct=self.direct)
         if self.threads != AUTO and not re.fullmatch(r"[1-9][0-9]{0,3}", self.threads):
             raise SpecError(
                 f"threads={self.threads!r} is not a number of threads",
@@ -184,6 +175,15 @@ class Brokers:
         if not 1024 <= self.nofile <= 2**30:
             raise SpecError(f"nofile={self.nofile} is not a usable limit of open files", hint="give 655350")
         object.__setattr__(self, "config", validate_config("config", self.config, owned=DERIVED_KEYS))
+
+
+def _check_jvm(section: NameServers | Brokers, **sizes: str) -> None:
+    for name, size in sizes.items():
+        if size != AUTO:
+            rules.check_heap(name, size)
+    if section.memory_limit:
+        rules.check_heap("memory_limit", section.memory_limit)
+    rules.check_java_opts("java_opts", section.java_opts)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -320,11 +320,8 @@ class Plan:
 
     def brokers_on(self, host: HostSpec) -> tuple[tuple[GroupSpec, PeerSpec], ...]:
         """Return the brokers of a host, in order."""
-        return tuple(
-            (group, peer)
-            for group, peer in self.spec.all_peers()
-            if self.host_of[self.spec.service_of(group, peer)] == host.name
-        )
+        services = self.services_on(host)
+        return tuple(broker for broker in self.spec.all_peers() if self.spec.service_of(*broker) in services)
 
     def nameservers_on(self, host: HostSpec) -> tuple[NameServerSpec, ...]:
         """Return the NameServers of a host."""
@@ -359,6 +356,16 @@ class Plan:
         setting = self.deployment.brokers.threads
         return host.cores if setting == AUTO else int(setting)
 
+    def broker_config(self, host: HostSpec, group: GroupSpec, peer: PeerSpec) -> dict[str, str]:
+        """Return the keys of a broker, with a number instead of ``auto`` threads.
+
+        Only the image's entrypoint understands ``auto``, and on Kubernetes it would count all cores of the node.
+        """
+        config = broker_config(self.spec, group, peer)
+        if config.get("sendMessageThreadPoolNums") == AUTO:
+            config["sendMessageThreadPoolNums"] = str(self.threads(host))
+        return config
+
 
 def place_processes(deployment: Deployment) -> Plan:
     """Place every process of ``deployment`` on a host.
@@ -381,22 +388,21 @@ def place_processes(deployment: Deployment) -> Plan:
         )
         for i, host in enumerate(nameserver_hosts)
     )
-    groups, number = [], 0
+    groups, first = [], 0
     for group, hosts in zip(deployment.groups, broker_hosts, strict=True):
-        peers = []
-        for place, host in enumerate(hosts):
-            peers.append(
-                PeerSpec(
-                    id=f"n{place}",
-                    listen_port=deployment.listen_port + LISTEN_PORT_GAP * number,
-                    raft_port=deployment.raft_port + number if deployment.mode == DLEDGER else None,
-                    host=host.address,
-                    uid=layout.BROKER_UID + number,
-                    config=group.config,
-                )
+        peers = tuple(
+            PeerSpec(
+                id=f"n{number - first}",
+                listen_port=deployment.listen_port + LISTEN_PORT_GAP * number,
+                raft_port=deployment.raft_port + number if deployment.mode == DLEDGER else None,
+                host=host.address,
+                uid=layout.BROKER_UID + number,
+                config=group.config,
             )
-            number += 1
-        groups.append(GroupSpec(name=group.name, peers=tuple(peers)))
+            for number, host in enumerate(hosts, first)
+        )
+        groups.append(GroupSpec(name=group.name, peers=peers))
+        first += len(peers)
     spec = ClusterSpec(
         name=deployment.name,
         mode=deployment.mode,
@@ -414,10 +420,9 @@ def place_processes(deployment: Deployment) -> Plan:
         acl=deployment.acl,
         tls=deployment.tls,
     )
-    host_of = {server.name: host.name for server, host in zip(servers, nameserver_hosts, strict=True)}
-    for group_spec, hosts in zip(groups, broker_hosts, strict=True):
-        for peer, host in zip(group_spec.peers, hosts, strict=True):
-            host_of[spec.service_of(group_spec, peer)] = host.name
+    names = {host.address: host.name for host in deployment.hosts}
+    host_of = {server.name: names[server.host] for server in servers}
+    host_of |= {spec.service_of(group, peer): names[peer.host] for group, peer in spec.all_peers()}
     return Plan(deployment, spec, host_of)
 
 
@@ -432,6 +437,7 @@ def _nameserver_hosts(deployment: Deployment) -> list[HostSpec]:
 
 
 def _hosts_of(deployment: Deployment, group: Group, load: dict[str, int]) -> list[HostSpec]:
+    """Choose a host for each replica, and count it in ``load``, the number of brokers on each host."""
     if group.on:
         hosts = [_find_host(deployment, name, Role.BROKER, f"group {group.name}: on") for name in group.on]
         if len(set(group.on)) < len(group.on) and not deployment.share_hosts:
@@ -477,13 +483,13 @@ class SpecProblem:
     fix: str
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class ParsedDeployment:
     """A plan, or the problems that prevent one. ``lines`` maps each path of the file to its line."""
 
-    plan: Plan | None
-    problems: tuple[SpecProblem, ...]
-    lines: Mapping[str, int]
+    plan: Plan | None = None
+    problems: list[SpecProblem] = field(default_factory=list)
+    lines: dict[str, int] = field(default_factory=dict)
 
 
 MAX_FILE_BYTES = 1024 * 1024
@@ -524,9 +530,8 @@ def load_deployment(text: str, *, source: str) -> Plan:
     if parsed.plan is not None:
         return parsed.plan
     details = [f"{source}:{p.line}: {p.path + ': ' if p.path else ''}{p.what}: {p.fix}" for p in parsed.problems]
-    number = len(details)
     raise SpecError(
-        f"{source} has {number} mistake{'s' if number > 1 else ''}",
+        f"{source} has {plural(len(details), 'mistake')}",
         details=details,
         hint="fix what each line says; docs/production.md describes every key",
     )
@@ -534,24 +539,25 @@ def load_deployment(text: str, *, source: str) -> Plan:
 
 def parse_deployment(text: str) -> ParsedDeployment:
     """Parse a ``cluster.yaml`` and place its processes. Mistakes are returned as problems, never raised."""
-    problems: list[SpecProblem] = []
-    lines: dict[str, int] = {}
-    plan = None
+    result = ParsedDeployment()
     try:
         node = yaml.compose(bounded_yaml(text), Loader=YAML_LOADER)
     except yaml.YAMLError as error:
-        mark = getattr(error, "problem_mark", None)
-        what = f"not YAML: {getattr(error, 'problem', None) or error}"
-        problems.append(SpecProblem(mark.line + 1 if mark else 1, "", what, "fix the line's indentation or quoting"))
-        return ParsedDeployment(None, tuple(problems), lines)
-    if isinstance(node, yaml.MappingNode):
-        top = _Table(node, "", _TOP, problems, lines)
-        deployment = _deployment(top)
-        if deployment is not None and not problems:
-            plan = top.validate(lambda: place_processes(deployment))
-    else:
-        problems.append(SpecProblem(1, "", "not a mapping of keys", "begin with `name:`, `version:` and `hosts:`"))
-    return ParsedDeployment(plan, tuple(problems), lines)
+        line, what = describe_yaml_error(error)
+        return ParsedDeployment(problems=[SpecProblem(line, "", what, "fix the line's indentation or quoting")])
+    if not isinstance(node, yaml.MappingNode):
+        fix = "begin with `name:`, `version:` and `hosts:`"
+        return ParsedDeployment(problems=[SpecProblem(1, "", "not a mapping of keys", fix)])
+    top = _Table(node, "", _TOP, result)
+    if deployment := _deployment(top):
+        result.plan = top.validate(lambda: place_processes(deployment))
+    return result
+
+
+def describe_yaml_error(error: yaml.YAMLError) -> tuple[int, str]:
+    """Return the line of the error, from 1, and what is wrong there."""
+    mark = getattr(error, "problem_mark", None)
+    return mark.line + 1 if mark else 1, f"not YAML: {getattr(error, 'problem', None) or error}"
 
 
 _TOP: Final = (
@@ -579,7 +585,7 @@ def _deployment(top: _Table) -> Deployment | None:
     if environment is not None and environment not in tuple(Environment):
         top.report("environment", f"is {environment!r}", "write staging or production")
     arguments = {key: value for key, value in values.items() if value is not None}
-    return None if top.problems else top.validate(lambda: Deployment(**arguments))
+    return None if top.file.problems else top.validate(lambda: Deployment(**arguments))
 
 
 def _groups(top: _Table) -> tuple[Group | None, ...]:
@@ -597,47 +603,35 @@ def _keys(kind: type) -> tuple[str, ...]:
 
 
 class _Table:
-    """One mapping of the file. If ``valid_keys`` is None, it may have any key.
+    """One mapping of a ``file``, to whose problems and lines it adds. Without ``valid_keys``, it may have any key."""
 
-    All tables of a file share its ``problems`` and ``lines``.
-    """
-
-    def __init__(
-        self,
-        node: yaml.MappingNode,
-        path: str,
-        valid_keys: Sequence[str] | None,
-        problems: list[SpecProblem],
-        lines: dict[str, int],
-    ) -> None:
+    def __init__(self, node: yaml.MappingNode, path: str, valid_keys: Sequence[str], file: ParsedDeployment) -> None:
         self.path = path
         self.valid_keys = valid_keys
-        self.problems = problems
-        self.lines = lines
+        self.file = file
         self.line = node.start_mark.line + 1
         self.entries: dict[str, yaml.Node] = {}
         for key_node, value in node.value:
             key = str(key_node.value)
             line = key_node.start_mark.line + 1
-            if valid_keys is not None and key not in valid_keys:
+            if valid_keys and key not in valid_keys:
                 matches = difflib.get_close_matches(key, valid_keys, n=1)
                 suggestion = f"did you mean {matches[0]!r}? " if matches else ""
-                fix = f"{suggestion}keys here are {', '.join(valid_keys)}"
-                problems.append(SpecProblem(line, self.path_of(key), "unknown key", fix))
+                self.report(key, "unknown key", f"{suggestion}keys here are {', '.join(valid_keys)}", line=line)
             elif key in self.entries:
-                what = "occurs twice; YAML would silently use the last one"
-                problems.append(SpecProblem(line, self.path_of(key), what, "keep one of them"))
+                self.report(key, "occurs twice; YAML would silently use the last one", "keep one of them", line=line)
             else:
                 self.entries[key] = value
-                lines[self.path_of(key)] = line
+                file.lines[self.path_of(key)] = line
 
     def path_of(self, key: str) -> str:
         """Return the path of a key of this table, such as ``hosts[1].address``."""
         return f"{self.path}.{key}" if self.path else key
 
-    def report(self, key: str, what: str, fix: str) -> None:
-        """Record a problem at the line of a key."""
-        self.problems.append(SpecProblem(self.lines.get(self.path_of(key), self.line), self.path_of(key), what, fix))
+    def report(self, key: str, what: str, fix: str, *, line: int = 0) -> None:
+        """Record a problem of a key, by default at the line of that key."""
+        path = self.path_of(key)
+        self.file.problems.append(SpecProblem(line or self.file.lines.get(path, self.line), path, what, fix))
 
     def value(self, key: str, kind: str = "str") -> Any:
         """Return a value of the type ``kind``, as the classes above name it; None if it is missing or wrong."""
@@ -645,7 +639,7 @@ class _Table:
         if node is None:
             return None
         if kind == "Mapping[str, str]":
-            table = self.table(key, None)
+            table = self.table(key, ())
             return {name: text for name in table.entries if (text := table.value(name)) is not None} if table else None
         if kind == "tuple[str, ...]":
             if isinstance(node, yaml.SequenceNode) and all(isinstance(item, yaml.ScalarNode) for item in node.value):
@@ -679,22 +673,20 @@ class _Table:
             self.report(key, "is not a list of entries", "write each entry after a dash")
         else:
             for place, item in enumerate(node.value):
-                where = f"{self.path_of(key)}[{place}]"
                 if isinstance(item, yaml.MappingNode):
-                    yield _Table(item, where, valid_keys, self.problems, self.lines)
+                    yield _Table(item, self.path_of(f"{key}[{place}]"), valid_keys, self.file)
                 else:
-                    what, fix = "is not an entry of keys", f"its keys are {', '.join(valid_keys)}"
-                    self.problems.append(SpecProblem(item.start_mark.line + 1, where, what, fix))
+                    fix = f"its keys are {', '.join(valid_keys)}"
+                    self.report(f"{key}[{place}]", "is not an entry of keys", fix, line=item.start_mark.line + 1)
 
-    def table(self, key: str, valid_keys: Sequence[str] | None) -> _Table | None:
+    def table(self, key: str, valid_keys: Sequence[str]) -> _Table | None:
         """Return the table below a key; None if it is missing or not a mapping."""
         node = self.entries.get(key)
         if isinstance(node, yaml.MappingNode):
-            return _Table(node, self.path_of(key), valid_keys, self.problems, self.lines)
+            return _Table(node, self.path_of(key), valid_keys, self.file)
         if node is not None:
-            self.report(
-                key, "is not a mapping", f"its keys are {', '.join(valid_keys)}" if valid_keys else "write key: value"
-            )
+            fix = f"its keys are {', '.join(valid_keys)}" if valid_keys else "write key: value"
+            self.report(key, "is not a mapping", fix)
         return None
 
     def section(
@@ -706,9 +698,9 @@ class _Table:
 
     def build(self, kind: type[T], *, needed: Sequence[str] = ()) -> T | None:
         """Build ``kind`` from this table; None if it has problems."""
-        before = len(self.problems)
-        values = self.values(kind, self.valid_keys or (), needed=needed)
-        return self.validate(lambda: kind(**values)) if len(self.problems) == before else None
+        before = len(self.file.problems)
+        values = self.values(kind, self.valid_keys, needed=needed)
+        return self.validate(lambda: kind(**values)) if len(self.file.problems) == before else None
 
     def values(self, kind: type, keys: Sequence[str], *, needed: Sequence[str] = ()) -> dict[str, Any]:
         """Return the values of ``keys``, which are fields of ``kind``.
@@ -716,25 +708,19 @@ class _Table:
         ``needed`` are keys that must be there although their fields have a default.
         """
         values = {}
-        for attribute in fields(kind):
-            required = attribute.name in needed or (
-                attribute.default is MISSING and attribute.default_factory is MISSING
-            )
-            if attribute.name in keys and attribute.name in self.entries:
+        for attribute in (attribute for attribute in fields(kind) if attribute.name in keys):
+            if attribute.name in self.entries:
                 values[attribute.name] = self.value(attribute.name, str(attribute.type))
-            elif attribute.name in keys and required:
+            elif attribute.name in needed or (attribute.default is MISSING and attribute.default_factory is MISSING):
                 self.report(attribute.name, "is missing", f"add `{attribute.name}:`")
         return values
 
     def validate(self, make: Callable[[], T]) -> T | None:
-        """Return the result of ``make``.
-
-        A SpecError becomes a problem at the key with which its text begins.
-        """
+        """Return the result of ``make``. A SpecError becomes a problem at the key with which its text begins."""
         try:
             return make()
         except SpecError as error:
-            name = re.split("[=: ]", error.what)[0]
-            place = next((place for place in (self.path_of(name), name) if place in self.lines), self.path)
-            self.problems.append(SpecProblem(self.lines.get(place, self.line), place, error.what, error.hint))
+            name, lines = re.split("[=: ]", error.what)[0], self.file.lines
+            path = next((path for path in (self.path_of(name), name) if path in lines), self.path)
+            self.file.problems.append(SpecProblem(lines.get(path, self.line), path, error.what, error.hint))
             return None

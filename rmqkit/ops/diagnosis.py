@@ -35,31 +35,31 @@ _SECRET_NAMES: Final = re.compile(r"plain_acl\.yml|.*\.key|.*key\.pem|.*\.p12|.*
 
 def read_documents(paths: Sequence[Path]) -> list[Document]:
     """Read every configuration file that ``paths`` name or contain. Raises :class:`UsageError` if there is none."""
-    by_path: dict[Path, Document] = {}
+    kinds: dict[Path, FileKind] = {}
     for path in paths:
-        files = [path]
-        if path.is_dir():
-            files = [file for file in _below(path, MAX_DEPTH) if not _is_left_out(file)]
-        elif not path.exists():
+        if not path.exists():
             raise UsageError(
                 f"{path} does not exist", hint="name a cluster.yaml, a rendered folder, a broker.conf or a .env"
             )
-        for file in files:
-            kind = _kind(file, explicit=file == path)
-            if kind is not None:
-                by_path[file] = _document(file, kind)
-        if not path.is_dir() and path not in by_path:
+        if path.is_dir():
+            files = [file for file in _below(path, MAX_DEPTH) if not _is_unused_compose(file)]
+            kinds |= {file: kind for file in files if (kind := _kind(file, explicit=False))}
+        elif kind := _kind(path, explicit=True):
+            kinds[path] = kind
+        else:
             raise UsageError(
                 f"{path} is not a file type that the doctor knows",
                 hint="give a cluster.yaml, a Compose file, a .env, or a broker.conf (with brokerName or dLeger keys)",
             )
-    documents = list(by_path.values())
+    documents = [_document(file, kind) for file, kind in kinds.items()]
     if not any(document.kind is not FileKind.SECRET for document in documents):
         names = ", ".join(map(str, paths))
         raise UsageError(
             f"nothing to check in {names}", hint="it holds no cluster.yaml, .env, Compose file or broker.conf"
         )
-    return _with_composes(documents)
+    # A `.env` that was given alone needs the Compose file beside it.
+    composes = [_compose_beside(Path(env.path).parent, env.text) for env in documents if env.kind is FileKind.ENV]
+    return documents + [_document(file, FileKind.COMPOSE) for file in composes if file and file not in kinds]
 
 
 def _document(file: Path, kind: FileKind) -> Document:
@@ -142,18 +142,10 @@ def _compose_beside(folder: Path, env: str) -> Path | None:
     return next((folder / name for name in names if (folder / name).is_file()), None)
 
 
-def _is_left_out(file: Path) -> bool:
+def _is_unused_compose(file: Path) -> bool:
     """Return whether this is one of rmqkit's own Compose files, and its folder is for the other one."""
     env = file.parent / ".env"
     return file.name in _OWN_COMPOSES and file != _compose_beside(file.parent, read_text(env) if env.is_file() else "")
-
-
-def _with_composes(documents: list[Document]) -> list[Document]:
-    """Add the Compose file beside a `.env` that was given alone."""
-    paths = {document.path for document in documents}
-    envs = [document for document in documents if document.kind is FileKind.ENV]
-    composes = [_compose_beside(Path(document.path).parent, document.text) for document in envs]
-    return documents + [_document(file, FileKind.COMPOSE) for file in composes if file and str(file) not in paths]
 
 
 def _below(folder: Path, depth: int) -> Iterator[Path]:
@@ -187,25 +179,18 @@ class Diagnosis:
         return not self.has(Level.ERROR) and not self.has(Level.UNCHECKED)
 
 
-Machine = Callable[[Sequence[Member]], MachineFacts]
-"""Examines a machine, and the stores that these brokers have there."""
-Network = Callable[[Sequence[Member]], NetworkFacts]
-"""Connects to these brokers, their peers and their NameServers."""
-
-
 def examine_paths(
     paths: Sequence[Path],
     *,
     version: str | None = None,
-    machine: Machine | None = None,
-    network: Network | None = None,
+    machine: Callable[[Sequence[Member]], MachineFacts] | None = None,
+    network: Callable[[Sequence[Member]], NetworkFacts] | None = None,
     host: str | None = None,
 ) -> Diagnosis:
     """Run all checks on the files below ``paths``.
 
-    ``machine`` and ``network`` are examined, too, if they are given. ``host`` is the name that the files have for this
-    machine. Raises :class:`UsageError` if there is nothing to examine, or if no broker in the files is for this
-    machine.
+    ``machine`` and ``network`` collect further facts about the brokers, if they are given. ``host`` is this machine's
+    name in the files. Raises :class:`UsageError` if there is nothing to examine, or if no broker is for this machine.
     """
     documents = read_documents(paths)
     mounted: dict[str, Document] = {}
@@ -253,9 +238,8 @@ def members_of_this_machine(members: Sequence[Member], *, host: str | None, addr
     """
     if host is not None:
         return [member for member in members if host in (member.host, member.address)]
-    if len({(member.view, member.machine or member.address) for member in members}) <= len(
-        {member.view for member in members}
-    ):
+    machines = {(member.view, member.machine or member.address) for member in members}
+    if len(machines) == len({view for view, _ in machines}):
         return list(members)
     return [member for member in members if (peer := member.own_peer) is not None and peer.host in addresses]
 
@@ -388,11 +372,8 @@ def engine_facts(
     """
     stores = {member.store.value for member in members if member.store}
     places = {store: store if store.startswith("/") else f"{facts.root}/volumes" for store in stores}
-    files = max(
-        (parse_int(member.process["@nofile"].value) or 0 for member in members if "@nofile" in member.process),
-        default=0,
-    )
-    text = _run_probe(engine, sorted(set(places.values())), image=image, files=files)
+    limits = [parse_int(member.process["@nofile"].value) or 0 for member in members if "@nofile" in member.process]
+    text = _run_probe(engine, sorted(set(places.values())), image=image, files=max(limits, default=0))
     parts = (part.partition("\n") for part in re.split("^== ", text, flags=re.MULTILINE)[1:])
     sections = {name: body for name, _, body in parts}
     kernel = _proc_facts(lambda name: sections.get(name, ""))
@@ -473,9 +454,7 @@ def clock_offset(pool: ChannelPool, address: str, *, timeout_s: float) -> tuple[
 def _valid(addresses: Iterable[str]) -> set[str]:
     valid = set()
     for address in addresses:
-        try:
+        with suppress(RmqkitError):
             parse_address(address)
-        except RmqkitError:
-            continue
-        valid.add(address)
+            valid.add(address)
     return valid

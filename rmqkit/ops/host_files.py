@@ -13,7 +13,7 @@ from typing import Final
 
 from rmqkit.errors import UsageError, plural
 from rmqkit.ops.deployment import HostSpec, Plan
-from rmqkit.spec.broker_conf import DATA_DIR, broker_config, nameserver_config
+from rmqkit.spec.broker_conf import DATA_DIR, nameserver_config
 from rmqkit.spec.compose import Variable, compose_file, group_by_section, variable_prefix, with_tls
 from rmqkit.spec.spec import GroupSpec, NameServerSpec, PeerSpec
 from rmqkit.spec.timing import STOCK
@@ -132,12 +132,8 @@ def broker_conf(plan: Plan, host: HostSpec, group: GroupSpec, peer: PeerSpec) ->
     """Return the ``broker.conf`` for running a broker without Docker, with a comment for each key."""
     home = _home(host, plan.spec.service_of(group, peer))
     root = f"{home}/store"
-    config = broker_config(plan.spec, group, peer) | {
-        "storePathRootDir": root,
-        "storePathCommitLog": f"{root}/commitlog",
-    }
-    if config.get("sendMessageThreadPoolNums") == "auto":  # only the image's entrypoint knows it
-        config["sendMessageThreadPoolNums"] = str(plan.threads(host))
+    config = plan.broker_config(host, group, peer)
+    config |= {"storePathRootDir": root, "storePathCommitLog": f"{root}/commitlog"}
     sizes = plan.broker_heap_mb(host), plan.broker_direct_mb(host)
     opts = _jvm_options(plan, sizes, home=home, broker=True)
     lines = [

@@ -10,7 +10,7 @@ from typing import Final
 from rmqkit.errors import SpecError
 from rmqkit.ops.deployment import HostSpec, Plan, PodNetwork, megabytes
 from rmqkit.spec import layout
-from rmqkit.spec.broker_conf import DATA_DIR, broker_config, nameserver_config
+from rmqkit.spec.broker_conf import DATA_DIR, nameserver_config
 from rmqkit.spec.compose import literal, with_tls
 from rmqkit.spec.security import ACL_PATH
 from rmqkit.spec.spec import GroupSpec, NameServerSpec, PeerSpec, check_unique
@@ -27,7 +27,7 @@ NAMESERVER_CPU_M: Final = 250
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Workload:
-    """One process. ``group`` and ``peer`` are empty for a NameServer.
+    """One process. ``name`` is that of its objects. ``group`` and ``peer`` are empty for a NameServer.
 
     ``address`` is the host under which clients reach it; ``ports`` maps the name of each port to its number.
     ``memory_mb`` is the memory that it needs without page cache, ``limit_mb`` its limit (0 for none), both in MiB.
@@ -35,6 +35,7 @@ class Workload:
     """
 
     name: str
+    service: str
     host: HostSpec
     address: str
     uid: int
@@ -53,6 +54,7 @@ def _nameserver(plan: Plan, server: NameServerSpec) -> Workload:
     needed = heap + NAMESERVER_OVERHEAD_MB
     return Workload(
         name=server.name,
+        service=server.name,
         host=host,
         address=server.host,
         uid=server.uid,
@@ -69,15 +71,13 @@ def _nameserver(plan: Plan, server: NameServerSpec) -> Workload:
 
 
 def _broker(plan: Plan, group: GroupSpec, peer: PeerSpec) -> Workload:
-    name = plan.spec.service_of(group, peer)
-    host = _host(plan, name)
+    service = plan.spec.service_of(group, peer)
+    host = _host(plan, service)
     heap, direct = plan.broker_heap_mb(host), plan.broker_direct_mb(host)
     needed = heap + direct + BROKER_OVERHEAD_MB
-    config = broker_config(plan.spec, group, peer)
-    if config.get("sendMessageThreadPoolNums") == "auto":  # it would count all cores of the node
-        config["sendMessageThreadPoolNums"] = str(plan.threads(host))
     return Workload(
-        name=name,
+        name=f"{_dns_name(group.name)}{peer.id}",
+        service=service,
         host=host,
         address=peer.host,
         uid=peer.uid,
@@ -86,7 +86,7 @@ def _broker(plan: Plan, group: GroupSpec, peer: PeerSpec) -> Workload:
             "RMQ_DIRECT": f"{direct}m",
             **_java_opts(plan, broker=True),
             **({"RMQ_TIMING": timing} if (timing := plan.deployment.brokers.timing) != STOCK else {}),
-            **{f"RMQ_CONF_{key}": value for key, value in config.items()},
+            **{f"RMQ_CONF_{key}": value for key, value in plan.broker_config(host, group, peer).items()},
         },
         ports={"listen": peer.listen_port, "fast": peer.vip_port, "raft": peer.replication_port},
         memory_mb=needed,
@@ -161,13 +161,10 @@ def kubernetes_files(plan: Plan) -> dict[str, str]:
     """
     _check(plan)
     plan = _with_service_names(plan)
-    files = {
-        f"{FOLDER}/nameservers.yaml": _manifest(plan, [_nameserver(plan, server) for server in plan.spec.nameservers])
-    }
+    groups = {"nameservers": [_nameserver(plan, server) for server in plan.spec.nameservers]}
     for group in plan.spec.groups:
-        members = [_broker(plan, group, peer) for peer in group.peers]
-        files[f"{FOLDER}/group-{_dns_name(group.name)}.yaml"] = _manifest(plan, members)
-    return files
+        groups[f"group-{_dns_name(group.name)}"] = [_broker(plan, group, peer) for peer in group.peers]
+    return {f"{FOLDER}/{name}.yaml": _manifest(plan, name, members) for name, members in groups.items()}
 
 
 def namesrv_addr(plan: Plan) -> str:
@@ -229,22 +226,21 @@ def _with_service_names(plan: Plan) -> Plan:
     return replace(plan, spec=plan.spec.replace(nameservers=servers, groups=tuple(groups)))
 
 
-def _manifest(plan: Plan, members: list[Workload]) -> str:
-    objects: list[Mapping[str, Node]] = []
-    if not _uses_host_network(plan):
-        objects += [_service(plan, workload) for workload in members]
-    objects += [_disruption_budget(plan, members[0]), *(_stateful_set(plan, workload) for workload in members)]
-    texts = [yaml_text(workload) for workload in objects]
-    return f"# {plan.deployment.name} ({plan.deployment.environment}). {HEAD}\n" + "---\n".join(texts)
+def _manifest(plan: Plan, name: str, members: list[Workload]) -> str:
+    """Return the objects of one group of brokers, or of all NameServers."""
+    labels = _group_labels(plan, members[0])
+    budget = Commented({"maxUnavailable": 1, "selector": {"matchLabels": labels}}, BUDGET)
+    objects = [
+        *(_service(plan, workload) for workload in members if not _uses_host_network(plan)),
+        _object(plan, "PodDisruptionBudget", "policy/v1", name=name, labels=labels, spec=budget),
+        *(_stateful_set(plan, workload) for workload in members),
+    ]
+    return f"# {plan.deployment.name} ({plan.deployment.environment}). {HEAD}\n" + "---\n".join(objects)
 
 
-def _object(plan: Plan, kind: str, version: str, name: str, labels: Mapping[str, str]) -> dict[str, Node]:
-    metadata: dict[str, Node] = {"name": name, "namespace": plan.deployment.name, "labels": labels}
-    return {"apiVersion": version, "kind": kind, "metadata": metadata}
-
-
-def _name(workload: Workload) -> str:
-    return f"{_dns_name(workload.group)}{workload.peer}" if workload.group else workload.name
+def _object(plan: Plan, kind: str, version: str, *, name: str, labels: Mapping[str, str], spec: Node) -> str:
+    metadata: Node = {"name": name, "namespace": plan.deployment.name, "labels": labels}
+    return yaml_text({"apiVersion": version, "kind": kind, "metadata": metadata, "spec": spec})
 
 
 def _group_labels(plan: Plan, workload: Workload) -> dict[str, str]:
@@ -258,41 +254,33 @@ def _pod_labels(plan: Plan, workload: Workload) -> dict[str, str]:
     return _group_labels(plan, workload) | {layout.LABEL_PEER: workload.peer or workload.name}
 
 
-def _service(plan: Plan, workload: Workload) -> Mapping[str, Node]:
-    ports: list[Node] = [{"name": name, "port": port} for name, port in workload.ports.items()]
-    spec: dict[str, Node] = {
+def _service(plan: Plan, workload: Workload) -> str:
+    labels = _pod_labels(plan, workload)
+    spec: Node = {
         "publishNotReadyAddresses": Commented(value=True, comment=NOT_READY),
-        "selector": _pod_labels(plan, workload),
-        "ports": ports,
+        "selector": labels,
+        "ports": [{"name": name, "port": port} for name, port in workload.ports.items()],
     }
-    return _object(plan, "Service", "v1", _name(workload), _pod_labels(plan, workload)) | {
-        "spec": Commented(spec, ADDRESS)
-    }
+    return _object(plan, "Service", "v1", name=workload.name, labels=labels, spec=Commented(spec, ADDRESS))
 
 
-def _disruption_budget(plan: Plan, workload: Workload) -> Mapping[str, Node]:
-    name = f"group-{_dns_name(workload.group)}" if workload.group else "nameservers"
-    spec: Node = {"maxUnavailable": 1, "selector": {"matchLabels": _group_labels(plan, workload)}}
-    budget = _object(plan, "PodDisruptionBudget", "policy/v1", name, _group_labels(plan, workload))
-    return budget | {"spec": Commented(spec, BUDGET)}
-
-
-def _stateful_set(plan: Plan, workload: Workload) -> Mapping[str, Node]:
+def _stateful_set(plan: Plan, workload: Workload) -> str:
     """Return a StatefulSet with one replica.
 
     A single StatefulSet for a group would not do: each broker has its own address, ports and user, and Kubernetes would
     restart the replicas in the order of their numbers, whichever of them leads.
     """
+    labels = _pod_labels(plan, workload)
     spec: dict[str, Node] = {
         "replicas": 1,
-        "serviceName": _name(workload),
-        "selector": {"matchLabels": _pod_labels(plan, workload)},
+        "serviceName": workload.name,
+        "selector": {"matchLabels": labels},
         "updateStrategy": Commented({"type": "OnDelete"}, ON_DELETE),
-        "template": {"metadata": {"labels": _pod_labels(plan, workload)}, "spec": _pod(plan, workload)},
+        "template": {"metadata": {"labels": labels}, "spec": _pod(plan, workload)},
     }
     if workload.host.store == "volume" or not _uses_host_network(plan):
         spec["volumeClaimTemplates"] = [_claim(plan, workload)]
-    return _object(plan, "StatefulSet", "apps/v1", _name(workload), _pod_labels(plan, workload)) | {"spec": spec}
+    return _object(plan, "StatefulSet", "apps/v1", name=workload.name, labels=labels, spec=spec)
 
 
 def _claim(plan: Plan, workload: Workload) -> Node:
@@ -324,11 +312,13 @@ def _pod(plan: Plan, workload: Workload) -> Mapping[str, Node]:
     else:
         pod |= _anti_affinity(plan, workload)
         if workload.group:
-            pod["initContainers"] = Commented([_dns_init_container(plan, workload)], RESOLVABLE)
+            script = f"until getent hosts {workload.address}; do sleep 1; done"
+            resolve: Node = {"name": "address", **_container_defaults(plan), "command": ["sh", "-c", script]}
+            pod["initContainers"] = Commented([resolve], RESOLVABLE)
     pod["containers"] = [_container(plan, workload)]
     volumes = [volume for volume, _ in _secrets(plan, workload)]
     if _uses_host_network(plan) and workload.host.store != "volume":
-        path = f"{workload.host.store}/{workload.name}"
+        path = f"{workload.host.store}/{workload.service}"
         volumes.insert(0, {"name": "data", "hostPath": {"path": path, "type": "Directory"}})
     if volumes:
         pod["volumes"] = volumes
@@ -347,10 +337,7 @@ def _anti_affinity(plan: Plan, workload: Workload) -> dict[str, Node]:
         "whenUnsatisfiable": "ScheduleAnyway",
         "labelSelector": selector,
     }
-    return {
-        "affinity": {"podAntiAffinity": rule},
-        "topologySpreadConstraints": Commented([spread], ZONES),
-    }
+    return {"affinity": {"podAntiAffinity": rule}, "topologySpreadConstraints": Commented([spread], ZONES)}
 
 
 def _container_defaults(plan: Plan) -> dict[str, Node]:
@@ -359,11 +346,6 @@ def _container_defaults(plan: Plan) -> dict[str, Node]:
         "imagePullPolicy": "IfNotPresent" if plan.deployment.image else Commented("Never", NOT_PULLED),
         "securityContext": {"allowPrivilegeEscalation": False, "capabilities": {"drop": ["ALL"]}},
     }
-
-
-def _dns_init_container(plan: Plan, workload: Workload) -> Node:
-    script = f"until getent hosts {workload.address}; do sleep 1; done"
-    return {"name": "address", **_container_defaults(plan), "command": ["sh", "-c", script]}
 
 
 def _container(plan: Plan, workload: Workload) -> Node:

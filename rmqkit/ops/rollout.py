@@ -41,7 +41,7 @@ from rmqkit.errors import (
 from rmqkit.ops.changes import Action, Batch, Change, RolloutPlan, compare, order_changes, refusals
 from rmqkit.ops.deployment import Environment, read_text
 from rmqkit.ops.diagnosis import engine_facts
-from rmqkit.ops.doctor import Document, FileKind, build_snapshot, diagnose
+from rmqkit.ops.doctor import Document, FileKind, build_snapshot, by_check, diagnose
 from rmqkit.ops.doctor.model import ConfigSnapshot, Level, MachineFacts, NetworkFacts, Problem, parse_peers
 from rmqkit.ops.site import (
     HostView,
@@ -109,9 +109,7 @@ class HealthMonitor:
         members, nameservers = members_of(self.survey.present), nameservers_of(running)
         affected = {change.group for change in self.changes if change.interrupts}
         groups = [name for name in members.groups if name in affected or "" in affected]
-        running_groups = [
-            name for name in groups if self._is_majority(name, lambda container: container.status == "running")
-        ]
+        running_groups = [name for name in groups if self._is_majority(name, running)]
         leader_ids: dict[str, str] = {}
         views: list[str] = []
 
@@ -127,11 +125,8 @@ class HealthMonitor:
         try:
             wait_until(probe, label="a leader of each group is seen", timeout_s=LEADER_TIMEOUT_S, every_s=0.5)
         except WaitTimeoutError as error:
-            if any(
-                self._is_majority(name, lambda container: container.up)
-                for name in running_groups
-                if name not in leader_ids
-            ):
+            healthy = [container for container in running if container.up]
+            if any(self._is_majority(name, healthy) for name in running_groups if name not in leader_ids):
                 raise ClusterError(
                     f"Docker reports running brokers, but no leader is visible from here: {error.last_seen}",
                     details=views,
@@ -146,13 +141,10 @@ class HealthMonitor:
         leaders = self.members.replication.controllers(self.pool, self.members.peers, timeout_s=2.0)
         return next((self.controllers.get(leader, "") for leader in leaders.values() if leader), "")
 
-    def _is_majority(self, group: str, predicate: Callable[[Container], bool]) -> bool:
-        """Return whether ``predicate`` holds for most members of a group.
-
-        Members without a container count as false.
-        """
+    def _is_majority(self, group: str, containers: Sequence[Container]) -> bool:
+        """Return whether most members of a group are among ``containers``. Some members may have no container."""
         members = sum(name == group for name, _ in raft_addresses(self.survey.present))
-        return sum(predicate(container) for container in self.survey.present if container.group == group) * 2 > members
+        return sum(container.group == group for container in containers) * 2 > members
 
     def unhealthy(self) -> frozenset[Key]:
         """Return the running processes that will be stopped and are not healthy.
@@ -209,8 +201,6 @@ class HealthMonitor:
         )
 
     def _wait_until_resolved(self, find_problems: Callable[[], list[str]], *, label: str, hint: str) -> None:
-        """Wait until ``find_problems`` returns none."""
-
         def probe() -> bool | Pending:
             return Pending("; ".join(problems)) if (problems := find_problems()) else True
 
@@ -226,16 +216,11 @@ class HealthMonitor:
 
         A broker that finds no NameServer when it starts registers half a minute later.
         """
-        started = {
-            change.service for change in batch.changes if not change.group and change.action is not Action.REMOVE
-        }
+        started = {change.service for change in batch.changes if change.desired}
+        addresses = [address for address, name in self.nameservers.items() if name in started]
 
         def find_problems() -> list[str]:
-            answers = [
-                ask_nameserver(self.pool, address, timeout_s=2.0)
-                for address, name in self.nameservers.items()
-                if name in started
-            ]
+            answers = [ask_nameserver(self.pool, address, timeout_s=2.0) for address in addresses]
             return [f"{answer.address}: {answer.error}" for answer in answers if answer.error]
 
         hint = "is their port open between this machine and the hosts?"
@@ -292,12 +277,11 @@ class HealthMonitor:
             if peer.group in groups
         )
         known = nameservers_of(self.survey.present) if self.todo else self.nameservers
-        return replace(self.members, peers=tuple(filter(None, peers))), [
-            address for address in self.nameservers if address in known
-        ]
+        nameservers = [address for address in self.nameservers if address in known]
+        return replace(self.members, peers=tuple(filter(None, peers))), nameservers
 
     def _without_unreachable(self, group: GroupStatus) -> GroupStatus:
-        """Leave out the peers that cannot be healthy, because their leader has another address of theirs.
+        """Leave out the peers that cannot be healthy, because their leader knows them by another address.
 
         Until it is changed, a leader has the old address of a moved broker, and afterwards only the new one. In
         Controller mode, brokers find each other through the controllers.
@@ -467,19 +451,16 @@ def prepare_stores(engine: DockerCommand, stores: Mapping[str, int], *, image: s
     ``stores`` maps a directory of the host to a uid. Raises MachineError if a directory belongs to another user; only
     empty directories of root are given away.
     """
-    mounts, arguments = [], []
-    for number, (path, uid) in enumerate(stores.items()):
-        mounts += ["--volume", f"{path}:/stores/{number}"]
-        arguments += [f"/stores/{number}", str(uid)]
+    paths = {f"/stores/{number}": path for number, path in enumerate(stores)}
+    mounts = [word for target, path in paths.items() for word in ("--volume", f"{path}:{target}")]
+    arguments = [word for target, path in paths.items() for word in (target, str(stores[path]))]
     result = engine.try_run(
         *("run", "--rm", "--network", "none", "--pull", "never", "--user", "0:0"),
         *("--cap-drop", "ALL", "--cap-add", "CHOWN", "--cap-add", "DAC_READ_SEARCH", *mounts, "--entrypoint", "sh"),
         *(image, "-c", _PREPARE, "prepare", *arguments),
     )
-    paths = list(stores)
     lines = [line.split() for line in result.stdout.splitlines()]
-    taken = [(paths[int(words[1].rpartition("/")[2])], words[2]) for words in lines if words[0] == "taken"]
-    if taken:
+    if taken := [(paths[words[1]], words[2]) for words in lines if words[0] == "taken"]:
         raise MachineError(
             f"{engine}: a store directory belongs to somebody else",
             details=[f"{path}: owner {owner}, wanted {stores[path]}" for path, owner in taken],
@@ -488,11 +469,11 @@ def prepare_stores(engine: DockerCommand, stores: Mapping[str, int], *, image: s
         )
     if result.returncode != 0:
         raise MachineError(
-            f"{engine}: could not make the store directories {', '.join(paths)}",
+            f"{engine}: could not make the store directories {', '.join(stores)}",
             details=last_lines(result.stderr),
             hint="the lines above are docker's own; by hand: `install -d -o UID PATH` on that host",
         )
-    return [paths[int(words[1].rpartition("/")[2])] for words in lines if words[0] == "empty"]
+    return [paths[words[1]] for words in lines if words[0] == "empty"]
 
 
 def abandoned_stores(order: Iterable[Batch], empty: Collection[Key], replicas: Mapping[str, int]) -> tuple[str, ...]:
@@ -551,8 +532,8 @@ def hand_over(
     *,
     replication: Replication,
     on_step: Callable[[str], None],
-) -> bool:
-    """Transfer leadership to the first of ``successors`` that can take it, and return whether that worked.
+) -> None:
+    """Transfer leadership to the first of ``successors`` that can take it.
 
     A transfer that fails is not an error: the group elects a new leader when the old one stops.
     """
@@ -572,9 +553,8 @@ def hand_over(
             obstacle = error.what
             break
         on_step(f"{group.name}: {leader} transferred leadership to {successor} in {time.monotonic() - began:.1f} s")
-        return True
+        return
     on_step(f"{group.name}: {leader} leads and is stopped without a handover, so an election follows: {obstacle}")
-    return False
 
 
 def examine_hosts(
@@ -591,9 +571,8 @@ def examine_hosts(
     def examine(engine: DockerCommand) -> MachineFacts:
         view = by_host[engine.host]
         assert view.facts is not None
-        ours = frozenset[int]().union(
-            *(ports_of(container) for container in view.containers if container.status == "running")
-        )
+        running = [container for container in view.containers if container.status == "running"]
+        ours = frozenset(port for container in running for port in ports_of(container))
         return engine_facts(engine, view.facts, members[engine.host], image=site.plan.spec.image_ref, ours=ours)
 
     machines = dict(zip(site.engines, site.map_engines(examine), strict=True))
@@ -604,12 +583,13 @@ def examine_hosts(
         for _, peer in site.plan.brokers_on(host)
         if (facts := by_host[host.name].facts) is not None
     }
-    known = {(finding.check.name, finding.where, finding.detail) for finding in diagnose(snapshot)}
-    findings: dict[tuple[str, str, str], Problem] = {}
-    for name, machine in machines.items():
-        on_host = replace(snapshot, machine=machine, here=members[name], network=NetworkFacts(clock_offsets=offsets))
-        findings |= {(finding.check.name, finding.where, finding.detail): finding for finding in diagnose(on_host)}
-    return _warnings([findings[key] for key in findings if key not in known], where=f"{where} on its hosts")
+    snapshots = (
+        replace(snapshot, machine=machine, here=members[name], network=NetworkFacts(clock_offsets=offsets))
+        for name, machine in machines.items()
+    )
+    known = set(diagnose(snapshot))
+    findings = dict.fromkeys(finding for on_host in snapshots for finding in diagnose(on_host) if finding not in known)
+    return _warnings(findings, where=f"{where} on its hosts")
 
 
 def ports_of(process: Process) -> set[int]:
@@ -628,29 +608,27 @@ def ports_of(process: Process) -> set[int]:
 
 def _check_ports(machines: Mapping[str, MachineFacts], changes: Sequence[Change]) -> None:
     taken = [
-        (f"{change.host}: port {port}", f", which {change.service} needs", port)
+        (change.host, port, change.service)
         for change in changes
         if change.desired and change.action is not Action.KEEP
         for port in sorted(ports_of(change.desired) & machines[change.host].listening)
     ]
     if taken:
-        first, _, port = taken[0]
+        details = [f"{host}: port {port}, which {service} needs" for host, port, service in taken]
+        host, port, _ = taken[0]
         raise PortInUseError(
-            f"{first} is taken by something that is not of this deployment",
-            details=[where + needed for where, needed, _ in taken] if len(taken) > 1 else (),
+            f"{host}: port {port} is taken by something that is not of this deployment",
+            details=details if len(details) > 1 else (),
             hint=f"see which process listens there: `ss -ltnp 'sport = :{port}'`; stop it, or choose other `ports` in "
             "the specification",
         )
 
 
-def _warnings(findings: Sequence[Problem], *, where: str) -> list[str]:
+def _warnings(findings: Collection[Problem], *, where: str) -> list[str]:
     """Return the warnings as lines. Raises UsageError if there is an error."""
     errors = [finding for finding in findings if finding.check.severity is Level.ERROR]
     if errors:
-        lines = [
-            (f"{finding.check.name}: {finding.check.what}: {finding.where}: {finding.detail}. Fix: {finding.check.fix}")
-            for finding in errors[:8]
-        ]
+        lines = [f"{e.check.name}: {e.check.what}: {e.where}: {e.detail}. Fix: {e.check.fix}" for e in errors[:8]]
         if len(errors) > len(lines):
             lines.append(f"and {len(errors) - len(lines)} more")
         raise UsageError(
@@ -658,11 +636,11 @@ def _warnings(findings: Sequence[Problem], *, where: str) -> list[str]:
             details=lines,
             hint="fix them; `rmqkit doctor` on the specification explains each one",
         )
-    details: dict[str, list[str]] = {}
-    for finding in findings:
-        if finding.check.severity is not Level.ADVICE:
-            details.setdefault(finding.check.name, []).append(finding.detail)
-    return [f"doctor warns: {name}: {'; '.join(dict.fromkeys(places))}" for name, places in details.items()]
+    return [
+        f"doctor warns: {check.name}: {'; '.join(dict.fromkeys(place.detail for place in places))}"
+        for check, places in by_check(findings).items()
+        if check.severity is not Level.ADVICE
+    ]
 
 
 STEP_TIMEOUT_S: Final = 180.0

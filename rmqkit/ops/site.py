@@ -115,11 +115,9 @@ class RemoteBackend(Backend):
         self.engines = dict(engines)
 
     def unsupported_reason(self, feature: Feature, run: str = "") -> str:  # noqa: ARG002
-        """Return the same reason for every feature: rmqkit only kills, stops, freezes and starts these processes."""
         return "this cluster is a deployment: rmqkit can only kill, stop, freeze and start its containers"
 
     def project_containers(self, project: str) -> list[ProjectContainer]:  # noqa: ARG002 - all are of one project
-        """Return the deployment's containers on every host that answered."""
         return list(self.containers)
 
     def state(self, container_id: str) -> ProcessState:
@@ -182,12 +180,8 @@ def attached(
     hosts = None
     if any(view.error is None for view in views):
         addresses = {host.name: host.address for host in deployment.hosts}
-        present = [container for view in views for container in view.containers]
         hosts = RemoteBackend(
-            [
-                ProjectContainer(container.id, container.labels, container.environment, addresses[container.host])
-                for container in present
-            ],
+            [ProjectContainer(c.id, c.labels, c.environment, addresses[c.host]) for c in Survey(tuple(views)).present],
             {container.id: view.engine for view in views for container in view.containers},
         )
     return Cluster.attach(
@@ -309,7 +303,7 @@ class Survey:
     """What the engines of all hosts report, in the order of the specification, and the processes that should run."""
 
     views: tuple[HostView, ...]
-    desired: tuple[Desired, ...] = field(default=())
+    desired: tuple[Desired, ...] = ()
 
     @property
     def present(self) -> tuple[Container, ...]:
@@ -392,16 +386,14 @@ def nameservers_of(present: Sequence[Container]) -> list[str]:
 
     After an interrupted deploy, some brokers know more than others.
     """
-    known = [container.config.get("namesrvAddr", "").split(";") for container in present if container.group]
-    return (
-        [address for address in known[0] if address and all(address in addresses for addresses in known)]
-        if known
-        else []
-    )
+    lists = [container.config.get("namesrvAddr", "").split(";") for container in present if container.group]
+    if not lists:
+        return []
+    return [address for address in lists[0] if address and all(address in addresses for addresses in lists)]
 
 
 @dataclass(frozen=True, slots=True)
-class Row:
+class ProcessRow:
     """One process of a host, its container, and what a deploy would do. ``error``: its engine did not answer."""
 
     host: str
@@ -432,7 +424,7 @@ class Row:
 class Overview:
     """The processes on all hosts, and the status of the cluster."""
 
-    rows: tuple[Row, ...]
+    rows: tuple[ProcessRow, ...]
     status: ClusterStatus
 
     @property
@@ -472,10 +464,10 @@ def overview(site: Site, *, status: ClusterStatus | None = None) -> Overview:
     errors = {view.engine.host: view.error.what for view in hosts.views if view.error is not None}
     containers = {(container.host, container.service): container for container in hosts.present}
     unreachable = [process for process in hosts.desired if process.host in errors]
-    rows = [Row(process.host, process.service, error=errors[process.host]) for process in unreachable]
+    rows = [ProcessRow(process.host, process.service, error=errors[process.host]) for process in unreachable]
     # Images are not compared: the table shows whether all processes run the same one.
     changes = compare((process for process in hosts.desired if process.host not in errors), hosts.present, {})
-    rows += [Row(c.host, c.service, containers.get((c.host, c.service)), c) for c in changes]
+    rows += [ProcessRow(c.host, c.service, containers.get((c.host, c.service)), c) for c in changes]
     order = list(site.engines)
     return Overview(tuple(sorted(rows, key=lambda row: order.index(row.host))), status)
 
@@ -495,10 +487,8 @@ def take_down(site: Site, *, volumes: bool, on_step: Callable[[str], None]) -> l
     hosts = survey(site)
     errors = [hosts.error] if hosts.error is not None else []
     containers = {view.engine.host: view.containers for view in hosts.views if view.error is None}
-    removed = set()
 
     def stop_host(engine: DockerCommand) -> None:
-        """Take one host down. Hosts run in parallel, because a broker takes 5 s to stop."""
         host = engine.host
         if host not in containers:
             return
@@ -510,15 +500,14 @@ def take_down(site: Site, *, volumes: bool, on_step: Callable[[str], None]) -> l
         except RmqkitError as error:
             errors.append(error)
             return
-        removed.add(host)
         on_step(f"{host}: {len(containers[host])} processes down, {'volumes removed' if volumes else 'stores kept'}")
 
-    site.map_engines(stop_host)
+    site.map_engines(stop_host)  # in parallel, because a broker takes 5 s to stop
     for further in errors[1:]:
         errors[0].add_note(str(further))
     if errors:
         raise errors[0]
-    return [host for host in site.engines if host in removed]
+    return [host for host in containers if containers[host] or volumes]
 
 
 @dataclass(frozen=True, slots=True)

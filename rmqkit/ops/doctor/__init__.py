@@ -6,14 +6,14 @@ It does no I/O: :mod:`rmqkit.ops.diagnosis` reads the files and examines the mac
 from __future__ import annotations
 
 import posixpath
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from enum import StrEnum
 from functools import partial
 from pathlib import PurePath
 from typing import Final
 
-from rmqkit.ops.deployment import Environment, Plan, parse_deployment
+from rmqkit.ops.deployment import Environment, parse_deployment
 from rmqkit.ops.doctor import keys, machine, peers
 from rmqkit.ops.doctor.model import (
     CONF_VIEW,
@@ -27,6 +27,7 @@ from rmqkit.ops.doctor.model import (
     Member,
     ParseNote,
     Problem,
+    grouped,
 )
 from rmqkit.ops.doctor.parsers import (
     EnvFile,
@@ -43,6 +44,7 @@ from rmqkit.ops.host_files import host_env
 from rmqkit.resources import stock_compose_file
 from rmqkit.spec.compose import compose_file
 from rmqkit.spec.security import SECRET_NAME, Account, AclFile
+from rmqkit.spec.spec import ClusterSpec
 
 checks: Final = Checks()
 checks.error(
@@ -94,6 +96,11 @@ def diagnose(snapshot: ConfigSnapshot) -> list[Problem]:
         occurrences += (occurrence for detect in check.detectors for occurrence in detect(snapshot))
         findings += [Problem(check, where, detail) for where, detail in dict.fromkeys(occurrences)]
     return sorted(findings, key=lambda finding: list(Level).index(finding.check.severity))
+
+
+def by_check(findings: Iterable[Problem]) -> dict[Check, list[Problem]]:
+    """Group findings by their check, so that each explanation is needed only once."""
+    return {places[0].check: places for places in grouped(findings, lambda finding: finding.check)}
 
 
 class FileKind(StrEnum):
@@ -208,36 +215,29 @@ def _containers(
 
     A `.env` with variables of rmqkit and no Compose file belongs to rmqkit's own Compose file.
     """
-    composes = [document for document in documents if document.kind is FileKind.COMPOSE]
+    envs, composes, manifests = (
+        [document for document in documents if document.kind is kind]
+        for kind in (FileKind.ENV, FileKind.COMPOSE, FileKind.MANIFEST)
+    )
+    read = partial(read_compose, version=version, open_file=open_file)
     hosts: list[tuple[EnvFile, ServiceReader]] = []
-    with_env = set()
-    for document in documents:
-        host = document.host or "this host"
-        if document.kind is not FileKind.ENV:
-            continue
+    for document in envs:
         env = read_env(document.text, document.path)
         notes += env.notes
-        compose_files = [
-            (compose.text, compose.path) for compose in composes if _folder(compose.path) == _folder(document.path)
-        ]
-        with_env |= {path for _, path in compose_files}
-        if not compose_files and "RMQ_" in document.text:
-            compose_files = [(stock_compose_file(), "docker-compose.dledger.yml")]
-        for text, source in compose_files:
-            services = read_compose(text, source=source, env=env, host=host, version=version, open_file=open_file)
+        beside = [(file.text, file.path) for file in composes if _folder(file.path) == _folder(document.path)]
+        if not beside and "RMQ_" in document.text:
+            beside = [(stock_compose_file(), "docker-compose.dledger.yml")]
+        for text, source in beside:
+            services = read(text, source=source, env=env, host=document.host or "this host")
             if services.off and not services.members and not services.servers:
                 notes.append(ParseNote("nothing-runs", f"{document.path}:1", "every process is switched off"))
             hosts.append((env, services))
             yield services
-    manifests = {document.path: document.text for document in documents if document.kind is FileKind.MANIFEST}
-    if manifests:
-        yield read_manifests(manifests, version=version)
-    for document in composes:
-        if document.path not in with_env:
-            no_env, host = EnvFile(document.path, {}), document.host or "this host"
-            yield read_compose(
-                document.text, source=document.path, env=no_env, host=host, version=version, open_file=open_file
-            )
+    yield read_manifests({file.path: file.text for file in manifests}, version=version)
+    folders_with_env = {_folder(file.path) for file in envs}
+    for file in composes:
+        if _folder(file.path) not in folders_with_env:
+            yield read(file.text, source=file.path, env=EnvFile(file.path, {}), host=file.host or "this host")
     if len(hosts) > 1:
         notes += _switches(hosts)
 
@@ -249,12 +249,9 @@ def _switches(hosts: Sequence[tuple[EnvFile, ServiceReader]]) -> Iterator[ParseN
         running = [env for env, services in hosts if name in services.switches and name not in services.off]
         variable = next(services.switches[name] for _, services in hosts if name in services.switches)
         if not running:
-            env = hosts[0][0]
-            place = env.variables[variable].where if variable in env.variables else f"{env.source}:1"
-            yield ParseNote("runs-nowhere", place, f"{variable} is 0 on all {len(hosts)} hosts")
+            yield ParseNote("runs-nowhere", hosts[0][0].where(variable), f"{variable} is 0 on all {len(hosts)} hosts")
         for env in running[1:]:
-            place = env.variables[variable].where if variable in env.variables else f"{env.source}:1"
-            yield ParseNote("runs-twice", place, f"{variable}=1, as in {running[0].source}")
+            yield ParseNote("runs-twice", env.where(variable), f"{variable}=1, as in {running[0].source}")
 
 
 def _secrets(documents: Sequence[Document]) -> Iterator[ParseNote]:
@@ -271,7 +268,7 @@ def _secrets(documents: Sequence[Document]) -> Iterator[ParseNote]:
 
 def _acl(documents: Sequence[Document], members: Sequence[Member]) -> Iterator[ParseNote]:
     """Compare each plain_acl.yml with the peers of its brokers' groups, and with the files of these peers."""
-    groups: dict[str, dict[str, Document]] = {}
+    groups: dict[str, dict[str, Sequence[Account]]] = {}
     for document in documents:
         if document.acl is None:
             continue
@@ -279,21 +276,20 @@ def _acl(documents: Sequence[Document], members: Sequence[Member]) -> Iterator[P
             # It is beside the broker.conf or, for Docker, beside the `.env`.
             if not member.flag("aclEnable") or _folder(document.path) != _folder(member.source):
                 continue
-            name = member.get("dLegerGroup") or member.get("brokerName")
-            groups.setdefault(name, {})[document.path] = document
+            groups.setdefault(member.group, {})[document.path] = document.acl.accounts
             if not member.flag("enableDLegerCommitLog"):
                 continue
-            group = [other for other in members if other.get("dLegerGroup") == name]
+            group = [other for other in members if other.get("dLegerGroup") == member.group]
             # Peers whose files are not among the documents are known only by their Raft addresses.
             peers = {other.get("brokerIP1") for other in group} | {peer.host for peer in member.peers or ()}
             missing = document.acl.unlisted(sorted(peers - {"", member.get("brokerIP1")}))
             if missing:
                 yield ParseNote("acl-peers-unlisted", f"{document.path}:1", f"{', '.join(missing)} not listed")
     for files in groups.values():
-        yield from _accounts({path: file.acl.accounts for path, file in files.items() if file.acl})
+        yield from _differing_accounts(files)
 
 
-def _accounts(files: Mapping[str, Sequence[Account]]) -> Iterator[ParseNote]:
+def _differing_accounts(files: Mapping[str, Sequence[Account]]) -> Iterator[ParseNote]:
     first: dict[str, tuple[str, Account]] = {}
     for path, accounts in files.items():
         for account in accounts:
@@ -316,48 +312,40 @@ def _spec(document: Document) -> ConfigSnapshot:
     if plan is None:
         return snapshot
     snapshot.staging = plan.deployment.environment is Environment.STAGING
-    places = _SpecPlaces(document.path, parsed.lines, plan)
+
+    def first_of(*paths: str) -> str:
+        return f"{document.path}:{next((parsed.lines[path] for path in paths if path in parsed.lines), 1)}"
+
+    def where(host: int, service: str, key: str) -> str:
+        return first_of(*_deciding_paths(plan.spec, host, service, key))
+
     compose = compose_file(plan.spec)
     for number, host in enumerate(plan.deployment.hosts):
         env = read_env(host_env(plan, host, compose.variables), document.path)
-        where = partial(places.of, number)
-        services = read_compose(compose.text, source=document.path, env=env, host=host.name, where=where)
+        services = read_compose(compose.text, source=env.source, env=env, host=host.name, where=partial(where, number))
         snapshot.members += services.members
         snapshot.servers += services.servers
-        snapshot.hosts.append(HostSize(host.name, host.memory_mb, places.first(f"hosts[{number}].memory")))
+        snapshot.hosts.append(HostSize(host.name, host.memory_mb, first_of(f"hosts[{number}].memory")))
     return snapshot
 
 
-@dataclass(frozen=True, slots=True)
-class _SpecPlaces:
-    """Finds the line of a specification that decides a value of a broker."""
-
-    source: str
-    lines: Mapping[str, int]
-    plan: Plan
-
-    def first(self, *paths: str) -> str:
-        """Return the location of the first of ``paths`` that the file contains."""
-        return f"{self.source}:{next((self.lines[path] for path in paths if path in self.lines), 1)}"
-
-    def of(self, host: int, service: str, key: str) -> str:
-        """Return the location of the value of a key of one service."""
-        spec = self.plan.spec
-        groups = {spec.service_of(entry, peer): n for n, entry in enumerate(spec.groups) for peer in entry.peers}
-        group = groups.get(service, 0)
-        paths = {
-            "brokerIP1": (f"hosts[{host}].address",),
-            "@store": (f"hosts[{host}].store", f"hosts[{host}].name"),
-            "@heap": ("brokers.heap", f"hosts[{host}].memory"),
-            "@nofile": ("brokers.nofile",),
-            "@memory": ("brokers.memory_limit",),
-            "@timing": ("brokers.timing",),
-            "listenPort": ("ports.listen",),
-            "dLegerPeers": (f"groups[{group}].replicas", f"groups[{group}].on", "share_hosts"),
-            "namesrvAddr": ("nameservers.on",),
-            "sendMessageThreadPoolNums": ("brokers.threads", f"hosts[{host}].cores"),
-        }.get(key, (f"groups[{group}].config.{key}", f"brokers.config.{key}"))
-        return self.first(*paths, f"groups[{group}].name", "groups")
+def _deciding_paths(spec: ClusterSpec, host: int, service: str, key: str) -> tuple[str, ...]:
+    """Return the paths in a specification that may decide a value of a service, the most specific first."""
+    groups = {spec.service_of(entry, peer): n for n, entry in enumerate(spec.groups) for peer in entry.peers}
+    group = groups.get(service, 0)
+    paths = {
+        "brokerIP1": (f"hosts[{host}].address",),
+        "@store": (f"hosts[{host}].store", f"hosts[{host}].name"),
+        "@heap": ("brokers.heap", f"hosts[{host}].memory"),
+        "@nofile": ("brokers.nofile",),
+        "@memory": ("brokers.memory_limit",),
+        "@timing": ("brokers.timing",),
+        "listenPort": ("ports.listen",),
+        "dLegerPeers": (f"groups[{group}].replicas", f"groups[{group}].on", "share_hosts"),
+        "namesrvAddr": ("nameservers.on",),
+        "sendMessageThreadPoolNums": ("brokers.threads", f"hosts[{host}].cores"),
+    }.get(key, (f"groups[{group}].config.{key}", f"brokers.config.{key}"))
+    return *paths, f"groups[{group}].name", "groups"
 
 
 def _folder(path: str) -> str:

@@ -154,11 +154,8 @@ checks.warning(
 def _value_unreadable(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     for member in snapshot.members:
         for key, setting in member.settings.items():
-            if (
-                key in KEYS
-                and not re.fullmatch(KINDS[KEYS[key].kind], setting.value)
-                and (key, setting.value) not in _IMAGE_PLACEHOLDERS
-            ):
+            parsed = key not in KEYS or re.fullmatch(KINDS[KEYS[key].kind], setting.value)
+            if not parsed and (key, setting.value) not in _IMAGE_PLACEHOLDERS:
                 yield setting.where, f"{key}={setting.value!r} is not a {KEYS[key].kind}"
             elif key in _CHOICES and setting.value.strip() not in _CHOICES[key]:
                 yield setting.where, f"{key}={setting.value!r} is not one of {', '.join(_CHOICES[key])}"
@@ -341,9 +338,8 @@ def _role_not_registered(member: Member) -> bool:
 )
 @wrong_value("enableDLegerCommitLog")
 def _queue_ends_cut(member: Member) -> bool:
-    return (
-        member.flag("enableDLegerCommitLog") and not member.flag(_RECHECK) and needs_reput_recheck(member.version or "")
-    )
+    affected = member.flag("enableDLegerCommitLog") and needs_reput_recheck(member.version or "")
+    return affected and not member.flag(_RECHECK)
 
 
 @checks.warning(
@@ -380,9 +376,7 @@ def _slave_without_id(member: Member) -> bool:
 )
 def _tls_in_broker_conf(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     for member in snapshot.members:
-        for key in member.settings:
-            if key.startswith("tls."):
-                yield member.where(key), f"{key}={member.get(key)}"
+        yield from (member.found(key) for key in member.settings if key.startswith("tls."))
 
 
 @checks.warning(

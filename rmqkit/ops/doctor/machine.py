@@ -18,6 +18,7 @@ from rmqkit.ops.doctor.model import (
     Member,
     Occurrence,
     Setting,
+    StoreFacts,
     is_loopback,
     wrong_value,
 )
@@ -147,9 +148,9 @@ def _store_relative(member: Member) -> bool:
 )
 def _store_volatile(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     yield from _below(snapshot, _VOLATILE)
-    for where, path, fstype, _, _ in _stores(snapshot):
-        if fstype in _IN_MEMORY:
-            yield where, f"{path} is on {fstype}"
+    for store, disk in _stores(snapshot):
+        if disk.fstype in _IN_MEMORY:
+            yield store.where, f"{store.value} is on {disk.fstype}"
 
 
 @checks.warning(
@@ -222,12 +223,11 @@ def parse_int(text: str) -> int | None:
 
 def requested_bytes(process: Mapping[str, Setting]) -> int:
     """Return the heap and direct memory of a process. Direct memory is like the heap if it is not set."""
-    heap = _value(process, "@heap")
-    direct = _value(process, "@direct")
-    return heap + (direct or heap)
+    heap = _bytes_of(process, "@heap")
+    return heap + (_bytes_of(process, "@direct") or heap)
 
 
-def _value(process: Mapping[str, Setting], key: str) -> int:
+def _bytes_of(process: Mapping[str, Setting], key: str) -> int:
     return (size_bytes(process[key].value) or 0) if key in process else 0
 
 
@@ -277,7 +277,7 @@ def _compose_refuses(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
 )
 def _heap_over_limit(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     for item in snapshot.processes:
-        limit, heap = _value(item.process, "@memory"), _value(item.process, "@heap")
+        limit, heap = _bytes_of(item.process, "@memory"), _bytes_of(item.process, "@heap")
         if limit and heap >= limit:
             yield item.process["@heap"].where, f"{item.name}: {_mb(heap)} of heap in {_mb(limit)}"
 
@@ -293,7 +293,7 @@ def _heap_over_memory(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
         if heap >= memory_mb * 2**20:
             yield where, f"host {name}: {_mb(heap)} of {memory_mb} MB"
     local = [member for member in snapshot.here if "@heap" in member.process]
-    heap = sum(_value(member.process, "@heap") for member in local)
+    heap = sum(_bytes_of(member.process, "@heap") for member in local)
     if snapshot.machine and local and heap >= snapshot.machine.memory_mb * 2**20:
         yield local[0].process["@heap"].where, f"this machine: {_mb(heap)} of {snapshot.machine.memory_mb} MB"
 
@@ -307,8 +307,8 @@ def _heap_over_memory(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
 )
 def _no_page_cache(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     for item in snapshot.members:
-        limit, requested = _value(item.process, "@memory"), requested_bytes(item.process)
-        if limit * (1 - PAGE_CACHE_SHARE) < requested and _value(item.process, "@heap") < limit:
+        limit, requested = _bytes_of(item.process, "@memory"), requested_bytes(item.process)
+        if limit * (1 - PAGE_CACHE_SHARE) < requested and _bytes_of(item.process, "@heap") < limit:
             yield item.process["@heap"].where, f"{item.name}: {_mb(requested)} of {_mb(limit)}"
     for name, memory_mb, where, heap, requested in _memory_by_host(snapshot):
         total = memory_mb * 2**20
@@ -321,7 +321,7 @@ def _memory_by_host(snapshot: ConfigSnapshot) -> Iterator[tuple[str, int, str, i
     for host in snapshot.hosts:
         for view in dict.fromkeys(item.view for item in snapshot.processes):
             local = [item for item in snapshot.processes if item.view == view and item.host == host.name]
-            heap = sum(_value(item.process, "@heap") for item in local)
+            heap = sum(_bytes_of(item.process, "@heap") for item in local)
             if heap:
                 yield host.name, host.memory_mb, host.where, heap, sum(requested_bytes(item.process) for item in local)
 
@@ -597,9 +597,8 @@ def _broker_ip_not_here(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
 )
 def _port_in_use(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     for member, machine in _local_members(snapshot):
-        claims = {
-            port: purpose for port, purpose in claimed_ports(member).items() if port != member.listen_port + HA_OFFSET
-        }
+        claims = claimed_ports(member)
+        claims.pop(member.listen_port + HA_OFFSET, None)
         open_ports = [port for port in claims if port in machine.listening]
         if open_ports and len(open_ports) < len(claims):
             ports = ", ".join(f"{port} ({claims[port]})" for port in open_ports)
@@ -629,9 +628,9 @@ def _ephemeral_port(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     fix="free some space, or move the store; docs/scaling.md explains how much disk it needs",
 )
 def _store_full(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
-    for where, path, _, total, free in _stores(snapshot):
-        if total and 1 - free / total > CLEAN_RATIO:
-            yield where, f"{path}: {100 * (1 - free / total):.0f} % used"
+    for store, disk in _stores(snapshot):
+        if disk.total and (used := 1 - disk.free / disk.total) > CLEAN_RATIO:
+            yield store.where, f"{store.value}: {100 * used:.0f} % used"
 
 
 @checks.warning(
@@ -641,16 +640,15 @@ def _store_full(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     fix="use a separate disk; docs/scaling.md explains how much it needs",
 )
 def _store_small(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
-    for where, path, _, _, free in _stores(snapshot):
-        if free < MIN_STORE_BYTES:
-            yield where, f"{path}: {free // 2**20} MB free"
+    for store, disk in _stores(snapshot):
+        if disk.free < MIN_STORE_BYTES:
+            yield store.where, f"{store.value}: {_mb(disk.free)} free"
 
 
-def _stores(snapshot: ConfigSnapshot) -> Iterator[tuple[str, str, str, int, int]]:
+def _stores(snapshot: ConfigSnapshot) -> Iterator[tuple[Setting, StoreFacts]]:
     for member, machine in _local_members(snapshot):
-        facts = machine.stores.get(member.store.value) if member.store else None
-        if facts and member.store:
-            yield member.store.where, member.store.value, facts.fstype, facts.total, facts.free
+        if member.store and (disk := machine.stores.get(member.store.value)):
+            yield member.store, disk
 
 
 @checks.error(
@@ -687,11 +685,9 @@ def _clock_free_running(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
 def _peer_unreachable(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     for member in snapshot.members:
         for peer in member.peers or ():
-            if snapshot.network and peer.address in snapshot.network.failures:
-                yield (
-                    member.where("dLegerPeers"),
-                    f"{peer.id} at {peer.address}: {snapshot.network.failures[peer.address]}",
-                )
+            if peer.address in snapshot.network.failures:
+                reason = snapshot.network.failures[peer.address]
+                yield member.where("dLegerPeers"), f"{peer.id} at {peer.address}: {reason}"
 
 
 @checks.error(
@@ -703,7 +699,7 @@ def _peer_unreachable(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
 def _namesrv_unreachable(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     for member in snapshot.members:
         for address in member.nameservers:
-            if snapshot.network and address in snapshot.network.failures:
+            if address in snapshot.network.failures:
                 yield member.where("namesrvAddr"), f"{address}: {snapshot.network.failures[address]}"
 
 
@@ -715,7 +711,7 @@ def _namesrv_unreachable(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
 )
 def _clock_offset(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     # The offsets are relative to our clock, which may itself be wrong. So compare the brokers with each other.
-    offsets = snapshot.network.clock_offsets if snapshot.network else {}
+    offsets = snapshot.network.clock_offsets
     last = min(offsets, key=lambda address: offsets[address][1], default="")
     for member in snapshot.members:
         address = f"{member.get('brokerIP1')}:{member.listen_port}"

@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import ipaddress
 import posixpath
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import StrEnum
 from functools import partialmethod
+from typing import TypeVar
 
 from rmqkit.spec.versions import release
+
+T = TypeVar("T")
 
 CONF_VIEW = "plain"
 """Brokers as configuration files describe them."""
@@ -97,9 +100,7 @@ class Member:
         return (4, 5, 1) if self.version == "store_with_dledger" else release(self.version or "")
 
     def flag(self, key: str) -> bool:
-        """Return whether a flag is set, as Boolean.parseBoolean reads it: ``True`` is true, «true » with a blank is
-        not.
-        """
+        """Return a flag as Boolean.parseBoolean reads it: case is ignored, but a blank at its end makes it false."""
         setting = self.settings.get(key)
         return setting is not None and setting.value.lower() == "true"
 
@@ -107,6 +108,10 @@ class Member:
         """Return the location of a key, or the beginning of the broker's description if the key is not set."""
         setting = self.settings.get(key)
         return setting.where if setting is not None else f"{self.source}:{self.line}"
+
+    def found(self, key: str) -> Occurrence:
+        """Return the location of a key, and its value or that it has none."""
+        return self.where(key), f"{key}={self.get(key)}" if key in self.settings else f"{key} is not set"
 
     def number(self, key: str, default: int) -> int:
         """Return a whole number, or the default if the value is not one, as in RocketMQ."""
@@ -147,6 +152,16 @@ class Member:
         if self.host is not None or not is_loopback(own):
             return self.host
         return own if self.raft == BROKER else f"localhost of {posixpath.dirname(self.source)}"
+
+    @property
+    def compose_file(self) -> str | None:
+        """The Compose file or manifest that runs its container; None if it uses the network of its host."""
+        return self.container.file if self.container else None
+
+    @property
+    def group(self) -> str:
+        """The value of dLegerGroup, or else of brokerName."""
+        return self.get("dLegerGroup") or self.get("brokerName")
 
     @property
     def address(self) -> str:
@@ -235,7 +250,7 @@ class ConfigSnapshot:
     staging: bool = False
     machine: MachineFacts | None = None
     here: Sequence[Member] = ()
-    network: NetworkFacts | None = None
+    network: NetworkFacts = field(default_factory=NetworkFacts)
 
     @property
     def processes(self) -> list[Member]:
@@ -258,32 +273,32 @@ class ConfigSnapshot:
 
         Compose files and manifests in one folder may be alternatives. So containers of two files are not one cluster.
         """
-        clusters: dict[tuple[str, str], list[Member]] = {}
-        for member in self.members:
-            clusters.setdefault((member.view, member.container.file if member.container else ""), []).append(member)
-        return list(clusters.values())
+        return grouped(self.members, lambda member: (member.view, member.compose_file or ""))
 
     def groups(self) -> list[list[Member]]:
-        """Return the members of each cluster by dLegerGroup, or by brokerName if that is not set."""
-        groups: dict[tuple[int, str], list[Member]] = {}
-        for number, members in enumerate(self.clusters()):
-            for member in members:
-                name = member.get("dLegerGroup") or member.get("brokerName")
-                groups.setdefault((number, name), []).append(member)
-        return list(groups.values())
+        """Return the members of each cluster by their group."""
+        return [group for members in self.clusters() for group in grouped(members, lambda member: member.group)]
 
     def raft_groups(self) -> list[list[Member]]:
         """Return the groups of brokers, and those of controllers.
 
         Controllers in different folders that use loopback addresses are alternatives, as in RocketMQ's examples.
         """
-        groups: dict[tuple[str, str, str], list[Member]] = {}
-        for member in self.controllers:
-            example = any(is_loopback(peer.host) for peer in member.peers or ())
-            folder = posixpath.dirname(member.source) if example else ""
-            place = member.container.file if member.container else folder
-            groups.setdefault((member.view, place, member.get("controllerDLegerGroup")), []).append(member)
-        return [*self.groups(), *groups.values()]
+
+        def group_of(controller: Member) -> Hashable:
+            example = any(is_loopback(peer.host) for peer in controller.peers or ())
+            folder = posixpath.dirname(controller.source) if example else ""
+            return controller.view, controller.compose_file or folder, controller.get("controllerDLegerGroup")
+
+        return [*self.groups(), *grouped(self.controllers, group_of)]
+
+
+def grouped(items: Iterable[T], key: Callable[[T], Hashable]) -> list[list[T]]:
+    """Return a list for each value of ``key``, in the order of their first occurrence."""
+    groups: dict[Hashable, list[T]] = {}
+    for item in items:
+        groups.setdefault(key(item), []).append(item)
+    return list(groups.values())
 
 
 def entries(text: str) -> tuple[str, ...]:
@@ -346,16 +361,12 @@ def wrong_value(key: str) -> Callable[[Callable[[Member], bool]], Detector]:
     """Return a decorator for a function that says whether ``key`` is wrong, or missing, in the file of a broker."""
 
     def decorate(is_wrong: Callable[[Member], bool]) -> Detector:
-        def detector(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
-            for member in filter(is_wrong, snapshot.members):
-                yield member.where(key), f"{key}={member.get(key)}" if key in member.settings else f"{key} is not set"
-
-        return detector
+        return lambda snapshot: (member.found(key) for member in snapshot.members if is_wrong(member))
 
     return decorate
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, eq=False)
 class Check:
     """A kind of problem, with its detectors. ``why`` names its source: a class of RocketMQ, or an issue."""
 

@@ -13,6 +13,7 @@ from typing import Any, Final, Self
 import yaml
 
 from rmqkit.errors import SpecError
+from rmqkit.ops.deployment import describe_yaml_error
 from rmqkit.ops.doctor.model import (
     COMPOSE_VIEW,
     CONTROLLER,
@@ -30,6 +31,7 @@ from rmqkit.spec.yaml_text import YAML_LOADER, bounded_yaml
 
 _NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
 _LINE = re.compile(r"\s*(?:export\s+)?([A-Za-z_][A-Za-z0-9_.]*)\s*=\s*(.*)$")
+_REFERENCE = re.compile(rf"\$([${{]|{_NAME.pattern})")
 _OPERATORS: Final = (":-", ":+", ":?", "-", "+", "?")
 MAX_VALUE_LENGTH: Final = 128 * 1024
 """Linux starts no process with a longer argument or variable (MAX_ARG_STRLEN)."""
@@ -44,9 +46,7 @@ _PLACEHOLDER: Final = re.compile(
 
 
 def is_template(text: str) -> bool:
-    """Return whether something has to be filled in first: ``{{ … }}``, ``${A}``, or a value such as ``@A@`` or
-    ``YOUR_IP``.
-    """
+    """Return whether a file has placeholders: ``{{ … }}``, ``${A}``, or a value such as ``@A@`` or ``YOUR_IP``."""
     return _PLACEHOLDER.search(text) is not None
 
 
@@ -76,14 +76,11 @@ def read_properties(text: str, source: str, *, first_line: int = 1) -> tuple[dic
             notes.append(ParseNote("key-twice", where, f"{key}, also at {settings[key].where}"))
         settings[key] = Setting(value, where)
         if re.search(r"(?<!\\)(\\\\)*\\u(?![0-9A-Fa-f]{4})", line):
-            notes.append(
-                ParseNote("unreadable", where, rf"{line[:60]}: Java reads \u as the start of a character's code")
-            )
+            detail = rf"{line[:60]}: Java reads \u as the start of a character's code"
+            notes.append(ParseNote("unreadable", where, detail))
         elif re.match(r"[A-Za-z]:\\[^\\]", match[2]):
-            finding = "backslashes-lost" if value.isprintable() else "unreadable"
-            notes.append(
-                ParseNote(finding, where, f"{key}={match[2]} is read as {value!r}: write / or \\\\ instead of \\")
-            )
+            detail = f"{key}={match[2]} is read as {value!r}: write / or \\\\ instead of \\"
+            notes.append(ParseNote("backslashes-lost" if value.isprintable() else "unreadable", where, detail))
     return settings, notes
 
 
@@ -102,10 +99,9 @@ class EnvFile:
     variables: Mapping[str, Setting]
     notes: tuple[ParseNote, ...] = ()
 
-    @property
-    def values(self) -> dict[str, str]:
-        """The variables without their locations."""
-        return {name: setting.value for name, setting in self.variables.items()}
+    def where(self, name: str) -> str:
+        """Return the location of a variable, or the beginning of the file if it is not set."""
+        return self.variables[name].where if name in self.variables else f"{self.source}:1"
 
 
 def read_env(text: str, source: str) -> EnvFile:
@@ -122,19 +118,12 @@ def read_env(text: str, source: str) -> EnvFile:
         if match is None:
             notes.append(ParseNote("unreadable", where, f"not NAME=value: {line.strip()[:60]}"))
             continue
-        name, value = match[1], match[2]
-        if value.startswith("'") and value.rstrip().endswith("'") and len(value.rstrip()) > 1:
-            value = value.rstrip()[1:-1].replace("\\'", "'").replace("\\\\", "\\")
-        else:
-            if value.startswith('"') and value.rstrip().endswith('"') and len(value.rstrip()) > 1:
-                value = value.rstrip()[1:-1]
-            else:
-                value = re.sub(r"(^|\s)#.*$", "", value).strip()
-            try:
-                value = substitute(value, values)[0]
-            except SpecError as error:
-                notes.append(ParseNote("unreadable", where, f"{name}: {error.what}"))
-                break
+        name = match[1]
+        try:
+            value = _env_value(match[2], values)
+        except SpecError as error:
+            notes.append(ParseNote("unreadable", where, f"{name}: {error.what}"))
+            break
         budget -= len(value)
         if budget < 0:
             notes.append(ParseNote("unreadable", where, f"the variables have more than {MAX_TOTAL_LENGTH} characters"))
@@ -146,6 +135,13 @@ def read_env(text: str, source: str) -> EnvFile:
     return EnvFile(source, variables, tuple(notes))
 
 
+def _env_value(text: str, variables: Mapping[str, str]) -> str:
+    if quoted := re.fullmatch(r"'(.*)'\s*", text):
+        return quoted[1].replace("\\'", "'").replace("\\\\", "\\")
+    quoted = re.fullmatch(r'"(.*)"\s*', text)
+    return substitute(quoted[1] if quoted else re.sub(r"(^|\s)#.*$", "", text).strip(), variables)[0]
+
+
 def substitute(text: str, variables: Mapping[str, str], *, depth: int = 0) -> tuple[str, list[str]]:
     """Substitute variables in ``text`` as Compose does.
 
@@ -154,50 +150,30 @@ def substitute(text: str, variables: Mapping[str, str], *, depth: int = 0) -> tu
     """
     if depth > MAX_NESTING:
         raise SpecError(f"variables nested more than {MAX_NESTING} levels deep", hint="write the value itself")
-    out: list[str] = []
-    used: list[str] = []
-    index = length = 0
-    while index < len(text):
-        if text[index] != "$" or index + 1 == len(text):
-            end = text.find("$", index + 1)
-            end = len(text) if end < 0 else end
-            out.append(text[index:end])
-            index = end
-        elif text[index + 1] == "$":
-            out.append("$")
-            index += 2
-        elif text[index + 1] == "{":
-            end = _find_closing_brace(text, index + 2)
-            value, names = _expand(text[index + 2 : end], variables, depth)
-            out.append(value)
-            used += names
+    result, used, index = "", list[str](), 0
+    while len(result) <= MAX_VALUE_LENGTH and (match := _REFERENCE.search(text, index)):
+        result += text[index : match.start()]
+        index = match.end()
+        if match[1] == "{":
+            end = _find_closing_brace(text, index)
+            value, names = _expand(text[index:end], variables, depth)
             index = end + 1
         else:
-            match = _NAME.match(text, index + 1)
-            if match is None:
-                out.append("$")
-                index += 1
-            else:
-                used.append(match[0])
-                out.append(variables.get(match[0], ""))
-                index = match.end()
-        length += len(out[-1])
-        if length > MAX_VALUE_LENGTH:
-            raise SpecError(f"a value of more than {MAX_VALUE_LENGTH} characters", hint="shorten it")
-    return "".join(out), used
+            value, names = ("$", []) if match[1] == "$" else (variables.get(match[1], ""), [match[1]])
+        result += value
+        used += names
+    result += text[index:]
+    if len(result) > MAX_VALUE_LENGTH:
+        raise SpecError(f"a value of more than {MAX_VALUE_LENGTH} characters", hint="shorten it")
+    return result, used
 
 
 def _find_closing_brace(text: str, index: int) -> int:
     depth = 1
-    while index < len(text):
-        if text.startswith("${", index):
-            depth += 1
-            index += 1
-        elif text[index] == "}":
-            depth -= 1
-            if not depth:
-                return index
-        index += 1
+    for brace in re.compile(r"\$\{|\}").finditer(text, index):
+        depth += -1 if brace[0] == "}" else 1
+        if not depth:
+            return brace.start()
     return len(text)
 
 
@@ -350,12 +326,12 @@ def read_manifests(texts: Mapping[str, str], *, version: str | None = None) -> S
         for _, config, key, file in sorted(files, key=lambda entry: entry[0] == path):
             configs.setdefault(config, {})[key] = file
         reader.source = path
-        reader.read(_pods([manifest for source, manifest in objects if source == path], configs))
-        for manifest in (
-            manifest for source, manifest in objects if source == path and manifest.get("kind") == "Broker"
-        ):
-            where = f"{path}:{getattr(manifest['kind'], 'line', 1)}"
-            reader.notes.append(ParseNote("broker-not-read", where, "a Broker of the RocketMQ operator"))
+        manifests = [manifest for source, manifest in objects if source == path]
+        reader.read(_pods(manifests, configs))
+        for kind in (manifest["kind"] for manifest in manifests if manifest.get("kind") == "Broker"):
+            reader.notes.append(
+                ParseNote("broker-not-read", f"{path}:{kind.line}", "a Broker of the RocketMQ operator")
+            )
     for source, config, key, file in files:
         if file not in reader.files and BROKER_KEYS.search(file.text):
             # No container here mounts it, or a script copies it. How that starts the broker is unknown.
@@ -382,9 +358,8 @@ def _pods(objects: Sequence[Mapping[str, Any]], configs: Mapping[str, Mapping[st
 
 
 def _not_yaml(error: yaml.YAMLError, source: str) -> ParseNote:
-    mark = getattr(error, "problem_mark", None)
-    place = f"{source}:{mark.line + 1 if mark else 1}"
-    return ParseNote("unreadable", place, f"not YAML: {getattr(error, 'problem', None) or error}")
+    line, what = describe_yaml_error(error)
+    return ParseNote("unreadable", f"{source}:{line}", what)
 
 
 def _name(manifest: Mapping[str, Any]) -> str:
@@ -454,15 +429,9 @@ _PROGRAMS: Final = {
 _ENTRYPOINT: Final = {"broker": "mqbroker", "nameserver": "mqnamesrv", "namesrv": "mqnamesrv"}
 """The program that the entrypoint of some images runs for the first word of a command."""
 _FLAGS: Final = {
-    "-c": "conf",
-    "--configFile": "conf",
-    "-bc": "conf",
-    "-n": "namesrv",
-    "--namesrvAddr": "namesrv",
-    "-p": "print",
-    "--printConfigItem": "print",
-    "-m": "print",
-    "--printImportantConfig": "print",
+    **dict.fromkeys(("-c", "--configFile", "-bc"), "conf"),
+    **dict.fromkeys(("-n", "--namesrvAddr"), "namesrv"),
+    **dict.fromkeys(("-p", "--printConfigItem", "-m", "--printImportantConfig"), "print"),
 }
 _SEPARATOR: Final = re.compile("[;&|]+")
 _SHELLS: Final = ("sh", "bash", "ash")
@@ -551,12 +520,21 @@ class ServiceReader(ConfigSnapshot):
     line: int = 1
 
     def __post_init__(self) -> None:
-        self.variables = self.env.values
+        self.variables = {name: setting.value for name, setting in self.env.variables.items()}
+
+    @property
+    def place(self) -> str:
+        """The location of the service that is being read."""
+        return f"{self.source}:{self.line}"
+
+    def note(self, finding: str, detail: str, where: str = "") -> None:
+        """Note a problem, by default at the service that is being read."""
+        self.notes.append(ParseNote(finding, where or self.place, detail))
 
     def read(self, services: Mapping[Any, Any]) -> None:
         """Add the processes of these services."""
         if len(services) > MAX_SERVICES:
-            self.notes.append(ParseNote("unreadable", f"{self.source}:1", f"more than {MAX_SERVICES} services"))
+            self.note("unreadable", f"more than {MAX_SERVICES} services", f"{self.source}:1")
             services = {}
         for name, service in services.items():
             self.line = getattr(name, "line", 1)
@@ -564,14 +542,14 @@ class ServiceReader(ConfigSnapshot):
                 if isinstance(service, dict):
                     self.add_service(str(name), service)
             except SpecError as error:
-                self.notes.append(ParseNote("unreadable", f"{self.source}:{self.line}", f"{name}: {error.what}"))
+                self.note("unreadable", f"{name}: {error.what}")
                 break
         for member in self.members if self.servers else ():
             hosts = {address.rpartition(":")[0] for address in member.nameservers}
             known = {"localhost", *self.names, *(member.container.hosts if member.container else hosts)}
             if self.names and hosts and hosts.isdisjoint(known) and not re.search("[.:]", "".join(hosts)):
                 detail = f"no container here has the name {' or '.join(sorted(hosts))}"
-                self.notes.append(ParseNote("namesrv-not-run", member.where("namesrvAddr"), detail))
+                self.note("namesrv-not-run", detail, member.where("namesrvAddr"))
 
     def value(self, service: str, key: str, raw: Any) -> Setting:
         """Return one value with its variables substituted, and its location.
@@ -588,7 +566,7 @@ class ServiceReader(ConfigSnapshot):
         return Setting(text, from_env or f"{self.source}:{getattr(raw, 'line', self.line)}")
 
     def add_service(self, name: str, service: Mapping[str, Any]) -> None:
-        """Add one service as broker, NameServer or switched off. ServiceReader of other images are ignored."""
+        """Add one service as broker, NameServer or switched off. Services of other images are ignored."""
         if reachable := self.container(name, service):
             self.names |= reachable.names
         words = [*_words(service.get("entrypoint")), *_words(service.get("command"))]
@@ -601,8 +579,8 @@ class ServiceReader(ConfigSnapshot):
         if role == "broker" and used:
             self.switches[name] = used[0]
         if replicas not in ("0", "1"):
-            place = self.value(name, "@replicas", raw).where
-            self.notes.append(ParseNote("not-a-switch", place, f"{used[0] if used else name}: {replicas}"))
+            detail = f"{used[0] if used else name}: {replicas}"
+            self.note("not-a-switch", detail, self.value(name, "@replicas", raw).where)
         if replicas == "0":
             self.off.append(name)
             return
@@ -651,7 +629,7 @@ class ServiceReader(ConfigSnapshot):
                 settings["@store"] = mount.source
                 if origin and origin[0] not in "/.~" and origin not in self.volumes:
                     detail = f"{name}: {origin} is neither a directory nor a volume of this file"
-                    self.notes.append(ParseNote("compose-refuses", mount.source.where, detail))
+                    self.note("compose-refuses", detail, mount.source.where)
         return settings
 
     def mounts(self, name: str, service: Mapping[str, Any]) -> list[_Mount]:
@@ -676,7 +654,6 @@ class ServiceReader(ConfigSnapshot):
 
     def add_official(self, name: str, service: Mapping[str, Any], words: Sequence[str]) -> None:
         """Add the broker or NameServer of a container that runs RocketMQ's own scripts, as in the official images."""
-        place = f"{self.source}:{self.line}"
         image = self.value(name, "@image", service.get("image")).value
         mounts = self.mounts(name, service)
         command = _Command.parse([self.value(name, "@command", word).value for word in words])
@@ -700,22 +677,19 @@ class ServiceReader(ConfigSnapshot):
         if role not in ("broker", "unknown"):
             return
         if "print" in command.options:
-            self.notes.append(ParseNote("prints-and-exits", place, f"{name}: {' '.join(words)}"))
+            self.note("prints-and-exits", f"{name}: {' '.join(words)}")
         elif reason := _unreadable_reason(role, image, command, conf, mounts):
-            self.notes.append(
-                ParseNote("broker-not-read", f"{conf.source}:{conf.line}" if conf else place, f"{name} {reason}")
-            )
+            self.note("broker-not-read", f"{name} {reason}", f"{conf.source}:{conf.line}" if conf else "")
         else:
             self.add_broker(base, service, command, conf, mounts)
 
     def add_server(self, base: Member, program: str, path: str | None, conf: _File | None) -> None:
         """Add a NameServer or a controller. ``path`` is its configuration file; None if it uses the defaults."""
-        place = f"{self.source}:{self.line}"
         if program == "controller" and path and conf is None:
-            self.notes.append(ParseNote("controller-not-read", place, f"{base.name} reads {path}, which is not here"))
+            self.note("controller-not-read", f"{base.name} reads {path}, which is not here")
             return
         unknown = path is not None and conf is None
-        process = replace(base, settings={"listenPort": Setting("0", place)} if unknown else {}, raft=NAMESERVER)
+        process = replace(base, settings={"listenPort": Setting("0", self.place)} if unknown else {}, raft=NAMESERVER)
         if conf:
             settings, _ = read_properties(conf.text, conf.source, first_line=conf.line)
             process = replace(process, source=conf.source, line=conf.line, settings=settings)
@@ -727,22 +701,21 @@ class ServiceReader(ConfigSnapshot):
         self, base: Member, service: Mapping[str, Any], command: _Command, conf: _File | None, mounts: Sequence[_Mount]
     ) -> None:
         """Add a broker with the settings of ``conf``, its command and its environment."""
-        place = f"{self.source}:{self.line}"
         settings: dict[str, Setting] = {}
         unused = next((mount for mount in mounts if mount.target.endswith("/broker.conf")), None)
         if conf:
             settings, notes = read_properties(conf.text, conf.source, first_line=conf.line)
             self.notes += notes
         elif "conf" in command.options:
-            settings["brokerName"] = Setting("broker-a", place)  # the image's own broker.conf
+            settings["brokerName"] = Setting("broker-a", self.place)  # the image's own broker.conf
         if unused and not conf:
             self.file(unused.target, [unused])  # so that it is not taken for another broker's
-            self.notes.append(ParseNote("mounted-file-unused", place, f"{base.name} mounts {unused.target}"))
-        process = {"@env-file": Setting("", place)} if service.get("env_file") else {}
+            self.note("mounted-file-unused", f"{base.name} mounts {unused.target}")
+        process = {"@env-file": Setting("", self.place)} if service.get("env_file") else {}
         address = self.nameservers(base.name, service, command)
         if address and ("namesrv" in command.options or "namesrvAddr" not in settings):
             settings["namesrvAddr"] = address
-        store = settings.get("storePathRootDir", Setting("/store", place)).value
+        store = settings["storePathRootDir"].value if "storePathRootDir" in settings else "/store"
         for mount in mounts:
             if mount.source.value and (f"{store}/".startswith(f"{mount.target}/") or mount.target.endswith(store)):
                 rest = store.removeprefix(mount.target) if store.startswith(mount.target) else ""
@@ -754,16 +727,16 @@ class ServiceReader(ConfigSnapshot):
         if port := self.published_port(base.name, service, member):
             process["@published"] = port
         self.members.append(member)
-        self.compare_id(member, place)
+        self.compare_id(member)
 
-    def compare_id(self, member: Member, place: str) -> None:
+    def compare_id(self, member: Member) -> None:
         """Report another broker of this file with the same name and id, unless a mode chooses their ids."""
         number = member.get("brokerId") if member.get("brokerRole") == "SLAVE" else "0"
         name = member.get("brokerName")
         if name and not member.flag("enableDLegerCommitLog") and not member.flag("enableControllerMode"):
             first = self.ids.setdefault((self.source, member.get("brokerClusterName"), name, number), member.name)
             if first != member.name:
-                self.notes.append(ParseNote("same-broker-id", place, f"{member.name} and {first}: {name}, {number}"))
+                self.note("same-broker-id", f"{member.name} and {first}: {name}, {number}")
 
     def container(self, name: str, service: Mapping[str, Any]) -> ContainerNetwork | None:
         """Return the network of a service; None if it is that of the host."""
@@ -781,9 +754,8 @@ class ServiceReader(ConfigSnapshot):
         hosts = service.get("extra_hosts")
         pairs = _mapping([str(item).replace(":", "=", 1) for item in _items(hosts)] or hosts)
         addresses = {key: str(pairs[key]) for key in pairs}
-        addresses |= {
-            link.rpartition(":")[2]: link.partition(":")[0] for link in map(str, _items(service.get("links")))
-        }
+        for link in map(str, _items(service.get("links"))):
+            addresses[link.rpartition(":")[2]] = link.partition(":")[0]
         return ContainerNetwork(self.source, name, frozenset(names) - {"None"}, addresses)
 
     def nameservers(self, name: str, service: Mapping[str, Any], command: _Command) -> Setting | None:

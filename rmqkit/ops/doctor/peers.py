@@ -16,6 +16,7 @@ from rmqkit.ops.doctor.model import (
     Member,
     Occurrence,
     entries,
+    grouped,
     is_bridge,
     is_loopback,
     wrong_value,
@@ -49,9 +50,8 @@ def _peers_missing(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
 )
 def _malformed_peers(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     for member in snapshot.raft_members:
-        key = f"{member.raft}Peers"
-        if member.get(key) and member.peers is None:
-            yield member.where(key), f"{key}={member.get(key)}"
+        if member.get(f"{member.raft}Peers") and member.peers is None:
+            yield member.found(f"{member.raft}Peers")
 
 
 @checks.error(
@@ -125,12 +125,8 @@ def _peers_differ(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
         for member in members[1:]:
             own, first = (set(entries(broker.get(key))) for broker in (member, members[0]))
             if own != first:
-                location = members[0].where(key)
-                only = f"only here: {';'.join(sorted(own - first)) or 'none'}"
-                yield (
-                    member.where(key),
-                    f"{only}; only at {location}: {';'.join(sorted(first - own)) or 'none'}",
-                )
+                here, there = (";".join(sorted(only)) or "none" for only in (own - first, first - own))
+                yield member.where(key), f"only here: {here}; only at {members[0].where(key)}: {there}"
 
 
 @checks.error(
@@ -141,11 +137,8 @@ def _peers_differ(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     fix="use the same dLegerGroup for all members of the group",
 )
 def _group_names_differ(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
-    groups: dict[tuple[str, str], list[Member]] = {}
-    for member in snapshot.raft_members:
-        if member.peers and member.get(f"{member.raft}Group"):
-            groups.setdefault((member.view, member.get(f"{member.raft}Peers")), []).append(member)
-    for first, *others in groups.values():
+    members = [member for member in snapshot.raft_members if member.peers and member.get(f"{member.raft}Group")]
+    for first, *others in grouped(members, lambda member: (member.view, member.get(f"{member.raft}Peers"))):
         key, id_key = f"{first.raft}Group", f"{first.raft}SelfId"
         name = first.get(key)
         ids = {broker.get(id_key) for broker in (first, *others) if broker.get(key) == name}
@@ -176,13 +169,13 @@ def _replica_count(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
 )
 def _replicas_share_a_host(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     for members in snapshot.groups():
-        for member in members[:1]:
-            # If all peers are loopback addresses and share one brokerIP1, the whole group is on one machine.
-            one_machine = not member.spans_hosts and len(_advertised(members)) == 1
-            counts = Counter(peer.host for peer in member.peers or () if one_machine or not is_loopback(peer.host))
-            for host, times in counts.items():
-                if times > 1:
-                    yield member.where("dLegerPeers"), f"{times} replicas on {host}"
+        first = members[0]
+        # If all peers are loopback addresses and share one brokerIP1, the whole group is on one machine.
+        one_machine = not first.spans_hosts and len(_advertised(members)) == 1
+        counts = Counter(peer.host for peer in first.peers or () if one_machine or not is_loopback(peer.host))
+        for host, times in counts.items():
+            if times > 1:
+                yield first.where("dLegerPeers"), f"{times} replicas on {host}"
 
 
 def _advertised(members: Sequence[Member]) -> set[str]:
@@ -234,12 +227,9 @@ def _peer_in_another_container(snapshot: ConfigSnapshot) -> Iterator[Occurrence]
         if own_peer is None or container is None or own_peer.host in container.names:
             continue
         for other in snapshot.members:
-            other_container = other.container
-            if other_container and other_container.file == container.file and own_peer.host in other_container.names:
-                yield (
-                    member.where("dLegerPeers"),
-                    f"{own_peer.id} runs in {member.name}, but {own_peer.host} is {other.name}",
-                )
+            if other.container and other.container.file == container.file and own_peer.host in other.container.names:
+                detail = f"{own_peer.id} runs in {member.name}, but {own_peer.host} is {other.name}"
+                yield member.where("dLegerPeers"), detail
 
 
 checks.unchecked(
@@ -272,17 +262,24 @@ def _controller_nowhere(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
 
 def _without_controller(snapshot: ConfigSnapshot, member: Member) -> dict[str, str]:
     """Map each address in controllerAddr at which there is no controller to what is there instead."""
-    ports: dict[str, set[int]] = {}
-    for server in snapshot.servers:
-        # Port 0 means that the file of the NameServer is not here. It may have a controller inside.
-        if server.container and server.listen_port and _compose_file(server) == _compose_file(member):
-            ports |= {name: set() for name in server.container.names}
+    ports: dict[str, set[int]] = {name: set() for name in _nameserver_containers(snapshot, member)}
     for controller in snapshot.controllers:
-        if _compose_file(controller) == _compose_file(member) and controller.own_peer:
+        if controller.compose_file == member.compose_file and controller.own_peer:
             own_peer = controller.own_peer
             for name in controller.container.names if controller.container else (own_peer.host,):
                 ports.setdefault(name, set()).add(own_peer.port)
     return _wrong_addresses(entries(member.get("controllerAddr")), ports)
+
+
+def _nameserver_containers(snapshot: ConfigSnapshot, member: Member) -> dict[str, set[int]]:
+    """Map the host names of the NameServers in a broker's Compose file to their ports."""
+    return {
+        name: {server.listen_port}
+        for server in snapshot.servers
+        # Port 0 means that the file of the NameServer is not here. It may have a controller inside.
+        if server.container and server.listen_port and server.compose_file == member.compose_file
+        for name in server.container.names
+    }
 
 
 def _wrong_addresses(addresses: Iterable[str], ports: Mapping[str, Collection[int]]) -> dict[str, str]:
@@ -309,9 +306,8 @@ def _controller_at_loopback(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
         if own_peer is None or not is_loopback(own_peer.host):
             continue
         for member in snapshot.members:
-            addresses = [
-                address for address in entries(member.get("controllerAddr")) if address.endswith(f":{own_peer.port}")
-            ]
+            listed = entries(member.get("controllerAddr"))
+            addresses = [address for address in listed if address.endswith(f":{own_peer.port}")]
             hosts = {address.rpartition(":")[0] for address in addresses if member.flag("enableControllerMode")}
             if container:
                 elsewhere = member.machine != controller.machine and not hosts.isdisjoint(container.names)
@@ -319,10 +315,7 @@ def _controller_at_loopback(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
                 known = bool(hosts) and not member.container and not any(map(is_loopback, hosts))
                 elsewhere = known and member.get("brokerIP1") not in ("", *hosts)
             if elsewhere:
-                yield (
-                    controller.where(f"{controller.raft}Peers"),
-                    f"{own_peer.address}; {member.name} uses {addresses[0]}",
-                )
+                yield controller.where(f"{CONTROLLER}Peers"), f"{own_peer.address}; {member.name} uses {addresses[0]}"
                 break
 
 
@@ -343,7 +336,7 @@ def _controller_one_of_several(snapshot: ConfigSnapshot) -> Iterator[Occurrence]
         groups = [
             {peer.address for peer in controller.peers or ()}
             for controller in snapshot.controllers
-            if _compose_file(controller) == _compose_file(member)
+            if controller.compose_file == member.compose_file
         ]
         known = [peers for peers in groups if member.container or peers & listed]
         if known and all(len(listed) < len(peers) for peers in known):
@@ -490,13 +483,8 @@ def _broker_ip_of_another_peer(snapshot: ConfigSnapshot) -> Iterator[Occurrence]
         address, own_peer = member.get("brokerIP1"), member.own_peer
         if own_peer is None or address == own_peer.host:
             continue
-        for peer in member.peers or ():
-            if peer.host == address:
-                yield (
-                    member.where("brokerIP1"),
-                    f"brokerIP1={address} is {peer.id}'s; {own_peer.id} is at {own_peer.host}",
-                )
-                break
+        if other := next((peer.id for peer in member.peers or () if peer.host == address), None):
+            yield member.where("brokerIP1"), f"brokerIP1={address} is {other}'s; {own_peer.id} is at {own_peer.host}"
 
 
 @checks.error(
@@ -533,7 +521,7 @@ def _namesrv_malformed(member: Member) -> bool:
 )
 def _namesrv_nowhere(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     for member in snapshot.members:
-        absent = _absent(snapshot, member)
+        absent = _without_nameserver(snapshot, member)
         if member.nameservers and len(absent) == len(set(member.nameservers)):
             yield member.where("namesrvAddr"), "; ".join(absent.values())
 
@@ -546,18 +534,15 @@ def _namesrv_nowhere(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
 )
 def _namesrv_not_run(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     for member in snapshot.members:
-        absent = _absent(snapshot, member)
+        absent = _without_nameserver(snapshot, member)
         for detail in absent.values() if len(absent) < len(set(member.nameservers)) else ():
             yield member.where("namesrvAddr"), detail
 
 
-def _absent(snapshot: ConfigSnapshot, member: Member) -> dict[str, str]:
+def _without_nameserver(snapshot: ConfigSnapshot, member: Member) -> dict[str, str]:
     """Map each address in namesrvAddr at which there is no NameServer to what is there instead."""
-    ports, container = _nameservers_at(snapshot, member.view), member.container
-    for server in snapshot.servers if container else ():
-        if server.container and server.listen_port and _compose_file(server) == _compose_file(member):
-            ports |= {name: {server.listen_port} for name in server.container.names}
-    problems = _wrong_addresses(member.nameservers, ports)
+    ports = _nameservers_at(snapshot, member.view) | _nameserver_containers(snapshot, member)
+    problems, container = _wrong_addresses(member.nameservers, ports), member.container
     alone = container is not None and member.view == COMPOSE_VIEW
     alone = alone and member.machine not in {server.machine for server in snapshot.servers}
     hosts = {address: address.rpartition(":")[0] for address in member.nameservers}
@@ -593,15 +578,11 @@ def _namesrv_differ(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
 )
 def _namesrv_one_of_several(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     # Plain files, and Compose files with containers of their own, may be alternatives that never run together.
-    servers = Counter(_compose_file(server) for server in snapshot.servers if server.view == COMPOSE_VIEW)
+    servers = Counter(server.compose_file for server in snapshot.servers if server.view == COMPOSE_VIEW)
     for member in snapshot.members:
-        running = servers[_compose_file(member)] if member.view == COMPOSE_VIEW else 0
+        running = servers[member.compose_file] if member.view == COMPOSE_VIEW else 0
         if 0 < len(member.nameservers) < running:
             yield member.where("namesrvAddr"), f"{';'.join(member.nameservers)}, but {running} NameServers run"
-
-
-def _compose_file(process: Member) -> str | None:
-    return process.container.file if process.container else None
 
 
 def _nameservers_at(snapshot: ConfigSnapshot, view: str) -> dict[str, set[int]]:
@@ -610,13 +591,11 @@ def _nameservers_at(snapshot: ConfigSnapshot, view: str) -> dict[str, set[int]]:
     The address of a host is that of its brokers. The result is empty if the files contain no NameServer, or one on a
     host of unknown address: other files may then define it.
     """
-    ports: dict[str, set[int]] = {}
     names: dict[str | None, set[str]] = {}
     for member in snapshot.members:
         if member.view == view and member.host is not None:
             names.setdefault(member.host, set()).add(member.get("brokerIP1"))
-    for addresses in names.values():
-        ports |= {address: set() for address in addresses}
+    ports: dict[str, set[int]] = {address: set() for addresses in names.values() for address in addresses}
     servers = [server for server in snapshot.servers if server.view == view]
     for server in servers:
         if server.container or len(names.get(server.host, ())) != 1:
@@ -632,11 +611,9 @@ def _nameservers_at(snapshot: ConfigSnapshot, view: str) -> dict[str, set[int]]:
     fix="run a NameServer on three hosts and list all three",
 )
 def _namesrv_single(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
-    for members in snapshot.groups():
-        for member in members[:1]:
-            addresses = member.nameservers
-            if member.spans_hosts and member.container is None and len(addresses) == 1:
-                yield member.where("namesrvAddr"), f"namesrvAddr={addresses[0]}"
+    for first, *_ in snapshot.groups():
+        if first.spans_hosts and first.container is None and len(first.nameservers) == 1:
+            yield first.where("namesrvAddr"), f"namesrvAddr={first.nameservers[0]}"
 
 
 @checks.warning(

@@ -182,7 +182,8 @@ def test_variables_are_filled_in_as_compose_does(text: str, expected: str) -> No
 
 def test_an_env_file_is_read_as_compose_does() -> None:
     env = read_env("export A=1\nB='x # $A'\nC=\"y $A\"\nD=z # said\nE=\n\n# F=1\nwhat is this\nA=2\n", ".env")
-    assert env.values == {"A": "2", "B": "x # $A", "C": "y 1", "D": "z", "E": ""}
+    values = {name: setting.value for name, setting in env.variables.items()}
+    assert values == {"A": "2", "B": "x # $A", "C": "y 1", "D": "z", "E": ""}
     assert [(note.finding, note.where) for note in env.notes] == [("unreadable", ".env:8"), ("key-twice", ".env:9")]
 
 

@@ -83,7 +83,7 @@ def started(monkeypatch: pytest.MonkeyPatch) -> list[str]:
         "diagnose": (),
         "examine_hosts": (),
         "survey": Running((), BROKERS),
-        "hand_over": False,
+        "hand_over": None,
     }.items():
         monkeypatch.setattr(rollout, name, lambda *_, answer=answer, **__: answer)
     monkeypatch.setattr(rollout, "HealthMonitor", Views)
@@ -225,8 +225,9 @@ def transfer(group: Transferring, *, stopping: str = "n0", changed: tuple[str, .
     said: list[str] = []
     now = group_status(group)
     successors = transfer_targets(now, stopping={stopping}, changed=changed)
-    done = bool(successors) and hand_over(pool, now, successors, replication=DLEDGER, on_step=said.append)
-    return done, said
+    if successors:
+        hand_over(pool, now, successors, replication=DLEDGER, on_step=said.append)
+    return any("transferred leadership" in line for line in said), said
 
 
 def test_the_new_leader_should_be_a_broker_that_is_already_changed() -> None:

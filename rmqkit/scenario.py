@@ -38,6 +38,8 @@ from rmqkit.load.recording import CommittedOffsets
 from rmqkit.load.runner import Load, LoadParts
 from rmqkit.settings import DEFAULT_ACKED, DEFAULT_RATE, DEFAULT_THREADS
 
+QUEUES = 8
+
 
 @dataclass(frozen=True, slots=True)
 class DrillPlan:
@@ -45,9 +47,8 @@ class DrillPlan:
 
     rate: float = DEFAULT_RATE
     threads: int = DEFAULT_THREADS
-    acked_before: int = DEFAULT_ACKED
-    acked_after: int = DEFAULT_ACKED
-    queues: int = 8
+    acked: int = DEFAULT_ACKED
+    """How many messages must be acknowledged before the faults, and again after them."""
     max_outage_s: float = 0.0
     """The longest allowed time without an acknowledgement; 0 for no limit."""
     consume: bool = True
@@ -56,8 +57,8 @@ class DrillPlan:
     def thresholds(self, replicas: int) -> Thresholds:
         """Return the thresholds of the verdict. Half of the planned messages are enough, as machines may be slow."""
         return Thresholds(
-            min_acked_before=self.acked_before // 2,
-            min_acked_after=self.acked_after // 2,
+            min_acked_before=self.acked // 2,
+            min_acked_after=self.acked // 2,
             min_replicas=replicas,
             max_outage_s=self.max_outage_s,
             offsets_may_move_back=True,  # only a note: every release does this when the leader changes (rocketmq #7790)
@@ -160,13 +161,10 @@ def chaos(
         history.add_fault("exit", "exited", service)
         on_step(text)
 
-    with (
-        cluster.restart_exited(exited),
-        _new_topic(cluster, group=name, queues=plan.queues, on_step=on_step) as topic,
-    ):
+    with cluster.restart_exited(exited), _new_topic(cluster, group=name, on_step=on_step) as topic:
         with _consumer_group(cluster, topic, group=name, plan=plan, history=history) as consumer:
             with _traffic(cluster, topic, plan=plan, history=history, on_step=on_step) as traffic:
-                traffic.wait_acknowledged(plan.acked_before, timeout_s=cluster.timeout_s)
+                traffic.wait_acknowledged(plan.acked, timeout_s=cluster.timeout_s)
                 for number, step in enumerate(schedule.steps, 1):
                     on_step(f"{number}/{len(schedule.steps)} {step}")
                     traffic.run_for(step.gap_s)
@@ -188,7 +186,7 @@ def chaos(
                         on_step(f"{error.what}; no further faults are injected")
                         break
                     on_step(f"{injection}; {traffic.acknowledged} sends acknowledged so far")
-                traffic.wait_acknowledged(plan.acked_after, timeout_s=cluster.timeout_s)
+                traffic.wait_acknowledged(plan.acked, timeout_s=cluster.timeout_s)
             unread = _read_all_back(cluster, members, topic=topic, history=history, consumer=consumer, on_step=on_step)
         if not_recovered is not None and not unread:
             # Every replica is back after all, but a verdict would hide that faults are missing.
@@ -240,10 +238,10 @@ def measure_throughput(cluster: Cluster, *, group: str | None = None, threads: i
 
 
 @contextmanager
-def _new_topic(cluster: Cluster, *, group: str, queues: int, on_step: Callable[[str], None]) -> Iterator[str]:
+def _new_topic(cluster: Cluster, *, group: str, on_step: Callable[[str], None]) -> Iterator[str]:
     """Create a topic on every replica of ``group``, and delete it after the block."""
     topic = f"rmqkit_run_{secrets.token_hex(4)}"
-    create_topic(cluster, topic, queues=queues, group=group)
+    create_topic(cluster, topic, queues=QUEUES, group=group)
     try:
         on_step(f"created topic {topic}; waiting until the followers have copied it")
         wait_topic_everywhere(cluster, topic, group=group)
@@ -258,12 +256,7 @@ def _traffic(
 ) -> Iterator[SteadyTraffic]:
     """Send during the block, then until every client is served again, so that the length of every outage is known."""
     with SteadyTraffic(
-        cluster.nameservers,
-        topic=topic,
-        history=history,
-        threads=plan.threads,
-        rate=plan.rate,
-        access=cluster.access,
+        cluster.nameservers, topic=topic, history=history, threads=plan.threads, rate=plan.rate, access=cluster.access
     ) as traffic:
         yield traffic
         if not traffic.wait_all_served(timeout_s=cluster.timeout_s):
@@ -279,7 +272,7 @@ def _consumer_group(
         yield None
         return
     options: dict[str, Any] = {"topic": topic, "history": history, "access": cluster.access}
-    consumer = SteadyConsumer(cluster.nameservers, queues=plan.queues, **options)
+    consumer = SteadyConsumer(cluster.nameservers, queues=QUEUES, **options)
     try:
         with CommittedOffsets(cluster.nameservers, group=consumer.group, **options), consumer:
             yield consumer
@@ -294,7 +287,7 @@ def _read_all_back(
     *,
     topic: str,
     history: History,
-    consumer: SteadyConsumer | None = None,
+    consumer: SteadyConsumer | None,
     on_step: Callable[[str], None],
 ) -> dict[str, str]:
     """Wait until ``consumer`` has every message, then read every replica. Returns the unread replicas and why.
@@ -302,7 +295,7 @@ def _read_all_back(
     A replica that has not caught up is not read, because what it lacks is not lost.
     """
     on_step("traffic ended; waiting until every replica has everything")
-    unread = _left_behind(cluster, members[0].group)
+    unread = _lagging_replicas(cluster, members[0].group)
     for replica, reason in unread.items():
         on_step(f"{replica} has not caught up, and is not read: {reason}")
         history.reader_done(replica, reached_end=False, reason=reason)
@@ -313,8 +306,8 @@ def _read_all_back(
     return {**unread, **read_back(cluster.pool, replicas, topic=topic, history=history)}
 
 
-def _left_behind(cluster: Cluster, group: str) -> dict[str, str]:
-    """Wait until every replica has what the leader has. Returns those that have not in time, and why.
+def _lagging_replicas(cluster: Cluster, group: str) -> dict[str, str]:
+    """Wait until every replica has caught up with the leader. Returns those that did not in time, and why.
 
     Call this when nothing is sent any more. Raises NotReadyError if something else is wrong, such as a group without a
     leader.

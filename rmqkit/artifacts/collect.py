@@ -77,13 +77,10 @@ def read_log_tails(files: Iterable[tuple[str, IO[bytes]]]) -> Iterator[tuple[str
         content = b""
         while chunk := source.read(1 << 20):
             content = (content + chunk)[-MAX_BYTES:]
-        if content := _drop_partial_line(content):
+        if len(content) == MAX_BYTES:  # the first line is incomplete, and may contain part of a secret
+            content = content[content.find(b"\n") + 1 :]
+        if content:
             yield name, content
-
-
-def _drop_partial_line(content: bytes) -> bytes:
-    """Remove the incomplete first line of a truncated file, because it may contain part of a secret."""
-    return content[content.find(b"\n") + 1 :] if len(content) == MAX_BYTES else content
 
 
 MAX_SAMPLES = 900
@@ -91,7 +88,7 @@ MAX_SAMPLES = 900
 
 
 class StatusSamples(Sampler):
-    """Samples a cluster's status every second, and keeps the last samples in memory. Each takes the cluster a few ms.
+    """Samples a cluster's status every second, which costs it a few ms, and keeps the last samples in memory.
 
     Each sample is a line of JSON with ``at_ns`` (on the monotonic clock, like the history), ``at`` in UTC, and the
     output of ``rmqkit status --json``, without the positions of the replicas, or ``error`` if the status could not be

@@ -52,7 +52,7 @@ class Fate(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class SendInfo:
-    """The result that a producer or consumer got for a message.
+    """The result that a producer or a consumer got for a message.
 
     ``outcome`` is in lower case, and empty for a consumer. ``queue`` and ``offset`` are -1 if they are unknown.
     """
@@ -135,11 +135,6 @@ class MessageLocation:
     views: tuple[ReplicaView, ...]
 
     @property
-    def unanswered(self) -> bool:
-        """Whether no broker was asked about the message, or none answered."""
-        return all(view.served is None and view.keyed is None for view in self.views)
-
-    @property
     def title(self) -> str:
         """The kind with its peers: ``lost on n1, n2``."""
         if self.kind is Fate.LOST_ON:
@@ -171,18 +166,14 @@ def classify(
 
 
 def _check_missing(views: Sequence[ReplicaView]) -> _Ruling | None:
-    """Check whether replicas lack the message."""
     holders = [view.peer for view in views if view.holds]
     non_holders = [view for view in views if view.holds is False]
     unknown = [view.peer for view in views if view.holds is None]
     peers = tuple(view.peer for view in non_holders)
     majority = DLEDGER.acknowledged_copies(len(views))
     if non_holders and all(view.trimmed for view in non_holders):
-        return (
-            Fate.TRIMMED,
-            peers,
-            "the queue starts after it: it was deleted by retention or because the disk was full",
-        )
+        text = "the queue starts after it: it was deleted by retention or because the disk was full"
+        return (Fate.TRIMMED, peers, text)
     if len(holders) + len(unknown) < majority:
         where = f"only {', '.join(holders)} still has it" if holders else "no replica's log has it"
         if unknown:
@@ -193,8 +184,7 @@ def _check_missing(views: Sequence[ReplicaView]) -> _Ruling | None:
         return (Fate.UNDECIDED, tuple(unknown), text)
     if non_holders:
         text = f"{', '.join(holders)} {'has' if len(holders) == 1 else 'have'} it, {', '.join(peers)} not"
-        leaders = [view.peer for view in non_holders if view.leads]
-        if leaders:
+        if leaders := [view.peer for view in non_holders if view.leads]:
             text = f"{text}; {leaders[0]} leads, so consumers do not get it"
         return (Fate.LOST_ON, peers, text)
     return None
@@ -202,19 +192,14 @@ def _check_missing(views: Sequence[ReplicaView]) -> _Ruling | None:
 
 def _check_committed(views: Sequence[ReplicaView]) -> _Ruling | None:
     """Check whether the message is only in logs as uncommitted."""
-    if any(view.served for view in views):
-        return None
     states = {place.committed for view in views for place in view.log}
-    if True in states:
+    if True in states or any(view.served for view in views):
         return None
     if None in states:
         text = "it is in the logs, but not known to be committed: the peers that have it are down"
         return (Fate.UNDECIDED, tuple(view.peer for view in views if view.log), text)
-    text = (
-        "it is in the logs, but not committed: it may still be committed or removed, and counts as not "
-        "stored until then"
-    )
-    return (Fate.DATA_LOSS, (), text)
+    text = "it may still be committed or removed, and counts as not stored until then"
+    return (Fate.DATA_LOSS, (), f"it is in the logs, but not committed: {text}")
 
 
 def _check_deliverable(views: Sequence[ReplicaView]) -> _Ruling | None:
@@ -272,7 +257,7 @@ class LocationReport:
     @property
     def unanswered(self) -> int:
         """The number of messages about which no broker was asked, or none answered."""
-        return sum(place.unanswered for place in self.places)
+        return sum(all(view.served is None and view.keyed is None for view in place.views) for place in self.places)
 
     def __str__(self) -> str:
         return "\n".join(self.lines())
@@ -408,10 +393,8 @@ def read_files(
                     return StoreFiles(extent="it has no store")
             store = stack.enter_context(read_store(store_folder))
             extent = "; ".join((str(store), *(f"DAMAGED: {damage}" for damage in store.damage)))
-            incomplete = (
-                "they are damaged" if store.is_truncated else "the oldest were deleted" if store.is_trimmed else ""
-            )
-            return StoreFiles(store.find(ids, id_of=id_of), extent, incomplete=incomplete)
+            gap = "they are damaged" if store.is_truncated else "the oldest were deleted" if store.is_trimmed else ""
+            return StoreFiles(store.find(ids, id_of=id_of), extent, incomplete=gap)
     except RmqkitError as error:
         return StoreFiles(unread=": ".join((error.what, *error.details[-1:])))
 
@@ -612,7 +595,6 @@ def locate(
     """
     # Read the files first: a request to a broker may create the folder of an empty queue.
     members = cluster.members.of(group)
-    name = members[0].group
     distinct = tuple(dict.fromkeys(ids))
     searched = distinct[: max(limit, MAX_IDS_IN_FILES)]
     files = {
@@ -623,7 +605,7 @@ def locate(
         searched = searched[:limit]
     sends = find_sends(history, searched) if history is not None else {}
     received = find_deliveries(history, searched) if history is not None else None
-    status = cluster.status(timeout_s=_ANSWER_S, metrics=True).group(name)
+    status = cluster.status(timeout_s=_ANSWER_S, metrics=True).group(members[0].group)
     replicas = [
         ReplicaQuery(cluster.pool, view, files[view.peer.id], id_of=id_of, leads=view.peer == status.raft_leader)
         for view in status.peers
@@ -633,9 +615,8 @@ def locate(
         if number == limit:
             for replica in replicas:
                 replica.stop_asking(f"not asked: that is done for the first {limit} messages")
-        for send, delivery in pair_by_topic(
-            sends.get(message_id, {}), (received or {}).get(message_id, {}), topic=topic
-        ):
+        deliveries = (received or {}).get(message_id, {})
+        for send, delivery in pair_by_topic(sends.get(message_id, {}), deliveries, topic=topic):
             where = _place_to_ask(message_id, send, delivery, files.values(), topic)
             views = [replica.view(message_id, where) for replica in replicas]
             was_received = None if received is None else delivery is not None

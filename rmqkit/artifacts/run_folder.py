@@ -1,4 +1,4 @@
-"""The folder of a run."""
+"""The folder of a saved run: write it, read it back, and render its verdict as Markdown."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ import shutil
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, field
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
@@ -26,12 +26,10 @@ _ESCAPES = {"<": "&lt;", ">": "&gt;", **{mark: f"\\{mark}" for mark in "\\|`*_[#
 _WINDOWS = 10
 
 
-def render_markdown(
-    verdict: Verdict, *, title: str, summary: Mapping[str, Any], command: Sequence[str] = (), at: str = ""
-) -> str:
+def render_markdown(verdict: Verdict, saved: SavedRun, *, remarks: Sequence[str] = ()) -> str:
     """Return a verdict as Markdown: a table of numbers, and every finding with advice."""
-    lines = [f"## {verdict.status}: {escape_markdown(title)}", "", "| | |", "|---|---|"]
-    lines += [f"| {name} | {value} |" for name, value in _table_rows(verdict, summary, command, at)]
+    lines = [f"## {verdict.status}: {escape_markdown(saved.title)}", "", "| | |", "|---|---|"]
+    lines += [f"| {name} | {escape_markdown(value)} |" for name, value in _table_rows(verdict, saved) if value]
     for heading, findings in (
         ("Violations", verdict.violations),
         ("What the verdict lacks", verdict.doubts),
@@ -45,14 +43,12 @@ def render_markdown(
                 lines.append(f"  - for example {', '.join(map(escape_markdown, finding.ids))}")
             if finding.kind in ADVICE and heading != "Notes":
                 lines.append(f"  - {escape_markdown(ADVICE[finding.kind])}")
-    if notes := summary.get("notes"):
-        lines += ["", "### About the run", "", *(f"- {escape_markdown(str(note))}" for note in notes)]
+    if notes := [*saved.notes, *remarks]:
+        lines += ["", "### About the run", "", *(f"- {escape_markdown(note)}" for note in notes)]
     return "\n".join(lines) + "\n"
 
 
-def _table_rows(
-    verdict: Verdict, summary: Mapping[str, Any], command: Sequence[str], at: str
-) -> Iterator[tuple[str, str]]:
+def _table_rows(verdict: Verdict, saved: SavedRun) -> Iterator[tuple[str, str]]:
     numbers = verdict.numbers
     outcomes = ", ".join(f"{numbers[outcome]} {outcome}" for outcome in ("acknowledged", "refused", "unknown"))
     yield "sends", f"{numbers['sent']}: {outcomes}"
@@ -62,18 +58,14 @@ def _table_rows(
     if "received" in numbers:
         yield "received", f"{numbers['received']} by {numbers['consumers']} groups"
     for number, window in enumerate(verdict.windows[:_WINDOWS]):
-        yield ("windows" if number == 0 else ""), escape_markdown(str(window))
+        yield ("windows" if number == 0 else ""), str(window)
     if len(verdict.windows) > _WINDOWS:
         yield "", f"and {len(verdict.windows) - _WINDOWS} more"
-    cluster = summary.get("cluster")
-    if isinstance(cluster, Mapping) and cluster.get("build"):
-        yield "cluster", escape_markdown(str(cluster["build"]))
-    if summary.get("seed") is not None:
-        yield "seed", escape_markdown(str(summary["seed"]))
-    if command:
-        yield "command", escape_markdown(shlex.join(command))
-    if at:
-        yield "recorded (UTC)", escape_markdown(at)
+    yield "cluster", saved.about_cluster("build")
+    if (seed := saved.summary.get("seed")) is not None:
+        yield "seed", str(seed)
+    yield "command", shlex.join(saved.command)
+    yield "recorded (UTC)", saved.written_at
 
 
 def escape_markdown(text: str) -> str:
@@ -82,21 +74,9 @@ def escape_markdown(text: str) -> str:
     return "".join(_ESCAPES.get(character, character) for character in line)
 
 
-LIBRARIES = ("jinja2", "matplotlib", "numpy")
-
-
-def prepare_report(directory: Path) -> Path:
-    """Check before a run that a report can be written to ``directory``. Returns the absolute path.
-
-    Raises the same errors as :func:`~rmqkit.report.write_report` after the run.
-    """
-    ensure_available()
-    return check_target(directory)
-
-
 def ensure_available() -> None:
     """Raise MachineError if a library of the extra ``report`` cannot be imported."""
-    for name in LIBRARIES:
+    for name in ("jinja2", "matplotlib", "numpy"):
         try:
             importlib.import_module(name)
         except ImportError as error:
@@ -131,6 +111,8 @@ def check_target(directory: Path) -> Path:
 FORMAT = 1
 MANIFEST, SUMMARY, HISTORY = "report.json", "summary.json", "history"
 VERDICT, VERDICT_TEXT = "verdict.json", "verdict.md"
+_RESERVED_NAMES = (MANIFEST, SUMMARY, HISTORY, VERDICT, VERDICT_TEXT, "index.html", "plots")
+_COPY_HINT = "copy the whole folder again from where it was written"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -142,13 +124,23 @@ class SavedRun:
     """
 
     history: History
-    summary: Mapping[str, Any]
-    thresholds: Thresholds | None
-    recorded: str | None
     title: str
-    command: tuple[str, ...]
-    written_at: str
-    environment: Mapping[str, str]
+    summary: Mapping[str, Any] = field(default_factory=dict)
+    thresholds: Thresholds | None = None
+    recorded: str | None = None
+    command: tuple[str, ...] = ()
+    written_at: str = ""
+    environment: Mapping[str, str] = field(default_factory=dict)
+
+    @property
+    def notes(self) -> list[str]:
+        """The notes that the run itself made."""
+        return [str(note) for note in self.summary.get("notes") or ()]
+
+    def about_cluster(self, key: str) -> str:
+        """Return a fact about the run's cluster, such as its ``build``; "" if the summary does not have it."""
+        cluster = self.summary.get("cluster")
+        return str(cluster.get(key) or "") if isinstance(cluster, Mapping) else ""
 
 
 def environment() -> dict[str, str]:
@@ -174,12 +166,13 @@ def build_saved_run(
 ) -> SavedRun:
     """Return the data of a run that has just ended. Raises UsageError if the summary is invalid."""
     data = validate_summary(summary, where="the summary")
+    fault_kinds = dict.fromkeys(fault.kind for fault in history.faults)
     return SavedRun(
         history=history,
         summary=data,
         thresholds=thresholds,
         recorded=str(verdict.status) if verdict is not None else None,
-        title=title or _title(data["command"], history),
+        title=title or ", ".join([_TITLES.get(data["command"], data["command"]), *fault_kinds]),
         command=tuple(command),
         written_at=datetime.fromtimestamp(int(time.time()), tz=UTC).isoformat(),
         environment=environment(),
@@ -198,18 +191,7 @@ def reading_summary(part: str) -> Iterator[None]:
         ) from error
 
 
-_TITLES = {
-    "drill": "Drill",
-    "produce": "Load: produce",
-    "consume": "Load: consume",
-    "run": "Load: produce and consume",
-}
-
-
-def _title(command: str, history: History) -> str:
-    """Return a title with the command and the kinds of faults."""
-    kinds = dict.fromkeys(fault.kind for fault in history.faults)
-    return ", ".join([_TITLES.get(command, command), *kinds])
+_TITLES = {"drill": "Drill", "produce": "Load: produce", "consume": "Load: consume", "run": "Load: produce and consume"}
 
 
 def validate_summary(summary: Any, *, where: str) -> dict[str, Any]:
@@ -220,16 +202,19 @@ def validate_summary(summary: Any, *, where: str) -> dict[str, Any]:
         raise UsageError(f"{where} cannot be written as JSON: {error}", hint="plain values only") from error
     if not isinstance(data, dict):
         raise UsageError(f"{where} is not a JSON object", hint="use a file that rmqkit wrote")
-    if data.get("format") != 1:
-        raise UsageError(
-            f"{where} is of format {data.get('format')!r}; this version reads format 1", hint=_VERSION_HINT
-        )
+    check_format(data, FORMAT, where=where)
     if not isinstance(data.get("command"), str) or not data["command"]:
         raise UsageError(f"{where} names no command", hint="use a file that rmqkit wrote")
     return data
 
 
-_VERSION_HINT = "read it with the version of rmqkit that wrote it"
+def check_format(
+    data: Any, expected: int, *, where: str, hint: str = "read it with the version of rmqkit that wrote it"
+) -> None:
+    """Raise UsageError unless ``data`` is a JSON object with the ``expected`` number as its ``format``."""
+    found = data.get("format") if isinstance(data, Mapping) else None
+    if found != expected:
+        raise UsageError(f"{where} is of format {found!r}; this version reads format {expected}", hint=hint)
 
 
 def save(saved: SavedRun, folder: Path, *, verdict: Verdict | None = None, beside: Path | None = None) -> None:
@@ -280,20 +265,14 @@ def save(saved: SavedRun, folder: Path, *, verdict: Verdict | None = None, besid
 def _save_files(saved: SavedRun, folder: Path, *, verdict: Verdict | None, beside: Path | None) -> None:
     if beside is not None:
         for source in beside.iterdir():
-            if source.name in (MANIFEST, SUMMARY, HISTORY, VERDICT, VERDICT_TEXT, *_PAGE_FILES):
+            if source.name in _RESERVED_NAMES:
                 raise UsageError(f"{source} has the name of a part of the report", hint="rename it")
         shutil.copytree(beside, folder, dirs_exist_ok=True)
     save_history(saved.history, folder / HISTORY)
     _write_json(folder / SUMMARY, saved.summary)
     if verdict is not None:
         _write_json(folder / VERDICT, verdict.as_dict())
-        text = render_markdown(
-            verdict, title=saved.title, summary=saved.summary, command=saved.command, at=saved.written_at
-        )
-        (folder / VERDICT_TEXT).write_text(text, encoding="utf-8")
-
-
-_PAGE_FILES = ("index.html", "plots")
+        (folder / VERDICT_TEXT).write_text(render_markdown(verdict, saved), encoding="utf-8")
 
 
 def load(directory: Path, *, history: History | None = None, incomplete_ok: bool = False) -> SavedRun:
@@ -301,8 +280,7 @@ def load(directory: Path, *, history: History | None = None, incomplete_ok: bool
 
     Raises UsageError if a file is missing or damaged. For ``incomplete_ok`` see :func:`~rmqkit.history.load_history`.
     """
-    manifest = _read_json(directory / MANIFEST)
-    values = _parse_manifest(manifest, directory / MANIFEST)
+    values = _read_manifest(directory / MANIFEST)
     summary = validate_summary(_read_json(directory / SUMMARY), where=str(directory / SUMMARY))
     if history is None:
         history = load_history(directory / HISTORY, incomplete_ok=incomplete_ok)
@@ -331,14 +309,10 @@ def _read_json(path: Path) -> Any:
         ) from error
 
 
-_COPY_HINT = "copy the whole folder again from where it was written"
-
-
-def _parse_manifest(data: Any, path: Path) -> dict[str, Any]:
-    """Return the validated values of the manifest. Raises UsageError if one is invalid."""
-    if not isinstance(data, dict) or data.get("format") != FORMAT:
-        version = data.get("format") if isinstance(data, dict) else None
-        raise UsageError(f"{path} is of format {version!r}; this version reads format {FORMAT}", hint=_VERSION_HINT)
+def _read_manifest(path: Path) -> dict[str, Any]:
+    """Return the fields of :class:`SavedRun` that the manifest has. Raises UsageError if one is invalid."""
+    data = _read_json(path)
+    check_format(data, FORMAT, where=str(path))
     try:
         thresholds = data["thresholds"]
         return {

@@ -199,8 +199,9 @@ class Match:
 class Store(Closing):
     """The content of a store when it was opened with :func:`read_store`. Close it, or use it in a ``with`` block.
 
-    ``damage`` describes everything that an intact store cannot contain. ``cut_short`` says whether the log once had
-    entries after the last one, so that missing messages may have been among them.
+    ``end_index`` is the last entry, or -1 in an empty store, and ``ended`` describes what follows it. ``damage``
+    describes everything that an intact store cannot contain. ``is_truncated`` says whether the log once had entries
+    after the last one, so that missing messages may have been among them.
     """
 
     def __init__(self, folder: Path, *, log: Path) -> None:
@@ -208,6 +209,7 @@ class Store(Closing):
         self._plain = log.name == PLAIN_LOG
         self._data = self._open.enter_context(Files(log if self._plain else log / "data"))
         self._log = Log(self._data, plain=self._plain)
+        self.end_index, self.ended = self._log.end, self._log.ended
         self._queues = {(path.parent.name, path.name): path for path in folder.glob("consumequeue/*/*")}
         self._open_queues: dict[tuple[str, str], Files] = {}
         self.damage = [f"{path} is not a file of a log" for path in self._data.foreign_files]
@@ -229,19 +231,9 @@ class Store(Closing):
         self._open.close()
 
     @property
-    def end_index(self) -> int:
-        """The last entry; -1 in an empty store."""
-        return self._log.end
-
-    @property
     def is_trimmed(self) -> bool:
         """Whether the oldest entries were deleted."""
         return self._log.begin > 0 or (self._plain and bool(self._log.positions) and self._log.positions[0] > 0)
-
-    @property
-    def ended(self) -> str:
-        """A description of what follows the last entry."""
-        return self._log.ended
 
     def __str__(self) -> str:
         if self.end_index < 0:
@@ -267,8 +259,8 @@ class Store(Closing):
         def unit(number: int) -> tuple[int, int, int, int]:
             """Return magic, position, index and term; zeros if the unit was not written."""
             data = index.read(number * INDEX_UNIT.size, INDEX_UNIT.size)
-            magic, position, _, fields, term = INDEX_UNIT.unpack(data.ljust(INDEX_UNIT.size, b"\0"))
-            return magic, position, fields, term
+            magic, position, _, entry_index, term = INDEX_UNIT.unpack(data.ljust(INDEX_UNIT.size, b"\0"))
+            return magic, position, entry_index, term
 
         if not self._log.positions:
             return
@@ -278,9 +270,8 @@ class Store(Closing):
             mismatches += fields[:3] != (MAGIC, position, number)
             missing = 0 if any(fields) else missing + 1
         if mismatches > missing:
-            self.damage.append(
-                f"{mismatches} of {len(self._log.positions)} units of the index contradict the data files"
-            )
+            total = len(self._log.positions)
+            self.damage.append(f"{mismatches} of {total} units of the index contradict the data files")
         last, last_term = self.end_index, next(reversed(self._log.terms))
         while unit(last + 1)[::2] == (MAGIC, last + 1) and unit(last + 1)[3] >= last_term:
             last += 1

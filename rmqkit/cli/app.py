@@ -99,9 +99,8 @@ def _load_command(name: str, command: Subcommand) -> Any:
     if isinstance(function, typer.Typer):
         return typer.main.get_command(function)
     single = typer.Typer(add_completion=False, rich_markup_mode=None)
-    single.command(name, help="\n\n".join(filter(None, (command.summary, inspect.getdoc(function)))))(
-        with_option_groups(function)
-    )
+    help_text = "\n\n".join(filter(None, (command.summary, inspect.getdoc(function))))
+    single.command(name, help=help_text)(with_option_groups(function))
     return typer.main.get_command(single)
 
 
@@ -143,14 +142,13 @@ def run(argv: list[str]) -> int:
     except typer.Abort as abort:
         raise KeyboardInterrupt from abort
     except Exception as error:
-        # Errors of parsing are click's, which newer versions of typer have under a name of their own. They can show
-        # themselves, other errors cannot.
+        # Only click's parsing errors have a method `show`. Their class depends on the version of typer.
         show = getattr(error, "show", None)
         if show is None:
             raise
         show()
         return EXIT_USAGE
     if result == EXIT_INTERRUPTED:
-        # Typer turns Ctrl-C into an exit code; main() has something to say about it.
+        # Typer turns Ctrl-C into an exit code, but main() prints a message for it.
         raise KeyboardInterrupt
     return result if isinstance(result, int) else EXIT_OK

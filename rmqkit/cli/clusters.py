@@ -141,7 +141,7 @@ def build(
             request = replace(request, build_image=build_image, runtime_image=runtime_image)
         with build_progress(say, verbose=verbose) as on_line:
             info = engine.build(request, on_line=on_line)
-    # A build from the cache runs no step, so the image itself tells why it is not what its name says.
+    # The note is read from the image, because a build from the cache prints nothing.
     note = [f"note: {info.note}"] if info.note else []
     show_text([f"{artifact}: {info}", *note, f"built in {time.monotonic() - started:.1f} s"])
     return EXIT_OK
@@ -186,7 +186,7 @@ def up(
                 proxy=proxy,
             )
 
-        spec_at(FIRST_PORT)  # an impossible cluster is refused as such, not because ports are missing
+        spec_at(FIRST_PORT)  # reject an invalid cluster now, before it can fail for lack of ports
         engine = stack.enter_context(BackendChoice(settings).connected(settings.version))
         build_if_missing(settings, backend=engine, say=say)
         started = time.monotonic()
@@ -207,12 +207,14 @@ def up(
             answer["grpc"] = cluster.grpc_endpoint
         show_json({**answer, "timing": spec.timing, "status": status.as_dict()})
         return EXIT_OK
+    times = cluster.start_times
+    phases = f" (processes {times.up_s:.1f} s, first message {times.first_write_s:.1f} s)" if times else ""
     show_text(
         [
             *(group.summary for group in status.groups),
             build,
             f"timing: {describe_timing(spec.timing, spec.mode)}",
-            f"ready in {ready_s:.1f} s{_format_times(cluster)}",
+            f"ready in {ready_s:.1f} s{phases}",
             f"NameServer: {cluster.namesrv_addr}",
             *([f"proxy for gRPC clients: {cluster.grpc_endpoint}"] if proxy else []),
             f"to run tests on it: pytest --rmq-cluster {cluster.run}",
@@ -220,11 +222,6 @@ def up(
         ]
     )
     return EXIT_OK
-
-
-def _format_times(cluster: Cluster) -> str:
-    times = cluster.start_times
-    return f" (processes {times.up_s:.1f} s, first message {times.first_write_s:.1f} s)" if times else ""
 
 
 def create_topic(
@@ -272,8 +269,7 @@ def kill_leader(
     settings = cluster.settings(timeout_s=timeout)
     if project is not None and settings.namesrv is None:
         raise UsageError("--project needs --namesrv", hint="give the NameServers of that project, too")
-    with ExitStack() as stack:
-        stack.enter_context(sigterm_as_exception())
+    with sigterm_as_exception(), ExitStack() as stack:
         if spec is not None:
             plan, engines = read_deployment(spec), parse_engines(engine)
             context = attached(plan, engines=engines, timeout_s=settings.timeout_s, access=access_of(settings))
@@ -382,12 +378,8 @@ def _down(run: str | None, *, everything: bool, stale: bool, yes: bool) -> int:
         if stale:
             with signals_deferred():
                 removed = [name for backend in backends for name in backend.remove_stale(kept=True)]
-            show_text(
-                [
-                    f"removed the leftovers of {plural(len(removed), 'cluster')}"
-                    + (f": {', '.join(removed)}" if removed else "")
-                ]
-            )
+            listing = f": {', '.join(removed)}" if removed else ""
+            show_text([f"removed the leftovers of {plural(len(removed), 'cluster')}{listing}"])
             return EXIT_OK
         owned = {owned_run.run: (backend, owned_run) for backend in backends for owned_run in backend.runs()}
         runs = {name: owned_run for name, (_, owned_run) in owned.items()}
@@ -412,9 +404,7 @@ def _choose_for_removal(run: str | None, runs: Mapping[str, OwnedRun], *, everyt
         return list(runs)
     if run is None:
         question = "" if yes else "Remove it?"
-        candidates = started_here(
-            (name, owned_run.owner.started_from, owned_run.kept) for name, owned_run in runs.items()
-        )
+        candidates = started_here((name, owned.owner.started_from, owned.kept) for name, owned in runs.items())
         if len(candidates) != 1:
             return [choose_run(None, question=question).run]  # the only one that is up, or an error that lists them
         announce(candidates[0], question=question)

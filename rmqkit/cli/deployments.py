@@ -28,6 +28,7 @@ from rmqkit.ops.rollout import STEP_TIMEOUT_S, DeployOptions, DeployResult
 from rmqkit.ops.rollout import deploy as roll_out
 from rmqkit.ops.site import Overview, open_site, overview
 from rmqkit.spec.versions import with_version
+from rmqkit.transport.connect import OPEN
 
 Spec = Annotated[Path, typer.Argument(metavar="SPEC", help="the cluster.yaml")]
 DryRun = Annotated[bool, typer.Option("--dry-run", help="only print what would change")]
@@ -91,13 +92,12 @@ def doctor(
     as_json: AsJson = False,
 ) -> int:
     """Exit code: 0 if there is no error, 1 if there is one, 2 if something could not be checked."""
+    access = access_of(read_settings(client_config=client_config)) if network else OPEN
     diagnosis = examine_paths(
         paths,
         version=version,
         machine=local_facts if machine or host is not None else None,
-        network=partial(network_facts, access=access_of(read_settings(client_config=client_config)))
-        if network
-        else None,
+        network=partial(network_facts, access=access) if network else None,
         host=host,
     )
     if as_json:
@@ -130,15 +130,8 @@ def _summary(diagnosis: Diagnosis) -> str:
     counts = [plural(numbers[Level.ERROR], "error"), plural(numbers[Level.WARNING], "warning")]
     if unchecked := numbers[Level.UNCHECKED]:
         counts.append(f"{unchecked} not checked")
-    inputs = ", ".join(
-        plural(count, noun)
-        for count, noun in (
-            (len(diagnosis.files), "file"),
-            (diagnosis.brokers, "broker"),
-            (diagnosis.nameservers, "NameServer"),
-        )
-    )
-    return f"{inputs} read: {', '.join(counts)}"
+    inputs = {"file": len(diagnosis.files), "broker": diagnosis.brokers, "NameServer": diagnosis.nameservers}
+    return f"{', '.join(plural(count, noun) for noun, count in inputs.items())} read: {', '.join(counts)}"
 
 
 def _diagnosis_as_dict(diagnosis: Diagnosis) -> dict[str, object]:
@@ -252,14 +245,8 @@ def upgrade(
     upgrade = _Upgrade(spec, version, untried=untried, engines=tuple(engine or ()))
     with open_site(upgrade.plan, engines=engine, access=access_of(read_settings(client_config=client_config))) as site:
         try:
-            result = roll_out(
-                site,
-                spec,
-                options=options,
-                on_step=say,
-                text=upgrade.text,
-                review=lambda rollout: upgrade.review(rollout, dry_run=dry_run),
-            )
+            review = partial(upgrade.review, dry_run=dry_run)
+            result = roll_out(site, spec, options=options, on_step=say, text=upgrade.text, review=review)
         except KeyboardInterrupt as error:
             raise StoppedError(
                 "interrupted; every broker runs the version that it had at this moment",
@@ -274,6 +261,9 @@ def upgrade(
 class _Upgrade:
     """An upgrade of a deployment: its cluster.yaml before and afterwards, and the plan."""
 
+    upgrade_plan: UpgradePlan
+    """Set by :meth:`review`, which every deploy calls before it returns."""
+
     def __init__(self, spec: Path, target: str | None, *, untried: bool, engines: tuple[str, ...]) -> None:
         self.spec = spec
         self.untried = untried
@@ -281,30 +271,26 @@ class _Upgrade:
         self.original_text = read_text(spec)
         current = load_deployment(self.original_text, source=str(spec))
         self.original_version = current.deployment.version
-        version = target or self.original_version
+        self.version = target or self.original_version
         if target is not None and current.deployment.image is not None:
             raise UsageError(
                 f"{spec} names an image, {current.deployment.image}, which --version would not change",
                 hint="change `version` and `image` there, then `rmqkit upgrade` without --version",
             )
-        self.text = (
-            with_version(self.original_text, version) if version != self.original_version else self.original_text
-        )
+        unchanged = self.version == self.original_version
+        self.text = self.original_text if unchanged else with_version(self.original_text, self.version)
         if self.text != self.original_text and not os.access(spec, os.W_OK):
             raise UsageError(
                 f"{spec} cannot be written, but it has to name the new version at the end",
                 hint="make it writable, or change `version` there yourself and leave --version out",
             )
         self.plan: Plan = load_deployment(self.text, source=str(spec))
-        self.version = version
         self.rollback = ""
-        self.upgrade_plan: UpgradePlan | None = None
 
     def review(self, rollout: RolloutPlan, *, dry_run: bool) -> str:
         """Print the plan, and return how to go back. Raises UsageError with the reasons against it."""
         deployment = self.plan.deployment
-        plan = UpgradePlan(deployment.name, self.version, rollout)
-        self.upgrade_plan = plan
+        plan = self.upgrade_plan = UpgradePlan(deployment.name, self.version, rollout)
         self.rollback = rollback_command(plan, str(self.spec), known=(self.original_version,), engines=self.engines)
         for line in plan.lines() if not dry_run else ():
             say(line)
@@ -320,11 +306,10 @@ class _Upgrade:
                 hint="an upgrade only changes the version of a healthy deployment. Make other changes with `rmqkit "
                 "deploy`, before or after it; it also repairs a group that does not work",
             )
-        if self.rollback:
-            say(f"to go back at any time: {self.rollback}")
-        return (
-            f"`{self.rollback}`" if self.rollback else "tag the previous image with its name again, and upgrade to it"
-        )
+        if not self.rollback:
+            return "tag the previous image with its name again, and upgrade to it"
+        say(f"to go back at any time: {self.rollback}")
+        return f"`{self.rollback}`"
 
     def write(self) -> bool:
         """Write the new version into the file. Returns False if it is there already."""
@@ -344,21 +329,18 @@ class _Upgrade:
 
     def as_dict(self) -> dict[str, object]:
         """Return plain values for ``--json``."""
-        assert self.upgrade_plan is not None
+        plan = self.upgrade_plan
         return {
             "version": self.version,
-            "before": list(self.upgrade_plan.before),
-            "steps": [
-                [f"{c.service} on {c.host}" for c in batch.changes] for batch in self.upgrade_plan.rollout.batches
-            ],
-            "leaders": dict(self.upgrade_plan.rollout.leaders),
-            "mixes": [{"before": m.before, "after": m.after, "tried": m.tried} for m in self.upgrade_plan.mixes],
+            "before": list(plan.before),
+            "steps": [[f"{c.service} on {c.host}" for c in batch.changes] for batch in plan.rollout.batches],
+            "leaders": dict(plan.rollout.leaders),
+            "mixes": [{"before": m.before, "after": m.after, "tried": m.tried} for m in plan.mixes],
             "back": self.rollback or None,
         }
 
     def lines(self, result: DeployResult, *, written: bool) -> list[str]:
         """Describe the result. ``written`` says whether the new version was written into the file."""
-        assert self.upgrade_plan is not None
         if result.status is None:
             return [f"would copy the image to {host}" for host in result.shipped] + self.upgrade_plan.lines()
         first = "" if self.upgrade_plan.updates else "nothing changed: "

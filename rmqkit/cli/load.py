@@ -47,7 +47,6 @@ from rmqkit.load.runner import Load, LoadParts, Progress
 from rmqkit.load.statistics import Consumption, Percentiles, Production, SendStats, Summary
 from rmqkit.report import prepare_report
 from rmqkit.scenario import kill_leader_during
-from rmqkit.settings import Settings
 from rmqkit.transport.connect import split_addresses
 from rmqkit.transport.pool import ChannelPool
 
@@ -266,17 +265,22 @@ def _run(
     drivers = send.drivers if send is not None else ()
     topic = send.topic if send is not None else receive.topic if receive is not None else ""
     with artifact_folder() as collector:
-        with ExitStack() as stack:
-            stack.enter_context(sigterm_as_exception())
-            cluster, nameservers = _find_cluster(
-                stack, run=options.run, settings=settings, drivers=drivers, kill=kill, yes=yes
-            )
-            access = cluster.access if cluster is not None else access_of(settings)
+        with sigterm_as_exception(), ExitStack() as stack:
+            question = "Kill its leader during the load?" if kill is not None and not yes else ""
+            cluster = None
+            if settings.namesrv is None:
+                cluster = stack.enter_context(own_cluster(options.run, settings, question=question))
+                nameservers, access = tuple(cluster.nameservers), cluster.access
+            else:
+                _refuse_for_foreign_cluster(drivers, kill)
+                nameservers, access = tuple(split_addresses(settings.namesrv)), access_of(settings)
             with ChannelPool(access=access) as pool:
                 facts = survey(pool, nameservers, topic=topic, plan=send)
+            alongside = None
             if cluster is not None and kill is not None:
                 say(f"waiting until every follower has copied {topic}")
                 wait_topic_everywhere(cluster, topic, group=kill.group)
+                alongside = kill_leader_during(cluster, at_s=kill.at_s, group=kill.group, on_step=say)
             target = Target(nameservers=nameservers, cluster=cluster, access=access)
             # A missing client library is found here, before anything is sent.
             threads = max(send.threads if send is not None else 0, _MIN_CLIENT_THREADS)
@@ -295,10 +299,7 @@ def _run(
                 cluster={**facts.as_dict(), **_describe_cluster(cluster)},
                 access=access,
             )
-            show_progress = stack.enter_context(screen(sends=send is not None, receives=receive is not None))
-            alongside = None
-            if cluster is not None and kill is not None:
-                alongside = kill_leader_during(cluster, at_s=kill.at_s, group=kill.group, on_step=say)
+            show_progress = stack.enter_context(_progress_display(sends=send is not None, receives=receive is not None))
             history = output.begin(stack)
             if history is not None:
                 for address, group in facts.peers.items():
@@ -320,27 +321,13 @@ def _run(
     return exit_code(summary, faulty=kill is not None)
 
 
-def _find_cluster(
-    stack: ExitStack,
-    *,
-    run: str | None,
-    settings: Settings,
-    drivers: tuple[str, ...],
-    kill: PlannedKill | None,
-    yes: bool,
-) -> tuple[Cluster | None, tuple[str, ...]]:
-    """Return the cluster and its NameServers. The cluster is None if it was named with --namesrv."""
-    if settings.namesrv is None:
-        question = "Kill its leader during the load?" if kill is not None and not yes else ""
-        cluster = stack.enter_context(own_cluster(run, settings, question=question))
-        return cluster, tuple(cluster.nameservers)
+def _refuse_for_foreign_cluster(drivers: Sequence[str], kill: PlannedKill | None) -> None:
     if kill is not None or JAVA in drivers:
         raise ReadOnlyClusterError(
             f"{'--kill-leader-at' if kill else '--driver java'} needs a cluster that rmqkit started,"
             " but --namesrv names another one",
             hint="start one with `rmqkit up`, and name it with --run",
         )
-    return None, tuple(split_addresses(settings.namesrv))
 
 
 def _collect_artifacts(stack: ExitStack, target: Target, collector: ArtifactCollector) -> None:
@@ -363,7 +350,7 @@ def _describe_cluster(cluster: Cluster | None) -> dict[str, Any]:
 
 
 @contextmanager
-def screen(*, sends: bool, receives: bool) -> Iterator[Callable[[Progress], None]]:
+def _progress_display(*, sends: bool, receives: bool) -> Iterator[Callable[[Progress], None]]:
     """Yield a function that shows progress on standard error.
 
     A terminal gets one line that is updated; a pipe or a file gets a line each second.
@@ -401,9 +388,7 @@ def progress_line(progress: Progress, *, sends: bool, receives: bool) -> str:
 def exit_code(summary: Summary, *, faulty: bool) -> int:
     """Return the exit code of a load: 0 if it ended as requested and without problems.
 
-    1: a send was not acknowledged (except in a ``faulty`` load, whose leader was killed), no send was, a drained group
-    did not receive an acknowledged message, or nothing was received. 3: the group did not drain. 130: interrupted
-    before the requested end.
+    The command's help lists the other codes. In a ``faulty`` load, whose leader was killed, some sends may fail.
     """
     produced, consumed = summary.produced, summary.consumed
     if produced is not None:
@@ -435,11 +420,9 @@ def summary_lines(summary: Summary, faults: Sequence[Timeline] = ()) -> list[str
 
 def _production_lines(produced: Production) -> list[str]:
     traffic = produced.traffic
+    acknowledged = f"{traffic.acknowledged} acknowledged ({traffic.acked_per_s:.0f}/s)"
     lines = [
-        (
-            f"sent {traffic.sent}: {traffic.acknowledged} acknowledged ({traffic.acked_per_s:.0f}/s), {traffic.refused}"
-            f" refused, {traffic.unknown} unknown"
-        ),
+        f"sent {traffic.sent}: {acknowledged}, {traffic.refused} refused, {traffic.unknown} unknown",
         f"latency  {_format_times(traffic.latency)}",
     ]
     if traffic.service != traffic.latency:

@@ -51,7 +51,7 @@ from rmqkit.spec.timing import STOCK
 
 SPEED_THREADS: Final = 10
 GAP_S: Final = 1.0
-"""Traffic before the fault, beside the messages that are waited for."""
+"""How long traffic goes on between the first acknowledged messages and the fault."""
 _ESTIMATED_RUN_S: Final = 75.0
 """Estimated duration of a run, before the first one has ended."""
 
@@ -114,7 +114,10 @@ def matrix(
     if as_json:
         show_json(results.as_dict())
     else:
-        _show(results)
+        for table in matrix_report.tables(results):
+            show(["", *columns([table.columns, *table.rows], text_columns=table.text_columns)])
+        if remarks := list(matrix_report.remarks(results)):
+            show_text(["", *remarks])
     return results.exit_code(cells)
 
 
@@ -179,7 +182,7 @@ def _run_missing(matrix: Matrix, cells: Sequence[Cell], options: MatrixOptions, 
     prefix = f"{finished} runs are in {directory} already; " if finished else ""
     say(f"{prefix}{len(todo)} to do" if todo else f"{prefix}nothing to do; to measure again, name another folder")
     if not matrix.runs:
-        directory = _save(matrix, directory)  # the folder is the matrix's, even if the first run is interrupted
+        directory = _save(matrix, directory)  # so that the command can continue if the first run is interrupted
     try:
         with SharedCluster() as shared:
             while todo:
@@ -187,7 +190,7 @@ def _run_missing(matrix: Matrix, cells: Sequence[Cell], options: MatrixOptions, 
                 tried.add(todo[0])
                 name = f"{cell}" + (f", run {number}" if matrix.repeat > 1 else "")
                 label = f"[{len(tried)}/{len(tried) + len(todo) - 1}] {name}"
-                run = _run(cell, number, options, directory=directory, shared=shared, name=label)
+                run = _run(cell, number, options, directory=directory, shared=shared, label=label)
                 matrix = replace(
                     matrix.with_run(run),
                     commands=tuple(_commands(matrix, options)),
@@ -248,27 +251,13 @@ def _commands(matrix: Matrix, options: MatrixOptions) -> Iterator[str]:
 
 
 def _ensure_built(version: str, *, backend: str) -> None:
-    """Build the version if it is missing."""
     settings = read_settings(version=version, backend=backend)
     with BackendChoice(settings).connected(version) as engine:
         build_if_missing(settings, backend=engine, say=say)
 
 
-def _run(cell: Cell, number: int, options: MatrixOptions, *, directory: Path, shared: SharedCluster, name: str) -> Run:
-    try:
-        # Before live(): a build has a progress bar of its own.
-        _ensure_built(cell.version, backend=cell.backend)
-    except MachineError as error:
-        return Run(cell=cell, number=number, status=ERROR, exit_code=exit_code(error), why=error.what, error=str(error))
-    with live(name) as on_step:
-        folder = matrix_report.artifacts_folder(directory, cell, number)
-        return do_run(cell, number, options, shared=shared, folder=folder, on_step=on_step)
-
-
 def _outcome(run: Run) -> str:
-    """Describe in one line how a run ended."""
-    figures = run.figures
-    outage = f", {figures.away_s:.2f} s without service" if figures is not None else ""
+    outage = f", {run.figures.away_s:.2f} s without service" if run.figures is not None else ""
     return f"{run.status}{outage}" + (f": {run.error or run.why}" if run.why else "")
 
 
@@ -277,14 +266,6 @@ def _time_left(matrix: Matrix, runs_left: int) -> str:
         return ""
     lasted = [run.lasted_s for run in matrix.runs if run.figures is not None] or [_ESTIMATED_RUN_S]
     return f"; about {max(1, round(runs_left * sum(lasted) / len(lasted) / 60))} min to go"
-
-
-def _show(matrix: Matrix) -> None:
-    """Print the tables of the page."""
-    for table in matrix_report.tables(matrix):
-        show(["", *columns([table.columns, *table.rows], words=table.words)])
-    if remarks := list(matrix_report.remarks(matrix)):
-        show_text(["", *remarks])
 
 
 # ---- one run ---------------------------------------------------------------------------------------------------------
@@ -310,40 +291,36 @@ class SharedCluster(Closing):
         key = (cell.cluster, step.fault.pod)
         if self._cluster is None or key != self._key:
             self.close()
-            settings = options.settings(cell)
-            self._cluster = self._stack.enter_context(
-                new_cluster(settings, on_step, pod=step.fault.pod, config=broker_keys(cell.config))
-            )
+            starting = new_cluster(options.settings(cell), on_step, pod=step.fault.pod, config=broker_keys(cell.config))
+            self._cluster = self._stack.enter_context(starting)
             self._key = key
         return self._cluster
 
 
-def do_run(
-    cell: Cell,
-    number: int,
-    options: MatrixOptions,
-    *,
-    shared: SharedCluster,
-    folder: Path,
-    on_step: Callable[[str], None],
-) -> Run:
-    """Do one run and keep its data in ``folder``. An error of the cluster or the machine is part of the result.
+def _run(cell: Cell, number: int, options: MatrixOptions, *, directory: Path, shared: SharedCluster, label: str) -> Run:
+    """Do one run and keep its data below ``directory``. An error of the cluster or the machine is part of the result.
 
     Raises KeyboardInterrupt, which leaves nothing of the run.
     """
+    try:
+        _ensure_built(cell.version, backend=cell.backend)  # before live(): a build has a progress bar of its own
+    except MachineError as error:
+        return Run(cell=cell, number=number, status=ERROR, exit_code=exit_code(error), why=error.what, error=str(error))
+    folder = matrix_report.artifacts_folder(directory, cell, number)
     step = scenario_step(cell.scenario, gap_s=GAP_S, hold_s=options.hold_s)
     started = time.monotonic()
     run = Run(cell=cell, number=number, status=ERROR, exit_code=0, load=round(os.getloadavg()[0], 1))
+    if cell.backend == PROCESS and (reason := step.fault.unsupported_by_processes()):
+        return replace(run, status=IMPOSSIBLE, why=reason)
     try:
-        if cell.backend == PROCESS and (reason := step.fault.unsupported_by_processes()):
-            return replace(run, status=IMPOSSIBLE, why=reason)
-        try:
-            run = _run_on_cluster(run, step, options, shared=shared, folder=folder, on_step=on_step)
-        finally:
-            shared.used = run.status in (PASSED, FAILED)
-            if not shared.used:
-                on_step("taking the cluster down")
-                shared.close()
+        with live(label) as on_step:
+            try:
+                run = _run_on_cluster(run, step, options, shared=shared, folder=folder, on_step=on_step)
+            finally:
+                shared.used = run.status in (PASSED, FAILED)
+                if not shared.used:
+                    on_step("taking the cluster down")
+                    shared.close()
     except RmqkitError as error:
         run = replace(run, exit_code=exit_code(error), why=error.what, error=str(error))
     artifacts = f"{folder.parent.name}/{folder.name}" if folder.exists() else ""
@@ -355,14 +332,9 @@ def _run_on_cluster(
 ) -> Run:
     cell, history = run.cell, History()
     recorded = {"version": cell.version, **options.as_dict(), "timeout_s": options.settings(cell).timeout_s}
-    with RunReport(
-        directory=folder,
-        history=history,
-        options=recorded,
-        command="chaos",
-        fault=cell.scenario.capitalize(),
-        page=False,
-    ) as report:
+    fault = cell.scenario.capitalize()
+    report = RunReport(directory=folder, history=history, options=recorded, command="chaos", fault=fault, page=False)
+    with report:
         cluster = shared.start(cell, step, options, on_step=on_step)
         group = cluster.members.groups[0]
         if info := cluster.build_info():
@@ -370,7 +342,7 @@ def _run_on_cluster(
         if reason := step.fault.unsupported_reason(cluster):
             return replace(run, status=IMPOSSIBLE, why=reason)
         if cluster.members.replication.no_successor:
-            step = replace(step, allow_quorum_loss=True)  # how long the service is away is what is measured
+            step = replace(step, allow_quorum_loss=True)  # the point is to measure this outage
         plan = DrillPlan(rate=options.rate, threads=options.threads, max_outage_s=options.max_outage_s)
         result = report.run(cluster, Schedule((step,)), group=group, plan=plan, on_step=on_step)
         if not shared.used:

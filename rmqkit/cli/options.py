@@ -160,17 +160,13 @@ class RunOptions:
 def with_option_groups(command: Callable[..., int]) -> Callable[..., int]:
     """Wrap ``command`` so that each of its dataclass parameters is replaced by that dataclass's options."""
     signature = inspect.signature(command, eval_str=True)
-    groups: dict[str, Any] = {
-        parameter.name: parameter.annotation
-        for parameter in signature.parameters.values()
-        if is_dataclass(parameter.annotation)
-    }
+    groups: dict[str, Any] = {}
     parameters: list[inspect.Parameter] = []
     for parameter in signature.parameters.values():
-        if parameter.name not in groups:
+        if not is_dataclass(parameter.annotation):
             parameters.append(parameter.replace(kind=inspect.Parameter.KEYWORD_ONLY))
             continue
-        group = groups[parameter.name]
+        group = groups[parameter.name] = parameter.annotation
         types = get_type_hints(group, include_extras=True)
         parameters += [
             inspect.Parameter(

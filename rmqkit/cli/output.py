@@ -99,9 +99,8 @@ def wrap_line(line: str, width: int) -> list[str]:
     return textwrap.wrap(line, width, subsequent_indent=" " * max([*cells, 2]), break_on_hyphens=False) or [""]
 
 
-def columns(rows: Sequence[Sequence[str]], *, words: int = 1000) -> list[str]:
-    """Align rows of short cells as a table. The first ``words`` columns are left-aligned, the others right."""
+def columns(rows: Sequence[Sequence[str]], *, text_columns: int = 1000) -> list[str]:
+    """Align rows of short cells as a table. The first ``text_columns`` are left-aligned, the others right."""
     widths = [max(map(len, cells)) for cells in zip(*rows, strict=True)]
-    aligned = ("<" if place < words else ">" for place in range(len(widths)))
-    form = "  ".join(f"{{:{side}{width}}}" for side, width in zip(aligned, widths, strict=True))
+    form = "  ".join(f"{{:{'<' if place < text_columns else '>'}{width}}}" for place, width in enumerate(widths))
     return [form.format(*row).rstrip() for row in rows]

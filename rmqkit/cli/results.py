@@ -93,14 +93,11 @@ def detail_lines(
 
 
 def _describe_outage(outage: Outage) -> str:
-    """Describe how long the service was unavailable around one fault."""
+    fault = f"{outage.fault} of {outage.target}"
     if outage.upper_s is None:
-        return f"{outage.fault} of {outage.target}: too little was sent to know how long the service was unavailable"
-    return (
-        f"{outage.fault} of {outage.target}: the service was unavailable for "
-        f"{outage.lower_s:.2f} to {outage.upper_s:.2f} s "
-        f"({outage.refused} sends refused in between, {outage.unknown} with unknown outcome)"
-    )
+        return f"{fault}: too little was sent to know how long the service was unavailable"
+    sends = f"{outage.refused} sends refused in between, {outage.unknown} with unknown outcome"
+    return f"{fault}: the service was unavailable for {outage.lower_s:.2f} to {outage.upper_s:.2f} s ({sends})"
 
 
 # ---- saving ----------------------------------------------------------------------------------------------------------
@@ -129,7 +126,7 @@ def write_anywhere(write: Callable[[Path], T], preferred: Path | None, *, name: 
         except (RmqkitError, OSError) as error:
             failed = True
             if path is not None and path != preferred:
-                with suppress(OSError):  # it has something else in it
+                with suppress(OSError):  # it is not empty
                     path.parent.rmdir()
             say(f"rmqkit: {error.what if isinstance(error, RmqkitError) else error}")
         else:
@@ -200,7 +197,7 @@ class RunReport:
     fault: str = "Leader kill"
     page: bool = True
     folder: Path | None = field(default=None, init=False)
-    """Where the run was written after the block. None if it was not."""
+    """The folder to which the run was written after the block, or None."""
     _title: str = field(default="", init=False)
     _cluster: Mapping[str, Any] = field(default_factory=dict, init=False)
     _thresholds: Thresholds = field(default_factory=Thresholds, init=False)
@@ -218,13 +215,7 @@ class RunReport:
         return self
 
     def run(
-        self,
-        cluster: Cluster,
-        schedule: Schedule,
-        *,
-        group: str,
-        plan: DrillPlan,
-        on_step: Callable[[str], None],
+        self, cluster: Cluster, schedule: Schedule, *, group: str, plan: DrillPlan, on_step: Callable[[str], None]
     ) -> RunResult:
         """Inject the faults of ``schedule`` into a cluster under traffic, and judge the run."""
         info = cluster.build_info()
@@ -258,10 +249,7 @@ class RunReport:
         If the run does not reach its verdict, its history says why.
         """
         try:
-            with ExitStack() as stack:
-                stack.enter_context(
-                    collecting_artifacts(cluster, self._collector, schedule=schedule, logs_wanted=lambda: self._is_kept)
-                )
+            with collecting_artifacts(cluster, self._collector, schedule=schedule, logs_wanted=lambda: self._is_kept):
                 try:
                     yield
                 except KeyboardInterrupt:
@@ -309,7 +297,10 @@ class RunReport:
         return self.directory is not None or not passed
 
     def _summary(self, error: BaseException | None) -> dict[str, Any]:
-        summary: dict[str, Any] = {
+        notes = [] if error is None else [self._unfinished(error)]
+        notes += [f"Lost: {count} {kind}" for kind, count in self._facts.get("lost", {}).get("kinds", {}).items()]
+        # The verdict is not saved here: it is computed from the history, so that the two cannot differ.
+        return {
             "format": 1,
             "command": self.command,
             "started_at": datetime.fromtimestamp(int(self._began), tz=UTC).isoformat(),
@@ -317,15 +308,6 @@ class RunReport:
             "ended_by": "verdict" if error is None else type(error).__name__,
             "options": self.options,
             "cluster": self._cluster,
-            "notes": [] if error is None else [_capitalize(self._unfinished(error))],
+            "notes": [note[:1].upper() + note[1:] for note in (*notes, *self._collector.problems)],
+            **self._facts,
         }
-        # The verdict is not saved here: it is computed from the history, so that the two cannot differ.
-        summary.update(self._facts)
-        if lost := summary.get("lost"):
-            summary["notes"] += [f"Lost: {count} {kind}" for kind, count in lost["kinds"].items()]
-        summary["notes"] += map(_capitalize, self._collector.problems)
-        return summary
-
-
-def _capitalize(text: str) -> str:
-    return text[:1].upper() + text[1:]

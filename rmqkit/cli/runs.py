@@ -101,9 +101,16 @@ def chaos(
     """Sends messages while it injects one random fault after the other, then reads every
     replica. The same --seed gives the same faults. Exit code: 0 PASSED, 1 FAILED, 3 INCONCLUSIVE.
     """
-    return _run(
-        options, _fault_source(seed=seed, duration_s=duration, faults=faults, schedule=schedule), command="chaos"
-    )
+    if schedule is not None:
+        if (seed, duration, faults) != (None, None, None):
+            raise UsageError("--seed, --duration and --faults do not go with --schedule", hint="leave them out")
+        return _run(options, _FaultSource(file=schedule, schedule=_read_schedule(schedule)), command="chaos")
+    seconds = DEFAULT_DURATION_S if duration is None else duration
+    if not 0 < seconds < 1e6:
+        raise UsageError(f"--duration {seconds:g} is not between 0 and 1000000 seconds", hint="for example 60s or 10m")
+    seed = secrets.randbelow(2**31) if seed is None else seed
+    kinds = parse_kinds(DEFAULT_FAULTS if faults is None else faults)
+    return _run(options, _FaultSource(seed=seed, seconds=seconds, kinds=kinds), command="chaos")
 
 
 def _run(
@@ -126,18 +133,14 @@ def _run(
             f"{settings.timeout_s:g} s",
             hint="send faster, or allow more time with --timeout",
         )
-    step, history = step_printer(), History()
+    step = step_printer()
 
     def repeat() -> str:
         """Return the command that repeats the run. It changes when unsupported faults are left out."""
-        return again or shlex.join(
-            ["rmqkit", command, *format_options({**source.options(), **_changed_options(options, settings)})]
-        )
+        changed = {**source.options(), **_changed_options(options, settings)}
+        return again or shlex.join(["rmqkit", command, *format_options(changed)])
 
-    with ExitStack() as stack:
-        report = stack.enter_context(
-            _record_run(options, settings, history, command=command, source=source, acked=acked)
-        )
+    with _record_run(options, settings, command=command, source=source, acked=acked) as report, ExitStack() as stack:
         if command == "chaos":
             step(f"to repeat this run: {repeat()}")
             # Errors show this command, too.
@@ -179,21 +182,6 @@ class _FaultSource:
         """Return the arguments of ``ClusterSpec.pod`` that a new cluster needs for these faults."""
         faults = self.kinds if self.schedule is None else [step.fault for step in self.schedule.steps]
         return {name: value for fault in faults for name, value in fault.pod.items()}
-
-
-def _fault_source(
-    *, seed: int | None, duration_s: float | None, faults: str | None, schedule: Path | None
-) -> _FaultSource:
-    """Return the source of faults that the options name. Raises UsageError if they do not go together."""
-    if schedule is not None:
-        if (seed, duration_s, faults) != (None, None, None):
-            raise UsageError("--seed, --duration and --faults do not go with --schedule", hint="leave them out")
-        return _FaultSource(file=schedule, schedule=_read_schedule(schedule))
-    seconds = DEFAULT_DURATION_S if duration_s is None else duration_s
-    if not 0 < seconds < 1e6:
-        raise UsageError(f"--duration {seconds:g} is not between 0 and 1000000 seconds", hint="for example 60s or 10m")
-    seed = secrets.randbelow(2**31) if seed is None else seed
-    return _FaultSource(seed=seed, seconds=seconds, kinds=parse_kinds(DEFAULT_FAULTS if faults is None else faults))
 
 
 def _read_schedule(path: Path) -> Schedule:
@@ -261,10 +249,8 @@ def _changed_options(options: RunOptions, settings: Settings) -> dict[str, objec
     if options.run is not None:
         return changed
     # Those of a new cluster may also come from the environment.
-    of_cluster = (("version", DEFAULT_VERSION), ("mode", DEFAULT_MODE), ("timing", None))
-    return {
-        name: getattr(settings, name) for name, default in of_cluster if getattr(settings, name) != default
-    } | changed
+    usual = {"version": DEFAULT_VERSION, "mode": DEFAULT_MODE, "timing": None}
+    return {name: getattr(settings, name) for name in usual if getattr(settings, name) != usual[name]} | changed
 
 
 def format_options(options: Mapping[str, object]) -> Iterator[str]:
@@ -296,25 +282,13 @@ def replay(
     code are those of the new run.
     """
     recorded = recorded_run(directory, backend=backend)
-    options = recorded.options
-    words = format_options({"max-outage": max_outage, "timeout": timeout, "backend": backend})
+    given: dict[str, Any] = {"max_outage": max_outage, "timeout": timeout, "backend": backend}
+    overrides = {name: value for name, value in given.items() if value is not None}
+    options = replace(recorded.options, history=history, report=report, verbose=verbose, as_json=as_json, **overrides)
+    source = _FaultSource(file=directory / SCHEDULE, schedule=recorded.schedule)
+    again = shlex.join(["rmqkit", "replay", str(directory), *format_options(overrides)])
     with recorded.on_free_ports() as spec:
-        return _run(
-            replace(
-                options,
-                max_outage=max_outage if max_outage is not None else options.max_outage,
-                timeout=timeout if timeout is not None else options.timeout,
-                history=history,
-                report=report,
-                verbose=verbose,
-                as_json=as_json,
-            ),
-            _FaultSource(file=directory / SCHEDULE, schedule=recorded.schedule),
-            command=recorded.command,
-            acked=recorded.acked,
-            spec=spec,
-            again=shlex.join(["rmqkit", "replay", str(directory), *words]),
-        )
+        return _run(options, source, command=recorded.command, acked=recorded.acked, spec=spec, again=again)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -339,16 +313,13 @@ class RecordedRun:
 
         Prints no result.
         """
-        history, settings, source = History(), _check_options(self.options), _FaultSource(schedule=schedule)
+        settings, source = _check_options(self.options), _FaultSource(schedule=schedule)
         with (
-            _record_run(
-                self.options, settings, history, command=self.command, source=source, acked=self.acked
-            ) as report,
+            _record_run(self.options, settings, command=self.command, source=source, acked=self.acked) as report,
             self.on_free_ports() as spec,
             _open_cluster(self.options, settings, on_step, spec=spec) as (cluster, group),
         ):
-            plan = _plan(self.options, self.acked)
-            result = report.run(cluster, schedule, group=group, plan=plan, on_step=on_step)
+            result = report.run(cluster, schedule, group=group, plan=_plan(self.options, self.acked), on_step=on_step)
         return result.verdict, report.folder
 
 
@@ -360,47 +331,34 @@ def recorded_run(directory: Path, *, backend: str | None = None) -> RecordedRun:
         raise UsageError(
             f"{directory} is from `{command}`, which cannot be replayed", hint="name a folder of a drill or chaos run"
         )
+    hint = f"the command that wrote it: {shlex.join(saved.command)}"
     for name in (SPEC, SCHEDULE):
         if not (directory / name).is_file():
-            raise UsageError(
-                f"{directory} has no {name}: its cluster did not start",
-                hint=f"the command that wrote it: {shlex.join(saved.command)}",
-            )
+            raise UsageError(f"{directory} has no {name}: its cluster did not start", hint=hint)
     try:
         spec = ClusterSpec.from_json((directory / SPEC).read_text(encoding="utf-8"))
     except SpecError as error:
         raise UsageError(
             f"{directory / SPEC} is not the specification of a cluster: {error.what}", hint=error.hint
         ) from error
-    options, acked = _recorded_options(directory, saved)
-    _warn_if_build_differs(saved, spec, backend)
-    return RecordedRun(
-        command=command,
-        options=replace(options, version=spec.version, backend=backend),
-        acked=acked,
-        spec=spec,
-        schedule=_read_schedule(directory / SCHEDULE),
-    )
-
-
-def _recorded_options(directory: Path, saved: SavedRun) -> tuple[RunOptions, int]:
-    """Return the recorded options, and how many messages had to be acknowledged."""
-    max_outage_s = saved.thresholds.max_outage_s if saved.thresholds else 0.0
     try:
-        options = saved.summary["options"]
-        return RunOptions(
+        recorded = saved.summary["options"]
+        options = RunOptions(
+            version=spec.version,
+            backend=backend,
             group=saved.summary["cluster"]["group"],
-            rate=float(options["rate"]),
-            threads=int(options["threads"]),
-            no_consume=not options["consume"],
-            max_outage=max_outage_s or None,
-            timeout=float(options["timeout_s"]),
-        ), int(options["acked"])
+            rate=float(recorded["rate"]),
+            threads=int(recorded["threads"]),
+            no_consume=not recorded["consume"],
+            max_outage=(saved.thresholds.max_outage_s or None) if saved.thresholds else None,
+            timeout=float(recorded["timeout_s"]),
+        )
+        acked = int(recorded["acked"])
     except (KeyError, TypeError, ValueError) as error:
-        raise UsageError(
-            f"{directory}: the options in its summary cannot be used: {error!r}",
-            hint=f"the command that wrote it: {shlex.join(saved.command)}",
-        ) from error
+        raise UsageError(f"{directory}: the options in its summary cannot be used: {error!r}", hint=hint) from error
+    _warn_if_build_differs(saved, spec, backend)
+    schedule = _read_schedule(directory / SCHEDULE)
+    return RecordedRun(command=command, options=options, acked=acked, spec=spec, schedule=schedule)
 
 
 def _warn_if_build_differs(saved: SavedRun, spec: ClusterSpec, backend: str | None) -> None:
@@ -410,7 +368,7 @@ def _warn_if_build_differs(saved: SavedRun, spec: ClusterSpec, backend: str | No
     """
     with BackendChoice(read_settings(backend=backend)).connected(spec.version) as engine:
         artifact, info = engine.artifact, engine.build_info(spec.version, image=spec.image_ref)
-    recorded_build = (saved.summary.get("cluster") or {}).get("build")
+    recorded_build = saved.about_cluster("build")
     if recorded_build and str(info) != recorded_build:
         say(f"rmqkit: the run was recorded with {recorded_build}; this {artifact} is {info}")
 
@@ -441,12 +399,10 @@ def _check_options(options: RunOptions) -> Settings:
 
 
 def _plan(options: RunOptions, acked: int) -> DrillPlan:
-    """Return the traffic of a run, and the limits for its verdict."""
     return DrillPlan(
         rate=options.rate,
         threads=options.threads,
-        acked_before=acked,
-        acked_after=acked,
+        acked=acked,
         max_outage_s=options.max_outage or 0.0,
         consume=not options.no_consume,
     )
@@ -454,9 +410,9 @@ def _plan(options: RunOptions, acked: int) -> DrillPlan:
 
 @contextmanager
 def _record_run(
-    options: RunOptions, settings: Settings, history: History, *, command: str, source: _FaultSource, acked: int
+    options: RunOptions, settings: Settings, *, command: str, source: _FaultSource, acked: int
 ) -> Iterator[RunReport]:
-    """Write ``history`` and a report where the options say so, even if the run fails."""
+    """Write the history and a report where the options say so, even if the run fails."""
     recorded = {
         "faults": " ".join(format_options(source.options())),
         "version": settings.version,
@@ -467,14 +423,13 @@ def _record_run(
         "consume": not options.no_consume,
     }
     fault = "Leader kill" if command == "drill" else "Scheduled faults"
-    with ExitStack() as stack:
-        stack.enter_context(sigterm_as_exception())
-        report = stack.enter_context(
-            RunReport(directory=options.report, history=history, options=recorded, command=command, fault=fault)
-        )
-        if options.history is not None:
-            stack.callback(export_history, history, options.history)
-        yield report
+    report = RunReport(directory=options.report, history=History(), options=recorded, command=command, fault=fault)
+    with sigterm_as_exception(), report:
+        try:
+            yield report
+        finally:
+            if options.history is not None:
+                export_history(report.history, options.history)
 
 
 @contextmanager
@@ -487,12 +442,11 @@ def _open_cluster(
     pod: Mapping[str, Any] = MappingProxyType({}),
 ) -> Iterator[tuple[Cluster, str]]:
     """Start a cluster, or attach to that of ``--run``. Yields it with the name of the chosen group."""
-    with ExitStack() as stack:
-        if options.run is not None:
-            cluster = stack.enter_context(own_cluster(options.run, settings))
-        else:
-            keys = broker_keys(options.config)
-            cluster = stack.enter_context(new_cluster(settings, step, spec=spec, pod=pod, config=keys))
+    if options.run is not None:
+        opening = own_cluster(options.run, settings)
+    else:
+        opening = new_cluster(settings, step, spec=spec, pod=pod, config=broker_keys(options.config))
+    with opening as cluster:
         group = cluster.members.of(options.group)[0].group
         step(f"{cluster.status().group(group).summary} ({cluster.build_info()})")
         yield cluster, group
@@ -509,17 +463,15 @@ def new_cluster(
 ) -> Iterator[Cluster]:
     """Start a cluster and take it down at the end. It has RocketMQ's own timers, unless another timing was chosen.
 
-    ``pod`` has what the faults need of the cluster (``Fault.pod``): arguments of ``ClusterSpec.pod``. ``config`` has
-    more keys of broker.conf.
+    ``pod`` has the arguments of ``ClusterSpec.pod`` that the faults need. ``config`` has more keys of broker.conf.
     """
     if spec is None:
         check_mode(settings.mode, version=settings.version)  # now, and not after the minutes of a build
-    with ExitStack() as stack:
-        backend = stack.enter_context(BackendChoice(settings).connected(settings.version))
+    with BackendChoice(settings).connected(settings.version) as backend:
         if spec is None:  # a specification may name an image of its own
             build_if_missing(settings, backend=backend, say=say)
         step(f"starting a cluster of {backend.describe(settings.version)}")
-        # Processes have no clocks of their own, and disks only as root. The faults that need them say so themselves.
+        # Plain processes have no clocks of their own, and disks only as root. Faults that need these report it later.
         needs = {"store": Feature.DISKS}
         supported = {
             name: value
@@ -529,18 +481,12 @@ def new_cluster(
         if settings.timing == FAST:
             # A run sends no timed messages, and their wheel takes a fifth of the processor time of a 5.x broker.
             config = {"timerWheelEnable": "false", **config}
-        cluster = stack.enter_context(
-            Cluster.start(
-                spec,
-                version=settings.version,
-                backend=backend,
-                timeout_s=settings.timeout_s,
-                pod={**supported, "mode": settings.mode, "config": config, "timing": settings.timing or STOCK},
-            )
-        )
-        if note := backend.exposure_warning(cluster.run):
-            step(note)
-        yield cluster
+        pod = {**supported, "mode": settings.mode, "config": config, "timing": settings.timing or STOCK}
+        starting = Cluster.start(spec, version=settings.version, backend=backend, timeout_s=settings.timeout_s, pod=pod)
+        with starting as cluster:
+            if note := backend.exposure_warning(cluster.run):
+                step(note)
+            yield cluster
 
 
 def _print_result(options: RunOptions, cluster: Cluster, result: RunResult, step: OnStep) -> None:

@@ -11,7 +11,7 @@ import typer
 
 from rmqkit.artifacts.locate import Fate, LocationReport
 from rmqkit.artifacts.locate import locate as locate_messages
-from rmqkit.artifacts.run_folder import HISTORY
+from rmqkit.artifacts.run_folder import HISTORY, SavedRun, render_markdown
 from rmqkit.checks import lost_ids
 from rmqkit.cli.clusters import connect
 from rmqkit.cli.options import AsJson, ClusterOptions, Group, MaxOutage, Timeout, Verbose, check_max_outage
@@ -21,9 +21,8 @@ from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.ownership import sigterm_as_exception
 from rmqkit.errors import EngineError, NotFoundError, RmqkitError, UsageError
 from rmqkit.history import load_history, query
-from rmqkit.report import Checked, load_report, render_report
 from rmqkit.report import check as check_run
-from rmqkit.settings import Settings
+from rmqkit.report import load_report, render_report
 
 _MAX_TOPICS_SHOWN = 3
 _FAILURES = (Fate.DATA_LOSS, Fate.LOST_ON, Fate.NOT_DISPATCHED, Fate.CONSUMER_MISSED)
@@ -54,14 +53,18 @@ def check(
     else:
         lines = result_lines(checked.verdict, checked.timelines)
         if verbose:
-            locations = _recorded_locations(checked)
-            lines += ["", checked.saved.title, *checked.notes]
+            locations = _recorded_locations(checked.saved)
+            lines += ["", checked.saved.title, *checked.saved.notes]
             lines += detail_lines(checked.verdict, checked.timelines, checked.outages, locations=locations)
         show_text(lines)
     for remark in checked.remarks:
         say(f"rmqkit: {remark}")
     if markdown is not None:
-        _append(markdown, checked.markdown())
+        try:
+            with markdown.open("a", encoding="utf-8") as file:  # several steps of a CI job share it
+                file.write(render_markdown(checked.verdict, checked.saved, remarks=checked.remarks))
+        except OSError as error:  # the exit code is still that of the verdict
+            say(f"rmqkit: {markdown} cannot be written: {error.strerror}")
     return checked.verdict.exit_code
 
 
@@ -81,15 +84,6 @@ def sql(
     return EXIT_OK
 
 
-def _append(path: Path, text: str) -> None:
-    """Append to a summary that several steps of a CI job share. A failure does not change the exit code."""
-    try:
-        with path.open("a", encoding="utf-8") as out:
-            out.write(text)
-    except OSError as error:
-        say(f"rmqkit: {path} cannot be written: {error.strerror}")
-
-
 def report(
     directory: Annotated[Path, typer.Argument(metavar="DIR", help="folder that a run or a failed test has written")],
     *,
@@ -100,17 +94,12 @@ def report(
     if saved_report.verdict_remark:
         say(f"rmqkit: {saved_report.verdict_remark}")
     render_report(saved_report)
+    verdict, title, page = saved_report.verdict, saved_report.saved.title, saved_report.page
     if as_json:
-        answer = {
-            "title": saved_report.saved.title,
-            "verdict": saved_report.verdict.as_dict() if saved_report.verdict else None,
-            "page": str(saved_report.page),
-        }
-        show_json(answer)
+        show_json({"title": title, "verdict": verdict.as_dict() if verdict else None, "page": str(page)})
     else:
-        verdict = result_lines(saved_report.verdict, ())[0] if saved_report.verdict else "measured, without a verdict"
-        show_text([verdict, f"report: {saved_report.page}"])
-    return saved_report.verdict.exit_code if saved_report.verdict else EXIT_OK
+        show_text([result_lines(verdict, ())[0] if verdict else "measured, without a verdict", f"report: {page}"])
+    return verdict.exit_code if verdict else EXIT_OK
 
 
 # ---- locate ----------------------------------------------------------------------------------------------------------
@@ -148,110 +137,89 @@ def locate(
     if checked is not None and not message_ids:
         message_ids = list(lost_ids(checked.saved.history, checked.thresholds))
         if not message_ids:
-            if as_json:
-                show_json(LocationReport(()).as_dict())
-            else:
-                show(["no message of this history is lost"])
+            _show_locations(LocationReport(()), as_json=as_json)
             say(f"rmqkit: {result_lines(checked.verdict, ())[0]}")
             return checked.verdict.exit_code
-    settings = cluster.settings(timeout_s=timeout)
-    with sigterm_as_exception():
-        locations = _search(
-            message_ids, checked, settings, run=cluster.run, group=group, topic=topic, stores=stores, limit=limit
-        )
-    if as_json:
-        show_json(locations.as_dict())
-    else:
-        show_text(locations.lines())
+    settings, saved = cluster.settings(timeout_s=timeout), checked.saved if checked else None
+    used = saved.about_cluster("run") if saved else ""
+    with sigterm_as_exception(), ExitStack() as stack:
+        try:
+            target = stack.enter_context(connect(cluster.run or used or None, settings))
+        except (NotFoundError, EngineError) as error:
+            if settings.namesrv is not None or saved is None or not used or cluster.run not in (None, used):
+                raise
+            locations = _recorded_locations_of(saved, message_ids, error, stores=stores)
+        else:
+            _check_store_names(target, group, stores)
+            _check_same_cluster(target, saved, topic)
+            sent = saved.history if saved else None
+            locations = locate_messages(
+                target, message_ids, sent, group=group, topic=topic or "", stores=stores, limit=limit
+            )
+    _show_locations(locations, as_json=as_json)
     if any(locations.of(kind) for kind in _FAILURES):
         return EXIT_FAILED
     return EXIT_INCONCLUSIVE if locations.of(Fate.UNDECIDED) or locations.left_out else EXIT_OK
 
 
-def _search(
-    message_ids: Sequence[str],
-    checked: Checked | None,
-    settings: Settings,
-    *,
-    run: str | None,
-    group: str | None,
-    topic: str | None,
-    stores: Mapping[str, Path],
-    limit: int,
-) -> LocationReport:
-    """Search the cluster of the run, or the one that the options name."""
-    cluster_name = _cluster_name(checked)
-    with ExitStack() as stack:
-        try:
-            target = stack.enter_context(connect(run or cluster_name, settings))
-        except (NotFoundError, EngineError) as error:
-            if (
-                settings.namesrv is not None
-                or checked is None
-                or cluster_name is None
-                or run not in (None, cluster_name)
-            ):
-                raise
-            return _recorded_locations_of(checked, message_ids, error, stores=stores)
-        peer_ids = sorted(peer.id for peer in target.members.of(group))
-        if unknown := stores.keys() - set(peer_ids):  # it would be ignored
-            raise UsageError(
-                f"--store names {', '.join(unknown)}, which does not exist", hint=f"brokers: {', '.join(peer_ids)}"
-            )
-        _check_same_cluster(target, checked, topic)
-        history = checked.saved.history if checked is not None else None
-        return locate_messages(target, message_ids, history, group=group, topic=topic or "", stores=stores, limit=limit)
+def _show_locations(locations: LocationReport, *, as_json: bool) -> None:
+    if as_json:
+        show_json(locations.as_dict())
+    else:
+        show_text(locations.lines() or ["no message of this history is lost"])
 
 
-def _cluster_name(checked: Checked | None) -> str | None:
-    """Return the name of the cluster that a run used, or None if it is unknown."""
-    cluster = checked.saved.summary.get("cluster") if checked is not None else None
-    return str(cluster.get("run") or "") or None if isinstance(cluster, Mapping) else None
+def _check_store_names(cluster: Cluster, group: str | None, stores: Mapping[str, Path]) -> None:
+    peer_ids = sorted(peer.id for peer in cluster.members.of(group))
+    if unknown := stores.keys() - set(peer_ids):  # it would be ignored
+        raise UsageError(
+            f"--store names {', '.join(unknown)}, which does not exist", hint=f"brokers: {', '.join(peer_ids)}"
+        )
 
 
 def _recorded_locations_of(
-    checked: Checked, message_ids: Sequence[str], error: RmqkitError, *, stores: Mapping[str, Path]
+    saved: SavedRun, message_ids: Sequence[str], error: RmqkitError, *, stores: Mapping[str, Path]
 ) -> LocationReport:
     """Return the locations that the run recorded, because ``error`` prevents asking its cluster.
 
     Raises if it looked for none of them: ``error`` itself if no engine answers, because the cluster may be up.
     """
-    recorded = _recorded_locations(checked) if not stores else None
-    ids = set(message_ids)
+    recorded = _recorded_locations(saved) if not stores else None
+    ids, name = set(message_ids), saved.about_cluster("run")
     places = tuple(place for place in recorded.places if place.message_id in ids) if recorded is not None else ()
     if places:
-        say(f"rmqkit: cluster {_cluster_name(checked)} is not running any more; this is what the run itself found out")
+        say(f"rmqkit: cluster {name} is not running any more; this is what the run itself found out")
         return LocationReport(places, len(ids - {place.message_id for place in places}))
     if isinstance(error, EngineError):
         raise error
     raise NotFoundError(
-        f"cluster {_cluster_name(checked)} of this run is not running any more",
+        f"cluster {name} of this run is not running any more",
         hint="repeat the run: drill, chaos and a failing test look for lost messages before they take their cluster "
         "down. If you have copies of the stores, rmqkit.artifacts.store.read_store reads them",
     ) from error
 
 
-def _recorded_locations(checked: Checked) -> LocationReport | None:
+def _recorded_locations(saved: SavedRun) -> LocationReport | None:
     """Return where the run found its lost messages, or None if it did not search for any."""
     try:
-        return LocationReport.from_dict(checked.saved.summary["lost"])
+        return LocationReport.from_dict(saved.summary["lost"])
     except (KeyError, TypeError, ValueError):
         return None
 
 
-def _check_same_cluster(cluster: Cluster, checked: Checked | None, topic: str | None) -> None:
+def _check_same_cluster(cluster: Cluster, saved: SavedRun | None, topic: str | None) -> None:
     """Raise UsageError if the run used another cluster, where every message would seem lost.
 
     If that is unknown, warn about a cluster that has none of the topics.
     """
-    cluster_name = _cluster_name(checked)
+    cluster_name = saved.about_cluster("run") if saved else ""
     if cluster_name and cluster.run and cluster_name != cluster.run:
         raise UsageError(
             f"the run used cluster {cluster_name}, not {cluster.run}",
             hint=f"name it with --run {cluster_name}. If it is gone, only copies of its stores can tell: "
             "rmqkit.artifacts.store.read_store reads them",
         )
-    topics = set(checked.saved.history.sent_to() if checked is not None else ()) | ({topic} if topic else set())
+    topics = set(saved.history.sent_to() if saved else ()) | ({topic} if topic else set())
     if not topics:
         return
     try:

@@ -11,7 +11,7 @@ from typing import Annotated
 
 import typer
 
-from rmqkit.checks import Finding, Verdict
+from rmqkit.checks import Finding
 from rmqkit.cli.options import AsJson, BackendName, duration
 from rmqkit.cli.output import EXIT_INCONCLUSIVE, EXIT_OK, live, show_json, show_text, step_printer
 from rmqkit.cli.runs import recorded_run
@@ -55,21 +55,23 @@ def shrink(
         if number > max_runs or time.monotonic() >= deadline:
             raise LimitReachedError
         name = f"run {number}, {_count(candidate, all_steps)}"
-        verdict = None
         try:
             with live(name) as on_step:
                 verdict, folder = recorded.repeat(Schedule(candidate), on_step=on_step)
-            outcome = _outcome(verdict, failure)
         except MachineError as error:
             if again:
                 raise  # the next run would end in the same way
             step(f"{name}: {error.what}; trying it once more")
             return fails(candidate, again=True)
         except RmqkitError as error:
-            outcome = f"no verdict: {error.what}"
-        step(f"{name}: {outcome}")
-        if verdict is None or not _has_failure(verdict, failure):
+            step(f"{name}: no verdict: {error.what}")
             return False
+        findings = [*verdict.violations, *verdict.doubts]
+        if all(finding.kind != failure.kind for finding in findings):
+            outcome = f"another result, {verdict.status}: {findings[0].text}" if findings else verdict.status
+            step(f"{name}: {outcome}")
+            return False
+        step(f"{name}: {failure.kind} again")
         if folder is not None:
             folders[candidate] = folder
         return True
@@ -92,25 +94,11 @@ def shrink(
 def _failure(directory: Path) -> Finding:
     """Return the reason for the verdict of a finished run. Raises UsageError if it passed or is incomplete."""
     verdict = check(directory).verdict
-    findings = [*verdict.violations, *verdict.doubts]
-    if not findings:
+    if not (findings := [*verdict.violations, *verdict.doubts]):
         raise UsageError(f"{directory} {verdict.status}: there is no failure", hint="name a run that did not pass")
     if findings[0].kind == "incomplete":
         raise UsageError(f"{directory}: {findings[0].text}", hint=f"repeat it: rmqkit replay {directory}")
     return findings[0]
-
-
-def _has_failure(verdict: Verdict, failure: Finding) -> bool:
-    return any(finding.kind == failure.kind for finding in (*verdict.violations, *verdict.doubts))
-
-
-def _outcome(verdict: Verdict, failure: Finding) -> str:
-    findings = [*verdict.violations, *verdict.doubts]
-    if not findings:
-        return str(verdict.status)
-    if _has_failure(verdict, failure):
-        return f"{failure.kind} again"
-    return f"another result, {verdict.status}: {findings[0].text}"
 
 
 def _count(subset: Sequence[Step], all_steps: Sequence[Step]) -> str:

@@ -99,7 +99,11 @@ def _cluster_status(options: ClusterOptions, *, watch: bool, wide: bool, as_json
         # Reading the build takes as long as the cluster's answers.
         pending_build = stack.enter_context(ThreadPoolExecutor()).submit(running.read_build) if running else None
         result = ask_and_compare(lambda: ask(pool, members, nameservers))
-        proxy_error = _proxy_error(grpc_endpoint) if grpc_endpoint else ""
+        proxy_error = ""
+        if grpc_endpoint:
+            from rmqkit.cluster import readiness  # noqa: PLC0415 - most clusters have no proxy
+
+            proxy_error = readiness.proxy_error(grpc_endpoint)
         build = pending_build.result() if pending_build else ""
     if as_json:
         proxy = {"proxy": {"address": grpc_endpoint, "error": proxy_error or None}} if grpc_endpoint else {}
@@ -112,12 +116,6 @@ def _cluster_status(options: ClusterOptions, *, watch: bool, wide: bool, as_json
             state = f"does not answer gRPC clients: {proxy_error}" if proxy_error else "answers gRPC clients"
             show_text([f"proxy {grpc_endpoint} {state}"])
     return EXIT_OK if result.healthy and not proxy_error else EXIT_FAILED
-
-
-def _proxy_error(grpc_endpoint: str) -> str:
-    from rmqkit.cluster.readiness import proxy_error  # noqa: PLC0415 - most clusters have no proxy
-
-    return proxy_error(grpc_endpoint)
 
 
 def _deployment_status(
@@ -176,7 +174,6 @@ def running_clusters() -> list[RunningCluster]:
 
 
 def _process_clusters(settings: Settings) -> dict[str, RunningCluster]:
-    """Return the clusters of plain processes by name."""
     from rmqkit.cluster.backends import distribution, process  # noqa: PLC0415 - not needed with --namesrv
 
     def read_build(record: process.RunRecord) -> str:
@@ -261,9 +258,7 @@ def choose_run(run: str | None, *, question: str = "") -> RunningCluster:
 
 
 def started_here(clusters: Iterable[tuple[T, str, bool]]) -> list[T]:
-    """Return the clusters that this user started from this folder.
-
-    Each is passed together with its ``started_from`` and ``kept``.
+    """Return the clusters that this user started from this folder. Each comes with its ``started_from`` and ``kept``.
 
     If some of them are kept, only those are returned: the others belong to running tests or drills.
     """
@@ -422,7 +417,7 @@ def watch_status(
     return EXIT_OK if status is not None and status.healthy else EXIT_FAILED
 
 
-class Changes:
+class StatusChanges:
     """Tracks what differs between one status and the next. ``last`` has the latest changes, with UTC times."""
 
     def __init__(self) -> None:
@@ -442,9 +437,7 @@ class Changes:
         for server in status.nameservers:
             if server.error:
                 current[server.address] = (), f"NameServer {server.address}: {server.error}"
-        new = [
-            line for key, (state, line) in current.items() if key not in self._previous or self._previous[key] != state
-        ]
+        new = [line for key, (state, line) in current.items() if self._previous.get(key) != state]
         new += [f"NameServer {key} answers again" for key in self._previous if key not in current]
         self._previous = {key: state for key, (state, _) in current.items()}
         stamp = time.strftime("%H:%M:%SZ", time.gmtime())
@@ -459,7 +452,7 @@ def _open_display(screen: Console | None, *, wide: bool) -> Iterator[Callable[[C
     from rich import console, live, text  # noqa: PLC0415 - costs 80 ms, and only --watch needs it
 
     screen = screen or console.Console(highlight=False)
-    changes = Changes()
+    changes = StatusChanges()
     if not screen.is_terminal:
         yield lambda status: show(changes.update(status))
         return

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from rmqkit.artifacts import run_folder
-from rmqkit.artifacts.run_folder import SavedRun, build_saved_run, check_target, ensure_available, prepare_report
+from rmqkit.artifacts.run_folder import SavedRun, build_saved_run, check_target, ensure_available
 from rmqkit.checks import (
     ANY_RUN,
     Finding,
@@ -47,12 +47,10 @@ def _judge(history: History, thresholds: Thresholds, summary: Mapping[str, Any])
     if not isinstance(summary, Mapping) or summary.get("command") != "pytest" or "failure" not in summary:
         return verdict
     doubts = [Finding("test-failed", 1, f"the test itself failed: {summary.get('test') or 'unnamed'}")]
+    doubts += [doubt for doubt in verdict.doubts if history.send_count or doubt.kind != "empty"]
     if not history.send_count:
         text = "no send was recorded: only sends of rmq_producer are recorded, not those of other clients"
-        doubts += [doubt for doubt in verdict.doubts if doubt.kind != "empty"]
         doubts.append(Finding("unrecorded", 1, text))
-    else:
-        doubts += verdict.doubts
     status = VerdictStatus.FAILED if verdict.violations else VerdictStatus.INCONCLUSIVE
     return replace(verdict, status=status, doubts=tuple(doubts))
 
@@ -77,11 +75,6 @@ class Checked:
         return timelines(self.saved.history)
 
     @property
-    def notes(self) -> list[str]:
-        """What the run itself noted."""
-        return [str(note) for note in self.saved.summary.get("notes") or ()]
-
-    @property
     def remarks(self) -> list[str]:
         """Important remarks about the verdict."""
         if self.saved.thresholds is None:
@@ -102,18 +95,8 @@ class Checked:
             "remarks": self.remarks,
             "command": list(self.saved.command),
             "written_at": self.saved.written_at or None,
-            "notes": self.notes,
+            "notes": self.saved.notes,
         }
-
-    def markdown(self) -> str:
-        """Return the result as Markdown for the job summary of a CI system."""
-        return run_folder.render_markdown(
-            self.verdict,
-            title=self.saved.title,
-            summary={**self.saved.summary, "notes": [*self.notes, *self.remarks]},
-            command=self.saved.command,
-            at=self.saved.written_at,
-        )
 
 
 def check(path: Path, *, max_outage_s: float | None = None) -> Checked:
@@ -131,16 +114,7 @@ def check(path: Path, *, max_outage_s: float | None = None) -> Checked:
     except OSError as error:
         raise UsageError(f"{path} cannot be read: {error.strerror}", hint="check its owner and permissions") from error
     if history_only:
-        saved = SavedRun(
-            history=load_history(path, incomplete_ok=True),
-            title=path.name,
-            summary={},
-            thresholds=None,
-            recorded=None,
-            command=(),
-            written_at="",
-            environment={},
-        )
+        saved = SavedRun(history=load_history(path, incomplete_ok=True), title=path.name)
     else:
         _check_is_saved_run(path)
         saved = run_folder.load(path, incomplete_ok=True)
@@ -152,9 +126,7 @@ def check(path: Path, *, max_outage_s: float | None = None) -> Checked:
 
 def _is_history(path: Path) -> bool:
     """Return whether a folder is a history without the other files of a run."""
-    if (path / run_folder.MANIFEST).exists():
-        return False
-    return (path / "history.jsonl").exists()
+    return not (path / run_folder.MANIFEST).exists() and (path / "history.jsonl").exists()
 
 
 def _check_is_saved_run(path: Path) -> None:
@@ -190,20 +162,23 @@ class Report:
     @property
     def verdict_remark(self) -> str:
         """A remark if the current verdict differs from the recorded one, else ""."""
-        recorded, now = self.saved.recorded, str(self.verdict.status) if self.verdict else None
-        if recorded == now:
+        if self.saved.recorded == (str(self.verdict.status) if self.verdict else None):
             return ""
-        return (
-            f"it was {recorded or 'not judged'} when the report was written: this version of rmqkit judges differently"
-        )
+        recorded = self.saved.recorded or "not judged"
+        return f"it was {recorded} when the report was written: this version of rmqkit judges differently"
+
+
+def prepare_report(directory: Path) -> Path:
+    """Check before a run that :func:`write_report` can write to ``directory``. Returns the absolute path."""
+    ensure_available()
+    return check_target(directory)
 
 
 def write_report(directory: Path, **artifacts: Any) -> Path:
     """Write the data, the figures and the page of a run into a new or empty folder. Returns the path of the page.
 
     The arguments are those of :func:`write_artifacts`. If drawing fails, the data is already saved, and
-    ``rmqkit report DIR`` draws the page later. Also raises MachineError if a library is missing (see
-    :func:`~rmqkit.report.prepare_report`).
+    ``rmqkit report DIR`` draws the page later. Also raises MachineError if a library is missing.
     """
     report = write_artifacts(prepare_report(directory), **artifacts)
     render_report(report)

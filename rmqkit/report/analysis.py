@@ -6,18 +6,15 @@ import math
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import cached_property
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import numpy as np
 import numpy.typing as npt
+from duckdb import DuckDBPyConnection
 
 from rmqkit.artifacts.run_folder import reading_summary
 from rmqkit.checks import Timeline, intervals, outages, timelines
 from rmqkit.history import Event, History, open_database
-
-if TYPE_CHECKING:
-    from duckdb import DuckDBPyConnection
-
 
 Floats = npt.NDArray[np.float64]
 Bools = npt.NDArray[np.bool_]
@@ -47,12 +44,6 @@ def merge_steps(edges_s: Floats) -> Floats:
     return np.append(edges_s[:-1][:: math.ceil((len(edges_s) - 1) / MAX_POINTS)], edges_s[-1])
 
 
-def rates(edges_s: Floats, times_s: Floats) -> Floats:
-    """Return how many of the times are in each step, per second."""
-    counts: Floats = np.histogram(times_s, edges_s)[0]
-    return counts / np.diff(edges_s)
-
-
 @dataclass(frozen=True, slots=True)
 class Curve:
     """A quantity over time: the mean of each step, and the lowest and highest value in it."""
@@ -69,6 +60,11 @@ def curve(edges_s: Floats, values: Floats) -> Curve:
     firsts = np.searchsorted(edges_s, thin[:-1])
     mean = np.add.reduceat(values * widths, firsts) / np.diff(thin)
     return Curve(thin, mean, np.minimum.reduceat(values, firsts), np.maximum.reduceat(values, firsts))
+
+
+def rate_curve(edges_s: Floats, times_s: Floats) -> Curve:
+    """Return how many of the times are in each step, per second."""
+    return curve(edges_s, np.histogram(times_s, edges_s)[0] / np.diff(edges_s))
 
 
 def quantile(values: Floats, share: float | Floats) -> Any:
@@ -121,11 +117,11 @@ def milliseconds(value: float | None) -> str:
 
 @dataclass(frozen=True, slots=True)
 class TextTable:
-    """A table. The first ``words`` columns contain text, the others numbers."""
+    """A table. The first ``text_columns`` contain text, the others numbers."""
 
     columns: Sequence[str]
     rows: Sequence[Sequence[str]]
-    words: int = 1
+    text_columns: int = 1
     caption: str = ""
 
 
@@ -201,8 +197,7 @@ WITH acked AS (SELECT message, min(end_ns) AS at_ns FROM sends WHERE outcome = '
 SELECT (acked.at_ns - $origin) / 1e9,
   CASE WHEN received.at_ns IS NULL THEN 'inf' ELSE (greatest(acked.at_ns, received.at_ns) - $origin) / 1e9 END
 FROM acked LEFT JOIN received USING (message)"""
-"""For each acknowledged message, when that was, and when the group first received it. A message that was received
-before its acknowledgement counts as received then."""
+"""When each message was acknowledged, and when the group first received it, but not before its acknowledgement."""
 
 
 class Analysis:

@@ -30,12 +30,11 @@ from rmqkit.report.analysis import (
     NumberedEvent,
     TextTable,
     count,
-    curve,
     distribution,
     milliseconds,
     quantile,
     rate,
-    rates,
+    rate_curve,
     seconds,
     steps_between,
 )
@@ -62,6 +61,8 @@ WIDTH = 8.0
 """The width of all figures in inches of 72 units."""
 _MIN_EVENT_SPACING = 4.0
 """The minimum average distance of fault events, in units of the drawing. If they are closer, only faults are shown."""
+_AFTERMATH = ("healed", "restored")
+"""Steps that come long after the service is back."""
 _CONTROL = re.compile(r"[\x00-\x1f\x7f-\x9f\u2028\u2029\ud800-\udfff\ufffe\uffff]")
 
 
@@ -201,18 +202,13 @@ def labels(events: Sequence[NumberedEvent], unit_s: float) -> list[tuple[float, 
 
     ``unit_s`` is how many seconds one unit of the drawing's width represents.
     """
-    groups: list[list[NumberedEvent]] = []
+    groups: list[tuple[NumberedEvent, NumberedEvent]] = []
     for event in events:
-        if groups and event.at_s - groups[-1][-1].at_s < 24 * unit_s:
-            groups[-1].append(event)
-        else:
-            groups.append([event])
+        is_close = groups and event.at_s - groups[-1][1].at_s < 24 * unit_s
+        groups.append((groups.pop()[0] if is_close else event, event))
     return [
-        (
-            (group[0].at_s + group[-1].at_s) / 2,
-            f"{group[0].number}–{group[-1].number}" if len(group) > 1 else str(group[0].number),
-        )
-        for group in groups
+        ((first.at_s + last.at_s) / 2, str(first.number) if first is last else f"{first.number}–{last.number}")
+        for first, last in groups
     ]
 
 
@@ -250,14 +246,8 @@ def figures(run: Analysis) -> Iterator[FigureBlock]:
 def _phases(run: Analysis) -> Iterator[FigureBlock]:
     """Draw the phases of the first faults: when each was observed, and the time in which it may have begun."""
     for number, timeline in enumerate(run.timelines[:CLOSEUPS], start=1):
-        # A fault is healed and its replica restored long after the service is back.
-        events = [
-            (step.since_fault_s, step)
-            for step in run.events
-            if step.fault == number - 1
-            and step.since_fault_s is not None
-            and step.event.step not in ("healed", "restored")
-        ]
+        steps = [step for step in run.events if step.fault == number - 1 and step.event.step not in _AFTERMATH]
+        events = [(step.since_fault_s, step) for step in steps if step.since_fault_s is not None]
         if len(events) < 2:
             continue
         names = [f"{step.number}  {plain(f'{step.event.step} {step.event.target}', 26)}" for _, step in events]
@@ -297,37 +287,30 @@ def _draw_line(axes: Axes, edges_s: Floats, values: Floats, place: int, name: st
 
 def _throughput(run: Analysis) -> FigureBlock:
     figure, axes = over_time(run, "Messages a second")
-    curves = {"acknowledged": curve(run.edges_s, rates(run.edges_s, run.ended_s[run.acked]))} if run.drivers else {}
+    curves = {"acknowledged": rate_curve(run.edges_s, run.ended_s[run.acked])} if run.drivers else {}
     if len(run.received_s):
-        curves["received"] = curve(run.edges_s, rates(run.edges_s, run.received_s))
+        curves["received"] = rate_curve(run.edges_s, run.received_s)
     _draw_rates(axes, curves)
     parts = list(run.parts())
     acked = [int(np.count_nonzero(part.ended & run.acked)) for part in parts]
     received = [int(np.count_nonzero(part.received)) for part in parts]
 
     def a_second(numbers: Sequence[int]) -> list[str]:
-        return [
-            rate(number / part.lasted_s if part.lasted_s else None) for number, part in zip(numbers, parts, strict=True)
-        ]
+        return [rate(n / part.lasted_s if part.lasted_s else None) for n, part in zip(numbers, parts, strict=True)]
 
-    table = [
+    lines = [
         ["lasted", *(seconds(part.lasted_s, 1) for part in parts)],
         ["sends ended", *(count(int(np.count_nonzero(part.ended))) for part in parts)],
         ["acknowledged", *map(count, acked)],
         ["a second", *a_second(acked)],
     ]
     if len(run.received_s):
-        table += [["received", *map(count, received)], ["a second", *a_second(received)]]
+        lines += [["received", *map(count, received)], ["a second", *a_second(received)]]
     note = "Each send is counted when it ends."
     if len(run.edges_s) > len(next(iter(curves.values())).edges_s):
         note += " The pale band spans from the slowest to the fastest second of each step."
-    return FigureBlock(
-        "throughput",
-        "Throughput",
-        note + _shading_note(run),
-        TextTable(["", *(part.name for part in parts)], table),
-        figure,
-    )
+    table = TextTable(["", *(part.name for part in parts)], lines)
+    return FigureBlock("throughput", "Throughput", note + _shading_note(run), table, figure)
 
 
 def _closeup(run: Analysis, number: int, begin_s: float, end_s: float) -> FigureBlock:
@@ -335,11 +318,8 @@ def _closeup(run: Analysis, number: int, begin_s: float, end_s: float) -> Figure
     fault = run.faults[number - 1]
     figure, axes = over_time(run, "Messages acknowledged a second", begin_s=begin_s, end_s=end_s)
     edges_s = steps_between(begin_s, end_s)
-    by_driver = (run.ended_s[run.acked & (run.driver == place)] for place in range(len(run.drivers)))
-    _draw_rates(
-        axes,
-        {name: curve(edges_s, rates(edges_s, ended_s)) for name, ended_s in zip(run.drivers, by_driver, strict=True)},
-    )
+    acked_s = {name: run.ended_s[run.acked & (run.driver == place)] for place, name in enumerate(run.drivers)}
+    _draw_rates(axes, {name: rate_curve(edges_s, times_s) for name, times_s in acked_s.items()})
     table = [
         [plain(outage.sender) or UNNAMED, seconds(outage.gap_s), count(outage.refused), count(outage.unknown)]
         for outage in run.outages
@@ -347,7 +327,7 @@ def _closeup(run: Analysis, number: int, begin_s: float, end_s: float) -> Figure
     ]
     return FigureBlock(
         f"fault-{number}",
-        f"Fault {number} from near" if len(run.faults) > 1 else "The fault from near",
+        f"Close-up of fault {number}" if len(run.faults) > 1 else "Close-up of the fault",
         f"{plain(fault.name)}, by driver.{_shading_note(run)}",
         TextTable(["driver", "gap seen", "refused in it", "unknown"], table),
         figure,
@@ -403,13 +383,8 @@ def _latency_cdf(run: Analysis) -> FigureBlock:
     axes.grid(axis="x")
     axes.set_xlabel("from request to answer")
     legend(axes)
-    return FigureBlock(
-        "latency-cdf",
-        "Latency distribution",
-        "Both axes are logarithmic: each grid line upwards leaves a tenth as many slower sends.",
-        _distributions(latencies),
-        figure,
-    )
+    note = "Both axes are logarithmic: each grid line upwards leaves a tenth as many slower sends."
+    return FigureBlock("latency-cdf", "Latency distribution", note, _distributions(latencies), figure)
 
 
 def outage_table(run: Analysis) -> TextTable:
@@ -428,7 +403,7 @@ def outage_table(run: Analysis) -> TextTable:
         for outage in run.outages
     ]
     columns = ["driver", *(["fault"] if several else []), "at least", "gap seen", "at most", "refused", "unknown"]
-    return TextTable(columns, table, words=2 if several else 1)
+    return TextTable(columns, table, text_columns=2 if several else 1)
 
 
 OUTAGE_NOTE = (
@@ -439,7 +414,6 @@ OUTAGE_NOTE = (
 
 
 def _unbounded_reason(outage: Outage) -> str:
-    """Return why an outage has no upper bound."""
     return "not back" if outage.first_ack_ns is None else "no service before"
 
 
@@ -474,7 +448,7 @@ def _errors(run: Analysis) -> FigureBlock:
     table = []
     total: Floats | float = 0.0
     for place, (letter, (outcome, reason, ended_s)) in enumerate(zip("abcdef", kinds, strict=False)):
-        series = curve(run.edges_s, rates(run.edges_s, ended_s))
+        series = rate_curve(run.edges_s, ended_s)
         axes.stairs(
             total + series.mean, series.edges_s, baseline=total, fill=True, color=tone(place + 1),
             label=f"{letter} {outcome}",
@@ -487,7 +461,7 @@ def _errors(run: Analysis) -> FigureBlock:
         "errors",
         "Sends that were not acknowledged",
         "Refused: certainly not stored. Unknown: may be stored." + _shading_note(run),
-        TextTable(["", "outcome", "reason", "sends", "first", "last"], table, words=3),
+        TextTable(["", "outcome", "reason", "sends", "first", "last"], table, text_columns=3),
         figure,
     )
 
@@ -512,8 +486,5 @@ def _lag(run: Analysis) -> FigureBlock:
 
 
 def _shading_note(run: Analysis) -> str:
-    return (
-        " A fault is shaded until a send is acknowledged again. The numbers refer to the timeline."
-        if run.events
-        else ""
-    )
+    note = " A fault is shaded until a send is acknowledged again. The numbers refer to the timeline."
+    return note if run.events else ""

@@ -11,19 +11,21 @@ from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import asdict, dataclass, field, replace
+from itertools import product
 from pathlib import Path
 from statistics import median
 from typing import Any, Final, Self
 
 from matplotlib.figure import Figure
 
-from rmqkit.artifacts.run_folder import check_target, ensure_available, escape_markdown
+from rmqkit.artifacts.run_folder import check_format, check_target, ensure_available, escape_markdown
 from rmqkit.checks import LOST, Outage, Timeline, Verdict, Window, lost_ids, outages, timelines
 from rmqkit.errors import MachineError, UsageError
 from rmqkit.history import Event, History
 from rmqkit.report import write_files
 from rmqkit.report.analysis import NONE, TextTable, count, milliseconds, rate
 from rmqkit.report.figures import colour, fixed_settings, legend, rows, save_figure, tone
+from rmqkit.report.page import templates
 from rmqkit.spec.layout import DLEDGER
 
 FORMAT: Final = 1
@@ -71,7 +73,7 @@ def figures_of(history: History, verdict: Verdict) -> Figures:
     """Return the numbers of a run with one fault."""
     fault_outages = outages(history, each_sender=True)
     fault = next(iter(timelines(history)), None)
-    events = _phases(fault) if fault is not None else {}
+    events = _first_leader_change(fault) if fault is not None else {}
     longest = max(fault_outages, key=lambda outage: outage.gap_s, default=None)
     numbers = verdict.numbers
     return Figures(
@@ -101,7 +103,7 @@ def _belongs_to(outage: Outage | None, window: Window) -> bool:
     return window.start_ns < outage.first_ack_ns and window.end_ns > (outage.last_ack_ns or 0)
 
 
-def _phases(fault: Timeline) -> dict[str, Event]:
+def _first_leader_change(fault: Timeline) -> dict[str, Event]:
     """Return the events of the first leader change after the injection. Empty if the leader did not change."""
     events: dict[str, Event] = {}
     for event in fault.events:
@@ -142,7 +144,7 @@ class Cell:
 
     @property
     def cluster(self) -> tuple[object, ...]:
-        """What cells have in common that can use the same cluster."""
+        """Cells can use the same cluster if this is equal."""
         return self.version, self.backend, self.mode, self.config
 
 
@@ -211,10 +213,9 @@ class Matrix:
         never = {run.cell for run in self.runs if run.status == IMPOSSIBLE}
         clusters = list(dict.fromkeys(cell.cluster for cell in self.cells))
         cells = sorted(self.cells, key=lambda cell: clusters.index(cell.cluster))
-        for number in range(1, self.repeat + 1):
-            for cell in cells:
-                if cell not in never and (cell, number) not in finished:
-                    yield cell, number
+        for number, cell in product(range(1, self.repeat + 1), cells):
+            if cell not in never and (cell, number) not in finished:
+                yield cell, number
 
     def with_run(self, run: Run) -> Self:
         """Return a copy with ``run``, which replaces an earlier attempt."""
@@ -229,8 +230,7 @@ class Matrix:
         """Return the exit code of the worst run of ``cells``, or 3 if there is no verdict."""
         runs = [run for run in self.runs if run.cell in cells]
         for status in (FAILED, ERROR, INCONCLUSIVE):
-            codes = [run.exit_code for run in runs if run.status == status]
-            if codes:
+            if codes := [run.exit_code for run in runs if run.status == status]:
                 return max(codes)
         return 0 if any(run.status == PASSED for run in runs) else 3
 
@@ -241,26 +241,16 @@ class Matrix:
     @classmethod
     def parse(cls, data: Any, *, where: str) -> Self:
         """Read the result of :meth:`as_dict` back. Raises UsageError if it is invalid."""
-        if not isinstance(data, Mapping) or data.get("format") != FORMAT:
-            form = data.get("format") if isinstance(data, Mapping) else None
-            raise UsageError(
-                f"{where} is of format {form!r}; this version reads format {FORMAT}", hint="name another folder"
-            )
+        check_format(data, FORMAT, where=where, hint="name another folder")
         try:
             values = {name: value for name, value in data.items() if name != "format"}
-            return cls(
-                **{
-                    **values,
-                    "cells": tuple(map(Cell.parse, values["cells"])),
-                    "runs": tuple(map(_run, values["runs"])),
-                    "commands": tuple(values["commands"]),
-                }
-            )
+            cells, runs = tuple(map(Cell.parse, values["cells"])), tuple(map(_parse_run, values["runs"]))
+            return cls(**{**values, "cells": cells, "runs": runs, "commands": tuple(values["commands"])})
         except (KeyError, TypeError, ValueError, AttributeError) as error:
             raise UsageError(f"{where} is damaged, or not rmqkit's: {error!r}", hint="name another folder") from error
 
 
-def _run(data: Mapping[str, Any]) -> Run:
+def _parse_run(data: Mapping[str, Any]) -> Run:
     figures = data["figures"]
     if data["status"] not in STATUSES:
         raise ValueError(f"status {data['status']!r}")
@@ -275,7 +265,6 @@ _BUSY_LOAD = 4
 
 
 def known(values: Iterable[float | None]) -> list[float]:
-    """Return the values that are known."""
     return [value for value in values if value is not None]
 
 
@@ -309,7 +298,7 @@ def costs(matrix: Matrix) -> TextTable:
         )
     names = list(_cell_names(matrix, matrix.cells[0]))
     columns = ["verdict", "without service", "again later", "lost", "duplicated", "all back after"]
-    return TextTable([*names, *columns], rows, words=len(names) + 1)
+    return TextTable([*names, *columns], rows, text_columns=len(names) + 1)
 
 
 def _verdicts(runs: Sequence[Run]) -> str:
@@ -334,7 +323,7 @@ def phases(matrix: Matrix) -> TextTable | None:
             precision = milliseconds(None if precision_s is None else 1000 * precision_s)
             rows.append([*_cell_names(matrix, cell).values(), *times, precision])
     names = list(_cell_names(matrix, matrix.cells[0]))
-    return TextTable([*names, *PHASES.values(), "known to"], rows, words=len(names)) if rows else None
+    return TextTable([*names, *PHASES.values(), "known to"], rows, text_columns=len(names)) if rows else None
 
 
 def speeds(matrix: Matrix) -> TextTable | None:
@@ -413,10 +402,8 @@ def figures(matrix: Matrix) -> dict[str, Figure]:
     if any(map(matrix.leader_changes, matrix.cells)):
         plots["phases"] = _phase_times(matrix)
     speeds = {name: known(run.sends_per_s for run in runs) for name, runs in _series(matrix).items()}
-    if any(speeds.values()):
-        bars = [
-            (name, place, rates, f"{median(rates):,.0f}") for place, (name, rates) in enumerate(speeds.items()) if rates
-        ]
+    bars = [(name, n, rates, f"{median(rates):,.0f}") for n, (name, rates) in enumerate(speeds.items()) if rates]
+    if bars:
         plots["speed"] = _bars("Sends at full speed", bars, unit="messages a second")
     return plots
 
@@ -459,12 +446,9 @@ def _phase_times(matrix: Matrix) -> Figure:
     figure, axes = rows("Since the fault", list(changes))
     for series, (phase, label) in enumerate(PHASES.items()):
         times_s = [known(run.phases.get(phase) for run in runs) for runs in changes.values()]
-        observed = [(place, times) for place, times in enumerate(times_s) if times]
-        places = [place for place, _ in observed]
-        axes.hlines(
-            places, [min(times) for _, times in observed], [max(times) for _, times in observed], color=tone(series)
-        )
-        medians = [median(times) for _, times in observed]
+        places = [place for place, times in enumerate(times_s) if times]
+        lowest, medians, highest = ([pick(times_s[place]) for place in places] for pick in (min, median, max))
+        axes.hlines(places, lowest, highest, color=tone(series))
         marker = "osD^v"[series]
         axes.plot(medians, places, linestyle="none", marker=marker, color=tone(series), label=label, clip_on=False)
     axes.set_xlim(left=0)
@@ -472,71 +456,19 @@ def _phase_times(matrix: Matrix) -> Figure:
     return figure
 
 
-DESCRIPTIONS = {
-    "outage": (
-        "*Without service* is the longest time in which no send was acknowledged. *Again later* is the sum of other "
-        "such gaps of a second or more, for example when a returning peer disturbs the service. *All back after* is "
-        "the time from the end of the fault until every peer had caught up. *Lost* messages were acknowledged, but "
-        "are missing on a replica."
-    ),
-    "phases": (
-        "Each column shows the seconds since the fault: a peer loses contact with its leader, Raft elects a new one, "
-        "that one serves as master, every NameServer lists it, and a client gets its first acknowledgement. All but "
-        "the last were polled, and may have happened earlier by up to the time under *known to*."
-    ),
-    "speed": (
-        "Acknowledged sends per second after the recovery, from {speed_threads} threads that each wait for their "
-        "answer. Brokers and senders share one machine, so the numbers compare versions, and say little about other "
-        "machines."
-    ),
-}
-
-
 def page(matrix: Matrix, *, plots: Collection[str]) -> str:
     """Return the Markdown page. ``plots`` are the names of the existing figures."""
-    return "\n".join(_lines(matrix, plots)) + "\n"
-
-
-def _lines(matrix: Matrix, plots: Collection[str]) -> Iterator[str]:
-    options = matrix.options
-    versions = dict.fromkeys(_cell_names(matrix, cell)["version"] for cell in matrix.cells)
-    yield f"# What a fault costs on RocketMQ {escape_markdown(', '.join(versions))}"
-    yield ""
-    runs = "once" if matrix.repeat == 1 else f"{matrix.repeat} times; tables show the median and the range"
-    yield (
-        f"Each scenario ran {runs}. Each run has a cluster with one NameServer and one group of brokers, "
-        f"{options['rate']:g} sends a second, and a fault that lasts {options['hold_s']:g} s; afterwards every replica "
-        f"is read back and judged. The timing profile was {options['timing']}."
+    environment = templates()
+    environment.filters["text"] = escape_markdown
+    return environment.get_template("matrix.md.jinja").render(
+        matrix=matrix,
+        plots=plots,
+        versions=dict.fromkeys(_cell_names(matrix, cell)["version"] for cell in matrix.cells),
+        costs=costs(matrix),
+        phases=phases(matrix),
+        speeds=speeds(matrix),
+        remarks=list(remarks(matrix)),
     )
-    yield from _part("Without service", "outage", plots, costs(matrix), options)
-    if notes := list(remarks(matrix)):
-        yield from ("", *(f"- {escape_markdown(note)}" for note in notes))
-    yield from _part("A change of leader, phase by phase", "phases", plots, phases(matrix), options)
-    yield from _part("At full speed", "speed", plots, speeds(matrix), options)
-    yield from ("", "## How to repeat it", "", "```bash", *matrix.commands, "```", "")
-    machine = ", ".join(f"{name} {value}" for name, value in matrix.environment.items())
-    yield f"{escape_markdown(matrix.written_at)}; {escape_markdown(machine)}."
-    yield ""
-    yield from (f"- {escape_markdown(build)}" for build in dict.fromkeys(run.build for run in matrix.runs if run.build))
-    yield ""
-    yield (
-        "`matrix.json` has the results of every run. If the folder `artifacts` still exists, `rmqkit check` judges a "
-        "run again, and `rmqkit replay` repeats it."
-    )
-
-
-def _part(
-    heading: str, name: str, plots: Collection[str], table: TextTable | None, options: Mapping[str, Any]
-) -> Iterator[str]:
-    """Return a section with a figure and its table, or nothing if there is no table."""
-    if table is None:
-        return
-    yield from ("", f"## {heading}", "", DESCRIPTIONS[name].format(**options), "")
-    if name in plots:
-        yield from (f"![{heading}](plots/{name}.png)", "")
-    yield f"| {' | '.join(table.columns)} |"
-    yield f"|{'|'.join('---' if place < table.words else '--:' for place in range(len(table.columns)))}|"
-    yield from (f"| {' | '.join(map(escape_markdown, row))} |" for row in table.rows)
 
 
 VALUES: Final = "matrix.json"

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
-from jinja2 import Environment, FileSystemLoader, StrictUndefined
+from jinja2 import Environment, FileSystemLoader, StrictUndefined, select_autoescape
 from markupsafe import Markup
 
 from rmqkit.artifacts.run_folder import SavedRun, reading_summary
@@ -17,7 +17,6 @@ from rmqkit.report.analysis import NONE, Analysis, TextTable, count, distributio
 from rmqkit.report.figures import (
     COLOURS,
     OUTAGE_NOTE,
-    FigureBlock,
     figures,
     fixed_settings,
     outage_table,
@@ -34,9 +33,9 @@ def tiles(run: Analysis) -> Iterator[tuple[str, str, str]]:
         at_s, gap_s = run.longest_gap
         yield "without an acknowledgement", seconds(gap_s), f"the longest time, from {seconds(at_s, 1)} on"
     if sent:
-        failed = {
-            name: sum(len(times) for outcome, _, times in run.errors if outcome == name) for name in FAILED_OUTCOMES
-        }
+        failed = {"refused": 0, "unknown": 0}
+        for outcome, _, times in run.errors:
+            failed[outcome] += len(times)
         others = ", ".join(f"{count(number)} {name}" for name, number in failed.items())
         # Rounded down, so that 100 % means every send.
         yield "acknowledged", count(acked), f"{1000 * acked // sent / 10} % of {count(sent)} sends; {others}"
@@ -50,16 +49,11 @@ def tiles(run: Analysis) -> Iterator[tuple[str, str, str]]:
         yield "received", count(len(run.received_s)), "deliveries, including redeliveries"
 
 
-FAILED_OUTCOMES = ("refused", "unknown")
-
-
 def facts(saved: SavedRun, run: Analysis) -> Iterator[tuple[str, Mapping[str, str]]]:
     """Return facts about the run, the cluster, the options and the machine, each with a heading."""
     summary = saved.summary
     names = {"run": "run", "topic": "topic", "seed": "seed", "started_at": "started (UTC)", "ended_by": "ended by"}
-    about = {
-        label: _format_value(summary[name]) for name, label in names.items() if summary.get(name) not in (None, "")
-    }
+    about = {label: _format_value(summary[key]) for key, label in names.items() if summary.get(key) not in (None, "")}
     if isinstance(summary.get("duration_s"), int | float):
         about["lasted"] = seconds(summary["duration_s"], 1)
     yield "Run", {**about, "recorded": f"{seconds(run.lasted_s, 1)} from the first send to the last event"}
@@ -101,7 +95,7 @@ def phases_table(run: Analysis) -> TextTable | None:
         for step in run.events
     ]
     names = ["what was seen", "since the fault", "step", "known to", "in the run"]
-    return TextTable(["", *(["fault"] if several else []), *names], rows, words=3 if several else 2)
+    return TextTable(["", *(["fault"] if several else []), *names], rows, text_columns=3 if several else 2)
 
 
 def _microseconds(value: float | None) -> str:
@@ -163,7 +157,7 @@ def load_tables(summary: Mapping[str, Any]) -> Iterator[TextTable]:
         caption = "As the load counted them. Refused sends include flow control, and unknown ones busy brokers"
         yield TextTable(columns, sends, caption=caption)
         columns = ["driver", "from", "mean", "p50", "p90", "p99", "p99.9", "max"]
-        yield TextTable(columns, latencies, words=2, caption="Latency of acknowledged sends, to three digits")
+        yield TextTable(columns, latencies, text_columns=2, caption="Latency of acknowledged sends, to three digits")
         yield TextTable(["", ""], facts, caption="Senders")
     if isinstance(consumed, Mapping):
         with reading_summary("consumed"):
@@ -187,41 +181,37 @@ def render_files(saved: SavedRun, verdict: Verdict | None, remark: str) -> dict[
             files |= save_figure(f"plots/{block.name}", block.figure)
             drawing = files[f"plots/{block.name}.svg"].decode()
             drawings.append((block, inline(drawing, label=block.title)))
-    files["index.html"] = page(saved, verdict, remark, run, drawings).encode()
-    return files
-
-
-def page(
-    saved: SavedRun, verdict: Verdict | None, remark: str, run: Analysis, drawings: list[tuple[FigureBlock, Markup]]
-) -> str:
-    """Return the HTML of the page."""
-    summary = saved.summary
-    environment = Environment(
-        loader=FileSystemLoader(HERE),
-        autoescape=True,
-        undefined=StrictUndefined,
-        finalize=_escape_controls,
-        trim_blocks=True,
-        lstrip_blocks=True,
-        keep_trailing_newline=True,
-    )
-    cluster = summary.get("cluster")
-    return environment.get_template("page.html.jinja").render(
+    template = templates(finalize=_escape_controls).get_template("page.html.jinja")
+    html = template.render(
         style=Markup(style()),  # noqa: S704 - our own file
         saved=saved,
         verdict=verdict,
         remark=remark,
         tiles=list(tiles(run)),
         facts=list(facts(saved, run)),
-        build=str(cluster.get("build") or "") if isinstance(cluster, Mapping) else "",
+        build=saved.about_cluster("build"),
         command=shlex.join(map(plain, saved.command)),
-        notes=[str(note) for note in summary.get("notes") or ()],
+        notes=saved.notes,
         phases=phases_table(run),
         figures=drawings,
         # With several drivers, there is a figure of the outages, which has this table.
         outages=outage_table(run) if run.outages and len(run.drivers) == 1 else None,
         outage_note=OUTAGE_NOTE,
-        load=list(load_tables(summary)),
+        load=list(load_tables(saved.summary)),
+    )
+    return files | {"index.html": html.encode()}
+
+
+def templates(*, finalize: Callable[[Any], Any] | None = None) -> Environment:
+    """Return the templates of this package. Values in those for HTML are escaped."""
+    return Environment(
+        loader=FileSystemLoader(HERE),
+        autoescape=select_autoescape(["html.jinja"]),
+        undefined=StrictUndefined,
+        finalize=finalize,
+        trim_blocks=True,
+        lstrip_blocks=True,
+        keep_trailing_newline=True,
     )
 
 

@@ -49,7 +49,7 @@ def test_the_outage_is_the_longest_time_between_two_acknowledgements() -> None:
 
 def test_an_offset_that_moves_back_in_a_failover_is_reported_but_does_not_fail_the_run() -> None:
     recorded = Path(__file__).parents[1] / "histories" / "failed-offset-moved-back-after-the-fault.jsonl"
-    verdict = judge(load_history(recorded), DrillPlan(acked_before=10, acked_after=10).thresholds(3))
+    verdict = judge(load_history(recorded), DrillPlan(acked=10).thresholds(3))
     assert str(verdict.status) == "PASSED"
     assert "offset-moved-back" in {note.kind for note in verdict.notes}
 
@@ -191,7 +191,7 @@ def test_traffic_that_ends_before_the_leader_kill_is_an_error() -> None:
 def test_an_outage_limit_can_fail_a_drill(bound_s: float, status: str) -> None:
     """The recorded run: a leader of 4.5.1 was killed, and nothing was acknowledged for some six seconds."""
     recorded = Path(__file__).parents[1] / "histories" / "passed-drill-4.5.1-leader-killed.jsonl"
-    plan = DrillPlan(acked_before=20, acked_after=20, max_outage_s=bound_s)
+    plan = DrillPlan(acked=20, max_outage_s=bound_s)
     verdict = judge(load_history(recorded), plan.thresholds(3))
     assert str(verdict.status) == status, str(verdict)
     assert {violation.kind for violation in verdict.violations} == (set() if status == "PASSED" else {"outage"})

@@ -185,8 +185,8 @@ def refusals(changes: Sequence[Change], *, remove: bool) -> list[str]:
         if len(empty) * 2 > len(members):
             owner, loss = (group, "its messages are") if group else ("the controllers", "their records of masters are")
             reasons.append(
-                f"{', '.join(empty)} would begin with empty stores: a majority of {owner}, which elects one of itself, "
-                f"and {loss} gone. Move one after the other"
+                f"{', '.join(empty)} would begin with empty stores: a majority of {owner}. If they elect one of "
+                f"themselves, {loss} gone. Move one after the other"
             )
     return list(dict.fromkeys(reasons))
 

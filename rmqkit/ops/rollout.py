@@ -180,7 +180,7 @@ class HealthMonitor:
         self._wait(batch, excused={change.key for change in batch.changes})
 
     def wait_after(self, batch: Batch) -> None:
-        """Wait until the groups of ``batch`` are healthy, as far as they can be before the rest is changed."""
+        """Wait until the groups of ``batch`` are healthy, except for peers that their leader cannot reach yet."""
         self._wait(batch, excused=())
 
     def wait_for_leaders(self, batch: Batch) -> None:
@@ -376,7 +376,7 @@ class HealthMonitor:
         def find_problems() -> list[str]:
             status = ask(self.pool, members, nameservers, timeout_s=2.0, metrics=False)
             silent = [f"{server.address}: {server.error}" for server in status.nameservers if server.error]
-            # No answer about its leader is only fine for a group that has not served from the beginning.
+            # A group may be without a leader only if it had none before the first step.
             serving = [group for group in status.groups if group.raft_leader or group.name in self.served]
             unknown = [group.summary for group in serving if group.disagreements and nameservers]
             return [*self._stray_controllers(status, excused), *silent, *unknown]
@@ -617,7 +617,7 @@ def _check_ports(machines: Mapping[str, MachineFacts], changes: Sequence[Change]
         details = [f"{host}: port {port}, which {service} needs" for host, port, service in taken]
         host, port, _ = taken[0]
         raise PortInUseError(
-            f"{host}: port {port} is taken by something that is not of this deployment",
+            f"{host}: port {port} is in use by a program that is not part of this deployment",
             details=details if len(details) > 1 else (),
             hint=f"see which process listens there: `ss -ltnp 'sport = :{port}'`; stop it, or choose other `ports` in "
             "the specification",

@@ -320,7 +320,7 @@ class Survey:
             line for _, error in failed for line in (error.what, *(f"  {detail}" for detail in error.details[-2:]))
         ]
         return EngineError(
-            f"the Docker engines of {', '.join(host for host, _ in failed)} are not reached",
+            f"the Docker engines of {', '.join(host for host, _ in failed)} cannot be reached",
             details=details,
             hint=failed[0][1].hint,
         )

@@ -71,7 +71,7 @@ def colour(name: str) -> str:
     return COLOURS[name][0]
 
 
-def tone(place: int) -> str:
+def series_colour(place: int) -> str:
     """Return the colour of the curve or bar with this index."""
     return colour(f"s{place % 6 + 1}")
 
@@ -141,7 +141,7 @@ def panel(title: str, *, height: float = 2.9, above: float = 24) -> tuple[Figure
     return figure, axes
 
 
-def rows(title: str, names: Sequence[str], *, unit: str = "seconds") -> tuple[Figure, Axes]:
+def row_panel(title: str, names: Sequence[str], *, unit: str = "seconds") -> tuple[Figure, Axes]:
     """Return a figure with a horizontal row for each name."""
     figure, axes = panel(title, height=1.1 + len(names) * 0.3, above=12)
     axes.set_yticks(range(len(names)), [plain(name, 44) for name in names], color=colour("ink"), size=8.5)
@@ -251,11 +251,11 @@ def _phases(run: Analysis) -> Iterator[FigureBlock]:
         if len(events) < 2:
             continue
         names = [f"{step.number}  {plain(f'{step.event.step} {step.event.target}', 26)}" for _, step in events]
-        figure, axes = rows("When each phase was observed", names, unit="seconds since the fault")
+        figure, axes = row_panel("When each phase was observed", names, unit="seconds since the fault")
         places, at_s = range(len(events)), [at_s for at_s, _ in events]
         earliest_s = [at_s - step.event.within_ns / 1e9 for at_s, step in events]
-        axes.hlines(places, earliest_s, at_s, color=tone(0), alpha=0.35, linewidth=10)
-        axes.plot(at_s, places, marker="o", markersize=4.5, color=tone(0), linestyle="none", clip_on=False)
+        axes.hlines(places, earliest_s, at_s, color=series_colour(0), alpha=0.35, linewidth=10)
+        axes.plot(at_s, places, marker="o", markersize=4.5, color=series_colour(0), linestyle="none", clip_on=False)
         axes.axvline(0.0, color=colour("edge"), linewidth=0.9, zorder=0.5)
         yield FigureBlock(
             f"phases-{number}",
@@ -271,7 +271,9 @@ def _draw_rates(axes: Axes, curves: Mapping[str, Curve]) -> None:
     """Draw messages per second. A pale band shows the lowest and highest rate in each step."""
     for place, (name, series) in enumerate(curves.items()):
         if np.any(series.low != series.high):
-            axes.stairs(series.high, series.edges_s, baseline=series.low, fill=True, color=tone(place), alpha=0.25)
+            axes.stairs(
+                series.high, series.edges_s, baseline=series.low, fill=True, color=series_colour(place), alpha=0.25
+            )
         _draw_line(axes, series.edges_s, series.mean, place, name)
     axes.set_ylim(bottom=0)
     legend(axes)
@@ -279,7 +281,7 @@ def _draw_rates(axes: Axes, curves: Mapping[str, Curve]) -> None:
 
 def _draw_line(axes: Axes, edges_s: Floats, values: Floats, place: int, name: str) -> None:
     axes.stairs(
-        values, edges_s, baseline=None, color=tone(place), linestyle=DASHES[place % 6], linewidth=1.5,
+        values, edges_s, baseline=None, color=series_colour(place), linestyle=DASHES[place % 6], linewidth=1.5,
         label=plain(name, 24),
     )  # fmt: skip
     axes.yaxis.set_major_formatter("{x:,.10g}")
@@ -375,7 +377,7 @@ def _latency_cdf(run: Analysis) -> FigureBlock:
         # The slowest send has no slower ones, and no logarithm: it is drawn half a rank lower.
         slower = np.geomspace(1, 0.5 / len(values), 240)
         times_s = quantile(values, 1 - slower) / 1000
-        axes.loglog(times_s, slower, color=tone(place), linestyle=DASHES[place % 6], label=plain(name, 24))
+        axes.loglog(times_s, slower, color=series_colour(place), linestyle=DASHES[place % 6], label=plain(name, 24))
     _show_times(axes.xaxis)
     axes.yaxis.set_major_formatter(FuncFormatter(lambda slower, _: f"{100 * (1 - slower):.10g} %"))
     axes.yaxis.set_minor_locator(NullLocator())
@@ -425,12 +427,12 @@ def _outages(run: Analysis) -> FigureBlock:
         + (f" · {starts.index(run.at_s(outage.injected_ns)) + 1}" if len(starts) > 1 else "")
         for outage in run.outages
     ]
-    figure, axes = rows("Time without service", names)
+    figure, axes = row_panel("Time without service", names)
     places = range(len(run.outages))
     gaps = [outage.gap_s for outage in run.outages]
     most = [outage.gap_s if outage.upper_s is None else outage.upper_s for outage in run.outages]
-    axes.barh(places, [outage.lower_s for outage in run.outages], height=0.5, color=tone(0), label="at least")
-    axes.barh(places, most, height=0.5, color=tone(0), alpha=0.35, label="at most")
+    axes.barh(places, [outage.lower_s for outage in run.outages], height=0.5, color=series_colour(0), label="at least")
+    axes.barh(places, most, height=0.5, color=series_colour(0), alpha=0.35, label="at most")
     axes.vlines(gaps, [at - 0.36 for at in places], [at + 0.36 for at in places], color=colour("ink"), label="gap seen")
     for place, outage in enumerate(run.outages):
         if outage.upper_s is None:
@@ -450,7 +452,7 @@ def _errors(run: Analysis) -> FigureBlock:
     for place, (letter, (outcome, reason, ended_s)) in enumerate(zip("abcdef", kinds, strict=False)):
         series = rate_curve(run.edges_s, ended_s)
         axes.stairs(
-            total + series.mean, series.edges_s, baseline=total, fill=True, color=tone(place + 1),
+            total + series.mean, series.edges_s, baseline=total, fill=True, color=series_colour(place + 1),
             label=f"{letter} {outcome}",
         )  # fmt: skip
         total = total + series.mean

@@ -24,7 +24,7 @@ from rmqkit.errors import MachineError, UsageError
 from rmqkit.history import Event, History
 from rmqkit.report import write_files
 from rmqkit.report.analysis import NONE, TextTable, count, milliseconds, rate
-from rmqkit.report.figures import colour, fixed_settings, legend, rows, save_figure, tone
+from rmqkit.report.figures import colour, fixed_settings, legend, row_panel, save_figure, series_colour
 from rmqkit.report.page import templates
 from rmqkit.spec.layout import DLEDGER
 
@@ -427,10 +427,10 @@ def _outages(matrix: Matrix) -> Figure:
 
 def _bars(title: str, bars: Sequence[tuple[str, int, Sequence[float], str]], *, unit: str = "seconds") -> Figure:
     """Draw a row for each name: a bar in the colour of its series up to the median, a dot for each run, and a text."""
-    figure, axes = rows(title, [name for name, *_ in bars], unit=unit)
+    figure, axes = row_panel(title, [name for name, *_ in bars], unit=unit)
     for place, (_, series, values, text) in enumerate(bars):
         if values:
-            axes.barh(place, median(values), height=0.6, color=tone(series), alpha=0.8)
+            axes.barh(place, median(values), height=0.6, color=series_colour(series), alpha=0.8)
         if len(values) > 1:
             places = [place] * len(values)
             axes.plot(values, places, linestyle="none", marker="o", markersize=3, color=colour("ink"), clip_on=False)
@@ -443,14 +443,16 @@ def _bars(title: str, bars: Sequence[tuple[str, int, Sequence[float], str]], *, 
 def _phase_times(matrix: Matrix) -> Figure:
     """Draw the phases of leader changes, from the fault to the client's first acknowledgement."""
     changes = {_name(matrix, cell): runs for cell in matrix.cells if (runs := matrix.leader_changes(cell))}
-    figure, axes = rows("Since the fault", list(changes))
+    figure, axes = row_panel("Since the fault", list(changes))
     for series, (phase, label) in enumerate(PHASES.items()):
         times_s = [known(run.phases.get(phase) for run in runs) for runs in changes.values()]
         places = [place for place, times in enumerate(times_s) if times]
         lowest, medians, highest = ([pick(times_s[place]) for place in places] for pick in (min, median, max))
-        axes.hlines(places, lowest, highest, color=tone(series))
+        axes.hlines(places, lowest, highest, color=series_colour(series))
         marker = "osD^v"[series]
-        axes.plot(medians, places, linestyle="none", marker=marker, color=tone(series), label=label, clip_on=False)
+        axes.plot(
+            medians, places, linestyle="none", marker=marker, color=series_colour(series), label=label, clip_on=False
+        )
     axes.set_xlim(left=0)
     legend(axes)
     return figure

@@ -174,7 +174,7 @@ def test_a_port_conflict_names_the_host(three_hosts: tuple[Host, ...], tmp_path:
     with listening(three_hosts[1], 31921):
         result = rmqkit("deploy", other)
     assert result.code == 4, str(result)
-    assert "rmq-b: port 31921 is taken by something that is not of this deployment" in result.err
+    assert "rmq-b: port 31921 is in use by a program that is not part of this deployment" in result.err
     assert not any("other" in host.docker("ps", "--all", "--format", "{{.Names}}") for host in three_hosts)
 
 

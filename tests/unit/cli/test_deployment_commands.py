@@ -62,7 +62,7 @@ def test_an_unreachable_engine_stops_the_upgrade_before_any_change(
     engines = [word for host in "abc" for word in ("--engine", f"{host}=unix:///nonexistent/docker.sock")]
     code, _, err = run_rmqkit("upgrade", str(spec), "--version", "4.9.8", *engines)
     assert code == 4, err
-    assert "the Docker engines of a, b, c are not reached" in err
+    assert "the Docker engines of a, b, c cannot be reached" in err
     assert spec.read_text(encoding="utf-8") == SPEC
 
 

@@ -11,6 +11,7 @@ from typing import Final
 
 from rmqkit.client.broker import Capabilities
 from rmqkit.cluster.backends.docker_command import Container, DockerCommand, Process, last_lines
+from rmqkit.cluster.ownership import signals_deferred
 from rmqkit.cluster.peers import Members, Peer, from_spec
 from rmqkit.cluster.readiness import METRICS_TIMEOUT_S, start_copying, wait_ready
 from rmqkit.cluster.replication import Replication
@@ -40,7 +41,7 @@ from rmqkit.errors import (
 from rmqkit.ops.changes import Action, Batch, Change, RolloutPlan, compare, order_changes, refusals
 from rmqkit.ops.deployment import Environment, read_text
 from rmqkit.ops.diagnosis import engine_facts
-from rmqkit.ops.doctor import Document, FileKind, build_snapshot, diagnose
+from rmqkit.ops.doctor import Document, FileKind, build_snapshot, by_check, diagnose
 from rmqkit.ops.doctor.model import ConfigSnapshot, Level, MachineFacts, NetworkFacts, Problem, parse_peers
 from rmqkit.ops.site import (
     HostView,
@@ -108,9 +109,7 @@ class HealthMonitor:
         members, nameservers = members_of(self.survey.present), nameservers_of(running)
         affected = {change.group for change in self.changes if change.interrupts}
         groups = [name for name in members.groups if name in affected or "" in affected]
-        running_groups = [
-            name for name in groups if self._is_majority(name, lambda container: container.status == "running")
-        ]
+        running_groups = [name for name in groups if self._is_majority(name, running)]
         leader_ids: dict[str, str] = {}
         views: list[str] = []
 
@@ -126,11 +125,8 @@ class HealthMonitor:
         try:
             wait_until(probe, label="a leader of each group is seen", timeout_s=LEADER_TIMEOUT_S, every_s=0.5)
         except WaitTimeoutError as error:
-            if any(
-                self._is_majority(name, lambda container: container.up)
-                for name in running_groups
-                if name not in leader_ids
-            ):
+            healthy = [container for container in running if container.up]
+            if any(self._is_majority(name, healthy) for name in running_groups if name not in leader_ids):
                 raise ClusterError(
                     f"Docker reports running brokers, but no leader is visible from here: {error.last_seen}",
                     details=views,
@@ -145,13 +141,10 @@ class HealthMonitor:
         leaders = self.members.replication.controllers(self.pool, self.members.peers, timeout_s=2.0)
         return next((self.controllers.get(leader, "") for leader in leaders.values() if leader), "")
 
-    def _is_majority(self, group: str, predicate: Callable[[Container], bool]) -> bool:
-        """Return whether ``predicate`` holds for most members of a group.
-
-        Members without a container count as false.
-        """
+    def _is_majority(self, group: str, containers: Sequence[Container]) -> bool:
+        """Return whether most members of a group are among ``containers``. Some members may have no container."""
         members = sum(name == group for name, _ in raft_addresses(self.survey.present))
-        return sum(predicate(container) for container in self.survey.present if container.group == group) * 2 > members
+        return sum(container.group == group for container in containers) * 2 > members
 
     def unhealthy(self) -> frozenset[Key]:
         """Return the running processes that will be stopped and are not healthy.
@@ -187,7 +180,7 @@ class HealthMonitor:
         self._wait(batch, excused={change.key for change in batch.changes})
 
     def wait_after(self, batch: Batch) -> None:
-        """Wait until the groups of ``batch`` are healthy, as far as they can be before the rest is changed."""
+        """Wait until the groups of ``batch`` are healthy, except for peers that their leader cannot reach yet."""
         self._wait(batch, excused=())
 
     def wait_for_leaders(self, batch: Batch) -> None:
@@ -208,8 +201,6 @@ class HealthMonitor:
         )
 
     def _wait_until_resolved(self, find_problems: Callable[[], list[str]], *, label: str, hint: str) -> None:
-        """Wait until ``find_problems`` returns none."""
-
         def probe() -> bool | Pending:
             return Pending("; ".join(problems)) if (problems := find_problems()) else True
 
@@ -225,16 +216,11 @@ class HealthMonitor:
 
         A broker that finds no NameServer when it starts registers half a minute later.
         """
-        started = {
-            change.service for change in batch.changes if not change.group and change.action is not Action.REMOVE
-        }
+        started = {change.service for change in batch.changes if change.desired}
+        addresses = [address for address, name in self.nameservers.items() if name in started]
 
         def find_problems() -> list[str]:
-            answers = [
-                ask_nameserver(self.pool, address, timeout_s=2.0)
-                for address, name in self.nameservers.items()
-                if name in started
-            ]
+            answers = [ask_nameserver(self.pool, address, timeout_s=2.0) for address in addresses]
             return [f"{answer.address}: {answer.error}" for answer in answers if answer.error]
 
         hint = "is their port open between this machine and the hosts?"
@@ -291,12 +277,11 @@ class HealthMonitor:
             if peer.group in groups
         )
         known = nameservers_of(self.survey.present) if self.todo else self.nameservers
-        return replace(self.members, peers=tuple(filter(None, peers))), [
-            address for address in self.nameservers if address in known
-        ]
+        nameservers = [address for address in self.nameservers if address in known]
+        return replace(self.members, peers=tuple(filter(None, peers))), nameservers
 
     def _without_unreachable(self, group: GroupStatus) -> GroupStatus:
-        """Leave out the peers that cannot be healthy, because their leader has another address of theirs.
+        """Leave out the peers that cannot be healthy, because their leader knows them by another address.
 
         Until it is changed, a leader has the old address of a moved broker, and afterwards only the new one. In
         Controller mode, brokers find each other through the controllers.
@@ -391,7 +376,7 @@ class HealthMonitor:
         def find_problems() -> list[str]:
             status = ask(self.pool, members, nameservers, timeout_s=2.0, metrics=False)
             silent = [f"{server.address}: {server.error}" for server in status.nameservers if server.error]
-            # No answer about its leader is only fine for a group that has not served from the beginning.
+            # A group may be without a leader only if it had none before the first step.
             serving = [group for group in status.groups if group.raft_leader or group.name in self.served]
             unknown = [group.summary for group in serving if group.disagreements and nameservers]
             return [*self._stray_controllers(status, excused), *silent, *unknown]
@@ -466,19 +451,16 @@ def prepare_stores(engine: DockerCommand, stores: Mapping[str, int], *, image: s
     ``stores`` maps a directory of the host to a uid. Raises MachineError if a directory belongs to another user; only
     empty directories of root are given away.
     """
-    mounts, arguments = [], []
-    for number, (path, uid) in enumerate(stores.items()):
-        mounts += ["--volume", f"{path}:/stores/{number}"]
-        arguments += [f"/stores/{number}", str(uid)]
+    paths = {f"/stores/{number}": path for number, path in enumerate(stores)}
+    mounts = [word for target, path in paths.items() for word in ("--volume", f"{path}:{target}")]
+    arguments = [word for target, path in paths.items() for word in (target, str(stores[path]))]
     result = engine.try_run(
         *("run", "--rm", "--network", "none", "--pull", "never", "--user", "0:0"),
         *("--cap-drop", "ALL", "--cap-add", "CHOWN", "--cap-add", "DAC_READ_SEARCH", *mounts, "--entrypoint", "sh"),
         *(image, "-c", _PREPARE, "prepare", *arguments),
     )
-    paths = list(stores)
     lines = [line.split() for line in result.stdout.splitlines()]
-    taken = [(paths[int(words[1].rpartition("/")[2])], words[2]) for words in lines if words[0] == "taken"]
-    if taken:
+    if taken := [(paths[words[1]], words[2]) for words in lines if words[0] == "taken"]:
         raise MachineError(
             f"{engine}: a store directory belongs to somebody else",
             details=[f"{path}: owner {owner}, wanted {stores[path]}" for path, owner in taken],
@@ -487,11 +469,11 @@ def prepare_stores(engine: DockerCommand, stores: Mapping[str, int], *, image: s
         )
     if result.returncode != 0:
         raise MachineError(
-            f"{engine}: could not make the store directories {', '.join(paths)}",
+            f"{engine}: could not make the store directories {', '.join(stores)}",
             details=last_lines(result.stderr),
             hint="the lines above are docker's own; by hand: `install -d -o UID PATH` on that host",
         )
-    return [paths[int(words[1].rpartition("/")[2])] for words in lines if words[0] == "empty"]
+    return [paths[words[1]] for words in lines if words[0] == "empty"]
 
 
 def abandoned_stores(order: Iterable[Batch], empty: Collection[Key], replicas: Mapping[str, int]) -> tuple[str, ...]:
@@ -550,8 +532,8 @@ def hand_over(
     *,
     replication: Replication,
     on_step: Callable[[str], None],
-) -> bool:
-    """Transfer leadership to the first of ``successors`` that can take it, and return whether that worked.
+) -> None:
+    """Transfer leadership to the first of ``successors`` that can take it.
 
     A transfer that fails is not an error: the group elects a new leader when the old one stops.
     """
@@ -571,9 +553,8 @@ def hand_over(
             obstacle = error.what
             break
         on_step(f"{group.name}: {leader} transferred leadership to {successor} in {time.monotonic() - began:.1f} s")
-        return True
+        return
     on_step(f"{group.name}: {leader} leads and is stopped without a handover, so an election follows: {obstacle}")
-    return False
 
 
 def examine_hosts(
@@ -590,9 +571,8 @@ def examine_hosts(
     def examine(engine: DockerCommand) -> MachineFacts:
         view = by_host[engine.host]
         assert view.facts is not None
-        ours = frozenset[int]().union(
-            *(ports_of(container) for container in view.containers if container.status == "running")
-        )
+        running = [container for container in view.containers if container.status == "running"]
+        ours = frozenset(port for container in running for port in ports_of(container))
         return engine_facts(engine, view.facts, members[engine.host], image=site.plan.spec.image_ref, ours=ours)
 
     machines = dict(zip(site.engines, site.map_engines(examine), strict=True))
@@ -603,12 +583,13 @@ def examine_hosts(
         for _, peer in site.plan.brokers_on(host)
         if (facts := by_host[host.name].facts) is not None
     }
-    known = {(finding.check.name, finding.where, finding.detail) for finding in diagnose(snapshot)}
-    findings: dict[tuple[str, str, str], Problem] = {}
-    for name, machine in machines.items():
-        on_host = replace(snapshot, machine=machine, here=members[name], network=NetworkFacts(clock_offsets=offsets))
-        findings |= {(finding.check.name, finding.where, finding.detail): finding for finding in diagnose(on_host)}
-    return _warnings([findings[key] for key in findings if key not in known], where=f"{where} on its hosts")
+    snapshots = (
+        replace(snapshot, machine=machine, here=members[name], network=NetworkFacts(clock_offsets=offsets))
+        for name, machine in machines.items()
+    )
+    known = set(diagnose(snapshot))
+    findings = dict.fromkeys(finding for on_host in snapshots for finding in diagnose(on_host) if finding not in known)
+    return _warnings(findings, where=f"{where} on its hosts")
 
 
 def ports_of(process: Process) -> set[int]:
@@ -627,29 +608,27 @@ def ports_of(process: Process) -> set[int]:
 
 def _check_ports(machines: Mapping[str, MachineFacts], changes: Sequence[Change]) -> None:
     taken = [
-        (f"{change.host}: port {port}", f", which {change.service} needs", port)
+        (change.host, port, change.service)
         for change in changes
         if change.desired and change.action is not Action.KEEP
         for port in sorted(ports_of(change.desired) & machines[change.host].listening)
     ]
     if taken:
-        first, _, port = taken[0]
+        details = [f"{host}: port {port}, which {service} needs" for host, port, service in taken]
+        host, port, _ = taken[0]
         raise PortInUseError(
-            f"{first} is taken by something that is not of this deployment",
-            details=[where + needed for where, needed, _ in taken] if len(taken) > 1 else (),
+            f"{host}: port {port} is in use by a program that is not part of this deployment",
+            details=details if len(details) > 1 else (),
             hint=f"see which process listens there: `ss -ltnp 'sport = :{port}'`; stop it, or choose other `ports` in "
             "the specification",
         )
 
 
-def _warnings(findings: Sequence[Problem], *, where: str) -> list[str]:
+def _warnings(findings: Collection[Problem], *, where: str) -> list[str]:
     """Return the warnings as lines. Raises UsageError if there is an error."""
     errors = [finding for finding in findings if finding.check.severity is Level.ERROR]
     if errors:
-        lines = [
-            (f"{finding.check.name}: {finding.check.what}: {finding.where}: {finding.detail}. Fix: {finding.check.fix}")
-            for finding in errors[:8]
-        ]
+        lines = [f"{e.check.name}: {e.check.what}: {e.where}: {e.detail}. Fix: {e.check.fix}" for e in errors[:8]]
         if len(errors) > len(lines):
             lines.append(f"and {len(errors) - len(lines)} more")
         raise UsageError(
@@ -657,11 +636,11 @@ def _warnings(findings: Sequence[Problem], *, where: str) -> list[str]:
             details=lines,
             hint="fix them; `rmqkit doctor` on the specification explains each one",
         )
-    details: dict[str, list[str]] = {}
-    for finding in findings:
-        if finding.check.severity is not Level.ADVICE:
-            details.setdefault(finding.check.name, []).append(finding.detail)
-    return [f"doctor warns: {name}: {'; '.join(dict.fromkeys(places))}" for name, places in details.items()]
+    return [
+        f"doctor warns: {check.name}: {'; '.join(dict.fromkeys(place.detail for place in places))}"
+        for check, places in by_check(findings).items()
+        if check.severity is not Level.ADVICE
+    ]
 
 
 STEP_TIMEOUT_S: Final = 180.0
@@ -751,9 +730,22 @@ def deploy(
             return DeployResult(changes, shipped, None, left)
         if shipment is not None:
             ship(shipment, on_step=on_step)
+        if shipped or options.pull:
+            _check_nothing_started(site, since=hosts)
         for line in examine_hosts(site, snapshot, hosts.views, changes, where=str(spec)):
             on_step(line)
         return DeployResult(changes, shipped, _roll_out(monitor, rollback=rollback), left)
+
+
+def _check_nothing_started(site: Site, *, since: Survey) -> None:
+    """Raise ClusterError if a process has come up since a survey. The plan would stop it without any precaution."""
+    running = {container.id for container in since.present if container.status == "running"}
+    healthy = (c for c in survey(site).require_all().present if c.status == "running" and c.health == "healthy")
+    if started := [f"{c.service} on {c.host}" for c in healthy if c.id not in running]:
+        raise ClusterError(
+            f"{', '.join(started)} started while the image was copied; no process was changed",
+            hint="run the same command again, unless somebody else is deploying",
+        )
 
 
 def plan_rollout(monitor: HealthMonitor) -> RolloutPlan:
@@ -807,45 +799,49 @@ def _roll_out(monitor: HealthMonitor, *, rollback: str) -> ClusterStatus:
 
 def _apply(monitor: HealthMonitor, batch: Batch) -> None:
     """Apply the changes of a batch. Hosts start their services in parallel."""
+    site, masters = monitor.site, []
     if batch.careful:
         # Stop no process while another replica of its group, or another NameServer, is down.
         monitor.wait_before(batch)
-        _replace_leaders(monitor, batch)
+        masters = _replace_leaders(monitor, batch)
     if batch.needs_leader:
         monitor.wait_for_leaders(batch)
-    for change in batch.changes:
-        if change.action in (Action.MOVE, Action.REMOVE) and change.before is not None:
-            engine, container = monitor.site.engines[change.before.host], change.before
-            engine.run("stop", "--time", "30", container.id, doing=f"stop {container.service}")
-            engine.run("rm", container.id, doing=f"remove {container.service}")
 
     def start(engine: DockerCommand) -> None:
         if services := [c.service for c in batch.changes if c.desired is not None and c.host == engine.host]:
-            monitor.site.up(engine.host, services)
+            site.up(engine.host, services)
 
-    monitor.site.map_engines(start)
+    # Docker restarts no container that was killed or stopped. Ctrl-C must wait until it has been replaced.
+    with signals_deferred():
+        for master in masters:
+            monitor.on_step(f"{master.group}: kill {master.key[1]}, so that another master is elected at once")
+            site.engines[master.host].run("kill", master.id, doing=f"kill {master.service}")
+        for change in batch.changes:
+            if change.action in (Action.MOVE, Action.REMOVE) and (old := change.before) is not None:
+                site.engines[old.host].run("stop", "--time", "30", old.id, doing=f"stop {old.service}")
+                site.engines[old.host].run("rm", old.id, doing=f"remove {old.service}")
+        site.map_engines(start)
     monitor.todo -= {change.key for change in batch.changes}
     monitor.wait_for_nameservers(batch)
     if batch.careful:
         monitor.wait_after(batch)
 
 
-def _replace_leaders(monitor: HealthMonitor, batch: Batch) -> None:
+def _replace_leaders(monitor: HealthMonitor, batch: Batch) -> list[Container]:
     """Let other brokers lead instead of those that ``batch`` stops, preferably some that no later batch stops.
 
-    If a transfer of leadership can lose messages, kill the leader instead: another one is elected at once, and not only
-    when the leader has stopped.
+    Returns the leaders to kill instead, because a transfer of their leadership can lose messages. After a kill, another
+    one is elected at once, and not only when the leader has stopped.
     """
-    replication, transferred = monitor.members.replication, False
+    replication, to_kill = monitor.members.replication, []
     for name in dict.fromkeys(change.group for change in batch.changes if change.group and change.interrupts):
         group = monitor.group(name)
         stopping = {change.key[1]: change.before for change in batch.changes if change.group == name}
         changed = {view.peer.id for view in group.peers if (name, view.peer.id) not in monitor.todo}
         successors = transfer_targets(group, stopping=stopping, changed=changed)
         if successors and not replication.transfer_loses:
-            transferred |= hand_over(monitor.pool, group, successors, replication=replication, on_step=monitor.on_step)
+            hand_over(monitor.pool, group, successors, replication=replication, on_step=monitor.on_step)
+            monitor.wait_before(batch)  # also if it failed: the reason may be that the successor has died
         elif successors and group.raft_leader is not None and (master := stopping[group.raft_leader.id]) is not None:
-            monitor.on_step(f"{name}: kill {group.raft_leader}, so that another master is elected at once")
-            monitor.site.engines[master.host].run("kill", master.id, doing=f"kill {master.service}")
-    if transferred:
-        monitor.wait_before(batch)
+            to_kill.append(master)
+    return to_kill

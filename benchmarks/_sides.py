@@ -1,7 +1,7 @@
 """Shared by produce.py and consume.py: client placement, message counts and CPU time.
 
-Both sides run inside the pod's network (rmqkit's side through nsenter, which needs root), or both outside it, through
-the published ports. Messages are counted at the broker, so that neither side counts its own.
+Both sides run inside the cluster's network (rmqkit's side through nsenter, which needs root), or both outside it,
+through the published ports. Messages are counted at the broker, so that neither side counts its own.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from pathlib import Path
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.build import image_name
 from rmqkit.cluster.ownership import Owner, reserve_block
-from rmqkit.spec.spec import ClusterSpec, pod_ports_needed
+from rmqkit.spec.spec import ClusterSpec, local_ports_needed
 from rmqkit.waiting import Pending, wait_until
 
 INSIDE, OUTSIDE = "inside", "outside"
@@ -72,8 +72,10 @@ class Site:
         """Run RocketMQ's benchmark class in a container, with the heap of benchmark/runclass.sh. Gives its pid."""
         assert self.cluster.spec is not None
         assert self.cluster.backend is not None
-        container = f"{self.cluster.run}-bench-{secrets.token_hex(3)}"
-        labels = [f"--label={key}={text}" for key, text in Owner.myself().labels(self.cluster.run, kept=False).items()]
+        container = f"{self.cluster.name}-bench-{secrets.token_hex(3)}"
+        labels = [
+            f"--label={key}={text}" for key, text in Owner.current().labels(self.cluster.name, kept=False).items()
+        ]
         heap = ["-server", "-Xms1g", "-Xmx1g", "-Xmn256m"]
         command = ["docker", "run", "--detach", "--rm", "--pull=never", "--name", container, *labels]
         command += ["--network", self.network, "--user", "21900", "--tmpfs", "/var/lib/rocketmq:mode=1777,size=256m"]
@@ -89,8 +91,8 @@ class Site:
 @contextmanager
 def full_speed(version: str) -> Iterator[Cluster]:
     """A cluster whose brokers use both JIT compilers, unlike those in tests."""
-    with reserve_block(pod_ports_needed()) as block:
-        spec = ClusterSpec.pod(
+    with reserve_block(local_ports_needed()) as block:
+        spec = ClusterSpec.local(
             base_port=block.base, version=version, image=image_name(version), java_opts="", timer_slack_ms=0
         )
     with Cluster.start(spec) as cluster:

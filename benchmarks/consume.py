@@ -139,7 +139,7 @@ def main() -> None:
                 rate, seconds = side(site, chosen)
                 rates[name].append(rate)
                 whole[name].append(seconds)
-    print(f"{chosen.version}, {chosen.place} the pod's network, {chosen.count} messages of {chosen.bytes} bytes")
+    print(f"{chosen.version}, {chosen.place} the cluster's network, {chosen.count} messages of {chosen.bytes} bytes")
     for name in sides:
         rate_row(name, rates[name])
         row(f"{name}, from its start to the last", whole[name])

@@ -11,10 +11,10 @@ from _pairs import options, ratio, row
 
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.build import image_name
-from rmqkit.cluster.cluster import new_run_id
+from rmqkit.cluster.cluster import new_cluster_name
 from rmqkit.cluster.ownership import reserve_block
 from rmqkit.spec.compose import compose_file
-from rmqkit.spec.spec import ClusterSpec, pod_ports_needed
+from rmqkit.spec.spec import ClusterSpec, local_ports_needed
 
 
 def main() -> None:
@@ -28,9 +28,9 @@ def main() -> None:
         began = time.perf_counter()
         context.__exit__(None, None, None)
         ours.append(time.perf_counter() - began)
-        with reserve_block(pod_ports_needed()) as block, tempfile.TemporaryDirectory() as folder:
-            spec = ClusterSpec.pod(
-                base_port=block.base, name=new_run_id(), version=chosen.version, image=image_name(chosen.version)
+        with reserve_block(local_ports_needed()) as block, tempfile.TemporaryDirectory() as folder:
+            spec = ClusterSpec.local(
+                base_port=block.base, name=new_cluster_name(), version=chosen.version, image=image_name(chosen.version)
             )
             file = Path(folder) / "compose.yml"
             file.write_text(compose_file(spec).text, encoding="utf-8")

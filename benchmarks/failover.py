@@ -27,7 +27,7 @@ def steps(cluster: Cluster) -> Iterator[tuple[str, float]]:
 
     def kill() -> None:
         with kill_leader(cluster) as failover:
-            outages.append(failover.outage_s)
+            outages.append(failover.failover_s)
 
     outages: list[float] = []
     block_s = timed(kill)
@@ -41,7 +41,7 @@ def main() -> None:
     seen: dict[str, dict[str, list[float]]] = {}
     for _ in range(chosen.rounds):
         for timing in (STOCK, FAST):
-            with Cluster.start(version=chosen.version, pod={"timing": timing}) as cluster:
+            with Cluster.start(version=chosen.version, spec_overrides={"timing": timing}) as cluster:
                 for name, seconds in steps(cluster):
                     seen.setdefault(name, {STOCK: [], FAST: []})[timing].append(seconds)
     print("| what | stock | fast | fast / stock |\n|---|---|---|---|")

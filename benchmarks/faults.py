@@ -38,13 +38,13 @@ from rmqkit.faults import (
     CutNameServer,
     DiskFull,
     Fault,
-    Halves,
     Isolate,
     Kill,
     Latency,
-    Loss,
+    MinorityPartition,
     NameServerKill,
     NameServerPause,
+    PacketLoss,
     Pause,
     Restart,
     Ring,
@@ -52,7 +52,7 @@ from rmqkit.faults import (
     SlowDisk,
     SlowNetwork,
     Stop,
-    Transfer,
+    TransferLeadership,
 )
 from rmqkit.faults.fault import Revert
 from rmqkit.faults.network import NetworkFault
@@ -64,16 +64,16 @@ FAULTS: Final[tuple[Fault, ...]] = (
     Stop("follower"),
     Restart("follower"),
     Pause("follower"),
-    Transfer(),
+    TransferLeadership(),
     NameServerKill(),
     NameServerPause(),
     Isolate("follower"),
-    Halves(),
+    MinorityPartition(),
     Ring(),
     CutLink("n0", to="n1"),
     CutNameServer("follower"),
     CutClients("follower"),
-    Loss("follower"),
+    PacketLoss("follower"),
     SlowNetwork("follower"),
     Latency("follower"),
     SlowDisk("follower"),
@@ -130,7 +130,7 @@ def bare(cluster: Cluster, engine: DockerBackend, fault: Fault) -> Times:
                 tolerate=(EngineError,),
             )
             return pause_s, timed(lambda: engine.unpause(process))
-        case Transfer():
+        case TransferLeadership():
             leader = cluster.leader()
             return timed(lambda: _transfer_leadership(cluster, leader, follower)), 0.0
     return _run_container(cluster, engine.client.api, fault)
@@ -170,7 +170,7 @@ def _run_container(cluster: Cluster, api: Any, fault: Fault) -> Times:
         container = api.create_container(
             image,
             entrypoint=["sleep", "60"],
-            labels=Owner.myself().labels(cluster.run, kept=False),
+            labels=Owner.current().labels(cluster.name, kept=False),
             host_config=host,
             healthcheck={"test": ["NONE"]},
         )
@@ -231,7 +231,7 @@ class Comparison:
 
 def _for_the_first_time(cluster: Cluster, fault: Fault) -> Times:
     """Measure with a new engine connection and an empty cache, as at the start of a command."""
-    with DockerBackend.connect() as engine, Cluster.attach_run(cluster.run, backend=engine) as anew:
+    with DockerBackend.connect() as engine, Cluster.attach_by_name(cluster.name, backend=engine) as anew:
         anew.wait_caught_up()
         return ours(anew, fault)
 
@@ -243,7 +243,9 @@ def main() -> None:
     try:
         with Cluster.start(version=chosen.version) as cluster:
             compared.measure(cluster, FAULTS)
-        with Cluster.start(version=chosen.version, pod={**DiskFull.pod, **ClockSkew.pod}) as cluster:
+        with Cluster.start(
+            version=chosen.version, spec_overrides={**DiskFull.spec_overrides, **ClockSkew.spec_overrides}
+        ) as cluster:
             compared.measure(cluster, PREPARED)
     finally:
         if compared.pairs:

@@ -98,7 +98,7 @@ def shortest_freeze(cluster: Cluster) -> str:
 
 def row(version: str, timing: str, load_s: float) -> str:
     """Measure one interval on a new cluster."""
-    with Cluster.start(version=version, pod={**PRODUCTION, "timing": timing}, timeout_s=180) as cluster:
+    with Cluster.start(version=version, spec_overrides={**PRODUCTION, "timing": timing}, timeout_s=180) as cluster:
         speeds: list[float] = []
         under_load = elections(cluster, lambda: speeds.append(measure_throughput(cluster, seconds=load_s)))
         collecting = sum(
@@ -108,7 +108,7 @@ def row(version: str, timing: str, load_s: float) -> str:
         outages = []
         for _ in range(KILLS):
             with kill_leader(cluster) as failover:
-                outages.append(failover.outage_s)
+                outages.append(failover.failover_s)
     middle = f"{statistics.median(outages):.1f} s ({min(outages):.1f}–{max(outages):.1f})"
     return f"| {version} | {timing} | {middle} | {under_load} | {collecting} | {frozen} | {speeds[0]:.0f} |"
 

@@ -48,7 +48,7 @@ def main() -> None:
     with ExitStack() as stack:
         cluster = stack.enter_context(Cluster.start(version=chosen.version))
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory()))
-        command = [sys.executable, "-m", "rmqkit", "load", chosen.command, "--run", cluster.run, "--json"]
+        command = [sys.executable, "-m", "rmqkit", "load", chosen.command, "--cluster", cluster.name, "--json"]
         command += ["--duration", str(chosen.seconds), "--rate", str(chosen.rate), "--window", str(chosen.window)]
         if chosen.history:
             command += ["--history", str(folder / "history")]

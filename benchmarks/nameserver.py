@@ -29,7 +29,7 @@ from functools import cache
 from _pairs import ratio
 from _sides import Site, add_place, cpu_s, full_speed
 
-from rmqkit.client.request import ask
+from rmqkit.client.request import send_request
 from rmqkit.cluster.topics import create_topic
 from rmqkit.protocol.codes import RequestCode
 from rmqkit.settings import DEFAULT_VERSION
@@ -101,7 +101,7 @@ def ask_on(address: str, code: int, topics: int, changed: bool, seconds: float) 
 
         def once() -> None:
             ext, body = next(asked)
-            ask(pool, address, RequestCode(code), ext=ext, body=body, timeout_s=10.0)
+            send_request(pool, address, RequestCode(code), ext=ext, body=body, timeout_s=10.0)
 
         once()
         print(READY, end="", flush=True)
@@ -209,7 +209,7 @@ def main() -> None:
         return
     with full_speed(chosen.version) as cluster:
         create_topic(cluster, TOPIC, queues=8)
-        print(f"{chosen.version}, {chosen.place} the pod's network", flush=True)
+        print(f"{chosen.version}, {chosen.place} the cluster's network", flush=True)
         compare(Site(cluster, chosen.place), rounds=chosen.rounds, seconds=chosen.seconds)
 
 

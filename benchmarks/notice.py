@@ -61,7 +61,7 @@ def main() -> None:
                 with kill_leader(cluster, history=history):
                     pass
                 first = int(loop.stdout.readline())
-            noticed = max(fault.at_ns for fault in history.faults if fault.step == "elected")
+            noticed = max(fault.at_ns for fault in history.fault_events if fault.step == "elected")
             late.append(max(0.0, (noticed - first) / 1e9))
     row("noticed after the survivors first agreed", late)
 

@@ -130,7 +130,7 @@ def main() -> None:
             figures.setdefault("Java benchmark Producer", []).append(java(site, chosen))
             for mode in modes:
                 figures.setdefault(f"built-in, {mode}", []).append(ours(site, chosen, mode))
-    print(f"{chosen.version}, {chosen.place} the pod's network, {chosen.threads} threads, {chosen.bytes} bytes")
+    print(f"{chosen.version}, {chosen.place} the cluster's network, {chosen.threads} threads, {chosen.bytes} bytes")
     show(figures)
 
 

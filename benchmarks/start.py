@@ -14,13 +14,13 @@ from _pairs import options, ratio, row
 from rmqkit.client.outcomes import Receipt
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.build import image_name
-from rmqkit.cluster.cluster import new_run_id
+from rmqkit.cluster.cluster import new_cluster_name
 from rmqkit.cluster.ownership import reserve_block
 from rmqkit.cluster.peers import from_spec
 from rmqkit.cluster.readiness import probe_write
-from rmqkit.cluster.status import ask
+from rmqkit.cluster.status import fetch_status
 from rmqkit.spec.broker_conf import broker_config, nameserver_config
-from rmqkit.spec.spec import ClusterSpec, pod_ports_needed
+from rmqkit.spec.spec import ClusterSpec, local_ports_needed
 from rmqkit.transport.pool import ChannelPool
 
 
@@ -57,7 +57,7 @@ def first_write(spec: ClusterSpec, began: float) -> float:
     with ChannelPool() as pool:
         while time.perf_counter() - began < 120:
             # Same timeout as rmqkit's own wait: a server that accepts a connection but does not respond costs a second.
-            group = ask(pool, members, [spec.nameservers[0].address], timeout_s=1.0, metrics=False).groups[0]
+            group = fetch_status(pool, members, [spec.nameservers[0].address], timeout_s=1.0, metrics=False).groups[0]
             leader = group.raft_leader
             if leader and leader in group.serving and isinstance(probe_write(pool, leader), Receipt):
                 return time.perf_counter() - began
@@ -84,9 +84,9 @@ def main() -> None:
                 ready.append(cluster.start_times.ready_s)
 
         start()
-        with reserve_block(pod_ports_needed()) as block:
-            name = new_run_id()
-            spec = ClusterSpec.pod(
+        with reserve_block(local_ports_needed()) as block:
+            name = new_cluster_name()
+            spec = ClusterSpec.local(
                 base_port=block.base, name=name, version=chosen.version, image=image_name(chosen.version)
             )
             theirs.append(bare(spec, f"{name}-bare{number}"))

@@ -26,15 +26,15 @@ from rmqkit.cluster.backends.process import ProcessBackend, plan_processes
 from rmqkit.cluster.backends.supervisor import bound_to_parent
 from rmqkit.cluster.ownership import reserve_block
 from rmqkit.settings import Settings
-from rmqkit.spec.spec import ClusterSpec, pod_ports_needed
+from rmqkit.spec.spec import ClusterSpec, local_ports_needed
 
 
 def bare(machine: ProcessBackend, version: str) -> float:
     """Seconds from the first process to the first acknowledged write; they are killed after it."""
     found = distribution.find_distribution(machine.cache, version)
     java = machine.java_for(found)
-    with reserve_block(pod_ports_needed()) as block, tempfile.TemporaryDirectory(dir=machine.cache.root) as folder:
-        spec = ClusterSpec.pod(base_port=block.base, version=version)
+    with reserve_block(local_ports_needed()) as block, tempfile.TemporaryDirectory(dir=machine.cache.root) as folder:
+        spec = ClusterSpec.local(base_port=block.base, version=version)
         plan = plan_processes(spec, distribution=found, java=java, folder=Path(folder), isolated=False)
         for service in plan["services"].values():
             for path, text in service["files"].items():

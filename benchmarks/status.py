@@ -48,7 +48,7 @@ def compare(site: Site, *, rounds: int) -> None:
     """Run the commands in turn, and print the results of all rounds."""
     cluster = site.cluster
     admin = ["docker", "exec", cluster.container_of("net"), "rmq", "mqadmin", "clusterList", "-n", cluster.namesrv_addr]
-    process = [sys.executable, "-m", "rmqkit", "status", "--run", cluster.run]
+    process = [sys.executable, "-m", "rmqkit", "status", "--cluster", cluster.name]
     attached = [sys.executable, "-m", "rmqkit", "status", "--namesrv", cluster.namesrv_addr]
     asked = site.ours(__file__, "--asked", cluster.namesrv_addr)
     # An installed Python caches bytecode, so enable that even if the developer has disabled it.
@@ -74,11 +74,11 @@ def compare(site: Site, *, rounds: int) -> None:
         java.append(timed(lambda: run(admin)))
     row(f"status in process (p50 of {_SINGLE}, each round)", views)
     row("status(metrics=True), likewise", figures)
-    row("rmqkit status --run, whole process", whole)
+    row("rmqkit status --cluster, whole process", whole)
     row("rmqkit status --namesrv, whole process", by_address)
     row("mqadmin clusterList, whole process", java)
     ratio("in process / mqadmin", views, java)
-    ratio("rmqkit status --run / mqadmin", whole, java)
+    ratio("rmqkit status --cluster / mqadmin", whole, java)
     ratio("rmqkit status --namesrv / mqadmin", by_address, java)
 
 

@@ -78,10 +78,10 @@ def judged(folder: Path, sends: int) -> dict[str, float]:
     for table in history.tables:
         table.load(folder / f"{table.name}.parquet", rows=None)
     # A fault in the middle, during which traffic continues.
-    history.faults += [Event("kill-leader", step, "n0", sends // 20 * 100_000) for step in ("injected", "acked")]
+    history.fault_events += [Event("kill-leader", step, "n0", sends // 20 * 100_000) for step in ("injected", "acked")]
     for replica in REPLICAS:
-        history.reader_done(replica, reached_end=True)
-    history.consumer_done("TopicTest_group", drained=True, topics=("TopicTest",))
+        history.add_read_end(replica, reached_end=True)
+    history.add_consumer_end("TopicTest_group", drained=True, topics=("TopicTest",))
     verdict = judge(history, Thresholds(min_replicas=len(REPLICAS)))
     assert verdict.status is VerdictStatus.PASSED, verdict
     return {

@@ -203,6 +203,6 @@ class FaultError(RmqkitError):
     """A fault could not be injected, had no effect, or could not be reverted."""
 
 
-def brief(error: BaseException) -> str:
+def error_summary(error: BaseException) -> str:
     """Return the first line of an error, without details and hint. An error without a message is named by its type."""
     return (str(error) or repr(error)).splitlines()[0]

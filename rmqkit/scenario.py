@@ -26,7 +26,7 @@ from rmqkit.checks import (
 from rmqkit.client.message import retry_topic
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.peers import Peer
-from rmqkit.cluster.status import absences
+from rmqkit.cluster.status import find_group_problems
 from rmqkit.cluster.topics import create_topic, delete_consumer_group, delete_topic, wait_topic_everywhere
 from rmqkit.errors import FaultError, NotReadyError
 from rmqkit.faults import Injection, Kill, Schedule, Step, inject, kill_leader
@@ -35,14 +35,14 @@ from rmqkit.load import SteadyTraffic, read_back
 from rmqkit.load.clients import SteadyConsumer
 from rmqkit.load.plan import SendPlan
 from rmqkit.load.recording import CommittedOffsets
-from rmqkit.load.runner import Load, LoadParts
+from rmqkit.load.runner import Load, LoadConfig
 from rmqkit.settings import DEFAULT_ACKED, DEFAULT_RATE, DEFAULT_THREADS
 
 QUEUES = 8
 
 
 @dataclass(frozen=True, slots=True)
-class DrillPlan:
+class RunPlan:
     """The traffic of a run, and the limits for its verdict."""
 
     rate: float = DEFAULT_RATE
@@ -69,7 +69,7 @@ class DrillPlan:
 class RunResult:
     """The result of a run: the faults that were injected under traffic, and the verdict."""
 
-    group: str
+    broker_group: str
     schedule: Schedule
     injections: tuple[Injection, ...]
     verdict: Verdict
@@ -80,7 +80,7 @@ class RunResult:
     """Where the lost messages are; None if the verdict found none."""
 
     @property
-    def unavailable_s(self) -> float:
+    def longest_outage_s(self) -> float:
         """The longest time between two acknowledgements."""
         return longest_gap_s(self.history)
 
@@ -114,27 +114,27 @@ class RunResult:
         """Return the result as plain values for ``--json``."""
         return {
             "verdict": self.verdict.as_dict(),
-            "group": self.group,
+            "group": self.broker_group,
             **self.faults_dict(),
             "timelines": [timeline.as_dict() for timeline in self.timelines],
-            "unavailable_s": round(self.unavailable_s, 4),
+            "longest_outage_s": round(self.longest_outage_s, 4),
             "outages": [asdict(outage) for outage in self.outages],
             "lost": self.locations.as_dict() if self.locations is not None else None,
         }
 
 
-def drill_schedule(cluster: Cluster, group: str | None = None) -> Schedule:
+def drill_schedule(cluster: Cluster, broker_group: str | None = None) -> Schedule:
     """Return the schedule of a drill: kill the leader, and restart it when a new one serves."""
-    group = cluster.members.of(group)[0].group if len(cluster.members.groups) > 1 else None
-    return Schedule((Step(Kill("leader", group=group), gap_s=0, hold_s=0, failover=True),))
+    broker_group = cluster.members.of(broker_group)[0].group if len(cluster.members.groups) > 1 else None
+    return Schedule((Step(Kill("leader", group=broker_group), gap_s=0, hold_s=0, failover=True),))
 
 
 def chaos(
     cluster: Cluster,
     schedule: Schedule,
     *,
-    group: str | None = None,
-    plan: DrillPlan = DrillPlan(),
+    broker_group: str | None = None,
+    plan: RunPlan = RunPlan(),
     history: History | None = None,
     on_step: Callable[[str], None] = lambda _text: None,
 ) -> RunResult:
@@ -147,7 +147,7 @@ def chaos(
     exits by itself is restarted once; the verdict notes that.
     """
     history = history if history is not None else History()
-    members = cluster.members.of(group)
+    members = cluster.members.of(broker_group)
     name = members[0].group
     schedule.check(cluster)
     schedule.check_affects(cluster, name)
@@ -161,8 +161,8 @@ def chaos(
         history.add_fault("exit", "exited", service)
         on_step(text)
 
-    with cluster.restart_exited(exited), _new_topic(cluster, group=name, on_step=on_step) as topic:
-        with _consumer_group(cluster, topic, group=name, plan=plan, history=history) as consumer:
+    with cluster.restart_exited(exited), _new_topic(cluster, broker_group=name, on_step=on_step) as topic:
+        with _consumer_group(cluster, topic, broker_group=name, plan=plan, history=history) as consumer:
             with _traffic(cluster, topic, plan=plan, history=history, on_step=on_step) as traffic:
                 traffic.wait_acknowledged(plan.acked, timeout_s=cluster.timeout_s)
                 for number, step in enumerate(schedule.steps, 1):
@@ -193,7 +193,7 @@ def chaos(
             raise not_recovered
         verdict = judge(history, plan.thresholds(len(members)))
         # This must happen before the topic is deleted, because its consume queues are deleted with it.
-        locations = find_lost(cluster, verdict, history, group=name, on_step=on_step)
+        locations = find_lost(cluster, verdict, history, broker_group=name, on_step=on_step)
     return RunResult(name, schedule, tuple(injections), verdict, history, unread, locations)
 
 
@@ -202,7 +202,7 @@ def find_lost(
     verdict: Verdict,
     history: History,
     *,
-    group: str | None = None,
+    broker_group: str | None = None,
     on_step: Callable[[str], None] = lambda _text: None,
 ) -> LocationReport | None:
     """Search the replicas for lost messages. Returns None if the verdict found none.
@@ -213,22 +213,24 @@ def find_lost(
         return None
     lost = lost_ids(history)
     on_step(f"{len(lost)} messages are missing; looking for them on every replica and in its files")
-    return locate(cluster, lost, history, group=group)
+    return locate(cluster, lost, history, group=broker_group)
 
 
-def measure_throughput(cluster: Cluster, *, group: str | None = None, threads: int = 10, seconds: float = 5.0) -> float:
+def measure_throughput(
+    cluster: Cluster, *, broker_group: str | None = None, threads: int = 10, seconds: float = 5.0
+) -> float:
     """Measure how many messages per second the cluster acknowledges to ``threads`` threads.
 
     The result is the median of all full seconds but the first, in which connections are opened. Raises
     KeyboardInterrupt after Ctrl-C.
     """
-    name = cluster.members.of(group)[0].group
+    name = cluster.members.of(broker_group)[0].group
     topic = f"rmqkit_speed_{secrets.token_hex(4)}"
     create_topic(cluster, topic, group=name)
     try:
         plan = SendPlan(topic=topic, threads=threads, duration_s=seconds)
-        parts = LoadParts(nameservers=tuple(cluster.nameservers), command="produce", send=plan, access=cluster.access)
-        summary = Load(parts).run()
+        config = LoadConfig(nameservers=tuple(cluster.nameservers), command="produce", send=plan, access=cluster.access)
+        summary = Load(config).run()
     finally:
         delete_topic(cluster, topic, group=name)
     if summary.ended_by == "interrupt":  # a load ends normally after Ctrl-C
@@ -238,21 +240,21 @@ def measure_throughput(cluster: Cluster, *, group: str | None = None, threads: i
 
 
 @contextmanager
-def _new_topic(cluster: Cluster, *, group: str, on_step: Callable[[str], None]) -> Iterator[str]:
-    """Create a topic on every replica of ``group``, and delete it after the block."""
+def _new_topic(cluster: Cluster, *, broker_group: str, on_step: Callable[[str], None]) -> Iterator[str]:
+    """Create a topic on every replica of ``broker_group``, and delete it after the block."""
     topic = f"rmqkit_run_{secrets.token_hex(4)}"
-    create_topic(cluster, topic, queues=QUEUES, group=group)
+    create_topic(cluster, topic, queues=QUEUES, group=broker_group)
     try:
         on_step(f"created topic {topic}; waiting until the followers have copied it")
-        wait_topic_everywhere(cluster, topic, group=group)
+        wait_topic_everywhere(cluster, topic, group=broker_group)
         yield topic
     finally:
-        delete_topic(cluster, topic, group=group)
+        delete_topic(cluster, topic, group=broker_group)
 
 
 @contextmanager
 def _traffic(
-    cluster: Cluster, topic: str, *, plan: DrillPlan, history: History, on_step: Callable[[str], None]
+    cluster: Cluster, topic: str, *, plan: RunPlan, history: History, on_step: Callable[[str], None]
 ) -> Iterator[SteadyTraffic]:
     """Send during the block, then until every client is served again, so that the length of every outage is known."""
     with SteadyTraffic(
@@ -265,7 +267,7 @@ def _traffic(
 
 @contextmanager
 def _consumer_group(
-    cluster: Cluster, topic: str, *, group: str, plan: DrillPlan, history: History
+    cluster: Cluster, topic: str, *, broker_group: str, plan: RunPlan, history: History
 ) -> Iterator[SteadyConsumer | None]:
     """Receive with a consumer group during the block and record its committed offsets, then delete the group."""
     if not plan.consume:
@@ -277,8 +279,8 @@ def _consumer_group(
         with CommittedOffsets(cluster.nameservers, group=consumer.group, **options), consumer:
             yield consumer
     finally:
-        delete_topic(cluster, retry_topic(consumer.group), group=group)
-        delete_consumer_group(cluster, consumer.group, group=group)
+        delete_topic(cluster, retry_topic(consumer.group), group=broker_group)
+        delete_consumer_group(cluster, consumer.group, group=broker_group)
 
 
 def _read_all_back(
@@ -298,7 +300,7 @@ def _read_all_back(
     unread = _lagging_replicas(cluster, members[0].group)
     for replica, reason in unread.items():
         on_step(f"{replica} has not caught up, and is not read: {reason}")
-        history.reader_done(replica, reached_end=False, reason=reason)
+        history.add_read_end(replica, reached_end=False, reason=reason)
     if consumer is not None and not consumer.drain(timeout_s=cluster.timeout_s):
         on_step(f"{consumer.group} did not receive everything in time")
     replicas = replica_addresses(tuple(peer for peer in members if peer.id not in unread))
@@ -306,20 +308,20 @@ def _read_all_back(
     return {**unread, **read_back(cluster.pool, replicas, topic=topic, history=history)}
 
 
-def _lagging_replicas(cluster: Cluster, group: str) -> dict[str, str]:
+def _lagging_replicas(cluster: Cluster, broker_group: str) -> dict[str, str]:
     """Wait until every replica has caught up with the leader. Returns those that did not in time, and why.
 
     Call this when nothing is sent any more. Raises NotReadyError if something else is wrong, such as a group without a
     leader.
     """
     try:
-        cluster.wait_caught_up(group)
+        cluster.wait_caught_up(broker_group)
     except NotReadyError:
         status = cluster.status(metrics=True)
-        group_status = status.group(group)
+        group_status = status.group(broker_group)
         if group_status.leader is None:
             raise
-        reasons = dict(reversed(absences(group, group_status.peers, status.nameservers)))
+        reasons = dict(reversed(find_group_problems(broker_group, group_status.peers, status.nameservers)))
         behind = {
             view.peer.id: reasons.get(view.peer.id, f"{view.peer.id} has not stored and dispatched everything")
             for view in group_status.peers
@@ -337,7 +339,7 @@ def kill_leader_during(
     cluster: Cluster,
     *,
     at_s: float,
-    group: str | None = None,
+    broker_group: str | None = None,
     on_step: Callable[[str], None] = lambda _text: None,
 ) -> Callable[[Load], None]:
     """Return a function that kills the leader ``at_s`` seconds after the start of a load, and restarts it.
@@ -350,8 +352,8 @@ def kill_leader_during(
         if not load.wait_for(at_s):
             raise FaultError(f"the traffic ended before {at_s:g} s: no leader was killed", hint="let it run for longer")
         on_step("killing the leader")
-        with kill_leader(cluster, group=group, history=load.history) as failover:
-            on_step(f"{failover.successor} serves {failover.outage_s:.1f} s later; starting {failover.victim} again")
+        with kill_leader(cluster, group=broker_group, history=load.history) as failover:
+            on_step(f"{failover.successor} serves {failover.failover_s:.1f} s later; starting {failover.victim} again")
         on_step(f"{failover.victim} has caught up")
 
     return act

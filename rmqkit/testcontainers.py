@@ -15,7 +15,7 @@ from rmqkit.cluster import topics
 from rmqkit.cluster.backends.choice import build_if_missing
 from rmqkit.cluster.backends.docker import DockerBackend
 from rmqkit.cluster.build import image_name
-from rmqkit.cluster.cluster import Cluster, new_run_id
+from rmqkit.cluster.cluster import Cluster, new_cluster_name
 from rmqkit.cluster.ownership import Owner, reserve_block
 from rmqkit.cluster.readiness import START_POLL_S, proxy_error
 from rmqkit.errors import BrokerExitedError, EngineError, RemoteError, TransportError, UsageError
@@ -79,7 +79,7 @@ class RocketMQContainer(DockerContainer):
         _build(self._settings, engine)
         with suppress(EngineError):
             engine.remove_stale()
-        labels = Owner.myself().labels(new_run_id(), kept=False)
+        labels = Owner.current().labels(new_cluster_name(), kept=False)
         self._kwargs = {**self._kwargs, "labels": {**labels, **self._kwargs.get("labels", {})}}
         # Brokers and proxies tell clients their own ports, so these have the same numbers inside and outside the
         # container. The port after a broker's is its replication port.
@@ -140,15 +140,15 @@ class RocketMQContainer(DockerContainer):
 class DLedgerCluster:
     """A DLedger group of three brokers with a NameServer, in containers.
 
-    ``cluster`` is the running :class:`~rmqkit.cluster.Cluster`, whose leader can be killed. ``pod`` has further
-    arguments for ``ClusterSpec.pod``, such as ``groups=2``.
+    ``cluster`` is the running :class:`~rmqkit.cluster.Cluster`, whose leader can be killed. ``spec_overrides`` has
+    further arguments for ``ClusterSpec.local``, such as ``groups=2``.
     """
 
     cluster: Cluster
 
-    def __init__(self, version: str | None = None, **pod: Any) -> None:
+    def __init__(self, version: str | None = None, **spec_overrides: Any) -> None:
         self._settings = _settings(version)
-        self._pod = pod
+        self._pod = spec_overrides
         self._undo = ExitStack()
 
     def get_namesrv_address(self) -> str:
@@ -160,9 +160,12 @@ class DLedgerCluster:
         with ExitStack() as undo:
             engine = undo.enter_context(DockerBackend.connect())
             _build(self._settings, engine)
-            pod = {"timing": self._settings.timing or FAST, **self._pod}
+            spec_overrides = {"timing": self._settings.timing or FAST, **self._pod}
             started = Cluster.start(
-                version=self._settings.version, backend=engine, timeout_s=self._settings.timeout_s, pod=pod
+                version=self._settings.version,
+                backend=engine,
+                timeout_s=self._settings.timeout_s,
+                spec_overrides=spec_overrides,
             )
             self.cluster = undo.enter_context(started)
             self._undo = undo.pop_all()

@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import TypeVar
 
-from rmqkit.errors import WaitTimeoutError, brief
+from rmqkit.errors import WaitTimeoutError, error_summary
 
 T = TypeVar("T")
 
@@ -80,7 +80,7 @@ def wait_until(
         try:
             result = probe()
         except tolerate as error:
-            result = Pending(f"{type(error).__name__}: {brief(error)}")
+            result = Pending(f"{type(error).__name__}: {error_summary(error)}")
         if isinstance(result, Pending):
             last = result
         return result

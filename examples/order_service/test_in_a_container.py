@@ -2,8 +2,9 @@
 
 The brokers of a test cluster advertise 127.0.0.1, which in another container means that container. So either
 
-1. the container joins the pod's network: ``network_mode=cluster.network_mode``. Nothing about the cluster changes; or
-2. the cluster advertises an address that both sides reach: ``ClusterSpec.pod(advertise=...)``, for example the
+1. the container joins the cluster's network: ``network_mode=cluster.network_mode``. Nothing about the cluster changes;
+   or
+2. the cluster advertises an address that both sides reach: ``ClusterSpec.local(advertise=...)``, for example the
    gateway of the Docker network that the containers are on, which is an address of the host itself.
 """
 
@@ -22,14 +23,14 @@ from rmqkit.cluster import Cluster
 from rmqkit.cluster.backends.docker import DockerBackend
 from rmqkit.cluster.ownership import reserve_block
 from rmqkit.fixtures.helpers import RmqAdmin, RmqConsumer, RmqProducer
-from rmqkit.spec.spec import ClusterSpec, pod_ports_needed
+from rmqkit.spec.spec import ClusterSpec, local_ports_needed
 
 WORKER = Path(__file__).resolve().parent / "fulfilment"
 ORDERS, SHIPMENTS = "orders", "shipments"
 
 
 @pytest.fixture(scope="module")
-def worker_image(rmq_spec: ClusterSpec, rmq_engine: DockerBackend) -> Iterator[str]:
+def worker_image(rmq_spec: ClusterSpec, rmq_backend: DockerBackend) -> Iterator[str]:
     """The worker's image, built for this run."""
     name = f"order-service/fulfilment:{secrets.token_hex(4)}"
     subprocess.run(
@@ -37,31 +38,31 @@ def worker_image(rmq_spec: ClusterSpec, rmq_engine: DockerBackend) -> Iterator[s
         check=True,
     )
     yield name
-    rmq_engine.client.images.remove(name, force=True)
+    rmq_backend.client.images.remove(name, force=True)
 
 
 @pytest.fixture(scope="module")
-def service_network(rmq_engine: DockerBackend) -> Iterator[Network]:
+def service_network(rmq_backend: DockerBackend) -> Iterator[Network]:
     """A Docker network such as a Compose project of the service has."""
-    network = rmq_engine.client.networks.create(f"order-service-{secrets.token_hex(4)}", driver="bridge")
+    network = rmq_backend.client.networks.create(f"order-service-{secrets.token_hex(4)}", driver="bridge")
     network.reload()
     yield network
     network.remove()
 
 
 @pytest.fixture(scope="module")
-def reachable_cluster(rmq_spec: ClusterSpec, rmq_engine: DockerBackend, service_network: Network) -> Iterator[Cluster]:
+def reachable_cluster(rmq_spec: ClusterSpec, rmq_backend: DockerBackend, service_network: Network) -> Iterator[Cluster]:
     """The suite's cluster once more, at an address that the host and the service's network both reach."""
     gateway = service_network.attrs["IPAM"]["Config"][0]["Gateway"]
-    with reserve_block(pod_ports_needed()) as ports:
-        spec = ClusterSpec.pod(
+    with reserve_block(local_ports_needed()) as ports:
+        spec = ClusterSpec.local(
             base_port=ports.base,
             advertise=gateway,
             config=rmq_spec.config,
             version=rmq_spec.version,
             image=rmq_spec.image,
         )
-        with Cluster.start(spec, backend=rmq_engine) as cluster:
+        with Cluster.start(spec, backend=rmq_backend) as cluster:
             yield cluster
 
 
@@ -93,17 +94,17 @@ def ship_orders(cluster: Cluster, engine: DockerBackend, image: str, *, network_
     ):
         for order in (b"tea", b"coffee"):
             producer.send_acked(ORDERS, order)
-        assert {shipment.body for shipment in shipments.expect(2, within_s=60)} == {b"tea", b"coffee"}
+        assert {shipment.body for shipment in shipments.expect(2, timeout_s=60)} == {b"tea", b"coffee"}
 
 
-def test_a_worker_that_joins_the_pods_network_ships_orders(
-    rmq_cluster: Cluster, rmq_engine: DockerBackend, worker_image: str
+def test_a_worker_that_joins_the_clusters_network_ships_orders(
+    rmq_cluster: Cluster, rmq_backend: DockerBackend, worker_image: str
 ) -> None:
-    ship_orders(rmq_cluster, rmq_engine, worker_image, network_mode=rmq_cluster.network_mode)
+    ship_orders(rmq_cluster, rmq_backend, worker_image, network_mode=rmq_cluster.network_mode)
 
 
 def test_a_worker_on_a_network_of_its_own_ships_orders(
-    reachable_cluster: Cluster, rmq_engine: DockerBackend, worker_image: str, service_network: Network
+    reachable_cluster: Cluster, rmq_backend: DockerBackend, worker_image: str, service_network: Network
 ) -> None:
     assert "127.0.0.1" not in reachable_cluster.namesrv_addr
-    ship_orders(reachable_cluster, rmq_engine, worker_image, network_mode=str(service_network.name))
+    ship_orders(reachable_cluster, rmq_backend, worker_image, network_mode=str(service_network.name))

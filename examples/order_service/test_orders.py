@@ -27,5 +27,5 @@ def test_orders_survive_a_dead_leader(rmq_cluster, rmq_topic, rmq_consumer, rmq_
         slowest = customers.submit(place_all, desk)
         with rmq_kill_leader() as failover:
             outage_s = slowest.result()
-    print(f"RocketMQ was unavailable for {failover.outage_s:.1f} s, this service for {outage_s:.1f} s")
+    print(f"RocketMQ was unavailable for {failover.failover_s:.1f} s, this service for {outage_s:.1f} s")
     assert {message.body.decode() for message in rmq_consumer.drain()} == set(ORDERS)

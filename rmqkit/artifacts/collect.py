@@ -18,7 +18,7 @@ from typing import IO
 
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.security import redact, secret_keys
-from rmqkit.cluster.status import ask
+from rmqkit.cluster.status import fetch_status
 from rmqkit.errors import RmqkitError
 from rmqkit.faults import Schedule
 from rmqkit.load.recording import Sampler
@@ -114,7 +114,9 @@ class StatusSamples(Sampler):
     def sample(self, pool: ChannelPool) -> None:
         try:
             # Without positions: they cost a broker of 5.x 80 ms, because it counts all timers (TimerWheel.getAllNum).
-            line = status_line(ask(pool, self._cluster.members, self._cluster.nameservers, metrics=False).as_dict())
+            line = status_line(
+                fetch_status(pool, self._cluster.members, self._cluster.nameservers, metrics=False).as_dict()
+            )
         except Exception as error:  # noqa: BLE001 - a failed sample must not end a run
             line = status_line({"error": f"{type(error).__name__}: {error}"})
         self._samples.append((time.monotonic_ns(), line))

@@ -10,7 +10,7 @@ from enum import StrEnum
 from pathlib import Path
 from typing import Any, Final, Self
 
-from rmqkit.artifacts.store import Match, find_logs, read_store
+from rmqkit.artifacts.store import StoreMatch, find_logs, read_store
 from rmqkit.client.broker import BrokerClient
 from rmqkit.client.pull import read_queue
 from rmqkit.cluster.cluster import Cluster
@@ -29,7 +29,7 @@ IdOf = Callable[[StoredMessage], str]
 """Returns the id of a message."""
 
 
-class Fate(StrEnum):
+class MessageState(StrEnum):
     """What happened to a message, from the worst case to the most harmless one.
 
     * DATA_LOSS: no majority of the replicas has the message as committed. The group broke its promise.
@@ -66,7 +66,7 @@ class SendInfo:
 
 
 @dataclass(frozen=True, slots=True)
-class LogPlace:
+class LogEntryLocation:
     """An entry in a replica's log that contains the message. ``position`` is that of the entry, in bytes.
 
     Only logs of DLedger have a ``term``.
@@ -91,19 +91,19 @@ class ReplicaView:
     """What one replica has of one message.
 
     ``log``: the entries with the message. Empty if the log does not contain it, or could not be read.
-    ``unread``: why the files could not be read. ``unasked``: why the broker could not be asked.
-    ``served``: whether a pull request returned the message. ``keyed``: whether a query by key found it. Both are None
-    if the broker was not asked.
+    ``read_error``: why the files could not be read. ``query_error``: why the broker could not be asked.
+    ``served``: whether a pull request returned the message. ``found_by_key``: whether a query by key found it. Both are
+    None if the broker was not asked.
     ``trimmed``: whether the queue begins after the offset in the producer's receipt.
     ``extent``: a description of the log.
     """
 
     peer: str
-    log: tuple[LogPlace, ...] = ()
-    unread: str = ""
-    unasked: str = ""
+    log: tuple[LogEntryLocation, ...] = ()
+    read_error: str = ""
+    query_error: str = ""
     served: bool | None = None
-    keyed: bool | None = None
+    found_by_key: bool | None = None
     trimmed: bool = False
     leads: bool = False
     extent: str = ""
@@ -113,14 +113,14 @@ class ReplicaView:
         """Whether the replica has the message; None if that is unknown."""
         if self.log or self.served:
             return True
-        return None if self.unread and not self.trimmed else False
+        return None if self.read_error and not self.trimmed else False
 
     @property
     def deliverable(self) -> bool | None:
         """Whether this replica would deliver the message to a consumer; None if that is unknown."""
         if self.served is not None:
             return self.served
-        return any(place.dispatched for place in self.log) if not self.unread else None
+        return any(place.dispatched for place in self.log) if not self.read_error else None
 
 
 @dataclass(frozen=True, slots=True)
@@ -128,7 +128,7 @@ class MessageLocation:
     """The result for one message. ``peers`` are those that ``kind`` refers to, ``why`` gives the reason."""
 
     message_id: str
-    kind: Fate
+    kind: MessageState
     peers: tuple[str, ...]
     why: str
     send: SendInfo | None
@@ -137,12 +137,12 @@ class MessageLocation:
     @property
     def title(self) -> str:
         """The kind with its peers: ``lost on n1, n2``."""
-        if self.kind is Fate.LOST_ON:
+        if self.kind is MessageState.LOST_ON:
             return f"{self.kind} {', '.join(self.peers)}"
         return f"{self.kind} on {', '.join(self.peers)}" if self.peers else str(self.kind)
 
 
-_Ruling = tuple[Fate, tuple[str, ...], str]
+_Ruling = tuple[MessageState, tuple[str, ...], str]
 """The kind, its peers and the reason, as in :class:`MessageLocation`."""
 
 
@@ -154,13 +154,13 @@ def classify(
         _check_missing(views)
         or _check_committed(views)
         or _check_deliverable(views)
-        or (Fate.PRESENT, (), "every replica that could be asked or read has it and would deliver it")
+        or (MessageState.PRESENT, (), "every replica that could be asked or read has it and would deliver it")
     )
-    if kind is Fate.DATA_LOSS and was_received:
+    if kind is MessageState.DATA_LOSS and was_received:
         why += "; a consumer received it"
-    elif kind is Fate.PRESENT and was_received is False:
-        kind, why = Fate.CONSUMER_MISSED, "every replica can deliver it, but no consumer received it"
-    elif kind is Fate.PRESENT and (unindexed := [view.peer for view in views if view.keyed is False]):
+    elif kind is MessageState.PRESENT and was_received is False:
+        kind, why = MessageState.CONSUMER_MISSED, "every replica can deliver it, but no consumer received it"
+    elif kind is MessageState.PRESENT and (unindexed := [view.peer for view in views if view.found_by_key is False]):
         why += f"; but it is not found by its key on {', '.join(unindexed)}"
     return MessageLocation(message_id, kind, peers, why, send, tuple(views))
 
@@ -173,20 +173,20 @@ def _check_missing(views: Sequence[ReplicaView]) -> _Ruling | None:
     majority = DLEDGER.acknowledged_copies(len(views))
     if non_holders and all(view.trimmed for view in non_holders):
         text = "the queue starts after it: it was deleted by retention or because the disk was full"
-        return (Fate.TRIMMED, peers, text)
+        return (MessageState.TRIMMED, peers, text)
     if len(holders) + len(unknown) < majority:
         where = f"only {', '.join(holders)} still has it" if holders else "no replica's log has it"
         if unknown:
             where = f"{where}; {', '.join(unknown)} could not be read, and cannot make a majority"
-        return (Fate.DATA_LOSS, (), f"{where}: no majority of {len(views)} replicas keeps it")
+        return (MessageState.DATA_LOSS, (), f"{where}: no majority of {len(views)} replicas keeps it")
     if len(holders) < majority:
         text = f"{', '.join(unknown)} neither answered nor could be read, and may have it"
-        return (Fate.UNDECIDED, tuple(unknown), text)
+        return (MessageState.UNDECIDED, tuple(unknown), text)
     if non_holders:
         text = f"{', '.join(holders)} {'has' if len(holders) == 1 else 'have'} it, {', '.join(peers)} not"
         if leaders := [view.peer for view in non_holders if view.leads]:
             text = f"{text}; {leaders[0]} leads, so consumers do not get it"
-        return (Fate.LOST_ON, peers, text)
+        return (MessageState.LOST_ON, peers, text)
     return None
 
 
@@ -197,9 +197,9 @@ def _check_committed(views: Sequence[ReplicaView]) -> _Ruling | None:
         return None
     if None in states:
         text = "it is in the logs, but not known to be committed: the peers that have it are down"
-        return (Fate.UNDECIDED, tuple(view.peer for view in views if view.log), text)
+        return (MessageState.UNDECIDED, tuple(view.peer for view in views if view.log), text)
     text = "it may still be committed or removed, and counts as not stored until then"
-    return (Fate.DATA_LOSS, (), f"it is in the logs, but not committed: {text}")
+    return (MessageState.DATA_LOSS, (), f"it is in the logs, but not committed: {text}")
 
 
 def _check_deliverable(views: Sequence[ReplicaView]) -> _Ruling | None:
@@ -210,36 +210,36 @@ def _check_deliverable(views: Sequence[ReplicaView]) -> _Ruling | None:
     peers = tuple(view.peer for view in undeliverable)
     text = f"it is in the log, but {', '.join(peers)} would not deliver it"
     if any(view.leads for view in undeliverable):
-        return (Fate.NOT_DISPATCHED, peers, f"{text}, and a consumer asks the leader")
-    return (Fate.NOT_DISPATCHED, peers, f"{text}: consumers only miss it if one of them becomes the leader")
+        return (MessageState.NOT_DISPATCHED, peers, f"{text}, and a consumer asks the leader")
+    return (MessageState.NOT_DISPATCHED, peers, f"{text}: consumers only miss it if one of them becomes the leader")
 
 
 SHOWN: Final = 10
 
 ADVICE: Final = {
-    Fate.DATA_LOSS: (
+    MessageState.DATA_LOSS: (
         "the group continues without it, so send it again. If the files of a stopped peer still have it, "
         "copy them before that peer starts: a follower removes everything that its leader does not have"
     ),
-    Fate.LOST_ON: (
+    MessageState.LOST_ON: (
         "wait until the replica has caught up, and look again. If it still lacks the message, stop that "
         "peer, move its store away and start it again: it copies everything from the leader. Until then it "
         "must not become the leader"
     ),
-    Fate.NOT_DISPATCHED: (
+    MessageState.NOT_DISPATCHED: (
         "the message is safe, but consumers do not get it. Restart that broker, so that it adds the missing "
         "entries to its queues. If that does not help, stop it, move its consumequeue folder away and start "
         "it again: it rebuilds the queues from the log (from 5.0 on only with "
         "recheckReputOffsetFromCq=true). If another message has the same offset, neither helps: send the "
         "message again (docs/known-bugs.md, brokerRole)"
     ),
-    Fate.CONSUMER_MISSED: (
+    MessageState.CONSUMER_MISSED: (
         "the brokers work correctly: check the group's offsets (were they set beyond the message?), its "
         "subscription and tags, and how its members handled the message"
     ),
-    Fate.TRIMMED: "raise fileReservedTime, give the store a larger disk, or consume sooner",
-    Fate.UNDECIDED: "start the peers again, or pass copies of their stores, and look again",
-    Fate.PRESENT: "look again: the replicas were read too early, or at another place",
+    MessageState.TRIMMED: "raise fileReservedTime, give the store a larger disk, or consume sooner",
+    MessageState.UNDECIDED: "start the peers again, or pass copies of their stores, and look again",
+    MessageState.PRESENT: "look again: the replicas were read too early, or at another place",
 }
 
 
@@ -250,14 +250,16 @@ class LocationReport:
     places: tuple[MessageLocation, ...]
     left_out: int = 0
 
-    def of(self, kind: Fate) -> tuple[str, ...]:
+    def of(self, kind: MessageState) -> tuple[str, ...]:
         """Return the ids of the messages of one kind."""
         return tuple(place.message_id for place in self.places if place.kind is kind)
 
     @property
     def unanswered(self) -> int:
         """The number of messages about which no broker was asked, or none answered."""
-        return sum(all(view.served is None and view.keyed is None for view in place.views) for place in self.places)
+        return sum(
+            all(view.served is None and view.found_by_key is None for view in place.views) for place in self.places
+        )
 
     def __str__(self) -> str:
         return "\n".join(self.lines())
@@ -265,7 +267,7 @@ class LocationReport:
     def lines(self, *, shown: int = SHOWN) -> list[str]:
         """Describe each kind with its number of messages, advice, and the first ``shown`` messages in detail."""
         text: list[str] = []
-        for kind in Fate:
+        for kind in MessageState:
             of_kind = [place for place in self.places if place.kind is kind]
             if not of_kind:
                 continue
@@ -286,7 +288,7 @@ class LocationReport:
     def as_dict(self) -> dict[str, Any]:
         """Return the results as plain values for JSON."""
         return {
-            "kinds": {str(kind): len(self.of(kind)) for kind in Fate if self.of(kind)},
+            "kinds": {str(kind): len(self.of(kind)) for kind in MessageState if self.of(kind)},
             "unanswered": self.unanswered,
             "left_out": self.left_out,
             "places": [
@@ -296,7 +298,7 @@ class LocationReport:
                     "peers": list(place.peers),
                     "why": place.why,
                     "told": asdict(place.send) if place.send is not None else None,
-                    "replicas": [asdict(view) for view in place.views],
+                    "replicas": [_rename_keys(asdict(view), _SAVED_KEYS) for view in place.views],
                 }
                 for place in self.places
             ],
@@ -308,12 +310,24 @@ class LocationReport:
         return cls(tuple(map(_parse_location, data["places"])), int(data["left_out"]))
 
 
+_SAVED_KEYS = {"read_error": "unread", "query_error": "unasked", "found_by_key": "keyed"}
+"""The fields of :class:`ReplicaView` that have another name in saved runs."""
+
+
+def _rename_keys(values: Mapping[str, Any], names: Mapping[str, str]) -> dict[str, Any]:
+    return {names.get(key, key): value for key, value in values.items()}
+
+
 def _parse_location(data: Mapping[str, Any]) -> MessageLocation:
     send = SendInfo(**data["told"]) if data["told"] is not None else None
+    field_names = {key: name for name, key in _SAVED_KEYS.items()}
+    replicas = (_rename_keys(view, field_names) for view in data["replicas"])
     views = (
-        ReplicaView(**{**view, "log": tuple(LogPlace(**entry) for entry in view["log"])}) for view in data["replicas"]
+        ReplicaView(**{**view, "log": tuple(LogEntryLocation(**entry) for entry in view["log"])}) for view in replicas
     )
-    return MessageLocation(data["id"], Fate(data["kind"]), tuple(data["peers"]), data["why"], send, tuple(views))
+    return MessageLocation(
+        data["id"], MessageState(data["kind"]), tuple(data["peers"]), data["why"], send, tuple(views)
+    )
 
 
 def _describe_location(place: MessageLocation) -> Iterator[str]:
@@ -332,23 +346,23 @@ def _describe_send(send: SendInfo | None) -> str:
 
 
 def _describe_view(view: ReplicaView) -> Iterator[str]:
-    if view.unread:
-        yield f"its files were not read ({view.unread})"
+    if view.read_error:
+        yield f"its files were not read ({view.read_error})"
     elif not view.log:
         yield f"not in its log ({view.extent})"
     for entry in view.log:
         yield _describe_entry(entry)
-    if view.unasked:
-        yield f"no answer ({view.unasked})"
+    if view.query_error:
+        yield f"no answer ({view.query_error})"
     elif view.served is not None:
         yield "a pull returns it" if view.served else "a pull does not return it"
-        if view.keyed is not None:
-            yield "found by its key" if view.keyed else "not found by its key"
+        if view.found_by_key is not None:
+            yield "found by its key" if view.found_by_key else "not found by its key"
     if view.trimmed:
         yield "its queue starts after it"
 
 
-def _describe_entry(entry: LogPlace) -> str:
+def _describe_entry(entry: LogEntryLocation) -> str:
     committed = {True: "committed", False: "not committed", None: "not known to be committed"}[entry.committed]
     queued = f"{'in' if entry.dispatched else 'not in'} its consume queue {entry.queue} at offset {entry.offset}"
     if entry.topic:
@@ -364,13 +378,13 @@ def _describe_entry(entry: LogPlace) -> str:
 class StoreFiles:
     """The places of the messages in a replica's store files.
 
-    ``extent`` describes the log. ``unread`` says why it could not be read, ``incomplete`` why it is incomplete, so that
-    messages that are not found may have been there.
+    ``extent`` describes the log. ``read_error`` says why it could not be read, ``incomplete`` why it is incomplete, so
+    that messages that are not found may have been there.
     """
 
-    matches: Mapping[str, tuple[Match, ...]] = field(default_factory=dict)
+    matches: Mapping[str, tuple[StoreMatch, ...]] = field(default_factory=dict)
     extent: str = ""
-    unread: str = ""
+    read_error: str = ""
     incomplete: str = ""
 
 
@@ -386,7 +400,7 @@ def read_files(
         with ExitStack() as stack:
             if store_folder is None:
                 if not copy:
-                    return StoreFiles(unread="its store was not copied: `rmqkit locate` does that")
+                    return StoreFiles(read_error="its store was not copied: `rmqkit locate` does that")
                 folder = stack.enter_context(tempfile.TemporaryDirectory(prefix=temp_prefix()))
                 store_folder = copy_store(cluster, peer, Path(folder))
                 if not find_logs(store_folder):
@@ -396,7 +410,7 @@ def read_files(
             gap = "they are damaged" if store.is_truncated else "the oldest were deleted" if store.is_trimmed else ""
             return StoreFiles(store.find(ids, id_of=id_of), extent, incomplete=gap)
     except RmqkitError as error:
-        return StoreFiles(unread=": ".join((error.what, *error.details[-1:])))
+        return StoreFiles(read_error=": ".join((error.what, *error.details[-1:])))
 
 
 ByTopic = dict[str, SendInfo]
@@ -470,25 +484,30 @@ class ReplicaQuery:
         self._id_of = id_of
         self._leads = leads
         self._failures = 0
-        self._unasked = status.broker_error or ("" if status.peer.address else "it is not registered")
+        self._query_error = status.broker_error or ("" if status.peer.address else "it is not registered")
 
     def stop_asking(self, why: str) -> None:
         """Use only the replica's files from now on."""
-        self._unasked = self._unasked or why
+        self._query_error = self._query_error or why
 
     def view(self, message_id: str, where: SendInfo | None) -> ReplicaView:
         """Return what this replica has of one message. ``where`` is the topic, queue and offset to ask for."""
         log = tuple(self._log_places(message_id, where.topic if where is not None else ""))
         view = ReplicaView(
-            self._status.peer.id, log, self._files.unread, self._unasked, leads=self._leads, extent=self._files.extent
+            self._status.peer.id,
+            log,
+            self._files.read_error,
+            self._query_error,
+            leads=self._leads,
+            extent=self._files.extent,
         )
-        if where is not None and where.topic and not self._unasked:
-            view = replace(view, **self._ask(message_id, where))
+        if where is not None and where.topic and not self._query_error:
+            view = replace(view, **self._query_broker(message_id, where))
         if self._files.incomplete and not log and view.served is None:
-            view = replace(view, unread=f"{self._files.incomplete}: {self._files.extent}")
+            view = replace(view, read_error=f"{self._files.incomplete}: {self._files.extent}")
         return view
 
-    def _ask(self, message_id: str, where: SendInfo) -> dict[str, Any]:
+    def _query_broker(self, message_id: str, where: SendInfo) -> dict[str, Any]:
         """Return the broker's answers, as fields of :class:`ReplicaView`. If a request fails, earlier ones are kept."""
         address = self._status.peer.address
         assert address is not None
@@ -498,13 +517,13 @@ class ReplicaQuery:
             if where.offset >= 0:
                 answers["served"] = served = self._serves(address, message_id, where)
                 answers["trimmed"] = not served and broker.min_offset(where.topic, where.queue) > where.offset
-            answers["keyed"] = self._knows_key(broker, where.topic, message_id)
+            answers["found_by_key"] = self._knows_key(broker, where.topic, message_id)
             self._failures = 0
         except RmqkitError as error:
-            answers["unasked"] = error.what
+            answers["query_error"] = error.what
             self._failures += 1
             if self._failures >= _MAX_FAILURES:
-                self._unasked = f"not asked any more after {self._failures} failures in a row: {error.what}"
+                self._query_error = f"not asked any more after {self._failures} failures in a row: {error.what}"
         return answers
 
     def _serves(self, address: str, message_id: str, where: SendInfo) -> bool:
@@ -529,7 +548,7 @@ class ReplicaQuery:
             for message in broker.query_messages(topic, message_id, unique=unique)
         )
 
-    def _log_places(self, message_id: str, topic: str) -> Iterator[LogPlace]:
+    def _log_places(self, message_id: str, topic: str) -> Iterator[LogEntryLocation]:
         """Return the log entries of a message, including those in internal topics.
 
         An entry with the same id in another normal topic belongs to a different message.
@@ -539,7 +558,7 @@ class ReplicaQuery:
             is_internal = topic not in ("", message.topic)
             if is_internal and not message.topic.startswith(_INTERNAL_TOPICS):
                 continue
-            yield LogPlace(
+            yield LogEntryLocation(
                 index=entry.index,
                 term=entry.term,
                 position=entry.position,
@@ -550,7 +569,7 @@ class ReplicaQuery:
                 topic=message.topic if is_internal else "",
             )
 
-    def _committed(self, match: Match) -> bool | None:
+    def _committed(self, match: StoreMatch) -> bool | None:
         """Return whether an entry is committed, according to the broker or its checkpoint. None if that is unknown."""
         runtime = self._status.runtime
         if match.committed or (runtime is not None and match.entry.position < runtime.committed_position):
@@ -601,7 +620,7 @@ def locate(
         peer.id: read_files(cluster, peer, searched, store_folder=(stores or {}).get(peer.id), id_of=id_of, copy=copy)
         for peer in members
     }
-    if all(store.unread for store in files.values()):
+    if all(store.read_error for store in files.values()):
         searched = searched[:limit]
     sends = find_sends(history, searched) if history is not None else {}
     received = find_deliveries(history, searched) if history is not None else None

@@ -23,7 +23,7 @@ from rmqkit.errors import MachineError, UsageError
 from rmqkit.history import History, load_history, save_history
 
 _ESCAPES = {"<": "&lt;", ">": "&gt;", **{mark: f"\\{mark}" for mark in "\\|`*_[#"}}
-_WINDOWS = 10
+_GAPS_SHOWN = 10
 
 
 def render_markdown(verdict: Verdict, saved: SavedRun, *, remarks: Sequence[str] = ()) -> str:
@@ -39,8 +39,8 @@ def render_markdown(verdict: Verdict, saved: SavedRun, *, remarks: Sequence[str]
             lines += ["", f"### {heading}", ""]
         for finding in findings:
             lines.append(f"- {escape_markdown(finding.text)}")
-            if finding.ids:
-                lines.append(f"  - for example {', '.join(map(escape_markdown, finding.ids))}")
+            if finding.examples:
+                lines.append(f"  - for example {', '.join(map(escape_markdown, finding.examples))}")
             if finding.kind in ADVICE and heading != "Notes":
                 lines.append(f"  - {escape_markdown(ADVICE[finding.kind])}")
     if notes := [*saved.notes, *remarks]:
@@ -49,18 +49,18 @@ def render_markdown(verdict: Verdict, saved: SavedRun, *, remarks: Sequence[str]
 
 
 def _table_rows(verdict: Verdict, saved: SavedRun) -> Iterator[tuple[str, str]]:
-    numbers = verdict.numbers
-    outcomes = ", ".join(f"{numbers[outcome]} {outcome}" for outcome in ("acknowledged", "refused", "unknown"))
-    yield "sends", f"{numbers['sent']}: {outcomes}"
-    phases = ", ".join(f"{numbers[f'acknowledged_{when}_fault']} {when}" for when in ("before", "during", "after"))
+    counts = verdict.counts
+    outcomes = ", ".join(f"{counts[outcome]} {outcome}" for outcome in ("acknowledged", "refused", "unknown"))
+    yield "sends", f"{counts['sent']}: {outcomes}"
+    phases = ", ".join(f"{counts[f'acknowledged_{when}_fault']} {when}" for when in ("before", "during", "after"))
     yield "acknowledged around the faults", phases
-    yield "read back", f"{numbers['read']} messages from {numbers['replicas']} replicas"
-    if "received" in numbers:
-        yield "received", f"{numbers['received']} by {numbers['consumers']} groups"
-    for number, window in enumerate(verdict.windows[:_WINDOWS]):
-        yield ("windows" if number == 0 else ""), str(window)
-    if len(verdict.windows) > _WINDOWS:
-        yield "", f"and {len(verdict.windows) - _WINDOWS} more"
+    yield "read back", f"{counts['read']} messages from {counts['replicas']} replicas"
+    if "received" in counts:
+        yield "received", f"{counts['received']} by {counts['consumers']} groups"
+    for number, gap in enumerate(verdict.ack_gaps[:_GAPS_SHOWN]):
+        yield ("gaps" if number == 0 else ""), str(gap)
+    if len(verdict.ack_gaps) > _GAPS_SHOWN:
+        yield "", f"and {len(verdict.ack_gaps) - _GAPS_SHOWN} more"
     yield "cluster", saved.about_cluster("build")
     if (seed := saved.summary.get("seed")) is not None:
         yield "seed", str(seed)
@@ -166,7 +166,7 @@ def build_saved_run(
 ) -> SavedRun:
     """Return the data of a run that has just ended. Raises UsageError if the summary is invalid."""
     data = validate_summary(summary, where="the summary")
-    fault_kinds = dict.fromkeys(fault.kind for fault in history.faults)
+    fault_kinds = dict.fromkeys(fault.kind for fault in history.fault_events)
     return SavedRun(
         history=history,
         summary=data,

@@ -54,7 +54,7 @@ def _store_errors() -> Iterator[None]:
         ) from error
 
 
-class Files(Closing):
+class SegmentFiles(Closing):
     """The files of a log or a queue. Each is named after the position at which it begins.
 
     They are mapped into memory instead of being read, because they are sparse: a file of 1 GiB may contain only a few
@@ -107,7 +107,7 @@ class Log:
     because a recovery restores them, too (DLedgerMmapFileStore.recover).
     """
 
-    def __init__(self, data: Files, *, plain: bool) -> None:
+    def __init__(self, data: SegmentFiles, *, plain: bool) -> None:
         self.positions = array("q")
         self.begin = -1
         """The index of the first entry; -1 if there is none."""
@@ -183,7 +183,7 @@ class Entry:
 
 
 @dataclass(frozen=True, slots=True)
-class Match:
+class StoreMatch:
     """A message in a store.
 
     ``committed`` comes from the checkpoint, which lags by up to 3 s, so False means that it is unknown. ``dispatched``
@@ -207,17 +207,17 @@ class Store(Closing):
     def __init__(self, folder: Path, *, log: Path) -> None:
         self._open = ExitStack()
         self._plain = log.name == PLAIN_LOG
-        self._data = self._open.enter_context(Files(log if self._plain else log / "data"))
+        self._data = self._open.enter_context(SegmentFiles(log if self._plain else log / "data"))
         self._log = Log(self._data, plain=self._plain)
         self.end_index, self.ended = self._log.end, self._log.ended
         self._queues = {(path.parent.name, path.name): path for path in folder.glob("consumequeue/*/*")}
-        self._open_queues: dict[tuple[str, str], Files] = {}
+        self._open_queues: dict[tuple[str, str], SegmentFiles] = {}
         self.damage = [f"{path} is not a file of a log" for path in self._data.foreign_files]
         self.is_truncated = False
         self.committed_index = -1
         """The last entry that is known to be committed; -1 for none. A running peer may be up to 3 s ahead."""
         if not self._plain:
-            with Files(log / "index") as index:
+            with SegmentFiles(log / "index") as index:
                 self._check_index(index)
             self._read_checkpoint(log)
         for start, content in self._data.contents.items():
@@ -250,7 +250,7 @@ class Store(Closing):
         self.damage.append(damage)
         self.is_truncated = True
 
-    def _check_index(self, index: Files) -> None:
+    def _check_index(self, index: SegmentFiles) -> None:
         """Compare the index with the data files.
 
         It may lack the last entries, because DLedger writes it after them, and a recovery creates it again.
@@ -304,17 +304,17 @@ class Store(Closing):
     @_store_errors()
     def find(
         self, ids: Collection[str], *, id_of: Callable[[StoredMessage], str] = lambda message: message.unique_key
-    ) -> dict[str, tuple[Match, ...]]:
+    ) -> dict[str, tuple[StoreMatch, ...]]:
         """Search for messages, and return all places of each id that was found. Takes some seconds for a million.
 
         ``id_of`` returns the id of a message.
         """
         searched = frozenset(ids) - {""}
-        matches: dict[str, tuple[Match, ...]] = {}
+        matches: dict[str, tuple[StoreMatch, ...]] = {}
         for number in range(len(self._log.positions) if searched else 0):
             entry, message = self._read(number)
             if message is not None and (message_id := id_of(message)) in searched:
-                place = Match(entry, message, entry.index <= self.committed_index, self._is_dispatched(message))
+                place = StoreMatch(entry, message, entry.index <= self.committed_index, self._is_dispatched(message))
                 matches[message_id] = (*matches.get(message_id, ()), place)
         return matches
 
@@ -344,7 +344,7 @@ class Store(Closing):
         if name not in self._queues or message.queue_offset < 0:
             return False
         if name not in self._open_queues:
-            self._open_queues[name] = self._open.enter_context(Files(self._queues[name]))
+            self._open_queues[name] = self._open.enter_context(SegmentFiles(self._queues[name]))
         unit = self._open_queues[name].read(message.queue_offset * QUEUE_UNIT.size, QUEUE_UNIT.size)
         return unit[:12] == QUEUE_UNIT.pack(message.physical_offset, message.stored_bytes, 0)[:12]
 

@@ -3,37 +3,37 @@
 from __future__ import annotations
 
 from rmqkit.checks.availability import (
-    Interval,
+    AckGap,
+    FaultInterval,
     Outage,
     Timeline,
-    Window,
-    intervals,
+    ack_gaps,
+    fault_intervals,
     longest_gap_s,
     outages,
     timeline_lines,
     timelines,
-    windows,
 )
-from rmqkit.checks.rules import ANY_RUN, Finding, Thresholds
+from rmqkit.checks.rules import LENIENT_THRESHOLDS, Finding, Thresholds
 from rmqkit.checks.verdict import LOST, Verdict, VerdictStatus, judge, lost_ids
 
 __all__ = [
-    "ANY_RUN",
+    "LENIENT_THRESHOLDS",
     "LOST",
+    "AckGap",
+    "FaultInterval",
     "Finding",
-    "Interval",
     "Outage",
     "Thresholds",
     "Timeline",
     "Verdict",
     "VerdictStatus",
-    "Window",
-    "intervals",
+    "ack_gaps",
+    "fault_intervals",
     "judge",
     "longest_gap_s",
     "lost_ids",
     "outages",
     "timeline_lines",
     "timelines",
-    "windows",
 ]

@@ -1,13 +1,13 @@
-"""Times without an acknowledgement: of clients and groups ("windows"), and around faults ("outages", "timelines").
+"""Times without an acknowledgement: of clients and groups ("gaps"), and around faults ("outages", "timelines").
 
-A window lies between two consecutive acknowledgements to the same client or by the same group, or between the first or
+A gap lies between two consecutive acknowledgements to the same client or by the same group, or between the first or
 last one and the beginning or end of the traffic. It begins at the earlier acknowledgement or, if that is later, at the
-first send that ended in the window or ended it. So an idle client has no outage, but one that waits for an answer has.
-A pause before the send that ended the window does not count either: a client that was refused once and tried again much
+first send that ended in the gap or ended it. So an idle client has no outage, but one that waits for an answer has.
+A pause before the send that ended the gap does not count either: a client that was refused once and tried again much
 later was not without service all that time.
 
 A client is a sender as the history names it: a thread of a driver with its own connection and route, which can be cut
-off while all others are served. If windows of one driver's clients overlap, only the longest is reported, with its
+off while all others are served. If gaps of one driver's clients overlap, only the longest is reported, with its
 client's name. So a fault that affects all clients is one line, whether there are ten or a hundred.
 
 A send belongs to the group of the address that it was sent to, if the history knows that group (``History.add_peer``).
@@ -26,7 +26,17 @@ from typing import TYPE_CHECKING, Any
 
 from rmqkit.errors import plural
 from rmqkit.history import Event, History, driver_of, insert, open_database
-from rmqkit.history.history import FIRST_ACK, FIRST_CONSUMED, LAST_ACK, MEANING, SLOWEST
+from rmqkit.history.history import (
+    FAULT_UNDONE,
+    FIRST_ACK,
+    FIRST_CONSUMED,
+    LAST_ACK,
+    MEANING,
+    NO_EFFECT,
+    PROBE_ACKED,
+    RECOVERED,
+    SLOWEST,
+)
 
 if TYPE_CHECKING:
     from duckdb import DuckDBPyConnection
@@ -41,7 +51,7 @@ UNNAMED = "(unnamed)"
 
 
 @dataclass(frozen=True, slots=True)
-class Interval:
+class FaultInterval:
     """One fault. It lasts from its injection until the service is back at ``end_ns``; None if it has not ended."""
 
     kind: str
@@ -50,7 +60,7 @@ class Interval:
     end_ns: int | None = None
 
 
-def intervals(events: Iterable[Event]) -> list[Interval]:
+def fault_intervals(events: Iterable[Event]) -> list[FaultInterval]:
     """Return each fault of a history, in the order of injection.
 
     A fault ends at the first send that a new leader acknowledges (``acked``). If there is none, for example because
@@ -60,13 +70,13 @@ def intervals(events: Iterable[Event]) -> list[Interval]:
     return sorted(faults, key=lambda fault: fault.start_ns)
 
 
-def _interval(events: Sequence[Event]) -> Interval | None:
+def _interval(events: Sequence[Event]) -> FaultInterval | None:
     """Return the time of a fault from its events; None if its injection was not recorded."""
     injected = _injection(events)
     if injected is None:
         return None
-    end_ns = next((event.at_ns for event in events if event.step in ("acked", "healed")), None)
-    return Interval(injected.kind, injected.target, injected.at_ns, end_ns)
+    end_ns = next((event.at_ns for event in events if event.step in (PROBE_ACKED, FAULT_UNDONE)), None)
+    return FaultInterval(injected.kind, injected.target, injected.at_ns, end_ns)
 
 
 def _group_by_fault(events: Iterable[Event]) -> list[list[Event]]:
@@ -84,13 +94,13 @@ def _group_by_fault(events: Iterable[Event]) -> list[list[Event]]:
             of_kind.append([])
             faults.append(of_kind[-1])
         own_events = of_kind[-1]
-        if event.step in ("unfelt", "healed", "restored"):
+        if event.step in (NO_EFFECT, FAULT_UNDONE, RECOVERED):
             same_target = (
                 fault for fault in reversed(of_kind) if (first := _injection(fault)) and first.target == event.target
             )
             own_events = next(same_target, own_events)
         own_events.append(event)
-        if event.step == "restored":
+        if event.step == RECOVERED:
             of_kind[:] = [fault for fault in of_kind if fault is not own_events]
     return faults
 
@@ -99,17 +109,17 @@ def _injection(events: Iterable[Event]) -> Event | None:
     return next((event for event in events if event.step == "injected"), None)
 
 
-# -- Windows
+# -- Gaps
 
 
 @dataclass(frozen=True, slots=True)
-class Window:
+class AckGap:
     """A time without an acknowledgement.
 
     ``kind`` is ``client`` or ``group``; ``name`` is the name of that client or group. ``at_s`` counts from the run's
-    first send. ``open`` is set if the window may have lasted longer: it began before the first acknowledgement
+    first send. ``open`` is set if the gap may have lasted longer: it began before the first acknowledgement
     (``start``), no acknowledgement followed (``end``), or there was none at all (``both``). ``refused`` and ``unknown``
-    count the sends that ended in it. ``others`` is the number of other clients of the same driver that had a window at
+    count the sends that ended in it. ``others`` is the number of other clients of the same driver that had a gap at
     the same time, but not a longer one. Nothing was sent between ``idle_from_ns`` and ``idle_until_ns``, which does not
     count; both are 0 if there was no such pause.
     """
@@ -129,13 +139,13 @@ class Window:
 
     @property
     def spans(self) -> tuple[tuple[int, int], ...]:
-        """When the window began and ended, without the pause."""
+        """When the gap began and ended, without the pause."""
         if self.idle_from_ns == self.idle_until_ns:
             return ((self.start_ns, self.end_ns),)
         return (self.start_ns, self.idle_from_ns), (self.idle_until_ns, self.end_ns)
 
     def overlaps(self, start_ns: int, end_ns: float) -> bool:
-        """Return whether the window overlaps a time, apart from its pause."""
+        """Return whether the gap overlaps a time, apart from its pause."""
         return any(since < end_ns and start_ns < until for since, until in self.spans)
 
     @property
@@ -161,39 +171,35 @@ class Window:
         return asdict(self)
 
 
-def windows(history: History, *, min_s: float = 1.0) -> tuple[Window, ...]:
-    """Return every window of at least ``min_s`` seconds: first those of clients, then those of groups, each by time.
+def ack_gaps(history: History, *, min_s: float = 1.0) -> tuple[AckGap, ...]:
+    """Return every gap of at least ``min_s`` seconds: first those of clients, then those of groups, each by time.
 
-    At most the thousand longest of each client or group are included. If windows of one driver's clients overlap, only
+    At most the thousand longest of each client or group are included. If gaps of one driver's clients overlap, only
     the longest is.
     """
     with open_database(history) as db:
-        return query_windows(db, min_s=min_s)
+        return query_ack_gaps(db, min_s=min_s)
 
 
-def query_windows(db: DuckDBPyConnection, *, min_s: float = 1.0) -> tuple[Window, ...]:
-    """Return the windows of an open database, as :func:`windows` does."""
-    result: list[Window] = []
-    for _, driver_windows in sorted(query_client_windows(db, min_s=min_s).items()):
-        # A client that was not served again is always reported, even if others had longer windows.
-        parts = [
-            [window for window in driver_windows if window.is_ongoing is is_ongoing] for is_ongoing in (False, True)
-        ]
-        result += sorted(
-            (window for part in parts for window in _drop_overlapping(part)), key=lambda window: window.start_ns
-        )
+def query_ack_gaps(db: DuckDBPyConnection, *, min_s: float = 1.0) -> tuple[AckGap, ...]:
+    """Return the gaps of an open database, as :func:`ack_gaps` does."""
+    result: list[AckGap] = []
+    for _, driver_gaps in sorted(query_client_ack_gaps(db, min_s=min_s).items()):
+        # A client that was not served again is always reported, even if others had longer gaps.
+        parts = [[gap for gap in driver_gaps if gap.is_ongoing is is_ongoing] for is_ongoing in (False, True)]
+        result += sorted((gap for part in parts for gap in _drop_overlapping(part)), key=lambda gap: gap.start_ns)
     db.execute("CREATE TEMP TABLE asked_groups (address VARCHAR, name VARCHAR)")
     insert(db, "asked_groups", _groups(db))
-    return (*result, *_windows(db, "group", "sends JOIN asked_groups USING (address)", min_s=min_s))
+    return (*result, *_ack_gaps(db, "group", "sends JOIN asked_groups USING (address)", min_s=min_s))
 
 
-def query_client_windows(db: DuckDBPyConnection, *, min_s: float = 1.0) -> dict[str, list[Window]]:
-    """Return every window of each driver's clients, including those that overlap a longer one."""
-    drivers: dict[str, list[Window]] = {}
-    for window in _windows(
+def query_client_ack_gaps(db: DuckDBPyConnection, *, min_s: float = 1.0) -> dict[str, list[AckGap]]:
+    """Return every gap of each driver's clients, including those that overlap a longer one."""
+    drivers: dict[str, list[AckGap]] = {}
+    for gap in _ack_gaps(
         db, "client", f"(SELECT *, coalesce(nullif(sender, ''), '{UNNAMED}') AS name FROM sends)", min_s=min_s
     ):
-        drivers.setdefault(driver_of(window.name), []).append(window)
+        drivers.setdefault(driver_of(gap.name), []).append(gap)
     return drivers
 
 
@@ -209,7 +215,7 @@ def _groups(db: DuckDBPyConnection) -> list[tuple[str, str]]:
     ]
 
 
-_WINDOWS = """
+_ACK_GAPS = """
 WITH sent AS (SELECT name, start_ns, end_ns, outcome FROM {sends}),
 -- A gap between two acknowledgements is not within one of these steps of time, so there is no need to sort all of them.
 acks AS (
@@ -252,27 +258,25 @@ FROM measured WHERE lasted_ns >= $min_ns
 QUALIFY row_number() OVER (PARTITION BY name ORDER BY lasted_ns DESC) <= 1000
 ORDER BY name, since_ns
 """
-"""Its columns are the fields of :class:`Window` after ``kind``."""
+"""Its columns are the fields of :class:`AckGap` after ``kind``."""
 
 
-def _windows(db: DuckDBPyConnection, kind: str, sends: str, *, min_s: float) -> list[Window]:
-    """Return the windows for each ``name`` in the query ``sends``, by name and time."""
-    rows = db.execute(_WINDOWS.format(sends=sends), {"min_ns": max(1, int(min_s * 1e9))}).fetchall()
-    return [Window(kind, *row) for row in rows]
+def _ack_gaps(db: DuckDBPyConnection, kind: str, sends: str, *, min_s: float) -> list[AckGap]:
+    """Return the gaps for each ``name`` in the query ``sends``, by name and time."""
+    rows = db.execute(_ACK_GAPS.format(sends=sends), {"min_ns": max(1, int(min_s * 1e9))}).fetchall()
+    return [AckGap(kind, *row) for row in rows]
 
 
-def _drop_overlapping(candidates: Iterable[Window]) -> list[Window]:
-    """Drop windows that overlap a longer one, and count their clients in its ``others``."""
-    longest: list[tuple[Window, set[str]]] = []
-    for window in sorted(candidates, key=lambda item: (-item.lasted_s, item.start_ns)):
-        others = next(
-            (names for longer, names in longest if any(longer.overlaps(*span) for span in window.spans)), None
-        )
+def _drop_overlapping(candidates: Iterable[AckGap]) -> list[AckGap]:
+    """Drop gaps that overlap a longer one, and count their clients in its ``others``."""
+    longest: list[tuple[AckGap, set[str]]] = []
+    for gap in sorted(candidates, key=lambda item: (-item.lasted_s, item.start_ns)):
+        others = next((names for longer, names in longest if any(longer.overlaps(*span) for span in gap.spans)), None)
         if others is None:
-            longest.append((window, set()))
+            longest.append((gap, set()))
         else:
-            others.add(window.name)
-    return [replace(window, others=len(others - {window.name})) for window, others in longest]
+            others.add(gap.name)
+    return [replace(gap, others=len(others - {gap.name})) for gap, others in longest]
 
 
 # -- Outages
@@ -310,17 +314,17 @@ def outages(history: History, *, each_sender: bool = False) -> tuple[Outage, ...
     ``each_sender`` treats each of a driver's workers separately. A gap belongs to a fault if it ends after the
     injection and begins before the fault's end. Drivers that sent nothing are left out.
     """
-    if not history.faults:
+    if not history.fault_events:
         return ()
     with open_database(history) as db:
-        insert_faults(db, history.faults)
+        insert_faults(db, history.fault_events)
         return query_outages(db, each_sender=each_sender)
 
 
 def insert_faults(db: DuckDBPyConnection, events: Iterable[Event]) -> None:
     """Create the table ``faults``."""
     db.execute("CREATE TABLE faults (number BIGINT, kind VARCHAR, target VARCHAR, start_ns BIGINT, end_ns BIGINT)")
-    insert(db, "faults", [(number, *astuple(fault)) for number, fault in enumerate(intervals(events))])
+    insert(db, "faults", [(number, *astuple(fault)) for number, fault in enumerate(fault_intervals(events))])
 
 
 _OUTAGES = """
@@ -431,19 +435,19 @@ def timelines(history: History) -> tuple[Timeline, ...]:
     Times count from the start of the injection, the earliest moment at which the fault can have taken effect. A phase
     observed later is never dated before it, even if the previous poll was earlier.
     """
-    if not history.faults:
+    if not history.fault_events:
         return ()
     with open_database(history) as db:
-        insert_faults(db, history.faults)
+        insert_faults(db, history.fault_events)
         drivers, clients = (_group_by_injection(query_outages(db, each_sender=item)) for item in (False, True))
-        longest_first = [sorted(group, key=lambda item: -item.lasted_s) for group in query_client_windows(db).values()]
+        longest_first = [sorted(group, key=lambda item: -item.lasted_s) for group in query_client_ack_gaps(db).values()]
         served_ns = {
             injection: min((item.first_ack_ns for item in group if item.first_ack_ns is not None), default=None)
             for injection, group in drivers.items()
         }
         consumed = _first_consumed(db, served_ns.values())
     result = []
-    for recorded in _group_by_fault(history.faults):
+    for recorded in _group_by_fault(history.fault_events):
         fault = _interval(recorded)
         if fault is None:
             result.append(Timeline(recorded[0].kind, recorded[0].target, None, _sort_events(recorded)))
@@ -472,7 +476,7 @@ def _sort_events(events: Iterable[Event]) -> tuple[Event, ...]:
     )
 
 
-def _clamp_to_injection(fault: Interval, event: Event) -> Event:
+def _clamp_to_injection(fault: FaultInterval, event: Event) -> Event:
     """Return an event that was observed after the injection with the injection as its earliest time."""
     if event.at_ns <= fault.start_ns:
         return event
@@ -497,16 +501,18 @@ def _outage_events(outage: Outage) -> Iterator[Event]:
         yield Event(outage.fault, FIRST_ACK, sender, outage.first_ack_ns, within_ns, took_ns)
 
 
-def _slowest_events(fault: Interval, drivers: Iterable[Iterable[Window]], outages: Iterable[Outage]) -> Iterator[Event]:
-    """Yield the longest window of a client of each driver around a fault, unless all were served at about that time.
+def _slowest_events(
+    fault: FaultInterval, drivers: Iterable[Iterable[AckGap]], outages: Iterable[Outage]
+) -> Iterator[Event]:
+    """Yield the longest gap of a client of each driver around a fault, unless all were served at about that time.
 
     A driver counts as served again when one of its clients is, but another one may wait much longer.
     """
     served_ns = {item.sender or UNNAMED: item.first_ack_ns or 0 for item in outages}
     for longest_first in drivers:
-        window = next((item for item in longest_first if item.overlaps(fault.start_ns, fault.end_ns or math.inf)), None)
-        if window is not None and window.end_ns - served_ns.get(driver_of(window.name), 0) >= _S:
-            yield Event(fault.kind, SLOWEST, window.name, window.end_ns, took_ns=round(window.lasted_s * _S))
+        gap = next((item for item in longest_first if item.overlaps(fault.start_ns, fault.end_ns or math.inf)), None)
+        if gap is not None and gap.end_ns - served_ns.get(driver_of(gap.name), 0) >= _S:
+            yield Event(fault.kind, SLOWEST, gap.name, gap.end_ns, took_ns=round(gap.lasted_s * _S))
 
 
 def _first_consumed(db: DuckDBPyConnection, times: Iterable[int | None]) -> dict[int | None, list[tuple[str, int]]]:

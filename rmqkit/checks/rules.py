@@ -48,7 +48,7 @@ class Thresholds:
     settle_s: float = 180.0
 
 
-ANY_RUN = Thresholds(offsets_may_move_back=True)
+LENIENT_THRESHOLDS = Thresholds(offsets_may_move_back=True)
 """For runs without a stated purpose.
 
 Every release moves committed offsets back when the leader changes (rocketmq #7790), so this is only noted.
@@ -57,12 +57,12 @@ Every release moves committed offsets back when the leader changes (rocketmq #77
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """Something that was found ``count`` times. ``ids`` are the first ten examples: message ids or places."""
+    """Something that was found ``count`` times. ``examples`` are the first ten: message ids or places."""
 
     kind: str
     count: int
     text: str
-    ids: tuple[str, ...] = ()
+    examples: tuple[str, ...] = ()
 
 
 class Severity(Enum):
@@ -81,7 +81,7 @@ VIOLATION, DOUBT, NOTE = Severity
 class Rule:
     """A rule with the lines that the verdict prints: ``text`` for a finding, and below it ``advice``.
 
-    ``text`` may contain ``{about}``, ``{count}``, the fields of :class:`Thresholds`, and the verdict's numbers, such as
+    ``text`` may contain ``{about}``, ``{count}``, the fields of :class:`Thresholds`, and the verdict's counts, such as
     ``{acknowledged}``. ``{count:message}`` becomes "1 message" or "2 messages".
     """
 
@@ -221,7 +221,7 @@ CREATE TABLE missing AS
       WHEN complete AND NOT in_time THEN if(not_asked, 'not-asked', 'read-too-early')
       WHEN deleted THEN 'trimmed'
       WHEN complete IS NOT TRUE THEN 'not-read'
-      WHEN deleted IS NULL AND p.message IS NOT NULL THEN 'trimmed-untold'
+      WHEN deleted IS NULL AND p.message IS NOT NULL THEN 'possibly-trimmed'
       WHEN NOT delayed THEN 'acknowledged-lost'
       WHEN due_ns > coalesce(nullif(began_ns, 0) - $delay_grace_ns, -1) THEN 'delayed-pending'
       ELSE 'delayed-lost' END AS why,
@@ -235,8 +235,8 @@ CREATE TABLE trimmed AS SELECT DISTINCT message FROM missing WHERE trimmed;
 -- Add the messages that a drained consumer group never received. ``place`` is "never received by" and the group.
 INSERT INTO missing
   SELECT 'never received by ' || consumer_group, consumer_group, message, CASE
-      WHEN message IN (FROM trimmed) THEN 'trimmed-unreceived'
-      WHEN e.at_ns > 0 AND acked_ns > e.at_ns THEN 'ended-too-early'
+      WHEN message IN (FROM trimmed) THEN 'trimmed-before-delivery'
+      WHEN e.at_ns > 0 AND acked_ns > e.at_ns THEN 'group-ended-early'
       WHEN NOT delayed THEN 'consumer-lost'
       WHEN due_ns > coalesce(nullif(e.at_ns, 0) - $delay_grace_ns, -1) THEN 'delayed-pending'
       ELSE 'delayed-lost' END, false
@@ -493,14 +493,14 @@ RULES = (
         finds_lost=True,
     ),
     Rule(
-        "half-unsettled",
+        "transaction-unresolved",
         VIOLATION,
         """
         -- The commit of a transactional message was decided, but settle_s after its half was stored the message is
         -- nowhere. The broker should have asked the producer.
         SELECT '' AS about, message FROM unsettled_halves WHERE overdue
         """,
-        text="half-unsettled: {count:committed transaction} still had no visible message after {settle_s:g} s",
+        text="transaction-unresolved: {count:committed transaction} still had no visible message after {settle_s:g} s",
         advice="keep a producer of the group running, so that the broker can check the transaction",
     ),
     # ---- Deliveries to consumer groups
@@ -614,7 +614,7 @@ RULES = (
         advice="inject a fault during the traffic, or set fault_required=False",
     ),
     Rule(
-        "fault-unfelt",
+        "fault-without-effect",
         DOUBT,
         """
         -- A fault is required, and none of the faults affected a packet.
@@ -625,7 +625,7 @@ RULES = (
         advice="let the fault last longer; brokers register, and followers copy topics, only every 10 s",
     ),
     Rule(
-        "fault-unfelt",
+        "fault-without-effect",
         NOTE,
         """
         -- Some of the faults had no effect, or none is required.
@@ -634,7 +634,7 @@ RULES = (
         text="{about} affected no packets",
     ),
     Rule(
-        "fault-untried",
+        "no-sends-during-fault",
         DOUBT,
         """
         -- The length of outages is limited, but nothing was sent during a fault.
@@ -644,7 +644,7 @@ RULES = (
         advice="send steadily during faults, for example with SteadyTraffic, or judge without max_outage_s",
     ),
     Rule(
-        "fault-untried",
+        "no-sends-during-fault",
         NOTE,
         """
         -- Nothing was sent during any fault. Messages that had been acknowledged before still have to survive.
@@ -664,7 +664,7 @@ RULES = (
         advice="keep sending until the fault is undone",
     ),
     Rule(
-        "empty",
+        "nothing-acknowledged",
         DOUBT,
         """
         -- Nothing was acknowledged.
@@ -685,7 +685,7 @@ RULES = (
         advice="send faster or for longer",
     ),
     Rule(
-        "much-trimmed",
+        "too-much-trimmed",
         DOUBT,
         """
         -- Enough messages were acknowledged, but replicas have deleted so many of them that too few are left as
@@ -699,7 +699,7 @@ RULES = (
         advice="read back sooner, raise fileReservedTime, or use a larger disk",
     ),
     Rule(
-        "times-run-back",
+        "negative-duration",
         DOUBT,
         """
         -- A send ended before it began.
@@ -731,7 +731,7 @@ RULES = (
         advice="repair the replica or wait until it responds, then read it again",
     ),
     Rule(
-        "replicas-unread",
+        "too-few-replicas",
         DOUBT,
         """
         -- Fewer replicas than required were read to their ends.
@@ -743,7 +743,7 @@ RULES = (
         advice="read back every replica once all have caught up",
     ),
     Rule(
-        "replicas-unread",
+        "too-few-replicas",
         DOUBT,
         """
         -- A topic was read from fewer replicas than the groups of brokers have that acknowledged its messages; if
@@ -800,7 +800,7 @@ RULES = (
         advice="wait for the longest delay before you read the replicas back",
     ),
     Rule(
-        "half-pending",
+        "transaction-pending",
         DOUBT,
         """
         -- A half message was neither committed nor rolled back, but that may still have happened after the read-back.
@@ -823,38 +823,38 @@ RULES = (
         advice="read back sooner, raise fileReservedTime, or use a larger disk",
     ),
     Rule(
-        "trimmed-untold",
+        "possibly-trimmed",
         DOUBT,
         """
         -- A replica has deleted messages of the topic, and neither a receipt nor another replica tells where this one
         -- was.
-        SELECT owner AS about, message FROM missing WHERE why = 'trimmed-untold'
+        SELECT owner AS about, message FROM missing WHERE why = 'possibly-trimmed'
         """,
         text="{about} lacks {count:acknowledged message} that retention may have deleted",
         advice="use a driver that reports queue and offset, or read back before anything is deleted",
     ),
     Rule(
-        "trimmed-unreceived",
+        "trimmed-before-delivery",
         DOUBT,
         """
         -- A replica has deleted a message that a drained group never received, perhaps before the group reached it.
-        SELECT owner AS about, message FROM missing WHERE why = 'trimmed-unreceived'
+        SELECT owner AS about, message FROM missing WHERE why = 'trimmed-before-delivery'
         """,
         text="{about} never received {count:message} that retention may have deleted first",
         advice="start the consumers sooner, raise fileReservedTime, or use a larger disk",
     ),
     Rule(
-        "ended-too-early",
+        "group-ended-early",
         DOUBT,
         """
         -- A message that a consumer group never received was acknowledged only after the group had ended.
-        SELECT owner AS about, message FROM missing WHERE why = 'ended-too-early'
+        SELECT owner AS about, message FROM missing WHERE why = 'group-ended-early'
         """,
         text="{about} ended too early to receive {count:message} acknowledged later",
         advice="keep the consumers running until all sends have ended",
     ),
     Rule(
-        "consumer-undrained",
+        "group-not-drained",
         DOUBT,
         """
         -- A consumer group did not receive everything, or nobody recorded whether it did.
@@ -865,17 +865,17 @@ RULES = (
         WHERE consumer_group NOT IN (SELECT consumer_group FROM consumer_ends)
         """,
         text="{about}",
-        advice="consume until the group's lag is 0, and record that with History.consumer_done",
+        advice="consume until the group's lag is 0, and record that with History.add_consumer_end",
     ),
     Rule(
-        "consumers-undrained",
+        "too-few-groups-drained",
         DOUBT,
         """
         -- Fewer consumer groups than required were drained.
         SELECT count(*) FILTER (drained) AS about FROM consumer_ends HAVING count(*) FILTER (drained) < $min_consumers
         """,
         text="drained only {about:consumer group}; {min_consumers} needed",
-        advice="consume until each group's lag is 0, and record that with History.consumer_done",
+        advice="consume until each group's lag is 0, and record that with History.add_consumer_end",
     ),
     Rule(
         "several-groups",

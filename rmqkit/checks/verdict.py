@@ -14,7 +14,7 @@ from enum import StrEnum
 from string import Formatter
 from typing import TYPE_CHECKING, Any
 
-from rmqkit.checks.availability import Window, insert_faults, query_windows
+from rmqkit.checks.availability import AckGap, insert_faults, query_ack_gaps
 from rmqkit.checks.rules import DOUBT, NOTE, RULES, TABLES, VIOLATION, Finding, Rule, Severity, Thresholds
 from rmqkit.errors import plural, printable
 from rmqkit.history import History, driver_of, open_database
@@ -46,14 +46,14 @@ class VerdictStatus(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Verdict:
-    """The verdict with its findings and numbers. ``windows`` are the times in which nothing was acknowledged."""
+    """The verdict with its findings and counts. ``ack_gaps`` are the times in which nothing was acknowledged."""
 
     status: VerdictStatus
     violations: tuple[Finding, ...]
     doubts: tuple[Finding, ...]
     notes: tuple[Finding, ...]
-    numbers: dict[str, int]
-    windows: tuple[Window, ...] = ()
+    counts: dict[str, int]
+    ack_gaps: tuple[AckGap, ...] = ()
 
     @property
     def exit_code(self) -> int:
@@ -65,26 +65,26 @@ class Verdict:
         for mark, findings in (("✗", self.violations), ("?", self.doubts), ("·", self.notes)):
             for finding in findings:
                 lines.append(f"  {mark} {finding.text}")
-                lines += [f"      {message_id}" for message_id in finding.ids]
+                lines += [f"      {message_id}" for message_id in finding.examples]
                 lines += [f"      → {ADVICE[finding.kind]}"] if mark != "·" and finding.kind in ADVICE else []
-        lines += [f"  · {window}" for window in self.windows[:_SHOWN]]
-        if len(self.windows) > _SHOWN:
-            lines.append(f"  · and {plural(len(self.windows) - _SHOWN, 'more period')} without an acknowledgement")
+        lines += [f"  · {gap}" for gap in self.ack_gaps[:_SHOWN]]
+        if len(self.ack_gaps) > _SHOWN:
+            lines.append(f"  · and {plural(len(self.ack_gaps) - _SHOWN, 'more period')} without an acknowledgement")
         return printable("\n".join(lines))
 
     def as_dict(self) -> dict[str, Any]:
         """Return plain values, as in ``verdict.json``."""
 
         def plain(findings: tuple[Finding, ...]) -> list[dict[str, Any]]:
-            return [{**asdict(finding), "ids": list(finding.ids)} for finding in findings]
+            return [{**asdict(finding), "examples": list(finding.examples)} for finding in findings]
 
         return {
             "status": str(self.status),
             "violations": plain(self.violations),
             "doubts": plain(self.doubts),
             "notes": plain(self.notes),
-            "numbers": dict(self.numbers),
-            "windows": [window.as_dict() for window in self.windows],
+            "counts": dict(self.counts),
+            "ack_gaps": [gap.as_dict() for gap in self.ack_gaps],
         }
 
 
@@ -92,21 +92,21 @@ def judge(history: History, thresholds: Thresholds | None = None) -> Verdict:
     """Judge a run by its history."""
     thresholds = thresholds or Thresholds()
     bound_s = thresholds.max_outage_s
-    # Windows above the limit are always listed, even if they are shorter than min_window_s.
+    # Gaps above the limit are always listed, even if they are shorter than min_window_s.
     min_s = min(thresholds.min_window_s, bound_s) if bound_s > 0 else thresholds.min_window_s
     with _open_tables(history, thresholds) as db:
-        windows = query_windows(db, min_s=min_s)
-        numbers = _numbers(history, db)
-        findings = _evaluate_rules(db, thresholds, numbers)
-    violations = [*findings[VIOLATION], *_outage_violations(windows, bound_s)]
-    doubts = [*findings[DOUBT], *_open_outage_doubts(windows, bound_s)]
+        ack_gaps = query_ack_gaps(db, min_s=min_s)
+        counts = _counts(history, db)
+        findings = _evaluate_rules(db, thresholds, counts)
+    violations = [*findings[VIOLATION], *_outage_violations(ack_gaps, bound_s)]
+    doubts = [*findings[DOUBT], *_open_outage_doubts(ack_gaps, bound_s)]
     notes = findings[NOTE]
     if history.incomplete:
         doubts.insert(0, Finding("incomplete", 1, f"the history is incomplete: {history.incomplete}"))
         # The missing part may explain them.
         notes, violations = [*_mark_not_counted(violations), *notes], []
     status = VerdictStatus.FAILED if violations else VerdictStatus.INCONCLUSIVE if doubts else VerdictStatus.PASSED
-    return Verdict(status, tuple(violations), tuple(doubts), tuple(notes), numbers, windows)
+    return Verdict(status, tuple(violations), tuple(doubts), tuple(notes), counts, ack_gaps)
 
 
 def lost_ids(history: History, thresholds: Thresholds | None = None) -> tuple[str, ...]:
@@ -116,9 +116,11 @@ def lost_ids(history: History, thresholds: Thresholds | None = None) -> tuple[st
     """
     thresholds = thresholds or Thresholds()
     with _open_tables(history, thresholds) as db:
-        findings = _evaluate_rules(db, thresholds, _numbers(history, db), all_examples=True)
+        findings = _evaluate_rules(db, thresholds, _counts(history, db), all_examples=True)
     return tuple(
-        sorted({message_id for finding in findings[VIOLATION] if finding.kind in LOST for message_id in finding.ids})
+        sorted(
+            {message_id for finding in findings[VIOLATION] if finding.kind in LOST for message_id in finding.examples}
+        )
     )
 
 
@@ -126,7 +128,7 @@ def lost_ids(history: History, thresholds: Thresholds | None = None) -> tuple[st
 def _open_tables(history: History, thresholds: Thresholds) -> Iterator[DuckDBPyConnection]:
     """Open a database with the tables that the rules read."""
     with open_database(history) as db:
-        insert_faults(db, history.faults)
+        insert_faults(db, history.fault_events)
         db.execute("SET SESSION preserve_insertion_order = false")  # takes less memory
         for statement in TABLES.strip().removesuffix(";").split(";\n"):
             _execute(db, statement, thresholds)
@@ -141,12 +143,12 @@ def _execute(db: DuckDBPyConnection, sql: str, thresholds: Thresholds) -> DuckDB
 
 
 def _evaluate_rules(
-    db: DuckDBPyConnection, thresholds: Thresholds, numbers: Mapping[str, int], *, all_examples: bool = False
+    db: DuckDBPyConnection, thresholds: Thresholds, counts: Mapping[str, int], *, all_examples: bool = False
 ) -> dict[Severity, list[Finding]]:
     findings: dict[Severity, list[Finding]] = {severity: [] for severity in Severity}
     for rule in RULES:
         severity = NOTE if rule.only_note(thresholds) else rule.severity
-        findings[severity] += _evaluate_rule(rule, db, thresholds, numbers, all_examples=all_examples)
+        findings[severity] += _evaluate_rule(rule, db, thresholds, counts, all_examples=all_examples)
     if any(finding.kind == "several-groups" for finding in findings[DOUBT]):
         findings[NOTE] += _mark_not_counted([finding for finding in findings[VIOLATION] if finding.kind in _BY_PLACE])
         findings[VIOLATION] = [finding for finding in findings[VIOLATION] if finding.kind not in _BY_PLACE]
@@ -157,7 +159,7 @@ def _evaluate_rule(
     rule: Rule,
     db: DuckDBPyConnection,
     thresholds: Thresholds,
-    numbers: Mapping[str, int],
+    counts: Mapping[str, int],
     *,
     all_examples: bool = False,
 ) -> list[Finding]:
@@ -172,7 +174,7 @@ def _evaluate_rule(
         examples = f"list({example})" if all_examples else f"min({example}, {_SHOWN})"
     counted = "sum(amount)" if "amount" in columns else "count(*)"
     sql = f"SELECT about, {counted}, {examples} FROM ({rule.sql}) GROUP BY about ORDER BY about"
-    values = {**asdict(thresholds), **numbers}
+    values = {**asdict(thresholds), **counts}
     return [
         Finding(
             rule.kind, count, _PluralFormatter().format(rule.text, about=about, count=count, **values), tuple(ids or ())
@@ -189,48 +191,48 @@ class _PluralFormatter(Formatter):
         return plural(value, format_spec) if is_noun else format(value, format_spec)
 
 
-def _outage_violations(windows: Iterable[Window], max_s: float) -> Iterator[Finding]:
-    """Yield a violation for each driver and group with windows longer than ``max_s``; 0 allows any.
+def _outage_violations(ack_gaps: Iterable[AckGap], max_s: float) -> Iterator[Finding]:
+    """Yield a violation for each driver and group with gaps longer than ``max_s``; 0 allows any.
 
     It names the client that waited longest.
     """
     if max_s <= 0:
         return
-    by_party: dict[tuple[str, str], list[Window]] = {}
-    for window in windows:
-        if window.lasted_s > max_s:
-            party = driver_of(window.name) if window.kind == "client" else window.name
-            by_party.setdefault((window.kind, party), []).append(window)
+    by_party: dict[tuple[str, str], list[AckGap]] = {}
+    for gap in ack_gaps:
+        if gap.lasted_s > max_s:
+            party = driver_of(gap.name) if gap.kind == "client" else gap.name
+            by_party.setdefault((gap.kind, party), []).append(gap)
     for group in by_party.values():
-        longest = max(group, key=lambda window: window.lasted_s)
+        longest = max(group, key=lambda gap: gap.lasted_s)
         duration = f"for up to {longest.lasted_s:.2f} s"
         text = f"outage: nothing acknowledged {_party(longest)} {duration}; {max_s:g} s are allowed"
         examples = tuple(f"{item.name}: {item.lasted_s:.2f} s from {item.at_s:.2f} s on" for item in group[:10])
         yield Finding("outage", len(group), text, examples)
 
 
-def _open_outage_doubts(windows: Iterable[Window], max_s: float) -> Iterator[Finding]:
-    """Yield a doubt for each window that was still open when the traffic ended, but not above ``max_s``."""
-    for window in windows:
-        if window.is_ongoing and window.lasted_s <= max_s:
-            text = f"nothing had been acknowledged {_party(window)} for {window.lasted_s:.2f} s when the traffic ended"
+def _open_outage_doubts(ack_gaps: Iterable[AckGap], max_s: float) -> Iterator[Finding]:
+    """Yield a doubt for each gap that was still open when the traffic ended, but not above ``max_s``."""
+    for gap in ack_gaps:
+        if gap.is_ongoing and gap.lasted_s <= max_s:
+            text = f"nothing had been acknowledged {_party(gap)} for {gap.lasted_s:.2f} s when the traffic ended"
             yield Finding("outage-not-over", 1, f"{text}, so the outage may have exceeded {max_s:g} s")
 
 
-def _party(window: Window) -> str:
-    return f"{'to' if window.kind == 'client' else 'by'} {window.subject}"
+def _party(gap: AckGap) -> str:
+    return f"{'to' if gap.kind == 'client' else 'by'} {gap.subject}"
 
 
 def _mark_not_counted(violations: Sequence[Finding]) -> list[Finding]:
     return [replace(finding, text=f"not counted: {finding.text}") for finding in violations]
 
 
-def _numbers(history: History, db: DuckDBPyConnection) -> dict[str, int]:
+def _counts(history: History, db: DuckDBPyConnection) -> dict[str, int]:
     row = db.execute("""
         SELECT (SELECT count(*) FILTER (outcome = 'REFUSED') FROM sends), acknowledged, before, after,
           (SELECT count(*) FILTER (outcome = 'UNKNOWN') FROM sends) FROM evidence""").fetchone()
     refused, acknowledged, before, after, unknown = row or (0,) * 5
-    numbers = {
+    counts = {
         "sent": history.send_count,
         "acknowledged": acknowledged,
         "refused": refused,
@@ -242,7 +244,7 @@ def _numbers(history: History, db: DuckDBPyConnection) -> dict[str, int]:
         "read": history.read_count,
     }
     if history.consumers or history.receive_count:
-        numbers |= {"consumers": len(history.consumers), "received": history.receive_count}
+        counts |= {"consumers": len(history.consumers), "received": history.receive_count}
     if history.offset_count:
-        numbers |= {"committed_offsets": history.offset_count}
-    return numbers
+        counts |= {"committed_offsets": history.offset_count}
+    return counts

@@ -30,45 +30,48 @@ from rmqkit.cli.options import (
     read_settings,
 )
 from rmqkit.cli.output import EXIT_OK, say, show, show_json, show_text
-from rmqkit.cli.status import announce, choose_run, confirm, docker_is_absent, started_here
+from rmqkit.cli.status import announce, choose_cluster, confirm, docker_is_absent, started_here
 from rmqkit.client.access import access_of
 from rmqkit.cluster import topics
 from rmqkit.cluster.backends.backend import DOCKER, PROCESS, Backend, Feature
-from rmqkit.cluster.backends.choice import backend_of_run, build_if_missing, connect_backend
+from rmqkit.cluster.backends.choice import backend_of_cluster, build_if_missing, connect_backend
 from rmqkit.cluster.backends.distribution import Cache
 from rmqkit.cluster.backends.docker import DockerBackend
 from rmqkit.cluster.backends.process import ProcessBackend
 from rmqkit.cluster.build import BuildRequest, build_progress, image_name
 from rmqkit.cluster.cluster import Cluster
-from rmqkit.cluster.ownership import FIRST_PORT, OwnedRun, reserve_block, signals_deferred, sigterm_as_exception
+from rmqkit.cluster.ownership import FIRST_PORT, OwnedCluster, reserve_block, signals_deferred, sigterm_as_exception
 from rmqkit.cluster.sidecar import revert_orphaned
 from rmqkit.errors import EngineError, NotFoundError, UsageError, plural
 from rmqkit.faults import kill_leader as kill_leader_of
 from rmqkit.history import History
 from rmqkit.ops.deployment import read_deployment
-from rmqkit.ops.site import attached, open_site, parse_engines, take_down
+from rmqkit.ops.site import attach_deployment, open_site, parse_engines, take_down
 from rmqkit.settings import DEFAULT_VERSION, Settings
 from rmqkit.spec.layout import USUAL_PEERS
-from rmqkit.spec.spec import NET_SERVICE, AclSpec, ClusterSpec, TlsSpec, pod_ports_needed
+from rmqkit.spec.spec import NET_SERVICE, AclSpec, ClusterSpec, TlsSpec, local_ports_needed
 from rmqkit.spec.timing import FAST, describe_timing
-from rmqkit.transport.connect import OPEN
+from rmqkit.transport.connect import NO_SECURITY
 
 
 @contextmanager
-def own_cluster(
-    run: str | None, settings: Settings, *, question: str = "", revert_faults: bool = True
+def attach_own_cluster(
+    cluster_name: str | None, settings: Settings, *, question: str = "", revert_faults: bool = True
 ) -> Iterator[Cluster]:
-    """Attach to the cluster of :func:`choose_run`, with permission to break it.
+    """Attach to the cluster of :func:`choose_cluster`, with permission to break it.
 
     ``revert_faults`` first reverts faults that a killed run left, because they would distort the result.
     """
-    running = choose_run(run, question=question)
+    running = choose_cluster(cluster_name, question=question)
     access = access_of(settings)
     with (
-        backend_of_run(read_settings(), running.run) as backend,
+        backend_of_cluster(read_settings(), running.name) as backend,
         # Without credentials in the settings, those of the cluster's own specification are used.
-        Cluster.attach_run(
-            running.run, backend=backend, timeout_s=settings.timeout_s, access=None if access == OPEN else access
+        Cluster.attach_by_name(
+            running.name,
+            backend=backend,
+            timeout_s=settings.timeout_s,
+            access=None if access == NO_SECURITY else access,
         ) as cluster,
     ):
         for fault in revert_orphaned(cluster) if revert_faults else ():
@@ -76,10 +79,10 @@ def own_cluster(
         yield cluster
 
 
-def connect(run: str | None, settings: Settings) -> AbstractContextManager[Cluster]:
-    """Attach to the NameServers in the settings, or else to rmqkit's cluster ``run``. Changes nothing."""
+def connect(cluster_name: str | None, settings: Settings) -> AbstractContextManager[Cluster]:
+    """Attach to the NameServers in the settings, or else to rmqkit's cluster ``cluster_name``. Changes nothing."""
     if settings.namesrv is None:
-        return own_cluster(run, settings, revert_faults=False)
+        return attach_own_cluster(cluster_name, settings, revert_faults=False)
     return Cluster.attach(settings.namesrv, timeout_s=settings.timeout_s, access=access_of(settings))
 
 
@@ -172,7 +175,7 @@ def up(
     with ExitStack() as stack:
 
         def spec_at(base_port: int) -> ClusterSpec:
-            return ClusterSpec.pod(
+            return ClusterSpec.local(
                 base_port=base_port,
                 version=settings.version,
                 image=image_name(settings.version),
@@ -191,19 +194,19 @@ def up(
         engine = stack.enter_context(connect_backend(settings, settings.version))
         build_if_missing(settings, backend=engine, say=say)
         started = time.monotonic()
-        port_count = pod_ports_needed(peers=peers, groups=groups)
+        port_count = local_ports_needed(peers=peers, groups=groups)
         spec = spec_at(stack.enter_context(reserve_block(port_count)).base)
         artifact = engine.describe(spec.version)
         brokers = f"{plural(groups, 'group')} of {plural(peers, 'broker')}"
         say(f"starting {plural(nameservers, 'NameServer')} and {brokers} from {artifact}")
         cluster = stack.enter_context(Cluster.start(spec, backend=engine, timeout_s=settings.timeout_s, keep=True))
         ready_s = time.monotonic() - started
-        if note := engine.exposure_warning(cluster.run):
+        if note := engine.exposure_warning(cluster.name):
             say(note)
         status = cluster.status(metrics=as_json)
         build = str(cluster.build_info())
     if as_json:
-        answer = {"run": cluster.run, "namesrv": cluster.namesrv_addr, "ready_s": round(ready_s, 3), "build": build}
+        answer = {"name": cluster.name, "namesrv": cluster.namesrv_addr, "ready_s": round(ready_s, 3), "build": build}
         if proxy:
             answer["grpc"] = cluster.grpc_endpoint
         show_json({**answer, "timing": spec.timing, "status": status.as_dict()})
@@ -218,8 +221,8 @@ def up(
             f"ready in {ready_s:.1f} s{phases}",
             f"NameServer: {cluster.namesrv_addr}",
             *([f"proxy for gRPC clients: {cluster.grpc_endpoint}"] if proxy else []),
-            f"to run tests on it: pytest --rmq-cluster {cluster.run}",
-            f"to stop it: rmqkit down {cluster.run}",
+            f"to run tests on it: pytest --rmq-cluster {cluster.name}",
+            f"to stop it: rmqkit down {cluster.name}",
         ]
     )
     return EXIT_OK
@@ -240,7 +243,7 @@ def create_topic(
     """The topic is created in every broker group. If it exists, --queues changes its number of queues. The command ends
     when every NameServer knows the topic.
     """
-    with connect(cluster.run, cluster.settings(timeout_s=timeout)) as target:
+    with connect(cluster.cluster_name, cluster.settings(timeout_s=timeout)) as target:
         queues = topics.create_topic(target, name, queues=queues, message_type=message_type)
         say(f"topic {name}: {queues} queues in {' and '.join(target.members.groups)}")
     return EXIT_OK
@@ -263,8 +266,10 @@ def kill_leader(
     """Sends SIGKILL to the leading broker, waits until another one leads and accepts messages, and starts the old one
     again. A cluster that rmqkit did not start is only touched if you name its --project.
     """
-    if spec is not None and (cluster.namesrv, cluster.run, project) != (None, None, None):
-        raise UsageError("cluster.yaml and --namesrv, --project or --run name two clusters", hint="give one of them")
+    if spec is not None and (cluster.namesrv, cluster.cluster_name, project) != (None, None, None):
+        raise UsageError(
+            "cluster.yaml and --namesrv, --project or --cluster name two clusters", hint="give one of them"
+        )
     if engine and spec is None:
         raise UsageError("--engine needs a cluster.yaml", hint="rmqkit kill-leader cluster.yaml --engine …")
     settings = cluster.settings(timeout_s=timeout)
@@ -273,7 +278,7 @@ def kill_leader(
     with sigterm_as_exception(), ExitStack() as stack:
         if spec is not None:
             plan, engines = read_deployment(spec), parse_engines(engine)
-            context = attached(plan, engines=engines, timeout_s=settings.timeout_s, access=access_of(settings))
+            context = attach_deployment(plan, engines=engines, timeout_s=settings.timeout_s, access=access_of(settings))
         elif settings.namesrv is not None:
             context = Cluster.attach(
                 settings.namesrv,
@@ -283,7 +288,7 @@ def kill_leader(
                 access=access_of(settings),
             )
         else:
-            context = own_cluster(cluster.run, settings, question="" if yes else "Kill its leader?")
+            context = attach_own_cluster(cluster.cluster_name, settings, question="" if yes else "Kill its leader?")
         target = stack.enter_context(context)
         history = History()
         with kill_leader_of(target, group=group, history=history) as failover:
@@ -310,11 +315,11 @@ def logs(
         str | None, typer.Argument(help="broker or NameServer, such as n0 or namesrv0 (default: all)")
     ] = None,
     *,
-    run: ClusterName = None,
+    cluster_name: ClusterName = None,
     tail: Annotated[int, typer.Option(help="number of lines from the end of each log")] = 50,
 ) -> int:
     """Works for clusters that rmqkit started."""
-    with own_cluster(run, read_settings(), revert_faults=False) as cluster:
+    with attach_own_cluster(cluster_name, read_settings(), revert_faults=False) as cluster:
         services = cluster.services
         if target is not None:
             peers = [peer for peer in cluster.peers if target in (peer.id, f"{peer.group}/{peer.id}")]
@@ -330,7 +335,7 @@ def logs(
 
 
 def down(
-    run: Annotated[
+    cluster_name: Annotated[
         str | None,
         typer.Argument(
             metavar="[NAME]",
@@ -351,20 +356,20 @@ def down(
     ] = False,
 ) -> int:
     """Removes containers, networks and messages. A deployment (cluster.yaml) keeps its messages."""
-    if sum((everything, stale, run is not None)) > 1:
+    if sum((everything, stale, cluster_name is not None)) > 1:
         raise UsageError("give one of NAME, --all and --stale", hint="rmqkit down --help")
-    if run is not None and Path(run).suffix in (".yaml", ".yml"):
-        plan = read_deployment(Path(run))
+    if cluster_name is not None and Path(cluster_name).suffix in (".yaml", ".yml"):
+        plan = read_deployment(Path(cluster_name))
         with open_site(plan, engines=engine, access=access_of(read_settings())) as site:
             hosts = take_down(site, volumes=volumes, on_step=say)
         show_text([f"removed {site.project} from {', '.join(hosts)}" if hosts else f"{site.project} is not running"])
         return EXIT_OK
     if engine or volumes:
         raise UsageError("--engine and --volumes need a cluster.yaml", hint="rmqkit down cluster.yaml --volumes")
-    return _down(run, everything=everything, stale=stale, yes=yes)
+    return _down(cluster_name, everything=everything, stale=stale, yes=yes)
 
 
-def _down(run: str | None, *, everything: bool, stale: bool, yes: bool) -> int:
+def _down(cluster_name: str | None, *, everything: bool, stale: bool, yes: bool) -> int:
     settings = read_settings()
     cache = Cache.at(settings.cache)
     backends: list[Backend] = [] if settings.backend == DOCKER else [ProcessBackend(cache=cache, javas=())]
@@ -374,7 +379,7 @@ def _down(run: str | None, *, everything: bool, stale: bool, yes: bool) -> int:
                 backends.append(stack.enter_context(DockerBackend.connect()))
             except EngineError:
                 # If there never was an engine, all clusters are processes.
-                if not cache.runs.is_dir() and not docker_is_absent(settings):
+                if not cache.clusters.is_dir() and not docker_is_absent(settings):
                     raise
         if stale:
             with signals_deferred():
@@ -382,34 +387,41 @@ def _down(run: str | None, *, everything: bool, stale: bool, yes: bool) -> int:
             listing = f": {', '.join(removed)}" if removed else ""
             show_text([f"removed the leftovers of {plural(len(removed), 'cluster')}{listing}"])
             return EXIT_OK
-        owned = {owned_run.run: (backend, owned_run) for backend in backends for owned_run in backend.runs()}
-        runs = {name: owned_run for name, (_, owned_run) in owned.items()}
-        names = _choose_for_removal(run, runs, everything=everything, yes=yes)
+        owned = {
+            owned_cluster.name: (backend, owned_cluster)
+            for backend in backends
+            for owned_cluster in backend.owned_clusters()
+        }
+        clusters = {name: owned_cluster for name, (_, owned_cluster) in owned.items()}
+        names = _choose_for_removal(cluster_name, clusters, everything=everything, yes=yes)
         with signals_deferred():
             for name in names:
-                owned[name][0].remove_run(name)
+                owned[name][0].remove_cluster(name)
         show_text([f"removed {', '.join(names)}" if names else "nothing to remove: no cluster of rmqkit is here"])
     return EXIT_OK
 
 
-def _choose_for_removal(run: str | None, runs: Mapping[str, OwnedRun], *, everything: bool, yes: bool) -> list[str]:
+def _choose_for_removal(
+    cluster_name: str | None, clusters: Mapping[str, OwnedCluster], *, everything: bool, yes: bool
+) -> list[str]:
     """Return the names of the clusters to remove.
 
     Clusters that the user did not name are printed first, and must be confirmed on a terminal.
     """
     if everything:
-        for name, owned_run in runs.items():
-            say(f"{name}  {owned_run.owner.started_from}")
-        if runs and not yes:
+        for name, owned_cluster in clusters.items():
+            say(f"{name}  {owned_cluster.owner.started_from}")
+        if clusters and not yes:
             confirm("Remove all of them?", default=False)
-        return list(runs)
-    if run is None:
+        return list(clusters)
+    if cluster_name is None:
         question = "" if yes else "Remove it?"
-        candidates = started_here((name, owned.owner.started_from, owned.kept) for name, owned in runs.items())
+        candidates = started_here((name, owned.owner.started_from, owned.kept) for name, owned in clusters.items())
         if len(candidates) != 1:
-            return [choose_run(None, question=question).run]  # the only one that is up, or an error that lists them
+            # The only one that is up, or an error that lists them.
+            return [choose_cluster(None, question=question).name]
         announce(candidates[0], question=question)
         return candidates
-    if run not in runs:
-        raise NotFoundError(f"there is no cluster {run!r}", hint=f"clusters: {', '.join(runs) or 'none'}")
-    return [run]
+    if cluster_name not in clusters:
+        raise NotFoundError(f"there is no cluster {cluster_name!r}", hint=f"clusters: {', '.join(clusters) or 'none'}")
+    return [cluster_name]

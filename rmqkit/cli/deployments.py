@@ -28,7 +28,7 @@ from rmqkit.ops.rollout import STEP_TIMEOUT_S, DeployOptions, DeployResult
 from rmqkit.ops.rollout import deploy as roll_out
 from rmqkit.ops.site import Overview, open_site, overview
 from rmqkit.spec.versions import with_version
-from rmqkit.transport.connect import OPEN
+from rmqkit.transport.connect import NO_SECURITY
 
 Spec = Annotated[Path, typer.Argument(metavar="SPEC", help="the cluster.yaml")]
 DryRun = Annotated[bool, typer.Option("--dry-run", help="only print what would change")]
@@ -92,7 +92,7 @@ def doctor(
     as_json: AsJson = False,
 ) -> int:
     """Exit code: 0 if there is no error, 1 if there is one, 2 if something could not be checked."""
-    access = access_of(read_settings(client_config=client_config)) if network else OPEN
+    access = access_of(read_settings(client_config=client_config)) if network else NO_SECURITY
     diagnosis = examine_paths(
         paths,
         version=version,
@@ -335,7 +335,7 @@ class _Upgrade:
             "before": list(plan.before),
             "steps": [[f"{c.service} on {c.host}" for c in batch.changes] for batch in plan.rollout.batches],
             "leaders": dict(plan.rollout.leaders),
-            "mixes": [{"before": m.before, "after": m.after, "tried": m.tried} for m in plan.mixes],
+            "mixes": [{"before": m.before, "after": m.after, "tried": m.tried} for m in plan.version_pairs],
             "back": self.rollback or None,
         }
 

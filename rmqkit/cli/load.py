@@ -22,7 +22,7 @@ from rich.text import Text
 
 from rmqkit.artifacts.collect import ArtifactCollector, artifact_folder, collecting_artifacts
 from rmqkit.checks import Timeline, timeline_lines, timelines
-from rmqkit.cli.clusters import own_cluster
+from rmqkit.cli.clusters import attach_own_cluster
 from rmqkit.cli.options import (
     AsJson,
     ClusterOptions,
@@ -34,7 +34,7 @@ from rmqkit.cli.options import (
     with_option_groups,
 )
 from rmqkit.cli.output import EXIT_FAILED, EXIT_INCONCLUSIVE, EXIT_INTERRUPTED, EXIT_OK, say, show_json, show_text
-from rmqkit.cli.results import timestamped_name, write_anywhere, write_run
+from rmqkit.cli.results import timestamped_name, write_run, write_with_fallback
 from rmqkit.client.access import access_of
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.ownership import sigterm_as_exception
@@ -42,9 +42,9 @@ from rmqkit.cluster.topics import wait_topic_everywhere
 from rmqkit.drivers import BUILT_IN, JAVA, Target, open_producer
 from rmqkit.errors import MachineError, ReadOnlyClusterError, RmqkitError, UsageError, printable
 from rmqkit.history import History, record_history, save_history
-from rmqkit.load.plan import LONGEST_S, ReceivePlan, SendPlan, survey
-from rmqkit.load.runner import Load, LoadParts, Progress
-from rmqkit.load.statistics import Consumption, Percentiles, Production, SendStats, Summary
+from rmqkit.load.plan import LONGEST_S, ReceivePlan, SendPlan, inspect_cluster
+from rmqkit.load.runner import Load, LoadConfig, Progress
+from rmqkit.load.statistics import ConsumerSummary, Percentiles, ProducerSummary, SendStats, Summary
 from rmqkit.report import prepare_report
 from rmqkit.scenario import kill_leader_during
 from rmqkit.transport.connect import split_addresses
@@ -169,7 +169,7 @@ def _recording(folder: Path) -> Iterator[History]:
                 save_history(history, to)
                 say(f"every operation is in {to}")
 
-            write_anywhere(save, None, name=timestamped_name("history", time.time()))
+            write_with_fallback(save, None, name=timestamped_name("history", time.time()))
 
 
 # ---- commands --------------------------------------------------------------------------------------------------------
@@ -269,18 +269,18 @@ def _run(
             question = "Kill its leader during the load?" if kill is not None and not yes else ""
             cluster = None
             if settings.namesrv is None:
-                cluster = stack.enter_context(own_cluster(options.run, settings, question=question))
+                cluster = stack.enter_context(attach_own_cluster(options.cluster_name, settings, question=question))
                 nameservers, access = tuple(cluster.nameservers), cluster.access
             else:
                 _refuse_for_foreign_cluster(drivers, kill)
                 nameservers, access = tuple(split_addresses(settings.namesrv)), access_of(settings)
             with ChannelPool(access=access) as pool:
-                facts = survey(pool, nameservers, topic=topic, plan=send)
-            alongside = None
+                facts = inspect_cluster(pool, nameservers, topic=topic, plan=send)
+            background_action = None
             if cluster is not None and kill is not None:
                 say(f"waiting until every follower has copied {topic}")
                 wait_topic_everywhere(cluster, topic, group=kill.group)
-                alongside = kill_leader_during(cluster, at_s=kill.at_s, group=kill.group, on_step=say)
+                background_action = kill_leader_during(cluster, at_s=kill.at_s, broker_group=kill.group, on_step=say)
             target = Target(nameservers=nameservers, cluster=cluster, access=access)
             # A missing client library is found here, before anything is sent.
             threads = max(send.threads if send is not None else 0, _MIN_CLIENT_THREADS)
@@ -289,7 +289,7 @@ def _run(
                 for name in drivers
                 if name != BUILT_IN
             }
-            parts = LoadParts(
+            config = LoadConfig(
                 nameservers=nameservers,
                 command=command,
                 send=send,
@@ -304,7 +304,7 @@ def _run(
             if history is not None:
                 for address, group in facts.peers.items():
                     history.add_peer(address, group)
-            load = Load(parts, history=history, on_progress=show_progress, alongside=alongside)
+            load = Load(config, history=history, on_progress=show_progress, background_action=background_action)
             if output.report is not None:
                 _collect_artifacts(stack, target, collector)
             summary = load.run()
@@ -326,7 +326,7 @@ def _refuse_for_foreign_cluster(drivers: Sequence[str], kill: PlannedKill | None
         raise ReadOnlyClusterError(
             f"{'--kill-leader-at' if kill else '--driver java'} needs a cluster that rmqkit started,"
             " but --namesrv names another one",
-            hint="start one with `rmqkit up`, and name it with --run",
+            hint="start one with `rmqkit up`, and name it with --cluster",
         )
 
 
@@ -343,7 +343,7 @@ def _collect_artifacts(stack: ExitStack, target: Target, collector: ArtifactColl
 def _describe_cluster(cluster: Cluster | None) -> dict[str, Any]:
     if cluster is None:
         return {"run": "", "build": ""}
-    return {"run": cluster.run, "timing": cluster.timing, "build": str(cluster.build_info() or "")}
+    return {"run": cluster.name, "timing": cluster.timing, "build": str(cluster.build_info() or "")}
 
 
 # ---- progress --------------------------------------------------------------------------------------------------------
@@ -418,7 +418,7 @@ def summary_lines(summary: Summary, faults: Sequence[Timeline] = ()) -> list[str
     return [*lines, *timeline_lines(faults), *summary.notes]
 
 
-def _production_lines(produced: Production) -> list[str]:
+def _production_lines(produced: ProducerSummary) -> list[str]:
     traffic = produced.traffic
     acknowledged = f"{traffic.acknowledged} acknowledged ({traffic.acked_per_s:.0f}/s)"
     lines = [
@@ -451,7 +451,7 @@ def _outage(driver: SendStats) -> str:
     )
 
 
-def _consumption_lines(stats: Consumption) -> list[str]:
+def _consumption_lines(stats: ConsumerSummary) -> list[str]:
     lines = [f"received {stats.received} ({stats.received_per_s:.0f}/s) as {stats.group}, {stats.members} members"]
     if stats.missing is not None:
         lines.append(

@@ -31,7 +31,7 @@ from rmqkit.cli.options import (
     read_settings,
 )
 from rmqkit.cli.output import columns, exit_code, live, say, show, show_json, show_text
-from rmqkit.cli.results import RunReport, timestamped_name, write_anywhere
+from rmqkit.cli.results import RunRecorder, timestamped_name, write_with_fallback
 from rmqkit.cli.runs import format_options, new_cluster
 from rmqkit.cluster.backends.backend import DOCKER, PROCESS
 from rmqkit.cluster.backends.choice import build_if_missing, connect_backend
@@ -44,7 +44,7 @@ from rmqkit.history import History
 from rmqkit.report import matrix as matrix_report
 from rmqkit.report.matrix import ERROR, FAILED, IMPOSSIBLE, PASSED, Cell, Matrix, Run
 from rmqkit.resources import Closing
-from rmqkit.scenario import DrillPlan, measure_throughput
+from rmqkit.scenario import RunPlan, measure_throughput
 from rmqkit.settings import DEFAULT_HOLD_S, DEFAULT_MODE, DEFAULT_RATE, DEFAULT_THREADS, Settings
 from rmqkit.spec.rules import check_mode
 from rmqkit.spec.timing import STOCK
@@ -217,7 +217,7 @@ def _save(matrix: Matrix, directory: Path) -> Path:
         matrix_report.save(matrix, folder)
         return folder
 
-    return write_anywhere(save, directory, name=timestamped_name("matrix", time.time())) or directory
+    return write_with_fallback(save, directory, name=timestamped_name("matrix", time.time())) or directory
 
 
 def _draw(matrix: Matrix, directory: Path) -> None:
@@ -257,14 +257,14 @@ def _ensure_built(version: str, *, backend: str) -> None:
 
 
 def _outcome(run: Run) -> str:
-    outage = f", {run.figures.away_s:.2f} s without service" if run.figures is not None else ""
+    outage = f", {run.metrics.outage_s:.2f} s without service" if run.metrics is not None else ""
     return f"{run.status}{outage}" + (f": {run.error or run.why}" if run.why else "")
 
 
 def _time_left(matrix: Matrix, runs_left: int) -> str:
     if not runs_left:
         return ""
-    lasted = [run.lasted_s for run in matrix.runs if run.figures is not None] or [_ESTIMATED_RUN_S]
+    lasted = [run.lasted_s for run in matrix.runs if run.metrics is not None] or [_ESTIMATED_RUN_S]
     return f"; about {max(1, round(runs_left * sum(lasted) / len(lasted) / 60))} min to go"
 
 
@@ -288,10 +288,15 @@ class SharedCluster(Closing):
 
     def start(self, cell: Cell, step: Step, options: MatrixOptions, *, on_step: Callable[[str], None]) -> Cluster:
         """Return the running cluster if it is the right one, or start another."""
-        key = (cell.cluster, step.fault.pod)
+        key = (cell.cluster, step.fault.spec_overrides)
         if self._cluster is None or key != self._key:
             self.close()
-            starting = new_cluster(options.settings(cell), on_step, pod=step.fault.pod, config=broker_keys(cell.config))
+            starting = new_cluster(
+                options.settings(cell),
+                on_step,
+                spec_overrides=step.fault.spec_overrides,
+                config=broker_keys(cell.config),
+            )
             self._cluster = self._stack.enter_context(starting)
             self._key = key
         return self._cluster
@@ -333,7 +338,7 @@ def _run_on_cluster(
     cell, history = run.cell, History()
     recorded = {"version": cell.version, **options.as_dict(), "timeout_s": options.settings(cell).timeout_s}
     fault = cell.scenario.capitalize()
-    report = RunReport(directory=folder, history=history, options=recorded, command="chaos", fault=fault, page=False)
+    report = RunRecorder(directory=folder, history=history, options=recorded, command="chaos", fault=fault, page=False)
     with report:
         cluster = shared.start(cell, step, options, on_step=on_step)
         group = cluster.members.groups[0]
@@ -341,19 +346,19 @@ def _run_on_cluster(
             run = replace(run, build=str(info), label=info.short)
         if reason := step.fault.unsupported_reason(cluster):
             return replace(run, status=IMPOSSIBLE, why=reason)
-        if cluster.members.replication.no_successor:
+        if cluster.members.replication.no_election_reason:
             step = replace(step, allow_quorum_loss=True)  # the point is to measure this outage
-        plan = DrillPlan(rate=options.rate, threads=options.threads, max_outage_s=options.max_outage_s)
+        plan = RunPlan(rate=options.rate, threads=options.threads, max_outage_s=options.max_outage_s)
         result = report.run(cluster, Schedule((step,)), group=group, plan=plan, on_step=on_step)
         if not shared.used:
             on_step("measuring how fast it takes messages")
             # After the fault, because brokers are slower just after their start.
             with suppress(RmqkitError):
-                run = replace(run, sends_per_s=measure_throughput(cluster, group=group, threads=SPEED_THREADS))
+                run = replace(run, sends_per_s=measure_throughput(cluster, broker_group=group, threads=SPEED_THREADS))
         return replace(
             run,
             status=str(result.verdict.status),
             exit_code=result.verdict.exit_code,
             why="; ".join(finding.text for finding in (*result.verdict.violations, *result.verdict.doubts)),
-            figures=matrix_report.figures_of(history, result.verdict),
+            metrics=matrix_report.compute_metrics(history, result.verdict),
         )

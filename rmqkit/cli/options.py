@@ -74,7 +74,7 @@ Project = Annotated[
 ]
 ClusterName = Annotated[
     str | None,
-    typer.Option("--run", help="name of a running rmqkit cluster (default: the one you started from this folder)"),
+    typer.Option("--cluster", help="name of a running rmqkit cluster (default: the one you started from this folder)"),
 ]
 ClientConfig = Annotated[
     Path | None,
@@ -119,15 +119,15 @@ class ClusterOptions:
     """Which running cluster a command uses, and how to connect to it."""
 
     namesrv: Namesrv = None
-    run: ClusterName = None
+    cluster_name: ClusterName = None
     client_config: ClientConfig = None
 
     def settings(self, **others: object) -> Settings:
         """Return the settings of this command. Their ``namesrv`` is None if rmqkit runs the cluster."""
-        if self.namesrv is not None and self.run is not None:
-            raise UsageError("--namesrv and --run name two clusters", hint="give one of them")
+        if self.namesrv is not None and self.cluster_name is not None:
+            raise UsageError("--namesrv and --cluster name two clusters", hint="give one of them")
         settings = read_settings(namesrv=self.namesrv, client_config=self.client_config, **others)
-        return settings if self.run is None else replace(settings, namesrv=None)
+        return settings if self.cluster_name is None else replace(settings, namesrv=None)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -139,9 +139,9 @@ class RunOptions:
     mode: Mode = None
     config: BrokerConfig = None
     timing: Timing = None
-    run: Annotated[str | None, typer.Option("--run", help="use this running rmqkit cluster instead of a new one")] = (
-        None
-    )
+    cluster: Annotated[
+        str | None, typer.Option("--cluster", help="use this running rmqkit cluster instead of a new one")
+    ] = None
     group: Group = None
     rate: Rate = DEFAULT_RATE
     threads: Threads = DEFAULT_THREADS

@@ -22,8 +22,9 @@ from rmqkit.cluster.cluster import Cluster
 from rmqkit.errors import RmqkitError
 from rmqkit.faults import Schedule
 from rmqkit.history import History, export_jsonl
+from rmqkit.history.history import FAULT_UNDONE, RECOVERED
 from rmqkit.report import prepare_report, render_report, write_artifacts
-from rmqkit.scenario import DrillPlan, RunResult
+from rmqkit.scenario import RunPlan, RunResult
 
 T = TypeVar("T")
 
@@ -40,7 +41,7 @@ def result_lines(verdict: Verdict, timelines: Sequence[Timeline]) -> list[str]:
     """Summarize a run: the verdict and its reason, a row for each fault, and any further reasons."""
     reasons = [finding.text for finding in verdict.violations or verdict.doubts]
     if verdict.status is VerdictStatus.PASSED:
-        first = f"none of the {verdict.numbers['acknowledged']} acknowledged messages was lost"
+        first = f"none of the {verdict.counts['acknowledged']} acknowledged messages was lost"
     else:
         first = reasons[0]
     faults = ["", *columns([HEADER, *map(_row, timelines)])] if timelines else []
@@ -56,7 +57,7 @@ def _row(timeline: Timeline) -> Sequence[str]:
     """
     first = {event.step: timeline.since_s(event) for event in reversed(timeline.events)}
     gaps = [event.took_ns / 1e9 for event in timeline.events if event.step == "first-ack"]
-    restored, healed = first.get("restored"), first.get("healed")
+    restored, healed = first.get(RECOVERED), first.get(FAULT_UNDONE)
     recovery = restored - (healed or 0.0) if restored is not None else None
     return [timeline.fault, timeline.target, *map(_seconds, (max(gaps, default=None), first.get("elected"), recovery))]
 
@@ -74,17 +75,17 @@ def detail_lines(
     unread: Mapping[str, str] | None = None,
 ) -> list[str]:
     """Describe a run in detail: the phases of each fault, the traffic, the findings, and lost messages."""
-    numbers = verdict.numbers
-    phases = ", ".join(f"{numbers[f'acknowledged_{when}_fault']} {when}" for when in ("before", "during", "after"))
+    counts = verdict.counts
+    phases = ", ".join(f"{counts[f'acknowledged_{when}_fault']} {when}" for when in ("before", "during", "after"))
     return [
         *(line for timeline in timelines for line in ("", *timeline.lines())),
         "",
         (
-            f"{numbers['sent']} sends: {numbers['acknowledged']} acknowledged ({phases} the faults), "
-            f"{numbers['refused']} refused, {numbers['unknown']} unknown"
+            f"{counts['sent']} sends: {counts['acknowledged']} acknowledged ({phases} the faults), "
+            f"{counts['refused']} refused, {counts['unknown']} unknown"
         ),
         *map(_describe_outage, outages),
-        f"{numbers['read']} messages read back from {numbers['replicas']} replicas",
+        f"{counts['read']} messages read back from {counts['replicas']} replicas",
         *(f"{replica} was not read to its end: {reason}" for replica, reason in (unread or {}).items()),
         "",
         *str(verdict).splitlines(),
@@ -103,7 +104,7 @@ def _describe_outage(outage: Outage) -> str:
 # ---- saving ----------------------------------------------------------------------------------------------------------
 
 
-def write_anywhere(write: Callable[[Path], T], preferred: Path | None, *, name: str) -> T | None:
+def write_with_fallback(write: Callable[[Path], T], preferred: Path | None, *, name: str) -> T | None:
     """Call ``write`` with ``preferred``, or if that fails with ``name`` in :data:`RUNS`, or else in a temporary folder.
 
     Returns the result of the first call that succeeds, None if none does. Never raises: the exit code of a run is its
@@ -141,9 +142,11 @@ def write_run(preferred: Path | None, *, name: str, page: bool, **artifacts: Any
     """Write the data of a run, and its HTML ``page``. Never raises.
 
     Returns the folder, or None if the data could not be written. ``preferred`` and ``name`` are passed to
-    :func:`write_anywhere`, ``artifacts`` to :func:`~rmqkit.report.write_artifacts`.
+    :func:`write_with_fallback`, ``artifacts`` to :func:`~rmqkit.report.write_artifacts`.
     """
-    report = write_anywhere(lambda folder: write_artifacts(_unused_folder(folder), **artifacts), preferred, name=name)
+    report = write_with_fallback(
+        lambda folder: write_artifacts(_unused_folder(folder), **artifacts), preferred, name=name
+    )
     if report is None:
         return None
     if page:
@@ -178,11 +181,11 @@ def export_history(history: History, path: Path) -> None:
         say(f"every operation is in {to}")
 
     if history.send_count:
-        write_anywhere(export, path, name=timestamped_name("history.jsonl", time.time()))
+        write_with_fallback(export, path, name=timestamped_name("history.jsonl", time.time()))
 
 
 @dataclass(kw_only=True)
-class RunReport:
+class RunRecorder:
     """Collects what a run does, and writes it to ``directory`` when the ``with`` block ends, even after an error.
 
     Without a ``directory``, only a run that did not pass is kept, in a new folder below ``rmqkit-runs``. ``fault`` says
@@ -215,7 +218,7 @@ class RunReport:
         return self
 
     def run(
-        self, cluster: Cluster, schedule: Schedule, *, group: str, plan: DrillPlan, on_step: Callable[[str], None]
+        self, cluster: Cluster, schedule: Schedule, *, group: str, plan: RunPlan, on_step: Callable[[str], None]
     ) -> RunResult:
         """Inject the faults of ``schedule`` into a cluster under traffic, and judge the run."""
         info = cluster.build_info()
@@ -224,7 +227,7 @@ class RunReport:
             "version": info.version if info else "unknown",
             "build": str(info) if info else "",
             "timing": cluster.timing,
-            "run": cluster.run or "",
+            "run": cluster.name or "",
             "group": group,
             "peers": [f"{peer.id} {peer.address}" for peer in members],
             "nameservers": list(cluster.nameservers),
@@ -232,7 +235,9 @@ class RunReport:
         self._thresholds = plan.thresholds(len(members))
         self._title = f"{self.fault} on {info.short}" if info else self.fault
         with self.watching(cluster, schedule=schedule):
-            result = scenario.chaos(cluster, schedule, group=group, plan=plan, history=self.history, on_step=on_step)
+            result = scenario.chaos(
+                cluster, schedule, broker_group=group, plan=plan, history=self.history, on_step=on_step
+            )
             self.ended(
                 result.verdict,
                 seed=schedule.seed,

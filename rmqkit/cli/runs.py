@@ -17,7 +17,7 @@ from rmqkit import scenario
 from rmqkit.artifacts.collect import SCHEDULE, SPEC
 from rmqkit.artifacts.run_folder import SavedRun, load
 from rmqkit.checks import Verdict
-from rmqkit.cli.clusters import own_cluster
+from rmqkit.cli.clusters import attach_own_cluster
 from rmqkit.cli.options import (
     AsJson,
     BackendName,
@@ -35,7 +35,7 @@ from rmqkit.cli.options import (
     read_settings,
 )
 from rmqkit.cli.output import say, show_json, show_text, step_printer
-from rmqkit.cli.results import RunReport, detail_lines, export_history, result_lines
+from rmqkit.cli.results import RunRecorder, detail_lines, export_history, result_lines
 from rmqkit.cluster.backends.backend import Feature
 from rmqkit.cluster.backends.choice import build_if_missing, connect_backend
 from rmqkit.cluster.cluster import Cluster
@@ -46,7 +46,7 @@ from rmqkit.faults.disk_clock import MESSAGES_KEPT, DiskFull
 from rmqkit.faults.fault import PeerFault
 from rmqkit.faults.schedule import parse_kinds, split_supported
 from rmqkit.history import History
-from rmqkit.scenario import DrillPlan, RunResult
+from rmqkit.scenario import RunPlan, RunResult
 from rmqkit.settings import DEFAULT_ACKED, DEFAULT_MODE, DEFAULT_VERSION, Settings
 from rmqkit.spec.layout import MASTER_SLAVE, SINGLE
 from rmqkit.spec.rules import check_mode
@@ -68,12 +68,12 @@ def drill(
         int, typer.Option(help="messages that must be acknowledged before the leader is killed, and again afterwards")
     ] = DEFAULT_ACKED,
 ) -> int:
-    """Sends messages while the leader is killed, then reads every replica. With --run it uses a cluster that is already
-    running. Exit code: 0 PASSED, 1 FAILED, 3 INCONCLUSIVE.
+    """Sends messages while the leader is killed, then reads every replica. With --cluster it uses a cluster that is
+    already running. Exit code: 0 PASSED, 1 FAILED, 3 INCONCLUSIVE.
     """
     if acked < 1:
         raise UsageError("--acked must be positive", hint="for example --acked 200")
-    if options.run is None and (mode := read_settings(mode=options.mode).mode) in {MASTER_SLAVE, SINGLE}:
+    if options.cluster is None and (mode := read_settings(mode=options.mode).mode) in {MASTER_SLAVE, SINGLE}:
         raise UsageError(
             f"a drill needs an election, and there is none in the mode {mode}",
             hint=f"break such a cluster with `rmqkit chaos --mode {mode}`",
@@ -145,7 +145,9 @@ def _run(
             step(f"to repeat this run: {repeat()}")
             # Errors show this command, too.
             stack.push(lambda _, error, __: error.add_note(f"To repeat this run: {repeat()}") if error else None)
-        cluster, group = stack.enter_context(_open_cluster(options, settings, step, spec=spec, pod=source.pod()))
+        cluster, group = stack.enter_context(
+            _open_cluster(options, settings, step, spec=spec, spec_overrides=source.spec_overrides())
+        )
         schedule = source.schedule or _draw_schedule(source, cluster, group, rate=options.rate, step=step)
         if command == "chaos":
             for line in schedule.lines():
@@ -178,10 +180,10 @@ class _FaultSource:
             return {}
         return {"seed": self.seed, "duration": self.seconds, "faults": ",".join(kind.kind for kind in self.kinds)}
 
-    def pod(self) -> dict[str, Any]:
-        """Return the arguments of ``ClusterSpec.pod`` that a new cluster needs for these faults."""
+    def spec_overrides(self) -> dict[str, Any]:
+        """Return the arguments of ``ClusterSpec.local`` that a new cluster needs for these faults."""
         faults = self.kinds if self.schedule is None else [step.fault for step in self.schedule.steps]
-        return {name: value for fault in faults for name, value in fault.pod.items()}
+        return {name: value for fault in faults for name, value in fault.spec_overrides.items()}
 
 
 def _read_schedule(path: Path) -> Schedule:
@@ -213,9 +215,9 @@ def _draw_schedule(source: _FaultSource, cluster: Cluster, group: str, *, rate: 
         schedule = Schedule.random(
             source.seed, duration_s=seconds, kinds=kinds, group=group if len(members.groups) > 1 else None
         )
-        return _without_elections(schedule, alone=alone) if members.replication.no_successor else schedule
+        return _without_elections(schedule, alone=alone) if members.replication.no_election_reason else schedule
 
-    if members.replication.no_successor:
+    if members.replication.no_election_reason:
         for kind in tuple(supported):  # some faults need two or three brokers
             if reason := draw([kind], 1).steps[0].unsupported_reason(cluster):
                 supported.remove(kind)
@@ -244,9 +246,9 @@ def _without_elections(schedule: Schedule, *, alone: bool) -> Schedule:
 def _changed_options(options: RunOptions, settings: Settings) -> dict[str, object]:
     """Return the options that affect a run and differ from their defaults, except those for faults."""
     defaults = RunOptions()
-    names = ("backend", "config", "run", "group", "rate", "threads", "max_outage", "timeout", "no_consume")
+    names = ("backend", "config", "cluster", "group", "rate", "threads", "max_outage", "timeout", "no_consume")
     changed = {name: getattr(options, name) for name in names if getattr(options, name) != getattr(defaults, name)}
-    if options.run is not None:
+    if options.cluster is not None:
         return changed
     # Those of a new cluster may also come from the environment.
     usual = {"version": DEFAULT_VERSION, "mode": DEFAULT_MODE, "timing": None}
@@ -281,7 +283,7 @@ def replay(
     """Injects the same faults in the same order, on a cluster of the same version and size. The verdict and the exit
     code are those of the new run.
     """
-    recorded = recorded_run(directory, backend=backend)
+    recorded = read_replay_plan(directory, backend=backend)
     given: dict[str, Any] = {"max_outage": max_outage, "timeout": timeout, "backend": backend}
     overrides = {name: value for name, value in given.items() if value is not None}
     options = replace(recorded.options, history=history, report=report, verbose=verbose, as_json=as_json, **overrides)
@@ -292,7 +294,7 @@ def replay(
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class RecordedRun:
+class ReplayPlan:
     """A finished run, with everything that is needed to repeat it."""
 
     command: str
@@ -316,7 +318,7 @@ class RecordedRun:
         return result.verdict, report.folder
 
 
-def recorded_run(directory: Path, *, backend: str | None = None) -> RecordedRun:
+def read_replay_plan(directory: Path, *, backend: str | None = None) -> ReplayPlan:
     """Read the folder of a finished run. Raises UsageError if it does not say how to repeat the run."""
     saved = load(directory, history=History())  # its operations are not needed, and may be millions
     command = str(saved.summary["command"])
@@ -351,7 +353,7 @@ def recorded_run(directory: Path, *, backend: str | None = None) -> RecordedRun:
         raise UsageError(f"{directory}: the options in its summary cannot be used: {error!r}", hint=hint) from error
     _warn_if_build_differs(saved, spec, backend)
     schedule = _read_schedule(directory / SCHEDULE)
-    return RecordedRun(command=command, options=options, acked=acked, spec=spec, schedule=schedule)
+    return ReplayPlan(command=command, options=options, acked=acked, spec=spec, schedule=schedule)
 
 
 def _warn_if_build_differs(saved: SavedRun, spec: ClusterSpec, backend: str | None) -> None:
@@ -375,9 +377,9 @@ def _check_options(options: RunOptions) -> Settings:
     check_max_outage(options.max_outage)
     broker_keys(options.config)
     for name, value in (("timing", options.timing), ("mode", options.mode), ("config", options.config)):
-        if value is not None and options.run is not None:
+        if value is not None and options.cluster is not None:
             raise UsageError(
-                f"--{name} is for a new cluster, but --run names one that is running",
+                f"--{name} is for a new cluster, but --cluster names one that is running",
                 hint="leave one of them out; `rmqkit status` shows what the cluster has",
             )
     if options.history is not None:
@@ -391,8 +393,8 @@ def _check_options(options: RunOptions) -> Settings:
     )
 
 
-def _plan(options: RunOptions, acked: int) -> DrillPlan:
-    return DrillPlan(
+def _plan(options: RunOptions, acked: int) -> RunPlan:
+    return RunPlan(
         rate=options.rate,
         threads=options.threads,
         acked=acked,
@@ -404,7 +406,7 @@ def _plan(options: RunOptions, acked: int) -> DrillPlan:
 @contextmanager
 def _record_run(
     options: RunOptions, settings: Settings, *, command: str, source: _FaultSource, acked: int
-) -> Iterator[RunReport]:
+) -> Iterator[RunRecorder]:
     """Write the history and a report where the options say so, even if the run fails."""
     recorded = {
         "faults": " ".join(format_options(source.options())),
@@ -416,7 +418,7 @@ def _record_run(
         "consume": not options.no_consume,
     }
     fault = "Leader kill" if command == "drill" else "Scheduled faults"
-    report = RunReport(directory=options.report, history=History(), options=recorded, command=command, fault=fault)
+    report = RunRecorder(directory=options.report, history=History(), options=recorded, command=command, fault=fault)
     with sigterm_as_exception(), report:
         try:
             yield report
@@ -432,13 +434,15 @@ def _open_cluster(
     step: OnStep,
     *,
     spec: ClusterSpec | None = None,
-    pod: Mapping[str, Any] = MappingProxyType({}),
+    spec_overrides: Mapping[str, Any] = MappingProxyType({}),
 ) -> Iterator[tuple[Cluster, str]]:
-    """Start a cluster, or attach to that of ``--run``. Yields it with the name of the chosen group."""
-    if options.run is not None:
-        opening = own_cluster(options.run, settings)
+    """Start a cluster, or attach to that of ``--cluster``. Yields it with the name of the chosen group."""
+    if options.cluster is not None:
+        opening = attach_own_cluster(options.cluster, settings)
     else:
-        opening = new_cluster(settings, step, spec=spec, pod=pod, config=broker_keys(options.config))
+        opening = new_cluster(
+            settings, step, spec=spec, spec_overrides=spec_overrides, config=broker_keys(options.config)
+        )
     with opening as cluster:
         group = cluster.members.of(options.group)[0].group
         step(f"{cluster.status().group(group).summary} ({cluster.build_info()})")
@@ -451,12 +455,13 @@ def new_cluster(
     step: OnStep,
     *,
     spec: ClusterSpec | None = None,
-    pod: Mapping[str, Any] = MappingProxyType({}),
+    spec_overrides: Mapping[str, Any] = MappingProxyType({}),
     config: Mapping[str, str] = MappingProxyType({}),
 ) -> Iterator[Cluster]:
     """Start a cluster and take it down at the end. It has RocketMQ's own timers, unless another timing was chosen.
 
-    ``pod`` has the arguments of ``ClusterSpec.pod`` that the faults need. ``config`` has more keys of broker.conf.
+    ``spec_overrides`` has the arguments of ``ClusterSpec.local`` that the faults need. ``config`` has more keys of
+    broker.conf.
     """
     if spec is None:
         check_mode(settings.mode, version=settings.version)  # now, and not after the minutes of a build
@@ -468,16 +473,18 @@ def new_cluster(
         needs = {"store": Feature.DISKS}
         supported = {
             name: value
-            for name, value in pod.items()
+            for name, value in spec_overrides.items()
             if not backend.unsupported_reason(needs.get(name, Feature.CONTAINERS))
         }
         if settings.timing == FAST:
             # A run sends no timed messages, and their wheel takes a fifth of the processor time of a 5.x broker.
             config = {"timerWheelEnable": "false", **config}
-        pod = {**supported, "mode": settings.mode, "config": config, "timing": settings.timing or STOCK}
-        starting = Cluster.start(spec, version=settings.version, backend=backend, timeout_s=settings.timeout_s, pod=pod)
+        spec_overrides = {**supported, "mode": settings.mode, "config": config, "timing": settings.timing or STOCK}
+        starting = Cluster.start(
+            spec, version=settings.version, backend=backend, timeout_s=settings.timeout_s, spec_overrides=spec_overrides
+        )
         with starting as cluster:
-            if note := backend.exposure_warning(cluster.run):
+            if note := backend.exposure_warning(cluster.name):
                 step(note)
             yield cluster
 
@@ -495,4 +502,4 @@ def _print_result(options: RunOptions, cluster: Cluster, result: RunResult, step
                 result.verdict, result.timelines, result.outages, locations=result.locations, unread=result.unread
             )
         show_text(lines)
-    step("taking the cluster down" if options.run is None else "done; the cluster is still running")
+    step("taking the cluster down" if options.cluster is None else "done; the cluster is still running")

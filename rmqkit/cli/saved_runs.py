@@ -9,7 +9,7 @@ from typing import Annotated
 
 import typer
 
-from rmqkit.artifacts.locate import Fate, LocationReport
+from rmqkit.artifacts.locate import LocationReport, MessageState
 from rmqkit.artifacts.locate import locate as locate_messages
 from rmqkit.artifacts.run_folder import HISTORY, SavedRun, render_markdown
 from rmqkit.checks import lost_ids
@@ -21,11 +21,10 @@ from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.ownership import sigterm_as_exception
 from rmqkit.errors import EngineError, NotFoundError, RmqkitError, UsageError
 from rmqkit.history import load_history, query
-from rmqkit.report import check as check_run
-from rmqkit.report import load_report, render_report
+from rmqkit.report import load_report, recheck_run, render_report
 
 _MAX_TOPICS_SHOWN = 3
-_FAILURES = (Fate.DATA_LOSS, Fate.LOST_ON, Fate.NOT_DISPATCHED, Fate.CONSUMER_MISSED)
+_FAILURES = (MessageState.DATA_LOSS, MessageState.LOST_ON, MessageState.NOT_DISPATCHED, MessageState.CONSUMER_MISSED)
 
 
 # ---- check and report ------------------------------------------------------------------------------------------------
@@ -47,7 +46,7 @@ def check(
     check_max_outage(max_outage)
     if markdown is not None and (markdown.is_dir() or not markdown.parent.is_dir()):
         raise UsageError(f"--markdown {markdown} is not a file in a folder that exists", hint="name a file")
-    checked = check_run(path, max_outage_s=max_outage)
+    checked = recheck_run(path, max_outage_s=max_outage)
     if as_json:
         show_json(checked.as_dict())
     else:
@@ -132,7 +131,7 @@ def locate(
     if not ids and history is None:
         raise UsageError("there is nothing to look for", hint="give message ids, or --history")
     stores = _parse_stores(store or ())
-    checked = check_run(history) if history is not None else None
+    checked = recheck_run(history) if history is not None else None
     message_ids = list(ids or ())
     if checked is not None and not message_ids:
         message_ids = list(lost_ids(checked.saved.history, checked.thresholds))
@@ -144,9 +143,9 @@ def locate(
     used = saved.about_cluster("run") if saved else ""
     with sigterm_as_exception(), ExitStack() as stack:
         try:
-            target = stack.enter_context(connect(cluster.run or used or None, settings))
+            target = stack.enter_context(connect(cluster.cluster_name or used or None, settings))
         except (NotFoundError, EngineError) as error:
-            if settings.namesrv is not None or saved is None or not used or cluster.run not in (None, used):
+            if settings.namesrv is not None or saved is None or not used or cluster.cluster_name not in (None, used):
                 raise
             locations = _recorded_locations_of(saved, message_ids, error, stores=stores)
         else:
@@ -159,7 +158,7 @@ def locate(
     _show_locations(locations, as_json=as_json)
     if any(locations.of(kind) for kind in _FAILURES):
         return EXIT_FAILED
-    return EXIT_INCONCLUSIVE if locations.of(Fate.UNDECIDED) or locations.left_out else EXIT_OK
+    return EXIT_INCONCLUSIVE if locations.of(MessageState.UNDECIDED) or locations.left_out else EXIT_OK
 
 
 def _show_locations(locations: LocationReport, *, as_json: bool) -> None:
@@ -212,11 +211,11 @@ def _check_same_cluster(cluster: Cluster, saved: SavedRun | None, topic: str | N
 
     If that is unknown, warn about a cluster that has none of the topics.
     """
-    cluster_name = saved.about_cluster("run") if saved else ""
-    if cluster_name and cluster.run and cluster_name != cluster.run:
+    recorded_name = saved.about_cluster("run") if saved else ""
+    if recorded_name and cluster.name and recorded_name != cluster.name:
         raise UsageError(
-            f"the run used cluster {cluster_name}, not {cluster.run}",
-            hint=f"name it with --run {cluster_name}. If it is gone, only copies of its stores can tell: "
+            f"the run used cluster {recorded_name}, not {cluster.name}",
+            hint=f"name it with --cluster {recorded_name}. If it is gone, only copies of its stores can tell: "
             "rmqkit.artifacts.store.read_store reads them",
         )
     topics = set(saved.history.sent_to() if saved else ()) | ({topic} if topic else set())
@@ -228,7 +227,7 @@ def _check_same_cluster(cluster: Cluster, saved: SavedRun | None, topic: str | N
         return  # brokers and files are asked in any case
     if topics.isdisjoint(cluster_topics):
         examples = ", ".join(sorted(topics)[:_MAX_TOPICS_SHOWN]) + (", …" if len(topics) > _MAX_TOPICS_SHOWN else "")
-        where = cluster.run or cluster.namesrv_addr
+        where = cluster.name or cluster.namesrv_addr
         say(f"rmqkit: the NameServer of {where} knows none of the topics ({examples}): is this the right cluster?")
 
 

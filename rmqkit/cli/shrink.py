@@ -14,10 +14,10 @@ import typer
 from rmqkit.checks import Finding
 from rmqkit.cli.options import AsJson, BackendName, duration
 from rmqkit.cli.output import EXIT_INCONCLUSIVE, EXIT_OK, live, show_json, show_text, step_printer
-from rmqkit.cli.runs import recorded_run
+from rmqkit.cli.runs import read_replay_plan
 from rmqkit.errors import MachineError, RmqkitError, UsageError
 from rmqkit.faults import Schedule, Step
-from rmqkit.report import check
+from rmqkit.report import recheck_run
 
 Steps = tuple[Step, ...]
 
@@ -45,7 +45,7 @@ def shrink(
     if repeat < 1 or max_runs < 1:
         raise UsageError("--repeat and --max-runs must be positive", hint="for example --repeat 5 --max-runs 100")
     failure = _failure(directory)
-    recorded = recorded_run(directory, backend=backend)
+    recorded = read_replay_plan(directory, backend=backend)
     all_steps = recorded.schedule.steps
     folders = {all_steps: directory}
     step, deadline = step_printer(), time.monotonic() + max_time
@@ -93,7 +93,7 @@ def shrink(
 
 def _failure(directory: Path) -> Finding:
     """Return the reason for the verdict of a finished run. Raises UsageError if it passed or is incomplete."""
-    verdict = check(directory).verdict
+    verdict = recheck_run(directory).verdict
     if not (findings := [*verdict.violations, *verdict.doubts]):
         raise UsageError(f"{directory} {verdict.status}: there is no failure", hint="name a run that did not pass")
     if findings[0].kind == "incomplete":

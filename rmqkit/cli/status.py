@@ -27,13 +27,13 @@ from rmqkit.cluster.build import BUILD_INFO_PATH, BuildInfo
 from rmqkit.cluster.ownership import started_from
 from rmqkit.cluster.peers import discover, from_spec
 from rmqkit.cluster.security import access_for
-from rmqkit.cluster.status import ClusterStatus, PeerStatus, Positions, ask, ask_and_compare, refill_hint
+from rmqkit.cluster.status import ClusterStatus, LagTracker, PeerStatus, fetch_and_compare, fetch_status, refill_hint
 from rmqkit.errors import EngineError, NotFoundError, StoppedError, UsageError, printable
 from rmqkit.settings import Settings
-from rmqkit.spec.layout import LABEL_KEPT, LABEL_RUN, LABEL_SPEC, LABEL_STARTED_FROM, LABEL_VERSION
+from rmqkit.spec.layout import LABEL_CLUSTER, LABEL_KEPT, LABEL_SPEC, LABEL_STARTED_FROM, LABEL_VERSION
 from rmqkit.spec.spec import ClusterSpec
 from rmqkit.spec.timing import describe_timing
-from rmqkit.transport.connect import OPEN, split_addresses
+from rmqkit.transport.connect import NO_SECURITY, split_addresses
 from rmqkit.transport.pool import ChannelPool
 
 if TYPE_CHECKING:
@@ -54,7 +54,7 @@ def status(
     engine: Engines = None,
     watch: Annotated[bool, typer.Option("--watch", "-w", help="refresh every second until Ctrl-C")] = False,
     wide: Annotated[bool, typer.Option("--wide", help="show all columns of mqadmin clusterList")] = False,
-    list_runs: Annotated[bool, typer.Option("--list", help="list the running clusters of rmqkit")] = False,
+    list_clusters: Annotated[bool, typer.Option("--list", help="list the running clusters of rmqkit")] = False,
     as_json: AsJson = False,
 ) -> int:
     """Shows who leads according to the brokers, to Raft and to the NameServers. The exit code is 0 only if they agree,
@@ -63,7 +63,7 @@ def status(
     if as_json and watch:
         raise UsageError("--json and --watch do not go together", hint="run `rmqkit status --json` repeatedly")
     if spec is not None:
-        if watch or list_runs or (cluster.namesrv, cluster.run) != (None, None):
+        if watch or list_clusters or (cluster.namesrv, cluster.cluster_name) != (None, None):
             raise UsageError(
                 "with a cluster.yaml, status only takes --engine, --client-config, --wide and --json",
                 hint="to watch a deployment, name its NameServers: rmqkit status --namesrv host:port --watch",
@@ -71,8 +71,8 @@ def status(
         return _deployment_status(spec, engine, cluster, wide=wide, as_json=as_json)
     if engine:
         raise UsageError("--engine needs a cluster.yaml", hint="rmqkit status cluster.yaml --engine host=ssh://…")
-    if list_runs:
-        if watch or as_json or (cluster.namesrv, cluster.run) != (None, None):
+    if list_clusters:
+        if watch or as_json or (cluster.namesrv, cluster.cluster_name) != (None, None):
             raise UsageError("--list takes no other option", hint="rmqkit status --list")
         show([str(running) for running in running_clusters()] or ["no cluster of rmqkit is running"])
         return EXIT_OK
@@ -88,17 +88,17 @@ def _cluster_status(options: ClusterOptions, *, watch: bool, wide: bool, as_json
             pool = stack.enter_context(ChannelPool(access=access))
             members = discover(pool, nameservers)
         else:
-            running = choose_run(options.run)
+            running = choose_cluster(options.cluster_name)
             spec = ClusterSpec.from_json(running.spec_json)
-            pool = stack.enter_context(ChannelPool(access=access_for(spec) if access == OPEN else access))
+            pool = stack.enter_context(ChannelPool(access=access_for(spec) if access == NO_SECURITY else access))
             members, grpc_endpoint = from_spec(spec), spec.grpc_endpoint
             nameservers = [nameserver.address for nameserver in spec.nameservers]
         if watch:
-            positions = Positions()
-            return watch_status(lambda: positions.compared(ask(pool, members, nameservers)), wide=wide)
+            lag_tracker = LagTracker()
+            return watch_status(lambda: lag_tracker.mark_behind(fetch_status(pool, members, nameservers)), wide=wide)
         # Reading the build takes as long as the cluster's answers.
         pending_build = stack.enter_context(ThreadPoolExecutor()).submit(running.read_build) if running else None
-        result = ask_and_compare(lambda: ask(pool, members, nameservers))
+        result = fetch_and_compare(lambda: fetch_status(pool, members, nameservers))
         proxy_error = ""
         if grpc_endpoint:
             from rmqkit.cluster import readiness  # noqa: PLC0415 - most clusters have no proxy
@@ -144,7 +144,7 @@ class RunningCluster:
     process that owns them. ``read_build`` returns what the cluster was built from, or "" if that is unknown.
     """
 
-    run: str
+    name: str
     version: str
     spec_json: str
     started_from: str
@@ -152,7 +152,7 @@ class RunningCluster:
     read_build: Callable[[], str]
 
     def __str__(self) -> str:
-        return f"{self.run}  {self.version}  {self.started_from}".rstrip()
+        return f"{self.name}  {self.version}  {self.started_from}".rstrip()
 
 
 def docker_is_absent(settings: Settings) -> bool:
@@ -170,24 +170,29 @@ def running_clusters() -> list[RunningCluster]:
         except EngineError:
             if not clusters and not docker_is_absent(settings):
                 raise
-    return [clusters[run] for run in sorted(clusters)]
+    return [clusters[cluster_name] for cluster_name in sorted(clusters)]
 
 
 def _process_clusters(settings: Settings) -> dict[str, RunningCluster]:
     from rmqkit.cluster.backends import distribution, process  # noqa: PLC0415 - not needed with --namesrv
 
-    def read_build(record: process.RunRecord) -> str:
+    def read_build(record: process.ClusterRecord) -> str:
         try:
-            return str(process.run_info(record))
-        except FileNotFoundError:  # the run has just ended, and its distribution was replaced
+            return str(process.record_build_info(record))
+        except FileNotFoundError:  # the cluster has just ended, and its distribution was replaced
             return ""
 
     cache = distribution.Cache.at(settings.cache)
     return {
-        run.name: RunningCluster(
-            run.name, run.version, run.spec_json, run.owner.started_from, run.kept, partial(read_build, run)
+        record.name: RunningCluster(
+            record.name,
+            record.version,
+            record.spec_json,
+            record.owner.started_from,
+            record.kept,
+            partial(read_build, record),
         )
-        for folder, run in process.process_runs(cache)
+        for folder, record in process.cluster_records(cache)
         if process.supervisor_answers(folder)
     }
 
@@ -206,7 +211,7 @@ def _container_build(container: str) -> str:
 
 def _docker_clusters() -> dict[str, RunningCluster]:
     """Return the clusters in containers by name. Uses the docker command, because importing docker-py takes 0.3 s."""
-    labels = (LABEL_RUN, LABEL_VERSION, LABEL_SPEC, LABEL_STARTED_FROM, LABEL_KEPT)
+    labels = (LABEL_CLUSTER, LABEL_VERSION, LABEL_SPEC, LABEL_STARTED_FROM, LABEL_KEPT)
     template = "\t".join(["{{.ID}}", *(f'{{{{.Label "{name}"}}}}' for name in labels)])
     hint = "is Docker Engine installed and running? Or name a cluster with --namesrv host:port"
     try:
@@ -219,29 +224,29 @@ def _docker_clusters() -> dict[str, RunningCluster]:
         raise EngineError(f"the Docker engine refused: list containers: {result.stderr.strip()}", hint=hint)
     clusters: dict[str, RunningCluster] = {}
     for line in result.stdout.splitlines():
-        container, run, version, spec, origin, kept = line.split("\t")
+        container, cluster_name, version, spec, origin, kept = line.split("\t")
         build = partial(_container_build, container)
-        clusters.setdefault(run, RunningCluster(run, version, spec, origin, kept == "yes", build))
+        clusters.setdefault(cluster_name, RunningCluster(cluster_name, version, spec, origin, kept == "yes", build))
     return clusters
 
 
-def choose_run(run: str | None, *, question: str = "") -> RunningCluster:
+def choose_cluster(cluster_name: str | None, *, question: str = "") -> RunningCluster:
     """Return the running cluster of that name, or else the only one that the user started from this folder.
 
     A cluster that was not named is announced, with ``question`` on a terminal. Raises NotFoundError, which lists the
     running clusters.
     """
     clusters = running_clusters()
-    names = ", ".join(cluster.run for cluster in clusters)
-    if run is not None:
+    names = ", ".join(cluster.name for cluster in clusters)
+    if cluster_name is not None:
         for cluster in clusters:
-            if cluster.run == run:
+            if cluster.name == cluster_name:
                 return cluster
         hint = f"running clusters: {names}" if names else "no cluster is running: start one with `rmqkit up`"
-        raise NotFoundError(f"there is no running cluster {run!r}", hint=hint)
+        raise NotFoundError(f"there is no running cluster {cluster_name!r}", hint=hint)
     candidates = started_here((cluster, cluster.started_from, cluster.kept) for cluster in clusters)
     if len(candidates) == 1:
-        announce(candidates[0].run, question=question)
+        announce(candidates[0].name, question=question)
         return candidates[0]
     if not clusters:
         raise NotFoundError(
@@ -253,7 +258,7 @@ def choose_run(run: str | None, *, question: str = "") -> RunningCluster:
     raise NotFoundError(
         f"{count} started by you from this folder",
         details=[str(cluster) for cluster in candidates or clusters],
-        hint="name one: --run NAME, or rmqkit down NAME",
+        hint="name one: --cluster NAME, or rmqkit down NAME",
     )
 
 
@@ -267,12 +272,12 @@ def started_here(clusters: Iterable[tuple[T, str, bool]]) -> list[T]:
     return [cluster for cluster, kept in candidates if kept] or [cluster for cluster, _ in candidates]
 
 
-def announce(run: str, *, question: str = "") -> None:
+def announce(cluster_name: str, *, question: str = "") -> None:
     """Print which cluster a command has chosen by itself, and on a terminal ask the ``question``, if there is one.
 
     Raises StoppedError if the answer is no.
     """
-    say(f"cluster {run}, which you started from this folder")
+    say(f"cluster {cluster_name}, which you started from this folder")
     if question:
         confirm(question)
 
@@ -396,7 +401,7 @@ def view_lines(status: ClusterStatus) -> list[str]:
 
 
 def watch_status(
-    ask: Callable[[], ClusterStatus],
+    fetch: Callable[[], ClusterStatus],
     *,
     pause: Callable[[float], None] = time.sleep,
     console: Console | None = None,
@@ -409,7 +414,7 @@ def watch_status(
     status: ClusterStatus | None = None
     try:
         with _open_display(console, wide=wide) as display:
-            while display(status := ask()):
+            while display(status := fetch()):
                 pause(WATCH_INTERVAL_S)
     except KeyboardInterrupt:
         if status is None:

@@ -10,10 +10,10 @@ from typing import Any, Final
 from rmqkit.errors import UsageError
 from rmqkit.protocol.frames import Credentials, Secret
 from rmqkit.settings import Settings
-from rmqkit.transport.connect import Access, Tls, Verify
+from rmqkit.transport.connect import ClientSecurity, Tls, TlsVerification
 
 
-def access_of(settings: Settings) -> Access:
+def access_of(settings: Settings) -> ClientSecurity:
     """Return the credentials and TLS options of these settings.
 
     Raises :class:`UsageError` for a file that cannot be used.
@@ -37,13 +37,13 @@ def access_of(settings: Settings) -> Access:
     )
 
 
-def _build_access(values: Mapping[str, Any]) -> Access:
-    """Create an :class:`Access` from settings by name. Any setting of TLS enables TLS, unless ``tls`` is False."""
+def _build_access(values: Mapping[str, Any]) -> ClientSecurity:
+    """Create a :class:`ClientSecurity` from settings by name. Any TLS setting enables TLS, unless ``tls`` is False."""
     tls = {name: value for name, value in values.items() if value is not None}
     access_key, secret_key = tls.pop("access_key", ""), tls.pop("secret_key", "")
     token, enabled = tls.pop("security_token", ""), tls.pop("tls", bool(tls))
     credentials = Credentials(access_key, Secret(secret_key), Secret(token)) if access_key and secret_key else None
-    return Access(credentials=credentials, tls=Tls(**tls) if enabled else None)
+    return ClientSecurity(credentials=credentials, tls=Tls(**tls) if enabled else None)
 
 
 SETTINGS: Final[Mapping[str, str]] = {
@@ -67,7 +67,7 @@ _LINE: Final = re.compile(r"([^=:]*)([=:]?)(.*)", re.DOTALL)
 _QUOTED: Final = re.compile(r"""(?P<mark>["'])(?P<text>.*?)(?P=mark)(\s+#.*)?""")
 
 
-def read_client_config(path: Path) -> Access:
+def read_client_config(path: Path) -> ClientSecurity:
     """Read a client configuration: ``name=value`` or ``name: value`` on each line, as in RocketMQ's conf/tools.yml.
 
     Relative paths are relative to the file's folder. Raises :class:`UsageError` that names the file and the line, but
@@ -107,7 +107,7 @@ def _parse_value(setting: str, text: str, location: str, folder: Path) -> Any:
         flag = _FLAGS.get(text.lower())
         if flag is None:
             raise UsageError(f"{location}: {text!r} is neither true nor false", hint="write true or false")
-        return flag if setting == "tls" else Verify.CA if flag else Verify.NONE
+        return flag if setting == "tls" else TlsVerification.CA if flag else TlsVerification.NONE
     if setting == "key_password":
         return Secret(text)
     if setting not in ("ca", "certificate", "key"):

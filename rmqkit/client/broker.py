@@ -98,11 +98,11 @@ class BrokerClient(ServerClient):
 
     def runtime_info(self) -> RuntimeInfo:
         """Return the broker's version, positions and rates (request 28)."""
-        return RuntimeInfo(bodies.parse_kv_table(self._ask(RequestCode.GET_BROKER_RUNTIME_INFO).body))
+        return RuntimeInfo(bodies.parse_kv_table(self._request(RequestCode.GET_BROKER_RUNTIME_INFO).body))
 
     def config(self) -> Mapping[str, str]:
         """Return the broker's live configuration (request 26). brokerId and brokerRole are its current role."""
-        body = self._ask(RequestCode.GET_BROKER_CONFIG).body
+        body = self._request(RequestCode.GET_BROKER_CONFIG).body
         try:
             return bodies.parse_properties(body.decode())
         except UnicodeDecodeError as error:
@@ -119,7 +119,7 @@ class BrokerClient(ServerClient):
         The broker reads the values as ``java.util.Properties``, so backslashes must be doubled.
         """
         body = "".join(f"{name}={value}\n" for name, value in values.items())
-        self._ask(RequestCode.UPDATE_BROKER_CONFIG, body=body.encode())
+        self._request(RequestCode.UPDATE_BROKER_CONFIG, body=body.encode())
 
     # -- Topics
 
@@ -138,7 +138,7 @@ class BrokerClient(ServerClient):
             raise UsageError(f"message_type is {message_type!r}", hint=f"use one of {', '.join(MESSAGE_TYPES)}")
         perm = bodies.READ_PERMISSION | bodies.WRITE_PERMISSION
         deadline = Deadline.after(self._timeout_s)
-        self._ask(
+        self._request(
             RequestCode.UPDATE_AND_CREATE_TOPIC,
             topic=name,
             defaultTopic=TEMPLATE_TOPIC,
@@ -168,15 +168,15 @@ class BrokerClient(ServerClient):
 
     def delete_topic(self, name: str) -> None:
         """Delete a topic on this broker only. The other replicas keep their queues."""
-        self._ask(RequestCode.DELETE_TOPIC_IN_BROKER, topic=name)
+        self._request(RequestCode.DELETE_TOPIC_IN_BROKER, topic=name)
 
     def topic_configs(self) -> Mapping[str, TopicConfig]:
         """Return all topics of this broker by name."""
-        return bodies.parse_topic_configs(self._ask(RequestCode.GET_ALL_TOPIC_CONFIG).body)
+        return bodies.parse_topic_configs(self._request(RequestCode.GET_ALL_TOPIC_CONFIG).body)
 
     def topic_stats(self, topic: str) -> Mapping[int, QueueRange]:
         """Return the offsets of each queue of ``topic`` on this broker."""
-        return bodies.parse_topic_stats(self._ask(RequestCode.GET_TOPIC_STATS_INFO, topic=topic).body)
+        return bodies.parse_topic_stats(self._request(RequestCode.GET_TOPIC_STATS_INFO, topic=topic).body)
 
     def max_offset(self, topic: str, queue_id: int) -> int:
         """Return the offset that the next message of the queue will get. Only committed messages count."""
@@ -191,26 +191,26 @@ class BrokerClient(ServerClient):
 
         0 means that the entry is empty, which only damage can cause.
         """
-        answer = self._ask(RequestCode.QUERY_CONSUME_QUEUE, topic=topic, queueId=queue_id, index=start, count=count)
+        answer = self._request(RequestCode.QUERY_CONSUME_QUEUE, topic=topic, queueId=queue_id, index=start, count=count)
         return bodies.parse_queue_entries(answer.body)
 
     # -- Consumers
 
     def subscription_groups(self) -> tuple[str, ...]:
         """Return the names of all consumer groups of this broker."""
-        return bodies.parse_subscription_groups(self._ask(RequestCode.GET_ALL_SUBSCRIPTIONGROUP_CONFIG).body)
+        return bodies.parse_subscription_groups(self._request(RequestCode.GET_ALL_SUBSCRIPTIONGROUP_CONFIG).body)
 
     def delete_subscription_group(self, name: str) -> None:
         """Delete a consumer group on this broker only. From 4.9 on, this also deletes its committed offsets."""
-        self._ask(RequestCode.DELETE_SUBSCRIPTIONGROUP, groupName=name, cleanOffset="true")
+        self._request(RequestCode.DELETE_SUBSCRIPTIONGROUP, groupName=name, cleanOffset="true")
 
     def consumer_offsets(self) -> Mapping[tuple[str, str], Mapping[int, int]]:
         """Return all committed offsets of this broker: (topic, group) to queue id to offset."""
-        return bodies.parse_consumer_offsets(self._ask(RequestCode.GET_ALL_CONSUMER_OFFSET).body)
+        return bodies.parse_consumer_offsets(self._request(RequestCode.GET_ALL_CONSUMER_OFFSET).body)
 
     def query_consumer_offset(self, topic: str, queue_id: int, *, group: str) -> int | None:
         """Return the committed offset, or None if there is none."""
-        answer = self._ask(
+        answer = self._request(
             RequestCode.QUERY_CONSUMER_OFFSET,
             accept=(ResponseCode.QUERY_NOT_FOUND,),
             consumerGroup=group,
@@ -225,7 +225,7 @@ class BrokerClient(ServerClient):
 
     def update_consumer_offset(self, topic: str, queue_id: int, offset: int, *, group: str) -> None:
         """Commit an offset. A follower accepts it, too, but loses it when it next copies from its leader."""
-        self._ask(
+        self._request(
             RequestCode.UPDATE_CONSUMER_OFFSET,
             consumerGroup=group,
             topic=topic,
@@ -238,7 +238,7 @@ class BrokerClient(ServerClient):
 
         A client id occurs once for each of its connections.
         """
-        answer = self._ask(
+        answer = self._request(
             RequestCode.GET_CONSUMER_LIST_BY_GROUP, accept=(ResponseCode.SYSTEM_ERROR,), consumerGroup=group
         )
         if answer.code == ResponseCode.SUCCESS:
@@ -249,7 +249,7 @@ class BrokerClient(ServerClient):
 
     def consumer_connections(self, group: str) -> ConsumerConnections | None:
         """Return the members and subscriptions of ``group`` on this broker, or None if no member is online."""
-        answer = self._ask(
+        answer = self._request(
             RequestCode.GET_CONSUMER_CONNECTION_LIST, accept=(ResponseCode.CONSUMER_NOT_ONLINE,), consumerGroup=group
         )
         return (
@@ -263,7 +263,7 @@ class BrokerClient(ServerClient):
         leaves out topics that the online members do not subscribe to.
         """
         return bodies.parse_consume_stats(
-            self._ask(RequestCode.GET_CONSUME_STATS, consumerGroup=group, topic=topic).body
+            self._request(RequestCode.GET_CONSUME_STATS, consumerGroup=group, topic=topic).body
         )
 
     def check_subscription(self, client_id: str, group: str, subscription: Mapping[str, object]) -> None:
@@ -272,7 +272,7 @@ class BrokerClient(ServerClient):
         It refuses invalid SQL92 expressions, and all of them if SQL92 is disabled.
         """
         body = {"clientId": client_id, "group": group, "subscriptionData": subscription}
-        self._ask(RequestCode.CHECK_CLIENT_CONFIG, body=json.dumps(body).encode())
+        self._request(RequestCode.CHECK_CLIENT_CONFIG, body=json.dumps(body).encode())
 
     def send_back(self, message: StoredMessage, *, group: str, delay_level: int = 0, max_times: int = 16) -> None:
         """Return a message to ``group``, which receives it again, or to its dead letters after ``max_times`` attempts.
@@ -281,7 +281,7 @@ class BrokerClient(ServerClient):
         message a dead letter immediately. The broker finds the message by its position in the log, which is the same on
         every replica.
         """
-        self._ask(
+        self._request(
             RequestCode.CONSUMER_SEND_MSG_BACK,
             offset=message.physical_offset,
             group=group,
@@ -296,7 +296,7 @@ class BrokerClient(ServerClient):
 
     def view_message(self, physical_offset: int) -> StoredMessage:
         """Return the message at a byte position below the log's committed position. Raises RemoteError if none is."""
-        answer = self._ask(RequestCode.VIEW_MESSAGE_BY_ID, offset=physical_offset)
+        answer = self._request(RequestCode.VIEW_MESSAGE_BY_ID, offset=physical_offset)
         messages = decode_messages(answer.body)
         if len(messages) != 1:
             raise WireError(f"{self.address} answered {len(messages)} messages for position {physical_offset}")
@@ -311,7 +311,7 @@ class BrokerClient(ServerClient):
         in the broker's index are filtered out. The index is written shortly after the message, and may lack messages
         after a restart (rocketmq #7477).
         """
-        answer = self._ask(
+        answer = self._request(
             RequestCode.QUERY_MESSAGE,
             accept=(ResponseCode.QUERY_NOT_FOUND,),
             topic=topic,
@@ -332,7 +332,7 @@ class BrokerClient(ServerClient):
         return tuple(sorted(by_position.values(), key=lambda message: (message.store_ms, message.physical_offset)))
 
     def _offset(self, code: RequestCode, topic: str, queue_id: int) -> int:
-        answer = self._ask(code, topic=topic, queueId=queue_id)
+        answer = self._request(code, topic=topic, queueId=queue_id)
         return header_int(answer, "offset", address=self.address)
 
 
@@ -388,7 +388,7 @@ class Capabilities:
         facts = self._facts.get(address)
         if facts is None:
             try:
-                facts = self._facts[address] = self._ask(address)
+                facts = self._facts[address] = self._fetch_facts(address)
             except (TransportError, RemoteError, WireError):
                 return None
         return facts
@@ -397,7 +397,7 @@ class Capabilities:
         """Request the facts again when they are next needed: another version may run at this address now."""
         self._facts.pop(address, None)
 
-    def _ask(self, address: str) -> BrokerFacts:
+    def _fetch_facts(self, address: str) -> BrokerFacts:
         broker = BrokerClient(self._pool, address, timeout_s=self._timeout_s)
         text, config = broker.runtime_info().version, broker.config()
         version = re.match(r"V?(\d+)[._](\d+)[._](\d+)", text)  # such as V4_9_8

@@ -32,15 +32,15 @@ from rmqkit.client.message import RETRY_PREFIX, MessageQueue, retry_topic
 from rmqkit.client.nameserver import Routes
 from rmqkit.client.pull import (
     FIRST,
-    Begin,
     PullResult,
     PullStatus,
+    StartPosition,
     filter_by_tags,
     first_offset,
     parse_pull_result,
     pull_command,
 )
-from rmqkit.client.request import ask_each
+from rmqkit.client.request import request_all
 from rmqkit.errors import (
     ClusterError,
     DamagedMessageError,
@@ -56,7 +56,7 @@ from rmqkit.protocol.codes import RequestCode, ResponseCode
 from rmqkit.protocol.frames import Command
 from rmqkit.protocol.messages import StoredMessage
 from rmqkit.transport.channel import Channel, Ticket, read_any
-from rmqkit.transport.connect import OPEN, Access
+from rmqkit.transport.connect import NO_SECURITY, ClientSecurity
 from rmqkit.transport.pool import ChannelPool
 from rmqkit.waiting import Deadline
 
@@ -84,7 +84,7 @@ RETRY_TOPIC = "RETRY_TOPIC"
 
 
 @dataclass(frozen=True, slots=True)
-class Jump:
+class OffsetJump:
     """A place where the consumer did not continue with the next offset of a queue.
 
     It skipped offsets for which the broker has no messages, or went back.
@@ -250,7 +250,7 @@ class GroupConsumer:
     every 10 s.
 
     ``begin`` is where to start in queues without a committed offset (:data:`~rmqkit.client.pull.FIRST`, ``LAST``,
-    ``Begin.at(time)``). Queues that appear later are read from their start.
+    ``StartPosition.at(time)``). Queues that appear later are read from their start.
 
     A message that was sent back ``max_reconsume_times`` times goes to the dead letters, ``%DLQ%`` + group. After a
     failure, the consumer looks for the new leader. :meth:`poll` raises the error if a queue cannot be pulled for longer
@@ -268,14 +268,14 @@ class GroupConsumer:
         *,
         group: str,
         topics: Mapping[str, str | Sql92],
-        begin: Begin = FIRST,
+        begin: StartPosition = FIRST,
         auto_commit: bool = True,
         max_reconsume_times: int = 16,
         buffer_messages: int = 1024,
         timeout_s: float = 3.0,
         join_timeout_s: float = 15.0,
         give_up_s: float = 30.0,
-        access: Access = OPEN,
+        access: ClientSecurity = NO_SECURITY,
     ) -> None:
         check_group(group)
         subscriptions = (*parse_subscriptions(topics), Subscription(retry_topic(group)))
@@ -307,7 +307,7 @@ class GroupConsumer:
         # The other values are only ever replaced as a whole.
         self._lock = threading.Lock()
         self._states: dict[MessageQueue, QueueState] = {}
-        self._jumps: list[Jump] = []
+        self._jumps: list[OffsetJump] = []
         self._masters: Mapping[str, str] = {}  # by broker name
         self._registered: dict[str, Channel] = {}  # by address: the connection over which a broker got our heartbeat
         self._arrived = threading.Condition(self._lock)  # notified when messages arrive or the consumer ends
@@ -396,7 +396,7 @@ class GroupConsumer:
             if threads:
                 self._membership_thread.join(deadline.left_s)
             errors = self._commit(tuple(self._states.values()))
-            self._ask_all(unregister_command(self.client_id, consumerGroup=self.group))
+            self._request_all(unregister_command(self.client_id, consumerGroup=self.group))
         finally:
             self._pool.close()
         for thread in threads:
@@ -544,7 +544,7 @@ class GroupConsumer:
             return {queue: state.position for queue, state in self._states.items()}
 
     @property
-    def jumps(self) -> tuple[Jump, ...]:
+    def jumps(self) -> tuple[OffsetJump, ...]:
         """Where the consumer skipped offsets or went back, for example after retention or a reset by an operator."""
         return tuple(self._jumps)
 
@@ -689,7 +689,7 @@ class GroupConsumer:
         else:
             is_complete = result.status is not PullStatus.OFFSET_MOVED and reason in ("NO_MATCHED_MESSAGE", "")
         if not is_complete:
-            self._jumps.append(Jump(state.queue, start, end, address, reason))
+            self._jumps.append(OffsetJump(state.queue, start, end, address, reason))
         state.add_batch(end, self._deliverable(messages, subscription), result.size)
         self._arrived.notify()
 
@@ -709,7 +709,7 @@ class GroupConsumer:
         now = time.monotonic()
         state.back_since = state.back_since or now
         if result.remark == "OFFSET_RESET" or now - state.back_since > _BACK_AFTER_S:
-            self._jumps.append(Jump(state.queue, state.pull_offset, result.next_offset, address, result.remark))
+            self._jumps.append(OffsetJump(state.queue, state.pull_offset, result.next_offset, address, result.remark))
             state.move_to(result.next_offset)
             state.back_since = None
             return
@@ -846,7 +846,7 @@ class GroupConsumer:
             self.client_id, consumer_group=self.group, subscriptions=tuple(self._subscriptions.values())
         )
         problem: RmqkitError | None = None
-        for address, result in self._ask_all(command).items():
+        for address, result in self._request_all(command).items():
             if isinstance(result, Ticket):
                 self._registered[address] = result.channel
                 self._silent_masters.discard(address)
@@ -856,9 +856,9 @@ class GroupConsumer:
         if problem is not None:
             raise problem
 
-    def _ask_all(self, command: Command) -> dict[str, Ticket | RmqkitError]:
+    def _request_all(self, command: Command) -> dict[str, Ticket | RmqkitError]:
         requests = {address: (address, command) for address in self._addresses}
-        return ask_each(self._pool, requests, timeout_s=self._timeout_s)
+        return request_all(self._pool, requests, timeout_s=self._timeout_s)
 
     def _rebalance(self) -> None:
         """Release the queues of other members, then take over new ones."""
@@ -932,7 +932,7 @@ class GroupConsumer:
                 }
                 command = Command.request(RequestCode.UPDATE_CONSUMER_OFFSET, ext=ext)
                 requests[state] = masters[queue.broker_name], command
-            for state, result in ask_each(self._pool, requests, timeout_s=self._timeout_s).items():
+            for state, result in request_all(self._pool, requests, timeout_s=self._timeout_s).items():
                 if isinstance(result, RmqkitError):
                     errors[state.queue] = result
                 elif self._masters is masters:  # a new master needs its own commit

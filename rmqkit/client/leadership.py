@@ -11,7 +11,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from rmqkit.client.request import ask, refusal_error
+from rmqkit.client.request import refusal_error, send_request
 from rmqkit.errors import RemoteError, RmqkitError, UsageError
 from rmqkit.protocol.bodies import RaftAnswer, parse_json, parse_raft_answer
 from rmqkit.protocol.codes import DLedgerCode, DLedgerResponseCode, RequestCode, dledger_name, request_name
@@ -42,7 +42,7 @@ class RaftClient:
 
         A leader that was paused or is cut off continues to name itself for 6 s.
         """
-        return self._ask(DLedgerCode.METADATA, expect=DLedgerResponseCode.SUCCESS)
+        return self._request(DLedgerCode.METADATA, expect=DLedgerResponseCode.SUCCESS)
 
     def term(self, *, other_peer_id: str) -> int:
         """Return the peer's current term, from its refusal of an outdated heartbeat. This changes nothing on the peer.
@@ -53,7 +53,7 @@ class RaftClient:
             raise UsageError(
                 f"other_peer_id is {other_peer_id!r}, the peer itself", hint="name another peer of the group"
             )
-        answer = self._ask(
+        answer = self._request(
             DLedgerCode.HEART_BEAT,
             expect=DLedgerResponseCode.EXPIRED_TERM,
             localId=other_peer_id,
@@ -69,7 +69,7 @@ class RaftClient:
         term, or the other peer is 1,000 entries behind) or the other one. Raises RequestTimeoutError before dledger 0.2
         (RocketMQ 4.8.0), which does not answer this request. Source: DLedgerServer.handleLeadershipTransfer of 0.3.1.2.
         """
-        self._ask(
+        self._request(
             DLedgerCode.LEADERSHIP_TRANSFER,
             expect=DLedgerResponseCode.SUCCESS,
             transferId=self.peer_id,
@@ -77,7 +77,7 @@ class RaftClient:
             term=term,
         )
 
-    def _ask(self, code: DLedgerCode, *, expect: DLedgerResponseCode, **fields: object) -> RaftAnswer:
+    def _request(self, code: DLedgerCode, *, expect: DLedgerResponseCode, **fields: object) -> RaftAnswer:
         body = json.dumps({"group": self.group, "remoteId": self.peer_id, **fields}).encode()
         request = Command.request(code, body=body)
         frame = self._pool.request(self.address, request, timeout_s=self._timeout_s)
@@ -144,7 +144,7 @@ class ControllerClient:
 
     def state(self, group: str) -> SyncState:
         """Return the master of ``group`` and its replicas. Both are empty if none of its brokers has registered."""
-        answer = self._ask(RequestCode.CONTROLLER_GET_SYNC_STATE_DATA, body=json.dumps([group]).encode())
+        answer = self._request(RequestCode.CONTROLLER_GET_SYNC_STATE_DATA, body=json.dumps([group]).encode())
         body = parse_json(answer.body)
         info = body.get("replicasInfoTable", {}).get(group)
         if info is None:
@@ -159,14 +159,14 @@ class ControllerClient:
 
     def leader(self) -> str:
         """Return the address of the controller that leads the others; "" if the one that answers knows of none."""
-        return self._ask(RequestCode.CONTROLLER_GET_METADATA_INFO).ext.get("controllerLeaderAddress") or ""
+        return self._request(RequestCode.CONTROLLER_GET_METADATA_INFO).ext.get("controllerLeaderAddress") or ""
 
     def elect(self, group: str, number: int, *, cluster: str) -> None:
         """Make the broker with this number the master of its group (request 1002, as ``mqadmin electMaster`` does).
 
         Raises RemoteError if the broker is not in the SyncStateSet.
         """
-        self._ask(
+        self._request(
             RequestCode.CONTROLLER_ELECT_MASTER,
             clusterName=cluster,
             brokerName=group,
@@ -174,11 +174,11 @@ class ControllerClient:
             designateElect="true",
         )
 
-    def _ask(self, code: RequestCode, *, body: bytes = b"", **ext: object) -> Command:
+    def _request(self, code: RequestCode, *, body: bytes = b"", **ext: object) -> Command:
         errors: list[RmqkitError] = []
         for address in self._addresses:
             try:
-                return ask(self._pool, address, code, ext=ext, body=body, timeout_s=self._timeout_s)
+                return send_request(self._pool, address, code, ext=ext, body=body, timeout_s=self._timeout_s)
             except RmqkitError as error:
                 if isinstance(error, RemoteError) and error.code != NOT_LEADING:
                     raise

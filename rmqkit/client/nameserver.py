@@ -20,11 +20,11 @@ class NameServerClient(ServerClient):
 
     def cluster_info(self) -> ClusterInfo:
         """Return all registered clusters and broker groups. Empty if nothing has registered."""
-        return parse_cluster_info(self._ask(RequestCode.GET_BROKER_CLUSTER_INFO).body)
+        return parse_cluster_info(self._request(RequestCode.GET_BROKER_CLUSTER_INFO).body)
 
     def topic_route(self, topic: str) -> TopicRoute:
         """Return the route of ``topic``. Raises :class:`NotFoundError` if this NameServer has none."""
-        answer = self._ask(
+        answer = self._request(
             RequestCode.GET_ROUTEINTO_BY_TOPIC,
             accept=(ResponseCode.TOPIC_NOT_EXIST,),
             topic=topic,
@@ -40,11 +40,11 @@ class NameServerClient(ServerClient):
 
     def topics(self) -> tuple[str, ...]:
         """Return the names of all topics, including system topics."""
-        return parse_topic_list(self._ask(RequestCode.GET_ALL_TOPIC_LIST_FROM_NAMESERVER).body)
+        return parse_topic_list(self._request(RequestCode.GET_ALL_TOPIC_LIST_FROM_NAMESERVER).body)
 
     def delete_topic(self, topic: str) -> None:
         """Delete the route of ``topic``. A master that has the topic restores the route at its next registration."""
-        self._ask(RequestCode.DELETE_TOPIC_IN_NAMESRV, topic=topic)
+        self._request(RequestCode.DELETE_TOPIC_IN_NAMESRV, topic=topic)
 
 
 SECOND_OPINION_S: Final = 0.3

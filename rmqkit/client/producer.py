@@ -197,7 +197,7 @@ Place = tuple[str, int]
 """A queue: broker name and queue id."""
 
 
-def first_turn() -> int:
+def random_queue_index() -> int:
     """Return a random start for the round robin over the queues, as in Java's clients (ThreadLocalIndex).
 
     Otherwise, many short-lived producers would all send to the first queue.
@@ -229,7 +229,7 @@ class TopicTargets:
                 target = QueueTarget.of(broker.master, topic=topic, queue_id=number, group=group, broker_name=name)
                 self._by_place[name, number] = target
         self._targets = tuple(self._by_place.values())
-        self.turn: Iterator[int] = itertools.count(first_turn()) if before is None else before.turn
+        self.turn: Iterator[int] = itertools.count(random_queue_index()) if before is None else before.turn
 
     def choose(
         self, *, queue_id: int | None = None, sharding_key: str = "", avoid: str = ""
@@ -606,7 +606,7 @@ class PipelinedProducer:
         self.flush()
 
     @property
-    def under_way(self) -> int:
+    def in_flight(self) -> int:
         """Number of messages whose outcome was not reported yet."""
         return sum(map(len, self._unwritten.values())) + len(self._in_flight) + len(self._outcomes)
 
@@ -615,7 +615,7 @@ class PipelinedProducer:
 
         Problems of the cluster are outcomes. Raises :class:`UsageError` for a mistake of the caller.
         """
-        while self.under_way >= self._window:
+        while self.in_flight >= self._window:
             self._write_all()
             self._report(_POLL_S)
         target = self._selector.choose(message, queue_id)
@@ -636,17 +636,17 @@ class PipelinedProducer:
         Returns the number of messages still in flight, as soon as there was an outcome or nothing is in flight.
         """
         end = time.monotonic() + timeout_s
-        before = self.under_way
+        before = self.in_flight
         self._write_all()
         while True:
             self._report(max(min(end - time.monotonic(), _POLL_S * 10), 0.0))
-            left = self.under_way
+            left = self.in_flight
             if left < before or not left or time.monotonic() >= end:
                 return left
 
     def flush(self) -> None:
         """Write the collected requests and wait for all outcomes, up to ``timeout_s`` seconds for each message."""
-        while self.under_way:
+        while self.in_flight:
             self._write_all()
             self._report(_POLL_S)
 

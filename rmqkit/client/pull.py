@@ -79,7 +79,7 @@ class PullResult:
 
 
 @dataclass(frozen=True, slots=True)
-class Gap:
+class OffsetGap:
     """Offsets from ``start`` to before ``end`` for which the peer at ``address`` returned no message.
 
     In a healthy queue, every offset has a message, even after a failover: a DLedger leader increments a queue's offset
@@ -105,7 +105,7 @@ class Gap:
         return f"{self.address} shows no message of {self.topic} queue {self.queue_id} at {offsets}"
 
 
-def _raise_gap(gap: Gap) -> None:
+def _raise_gap(gap: OffsetGap) -> None:
     raise ClusterError(str(gap), hint="the peer's consume queue or log is damaged; pass on_gap to continue reading")
 
 
@@ -178,8 +178,8 @@ def parse_pull_result(address: str, answer: Command) -> PullResult:
     )
 
 
-def retry_until_copied(ask: Callable[[], T]) -> T:
-    """Return the result of ``ask``, repeating it for up to 3 s while the peer says that the topic does not exist.
+def retry_until_copied(fetch: Callable[[], T]) -> T:
+    """Return the result of ``fetch``, repeating it for up to 3 s while the peer says that the topic does not exist.
 
     A follower of 5.3.2 to 5.4.0 has no topics for half a second whenever it copies them from its leader, every 10 s
     (SlaveSynchronize.syncTopicConfig, rocketmq #9984).
@@ -187,7 +187,7 @@ def retry_until_copied(ask: Callable[[], T]) -> T:
     deadline = Deadline.after(COPYING_S)
     while True:
         try:
-            return ask()
+            return fetch()
         except RemoteError as error:
             if error.code != ResponseCode.TOPIC_NOT_EXIST or deadline.passed:
                 raise
@@ -212,7 +212,7 @@ def read_queue(
     start: int | None = None,
     end: int | None = None,
     timeout_s: float = 5.0,
-    on_gap: Callable[[Gap], None] = _raise_gap,
+    on_gap: Callable[[OffsetGap], None] = _raise_gap,
 ) -> Iterator[StoredMessage]:
     """Read the messages of one queue from the peer at ``address``, from ``start`` to before ``end``.
 
@@ -227,7 +227,12 @@ def read_queue(
 
 
 def read_topic_from(
-    pool: ChannelPool, address: str, topic: str, *, timeout_s: float = 5.0, on_gap: Callable[[Gap], None] = _raise_gap
+    pool: ChannelPool,
+    address: str,
+    topic: str,
+    *,
+    timeout_s: float = 5.0,
+    on_gap: Callable[[OffsetGap], None] = _raise_gap,
 ) -> Iterator[StoredMessage]:
     """Read all messages of ``topic`` that the peer at ``address`` has now, queue by queue.
 
@@ -250,7 +255,7 @@ def _read(
     offsets: QueueRange,
     *,
     timeout_s: float,
-    on_gap: Callable[[Gap], None],
+    on_gap: Callable[[OffsetGap], None],
 ) -> Iterator[StoredMessage]:
     # The next offset to pull, and the offset of the next message. They differ only if the peer skips offsets.
     offset = expected = max(offsets.min_offset, 0)
@@ -261,7 +266,7 @@ def _read(
 
     def report_gap(gap_end: int) -> None:
         if expected < gap_end:
-            on_gap(Gap(address, topic, queue_id, expected, gap_end))
+            on_gap(OffsetGap(address, topic, queue_id, expected, gap_end))
 
     def advance() -> PullResult | Pending:
         result = _pull_past_damage(partial(pull, offset=offset), offset, sizes=partial(sizes, offset))
@@ -291,7 +296,7 @@ def _read(
             yield message
         if result.damage:
             report_gap(offset)
-            on_gap(Gap(address, topic, queue_id, offset, offset + 1, result.damage))
+            on_gap(OffsetGap(address, topic, queue_id, offset, offset + 1, result.damage))
             expected = offset + 1
         offset = max(result.next_offset, offset + len(result.messages))
     report_gap(end)
@@ -330,14 +335,14 @@ def _pull_past_damage(
 
 
 @dataclass(frozen=True, slots=True)
-class Begin:
+class StartPosition:
     """Where a group without a committed offset starts: :data:`FIRST`, :data:`LAST`, or :meth:`at` a time."""
 
     kind: str
     timestamp_ms: int = 0
 
     @classmethod
-    def at(cls, when: datetime | int) -> Begin:
+    def at(cls, when: datetime | int) -> StartPosition:
         """Start at the first message stored at ``when`` or later: an aware datetime or milliseconds since the epoch."""
         if isinstance(when, datetime):
             if when.tzinfo is None:
@@ -348,11 +353,11 @@ class Begin:
         return cls("timestamp", when)
 
 
-FIRST = Begin("first")
-LAST = Begin("last")
+FIRST = StartPosition("first")
+LAST = StartPosition("last")
 
 
-def first_offset(broker: BrokerClient, pool: ChannelPool, queue: MessageQueue, begin: Begin) -> int:
+def first_offset(broker: BrokerClient, pool: ChannelPool, queue: MessageQueue, begin: StartPosition) -> int:
     """Return the offset at which a group without a committed one starts (RebalancePushImpl.computePullFromWhere)."""
     first = max(broker.min_offset(queue.topic, queue.queue_id), 0)
     if begin == FIRST:

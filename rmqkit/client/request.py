@@ -22,7 +22,7 @@ _ACCESS_REFUSED = re.compile(r"^\S*(AclException|AuthenticationException|Authori
 
 
 @dataclass(frozen=True, slots=True)
-class AccessError:
+class AclErrorPattern:
     """An error of access control: a pattern for the broker's remark, the reason in one line, and a hint."""
 
     remark: str
@@ -30,37 +30,37 @@ class AccessError:
     hint: str
 
 
-ACCESS_ERRORS: tuple[AccessError, ...] = (
-    AccessError(
+ACCESS_ERRORS: tuple[AclErrorPattern, ...] = (
+    AclErrorPattern(
         r"No accessKey is configured",
         "the broker requires a signature, and the request has none",
         "give an account of its plain_acl.yml: --client-config FILE, or RMQKIT_ACCESS_KEY and RMQKIT_SECRET_KEY,"
-        " or Access(credentials=…)",
+        " or ClientSecurity(credentials=…)",
     ),
-    AccessError(
+    AclErrorPattern(
         r"No acl config for",
         "the broker does not know this access key",
         "check the accounts in its plain_acl.yml: each broker has its own file, and all should be identical",
     ),
-    AccessError(
+    AclErrorPattern(
         r"Check signature failed",
         "the secret key is not the one that the broker has for this access key",
         "check the account in its plain_acl.yml: each broker has its own file, and all should be identical",
     ),
-    AccessError(
+    AclErrorPattern(
         r"Need admin permission",
         "the account is not an admin, and only admins may send this request",
         "use an account with `admin: true`: only admins can change topics, subscription groups and settings "
         "(Permission.ADMIN_CODE)",
     ),
-    AccessError(
+    AclErrorPattern(
         r"No default permission for",
         "the account has no permission for this topic or group",
         "check its topicPerms and groupPerms, and the defaults, in plain_acl.yml: PUB to send, SUB to "
         "receive; reading a topic also needs SUB for the group",
     ),
 )
-_OTHER_ACCESS_ERROR = AccessError(
+_OTHER_ACCESS_ERROR = AclErrorPattern(
     "", "access control refused the request", "check the accounts in the broker's plain_acl.yml"
 )
 
@@ -74,7 +74,7 @@ _HINTS: Mapping[int, str] = {
 }
 
 
-def ask(
+def send_request(
     pool: Requester,
     address: str,
     code: RequestCode,
@@ -103,11 +103,13 @@ class ServerClient:
         self._pool = pool
         self._timeout_s = timeout_s
 
-    def _ask(self, code: RequestCode, *, body: bytes = b"", accept: tuple[int, ...] = (), **ext: object) -> Command:
-        return ask(self._pool, self.address, code, ext=ext, body=body, accept=accept, timeout_s=self._timeout_s)
+    def _request(self, code: RequestCode, *, body: bytes = b"", accept: tuple[int, ...] = (), **ext: object) -> Command:
+        return send_request(
+            self._pool, self.address, code, ext=ext, body=body, accept=accept, timeout_s=self._timeout_s
+        )
 
 
-def ask_each(
+def request_all(
     pool: ChannelPool, requests: Mapping[K, tuple[str, Command]], *, timeout_s: float
 ) -> dict[K, Ticket | RmqkitError]:
     """Send all requests before waiting for the first answer. Returns the ticket of each that succeeds, or its error."""

@@ -30,7 +30,7 @@ from rmqkit.protocol.codes import RequestCode
 from rmqkit.protocol.frames import Command
 from rmqkit.protocol.messages import StoredMessage, decode_messages, encode_properties, physical_offset_of
 from rmqkit.transport.channel import Channel, read_any, report_uncaught
-from rmqkit.transport.connect import OPEN, Access
+from rmqkit.transport.connect import NO_SECURITY, ClientSecurity
 from rmqkit.transport.pool import ChannelPool
 
 _PREPARED = 4  # MessageSysFlag.TRANSACTION_PREPARED_TYPE
@@ -90,7 +90,7 @@ class TransactionProducer:
         check: Callable[[StoredMessage], Decision],
         topics: Sequence[str] = (),
         timeout_s: float = 3.0,
-        access: Access = OPEN,
+        access: ClientSecurity = NO_SECURITY,
     ) -> None:
         self.group = group
         self.client_id = new_client_id()

@@ -22,7 +22,7 @@ from rmqkit.cluster.ownership import reserve_block, signals_deferred, sigterm_as
 from rmqkit.cluster.peers import Members, Peer, Project, discover, find_project, from_spec
 from rmqkit.cluster.readiness import wait_caught_up, wait_ready
 from rmqkit.cluster.security import access_for, redact, secret_keys
-from rmqkit.cluster.status import ClusterStatus, GroupStatus, ask
+from rmqkit.cluster.status import ClusterStatus, GroupStatus, fetch_status
 from rmqkit.errors import (
     BrokerExitedError,
     EngineError,
@@ -33,8 +33,8 @@ from rmqkit.errors import (
     WaitTimeoutError,
 )
 from rmqkit.settings import DEFAULT_VERSION
-from rmqkit.spec.spec import NET_SERVICE, PROXY_SERVICE, ClusterSpec, Topology, pod_ports_needed
-from rmqkit.transport.connect import OPEN, Access, split_addresses
+from rmqkit.spec.spec import NET_SERVICE, PROXY_SERVICE, ClusterSpec, Topology, local_ports_needed
+from rmqkit.transport.connect import NO_SECURITY, ClientSecurity, split_addresses
 from rmqkit.transport.pool import ChannelPool
 from rmqkit.waiting import Pending, wait_until
 
@@ -51,15 +51,15 @@ class StartTimes:
     ready_s: float
 
 
-def new_run_id() -> str:
-    """Return a unique name for a run, short enough for a Compose project."""
+def new_cluster_name() -> str:
+    """Return a unique name for a cluster, short enough for a Compose project."""
     return f"rmqkit-{os.getpid()}-{secrets.token_hex(3)}"
 
 
 class Cluster:
     """A running cluster.
 
-    Create one with the context managers :meth:`start`, :meth:`attach` or :meth:`attach_run`. Peers are named by id
+    Create one with the context managers :meth:`start`, :meth:`attach` or :meth:`attach_by_name`. Peers are named by id
     (``n0``). If a cluster has several groups, pass ``group=`` too. Errors of the network and of brokers are raised as
     :class:`~rmqkit.errors.RmqkitError` with the peer's address.
     """
@@ -72,7 +72,7 @@ class Cluster:
         pool: ChannelPool,
         spec: ClusterSpec | None = None,
         backend: Backend | None = None,
-        run: str = "",
+        name: str = "",
         containers: Mapping[str, str] | None = None,
         timeout_s: float = 90.0,
         read_only_reason: str = "",
@@ -83,7 +83,7 @@ class Cluster:
         self.pool = pool
         self.spec = spec
         self.backend = backend
-        self.run = run
+        self.name = name
         self.timeout_s = timeout_s
         self.read_only_reason = read_only_reason
         self.unnamed_nameservers = tuple(unnamed_nameservers)
@@ -109,17 +109,17 @@ class Cluster:
         backend: Backend | None = None,
         timeout_s: float = 90.0,
         keep: bool = False,
-        access: Access | None = None,
-        pod: Mapping[str, Any] = MappingProxyType({}),
+        access: ClientSecurity | None = None,
+        spec_overrides: Mapping[str, Any] = MappingProxyType({}),
     ) -> Iterator[Cluster]:
         """Start a cluster, wait until it is ready, and remove it at the end of the block.
 
         Without a ``spec``, the cluster has one NameServer and the group RaftNode00 with the peers n0, n1 and n2, of
-        ``version``, on free ports of the engine's machine. ``pod`` has further arguments for ``ClusterSpec.pod``. The
-        Compose project is always named after the run, not ``spec.name``. ``timeout_s`` limits each wait. ``backend``
-        runs the cluster; the default is Docker. ``access`` has the credentials and TLS settings; the default is to
-        derive them from ``spec`` (acl, tls). With ``keep`` the cluster keeps running if the block ends without an
-        error.
+        ``version``, on free ports of the engine's machine. ``spec_overrides`` has further arguments for
+        ``ClusterSpec.local``. The Compose project always gets a unique name, not ``spec.name``. ``timeout_s`` limits
+        each wait. ``backend`` runs the cluster; the default is Docker. ``access`` has the credentials and TLS settings;
+        the default is to derive them from ``spec`` (acl, tls). With ``keep`` the cluster keeps running if the block
+        ends without an error.
 
         Raises ImageError or DistributionError (not built), SpecError (a file of acl or tls), PortInUseError,
         ComposeError, BrokerExitedError (with its last log lines) or NotReadyError (with each peer's view).
@@ -128,19 +128,21 @@ class Cluster:
             stack.enter_context(sigterm_as_exception())
             if backend is None:
                 backend = stack.enter_context(DockerBackend.connect())
-            run = new_run_id()
+            name = new_cluster_name()
             if spec is None:
-                size = {name: pod[name] for name in ("peers", "groups") if pod.get(name)}
-                block = stack.enter_context(reserve_block(pod_ports_needed(**size)))
-                spec = ClusterSpec.pod(base_port=block.base, version=version, image=image_name(version), **pod)
+                size = {key: spec_overrides[key] for key in ("peers", "groups") if spec_overrides.get(key)}
+                block = stack.enter_context(reserve_block(local_ports_needed(**size)))
+                spec = ClusterSpec.local(
+                    base_port=block.base, version=version, image=image_name(version), **spec_overrides
+                )
             # Two clusters in one Compose project would take over each other's containers.
-            spec = backend.place(spec.replace(name=run))
+            spec = backend.place(spec.replace(name=name))
             access = access_for(spec) if access is None else access
             began = time.monotonic()
-            containers = stack.enter_context(backend.running(spec, run=run, keep=keep))
+            containers = stack.enter_context(backend.running(spec, cluster_name=name, keep=keep))
             up_s = time.monotonic() - began
             pool = stack.enter_context(ChannelPool(access=access))
-            cluster = cls._of_spec(spec, pool, backend=backend, run=run, containers=containers, timeout_s=timeout_s)
+            cluster = cls._of_spec(spec, pool, backend=backend, name=name, containers=containers, timeout_s=timeout_s)
             written: list[float] = []
             cluster.expected_down.add(PROXY_SERVICE)  # it exits if no master is registered yet, so it starts last
             cluster.wait_ready(on_written=lambda _group: written.append(time.monotonic() - began))
@@ -159,7 +161,7 @@ class Cluster:
         backend: Backend | None = None,
         project: str = "",
         timeout_s: float = 90.0,
-        access: Access = OPEN,
+        access: ClientSecurity = NO_SECURITY,
         read_only_reason: str = "",
     ) -> Iterator[Cluster]:
         """Attach to a running cluster by the addresses of its NameServers (``host:port;host:port``).
@@ -195,16 +197,16 @@ class Cluster:
 
     @classmethod
     @contextmanager
-    def attach_run(
-        cls, run: str, *, backend: Backend, timeout_s: float = 90.0, access: Access | None = None
+    def attach_by_name(
+        cls, name: str, *, backend: Backend, timeout_s: float = 90.0, access: ClientSecurity | None = None
     ) -> Iterator[Cluster]:
         """Attach to a running cluster of rmqkit (``rmqkit up``, ``--rmq-keep``), with access to its processes.
 
         Without ``access``, credentials and TLS settings come from the specification and the files that it names.
         """
-        spec, containers = backend.find(run)
+        spec, containers = backend.find(name)
         with ChannelPool(access=access_for(spec) if access is None else access) as pool:
-            yield cls._of_spec(spec, pool, backend=backend, run=run, containers=containers, timeout_s=timeout_s)
+            yield cls._of_spec(spec, pool, backend=backend, name=name, containers=containers, timeout_s=timeout_s)
 
     @classmethod
     def _of_spec(cls, spec: ClusterSpec, pool: ChannelPool, **process: Any) -> Cluster:
@@ -236,14 +238,14 @@ class Cluster:
                 raise ReadOnlyClusterError(f"cannot act on {target}: {self.read_only_reason}")
             raise ReadOnlyClusterError(
                 f"cannot act on {target}: this cluster is only known by its NameServer, and therefore read-only",
-                hint="start one with rmqkit (rmqkit up, Cluster.start), attach by run (Cluster.attach_run), "
+                hint="start one with rmqkit (rmqkit up, Cluster.start), attach by name (Cluster.attach_by_name), "
                 "or give access to its Docker engine (Cluster.attach with backend= and project=)",
             )
         service = target.service if isinstance(target, Peer) else target
         if service not in self._containers:
             raise NotFoundError(
-                f"there is no service {service!r} in run {self.run}"
-                if self.run
+                f"there is no service {service!r} in cluster {self.name}"
+                if self.name
                 else f"{target} has no container in the Compose project of this cluster",
                 hint=self.read_only_reason or f"services: {', '.join(self.services)}",
             )
@@ -253,9 +255,9 @@ class Cluster:
     def network_mode(self) -> str:
         """The ``network_mode`` with which a container reaches this cluster under the cluster's own addresses.
 
-        Pass it to ``docker run --network=…``, Compose or docker-py. The addresses of a pod are in the network of its
-        ``net`` container. Plain processes and clusters on the host's network are reached from the host's network.
-        Raises ReadOnlyClusterError if rmqkit did not start the cluster.
+        Pass it to ``docker run --network=…``, Compose or docker-py. The addresses of a local cluster are in the network
+        of its ``net`` container. Plain processes and clusters on the host's network are reached from the host's
+        network. Raises ReadOnlyClusterError if rmqkit did not start the cluster.
         """
         if self.spec is None:
             raise ReadOnlyClusterError(
@@ -270,7 +272,7 @@ class Cluster:
         """Return why this cluster's backend does not support ``feature``; "" if it does."""
         if self.backend is None:
             return self.read_only_reason or "this cluster is only known by its NameServer, and therefore read-only"
-        return self.backend.unsupported_reason(feature, self.run)
+        return self.backend.unsupported_reason(feature, self.name)
 
     def kill(self, peer: Peer | str) -> None:
         """Kill a peer with SIGKILL. It stays down until :meth:`start_peer`."""
@@ -330,12 +332,12 @@ class Cluster:
         if self.spec is None or not self.spec.grpc_endpoint:
             raise NotFoundError(
                 "this cluster has no proxy for gRPC clients",
-                hint="start one with it: --rmq-proxy, `rmqkit up --proxy`, or ClusterSpec.pod(proxy=True, …)",
+                hint="start one with it: --rmq-proxy, `rmqkit up --proxy`, or ClusterSpec.local(proxy=True, …)",
             )
         return self.spec.grpc_endpoint
 
     @property
-    def access(self) -> Access:
+    def access(self) -> ClientSecurity:
         """The credentials and TLS settings of the cluster's connections."""
         return self.pool.access
 
@@ -374,12 +376,12 @@ class Cluster:
         runtime metrics of its broker (version, positions, rates). This takes the brokers twice as long. A single
         answer does not tell whether a replica lacks messages: see :meth:`wait_caught_up`.
         """
-        return ask(self.pool, self.members, self.nameservers, timeout_s=timeout_s, metrics=metrics)
+        return fetch_status(self.pool, self.members, self.nameservers, timeout_s=timeout_s, metrics=metrics)
 
     def leader(self, group: str | None = None) -> Peer:
         """Return the leader on which all views agree. Raises NoLeaderError with the views that differ."""
         name = self.members.of(group)[0].group
-        status = ask(self.pool, self.members, self.nameservers, metrics=False).group(name)
+        status = fetch_status(self.pool, self.members, self.nameservers, metrics=False).group(name)
         if status.leader is None:
             raise NoLeaderError(
                 f"group {name} has no agreed leader: {'; '.join(status.disagreements)}",
@@ -403,7 +405,9 @@ class Cluster:
         if self.spec is None or self.backend is None:
             return None
         if self._build_info is None:
-            self._build_info = self.backend.build_info(self.spec.version, image=self.spec.image_ref, run=self.run)
+            self._build_info = self.backend.build_info(
+                self.spec.version, image=self.spec.image_ref, cluster_name=self.name
+            )
         return self._build_info
 
     # ---- waiting ----------------------------------------------------------------------------------------
@@ -471,8 +475,8 @@ class Cluster:
             # SIGTERM first: a broker that is killed soon after truncating its log can lose messages (rocketmq #10666).
             with suppress(EngineError):  # it may have ended
                 self.terminate(peer)
-            wait_ended(self, peer)
-            start_again(self, peer)
+            wait_exited(self, peer)
+            start_after_terminate(self, peer)
 
     def mark_recovering(self, group: str) -> None:
         """Record that a peer of ``group`` was restarted, so that :meth:`wait_recovered` waits for it."""
@@ -536,13 +540,13 @@ class Cluster:
             )
 
 
-def wait_ended(cluster: Cluster, peer: Peer) -> None:
-    """Wait until a peer has exited after SIGTERM. If it does not, :func:`start_again` kills it."""
+def wait_exited(cluster: Cluster, peer: Peer) -> None:
+    """Wait until a peer has exited after SIGTERM. If it does not, :func:`start_after_terminate` kills it."""
     with suppress(WaitTimeoutError):
         _wait_ended(cluster, peer, after="SIGTERM", timeout_s=30)
 
 
-def start_again(cluster: Cluster, peer: Peer) -> None:
+def start_after_terminate(cluster: Cluster, peer: Peer) -> None:
     """Start a peer that received SIGTERM. If it still runs, it is killed first, because it may be about to exit."""
     try:
         if cluster.state(peer).running:

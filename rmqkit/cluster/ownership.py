@@ -1,7 +1,7 @@
 """Ownership of clusters, free ports for new ones, and signals that must not interrupt their removal.
 
 rmqkit only removes what it started itself, and only if the owner has exited and did not ask to keep it. Labels on
-every container, network and volume name the run, its owner and the machine.
+every container, network and volume name the cluster, its owner and the machine.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from typing import Any, Final
 
 from rmqkit.errors import PortInUseError
 from rmqkit.resources import pid_namespace, start_time, this_process
-from rmqkit.spec.layout import LABEL_HOST, LABEL_KEPT, LABEL_OWNER_PID, LABEL_RUN, LABEL_STARTED_FROM, LOOPBACK
+from rmqkit.spec.layout import LABEL_CLUSTER, LABEL_HOST, LABEL_KEPT, LABEL_OWNER_PID, LABEL_STARTED_FROM, LOOPBACK
 from rmqkit.spec.spec import ClusterSpec
 from rmqkit.waiting import Pending, wait_until
 
@@ -87,8 +87,8 @@ def run_lines(command: Sequence[str], on_line: Callable[[str], None], **options:
         return process.wait()
 
 
-OWNERSHIP = (LABEL_RUN, LABEL_OWNER_PID, LABEL_HOST, LABEL_STARTED_FROM, LABEL_KEPT)
-"""The labels of :meth:`Owner.labels`. Every container of a run has the same values."""
+OWNERSHIP = (LABEL_CLUSTER, LABEL_OWNER_PID, LABEL_HOST, LABEL_STARTED_FROM, LABEL_KEPT)
+"""The labels of :meth:`Owner.labels`. Every container of a cluster has the same values."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -103,7 +103,7 @@ class Owner:
     started_from: str = ""
 
     @classmethod
-    def myself(cls) -> Owner:
+    def current(cls) -> Owner:
         return cls(this_process(), machine_id(), started_from())
 
     @classmethod
@@ -130,10 +130,10 @@ class Owner:
         this_host = machine_id()
         return self.host != this_host and self.host.rpartition("-")[0] == this_host.rpartition("-")[0]
 
-    def labels(self, run: str, *, kept: bool) -> dict[str, str]:
-        """Return the labels for every container, network and volume of a run."""
+    def labels(self, cluster_name: str, *, kept: bool) -> dict[str, str]:
+        """Return the labels for every container, network and volume of a cluster."""
         return {
-            LABEL_RUN: run,
+            LABEL_CLUSTER: cluster_name,
             LABEL_OWNER_PID: self.pid,
             LABEL_HOST: self.host,
             LABEL_STARTED_FROM: self.started_from,
@@ -161,17 +161,17 @@ def machine_id() -> str:
 
 
 @dataclass(frozen=True, slots=True)
-class OwnedRun:
-    """A run that was found on the engine. ``ended`` is whether all its containers have exited."""
+class OwnedCluster:
+    """A cluster that was found on the engine. ``ended`` is whether all its containers have exited."""
 
-    run: str
+    name: str
     owner: Owner
     kept: bool
     ended: bool = False
 
     @property
     def stale(self) -> bool:
-        """Whether the run can be removed: its owner is dead, and did not ask to keep it.
+        """Whether the cluster can be removed: its owner is dead, and did not ask to keep it.
 
         After a reboot, its containers must have exited, too. Running ones belong to another machine of the same name.
         """

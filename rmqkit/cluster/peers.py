@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING
 
 from rmqkit.client.broker import BrokerClient
 from rmqkit.client.nameserver import NameServerClient
-from rmqkit.cluster.replication import DLEDGER, Peer, Replication, recognize
-from rmqkit.errors import ClusterError, NotFoundError, RemoteError, RmqkitError, UsageError, brief
+from rmqkit.cluster.replication import DLEDGER, Peer, Replication, detect_replication
+from rmqkit.errors import ClusterError, NotFoundError, RemoteError, RmqkitError, UsageError, error_summary
 from rmqkit.spec.broker_conf import broker_config
 from rmqkit.spec.layout import LABEL_GROUP, LABEL_PEER, LABEL_ROLE, LABEL_SERVICE, ROLE_NAMESERVER
 from rmqkit.spec.spec import ClusterSpec
@@ -21,7 +21,7 @@ from rmqkit.transport.pool import ChannelPool
 if TYPE_CHECKING:  # importing backends takes as long as a whole status query
     from rmqkit.cluster.backends.backend import ProjectContainer
 
-__all__ = ["Members", "Peer", "Project", "discover", "find_project", "from_configs", "from_spec", "recognize"]
+__all__ = ["Members", "Peer", "Project", "detect_replication", "discover", "find_project", "from_configs", "from_spec"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,7 +78,7 @@ def from_configs(configs: Iterable[tuple[Mapping[str, str], str]]) -> Members:
     replication: Replication = DLEDGER
     peers = []
     for config, service in configs:
-        recognized = recognize(config)
+        recognized = detect_replication(config)
         if recognized is None or recognized[1].id not in recognized[1].peers:
             continue
         replication, own = recognized
@@ -110,10 +110,10 @@ def discover(pool: ChannelPool, nameservers: Sequence[str], *, timeout_s: float 
     configured: dict[tuple[str, str], str] = {}
     for address, config in _configs(pool, addresses, timeout_s=timeout_s):
         if isinstance(config, RmqkitError):
-            errors.append(f"{address}: {brief(config)}")
+            errors.append(f"{address}: {error_summary(config)}")
             refused = config.hint if isinstance(config, RemoteError) else refused
             continue
-        recognized = recognize(config)
+        recognized = detect_replication(config)
         if recognized is None:
             errors.append(f"{address}: its configuration does not tell its replication mode")
             continue
@@ -148,14 +148,14 @@ def _configs(
 ) -> Iterable[tuple[str, Mapping[str, str] | RmqkitError]]:
     """Return the live configuration of every broker, or the error that it caused. All are asked at the same time."""
 
-    def ask(address: str) -> Mapping[str, str] | RmqkitError:
+    def fetch_config(address: str) -> Mapping[str, str] | RmqkitError:
         try:
             return BrokerClient(pool, address, timeout_s=timeout_s).config()
         except RmqkitError as error:
             return error
 
     with ThreadPoolExecutor(max(1, len(addresses)), thread_name_prefix="rmqkit-ask") as threads:
-        return list(zip(addresses, threads.map(ask, addresses), strict=True))
+        return list(zip(addresses, threads.map(fetch_config, addresses), strict=True))
 
 
 def _broker_addresses(
@@ -169,7 +169,7 @@ def _broker_addresses(
             brokers = NameServerClient(pool, nameserver, timeout_s=timeout_s).cluster_info().brokers
             addresses += [address for broker in brokers.values() for address in broker.addresses.values()]
         except RmqkitError as error:
-            errors.append(f"NameServer {nameserver}: {brief(error)}")
+            errors.append(f"NameServer {nameserver}: {error_summary(error)}")
             if len(errors) == len(nameservers):
                 usual = "is the cluster up, and is this its NameServer's address (stock port 9876)?"
                 hint = error.hint if "TLS" in error.hint else usual

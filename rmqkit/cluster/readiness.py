@@ -14,8 +14,8 @@ from rmqkit.client.message import OutgoingMessage
 from rmqkit.client.outcomes import Receipt
 from rmqkit.client.producer import send_once
 from rmqkit.cluster.peers import Members, Peer
-from rmqkit.cluster.status import ClusterStatus, GroupStatus, Positions, ask, describe_behind, refill_hint
-from rmqkit.errors import NotReadyError, RmqkitError, WaitTimeoutError, brief
+from rmqkit.cluster.status import ClusterStatus, GroupStatus, LagTracker, describe_behind, fetch_status, refill_hint
+from rmqkit.errors import NotReadyError, RmqkitError, WaitTimeoutError, error_summary
 from rmqkit.transport.pool import ChannelPool
 from rmqkit.waiting import Pending, throttled, wait_until
 
@@ -48,11 +48,11 @@ def probe_write(pool: ChannelPool, leader: Peer, *, timeout_s: float = 3.0) -> R
         try:
             BrokerClient(pool, leader.address, timeout_s=timeout_s).create_topic(PROBE_TOPIC, queues=1)
         except RmqkitError as error:
-            return Pending(f"probe topic not created on {leader}: {brief(error)}")
+            return Pending(f"probe topic not created on {leader}: {error_summary(error)}")
     return Pending(f"probe write to {leader}: {outcome.reason}")
 
 
-class OutOfSync:
+class SlaveRestarter:
     """Restarts slaves that run, but do not get into the SyncStateSet of their group.
 
     In Controller mode, a slave can continue to copy from the old master, or wait for a frozen one, until it is
@@ -143,17 +143,17 @@ def wait_ready(
 
     ``alive`` is called every second and raises an error if a container has exited. ``on_written`` is called with
     the name of each group whose probe write was acknowledged. ``describe`` returns further lines for the error.
-    ``restart``: see :class:`OutOfSync`. Raises NotReadyError with the condition that failed and the last view of each
-    peer.
+    ``restart``: see :class:`SlaveRestarter`. Raises NotReadyError with the condition that failed and the last view of
+    each peer.
     """
-    out_of_sync = OutOfSync(restart)
+    out_of_sync = SlaveRestarter(restart)
     written: set[str] = set()
     last: list[ClusterStatus] = []
     check_alive = throttled(alive, every_s=ALIVE_EVERY_S)
 
     def probe() -> ClusterStatus | Pending:
         check_alive()
-        status = ask(pool, members, nameservers, timeout_s=1.0, metrics=False)
+        status = fetch_status(pool, members, nameservers, timeout_s=1.0, metrics=False)
         last[:] = [status]
         for group in status.groups:
             out_of_sync.check(group)
@@ -209,9 +209,9 @@ def wait_caught_up(
 
     This works under traffic too: the position to reach is read once, when all views agree for the first time. With
     ``write``, a replica that stays behind gets filled even if nobody else writes (:func:`start_copying`). ``restart``:
-    see :class:`OutOfSync`.
+    see :class:`SlaveRestarter`.
     """
-    positions, out_of_sync = Positions(), OutOfSync(restart)
+    lag_tracker, out_of_sync = LagTracker(), SlaveRestarter(restart)
     written = False
     hint = "see `rmqkit status` and `rmqkit logs PEER`"
     check_alive = throttled(alive, every_s=ALIVE_EVERY_S)
@@ -221,15 +221,15 @@ def wait_caught_up(
         check_alive()
         # Ask for metrics last: they cost a 5.x broker 80 ms of CPU time, while others may still be starting.
         for metrics in (False, True):
-            status = ask(pool, members, nameservers, timeout_s=METRICS_TIMEOUT_S, metrics=metrics).group(group)
+            status = fetch_status(pool, members, nameservers, timeout_s=METRICS_TIMEOUT_S, metrics=metrics).group(group)
             out_of_sync.check(status)
             if not status.healthy:
                 return Pending(status.summary)
-        behind = positions.behind(status)
+        behind = lag_tracker.behind(status)
         if not behind:
             time.sleep(members.replication.visible_after_s)
             return status
-        if positions.late(group):
+        if lag_tracker.late(group):
             written = written or (write and start_copying(pool, status))
             hint = refill_hint(status, behind, nameservers)
         return Pending("; ".join(describe_behind(behind)))

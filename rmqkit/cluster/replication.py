@@ -50,7 +50,7 @@ class Membership:
 
 
 @dataclass(frozen=True, slots=True)
-class View:
+class LeaderView:
     """The state of a group as one replica sees it, or as its controller sees that replica.
 
     ``leader_id`` is None if there is no leader. ``term`` is None if it was not asked for, or cannot be. A replica that
@@ -70,7 +70,7 @@ class Replication(abc.ABC):
     """Who decides which broker leads, for messages."""
     no_leader: ClassVar[str] = "no majority names a Raft leader"
     """What it means if the views of the replicas name no leader."""
-    no_successor: ClassVar[str] = ""
+    no_election_reason: ClassVar[str] = ""
     """Why a dead leader is not replaced; empty if it is."""
     extra_failover_s: ClassVar[float] = 0.0
     """How much longer than the usual time limit a failover may take."""
@@ -114,13 +114,13 @@ class Replication(abc.ABC):
     @abc.abstractmethod
     def view(
         self, pool: Requester, replica: Peer, group: Sequence[Peer], *, term: bool = False, timeout_s: float
-    ) -> View:
+    ) -> LeaderView:
         """Return the leader according to ``replica`` and, with ``term``, the term or epoch. Never writes."""
 
     def transfer_unsupported_reason(self, known: Capabilities, replicas: Iterable[Peer]) -> str:
         """Return why leadership cannot be transferred between ``replicas``; "" if it can, or if no replica answers."""
         del known, replicas
-        return self.no_successor
+        return self.no_election_reason
 
     def transfer_leadership(
         self, pool: Requester, leader: Peer, target: Peer, *, timeout_s: float = TRANSFER_WITHIN_S
@@ -140,7 +140,7 @@ class Replication(abc.ABC):
     def try_transfer(self, pool: Requester, leader: Peer, target: Peer) -> bool | Pending:
         """Ask for the transfer, unless ``target`` leads already."""
         del pool, leader
-        raise NotSupportedError(f"{target} cannot become the master: {self.no_successor}")
+        raise NotSupportedError(f"{target} cannot become the master: {self.no_election_reason}")
 
     # ---- stored messages --------------------------------------------------------------------------------
 
@@ -187,7 +187,7 @@ class DLedger(Replication):
 
     def view(
         self, pool: Requester, replica: Peer, group: Sequence[Peer], *, term: bool = False, timeout_s: float
-    ) -> View:
+    ) -> LeaderView:
         """Return the leader that the replica names in its METADATA.
 
         A paused leader still names itself after it resumes. The term is the one with which the replica rejects an
@@ -196,7 +196,7 @@ class DLedger(Replication):
         raft = _raft(pool, replica, timeout_s=timeout_s)
         other = next((member.id for member in group if member.id != replica.id), None)
         leader_id = raft.metadata().leader_id
-        return View(leader_id, raft.term(other_peer_id=other) if term and other is not None else None)
+        return LeaderView(leader_id, raft.term(other_peer_id=other) if term and other is not None else None)
 
     def transfer_unsupported_reason(self, known: Capabilities, replicas: Iterable[Peer]) -> str:
         """Return why leadership cannot be transferred; "" if it can.
@@ -281,11 +281,11 @@ class Controller(Replication):
 
     def view(
         self, pool: Requester, replica: Peer, group: Sequence[Peer], *, term: bool = False, timeout_s: float
-    ) -> View:
+    ) -> LeaderView:
         state = _controllers(pool, replica, timeout_s=timeout_s).state(replica.group)
         member = state.replica(replica.address)
         master_id = next((peer.id for peer in group if state.master and peer.address == state.master), None)
-        return View(master_id, state.epoch if term else None, member is not None and member.in_sync)
+        return LeaderView(master_id, state.epoch if term else None, member is not None and member.in_sync)
 
     def try_transfer(self, pool: Requester, leader: Peer, target: Peer) -> bool | Pending:
         assert leader.address is not None
@@ -320,7 +320,7 @@ class FixedMaster(Replication):
     name: ClassVar[str] = "master-slave"
     authority: ClassVar[str] = "the configuration"
     no_leader: ClassVar[str] = "the master does not answer"
-    no_successor: ClassVar[str] = "its replication mode has no elections, so no other broker becomes the master"
+    no_election_reason: ClassVar[str] = "its replication mode has no elections, so no other broker becomes the master"
 
     def membership(self, config: Mapping[str, str]) -> Membership | None:
         """Read ``brokerName`` and ``brokerId``. Every broker without another replication mode is in this one."""
@@ -335,10 +335,10 @@ class FixedMaster(Replication):
 
     def view(
         self, pool: Requester, replica: Peer, group: Sequence[Peer], *, term: bool = False, timeout_s: float
-    ) -> View:
+    ) -> LeaderView:
         del replica, term
         BrokerClient(pool, group[0].raft_address, timeout_s=timeout_s).config()
-        return View(group[0].id)
+        return LeaderView(group[0].id)
 
     def acknowledged_copies(self, replicas: int) -> int:
         """Return ``inSyncReplicas`` of rmqkit's clusters: the master and one slave."""
@@ -348,9 +348,9 @@ class FixedMaster(Replication):
 DLEDGER: Final = DLedger()
 CONTROLLER: Final = Controller()
 REPLICATIONS: Final[tuple[Replication, ...]] = (DLEDGER, CONTROLLER, FixedMaster())
-"""The replication modes, in the order in which :func:`recognize` tries them."""
+"""The replication modes, in the order in which :func:`detect_replication` tries them."""
 
 
-def recognize(config: Mapping[str, str]) -> tuple[Replication, Membership] | None:
+def detect_replication(config: Mapping[str, str]) -> tuple[Replication, Membership] | None:
     """Return the replication mode of a broker and its group, or None if its configuration does not tell."""
     return next(((mode, own) for mode in REPLICATIONS if (own := mode.membership(config)) is not None), None)

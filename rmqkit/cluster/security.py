@@ -16,7 +16,7 @@ from rmqkit.errors import SpecError
 from rmqkit.protocol.frames import Credentials, Secret
 from rmqkit.spec.security import ACL_PATH, AclFile, AclSpec, TlsSpec
 from rmqkit.spec.spec import ClusterSpec, Topology
-from rmqkit.transport.connect import Access, Tls, Verify
+from rmqkit.transport.connect import ClientSecurity, Tls, TlsVerification
 
 _HIDDEN = "***"
 _WHOLE_FILE = re.compile(r"(plain acl conf data is :).*")
@@ -34,7 +34,7 @@ class SecretFile:
 
 def secret_files(spec: ClusterSpec) -> tuple[SecretFile, ...]:
     """Return the secret files for each container of ``spec``. Raises :class:`SpecError` if a file cannot be used."""
-    if spec.topology is not Topology.POD:
+    if spec.topology is not Topology.LOCAL:
         return ()
     if spec.acl is not None:
         _check_acl(spec.acl, hosts=[peer.host for _, peer in spec.all_peers()])
@@ -47,9 +47,11 @@ def secret_files(spec: ClusterSpec) -> tuple[SecretFile, ...]:
     return tuple(files)
 
 
-def access_for(spec: ClusterSpec) -> Access:
+def access_for(spec: ClusterSpec) -> ClientSecurity:
     """Return the credentials and TLS settings for ``spec``. Raises :class:`SpecError` if a file cannot be used."""
-    return Access(credentials=_credentials(spec.acl) if spec.acl else None, tls=_tls(spec.tls) if spec.tls else None)
+    return ClientSecurity(
+        credentials=_credentials(spec.acl) if spec.acl else None, tls=_tls(spec.tls) if spec.tls else None
+    )
 
 
 def secret_keys(spec: ClusterSpec | None) -> tuple[str, ...]:
@@ -91,13 +93,13 @@ def _tls(tls: TlsSpec) -> Tls:
         ca=Path(tls.ca) if tls.ca else None,
         certificate=Path(tls.client_certificate) if tls.client_certificate else None,
         key=Path(tls.client_key) if tls.client_key else None,
-        verify=Verify.CA if tls.ca and tls.certificate else Verify.NONE,
+        verify=TlsVerification.CA if tls.ca and tls.certificate else TlsVerification.NONE,
     )
 
 
 def _check_acl(acl: AclSpec, *, hosts: Sequence[str]) -> None:
     _credentials(acl)
-    # In a pod, a follower's connection to its leader comes from the address that the leader advertises.
+    # In a local cluster, a follower's connection to its leader comes from the address that the leader advertises.
     unlisted = ", ".join(_acl_file(acl.file).unlisted(hosts))
     if unlisted and not acl.unlisted_peers:
         raise SpecError(

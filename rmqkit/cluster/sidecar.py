@@ -1,8 +1,8 @@
 """Helper processes beside a running cluster: changes that revert themselves, and copies of store files.
 
 A sidecar makes one change to the cluster and reverts it when it is stopped. It outlives rmqkit: if rmqkit is killed,
-the sidecar reverts the change when its time is up. It runs the cluster's own image and has the run's labels, so it is
-removed with the cluster. On a cluster of plain processes it is a child of their supervisor.
+the sidecar reverts the change when its time is up. It runs the cluster's own image and has the cluster's labels, so it
+is removed with the cluster. On a cluster of plain processes it is a child of their supervisor.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import IO, TYPE_CHECKING
 
-from rmqkit.cluster.backends.backend import Backend, Feature, Helper
+from rmqkit.cluster.backends.backend import Backend, Feature, HelperSpec
 from rmqkit.cluster.ownership import locked_on_this_machine, signals_deferred
 from rmqkit.errors import EngineError, FaultError, NotSupportedError, RmqkitError, WaitTimeoutError
 from rmqkit.waiting import Pending, wait_until
@@ -35,7 +35,7 @@ _PACKETS = "packets taken: "
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class SidecarTask(Helper):
+class SidecarTask(HelperSpec):
     """A change to a running cluster, and how to revert it. ``do``, ``undo`` and ``gone`` are shell commands.
 
     ``undo`` must be harmless if nothing was done. ``gone`` succeeds if and only if nothing of the change is left.
@@ -127,19 +127,19 @@ class Sidecar:
                     raise
                 error.add_note(f"Besides, {second}")
 
-    def stop(self, *, within_s: float = 10.0) -> int | None:
+    def stop(self, *, timeout_s: float = 10.0) -> int | None:
         """Revert the change, verify that nothing of it is left, and remove the sidecar.
 
         Returns the number of affected packets, or None if the task does not count them. Raises FaultError if something
         is left, or if the sidecar had already reverted the change: then the fault was shorter than the caller expects.
         """
         ended = not self._running()
-        code, lines = _stop_and_wait(self.backend, self.container, self.task.what, within_s=within_s)
+        code, lines = _stop_and_wait(self.backend, self.container, self.task.what, timeout_s=timeout_s)
         # A sidecar that was killed did not revert its change, so the change lasted until now.
         early = ended and code == 0
         # If the cluster's network is gone, the change is gone with it.
-        if code != 0 and self.backend.network_is_up(self.cluster.run, _network_of(self.cluster, self.task)):
-            lines = self._revert_with_second_sidecar(within_s=within_s)
+        if code != 0 and self.backend.network_is_up(self.cluster.name, _network_of(self.cluster, self.task)):
+            lines = self._revert_with_second_sidecar(timeout_s=timeout_s)
         self.backend.remove_helper(self.container)
         if early:
             raise FaultError(
@@ -157,13 +157,13 @@ class Sidecar:
         except EngineError:
             return False
 
-    def _revert_with_second_sidecar(self, *, within_s: float) -> list[str]:
+    def _revert_with_second_sidecar(self, *, timeout_s: float) -> list[str]:
         """Revert the change with a second sidecar, because the first one was killed or hangs. Returns the output.
 
         If that fails and the first sidecar still runs, it is kept, because its timer may still revert the change.
         """
         try:
-            code, lines = run_sidecar(self.cluster, self.task, self.task.revert_script(), timeout_s=within_s)
+            code, lines = run_sidecar(self.cluster, self.task, self.task.revert_script(), timeout_s=timeout_s)
         except RmqkitError as error:
             code, lines = NOT_REVERTED, str(error).splitlines()
         if code == 0:
@@ -173,26 +173,26 @@ class Sidecar:
         raise FaultError(
             f"{self.task.what}: could not be reverted (exit code {code})",
             details=lines,
-            hint=f"to get rid of it, remove the cluster: rmqkit down {self.cluster.run}",
+            hint=f"to get rid of it, remove the cluster: rmqkit down {self.cluster.name}",
         )
 
 
-def _stop_and_wait(backend: Backend, sidecar: str, what: str, *, within_s: float) -> tuple[int, list[str]]:
+def _stop_and_wait(backend: Backend, sidecar: str, what: str, *, timeout_s: float) -> tuple[int, list[str]]:
     """Send SIGTERM to a sidecar; return its exit code and output. The code is not 0 if it is gone or hangs."""
     try:
         with suppress(EngineError):  # it may have exited a moment ago
             backend.kill(sidecar, signal="SIGTERM")
-        return _exit_code(backend, sidecar, f"{what}: reverted", within_s=within_s), backend.logs(sidecar)
+        return _exit_code(backend, sidecar, f"{what}: reverted", timeout_s=timeout_s), backend.logs(sidecar)
     except (EngineError, WaitTimeoutError) as error:
         return NOT_REVERTED, str(error).splitlines()
 
 
-def _exit_code(backend: Backend, sidecar: str, label: str, *, within_s: float) -> int:
+def _exit_code(backend: Backend, sidecar: str, label: str, *, timeout_s: float) -> int:
     def probe() -> int | Pending:
         state = backend.state(sidecar)
         return Pending("it still runs") if state.running else state.exit_code
 
-    return wait_until(probe, label=label, timeout_s=within_s, every_s=0.01)
+    return wait_until(probe, label=label, timeout_s=timeout_s, every_s=0.01)
 
 
 def run_sidecar(cluster: Cluster, task: SidecarTask, script: str, *, timeout_s: float = 10.0) -> tuple[int, list[str]]:
@@ -203,7 +203,7 @@ def run_sidecar(cluster: Cluster, task: SidecarTask, script: str, *, timeout_s: 
         with signals_deferred():
             container = _start(cluster, task, script)
             undo.callback(backend.remove_helper, container)
-        code = _exit_code(backend, container, f"{task.what}: the command has ended", within_s=timeout_s)
+        code = _exit_code(backend, container, f"{task.what}: the command has ended", timeout_s=timeout_s)
         return code, backend.logs(container, tail=None)
 
 
@@ -211,15 +211,15 @@ def revert_orphaned(cluster: Cluster) -> list[str]:
     """Revert the changes of sidecars whose creator was killed, and describe them. Raises FaultError if that fails."""
     assert cluster.backend is not None
     # Workers of pytest-xdist attach to a cluster at the same time and would find the same sidecars.
-    with locked_on_this_machine(f"orphaned sidecars of {cluster.run}"):
-        orphaned = cluster.backend.orphaned_helpers(cluster.run)
+    with locked_on_this_machine(f"orphaned sidecars of {cluster.name}"):
+        orphaned = cluster.backend.orphaned_helpers(cluster.name)
         for sidecar, purpose in orphaned.items():
-            code, lines = _stop_and_wait(cluster.backend, sidecar, purpose, within_s=10)
+            code, lines = _stop_and_wait(cluster.backend, sidecar, purpose, timeout_s=10)
             if code != 0:
                 raise FaultError(
                     f"{purpose}: a killed run left this fault, and it could not be reverted (exit code {code})",
                     details=lines,
-                    hint=f"remove the cluster: rmqkit down {cluster.run}",
+                    hint=f"remove the cluster: rmqkit down {cluster.name}",
                 )
             cluster.backend.remove_helper(sidecar)
     return list(orphaned.values())

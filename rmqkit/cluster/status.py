@@ -6,7 +6,7 @@ bugs: in 4.5.x a broker without brokerRole=SLAVE claims to be broker 0 when it s
 write.
 
 A single query cannot tell whether a replica is behind, because under traffic every follower lacks the last messages.
-:class:`Positions` compares several.
+:class:`LagTracker` compares several.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from typing import Any, Final
 from rmqkit.client.broker import MASTER_ROLES, BrokerClient, RuntimeInfo
 from rmqkit.client.nameserver import NameServerClient
 from rmqkit.cluster.peers import Members, Peer
-from rmqkit.errors import RemoteError, RmqkitError, brief
+from rmqkit.errors import RemoteError, RmqkitError, error_summary
 from rmqkit.spec.layout import DLEDGER
 from rmqkit.transport.pool import ChannelPool, Requester
 
@@ -83,7 +83,7 @@ class GroupStatus:
     """The combined views of one group. ``disagreements`` is empty if all agree on one leader that serves clients.
 
     ``behind`` maps the ids of replicas that lack messages to the missing bytes, or to None if a replica did not report
-    its position. It is empty unless several queries were compared (:class:`Positions`).
+    its position. It is empty unless several queries were compared (:class:`LagTracker`).
     """
 
     name: str
@@ -258,22 +258,28 @@ def _peer_dict(view: PeerStatus) -> dict[str, Any]:
     }
 
 
-def ask_peer(pool: ChannelPool, peer: Peer, members: Members, *, timeout_s: float, metrics: bool = True) -> PeerStatus:
+def fetch_peer_status(
+    pool: ChannelPool, peer: Peer, members: Members, *, timeout_s: float, metrics: bool = True
+) -> PeerStatus:
     """Ask one peer for its view. Errors are part of the result, never raised."""
-    view = _ask_leader(pool, peer, members, timeout_s=timeout_s, metrics=metrics)
-    return replace(_ask_broker(pool, peer, members, timeout_s=timeout_s, metrics=metrics), **view)
+    view = _fetch_leader_view(pool, peer, members, timeout_s=timeout_s, metrics=metrics)
+    return replace(_fetch_broker_status(pool, peer, members, timeout_s=timeout_s, metrics=metrics), **view)
 
 
-def _ask_leader(pool: ChannelPool, peer: Peer, members: Members, *, timeout_s: float, metrics: bool) -> dict[str, Any]:
+def _fetch_leader_view(
+    pool: ChannelPool, peer: Peer, members: Members, *, timeout_s: float, metrics: bool
+) -> dict[str, Any]:
     """Return the fields of :class:`PeerStatus` that tell who leads according to a peer."""
     try:
         view = members.replication.view(pool, peer, members.of(peer.group), term=metrics, timeout_s=timeout_s)
     except RmqkitError as error:
-        return {"raft_error": brief(error)}
+        return {"raft_error": error_summary(error)}
     return {"raft_leader": view.leader_id, "term": view.term, "in_sync": view.in_sync}
 
 
-def _ask_broker(pool: ChannelPool, peer: Peer, members: Members, *, timeout_s: float, metrics: bool) -> PeerStatus:
+def _fetch_broker_status(
+    pool: ChannelPool, peer: Peer, members: Members, *, timeout_s: float, metrics: bool
+) -> PeerStatus:
     if peer.address is None:
         return PeerStatus(peer, broker_error="not registered at any NameServer")
     status = PeerStatus(peer)
@@ -293,22 +299,22 @@ def _ask_broker(pool: ChannelPool, peer: Peer, members: Members, *, timeout_s: f
                 runtime = broker.runtime_info()
                 return replace(status, runtime=runtime, position=runtime.committed_position)
     except RmqkitError as error:
-        return replace(status, broker_error=brief(error))
+        return replace(status, broker_error=error_summary(error))
     return status
 
 
-def ask_nameserver(pool: Requester, address: str, *, timeout_s: float) -> NameServerStatus:
+def fetch_nameserver_status(pool: Requester, address: str, *, timeout_s: float) -> NameServerStatus:
     """Ask one NameServer for its table. Errors are part of the result, never raised."""
     try:
         info = NameServerClient(pool, address, timeout_s=timeout_s).cluster_info()
     except RmqkitError as error:
-        return NameServerStatus(address, error=brief(error))
+        return NameServerStatus(address, error=error_summary(error))
     table = {name: dict(broker.addresses) for name, broker in info.brokers.items()}
     clusters = {name: cluster for cluster, names in info.clusters.items() for name in names}
     return NameServerStatus(address, table, clusters=clusters)
 
 
-def ask(
+def fetch_status(
     pool: ChannelPool,
     members: Members,
     nameservers: Sequence[str],
@@ -320,9 +326,11 @@ def ask(
     options: dict[str, Any] = {"members": members, "timeout_s": timeout_s, "metrics": metrics}
     with ThreadPoolExecutor(2 * len(members.peers) + len(nameservers) + 1, thread_name_prefix="rmqkit-ask") as threads:
         controllers = threads.submit(members.replication.controllers, pool, members.peers, timeout_s=timeout_s)
-        leaders = threads.map(lambda peer: _ask_leader(pool, peer, **options), members.peers)
-        brokers = threads.map(lambda peer: _ask_broker(pool, peer, **options), members.peers)
-        tables = list(threads.map(lambda address: ask_nameserver(pool, address, timeout_s=timeout_s), nameservers))
+        leaders = threads.map(lambda peer: _fetch_leader_view(pool, peer, **options), members.peers)
+        brokers = threads.map(lambda peer: _fetch_broker_status(pool, peer, **options), members.peers)
+        tables = list(
+            threads.map(lambda address: fetch_nameserver_status(pool, address, timeout_s=timeout_s), nameservers)
+        )
         views = [replace(broker, **leader) for broker, leader in zip(brokers, leaders, strict=True)]
     groups = tuple(
         join_views(name, tuple(view for view in views if view.peer.group == name), tables, members)
@@ -331,7 +339,7 @@ def ask(
     return ClusterStatus(groups, tuple(tables), controllers.result(), members.replication.name)
 
 
-class Positions:
+class LagTracker:
     """Compares the replicas of each group with the end that the group's log had at the first query.
 
     This works under traffic, too, when followers always lack the last messages.
@@ -360,7 +368,7 @@ class Positions:
         """Return whether the group's mark was set at least :data:`BEHIND_AFTER_S` ago."""
         return group in self._marks and time.monotonic() - self._marks[group][1] >= BEHIND_AFTER_S
 
-    def compared(self, status: ClusterStatus) -> ClusterStatus:
+    def mark_behind(self, status: ClusterStatus) -> ClusterStatus:
         """Return the status with the replicas that are behind. Groups that have caught up get a new mark."""
         groups = []
         for group in status.groups:
@@ -371,13 +379,13 @@ class Positions:
         return replace(status, groups=tuple(groups))
 
 
-def ask_and_compare(ask: Callable[[], ClusterStatus]) -> ClusterStatus:
-    """Call ``ask``, and again for up to :data:`BEHIND_AFTER_S` while a replica lacks what another one had at first."""
-    positions = Positions()
+def fetch_and_compare(fetch: Callable[[], ClusterStatus]) -> ClusterStatus:
+    """Call ``fetch``, and again for up to :data:`BEHIND_AFTER_S` while a replica lacks what another had at first."""
+    lag_tracker = LagTracker()
     while True:
-        status = ask()
-        groups = [replace(group, behind=positions.behind(group)) for group in status.groups]
-        if all(positions.late(group.name) for group in groups if group.behind):
+        status = fetch()
+        groups = [replace(group, behind=lag_tracker.behind(group)) for group in status.groups]
+        if all(lag_tracker.late(group.name) for group in groups if group.behind):
             return replace(status, groups=tuple(groups))
         time.sleep(0.1)
 
@@ -400,7 +408,7 @@ def join_views(
     elif raft_leader is not None and serving[0] != raft_leader:
         problems.append(f"{members.replication.authority} says {raft_leader} leads, but {serving[0]} serves as master")
     problems += _wrong_masters(registered, raft_leader or (serving[0] if len(serving) == 1 else None), members)
-    absent = [text for _, text in absences(name, views, nameservers)]
+    absent = [text for _, text in find_group_problems(name, views, nameservers)]
     return GroupStatus(name, views, raft_leader, serving, registered, tuple(problems), tuple(absent))
 
 
@@ -416,7 +424,9 @@ def _wrong_masters(registered: Mapping[str, str | None], leader: Peer | None, me
     return problems
 
 
-def absences(name: str, views: Sequence[PeerStatus], nameservers: Sequence[NameServerStatus]) -> list[tuple[str, str]]:
+def find_group_problems(
+    name: str, views: Sequence[PeerStatus], nameservers: Sequence[NameServerStatus]
+) -> list[tuple[str, str]]:
     """List what is missing in a group, as the id of a peer (empty for a NameServer) and a text.
 
     This includes peers that answer but do not follow the leader, because they are cut off from it or have just started.

@@ -30,7 +30,7 @@ from rmqkit.errors import ClusterError, NotFoundError, RemoteError, TransportErr
 from rmqkit.protocol.bodies import Subscription
 from rmqkit.protocol.messages import UNIQUE_KEY
 from rmqkit.spec.security import TlsMode
-from rmqkit.transport.connect import OPEN, Access
+from rmqkit.transport.connect import NO_SECURITY, ClientSecurity
 from rmqkit.transport.pool import ChannelPool
 
 if TYPE_CHECKING:
@@ -68,7 +68,7 @@ class Target:
 
     nameservers: tuple[str, ...]
     cluster: Cluster | None = None
-    access: Access = OPEN
+    access: ClientSecurity = NO_SECURITY
 
     def __post_init__(self) -> None:
         if isinstance(self.nameservers, str) or not self.nameservers:
@@ -76,7 +76,7 @@ class Target:
                 f"nameservers is {self.nameservers!r}", hint='give a sequence of addresses: ["127.0.0.1:9876"]'
             )
         object.__setattr__(self, "nameservers", tuple(self.nameservers))
-        if self.cluster is not None and self.access == OPEN:
+        if self.cluster is not None and self.access == NO_SECURITY:
             object.__setattr__(self, "access", self.cluster.access)
 
     @classmethod

@@ -200,8 +200,8 @@ class JavaContainer:
     def inside(cls, cluster: Cluster, *, network: str | None = None) -> JavaContainer:
         """Run in the cluster's network, with its image and labels. Removing the cluster also removes the driver.
 
-        ``network`` selects another one: ``host`` reaches a pod through its published ports. Raises ReadOnlyClusterError
-        for a cluster that rmqkit did not start.
+        ``network`` selects another one: ``host`` reaches a local cluster through its published ports. Raises
+        ReadOnlyClusterError for a cluster that rmqkit did not start.
         """
         network = network or cluster.network_mode
         container = cluster.container_of((*cluster.services, NET_SERVICE)[0])
@@ -214,14 +214,14 @@ class JavaContainer:
         # Copy the owner, too: a run's owner is read from any of its containers.
         labels = {name: container_labels[name] for name in OWNERSHIP if name in container_labels}
         return cls(
-            image=cluster.spec.image_ref, network=network, labels={**labels, LABEL_ROLE: "client"}, name=cluster.run
+            image=cluster.spec.image_ref, network=network, labels={**labels, LABEL_ROLE: "client"}, name=cluster.name
         )
 
     @classmethod
     def of(cls, image: str, *, network: str = "host") -> JavaContainer:
         """Run anywhere, for clusters that rmqkit did not start."""
         name = f"rmqkit-java-{os.getpid()}-{secrets.token_hex(3)}"
-        return cls(image=image, network=network, labels=Owner.myself().labels(name, kept=False), name=name)
+        return cls(image=image, network=network, labels=Owner.current().labels(name, kept=False), name=name)
 
     def command(self, name: str, *, heap: str, java_options: str) -> list[str]:
         """Return the command to run. It has no log driver, which would store every line on disk a second time."""
@@ -289,7 +289,7 @@ class JavaProcess(LineProcess, Closing):
         version = str(hello.get("client", "?")).removeprefix("V").replace("_", ".")
         return f"rocketmq-client {version} (Java {hello.get('java', '?')})"
 
-    def ask(self, verb: str, *, timeout_s: float, **fields: Any) -> dict[str, Any]:
+    def call(self, verb: str, *, timeout_s: float, **fields: Any) -> dict[str, Any]:
         """Send a command and wait for its answer. Raises DriverError with the Java client's message if it fails."""
         answer = self.request(verb, timeout_s=timeout_s, **fields)
         if not answer.get("ok"):
@@ -429,7 +429,7 @@ class _Client(Closing):
         self._open = True
         process.listeners[self.handle] = on_event
         try:
-            process.ask(kind, timeout_s=OPEN_S, name=self.handle, namesrv=";".join(target.nameservers), **fields)
+            process.call(kind, timeout_s=OPEN_S, name=self.handle, namesrv=";".join(target.nameservers), **fields)
         except BaseException:
             self._open = False  # there is nothing to close but the process
             self.close()
@@ -446,7 +446,7 @@ class _Client(Closing):
             self.process.close()
         elif was_open and self.process.alive:
             with suppress(DriverError):  # the process has ended in the meantime
-                self.process.ask("close", timeout_s=OPEN_S, name=self.handle)
+                self.process.call("close", timeout_s=OPEN_S, name=self.handle)
         self.process.listeners.pop(self.handle, None)
 
 
@@ -537,7 +537,7 @@ class JavaProducer(_Client):
         if (key is None) == (unique_key is None):
             raise UsageError("search needs either key or unique_key")
         query = {"key": key} if key is not None else {"uniqueKey": unique_key}
-        answer = self.process.ask("search", timeout_s=OPEN_S, producer=self.handle, topic=topic, **query)
+        answer = self.process.call("search", timeout_s=OPEN_S, producer=self.handle, topic=topic, **query)
         return tuple(to_received(line) for line in answer["messages"])
 
     def _send(
@@ -617,7 +617,7 @@ class JavaConsumer(_Client):
 
     def assignment(self) -> tuple[tuple[str, int], ...]:
         """Return the queues that this member has now, as sorted pairs of broker name and queue id."""
-        answer = self.process.ask("assignment", timeout_s=10, consumer=self.handle)
+        answer = self.process.call("assignment", timeout_s=10, consumer=self.handle)
         return tuple((str(item["brokerName"]), int(item["queueId"])) for item in answer["queues"])
 
     def counted(self) -> tuple[int, int, int]:
@@ -625,13 +625,13 @@ class JavaConsumer(_Client):
 
         Times are in nanoseconds of the Java process's clock.
         """
-        answer = self.process.ask("counted", timeout_s=10, consumer=self.handle)
+        answer = self.process.call("counted", timeout_s=10, consumer=self.handle)
         return int(answer["count"]), int(answer["firstNanos"]), int(answer["lastNanos"])
 
     def _answer(self, messages: Sequence[Received], *, later: bool) -> None:
         if messages:
             tokens = [message.token for message in messages]
-            self.process.ask("ack", timeout_s=10, consumer=self.handle, tokens=tokens, later=later)
+            self.process.call("ack", timeout_s=10, consumer=self.handle, tokens=tokens, later=later)
 
 
 def to_received(line: Mapping[str, Any]) -> Received:

@@ -13,7 +13,7 @@ from concurrent.futures import Future
 from contextlib import suppress
 from typing import Any
 
-from rmqkit.errors import DriverError, brief
+from rmqkit.errors import DriverError, error_summary
 from rmqkit.waiting import Deadline
 
 WRITE_S = 5.0
@@ -95,7 +95,7 @@ class LineProcess:
         answer: Future[dict[str, Any]] = Future()
         with self._lock:
             if self._ended or self._closing:
-                raise NotWrittenError(f"the process accepts no commands: {brief(self.end_error())}")
+                raise NotWrittenError(f"the process accepts no commands: {error_summary(self.end_error())}")
             self._number += 1
             number = self._number
             self._pending[number] = answer

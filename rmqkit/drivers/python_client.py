@@ -36,7 +36,7 @@ from rmqkit.client.outcomes import (
 )
 from rmqkit.drivers import GRPC, NATIVE, RMQKIT_ID, Received, Target, check_plain_text, message_id_of
 from rmqkit.drivers.line_process import LineProcess, NotWrittenError
-from rmqkit.errors import DriverError, DriverMissingError, UsageError, brief
+from rmqkit.errors import DriverError, DriverMissingError, UsageError, error_summary
 from rmqkit.history import Outcome
 from rmqkit.protocol.messages import java_hash
 from rmqkit.resources import Closing, temp_prefix
@@ -265,7 +265,7 @@ class PythonProducer(_Client):
         except ProcessEndedError as error:
             outcome, reason = UNKNOWN, f"in flight when {error.what}"
         except (DriverError, DriverMissingError) as error:  # it was not written, or no new process starts
-            outcome, reason = REFUSED, f"never reached the {self.name} client: {brief(error)}"
+            outcome, reason = REFUSED, f"never reached the {self.name} client: {error_summary(error)}"
         except TimeoutError:
             outcome, reason = UNKNOWN, self._describe_timeout(process, future)
         # The outcome lists no attempts, because the client does not report them.

@@ -17,10 +17,10 @@ from rmqkit.faults.injection import stop_leader as stop_leader
 from rmqkit.faults.network import CutClients as CutClients
 from rmqkit.faults.network import CutLink as CutLink
 from rmqkit.faults.network import CutNameServer as CutNameServer
-from rmqkit.faults.network import Halves as Halves
 from rmqkit.faults.network import Isolate as Isolate
 from rmqkit.faults.network import Latency as Latency
-from rmqkit.faults.network import Loss as Loss
+from rmqkit.faults.network import MinorityPartition as MinorityPartition
+from rmqkit.faults.network import PacketLoss as PacketLoss
 from rmqkit.faults.network import Ring as Ring
 from rmqkit.faults.network import SlowNetwork as SlowNetwork
 from rmqkit.faults.process import Kill as Kill
@@ -30,8 +30,8 @@ from rmqkit.faults.process import Pause as Pause
 from rmqkit.faults.process import Restart as Restart
 from rmqkit.faults.process import RollingRestart as RollingRestart
 from rmqkit.faults.process import Stop as Stop
-from rmqkit.faults.process import Transfer as Transfer
+from rmqkit.faults.process import TransferLeadership as TransferLeadership
 from rmqkit.faults.schedule import FAULTS as FAULTS
 from rmqkit.faults.schedule import Schedule as Schedule
 from rmqkit.faults.schedule import Step as Step
-from rmqkit.faults.schedule import make as make
+from rmqkit.faults.schedule import create_fault as create_fault

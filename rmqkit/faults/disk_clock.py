@@ -22,7 +22,7 @@ from rmqkit.faults.process import ProcessFault
 from rmqkit.spec.rules import store_limit
 
 OWN_DISKS: Final[Mapping[str, Any]] = {"store": "limited:1g"}
-"""The argument of ``ClusterSpec.pod`` that gives each broker a disk of its own. Unused space costs nothing."""
+"""The argument of ``ClusterSpec.local`` that gives each broker a disk of its own. Unused space costs nothing."""
 
 
 def disk_unsupported_reason(cluster: Cluster, kind: str) -> str:
@@ -49,7 +49,7 @@ class PowerCut(ProcessFault):
 
     kind: ClassVar[str] = "power-cut"
     own_clusters_only: ClassVar[bool] = True
-    pod: ClassVar[Mapping[str, Any]] = OWN_DISKS
+    spec_overrides: ClassVar[Mapping[str, Any]] = OWN_DISKS
     flush_config: bool = True
 
     def unsupported_reason(self, cluster: Cluster) -> str:
@@ -77,7 +77,7 @@ STORE: Final = "/store"
 class StoreFault(SidecarFault):
     """A fault that a sidecar injects into the store of each peer."""
 
-    docker_only: ClassVar[str] = "a helper that mounts the store of the broker"
+    docker_requirement: ClassVar[str] = "a helper that mounts the store of the broker"
 
     def task(self, cluster: Cluster, peer: Peer) -> SidecarTask:
         """Return the task of the sidecar."""
@@ -91,7 +91,7 @@ class StoreFault(SidecarFault):
         return stops.close
 
 
-def user_of(cluster: Cluster, peer: Peer) -> str:
+def broker_user(cluster: Cluster, peer: Peer) -> str:
     """Return the user of a broker, who owns its store."""
     uid = spec_of(cluster).group(peer.group).peer(peer.id).uid
     return f"{uid}:{uid}"
@@ -113,8 +113,8 @@ class DiskFull(StoreFault):
     """
 
     kind: ClassVar[str] = "disk-full"
-    leaves_running: ClassVar[bool] = True
-    pod: ClassVar[Mapping[str, Any]] = OWN_DISKS
+    targets_keep_running: ClassVar[bool] = True
+    spec_overrides: ClassVar[Mapping[str, Any]] = OWN_DISKS
     ratio: float = 0.96  # brokers reject messages; at 1, a JVM would crash
 
     def __post_init__(self) -> None:
@@ -170,8 +170,8 @@ class SlowDisk(StoreFault):
     """
 
     kind: ClassVar[str] = "slow-disk"
-    keeps_service: ClassVar[bool] = True
-    docker_only: ClassVar[str] = "a control group of the broker's own"
+    targets_stay_available: ClassVar[bool] = True
+    docker_requirement: ClassVar[str] = "a control group of the broker's own"
     random_values: ClassVar[Mapping[str, Sequence[Any]]] = {"kib_per_s": (16, 64, 512)}
     kib_per_s: int = 64
 
@@ -239,9 +239,9 @@ class ClockSkew(StoreFault):
     """
 
     kind: ClassVar[str] = "clock-skew"
-    keeps_service: ClassVar[bool] = True
-    docker_only: ClassVar[str] = "a clock of each broker's own (libfaketime, which comes with the image)"
-    pod: ClassVar[Mapping[str, Any]] = {"own_clocks": True}
+    targets_stay_available: ClassVar[bool] = True
+    docker_requirement: ClassVar[str] = "a clock of each broker's own (libfaketime, which comes with the image)"
+    spec_overrides: ClassVar[Mapping[str, Any]] = {"own_clocks": True}
     random_values: ClassVar[Mapping[str, Sequence[Any]]] = {"by_s": (-3600.0, -5.0, 5.0, 60.0, 3600.0)}
     target: str = "follower"
     by_s: float = 60.0
@@ -275,7 +275,7 @@ class ClockSkew(StoreFault):
             do=f"{check_faketime}{write_script(f'{self.by_s:+.3f}')}",
             undo=write_script("+0"),
             gone=f"grep -qx '+0' {path}",
-            user=user_of(cluster, peer),
+            user=broker_user(cluster, peer),
             volumes={store_of(cluster, peer): STORE},
         )
 
@@ -438,7 +438,7 @@ class Damage(StoreFault):
             do=shlex.join(damage),
             undo=shlex.join(["perl", "-e", REPAIR, record]),
             gone=f"! ls {record} >&2",
-            user=user_of(cluster, peer),
+            user=broker_user(cluster, peer),
             volumes={store_of(cluster, peer): STORE},
         )
 

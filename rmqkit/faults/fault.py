@@ -34,7 +34,7 @@ ROLE_TEXT: Final = {
 
 READ_ONLY: Final = (
     "this cluster is only known by its NameServer, and therefore read-only; "
-    "start one with rmqkit (rmqkit up, Cluster.start), attach by run (Cluster.attach_run), or give access to the "
+    "start one with rmqkit (rmqkit up, Cluster.start), attach by name (Cluster.attach_by_name), or give access to the "
     "engine (Cluster.attach with backend= and project=)"
 )
 NOT_STARTED_HERE: Final = (
@@ -55,26 +55,26 @@ class Fault(abc.ABC):
 
     __slots__ = ()
     kind: ClassVar[str]
-    brief: ClassVar[bool] = True
+    applies_quickly: ClassVar[bool] = True
     """Whether ``apply`` takes a few seconds at most. Then signals wait until it returns. A fault that takes longer
     counts as injected from its start, and has to revert its changes itself if it fails."""
-    keeps_service: ClassVar[bool] = False
+    targets_stay_available: ClassVar[bool] = False
     """Whether its targets stay in service."""
-    leaves_running: ClassVar[bool] = False
+    targets_keep_running: ClassVar[bool] = False
     """Whether the peers that it puts out of service still run."""
     own_clusters_only: ClassVar[bool] = False
     """Whether it needs a cluster that rmqkit started."""
-    docker_only: ClassVar[str] = ""
+    docker_requirement: ClassVar[str] = ""
     """What it needs that clusters of plain processes do not have; empty if it works with them."""
-    pod: ClassVar[Mapping[str, Any]] = {}
-    """Arguments of ``ClusterSpec.pod`` that a cluster needs for this fault."""
+    spec_overrides: ClassVar[Mapping[str, Any]] = {}
+    """Arguments of ``ClusterSpec.local`` that a cluster needs for this fault."""
 
     @classmethod
     def unsupported_by_processes(cls) -> str:
         """Return why clusters of plain processes do not support this fault; "" if they do."""
-        if not cls.docker_only:
+        if not cls.docker_requirement:
             return ""
-        return f"{cls.kind} needs {cls.docker_only}; this cluster runs as plain processes: {USE_DOCKER}"
+        return f"{cls.kind} needs {cls.docker_requirement}; this cluster runs as plain processes: {USE_DOCKER}"
 
     def unsupported_reason(self, cluster: Cluster) -> str:
         """Return why this cluster does not support the fault, and what to do; "" if it does. Changes nothing."""
@@ -97,7 +97,7 @@ class Fault(abc.ABC):
 
     def out_of_service(self, targets: Sequence[Peer]) -> Iterable[Sequence[Peer]]:
         """Return the sets of peers that are out of service at the same time. None of them may be a majority."""
-        return (targets,) if targets and not self.keeps_service else ()
+        return (targets,) if targets and not self.targets_stay_available else ()
 
     def target_text(self, cluster: Cluster, targets: Sequence[Peer]) -> str:  # noqa: ARG002 - for NameServers
         """Return the targets as they appear in the history."""

@@ -19,20 +19,17 @@ from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.ownership import signals_deferred
 from rmqkit.cluster.peers import Members, Peer
 from rmqkit.cluster.readiness import POLL_S, probe_write
-from rmqkit.cluster.status import ask, ask_peer
+from rmqkit.cluster.status import fetch_peer_status, fetch_status
 from rmqkit.errors import FaultError, NoLeaderError, RmqkitError, UsageError, WaitTimeoutError
 from rmqkit.faults.fault import Fault, Revert, ensure_reverted
 from rmqkit.faults.process import Kill, Stop
 from rmqkit.history import Event, History
+from rmqkit.history.history import FAULT_UNDONE, LEADER_LOST, NO_EFFECT, PROBE_ACKED, RECOVERED, SERVING
 from rmqkit.transport.pool import ChannelPool
 from rmqkit.waiting import Pending, throttled, wait_until
 
-LEFT: Final = "left"
-"""A voter no longer names the leader that it named before."""
 ELECTED: Final = "elected"
 """A majority of the voters names this peer as the leader."""
-SERVES: Final = "serves"
-"""The live configuration of the new leader's broker says that it is the master."""
 REGISTERED: Final = "registered"
 """Every NameServer that answers lists the new leader as broker 0."""
 EVERY_S = 0.02
@@ -45,7 +42,7 @@ def _event_target(members: Members, group: str, name: str) -> str:
     return f"{group}/{name}" if len(members.groups) > 1 else name
 
 
-class Watch:
+class ElectionWatcher:
     """Asks every peer of a group, its broker and every NameServer every ``EVERY_S`` seconds during the ``with`` block.
 
     ``leader`` is the leader before the fault. ``on_event`` is called for each step, by the thread that saw it, with the
@@ -90,7 +87,7 @@ class Watch:
                 questions.append((self._masters, peer.id, broker.leads))
         for number, question in enumerate(questions):
             name = f"rmqkit-watch-{number}"
-            self._threads.append(threading.Thread(target=self._ask, args=question, daemon=True, name=name))
+            self._threads.append(threading.Thread(target=self._poll, args=question, daemon=True, name=name))
             self._threads[-1].start()
         return self
 
@@ -113,7 +110,7 @@ class Watch:
         broker = nameserver.cluster_info().brokers.get(self._group)
         return broker.addresses.get(0) if broker is not None else None
 
-    def _ask(self, answers: dict[str, Any], name: str, question: Callable[[], object]) -> None:
+    def _poll(self, answers: dict[str, Any], name: str, question: Callable[[], object]) -> None:
         """Ask one process again and again, and report the steps that its answers complete.
 
         A change happened after the last answer. If there is no answer, the last one stays valid, except that of a
@@ -135,7 +132,7 @@ class Watch:
                     answers.update(answer)
                 else:
                     self._routes.pop(name, None)
-                left = [(LEFT, name)] if vote is not None and self._votes[name] != vote else []
+                left = [(LEADER_LOST, name)] if vote is not None and self._votes[name] != vote else []
                 for step, subject in (*left, *self._steps()):
                     target = _event_target(self._members, self._group, subject)
                     self._on_event(step, target, at_ns=now_ns, within_s=(now_ns - answered_ns) / 1e9)
@@ -147,20 +144,19 @@ class Watch:
         leader_id, count = Counter(self._votes.values()).most_common(1)[0]
         leader = self._peers.get(leader_id or "") if 2 * count > len(self._votes) else None
         if leader != self._leader:
-            self._leader, self._missing = leader, {SERVES, REGISTERED}
+            self._leader, self._missing = leader, {SERVING, REGISTERED}
             if leader is not None:
                 yield ELECTED, leader.id
         if leader is None:
             return
-        complete = {SERVES: self._masters.get(leader.id), REGISTERED: {*self._routes.values()} == {leader.address}}
-        for step in (SERVES, REGISTERED):
+        complete = {SERVING: self._masters.get(leader.id), REGISTERED: {*self._routes.values()} == {leader.address}}
+        for step in (SERVING, REGISTERED):
             if step in self._missing and complete[step]:
                 self._missing.discard(step)
                 yield step, leader.id
 
 
 HEALTHY_WITHIN_S = 5.0
-ACKED = "acked"
 
 
 @dataclass(slots=True, repr=False)
@@ -203,9 +199,9 @@ class Injection:
         return len(self.elected)
 
     @property
-    def outage_s(self) -> float:
+    def failover_s(self) -> float:
         """Seconds from the fault to the first message that the successor acknowledged. Raises KeyError before."""
-        return self.at(ACKED)
+        return self.at(PROBE_ACKED)
 
     def at(self, step: str) -> float:
         """Return the seconds from the start of the fault until a step was complete.
@@ -228,7 +224,7 @@ class Injection:
     def apply(self, cluster: Cluster) -> None:
         """Apply the fault. Called by :func:`inject`."""
         self.started_ns = time.monotonic_ns()
-        if not self.fault.brief:
+        if not self.fault.applies_quickly:
             self.record("injected")
             self._revert = self.fault.apply(cluster, self.targets)
             return
@@ -244,12 +240,12 @@ class Injection:
         for group in groups:
             cluster.mark_recovering(group)
         if self.packets == 0:
-            self.record("unfelt")
+            self.record(NO_EFFECT)
         if any(event.step == "injected" for event in self.events):
-            self.record("healed")
+            self.record(FAULT_UNDONE)
 
     def __str__(self) -> str:
-        events = sorted((event for event in self.events if event.step != LEFT), key=self.seconds)
+        events = sorted((event for event in self.events if event.step != LEADER_LOST), key=self.seconds)
         steps = ", ".join(
             f"{event.step}{'' if event.target == self.target else f' {event.target}'} {self.seconds(event):.1f} s"
             for event in events
@@ -257,7 +253,7 @@ class Injection:
         return f"{self.fault.kind} of {self.target}: {steps}"
 
     def __repr__(self) -> str:
-        """Return a short text, because pytest shows it with every failed assertion on ``outage_s``."""
+        """Return a short text, because pytest shows it with every failed assertion on ``failover_s``."""
         return f"<{self.fault.kind} of {self.target}{f' -> {self.elected[-1]}' if self.elected else ''}>"
 
 
@@ -293,7 +289,10 @@ def inject(
     with ExitStack() as stack:
         stack.enter_context(_out_of_service(cluster, fault, targets))
         watched = leaders if watch or failover else []
-        watches = [stack.enter_context(Watch(cluster, leader=leader, on_event=injection.record)) for leader in watched]
+        watches = [
+            stack.enter_context(ElectionWatcher(cluster, leader=leader, on_event=injection.record))
+            for leader in watched
+        ]
         with ensure_reverted(lambda: injection.revert(cluster, groups), what=f"bringing {target} back"):
             injection.apply(cluster)
             if failover:
@@ -303,7 +302,7 @@ def inject(
         for group in groups if wait else []:
             cluster.wait_caught_up(group, timeout_s=timeout_s)
     if wait:
-        injection.record("restored")
+        injection.record(RECOVERED)
 
 
 def _check_injectable(
@@ -314,7 +313,7 @@ def _check_injectable(
         cluster.container_of(cluster.members.peers[0])  # raises ReadOnlyClusterError
     if reason := fault.unsupported_reason(cluster):
         raise FaultError(f"cannot {fault} here: {reason}")
-    if failover and (reason := cluster.members.replication.no_successor):
+    if failover and (reason := cluster.members.replication.no_election_reason):
         hint = "test failovers with --mode dledger or controller (--rmq-mode)"
         raise FaultError(f"cannot {fault} and wait for the next leader: {reason}", hint=hint)
     leaders = [wait_healthy(cluster, group) for group in fault.groups(cluster)]
@@ -374,7 +373,7 @@ def kill_peers(
 def _wait_failover(
     cluster: Cluster,
     injection: Injection,
-    watches: Sequence[Watch],
+    watches: Sequence[ElectionWatcher],
     *,
     timeout_s: float | None,
     on_event: Callable[[str], None],
@@ -399,7 +398,7 @@ def _wait_failover(
         if not injection.elected:
             return Pending(f"no majority of the peers names a new leader: {views}")
         successor = injection.successor
-        if missing := [step for step in (SERVES, REGISTERED) if step not in reached]:
+        if missing := [step for step in (SERVING, REGISTERED) if step not in reached]:
             return Pending(f"{successor} is elected; not yet: {missing[0]} ({views})")
         began_ns = time.monotonic_ns()
         answer = probe_write(cluster.pool, successor, timeout_s=3.0)
@@ -411,7 +410,7 @@ def _wait_failover(
             watch.stop()
         now_ns = time.monotonic_ns()  # later than every event that was seen
         injection.record(
-            ACKED,
+            PROBE_ACKED,
             _event_target(cluster.members, successor.group, successor.id),
             at_ns=now_ns,
             within_s=(now_ns - began_ns) / 1e9,
@@ -441,7 +440,7 @@ def _completed_steps(injection: Injection) -> list[str]:
     for event in tuple(injection.events):
         if event.step == ELECTED:
             steps = ["injected", ELECTED]
-        elif event.step in (SERVES, REGISTERED):
+        elif event.step in (SERVING, REGISTERED):
             steps.append(event.step)
     return steps
 
@@ -471,14 +470,14 @@ def _is_up(cluster: Cluster, peer: Peer) -> bool:
     if peer.service:
         state = cluster.state(peer)
         return state.running and not state.paused
-    view = ask_peer(cluster.pool, peer, cluster.members, timeout_s=2.0, metrics=False)
+    view = fetch_peer_status(cluster.pool, peer, cluster.members, timeout_s=2.0, metrics=False)
     return not view.raft_error and not view.broker_error
 
 
 @contextmanager
 def _out_of_service(cluster: Cluster, fault: Fault, targets: Sequence[Peer]) -> Iterator[None]:
     """During the block, record for :func:`check_quorum` which running peers ``fault`` keeps out of service."""
-    peer_sets = tuple(fault.out_of_service(targets)) if fault.leaves_running else ()
+    peer_sets = tuple(fault.out_of_service(targets)) if fault.targets_keep_running else ()
     if not peer_sets:
         yield
         return
@@ -500,7 +499,9 @@ def wait_healthy(cluster: Cluster, group: str | None) -> Peer:
 
     def probe() -> Peer | Pending:
         nonlocal status
-        status = ask(cluster.pool, cluster.members, cluster.nameservers, timeout_s=2.0, metrics=False).group(name)
+        status = fetch_status(cluster.pool, cluster.members, cluster.nameservers, timeout_s=2.0, metrics=False).group(
+            name
+        )
         return status.leader if status.leader is not None and status.healthy else Pending(status.summary)
 
     try:

@@ -140,12 +140,13 @@ def ring_flows(peers: Sequence[PeerSpec], kinds: frozenset[Traffic] = PEERS) -> 
 class FirewallRules:
     """The firewall rules of one fault, which drop its packets.
 
-    ``token`` names their chains, and ``run`` is in the comment of every rule. Each packet matches with ``probability``.
+    ``token`` names their chains, and ``cluster_name`` is in the comment of every rule. Each packet matches with
+    ``probability``.
     """
 
     table: ClassVar[str] = "filter"
     token: str
-    run: str
+    cluster_name: str
     flows: tuple[Flow, ...]
     probability: float = 1.0
 
@@ -173,7 +174,7 @@ class FirewallRules:
     @property
     def comment(self) -> str:
         """The comment of every rule."""
-        return f'-m comment --comment "rmqkit.run={self.run}"'
+        return f'-m comment --comment "rmqkit.run={self.cluster_name}"'
 
     def creation_input(self) -> str:
         """Return input for ``iptables-restore --noflush`` that creates the chains. If it fails, nothing is changed."""
@@ -231,7 +232,7 @@ def _restore_script(text: str) -> str:
 
 
 @dataclass(frozen=True, slots=True)
-class Shape(FirewallRules):
+class TrafficShaping(FirewallRules):
     """Limit the flows on ``device`` to ``rate_kbit`` kbit/s, with optional ``netem`` parameters such as "delay 100ms".
 
     The rules put the packets into a traffic class. A device can have one shape at a time. A second one is rejected, and
@@ -280,7 +281,7 @@ NET_ADMIN: Final = ("NET_ADMIN",)
 class NetworkFault(SidecarFault):
     """A fault of the network links of peers."""
 
-    leaves_running: ClassVar[bool] = True
+    targets_keep_running: ClassVar[bool] = True
 
     def unsupported_reason(self, cluster: Cluster) -> str:
         """Check that the cluster has its own network, and ``iptables``."""
@@ -302,7 +303,7 @@ class NetworkFault(SidecarFault):
 
     def rules(self, cluster: Cluster, targets: Sequence[Peer]) -> FirewallRules:
         """Return the firewall rules for these packets. Raises UsageError if there are none."""
-        return FirewallRules(secrets.token_hex(4), cluster.run, self.flows(cluster, targets))
+        return FirewallRules(secrets.token_hex(4), cluster.name, self.flows(cluster, targets))
 
     def apply(self, cluster: Cluster, targets: Sequence[Peer]) -> Revert:
         """Start a sidecar in the cluster's network that sets the rules."""
@@ -326,11 +327,11 @@ def network_unsupported_reason(cluster: Cluster, kind: str) -> str:
             f"{kind} needs a network of the cluster's own, and brokers that are users of their own; this cluster of "
             f"plain processes has neither: {reason}; start one as root, or {USE_DOCKER}"
         )
-    if cluster.spec is None or cluster.spec.topology is Topology.POD:
+    if cluster.spec is None or cluster.spec.topology is Topology.LOCAL:
         return ""
     return (
         f"its brokers (topology {cluster.spec.topology}) have no network of their own: the rules would change the "
-        "machine's network; start a cluster in a pod (ClusterSpec.pod, the default of rmqkit up)"
+        "machine's network; start a local cluster (ClusterSpec.local, the default of rmqkit up)"
     )
 
 
@@ -342,15 +343,15 @@ def missing_tool_reason(cluster: Cluster, tool: str, purpose: str) -> str:
 
 
 def uses_published_ports(spec: ClusterSpec) -> bool:
-    """Return whether the brokers of a pod reach one another through its published ports instead of its loopback."""
-    return spec.topology is Topology.POD and spec.advertise != LOOPBACK
+    """Return whether the brokers of a local cluster reach one another through its published ports, not loopback."""
+    return spec.topology is Topology.LOCAL and spec.advertise != LOOPBACK
 
 
 def spec_of(cluster: Cluster) -> ClusterSpec:
     """Return the cluster's specification. Raises ReadOnlyClusterError if rmqkit did not start it."""
     if cluster.spec is None:
         raise ReadOnlyClusterError(
-            "this cluster is only known by its NameServer, and therefore read-only", hint="attach by run"
+            "this cluster is only known by its NameServer, and therefore read-only", hint="attach by name"
         )
     return cluster.spec
 
@@ -443,7 +444,7 @@ class Isolate(GroupLinksFault):
 
 
 @dataclass(frozen=True, slots=True)
-class Halves(Isolate):
+class MinorityPartition(Isolate):
     """Split a group into a minority and a majority that cannot reach one another. ``seed`` determines the split."""
 
     kind: ClassVar[str] = "halves"
@@ -514,7 +515,7 @@ class Ring(GroupLinksFault):
     """
 
     kind: ClassVar[str] = "ring"
-    keeps_service: ClassVar[bool] = True
+    targets_stay_available: ClassVar[bool] = True
     random_targets: ClassVar[tuple[str, ...]] = ()
     target: str = "all"
 
@@ -539,7 +540,7 @@ class CutNameServer(NetworkFault):
     """Cut peers off from one NameServer, or from all of them, so that they cannot register."""
 
     kind: ClassVar[str] = "cut-nameserver"
-    keeps_service: ClassVar[bool] = True
+    targets_stay_available: ClassVar[bool] = True
     nameserver: str = ""
 
     def flows(self, cluster: Cluster, targets: Sequence[Peer]) -> tuple[Flow, ...]:
@@ -556,7 +557,7 @@ class CutClients(NetworkFault):
     """Cut clients off from peers, which still lead and replicate. rmqkit's own requests are cut off too."""
 
     kind: ClassVar[str] = "cut-clients"
-    keeps_service: ClassVar[bool] = True
+    targets_stay_available: ClassVar[bool] = True
 
     def unsupported_reason(self, cluster: Cluster) -> str:
         return NetworkFault.unsupported_reason(self, cluster) or clients_unsupported_reason(cluster)
@@ -570,13 +571,13 @@ def clients_unsupported_reason(cluster: Cluster) -> str:
     if not uses_published_ports(spec_of(cluster)):
         return ""
     return (
-        f"this pod advertises {spec_of(cluster).advertise}, so that its brokers reach one another through the "
+        f"this cluster advertises {spec_of(cluster).advertise}, so that its brokers reach one another through the "
         "published ports, as its clients do; use a Docker engine on this machine, and advertise 127.0.0.1"
     )
 
 
 @dataclass(frozen=True, slots=True)
-class Loss(GroupLinksFault):
+class PacketLoss(GroupLinksFault):
     """Drop each packet between ``target`` and the rest of its group with ``probability``.
 
     TCP retransmits lost packets, so requests take longer. From about 0.5 on, heartbeats are late and leaders change.
@@ -616,7 +617,7 @@ _TRIALS: Final = {
 class ShapedFault(GroupLinksFault):
     """A fault that shapes the traffic between ``target`` and the rest of its group."""
 
-    keeps_service: ClassVar[bool] = True
+    targets_stay_available: ClassVar[bool] = True
     disciplines: ClassVar[tuple[str, ...]] = ("htb",)
 
     def __post_init__(self) -> None:
@@ -639,10 +640,10 @@ class ShapedFault(GroupLinksFault):
                 return f"the engine's kernel has no {name} (module sch_{name}): {reason}"
         return ""
 
-    def shape(self, cluster: Cluster, targets: Sequence[Peer], **limits: Any) -> Shape:
+    def shape(self, cluster: Cluster, targets: Sequence[Peer], **limits: Any) -> TrafficShaping:
         """Return the rules for the limits of this fault."""
         device = "eth0" if uses_published_ports(spec_of(cluster)) else "lo"
-        return Shape(secrets.token_hex(4), cluster.run, self.flows(cluster, targets), device=device, **limits)
+        return TrafficShaping(secrets.token_hex(4), cluster.name, self.flows(cluster, targets), device=device, **limits)
 
 
 @dataclass(frozen=True, slots=True)

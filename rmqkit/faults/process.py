@@ -9,7 +9,7 @@ from random import Random
 from typing import ClassVar, Self
 
 from rmqkit.client.broker import Capabilities
-from rmqkit.cluster.cluster import Cluster, start_again, wait_ended
+from rmqkit.cluster.cluster import Cluster, start_after_terminate, wait_exited
 from rmqkit.cluster.peers import Peer
 from rmqkit.cluster.replication import TRANSFER_WITHIN_S
 from rmqkit.errors import EngineError, FaultError, NotFoundError, UsageError, WaitTimeoutError
@@ -51,12 +51,12 @@ class Stop(ProcessFault):
     kind: ClassVar[str] = "stop"
 
     def apply(self, cluster: Cluster, targets: Sequence[Peer]) -> Revert:
-        return apply_to_all(targets, cluster.terminate, lambda peer: start_again(cluster, peer))
+        return apply_to_all(targets, cluster.terminate, lambda peer: start_after_terminate(cluster, peer))
 
     def wait_before_revert(self, cluster: Cluster, targets: Sequence[Peer]) -> None:
         """Let each finish its shutdown before it is started again."""
         for peer in targets:
-            wait_ended(cluster, peer)
+            wait_exited(cluster, peer)
 
 
 @dataclass(frozen=True, slots=True)
@@ -103,7 +103,7 @@ class RollingRestart(Fault):
     """
 
     kind: ClassVar[str] = "rolling-restart"
-    brief: ClassVar[bool] = False
+    applies_quickly: ClassVar[bool] = False
     group: str | None = None
 
     def groups(self, cluster: Cluster) -> tuple[str, ...]:
@@ -121,9 +121,9 @@ class RollingRestart(Fault):
     def apply(self, cluster: Cluster, targets: Sequence[Peer]) -> Revert:
         """Restart each target. If a restart fails, that peer is started again."""
         for peer in targets:
-            with ensure_reverted(partial(start_again, cluster, peer), what=f"bringing {peer} back"):
+            with ensure_reverted(partial(start_after_terminate, cluster, peer), what=f"bringing {peer} back"):
                 cluster.terminate(peer)
-                wait_ended(cluster, peer)
+                wait_exited(cluster, peer)
             cluster.wait_caught_up(peer.group)
         return lambda: None
 
@@ -132,14 +132,14 @@ class RollingRestart(Fault):
 
 
 @dataclass(frozen=True, slots=True)
-class Transfer(PeerFault):
+class TransferLeadership(PeerFault):
     """Transfer the leadership of a group to ``target``, one follower. It stays there: nothing is reverted.
 
     Needs RocketMQ 4.8.0 (DLedger 0.2).
     """
 
     kind: ClassVar[str] = "transfer"
-    keeps_service: ClassVar[bool] = True
+    targets_stay_available: ClassVar[bool] = True
     random_targets: ClassVar[tuple[str, ...]] = ()
     target: str = "follower"
 
@@ -150,7 +150,9 @@ class Transfer(PeerFault):
         for group in self.groups(cluster):
             replication = cluster.members.replication
             if reason := replication.transfer_unsupported_reason(capabilities, cluster.members.of(group)):
-                return reason if replication.no_successor else f"{reason}; use a version of 4.8.0 or later (4.9.8)"
+                return (
+                    reason if replication.no_election_reason else f"{reason}; use a version of 4.8.0 or later (4.9.8)"
+                )
         return ""
 
     def targets(self, cluster: Cluster) -> tuple[Peer, ...]:

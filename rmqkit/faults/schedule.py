@@ -74,7 +74,7 @@ def parse_kinds(names: str | Iterable[type[Fault] | str]) -> Sequence[type[Fault
     return list(kinds)
 
 
-def make(kind: str, **values: object) -> Fault:
+def create_fault(kind: str, **values: object) -> Fault:
     """Create a fault from plain values, as a schedule has them.
 
     Raises UsageError for an unknown kind or field, and for a value whose type differs from the default's.
@@ -104,7 +104,7 @@ def _check_types(owner: str, values: Mapping[str, object], defaults: Mapping[str
 
 
 def changed_fields(fault: Fault) -> dict[str, Any]:
-    """Return the parameters of :func:`make` for this fault: all fields that differ from their defaults."""
+    """Return the parameters of :func:`create_fault` for this fault: all fields that differ from their defaults."""
     defaults = _defaults(type(fault))
     values = {name: getattr(fault, name) for name in defaults}
     return {name: value for name, value in values.items() if value != defaults[name]}
@@ -137,7 +137,7 @@ class Step:
     def __post_init__(self) -> None:
         if not isinstance(self.fault, Fault):
             raise UsageError(
-                f"fault={self.fault!r} of a step is not a fault", hint='for example Kill(), or make("kill")'
+                f"fault={self.fault!r} of a step is not a fault", hint='for example Kill(), or create_fault("kill")'
             )
         for name, value in (("gap_s", self.gap_s), ("hold_s", self.hold_s)):
             if not 0 <= value < 1e6:
@@ -320,7 +320,7 @@ def _parse_step(data: Any, where: str) -> Step:
     values = {name: value for name, value in data.items() if name not in STEP_KEYS}
     try:
         _check_types("a step", options, _defaults(Step))
-        return Step(make(data["fault"], **values), **options)
+        return Step(create_fault(data["fault"], **values), **options)
     except UsageError as error:
         raise UsageError(f"{where}: {error.what}", hint=error.hint, details=error.details) from error
 
@@ -354,4 +354,4 @@ def scenario_step(name: str, *, gap_s: float = 5.0, hold_s: float = 10.0) -> Ste
     if target and not issubclass(parse_kind(kind), PeerFault):
         raise UsageError(f"scenario {name!r}: {kind} has no peers as targets", hint=f"leave {role} out")
     allow_quorum_loss = bool(target) and role in ("majority", "all")
-    return Step(make(kind, **target), gap_s=gap_s, hold_s=hold_s, allow_quorum_loss=allow_quorum_loss)
+    return Step(create_fault(kind, **target), gap_s=gap_s, hold_s=hold_s, allow_quorum_loss=allow_quorum_loss)

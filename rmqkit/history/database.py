@@ -173,7 +173,7 @@ def _load(history: History, db: DuckDBPyConnection) -> None:
         FROM (SELECT *, row_number() OVER () AS seq FROM ({receives})) JOIN stems USING (id_stem)""")
     db.execute(f"INSERT INTO committed_offsets SELECT *, row_number() OVER () FROM ({offsets})")
     insert(db, "ranges", [(*astuple(record), seq) for seq, record in enumerate(history.ranges)])
-    insert(db, "fault_events", [astuple(event) for event in history.faults])
+    insert(db, "fault_events", [astuple(event) for event in history.fault_events])
     insert(db, "readers", [(name, done, history.unread.get(name, "")) for name, done in history.readers.items()])
     insert(db, "consumer_ends", [astuple(end) for end in history.consumers.values()])
     insert(db, "brokers", list(history.peers.items()))

@@ -167,7 +167,7 @@ def _metadata(history: History) -> Iterator[tuple[str, dict[str, Any]]]:
     if history.incomplete:
         run["incomplete"] = history.incomplete
     yield "run", {**run, "id_prefixes": list(history.run_prefixes)}
-    for fault in history.faults:
+    for fault in history.fault_events:
         yield "fault", asdict(fault)
     for address, group in history.peers.items():
         yield "peer", {"address": address, "group": group}
@@ -240,14 +240,14 @@ def _loaders(history: History, folder: Path) -> dict[str, Callable[..., None]]:
 
     return {
         "run": run,
-        "fault": lambda **record: history.faults.append(Event(**record)),
+        "fault": lambda **record: history.fault_events.append(Event(**record)),
         "send": send,
         "read": lambda **record: history.add_read(ReadRecord(**record)),
         "receive": lambda **record: history.add_receive(ReceiveRecord(**record)),
         "offset": lambda **record: history.add_offset(OffsetRecord(**record)),
         "range": lambda **record: history.add_range(RangeRecord(**record)),
         "peer": history.add_peer,
-        "reader": history.reader_done,
-        "consumer": history.consumer_done,
+        "reader": history.add_read_end,
+        "consumer": history.add_consumer_end,
         "part": partial(_load_part, history, folder),
     }

@@ -143,22 +143,27 @@ def driver_of(sender: str) -> str:
     return sender.partition("/")[0]
 
 
+LEADER_LOST = "left"
+"""A voter no longer names the leader that it named before."""
+SERVING = "serves"
+"""The live configuration of the new leader's broker says that it is the master."""
+PROBE_ACKED, NO_EFFECT, FAULT_UNDONE, RECOVERED = "acked", "unfelt", "healed", "restored"
 LAST_ACK, FIRST_ACK, SLOWEST, FIRST_CONSUMED = "last-ack", "first-ack", "slowest-client", "first-consumed"
 MEANING = {
     LAST_ACK: "{who}: last acknowledgement before the outage",
     "injected": "fault injected{took}",
-    "left": "{who} lost contact with the leader",
+    LEADER_LOST: "{who} lost contact with the leader",
     "elected": "{who} elected as leader",
-    "serves": "{who} accepts messages as master",
+    SERVING: "{who} accepts messages as master",
     "registered": "every NameServer lists {who} as broker 0",
-    "acked": "{who} acknowledged rmqkit's own message",
+    PROBE_ACKED: "{who} acknowledged rmqkit's own message",
     FIRST_ACK: "{who}: first acknowledgement after {gap}",
     SLOWEST: "{who}: the longest time without an acknowledgement, {gap}",
     FIRST_CONSUMED: "{who}: first delivery after the outage",
-    "unfelt": "{who}: no packet was affected",
+    NO_EFFECT: "{who}: no packet was affected",
     "exited": "{who} exited by itself",
-    "healed": "{who}: fault undone",
-    "restored": "{who} is back, and every replica has caught up",
+    FAULT_UNDONE: "{who}: fault undone",
+    RECOVERED: "{who} is back, and every replica has caught up",
 }
 """The text for each step. If two events have the same time, the one whose step comes first here is listed first."""
 
@@ -216,7 +221,7 @@ class History:
     def __init__(self) -> None:
         self.wall_start = time.time()
         self.start_ns = time.monotonic_ns()
-        self.faults: list[Event] = []
+        self.fault_events: list[Event] = []
         self.incomplete = ""
         """Why a part of the run is missing, or an empty string. An incomplete history is judged as INCONCLUSIVE."""
         self.run_prefixes: tuple[str, ...] = ()
@@ -261,7 +266,7 @@ class History:
         """Record a message that a consumer received."""
         self._receives.append(record)
 
-    def consumer_done(
+    def add_consumer_end(
         self, group: str, *, drained: bool, topics: Sequence[str] = (), reason: str = "", at_ns: int | None = None
     ) -> None:
         """Record that a consumer group ended, and whether it had received all messages (``drained``).
@@ -288,7 +293,7 @@ class History:
         """Record a message that was read back from a replica."""
         self._reads.append(record)
 
-    def reader_done(self, replica: str, *, reached_end: bool, reason: str = "") -> None:
+    def add_read_end(self, replica: str, *, reached_end: bool, reason: str = "") -> None:
         """Record that reading a replica back has ended. ``reason`` says why it did not reach the end."""
         with self.storage.lock:
             self.readers = {**self.readers, replica: self.readers.get(replica, True) and reached_end}
@@ -332,8 +337,8 @@ class History:
         at_ns = time.monotonic_ns() if at_ns is None else at_ns
         event = Event(kind, step, target, at_ns, round(within_s * 1e9), round(took_s * 1e9))
         with self.storage.lock:
-            self.faults.append(event)
-        if step in ("injected", "healed"):  # if the run is killed, its files say what was done to the cluster
+            self.fault_events.append(event)
+        if step in ("injected", FAULT_UNDONE):  # if the run is killed, its files say what was done to the cluster
             with suppress(MachineError):
                 self.storage.write_index()
         return event

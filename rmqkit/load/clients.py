@@ -16,21 +16,21 @@ from rmqkit.client.message import OutgoingMessage
 from rmqkit.client.outcomes import Receipt, SendOutcome
 from rmqkit.client.producer import OnDone, PipelinedProducer, Producer
 from rmqkit.drivers import BUILT_IN, DriverProducer
-from rmqkit.errors import NotFoundError, RmqkitError, UsageError, WaitTimeoutError, brief
+from rmqkit.errors import NotFoundError, RmqkitError, UsageError, WaitTimeoutError, error_summary
 from rmqkit.history import History
-from rmqkit.load.plan import ROUNDING_S, Backoff, Pace, ReceivePlan, SendPlan
+from rmqkit.load.plan import ROUNDING_S, Backoff, Pacer, ReceivePlan, SendPlan
 from rmqkit.load.recording import (
-    Ending,
     ReceivedRow,
     SendRow,
-    classify_ending,
+    SendStatus,
+    classify_send,
     record_received,
     send_record,
     unique_key,
 )
 from rmqkit.protocol.messages import StoredMessage
 from rmqkit.resources import Closing
-from rmqkit.transport.connect import OPEN, Access
+from rmqkit.transport.connect import NO_SECURITY, ClientSecurity
 from rmqkit.transport.pool import ChannelPool
 from rmqkit.waiting import Deadline, Pending, wait_until
 
@@ -135,7 +135,7 @@ class Consumers:
         plan: ReceivePlan,
         nameservers: Sequence[str],
         *,
-        access: Access = OPEN,
+        access: ClientSecurity = NO_SECURITY,
         id_of: Callable[[StoredMessage], str] = unique_key,
         record: Callable[[list[ReceivedRow]], None] | None = None,
         open_consumer: OpenConsumer | None = None,
@@ -246,7 +246,7 @@ class Consumers:
         """
         if isinstance(error, UsageError) and not (self._has_joined and isinstance(error, NotFoundError)):
             raise error
-        self.problem = brief(error)
+        self.problem = error_summary(error)
 
     def _row(self, message: StoredMessage, member: int, now_ns: int) -> ReceivedRow:
         retried = message.reconsume_times > 0  # then queue and offset are those in the group's retry topic
@@ -293,7 +293,11 @@ class WindowSender(Sender):
 
 @contextmanager
 def open_built_in_sender(
-    nameservers: Sequence[str], plan: SendPlan, *, shared: ChannelPool | None = None, access: Access = OPEN
+    nameservers: Sequence[str],
+    plan: SendPlan,
+    *,
+    shared: ChannelPool | None = None,
+    access: ClientSecurity = NO_SECURITY,
 ) -> Iterator[Sender]:
     """Open a sender of the built-in client. Each thread has its own route and connections, as separate services do.
 
@@ -314,7 +318,9 @@ def open_built_in_sender(
 
 
 @contextmanager
-def open_new_client_sender(nameservers: Sequence[str], plan: SendPlan, *, access: Access = OPEN) -> Iterator[Sender]:
+def open_new_client_sender(
+    nameservers: Sequence[str], plan: SendPlan, *, access: ClientSecurity = NO_SECURITY
+) -> Iterator[Sender]:
     """Open a sender that uses a new built-in client for each message, which first asks the NameServers for the route.
 
     A client that is being served keeps its route, so it does not notice that a NameServer has lost the leader.
@@ -365,7 +371,7 @@ class Worker:
         self._backoff = Backoff(f"{plan.seed}/{number}")
         interval_s = plan.senders * plan.batch / plan.rate if plan.rate else 0.0
         first_s = start_ns / 1e9 + interval_s * number / plan.senders
-        self._pace = Pace(first_s, interval_s=interval_s, catch_up=catch_up)
+        self._pace = Pacer(first_s, interval_s=interval_s, catch_up=catch_up)
         self._limit = plan.share(number)
         self._sequence = 0
         self._end_s = math.inf if plan.duration_s is None else start_ns / 1e9 + plan.duration_s
@@ -411,11 +417,11 @@ class Worker:
         sender.send(messages, partial(self._on_done, due_ns, start_ns))
 
     def _on_done(self, due_ns: int, start_ns: int, message: OutgoingMessage, outcome: SendOutcome) -> None:
-        ending = classify_ending(outcome)
-        self._record(SendRow(self._number, message.message_id, due_ns, start_ns, time.monotonic_ns(), ending, outcome))
-        if ending is Ending.ACKNOWLEDGED:
+        status = classify_send(outcome)
+        self._record(SendRow(self._number, message.message_id, due_ns, start_ns, time.monotonic_ns(), status, outcome))
+        if status is SendStatus.ACKNOWLEDGED:
             self._backoff.reset()
-        elif ending is not Ending.FLOW_CONTROL:
+        elif status is not SendStatus.FLOW_CONTROL:
             self._failed_s = None if self._plan.rate else start_ns / 1e9
         elif start_ns / 1e9 >= self._backoff_until_s:  # later answers of the same burst do not extend the wait
             self._backoff_from_s = time.monotonic()
@@ -452,7 +458,7 @@ class WorkerPool(Closing):
         nameservers: Sequence[str],
         *,
         producers: Mapping[str, DriverProducer] | None = None,
-        access: Access = OPEN,
+        access: ClientSecurity = NO_SECURITY,
     ) -> None:
         self._run = run
         self.plan = plan
@@ -563,7 +569,7 @@ class SteadyTraffic:
         rate: float = 200.0,
         body: bytes = b"Test",
         timeout_s: float = 3.0,
-        access: Access = OPEN,
+        access: ClientSecurity = NO_SECURITY,
         always_new: bool = False,
     ) -> None:
         if not rate > 0 or threads < 1:
@@ -669,7 +675,7 @@ class SteadyConsumer(Consumers):
         topic: str,
         queues: int,
         history: History,
-        access: Access = OPEN,
+        access: ClientSecurity = NO_SECURITY,
         open_consumer: OpenConsumer | None = None,
     ) -> None:
         self.group = f"{topic}_group"
@@ -702,5 +708,5 @@ class SteadyConsumer(Consumers):
             self._threads.wait_until(probe, label=f"{self.group} has received everything", timeout_s=timeout_s)
         except WaitTimeoutError as error:
             reason = f"after {error.waited_s:.0f} s: {error.last_seen}"
-        self._history.consumer_done(self.group, drained=not reason, topics=(self.plan.topic,), reason=reason)
+        self._history.add_consumer_end(self.group, drained=not reason, topics=(self.plan.topic,), reason=reason)
         return not reason

@@ -13,7 +13,7 @@ from rmqkit.client.group import check_group
 from rmqkit.client.message import check_topic
 from rmqkit.client.nameserver import NameServerClient
 from rmqkit.drivers import BUILT_IN, DRIVERS
-from rmqkit.errors import ClusterError, NoLeaderError, NotFoundError, RmqkitError, UsageError, brief
+from rmqkit.errors import ClusterError, NoLeaderError, NotFoundError, RmqkitError, UsageError, error_summary
 from rmqkit.protocol.bodies import ClusterInfo
 from rmqkit.transport.connect import parse_address
 from rmqkit.transport.pool import Requester
@@ -25,7 +25,7 @@ ROUNDING_S = 1e-6
 """Tolerance for the end of a run: a message due this shortly before it counts as due at it, since sums are inexact."""
 
 
-class Pace:
+class Pacer:
     """Tells when each message of one thread is due, in seconds of the monotonic clock.
 
     With ``catch_up`` the schedule is fixed (open loop): after a slow answer the messages behind it are sent at once,
@@ -244,7 +244,7 @@ class ClusterFacts:
         return {name: value for name, value in asdict(self).items() if name != "peers"}
 
 
-def survey(pool: Requester, nameservers: Sequence[str], *, topic: str, plan: SendPlan | None) -> ClusterFacts:
+def inspect_cluster(pool: Requester, nameservers: Sequence[str], *, topic: str, plan: SendPlan | None) -> ClusterFacts:
     """Examine the cluster and reject a load that cannot work. ``plan`` is None if messages are only received.
 
     Raises ClusterError (no NameServer answers), NoLeaderError (no master is registered), NotFoundError (the topic does
@@ -297,7 +297,7 @@ def _cluster_info(pool: Requester, nameservers: Sequence[str]) -> ClusterInfo:
         try:
             return NameServerClient(pool, address).cluster_info()
         except RmqkitError as error:
-            errors.append(f"NameServer {address}: {brief(error)}")
+            errors.append(f"NameServer {address}: {error_summary(error)}")
             hint = error.hint if "TLS" in error.hint else hint
     raise ClusterError(f"no NameServer answers at {', '.join(nameservers)}", details=errors, hint=hint)
 
@@ -320,7 +320,7 @@ def _create_topic(masters: Mapping[str, BrokerClient], topic: str) -> None:
             raise NotFoundError(
                 f"there is no topic {topic!r}, and {name} at {masters[name].address} does not create topics by itself "
                 "(autoCreateTopicEnable=false)",
-                hint=f"create it first: rmqkit create-topic {topic}, with the same --namesrv or --run",
+                hint=f"create it first: rmqkit create-topic {topic}, with the same --namesrv or --cluster",
             )
     for name, config in configs.items():
         masters[name].create_topic(topic, queues=int(config.get("defaultTopicQueueNums", _STOCK_QUEUES)))

@@ -15,10 +15,10 @@ from typing import Any, Final, NamedTuple, Self
 from rmqkit.client.broker import BrokerClient
 from rmqkit.client.nameserver import Routes
 from rmqkit.client.outcomes import Receipt, Refused, SendOutcome
-from rmqkit.client.pull import Gap, read_queue, retry_until_copied
+from rmqkit.client.pull import OffsetGap, read_queue, retry_until_copied
 from rmqkit.client.transactions import Decision, TransactionOutcome
 from rmqkit.drivers import message_id_of
-from rmqkit.errors import RmqkitError, WaitTimeoutError, brief
+from rmqkit.errors import RmqkitError, WaitTimeoutError, error_summary
 from rmqkit.history import (
     COMMIT,
     HALF,
@@ -34,12 +34,12 @@ from rmqkit.history import (
 from rmqkit.load.plan import ReceivePlan, SendPlan
 from rmqkit.protocol.bodies import QueueRange
 from rmqkit.protocol.messages import StoredMessage
-from rmqkit.transport.connect import OPEN, Access
+from rmqkit.transport.connect import NO_SECURITY, ClientSecurity
 from rmqkit.transport.pool import ChannelPool, Requester
 from rmqkit.waiting import Deadline, Pending, wait_until
 
 
-class Ending(IntEnum):
+class SendStatus(IntEnum):
     """How a send ended: one of the three outcomes, with answers that mean "busy" kept apart.
 
     FLOW_CONTROL counts as refused. UNKNOWN_BUSY counts as unknown, because 4.x gives the same answer for messages that
@@ -53,13 +53,13 @@ class Ending(IntEnum):
     UNKNOWN_BUSY = 4
 
 
-def classify_ending(outcome: SendOutcome) -> Ending:
+def classify_send(outcome: SendOutcome) -> SendStatus:
     """Return how a send ended. :func:`~rmqkit.client.outcomes.is_flow_control` decides what flow control is."""
     if isinstance(outcome, Receipt):
-        return Ending.ACKNOWLEDGED
+        return SendStatus.ACKNOWLEDGED
     if isinstance(outcome, Refused):
-        return Ending.FLOW_CONTROL if outcome.is_flow_control else Ending.REFUSED
-    return Ending.UNKNOWN_BUSY if outcome.is_flow_control else Ending.UNKNOWN
+        return SendStatus.FLOW_CONTROL if outcome.is_flow_control else SendStatus.REFUSED
+    return SendStatus.UNKNOWN_BUSY if outcome.is_flow_control else SendStatus.UNKNOWN
 
 
 def _outcome_fields(outcome: SendOutcome) -> tuple[Outcome, int, int, str, str]:
@@ -82,7 +82,7 @@ class SendRow(NamedTuple):
     due_ns: int
     start_ns: int
     end_ns: int
-    ending: Ending
+    status: SendStatus
     outcome: SendOutcome
 
 
@@ -151,7 +151,7 @@ def sample_offsets(pool: Requester, leader: str, *, group: str, topic: str, hist
 class Sampler:
     """Calls :meth:`sample` every ``every_s`` seconds in a thread during a ``with`` block, and once more at its end."""
 
-    def __init__(self, access: Access, *, every_s: float, stop_timeout_s: float = 10.0) -> None:
+    def __init__(self, access: ClientSecurity, *, every_s: float, stop_timeout_s: float = 10.0) -> None:
         self._access = access
         self._every_s = every_s
         self._stop_timeout_s = stop_timeout_s
@@ -202,7 +202,7 @@ class CommittedOffsets(Sampler):
         topic: str,
         history: History,
         every_s: float = EVERY_S,
-        access: Access = OPEN,
+        access: ClientSecurity = NO_SECURITY,
     ) -> None:
         super().__init__(access, every_s=every_s)
         self._nameservers = nameservers
@@ -309,8 +309,8 @@ def read_back(
         try:
             broker = BrokerClient(pool, address, timeout_s=ANSWER_WITHIN_S)
             ranges = _record_ranges(name, broker, topic, history, end_offsets, deadline=deadline)
-            gaps: list[Gap] = []
-            missing: list[Gap] = []
+            gaps: list[OffsetGap] = []
+            missing: list[OffsetGap] = []
             read = partial(read_queue, pool, address, topic=topic, timeout_s=ANSWER_WITHIN_S)
             queues = (read(queue_id=queue, on_gap=gaps.append) for queue in sorted(sent_to | ranges.keys()))
             # Gaps are read again afterwards: a message is only missing if it is not there the second time either.
@@ -327,8 +327,8 @@ def read_back(
                     history.add_read(ReadRecord(name, "", topic, gap.queue_id, gap.start, intact=False))
             _record_deleted(ranges, broker, topic, history)
         except RmqkitError as error:
-            errors[name] = brief(error)
-        history.reader_done(name, reached_end=name not in errors, reason=errors.get(name, ""))
+            errors[name] = error_summary(error)
+        history.add_read_end(name, reached_end=name not in errors, reason=errors.get(name, ""))
     return errors
 
 

@@ -14,18 +14,18 @@ from functools import partial
 from typing import Any
 
 from rmqkit.drivers import DriverProducer
-from rmqkit.errors import RmqkitError, UsageError, brief
+from rmqkit.errors import RmqkitError, UsageError, error_summary
 from rmqkit.history import History
 from rmqkit.load.clients import Consumers, OpenConsumer, WorkerPool
 from rmqkit.load.plan import LONGEST_S, ReceivePlan, SendPlan
-from rmqkit.load.recording import CommittedOffsets, Ending, property_id, record_received, record_sends, unique_key
-from rmqkit.load.statistics import Consumption, Production, SecondStats, Statistics, Summary, Tally
-from rmqkit.transport.connect import OPEN, Access
+from rmqkit.load.recording import CommittedOffsets, SendStatus, property_id, record_received, record_sends, unique_key
+from rmqkit.load.statistics import ConsumerSummary, DeliveryCounter, ProducerSummary, SecondStats, Statistics, Summary
+from rmqkit.transport.connect import NO_SECURITY, ClientSecurity
 from rmqkit.waiting import Deadline, Pending, throttled, wait_until
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class LoadParts:
+class LoadConfig:
     """The configuration of a load.
 
     Every message id begins with ``run``. ``queues`` is the number of queues that the consumers must have before
@@ -41,7 +41,7 @@ class LoadParts:
     queues: int = 0
     producers: Mapping[str, DriverProducer] = field(default_factory=dict)
     cluster: Mapping[str, object] = field(default_factory=dict)
-    access: Access = OPEN
+    access: ClientSecurity = NO_SECURITY
     open_consumer: OpenConsumer | None = None
 
 
@@ -75,8 +75,8 @@ class Load:
 
     ``history``, if given, records every operation and every fault event.
 
-    ``alongside`` is called in its own thread once the traffic has started. It may wait for a given time of the run
-    (:meth:`wait_for`) and inject a fault. The run does not end before it returns.
+    ``background_action`` is called in its own thread once the traffic has started. It may wait for a given time of the
+    run (:meth:`wait_for`) and inject a fault. The run does not end before it returns.
 
     Ctrl-C and SIGTERM stop the traffic, but pending sends still get their outcome and are counted. A second signal ends
     the drain, a third one raises KeyboardInterrupt. While the load still waits for its consumers to get their queues,
@@ -85,28 +85,28 @@ class Load:
 
     def __init__(
         self,
-        parts: LoadParts,
+        config: LoadConfig,
         *,
         history: History | None = None,
         on_progress: Callable[[Progress], None] = lambda _progress: None,
-        alongside: Callable[[Load], None] | None = None,
+        background_action: Callable[[Load], None] | None = None,
     ) -> None:
-        if parts.send is None and parts.receive is None:
+        if config.send is None and config.receive is None:
             raise UsageError("the load neither sends nor receives", hint="give it a SendPlan, a ReceivePlan, or both")
-        self.parts = parts
+        self.config = config
         self.history = history if history is not None else History()
         self.failure: BaseException | None = None
         self._is_recording = history is not None
-        self._hidden_retries = [name for name, producer in parts.producers.items() if producer.hidden_retries]
+        self._hidden_retries = [name for name, producer in config.producers.items() if producer.hidden_retries]
         self._on_progress = on_progress
-        self._alongside = alongside
+        self._background_action = background_action
         self._stop_requests = 0
         self._ending = threading.Event()
         self._phase = "starting"
         self._ended_by = ""
         self._shown_s = 0.0
         self._flush = throttled(self.history.flush, every_s=FLUSH_EVERY_S)
-        self._tally = Tally(parts.run)
+        self._tally = DeliveryCounter(config.run)
         self._workers: WorkerPool | None = None
         self._consumers: Consumers | None = None
         self._committed: CommittedOffsets | None = None
@@ -116,23 +116,23 @@ class Load:
 
     def run(self) -> Summary:
         """Run the load and return its summary. Raises an error if it cannot start; later ones go to ``failure``."""
-        parts = self.parts
+        config = self.config
         cpu_began_s = time.process_time()
-        self.history.add_run_prefix(f"{parts.run}-")
+        self.history.add_run_prefix(f"{config.run}-")
         with self._signals(), ExitStack() as stack:
-            if parts.receive is not None:
-                self._open_consumers(stack, parts.receive)
-            if parts.send is not None:
+            if config.receive is not None:
+                self._open_consumers(stack, config.receive)
+            if config.send is not None:
                 workers = WorkerPool(
-                    parts.run, parts.send, parts.nameservers, producers=parts.producers, access=parts.access
+                    config.run, config.send, config.nameservers, producers=config.producers, access=config.access
                 )
                 self._workers = stack.enter_context(workers)
             self.start_ns = time.monotonic_ns() + START_DELAY_NS
             started_at = datetime.now(UTC)
-            self._statistics = Statistics(self.start_ns, parts.send)
+            self._statistics = Statistics(self.start_ns, config.send)
             if self._workers is not None:
                 self._workers.start(self.start_ns)
-            alongside = self._start_alongside(stack)
+            background_action = self._start_background_action(stack)
             stack.callback(self._ending.set)  # before the join, because the thread may be in wait_for()
             self._phase = "sending" if self._workers else "receiving"
             wait_until(self._traffic_ended, label="the traffic ends", timeout_s=LONGEST_S, every_s=TICK_S)
@@ -143,8 +143,8 @@ class Load:
                 count = self._workers.plan.count
                 by_count = count is not None and self._statistics.sent >= count
                 self._ended_by = self._ended_by or ("count" if by_count else "duration")
-                if self._consumers is not None or alongside is not None:
-                    self._drain(alongside)
+                if self._consumers is not None or background_action is not None:
+                    self._drain(background_action)
             if self._consumers is not None:
                 self._finish(self._consumers)
                 if self._is_recording:
@@ -163,28 +163,28 @@ class Load:
 
     def _open_consumers(self, stack: ExitStack, plan: ReceivePlan) -> None:
         """Start the members of the group and, if anything will be sent, wait until they have every queue."""
-        parts = self.parts
-        connection: dict[str, Any] = {"nameservers": parts.nameservers, "access": parts.access}
+        config = self.config
+        connection: dict[str, Any] = {"nameservers": config.nameservers, "access": config.access}
         if self._is_recording:
             # Entered before the consumers, so that it ends after their last commits.
             committed = CommittedOffsets(**connection, group=plan.group, topic=plan.topic, history=self.history)
             self._committed = stack.enter_context(committed)
         # Other clients set UNIQ_KEY themselves and carry rmqkit's id in a property, where it takes longer to find.
-        id_of = property_id if parts.producers else unique_key
+        id_of = property_id if config.producers else unique_key
         self._consumers = stack.enter_context(
-            Consumers(plan, **connection, id_of=id_of, open_consumer=parts.open_consumer)
+            Consumers(plan, **connection, id_of=id_of, open_consumer=config.open_consumer)
         )
 
         def check() -> None:
             if self._stop_requests:  # nothing was sent, so there is nothing to summarize
                 raise KeyboardInterrupt
 
-        if parts.send is not None and parts.queues:
+        if config.send is not None and config.queues:
             # A new member may begin at a queue's end and miss messages.
-            self._consumers.wait_assigned(parts.queues, timeout_s=ASSIGNED_WITHIN_S, check=check)
+            self._consumers.wait_assigned(config.queues, timeout_s=ASSIGNED_WITHIN_S, check=check)
 
-    def _start_alongside(self, stack: ExitStack) -> threading.Thread | None:
-        action = self._alongside
+    def _start_background_action(self, stack: ExitStack) -> threading.Thread | None:
+        action = self._background_action
         if action is None:
             return None
 
@@ -194,7 +194,7 @@ class Load:
             except BaseException as error:  # noqa: BLE001 - reported at the end of the run
                 self.failure = self.failure or error
 
-        thread = threading.Thread(target=run_action, name="rmqkit-load-alongside")
+        thread = threading.Thread(target=run_action, name="rmqkit-load-background")
         thread.start()
         stack.callback(thread.join)
         return thread
@@ -202,7 +202,7 @@ class Load:
     def _traffic_ended(self) -> bool | Pending:
         """Stop the traffic if an end was requested or something failed, and return whether it has ended."""
         self._collect()
-        plan = self.parts.receive
+        plan = self.config.receive
         if self._stop_requests or self.failure is not None:
             self._ended_by = self._ended_by or ("interrupt" if self._stop_requests else "error")
             if self._workers is not None:
@@ -226,8 +226,8 @@ class Load:
             self.failure = self.failure or error
         self._collect()
 
-    def _drain(self, alongside: threading.Thread | None) -> None:
-        """Continue receiving until every acknowledged message has arrived and ``alongside`` has returned."""
+    def _drain(self, background_action: threading.Thread | None) -> None:
+        """Continue receiving until every acknowledged message has arrived and ``background_action`` has returned."""
         self._phase = "draining"
         began_s, received, quiet = time.monotonic(), -1, Deadline.after(QUIET_S)
         earlier_requests = min(self._stop_requests, 1)  # only the first one was for the traffic
@@ -235,9 +235,9 @@ class Load:
         def probe() -> bool | Pending:
             nonlocal received, quiet
             self._collect()
-            if alongside is not None and alongside.is_alive():
+            if background_action is not None and background_action.is_alive():
                 quiet = Deadline.after(QUIET_S)
-                return Pending("the action alongside is still running")
+                return Pending("the background action is still running")
             if self._statistics.received != received:
                 received, quiet = self._statistics.received, Deadline.after(QUIET_S)
             if self._consumers is None:
@@ -258,7 +258,7 @@ class Load:
     def _record_end(self, consumers: Consumers) -> None:
         reason = "" if self._drained else consumers.problem or f"{sum(consumers.lag.values())} messages behind"
         plan = consumers.plan
-        self.history.consumer_done(plan.group, drained=self._drained, topics=(plan.topic,), reason=reason)
+        self.history.add_consumer_end(plan.group, drained=self._drained, topics=(plan.topic,), reason=reason)
 
     # -- Collecting
 
@@ -295,7 +295,7 @@ class Load:
             phase=self._phase,
             elapsed_s=self._elapsed_s(),
             window=self._statistics.latest(time.monotonic_ns()),
-            acknowledged=self._statistics.ended(Ending.ACKNOWLEDGED),
+            acknowledged=self._statistics.ended(SendStatus.ACKNOWLEDGED),
             received=self._statistics.received,
             errors=self._statistics.error_kinds(),
             lag=self._consumers.lag if self._consumers else {},
@@ -306,36 +306,36 @@ class Load:
 
     def _notes(self) -> Iterator[str]:
         if self.failure is not None:
-            yield f"ended by an error: {brief(self.failure)}"
+            yield f"ended by an error: {error_summary(self.failure)}"
         if self._consumers is not None and self._consumers.problem:
             yield f"last error of a consumer: {self._consumers.problem}"
         if self._committed is not None and self._committed.problem:
             yield f"no committed offset of the group was recorded: {self._committed.problem}"
 
     def _summary(self, started_at: datetime, duration_s: float, *, cpu_s: float) -> Summary:
-        parts = self.parts
-        options = (asdict(parts.receive) if parts.receive else {}) | (parts.send.as_dict() if parts.send else {})
+        config = self.config
+        options = (asdict(config.receive) if config.receive else {}) | (config.send.as_dict() if config.send else {})
         return Summary(
-            command=parts.command,
-            run=parts.run,
-            seed=parts.send.seed if parts.send else 0,
+            command=config.command,
+            run=config.run,
+            seed=config.send.seed if config.send else 0,
             started_at=started_at.isoformat(timespec="milliseconds"),
             start_ns=self.start_ns,
             duration_s=duration_s,
             ended_by=self._ended_by,
             topic=str(options["topic"]),
             options=options,
-            cluster=parts.cluster,
+            cluster=config.cluster,
             produced=self._production(self._workers, duration_s) if self._workers else None,
             consumed=self._consumption(self._consumers, cpu_s, duration_s) if self._consumers else None,
             windows=self._statistics.windows(time.monotonic_ns()),
-            faults=tuple(sorted(self.history.faults, key=lambda event: event.at_ns)),
+            faults=tuple(sorted(self.history.fault_events, key=lambda event: event.at_ns)),
             notes=tuple(self._notes()),
         )
 
-    def _production(self, workers: WorkerPool, duration_s: float) -> Production:
+    def _production(self, workers: WorkerPool, duration_s: float) -> ProducerSummary:
         traffic = self._statistics.traffic(duration_s)
-        return Production(
+        return ProducerSummary(
             traffic=traffic,
             drivers=self._statistics.by_driver(duration_s),
             errors=self._statistics.errors(),
@@ -345,11 +345,11 @@ class Load:
             cpu_us_per_message=workers.cpu_s * 1e6 / traffic.sent if traffic.sent else 0.0,
         )
 
-    def _consumption(self, consumers: Consumers, cpu_s: float, duration_s: float) -> Consumption:
+    def _consumption(self, consumers: Consumers, cpu_s: float, duration_s: float) -> ConsumerSummary:
         only_receives = self._workers is None
         lag, received = consumers.lag, self._statistics.received
         received_s = max(duration_s, self._statistics.received_until_s)
-        return Consumption(
+        return ConsumerSummary(
             group=consumers.plan.group,
             members=consumers.plan.threads,
             received=received,

@@ -16,7 +16,7 @@ from typing import Any
 from rmqkit.client.outcomes import Receipt
 from rmqkit.history import Event
 from rmqkit.load.plan import SendPlan
-from rmqkit.load.recording import Ending, ReceivedRow, SendRow
+from rmqkit.load.recording import ReceivedRow, SendRow, SendStatus
 
 FORMAT = 1
 
@@ -88,7 +88,7 @@ class SendStats:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Production:
+class ProducerSummary:
     """Results of the sending side: ``traffic`` for all drivers together, ``drivers`` for each.
 
     ``unsent`` messages were due by the rate but never sent, because the senders could not keep up. ``backed_off_s`` is
@@ -106,7 +106,7 @@ class Production:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Consumption:
+class ConsumerSummary:
     """Results of the receiving side.
 
     ``own`` counts the received messages of this run, each once; ``again`` counts repeated deliveries. ``missing``
@@ -146,8 +146,8 @@ class Summary:
     topic: str
     options: Mapping[str, Any] = field(default_factory=lambda: MappingProxyType({}))
     cluster: Mapping[str, Any] = field(default_factory=lambda: MappingProxyType({}))
-    produced: Production | None = None
-    consumed: Consumption | None = None
+    produced: ProducerSummary | None = None
+    consumed: ConsumerSummary | None = None
     windows: tuple[SecondStats, ...] = ()
     faults: tuple[Event, ...] = ()
     notes: tuple[str, ...] = ()
@@ -173,10 +173,10 @@ SETTLE_S = 3
 SECOND_NS = 1_000_000_000
 MAX_REASONS = 200
 _ERROR_KINDS = {
-    Ending.REFUSED: "refused",
-    Ending.UNKNOWN: "unknown",
-    Ending.UNKNOWN_BUSY: "unknown",
-    Ending.FLOW_CONTROL: "flow control",
+    SendStatus.REFUSED: "refused",
+    SendStatus.UNKNOWN: "unknown",
+    SendStatus.UNKNOWN_BUSY: "unknown",
+    SendStatus.FLOW_CONTROL: "flow control",
 }
 _KEPT_BITS = 11
 """Latencies are rounded down to this many bits, about three significant digits, to keep histograms small."""
@@ -248,14 +248,14 @@ class LongestOutage:
 
 @dataclass(slots=True)
 class _Second:
-    endings: Counter[int] = field(default_factory=Counter)
+    statuses: Counter[int] = field(default_factory=Counter)
     latency: Latencies = field(default_factory=Counter)
     received: int = 0
 
 
 @dataclass(slots=True)
 class _Driver:
-    endings: Counter[int] = field(default_factory=Counter)
+    statuses: Counter[int] = field(default_factory=Counter)
     outage: LongestOutage = field(default_factory=LongestOutage)
     latency: Latencies = field(default_factory=Counter)
     service: Latencies = field(default_factory=Counter)
@@ -287,10 +287,10 @@ class Statistics:
         drivers = list(self._drivers.values())
         acked_ns: list[list[int]] = [[] for _ in drivers]
         for row in rows:
-            place, ending = row.worker // self._plan.threads, row.ending
+            place, status = row.worker // self._plan.threads, row.status
             driver, second = drivers[place], self._second(row.end_ns)
-            driver.endings[ending] += 1
-            second.endings[ending] += 1
+            driver.statuses[status] += 1
+            second.statuses[status] += 1
             if isinstance(row.outcome, Receipt):
                 latency_us = round_latency((row.end_ns - row.due_ns) // 1000)
                 second.latency[latency_us] += 1
@@ -298,7 +298,7 @@ class Statistics:
                 driver.service[round_latency((row.end_ns - row.start_ns) // 1000)] += 1
                 acked_ns[place].append(row.end_ns)
             else:
-                self._add_error(ending, row.outcome.reason)
+                self._add_error(status, row.outcome.reason)
         for driver, ends_ns in zip(drivers, acked_ns, strict=True):
             driver.outage.add(ends_ns)
         if len(drivers) > 1:
@@ -327,8 +327,8 @@ class Statistics:
     def _number(self, at_ns: int) -> int:
         return max(0, at_ns - self.start_ns) // SECOND_NS
 
-    def _add_error(self, ending: Ending, reason: str) -> None:
-        kind = _ERROR_KINDS[ending]
+    def _add_error(self, status: SendStatus, reason: str) -> None:
+        kind = _ERROR_KINDS[status]
         if (kind, reason) not in self._errors and len(self._errors) >= MAX_REASONS:
             reason = "other reasons"
         self._errors[kind, reason] += 1
@@ -337,11 +337,11 @@ class Statistics:
 
     @property
     def sent(self) -> int:
-        return sum(driver.endings.total() for driver in self._drivers.values())
+        return sum(driver.statuses.total() for driver in self._drivers.values())
 
-    def ended(self, ending: Ending) -> int:
+    def ended(self, status: SendStatus) -> int:
         """Return the number of sends that ended in this way."""
-        return sum(driver.endings[ending] for driver in self._drivers.values())
+        return sum(driver.statuses[status] for driver in self._drivers.values())
 
     def latest(self, now_ns: int) -> SecondStats:
         """Return the last full second for a progress display. Its counts may still grow."""
@@ -358,14 +358,14 @@ class Statistics:
             return self._windows[number]
         second = self._open.get(number, _Second())
         latency = compute_percentiles(second.latency)
-        return SecondStats(second=number, **_count_outcomes(second.endings), received=second.received, latency=latency)
+        return SecondStats(second=number, **_count_outcomes(second.statuses), received=second.received, latency=latency)
 
     def traffic(self, duration_s: float) -> SendStats:
         """Return the results of all senders together."""
         assert self._plan is not None
         total = _Driver(outage=self._total_outage)
         for driver in self._drivers.values():
-            total.endings += driver.endings
+            total.statuses += driver.statuses
             total.latency += driver.latency
             total.service += driver.service
         return _traffic("all", total, threads=self._plan.senders, duration_s=duration_s)
@@ -387,29 +387,29 @@ class Statistics:
     def error_kinds(self) -> Mapping[str, int]:
         """Count the sends that were not acknowledged by kind."""
         counts = dict.fromkeys(_ERROR_KINDS.values(), 0)
-        for ending, kind in _ERROR_KINDS.items():
-            counts[kind] += self.ended(ending)
+        for status, kind in _ERROR_KINDS.items():
+            counts[kind] += self.ended(status)
         return counts
 
 
-def _count_outcomes(endings: Counter[int]) -> dict[str, int]:
+def _count_outcomes(statuses: Counter[int]) -> dict[str, int]:
     return {
-        "acknowledged": endings[Ending.ACKNOWLEDGED],
-        "refused": endings[Ending.REFUSED] + endings[Ending.FLOW_CONTROL],
-        "unknown": endings[Ending.UNKNOWN] + endings[Ending.UNKNOWN_BUSY],
-        "flow_control": endings[Ending.FLOW_CONTROL],
+        "acknowledged": statuses[SendStatus.ACKNOWLEDGED],
+        "refused": statuses[SendStatus.REFUSED] + statuses[SendStatus.FLOW_CONTROL],
+        "unknown": statuses[SendStatus.UNKNOWN] + statuses[SendStatus.UNKNOWN_BUSY],
+        "flow_control": statuses[SendStatus.FLOW_CONTROL],
     }
 
 
 def _traffic(name: str, driver: _Driver, *, threads: int, duration_s: float) -> SendStats:
-    endings = driver.endings
+    statuses = driver.statuses
     return SendStats(
         driver=name,
         threads=threads,
-        sent=endings.total(),
-        **_count_outcomes(endings),
-        unknown_busy=endings[Ending.UNKNOWN_BUSY],
-        acked_per_s=endings[Ending.ACKNOWLEDGED] / duration_s if duration_s > 0 else 0.0,
+        sent=statuses.total(),
+        **_count_outcomes(statuses),
+        unknown_busy=statuses[SendStatus.UNKNOWN_BUSY],
+        acked_per_s=statuses[SendStatus.ACKNOWLEDGED] / duration_s if duration_s > 0 else 0.0,
         outage_s=driver.outage.longest_s,
         latency=compute_percentiles(driver.latency),
         service=compute_percentiles(driver.service),
@@ -420,7 +420,7 @@ _ACKNOWLEDGED, _RECEIVED = 1, 2
 _INITIAL_FLAGS = 4096
 
 
-class Tally:
+class DeliveryCounter:
     """Counts received, repeated and missing messages of the run ``run``."""
 
     def __init__(self, run: str) -> None:
@@ -431,7 +431,7 @@ class Tally:
 
     def add_sent(self, rows: Iterable[SendRow]) -> None:
         for row in rows:
-            if row.ending is Ending.ACKNOWLEDGED:
+            if row.status is SendStatus.ACKNOWLEDGED:
                 self._set_flag(row.message_id, _ACKNOWLEDGED)
 
     def add_received(self, message_ids: Iterable[str]) -> None:

@@ -10,11 +10,11 @@ from enum import StrEnum
 from typing import Final
 
 from rmqkit.cluster.backends.docker_command import Container, Process
-from rmqkit.cluster.peers import recognize
+from rmqkit.cluster.peers import detect_replication
 from rmqkit.spec.broker_conf import CONF
 from rmqkit.spec.layout import CONTROLLER, LABEL_VERSION
 from rmqkit.spec.security import SECRET_NAME
-from rmqkit.spec.versions import BATCH_PUSH, Mixing, mixing, supports_transfer
+from rmqkit.spec.versions import BATCH_PUSH, VersionCompatibility, supports_transfer, version_compatibility
 
 _CONTROLLERS: Final = "controllerDLegerPeers"
 _UPGRADE_REASONS: Final = ("version ", "image ")
@@ -33,7 +33,7 @@ class Action(StrEnum):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Desired(Process):
+class DesiredProcess(Process):
     """A process that a host should run."""
 
     image: str
@@ -47,7 +47,7 @@ class Change:
     """
 
     action: Action
-    desired: Desired | None
+    desired: DesiredProcess | None
     before: Container | None = None
     reasons: tuple[str, ...] = ()
 
@@ -109,7 +109,9 @@ class Batch:
         return ", ".join(f"{change.service} on {change.host}" for change in self.changes)
 
 
-def compare(processes: Iterable[Desired], present: Iterable[Container], images: Mapping[str, str]) -> list[Change]:
+def compare(
+    processes: Iterable[DesiredProcess], present: Iterable[Container], images: Mapping[str, str]
+) -> list[Change]:
     """Return the change of every process. ``images`` maps a host to the id of the image that it should run."""
     unmatched = {(container.host, container.service): container for container in present}
     pairs = [(desired, unmatched.pop((desired.host, desired.service), None)) for desired in processes]
@@ -128,7 +130,7 @@ def compare(processes: Iterable[Desired], present: Iterable[Container], images: 
     return changes
 
 
-def _change(desired: Desired, before: Container | None, image_id: str) -> Change:
+def _change(desired: DesiredProcess, before: Container | None, image_id: str) -> Change:
     if before is None:
         return Change(Action.CREATE, desired)
     if reasons := tuple(_differences(desired, before, image_id)):
@@ -138,7 +140,7 @@ def _change(desired: Desired, before: Container | None, image_id: str) -> Change
     return Change(Action.KEEP, desired, before)
 
 
-def _differences(desired: Desired, container: Container, image_id: str) -> Iterable[str]:
+def _differences(desired: DesiredProcess, container: Container, image_id: str) -> Iterable[str]:
     if image_id and container.image_id != image_id:
         old, new = (digest.removeprefix("sha256:")[:12] for digest in (container.image_id, image_id))
         yield f"image {old} → {new} ({desired.image})"
@@ -191,7 +193,7 @@ def refusals(changes: Sequence[Change], *, remove: bool) -> list[str]:
     return list(dict.fromkeys(reasons))
 
 
-def _move_refusals(desired: Desired, before: Container, *, remove: bool) -> Iterable[str]:
+def _move_refusals(desired: DesiredProcess, before: Container, *, remove: bool) -> Iterable[str]:
     if before.host == desired.host:
         yield (
             f"{desired.host}: {before.service} would be renamed to {desired.service}: its volume has the old "
@@ -203,7 +205,7 @@ def _move_refusals(desired: Desired, before: Container, *, remove: bool) -> Iter
         yield f"{desired.service} would leave {before.host}, and the controllers would go on listing it there"
 
 
-def _recreate_refusals(desired: Desired, before: Container) -> Iterable[str]:
+def _recreate_refusals(desired: DesiredProcess, before: Container) -> Iterable[str]:
     if desired.group:
         if before.user != desired.user and before.store == desired.store:
             yield (
@@ -234,7 +236,7 @@ def _recreate_refusals(desired: Desired, before: Container) -> Iterable[str]:
 
 
 def _mode(process: Process) -> str:
-    match = recognize(process.config)
+    match = detect_replication(process.config)
     return match[0].name if match else "an unknown"
 
 
@@ -329,10 +331,12 @@ class UpgradePlan:
         return tuple(change for batch in self.rollout.batches for change in batch.changes)
 
     @property
-    def mixes(self) -> tuple[Mixing, ...]:
+    def version_pairs(self) -> tuple[VersionCompatibility, ...]:
         """Every pair of versions that run in one group during the upgrade."""
         old = dict.fromkeys(_version_of(c) for c in self.rollout.changes if c.before and c.group)
-        return tuple(mixing(version, self.version) for version in old if version and version != self.version)
+        return tuple(
+            version_compatibility(version, self.version) for version in old if version and version != self.version
+        )
 
     def lines(self) -> list[str]:
         """Return the plan for output: the steps, and what is known about mixing the versions."""
@@ -344,7 +348,7 @@ class UpgradePlan:
         width = len(str(len(self.rollout.batches)))
         for place, batch in enumerate(self.rollout.batches, 1):
             lines.append(f"  {place:>{width}}  {batch}{''.join(self._remarks(batch))}")
-        return lines + [str(mix) for mix in self.mixes]
+        return lines + [str(mix) for mix in self.version_pairs]
 
     def objections(self, *, replicas: Mapping[str, int], untried: bool, production: bool) -> list[str]:
         """Return the reasons against the upgrade; empty if there are none.
@@ -368,7 +372,7 @@ class UpgradePlan:
                 reasons.append(f"{group} has {members} replicas: without one of them it has no quorum")
         reasons += self._batch_push_objections()
         if production and not untried:
-            reasons += [f"{mix}; use --untried to upgrade anyway" for mix in self.mixes if not mix.tried]
+            reasons += [f"{mix}; use --untried to upgrade anyway" for mix in self.version_pairs if not mix.tried]
         return list(dict.fromkeys(reasons))
 
     def _remarks(self, batch: Batch) -> Iterable[str]:
@@ -386,7 +390,7 @@ class UpgradePlan:
     def _batch_push_objections(self) -> list[str]:
         """Object to batch pushes if a version has DLedger 0.1, which would never store the batches of DLedger 0.2."""
         old = _first_without_transfer(*self.before, self.version)
-        if not old or not self.mixes:
+        if not old or not self.version_pairs:
             return []
         brokers = [change.before for change in self.updates if change.before and change.before.group]
         services = [broker.service for broker in brokers if broker.config.get(BATCH_PUSH, "").lower() == "true"]
@@ -414,4 +418,4 @@ def rollback_command(plan: UpgradePlan, spec: str, known: Sequence[str] = (), en
         return ""
     words = ["rmqkit", "upgrade", spec, "--version", before]
     words += [word for engine in engines for word in ("--engine", engine)]
-    return shlex.join(words + (["--untried"] if any(not mix.tried for mix in plan.mixes) else []))
+    return shlex.join(words + (["--untried"] if any(not mix.tried for mix in plan.version_pairs) else []))

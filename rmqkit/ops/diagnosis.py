@@ -25,7 +25,7 @@ from rmqkit.ops.doctor.machine import parse_int
 from rmqkit.ops.doctor.model import Level, MachineFacts, Member, NetworkFacts, Problem, StoreFacts
 from rmqkit.ops.doctor.parsers import BROKER_KEYS, CONTROLLER_KEYS
 from rmqkit.spec.security import AclFile
-from rmqkit.transport.connect import OPEN, Access, parse_address
+from rmqkit.transport.connect import NO_SECURITY, ClientSecurity, parse_address
 from rmqkit.transport.pool import ChannelPool
 
 MAX_DEPTH: Final = 8
@@ -416,7 +416,9 @@ def _run_probe(engine: DockerCommand, places: Sequence[str], *, image: str, file
     return result.stdout
 
 
-def network_facts(members: Sequence[Member], *, timeout_s: float = 3.0, access: Access = OPEN) -> NetworkFacts:
+def network_facts(
+    members: Sequence[Member], *, timeout_s: float = 3.0, access: ClientSecurity = NO_SECURITY
+) -> NetworkFacts:
     """Connect to every Raft address, NameServer and broker of ``members``, and ask the brokers for their time."""
     brokers = _valid({f"{member.get('brokerIP1')}:{member.listen_port}" for member in members})
     others = {peer.address for member in members for peer in member.peers or ()}

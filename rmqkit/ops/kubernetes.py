@@ -11,7 +11,7 @@ from rmqkit.errors import SpecError
 from rmqkit.ops.deployment import HostSpec, Plan, PodNetwork, megabytes
 from rmqkit.spec import layout
 from rmqkit.spec.broker_conf import DATA_DIR, nameserver_config
-from rmqkit.spec.compose import literal, with_tls
+from rmqkit.spec.compose import escape_dollars, with_tls
 from rmqkit.spec.security import ACL_PATH
 from rmqkit.spec.spec import GroupSpec, NameServerSpec, PeerSpec, check_unique
 from rmqkit.spec.timing import STOCK
@@ -353,7 +353,9 @@ def _container(plan: Plan, workload: Workload) -> Node:
     resources: dict[str, Node] = {"requests": requests}
     if workload.limit_mb:
         resources["limits"] = {"memory": _quantity(workload.limit_mb)}
-    environment: list[Node] = [{"name": key, "value": literal(value)} for key, value in workload.environment.items()]
+    environment: list[Node] = [
+        {"name": key, "value": escape_dollars(value)} for key, value in workload.environment.items()
+    ]
     command = "broker" if workload.group else "namesrv"  # the argument of the image's entrypoint
     return {
         "name": command,

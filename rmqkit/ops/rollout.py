@@ -19,11 +19,11 @@ from rmqkit.cluster.security import redact
 from rmqkit.cluster.status import (
     ClusterStatus,
     GroupStatus,
-    Positions,
-    absences,
-    ask,
-    ask_nameserver,
+    LagTracker,
     describe_behind,
+    fetch_nameserver_status,
+    fetch_status,
+    find_group_problems,
     refill_hint,
 )
 from rmqkit.errors import (
@@ -44,17 +44,17 @@ from rmqkit.ops.diagnosis import engine_facts
 from rmqkit.ops.doctor import Document, FileKind, build_snapshot, by_check, diagnose
 from rmqkit.ops.doctor.model import ConfigSnapshot, Level, MachineFacts, NetworkFacts, Problem, parse_peers
 from rmqkit.ops.site import (
+    HostInventory,
     HostView,
     Site,
-    Survey,
-    left_behind,
+    fetch_inventory,
+    find_orphaned_brokers,
     members_of,
     nameservers_of,
-    plan_shipment,
+    plan_image_transfer,
     pull,
     raft_addresses,
-    ship,
-    survey,
+    transfer_image,
 )
 from rmqkit.spec.layout import HA_OFFSET, VIP_OFFSET
 from rmqkit.transport.pool import ChannelPool, Requester
@@ -76,7 +76,7 @@ class HealthMonitor:
 
     site: Site
     pool: ChannelPool
-    survey: Survey
+    inventory: HostInventory
     changes: Sequence[Change]
     timeout_s: float
     on_step: Callable[[str], None]
@@ -103,10 +103,12 @@ class HealthMonitor:
         can be stopped at once. Groups with mostly unhealthy brokers get the same time to answer, and may be changed
         after that.
         """
-        running = [container for container in self.survey.present if container.group and container.status == "running"]
+        running = [
+            container for container in self.inventory.present if container.group and container.status == "running"
+        ]
         if not running:
             return {}
-        members, nameservers = members_of(self.survey.present), nameservers_of(running)
+        members, nameservers = members_of(self.inventory.present), nameservers_of(running)
         affected = {change.group for change in self.changes if change.interrupts}
         groups = [name for name in members.groups if name in affected or "" in affected]
         running_groups = [name for name in groups if self._is_majority(name, running)]
@@ -115,7 +117,7 @@ class HealthMonitor:
 
         def probe() -> bool | Pending:
             nonlocal leader_ids, views
-            status = ask(self.pool, members, nameservers, metrics=False)
+            status = fetch_status(self.pool, members, nameservers, metrics=False)
             views = status.lines()
             leaders = {group.name: group.raft_leader for group in status.groups if group.raft_leader in group.serving}
             leader_ids = {name: leader.id for name, leader in leaders.items() if leader is not None}
@@ -143,7 +145,7 @@ class HealthMonitor:
 
     def _is_majority(self, group: str, containers: Sequence[Container]) -> bool:
         """Return whether most members of a group are among ``containers``. Some members may have no container."""
-        members = sum(name == group for name, _ in raft_addresses(self.survey.present))
+        members = sum(name == group for name, _ in raft_addresses(self.inventory.present))
         return sum(container.group == group for container in containers) * 2 > members
 
     def unhealthy(self) -> frozenset[Key]:
@@ -152,19 +154,19 @@ class HealthMonitor:
         These are brokers that do not follow their leader or are behind it, and NameServers that do not answer.
         """
         stopped = {change.key for change in self.changes if change.interrupts}
-        members, nameservers = members_of(self.survey.present), nameservers_of(self.survey.present)
+        members, nameservers = members_of(self.inventory.present), nameservers_of(self.inventory.present)
         keys: set[Key] = set()
         if not stopped or not members.peers:
             return frozenset()
-        positions = Positions()
+        lag_tracker = LagTracker()
 
         def probe() -> bool | Pending:
             nonlocal keys
-            status = ask(self.pool, members, nameservers)
+            status = fetch_status(self.pool, members, nameservers)
             keys = {("", self.nameservers.get(server.address, "")) for server in status.nameservers if server.error}
             for group in status.groups:
-                absent = [peer for peer, _ in absences(group.name, group.peers, status.nameservers)]
-                keys |= {(group.name, peer) for peer in (*absent, *positions.behind(group))}
+                absent = [peer for peer, _ in find_group_problems(group.name, group.peers, status.nameservers)]
+                keys |= {(group.name, peer) for peer in (*absent, *lag_tracker.behind(group))}
             keys &= stopped
             return Pending(", ".join(peer for _, peer in keys)) if keys else True
 
@@ -189,7 +191,7 @@ class HealthMonitor:
         members, _ = self._current_members(groups)
 
         def find_problems() -> list[str]:
-            status = ask(self.pool, members, (), metrics=False)
+            status = fetch_status(self.pool, members, (), metrics=False)
             return [group.disagreements[0] for group in status.groups if group.raft_leader is None]
 
         self._wait_until_resolved(
@@ -209,7 +211,7 @@ class HealthMonitor:
     def group(self, name: str) -> GroupStatus:
         """Return the current status of a group."""
         members, nameservers = self._current_members({name})
-        return self._without_unreachable(ask(self.pool, members, nameservers, metrics=False).group(name))
+        return self._without_unreachable(fetch_status(self.pool, members, nameservers, metrics=False).group(name))
 
     def wait_for_nameservers(self, batch: Batch) -> None:
         """Wait until the NameServers that ``batch`` started answer.
@@ -220,7 +222,7 @@ class HealthMonitor:
         addresses = [address for address, name in self.nameservers.items() if name in started]
 
         def find_problems() -> list[str]:
-            answers = [ask_nameserver(self.pool, address, timeout_s=2.0) for address in addresses]
+            answers = [fetch_nameserver_status(self.pool, address, timeout_s=2.0) for address in addresses]
             return [f"{answer.address}: {answer.error}" for answer in answers if answer.error]
 
         hint = "is their port open between this machine and the hosts?"
@@ -254,7 +256,7 @@ class HealthMonitor:
     def describe_failures(self) -> list[str]:
         """Describe each process that is not healthy, with the last lines of its log."""
         lines = []
-        for view in survey(self.site).views:
+        for view in fetch_inventory(self.site).views:
             if view.error is not None:
                 lines.append(view.error.what)
             for container in view.containers:
@@ -270,13 +272,13 @@ class HealthMonitor:
 
         Brokers that were not changed yet may have other addresses, and do not know a new NameServer.
         """
-        before = {(peer.group, peer.id): peer for peer in members_of(self.survey.present).peers}
+        before = {(peer.group, peer.id): peer for peer in members_of(self.inventory.present).peers}
         peers = (
             before.get((peer.group, peer.id)) if (peer.group, peer.id) in self.todo else peer
             for peer in self.members.peers
             if peer.group in groups
         )
-        known = nameservers_of(self.survey.present) if self.todo else self.nameservers
+        known = nameservers_of(self.inventory.present) if self.todo else self.nameservers
         nameservers = [address for address in self.nameservers if address in known]
         return replace(self.members, peers=tuple(filter(None, peers))), nameservers
 
@@ -291,7 +293,7 @@ class HealthMonitor:
         leader = (group.name, group.raft_leader.id)
         addresses = {(peer.group, peer.id): peer.raft_address for peer in self.members.peers}
         if leader in self.todo:
-            addresses = raft_addresses([container for container in self.survey.present if container.key == leader])
+            addresses = raft_addresses([container for container in self.inventory.present if container.key == leader])
         # If only the leader is left, an earlier deploy may have moved the others.
         last = {leader} == {key for key in self.todo if key[0] == group.name}
         moved = {change.key for change in self.changes if last or change.action in (Action.CREATE, Action.MOVE)}
@@ -312,7 +314,7 @@ class HealthMonitor:
             return None
         if not members.peers:
             return None
-        positions, hints, views = Positions(), dict[str, str](), list[str]()
+        lag_tracker, hints, views = LagTracker(), dict[str, str](), list[str]()
 
         def probe() -> ClusterStatus | Pending:
             nonlocal views
@@ -320,10 +322,10 @@ class HealthMonitor:
             views = status.lines()
             if not problems:
                 for group in status.groups:
-                    lagging = positions.behind(group)
+                    lagging = lag_tracker.behind(group)
                     behind = {peer: gap for peer, gap in lagging.items() if not _is_excused(group, peer, excused)}
                     problems += [f"{group.name}: {line}" for line in describe_behind(behind)]
-                    if not behind or not positions.late(group.name) or group.name in hints:
+                    if not behind or not lag_tracker.late(group.name) or group.name in hints:
                         continue
                     if self.may_write and not start_copying(self.pool, group):
                         continue  # a new leader may refuse messages for a moment
@@ -348,7 +350,7 @@ class HealthMonitor:
     ) -> tuple[ClusterStatus, list[str]]:
         """Return the status and what is wrong. Brokers are asked for their metrics only if nothing is."""
         for metrics in (False, True):
-            status = ask(
+            status = fetch_status(
                 self.pool, members, nameservers, timeout_s=METRICS_TIMEOUT_S if metrics else 2.0, metrics=metrics
             )
             status = replace(status, groups=tuple(self._without_unreachable(group) for group in status.groups))
@@ -360,7 +362,7 @@ class HealthMonitor:
 
     @staticmethod
     def _problems(group: GroupStatus, status: ClusterStatus, excused: Collection[Key]) -> list[str]:
-        absent = absences(group.name, group.peers, status.nameservers)
+        absent = find_group_problems(group.name, group.peers, status.nameservers)
         # If all NameServers get new addresses, there is none to ask until the last broker was changed.
         has_leader = group.raft_leader is not None and group.raft_leader in group.serving
         lines = [] if has_leader and not status.nameservers else list(group.disagreements)
@@ -374,7 +376,7 @@ class HealthMonitor:
         """
 
         def find_problems() -> list[str]:
-            status = ask(self.pool, members, nameservers, timeout_s=2.0, metrics=False)
+            status = fetch_status(self.pool, members, nameservers, timeout_s=2.0, metrics=False)
             silent = [f"{server.address}: {server.error}" for server in status.nameservers if server.error]
             # A group may be without a leader only if it had none before the first step.
             serving = [group for group in status.groups if group.raft_leader or group.name in self.served]
@@ -493,7 +495,9 @@ def abandoned_stores(order: Iterable[Batch], empty: Collection[Key], replicas: M
     return tuple(lines)
 
 
-def leader_first(order: Sequence[Batch], empty: Collection[Key], replicas: Mapping[str, int]) -> tuple[Batch, ...]:
+def split_for_empty_stores(
+    order: Sequence[Batch], empty: Collection[Key], replicas: Mapping[str, int]
+) -> tuple[Batch, ...]:
     """Split batches so that brokers with empty stores cannot elect a leader among themselves.
 
     If two of three brokers have empty stores, they can elect one of themselves, whatever the third has stored. The
@@ -525,7 +529,7 @@ def transfer_targets(group: GroupStatus, *, stopping: Collection[str], changed: 
     return sorted(candidates, key=lambda peer: peer.id not in changed)
 
 
-def hand_over(
+def try_leadership_transfer(
     pool: Requester,
     group: GroupStatus,
     successors: Sequence[Peer],
@@ -701,22 +705,24 @@ def deploy(
     snapshot = build_snapshot([Document(str(spec), FileKind.SPEC, read_text(spec) if text is None else text)])
     for line in _warnings(diagnose(snapshot), where=str(spec)):
         on_step(line)
-    hosts = survey(site).require_all()
+    hosts = fetch_inventory(site).require_all()
     on_step(f"{len(hosts.views)} engines answer: " + ", ".join(view.engine.host for view in hosts.views))
     image, engines = site.plan.spec.image_ref, list(site.engines.values())
-    shipment = None
+    transfer = None
     images: Mapping[str, str] = {}
     if not options.pull:
-        shipment = plan_shipment(image, engines)
-        images = shipment.ids
+        transfer = plan_image_transfer(image, engines)
+        images = transfer.ids
     elif not options.dry_run:
         images = pull(image, engines, on_step=on_step)
     all_changes = compare(hosts.desired, hosts.present, images)
     left = tuple(change for change in all_changes if change.action is Action.REMOVE and not options.remove)
     changes = tuple(change for change in all_changes if change not in left)
-    shipped = tuple(engine.host for engine in shipment.targets) if shipment is not None else ()
+    shipped = tuple(engine.host for engine in transfer.targets) if transfer is not None else ()
     with ChannelPool(access=site.access) as pool:
-        reasons = refusals(all_changes, remove=options.remove) + left_behind(pool, site.plan.spec, all_changes)
+        reasons = refusals(all_changes, remove=options.remove) + find_orphaned_brokers(
+            pool, site.plan.spec, all_changes
+        )
         if reasons:
             raise UsageError(
                 "the running deployment cannot be changed to this specification; nothing was changed",
@@ -728,8 +734,8 @@ def deploy(
         rollback = "deploy the specification as it was before" if review is None else review(plan_rollout(monitor))
         if options.dry_run:
             return DeployResult(changes, shipped, None, left)
-        if shipment is not None:
-            ship(shipment, on_step=on_step)
+        if transfer is not None:
+            transfer_image(transfer, on_step=on_step)
         if shipped or options.pull:
             _check_nothing_started(site, since=hosts)
         for line in examine_hosts(site, snapshot, hosts.views, changes, where=str(spec)):
@@ -737,10 +743,12 @@ def deploy(
         return DeployResult(changes, shipped, _roll_out(monitor, rollback=rollback), left)
 
 
-def _check_nothing_started(site: Site, *, since: Survey) -> None:
+def _check_nothing_started(site: Site, *, since: HostInventory) -> None:
     """Raise ClusterError if a process has come up since a survey. The plan would stop it without any precaution."""
     running = {container.id for container in since.present if container.status == "running"}
-    healthy = (c for c in survey(site).require_all().present if c.status == "running" and c.health == "healthy")
+    healthy = (
+        c for c in fetch_inventory(site).require_all().present if c.status == "running" and c.health == "healthy"
+    )
     if started := [f"{c.service} on {c.host}" for c in healthy if c.id not in running]:
         raise ClusterError(
             f"{', '.join(started)} started while the image was copied; no process was changed",
@@ -779,7 +787,7 @@ def _roll_out(monitor: HealthMonitor, *, rollback: str) -> ClusterStatus:
             hint="`rmqkit down` on the specification, copy those stores to their new places, and deploy; without a "
             "copy they begin with nothing. A serving group of three fills them by itself",
         )
-    order = leader_first(planned, empty, replicas)
+    order = split_for_empty_stores(planned, empty, replicas)
     for number, batch in enumerate(order):
         if len(order) > 1:
             on_step(f"step {number + 1} of {len(order)}: {batch}")
@@ -840,7 +848,7 @@ def _replace_leaders(monitor: HealthMonitor, batch: Batch) -> list[Container]:
         changed = {view.peer.id for view in group.peers if (name, view.peer.id) not in monitor.todo}
         successors = transfer_targets(group, stopping=stopping, changed=changed)
         if successors and not replication.transfer_loses:
-            hand_over(monitor.pool, group, successors, replication=replication, on_step=monitor.on_step)
+            try_leadership_transfer(monitor.pool, group, successors, replication=replication, on_step=monitor.on_step)
             monitor.wait_before(batch)  # also if it failed: the reason may be that the successor has died
         elif successors and group.raft_leader is not None and (master := stopping[group.raft_leader.id]) is not None:
             to_kill.append(master)

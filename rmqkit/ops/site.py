@@ -29,16 +29,16 @@ from rmqkit.cluster.backends.docker_command import (
 )
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.ownership import sigterm_as_exception
-from rmqkit.cluster.peers import Members, from_configs, from_spec, recognize
-from rmqkit.cluster.status import ClusterStatus, ask, ask_and_compare
+from rmqkit.cluster.peers import Members, detect_replication, from_configs, from_spec
+from rmqkit.cluster.status import ClusterStatus, fetch_and_compare, fetch_status
 from rmqkit.errors import EngineError, ImageError, RequestTimeoutError, RmqkitError, UsageError
-from rmqkit.ops.changes import Action, Change, Desired, compare
+from rmqkit.ops.changes import Action, Change, DesiredProcess, compare
 from rmqkit.ops.deployment import Deployment, Environment, Plan
 from rmqkit.ops.host_files import COMPOSE_NAME, ENV_NAME, deployment_files, write_folder
 from rmqkit.resources import temp_prefix
 from rmqkit.spec.broker_conf import DATA_DIR
 from rmqkit.spec.spec import ClusterSpec
-from rmqkit.transport.connect import OPEN, Access
+from rmqkit.transport.connect import NO_SECURITY, ClientSecurity
 from rmqkit.transport.pool import ChannelPool, Requester
 
 T = TypeVar("T")
@@ -114,7 +114,7 @@ class RemoteBackend(Backend):
         self.containers = tuple(containers)
         self.engines = dict(engines)
 
-    def unsupported_reason(self, feature: Feature, run: str = "") -> str:  # noqa: ARG002
+    def unsupported_reason(self, feature: Feature, cluster_name: str = "") -> str:  # noqa: ARG002
         return "this cluster is a deployment: rmqkit can only kill, stop, freeze and start its containers"
 
     def project_containers(self, project: str) -> list[ProjectContainer]:  # noqa: ARG002 - all are of one project
@@ -152,13 +152,13 @@ class RemoteBackend(Backend):
         return self.engines[container_id].run(*arguments, doing=f"{arguments[0]} {container_id[:12]}")
 
 
-def attached(
+def attach_deployment(
     plan: Plan,
     *,
     engines: Mapping[str, str] | None = None,
     read_only_reason: str = "",
     timeout_s: float = 90.0,
-    access: Access = OPEN,
+    access: ClientSecurity = NO_SECURITY,
 ) -> AbstractContextManager[Cluster]:
     """Attach to the deployment of a specification.
 
@@ -181,7 +181,10 @@ def attached(
     if any(view.error is None for view in views):
         addresses = {host.name: host.address for host in deployment.hosts}
         hosts = RemoteBackend(
-            [ProjectContainer(c.id, c.labels, c.environment, addresses[c.host]) for c in Survey(tuple(views)).present],
+            [
+                ProjectContainer(c.id, c.labels, c.environment, addresses[c.host])
+                for c in HostInventory(tuple(views)).present
+            ],
             {container.id: view.engine for view in views for container in view.containers},
         )
     return Cluster.attach(
@@ -201,7 +204,7 @@ class Site:
     plan: Plan
     folder: Path
     engines: Mapping[str, DockerCommand]
-    access: Access = OPEN
+    access: ClientSecurity = NO_SECURITY
 
     @property
     def project(self) -> str:
@@ -209,9 +212,9 @@ class Site:
         return self.plan.deployment.name
 
     @cached_property
-    def desired(self) -> tuple[Desired, ...]:
+    def desired(self) -> tuple[DesiredProcess, ...]:
         """Every process of the deployment, host by host. Cached, because ``docker compose config`` is slow."""
-        per_host = self.map_engines(lambda engine: desired_of(self.folder / engine.host, engine.host))
+        per_host = self.map_engines(lambda engine: read_desired_processes(self.folder / engine.host, engine.host))
         return tuple(process for processes in per_host for process in processes)
 
     def map_engines(self, function: Callable[[DockerCommand], T]) -> list[T]:
@@ -242,7 +245,12 @@ class Site:
 
 @contextmanager
 def open_site(
-    plan: Plan, *, engines: Sequence[str] | None, access: Access, folder: Path | None = None, force: bool = False
+    plan: Plan,
+    *,
+    engines: Sequence[str] | None,
+    access: ClientSecurity,
+    folder: Path | None = None,
+    force: bool = False,
 ) -> Iterator[Site]:
     """Render a deployment into ``folder``, or into a temporary one. ``engines`` are ``HOST=ENGINE`` options.
 
@@ -254,14 +262,14 @@ def open_site(
         yield site
 
 
-def desired_of(folder: Path, host: str) -> tuple[Desired, ...]:
+def read_desired_processes(folder: Path, host: str) -> tuple[DesiredProcess, ...]:
     """Return the processes that the rendered folder of ``host`` defines. Asks no engine. Raises ComposeError."""
     docker = DockerCommand(host)
     arguments = ("compose", *_files(folder), "config")
     hashes = dict(line.split() for line in _output(docker, *arguments, "--hash", "*").splitlines() if line.strip())
     config: Mapping[str, Any] = json.loads(_output(docker, *arguments, "--format", "json"))
     return tuple(
-        Desired(
+        DesiredProcess(
             host=host,
             service=name,
             hash=hashes[name],
@@ -299,11 +307,11 @@ def _output(docker: DockerCommand, *arguments: str) -> str:
 
 
 @dataclass(frozen=True, slots=True)
-class Survey:
+class HostInventory:
     """What the engines of all hosts report, in the order of the specification, and the processes that should run."""
 
     views: tuple[HostView, ...]
-    desired: tuple[Desired, ...] = ()
+    desired: tuple[DesiredProcess, ...] = ()
 
     @property
     def present(self) -> tuple[Container, ...]:
@@ -325,16 +333,16 @@ class Survey:
             hint=failed[0][1].hint,
         )
 
-    def require_all(self) -> Survey:
+    def require_all(self) -> HostInventory:
         """Return this survey if every engine answered, else raise EngineError for those that did not."""
         if (error := self.error) is not None:
             raise error
         return self
 
 
-def survey(site: Site) -> Survey:
+def fetch_inventory(site: Site) -> HostInventory:
     """Ask all engines in parallel. If one does not answer, its error is part of the result."""
-    return Survey(tuple(site.map_engines(lambda engine: HostView.of(engine, site.project))), site.desired)
+    return HostInventory(tuple(site.map_engines(lambda engine: HostView.of(engine, site.project))), site.desired)
 
 
 def members_of(present: Sequence[Container]) -> Members:
@@ -350,12 +358,12 @@ def raft_addresses(present: Sequence[Container]) -> dict[tuple[str, str], str]:
     """
     addresses: dict[tuple[str, str], str] = {}
     for container in present:
-        if container.group and (match := recognize(container.config)):
+        if container.group and (match := detect_replication(container.config)):
             addresses |= {(container.group, peer): address for peer, address in match[1].peers.items()}
     return addresses
 
 
-def left_behind(pool: Requester, spec: ClusterSpec, changes: Sequence[Change]) -> list[str]:
+def find_orphaned_brokers(pool: Requester, spec: ClusterSpec, changes: Sequence[Change]) -> list[str]:
     """Find brokers that would be created although they still run on a host that was removed from the specification.
 
     Their old addresses are known from the other brokers of the group. Two brokers with the same id would both vote,
@@ -455,12 +463,12 @@ class Overview:
 
 def overview(site: Site, *, status: ClusterStatus | None = None) -> Overview:
     """Ask every engine, peer and NameServer. Changes nothing; errors are part of the result."""
-    hosts = survey(site)
+    hosts = fetch_inventory(site)
     if status is None:
         with ChannelPool(access=site.access) as pool:
             spec = site.plan.spec
             members, nameservers = from_spec(spec), [server.address for server in spec.nameservers]
-            status = ask_and_compare(lambda: ask(pool, members, nameservers))
+            status = fetch_and_compare(lambda: fetch_status(pool, members, nameservers))
     errors = {view.engine.host: view.error.what for view in hosts.views if view.error is not None}
     containers = {(container.host, container.service): container for container in hosts.present}
     unreachable = [process for process in hosts.desired if process.host in errors]
@@ -484,7 +492,7 @@ def take_down(site: Site, *, volumes: bool, on_step: Callable[[str], None]) -> l
             f"{site.project} is a deployment for production: its volumes are not removed",
             hint="stop it without --volumes; to delete the volumes, run `docker volume rm` on each host",
         )
-    hosts = survey(site)
+    hosts = fetch_inventory(site)
     errors = [hosts.error] if hosts.error is not None else []
     containers = {view.engine.host: view.containers for view in hosts.views if view.error is None}
 
@@ -511,7 +519,7 @@ def take_down(site: Site, *, volumes: bool, on_step: Callable[[str], None]) -> l
 
 
 @dataclass(frozen=True, slots=True)
-class Shipment:
+class ImageTransfer:
     """An image, the engine to copy it from, and the engines that need it.
 
     ``ids`` maps each host to the id of the image that its containers should run.
@@ -524,7 +532,7 @@ class Shipment:
     ids: Mapping[str, str] = field(default_factory=dict)
 
 
-def plan_shipment(image: str, engines: Sequence[DockerCommand]) -> Shipment:
+def plan_image_transfer(image: str, engines: Sequence[DockerCommand]) -> ImageTransfer:
     """Find out which hosts need the image. The image of this machine is used, or else the one on the hosts.
 
     Raises ImageError if there is none, or if this machine has none and the hosts have different ones.
@@ -552,20 +560,20 @@ def plan_shipment(image: str, engines: Sequence[DockerCommand]) -> Shipment:
         source, original = next(iter(copies.items()))
     same = {engine: copy for engine, copy in images.items() if copy is not None and copy.content == original.content}
     ids = {engine.host: same.get(engine, original).id for engine in engines}
-    return Shipment(image, original, source, tuple(engine for engine in engines if engine not in same), ids)
+    return ImageTransfer(image, original, source, tuple(engine for engine in engines if engine not in same), ids)
 
 
-def ship(shipment: Shipment, *, on_step: Callable[[str], None]) -> None:
+def transfer_image(transfer: ImageTransfer, *, on_step: Callable[[str], None]) -> None:
     """Copy the image to every target, one after the other. Raises ImageError that names the host that failed."""
-    image, source = shipment.image, shipment.source
-    for target in shipment.targets:
+    image, source = transfer.image, transfer.source
+    for target in transfer.targets:
         began = time.monotonic()
         _copy(image, source, target)
         arrived = target.image(image)
-        if arrived is None or arrived.content != shipment.original.content:
+        if arrived is None or arrived.content != transfer.original.content:
             raise ImageError(
                 f"{target}: image {image} differs from the one that was sent",
-                details=[f"sent: {shipment.original}", f"there: {arrived}"],
+                details=[f"sent: {transfer.original}", f"there: {arrived}"],
                 hint="does another process use that image name there? Deploy again, or use a registry (--pull)",
             )
         on_step(f"{target.host}: image {image} shipped from {source.host} in {time.monotonic() - began:.1f} s")

@@ -13,7 +13,7 @@ from typing import Any
 from rmqkit.artifacts import run_folder
 from rmqkit.artifacts.run_folder import SavedRun, build_saved_run, check_target, ensure_available
 from rmqkit.checks import (
-    ANY_RUN,
+    LENIENT_THRESHOLDS,
     Finding,
     Outage,
     Thresholds,
@@ -28,11 +28,11 @@ from rmqkit.errors import MachineError, UsageError
 from rmqkit.history import History, load_history
 
 __all__ = [
-    "Checked",
+    "RecheckResult",
     "Report",
-    "check",
     "load_report",
     "prepare_report",
+    "recheck_run",
     "render_report",
     "write_artifacts",
     "write_files",
@@ -47,7 +47,7 @@ def _judge(history: History, thresholds: Thresholds, summary: Mapping[str, Any])
     if not isinstance(summary, Mapping) or summary.get("command") != "pytest" or "failure" not in summary:
         return verdict
     doubts = [Finding("test-failed", 1, f"the test itself failed: {summary.get('test') or 'unnamed'}")]
-    doubts += [doubt for doubt in verdict.doubts if history.send_count or doubt.kind != "empty"]
+    doubts += [doubt for doubt in verdict.doubts if history.send_count or doubt.kind != "nothing-acknowledged"]
     if not history.send_count:
         text = "no send was recorded: only sends of rmq_producer are recorded, not those of other clients"
         doubts.append(Finding("unrecorded", 1, text))
@@ -56,7 +56,7 @@ def _judge(history: History, thresholds: Thresholds, summary: Mapping[str, Any])
 
 
 @dataclass(frozen=True, slots=True)
-class Checked:
+class RecheckResult:
     """The result of judging a saved run again, with ``thresholds``."""
 
     path: Path
@@ -99,7 +99,7 @@ class Checked:
         }
 
 
-def check(path: Path, *, max_outage_s: float | None = None) -> Checked:
+def recheck_run(path: Path, *, max_outage_s: float | None = None) -> RecheckResult:
     """Judge a saved run again. ``path`` is the folder of a run, or only its history (a file or a folder).
 
     Uses the saved thresholds; ``max_outage_s`` overrides the one for outages. If the test failed or if the run was
@@ -118,10 +118,10 @@ def check(path: Path, *, max_outage_s: float | None = None) -> Checked:
     else:
         _check_is_saved_run(path)
         saved = run_folder.load(path, incomplete_ok=True)
-    thresholds = saved.thresholds or ANY_RUN
+    thresholds = saved.thresholds or LENIENT_THRESHOLDS
     if max_outage_s is not None:
         thresholds = replace(thresholds, max_outage_s=max_outage_s)
-    return Checked(path, saved, thresholds, _judge(saved.history, thresholds, saved.summary))
+    return RecheckResult(path, saved, thresholds, _judge(saved.history, thresholds, saved.summary))
 
 
 def _is_history(path: Path) -> bool:

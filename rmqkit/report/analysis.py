@@ -13,7 +13,7 @@ import numpy.typing as npt
 from duckdb import DuckDBPyConnection
 
 from rmqkit.artifacts.run_folder import reading_summary
-from rmqkit.checks import Timeline, intervals, outages, timelines
+from rmqkit.checks import Timeline, fault_intervals, outages, timelines
 from rmqkit.history import Event, History, open_database
 
 Floats = npt.NDArray[np.float64]
@@ -94,22 +94,22 @@ def _text(value: float | None, form: str) -> str:
     return NONE if value is None or not math.isfinite(value) else form.format(value)
 
 
-def count(value: float | None) -> str:
+def format_count(value: float | None) -> str:
     """Format a count, for example as ``3,077``."""
     return _text(value, "{:,.0f}")
 
 
-def rate(value: float | None) -> str:
+def format_rate(value: float | None) -> str:
     """Format a rate per second, for example as ``205`` or ``3.4``."""
     return _text(value, "{:.1f}" if value and value < 10 else "{:,.0f}")
 
 
-def seconds(value: float | None, digits: int = 2) -> str:
+def format_seconds(value: float | None, digits: int = 2) -> str:
     """Format a time, for example as ``6.00 s``."""
     return _text(value, f"{{:,.{digits}f}} s")
 
 
-def milliseconds(value: float | None) -> str:
+def format_milliseconds(value: float | None) -> str:
     """Format a time with three digits, for example as ``0.457 ms``, ``12.3 ms`` or ``3,004 ms``."""
     digits = sum((value or 0) < limit for limit in (1, 10, 100))
     return _text(value, f"{{:,.{digits}f}} ms")
@@ -237,7 +237,7 @@ class Analysis:
                 self.at_s(fault.start_ns),
                 math.inf if fault.end_ns is None else self.at_s(fault.end_ns),
             )
-            for fault in intervals(history.faults)
+            for fault in fault_intervals(history.fault_events)
         ]
 
     def at_s(self, at_ns: int) -> float:

@@ -20,6 +20,7 @@ from matplotlib.figure import Figure
 from matplotlib.ticker import EngFormatter, FuncFormatter, MaxNLocator, NullLocator
 
 from rmqkit.checks import Outage
+from rmqkit.history.history import FAULT_UNDONE, RECOVERED
 from rmqkit.report.analysis import (
     CLOSEUPS,
     KINDS_SHOWN,
@@ -29,13 +30,13 @@ from rmqkit.report.analysis import (
     Floats,
     NumberedEvent,
     TextTable,
-    count,
     distribution,
-    milliseconds,
+    format_count,
+    format_milliseconds,
+    format_rate,
+    format_seconds,
     quantile,
-    rate,
     rate_curve,
-    seconds,
     steps_between,
 )
 
@@ -61,7 +62,7 @@ WIDTH = 8.0
 """The width of all figures in inches of 72 units."""
 _MIN_EVENT_SPACING = 4.0
 """The minimum average distance of fault events, in units of the drawing. If they are closer, only faults are shown."""
-_AFTERMATH = ("healed", "restored")
+_AFTERMATH = (FAULT_UNDONE, RECOVERED)
 """Steps that come long after the service is back."""
 _CONTROL = re.compile(r"[\x00-\x1f\x7f-\x9f\u2028\u2029\ud800-\udfff\ufffe\uffff]")
 
@@ -76,7 +77,7 @@ def series_colour(place: int) -> str:
     return colour(f"s{place % 6 + 1}")
 
 
-def plain(text: str, limit: int = 0) -> str:
+def sanitize_text(text: str, limit: int = 0) -> str:
     """Replace control characters in text of the run, and cut it to ``limit`` characters unless that is 0."""
     text = _CONTROL.sub("\N{REPLACEMENT CHARACTER}", text)
     return f"{text[: limit - 1]}…" if limit and len(text) > limit else text
@@ -144,7 +145,7 @@ def panel(title: str, *, height: float = 2.9, above: float = 24) -> tuple[Figure
 def row_panel(title: str, names: Sequence[str], *, unit: str = "seconds") -> tuple[Figure, Axes]:
     """Return a figure with a horizontal row for each name."""
     figure, axes = panel(title, height=1.1 + len(names) * 0.3, above=12)
-    axes.set_yticks(range(len(names)), [plain(name, 44) for name in names], color=colour("ink"), size=8.5)
+    axes.set_yticks(range(len(names)), [sanitize_text(name, 44) for name in names], color=colour("ink"), size=8.5)
     axes.set_ylim(len(names) - 0.45, -0.55)
     axes.grid(visible=False, axis="y")
     axes.grid(axis="x")
@@ -250,7 +251,7 @@ def _phases(run: Analysis) -> Iterator[FigureBlock]:
         events = [(step.since_fault_s, step) for step in steps if step.since_fault_s is not None]
         if len(events) < 2:
             continue
-        names = [f"{step.number}  {plain(f'{step.event.step} {step.event.target}', 26)}" for _, step in events]
+        names = [f"{step.number}  {sanitize_text(f'{step.event.step} {step.event.target}', 26)}" for _, step in events]
         figure, axes = row_panel("When each phase was observed", names, unit="seconds since the fault")
         places, at_s = range(len(events)), [at_s for at_s, _ in events]
         earliest_s = [at_s - step.event.within_ns / 1e9 for at_s, step in events]
@@ -260,7 +261,8 @@ def _phases(run: Analysis) -> Iterator[FigureBlock]:
         yield FigureBlock(
             f"phases-{number}",
             f"Phases of fault {number}" if len(run.timelines) > 1 else "Phases of the fault",
-            f"{plain(timeline.fault)} of {plain(timeline.target)}. A dot marks when a phase was observed; it began "
+            f"{sanitize_text(timeline.fault)} of {sanitize_text(timeline.target)}. A dot marks when a phase was "
+            f"observed; it began "
             "within the bar before the dot.",
             TextTable([], []),
             figure,
@@ -282,7 +284,7 @@ def _draw_rates(axes: Axes, curves: Mapping[str, Curve]) -> None:
 def _draw_line(axes: Axes, edges_s: Floats, values: Floats, place: int, name: str) -> None:
     axes.stairs(
         values, edges_s, baseline=None, color=series_colour(place), linestyle=DASHES[place % 6], linewidth=1.5,
-        label=plain(name, 24),
+        label=sanitize_text(name, 24),
     )  # fmt: skip
     axes.yaxis.set_major_formatter("{x:,.10g}")
 
@@ -298,16 +300,18 @@ def _throughput(run: Analysis) -> FigureBlock:
     received = [int(np.count_nonzero(part.received)) for part in parts]
 
     def a_second(numbers: Sequence[int]) -> list[str]:
-        return [rate(n / part.lasted_s if part.lasted_s else None) for n, part in zip(numbers, parts, strict=True)]
+        return [
+            format_rate(n / part.lasted_s if part.lasted_s else None) for n, part in zip(numbers, parts, strict=True)
+        ]
 
     lines = [
-        ["lasted", *(seconds(part.lasted_s, 1) for part in parts)],
-        ["sends ended", *(count(int(np.count_nonzero(part.ended))) for part in parts)],
-        ["acknowledged", *map(count, acked)],
+        ["lasted", *(format_seconds(part.lasted_s, 1) for part in parts)],
+        ["sends ended", *(format_count(int(np.count_nonzero(part.ended))) for part in parts)],
+        ["acknowledged", *map(format_count, acked)],
         ["a second", *a_second(acked)],
     ]
     if len(run.received_s):
-        lines += [["received", *map(count, received)], ["a second", *a_second(received)]]
+        lines += [["received", *map(format_count, received)], ["a second", *a_second(received)]]
     note = "Each send is counted when it ends."
     if len(run.edges_s) > len(next(iter(curves.values())).edges_s):
         note += " The pale band spans from the slowest to the fastest second of each step."
@@ -323,14 +327,19 @@ def _closeup(run: Analysis, number: int, begin_s: float, end_s: float) -> Figure
     acked_s = {name: run.ended_s[run.acked & (run.driver == place)] for place, name in enumerate(run.drivers)}
     _draw_rates(axes, {name: rate_curve(edges_s, times_s) for name, times_s in acked_s.items()})
     table = [
-        [plain(outage.sender) or UNNAMED, seconds(outage.gap_s), count(outage.refused), count(outage.unknown)]
+        [
+            sanitize_text(outage.sender) or UNNAMED,
+            format_seconds(outage.gap_s),
+            format_count(outage.refused),
+            format_count(outage.unknown),
+        ]
         for outage in run.outages
         if run.at_s(outage.injected_ns) == fault.start_s
     ]
     return FigureBlock(
         f"fault-{number}",
         f"Close-up of fault {number}" if len(run.faults) > 1 else "Close-up of the fault",
-        f"{plain(fault.name)}, by driver.{_shading_note(run)}",
+        f"{sanitize_text(fault.name)}, by driver.{_shading_note(run)}",
         TextTable(["driver", "gap seen", "refused in it", "unknown"], table),
         figure,
     )
@@ -361,14 +370,16 @@ def _show_times(axis: Axis) -> None:
 def _distributions(latencies: Mapping[str, Floats]) -> TextTable:
     """Return a table with a row for each percentile and a column for each name."""
     columns = [distribution(values) for values in latencies.values()]
-    numbers = [[name, *(milliseconds(column[name]) for column in columns)] for name in columns[0]]
-    return TextTable(["", *latencies], [["sends", *(count(len(values)) for values in latencies.values())], *numbers])
+    numbers = [[name, *(format_milliseconds(column[name]) for column in columns)] for name in columns[0]]
+    return TextTable(
+        ["", *latencies], [["sends", *(format_count(len(values)) for values in latencies.values())], *numbers]
+    )
 
 
 def _latency_cdf(run: Analysis) -> FigureBlock:
     """Draw the cumulative distribution of latencies with logarithmic axes."""
     latencies = {
-        plain(driver) if driver != UNNAMED or len(run.drivers) > 1 else "all sends": values
+        sanitize_text(driver) if driver != UNNAMED or len(run.drivers) > 1 else "all sends": values
         for place, driver in enumerate(run.drivers)
         if len(values := run.latency_ms[run.acked & (run.driver == place)])
     }
@@ -377,7 +388,9 @@ def _latency_cdf(run: Analysis) -> FigureBlock:
         # The slowest send has no slower ones, and no logarithm: it is drawn half a rank lower.
         slower = np.geomspace(1, 0.5 / len(values), 240)
         times_s = quantile(values, 1 - slower) / 1000
-        axes.loglog(times_s, slower, color=series_colour(place), linestyle=DASHES[place % 6], label=plain(name, 24))
+        axes.loglog(
+            times_s, slower, color=series_colour(place), linestyle=DASHES[place % 6], label=sanitize_text(name, 24)
+        )
     _show_times(axes.xaxis)
     axes.yaxis.set_major_formatter(FuncFormatter(lambda slower, _: f"{100 * (1 - slower):.10g} %"))
     axes.yaxis.set_minor_locator(NullLocator())
@@ -394,13 +407,13 @@ def outage_table(run: Analysis) -> TextTable:
     several = len(run.faults) > 1
     table = [
         [
-            plain(outage.sender) or UNNAMED,
-            *([plain(f"{outage.fault} of {outage.target}")] if several else []),
-            seconds(outage.lower_s),
-            seconds(outage.gap_s) if outage.upper_s is not None else f"> {seconds(outage.gap_s)}",
-            seconds(outage.upper_s) if outage.upper_s is not None else _unbounded_reason(outage),
-            count(outage.refused),
-            count(outage.unknown),
+            sanitize_text(outage.sender) or UNNAMED,
+            *([sanitize_text(f"{outage.fault} of {outage.target}")] if several else []),
+            format_seconds(outage.lower_s),
+            format_seconds(outage.gap_s) if outage.upper_s is not None else f"> {format_seconds(outage.gap_s)}",
+            format_seconds(outage.upper_s) if outage.upper_s is not None else _unbounded_reason(outage),
+            format_count(outage.refused),
+            format_count(outage.unknown),
         ]
         for outage in run.outages
     ]
@@ -423,7 +436,7 @@ def _outages(run: Analysis) -> FigureBlock:
     """Draw the bounds of each outage as bars, with a line at the gap between two acknowledgements."""
     starts = [fault.start_s for fault in run.faults]
     names = [
-        (plain(outage.sender, 18) or UNNAMED)
+        (sanitize_text(outage.sender, 18) or UNNAMED)
         + (f" · {starts.index(run.at_s(outage.injected_ns)) + 1}" if len(starts) > 1 else "")
         for outage in run.outages
     ]
@@ -456,8 +469,8 @@ def _errors(run: Analysis) -> FigureBlock:
             label=f"{letter} {outcome}",
         )  # fmt: skip
         total = total + series.mean
-        first_s, last_s = (seconds(float(at_s), 1) for at_s in (ended_s.min(), ended_s.max()))
-        table.append([letter, outcome, plain(reason), count(len(ended_s)), first_s, last_s])
+        first_s, last_s = (format_seconds(float(at_s), 1) for at_s in (ended_s.min(), ended_s.max()))
+        table.append([letter, outcome, sanitize_text(reason), format_count(len(ended_s)), first_s, last_s])
     legend(axes)
     return FigureBlock(
         "errors",
@@ -475,7 +488,14 @@ def _lag(run: Analysis) -> FigureBlock:
     for place, (name, lag) in enumerate(run.lag.items()):
         _draw_line(axes, lag.edges_s, lag.high, place, name)
         most = int(lag.high.argmax())
-        table.append([plain(name), count(lag.high[most]), seconds(lag.edges_s[most + 1], 1), count(lag.mean[-1])])
+        table.append(
+            [
+                sanitize_text(name),
+                format_count(lag.high[most]),
+                format_seconds(lag.edges_s[most + 1], 1),
+                format_count(lag.mean[-1]),
+            ]
+        )
     axes.set_ylim(bottom=0)
     legend(axes)
     return FigureBlock(

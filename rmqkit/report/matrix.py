@@ -19,16 +19,17 @@ from typing import Any, Final, Self
 from matplotlib.figure import Figure
 
 from rmqkit.artifacts.run_folder import check_format, check_target, ensure_available, escape_markdown
-from rmqkit.checks import LOST, Outage, Timeline, Verdict, Window, lost_ids, outages, timelines
+from rmqkit.checks import LOST, AckGap, Outage, Timeline, Verdict, lost_ids, outages, timelines
 from rmqkit.errors import MachineError, UsageError
 from rmqkit.history import Event, History
+from rmqkit.history.history import FAULT_UNDONE, LEADER_LOST, RECOVERED, SERVING
 from rmqkit.report import write_files
-from rmqkit.report.analysis import NONE, TextTable, count, milliseconds, rate
+from rmqkit.report.analysis import NONE, TextTable, format_count, format_milliseconds, format_rate
 from rmqkit.report.figures import colour, fixed_settings, legend, row_panel, save_figure, series_colour
 from rmqkit.report.page import templates
 from rmqkit.spec.layout import DLEDGER
 
-FORMAT: Final = 1
+FORMAT: Final = 2
 FAILED, ERROR, INCONCLUSIVE, PASSED, IMPOSSIBLE = "FAILED", "ERROR", "INCONCLUSIVE", "PASSED", "NOT POSSIBLE"
 STATUSES: Final = (FAILED, ERROR, INCONCLUSIVE, PASSED, IMPOSSIBLE)
 """How a run can end, from the worst to the best. ERROR means that it failed before a verdict, NOT POSSIBLE that the
@@ -37,9 +38,9 @@ JUDGED: Final = (FAILED, INCONCLUSIVE, PASSED)
 
 CLIENT: Final = "first-ack"
 PHASES: Final[Mapping[str, str]] = {
-    "left": "leader missed",
+    LEADER_LOST: "leader missed",
     "elected": "successor elected",
-    "serves": "it serves",
+    SERVING: "it serves",
     "registered": "NameServers name it",
     CLIENT: "client served",
 }
@@ -47,21 +48,21 @@ PHASES: Final[Mapping[str, str]] = {
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Figures:
+class RunMetrics:
     """The numbers of one run.
 
-    ``away_s``: the longest time without an acknowledgement around the fault, for the slowest client.
-    ``again_s``: all other such times of 1 s or more, for example because a returning peer disturbs the service.
+    ``outage_s``: the longest time without an acknowledgement around the fault, for the slowest client.
+    ``other_outages_s``: all other such times of 1 s or more, for example because a returning peer disturbs the service.
     ``phases``: the seconds from the fault to each of :data:`PHASES` of the first leader change, if there was one.
-    ``known_s``: the precision of the phases that were polled. None if it is unknown.
-    ``back_s``: the time from the end of the fault until every peer had caught up. None if that was not observed.
+    ``precision_s``: the precision of the phases that were polled. None if it is unknown.
+    ``recovery_s``: the time from the end of the fault until every peer had caught up. None if that was not observed.
     """
 
-    away_s: float
-    again_s: tuple[float, ...] = ()
+    outage_s: float
+    other_outages_s: tuple[float, ...] = ()
     phases: Mapping[str, float] = field(default_factory=dict)
-    known_s: float | None = None
-    back_s: float | None = None
+    precision_s: float | None = None
+    recovery_s: float | None = None
     acknowledged: int = 0
     refused: int = 0
     unknown: int = 0
@@ -69,38 +70,38 @@ class Figures:
     duplicated: int = 0
 
 
-def figures_of(history: History, verdict: Verdict) -> Figures:
+def compute_metrics(history: History, verdict: Verdict) -> RunMetrics:
     """Return the numbers of a run with one fault."""
     fault_outages = outages(history, each_sender=True)
     fault = next(iter(timelines(history)), None)
     events = _first_leader_change(fault) if fault is not None else {}
     longest = max(fault_outages, key=lambda outage: outage.gap_s, default=None)
-    numbers = verdict.numbers
-    return Figures(
-        away_s=round(longest.gap_s, 3) if longest is not None else 0.0,
-        again_s=tuple(
-            round(window.lasted_s, 3)
-            for window in verdict.windows
-            if window.kind == "client" and window.open != "start" and not _belongs_to(longest, window)
+    counts = verdict.counts
+    return RunMetrics(
+        outage_s=round(longest.gap_s, 3) if longest is not None else 0.0,
+        other_outages_s=tuple(
+            round(gap.lasted_s, 3)
+            for gap in verdict.ack_gaps
+            if gap.kind == "client" and gap.open != "start" and not _belongs_to(longest, gap)
         ),
         phases={name: round(fault.since_s(event) or 0.0, 3) for name, event in events.items()} if fault else {},
         # 0 means that the precision was not recorded.
-        known_s=max((event.within_ns for name, event in events.items() if name != CLIENT), default=0) / 1e9 or None,
-        back_s=_back_s(fault) if fault is not None else None,
-        acknowledged=numbers["acknowledged"],
-        refused=numbers["refused"],
-        unknown=numbers["unknown"],
+        precision_s=max((event.within_ns for name, event in events.items() if name != CLIENT), default=0) / 1e9 or None,
+        recovery_s=_recovery_s(fault) if fault is not None else None,
+        acknowledged=counts["acknowledged"],
+        refused=counts["refused"],
+        unknown=counts["unknown"],
         lost=len(lost_ids(history)) if any(finding.kind in LOST for finding in verdict.violations) else 0,
         # Each replica has its own finding, and the same message may be duplicated on all of them.
         duplicated=max((finding.count for finding in verdict.violations if finding.kind == "duplicated"), default=0),
     )
 
 
-def _belongs_to(outage: Outage | None, window: Window) -> bool:
-    """Return whether a window belongs to this outage, for the same or another client."""
+def _belongs_to(outage: Outage | None, gap: AckGap) -> bool:
+    """Return whether a gap belongs to this outage, for the same or another client."""
     if outage is None or outage.first_ack_ns is None:
         return False
-    return window.start_ns < outage.first_ack_ns and window.end_ns > (outage.last_ack_ns or 0)
+    return gap.start_ns < outage.first_ack_ns and gap.end_ns > (outage.last_ack_ns or 0)
 
 
 def _first_leader_change(fault: Timeline) -> dict[str, Event]:
@@ -112,11 +113,11 @@ def _first_leader_change(fault: Timeline) -> dict[str, Event]:
     return {name: events[name] for name in PHASES if name in events} if "elected" in events else {}
 
 
-def _back_s(fault: Timeline) -> float | None:
+def _recovery_s(fault: Timeline) -> float | None:
     times_ns = {event.step: event.at_ns for event in fault.events}
-    if "healed" not in times_ns or "restored" not in times_ns:
+    if FAULT_UNDONE not in times_ns or RECOVERED not in times_ns:
         return None
-    return round((times_ns["restored"] - times_ns["healed"]) / 1e9, 3)
+    return round((times_ns[RECOVERED] - times_ns[FAULT_UNDONE]) / 1e9, 3)
 
 
 @dataclass(frozen=True, slots=True, order=True)
@@ -169,7 +170,7 @@ class Run:
     build: str = ""
     label: str = ""
     artifacts: str = ""
-    figures: Figures | None = None
+    metrics: RunMetrics | None = None
     sends_per_s: float | None = None
     load: float | None = None
     lasted_s: float = 0.0
@@ -199,9 +200,9 @@ class Matrix:
         """Return the runs of a cell, in order."""
         return tuple(sorted((run for run in self.runs if run.cell == cell), key=lambda run: run.number))
 
-    def leader_changes(self, cell: Cell) -> list[Figures]:
+    def leader_changes(self, cell: Cell) -> list[RunMetrics]:
         """Return the numbers of those runs of a cell in which the leader changed."""
-        return [run.figures for run in self.of(cell) if run.figures is not None and run.figures.phases]
+        return [run.metrics for run in self.of(cell) if run.metrics is not None and run.metrics.phases]
 
     def missing(self) -> Iterator[tuple[Cell, int]]:
         """Return the runs that are still to be done: first one of each cell, then the second of each, and so on.
@@ -251,12 +252,12 @@ class Matrix:
 
 
 def _parse_run(data: Mapping[str, Any]) -> Run:
-    figures = data["figures"]
+    metrics = data["metrics"]
     if data["status"] not in STATUSES:
         raise ValueError(f"status {data['status']!r}")
-    if figures is not None:
-        figures = Figures(**{**figures, "again_s": tuple(figures["again_s"])})
-    return Run(**{**data, "cell": Cell.parse(data["cell"]), "figures": figures})
+    if metrics is not None:
+        metrics = RunMetrics(**{**metrics, "other_outages_s": tuple(metrics["other_outages_s"])})
+    return Run(**{**data, "cell": Cell.parse(data["cell"]), "metrics": metrics})
 
 
 NOT_RUN = "not run"
@@ -264,36 +265,36 @@ _BUSY_LOAD = 4
 """The load per processor above which the machine counts as busy. After another run it is up to 2."""
 
 
-def known(values: Iterable[float | None]) -> list[float]:
+def drop_none(values: Iterable[float | None]) -> list[float]:
     return [value for value in values if value is not None]
 
 
-def seconds_of(values: Iterable[float | None]) -> str:
+def format_durations(values: Iterable[float | None]) -> str:
     """Format a time, for example as ``6.37 s``. Several runs give the median and the range: ``6.37 s (6.20–7.01)``."""
-    times_s = known(values)
+    times_s = drop_none(values)
     if not times_s:
         return NONE
     return f"{median(times_s):.2f} s" + (f" ({min(times_s):.2f}–{max(times_s):.2f})" if len(times_s) > 1 else "")
 
 
-def costs(matrix: Matrix) -> TextTable:
+def impact_table(matrix: Matrix) -> TextTable:
     """Return a table with the effects of each fault on each version: outages, lost messages and recovery times."""
     rows = []
     for cell in matrix.cells:
         runs = matrix.of(cell)
-        figures = [run.figures for run in runs if run.figures is not None]
-        again = [sum(numbers.again_s) for numbers in figures]
+        metrics = [run.metrics for run in runs if run.metrics is not None]
+        again = [sum(item.other_outages_s) for item in metrics]
         # An INCONCLUSIVE run may not have read every replica.
-        read = [run.figures for run in runs if run.figures is not None and run.status in (PASSED, FAILED)]
+        read = [run.metrics for run in runs if run.metrics is not None and run.status in (PASSED, FAILED)]
         rows.append(
             [
                 *_cell_names(matrix, cell).values(),
                 _verdicts(runs),
-                seconds_of(numbers.away_s for numbers in figures),
-                seconds_of(again if any(again) else ()),
-                count(sum(numbers.lost for numbers in read) if read else None),
-                count(sum(numbers.duplicated for numbers in read) if read else None),
-                seconds_of(numbers.back_s for numbers in figures),
+                format_durations(item.outage_s for item in metrics),
+                format_durations(again if any(again) else ()),
+                format_count(sum(item.lost for item in read) if read else None),
+                format_count(sum(item.duplicated for item in read) if read else None),
+                format_durations(item.recovery_s for item in metrics),
             ]
         )
     names = list(_cell_names(matrix, matrix.cells[0]))
@@ -310,7 +311,7 @@ def _verdicts(runs: Sequence[Run]) -> str:
     return ", ".join(f"{numbers[status]} {status}" for status in order if numbers[status])
 
 
-def phases(matrix: Matrix) -> TextTable | None:
+def phase_table(matrix: Matrix) -> TextTable | None:
     """Return a table with the seconds from the fault to each phase of a leader change, and their precision.
 
     Returns None if no leader changed.
@@ -318,31 +319,33 @@ def phases(matrix: Matrix) -> TextTable | None:
     rows = []
     for cell in matrix.cells:
         if changes := matrix.leader_changes(cell):
-            times = [seconds_of(numbers.phases.get(name) for numbers in changes) for name in PHASES]
-            precision_s = max(known(numbers.known_s for numbers in changes), default=None)
-            precision = milliseconds(None if precision_s is None else 1000 * precision_s)
+            times = [format_durations(item.phases.get(name) for item in changes) for name in PHASES]
+            precision_s = max(drop_none(item.precision_s for item in changes), default=None)
+            precision = format_milliseconds(None if precision_s is None else 1000 * precision_s)
             rows.append([*_cell_names(matrix, cell).values(), *times, precision])
     names = list(_cell_names(matrix, matrix.cells[0]))
     return TextTable([*names, *PHASES.values(), "known to"], rows, text_columns=len(names)) if rows else None
 
 
-def speeds(matrix: Matrix) -> TextTable | None:
+def throughput_table(matrix: Matrix) -> TextTable | None:
     """Return a table with the acknowledged sends per second of each version after the fault.
 
     Returns None if no run has a verdict, because this is measured afterwards.
     """
     rows = []
     for name, runs in _series(matrix).items():
-        rates = known(run.sends_per_s for run in runs)
-        if rates or any(run.figures is not None for run in runs):
-            spread = f"{rate(min(rates))}–{rate(max(rates))}" if len(rates) > 1 else NONE
-            rows.append([name, rate(median(rates) if rates else None), spread, str(len(rates))])
+        rates = drop_none(run.sends_per_s for run in runs)
+        if rates or any(run.metrics is not None for run in runs):
+            spread = f"{format_rate(min(rates))}–{format_rate(max(rates))}" if len(rates) > 1 else NONE
+            rows.append([name, format_rate(median(rates) if rates else None), spread, str(len(rates))])
     return TextTable(["version", "sends a second", "range", "runs"], rows) if rows else None
 
 
 def tables(matrix: Matrix) -> list[TextTable]:
     """Return all tables for which there is data, in the order of the page."""
-    return [table for table in (costs(matrix), phases(matrix), speeds(matrix)) if table is not None]
+    return [
+        table for table in (impact_table(matrix), phase_table(matrix), throughput_table(matrix)) if table is not None
+    ]
 
 
 def remarks(matrix: Matrix) -> Iterator[str]:
@@ -359,7 +362,7 @@ def remarks(matrix: Matrix) -> Iterator[str]:
         left = sum(1 for other, _ in matrix.missing() if other == cell) - sum(run.status == ERROR for run in runs)
         if left > 0:
             yield f"{name}: " + (f"{left} of {matrix.repeat} runs have not been done" if runs else "not run yet")
-    loads = known(run.load for run in matrix.runs)
+    loads = drop_none(run.load for run in matrix.runs)
     processors = matrix.environment.get("processors", "")
     if loads and processors.isdigit() and max(loads) > _BUSY_LOAD * int(processors):
         yield (
@@ -397,11 +400,11 @@ def _series(matrix: Matrix) -> dict[str, list[Run]]:
 def figures(matrix: Matrix) -> dict[str, Figure]:
     """Draw each figure for which there is data."""
     plots = {}
-    if any(run.figures is not None for run in matrix.runs):
+    if any(run.metrics is not None for run in matrix.runs):
         plots["outage"] = _outages(matrix)
     if any(map(matrix.leader_changes, matrix.cells)):
         plots["phases"] = _phase_times(matrix)
-    speeds = {name: known(run.sends_per_s for run in runs) for name, runs in _series(matrix).items()}
+    speeds = {name: drop_none(run.sends_per_s for run in runs) for name, runs in _series(matrix).items()}
     bars = [(name, n, rates, f"{median(rates):,.0f}") for n, (name, rates) in enumerate(speeds.items()) if rates]
     if bars:
         plots["speed"] = _bars("Sends at full speed", bars, unit="messages a second")
@@ -414,7 +417,7 @@ def _outages(matrix: Matrix) -> Figure:
     bars = []
     for cell in matrix.cells:
         runs, name = matrix.of(cell), _name(matrix, cell)
-        times_s = [run.figures.away_s for run in runs if run.figures is not None]
+        times_s = [run.metrics.outage_s for run in runs if run.metrics is not None]
         if times_s:
             text = f"{median(times_s):.1f} s"
         elif not runs:
@@ -445,7 +448,7 @@ def _phase_times(matrix: Matrix) -> Figure:
     changes = {_name(matrix, cell): runs for cell in matrix.cells if (runs := matrix.leader_changes(cell))}
     figure, axes = row_panel("Since the fault", list(changes))
     for series, (phase, label) in enumerate(PHASES.items()):
-        times_s = [known(run.phases.get(phase) for run in runs) for runs in changes.values()]
+        times_s = [drop_none(run.phases.get(phase) for run in runs) for runs in changes.values()]
         places = [place for place, times in enumerate(times_s) if times]
         lowest, medians, highest = ([pick(times_s[place]) for place in places] for pick in (min, median, max))
         axes.hlines(places, lowest, highest, color=series_colour(series))
@@ -466,9 +469,9 @@ def page(matrix: Matrix, *, plots: Collection[str]) -> str:
         matrix=matrix,
         plots=plots,
         versions=dict.fromkeys(_cell_names(matrix, cell)["version"] for cell in matrix.cells),
-        costs=costs(matrix),
-        phases=phases(matrix),
-        speeds=speeds(matrix),
+        costs=impact_table(matrix),
+        phases=phase_table(matrix),
+        speeds=throughput_table(matrix),
         remarks=list(remarks(matrix)),
     )
 

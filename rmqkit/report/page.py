@@ -13,40 +13,63 @@ from markupsafe import Markup
 
 from rmqkit.artifacts.run_folder import SavedRun, reading_summary
 from rmqkit.checks import Verdict
-from rmqkit.report.analysis import NONE, Analysis, TextTable, count, distribution, milliseconds, rate, seconds
+from rmqkit.report.analysis import (
+    NONE,
+    Analysis,
+    TextTable,
+    distribution,
+    format_count,
+    format_milliseconds,
+    format_rate,
+    format_seconds,
+)
 from rmqkit.report.figures import (
     COLOURS,
     OUTAGE_NOTE,
     figures,
     fixed_settings,
     outage_table,
-    plain,
+    sanitize_text,
     save_figure,
 )
 
 
-def tiles(run: Analysis) -> Iterator[tuple[str, str, str]]:
+def key_figures(run: Analysis) -> Iterator[tuple[str, str, str]]:
     """Return the key figures at the top of the page, each as label, value and note."""
     latencies = run.latency_ms[run.acked]
     sent, acked = len(run.acked), len(latencies)
     if run.longest_gap is not None:
         at_s, gap_s = run.longest_gap
-        yield "without an acknowledgement", seconds(gap_s), f"the longest time, from {seconds(at_s, 1)} on"
+        yield (
+            "without an acknowledgement",
+            format_seconds(gap_s),
+            f"the longest time, from {format_seconds(at_s, 1)} on",
+        )
     if sent:
         failed = {"refused": 0, "unknown": 0}
         for outcome, _, times in run.errors:
             failed[outcome] += len(times)
-        others = ", ".join(f"{count(number)} {name}" for name, number in failed.items())
+        others = ", ".join(f"{format_count(number)} {name}" for name, number in failed.items())
         # Rounded down, so that 100 % means every send.
-        yield "acknowledged", count(acked), f"{1000 * acked // sent / 10} % of {count(sent)} sends; {others}"
+        yield (
+            "acknowledged",
+            format_count(acked),
+            f"{1000 * acked // sent / 10} % of {format_count(sent)} sends; {others}",
+        )
     if acked:
         percentiles = distribution(latencies)
-        others = f"half within {milliseconds(percentiles['p50'])}, slowest {milliseconds(percentiles['max'])}"
-        yield "p99 latency", milliseconds(percentiles["p99"]), others
+        others = (
+            f"half within {format_milliseconds(percentiles['p50'])}, slowest {format_milliseconds(percentiles['max'])}"
+        )
+        yield "p99 latency", format_milliseconds(percentiles["p99"]), others
         lasted_s = float(run.ended_s.max())
-        yield "acknowledged a second", rate(acked / lasted_s if lasted_s else None), f"over {seconds(lasted_s, 1)}"
+        yield (
+            "acknowledged a second",
+            format_rate(acked / lasted_s if lasted_s else None),
+            f"over {format_seconds(lasted_s, 1)}",
+        )
     if len(run.received_s):
-        yield "received", count(len(run.received_s)), "deliveries, including redeliveries"
+        yield "received", format_count(len(run.received_s)), "deliveries, including redeliveries"
 
 
 def facts(saved: SavedRun, run: Analysis) -> Iterator[tuple[str, Mapping[str, str]]]:
@@ -55,8 +78,8 @@ def facts(saved: SavedRun, run: Analysis) -> Iterator[tuple[str, Mapping[str, st
     names = {"run": "run", "topic": "topic", "seed": "seed", "started_at": "started (UTC)", "ended_by": "ended by"}
     about = {label: _format_value(summary[key]) for key, label in names.items() if summary.get(key) not in (None, "")}
     if isinstance(summary.get("duration_s"), int | float):
-        about["lasted"] = seconds(summary["duration_s"], 1)
-    yield "Run", {**about, "recorded": f"{seconds(run.lasted_s, 1)} from the first send to the last event"}
+        about["lasted"] = format_seconds(summary["duration_s"], 1)
+    yield "Run", {**about, "recorded": f"{format_seconds(run.lasted_s, 1)} from the first send to the last event"}
     for heading in ("Cluster", "Options"):
         section = summary.get(heading.lower())
         if isinstance(section, Mapping) and section:
@@ -87,10 +110,10 @@ def phases_table(run: Analysis) -> TextTable | None:
             str(step.number),
             *([step.event.kind] if several else []),
             step.event.meaning,
-            seconds(step.since_fault_s, 3),
+            format_seconds(step.since_fault_s, 3),
             NONE if step.since_step_s is None else f"+{step.since_step_s:.3f} s",
             step.event.precision.removeprefix("±") or NONE,
-            seconds(step.at_s, 1),
+            format_seconds(step.at_s, 1),
         ]
         for step in run.events
     ]
@@ -104,24 +127,24 @@ def _microseconds(value: float | None) -> str:
 
 
 def _lag(lag: Mapping[str, int]) -> str:
-    left = ", ".join(f"{name}: {count(number)}" for name, number in lag.items() if number)
+    left = ", ".join(f"{name}: {format_count(number)}" for name, number in lag.items() if number)
     return left or f"none in {len(lag)} queues"
 
 
 SENDERS: Mapping[str, tuple[str, Callable[[Any], str]]] = {
-    "body_bytes": ("bytes of a body", count),
-    "unsent": ("due but never sent", count),
-    "backed_off_s": ("waited for flow control, all threads", seconds),
+    "body_bytes": ("bytes of a body", format_count),
+    "unsent": ("due but never sent", format_count),
+    "backed_off_s": ("waited for flow control, all threads", format_seconds),
     "cpu_us_per_message": ("processor time a message", _microseconds),
 }
 CONSUMERS: Mapping[str, tuple[str, Callable[[Any], str]]] = {
     "group": ("group", str),
-    "members": ("members", count),
-    "received": ("received", count),
-    "own": ("of this run, each once", count),
-    "again": ("more than once", count),
-    "missing": ("acknowledged and never received", count),
-    "received_per_s": ("received a second", rate),
+    "members": ("members", format_count),
+    "received": ("received", format_count),
+    "own": ("of this run, each once", format_count),
+    "again": ("more than once", format_count),
+    "missing": ("acknowledged and never received", format_count),
+    "received_per_s": ("received a second", format_rate),
     "drained": ("drained", _format_value),
     "lag": ("lag left", _lag),
     "cpu_us_per_message": ("processor time a message", _microseconds),
@@ -140,15 +163,15 @@ def load_tables(summary: Mapping[str, Any]) -> Iterator[TextTable]:
             sends = [
                 [
                     str(traffic["driver"]),
-                    *(count(traffic.get(name)) for name in numbers),
-                    rate(traffic["acked_per_s"]),
-                    seconds(traffic["outage_s"]),
+                    *(format_count(traffic.get(name)) for name in numbers),
+                    format_rate(traffic["acked_per_s"]),
+                    format_seconds(traffic["outage_s"]),
                 ]
                 for traffic in everything
             ]
             times = ("mean_ms", "p50_ms", "p90_ms", "p99_ms", "p999_ms", "max_ms")
             latencies = [
-                [str(traffic["driver"]), since, *(milliseconds(traffic[kind][name]) for name in times)]
+                [str(traffic["driver"]), since, *(format_milliseconds(traffic[kind][name]) for name in times)]
                 for traffic in everything
                 for kind, since in (("latency", "when it was due"), ("service", "the request"))
             ]
@@ -180,17 +203,17 @@ def render_files(saved: SavedRun, verdict: Verdict | None, remark: str) -> dict[
         for block in figures(run):
             files |= save_figure(f"plots/{block.name}", block.figure)
             drawing = files[f"plots/{block.name}.svg"].decode()
-            drawings.append((block, inline(drawing, label=block.title)))
+            drawings.append((block, inline_svg(drawing, label=block.title)))
     template = templates(finalize=_escape_controls).get_template("page.html.jinja")
     html = template.render(
         style=Markup(style()),  # noqa: S704 - our own file
         saved=saved,
         verdict=verdict,
         remark=remark,
-        tiles=list(tiles(run)),
+        tiles=list(key_figures(run)),
         facts=list(facts(saved, run)),
         build=saved.about_cluster("build"),
-        command=shlex.join(map(plain, saved.command)),
+        command=shlex.join(map(sanitize_text, saved.command)),
         notes=saved.notes,
         phases=phases_table(run),
         figures=drawings,
@@ -224,10 +247,10 @@ def style() -> str:
 
 def _escape_controls(value: Any) -> Any:
     """Replace control characters in text of the run, because HTML must not contain them."""
-    return plain(value) if isinstance(value, str) and not isinstance(value, Markup) else value
+    return sanitize_text(value) if isinstance(value, str) and not isinstance(value, Markup) else value
 
 
-def inline(document: str, *, label: str) -> Markup:
+def inline_svg(document: str, *, label: str) -> Markup:
     """Prepare an SVG document for use in the page: remove what is only for files, and use the page's colours."""
     head, _, body = document.partition("<svg ")[2].partition(">")
     head = re.sub(r' ?(?:xmlns(?::xlink)?|version|width|height)="[^"]*"', "", head)

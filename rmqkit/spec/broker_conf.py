@@ -16,13 +16,13 @@ CONF: Final = "RMQ_CONF_"
 
 
 def namesrv_addr_for_brokers(spec: ClusterSpec) -> str:
-    """Return ``namesrvAddr`` for brokers. In a pod this is always loopback, whatever address the pod advertises."""
+    """Return ``namesrvAddr`` for brokers. In a local cluster this is always loopback, whatever it advertises."""
     return ";".join(f"{_internal_host(spec, server.host)}:{server.port}" for server in spec.nameservers)
 
 
 def _internal_host(spec: ClusterSpec, host: str) -> str:
-    """Return the address at which the cluster's own processes reach ``host``: in a pod, that is loopback."""
-    return LOOPBACK if spec.topology is Topology.POD else host
+    """Return the address at which the cluster's own processes reach ``host``: in a local cluster, that is loopback."""
+    return LOOPBACK if spec.topology is Topology.LOCAL else host
 
 
 def broker_config(spec: ClusterSpec, group: GroupSpec, peer: PeerSpec) -> dict[str, str]:

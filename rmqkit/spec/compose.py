@@ -1,4 +1,5 @@
-"""Compose files of a specification: a plain one for a test pod, and one with variables for the hosts of a deployment.
+"""Compose files of a specification: a plain one for a local cluster, and one with variables for the hosts of a
+deployment.
 
 The files in ``compose/`` are not rendered. ``tests/unit/spec/test_stock_compose_file.py`` compares them with
 :meth:`ClusterSpec.stock`.
@@ -23,7 +24,7 @@ from rmqkit.spec.yaml_text import Anchor, Commented, Merge, Node, yaml_text
 
 
 @dataclass(frozen=True, slots=True)
-class Meaning:
+class VariableDoc:
     """The description of a variable, and its section in the table of variables."""
 
     section: str
@@ -36,51 +37,56 @@ _NAMES: Final = "Names and users"
 _RESOURCES: Final = "Resources and behaviour"
 _BUILD: Final = "The image, and how it is built"
 
-REPLICAS = Meaning(_SERVICES, "1: runs on this host; 0: does not")
-STORE = Meaning(_SERVICES, "volume, or a directory of this host that the uid may write to")
-ACL_FILE = Meaning(_SERVICES, "plain_acl.yml: accounts; readable only by root and its group (mode 640)")
+REPLICAS = VariableDoc(_SERVICES, "1: runs on this host; 0: does not")
+STORE = VariableDoc(_SERVICES, "volume, or a directory of this host that the uid may write to")
+ACL_FILE = VariableDoc(_SERVICES, "plain_acl.yml: accounts; readable only by root and its group (mode 640)")
 TLS_FILES = {
     CERTIFICATE_PATH: (
         "RMQ_TLS_CERTIFICATE",
-        Meaning(_SERVICES, "certificate of what runs on this host, and of its authorities (PEM)"),
+        VariableDoc(_SERVICES, "certificate of what runs on this host, and of its authorities (PEM)"),
     ),
-    KEY_PATH: ("RMQ_TLS_KEY", Meaning(_SERVICES, "its key (PKCS#8); readable only by root and its group (mode 640)")),
-    CA_PATH: ("RMQ_TLS_CA", Meaning(_SERVICES, "certificate of the authority that signed all of them")),
+    KEY_PATH: (
+        "RMQ_TLS_KEY",
+        VariableDoc(_SERVICES, "its key (PKCS#8); readable only by root and its group (mode 640)"),
+    ),
+    CA_PATH: ("RMQ_TLS_CA", VariableDoc(_SERVICES, "certificate of the authority that signed all of them")),
 }
 
-HOST = Meaning(_ADDRESSES, "where clients and other brokers reach it (brokerIP1)")
-PORT = Meaning(_ADDRESSES, "port for clients; the one 2 below is taken too: keep them 10 apart")
-RAFT_HOST = Meaning(_ADDRESSES, "where its group reaches it, if that differs from its host")
-RAFT_PORT = Meaning(_ADDRESSES, "port for the group's own traffic")
-NAMESRV_HOST = Meaning(_ADDRESSES, "where brokers reach this NameServer")
-NAMESRV_PORT = Meaning(_ADDRESSES, "port that it listens on")
-CONTROLLER_PORT = Meaning(_ADDRESSES, "port of the NameServer's controller")
-CONTROLLER_ADDR = Meaning(_ADDRESSES, "all controllers: 10.0.0.1:9877;10.0.0.2:9877;10.0.0.3:9877")
-CONTROLLER_PEERS = Meaning(_ADDRESSES, "the same with their ids: n0-10.0.0.1:9877;n1-10.0.0.2:9877;n2-10.0.0.3:9877")
-NAMESRV_ADDR = Meaning(_ADDRESSES, "all NameServers: 10.0.0.1:9876;10.0.0.2:9876;10.0.0.3:9876")
+HOST = VariableDoc(_ADDRESSES, "where clients and other brokers reach it (brokerIP1)")
+PORT = VariableDoc(_ADDRESSES, "port for clients; the one 2 below is taken too: keep them 10 apart")
+RAFT_HOST = VariableDoc(_ADDRESSES, "where its group reaches it, if that differs from its host")
+RAFT_PORT = VariableDoc(_ADDRESSES, "port for the group's own traffic")
+NAMESRV_HOST = VariableDoc(_ADDRESSES, "where brokers reach this NameServer")
+NAMESRV_PORT = VariableDoc(_ADDRESSES, "port that it listens on")
+CONTROLLER_PORT = VariableDoc(_ADDRESSES, "port of the NameServer's controller")
+CONTROLLER_ADDR = VariableDoc(_ADDRESSES, "all controllers: 10.0.0.1:9877;10.0.0.2:9877;10.0.0.3:9877")
+CONTROLLER_PEERS = VariableDoc(
+    _ADDRESSES, "the same with their ids: n0-10.0.0.1:9877;n1-10.0.0.2:9877;n2-10.0.0.3:9877"
+)
+NAMESRV_ADDR = VariableDoc(_ADDRESSES, "all NameServers: 10.0.0.1:9876;10.0.0.2:9876;10.0.0.3:9876")
 
-CLUSTER_NAME = Meaning(_NAMES, "name of the cluster")
-GROUP = Meaning(_NAMES, "name of the group, which RocketMQ calls broker name")
-PEER_ID = Meaning(_NAMES, "id in the group: one letter and a number")
-UID = Meaning(_NAMES, "user that it runs as: not 0, and different for each")
+CLUSTER_NAME = VariableDoc(_NAMES, "name of the cluster")
+GROUP = VariableDoc(_NAMES, "name of the group, which RocketMQ calls broker name")
+PEER_ID = VariableDoc(_NAMES, "id in the group: one letter and a number")
+UID = VariableDoc(_NAMES, "user that it runs as: not 0, and different for each")
 
-NAMESRV_HEAP = Meaning(_RESOURCES, "heap of a NameServer (production: 4g)")
-BROKER_HEAP = Meaning(_RESOURCES, "heap of a broker (production: 8g)")
-BROKER_DIRECT = Meaning(_RESOURCES, "direct memory of a broker; empty: as much as heap")
-JAVA_OPTS = Meaning(_RESOURCES, "further JVM options")
-TIMING = Meaning(_RESOURCES, "time to replace a dead leader: stock, or heartbeats such as 500ms")
-MEMORY = Meaning(_RESOURCES, "memory limit, such as 16g; 0: none. Page cache counts too")
-SEND_THREADS = Meaning(_RESOURCES, "threads that handle sends; auto: one for each core")
-RESTART_POLICY = Meaning(_RESOURCES, "restart policy; `no` for failover drills")
-STOP_TIME = Meaning(_RESOURCES, "time for a clean stop")
-OPEN_FILES = Meaning(_RESOURCES, "limit of open files (production: 655350); not above the engine's own")
-HEALTH_INTERVAL = Meaning(_RESOURCES, "time between two health checks")
-LOG_SIZE = Meaning(_RESOURCES, "size at which a container's log is rotated")
-LOG_FILES = Meaning(_RESOURCES, "how many rotated logs are kept")
+NAMESRV_HEAP = VariableDoc(_RESOURCES, "heap of a NameServer (production: 4g)")
+BROKER_HEAP = VariableDoc(_RESOURCES, "heap of a broker (production: 8g)")
+BROKER_DIRECT = VariableDoc(_RESOURCES, "direct memory of a broker; empty: as much as heap")
+JAVA_OPTS = VariableDoc(_RESOURCES, "further JVM options")
+TIMING = VariableDoc(_RESOURCES, "time to replace a dead leader: stock, or heartbeats such as 500ms")
+MEMORY = VariableDoc(_RESOURCES, "memory limit, such as 16g; 0: none. Page cache counts too")
+SEND_THREADS = VariableDoc(_RESOURCES, "threads that handle sends; auto: one for each core")
+RESTART_POLICY = VariableDoc(_RESOURCES, "restart policy; `no` for failover drills")
+STOP_TIME = VariableDoc(_RESOURCES, "time for a clean stop")
+OPEN_FILES = VariableDoc(_RESOURCES, "limit of open files (production: 655350); not above the engine's own")
+HEALTH_INTERVAL = VariableDoc(_RESOURCES, "time between two health checks")
+LOG_SIZE = VariableDoc(_RESOURCES, "size at which a container's log is rotated")
+LOG_FILES = VariableDoc(_RESOURCES, "how many rotated logs are kept")
 
-VERSION = Meaning(_BUILD, "a version, such as 4.9.8, or a branch; the image's tag")
-IMAGE = Meaning(_BUILD, "image that every process runs")
-PULL = Meaning(_BUILD, "`missing`: take the image from a registry of your own")
+VERSION = VariableDoc(_BUILD, "a version, such as 4.9.8, or a branch; the image's tag")
+IMAGE = VariableDoc(_BUILD, "image that every process runs")
+PULL = VariableDoc(_BUILD, "`missing`: take the image from a registry of your own")
 
 _INNERMOST = re.compile(r"\$\{\w+:-([^${}]*)\}")
 
@@ -91,7 +97,7 @@ class Variable:
 
     name: str
     default: str
-    meaning: Meaning
+    meaning: VariableDoc
 
 
 @dataclass(frozen=True, slots=True)
@@ -102,18 +108,18 @@ class ComposeFile:
     variables: Mapping[str, Variable]
 
 
-def pod_file(
+def local_compose_file(
     spec: ClusterSpec,
     *,
     labels: Mapping[str, str],
     publish: Sequence[str] = (),
     disks: Mapping[str, str] = MappingProxyType({}),
 ) -> str:
-    """Return the Compose file of a test pod, as JSON. Equal specifications give equal bytes.
+    """Return the Compose file of a local cluster, as JSON. Equal specifications give equal bytes.
 
     ``labels``: labels for every container, network and volume.
     ``publish``: addresses of the engine's host on which the ports are published. By default these are loopback and the
-    address that the pod advertises.
+    address that the cluster advertises.
     ``disks``: the device of each service whose store is on a disk of its own.
     """
     cluster_labels = {**labels, layout.LABEL_VERSION: spec.version}
@@ -182,7 +188,7 @@ def pod_file(
         "networks": {"default": {"labels": net_labels}},
         "volumes": volumes,
     }
-    return literal(json.dumps(tree, indent=2, ensure_ascii=False))
+    return escape_dollars(json.dumps(tree, indent=2, ensure_ascii=False))
 
 
 def compose_file(spec: ClusterSpec) -> ComposeFile:
@@ -202,7 +208,7 @@ def compose_file(spec: ClusterSpec) -> ComposeFile:
     return ComposeFile(_header(spec, renderer.variables) + "\n".join(blocks), renderer.variables)
 
 
-def literal(text: str) -> str:
+def escape_dollars(text: str) -> str:
     """Escape dollar signs, which Compose would interpolate."""
     return text.replace("$", "$$")
 
@@ -241,9 +247,9 @@ class _Renderer:
         self.variables: dict[str, Variable] = {}
         self.volumes: dict[str, Node] = {}
 
-    def value(self, name: str, default: str | int, meaning: Meaning, *, nested: bool = False) -> str:
+    def value(self, name: str, default: str | int, meaning: VariableDoc, *, nested: bool = False) -> str:
         """Return ``${name:-default}``. A ``nested`` default contains variables itself, and is not escaped."""
-        text = str(default) if nested else literal(str(default))
+        text = str(default) if nested else escape_dollars(str(default))
         resolved = text
         while (inner := _INNERMOST.sub(r"\1", resolved)) != resolved:
             resolved = inner
@@ -282,7 +288,7 @@ class _Renderer:
         return self.value("RMQ_VERSION", self.spec.version, VERSION)
 
     def _process(self) -> dict[str, Node]:
-        image = literal(self.spec.image) if self.spec.image is not None else f"rmqkit/rocketmq:{self._version()}"
+        image = escape_dollars(self.spec.image) if self.spec.image is not None else f"rmqkit/rocketmq:{self._version()}"
         files = self.value("RMQ_NOFILE", 16384, OPEN_FILES)
         return {
             "image": self.value("RMQ_IMAGE", image, IMAGE, nested=True),
@@ -336,7 +342,7 @@ class _Renderer:
         role = layout.ROLE_BROKER if broker else layout.ROLE_NAMESERVER
         labels = {layout.LABEL_VERSION: self._version(), layout.LABEL_ROLE: role, **labels}
         self.volumes[volume_name(name)] = {"labels": labels}
-        store = volume_name(name) if self.spec.store == "volume" else f"{literal(self.spec.store)}/{name}"
+        store = volume_name(name) if self.spec.store == "volume" else f"{escape_dollars(self.spec.store)}/{name}"
         replicas = self.value(prefix, 0, REPLICAS)
         store = self.value(f"{prefix}_STORE", store, STORE, nested=True)
         return {
@@ -364,7 +370,7 @@ class _Renderer:
         own = [key for key in config if config[key] != shared.get(key) and key not in peer.config]
         for key in dict.fromkeys((*(key for key in _PER_PEER_KEYS if key in config), *own)):
             environment[f"RMQ_CONF_{key}"] = self._broker_value(group, peer, key, config[key])
-        environment |= {f"RMQ_CONF_{key}": literal(value) for key, value in peer.config.items()}
+        environment |= {f"RMQ_CONF_{key}": escape_dollars(value) for key, value in peer.config.items()}
         if self.spec.own_clocks:
             environment["RMQ_FAKETIME"] = "yes"
         started = Commented(
@@ -435,7 +441,7 @@ class _Renderer:
         if key in variables:
             variable, meaning = variables[key]
             return self.value(variable, value, meaning)
-        return literal(value)
+        return escape_dollars(value)
 
     def _namesrv_addr(self) -> str:
         addresses = (f"{self._host_of(server)}:{self._port_of(server)}" for server in self.spec.nameservers)
@@ -448,7 +454,7 @@ class _Renderer:
         if key == "controllerDLegerPeers":
             peers = self._controllers(ids=True)
             return self.value("RMQ_CONTROLLER_PEERS", peers, CONTROLLER_PEERS, nested=True)
-        return literal(value)
+        return escape_dollars(value)
 
     def _controllers(self, *, ids: bool = False) -> str:
         """Return the addresses of all controllers, as brokers need them, or with their ids, as controllers do."""
@@ -541,7 +547,7 @@ def _table(variables: Mapping[str, Variable]) -> list[str]:
         names = max(21, *(len(item.name) for item in rows))
         width = max(len(item.default) for item in rows)
         lines += ["", f"  {section}"]
-        seen_meanings: set[Meaning] = set()
+        seen_meanings: set[VariableDoc] = set()
         for item in rows:
             meaning = "" if item.meaning in seen_meanings else item.meaning.text
             seen_meanings.add(item.meaning)
@@ -551,7 +557,7 @@ def _table(variables: Mapping[str, Variable]) -> list[str]:
 
 def group_by_section(variables: Mapping[str, Variable]) -> dict[str, list[Variable]]:
     """Return the variables of each section. Those with the same description are next to each other."""
-    by_meaning: dict[Meaning, list[Variable]] = {}
+    by_meaning: dict[VariableDoc, list[Variable]] = {}
     for variable in variables.values():
         by_meaning.setdefault(variable.meaning, []).append(variable)
     sections: dict[str, list[Variable]] = {name: [] for name in (_SERVICES, _ADDRESSES, _NAMES, _RESOURCES, _BUILD)}

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final
 
-LABEL_RUN: Final = "rmqkit.run"
-"""The run that created the object. Faults also add it to the comments of their firewall rules."""
+LABEL_CLUSTER: Final = "rmqkit.run"
+"""The cluster that created the object. Faults also add it to the comments of their firewall rules."""
 LABEL_OWNER_PID: Final = "rmqkit.owner-pid"
 """The process that owns the object. If it has ended, the object is stale."""
 LABEL_HOST: Final = "rmqkit.host"
@@ -57,7 +57,7 @@ BROKER_UID: Final = 21101
 """The first user id of brokers. These ids belong to no account on usual hosts, and fit into user namespaces."""
 
 PROXY_OFFSET: Final = 17
-"""The distance of the proxy's port from a pod's first port. The ten ports of the first broker have room for it."""
+"""The distance of the proxy's port from a local cluster's first port. The first broker's ten ports have room for it."""
 
 PRODUCTION_CONFIG: Final[Mapping[str, str]] = {
     # The tutorial recommends one thread for each core. The image's entrypoint resolves `auto`.

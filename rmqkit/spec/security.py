@@ -36,8 +36,8 @@ class TlsMode(StrEnum):
 class AclSpec:
     """Access control with plain_acl.yml. Every broker gets ``file`` and ``aclEnable=true``.
 
-    ``file``: in a pod a local file, which rmqkit copies into each container, readable by its broker only. On hosts it
-    is a path on each host, which is mounted.
+    ``file``: in a local cluster a file on this machine, which rmqkit copies into each container, readable by its broker
+    only. On hosts it is a path on each host, which is mounted.
     ``account``: the access key that rmqkit uses; by default that of the first admin in the file.
     ``unlisted_peers``: allow a file whose globalWhiteRemoteAddresses do not contain the brokers. Followers then cannot
     copy topics and consumer offsets from their leader, and a failover loses them.
@@ -55,8 +55,8 @@ class AclSpec:
 class TlsSpec:
     """TLS for all NameServers and brokers, and for connections between them.
 
-    In a pod the files are local files, which rmqkit copies into the containers. On hosts they are paths on each host,
-    which are mounted.
+    In a local cluster the files are on this machine, and rmqkit copies them into the containers. On hosts they are
+    paths on each host, which are mounted.
 
     ``certificate`` (a PEM chain) and ``key`` (PKCS#8, not encrypted): those of the servers. By default each server
     generates a certificate when it starts (tls.test.mode.enable).

@@ -23,7 +23,7 @@ BROKER_OWNED_KEYS: Mapping[str, str] = {
     "brokerClusterName": "ClusterSpec.cluster_name",
     "brokerName": "GroupSpec.name",
     "brokerId": "PeerSpec.id (n0 is 1; a leader's id becomes 0 by itself)",
-    "brokerIP1": "PeerSpec.host (ClusterSpec.pod: advertise)",
+    "brokerIP1": "PeerSpec.host (ClusterSpec.local: advertise)",
     "listenPort": "PeerSpec.listen_port",
     "haListenPort": "PeerSpec.listen_port (it is always that plus 1)",
     "namesrvAddr": "ClusterSpec.nameservers",
@@ -49,7 +49,7 @@ NAMESERVER_OWNED_KEYS: Mapping[str, str] = {
 class Topology(StrEnum):
     """How a cluster's processes share a network."""
 
-    POD = "pod"
+    LOCAL = "pod"  # running clusters and saved runs have this value
     """One container owns the network and publishes all ports on loopback. For tests."""
     HOST = "host"
     """Each process uses the network of its host. For production; needs Linux."""
@@ -182,36 +182,36 @@ def check_unique(what: str, values: Iterable[object]) -> None:
 
 
 NET_SERVICE: Final = "net"
-"""The service of a pod that owns its network namespace."""
+"""The service of a local cluster that owns its network namespace."""
 PROXY_SERVICE: Final = "proxy"
-"""The service of a pod that translates between gRPC clients and the brokers."""
+"""The service of a local cluster that translates between gRPC clients and the brokers."""
 LISTEN_PORT_GAP: Final = 10
 """The distance of the listen ports of brokers on one host, because each broker also uses ports next to its own."""
 
 
-def pod_ports_needed(*, peers: int = 3, groups: int = 1) -> int:
-    """Return how many ports a pod takes from its first one on: ten for NameServers, and ten for each broker."""
+def local_ports_needed(*, peers: int = 3, groups: int = 1) -> int:
+    """Return how many consecutive ports a local cluster takes: ten for NameServers, and ten for each broker."""
     return LISTEN_PORT_GAP * (peers * groups + 1)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ClusterSpec:
-    """A whole cluster. Create one with :meth:`stock` or :meth:`pod`, and change it with :meth:`replace`.
+    """A whole cluster. Create one with :meth:`stock` or :meth:`local`, and change it with :meth:`replace`.
 
-    ``name``: the Compose project of the rendered file. A cluster that rmqkit starts is named after its run instead.
+    ``name``: the Compose project of the rendered file. A cluster that rmqkit starts gets a unique name instead.
     ``mode``: how the brokers of a group replicate messages (``USUAL_PEERS``).
     ``config``, ``nameserver_config``: extra keys of broker.conf and namesrv.conf for every process. A peer's own
     ``config`` overrides the cluster's.
     ``java_opts``: additional JVM options of every process, separated by blanks.
     ``timer_slack_ms``: how much later than requested the kernel may wake sleeping threads; 0 for the kernel's default.
     ``timing``: how soon a dead leader is replaced in DLedger mode (``rmqkit.spec.timing``).
-    ``store``: ``volume``, a directory, or in a pod ``limited:256m``: a disk of that size for each broker. Use it to
-    test full disks and power failures.
+    ``store``: ``volume``, a directory, or in a local cluster ``limited:256m``: a disk of that size for each broker. Use
+    it to test full disks and power failures.
     ``own_clocks``: give each broker a clock that can differ from the machine's.
     ``long_names``: always include the group in the names of services and volumes, so that they do not change when a
     second group is added.
     ``proxy_port``: the port of RocketMQ's proxy for gRPC clients, which also takes the next one; None for no proxy.
-    Only pods can have one.
+    Only local clusters can have one.
     ``acl``: access control; None lets everybody do everything. ``tls``: certificates; None for plain text.
     """
 
@@ -270,8 +270,10 @@ class ClusterSpec:
     def _check_proxy(self, port: int) -> None:
         rules.check_since_5(self.version, "proxy for gRPC clients")
         rules.check_port("proxy_port", port)
-        if self.topology is not Topology.POD:
-            raise SpecError(f"proxy_port={port} on hosts", hint="only test pods have a proxy: leave proxy_port out")
+        if self.topology is not Topology.LOCAL:
+            raise SpecError(
+                f"proxy_port={port} on hosts", hint="only local clusters have a proxy: leave proxy_port out"
+            )
         if self.acl is not None or self.tls is not None:
             raise SpecError(
                 f"a proxy for gRPC clients beside {'acl' if self.acl is not None else 'tls'}",
@@ -296,32 +298,32 @@ class ClusterSpec:
         for group, peer in self.all_peers():
             where = f"group {group.name}, peer {peer.id}: raft host"
             rules.check_dash_free(where, peer.raft_host or peer.host, version=self.version)
-        services = [NET_SERVICE, PROXY_SERVICE] if self.topology is Topology.POD else []
+        services = [NET_SERVICE, PROXY_SERVICE] if self.topology is Topology.LOCAL else []
         services += [server.name for server in self.nameservers]
         check_unique("service name", services + [self.service_of(group, peer) for group, peer in self.all_peers()])
-        if self.topology is Topology.POD:
-            self._check_pod()
+        if self.topology is Topology.LOCAL:
+            self._check_local()
         else:
             self._check_hosts()
         self._check_ports()
 
-    def _check_pod(self) -> None:
+    def _check_local(self) -> None:
         if self.restart:
             raise SpecError(
-                "restart=True in a pod: a killed peer would be back within 2 s, often as the leader again",
+                "restart=True in a local cluster: a killed peer would be back within 2 s, often as the leader again",
                 hint="leave restart off in test clusters; use the host topology for production",
             )
         hosts = {server.host for server in self.nameservers} | {peer.host for _, peer in self.all_peers()}
         if hosts != {self.advertise}:
             raise SpecError(
-                f"hosts {', '.join(sorted(hosts))} in a pod that advertises {self.advertise}",
-                hint="all processes of a pod share one address: give each of them host=advertise",
+                f"hosts {', '.join(sorted(hosts))} in a local cluster that advertises {self.advertise}",
+                hint="all processes of a local cluster share one address: give each of them host=advertise",
             )
 
     def _check_hosts(self) -> None:
         if rules.store_limit(self.store):
             raise SpecError(
-                f"store={self.store!r} on hosts: only test pods have disks that rmqkit makes",
+                f"store={self.store!r} on hosts: only local clusters have disks that rmqkit makes",
                 hint="use 'volume' or a directory",
             )
         for group in self.groups:
@@ -376,7 +378,7 @@ class ClusterSpec:
         return cls(**(fields | changes))
 
     @classmethod
-    def pod(
+    def local(
         cls,
         *,
         base_port: int,
@@ -390,7 +392,7 @@ class ClusterSpec:
         config: Mapping[str, str] | None = None,
         **changes: Any,
     ) -> ClusterSpec:
-        """Return a test cluster that uses the ports from ``base_port`` to ``base_port + pod_ports_needed(...) - 1``.
+        """Return a test cluster that uses the ports from ``base_port`` to ``base_port + local_ports_needed(...) - 1``.
 
         ``config`` overrides the defaults in ``layout.TEST_CONFIG``; ``changes`` override other fields, such as
         ``version``, ``image`` or ``broker_heap``. For throughput tests set ``java_opts=""`` and ``timer_slack_ms=0``,
@@ -400,7 +402,10 @@ class ClusterSpec:
         peers = USUAL_PEERS.get(mode, 1) if peers is None else peers
         controllers = layout.controllers(nameservers) if mode == CONTROLLER else 0
         if nameservers + controllers > LISTEN_PORT_GAP:
-            raise SpecError(f"nameservers={nameservers} in a pod", hint="give fewer: a pod has ten ports for them")
+            raise SpecError(
+                f"nameservers={nameservers} in a local cluster",
+                hint="give fewer: a local cluster has ten ports for them",
+            )
         # NameServers have the first ten ports, with the controllers from the last one down. Each broker has ten more:
         # +0 is its fast port, +2 its listen port, +3 the one for replication, and +5 that of Raft.
         servers = tuple(
@@ -422,14 +427,14 @@ class ClusterSpec:
                 listen_port=first + VIP_OFFSET,
                 raft_port=first + 5 if mode == DLEDGER else None,
                 host=advertise,
-                raft_host=LOOPBACK,  # Raft traffic stays inside the pod
+                raft_host=LOOPBACK,  # Raft traffic stays inside the cluster's network
                 uid=layout.BROKER_UID + number,
             )
 
         fields: dict[str, Any] = {
             "name": name,
             "mode": mode,
-            "topology": Topology.POD,
+            "topology": Topology.LOCAL,
             "nameservers": servers,
             "groups": tuple(
                 GroupSpec(name=f"RaftNode{group:02d}", peers=tuple(broker(group, place) for place in range(peers)))
@@ -485,7 +490,7 @@ class ClusterSpec:
 
     @property
     def base_port(self) -> int:
-        """The first port of the block that contains a pod's ports."""
+        """The first port of the block that contains a local cluster's ports."""
         return min(self.ports()) // 10 * 10
 
     def proxy_ports(self) -> tuple[int, ...]:
@@ -493,7 +498,7 @@ class ClusterSpec:
         return () if self.proxy_port is None else (self.proxy_port, self.proxy_port + 1)
 
     def ports(self) -> tuple[int, ...]:
-        """Return every port on which the cluster listens, sorted. A pod publishes exactly these ports.
+        """Return every port on which the cluster listens, sorted. A local cluster publishes exactly these ports.
 
         They include the fast ports (L-2): followers copy topics from their leader's fast port
         (BrokerOuterAPI.getAllTopicConfig), and Java clients use it with

@@ -50,7 +50,7 @@ the group with both versions."""
 
 
 @dataclass(frozen=True, slots=True)
-class Mixing:
+class VersionCompatibility:
     """What is known about two versions in one group. ``tried`` says whether the pair was tested successfully."""
 
     before: str
@@ -62,7 +62,7 @@ class Mixing:
         return f"{self.before} and {self.after} in one group: {self.note}"
 
 
-def mixing(before: str, after: str) -> Mixing:
+def version_compatibility(before: str, after: str) -> VersionCompatibility:
     """Return what is known about a group that has brokers of two different versions.
 
     Peers exchange JSON and ignore unknown fields (fastjson). Each push has one entry unless ``enableBatchPush`` is set;
@@ -70,11 +70,15 @@ def mixing(before: str, after: str) -> Mixing:
     index are the same in 0.1, 0.2.2 and 0.3.1.2 (DLedgerEntryCoder, DLedgerMmapFileStore.INDEX_UNIT_SIZE).
     """
     if note := TRIED.get(frozenset((before, after))):
-        return Mixing(before, after, tried=True, note=note)
+        return VersionCompatibility(before, after, tried=True, note=note)
     unnamed = [version for version in (before, after) if release(version) is None]
     if unnamed:
-        return Mixing(before, after, tried=False, note=f"not tried; {' and '.join(unnamed)} is not a release number")
-    return Mixing(before, after, tried=False, note="not tried: do so in staging, under load, in both directions")
+        return VersionCompatibility(
+            before, after, tried=False, note=f"not tried; {' and '.join(unnamed)} is not a release number"
+        )
+    return VersionCompatibility(
+        before, after, tried=False, note="not tried: do so in staging, under load, in both directions"
+    )
 
 
 def check_version(field: str, value: str) -> None:

@@ -38,7 +38,7 @@ _OWN_ANSWER_TIMEOUT_S = 3.0
 LOST_HINT = "the process ended, or (behind Docker's port proxy) nothing listens there any more"
 PLAIN_HINT = (
     f"{LOST_HINT}; or it speaks TLS only (tls.server.mode=enforcing): connect with TLS"
-    " (tls.enable=true in --client-config, RMQKIT_TLS=true, or Access(tls=…))"
+    " (tls.enable=true in --client-config, RMQKIT_TLS=true, or ClientSecurity(tls=…))"
 )
 """The hint if the peer closed a plain-text connection before it sent anything."""
 

@@ -20,7 +20,7 @@ from rmqkit.protocol.frames import Credentials, Secret
 from rmqkit.waiting import Deadline
 
 
-class Verify(StrEnum):
+class TlsVerification(StrEnum):
     """How strictly a server's certificate is verified."""
 
     FULL = "full"
@@ -45,7 +45,7 @@ class Tls:
     certificate: Path | None = None
     key: Path | None = None
     key_password: Secret | None = None
-    verify: Verify = Verify.FULL
+    verify: TlsVerification = TlsVerification.FULL
     server_name: str = ""
 
     def __post_init__(self) -> None:
@@ -53,9 +53,9 @@ class Tls:
             value = getattr(self, name)
             object.__setattr__(self, name, None if value is None else Path(value))
         try:
-            object.__setattr__(self, "verify", Verify(self.verify))
+            object.__setattr__(self, "verify", TlsVerification(self.verify))
         except ValueError:
-            modes = ", ".join(Verify)
+            modes = ", ".join(TlsVerification)
             raise UsageError(f"TLS certificates cannot be verified {self.verify!r}", hint=f"use {modes}") from None
         if self.key is not None and self.certificate is None:
             raise UsageError(
@@ -64,14 +64,14 @@ class Tls:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Access:
+class ClientSecurity:
     """How to access servers: ``credentials`` sign every request, ``tls`` encrypts connections."""
 
     credentials: Credentials | None = None
     tls: Tls | None = None
 
 
-OPEN = Access()
+NO_SECURITY = ClientSecurity()
 """No credentials and no TLS: RocketMQ's defaults."""
 
 
@@ -318,12 +318,12 @@ def _tls_hint(error: ssl.SSLError) -> str:
 def _ssl_context(tls: Tls) -> ssl.SSLContext:
     """Return the SSL context for these settings. Raises :class:`UsageError` that names the unusable file."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.check_hostname = tls.verify is Verify.FULL
-    context.verify_mode = ssl.CERT_NONE if tls.verify is Verify.NONE else ssl.CERT_REQUIRED
+    context.check_hostname = tls.verify is TlsVerification.FULL
+    context.verify_mode = ssl.CERT_NONE if tls.verify is TlsVerification.NONE else ssl.CERT_REQUIRED
     if tls.ca is not None:
         with _file_errors("certificate authority", tls.ca):
             context.load_verify_locations(tls.ca)
-    elif tls.verify is not Verify.NONE:
+    elif tls.verify is not TlsVerification.NONE:
         context.load_default_certs()
     if tls.certificate is not None:
         # With None instead of an empty password, OpenSSL would ask for one at the terminal.

@@ -11,7 +11,7 @@ from rmqkit.errors import ConnectionLostError, RequestTimeoutError, TransportErr
 from rmqkit.protocol.frames import Command, Request, SignedRequest
 from rmqkit.resources import Closing
 from rmqkit.transport.channel import Channel, Done, OnRequest, Ticket
-from rmqkit.transport.connect import OPEN, Access, TlsClient
+from rmqkit.transport.connect import NO_SECURITY, ClientSecurity, TlsClient
 from rmqkit.waiting import Deadline
 
 T = TypeVar("T")
@@ -38,7 +38,11 @@ class ChannelPool(Closing):
     """
 
     def __init__(
-        self, *, connect_timeout_s: float = 3.0, on_request: OnRequest | None = None, access: Access = OPEN
+        self,
+        *,
+        connect_timeout_s: float = 3.0,
+        on_request: OnRequest | None = None,
+        access: ClientSecurity = NO_SECURITY,
     ) -> None:
         self.access = access
         self._tls = None if access.tls is None else TlsClient(access.tls)

@@ -10,7 +10,7 @@ from rmqkit.client.pull import read_topic_from
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.peers import Peer
 from rmqkit.cluster.replication import DLEDGER
-from rmqkit.cluster.status import ask_peer
+from rmqkit.cluster.status import fetch_peer_status
 from rmqkit.history import History
 from rmqkit.load import read_back
 from rmqkit.protocol.messages import StoredMessage
@@ -20,7 +20,7 @@ from rmqkit.spec.timing import heartbeat_ms
 
 def term_of(cluster: Cluster, peer: Peer) -> int:
     """Return a peer's term, or its master's epoch."""
-    view = ask_peer(cluster.pool, peer, cluster.members, timeout_s=10)
+    view = fetch_peer_status(cluster.pool, peer, cluster.members, timeout_s=10)
     assert view.term is not None, view.raft_error
     return view.term
 

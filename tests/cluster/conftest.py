@@ -17,7 +17,7 @@ from rmqkit.drivers import GRPC
 from rmqkit.fixtures.helpers import RmqAdmin
 from rmqkit.fixtures.plugin import read_settings
 from rmqkit.settings import DEFAULT_MODE
-from rmqkit.spec.spec import ClusterSpec, pod_ports_needed
+from rmqkit.spec.spec import ClusterSpec, local_ports_needed
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
@@ -57,8 +57,8 @@ def breakable_cluster(rmq_cluster: Cluster) -> Iterator[Cluster]:
     """A separate cluster of the same image, in which each broker has its own disk and clock."""
     assert rmq_cluster.spec is not None
     like = rmq_cluster.spec
-    with reserve_block(pod_ports_needed()) as block:
-        spec = ClusterSpec.pod(
+    with reserve_block(local_ports_needed()) as block:
+        spec = ClusterSpec.local(
             base_port=block.base,
             version=like.version,
             image=like.image_ref,
@@ -86,13 +86,13 @@ def group() -> str:
 
 @pytest.fixture
 def load(tmp_path: Path, healthy_cluster: Cluster) -> Iterator[Any]:
-    """Start ``rmqkit load COMMAND --run …`` on the shared cluster, and stop it after the test."""
+    """Start ``rmqkit load COMMAND --cluster …`` on the shared cluster, and stop it after the test."""
     started: list[LoadCommand] = []
 
     def start(command: str, *argv: str, run: bool = True) -> LoadCommand:
         folder = tmp_path / str(len(started))
         (folder / "tmp").mkdir(parents=True)
-        named = ["--run", healthy_cluster.run] if run else ["--namesrv", healthy_cluster.namesrv_addr]
+        named = ["--cluster", healthy_cluster.name] if run else ["--namesrv", healthy_cluster.namesrv_addr]
         started.append(LoadCommand(folder, command, *named, *argv))
         return started[-1]
 

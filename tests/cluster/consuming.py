@@ -12,11 +12,11 @@ from rmqkit.waiting import Deadline
 
 
 def gather(
-    members: Sequence[GroupConsumer], count: int, *, within_s: float = 60.0, settle_s: float = 0.3
+    members: Sequence[GroupConsumer], count: int, *, timeout_s: float = 60.0, settle_s: float = 0.3
 ) -> list[list[StoredMessage]]:
     """Return each member's messages: poll until there are ``count`` in total, then for another ``settle_s``."""
     got: list[list[StoredMessage]] = [[] for _ in members]
-    deadline = Deadline.after(within_s)
+    deadline = Deadline.after(timeout_s)
     while sum(map(len, got)) < count and not deadline.passed:
         for mine, member in zip(got, members, strict=True):
             mine.extend(member.poll(0.02))

@@ -7,14 +7,14 @@ import tempfile
 from pathlib import Path
 
 from rmqkit.resources import TEMP_PREFIX
-from rmqkit.spec.layout import LABEL_OWNER_PID, LABEL_RUN
+from rmqkit.spec.layout import LABEL_CLUSTER, LABEL_OWNER_PID
 
 LISTS = {
     "container": ["docker", "ps", "--all"],
     "network": ["docker", "network", "ls"],
     "volume": ["docker", "volume", "ls"],
 }
-FORMAT = f'{{{{.Label "{LABEL_OWNER_PID}"}}}}\t{{{{.Label "{LABEL_RUN}"}}}}\t'
+FORMAT = f'{{{{.Label "{LABEL_OWNER_PID}"}}}}\t{{{{.Label "{LABEL_CLUSTER}"}}}}\t'
 
 
 def resources_of(pid: int) -> set[str]:
@@ -23,14 +23,14 @@ def resources_of(pid: int) -> set[str]:
     for kind, command in LISTS.items():
         name = "{{.Names}}" if kind == "container" else "{{.Name}}"
         done = subprocess.run(
-            [*command, "--filter", f"label={LABEL_RUN}", "--format", FORMAT + name],
+            [*command, "--filter", f"label={LABEL_CLUSTER}", "--format", FORMAT + name],
             capture_output=True,
             text=True,
             timeout=60,
             check=True,
         )
         for line in done.stdout.splitlines():
-            owner, run, thing = line.split("\t")
+            owner, cluster_name, thing = line.split("\t")
             if owner.partition("@")[0] == str(pid):
-                found.add(f"{kind} {thing} of run {run}")
+                found.add(f"{kind} {thing} of cluster {cluster_name}")
     return found

@@ -35,7 +35,7 @@ from rmqkit.settings import Settings
 from rmqkit.spec.broker_conf import DATA_DIR
 from rmqkit.spec.security import raft_connects_with_tls
 from rmqkit.spec.spec import AclSpec, ClusterSpec, TlsSpec
-from rmqkit.transport.connect import OPEN, Access, Tls, Verify
+from rmqkit.transport.connect import NO_SECURITY, ClientSecurity, Tls, TlsVerification
 from rmqkit.transport.pool import ChannelPool
 from rmqkit.waiting import Pending, wait_until
 
@@ -90,7 +90,7 @@ def tls_spec(certificates: Certificates) -> TlsSpec:
 
 @pytest.fixture(scope="module")
 def rmq_cluster(
-    rmq_spec: ClusterSpec, rmq_settings: Settings, rmq_engine: DockerBackend, accounts: Path, tls_spec: TlsSpec
+    rmq_spec: ClusterSpec, rmq_settings: Settings, rmq_backend: DockerBackend, accounts: Path, tls_spec: TlsSpec
 ) -> Iterator[Cluster]:
     """A cluster with accounts, mutual TLS and TLS-only NameServers.
 
@@ -99,7 +99,7 @@ def rmq_cluster(
     lowest = min(rmq_spec.ports()) // 10 * 10
     with reserve_block(max(rmq_spec.ports()) - lowest + 10) as block:
         spec = rmq_spec.shifted(block.base - lowest).replace(acl=AclSpec(file=str(accounts)), tls=tls_spec)
-        with Cluster.start(spec, backend=rmq_engine, timeout_s=rmq_settings.timeout_s) as cluster:
+        with Cluster.start(spec, backend=rmq_backend, timeout_s=rmq_settings.timeout_s) as cluster:
             yield cluster
 
 
@@ -109,12 +109,12 @@ def tls(certificates: Certificates) -> Tls:
 
 
 @contextmanager
-def producer(cluster: Cluster, access: Access) -> Iterator[Producer]:
+def producer(cluster: Cluster, access: ClientSecurity) -> Iterator[Producer]:
     with ChannelPool(access=access) as pool:
         yield Producer(pool, cluster.nameservers, timeout_s=5)
 
 
-def send(cluster: Cluster, topic: str, access: Access) -> Any:
+def send(cluster: Cluster, topic: str, access: ClientSecurity) -> Any:
     with producer(cluster, access) as made:
         return made.send_message(OutgoingMessage(topic, b"Test"))
 
@@ -123,9 +123,9 @@ def send(cluster: Cluster, topic: str, access: Access) -> Any:
 
 
 def test_the_right_key_can_send_and_receive(healthy_cluster: Cluster, rmq_topic: str, tls: Tls) -> None:
-    outcome = send(healthy_cluster, rmq_topic, Access(credentials=PRODUCER, tls=tls))
+    outcome = send(healthy_cluster, rmq_topic, ClientSecurity(credentials=PRODUCER, tls=tls))
     assert isinstance(outcome, Receipt)
-    access = Access(credentials=CONSUMER, tls=tls)
+    access = ClientSecurity(credentials=CONSUMER, tls=tls)
     with GroupConsumer(healthy_cluster.nameservers, group=GROUP, topics={rmq_topic: "*"}, access=access) as consumer:
 
         def received() -> str | Pending:
@@ -148,7 +148,7 @@ def test_the_right_key_can_send_and_receive(healthy_cluster: Cluster, rmq_topic:
 def test_a_send_with_a_wrong_key_is_rejected_with_the_reason(
     healthy_cluster: Cluster, rmq_topic: str, tls: Tls, credentials: Credentials | None, said: str
 ) -> None:
-    outcome = send(healthy_cluster, rmq_topic, Access(credentials=credentials, tls=tls))
+    outcome = send(healthy_cluster, rmq_topic, ClientSecurity(credentials=credentials, tls=tls))
     assert isinstance(outcome, Refused)
     assert said in outcome.reason
     leader = healthy_cluster.broker(healthy_cluster.leader())
@@ -158,10 +158,13 @@ def test_a_send_with_a_wrong_key_is_rejected_with_the_reason(
 def test_a_request_without_the_right_key_is_rejected_with_a_hint(healthy_cluster: Cluster, tls: Tls) -> None:
     address = healthy_cluster.leader().address
     assert address is not None
-    with ChannelPool(access=Access(tls=tls)) as pool, pytest.raises(RemoteError, match="--client-config FILE") as error:
+    with (
+        ChannelPool(access=ClientSecurity(tls=tls)) as pool,
+        pytest.raises(RemoteError, match="--client-config FILE") as error,
+    ):
         BrokerClient(pool, address).config()
     assert "No accessKey is configured" in str(error.value)
-    access = Access(credentials=PRODUCER, tls=tls)
+    access = ClientSecurity(credentials=PRODUCER, tls=tls)
     with ChannelPool(access=access) as pool, pytest.raises(RemoteError, match="the account is not an admin"):
         BrokerClient(pool, address).create_topic("never-made")
 
@@ -172,14 +175,14 @@ def test_messages_topics_and_offsets_survive_a_failover(
     """Followers copy topics and offsets with unsigned requests, so they are whitelisted by address."""
     history = History()
     offsets_wanted = rmq_version != "5.5.0"  # its followers do not copy them (rocketmq #10284)
-    access = Access(credentials=CONSUMER, tls=tls)
+    access = ClientSecurity(credentials=CONSUMER, tls=tls)
     with GroupConsumer(healthy_cluster.nameservers, group=GROUP, topics={copied_topic: "*"}, access=access) as consumer:
         traffic = SteadyTraffic(
             healthy_cluster.nameservers,
             topic=copied_topic,
             history=history,
             rate=100,
-            access=Access(credentials=PRODUCER, tls=tls),
+            access=ClientSecurity(credentials=PRODUCER, tls=tls),
         )
         with traffic:
             traffic.wait_acknowledged(100, timeout_s=30)
@@ -214,13 +217,13 @@ def test_a_client_without_a_certificate_is_rejected_with_a_clear_error(
     healthy_cluster: Cluster, certificates: Certificates
 ) -> None:
     for own in ({}, {"certificate": certificates.stranger, "key": certificates.stranger_key}):
-        access = Access(tls=Tls(ca=certificates.ca, **own))
+        access = ClientSecurity(tls=Tls(ca=certificates.ca, **own))
         with ChannelPool(access=access) as pool, pytest.raises(TransportError, match="certificate"):
             NameServerClient(pool, healthy_cluster.nameservers[0]).cluster_info()
 
 
 def test_a_server_signed_by_another_ca_is_rejected(healthy_cluster: Cluster, certificates: Certificates) -> None:
-    access = Access(tls=Tls(ca=certificates.other_ca, verify=Verify.CA))
+    access = ClientSecurity(tls=Tls(ca=certificates.other_ca, verify=TlsVerification.CA))
     with ChannelPool(access=access) as pool, pytest.raises(TransportError, match="its certificate is not accepted"):
         NameServerClient(pool, healthy_cluster.nameservers[0]).cluster_info()
 
@@ -233,7 +236,7 @@ def test_brokers_use_tls_with_each_other_and_their_nameserver(healthy_cluster: C
     assert healthy_cluster.status().healthy
     leader = healthy_cluster.leader()
     assert leader.address is not None
-    signs = Access(credentials=ADMIN)
+    signs = ClientSecurity(credentials=ADMIN)
     with ChannelPool(access=signs) as pool:
         assert BrokerClient(pool, leader.address).config()["aclEnable"] == "true"
 
@@ -242,14 +245,14 @@ def test_brokers_use_tls_with_each_other_and_their_nameserver(healthy_cluster: C
 
 
 def test_cluster_artifacts_contain_no_secret(
-    healthy_cluster: Cluster, rmq_engine: DockerBackend, tmp_path: Path
+    healthy_cluster: Cluster, rmq_backend: DockerBackend, tmp_path: Path
 ) -> None:
     shown = [repr(healthy_cluster.access), json.dumps(healthy_cluster.status().as_dict())]
     assert healthy_cluster.spec is not None
     shown += [healthy_cluster.spec.to_json(), repr(healthy_cluster.spec)]
     shown += ["\n".join(healthy_cluster.logs(service, tail=None)) for service in healthy_cluster.services]
     containers = [healthy_cluster.container_of(service) for service in healthy_cluster.services]
-    shown += [json.dumps(rmq_engine.client.api.inspect_container(each)) for each in containers]
+    shown += [json.dumps(rmq_backend.client.api.inspect_container(each)) for each in containers]
     assert copy_logs(healthy_cluster, tmp_path) == []
     logs = [path for path in tmp_path.rglob("*") if path.is_file()]
     assert any(path.name == "broker.log" for path in logs)
@@ -257,11 +260,11 @@ def test_cluster_artifacts_contain_no_secret(
     assert not [text[:200] for text in shown for secret in SECRETS if secret in text]
 
 
-def test_broker_logs_contain_no_secret(healthy_cluster: Cluster, rmq_engine: DockerBackend) -> None:
+def test_broker_logs_contain_no_secret(healthy_cluster: Cluster, rmq_backend: DockerBackend) -> None:
     """Since 4.9, brokers log their whole plain_acl.yml. The image's logging configuration filters it out."""
     written = []
     for peer in healthy_cluster.peers:
-        container = rmq_engine.client.containers.get(healthy_cluster.container_of(peer))
+        container = rmq_backend.client.containers.get(healthy_cluster.container_of(peer))
         code, out = container.exec_run(["find", f"{DATA_DIR}/logs", "-name", "broker.log", "-exec", "cat", "{}", "+"])
         assert code == 0, out[-500:]
         written.append(out.decode(errors="replace"))
@@ -269,11 +272,11 @@ def test_broker_logs_contain_no_secret(healthy_cluster: Cluster, rmq_engine: Doc
     assert not any(secret in text for text in written for secret in SECRETS)
 
 
-def test_only_the_broker_user_can_read_secret_files(healthy_cluster: Cluster, rmq_engine: DockerBackend) -> None:
+def test_only_the_broker_user_can_read_secret_files(healthy_cluster: Cluster, rmq_backend: DockerBackend) -> None:
     for path in ("/opt/rocketmq/conf/plain_acl.yml", "/etc/rocketmq/tls/server.key"):
         owners = set()
         for peer in healthy_cluster.peers:
-            container = rmq_engine.client.containers.get(healthy_cluster.container_of(peer))
+            container = rmq_backend.client.containers.get(healthy_cluster.container_of(peer))
             code, out = container.exec_run(["stat", "-c", "%a %u", path], user="0")
             assert code == 0, out
             mode, uid = out.decode().split()
@@ -345,18 +348,18 @@ def test_other_commands_use_the_credentials_of_a_cluster_started_from_the_shell(
     try:
 
         def healthy() -> bool | Pending:
-            status = rmqkit("status", "--run", up["run"])
+            status = rmqkit("status", "--cluster", up["name"])
             return status.returncode == 0 or Pending(status.stdout + status.stderr)
 
         # On a busy machine, new brokers can take longer than the command's 2 s for a TLS handshake and an answer.
         wait_until(healthy, label="rmqkit status reports a healthy cluster", timeout_s=60)
-        done = rmqkit("load", "run", "--run", up["run"], "--count", "100", "--threads", "2")
+        done = rmqkit("load", "run", "--cluster", up["name"], "--count", "100", "--threads", "2")
         assert done.returncode == 0, done.stderr
         done = rmqkit("status", "--namesrv", up["namesrv"])
         assert done.returncode != 0
         assert "--client-config" in done.stderr
     finally:
-        down = rmqkit("down", up["run"])
+        down = rmqkit("down", up["name"])
     assert down.returncode == 0, down.stderr
 
 
@@ -365,7 +368,7 @@ def test_other_commands_use_the_credentials_of_a_cluster_started_from_the_shell(
 
 @pytest.mark.long
 def test_followers_that_are_not_whitelisted_copy_nothing(
-    rmq_spec: ClusterSpec, rmq_engine: DockerBackend, tmp_path: Path
+    rmq_spec: ClusterSpec, rmq_backend: DockerBackend, tmp_path: Path
 ) -> None:
     """This is why rmqkit rejects such a file by default: brokers do not sign their own requests."""
     file = tmp_path / "plain_acl.yml"
@@ -373,7 +376,7 @@ def test_followers_that_are_not_whitelisted_copy_nothing(
     lowest = min(rmq_spec.ports()) // 10 * 10
     with reserve_block(max(rmq_spec.ports()) - lowest + 10) as block:
         spec = rmq_spec.shifted(block.base - lowest).replace(acl=AclSpec(file=str(file), unlisted_peers=True), tls=None)
-        with Cluster.start(spec, backend=rmq_engine) as cluster:
+        with Cluster.start(spec, backend=rmq_backend) as cluster:
             leader = cluster.leader()
             cluster.broker(leader).create_topic("orders")
             try:
@@ -388,22 +391,22 @@ def test_followers_that_are_not_whitelisted_copy_nothing(
 
 @pytest.mark.long
 def test_brokers_that_enforce_tls_elect_a_leader_only_if_raft_supports_tls(
-    rmq_spec: ClusterSpec, rmq_settings: Settings, rmq_engine: DockerBackend
+    rmq_spec: ClusterSpec, rmq_settings: Settings, rmq_backend: DockerBackend
 ) -> None:
     """This is why rmqkit rejects tls.mode=enforcing on 4.x: the Raft port enforces TLS, but peers send plaintext."""
     lowest = min(rmq_spec.ports()) // 10 * 10
-    access = Access(tls=Tls(verify=Verify.NONE))
+    access = ClientSecurity(tls=Tls(verify=TlsVerification.NONE))
     with reserve_block(max(rmq_spec.ports()) - lowest + 10) as block:
         spec = rmq_spec.shifted(block.base - lowest).replace(
             acl=None, tls=None, java_opts=f"{rmq_spec.java_opts} -Dtls.server.mode=enforcing"
         )
         if raft_connects_with_tls(spec.version):
-            with Cluster.start(spec, backend=rmq_engine, timeout_s=rmq_settings.timeout_s, access=access) as cluster:
+            with Cluster.start(spec, backend=rmq_backend, timeout_s=rmq_settings.timeout_s, access=access) as cluster:
                 assert cluster.wait_ready().healthy
             return
         with (
             pytest.raises(NotReadyError) as error,
-            Cluster.start(spec, backend=rmq_engine, timeout_s=40, access=access),
+            Cluster.start(spec, backend=rmq_backend, timeout_s=40, access=access),
         ):
             pass
     assert "leader=None" in str(error.value) or "no leader" in str(error.value)
@@ -415,4 +418,4 @@ def test_a_cluster_without_acl_or_tls_is_unaffected(healthy_cluster: Cluster) ->
     plain = secured.replace(acl=None, tls=None)
     assert ClusterSpec.from_json(plain.to_json()) == plain
     assert ClusterSpec.from_json(secured.to_json()) == secured
-    assert Access() == OPEN
+    assert ClientSecurity() == NO_SECURITY

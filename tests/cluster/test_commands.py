@@ -19,9 +19,9 @@ from rmqkit.cluster import Cluster
 from rmqkit.cluster.backends.docker import DockerBackend
 from rmqkit.cluster.topics import delete_topic
 from rmqkit.history import load_history
-from rmqkit.report import check
+from rmqkit.report import recheck_run
 from rmqkit.settings import DEFAULT_THREADS
-from rmqkit.spec.layout import LABEL_RUN
+from rmqkit.spec.layout import LABEL_CLUSTER
 from rmqkit.spec.spec import ClusterSpec
 
 pytestmark = [pytest.mark.cluster, pytest.mark.one_version]
@@ -40,14 +40,14 @@ def test_a_drill_prints_a_timeline_and_a_verdict_that_match_its_artifacts(
 ) -> None:
     artifacts = tmp_path / "report"
     before = healthy_cluster.leader()
-    result = rmqkit("drill", "--run", healthy_cluster.run, "--json", "--report", str(artifacts))
+    result = rmqkit("drill", "--cluster", healthy_cluster.name, "--json", "--report", str(artifacts))
     output = json.loads(result.stdout)
     assert output["verdict"]["status"] == "PASSED"
     (killed,) = output["faults"]
     assert (killed["fault"], killed["target"]) == ("kill", before.id)
     assert killed["successor"] in {peer.id for peer in healthy_cluster.peers} - {before.id}
     assert_timeline(output["timelines"], before.id)
-    assert output["unavailable_s"] > shortest_outage_s(healthy_cluster), (
+    assert output["longest_outage_s"] > shortest_outage_s(healthy_cluster), (
         "nothing was interrupted: was the leader really killed?"
     )
     (outage,) = output["outages"]
@@ -55,12 +55,12 @@ def test_a_drill_prints_a_timeline_and_a_verdict_that_match_its_artifacts(
     assert output["unread"] == {}
     verdict = judge(load_history(artifacts / "history"), Thresholds(offsets_may_move_back=True))
     assert verdict.status is VerdictStatus.PASSED
-    assert verdict.numbers["received"] >= verdict.numbers["acknowledged"], "the consumer group got everything"
+    assert verdict.counts["received"] >= verdict.counts["acknowledged"], "the consumer group got everything"
     assert "<html" in (artifacts / "index.html").read_text(encoding="utf-8")
     assert_has_all_artifacts(artifacts, healthy_cluster)
     checked = json.loads(rmqkit("check", str(artifacts), "--json").stdout)
     assert (checked["verdict"], checked["recorded"]) == (output["verdict"], "PASSED")
-    assert checked["timelines"] == check(artifacts).saved.summary["timelines"] == output["timelines"]
+    assert checked["timelines"] == recheck_run(artifacts).saved.summary["timelines"] == output["timelines"]
     assert (artifacts / "plots" / "phases-1.svg").stat().st_size > 0
 
 
@@ -116,12 +116,16 @@ def test_a_run_is_replayed_on_a_new_cluster(healthy_cluster: Cluster, tmp_path: 
     (tmp_path / "steps.json").write_text(SCHEDULE)
     first, second = tmp_path / "first", tmp_path / "second"
     common = ("--schedule", str(tmp_path / "steps.json"), "--rate", "100")
-    rmqkit("chaos", "--run", healthy_cluster.run, *common, "--report", str(first), timeout_s=480)
+    rmqkit("chaos", "--cluster", healthy_cluster.name, *common, "--report", str(first), timeout_s=480)
     result = rmqkit("replay", str(first), "--report", str(second), timeout_s=480)
     assert f"to repeat this run: rmqkit replay {first}" in result.stderr
-    assert check(second).verdict.exit_code == check(first).verdict.exit_code == 0
+    assert recheck_run(second).verdict.exit_code == recheck_run(first).verdict.exit_code == 0
     assert (first / "schedule.json").read_text() == (second / "schedule.json").read_text()
-    assert check(first).saved.summary["options"]["rate"] == check(second).saved.summary["options"]["rate"] == 100
+    assert (
+        recheck_run(first).saved.summary["options"]["rate"]
+        == recheck_run(second).saved.summary["options"]["rate"]
+        == 100
+    )
     specs = [ClusterSpec.from_json((each / "spec.json").read_text()) for each in (first, second)]
     assert not set(specs[0].ports()) & set(specs[1].ports())
     assert specs[0].version == specs[1].version
@@ -129,7 +133,7 @@ def test_a_run_is_replayed_on_a_new_cluster(healthy_cluster: Cluster, tmp_path: 
 
 @pytest.mark.long
 def test_an_interrupted_run_saves_its_history_and_marks_it_incomplete(healthy_cluster: Cluster, tmp_path: Path) -> None:
-    argv = ["chaos", "--run", healthy_cluster.run, "--seed", "1", "--report", str(tmp_path / "run")]
+    argv = ["chaos", "--cluster", healthy_cluster.name, "--seed", "1", "--report", str(tmp_path / "run")]
     command = [sys.executable, "-m", "rmqkit", *argv]
     with subprocess.Popen(command, stderr=subprocess.PIPE, stdout=subprocess.DEVNULL, text=True) as running:
         assert running.stderr
@@ -141,7 +145,7 @@ def test_an_interrupted_run_saves_its_history_and_marks_it_incomplete(healthy_cl
         finally:
             running.kill()
     found = json.loads(rmqkit("check", str(tmp_path / "run"), "--json", code=3).stdout)["verdict"]
-    assert found["numbers"]["sent"] > 100
+    assert found["counts"]["sent"] > 100
     assert found["doubts"][0]["text"] == "the history is incomplete: the chaos did not finish: interrupted"
     assert (tmp_path / "run" / "logs" / "n0" / "console.log").stat().st_size > 0
     healthy_cluster.wait_ready()
@@ -149,7 +153,7 @@ def test_an_interrupted_run_saves_its_history_and_marks_it_incomplete(healthy_cl
 
 def test_kill_leader_restarts_the_broker_before_it_returns(healthy_cluster: Cluster) -> None:
     before = healthy_cluster.leader()
-    output = rmqkit("kill-leader", "--run", healthy_cluster.run).stdout
+    output = rmqkit("kill-leader", "--cluster", healthy_cluster.name).stdout
     assert f"kill of {before.id}" in output
     assert f"{before.id} is back, and every replica has caught up" in output
     healthy_cluster.wait_ready()
@@ -159,7 +163,7 @@ def test_kill_leader_restarts_the_broker_before_it_returns(healthy_cluster: Clus
 def test_logs_shows_the_last_lines_of_the_right_process(healthy_cluster: Cluster) -> None:
     peer = healthy_cluster.peers[1]
     assert peer.service
-    output = rmqkit("logs", peer.service, "--run", healthy_cluster.run).stdout.splitlines()
+    output = rmqkit("logs", peer.service, "--cluster", healthy_cluster.name).stdout.splitlines()
     assert len(output) > 5
     assert healthy_cluster.backend is not None
     everything = healthy_cluster.backend.logs(healthy_cluster.container_of(peer), tail=None)
@@ -180,7 +184,7 @@ def test_status_agrees_with_mqadmin(healthy_cluster: Cluster) -> None:
     theirs = subprocess.run(command, capture_output=True, text=True, timeout=120, check=True).stdout
     rows = {tuple(line.split()[:5]) for line in theirs.splitlines() if line.startswith("RaftCluster")}
     assert len(rows) == 3, theirs
-    ours = json.loads(rmqkit("status", "--run", healthy_cluster.run, "--json").stdout)
+    ours = json.loads(rmqkit("status", "--cluster", healthy_cluster.name, "--json").stdout)
     assert ours["build"] == str(healthy_cluster.build_info())
     (group,) = ours["groups"]
     assert {
@@ -193,7 +197,7 @@ def test_a_topic_is_created_and_gets_more_queues(healthy_cluster: Cluster, rmq_t
     name = f"{rmq_topic}-2"
     try:
         for queues, options in ((2, ["--queues", "2"]), (3, ["--queues", "3"]), (3, [])):
-            rmqkit("create-topic", name, "--run", healthy_cluster.run, *options)
+            rmqkit("create-topic", name, "--cluster", healthy_cluster.name, *options)
             config = healthy_cluster.broker(healthy_cluster.leader()).topic_configs()[name]
             assert (config.read_queues, config.write_queues) == (queues, queues)
         assert healthy_cluster.nameserver(0).topic_route(name).queues
@@ -202,13 +206,13 @@ def test_a_topic_is_created_and_gets_more_queues(healthy_cluster: Cluster, rmq_t
 
 
 @pytest.mark.long
-def test_two_groups_and_three_nameservers_start_and_stop(rmq_version: str, rmq_engine: DockerBackend) -> None:
+def test_two_groups_and_three_nameservers_start_and_stop(rmq_version: str, rmq_backend: DockerBackend) -> None:
     wanted = ("--version", rmq_version, "--groups", "2", "--nameservers", "3", "--timeout", "240")
     said_up = rmqkit("up", *wanted, timeout_s=400).stdout
     ((namesrv, run),) = re.findall(r"NameServer: (\S+)\nto run tests on it: pytest --rmq-cluster (\S+)\n", said_up)
     try:
         assert len(set(namesrv.split(";"))) == 3
-        output = json.loads(rmqkit("status", "--run", run, "--json").stdout)
+        output = json.loads(rmqkit("status", "--cluster", run, "--json").stdout)
         assert output["healthy"]
         assert [group["name"] for group in output["groups"]] == ["RaftNode00", "RaftNode01"]
         assert [[peer["id"] for peer in group["peers"]] for group in output["groups"]] == [["n0", "n1", "n2"]] * 2
@@ -217,10 +221,12 @@ def test_two_groups_and_three_nameservers_start_and_stop(rmq_version: str, rmq_e
         for server in output["nameservers"]:
             assert {address for ids in server["table"].values() for address in ids.values()} == addresses
         assert len(output["nameservers"]) == 3
-        assert len(resources_of_run(rmq_engine, run)) > 10, "six brokers, three NameServers, their network and stores"
+        assert len(resources_of_cluster(rmq_backend, run)) > 10, (
+            "six brokers, three NameServers, their network and stores"
+        )
     finally:
         rmqkit("down", run)
-    assert resources_of_run(rmq_engine, run) == []
+    assert resources_of_cluster(rmq_backend, run) == []
     assert run not in rmqkit("status", "--list").stdout
 
 
@@ -232,18 +238,18 @@ def test_a_matrix_reports_the_cost_of_each_fault_with_matching_artifacts(rmq_ver
     found = json.loads(rmqkit("matrix", *asked, "--report", str(folder), "--json", timeout_s=500).stdout)
     killed, handed = found["runs"]
     assert killed["status"] == "PASSED"
-    assert killed["figures"]["away_s"] > 1.0, "nothing was interrupted: was the leader really killed?"
-    assert set(killed["figures"]["phases"]) == {"left", "elected", "serves", "registered", "first-ack"}
+    assert killed["metrics"]["outage_s"] > 1.0, "nothing was interrupted: was the leader really killed?"
+    assert set(killed["metrics"]["phases"]) == {"left", "elected", "serves", "registered", "first-ack"}
     assert killed["sends_per_s"] > 0
     assert handed["status"] == "PASSED" or "4.8.0" in handed["why"]
     checked = json.loads(rmqkit("check", str(folder / killed["artifacts"]), "--json").stdout)
     assert (checked["verdict"]["status"], checked["recorded"]) == ("PASSED", "PASSED")
-    assert f"{killed['figures']['away_s']:.2f} s" in (folder / "README.md").read_text(encoding="utf-8")
+    assert f"{killed['metrics']['outage_s']:.2f} s" in (folder / "README.md").read_text(encoding="utf-8")
 
 
-def resources_of_run(engine: DockerBackend, run: str) -> list[str]:
+def resources_of_cluster(engine: DockerBackend, run: str) -> list[str]:
     """List the containers, volumes and networks of a run by their labels."""
-    filters = {"label": f"{LABEL_RUN}={run}"}
+    filters = {"label": f"{LABEL_CLUSTER}={run}"}
     api = engine.client.api
     volumes = [each["Name"] for each in api.volumes(filters=filters)["Volumes"] or ()]
     return [

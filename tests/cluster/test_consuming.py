@@ -19,7 +19,7 @@ from rmqkit.client.broker import BrokerClient
 from rmqkit.client.consumer import GroupConsumer
 from rmqkit.client.group import Sql92
 from rmqkit.client.message import DLQ_PREFIX, MessageQueue, retry_topic
-from rmqkit.client.pull import FIRST, LAST, Begin
+from rmqkit.client.pull import FIRST, LAST, StartPosition
 from rmqkit.cluster import Cluster
 from rmqkit.errors import NotFoundError, OtherSubscriptionError, TransportError, UsageError
 from rmqkit.fixtures.helpers import RmqProducer
@@ -56,7 +56,7 @@ def wait_drained(consumer: GroupConsumer) -> None:
     wait_until(drained, label="the group has consumed everything", timeout_s=30)
 
 
-def wait_shared(shares: object, *, within_s: float = 60.0) -> None:
+def wait_shared(shares: object, *, timeout_s: float = 60.0) -> None:
     """Wait until the shares (a callable) are disjoint and cover all eight queues, two or three per member."""
 
     def shared() -> bool | Pending:
@@ -64,7 +64,7 @@ def wait_shared(shares: object, *, within_s: float = 60.0) -> None:
         fair = all(8 // len(now) <= len(share) <= 8 // len(now) + 1 for share in now)
         return (fair and sorted(q for share in now for q in share) == sorted(QUEUES)) or Pending(str(now))
 
-    wait_until(shared, label="each queue has exactly one owner", timeout_s=within_s, every_s=0.02)
+    wait_until(shared, label="each queue has exactly one owner", timeout_s=timeout_s, every_s=0.02)
 
 
 def test_three_members_share_eight_queues_and_get_every_message_once(
@@ -96,7 +96,7 @@ def test_a_member_that_leaves_is_replaced_immediately_without_duplicates(
             wait_shared(lambda: held_by(stays, leaves))
             send_all(rmq_producer, rmq_topic, bodies[:200])
             first = gather([stays, leaves], 200)
-        wait_shared(lambda: held_by(stays), within_s=15)  # without waiting 20 s for the next rebalance
+        wait_shared(lambda: held_by(stays), timeout_s=15)  # without waiting 20 s for the next rebalance
         send_all(rmq_producer, rmq_topic, bodies[200:300])
         second = gather([stays], 100)
     assert Counter(m.body for mine in (*first, *second) for m in mine) == Counter(bodies[:300])
@@ -229,7 +229,7 @@ def test_a_group_starts_at_the_first_or_last_offset_or_a_time_and_can_be_reset(
             stack.enter_context(
                 GroupConsumer(healthy_cluster.nameservers, group=f"{group}-{n}", topics={rmq_topic: "*"}, begin=begin)
             )
-            for n, begin in enumerate((FIRST, LAST, Begin.at(border)))
+            for n, begin in enumerate((FIRST, LAST, StartPosition.at(border)))
         )
         send_all(rmq_producer, rmq_topic, bodies[80:90])
         got = [{m.body for m in mine} for mine in gather([first, last, at], 90 + 10 + 50)]

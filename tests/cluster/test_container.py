@@ -81,4 +81,4 @@ def test_a_group_starts_and_stops_like_a_container(rmq_version: str) -> None:
         assert group.cluster.leader().id == "n0"
     finally:
         group.stop()
-    assert group.cluster.run not in str(resources_of(os.getpid()))
+    assert group.cluster.name not in str(resources_of(os.getpid()))

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 
 import pytest
 
-from rmqkit.artifacts.locate import LIMIT, Fate, LocationReport, locate
+from rmqkit.artifacts.locate import LIMIT, LocationReport, MessageState, locate
 from rmqkit.checks import Thresholds, Verdict, VerdictStatus, judge, lost_ids
 from rmqkit.cli import main
 from rmqkit.cli.output import EXIT_FAILED, EXIT_OK
@@ -78,7 +78,7 @@ def assert_exactly_lost(history: History, verdict: Verdict, lost: set[str]) -> N
 
 
 def assert_data_loss(places: LocationReport, lost: set[str]) -> None:
-    assert set(places.of(Fate.DATA_LOSS)) == lost, str(places)
+    assert set(places.of(MessageState.DATA_LOSS)) == lost, str(places)
     assert len(places.places) == len(lost)
 
 
@@ -109,15 +109,15 @@ def test_restoring_all_stores_from_a_snapshot_loses_later_messages(rmq_fresh_clu
     for place in places.places[:LIMIT]:  # these are looked up on the brokers
         assert place.send is not None
         assert place.send.outcome == "acknowledged"
-        assert all(view.holds is False and not view.unread for view in place.views), str(place)
-        assert any(view.served is False and view.keyed is False for view in place.views), str(place)
+        assert all(view.holds is False and not view.read_error for view in place.views), str(place)
+        assert any(view.served is False and view.found_by_key is False for view in place.views), str(place)
     # Repeat the lookup for surviving messages, which must be found on all replicas.
     there = sorted(kept)[:10] + sorted(later)[:10]
-    assert locate(cluster, there, history).of(Fate.PRESENT) == tuple(there)
+    assert locate(cluster, there, history).of(MessageState.PRESENT) == tuple(there)
     # Repeat it with the files only, which is the method used for large numbers of messages.
     by_files = locate(cluster, [*there, *sorted(lost)], history, limit=1)
-    assert by_files.of(Fate.PRESENT) == tuple(there), str(by_files)
-    assert by_files.of(Fate.DATA_LOSS) == tuple(sorted(lost)), str(by_files)
+    assert by_files.of(MessageState.PRESENT) == tuple(there), str(by_files)
+    assert by_files.of(MessageState.DATA_LOSS) == tuple(sorted(lost)), str(by_files)
     assert by_files.unanswered == len(there) + len(lost) - 1
 
 
@@ -130,7 +130,7 @@ def test_a_wiped_follower_is_refilled_even_without_new_writes(
     wait_topic_everywhere(cluster, TOPIC)
     acknowledged(cluster, history, 50)
     cluster.wait_caught_up()
-    assert main(["status", "--run", cluster.run]) == EXIT_OK
+    assert main(["status", "--cluster", cluster.name]) == EXIT_OK
 
     follower = cluster.followers()[0]
     cluster.kill(follower)
@@ -143,11 +143,11 @@ def test_a_wiped_follower_is_refilled_even_without_new_writes(
 
     wait_until(follows, label="the emptied follower is back", timeout_s=cluster.timeout_s)
     capsys.readouterr()
-    assert main(["status", "--run", cluster.run]) == EXIT_FAILED
+    assert main(["status", "--cluster", cluster.name]) == EXIT_FAILED
     assert re.search(rf"all agree, n\d leads; but {follower} is [\d,]+ bytes\s+behind", capsys.readouterr().out)
 
     cluster.wait_caught_up()
-    assert main(["status", "--run", cluster.run]) == EXIT_OK
+    assert main(["status", "--cluster", cluster.name]) == EXIT_OK
     assert read_back(cluster.pool, replica_addresses((follower,)), topic=TOPIC, history=history) == {}
     assert lost_ids(history) == ()
 
@@ -214,4 +214,4 @@ def test_two_wiped_stores_lose_nothing_if_the_third_peer_leads(rmq_fresh_cluster
     verdict = judged(cluster, history, cluster.peers)
     assert verdict.status is VerdictStatus.PASSED, str(verdict)
     assert lost_ids(history) == ()
-    assert set(locate(cluster, sorted(before), history, limit=len(before)).of(Fate.PRESENT)) == before
+    assert set(locate(cluster, sorted(before), history, limit=len(before)).of(MessageState.PRESENT)) == before

@@ -77,7 +77,7 @@ def test_every_driver_follows_the_leader_and_loses_no_acknowledged_message(
     consumers = [rmq_make_consumer(driver=driver, topic=copied_topic) for driver in drivers_of(healthy_cluster)]
     before = [rmq_producer.send_acked(copied_topic, b"before", retries=2) for _ in range(8)]
     for consumer in consumers:
-        consumer.assert_received(before, within_s=40)
+        consumer.assert_received(before, timeout_s=40)
     with (
         every_driver(healthy_cluster, copied_topic) as traffic,
         kill_leader(healthy_cluster, history=traffic[0].history) as failover,
@@ -85,12 +85,12 @@ def test_every_driver_follows_the_leader_and_loses_no_acknowledged_message(
         traffic[0].wait_acknowledged(20, timeout_s=60)
         after = [rmq_producer.send_acked(copied_topic, b"after", retries=3) for _ in range(8)]
     for consumer in consumers:
-        consumer.assert_received(after, within_s=75)
+        consumer.assert_received(after, timeout_s=75)
     seen = audit(healthy_cluster, traffic)
     for each in seen:
         record_property(f"outage_s[{each.driver}]", round(each.outage.gap_s, 2))
     with capsys.disabled():
-        print(f"\n\n{HEAD}", *seen, f"(the group itself: {failover.outage_s:.1f} s)", sep="\n")
+        print(f"\n\n{HEAD}", *seen, f"(the group itself: {failover.failover_s:.1f} s)", sep="\n")
     for each in seen:
         assert shortest_outage_s(healthy_cluster) < each.outage.gap_s < LONGEST_OUTAGE_S[each.driver], str(each)
         assert each.outage.upper_s is not None, str(each)
@@ -134,7 +134,7 @@ def audit(cluster: Cluster, traffic: Sequence[DriverTraffic]) -> list[DriverResu
     seen = []
     for each in traffic:
         if each is not traffic[0]:
-            each.history.faults.extend(traffic[0].history.faults)
+            each.history.fault_events.extend(traffic[0].history.fault_events)
         unread = read_back(
             cluster.pool,
             replicas,

@@ -58,13 +58,13 @@ def test_every_driver_receives_the_messages_of_every_driver_unchanged(
     for driver in drivers_of(healthy_cluster):
         options = {"properties": ["colour"]} if driver == NATIVE else {}
         consumer = rmq_make_consumer(driver=driver, **options)
-        for message in consumer.assert_received(sent, within_s=30):
+        for message in consumer.assert_received(sent, timeout_s=30):
             assert message.body.decode() == sent[message.message_id]
             assert message.topic == rmq_topic
             assert message.tags == "TagA"
             assert message.keys == (message.message_id, "order-1")
             assert message.properties["colour"] == "blue"
-        assert consumer.drain(within_s=30), "what assert_received kept"
+        assert consumer.drain(timeout_s=30), "what assert_received kept"
 
 
 @pytest.mark.parametrize("rmq_driver", DRIVERS, indirect=True)
@@ -82,7 +82,7 @@ def test_a_consumer_receives_everything_and_resumes_at_its_groups_offset(
         healthy_cluster.nameservers, topic=rmq_topic, group=group, driver=rmq_driver, cluster=healthy_cluster
     ) as consumer:
         # The library's pull times out after 30 s, so a lost response delays its queue by that long.
-        consumer.assert_received(second, within_s=75)
+        consumer.assert_received(second, timeout_s=75)
         again = {message.message_id for message in consumer.poll()} & set(first.ids)
     # The native client commits shortly after its callback returns and may exit first. Delivery is at least once.
     assert len(again) < len(first.ids) if rmq_driver == NATIVE else not again
@@ -133,7 +133,7 @@ def test_native_oneway_messages_arrive_without_acknowledgement(
     producer.send_acked(rmq_topic, b"so that it is connected")
     outcome = producer.send_oneway(rmq_topic, b"x")
     assert isinstance(outcome, OutcomeUnknown)
-    rmq_consumer.assert_received([outcome], within_s=60)
+    rmq_consumer.assert_received([outcome], timeout_s=60)
 
 
 @pytest.mark.usefixtures("without_ryuk")
@@ -223,8 +223,8 @@ def test_disrupting_a_native_process_mid_send_leaves_known_outcomes(
             """No send completes while the leader is frozen, so every thread soon has one in flight."""
             freeze(healthy_cluster, leader)
             try:
-                under_way = producer._process._pending
-                wait_until(lambda: len(under_way) == 4 or Pending(str(len(under_way))), label="sends", timeout_s=20)
+                in_flight = producer._process._pending
+                wait_until(lambda: len(in_flight) == 4 or Pending(str(len(in_flight))), label="sends", timeout_s=20)
                 os.kill(producer.pid, harm)
             finally:
                 healthy_cluster.unpause(leader)
@@ -310,7 +310,7 @@ def test_a_missing_message_is_reported_with_where_it_was_last_seen(
             one = rmq_make_consumer(group="g1")
             assert len(one.drain()) == 3
             other = rmq_make_consumer(group="g1")
-            other.assert_received([sent.ids[0], "NEVER-SENT"], within_s=1)
+            other.assert_received([sent.ids[0], "NEVER-SENT"], timeout_s=1)
         """
     )
     result = suite.runpytest_subprocess("--rmq-namesrv", healthy_cluster.namesrv_addr, timeout=120)
@@ -334,7 +334,7 @@ def test_a_suite_runs_once_for_each_selected_driver(suite: pytest.Pytester, heal
         def test_it(rmq_topic, rmq_producer, rmq_consumer, rmq_driver):
             assert rmq_producer.driver == rmq_consumer.driver == rmq_driver
             sent = rmq_producer.send_many(rmq_topic, 3)
-            rmq_consumer.assert_received(sent, within_s=30)
+            rmq_consumer.assert_received(sent, timeout_s=30)
         """
     )
     options = (

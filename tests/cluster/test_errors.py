@@ -36,7 +36,7 @@ from rmqkit.errors import (
 from rmqkit.faults import kill_leader
 from rmqkit.fixtures.plugin import versions
 from rmqkit.settings import Settings
-from rmqkit.spec.spec import ClusterSpec, pod_ports_needed
+from rmqkit.spec.spec import ClusterSpec, local_ports_needed
 from rmqkit.waiting import Pending, wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.one_version]
@@ -55,7 +55,7 @@ def _nothing_left_behind() -> Iterator[None]:
 
 @pytest.fixture
 def block() -> Iterator[PortBlock]:
-    with reserve_block(pod_ports_needed()) as reserved:
+    with reserve_block(local_ports_needed()) as reserved:
         yield reserved
 
 
@@ -64,7 +64,7 @@ def spec(pytestconfig: pytest.Config, block: PortBlock) -> ClusterSpec:
     """The specification of a new cluster, with the first version of this run."""
     version = versions(pytestconfig)[0]
     name = f"rmqkit-errors-{os.getpid()}"
-    return ClusterSpec.pod(base_port=block.base, name=name, version=version, image=image_name(version))
+    return ClusterSpec.local(base_port=block.base, name=name, version=version, image=image_name(version))
 
 
 def start_error(
@@ -183,7 +183,7 @@ def test_missing_compose_v2_is_distinguished_from_a_compose_failure(
 
 
 def test_a_failed_build_shows_mavens_error_and_keeps_the_full_log(
-    rmq_engine: DockerBackend, spec: ClusterSpec, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+    rmq_backend: DockerBackend, spec: ClusterSpec, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     """A Maven stub prints Maven's output and fails like Maven."""
     (tmp_path / "rocketmq").mkdir()
@@ -195,23 +195,23 @@ def test_a_failed_build_shows_mavens_error_and_keeps_the_full_log(
     monkeypatch.setattr(docker, "images_dir", lambda: tmp_path)
     request = BuildRequest(version="badc0de", tag="rmqkit/rocketmq:errors-test")
     with pytest.raises(ImageError, match="building image rmqkit/rocketmq:errors-test failed") as caught:
-        rmq_engine.build(request)
+        rmq_backend.build(request)
     assert len(str(caught.value).splitlines()) <= SCREEN
     assert any(line.startswith("[ERROR] COMPILATION ERROR") for line in caught.value.details)
     log = Path(caught.value.what.partition("the whole log: ")[2])
     assert "[INFO] line 1\n" in log.read_text(encoding="utf-8")
     log.unlink()
-    assert rmq_engine.image_id(request.image) is None
+    assert rmq_backend.image_id(request.image) is None
 
 
 # ---- a running cluster
 
 
 def test_clusters_of_one_spec_get_distinct_names_from_their_runs(
-    rmq_engine: DockerBackend, rmq_cluster: Cluster
+    rmq_backend: DockerBackend, rmq_cluster: Cluster
 ) -> None:
-    container = rmq_engine.client.containers.get(rmq_cluster.container_of(rmq_cluster.peers[0]))
-    assert container.labels["com.docker.compose.project"] == rmq_cluster.run
+    container = rmq_backend.client.containers.get(rmq_cluster.container_of(rmq_cluster.peers[0]))
+    assert container.labels["com.docker.compose.project"] == rmq_cluster.name
 
 
 def test_an_attached_clusters_status_names_cluster_group_and_leader(rmq_cluster: Cluster) -> None:
@@ -244,18 +244,20 @@ def test_an_unknown_group_or_peer_lists_the_existing_ones(rmq_cluster: Cluster) 
     with pytest.raises(NotFoundError, match="there is no group 'RaftNode99'"):
         kill_leader(rmq_cluster, group="RaftNode99").__enter__()
     for argv in (["kill-leader", "--group", "RaftNode99"], ["logs", "n9"]):
-        done = rmqkit(*argv, "--run", rmq_cluster.run)
+        done = rmqkit(*argv, "--cluster", rmq_cluster.name)
         assert done.returncode == 2
         assert "there is no" in done.stderr
         assert "What to do: " in done.stderr
 
 
-@pytest.mark.parametrize("argv", [["status", "--run"], ["kill-leader", "--run"], ["logs", "--run"], ["down"]])
+@pytest.mark.parametrize(
+    "argv", [["status", "--cluster"], ["kill-leader", "--cluster"], ["logs", "--cluster"], ["down"]]
+)
 def test_an_unknown_run_lists_the_existing_ones(rmq_cluster: Cluster, argv: list[str]) -> None:
     done = rmqkit(*argv, "no-such-run")
     assert done.returncode == 2
     assert "cluster 'no-such-run'" in done.stderr
-    assert rmq_cluster.run in done.stderr
+    assert rmq_cluster.name in done.stderr
 
 
 # ---- a cluster that has lost its quorum
@@ -271,12 +273,12 @@ class Broken:
 
 
 @pytest.fixture(scope="module")
-def broken(pytestconfig: pytest.Config, rmq_engine: DockerBackend, rmq_settings: Settings) -> Iterator[Broken]:
+def broken(pytestconfig: pytest.Config, rmq_backend: DockerBackend, rmq_settings: Settings) -> Iterator[Broken]:
     version = versions(pytestconfig)[0]
-    with Cluster.start(version=version, backend=rmq_engine, timeout_s=rmq_settings.timeout_s) as cluster:
+    with Cluster.start(version=version, backend=rmq_backend, timeout_s=rmq_settings.timeout_s) as cluster:
         leader = agreed_leader(cluster)
         died, killed = (peer for peer in cluster.peers if peer != leader)
-        rmq_engine.kill(cluster.container_of(died))
+        rmq_backend.kill(cluster.container_of(died))
         cluster.kill(killed)
         yield Broken(cluster, leader, died)
 
@@ -300,8 +302,8 @@ def test_without_a_quorum_there_is_no_leader_to_kill(broken: Broken) -> None:
     with pytest.raises(NoLeaderError, match="group RaftNode00 has no agreed leader") as caught:
         cluster.leader()
     assert [line.partition(":")[0] for line in caught.value.details] == ["n0", "n1", "n2"]
-    done = rmqkit("kill-leader", "--run", cluster.run)
+    done = rmqkit("kill-leader", "--cluster", cluster.name)
     assert done.returncode == 5
     assert "RaftNode00 has no leader before the fault" in done.stderr
     assert cluster.state(broken.leader).running, "a refused fault touches nobody"
-    assert rmqkit("status", "--run", cluster.run).returncode == 1
+    assert rmqkit("status", "--cluster", cluster.name).returncode == 1

@@ -12,7 +12,7 @@ import pytest
 from audits import assert_nothing_lost
 
 from rmqkit.cluster import Cluster
-from rmqkit.faults import FAULTS, Fault, inject, make
+from rmqkit.faults import FAULTS, Fault, create_fault, inject
 from rmqkit.fixtures.helpers import RmqAdmin
 from rmqkit.history import History
 from rmqkit.load import SteadyTraffic
@@ -37,7 +37,9 @@ OPTIONS = {
 }
 CASES = [
     pytest.param(
-        make(kind, **OPTIONS.get(kind, {})), id=kind, marks=pytest.mark.short if kind in IN_LONG_TESTS_TOO else ()
+        create_fault(kind, **OPTIONS.get(kind, {})),
+        id=kind,
+        marks=pytest.mark.short if kind in IN_LONG_TESTS_TOO else (),
     )
     for kind in FAULTS
     if kind not in TESTED_ELSEWHERE
@@ -61,7 +63,7 @@ def cluster_and_topic(
     pytest does not see which cluster is requested here, so ``rmq_version`` and ``rmq_timing`` are
     arguments.
     """
-    names = ("breakable_cluster", "breakable_topic") if fault.pod else ("healthy_cluster", "copied_topic")
+    names = ("breakable_cluster", "breakable_topic") if fault.spec_overrides else ("healthy_cluster", "copied_topic")
     cluster, topic = map(request.getfixturevalue, names)
     return cluster, topic
 

@@ -31,7 +31,7 @@ def test_a_successor_is_elected_and_serves_topics_and_consumers(
     rmq_producer: RmqProducer,
     rmq_consumer: RmqConsumer,
 ) -> None:
-    rmq_consumer.assert_received([rmq_producer.send_acked(copied_topic, b"before")], within_s=60)
+    rmq_consumer.assert_received([rmq_producer.send_acked(copied_topic, b"before")], timeout_s=60)
     before = healthy_cluster.leader()
     term_before = term_of(healthy_cluster, before)
     queues = healthy_cluster.broker(before).topic_configs()[copied_topic].write_queues
@@ -47,7 +47,7 @@ def test_a_successor_is_elected_and_serves_topics_and_consumers(
         assert copied_topic in rmq_admin.topics()
         route = healthy_cluster.nameserver().topic_route(copied_topic)
         assert {queue.write_queues for queue in route.queues} == {queues}
-        rmq_consumer.assert_received([rmq_producer.send_acked(copied_topic, b"after", retries=2)], within_s=30)
+        rmq_consumer.assert_received([rmq_producer.send_acked(copied_topic, b"after", retries=2)], timeout_s=30)
     steps = [event.step for event in sorted(failover.events, key=lambda event: event.at_ns)]
     assert (steps[0], steps[-3:]) == ("injected", ["acked", "healed", "restored"])
     assert {"left", "elected", "serves", "registered"} <= set(steps)
@@ -172,7 +172,7 @@ def take_down_leader(
             return Pending("it still runs") if state.running else state
 
         state = wait_until(ended, label=f"{failover.victim} has ended", timeout_s=60)
-        (injected,) = [fault for fault in history.faults if fault.step == "injected"]
+        (injected,) = [fault for fault in history.fault_events if fault.step == "injected"]
         signalled = history.wall_start + (injected.at_ns - history.start_ns) / 1e9 - failover.at("injected")
         # Docker reports nanoseconds, which Python cannot parse.
         at = datetime.fromisoformat(re.sub(r"(\.\d{6})\d*Z$", r"\1+00:00", state.finished_at)).timestamp()

@@ -24,13 +24,13 @@ from rmqkit.errors import RemoteError
 
 def test_receives(rmq_topic, rmq_producer, rmq_consumer):
     order = rmq_producer.send_acked(rmq_topic, b"order")
-    rmq_consumer.assert_received([order, "LOST"], within_s=2)
+    rmq_consumer.assert_received([order, "LOST"], timeout_s=2)
 
 
 def test_fails_over(rmq_topic, rmq_producer, rmq_kill_leader):
     rmq_producer.send_acked(rmq_topic, b"order")
     with rmq_kill_leader() as failover:
-        assert failover.outage_s < 0.01
+        assert failover.failover_s < 0.01
 
 
 @pytest.fixture
@@ -48,8 +48,8 @@ def test_mistypes_a_topic(rmq_cluster):
     assert not "my own failure"
 """
 LINES = {
-    "test_receives": 'rmq_consumer.assert_received([order, "LOST"], within_s=2)',
-    "test_fails_over": "assert failover.outage_s < 0.01",
+    "test_receives": 'rmq_consumer.assert_received([order, "LOST"], timeout_s=2)',
+    "test_fails_over": "assert failover.failover_s < 0.01",
     "test_has_stock": 'rmq_admin.wait_topic_everywhere("stock", timeout_s=0.5)',
     "test_mistypes_a_topic": 'assert not "my own failure"',
 }
@@ -61,7 +61,7 @@ def test_a_failure_is_short_and_shows_the_users_line_the_replicas_and_no_noise(
 ) -> None:
     monkeypatch.setenv("COLUMNS", "100")
     pytester.makepyfile(test_shop=SUITE)
-    result = pytester.runpytest_subprocess("--rmq-cluster", healthy_cluster.run, timeout=300)
+    result = pytester.runpytest_subprocess("--rmq-cluster", healthy_cluster.name, timeout=300)
     result.assert_outcomes(failed=3, errors=1)
     parts = re.split(r"^_+ (?:ERROR at setup of )?(\w+)\[\S+ _+$", result.stdout.str(), flags=re.MULTILINE)
     reports = dict(zip(parts[1::2], map(report_lines, parts[2::2]), strict=True))

@@ -31,7 +31,7 @@ from rmqkit.faults import (
     Schedule,
     Step,
     Stop,
-    Transfer,
+    TransferLeadership,
     inject,
 )
 from rmqkit.fixtures.helpers import RmqAdmin, RmqProducer
@@ -77,7 +77,7 @@ def test_a_frozen_leader_is_replaced_later_than_a_killed_one_and_nothing_is_lost
     assert_nothing_lost(healthy_cluster, copied_topic, history)
     assert successor != before
     assert shortest_outage_s(healthy_cluster) < took_s < 60.0
-    steps = [(each.step, each.target) for each in history.faults if each.kind == "pause"]
+    steps = [(each.step, each.target) for each in history.fault_events if each.kind == "pause"]
     assert [step for step in steps if step[1] == before.id and step[0] != "left"] == [
         (step, before.id) for step in ("injected", "healed", "restored")
     ]
@@ -151,7 +151,7 @@ def test_leadership_is_transferred_without_a_kill_if_supported(
         version = ".".join(map(str, facts.version))
         with (
             pytest.raises(FaultError, match=f"runs RocketMQ {version}, whose DLedger has no leadership transfer"),
-            inject(healthy_cluster, Transfer()),
+            inject(healthy_cluster, TransferLeadership()),
         ):
             pytest.fail("entered")
         assert term_of(healthy_cluster, before) == term
@@ -160,7 +160,7 @@ def test_leadership_is_transferred_without_a_kill_if_supported(
     rmq_producer.send_acked(copied_topic, b"to the first leader")
     with SteadyTraffic(healthy_cluster.nameservers, topic=copied_topic, history=history, rate=200) as traffic:
         traffic.wait_acknowledged(100, timeout_s=30)
-        with inject(healthy_cluster, Transfer(), history=history) as injection:
+        with inject(healthy_cluster, TransferLeadership(), history=history) as injection:
             (successor,) = injection.targets
             assert other_leader(healthy_cluster, before) == successor
         assert traffic.wait_all_served(timeout_s=60), "a client stays with the former leader"
@@ -189,7 +189,7 @@ def test_chaos_picks_faults_from_the_seed_and_loses_no_acknowledged_message(
     """This seed picks two faults: a leader kill, then a follower freeze."""
     drawn = Schedule.random(729, duration_s=20, kinds=[Kill, Pause])
     options = ["--seed", "729", "--duration", "20", "--faults", "kill,pause"]
-    code = main(["chaos", *options, "--run", healthy_cluster.run, "--rate", "100", "--json"])
+    code = main(["chaos", *options, "--cluster", healthy_cluster.name, "--rate", "100", "--json"])
     out, err = capsys.readouterr()
     assert code == EXIT_OK, f"{out}\n{err}"
     answer = json.loads(out)
@@ -204,9 +204,9 @@ def test_chaos_picks_faults_from_the_seed_and_loses_no_acknowledged_message(
     thawed_s = next(each["at_s"] for each in frozen if each["step"] == "healed")
     elected = [each for each in frozen if each["step"] == "elected" and each["at_s"] < thawed_s]
     assert not elected, "a follower's pause elects nobody"
-    assert answer["verdict"]["numbers"]["replicas"] == 3
-    assert answer["verdict"]["numbers"]["received"] >= answer["verdict"]["numbers"]["acknowledged"]
-    assert answer["verdict"]["numbers"]["committed_offsets"] > 0
+    assert answer["verdict"]["counts"]["replicas"] == 3
+    assert answer["verdict"]["counts"]["received"] >= answer["verdict"]["counts"]["acknowledged"]
+    assert answer["verdict"]["counts"]["committed_offsets"] > 0
     for timeline in answer["timelines"]:
         assert "first-consumed" in {each["step"] for each in timeline["events"]}, timeline
     assert f"rmqkit chaos {' '.join(options)}" in err
@@ -236,7 +236,7 @@ def test_ctrl_c_during_chaos_reverts_the_fault_and_restores_the_cluster(
     follower = healthy_cluster.followers()[0]
     written = tmp_path / "steps.json"
     written.write_text(Schedule((Step(Pause(follower.id), gap_s=0, hold_s=600),)).to_json(), encoding="utf-8")
-    command = [sys.executable, "-m", "rmqkit", "chaos", "--schedule", str(written), "--run", healthy_cluster.run]
+    command = [sys.executable, "-m", "rmqkit", "chaos", "--schedule", str(written), "--cluster", healthy_cluster.name]
     with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as running:
 
         def frozen() -> bool | Pending:

@@ -38,7 +38,7 @@ docker.images_dir = lambda: Path({folder!r})
 
 @pytest.fixture
 def version(
-    rmq_engine: DockerBackend, rmq_version: str, pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch
+    rmq_backend: DockerBackend, rmq_version: str, pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch
 ) -> Iterator[str]:
     """A unique version that builds in a second: the image under test plus one line.
 
@@ -56,8 +56,8 @@ def version(
     monkeypatch.setenv("PATH", str(programs), prepend=os.pathsep)
     monkeypatch.setenv("PYTHONPATH", str(pytester.path), prepend=os.pathsep)
     yield name
-    if rmq_engine.image_id(image_name(name)) is not None:
-        rmq_engine.client.images.remove(image_name(name))
+    if rmq_backend.image_id(image_name(name)) is not None:
+        rmq_backend.client.images.remove(image_name(name))
 
 
 def test_two_workers_build_a_missing_version_once_and_report_it(pytester: pytest.Pytester, version: str) -> None:
@@ -77,7 +77,7 @@ def test_two_workers_build_a_missing_version_once_and_report_it(pytester: pytest
 
 
 def test_concurrent_requests_for_a_version_build_it_once(
-    pytester: pytest.Pytester, version: str, rmq_engine: DockerBackend, monkeypatch: pytest.MonkeyPatch
+    pytester: pytest.Pytester, version: str, rmq_backend: DockerBackend, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """This happens with two pytest runs, or with pytest and `rmqkit up`."""
     monkeypatch.setattr(docker, "images_dir", lambda: pytester.path)
@@ -87,7 +87,7 @@ def test_concurrent_requests_for_a_version_build_it_once(
     second: list[str] = []
 
     def build(said: list[str]) -> None:
-        build_if_missing(Settings(version=version), backend=rmq_engine, say=said.append, bar=False)
+        build_if_missing(Settings(version=version), backend=rmq_backend, say=said.append, bar=False)
 
     with ThreadPoolExecutor(2) as both:
         builds = [both.submit(build, first)]

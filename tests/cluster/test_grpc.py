@@ -33,7 +33,7 @@ def test_a_grpc_client_uses_every_type_of_topic_and_follows_the_leader(
             outcome = producer.send_message(OutgoingMessage(topic, b"x", **option))
             assert isinstance(outcome, Receipt if sent_type == message_type else Refused), outcome
             if sent_type == message_type:
-                rmq_make_consumer(driver=GRPC, topic=topic).assert_received([outcome], within_s=30)
+                rmq_make_consumer(driver=GRPC, topic=topic).assert_received([outcome], timeout_s=30)
 
     # With RocketMQ's defaults, the proxy keeps sending to the dead leader for up to 20 s.
     with kill_leader(healthy_cluster):

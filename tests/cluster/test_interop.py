@@ -59,7 +59,7 @@ def refuses_batches(cluster: Cluster) -> bool:
     return info is not None and info.dledger_version == "0.1"
 
 
-def java_reads(consumer: JavaConsumer, count: int, *, within_s: float = 30.0) -> list[Received]:
+def java_reads(consumer: JavaConsumer, count: int, *, timeout_s: float = 30.0) -> list[Received]:
     came: list[Received] = []
 
     def probe() -> list[Received] | Pending:
@@ -68,7 +68,7 @@ def java_reads(consumer: JavaConsumer, count: int, *, within_s: float = 30.0) ->
         came.extend(messages)
         return came if len(came) >= count else Pending(f"{len(came)} of {count}: {[m.body[:20] for m in came]}")
 
-    return wait_until(probe, label=f"the Java client is given {count} messages", timeout_s=within_s)
+    return wait_until(probe, label=f"the Java client is given {count} messages", timeout_s=timeout_s)
 
 
 def by_id(messages: Sequence[StoredMessage]) -> dict[str, StoredMessage]:
@@ -102,7 +102,7 @@ def test_the_built_in_client_reads_what_java_wrote(
     plain = OutgoingMessage(rmq_topic, bytes(range(256)), tags="TagA", keys=("k1", "k2"), properties=PROPERTIES)
     long = OutgoingMessage(rmq_topic, LONG, tags="TagB")
     places = {each.message_id: acked(java_producer.send(each)) for each in (plain, long)}
-    came = {message.unique_key: message for message in rmq_consumer.expect(2, within_s=60)}
+    came = {message.unique_key: message for message in rmq_consumer.expect(2, timeout_s=60)}
     assert set(came) == set(places)
     first = came[plain.message_id]
     assert (first.body, first.tags, first.keys) == (plain.body, "TagA", (plain.message_id, "k1", "k2"))
@@ -149,7 +149,7 @@ def test_the_built_in_client_reads_javas_batch(
     if refuses_batches(rmq_cluster):
         assert {getattr(outcome, "code", None) for outcome in outcomes} == {13}
         return
-    came = rmq_consumer.expect(4, within_s=60)
+    came = rmq_consumer.expect(4, timeout_s=60)
     assert [(m.unique_key, m.body, m.tags, m.keys[1]) for m in came] == [
         (m.message_id, m.body, "T", m.keys[0]) for m in batch
     ]
@@ -161,9 +161,9 @@ def test_the_built_in_client_receives_javas_delayed_message_when_due(
     message = OutgoingMessage(rmq_topic, b"in a second")
     fields = {"topic": rmq_topic, "body": "bGF0ZXI=", "messageId": message.message_id, "delayLevel": 2}
     sent = time.monotonic()
-    answer = java_process.ask("send", timeout_s=10, producer=java_producer.handle, **fields)
+    answer = java_process.call("send", timeout_s=10, producer=java_producer.handle, **fields)
     assert answer["status"] == "SEND_OK"
-    (came,) = rmq_consumer.expect(1, within_s=30)
+    (came,) = rmq_consumer.expect(1, timeout_s=30)
     assert time.monotonic() - sent > 4.0, "level 2 is 5 s: it came at once"
     assert (came.unique_key, came.body) == (message.message_id, b"later")
     assert came.properties["REAL_TOPIC"] == rmq_topic
@@ -177,7 +177,7 @@ def test_only_javas_committed_transaction_is_delivered(
         message = OutgoingMessage(rmq_topic, local.encode(), tags="Tx", properties={"p": "q"})
         outcomes[local] = acked(java_producer.send_transaction(message, local=local, checks=["unknown"])).message_id
     marker = acked(java_producer.send(OutgoingMessage(rmq_topic, b"marker"))).message_id
-    came = {message.unique_key: message for message in rmq_consumer.expect(2, within_s=60)}
+    came = {message.unique_key: message for message in rmq_consumer.expect(2, timeout_s=60)}
     assert set(came) == {outcomes["commit"], marker}
     committed = came[outcomes["commit"]]
     assert (committed.body, committed.tags, committed.properties["p"]) == (b"commit", "Tx", "q")
@@ -191,7 +191,7 @@ def test_an_undecided_transaction_is_checked_back_and_then_delivered(
     # TransactionalMessageCheckService runs every 60 s and checks transactions older than 6 s.
     message = OutgoingMessage(rmq_topic, b"asked back")
     acked(java_producer.send_transaction(message, local="unknown", checks=["commit"]))
-    (came,) = rmq_consumer.expect(1, within_s=150)
+    (came,) = rmq_consumer.expect(1, timeout_s=150)
     assert came.unique_key == message.message_id
     asked = [check for check in java_producer.check_backs if check.get("messageId") == message.message_id]
     assert [(check["answer"], check["known"]) for check in asked] == [("commit", True)]

@@ -246,7 +246,7 @@ def test_leftovers_of_a_killed_owner_can_be_removed_by_hand(drill: Command) -> N
 def test_leftovers_of_a_killed_owner_are_removed_at_the_next_start(drill: Command, version: str) -> None:
     kill_during_start(drill)
     with reserve_block(100) as block:
-        spec = ClusterSpec.pod(base_port=block.base, name="never-started", version=version)
+        spec = ClusterSpec.local(base_port=block.base, name="never-started", version=version)
         # A start that fails at the port check is enough, and is fast.
         taken = spec.ports()[0]
         with (
@@ -261,12 +261,12 @@ def test_leftovers_of_a_killed_owner_are_removed_at_the_next_start(drill: Comman
 @pytest.mark.long
 def test_two_clusters_run_in_parallel_and_stop_independently(rmq_cluster: Cluster, version: str) -> None:
     with Cluster.start(version=version, timeout_s=rmq_cluster.timeout_s) as other:
-        assert other.run != rmq_cluster.run
+        assert other.name != rmq_cluster.name
         assert not {peer.address for peer in other.peers} & {peer.address for peer in rmq_cluster.peers}
         assert other.wait_ready().healthy
         assert rmq_cluster.wait_ready().healthy
     assert rmq_cluster.wait_ready().healthy
-    assert {thing.rpartition(" ")[2] for thing in resources_of(os.getpid())} == {rmq_cluster.run}
+    assert {thing.rpartition(" ")[2] for thing in resources_of(os.getpid())} == {rmq_cluster.name}
 
 
 def test_a_cluster_from_up_runs_until_down(version: str) -> None:
@@ -275,10 +275,10 @@ def test_a_cluster_from_up_runs_until_down(version: str) -> None:
     try:
         assert up.process.wait(timeout=180) == 0, up.read_output()
         answer = json.loads(up.read_output()[up.read_output().index("{") :])
-        run = answer["run"]
+        run = answer["name"]
         kept = resources_of(up.pid)
         assert {thing.split()[0] for thing in kept} == {"container", "network", "volume"}
-        assert all(thing.endswith(f"of run {run}") for thing in kept)
+        assert all(thing.endswith(f"of cluster {run}") for thing in kept)
 
         rmqkit("down", "--stale")
         assert resources_of(up.pid) == kept, "kept on purpose is not left behind"

@@ -172,7 +172,7 @@ from rmqkit.cluster import Cluster
 from rmqkit.cluster.backends.docker import DockerBackend
 from rmqkit.drivers.java import JavaContainer
 from rmqkit.drivers.java import JavaProcess
-with DockerBackend.connect() as engine, Cluster.attach_run(sys.argv[1], backend=engine) as cluster:
+with DockerBackend.connect() as engine, Cluster.attach_by_name(sys.argv[1], backend=engine) as cluster:
     process = JavaProcess(JavaContainer.inside(cluster))
     print(process.container, flush=True)
     time.sleep(120)
@@ -183,7 +183,7 @@ with DockerBackend.connect() as engine, Cluster.attach_run(sys.argv[1], backend=
 def test_killing_rmqkit_stops_the_java_process_but_not_the_cluster(healthy_cluster: Cluster) -> None:
     services = healthy_cluster.services
     with subprocess.Popen(
-        [sys.executable, "-c", textwrap.dedent(ORPHAN), healthy_cluster.run], stdout=subprocess.PIPE, text=True
+        [sys.executable, "-c", textwrap.dedent(ORPHAN), healthy_cluster.name], stdout=subprocess.PIPE, text=True
     ) as orphan:
         assert orphan.stdout is not None
         container = orphan.stdout.readline().strip()

@@ -25,7 +25,7 @@ from leftovers import resources_of
 
 from rmqkit.cluster.ownership import ports_in_use, reserve_block
 from rmqkit.fixtures.plugin import versions
-from rmqkit.spec.spec import pod_ports_needed
+from rmqkit.spec.spec import local_ports_needed
 from rmqkit.waiting import Pending, wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long, pytest.mark.one_version]
@@ -43,13 +43,13 @@ from pathlib import Path
 import pytest
 
 from rmqkit.cluster.ownership import PortBlock
-from rmqkit.faults import inject, make
-from rmqkit.spec.spec import pod_ports_needed
+from rmqkit.faults import inject, create_fault
+from rmqkit.spec.spec import local_ports_needed
 
 
 @pytest.fixture(scope="session")
 def rmq_ports():
-    return PortBlock(int(os.environ["PORTS"]), pod_ports_needed())
+    return PortBlock(int(os.environ["PORTS"]), local_ports_needed())
 
 
 @pytest.fixture(scope="session")
@@ -61,7 +61,7 @@ def test_it(rmq_cluster, rmq_topic, rmq_producer):
     rmq_producer.send_acked(rmq_topic, b"before", retries=3)
     Path("serves").touch()
     for _ in range(20):
-        with inject(rmq_cluster, make(os.environ["FAULT"])):
+        with inject(rmq_cluster, create_fault(os.environ["FAULT"])):
             time.sleep(1)  # the fault is there for a while: the moment to die may come in it
 """
 
@@ -216,7 +216,7 @@ def test_a_run_after_a_killed_run_starts_clean_and_removes_the_leftovers(
     temporary = tmp_path / "tmp"
     temporary.mkdir()
     # A run meant to be killed during startup may already be ready, and then it has a fault too.
-    with reserve_block(pod_ports_needed()) as block:
+    with reserve_block(local_ports_needed()) as block:
         given = {"FAULT": moment.fault or FAULTS[0], "PORTS": str(block.base)}
         killed = Run(tmp_path / "killed", TO_BE_KILLED, temporary=temporary, version=version, **given)
         pid = killed.process.pid

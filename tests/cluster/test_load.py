@@ -13,7 +13,7 @@ from load_command import assert_on_every_replica
 
 from rmqkit.cluster import Cluster
 from rmqkit.history import History, Outcome, load_history
-from rmqkit.report import check
+from rmqkit.report import recheck_run
 
 pytestmark = [pytest.mark.cluster, pytest.mark.one_version]
 
@@ -86,17 +86,17 @@ def assert_artifacts_can_be_checked(folder: Path, group: str, summary: Any) -> N
     healthy = [json.loads(line).get("healthy") for line in (folder / "status.jsonl").read_text().splitlines()]
     assert True in healthy[:3], "one late answer is not ill health"
     assert False in healthy, "a leader was killed, and nobody saw it"
-    checked = check(folder)
+    checked = recheck_run(folder)
     (timeline,) = [each.as_dict() for each in checked.timelines]
     assert [timeline] == summary["timelines"]
     names = [each["step"] for each in timeline["events"]]
     assert names.index("last-ack") < names.index("first-ack") < names.index("restored")
     assert {"left", "elected", "serves", "registered", "acked"} <= set(names)
     assert [each["target"] for each in timeline["events"] if each["step"] == "first-consumed"] == [group]
-    assert checked.verdict.numbers["committed_offsets"] > 8
+    assert checked.verdict.counts["committed_offsets"] > 8
     # The new leader may have older committed offsets. No other finding is allowed.
     assert {each.kind for each in checked.verdict.violations} <= {"offset-moved-back"}
-    assert {each.kind for each in checked.verdict.doubts} == {"replicas-unread"}
+    assert {each.kind for each in checked.verdict.doubts} == {"too-few-replicas"}
 
 
 @pytest.mark.long
@@ -124,7 +124,7 @@ def test_a_leader_kill_shows_as_an_outage_and_loses_no_acknowledged_message(
     due = 200 * traffic["outage_s"]
     assert traffic["refused"] + traffic["unknown"] > due / 2 or traffic["latency"]["max_ms"] > 1000
     history = load_history(path)
-    assert {fault.kind for fault in history.faults} == {"kill"}
+    assert {fault.kind for fault in history.fault_events} == {"kill"}
     assert_on_every_replica(healthy_cluster, copied_topic, history)
 
 

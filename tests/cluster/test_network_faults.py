@@ -18,7 +18,7 @@ from contextlib import suppress
 import pytest
 from audits import assert_nothing_lost, shortest_outage_s
 
-from rmqkit.cli.clusters import own_cluster
+from rmqkit.cli.clusters import attach_own_cluster
 from rmqkit.client.outcomes import Receipt
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.backends.docker import ROLE_SIDECAR
@@ -34,10 +34,10 @@ from rmqkit.faults import (
     CutNameServer,
     DiskFull,
     Fault,
-    Halves,
     Isolate,
     Latency,
-    Loss,
+    MinorityPartition,
+    PacketLoss,
     Ring,
     SlowDisk,
     SlowNetwork,
@@ -48,7 +48,7 @@ from rmqkit.fixtures.helpers import RmqAdmin, RmqProducer
 from rmqkit.history import History
 from rmqkit.load import SteadyTraffic
 from rmqkit.settings import Settings
-from rmqkit.spec.layout import LABEL_ROLE, LABEL_RUN
+from rmqkit.spec.layout import LABEL_CLUSTER, LABEL_ROLE
 from rmqkit.waiting import Pending, wait_until
 
 pytestmark = pytest.mark.cluster
@@ -56,7 +56,7 @@ pytestmark = pytest.mark.cluster
 LOOK = SidecarTask(what="look at the rules", do=":", undo=":", gone=":", network=True, capabilities=("NET_ADMIN",))
 
 
-def in_the_pod(cluster: Cluster, script: str) -> list[str]:
+def in_the_network(cluster: Cluster, script: str) -> list[str]:
     """Run a command in the cluster's network, as a guard would. It must succeed."""
     code, lines = run_sidecar(cluster, LOOK, script)
     assert code == 0, lines
@@ -65,15 +65,15 @@ def in_the_pod(cluster: Cluster, script: str) -> list[str]:
 
 def rules_of(cluster: Cluster) -> list[str]:
     """Return rmqkit's rules in the cluster's network, with their counters."""
-    return [line for line in in_the_pod(cluster, "iptables-save -c") if CHAIN_PREFIX in line]
+    return [line for line in in_the_network(cluster, "iptables-save -c") if CHAIN_PREFIX in line]
 
 
 def guards_of(cluster: Cluster) -> set[str]:
     """Return the cluster's guards, including exited ones, which are removed with the run."""
     assert cluster.backend is not None
     if isinstance(cluster.backend, ProcessBackend):
-        return cluster.backend.helpers(cluster.run)
-    found = cluster.backend.containers({LABEL_RUN: cluster.run, LABEL_ROLE: ROLE_SIDECAR})
+        return cluster.backend.helpers(cluster.name)
+    found = cluster.backend.containers({LABEL_CLUSTER: cluster.name, LABEL_ROLE: ROLE_SIDECAR})
     return {str(container.id) for container in found}
 
 
@@ -174,14 +174,14 @@ def test_a_broken_link_between_leader_and_follower_loses_nothing(
 
 
 def test_packet_loss_loses_no_message(healthy_cluster: Cluster, copied_topic: str) -> None:
-    history = traffic_through(healthy_cluster, copied_topic, Loss(target="follower", probability=0.2))
+    history = traffic_through(healthy_cluster, copied_topic, PacketLoss(target="follower", probability=0.2))
     assert_nothing_lost(healthy_cluster, copied_topic, history)
 
 
 @pytest.mark.one_version
 def test_unrelated_firewall_rules_are_left_alone(healthy_cluster: Cluster) -> None:
     theirs = "-p tcp -m tcp --dport 1 -m comment --comment theirs -j DROP"
-    in_the_pod(healthy_cluster, f"iptables -N THEIRS && iptables -A THEIRS {theirs} && iptables -A OUTPUT {theirs}")
+    in_the_network(healthy_cluster, f"iptables -N THEIRS && iptables -A THEIRS {theirs} && iptables -A OUTPUT {theirs}")
     try:
         fault = CutNameServer(target="follower")
         targets = fault.targets(healthy_cluster)
@@ -189,20 +189,20 @@ def test_unrelated_firewall_rules_are_left_alone(healthy_cluster: Cluster) -> No
         active_rules = rules_of(healthy_cluster)
         undo()
         assert active_rules
-        assert all(f"rmqkit.run={healthy_cluster.run}" in rule for rule in active_rules if "-A" in rule)
+        assert all(f"rmqkit.run={healthy_cluster.name}" in rule for rule in active_rules if "-A" in rule)
         assert rules_of(healthy_cluster) == []
-        left = in_the_pod(healthy_cluster, "iptables-save")
+        left = in_the_network(healthy_cluster, "iptables-save")
         assert {f"-A OUTPUT {theirs}", f"-A THEIRS {theirs}"} <= set(left)
     finally:
-        in_the_pod(healthy_cluster, f"iptables -D OUTPUT {theirs}; iptables -F THEIRS; iptables -X THEIRS")
+        in_the_network(healthy_cluster, f"iptables -D OUTPUT {theirs}; iptables -F THEIRS; iptables -X THEIRS")
 
 
 KILLED = """
 import os, signal, sys
-from rmqkit.cli.clusters import own_cluster
+from rmqkit.cli.clusters import attach_own_cluster
 from rmqkit.faults import CutNameServer
 from rmqkit.settings import Settings
-with own_cluster(sys.argv[1], Settings(timeout_s=60)) as cluster:
+with attach_own_cluster(sys.argv[1], Settings(timeout_s=60)) as cluster:
     fault = CutNameServer(target="n0", auto_revert_s=float(sys.argv[2]))
     fault.apply(cluster, fault.targets(cluster))
     os.kill(os.getpid(), signal.SIGKILL)
@@ -211,7 +211,7 @@ with own_cluster(sys.argv[1], Settings(timeout_s=60)) as cluster:
 
 @pytest.mark.one_version
 def test_rules_are_removed_when_rmqkit_is_killed(healthy_cluster: Cluster) -> None:
-    command = [sys.executable, "-c", KILLED, healthy_cluster.run, "10"]
+    command = [sys.executable, "-c", KILLED, healthy_cluster.name, "10"]
     killed = subprocess.run(command, check=False, capture_output=True, text=True, timeout=120, env=dict(os.environ))
     assert killed.returncode == -9, killed.stderr
     assert rules_of(healthy_cluster), "there were no rules to go: had it been killed before?"
@@ -228,10 +228,10 @@ def test_the_next_command_reverts_a_fault_whose_run_was_killed(
     healthy_cluster: Cluster, capsys: pytest.CaptureFixture[str]
 ) -> None:
     before = guards_of(healthy_cluster)
-    command = [sys.executable, "-c", KILLED, healthy_cluster.run, "300"]
+    command = [sys.executable, "-c", KILLED, healthy_cluster.name, "300"]
     subprocess.run(command, check=False, capture_output=True, timeout=120)
     assert rules_of(healthy_cluster)
-    with own_cluster(healthy_cluster.run, Settings(timeout_s=60)):
+    with attach_own_cluster(healthy_cluster.name, Settings(timeout_s=60)):
         assert rules_of(healthy_cluster) == []
     assert "reverted a fault that a killed run had left: cut-nameserver n0 " in capsys.readouterr().err
     assert guards_of(healthy_cluster) <= before, "its sidecar is gone"
@@ -286,7 +286,7 @@ def test_packet_delay_slows_sends_if_the_kernel_supports_it(
             assert time.monotonic() - started > 0.25
         assert injection.packets
     assert rules_of(healthy_cluster) == []
-    assert not any("htb" in line for line in in_the_pod(healthy_cluster, "tc qdisc show dev lo"))
+    assert not any("htb" in line for line in in_the_network(healthy_cluster, "tc qdisc show dev lo"))
 
 
 # ---- slow ones ------------------------------------------------------------------------------------------------------
@@ -295,7 +295,7 @@ def test_packet_delay_slows_sends_if_the_kernel_supports_it(
 @pytest.mark.long
 @pytest.mark.parametrize(
     "fault",
-    [Halves(seed=3), Ring(seed=1), Isolate(target="follower", traffic="all"), Isolate(traffic="raft")],
+    [MinorityPartition(seed=3), Ring(seed=1), Isolate(target="follower", traffic="all"), Isolate(traffic="raft")],
     ids=str,
 )
 def test_no_partition_loses_an_acknowledged_message(healthy_cluster: Cluster, copied_topic: str, fault: Fault) -> None:
@@ -337,9 +337,9 @@ def test_a_slow_network_is_slow(healthy_cluster: Cluster, copied_topic: str, rmq
         started = time.monotonic()
         outcomes = [rmq_producer.send(copied_topic, body) for _ in range(4)]
         assert time.monotonic() - started > 3.0, outcomes
-        shown = in_the_pod(healthy_cluster, "tc qdisc show dev lo")
+        shown = in_the_network(healthy_cluster, "tc qdisc show dev lo")
         assert any("htb" in line for line in shown)
-    assert not any("htb" in line for line in in_the_pod(healthy_cluster, "tc qdisc show dev lo"))
+    assert not any("htb" in line for line in in_the_network(healthy_cluster, "tc qdisc show dev lo"))
     rmq_producer.send_acked(copied_topic, body, retries=3)
 
 

@@ -7,19 +7,19 @@ from pathlib import Path
 
 import pytest
 
-from rmqkit.artifacts.locate import Fate, locate
+from rmqkit.artifacts.locate import MessageState, locate
 from rmqkit.checks import lost_ids
 from rmqkit.cli import main
 from rmqkit.cli.output import EXIT_FAILED
 from rmqkit.cluster import Cluster
-from rmqkit.cluster.cluster import wait_ended
+from rmqkit.cluster.cluster import wait_exited
 from rmqkit.cluster.sidecar import copy_store, run_beside
 from rmqkit.errors import EngineError
 from rmqkit.faults import Stop, inject, kill_peers
 from rmqkit.fixtures.helpers import RmqProducer
 from rmqkit.history import History, Outcome, ReceiveRecord, SendRecord, export_jsonl
 from rmqkit.spec.broker_conf import STORE_DIR
-from rmqkit.spec.layout import LABEL_PEER, LABEL_ROLE, LABEL_RUN
+from rmqkit.spec.layout import LABEL_CLUSTER, LABEL_PEER, LABEL_ROLE
 
 pytestmark = [pytest.mark.cluster, pytest.mark.dledger]  # they read its folders
 
@@ -44,20 +44,20 @@ def test_a_message_on_every_replica_was_missed_only_by_the_consumer(
     ids = sent(rmq_producer, copied_topic, history)
     for message_id in ids[1:]:
         history.add_receive(ReceiveRecord("group/0", message_id, copied_topic, -1, -1, 2))
-    history.consumer_done("group", drained=True)
+    history.add_consumer_end("group", drained=True)
     healthy_cluster.wait_caught_up()
     assert lost_ids(history) == (ids[0],)
     places = locate(healthy_cluster, [*ids, "never-sent-1"], history, topic=copied_topic)
-    assert places.of(Fate.CONSUMER_MISSED) == (ids[0],), str(places)
-    assert places.of(Fate.PRESENT) == tuple(ids[1:]), str(places)
-    assert places.of(Fate.DATA_LOSS) == ("never-sent-1",), str(places)
+    assert places.of(MessageState.CONSUMER_MISSED) == (ids[0],), str(places)
+    assert places.of(MessageState.PRESENT) == tuple(ids[1:]), str(places)
+    assert places.of(MessageState.DATA_LOSS) == ("never-sent-1",), str(places)
     for view in places.places[0].views:
-        assert (view.served, view.keyed, view.unread, view.unasked) == (True, True, "", ""), str(places)
+        assert (view.served, view.found_by_key, view.read_error, view.query_error) == (True, True, "", ""), str(places)
         (entry,) = view.log
         assert (entry.committed, entry.dispatched) == (True, True)
     assert len({view.log[0].position for view in places.places[0].views}) == 1, "replicas hold the identical bytes"
     export_jsonl(history, tmp_path / "history.jsonl")
-    argv = ["locate", "--run", healthy_cluster.run, "--history", str(tmp_path / "history.jsonl"), "--json"]
+    argv = ["locate", "--cluster", healthy_cluster.name, "--history", str(tmp_path / "history.jsonl"), "--json"]
     assert main(argv) == EXIT_FAILED
     assert json.loads(capsys.readouterr().out)["kinds"] == {"consumer missed it": 1}
 
@@ -71,9 +71,9 @@ def test_an_attached_cluster_is_queried_without_reading_its_files(
     healthy_cluster.wait_caught_up()
     with Cluster.attach(healthy_cluster.namesrv_addr) as attached:
         places = locate(attached, [*ids, "never-sent-1"], history, topic=copied_topic)
-    assert places.of(Fate.PRESENT) == tuple(ids), str(places)
-    assert places.of(Fate.UNDECIDED) == ("never-sent-1",), str(places)
-    assert all("read-only" in view.unread for view in places.places[0].views)
+    assert places.of(MessageState.PRESENT) == tuple(ids), str(places)
+    assert places.of(MessageState.UNDECIDED) == ("never-sent-1",), str(places)
+    assert all("read-only" in view.read_error for view in places.places[0].views)
 
 
 @pytest.mark.one_version
@@ -85,7 +85,7 @@ def test_a_sidecar_reports_its_failure_and_is_read_only_by_default(healthy_clust
     with pytest.raises(EngineError, match="Read-only file system"):
         run_beside(healthy_cluster, peer, ["touch", f"{STORE_DIR}/mine"])
     assert healthy_cluster.backend is not None
-    left = healthy_cluster.backend.containers({LABEL_RUN: healthy_cluster.run, LABEL_PEER: None})
+    left = healthy_cluster.backend.containers({LABEL_CLUSTER: healthy_cluster.name, LABEL_PEER: None})
     assert not [container.name for container in left if LABEL_ROLE not in container.labels]
     copied = copy_store(healthy_cluster, peer, tmp_path / "copy")
     assert {path.name for path in copied.iterdir()} >= {f"dledger-{peer.id}", "config"}
@@ -104,10 +104,10 @@ def test_messages_are_missing_only_on_a_stopped_follower_until_it_returns(
     with kill_peers(healthy_cluster, [follower]):
         ids = sent(rmq_producer, copied_topic, history)
         places = locate(healthy_cluster, ids, history)
-        assert places.of(Fate.LOST_ON) == tuple(ids), str(places)
+        assert places.of(MessageState.LOST_ON) == tuple(ids), str(places)
         assert {place.peers for place in places.places} == {(follower.id,)}
     places = locate(healthy_cluster, ids, history)
-    assert places.of(Fate.PRESENT) == tuple(ids), str(places)
+    assert places.of(MessageState.PRESENT) == tuple(ids), str(places)
 
 
 @pytest.mark.long
@@ -130,14 +130,14 @@ def test_a_message_in_the_log_but_in_no_queue_stays_undispatched_after_a_restart
     healthy_cluster.wait_caught_up()
     with inject(healthy_cluster, Stop("follower")) as injection:
         (follower,) = injection.targets
-        wait_ended(healthy_cluster, follower)
+        wait_exited(healthy_cluster, follower)
         assert not healthy_cluster.state(follower).running, f"{follower} still runs 30 s after SIGTERM"
         files = f"{STORE_DIR}/consumequeue/{copied_topic}/{queue}"
         run_beside(healthy_cluster, follower, ["rm", "-r", files], writable=True)
         while_down = locate(healthy_cluster, ids, history)
     restarted = locate(healthy_cluster, ids, history)
-    there_alone = (Fate.NOT_DISPATCHED, (follower.id,))
-    expected = {each: there_alone if each in gone else (Fate.PRESENT, ()) for each in ids}
+    there_alone = (MessageState.NOT_DISPATCHED, (follower.id,))
+    expected = {each: there_alone if each in gone else (MessageState.PRESENT, ()) for each in ids}
     for when, places in (("while it is down", while_down), ("after its restart", restarted)):
         found = {place.message_id: (place.kind, place.peers) for place in places.places}
         assert found == expected, f"{when}:\n{places}"

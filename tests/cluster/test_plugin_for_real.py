@@ -13,8 +13,8 @@ import pytest
 
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.backends.docker import DockerBackend
-from rmqkit.report import check
-from rmqkit.spec.layout import LABEL_RUN
+from rmqkit.report import recheck_run
+from rmqkit.spec.layout import LABEL_CLUSTER
 from rmqkit.spec.spec import ClusterSpec
 
 pytestmark = [pytest.mark.cluster, pytest.mark.one_version]
@@ -37,7 +37,7 @@ def test_two_workers_hold_two_clusters_at_once(pytester: pytest.Pytester, rmq_ve
         from rmqkit.waiting import Pending, wait_until
 
         def meet(worker_id, cluster):
-            Path(f"at-{worker_id}").write_text(f"{cluster.run} {cluster.namesrv_addr}")
+            Path(f"at-{worker_id}").write_text(f"{cluster.name} {cluster.namesrv_addr}")
             def both():
                 found = sorted(Path().glob("at-*"))
                 return found if len(found) == 2 else Pending(f"{len(found)} here")
@@ -54,7 +54,7 @@ def test_two_workers_hold_two_clusters_at_once(pytester: pytest.Pytester, rmq_ve
 
         def test_that_fails(request, rmq_cluster, rmq_topic, rmq_producer, rmq_consumer):
             rmq_producer.send_acked(rmq_topic, b"hello")
-            rmq_consumer.expect(1, within_s=60)
+            rmq_consumer.expect(1, timeout_s=60)
             def sampled():
                 samples = samples_of(request.node, rmq_cluster)
                 return len(samples) > 2 or Pending(f"{len(samples)} samples of the status")
@@ -75,9 +75,9 @@ def test_two_workers_hold_two_clusters_at_once(pytester: pytest.Pytester, rmq_ve
 
 def assert_artifacts_saved(folder: Path) -> None:
     """The cluster has been removed, but the folder describes it and can be checked."""
-    checked = check(folder)
+    checked = recheck_run(folder)
     assert checked.verdict.exit_code == 3, checked.verdict
-    assert (checked.verdict.numbers["acknowledged"], checked.verdict.numbers["received"]) == (1, 1)
+    assert (checked.verdict.counts["acknowledged"], checked.verdict.counts["received"]) == (1, 1)
     assert "my own failure" in checked.saved.summary["failure"]
     spec = ClusterSpec.from_json((folder / "spec.json").read_text())
     assert spec.name == checked.saved.summary["run"]
@@ -85,8 +85,8 @@ def assert_artifacts_saved(folder: Path) -> None:
     assert len(samples) > 2, "the test waited for them"
     assert any(each.get("healthy") for each in samples[-3:]), "one late answer is not ill health"
     # The message is on every replica. The only problem is that the test itself failed.
-    assert (checked.verdict.numbers["replicas"], checked.verdict.numbers["read"]) == (3, 3), checked.verdict
-    assert {doubt.kind for doubt in checked.verdict.doubts} == {"test-failed", "consumer-undrained"}
+    assert (checked.verdict.counts["replicas"], checked.verdict.counts["read"]) == (3, 3), checked.verdict
+    assert {doubt.kind for doubt in checked.verdict.doubts} == {"test-failed", "group-not-drained"}
     for service in (*(peer.id for _, peer in spec.all_peers()), "namesrv0"):
         assert (folder / "logs" / service / "console.log").stat().st_size > 0
 
@@ -98,7 +98,7 @@ def test_a_running_cluster_is_attached_by_nameserver_and_left_unchanged(
         """
         def test_traffic(rmq_cluster, rmq_topic, rmq_producer, rmq_consumer):
             receipt = rmq_producer.send_acked(rmq_topic, b"hello")
-            assert [m.unique_key for m in rmq_consumer.expect(1, within_s=60)] == [receipt.message_id]
+            assert [m.unique_key for m in rmq_consumer.expect(1, timeout_s=60)] == [receipt.message_id]
 
         def test_kill_is_refused(rmq_topic, rmq_kill_leader):
             pass
@@ -111,27 +111,27 @@ def test_a_running_cluster_is_attached_by_nameserver_and_left_unchanged(
 
 
 def test_a_fresh_cluster_is_private_to_one_test_and_removed_even_if_broken(
-    pytester: pytest.Pytester, rmq_cluster: Cluster, rmq_engine: DockerBackend, rmq_version: str
+    pytester: pytest.Pytester, rmq_cluster: Cluster, rmq_backend: DockerBackend, rmq_version: str
 ) -> None:
     """The running cluster that this run attaches to must not be affected."""
     pytester.makepyfile(
         """
         from pathlib import Path
-        from rmqkit.spec.layout import LABEL_RUN
+        from rmqkit.spec.layout import LABEL_CLUSTER
 
         def test_breaks_it_for_good(rmq_fresh_cluster):
-            Path("broken").write_text(rmq_fresh_cluster.run)
+            Path("broken").write_text(rmq_fresh_cluster.name)
             for peer in rmq_fresh_cluster.peers:
                 rmq_fresh_cluster.kill(peer)
             assert not rmq_fresh_cluster.status(timeout_s=10).healthy
 
-        def test_has_another(rmq_fresh_cluster, rmq_cluster, rmq_engine):
-            assert rmq_engine.containers({LABEL_RUN: Path("broken").read_text()}) == []
+        def test_has_another(rmq_fresh_cluster, rmq_cluster, rmq_backend):
+            assert rmq_backend.containers({LABEL_CLUSTER: Path("broken").read_text()}) == []
             assert rmq_fresh_cluster.status(timeout_s=10).healthy
             assert rmq_cluster.status(timeout_s=10).healthy
             ports = {peer.address for peer in rmq_fresh_cluster.peers}
             assert not ports & {peer.address for peer in rmq_cluster.peers}
-            Path("other").write_text(rmq_fresh_cluster.run)
+            Path("other").write_text(rmq_fresh_cluster.name)
             Path("build").write_text(rmq_fresh_cluster.build_info().version)
         """
     )
@@ -139,7 +139,7 @@ def test_a_fresh_cluster_is_private_to_one_test_and_removed_even_if_broken(
     result = pytester.runpytest_subprocess(*options, timeout=300)
     result.assert_outcomes(passed=2)
     runs = [(pytester.path / name).read_text() for name in ("broken", "other")]
-    assert len({*runs, rmq_cluster.run}) == 3
-    assert [rmq_engine.containers({LABEL_RUN: run}) for run in runs] == [[], []]
+    assert len({*runs, rmq_cluster.name}) == 3
+    assert [rmq_backend.containers({LABEL_CLUSTER: run}) for run in runs] == [[], []]
     assert (pytester.path / "build").read_text() == rmq_version
     assert rmq_cluster.status(timeout_s=10).healthy

@@ -16,8 +16,8 @@ from rmqkit.fixtures.helpers import RmqAdmin
 from rmqkit.history import History
 from rmqkit.load import SteadyTraffic, read_back
 from rmqkit.scenario import replica_addresses
-from rmqkit.spec.layout import LABEL_ROLE, LABEL_RUN
-from rmqkit.spec.spec import ClusterSpec, pod_ports_needed
+from rmqkit.spec.layout import LABEL_CLUSTER, LABEL_ROLE
+from rmqkit.spec.spec import ClusterSpec, local_ports_needed
 
 pytestmark = [pytest.mark.cluster, pytest.mark.one_version]
 
@@ -41,33 +41,33 @@ def acknowledged(cluster: Cluster, history: History) -> set[str]:
 
 
 def test_messages_that_were_not_flushed_are_lost_and_flushed_ones_are_not(
-    rmq_version: str, rmq_engine: Backend
+    rmq_version: str, rmq_backend: Backend
 ) -> None:
-    with reserve_block(pod_ports_needed(peers=1)) as block:
-        spec = ClusterSpec.pod(
+    with reserve_block(local_ports_needed(peers=1)) as block:
+        spec = ClusterSpec.local(
             base_port=block.base,
             mode="single",
             version=rmq_version,
             image=image_name(rmq_version),
             config=ONLY_AT_SHUTDOWN,
-            **PowerCut.pod,
+            **PowerCut.spec_overrides,
         )
-        with Cluster.start(spec, backend=rmq_engine) as cluster:
+        with Cluster.start(spec, backend=rmq_backend) as cluster:
             RmqAdmin(cluster).create_topic("T")
             history = History()
             flushed = acknowledged(cluster, history)
             with inject(cluster, Stop("all"), allow_quorum_loss=True):
                 pass
             unflushed = acknowledged(cluster, history)
-            if isinstance(rmq_engine, DockerBackend):
-                (disks,) = rmq_engine.containers({LABEL_RUN: cluster.run, LABEL_ROLE: ROLE_DISKS})
-                rmq_engine.execute(str(disks.id), MOUNTED_ELSEWHERE, user="0:0")
+            if isinstance(rmq_backend, DockerBackend):
+                (disks,) = rmq_backend.containers({LABEL_CLUSTER: cluster.name, LABEL_ROLE: ROLE_DISKS})
+                rmq_backend.execute(str(disks.id), MOUNTED_ELSEWHERE, user="0:0")
             with inject(cluster, PowerCut("all"), history=history, allow_quorum_loss=True):
                 pass
             after = acknowledged(cluster, history)
             assert read_back(cluster.pool, replica_addresses(cluster.peers), topic="T", history=history) == {}
-            if isinstance(rmq_engine, DockerBackend):
-                rmq_engine.kill(str(disks.id))
+            if isinstance(rmq_backend, DockerBackend):
+                rmq_backend.kill(str(disks.id))
                 (broker,) = cluster.peers
                 cluster.kill(broker)
                 with pytest.raises(EngineError, match="the disks of "):

@@ -158,7 +158,7 @@ def test_a_delayed_message_arrives_after_its_delay_and_an_unknown_level_is_rejec
 
     # The fixtures recorded the send with its delay, and the time of delivery to the group.
     assert [send.delay_ms for send in rmq_history.sends()] == [1000]
-    rmq_history.consumer_done(rmq_consumer.group, drained=True, topics=[rmq_topic])
+    rmq_history.add_consumer_end(rmq_consumer.group, drained=True, topics=[rmq_topic])
     unread = read_back(healthy_cluster.pool, {"leader": leader}, topic=rmq_topic, history=rmq_history)
     verdict = judge(rmq_history, Thresholds(min_acked_before=1, min_consumers=1, fault_required=False))
     assert verdict.status is VerdictStatus.PASSED, f"{verdict}\n{unread}"
@@ -169,7 +169,7 @@ def test_a_scheduled_message_arrives_on_time_or_immediately_before_rocketmq_5(
 ) -> None:
     due_s = time.time() + 4
     rmq_producer.send_acked(rmq_topic, b"later", properties={"TIMER_DELIVER_MS": str(int(due_s * 1000))})
-    rmq_consumer.expect(1, within_s=30)
+    rmq_consumer.expect(1, timeout_s=30)
     has_timer = healthy_cluster.broker(healthy_cluster.leader()).runtime_info().version >= "V5"
     assert (time.time() >= due_s - 1) is has_timer
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from rmqkit.artifacts.locate import Fate, locate
+from rmqkit.artifacts.locate import MessageState, locate
 from rmqkit.cli import main
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.backends.backend import Backend
@@ -16,17 +16,17 @@ from rmqkit.fixtures.helpers import RmqAdmin, RmqProducer
 from rmqkit.history import History
 from rmqkit.load import read_back
 from rmqkit.scenario import replica_addresses
-from rmqkit.spec.spec import ClusterSpec, pod_ports_needed
+from rmqkit.spec.spec import ClusterSpec, local_ports_needed
 
 pytestmark = [pytest.mark.cluster, pytest.mark.one_version]
 
 
-def test_a_slave_has_every_acknowledged_message_and_does_not_take_over(rmq_version: str, rmq_engine: Backend) -> None:
-    with reserve_block(pod_ports_needed(peers=2)) as block:
-        spec = ClusterSpec.pod(
+def test_a_slave_has_every_acknowledged_message_and_does_not_take_over(rmq_version: str, rmq_backend: Backend) -> None:
+    with reserve_block(local_ports_needed(peers=2)) as block:
+        spec = ClusterSpec.local(
             base_port=block.base, mode="master-slave", version=rmq_version, image=image_name(rmq_version)
         )
-        with Cluster.start(spec, backend=rmq_engine) as cluster, RmqProducer(cluster.nameservers) as producer:
+        with Cluster.start(spec, backend=rmq_backend) as cluster, RmqProducer(cluster.nameservers) as producer:
             master, slave = cluster.peers
             assert cluster.leader() == master
             admin = RmqAdmin(cluster)
@@ -38,7 +38,7 @@ def test_a_slave_has_every_acknowledged_message_and_does_not_take_over(rmq_versi
             assert read_back(cluster.pool, replica_addresses((slave,)), topic="T", history=history) == {}
             assert {read.message_id for read in history.reads()} == sent
             located = locate(cluster, [*sent, "never-sent"], topic="T")
-            assert set(located.of(Fate.PRESENT)) == sent, str(located)
+            assert set(located.of(MessageState.PRESENT)) == sent, str(located)
             assert [view.log != () for view in located.places[0].views] == [True, True], "the store files were not read"
             with pytest.raises(FaultError, match="no elections"), kill_leader(cluster):
                 pytest.fail("entered")

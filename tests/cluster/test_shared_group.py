@@ -74,7 +74,7 @@ def child(healthy_cluster: Cluster, rmq_topic: str, group: str) -> Iterator[Chil
     member.kill()
 
 
-def wait_shared(*shares: Callable[[], list[int]], within_s: float) -> None:
+def wait_shared(*shares: Callable[[], list[int]], timeout_s: float) -> None:
     """Wait until every queue has exactly one owner and every member has a queue."""
 
     def shared() -> bool | Pending:
@@ -82,7 +82,7 @@ def wait_shared(*shares: Callable[[], list[int]], within_s: float) -> None:
         fair = all(8 // len(held) <= len(each) <= 8 // len(held) + 1 for each in held)
         return (fair and sorted(queue for each in held for queue in each) == QUEUES) or Pending(str(held))
 
-    wait_until(shared, label="each queue has exactly one owner", timeout_s=within_s, every_s=0.05)
+    wait_until(shared, label="each queue has exactly one owner", timeout_s=timeout_s, every_s=0.05)
 
 
 def test_java_and_built_in_members_share_eight_queues_also_after_one_is_killed(
@@ -100,7 +100,7 @@ def test_java_and_built_in_members_share_eight_queues_also_after_one_is_killed(
         def of_ours() -> list[int]:
             return [queue.queue_id for queue in ours.assignment if queue.topic == rmq_topic]
 
-        wait_shared(of_java, of_ours, lambda: child.held, within_s=60)
+        wait_shared(of_java, of_ours, lambda: child.held, timeout_s=60)
         places = {}
         for number in range(200):
             receipt = rmq_producer.send_acked(rmq_topic, f"{number}".encode(), retries=3)
@@ -122,9 +122,9 @@ def test_java_and_built_in_members_share_eight_queues_also_after_one_is_killed(
             assert {places[key] for key in keys} == set(owners[name]), f"{name} was given other queues than its own"
 
         child.kill()
-        wait_shared(of_java, of_ours, within_s=60)
+        wait_shared(of_java, of_ours, timeout_s=60)
         process.kill()
-        wait_shared(of_ours, within_s=60)
+        wait_shared(of_ours, timeout_s=60)
 
         late = [rmq_producer.send_acked(rmq_topic, b"late", retries=3).message_id for _ in range(50)]
         inheritors: list[str] = []

@@ -36,7 +36,7 @@ pytestmark = pytest.mark.cluster
 
 
 @pytest.fixture(scope="module")
-def asking_cluster(rmq_settings: Settings, rmq_spec: ClusterSpec, rmq_engine: DockerBackend) -> Iterator[Cluster]:
+def asking_cluster(rmq_settings: Settings, rmq_spec: ClusterSpec, rmq_backend: DockerBackend) -> Iterator[Cluster]:
     lowest = min(rmq_spec.ports()) // 10 * 10
     config = {"transactionCheckInterval": "2000", "transactionTimeOut": "3000", "autoCreateTopicEnable": "false"}
     # Since 5.0, a broker records the result of a half message up to 6 s late. An earlier check-back commits it twice
@@ -45,7 +45,7 @@ def asking_cluster(rmq_settings: Settings, rmq_spec: ClusterSpec, rmq_engine: Do
     with reserve_block(max(rmq_spec.ports()) - lowest + 10) as block:
         spec = rmq_spec.shifted(block.base - lowest)
         spec = spec.replace(config={**spec.config, **config})
-        with Cluster.start(spec, backend=rmq_engine, timeout_s=rmq_settings.timeout_s) as cluster:
+        with Cluster.start(spec, backend=rmq_backend, timeout_s=rmq_settings.timeout_s) as cluster:
             create_topic(cluster, "Orders", queues=4)
             yield cluster
 
@@ -114,11 +114,13 @@ def test_a_committed_transaction_is_visible_and_a_rolled_back_one_is_not(asking_
     # Messages committed in a check-back are visible. For those rolled back then, the history has no outcome yet.
     verdict = judge(history, needs)
     assert verdict.violations == (), str(verdict)
-    assert [(doubt.kind, set(doubt.ids)) for doubt in verdict.doubts] == [("half-pending", dropped)], str(verdict)
+    assert [(doubt.kind, set(doubt.examples)) for doubt in verdict.doubts] == [("transaction-pending", dropped)], str(
+        verdict
+    )
     record_check_backs(history, checks, until_ns)
     verdict = judge(history, needs)
     assert verdict.status is VerdictStatus.PASSED, str(verdict)
-    assert verdict.numbers["acknowledged"] == len(expected)
+    assert verdict.counts["acknowledged"] == len(expected)
 
 
 def test_an_unknown_topic_is_rejected_if_auto_creation_is_off(asking_cluster: Cluster) -> None:

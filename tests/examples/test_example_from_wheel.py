@@ -34,7 +34,7 @@ CLIENT = "rocketmq==0.4.4"
 """The client of the example's service, as both READMEs install it."""
 FAILOVER = {"test_orders_survive_a_dead_leader"}
 OTHERS = {
-    "test_a_worker_that_joins_the_pods_network_ships_orders",
+    "test_a_worker_that_joins_the_clusters_network_ships_orders",
     "test_a_worker_on_a_network_of_its_own_ships_orders",
 }
 

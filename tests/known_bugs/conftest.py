@@ -14,7 +14,7 @@ from rmqkit.cluster.build import BuildRequest, image_name
 from rmqkit.cluster.ownership import reserve_block
 from rmqkit.settings import Settings
 from rmqkit.spec.layout import DLEDGER
-from rmqkit.spec.spec import ClusterSpec, pod_ports_needed
+from rmqkit.spec.spec import ClusterSpec, local_ports_needed
 
 FINDING = "known bug"
 """The property of a test that says what it found."""
@@ -31,11 +31,11 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
 
 
 @pytest.fixture(scope="session")
-def build_version(rmq_engine: DockerBackend, rmq_settings: Settings) -> Callable[[str], None]:
+def build_version(rmq_backend: DockerBackend, rmq_settings: Settings) -> Callable[[str], None]:
     """Build a version's image if it is missing. A failed build raises ImageError with Maven's last lines."""
 
     def ensure(version: str) -> None:
-        if rmq_engine.image_id(image_name(version)) is None:
+        if rmq_backend.image_id(image_name(version)) is None:
             request = BuildRequest(
                 version=version,
                 build_image=rmq_settings.build_image,
@@ -43,7 +43,7 @@ def build_version(rmq_engine: DockerBackend, rmq_settings: Settings) -> Callable
                 ca_bundle=rmq_settings.ca_bundle,
                 maven_settings=rmq_settings.maven_settings,
             )
-            rmq_engine.build(request)
+            rmq_backend.build(request)
 
     return ensure
 
@@ -55,28 +55,30 @@ def config() -> Mapping[str, str]:
 
 
 @pytest.fixture
-def pod() -> Mapping[str, Any]:
-    """Arguments for ``ClusterSpec.pod``, such as the replication mode. Test files override this fixture."""
+def spec_overrides() -> Mapping[str, Any]:
+    """Arguments for ``ClusterSpec.local``, such as the replication mode. Test files override this fixture."""
     return {}
 
 
 @pytest.fixture
 def cluster(
     version: str,
-    pod: Mapping[str, Any],
+    spec_overrides: Mapping[str, Any],
     config: Mapping[str, str],
     build_version: Callable[[str], None],
-    rmq_engine: DockerBackend,
+    rmq_backend: DockerBackend,
     rmq_settings: Settings,
 ) -> Iterator[Cluster]:
     """A private cluster of the release under test, so that a bug cannot affect other tests."""
     build_version(version)
-    with reserve_block(pod_ports_needed()) as block:
-        if pod.get("mode", DLEDGER) == DLEDGER:
+    with reserve_block(local_ports_needed()) as block:
+        if spec_overrides.get("mode", DLEDGER) == DLEDGER:
             # RocketMQ's default. rmqkit's brokers use SLAVE, which prevents some of the bugs.
             config = {"brokerRole": "ASYNC_MASTER", **config}
-        spec = ClusterSpec.pod(base_port=block.base, version=version, image=image_name(version), config=config, **pod)
-        with Cluster.start(spec, backend=rmq_engine, timeout_s=rmq_settings.timeout_s) as started:
+        spec = ClusterSpec.local(
+            base_port=block.base, version=version, image=image_name(version), config=config, **spec_overrides
+        )
+        with Cluster.start(spec, backend=rmq_backend, timeout_s=rmq_settings.timeout_s) as started:
             yield started
 
 

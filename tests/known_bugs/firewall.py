@@ -1,4 +1,4 @@
-"""Sets iptables rules in a pod's network, from a helper container because brokers lack the capability."""
+"""Sets iptables rules in a local cluster's network, from a helper container because brokers lack the capability."""
 
 from __future__ import annotations
 
@@ -13,10 +13,10 @@ from rmqkit.spec.spec import NET_SERVICE
 
 
 def in_network(cluster: Cluster, script: str) -> str:
-    """Run a shell script as root with NET_ADMIN in the pod's network, and return its output."""
+    """Run a shell script as root with NET_ADMIN in the cluster's network, and return its output."""
     assert cluster.backend is not None
     assert cluster.spec is not None
-    with engine_errors("run a helper in the pod's network"):
+    with engine_errors("run a helper in the cluster's network"):
         output: bytes = cluster.backend.client.containers.run(
             cluster.spec.image_ref,
             entrypoint=["sh", "-euc"],
@@ -25,7 +25,7 @@ def in_network(cluster: Cluster, script: str) -> str:
             cap_drop=["ALL"],
             cap_add=["NET_ADMIN"],
             network_mode=f"container:{cluster.container_of(NET_SERVICE)}",
-            labels=Owner.myself().labels(cluster.run, kept=False),
+            labels=Owner.current().labels(cluster.name, kept=False),
             healthcheck={"test": ["NONE"]},
             tmpfs={DATA_DIR: ""},  # instead of the image's volume, which docker-py would leave behind
             remove=True,

@@ -80,7 +80,7 @@ def change_the_leader(cluster: Cluster, *, reachable: bool) -> BugFinding:
         assert stored_count >= ENOUGH, (
             f"{failover.successor} has {stored_count} messages only: they were to be replicated"
         )
-        bound_s = round(failover.outage_s) + SERVED_WITHIN_S
+        bound_s = round(failover.failover_s) + SERVED_WITHIN_S
         # Followers without the topic cannot be read either, so the verdict has doubts as well as the outage.
         verdict = judge_topic(cluster, topic, history, Thresholds(min_replicas=3, max_outage_s=bound_s))
     return found(

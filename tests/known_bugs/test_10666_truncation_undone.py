@@ -37,7 +37,7 @@ REMOVED = 200
 
 
 @pytest.fixture
-def pod() -> Mapping[str, str]:
+def spec_overrides() -> Mapping[str, str]:
     return {"mode": "controller"}
 
 

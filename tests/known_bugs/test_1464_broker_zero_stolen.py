@@ -21,7 +21,7 @@ import pytest
 from by_verdict import ENOUGH, found, judge_topic
 from known_bug import ONCE_A_MINUTE, BugFinding, Watch, red_and_green, wait_registered_for
 
-from rmqkit.checks import Thresholds, windows
+from rmqkit.checks import Thresholds, ack_gaps
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.peers import Peer
 from rmqkit.cluster.topics import create_topic
@@ -75,7 +75,7 @@ def restart_a_follower(cluster: Cluster) -> BugFinding:
             wait_registered_for(cluster, leader, seconds=25)
             restart(cluster, victim, history, watch)
             traffic.wait_acknowledged(ENOUGH, timeout_s=60)
-            if windows(history, min_s=MAX_OUTAGE_S):
+            if ack_gaps(history, min_s=MAX_OUTAGE_S):
                 break
     assert cluster.leader() == leader, "the leadership moved: this was no mere restart of a follower"
     return found(

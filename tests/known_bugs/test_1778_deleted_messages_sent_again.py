@@ -75,13 +75,13 @@ def delete_what_a_follower_lacks(cluster: Cluster, capsys: pytest.CaptureFixture
         advice = f"restart {leader}, so that another replica leads"
         assert advice in stuck.hint
         capsys.readouterr()
-        assert main(["status", "--run", cluster.run]) == EXIT_FAILED
+        assert main(["status", "--cluster", cluster.name]) == EXIT_FAILED
         assert advice in " ".join(capsys.readouterr().out.split())
         cluster.kill(leader)
         cluster.start_peer(leader)
         cluster.wait_caught_up()
         evidence.append(f"{follower} caught up after {leader} was restarted")
-    assert main(["status", "--run", cluster.run]) == EXIT_OK
+    assert main(["status", "--cluster", cluster.name]) == EXIT_OK
     seen = Seen.NOT_SEEN if stuck is None else Seen.REPRODUCED
     return BugFinding("rocketmq #1778", "a follower that lacks deleted messages stays behind", seen, tuple(evidence))
 

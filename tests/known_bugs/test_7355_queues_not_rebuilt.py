@@ -33,7 +33,7 @@ from rmqkit.checks import Thresholds
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.sidecar import run_beside
 from rmqkit.cluster.topics import create_topic, wait_topic_everywhere
-from rmqkit.faults import Kill, PowerCut, Transfer, inject
+from rmqkit.faults import Kill, PowerCut, TransferLeadership, inject
 from rmqkit.history import History
 from rmqkit.spec.broker_conf import STORE_DIR
 
@@ -47,9 +47,9 @@ MOST_CUTS = 3
 
 
 @pytest.fixture
-def pod() -> Mapping[str, Any]:
+def spec_overrides() -> Mapping[str, Any]:
     """A separate disk for each broker."""
-    return PowerCut.pod
+    return PowerCut.spec_overrides
 
 
 @pytest.fixture
@@ -78,7 +78,7 @@ def cut_the_power_of_a_follower(cluster: Cluster, *, rebuild: bool) -> BugFindin
             run_beside(cluster, follower, ["rm", "-r", f"{STORE_DIR}/consumequeue"], writable=True)
         cluster.wait_caught_up()
     sent = history.send_count
-    with inject(cluster, Transfer(str(follower)), history=history):
+    with inject(cluster, TransferLeadership(str(follower)), history=history):
         pass
     acknowledged(cluster, few, history)
     verdict = judge_topic(cluster, few, history, Thresholds(min_replicas=3))

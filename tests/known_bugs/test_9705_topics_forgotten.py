@@ -35,9 +35,9 @@ QUEUES = 4
 
 
 @pytest.fixture
-def pod() -> Mapping[str, Any]:
+def spec_overrides() -> Mapping[str, Any]:
     """One broker with its own disk."""
-    return {"mode": SINGLE, **PowerCut.pod}
+    return {"mode": SINGLE, **PowerCut.spec_overrides}
 
 
 @pytest.fixture

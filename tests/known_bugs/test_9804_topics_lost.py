@@ -31,7 +31,7 @@ COPIED_WITHIN_S = 35.0
 
 
 @pytest.fixture
-def pod() -> Mapping[str, str]:
+def spec_overrides() -> Mapping[str, str]:
     return {"mode": "controller"}
 
 

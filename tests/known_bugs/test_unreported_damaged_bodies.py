@@ -39,7 +39,7 @@ BODY = b"Test"
 
 
 @pytest.fixture
-def pod() -> Mapping[str, str]:
+def spec_overrides() -> Mapping[str, str]:
     """A master, from which consumers read, and a slave."""
     return {"mode": MASTER_SLAVE}
 
@@ -56,7 +56,7 @@ def flip_a_bit(cluster: Cluster, *, target: str) -> BugFinding:
     acknowledged(cluster, topic, history, body=BODY)
     cluster.wait_caught_up()
     with raw_fault(cluster, Damage(target, topic=topic)), java_consumer(cluster, topic) as consumer:
-        received = consumer.drain(within_s=60)
+        received = consumer.drain(timeout_s=60)
         verdict = judge_topic(cluster, topic, history, Thresholds(fault_required=False), on=[cluster.leader()])
     wrong = [message.body for message in received if message.body != BODY]
     finding = found(

@@ -26,8 +26,8 @@ pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
 
 @pytest.fixture
-def pod() -> Mapping[str, Any]:
-    return {"mode": "controller", **PowerCut.pod}
+def spec_overrides() -> Mapping[str, Any]:
+    return {"mode": "controller", **PowerCut.spec_overrides}
 
 
 def cut_the_power(cluster: Cluster, *, flushed: bool) -> BugFinding:

@@ -37,7 +37,7 @@ IN_SYNC_WITHIN_S = RESTART_AFTER_S - 5
 
 
 @pytest.fixture
-def pod() -> Mapping[str, str]:
+def spec_overrides() -> Mapping[str, str]:
     return {"mode": "controller"}
 
 

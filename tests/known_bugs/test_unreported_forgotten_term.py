@@ -55,9 +55,9 @@ MOST_CUTS = 6
 
 
 @pytest.fixture
-def pod() -> Mapping[str, Any]:
+def spec_overrides() -> Mapping[str, Any]:
     """A separate disk for each broker."""
-    return PowerCut.pod
+    return PowerCut.spec_overrides
 
 
 @pytest.fixture

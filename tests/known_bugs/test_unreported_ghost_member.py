@@ -64,11 +64,11 @@ def beat_and_close(cluster: Cluster, topic: str, client_id: str, *, answered: bo
     subscriptions = [Subscription(name) for name in (topic, retry_topic(GROUP))]
     command = heartbeat_command(client_id, producer_groups=LONG, consumer_group=GROUP, subscriptions=subscriptions)
     with Channel(address) as channel:
-        (under_way,) = channel.begin([command], timeout_s=10)
+        (in_flight,) = channel.begin([command], timeout_s=10)
         if answered:
-            under_way.answer()
+            in_flight.answer()
         else:
-            under_way.abandon()
+            in_flight.abandon()
 
 
 def second_connection(cluster: Cluster, topic: str, traffic: SteadyTraffic, *, answered: bool) -> tuple[float, int]:
@@ -93,19 +93,19 @@ def close_a_connection(cluster: Cluster, *, answered: bool) -> BugFinding:
         cluster.nameservers, cluster=cluster, driver="java", topic=topic, group=GROUP, history=history
     ) as consumer:
         acknowledged(cluster, topic, history)
-        consumer.drain(within_s=60)
+        consumer.drain(timeout_s=60)
         with SteadyTraffic(cluster.nameservers, topic=topic, history=history, rate=20) as traffic:
             closed_at, listed = second_connection(cluster, topic, traffic, answered=answered)
         try:
-            consumer.drain(within_s=DRAINED_WITHIN_S)
+            consumer.drain(timeout_s=DRAINED_WITHIN_S)
         except WaitTimeoutError as error:
             undrained = f"after {error.waited_s:.0f} s: {error.last_seen}"
-        history.consumer_done(GROUP, drained=not undrained, topics=(topic,), reason=undrained)
+        history.add_consumer_end(GROUP, drained=not undrained, topics=(topic,), reason=undrained)
         verdict = judge_topic(cluster, topic, history, Thresholds(min_replicas=3, fault_required=False))
-        consumer.drain(within_s=FORGOTTEN_WITHIN_S)
+        consumer.drain(timeout_s=FORGOTTEN_WITHIN_S)
         received_s = time.monotonic() - closed_at
     # Messages are late but not lost, and that must be the verdict's only doubt.
-    expected = (VerdictStatus.INCONCLUSIVE, ["consumer-undrained"]) if undrained else (VerdictStatus.PASSED, [])
+    expected = (VerdictStatus.INCONCLUSIVE, ["group-not-drained"]) if undrained else (VerdictStatus.PASSED, [])
     assert (verdict.status, [doubt.kind for doubt in verdict.doubts]) == expected, f"something else, too: {verdict}"
     assert listed > 1 or not undrained, f"not for a connection that is gone: {verdict}"
     lists = f"the broker lists {listed}"

@@ -36,7 +36,7 @@ pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
 
 @pytest.fixture
-def pod() -> Mapping[str, str]:
+def spec_overrides() -> Mapping[str, str]:
     return {"mode": "controller"}
 
 

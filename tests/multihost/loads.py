@@ -12,7 +12,7 @@ from rmqkit.cluster.topics import create_topic, wait_topic_everywhere
 from rmqkit.history import History
 from rmqkit.load import SteadyTraffic, read_back
 from rmqkit.scenario import replica_addresses
-from rmqkit.transport.connect import Access
+from rmqkit.transport.connect import ClientSecurity
 
 RATE = 100.0
 
@@ -58,7 +58,9 @@ def prepare(cluster: Cluster, name: str) -> dict[str, str]:
 
 
 @contextmanager
-def under_load(cluster: Cluster, name: str, *, acked: int = 100, access: Access | None = None) -> Iterator[Load]:
+def under_load(
+    cluster: Cluster, name: str, *, acked: int = 100, access: ClientSecurity | None = None
+) -> Iterator[Load]:
     """Send to all groups during the block. Then read back every replica and assert that each verdict is PASSED.
 
     ``access`` overrides the credentials of ``cluster`` for the producers. Prints the longest outage of each group.
@@ -95,7 +97,7 @@ def _judge(cluster: Cluster, load: GroupLoad, name: str) -> None:
     unread = read_back(cluster.pool, replica_addresses(members), topic=load.topic, history=load.history)
     assert unread == {}, unread
     verdict = judge(load.history, Thresholds(min_acked_before=50, min_acked_after=50, min_replicas=len(members)))
-    numbers = verdict.numbers
+    numbers = verdict.counts
     print(
         f"{name}: {load.group}: nothing acknowledged for {longest_gap_s(load.history):.1f} s; {numbers['sent']} sends, "
         f"{numbers['acknowledged']} acknowledged, {numbers['refused']} refused, {numbers['unknown']} unknown; {verdict}"

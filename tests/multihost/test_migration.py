@@ -84,7 +84,7 @@ class Hosts:
         for name, script in PROGRAMS.items():
             (programs / name).write_text(f"#!/bin/sh\n{script}\n", encoding="utf-8")
             (programs / name).chmod(0o755)
-        labels = [f"--label={name}={text}" for name, text in Owner.myself().labels(run, kept=False).items()]
+        labels = [f"--label={name}={text}" for name, text in Owner.current().labels(run, kept=False).items()]
         settings = {f"RMQ_CONF_{key}": value for key, value in TEST_CONFIG.items()}
         settings |= {"RMQ_HEAP": "384m", "RMQ_JAVA_OPTS": TEST_JAVA_OPTS}
         options = [
@@ -110,12 +110,12 @@ class Hosts:
 
 
 @pytest.fixture
-def hosts(rmq_engine: DockerBackend, tmp_path: Path) -> Iterator[Hosts]:
+def hosts(rmq_backend: DockerBackend, tmp_path: Path) -> Iterator[Hosts]:
     run = f"rmqkit-migration-{secrets.token_hex(3)}"
     try:
         yield Hosts(run, tmp_path)
     finally:
-        rmq_engine.remove_run(run)
+        rmq_backend.remove_cluster(run)
 
 
 @contextmanager
@@ -246,11 +246,11 @@ def check_nothing_lost(pool: ChannelPool, services: Sequence[Service], group: st
         for record in service.acknowledged(group):
             at_ns = service.received[record.message_id]
             history.add_receive(ReceiveRecord(consumer, record.message_id, service.topic, -1, -1, at_ns))
-        history.consumer_done(consumer, drained=True, topics=(service.topic,))
+        history.add_consumer_end(consumer, drained=True, topics=(service.topic,))
         assert read_back(pool, {address: address for address in replicas}, topic=service.topic, history=history) == {}
     verdict = judge(history, Thresholds(fault_required=False, min_replicas=3, min_consumers=2, ordered=True))
     assert verdict.status is VerdictStatus.PASSED, verdict
-    print(group, verdict.numbers)
+    print(group, verdict.counts)
 
 
 def test_migrating_from_dledger_to_controller_mode_loses_nothing(hosts: Hosts) -> None:

@@ -22,11 +22,11 @@ from rmqkit.cluster.topics import create_topic
 from rmqkit.faults import kill_leader
 from rmqkit.fixtures.helpers import RmqProducer
 from rmqkit.ops.deployment import load_deployment
-from rmqkit.ops.site import attached
+from rmqkit.ops.site import attach_deployment
 from rmqkit.protocol.frames import Credentials, Secret
 from rmqkit.spec.broker_conf import DATA_DIR
 from rmqkit.spec.security import AclFile
-from rmqkit.transport.connect import Access, Tls
+from rmqkit.transport.connect import ClientSecurity, Tls
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
@@ -38,8 +38,8 @@ class Secured:
     """A healthy deployment, its accounts, and the output of the commands that created it."""
 
     doc_runner: DocRunner
-    operator: Access
-    service: Access
+    operator: ClientSecurity
+    service: ClientSecurity
     output: str
 
     @property
@@ -71,7 +71,7 @@ def secured(three_hosts: tuple[Host, ...], tmp_path_factory: pytest.TempPathFact
         yield Secured(
             doc_runner,
             read_client_config(doc_runner.folder / "client.properties"),
-            Access(credentials=Credentials(service.access_key, Secret(service.secret_key)), tls=tls),
+            ClientSecurity(credentials=Credentials(service.access_key, Secret(service.secret_key)), tls=tls),
             f"{result}{seen}",
         )
     finally:
@@ -83,7 +83,7 @@ def secured(three_hosts: tuple[Host, ...], tmp_path_factory: pytest.TempPathFact
 def cluster(secured: Secured) -> Iterator[Cluster]:
     """The healthy deployment, attached as the operator."""
     plan = load_deployment(secured.doc_runner.spec.read_text(encoding="utf-8"), source="cluster.yaml")
-    with attached(plan, timeout_s=180, access=secured.operator) as found:
+    with attach_deployment(plan, timeout_s=180, access=secured.operator) as found:
         found.wait_ready()
         yield found
 

@@ -1,4 +1,4 @@
-"""Runs one test file against a new pod, a running Compose project and a deployment on three hosts.
+"""Runs one test file against a new local cluster, a running Compose project and a deployment on three hosts.
 
 The tests must pass on each target and leave existing clusters unchanged.
 """
@@ -32,7 +32,7 @@ from rmqkit.faults import NameServerPause, Pause, inject
 def test_a_message_goes_round(rmq_topic, rmq_producer, rmq_consumer):
     sent = rmq_producer.send_many(rmq_topic, 20, retries=3)
     assert len(sent.acknowledged) == 20, str(sent)
-    rmq_consumer.assert_received(sent, within_s=60)
+    rmq_consumer.assert_received(sent, timeout_s=60)
 
 
 @pytest.mark.failover
@@ -46,7 +46,7 @@ def test_a_killed_leader_takes_nothing_acknowledged_with_it(
         outcomes += rmq_producer.send_many(rmq_topic, 50)
     acknowledged = [each for each in outcomes if isinstance(each, Receipt)]
     assert len(acknowledged) > 50, "nothing was acknowledged by the successor"
-    rmq_consumer.assert_received(acknowledged, within_s=120)
+    rmq_consumer.assert_received(acknowledged, timeout_s=120)
 
 
 @pytest.mark.failover
@@ -110,7 +110,7 @@ def wait_until_unchanged(nameservers: str, *, brokers: int = 3) -> None:
     )
 
 
-def test_against_a_pod_started_by_the_tests(suite: Path) -> None:
+def test_against_a_local_cluster_started_by_the_tests(suite: Path) -> None:
     all_passed(run(suite, "--rmq-backend", "docker", "--rmq-version", VERSION))
 
 

@@ -13,7 +13,7 @@ from loads import under_load
 
 from rmqkit.checks import VerdictStatus
 from rmqkit.cluster import Cluster
-from rmqkit.scenario import DrillPlan, chaos, drill_schedule
+from rmqkit.scenario import RunPlan, chaos, drill_schedule
 from rmqkit.waiting import Pending, wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
@@ -71,9 +71,9 @@ def test_a_killed_leader_loses_nothing_and_does_not_affect_the_other_group(
         Cluster.attach(cluster.nameservers, backend=engine, project="orders", timeout_s=180) as there,
     ):
         result = chaos(
-            there, drill_schedule(there, GROUPS[0]), group=GROUPS[0], plan=DrillPlan(rate=100), on_step=print
+            there, drill_schedule(there, GROUPS[0]), broker_group=GROUPS[0], plan=RunPlan(rate=100), on_step=print
         )
-        print(f"leader killed: nothing acknowledged for {result.unavailable_s:.1f} s; {result.verdict}")
+        print(f"leader killed: nothing acknowledged for {result.longest_outage_s:.1f} s; {result.verdict}")
         assert result.verdict.status is VerdictStatus.PASSED, str(result.verdict)
         assert there.leader(GROUPS[1]) == there.peer(other.id, group=GROUPS[1])
 

@@ -103,9 +103,9 @@ def test_the_first_drill_builds_and_the_second_starts_immediately(newcomer: Newc
         assert "as plain processes" in output
         assert found["verdict"]["status"] == "PASSED"
         assert found["faults"][0]["target"] != found["faults"][0]["successor"]
-        assert found["unavailable_s"] > 1.0, "nothing was interrupted: was the leader really killed?"
+        assert found["longest_outage_s"] > 1.0, "nothing was interrupted: was the leader really killed?"
     wait_until(
         lambda: not (there := processes_of_user()) or Pending(f"{there}"), label="nothing of it runs", timeout_s=30
     )
-    assert list(Cache(newcomer.home / ".cache" / "rmqkit").runs.iterdir()) == []
+    assert list(Cache(newcomer.home / ".cache" / "rmqkit").clusters.iterdir()) == []
     assert list((newcomer.home / "tmp").iterdir()) == []

@@ -17,9 +17,9 @@ import pytest
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.backends import distribution
 from rmqkit.cluster.backends.distribution import Cache
-from rmqkit.cluster.backends.process import EVERY_ADDRESS, ProcessBackend, process_runs
+from rmqkit.cluster.backends.process import EVERY_ADDRESS, ProcessBackend, cluster_records
 from rmqkit.cluster.ownership import ports_in_use, reserve_block
-from rmqkit.spec.spec import ClusterSpec, pod_ports_needed
+from rmqkit.spec.spec import ClusterSpec, local_ports_needed
 from rmqkit.waiting import Pending, wait_until
 
 pytestmark = [pytest.mark.failover, pytest.mark.long]
@@ -90,7 +90,7 @@ class Owner:
 
         def probe() -> bool | Pending:
             assert self.process.poll() is None, "it ended by itself"
-            return any(self.machine.cache.runs.glob(folders)) or Pending("it has no folder")
+            return any(self.machine.cache.clusters.glob(folders)) or Pending("it has no folder")
 
         wait_until(probe, label="its run begins", timeout_s=120, every_s=0.002)
 
@@ -116,8 +116,8 @@ def test_an_owner_killed_at_any_moment_leaves_nothing_and_the_next_start_is_clea
     seed = random.SystemRandom().randrange(2**32)
     rng = random.Random(seed)
     print(f"seed {seed}")
-    with reserve_block(pod_ports_needed()) as block:
-        spec = ClusterSpec.pod(base_port=block.base, version="4.9.8", store="limited:1g")
+    with reserve_block(local_ports_needed()) as block:
+        spec = ClusterSpec.local(base_port=block.base, version="4.9.8", store="limited:1g")
 
         def left() -> bool | Pending:
             listening = [
@@ -147,7 +147,7 @@ def test_an_owner_killed_at_any_moment_leaves_nothing_and_the_next_start_is_clea
 
         with Cluster.start(spec, backend=private_cache, timeout_s=180) as cluster:
             assert cluster.wait_ready().healthy
-            assert [run.name for _, run in process_runs(private_cache.cache)] == [cluster.run]
-            assert [path.name for path in private_cache.cache.runs.iterdir()] == [cluster.run]
-    assert list(private_cache.cache.runs.iterdir()) == []
+            assert [record.name for _, record in cluster_records(private_cache.cache)] == [cluster.name]
+            assert [path.name for path in private_cache.cache.clusters.iterdir()] == [cluster.name]
+    assert list(private_cache.cache.clusters.iterdir()) == []
     assert list(temporary.iterdir()) == []

@@ -9,7 +9,7 @@ from single_frame import decode
 
 from rmqkit.errors import ConnectFailedError
 from rmqkit.protocol.frames import Command, Request
-from rmqkit.transport.connect import OPEN
+from rmqkit.transport.connect import NO_SECURITY
 
 Handler = Callable[[Command], Command]
 """Takes the request; returns the answer (``Command.answer(request, …)``) or raises an error of the transport."""
@@ -31,7 +31,7 @@ class ScriptedPool:
     """
 
     def __init__(self) -> None:
-        self.access = OPEN
+        self.access = NO_SECURITY
         self._handlers: dict[tuple[str, int], list[Handler]] = {}
         self.asked: list[Asked] = []
 

@@ -28,7 +28,7 @@ def test_without_lost_messages_nothing_is_searched() -> None:
 
 def test_every_lost_message_is_located(monkeypatch: pytest.MonkeyPatch) -> None:
     made = acknowledged(30)
-    made.reader_done("n0", reached_end=True)
+    made.add_read_end("n0", reached_end=True)
     asked: list[tuple[str, ...]] = []
     monkeypatch.setattr(
         "rmqkit.scenario.locate", lambda _cluster, ids, *_, **__: asked.append(ids) or LocationReport(())

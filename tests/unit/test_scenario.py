@@ -22,14 +22,14 @@ from rmqkit.history import History, Outcome, ReadRecord, SendRecord, load_histor
 from rmqkit.load.runner import Load
 from rmqkit.load.statistics import SecondStats, Summary
 from rmqkit.scenario import (
-    DrillPlan,
+    RunPlan,
     RunResult,
     chaos,
     drill_schedule,
     kill_leader_during,
     measure_throughput,
 )
-from rmqkit.transport.connect import OPEN
+from rmqkit.transport.connect import NO_SECURITY
 
 SECOND = 1_000_000_000
 
@@ -49,7 +49,7 @@ def test_the_outage_is_the_longest_time_between_two_acknowledgements() -> None:
 
 def test_an_offset_that_moves_back_in_a_failover_is_reported_but_does_not_fail_the_run() -> None:
     recorded = Path(__file__).parents[1] / "histories" / "failed-offset-moved-back-after-the-fault.jsonl"
-    verdict = judge(load_history(recorded), DrillPlan(acked=10).thresholds(3))
+    verdict = judge(load_history(recorded), RunPlan(acked=10).thresholds(3))
     assert str(verdict.status) == "PASSED"
     assert "offset-moved-back" in {note.kind for note in verdict.notes}
 
@@ -71,8 +71,8 @@ def test_a_chaos_run_records_its_groups_committed_offsets(monkeypatch: pytest.Mo
     monkeypatch.setattr(scenario, "SteadyConsumer", listeners)
     monkeypatch.setattr(scenario, "delete_topic", lambda _cluster, topic, **_: deleted.append(topic))
     monkeypatch.setattr(scenario, "delete_consumer_group", lambda _cluster, name, **_: deleted.append(name))
-    cluster: Any = SimpleNamespace(nameservers=["127.0.0.1:1"], access=OPEN)
-    with scenario._consumer_group(cluster, "T", group="RaftNode00", plan=DrillPlan(), history=History()) as group:
+    cluster: Any = SimpleNamespace(nameservers=["127.0.0.1:1"], access=NO_SECURITY)
+    with scenario._consumer_group(cluster, "T", broker_group="RaftNode00", plan=RunPlan(), history=History()) as group:
         assert group is not None
         assert asked == [("T_group", "T")]
         assert deleted == []
@@ -86,7 +86,7 @@ def test_a_drill_checks_what_its_consumer_group_received(monkeypatch: pytest.Mon
         group = "g"
 
         def drain(self, *, timeout_s: float) -> bool:
-            recorded.consumer_done(self.group, drained=True)
+            recorded.add_consumer_end(self.group, drained=True)
             return timeout_s > 0
 
     recorded = history((1.0, Outcome.ACKNOWLEDGED))
@@ -102,7 +102,7 @@ def test_a_drill_checks_what_its_consumer_group_received(monkeypatch: pytest.Mon
     monkeypatch.setattr(scenario, "read_back", lambda *_, **__: {})
     monkeypatch.setattr(scenario, "find_lost", lambda *_, **__: None)
     verdict = chaos(cluster, drill_schedule(cluster), history=recorded).verdict
-    assert [(each.kind, each.ids) for each in verdict.violations] == [("consumer-lost", ("m0",))]
+    assert [(each.kind, each.examples) for each in verdict.violations] == [("consumer-lost", ("m0",))]
     assert inject.call_args.args == (cluster, Kill())
     assert inject.call_args.kwargs["failover"], "the old leader is started when a new one serves"
 
@@ -133,7 +133,7 @@ def run_without_n2(
         for replica in replicas:
             for number, message in enumerate(on_n1 if replica == "n1" else ("m0", "m1")):
                 history.add_read(ReadRecord(replica, message, topic, 0, number))
-            history.reader_done(replica, reached_end=True)
+            history.add_read_end(replica, reached_end=True)
         return {}
 
     faults = MagicMock()
@@ -146,7 +146,7 @@ def run_without_n2(
     monkeypatch.setattr(scenario, "find_lost", lambda *_, **__: None)
     steps = (Step(Kill("n2"), gap_s=0, hold_s=0), Step(Kill("n1"), gap_s=0, hold_s=0))
     sent = history((1.0, Outcome.ACKNOWLEDGED), (2.0, Outcome.ACKNOWLEDGED))
-    return chaos(cluster, Schedule(steps), plan=DrillPlan(consume=False), history=sent)
+    return chaos(cluster, Schedule(steps), plan=RunPlan(consume=False), history=sent)
 
 
 @pytest.mark.parametrize(
@@ -191,7 +191,7 @@ def test_traffic_that_ends_before_the_leader_kill_is_an_error() -> None:
 def test_an_outage_limit_can_fail_a_drill(bound_s: float, status: str) -> None:
     """The recorded run: a leader of 4.5.1 was killed, and nothing was acknowledged for some six seconds."""
     recorded = Path(__file__).parents[1] / "histories" / "passed-drill-4.5.1-leader-killed.jsonl"
-    plan = DrillPlan(acked=20, max_outage_s=bound_s)
+    plan = RunPlan(acked=20, max_outage_s=bound_s)
     verdict = judge(load_history(recorded), plan.thresholds(3))
     assert str(verdict.status) == status, str(verdict)
     assert {violation.kind for violation in verdict.violations} == (set() if status == "PASSED" else {"outage"})
@@ -207,7 +207,7 @@ def measured(monkeypatch: pytest.MonkeyPatch) -> dict[str, Any]:
     found["cluster"] = SimpleNamespace(
         members=SimpleNamespace(of=lambda _group: [SimpleNamespace(group="RaftNode00")]),
         nameservers=["127.0.0.1:1"],
-        access=OPEN,
+        access=NO_SECURITY,
     )
     return found
 

@@ -22,7 +22,7 @@ from rmqkit.cluster.topics import create_topic, wait_topic_everywhere
 from rmqkit.faults import kill_leader
 from rmqkit.history import History
 from rmqkit.load import SteadyTraffic
-from rmqkit.spec.spec import ClusterSpec, pod_ports_needed
+from rmqkit.spec.spec import ClusterSpec, local_ports_needed
 
 TOPIC = "VectorTopic"
 SPARE = 64
@@ -32,8 +32,8 @@ SPARE = 64
 def capture(version: str, directory: Path) -> None:
     """Make ``directory``: the store's files, and ``sent.json`` with what was acknowledged, in order."""
     history = History()
-    with reserve_block(pod_ports_needed()) as block:
-        spec = ClusterSpec.pod(base_port=block.base, version=version, image=image_name(version))
+    with reserve_block(local_ports_needed()) as block:
+        spec = ClusterSpec.local(base_port=block.base, version=version, image=image_name(version))
         small = {key: "8192" for key in spec.config if key.lower().startswith(("maped", "mapped"))}
         with Cluster.start(spec.replace(config={**spec.config, **small}), timeout_s=240) as cluster:
             create_topic(cluster, TOPIC, queues=2)

@@ -10,7 +10,7 @@ from enum import StrEnum
 from typing import IO, Any, ClassVar, Final
 
 from rmqkit.cluster.build import BuildInfo, BuildRequest, OnLine, ignore
-from rmqkit.cluster.ownership import OwnedRun
+from rmqkit.cluster.ownership import OwnedCluster
 from rmqkit.errors import NotSupportedError
 from rmqkit.resources import Closing
 from rmqkit.spec.spec import ClusterSpec
@@ -68,7 +68,7 @@ class ProjectContainer:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Helper:
+class HelperSpec:
     """The purpose and the rights of a helper beside a cluster. ``volumes`` maps names or paths to mount points."""
 
     what: str
@@ -78,7 +78,7 @@ class Helper:
 
 
 class Backend(Closing):
-    """Runs clusters and acts on their processes by id: a container's id, or ``RUN/SERVICE`` for plain processes.
+    """Runs clusters and acts on their processes by id: a container's id, or ``CLUSTER/SERVICE`` for plain processes.
 
     Every method raises EngineError if the backend reports an error or does not answer, and NotSupportedError if this
     kind of backend does not support it.
@@ -100,8 +100,8 @@ class Backend(Closing):
     def close(self) -> None:
         """Close the connection, if there is one. Processes keep running."""
 
-    def unsupported_reason(self, feature: Feature, run: str = "") -> str:  # noqa: ARG002
-        """Return why clusters here, or the cluster ``run``, do not support ``feature``; "" if they do."""
+    def unsupported_reason(self, feature: Feature, cluster_name: str = "") -> str:  # noqa: ARG002
+        """Return why clusters here, or the cluster ``cluster_name``, do not support ``feature``; "" if they do."""
         return ""
 
     # ---- one process ------------------------------------------------------------------------------------
@@ -140,7 +140,9 @@ class Backend(Closing):
         """Return ``spec`` with the address and ports at which a new cluster can be reached."""
         return spec
 
-    def running(self, spec: ClusterSpec, *, run: str, keep: bool = False) -> AbstractContextManager[Mapping[str, str]]:
+    def running(
+        self, spec: ClusterSpec, *, cluster_name: str, keep: bool = False
+    ) -> AbstractContextManager[Mapping[str, str]]:
         """Start the processes of ``spec`` and return the id of each service. They are removed at the end of the block.
 
         The proxy is not started yet, because it exits if no master is registered.
@@ -148,15 +150,15 @@ class Backend(Closing):
         """
         raise NotImplementedError
 
-    def find(self, run: str) -> tuple[ClusterSpec, Mapping[str, str]]:
+    def find(self, cluster_name: str) -> tuple[ClusterSpec, Mapping[str, str]]:
         """Return the specification of a running cluster of rmqkit, and the id of each service. Raises NotFoundError."""
         raise NotImplementedError
 
-    def runs(self) -> list[OwnedRun]:
+    def owned_clusters(self) -> list[OwnedCluster]:
         """Return rmqkit's clusters here, of all owners."""
         return []
 
-    def remove_run(self, run: str) -> None:
+    def remove_cluster(self, cluster_name: str) -> None:
         """Remove a cluster of rmqkit and everything that belongs to it."""
         raise NotImplementedError
 
@@ -168,7 +170,7 @@ class Backend(Closing):
         """Return the containers of a Compose project, running or not."""
         raise self._unsupported(f"looking for Compose project {project}")
 
-    def exposure_warning(self, run: str) -> str:  # noqa: ARG002
+    def exposure_warning(self, cluster_name: str) -> str:  # noqa: ARG002
         """Return a warning if other machines can reach a cluster, else ""."""
         return ""
 
@@ -189,8 +191,8 @@ class Backend(Closing):
         """
         raise NotImplementedError
 
-    def build_info(self, version: str, *, image: str | None = None, run: str = "") -> BuildInfo:
-        """Return what the cluster ``run`` was built from, or a new cluster of ``version`` would be."""
+    def build_info(self, version: str, *, image: str | None = None, cluster_name: str = "") -> BuildInfo:
+        """Return what the cluster ``cluster_name`` was built from, or a new cluster of ``version`` would be."""
         raise NotImplementedError
 
     def missing_tool(self, tool: str, info: BuildInfo | None) -> tuple[str, str]:  # noqa: ARG002
@@ -199,7 +201,7 @@ class Backend(Closing):
 
     # ---- helpers beside a cluster -----------------------------------------------------------------------
 
-    def start_helper(self, task: Helper, script: str, *, beside: str, network: str) -> str:
+    def start_helper(self, task: HelperSpec, script: str, *, beside: str, network: str) -> str:
         """Run ``script`` with the rights of ``task`` beside the process ``beside`` of a cluster; return its id at once.
 
         It is removed with the cluster. Backends with containers run it in one of the same image. ``network`` is its
@@ -212,11 +214,11 @@ class Backend(Closing):
         """Remove a helper, running or not. Does nothing if it does not exist."""
         raise NotImplementedError
 
-    def orphaned_helpers(self, run: str) -> dict[str, str]:  # noqa: ARG002
+    def orphaned_helpers(self, cluster_name: str) -> dict[str, str]:  # noqa: ARG002
         """Return the purpose of each helper of a cluster whose creator was killed."""
         return {}
 
-    def network_is_up(self, run: str, network: str) -> bool:  # noqa: ARG002
+    def network_is_up(self, cluster_name: str, network: str) -> bool:  # noqa: ARG002
         """Return whether a helper of the cluster can still join ``network``."""
         return True
 

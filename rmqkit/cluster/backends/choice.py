@@ -14,7 +14,7 @@ from rmqkit.cluster.backends.distribution import Cache
 from rmqkit.cluster.backends.docker import DockerBackend
 from rmqkit.cluster.backends.docker_command import missing_command
 from rmqkit.cluster.backends.java import OR_DOCKER, find_javas, pick_java, required_java
-from rmqkit.cluster.backends.process import ProcessBackend, check_linux, process_runs
+from rmqkit.cluster.backends.process import ProcessBackend, check_linux, cluster_records
 from rmqkit.cluster.build import BuildRequest, build_progress
 from rmqkit.cluster.ownership import sigterm_as_exception
 from rmqkit.errors import BackendError, EngineError, MachineError
@@ -43,10 +43,10 @@ def connect_backend(settings: Settings, version: str) -> Backend:
     return _fall_back(settings, version, missing_command())
 
 
-def backend_of_run(settings: Settings, run: str) -> Backend:
-    """Return the backend of rmqkit's cluster ``run``: plain processes, or else Docker. Close it with ``with``."""
-    processes = {record.name for _, record in process_runs(Cache.at(settings.cache))}
-    if settings.backend == PROCESS or (settings.backend != DOCKER and run in processes):
+def backend_of_cluster(settings: Settings, cluster_name: str) -> Backend:
+    """Return the backend of rmqkit's cluster of this name: plain processes, or else Docker. Close it with ``with``."""
+    processes = {record.name for _, record in cluster_records(Cache.at(settings.cache))}
+    if settings.backend == PROCESS or (settings.backend != DOCKER and cluster_name in processes):
         return process_backend(settings)
     return DockerBackend.connect()
 

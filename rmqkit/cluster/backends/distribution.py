@@ -95,7 +95,7 @@ class Cache:
         return self.root / FORMAT / "maven"
 
     @property
-    def runs(self) -> Path:
+    def clusters(self) -> Path:
         """The folders of clusters of plain processes."""
         return self.root / FORMAT / "runs"
 
@@ -412,7 +412,7 @@ def _run_stage(name: str, root: Path, on_line: OnLine, *, environment: Mapping[s
     temporary = root / "run" / "rmqkit"
     shutil.rmtree(temporary)
     temporary.mkdir()
-    pid, _, started = Owner.myself().pid.partition("@")
+    pid, _, started = Owner.current().pid.partition("@")
     # The supervisor's guard command kills Maven if this process is killed.
     guard = [*supervisor.PYTHON, supervisor.__file__, "guard", pid, started, "--"]
     command = [*guard, "sh", f"{root}/rmqkit/build/{name}.sh"]

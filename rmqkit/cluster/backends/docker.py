@@ -20,7 +20,7 @@ from functools import cached_property, partial
 from pathlib import Path, PurePosixPath
 from typing import IO, TYPE_CHECKING, Any, ClassVar, Final
 
-from rmqkit.cluster.backends.backend import DOCKER, Backend, Helper, ProcessState, ProjectContainer
+from rmqkit.cluster.backends.backend import DOCKER, Backend, HelperSpec, ProcessState, ProjectContainer
 from rmqkit.cluster.backends.docker_command import LABEL_PROJECT, LOCAL, compose_error, environment_of, missing_command
 from rmqkit.cluster.build import (
     BUILD_INFO_PATH,
@@ -39,7 +39,7 @@ from rmqkit.cluster.ownership import (
     FIRST_PORT,
     LAST_PORT,
     OWNERSHIP,
-    OwnedRun,
+    OwnedCluster,
     Owner,
     check_ports,
     locked_on_this_machine,
@@ -51,8 +51,9 @@ from rmqkit.cluster.security import SecretFile, secret_files
 from rmqkit.errors import ComposeError, EngineError, ImageError, NotFoundError, WaitTimeoutError
 from rmqkit.resources import images_dir, remove_stale_files, temp_prefix
 from rmqkit.spec.broker_conf import DATA_DIR, STORE_DIR
-from rmqkit.spec.compose import pod_file
+from rmqkit.spec.compose import local_compose_file
 from rmqkit.spec.layout import (
+    LABEL_CLUSTER,
     LABEL_CREATOR,
     LABEL_HOST,
     LABEL_KEPT,
@@ -60,7 +61,6 @@ from rmqkit.spec.layout import (
     LABEL_PEER,
     LABEL_PURPOSE,
     LABEL_ROLE,
-    LABEL_RUN,
     LABEL_SERVICE,
     LABEL_SPEC,
     LABEL_STARTED_FROM,
@@ -257,7 +257,7 @@ class DockerBackend(Backend):
 
     def start(self, container_id: str) -> None:
         labels = self.state(container_id).labels
-        if holder := self._disks_holder(labels.get(LABEL_RUN, "")):
+        if holder := self._disks_holder(labels.get(LABEL_CLUSTER, "")):
             name = labels[LABEL_SERVICE]
             self._use_disks(holder, _WAIT_FOR_DISK.replace("{name}", name), f"the disk of {name} is not ready")
         with engine_errors(f"start {container_id}"):
@@ -298,7 +298,7 @@ class DockerBackend(Backend):
     def file_from_image(self, image: str, path: str) -> bytes:
         """Read one file from an image, through a container that is created, never started, and removed."""
         # If this process is killed, the labels make the container a leftover that the next start removes.
-        labels = Owner.myself().labels(f"rmqkit-look-{os.getpid()}-{secrets.token_hex(3)}", kept=False)
+        labels = Owner.current().labels(f"rmqkit-look-{os.getpid()}-{secrets.token_hex(3)}", kept=False)
         doing = f"read {path} from image {image}"
         with engine_errors(doing), self._container(image, ["true"], labels=labels, host={}) as container:
             for _, file in self._files(container, path):
@@ -324,8 +324,8 @@ class DockerBackend(Backend):
 
     # ---- removal ----------------------------------------------------------------------------------------
 
-    def remove_run(self, run: str, *, interrupted: bool = False, within_s: float = 60.0) -> None:
-        """Remove every container, volume and network with the label of a run, including sidecars and clients.
+    def remove_cluster(self, cluster_name: str, *, interrupted: bool = False, timeout_s: float = 60.0) -> None:
+        """Remove every container, volume and network with the label of a cluster, including sidecars and clients.
 
         Unlike ``docker compose down``, this does not wait seven seconds for a graceful shutdown. Objects that are still
         in use, or that another process is removing, are tried again until nothing is left, and so is an engine that
@@ -335,7 +335,7 @@ class DockerBackend(Backend):
         import docker.errors  # noqa: PLC0415 - costs 0.25 s
         import requests  # noqa: PLC0415
 
-        filters = {"label": [f"{LABEL_RUN}={run}"]}
+        filters = {"label": [f"{LABEL_CLUSTER}={cluster_name}"]}
         checks = 4 if interrupted else 1
         empty = 0
 
@@ -348,16 +348,16 @@ class DockerBackend(Backend):
         try:
             wait_until(
                 probe,
-                label=f"cluster {run} to be gone",
-                timeout_s=within_s,
+                label=f"cluster {cluster_name} to be gone",
+                timeout_s=timeout_s,
                 every_s=0.25 if interrupted else 0.05,
                 tolerate=(docker.errors.DockerException, requests.exceptions.RequestException),
             )
         except WaitTimeoutError as error:
             raise EngineError(
-                f"cluster {run} could not be removed within {within_s:g} s: {error.last_seen}",
+                f"cluster {cluster_name} could not be removed within {timeout_s:g} s: {error.last_seen}",
                 details=error.details,
-                hint=f"when the Docker engine works again: rmqkit down {run}",
+                hint=f"when the Docker engine works again: rmqkit down {cluster_name}",
             ) from error
 
     def _remove_once(self, filters: dict[str, list[str]]) -> tuple[list[str], list[str]]:
@@ -413,11 +413,12 @@ class DockerBackend(Backend):
         return address if testcontainers_config.tc_host_override or not _is_local(address) else LOOPBACK
 
     def place(self, spec: ClusterSpec) -> ClusterSpec:
-        """Let a pod on another machine advertise that machine's address, with other ports if its own are taken there.
+        """Let a local cluster on another machine advertise that machine's address, with other ports if its own are
+        taken there.
 
         The ports were only reserved on this machine.
         """
-        if spec.topology is not Topology.POD or spec.advertise != LOOPBACK or self.address == LOOPBACK:
+        if spec.topology is not Topology.LOCAL or spec.advertise != LOOPBACK or self.address == LOOPBACK:
             return spec
         spec = spec.advertising(self.address)
         lowest = spec.base_port
@@ -432,9 +433,9 @@ class DockerBackend(Backend):
             containers = self.client.api.containers()
         return {port["PublicPort"] for entry in containers for port in entry["Ports"] or () if "PublicPort" in port}
 
-    def exposure_warning(self, run: str) -> str:
-        with engine_errors(f"list the ports of {run}"):
-            containers = self.client.api.containers(filters={"label": [f"{LABEL_RUN}={run}"]})
+    def exposure_warning(self, cluster_name: str) -> str:
+        with engine_errors(f"list the ports of {cluster_name}"):
+            containers = self.client.api.containers(filters={"label": [f"{LABEL_CLUSTER}={cluster_name}"]})
         published = {port.get("IP", LOOPBACK) for entry in containers for port in entry["Ports"] or ()} - {LOOPBACK}
         if not published:
             return ""
@@ -442,7 +443,7 @@ class DockerBackend(Backend):
         return f"note: the cluster's ports are open on {where} of the Docker engine's machine, for all who can reach it"
 
     @contextmanager
-    def running(self, spec: ClusterSpec, *, run: str, keep: bool = False) -> Iterator[Mapping[str, str]]:
+    def running(self, spec: ClusterSpec, *, cluster_name: str, keep: bool = False) -> Iterator[Mapping[str, str]]:
         """Start the containers. Raises ImageError, PortInUseError or ComposeError if that fails, and leaves nothing."""
         self._require_image(spec.image_ref)
         # Test suites that start at the same time remove the same leftovers. An error there must not prevent this start.
@@ -454,15 +455,15 @@ class DockerBackend(Backend):
         else:
             check_ports(spec.ports(), (LOOPBACK, spec.advertise))
         files = secret_files(spec)
-        labels = {**Owner.myself().labels(run, kept=keep), LABEL_SPEC: spec.to_json()}
+        labels = {**Owner.current().labels(cluster_name, kept=keep), LABEL_SPEC: spec.to_json()}
         came_up = kept = False
-        fill = partial(self._put_files, run, files) if files else None
+        fill = partial(self._put_files, cluster_name, files) if files else None
         # The proxy exits if no master is registered yet.
         only = [NET_SERVICE, *(server.name for server in spec.nameservers), *spec.brokers()] if spec.proxy_port else []
 
         def up(*publish: str) -> None:
-            disks = self._make_disks(spec, run=run, kept=keep) if store_limit(spec.store) else {}
-            compose_up(pod_file(spec, labels=labels, publish=publish, disks=disks), fill=fill, only=only)
+            disks = self._make_disks(spec, cluster_name=cluster_name, kept=keep) if store_limit(spec.store) else {}
+            compose_up(local_compose_file(spec, labels=labels, publish=publish, disks=disks), fill=fill, only=only)
 
         try:
             try:
@@ -471,25 +472,25 @@ class DockerBackend(Backend):
                 if self.address == LOOPBACK or "cannot assign requested address" not in "\n".join(error.details):
                     raise
                 # That machine is behind NAT or a tunnel: the address at which we reach it is not its own.
-                self.remove_run(run)
+                self.remove_cluster(cluster_name)
                 up("0.0.0.0")  # noqa: S104
             came_up = True
-            yield self._services(run)
+            yield self._services(cluster_name)
             kept = keep
         finally:
             if not kept:
                 with signals_deferred():
-                    self.remove_run(run, interrupted=not came_up)
+                    self.remove_cluster(cluster_name, interrupted=not came_up)
 
-    def _make_disks(self, spec: ClusterSpec, *, run: str, kept: bool) -> dict[str, str]:
+    def _make_disks(self, spec: ClusterSpec, *, cluster_name: str, kept: bool) -> dict[str, str]:
         """Start the container that makes and holds the brokers' disks; return the device of each service."""
         brokers = spec.brokers()
-        with engine_errors(f"make the disks of {run}"):
+        with engine_errors(f"make the disks of {cluster_name}"):
             container = self._start(
                 spec.image_ref,
                 ["sh", "-c", _MAKE_DISKS, ROLE_DISKS, store_limit(spec.store), *brokers],
-                name=f"{run}-disks",
-                labels={**Owner.myself().labels(run, kept=kept), LABEL_ROLE: ROLE_DISKS},
+                name=f"{cluster_name}-disks",
+                labels={**Owner.current().labels(cluster_name, kept=kept), LABEL_ROLE: ROLE_DISKS},
                 # It may mount, but of all disks it can only open loop devices.
                 host={
                     "cap_add": ["SYS_ADMIN", "MKNOD"],
@@ -506,18 +507,20 @@ class DockerBackend(Backend):
             if running:
                 return Pending(f"{len(lines)} of {len(brokers)} are made")
             raise EngineError(
-                f"the disks of {run} could not be made",
+                f"the disks of {cluster_name} could not be made",
                 details=lines,
                 hint="limited stores are loop devices, which this engine may not allow: leave out the faults that need "
                 "them (disk-full, power-cut), or use another engine",
             )
 
-        lines = wait_until(probe, label=f"the disks of {run} are made", timeout_s=DISKS_TIMEOUT_S, every_s=0.05)
+        lines = wait_until(
+            probe, label=f"the disks of {cluster_name} are made", timeout_s=DISKS_TIMEOUT_S, every_s=0.05
+        )
         return dict(line.split()[1:] for line in lines if line.startswith("disk "))
 
     def stop_disks(self, container_ids: Sequence[str], *, flush_config: bool) -> None:
         brokers = [self.state(container).labels for container in container_ids]
-        holder = self._disks_holder(brokers[0][LABEL_RUN])
+        holder = self._disks_holder(brokers[0][LABEL_CLUSTER])
         if holder is None:
             raise EngineError(
                 "this cluster's stores have no disks of their own", hint='start one with store="limited:1g"'
@@ -535,65 +538,67 @@ class DockerBackend(Backend):
         if code != 0:
             raise EngineError(problem, details=lines)
 
-    def _disks_holder(self, run: str) -> str | None:
-        """Return the container that holds the disks of a run, or None if its stores are not limited.
+    def _disks_holder(self, cluster_name: str) -> str | None:
+        """Return the container that holds the disks of a cluster, or None if its stores are not limited.
 
         Raises EngineError if that container has ended. The kernel may then have given the loop devices to others.
         """
-        holders = self.containers({LABEL_RUN: run, LABEL_ROLE: ROLE_DISKS})
+        holders = self.containers({LABEL_CLUSTER: cluster_name, LABEL_ROLE: ROLE_DISKS})
         if not holders:
             return None
         (holder,) = holders
         if holder.status != "running":
             raise EngineError(
-                f"the disks of {run} are gone: container {holder.name}, which held them, is {holder.status}",
+                f"the disks of {cluster_name} are gone: container {holder.name}, which held them, is {holder.status}",
                 hint="start the cluster again: `rmqkit down`, then `rmqkit up`",
             )
         return str(holder.id)
 
-    def _put_files(self, run: str, files: Sequence[SecretFile]) -> None:
+    def _put_files(self, cluster_name: str, files: Sequence[SecretFile]) -> None:
         """Copy the secret files into the containers, which were created but not started."""
-        for service, container in self._services(run).items():
+        for service, container in self._services(cluster_name).items():
             if own := [file for file in files if file.service == service]:
                 with engine_errors(f"put files into {service}"):
                     self.client.api.put_archive(container, "/", _archive(own))
 
-    def _services(self, run: str) -> dict[str, str]:
-        """Return the containers of a run by Compose service, without its sidecars and clients."""
-        with engine_errors(f"list the containers of {run}"):
-            containers = self.client.api.containers(all=True, filters={"label": [f"{LABEL_RUN}={run}"]})
+    def _services(self, cluster_name: str) -> dict[str, str]:
+        """Return the containers of a cluster by Compose service, without its sidecars and clients."""
+        with engine_errors(f"list the containers of {cluster_name}"):
+            containers = self.client.api.containers(all=True, filters={"label": [f"{LABEL_CLUSTER}={cluster_name}"]})
         services = {entry["Labels"].get(LABEL_SERVICE): entry["Id"] for entry in containers}
         return {service: container for service, container in services.items() if service}
 
-    def find(self, run: str) -> tuple[ClusterSpec, Mapping[str, str]]:
-        containers = self.containers({LABEL_RUN: run, LABEL_SPEC: None})
+    def find(self, cluster_name: str) -> tuple[ClusterSpec, Mapping[str, str]]:
+        containers = self.containers({LABEL_CLUSTER: cluster_name, LABEL_SPEC: None})
         if not containers:
-            raise NotFoundError(f"no cluster of run {run!r} is up", hint="`rmqkit status --list` shows those that are")
-        return ClusterSpec.from_json(containers[0].labels[LABEL_SPEC]), self._services(run)
+            raise NotFoundError(
+                f"no cluster {cluster_name!r} is up", hint="`rmqkit status --list` shows those that are"
+            )
+        return ClusterSpec.from_json(containers[0].labels[LABEL_SPEC]), self._services(cluster_name)
 
-    def runs(self) -> list[OwnedRun]:
-        filters = {"label": [LABEL_RUN]}
+    def owned_clusters(self) -> list[OwnedCluster]:
+        filters = {"label": [LABEL_CLUSTER]}
         with engine_errors("list rmqkit's clusters"):
             containers = self.client.api.containers(all=True, filters=filters)
             networks = self.client.api.networks(filters=filters)
             volumes = self.client.api.volumes(filters=filters)["Volumes"] or []
         states: dict[str, set[str]] = {}
         for entry in containers:
-            states.setdefault(entry["Labels"][LABEL_RUN], set()).add(entry["State"])
-        runs = {}
+            states.setdefault(entry["Labels"][LABEL_CLUSTER], set()).add(entry["State"])
+        clusters = {}
         for entry in (*containers, *networks, *volumes):
             labels = entry["Labels"]
-            run = labels[LABEL_RUN]
+            cluster_name = labels[LABEL_CLUSTER]
             owner = Owner(*(labels.get(name, "") for name in (LABEL_OWNER_PID, LABEL_HOST, LABEL_STARTED_FROM)))
-            ended = run in states and states[run] <= {"exited", "dead"}
-            runs[run] = OwnedRun(run, owner, labels.get(LABEL_KEPT) == "yes", ended)
-        return list(runs.values())
+            ended = cluster_name in states and states[cluster_name] <= {"exited", "dead"}
+            clusters[cluster_name] = OwnedCluster(cluster_name, owner, labels.get(LABEL_KEPT) == "yes", ended)
+        return list(clusters.values())
 
     def remove_stale(self, *, kept: bool = False) -> list[str]:  # noqa: ARG002 - the engine restarts kept ones
-        """Remove the containers, networks, volumes and temporary files of dead owners; return the names of the runs."""
-        stale = [owned.run for owned in self.runs() if owned.stale]
-        for run in stale:
-            self.remove_run(run)
+        """Remove the containers, networks, volumes and temporary files of dead owners; return the clusters' names."""
+        stale = [owned.name for owned in self.owned_clusters() if owned.stale]
+        for cluster_name in stale:
+            self.remove_cluster(cluster_name)
         remove_stale_files()
         return stale
 
@@ -650,7 +655,7 @@ class DockerBackend(Backend):
             if code != 0:
                 raise build_failure(ImageError, f"image {request.image}", log.last_lines, log=log.keep())
 
-    def build_info(self, version: str, *, image: str | None = None, run: str = "") -> BuildInfo:  # noqa: ARG002
+    def build_info(self, version: str, *, image: str | None = None, cluster_name: str = "") -> BuildInfo:  # noqa: ARG002
         """Return what the image of ``version``, or another ``image``, was built from. Raises ImageError."""
         image = image or image_name(version)
         self._require_image(image)
@@ -663,12 +668,12 @@ class DockerBackend(Backend):
 
     # ---- helpers beside a cluster -----------------------------------------------------------------------
 
-    def start_helper(self, task: Helper, script: str, *, beside: str, network: str) -> str:
+    def start_helper(self, task: HelperSpec, script: str, *, beside: str, network: str) -> str:
         with engine_errors(f"start a sidecar to {task.what}"):
             attributes = self.client.api.inspect_container(beside)
             # With the labels of the cluster's owner, the helper is removed with the cluster.
             labels = {key: attributes["Config"]["Labels"][key] for key in OWNERSHIP}
-            labels |= {LABEL_ROLE: ROLE_SIDECAR, LABEL_CREATOR: Owner.myself().creator, LABEL_PURPOSE: task.what}
+            labels |= {LABEL_ROLE: ROLE_SIDECAR, LABEL_CREATOR: Owner.current().creator, LABEL_PURPOSE: task.what}
             return self._start(
                 attributes["Image"],
                 ["sh", "-c", script],
@@ -735,15 +740,15 @@ class DockerBackend(Backend):
         with signals_deferred(), engine_errors(f"remove {container_id[:12]}"), suppress(docker.errors.NotFound):
             self.client.api.remove_container(container_id, force=True, v=True)
 
-    def orphaned_helpers(self, run: str) -> dict[str, str]:
-        helpers = self.containers({LABEL_RUN: run, LABEL_ROLE: ROLE_SIDECAR, LABEL_CREATOR: None})
+    def orphaned_helpers(self, cluster_name: str) -> dict[str, str]:
+        helpers = self.containers({LABEL_CLUSTER: cluster_name, LABEL_ROLE: ROLE_SIDECAR, LABEL_CREATOR: None})
         return {
             str(helper.id): helper.labels[LABEL_PURPOSE]
             for helper in helpers
             if not Owner.of_creator(helper.labels[LABEL_CREATOR]).alive
         }
 
-    def network_is_up(self, run: str, network: str) -> bool:  # noqa: ARG002
+    def network_is_up(self, cluster_name: str, network: str) -> bool:  # noqa: ARG002
         try:
             return not network.startswith("container:") or self.state(network.removeprefix("container:")).running
         except EngineError:  # the container was removed

@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import IO, Any, ClassVar, Final
 
 from rmqkit.cluster.backends import supervisor
-from rmqkit.cluster.backends.backend import PROCESS, Backend, Feature, Helper, ProcessState
+from rmqkit.cluster.backends.backend import PROCESS, Backend, Feature, HelperSpec, ProcessState
 from rmqkit.cluster.backends.distribution import (
     IN_USE,
     INFO,
@@ -39,7 +39,7 @@ from rmqkit.cluster.backends.java import (
     required_java,
 )
 from rmqkit.cluster.build import BuildInfo, BuildRequest, OnLine, ignore, image_name
-from rmqkit.cluster.ownership import OwnedRun, Owner, check_ports, machine_id, signals_deferred
+from rmqkit.cluster.ownership import OwnedCluster, Owner, check_ports, machine_id, signals_deferred
 from rmqkit.errors import EngineError, MachineError, NotFoundError, NotSupportedError, UsageError
 from rmqkit.resources import remove_stale_files
 from rmqkit.spec import rules
@@ -52,7 +52,7 @@ ANSWER_WITHIN_S: Final = 30.0
 
 
 @dataclass(frozen=True, slots=True)
-class RunRecord:
+class ClusterRecord:
     """The file ``run.json`` of a cluster: its owner, its specification, and the distribution and Java that it uses."""
 
     name: str
@@ -74,7 +74,7 @@ class RunRecord:
         beside.replace(folder / RECORD)
 
     @classmethod
-    def read(cls, folder: Path) -> RunRecord | None:
+    def read(cls, folder: Path) -> ClusterRecord | None:
         """Read the file from a cluster's folder; None if it is missing or invalid."""
         try:
             data = json.loads((folder / RECORD).read_text(encoding="utf-8"))
@@ -83,20 +83,22 @@ class RunRecord:
             return None
 
 
-def process_runs(cache: Cache) -> Iterator[tuple[Path, RunRecord]]:
+def cluster_records(cache: Cache) -> Iterator[tuple[Path, ClusterRecord]]:
     """Yield the folder and record of each of this user's clusters, ordered by name."""
     with suppress(OSError):
-        for folder in sorted(cache.runs.iterdir()):
-            if record := RunRecord.read(folder):
+        for folder in sorted(cache.clusters.iterdir()):
+            if record := ClusterRecord.read(folder):
                 yield folder, record
 
 
-def find_run(cache: Cache, run: str) -> RunRecord:
-    """Return a run's record. Raises NotFoundError with the names that exist."""
-    records = {record.name: record for _, record in process_runs(cache)}
-    if run not in records:
-        raise NotFoundError(f"no run {run!r} of processes is here", hint=f"there are: {', '.join(records) or 'none'}")
-    return records[run]
+def find_cluster(cache: Cache, cluster_name: str) -> ClusterRecord:
+    """Return a cluster's record. Raises NotFoundError with the names that exist."""
+    records = {record.name: record for _, record in cluster_records(cache)}
+    if cluster_name not in records:
+        raise NotFoundError(
+            f"no cluster {cluster_name!r} of processes is here", hint=f"there are: {', '.join(records) or 'none'}"
+        )
+    return records[cluster_name]
 
 
 def start_supervisor(folder: Path, plan: Mapping[str, Any]) -> None:
@@ -121,12 +123,12 @@ def start_supervisor(folder: Path, plan: Mapping[str, Any]) -> None:
         reason = answer.get("error", "it ended")
         lines = (folder / "supervisor.log").read_text(encoding="utf-8", errors="replace").splitlines()[-5:]
         hint = "is the disk full, or a port taken by now? Try again"
-        if "is locked by another run" in reason:
-            hint = "stop the run that uses this store: rmqkit status --list"
+        if "is locked by another cluster" in reason:
+            hint = "stop the cluster that uses this store: rmqkit status --list"
         raise EngineError(f"the supervisor of the processes did not start: {reason}", details=lines, hint=hint)
 
 
-def ask_supervisor(folder: Path, do: str, **more: Any) -> Any:
+def request_supervisor(folder: Path, do: str, **more: Any) -> Any:
     """Send a request to a cluster's supervisor; return its answer. Raises EngineError if it refuses or is gone."""
     what = " ".join([do, *(word for word in more.values() if isinstance(word, str))])
     try:
@@ -172,15 +174,15 @@ def supervisor_answers(folder: Path) -> bool:
 
 def keep_running(folder: Path) -> None:
     """Keep a cluster running until it is taken down, even after its owner has exited."""
-    if record := RunRecord.read(folder):  # first, so that no cluster outlives its owner without a record of that
+    if record := ClusterRecord.read(folder):  # first, so that no cluster outlives its owner without a record of that
         replace(record, kept=True).write(folder)
-    ask_supervisor(folder, "keep")
+    request_supervisor(folder, "keep")
 
 
-def end_run(folder: Path) -> None:
+def end_cluster(folder: Path) -> None:
     """Kill a cluster's processes and remove its folder. Stores in folders that the user named are kept."""
     with suppress(EngineError):
-        ask_supervisor(folder, "end")
+        request_supervisor(folder, "end")
     shutil.rmtree(folder, ignore_errors=True)
 
 
@@ -228,9 +230,10 @@ threads. The kernel counts each stack as 1 MiB, although little of it is used. A
 
 def check_spec(spec: ClusterSpec) -> None:
     """Raise UsageError or NotSupportedError for a specification that needs containers."""
-    if spec.topology is not Topology.POD:
+    if spec.topology is not Topology.LOCAL:
         raise UsageError(
-            f"processes run a test pod; this specification is for {spec.topology}", hint="use ClusterSpec.pod(...)"
+            f"processes run a local cluster; this specification is for {spec.topology}",
+            hint="use ClusterSpec.local(...)",
         )
     for what, asked, reason in (
         ("own_clocks=True", spec.own_clocks, "clocks apart from the machine's come with the image (libfaketime)"),
@@ -302,7 +305,7 @@ def plan_processes(
     if size := rules.store_limit(spec.store):
         for name in spec.brokers():
             disks[name] = {"file": str(folder / f"{name}.disk"), "size": size, "folder": f"{folders[name]}/store"}
-    pid, _, started = Owner.myself().pid.partition("@")
+    pid, _, started = Owner.current().pid.partition("@")
     return {
         "owner": [pid, started],
         "services": services,
@@ -355,38 +358,38 @@ class ProcessBackend(Backend):
         self.cache = cache
         self.javas = tuple(javas)
 
-    def unsupported_reason(self, feature: Feature, run: str = "") -> str:
+    def unsupported_reason(self, feature: Feature, cluster_name: str = "") -> str:
         """Plain processes never have containers. They have their own network, users and disks if root starts them."""
         if feature is Feature.DISKS:
             return isolation_unsupported_reason() or disks_unsupported_reason()
         if feature is Feature.CONTAINERS:
             return "this needs a container, but the cluster runs as plain processes"
-        record = RunRecord.read(self.cache.runs / run)
-        return "its run is gone" if record is None else record.not_isolated
+        record = ClusterRecord.read(self.cache.clusters / cluster_name)
+        return "its cluster is gone" if record is None else record.not_isolated
 
     # ---- one process ------------------------------------------------------------------------------------
 
     def state(self, container_id: str) -> ProcessState:
-        run = RunRecord.read(self._locate(container_id)[0])
-        state = self._ask(container_id, "state")
+        record = ClusterRecord.read(self._locate(container_id)[0])
+        state = self._request(container_id, "state")
         return ProcessState(
             running=state["running"],
             paused=state["paused"],
             exit_code=state["exit_code"],
             oom_killed=False,
             started_at=state["started_at"],
-            labels=run.owner.labels(run.name, kept=run.kept) if run is not None else {},
+            labels=record.owner.labels(record.name, kept=record.kept) if record is not None else {},
             finished_at=state["finished_at"],
         )
 
     def pid(self, container_id: str) -> int:
-        return int(self._ask(container_id, "state")["pid"])
+        return int(self._request(container_id, "state")["pid"])
 
     def kill(self, container_id: str, *, signal: str = "SIGKILL") -> None:
-        self._ask(container_id, "signal", signal=signal)
+        self._request(container_id, "signal", signal=signal)
 
     def start(self, container_id: str) -> None:
-        self._ask(container_id, "start")
+        self._request(container_id, "start")
 
     def pause(self, container_id: str) -> None:
         self.kill(container_id, signal="SIGSTOP")
@@ -406,16 +409,16 @@ class ProcessBackend(Backend):
     def data_of(self, container_id: str) -> Path:
         """Return the folder of a process, with ``store``, ``conf`` and ``logs``, or of a helper. Raises EngineError."""
         folder, service = self._locate(container_id)
-        run = RunRecord.read(folder)
-        if run is not None and service in run.services:
-            return Path(run.services[service])
+        record = ClusterRecord.read(folder)
+        if record is not None and service in record.services:
+            return Path(record.services[service])
         if (helper := folder / HELPERS / service).is_dir():
             return helper
-        raise EngineError(f"there is no process {container_id}", hint="`rmqkit status --list` names runs")
+        raise EngineError(f"there is no process {container_id}", hint="`rmqkit status --list` names clusters")
 
     # ---- helpers beside a cluster ------------------------------------------------------------------------
 
-    def start_helper(self, task: Helper, script: str, *, beside: str, network: str) -> str:
+    def start_helper(self, task: HelperSpec, script: str, *, beside: str, network: str) -> str:
         """Start the script as root on the cluster's own network, or on an empty one; return its id.
 
         Its parent is the cluster's supervisor, so the helper outlives this process, but not the cluster.
@@ -424,7 +427,7 @@ class ProcessBackend(Backend):
         name = f"helper-{secrets.token_hex(4)}"
         data = folder / HELPERS / name
         data.mkdir(parents=True)
-        (data / CREATOR).write_text(f"{Owner.myself().creator}\n{task.what}", encoding="utf-8")
+        (data / CREATOR).write_text(f"{Owner.current().creator}\n{task.what}", encoding="utf-8")
         plan = {
             "argv": [*(["unshare", "--net", "--"] if network == "none" else []), "sh", "-c", script],
             "env": {"PATH": os.environ.get("PATH", os.defpath)},
@@ -432,38 +435,40 @@ class ProcessBackend(Backend):
             "console": str(data / CONSOLE),
             "limits": {},
         }
-        ask_supervisor(folder, "add", service=name, plan=plan)
+        request_supervisor(folder, "add", service=name, plan=plan)
         return f"{folder.name}/{name}"
 
-    def helpers(self, run: str) -> set[str]:
-        """Return the helpers of a run that were not removed yet, including those that have exited."""
-        folder = self.cache.runs / run / HELPERS
-        return {f"{run}/{path.name}" for path in folder.iterdir()} if folder.is_dir() else set()
+    def helpers(self, cluster_name: str) -> set[str]:
+        """Return the helpers of a cluster that were not removed yet, including those that have exited."""
+        folder = self.cache.clusters / cluster_name / HELPERS
+        return {f"{cluster_name}/{path.name}" for path in folder.iterdir()} if folder.is_dir() else set()
 
-    def orphaned_helpers(self, run: str) -> dict[str, str]:
+    def orphaned_helpers(self, cluster_name: str) -> dict[str, str]:
         orphans = {}
-        for helper in self.helpers(run):
+        for helper in self.helpers(cluster_name):
             with suppress(FileNotFoundError):  # its creator is just starting or removing it
-                text = (self.cache.runs / run / HELPERS / Path(helper).name / CREATOR).read_text(encoding="utf-8")
+                text = (self.cache.clusters / cluster_name / HELPERS / Path(helper).name / CREATOR).read_text(
+                    encoding="utf-8"
+                )
                 creator, _, purpose = text.partition("\n")
                 if creator and not Owner.of_creator(creator).alive:
                     orphans[helper] = purpose
         return orphans
 
-    def network_is_up(self, run: str, network: str) -> bool:  # noqa: ARG002
-        return supervisor_answers(self.cache.runs / run)
+    def network_is_up(self, cluster_name: str, network: str) -> bool:  # noqa: ARG002
+        return supervisor_answers(self.cache.clusters / cluster_name)
 
     def remove_helper(self, container_id: str) -> None:
         folder, service = self._locate(container_id)
         with signals_deferred():
             with suppress(EngineError):
-                ask_supervisor(folder, "remove", service=service)
+                request_supervisor(folder, "remove", service=service)
             shutil.rmtree(folder / HELPERS / service, ignore_errors=True)
 
     def stop_disks(self, container_ids: Sequence[str], *, flush_config: bool) -> None:
         folder, _ = self._locate(container_ids[0])
         services = [self._locate(container)[1] for container in container_ids]
-        ask_supervisor(folder, "stop-disks", services=services, flush_config=flush_config)
+        request_supervisor(folder, "stop-disks", services=services, flush_config=flush_config)
 
     def missing_tool(self, tool: str, info: BuildInfo | None) -> tuple[str, str]:  # noqa: ARG002
         if shutil.which(tool):
@@ -473,7 +478,7 @@ class ProcessBackend(Backend):
 
     def pack_store(self, container_id: str, script: str, *, output: IO[bytes]) -> list[str] | None:
         # A disk of the broker's own is only mounted where the supervisor sees it.
-        root = f"/proc/{self._ask(container_id, 'state')['supervisor']}/root"
+        root = f"/proc/{self._request(container_id, 'state')['supervisor']}/root"
         store = shlex.quote(f"{root}{self.data_of(container_id)}/store")
         command = ["sh", "-c", script.format(store=store)]
         result = subprocess.run(
@@ -487,15 +492,15 @@ class ProcessBackend(Backend):
                 with path.open("rb") as source:
                     yield path.name, source
 
-    def exposure_warning(self, run: str) -> str:
+    def exposure_warning(self, cluster_name: str) -> str:
         """Return a warning unless the cluster is isolated.
 
         Brokers before 5.0, and the port for replication in every version, listen on all addresses.
         """
-        record = RunRecord.read(self.cache.runs / run)
+        record = ClusterRecord.read(self.cache.clusters / cluster_name)
         if record is None or not record.not_isolated:
             return ""
-        version = run_info(record).rocketmq_version
+        version = record_build_info(record).rocketmq_version
         exposed = "the ports on which brokers replicate" if has_bind_address(version) else "it"
         if PROXY_SERVICE in record.services:
             exposed += " and its proxy"
@@ -505,17 +510,17 @@ class ProcessBackend(Backend):
         )
 
     def _locate(self, container_id: str) -> tuple[Path, str]:
-        run, _, service = container_id.partition("/")
-        return self.cache.runs / run, service
+        cluster_name, _, service = container_id.partition("/")
+        return self.cache.clusters / cluster_name, service
 
-    def _ask(self, container_id: str, do: str, **more: str) -> Any:
+    def _request(self, container_id: str, do: str, **more: str) -> Any:
         folder, service = self._locate(container_id)
-        return ask_supervisor(folder, do, service=service, **more)
+        return request_supervisor(folder, do, service=service, **more)
 
     # ---- clusters ----------------------------------------------------------------------------------------
 
     @contextmanager
-    def running(self, spec: ClusterSpec, *, run: str, keep: bool = False) -> Iterator[Mapping[str, str]]:
+    def running(self, spec: ClusterSpec, *, cluster_name: str, keep: bool = False) -> Iterator[Mapping[str, str]]:
         """Start the processes.
 
         Raises DistributionError (not built), JavaError, PortInUseError or UsageError before anything is started.
@@ -532,10 +537,10 @@ class ProcessBackend(Backend):
                 f"store={spec.store!r}: plain processes cannot have disks of their own here: {no_disks}",
                 hint="use Docker (--backend docker), or store='volume'",
             )
-        folder = self.cache.runs / run
-        record = RunRecord(
-            name=run,
-            owner=Owner.myself(),
+        folder = self.cache.clusters / cluster_name
+        record = ClusterRecord(
+            name=cluster_name,
+            owner=Owner.current(),
             kept=False,
             spec_json=spec.to_json(),
             version=spec.version,
@@ -547,7 +552,7 @@ class ProcessBackend(Backend):
         kept = False
         try:
             with disk_errors(folder):
-                self.cache.runs.mkdir(parents=True, exist_ok=True)
+                self.cache.clusters.mkdir(parents=True, exist_ok=True)
                 folder.mkdir(mode=0o700)
                 # Written first, so that the folder has an owner even if this process is killed now.
                 record.write(folder)
@@ -557,25 +562,25 @@ class ProcessBackend(Backend):
                     start_supervisor(folder, plan)
             for service in record.services:
                 if service != PROXY_SERVICE:
-                    ask_supervisor(folder, "start", service=service)
-            yield {service: f"{run}/{service}" for service in record.services}
+                    request_supervisor(folder, "start", service=service)
+            yield {service: f"{cluster_name}/{service}" for service in record.services}
             if keep:
                 keep_running(folder)
                 kept = True
         finally:
             if not kept:
                 with signals_deferred():
-                    end_run(folder)
+                    end_cluster(folder)
 
-    def find(self, run: str) -> tuple[ClusterSpec, Mapping[str, str]]:
-        record = find_run(self.cache, run)
-        return ClusterSpec.from_json(record.spec_json), {name: f"{run}/{name}" for name in record.services}
+    def find(self, cluster_name: str) -> tuple[ClusterSpec, Mapping[str, str]]:
+        record = find_cluster(self.cache, cluster_name)
+        return ClusterSpec.from_json(record.spec_json), {name: f"{cluster_name}/{name}" for name in record.services}
 
-    def runs(self) -> list[OwnedRun]:
-        return [OwnedRun(run.name, run.owner, run.kept) for _, run in process_runs(self.cache)]
+    def owned_clusters(self) -> list[OwnedCluster]:
+        return [OwnedCluster(record.name, record.owner, record.kept) for _, record in cluster_records(self.cache)]
 
-    def remove_run(self, run: str) -> None:
-        end_run(self.cache.runs / find_run(self.cache, run).name)
+    def remove_cluster(self, cluster_name: str) -> None:
+        end_cluster(self.cache.clusters / find_cluster(self.cache, cluster_name).name)
 
     def remove_stale(self, *, kept: bool = False) -> list[str]:
         """Remove temporary files and clusters whose owner or supervisor was killed; return the names of the clusters.
@@ -584,13 +589,13 @@ class ProcessBackend(Backend):
         removed, because this machine cannot check whether they run.
         """
         removed = []
-        for folder, run in process_runs(self.cache):
-            same_machine = run.owner.host == machine_id() or run.owner.before_reboot
-            gone = kept if run.kept else not run.owner.alive or run.owner.before_reboot
+        for folder, record in cluster_records(self.cache):
+            same_machine = record.owner.host == machine_id() or record.owner.before_reboot
+            gone = kept if record.kept else not record.owner.alive or record.owner.before_reboot
             # If the owner has just exited, the supervisor still runs and is about to remove the cluster itself.
             if same_machine and gone and not supervisor_answers(folder):
-                end_run(folder)
-                removed.append(run.name)
+                end_cluster(folder)
+                removed.append(record.name)
         remove_stale_files()
         return removed
 
@@ -605,10 +610,10 @@ class ProcessBackend(Backend):
             request, cache=self.cache, javas=self.javas, on_line=on_line, only_if_missing=only_if_missing
         ).info
 
-    def build_info(self, version: str, *, image: str | None = None, run: str = "") -> BuildInfo:  # noqa: ARG002
+    def build_info(self, version: str, *, image: str | None = None, cluster_name: str = "") -> BuildInfo:  # noqa: ARG002
         """Return what a distribution was built from, and the version of the Java that runs it."""
-        if run:
-            return run_info(find_run(self.cache, run))
+        if cluster_name:
+            return record_build_info(find_cluster(self.cache, cluster_name))
         distribution = find_distribution(self.cache, version)
         return _with_java(distribution.info, self.java_for(distribution).version)
 
@@ -619,9 +624,9 @@ class ProcessBackend(Backend):
         return pick_java(self.javas, needed)
 
 
-def run_info(run: RunRecord) -> BuildInfo:
-    """Return what a run's distribution was built from, and the version of the Java that runs it."""
-    return _with_java(BuildInfo.parse((Path(run.distribution) / INFO).read_bytes()), run.java_version)
+def record_build_info(record: ClusterRecord) -> BuildInfo:
+    """Return what a cluster's distribution was built from, and the version of the Java that runs it."""
+    return _with_java(BuildInfo.parse((Path(record.distribution) / INFO).read_bytes()), record.java_version)
 
 
 def _with_java(info: BuildInfo, java_version: str) -> BuildInfo:

@@ -405,7 +405,7 @@ def take_locks(locks: Sequence[Mapping[str, Any]]) -> Iterator[int]:
         try:
             fcntl.flock(descriptor, kind | fcntl.LOCK_NB)
         except BlockingIOError as error:
-            raise BlockingIOError(f"{lock['what']} is locked by another run") from error
+            raise BlockingIOError(f"{lock['what']} is locked by another cluster") from error
         yield descriptor
 
 
@@ -419,7 +419,7 @@ def serve(folder: Path) -> int:
     plan = json.load(sys.stdin)
     try:
         locks = list(take_locks(plan["locks"]))
-        # Write configurations only with the locks held: a store that the user named may be in use by another run.
+        # Write configurations only with the locks held: a store that the user named may be in use by another cluster.
         for service in plan["services"].values():
             for path, text in service.get("files", {}).items():
                 with _open_no_follow(path, os.O_TRUNC) as file:

@@ -9,10 +9,10 @@ import pytest
 
 from rmqkit.artifacts.locate import (
     ADVICE,
-    Fate,
     LocationReport,
-    LogPlace,
+    LogEntryLocation,
     MessageLocation,
+    MessageState,
     ReplicaView,
     SendInfo,
     classify,
@@ -22,27 +22,29 @@ from rmqkit.artifacts.locate import (
 from rmqkit.checks import judge, lost_ids
 from rmqkit.history import History, Outcome, RangeRecord, ReadRecord, ReceiveRecord, SendRecord
 
-ENTRY = LogPlace(index=7, term=2, position=900, queue=1, offset=3, committed=True, dispatched=True)
+ENTRY = LogEntryLocation(index=7, term=2, position=900, queue=1, offset=3, committed=True, dispatched=True)
 UNCOMMITTED = replace(ENTRY, committed=False, dispatched=False)
 UNSURE = replace(ENTRY, committed=None, dispatched=False)
 UNDISPATCHED = replace(ENTRY, dispatched=False)
 
 
-def has(entry: LogPlace = ENTRY, *, served: bool | None = True, leads: bool = False) -> ReplicaView:
-    return ReplicaView("?", (entry,), served=served, keyed=served, leads=leads, extent="entries 0 to 9 of term 2")
+def has(entry: LogEntryLocation = ENTRY, *, served: bool | None = True, leads: bool = False) -> ReplicaView:
+    return ReplicaView(
+        "?", (entry,), served=served, found_by_key=served, leads=leads, extent="entries 0 to 9 of term 2"
+    )
 
 
 def lacks(*, served: bool | None = False, leads: bool = False, trimmed: bool = False) -> ReplicaView:
     return ReplicaView(
-        "?", served=served, keyed=served, leads=leads, trimmed=trimmed, extent="entries 0 to 4 of term 2"
+        "?", served=served, found_by_key=served, leads=leads, trimmed=trimmed, extent="entries 0 to 4 of term 2"
     )
 
 
 DOWN_WITH = has(UNSURE, served=None)
 DOWN_WITHOUT = lacks(served=None)
-GONE = ReplicaView("?", unread="the cluster is attached to", unasked="refused")
-ONLY_ASKED_HAS = ReplicaView("?", unread="the cluster is attached to", served=True, keyed=True)
-ONLY_ASKED_LACKS = ReplicaView("?", unread="the cluster is attached to", served=False, keyed=False)
+GONE = ReplicaView("?", read_error="the cluster is attached to", query_error="refused")
+ONLY_ASKED_HAS = ReplicaView("?", read_error="the cluster is attached to", served=True, found_by_key=True)
+ONLY_ASKED_LACKS = ReplicaView("?", read_error="the cluster is attached to", served=False, found_by_key=False)
 
 
 def named(views: list[ReplicaView]) -> list[ReplicaView]:
@@ -52,40 +54,50 @@ def named(views: list[ReplicaView]) -> list[ReplicaView]:
 @pytest.mark.parametrize(
     ("views", "kind", "peers", "why"),
     [
-        ([lacks(), lacks(), lacks()], Fate.DATA_LOSS, (), "no replica's log has it"),
-        ([has(), lacks(), lacks()], Fate.DATA_LOSS, (), "only n0 still has it"),
-        ([DOWN_WITH, lacks(), lacks()], Fate.DATA_LOSS, (), "only n0 still has it"),
-        ([lacks(), lacks(), GONE], Fate.DATA_LOSS, (), "n2 could not be read, and cannot make a majority"),
-        ([has(UNCOMMITTED), has(UNCOMMITTED), lacks()], Fate.LOST_ON, ("n2",), "n0, n1 have it"),
-        ([has(UNCOMMITTED, served=False)] * 3, Fate.DATA_LOSS, (), "not committed"),
-        ([has(), has(), lacks()], Fate.LOST_ON, ("n2",), "n0, n1 have it, n2 not"),
-        ([has(), has(), lacks(leads=True)], Fate.LOST_ON, ("n2",), "n2 leads, so consumers do not get it"),
-        ([has(), has(), DOWN_WITHOUT], Fate.LOST_ON, ("n2",), "n2 not"),
-        ([has(), lacks(), GONE], Fate.UNDECIDED, ("n2",), "n2 neither answered nor could be read"),
-        ([lacks(), GONE, GONE], Fate.UNDECIDED, ("n1", "n2"), "may have it"),
-        ([GONE, GONE, GONE], Fate.UNDECIDED, ("n0", "n1", "n2"), "may have it"),
-        ([DOWN_WITH, DOWN_WITH, DOWN_WITH], Fate.UNDECIDED, ("n0", "n1", "n2"), "not known to be committed"),
-        ([has(UNDISPATCHED, served=False, leads=True), has(), has()], Fate.NOT_DISPATCHED, ("n0",), "asks the leader"),
+        ([lacks(), lacks(), lacks()], MessageState.DATA_LOSS, (), "no replica's log has it"),
+        ([has(), lacks(), lacks()], MessageState.DATA_LOSS, (), "only n0 still has it"),
+        ([DOWN_WITH, lacks(), lacks()], MessageState.DATA_LOSS, (), "only n0 still has it"),
+        ([lacks(), lacks(), GONE], MessageState.DATA_LOSS, (), "n2 could not be read, and cannot make a majority"),
+        ([has(UNCOMMITTED), has(UNCOMMITTED), lacks()], MessageState.LOST_ON, ("n2",), "n0, n1 have it"),
+        ([has(UNCOMMITTED, served=False)] * 3, MessageState.DATA_LOSS, (), "not committed"),
+        ([has(), has(), lacks()], MessageState.LOST_ON, ("n2",), "n0, n1 have it, n2 not"),
+        ([has(), has(), lacks(leads=True)], MessageState.LOST_ON, ("n2",), "n2 leads, so consumers do not get it"),
+        ([has(), has(), DOWN_WITHOUT], MessageState.LOST_ON, ("n2",), "n2 not"),
+        ([has(), lacks(), GONE], MessageState.UNDECIDED, ("n2",), "n2 neither answered nor could be read"),
+        ([lacks(), GONE, GONE], MessageState.UNDECIDED, ("n1", "n2"), "may have it"),
+        ([GONE, GONE, GONE], MessageState.UNDECIDED, ("n0", "n1", "n2"), "may have it"),
+        ([DOWN_WITH, DOWN_WITH, DOWN_WITH], MessageState.UNDECIDED, ("n0", "n1", "n2"), "not known to be committed"),
+        (
+            [has(UNDISPATCHED, served=False, leads=True), has(), has()],
+            MessageState.NOT_DISPATCHED,
+            ("n0",),
+            "asks the leader",
+        ),
         (
             [has(leads=True), has(UNDISPATCHED, served=False), has()],
-            Fate.NOT_DISPATCHED,
+            MessageState.NOT_DISPATCHED,
             ("n1",),
             "only miss it if one of them",
         ),
-        ([has(ENTRY, served=False, leads=True), has(), has()], Fate.NOT_DISPATCHED, ("n0",), "would not deliver it"),
-        ([lacks(trimmed=True)] * 3, Fate.TRIMMED, ("n0", "n1", "n2"), "the queue starts after it"),
-        ([has(), has(), lacks(trimmed=True)], Fate.TRIMMED, ("n2",), "deleted by retention"),
-        ([lacks(trimmed=True), lacks(), lacks()], Fate.DATA_LOSS, (), "no replica's log has it"),
-        ([has(), has(), has()], Fate.PRESENT, (), "would deliver it"),
-        ([has(), has(), GONE], Fate.PRESENT, (), "every replica that could be asked"),
-        ([ONLY_ASKED_HAS] * 3, Fate.PRESENT, (), "would deliver it"),
-        ([ONLY_ASKED_LACKS] * 3, Fate.UNDECIDED, ("n0", "n1", "n2"), "may have it"),
-        ([has()], Fate.PRESENT, (), ""),
-        ([lacks()], Fate.DATA_LOSS, (), "no majority of 1 replicas"),
+        (
+            [has(ENTRY, served=False, leads=True), has(), has()],
+            MessageState.NOT_DISPATCHED,
+            ("n0",),
+            "would not deliver it",
+        ),
+        ([lacks(trimmed=True)] * 3, MessageState.TRIMMED, ("n0", "n1", "n2"), "the queue starts after it"),
+        ([has(), has(), lacks(trimmed=True)], MessageState.TRIMMED, ("n2",), "deleted by retention"),
+        ([lacks(trimmed=True), lacks(), lacks()], MessageState.DATA_LOSS, (), "no replica's log has it"),
+        ([has(), has(), has()], MessageState.PRESENT, (), "would deliver it"),
+        ([has(), has(), GONE], MessageState.PRESENT, (), "every replica that could be asked"),
+        ([ONLY_ASKED_HAS] * 3, MessageState.PRESENT, (), "would deliver it"),
+        ([ONLY_ASKED_LACKS] * 3, MessageState.UNDECIDED, ("n0", "n1", "n2"), "may have it"),
+        ([has()], MessageState.PRESENT, (), ""),
+        ([lacks()], MessageState.DATA_LOSS, (), "no majority of 1 replicas"),
     ],
 )
 def test_each_pattern_of_evidence_has_its_kind(
-    views: list[ReplicaView], kind: Fate, peers: tuple[str, ...], why: str
+    views: list[ReplicaView], kind: MessageState, peers: tuple[str, ...], why: str
 ) -> None:
     place = classify("m", named(views))
     assert (place.kind, place.peers) == (kind, peers), place.why
@@ -94,10 +106,10 @@ def test_each_pattern_of_evidence_has_its_kind(
 
 def test_a_deliverable_message_not_received_was_missed_by_the_consumer() -> None:
     views = named([has(), has(), has()])
-    assert classify("m", views, was_received=False).kind is Fate.CONSUMER_MISSED
-    assert classify("m", views, was_received=True).kind is Fate.PRESENT
-    assert classify("m", views, was_received=None).kind is Fate.PRESENT
-    assert classify("m", named([lacks()] * 3), was_received=False).kind is Fate.DATA_LOSS
+    assert classify("m", views, was_received=False).kind is MessageState.CONSUMER_MISSED
+    assert classify("m", views, was_received=True).kind is MessageState.PRESENT
+    assert classify("m", views, was_received=None).kind is MessageState.PRESENT
+    assert classify("m", named([lacks()] * 3), was_received=False).kind is MessageState.DATA_LOSS
 
 
 def places() -> LocationReport:
@@ -132,17 +144,17 @@ def test_the_text_explains_location_and_advice() -> None:
         f"    n0 (leads): {everything}",
         f"    n1: {everything}",
         "    n2: not in its log (entries 0 to 4 of term 2); a pull does not return it; not found by its key",
-        f"  What to do: {ADVICE[Fate.LOST_ON]}",
+        f"  What to do: {ADVICE[MessageState.LOST_ON]}",
         "3 more were not looked for",
     ]
 
 
 def test_messages_without_an_answer_are_counted() -> None:
-    unasked = replace(has(), served=None, keyed=None, unasked="not asked")
+    unasked = replace(has(), served=None, found_by_key=None, query_error="not asked")
     report = LocationReport(
         tuple(classify(f"m{n}", named(views)) for n, views in enumerate(([has()] * 3, [unasked] * 3)))
     )
-    assert (report.of(Fate.PRESENT), report.as_dict()["unanswered"]) == (("m0", "m1"), 1)
+    assert (report.of(MessageState.PRESENT), report.as_dict()["unanswered"]) == (("m0", "m1"), 1)
     assert report.lines()[-1] == "For 1 no broker was asked, or none answered: only store files can show where they are"
     assert sum(line.endswith("; no answer (not asked)") for line in report.lines()) == 3
 
@@ -157,7 +169,7 @@ def test_the_json_contains_all_details() -> None:
 
 
 def test_every_kind_has_its_advice() -> None:
-    for kind in Fate:
+    for kind in MessageState:
         place = MessageLocation("m", kind, ("n1",), "so", None, ())
         assert "What to do: " in str(LocationReport((place,)))
 
@@ -217,9 +229,9 @@ def test_all_lost_ids_are_returned() -> None:
     for replica, count in (("n0", 40), ("n1", 15), ("n2", 0)):
         for number in range(count):
             run.add_read(ReadRecord(replica, f"r-{number}", "T", 0, number))
-        run.reader_done(replica, reached_end=replica != "n2")
+        run.add_read_end(replica, reached_end=replica != "n2")
     assert lost_ids(run) == tuple(sorted(f"r-{number}" for number in range(15, 40)))
-    run.consumer_done("g", drained=True)
+    run.add_consumer_end("g", drained=True)
     for number in range(1, 40):
         run.add_receive(ReceiveRecord("g/0", f"r-{number}", "T", 0, number, number))
     assert lost_ids(run) == tuple(sorted([*(f"r-{number}" for number in range(15, 40)), "r-0"]))
@@ -236,7 +248,7 @@ def history_with_trimmed_messages(lost: str, *, trimmed: int) -> History:
                 run.add_read(ReadRecord(replica, f"r-{number}", "T", 0, number))
     for replica, first in (("n0", 0), ("n1", trimmed)):
         run.add_range(RangeRecord(replica, "T", 0, first, trimmed + 20, 9))
-        run.reader_done(replica, reached_end=True)
+        run.add_read_end(replica, reached_end=True)
     return run
 
 
@@ -259,7 +271,7 @@ def test_delayed_messages_not_due_yet_are_not_lost(read_s: int, lost: tuple[str,
         SendRecord("late", "T", 10 * second, 11 * second, Outcome.ACKNOWLEDGED, 4, 0, "a:1", "", delay_ms=5000)
     )
     run.add_range(RangeRecord("n0", "T", 0, 0, 0, read_s * second))
-    run.reader_done("n0", reached_end=True)
-    run.consumer_done("g", drained=True, at_ns=read_s * second)
+    run.add_read_end("n0", reached_end=True)
+    run.add_consumer_end("g", drained=True, at_ns=read_s * second)
     assert lost_ids(run) == lost
     assert count_lost(run) == 2 * len(lost)

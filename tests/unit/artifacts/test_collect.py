@@ -24,10 +24,10 @@ from rmqkit.cluster.backends.docker import DockerBackend
 from rmqkit.errors import EngineError
 from rmqkit.faults import Kill, Schedule, Step
 from rmqkit.spec.spec import AclSpec, ClusterSpec
-from rmqkit.transport.connect import OPEN
+from rmqkit.transport.connect import NO_SECURITY
 from rmqkit.waiting import Pending, wait_until
 
-SPEC = ClusterSpec.pod(base_port=20000, name="t")
+SPEC = ClusterSpec.local(base_port=20000, name="t")
 SCHEDULE = Schedule((Step(Kill()),), seed=7)
 
 
@@ -53,7 +53,7 @@ class Cluster:
         self.asked = threading.Semaphore(0)
         self.error: Exception | None = None
         self.members, self.nameservers = self, ("127.0.0.1:1",)
-        self.access = OPEN
+        self.access = NO_SECURITY
         self.spec: ClusterSpec | None = SPEC
         self.services = ("n0", "namesrv0", "net")
         self.archives = {"n0": tar_chunks(**{"broker.log": b"b", "gc-1.log.0.current": b"g", "stats.log": b"s"})}
@@ -86,7 +86,9 @@ class Cluster:
 @pytest.fixture
 def cluster(monkeypatch: pytest.MonkeyPatch) -> Any:
     found = Cluster()
-    monkeypatch.setattr("rmqkit.artifacts.collect.ask", lambda _pool, members, _nameservers, metrics: members.status())
+    monkeypatch.setattr(
+        "rmqkit.artifacts.collect.fetch_status", lambda _pool, members, _nameservers, metrics: members.status()
+    )
     return found
 
 

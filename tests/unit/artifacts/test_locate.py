@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 from store_builder import StoreBuilder
 
-from rmqkit.artifacts.locate import Fate, LocationReport, ReplicaQuery, SendInfo, locate
+from rmqkit.artifacts.locate import LocationReport, MessageState, ReplicaQuery, SendInfo, locate
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.peers import Members, Peer
 from rmqkit.cluster.status import ClusterStatus, GroupStatus, PeerStatus
@@ -45,10 +45,14 @@ def test_a_message_in_no_log_is_lost(silent_cluster: Cluster, tmp_path: Path) ->
     folders = stores(tmp_path, build_store(5), build_store(5), build_store(3))
     places = locate(silent_cluster, ["m2", "m4", "m7"], history(9), stores=folders)
     locations = {place.message_id: (place.kind, place.peers) for place in places.places}
-    assert locations == {"m2": (Fate.PRESENT, ()), "m4": (Fate.LOST_ON, ("n2",)), "m7": (Fate.DATA_LOSS, ())}
+    assert locations == {
+        "m2": (MessageState.PRESENT, ()),
+        "m4": (MessageState.LOST_ON, ("n2",)),
+        "m7": (MessageState.DATA_LOSS, ()),
+    }
     (entry,) = places.places[0].views[0].log
     assert (entry.index, entry.term, entry.offset, entry.committed, entry.dispatched) == (2, 1, 2, True, True)
-    assert all("127.0.0.1:1" in view.unasked for view in places.places[0].views)
+    assert all("127.0.0.1:1" in view.query_error for view in places.places[0].views)
 
 
 def test_a_message_on_a_single_replica_is_lost_and_its_replica_named(silent_cluster: Cluster, tmp_path: Path) -> None:
@@ -56,7 +60,10 @@ def test_a_message_on_a_single_replica_is_lost_and_its_replica_named(silent_clus
         silent_cluster, ["m4"], history(9), stores=stores(tmp_path, build_store(3), build_store(5), build_store(3))
     )
     (place,) = places.places
-    assert (place.kind, place.why) == (Fate.DATA_LOSS, "only n1 still has it: no majority of 3 replicas keeps it")
+    assert (place.kind, place.why) == (
+        MessageState.DATA_LOSS,
+        "only n1 still has it: no majority of 3 replicas keeps it",
+    )
 
 
 def test_a_committed_message_without_a_consume_queue_entry_was_not_dispatched(
@@ -64,7 +71,7 @@ def test_a_committed_message_without_a_consume_queue_entry_was_not_dispatched(
 ) -> None:
     folders = stores(tmp_path, build_store(5), build_store(5, dispatched=False), build_store(5))
     (place,) = locate(silent_cluster, ["m4"], history(9), stores=folders).places
-    assert (place.kind, place.peers) == (Fate.NOT_DISPATCHED, ("n1",))
+    assert (place.kind, place.peers) == (MessageState.NOT_DISPATCHED, ("n1",))
 
 
 def test_messages_after_the_last_checkpoint_are_undecided(silent_cluster: Cluster, tmp_path: Path) -> None:
@@ -72,7 +79,7 @@ def test_messages_after_the_last_checkpoint_are_undecided(silent_cluster: Cluste
     for log in logs:
         log.states["checkpoint"] = "endIndex=3\ncommittedIndex=3\n"
     (place,) = locate(silent_cluster, ["m4"], history(9), stores=stores(tmp_path, *logs)).places
-    assert (place.kind, place.peers) == (Fate.UNDECIDED, ("n0", "n1", "n2"))
+    assert (place.kind, place.peers) == (MessageState.UNDECIDED, ("n0", "n1", "n2"))
 
 
 def test_a_truncated_log_is_no_proof_of_loss(silent_cluster: Cluster, tmp_path: Path) -> None:
@@ -81,15 +88,15 @@ def test_a_truncated_log_is_no_proof_of_loss(silent_cluster: Cluster, tmp_path: 
     places = locate(
         silent_cluster, ["m1", "m4"], history(9), stores=stores(tmp_path, damaged, build_store(5), build_store(3))
     )
-    assert [place.kind for place in places.places] == [Fate.PRESENT, Fate.UNDECIDED]
-    assert "they are damaged" in places.places[1].views[0].unread
+    assert [place.kind for place in places.places] == [MessageState.PRESENT, MessageState.UNDECIDED]
+    assert "they are damaged" in places.places[1].views[0].read_error
 
 
 def test_unread_replicas_may_have_the_message(silent_cluster: Cluster, tmp_path: Path) -> None:
     folders = {**stores(tmp_path, build_store(5)), "n2": tmp_path / "nowhere"}
     places = locate(silent_cluster, ["m4", "m7"], history(9), stores=folders)
-    assert [(place.kind, place.peers) for place in places.places] == [(Fate.UNDECIDED, ("n1", "n2"))] * 2
-    unread = [view.unread for view in places.places[0].views]
+    assert [(place.kind, place.peers) for place in places.places] == [(MessageState.UNDECIDED, ("n1", "n2"))] * 2
+    unread = [view.read_error for view in places.places[0].views]
     assert unread[0] == ""
     assert "only known by its NameServer" in unread[1]
     assert "holds no log" in unread[2]
@@ -109,7 +116,7 @@ def test_received_messages_are_searched_at_their_offset(
         silent_cluster, ["gone"], record, stores=stores(tmp_path, build_store(5), build_store(5), build_store(5))
     ).places
     assert asked == [SendInfo("", "T", 3, 7)] * 3
-    assert (place.kind, place.send) == (Fate.DATA_LOSS, SendInfo("unknown", "T", -1, -1, "a:1", "no answer"))
+    assert (place.kind, place.send) == (MessageState.DATA_LOSS, SendInfo("unknown", "T", -1, -1, "a:1", "no answer"))
 
 
 def test_a_scheduled_message_is_not_deliverable_yet(silent_cluster: Cluster, tmp_path: Path) -> None:
@@ -118,11 +125,11 @@ def test_a_scheduled_message_is_not_deliverable_yet(silent_cluster: Cluster, tmp
     record.add_send(SendRecord("m2", "T", 0, 1, Outcome.ACKNOWLEDGED, 0, 2, "a:1", "", delay_ms=1000))
     folders = stores(tmp_path, *(build_store(5, topic="SCHEDULE_TOPIC_XXXX") for _ in range(3)))
     (place,) = locate(silent_cluster, ["m2"], record, stores=folders).places
-    assert (place.kind, place.peers) == (Fate.NOT_DISPATCHED, ("n0", "n1", "n2"))
+    assert (place.kind, place.peers) == (MessageState.NOT_DISPATCHED, ("n0", "n1", "n2"))
     assert place.send == SendInfo("acknowledged", "T", -1, -1, "a:1")
     assert "in SCHEDULE_TOPIC_XXXX, and not in its own topic" in str(LocationReport((place,)))
     folders = stores(tmp_path / "due", *(build_store(5) for _ in range(3)))
-    assert locate(silent_cluster, ["m2"], record, stores=folders).places[0].kind is Fate.PRESENT
+    assert locate(silent_cluster, ["m2"], record, stores=folders).places[0].kind is MessageState.PRESENT
 
 
 def test_an_id_in_two_topics_counts_as_two_messages(silent_cluster: Cluster, tmp_path: Path) -> None:
@@ -132,10 +139,10 @@ def test_an_id_in_two_topics_counts_as_two_messages(silent_cluster: Cluster, tmp
     folders = stores(tmp_path, *(build_store(5) for _ in range(3)))
     places = locate(silent_cluster, ["m2"], record, stores=folders).places
     assert [(place.send.topic, place.kind) for place in places if place.send] == [
-        ("T", Fate.PRESENT),
-        ("U", Fate.DATA_LOSS),
+        ("T", MessageState.PRESENT),
+        ("U", MessageState.DATA_LOSS),
     ]
-    for topic, kind in (("T", Fate.PRESENT), ("U", Fate.DATA_LOSS)):
+    for topic, kind in (("T", MessageState.PRESENT), ("U", MessageState.DATA_LOSS)):
         (place,) = locate(silent_cluster, ["m2"], record, stores=folders, topic=topic).places
         assert place.kind is kind
         (place,) = locate(silent_cluster, ["m2"], stores=folders, topic=topic).places
@@ -155,11 +162,11 @@ def test_only_the_first_ids_are_looked_up_at_the_brokers(
     ids = [f"m{number}" for number in range(400)]
     places = locate(silent_cluster, [*ids, *ids], history(400), stores=folders, limit=2)
     assert asked == ["m0"] * 3 + ["m1"] * 3
-    assert places.of(Fate.PRESENT) == tuple(ids[:280])
-    assert places.of(Fate.LOST_ON) == tuple(ids[280:300])
-    assert places.of(Fate.DATA_LOSS) == tuple(ids[300:])
+    assert places.of(MessageState.PRESENT) == tuple(ids[:280])
+    assert places.of(MessageState.LOST_ON) == tuple(ids[280:300])
+    assert places.of(MessageState.DATA_LOSS) == tuple(ids[300:])
     assert (places.unanswered, places.left_out) == (398, 0)
-    assert [place.views[0].unasked for place in places.places[1:3]] == [
+    assert [place.views[0].query_error for place in places.places[1:3]] == [
         "",
         "not asked: that is done for the first 2 messages",
     ]
@@ -183,5 +190,5 @@ def test_a_log_shortened_by_retention_is_no_proof_of_loss(silent_cluster: Cluste
     for log in logs:
         log.append(3)
     places = locate(silent_cluster, ["m2", "m8"], history(9), stores=stores(tmp_path, *logs)).places
-    assert [place.kind for place in places] == [Fate.UNDECIDED, Fate.PRESENT]
-    assert "the oldest were deleted" in places[0].views[0].unread
+    assert [place.kind for place in places] == [MessageState.UNDECIDED, MessageState.PRESENT]
+    assert "the oldest were deleted" in places[0].views[0].read_error

@@ -40,13 +40,13 @@ class Run:
         """Return the run as a history."""
         history = History()
         history.add_run_prefix(PREFIX)
-        history.faults += self.faults
+        history.fault_events += self.faults
         for send in self.sends:
             history.add_send(send)
         for read in self.reads:
             history.add_read(read)
         for replica, reached_end in self.readers.items():
-            history.reader_done(replica, reached_end=reached_end)
+            history.add_read_end(replica, reached_end=reached_end)
         for receive in self.receives:
             history.add_receive(receive)
         for queue_range in self.ranges:
@@ -54,7 +54,7 @@ class Run:
         for offset in self.offsets:
             history.add_offset(offset)
         for group in self.drained:
-            history.consumer_done(group, drained=True)
+            history.add_consumer_end(group, drained=True)
         return history
 
     def plus(self, *records: SendRecord | ReadRecord | ReceiveRecord | RangeRecord | OffsetRecord | Event) -> Run:

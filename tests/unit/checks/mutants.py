@@ -237,7 +237,7 @@ def nothing_was_broken(story: Story, random: Random) -> Story | None:
     return story
 
 
-@way("fault-unfelt", into=DOUBTS)
+@way("fault-without-effect", into=DOUBTS)
 def no_packet_met_the_rules(story: Story, random: Random) -> Story | None:
     injected = [fault for fault in story.faults if fault.step == "injected"]
     story.faults = [*story.faults, *(replace(fault, step="unfelt", at_ns=fault.at_ns + 1) for fault in injected)]
@@ -267,13 +267,13 @@ def a_reader_that_says_it_ended_left_out_the_last_messages(story: Story, random:
     return story
 
 
-@way("replicas-unread", into=DOUBTS)
+@way("too-few-replicas", into=DOUBTS)
 def nothing_was_read_back(story: Story, random: Random) -> Story | None:
     story.reads, story.readers, story.ranges = [], {}, []
     return story
 
 
-@way("replicas-unread", into=DOUBTS)
+@way("too-few-replicas", into=DOUBTS)
 def one_replica_was_not_read_back(story: Story, random: Random) -> Story | None:
     """The history says how many there are."""
     if not story.peers or len(story.readers) < 2:
@@ -294,7 +294,7 @@ def nobody_said_whether_a_reader_reached_the_end(story: Story, random: Random) -
     return story
 
 
-@way("consumer-undrained", into=DOUBTS)
+@way("group-not-drained", into=DOUBTS)
 def a_group_was_not_drained(story: Story, random: Random) -> Story | None:
     if (end := pick(story.consumers, random)) is None:
         return None
@@ -302,7 +302,7 @@ def a_group_was_not_drained(story: Story, random: Random) -> Story | None:
     return story
 
 
-@way("times-run-back", into=DOUBTS)
+@way("negative-duration", into=DOUBTS)
 def a_send_ends_before_it_begins(story: Story, random: Random) -> Story | None:
     number = random.randrange(len(story.sends))
     send = story.sends[number]
@@ -324,7 +324,7 @@ def a_message_is_received_before_it_was_sent(story: Story, random: Random) -> St
     return story
 
 
-@way("empty", into=DOUBTS)
+@way("nothing-acknowledged", into=DOUBTS)
 def nothing_was_acknowledged(story: Story, random: Random) -> Story | None:
     story.sends = [replace(s, outcome=UNKNOWN) if s.outcome is ACKED else s for s in story.sends]
     return story

@@ -173,7 +173,7 @@ def a_drained_group_never_got_a_delayed_one(story: Story, random: Random) -> Sto
     return story
 
 
-@way("half-unsettled")
+@way("transaction-unresolved")
 def a_half_is_never_settled(story: Story, random: Random) -> Story | None:
     halves = {s.message_id: s for s in story.sends if s.transaction == HALF and s.outcome is ACKED}
     read_ns = min((held.at_ns for held in story.ranges), default=0)

@@ -23,8 +23,8 @@ IMPLEMENTED = {
     *("consumer-lost", "out-of-order", "redelivered", "redelivered-elsewhere"),
 }
 NEVER_FOUND = {
-    *("delayed-lost", "delayed-early", "half-unsettled", "vanished", "offset-moved-back", "trimmed"),
-    *("outage", "fault-unfelt", "lost-at-power-cut", "exited"),
+    *("delayed-lost", "delayed-early", "transaction-unresolved", "vanished", "offset-moved-back", "trimmed"),
+    *("outage", "fault-without-effect", "lost-at-power-cut", "exited"),
 }
 """These need records or limits that the compared histories do not have, so finding one is an error."""
 
@@ -233,7 +233,7 @@ class Reference:
 
 def as_set(found: Iterable[Finding]) -> set[tuple[str, int, tuple[str, ...]]]:
     """Kinds, counts and examples. The examples of divergent places also name replicas, which the reference does not."""
-    return {(each.kind, each.count, () if each.kind == "divergent" else each.ids) for each in found}
+    return {(each.kind, each.count, () if each.kind == "divergent" else each.examples) for each in found}
 
 
 def assert_as_the_reference(verdict: Verdict, history: History, *, ordered: bool = False) -> None:

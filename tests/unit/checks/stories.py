@@ -55,7 +55,7 @@ class Story:
         history = History()
         for prefix in self.prefixes:
             history.add_run_prefix(prefix)
-        history.faults += self.faults
+        history.fault_events += self.faults
         for address, group in self.peers.items():
             history.add_peer(address, group)
         for send in self.sends:
@@ -69,9 +69,11 @@ class Story:
         for held in self.ranges:
             history.add_range(held)
         for replica, whole in self.readers.items():
-            history.reader_done(replica, reached_end=whole, reason="" if whole else "it was silent")
+            history.add_read_end(replica, reached_end=whole, reason="" if whole else "it was silent")
         for end in self.consumers:
-            history.consumer_done(end.group, drained=end.drained, topics=end.topics, reason=end.reason, at_ns=end.at_ns)
+            history.add_consumer_end(
+                end.group, drained=end.drained, topics=end.topics, reason=end.reason, at_ns=end.at_ns
+            )
         return history
 
     @classmethod
@@ -85,7 +87,7 @@ class Story:
             [*history.ranges],
             history.readers,
             [*history.consumers.values()],
-            [*history.faults],
+            [*history.fault_events],
             dict(history.peers),
             [*history.run_prefixes],
         )

@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from model_runs import REPLICAS, SECOND, TOPIC, Run, faults, plain_run, send
 
-from rmqkit.checks import Thresholds, VerdictStatus, Window, judge, windows
+from rmqkit.checks import AckGap, Thresholds, VerdictStatus, ack_gaps, judge
 from rmqkit.history import History, Outcome, ReadRecord, SendRecord
 
 ACKED, REFUSED, UNKNOWN = Outcome.ACKNOWLEDGED, Outcome.REFUSED, Outcome.UNKNOWN
@@ -28,11 +28,11 @@ def windows_of(*sends: SendRecord, peers: dict[str, str] | None = None, min_s: f
         history.add_send(record)
     for address, group in (peers or {}).items():
         history.add_peer(address, group)
-    result = windows(history, min_s=min_s)
+    result = ack_gaps(history, min_s=min_s)
     return [(item.kind, item.name, item.at_s, item.lasted_s, item.refused, item.unknown, item.open) for item in result]
 
 
-def test_every_window_without_acknowledgements_is_reported() -> None:
+def test_every_gap_without_acknowledgements_is_reported() -> None:
     sends = [sent("java/0", at, at + 0.5) for at in (0, 1, 2)]
     sends += [sent("java/0", 3, 4, REFUSED), sent("java/0", 4, 7, UNKNOWN), sent("java/0", 7, 7.5)]
     sends += [sent("java/0", 8, 12, UNKNOWN), sent("java/0", 12, 12.5)]
@@ -76,12 +76,14 @@ def test_an_outage_limit_needs_sends_during_the_fault(until_s: float, tried: boo
     run = plain_run(before=20, after=20)
     sends = [item for item in run.sends if item.outcome is ACKED]
     run = replace(run, sends=[*sends, replace(send("x", UNKNOWN, at_s=until_s), start_ns=9 * SECOND)])
-    untried = [] if tried else ["fault-untried"]
+    untried = [] if tried else ["no-sends-during-fault"]
     result = judge(run.history(), Thresholds(max_outage_s=30))
     assert [item.kind for item in result.doubts] == untried
     without = judge(run.history())
     assert without.status is VerdictStatus.PASSED, "what was acknowledged before outlived the fault"
-    assert [item.kind for item in without.notes if item.kind == "fault-untried"] == untried, "and no more is shown"
+    assert [item.kind for item in without.notes if item.kind == "no-sends-during-fault"] == untried, (
+        "and no more is shown"
+    )
 
 
 @pytest.mark.parametrize(
@@ -104,7 +106,7 @@ def test_every_fault_needs_sends_while_it_lasts(sent: tuple[tuple[int, int], ...
         history.add_fault("pause", "injected", target, at_ns=since * SECOND)
         history.add_fault("pause", "healed", target, at_ns=until * SECOND)
     doubts = {finding.kind: finding for finding in judge(history, Thresholds(max_outage_s=99)).doubts}
-    result = doubts["fault-untried"].ids if "fault-untried" in doubts else ()
+    result = doubts["no-sends-during-fault"].examples if "no-sends-during-fault" in doubts else ()
     assert result == tuple(f"pause of {target}" for target in untried)
 
 
@@ -133,7 +135,7 @@ def test_an_outage_of_many_clients_is_reported_in_one_line() -> None:
     history = History()
     for record in sends:
         history.add_send(record)
-    clients = [item for item in windows(history) if item.kind == "client"]
+    clients = [item for item in ack_gaps(history) if item.kind == "client"]
     assert [(item.name, item.lasted_s, item.others) for item in clients] == [("java/49", 9.9, 99), ("java/7", 3.0, 0)]
     assert str(clients[0]).endswith("(0 refused, 0 unknown); 99 other clients of this driver waited no longer")
 
@@ -169,7 +171,7 @@ def test_a_group_without_sends_has_no_outage() -> None:
     assert {item[1] for item in windows_of(*nobody, peers={"a:1": "one", "b:1": "two"})} == {"java/0", "all brokers"}
 
 
-def test_windows_at_the_start_or_end_are_marked_as_open() -> None:
+def test_gaps_at_the_start_or_end_are_marked_as_open() -> None:
     assert [window[2:] for window in windows_of(sent("x", 0, 3, UNKNOWN), sent("x", 3, 3.5))] == [
         (0.0, 3.5, 0, 1, "start")
     ] * 2
@@ -187,7 +189,7 @@ records = st.builds(
 
 
 @given(st.lists(records, max_size=25), st.sampled_from([0.5, 2.0, 5.0]))
-def test_windows_equal_those_of_a_simple_search(sends: list[SendRecord], min_s: float) -> None:
+def test_gaps_equal_those_of_a_simple_search(sends: list[SendRecord], min_s: float) -> None:
     expected = []
     for kind, name, of in (("client", "a/0", "a/0"), ("client", "b/0", "b/0"), ("group", "all brokers", "")):
         own_sends = sorted((item for item in sends if item.sender.startswith(of)), key=_in_order)
@@ -217,16 +219,16 @@ def run_with_retries() -> Run:
     return replace(run, sends=[*run.sends, replace(send("again", REFUSED, at_s=15.999), start_ns=12 * SECOND)])
 
 
-def with_windows(at_most_s: float) -> tuple[Run, Thresholds]:
+def with_gaps(at_most_s: float) -> tuple[Run, Thresholds]:
     return run_with_retries(), Thresholds(min_acked_before=5, min_acked_after=5, min_replicas=3, max_outage_s=at_most_s)
 
 
 @pytest.mark.parametrize(("at_most_s", "status"), [(0.0, "PASSED"), (6.0, "PASSED"), (4.0, "FAILED")])
 def test_a_run_fails_if_an_outage_exceeds_its_limit(at_most_s: float, status: str) -> None:
-    run, thresholds = with_windows(at_most_s)
+    run, thresholds = with_gaps(at_most_s)
     verdict = judge(run.history(), thresholds)
     assert str(verdict.status) == status, verdict
-    assert len(verdict.windows) == 2
+    assert len(verdict.ack_gaps) == 2
     if status == "FAILED":
         texts = [finding.text for finding in verdict.violations]
         assert texts == [
@@ -236,7 +238,7 @@ def test_a_run_fails_if_an_outage_exceeds_its_limit(at_most_s: float, status: st
 
 
 @pytest.mark.parametrize(("at_most_s", "result"), [(0.0, 0), (0.5, 2), (0.8, 0), (1.5, 0)])
-def test_the_limit_may_be_shorter_than_the_reported_windows(at_most_s: float, result: int) -> None:
+def test_the_limit_may_be_shorter_than_the_reported_gaps(at_most_s: float, result: int) -> None:
     """The longest window lasts 0.7 s, and only those of a second or more are reported."""
     ends = (1.0, 1.1, 1.8, 1.9)
     sends = [send(f"m{number}", ACKED, at_s=at, queue=0, offset=number) for number, at in enumerate(ends)]
@@ -247,13 +249,13 @@ def test_the_limit_may_be_shorter_than_the_reported_windows(at_most_s: float, re
     assert all("for up to 0.70 s; 0.5 s are allowed" in text for text in texts)
 
 
-def test_windows_are_in_the_text_and_in_json() -> None:
+def test_gaps_are_in_the_text_and_in_json() -> None:
     verdict = judge(run_with_retries().history(), ENOUGH)
     assert verdict.status is VerdictStatus.PASSED
     assert "the cluster: nothing acknowledged for 5.00 s from 10.00 s on (2 refused, 1 unknown)" in str(verdict)
-    plain_windows = json.loads(json.dumps(verdict.as_dict()))["windows"]
-    assert [(item["kind"], item["refused"], item["unknown"]) for item in plain_windows] == [
+    plain_gaps = json.loads(json.dumps(verdict.as_dict()))["ack_gaps"]
+    assert [(item["kind"], item["refused"], item["unknown"]) for item in plain_gaps] == [
         ("client", 2, 1),
         ("group", 2, 1),
     ]
-    assert Window(**plain_windows[0]) == verdict.windows[0]
+    assert AckGap(**plain_gaps[0]) == verdict.ack_gaps[0]

@@ -61,7 +61,7 @@ def test_without_an_offset_in_the_receipt_other_replicas_show_what_was_deleted()
     assert judge(one, ENOUGH).status is PASSED
     every = held(cut(hidden, 3, on=REPLICAS).history(), 3)
     result = judge(every, ENOUGH)
-    assert (result.status, set(kinds(result)[1])) == (INCONCLUSIVE, {"trimmed-untold"})
+    assert (result.status, set(kinds(result)[1])) == (INCONCLUSIVE, {"possibly-trimmed"})
 
 
 @pytest.mark.parametrize("read", [True, False])
@@ -69,13 +69,13 @@ def test_a_group_that_missed_deleted_messages_is_inconclusive(read: bool) -> Non
     """The same holds if the replica that deleted the message was not read to its end."""
     whole = plain_run(before=8)
     history = held(cut(whole, 3, on=("n1",)).history(), 3, on=("n1",))
-    history.reader_done("n1", reached_end=read)
+    history.add_read_end("n1", reached_end=read)
     for number, item in enumerate(item for item in whole.reads if item.replica == "n0" and item.offset >= 3):
         history.add_receive(ReceiveRecord("g/0", item.message_id, TOPIC, 0, item.offset, (30 + number) * SECOND))
-    history.consumer_done("g", drained=True)
+    history.add_consumer_end("g", drained=True)
     result = judge(history, ENOUGH)
     assert result.status is INCONCLUSIVE, result
-    assert "trimmed-unreceived" in kinds(result)[1]
+    assert "trimmed-before-delivery" in kinds(result)[1]
 
 
 # ---- committed offsets
@@ -92,10 +92,10 @@ def committed(*answers: tuple[int, int, int], deliberate: int = -1) -> History:
 def test_a_committed_offset_must_not_move_back_unless_allowed() -> None:
     history = committed((1, 2, 5), (3, 4, 7), (5, 6, 6))
     result = judge(history, ENOUGH)
-    assert [(finding.kind, finding.ids) for finding in result.violations] == [
+    assert [(finding.kind, finding.examples) for finding in result.violations] == [
         ("offset-moved-back", ("T queue 0: 6 after 7",))
     ]
-    assert result.numbers["committed_offsets"] == 3
+    assert result.counts["committed_offsets"] == 3
     allowed = judge(history, replace(ENOUGH, offsets_may_move_back=True))
     assert allowed.status is PASSED
     assert "offset-moved-back" in [note.kind for note in allowed.notes]
@@ -113,12 +113,12 @@ def test_after_a_reset_offsets_count_from_the_new_value() -> None:
 
 
 @pytest.mark.parametrize(
-    "under_way",
+    "in_flight",
     [(3, 4, 0), (2, 6, 7), (4, 9, 7)],
     ids=["shows it before the reset is over", "began before", "came later"],
 )
-def test_offsets_read_during_a_reset_are_not_compared(under_way: tuple[int, int, int]) -> None:
-    assert judge(committed((1, 2, 7), (2, 8, 0), under_way, (10, 11, 1), deliberate=1), ENOUGH).status is PASSED
+def test_offsets_read_during_a_reset_are_not_compared(in_flight: tuple[int, int, int]) -> None:
+    assert judge(committed((1, 2, 7), (2, 8, 0), in_flight, (10, 11, 1), deliberate=1), ENOUGH).status is PASSED
 
 
 # ---- delays
@@ -157,7 +157,7 @@ def test_a_delayed_message_must_not_arrive_early(after_s: float, early: bool) ->
     history = with_late(read_ns=LATE, there=True)
     at_ns = late().start_ns + int(after_s * SECOND)
     history.add_receive(ReceiveRecord("g/0", "late", TOPIC, 0, 10, at_ns))
-    history.consumer_done("g", drained=False)
+    history.add_consumer_end("g", drained=False)
     assert kinds(judge(history, ENOUGH))[0] == (["delayed-early"] if early else [])
 
 
@@ -179,13 +179,13 @@ def transaction(*steps: tuple[str, Outcome], seen: bool, read_ns: int = LATE) ->
         ([(HALF, ACKED), (COMMIT, ACKED)], True, [], []),
         ([(HALF, ACKED), (COMMIT, ACKED)], False, ["acknowledged-lost"] * 3, []),
         ([(HALF, ACKED), (COMMIT, UNKNOWN)], True, [], []),
-        ([(HALF, ACKED), (COMMIT, UNKNOWN)], False, ["half-unsettled"], []),
-        ([(HALF, ACKED), (COMMIT, REFUSED)], False, ["half-unsettled"], []),
+        ([(HALF, ACKED), (COMMIT, UNKNOWN)], False, ["transaction-unresolved"], []),
+        ([(HALF, ACKED), (COMMIT, REFUSED)], False, ["transaction-unresolved"], []),
         ([(HALF, ACKED), (COMMIT, REFUSED), (COMMIT, ACKED)], True, [], []),
         ([(HALF, ACKED), (ROLLBACK, ACKED)], False, [], []),
         ([(HALF, ACKED), (ROLLBACK, ACKED)], True, ["phantom"], []),
         ([(HALF, ACKED), (ROLLBACK, UNKNOWN)], False, [], []),
-        ([(HALF, ACKED)], False, [], ["half-pending"]),
+        ([(HALF, ACKED)], False, [], ["transaction-pending"]),
         ([(HALF, ACKED)], True, [], []),
         ([(HALF, UNKNOWN)], False, [], []),
         ([(HALF, REFUSED)], False, [], []),

@@ -16,7 +16,7 @@ from mutants_delivered import DOUBTS, WAYS
 from stories import Story, good
 
 from rmqkit.checks import Thresholds, Verdict, VerdictStatus, judge
-from rmqkit.checks.availability import query_client_windows
+from rmqkit.checks.availability import query_client_ack_gaps
 from rmqkit.history import History, driver_of, load_history, open_database
 
 ENOUGH = Thresholds(min_acked_before=0, min_acked_after=0, fault_required=False, ordered=True)
@@ -111,14 +111,14 @@ def assert_silence_is_found(count: int) -> None:
         driver = driver_of(client)
         assert any(f"to client {driver}/" in text for text in outages_in(verdict)), run
         with open_database(history) as db:
-            own = [item.lasted_s for item in query_client_windows(db, min_s=0.01)[driver] if item.name == client]
+            own = [item.lasted_s for item in query_client_ack_gaps(db, min_s=0.01)[driver] if item.name == client]
         assert any(abs(item - lasted_s) < 1e-6 for item in own), f"{run}\n{own}"
 
 
 def assert_a_silent_group_is_found(count: int) -> None:
     for run, group, lasted_s, _, verdict in silenced(with_a_silent_group, count):
         assert any(f"by group {group} " in text for text in outages_in(verdict)), run
-        own = [item.lasted_s for item in verdict.windows if (item.kind, item.name) == ("group", group)]
+        own = [item.lasted_s for item in verdict.ack_gaps if (item.kind, item.name) == ("group", group)]
         assert any(abs(item - lasted_s) < 1e-6 for item in own), f"{run}\n{own}"
 
 

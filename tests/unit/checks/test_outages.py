@@ -18,7 +18,7 @@ Sent = tuple[float, float, Outcome]
 def history(*sent: Sent, sender: str = "built-in/0", into: History | None = None, steps: bool = True) -> History:
     run = into if into is not None else History()
     if into is None and steps:
-        run.faults += faults()  # from 10 s to 15 s
+        run.fault_events += faults()  # from 10 s to 15 s
     for number, (start_s, end_s, outcome) in enumerate(sent):
         start, end = int(start_s * SECOND), int(end_s * SECOND)
         run.add_send(
@@ -85,7 +85,7 @@ def test_only_gaps_during_the_fault_count() -> None:
 def test_outages_are_measured_per_driver_and_fault() -> None:
     run = history(*PLAIN)
     history(*((s, e, o) for s, e, o in PLAIN if o is not ACK or s < 10), (16.9, 17.0, ACK), sender="java/0", into=run)
-    run.faults += [
+    run.fault_events += [
         Event("pause", "injected", "n1", 30 * SECOND),
         Event("pause", "healed", "n1", 31 * SECOND),
     ]
@@ -126,11 +126,11 @@ def test_many_faults_are_evaluated_quickly() -> None:
     ends = range(0, 1000 * SECOND, SECOND // 100)
     for at in ends:
         run.add_send(SendRecord(f"m-{at}", "T", at, at, ACK, -1, -1, "", ""))
-    run.faults += [Event("pause", "injected", "n0", 0), Event("pause", "healed", "n0", SECOND)]
+    run.fault_events += [Event("pause", "injected", "n0", 0), Event("pause", "healed", "n0", SECOND)]
     one_s = took_s(run)
     for at_s in range(5, 500, 5):
-        run.faults.append(Event("pause", "injected", "n0", at_s * SECOND))
-        run.faults.append(Event("pause", "healed", "n0", (at_s + 1) * SECOND))
+        run.fault_events.append(Event("pause", "injected", "n0", at_s * SECOND))
+        run.fault_events.append(Event("pause", "healed", "n0", (at_s + 1) * SECOND))
     assert len(outages(run)) == 100
     assert took_s(run) < 10 * one_s
 

@@ -57,11 +57,11 @@ CASES = [
         examples=["T queue 0: 6 after 7"],
     ),
     Case("no-fault", DOUBT, replace(RUN, faults=faults()[1:]), besides=["too-little-traffic"]),
-    Case("fault-unfelt", DOUBT, RUN.plus(Event("kill-leader", "unfelt", "n0", 20 * SECOND))),
-    Case("times-run-back", DOUBT, RUN.plus(replace(send("x", Outcome.REFUSED, at_s=12), start_ns=13 * SECOND))),
-    Case("replicas-unread", DOUBT, plain_run(replicas=("n0", "n1")), text="only 2"),
-    Case("consumers-undrained", DOUBT, CONSUMED, text="only 1 ", thresholds=replace(ENOUGH, min_consumers=2)),
-    Case("consumers-undrained", DOUBT, RUN, text="; 2 needed", thresholds=replace(ENOUGH, min_consumers=2)),
+    Case("fault-without-effect", DOUBT, RUN.plus(Event("kill-leader", "unfelt", "n0", 20 * SECOND))),
+    Case("negative-duration", DOUBT, RUN.plus(replace(send("x", Outcome.REFUSED, at_s=12), start_ns=13 * SECOND))),
+    Case("too-few-replicas", DOUBT, plain_run(replicas=("n0", "n1")), text="only 2"),
+    Case("too-few-groups-drained", DOUBT, CONSUMED, text="only 1 ", thresholds=replace(ENOUGH, min_consumers=2)),
+    Case("too-few-groups-drained", DOUBT, RUN, text="; 2 needed", thresholds=replace(ENOUGH, min_consumers=2)),
     Case("recovered", NOTE, also(RUN, "unknown"), text="stored 1 of 1 send "),
     Case("redelivered", NOTE, CONSUMED.plus(ReceiveRecord("g/0", "a3", TOPIC, 0, 3, 50 * SECOND)), 1, ["a3"]),
 ]
@@ -73,7 +73,7 @@ def test_a_rule_finds_what_is_wrong(case: Case) -> None:
     by_severity = {VIOLATION: verdict.violations, DOUBT: verdict.doubts, NOTE: verdict.notes}
     found = [finding for finding in by_severity[case.severity] if finding.kind == case.kind]
     assert sum(finding.count for finding in found) == case.count, verdict
-    assert [example for finding in found for example in finding.ids] == list(case.examples)
+    assert [example for finding in found for example in finding.examples] == list(case.examples)
     assert any(case.text in finding.text for finding in found), verdict
     others = {finding.kind for findings in by_severity.values() for finding in findings if finding not in found}
     assert others - {"recovered"} == set(case.besides), verdict  # that note is about the send "unknown"

@@ -24,7 +24,7 @@ LITTLE = {
 }
 """Of these a replica deleted so much itself that they pass only where less is asked for."""
 
-BEYOND = re.compile("trimmed|retention|delayed|half|rolled-back|offset-moved")
+BEYOND = re.compile("trimmed|retention|delayed|transaction-unresolved|transaction-pending|rolled-back|offset-moved")
 """The reference knows no retention, delays, transactions, or committed offsets."""
 
 
@@ -50,7 +50,7 @@ def test_a_good_history_passes(path: Path) -> None:
 def test_with_most_messages_deleted_the_run_is_inconclusive(name: str) -> None:
     verdict = judge(load_history(FOLDER / f"{name}.jsonl"), ENOUGH)
     assert str(verdict.status) == "INCONCLUSIVE", verdict
-    assert {doubt.kind for doubt in verdict.doubts} == {"much-trimmed"}
+    assert {doubt.kind for doubt in verdict.doubts} == {"too-much-trimmed"}
 
 
 @pytest.mark.parametrize("path", saved("failed"))

@@ -41,7 +41,7 @@ def received(history: History, name: str, second: float, consumer: str = "g/0") 
 def killed() -> History:
     """A leader is killed at 10 s; two clients and two groups."""
     history = History()
-    history.faults += [
+    history.fault_events += [
         step("injected", "n0", 10.0, within_s=0.2),
         step("left", "n1", 13.9, within_s=0.03),
         step("left", "n2", 14.0, within_s=0.04),
@@ -107,7 +107,7 @@ def test_events_of_clients_and_brokers_form_one_timeline() -> None:
 def test_phases_begin_after_the_injection() -> None:
     """An event cannot precede the injection if only the previous poll did. Earlier events are unchanged."""
     history = History()
-    history.faults += [
+    history.fault_events += [
         step("left", "n2", 9.0, within_s=0.5),
         Event("kill-leader", "injected", "n0", at(10), took_ns=at(0.3)),
         step("left", "n1", 10.1, within_s=0.5),
@@ -158,8 +158,10 @@ def slowest_of(history: History) -> list[list[tuple[str, float]]]:
 def test_the_slowest_client_is_determined_for_each_fault() -> None:
     history = History()
     for target, second in (("n0", 60), ("n1", 100)):
-        history.faults += [step(name, target, second + later) for name, later in (("injected", 0), ("healed", 10))]
-        history.faults.append(step("restored", target, second + 15))
+        history.fault_events += [
+            step(name, target, second + later) for name, later in (("injected", 0), ("healed", 10))
+        ]
+        history.fault_events.append(step("restored", target, second + 15))
     for second in range(50, 150):
         sent(history, f"served-{second}", second, second + 0.5, ACK)
     sent(history, "a-1", 99, 99.9, ACK, worker=1)
@@ -189,7 +191,7 @@ def test_the_text_has_one_line_per_phase_or_fault() -> None:
     assert lines[4] == "   3.900 s  (+ 3.900)  n1 lost contact with the leader (±30 ms)"
     assert lines[11] == "   5.300 s  (+ 0.050)  built-in: first acknowledgement after 5.40 s (±200 ms)"
     assert lines[13] == "   7.000 s  (+ 0.500)  h: first delivery after the outage"
-    history.faults += [step("injected", "n2", 30, kind="pause"), step("melted", "n{who}", 31, kind="pause")]
+    history.fault_events += [step("injected", "n2", 30, kind="pause"), step("melted", "n{who}", 31, kind="pause")]
     assert timeline_lines(timelines(history))[1].endswith(
         ", last-ack java -13.50 s, injected 0.00 s, melted n{who} 1.00 s"
     )
@@ -199,7 +201,7 @@ def test_the_text_has_one_line_per_phase_or_fault() -> None:
 def test_each_injection_has_its_own_timeline() -> None:
     """Watching begins before the injection, so events after a recovery belong to the next fault."""
     history = killed()
-    history.faults += [
+    history.fault_events += [
         step("left", "n0", 29.9, within_s=0.02),
         step("injected", "n1", 30.0),
         step("elected", "n2", 34.0),
@@ -220,7 +222,7 @@ def test_each_injection_has_its_own_timeline() -> None:
 
 def test_events_of_overlapping_faults_are_kept_apart() -> None:
     history = History()
-    history.faults += [
+    history.fault_events += [
         step("injected", "n1", 1, kind="isolate"),
         step("injected", "n2", 2, kind="isolate"),
         step("elected", "n0", 3, kind="isolate"),
@@ -238,7 +240,7 @@ def test_events_of_overlapping_faults_are_kept_apart() -> None:
 def test_missing_events_are_left_out() -> None:
     assert timelines(History()) == ()
     history = History()
-    history.faults.append(step("elected", "n1", 5))
+    history.fault_events.append(step("elected", "n1", 5))
     timeline = only(history)
     assert (timeline.injected_ns, timeline.since_s(timeline.events[0]), timeline.lines()[1][:11]) == (
         None,
@@ -247,7 +249,7 @@ def test_missing_events_are_left_out() -> None:
     )
     assert str(timeline) == "kill-leader of n1: elected"
     history = killed()
-    history.faults = [step("injected", "n0", 50)]
+    history.fault_events = [step("injected", "n0", 50)]
     names = [event.step for event in only(history).events]
     assert names == ["last-ack", "last-ack", "injected"], "nothing was acknowledged after it, and so nothing consumed"
 

@@ -19,7 +19,7 @@ def test_a_good_run_with_enough_evidence_passes() -> None:
     assert result.status is PASSED
     assert result.exit_code == 0
     assert (result.violations, result.doubts) == ((), ())
-    assert result.numbers == {
+    assert result.counts == {
         "sent": 12,
         "acknowledged": 10,
         "refused": 1,
@@ -40,7 +40,7 @@ def test_the_verdict_says_how_long_before_a_power_failure_lost_messages_were_ack
     for lost in ("a2", "a4", "b6"):
         run = without(run, lost, on="n1")
     result = verdict(replace(run, faults=[replace(event, kind="power-cut") for event in run.faults]))
-    assert [(note.text, note.ids) for note in result.notes if note.kind == "lost-at-power-cut"] == [
+    assert [(note.text, note.examples) for note in result.notes if note.kind == "lost-at-power-cut"] == [
         ("1 lost message had been acknowledged after the last power failure", ("b6",)),
         ("2 lost messages had been acknowledged up to 20 ms before the power failure of n0", ("a2: 20 ms", "a4: 0 ms")),
     ]
@@ -71,9 +71,9 @@ def test_a_group_must_receive_an_id_from_both_topics() -> None:
     for topic in (TOPIC, "U"):
         history.add_send(replace(send("x", ACKED, at_s=1), topic=topic))
         history.add_read(ReadRecord("n0", "x", topic, 0, 0))
-    history.reader_done("n0", reached_end=True)
+    history.add_read_end("n0", reached_end=True)
     history.add_receive(ReceiveRecord("g/0", "x", TOPIC, -1, -1, 2 * SECOND))
-    history.consumer_done("g", drained=True)
+    history.add_consumer_end("g", drained=True)
     assert kinds(judge(history, NOTHING_NEEDED)) == {"consumer-lost"}
     history.add_receive(ReceiveRecord("g/0", "x", "U", -1, -1, 2 * SECOND))
     assert judge(history, NOTHING_NEEDED).status is PASSED
@@ -93,7 +93,7 @@ def test_a_message_missing_on_one_replica_is_divergence(message_id: str) -> None
     result = verdict(also(plain_run(), message_id, on=("n0", "n1")))
     (divergent,) = result.violations
     assert divergent.kind == "divergent"
-    assert divergent.ids[0].endswith(" / nothing on n2")
+    assert divergent.examples[0].endswith(" / nothing on n2")
 
 
 @pytest.mark.parametrize(
@@ -137,7 +137,7 @@ def test_the_text_shows_every_finding_with_examples() -> None:
 def test_at_most_ten_examples_are_shown() -> None:
     run = plain_run(before=30)
     (lost,) = verdict(run.with_reads([r for r in run.reads if r.replica != "n1" or r.message_id[0] != "a"])).violations
-    assert (lost.count, len(lost.ids)) == (30, 10)
+    assert (lost.count, len(lost.examples)) == (30, 10)
 
 
 def test_the_json_has_the_same_findings() -> None:
@@ -145,6 +145,6 @@ def test_the_json_has_the_same_findings() -> None:
     plain = result.as_dict()
     assert plain["status"] == "FAILED"
     assert plain["violations"] == [
-        {"kind": "acknowledged-lost", "count": 1, "text": result.violations[0].text, "ids": ["a3"]}
+        {"kind": "acknowledged-lost", "count": 1, "text": result.violations[0].text, "examples": ["a3"]}
     ]
-    assert plain["numbers"] == result.numbers
+    assert plain["counts"] == result.counts

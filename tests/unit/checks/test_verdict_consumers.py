@@ -20,7 +20,7 @@ def received(
     for delivery in deliveries:
         history.add_receive(delivery)
     if drained is not None:
-        history.consumer_done("g", drained=drained, topics=topics, reason="" if drained else "it was stopped")
+        history.add_consumer_end("g", drained=drained, topics=topics, reason="" if drained else "it was stopped")
     return history
 
 
@@ -28,7 +28,7 @@ def test_a_group_that_received_everything_passes() -> None:
     run = plain_run()
     result = judge(received(run, *handed(run)), replace(ENOUGH, min_consumers=1, ordered=True))
     assert result.status is PASSED, result
-    assert (result.numbers["consumers"], result.numbers["received"]) == (1, 10)
+    assert (result.counts["consumers"], result.counts["received"]) == (1, 10)
 
 
 def test_members_of_a_group_share_the_messages() -> None:
@@ -45,7 +45,7 @@ def test_a_group_that_was_not_drained_proves_nothing(drained: bool | None, text:
     run = plain_run()
     result = judge(received(run, *handed(run)[:3], drained=drained), ENOUGH)
     assert result.status is INCONCLUSIVE
-    assert [(doubt.kind, doubt.text) for doubt in result.doubts] == [("consumer-undrained", text)]
+    assert [(doubt.kind, doubt.text) for doubt in result.doubts] == [("group-not-drained", text)]
 
 
 def test_only_messages_of_consumed_topics_can_be_lost() -> None:

@@ -24,7 +24,7 @@ def test_sends_are_counted_by_when_they_ended() -> None:
     run = plain_run()
     run = replace(run, sends=[*run.sends, send("during", Outcome.ACKNOWLEDGED, at_s=12.0, queue=0, offset=99)])
     run = also(run, "during")
-    assert verdict(run).numbers["acknowledged_during_fault"] == 1
+    assert verdict(run).counts["acknowledged_during_fault"] == 1
 
 
 def test_repeated_acknowledgements_of_one_message_count_once() -> None:
@@ -34,7 +34,7 @@ def test_repeated_acknowledgements_of_one_message_count_once() -> None:
     result = verdict(replace(run, sends=[*run.sends, *again, *after]))
     assert (result.status, doubts(result)) == (INCONCLUSIVE, {"too-little-traffic"})
     assert result.doubts[0].text == "only 1 messages acknowledged before the fault; 5 needed"
-    numbers = result.numbers
+    numbers = result.counts
     assert [numbers[f"acknowledged_{when}_fault"] for when in ("before", "during", "after")] == [1, 0, 5]
 
 
@@ -42,7 +42,7 @@ def test_an_empty_run_never_passes() -> None:
     for thresholds in (ENOUGH, Thresholds(), NOTHING_NEEDED):
         result = judge(History(), thresholds)
         assert result.status is INCONCLUSIVE
-        assert "empty" in doubts(result)
+        assert "nothing-acknowledged" in doubts(result)
 
 
 def test_a_violation_outweighs_missing_evidence() -> None:
@@ -87,7 +87,7 @@ def test_a_reader_with_gaps_did_not_read_the_whole_replica(offsets: set[int]) ->
         assert (result.status is PASSED) == passes, result
         if not passes:
             assert doubts(result) == {"reader-incomplete"}
-            assert result.doubts[0].ids == (f"{TOPIC} queue 0: {len(offsets & {*range(end)})} of {end}",)
+            assert result.doubts[0].examples == (f"{TOPIC} queue 0: {len(offsets & {*range(end)})} of {end}",)
 
 
 def read_back(*replicas: str, peers: int) -> History:
@@ -137,7 +137,7 @@ def trimmed(sends: int, *, to: int, on: tuple[str, ...], placed: bool = True) ->
 )
 def test_deleted_messages_are_no_evidence(sends: int, to: int, on: tuple[str, ...]) -> None:
     result = judge(trimmed(sends, to=to, on=on))
-    assert (result.status, doubts(result)) == (INCONCLUSIVE, {"much-trimmed"}), result
+    assert (result.status, doubts(result)) == (INCONCLUSIVE, {"too-much-trimmed"}), result
     left = max(0, sends // 2 - to)
     text = f"retention may have deleted {min(to, sends // 2)}, which leaves {left} to check"
     assert any(text in doubt.text for doubt in result.doubts)
@@ -145,7 +145,7 @@ def test_deleted_messages_are_no_evidence(sends: int, to: int, on: tuple[str, ..
 
 def test_a_single_fault_without_effect_is_only_a_note() -> None:
     result = verdict(replace(plain_run(), faults=[*faults(), *faults(), UNFELT]))
-    assert "fault-unfelt" not in doubts(result)
-    assert [note.text for note in result.notes if note.kind == "fault-unfelt"] == [
+    assert "fault-without-effect" not in doubts(result)
+    assert [note.text for note in result.notes if note.kind == "fault-without-effect"] == [
         "kill-leader of n0 affected no packets"
     ]

@@ -89,7 +89,7 @@ def of_two_groups(topic: str, *, shown: bool = True) -> History:
         history.add_peer(f"127.0.0.1:{number + 1}", "one")
         history.add_peer(f"b:{number}", "two")
     for name in others:
-        history.reader_done(name, reached_end=True)
+        history.add_read_end(name, reached_end=True)
     return asked(history, topic, *(["x"] if shown else []), by=others)
 
 
@@ -117,7 +117,7 @@ def test_a_broker_group_without_the_messages_lost_nothing(address: str) -> None:
         history.add_peer(f"127.0.0.1:{number + 1}", "one")
         history.add_peer(f"b:{number}", "two")
     for name in others:
-        history.reader_done(name, reached_end=True)
+        history.add_read_end(name, reached_end=True)
     result = judge(asked(history, TOPIC, by=others), replace(ENOUGH, min_replicas=0))
     assert (result.status, doubts(result), lost_ids(history)) == (INCONCLUSIVE, {"several-groups"}, ()), result
     assert "T was read from 6 replicas, but its group has 3" in str(result)
@@ -142,7 +142,10 @@ def test_messages_stored_between_two_readings_are_no_divergence(at_s: float, res
 
 @pytest.mark.parametrize(
     ("sent", "result"),
-    [([{"delay_ms": 60_000}], "delayed-lost"), ([{"transaction": HALF}, {"transaction": COMMIT}], "half-unsettled")],
+    [
+        ([{"delay_ms": 60_000}], "delayed-lost"),
+        ([{"transaction": HALF}, {"transaction": COMMIT}], "transaction-unresolved"),
+    ],
 )
 def test_reading_again_later_gives_a_clear_verdict(sent: list[dict[str, Any]], result: str) -> None:
     """A delayed message was not due yet, or a half message had not been checked yet."""
@@ -158,10 +161,10 @@ def test_messages_acknowledged_after_a_group_ended_are_not_lost() -> None:
     history = plain_run().history()
     for offset, message_id in enumerate(log_of(plain_run())[:9]):
         history.add_receive(ReceiveRecord("g/0", message_id, TOPIC, 0, offset, 50 * SECOND))
-    history.consumer_done("g", drained=True, at_ns=int(16.01 * SECOND))
+    history.add_consumer_end("g", drained=True, at_ns=int(16.01 * SECOND))
     result = judge(history, ENOUGH)
-    assert (result.status, doubts(result)) == (INCONCLUSIVE, {"ended-too-early"}), result
-    history.consumer_done("h", drained=True, at_ns=50 * SECOND)
+    assert (result.status, doubts(result)) == (INCONCLUSIVE, {"group-ended-early"}), result
+    history.add_consumer_end("h", drained=True, at_ns=50 * SECOND)
     assert kinds(judge(history, ENOUGH)) == {"consumer-lost"}
 
 

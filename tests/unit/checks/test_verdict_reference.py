@@ -61,12 +61,12 @@ def histories(draw: st.DrawFn) -> History:
     for read in reads_of_places.values():
         history.add_read(read)
     for replica, whole in draw(st.dictionaries(st.sampled_from(["n0", "n1", "n2", "n3"]), st.booleans())).items():
-        history.reader_done(replica, reached_end=whole)
+        history.add_read_end(replica, reached_end=whole)
     handed = [ReceiveRecord("g", s.message_id, s.topic, s.queue, s.offset, draw(times)) for s in sent]
     for receive in draw(st.permutations(handed))[draw(st.integers(0, 2)) :] + draw(st.lists(receives, max_size=8)):
         history.add_receive(receive)
     for group in draw(st.sets(st.sampled_from(["g", "h", "i"]))):
-        history.consumer_done(group, drained=draw(st.booleans()), topics=draw(st.sampled_from([(), ("T",), ("V",)])))
+        history.add_consumer_end(group, drained=draw(st.booleans()), topics=draw(st.sampled_from([(), ("T",), ("V",)])))
     return history
 
 

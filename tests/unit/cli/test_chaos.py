@@ -19,7 +19,7 @@ from rmqkit.cli.output import EXIT_CLUSTER, EXIT_OK
 from rmqkit.cluster.backends.docker import DockerBackend
 from rmqkit.cluster.peers import from_spec
 from rmqkit.errors import NotReadyError
-from rmqkit.faults import ClockSkew, DiskFull, Injection, Kill, Pause, Schedule, Transfer
+from rmqkit.faults import ClockSkew, DiskFull, Injection, Kill, Pause, Schedule, TransferLeadership
 from rmqkit.history import History, Outcome, ReadRecord, SendRecord
 from rmqkit.scenario import RunResult
 from rmqkit.spec.spec import ClusterSpec
@@ -34,7 +34,7 @@ class Chaos:
         self.schedules: list[Schedule] = []
         self.plans: list[object] = []
         self.consumed: list[object] = []
-        self.pods: list[object] = []
+        self.spec_overrides: list[object] = []
         """What the cluster of each run was to be made with."""
         self.error: Exception | None = None
         self.passes = True
@@ -55,7 +55,7 @@ class Chaos:
             done.append(injection)
             if self.passes:
                 history.add_read(ReadRecord("n0", f"m-{number}", "T", 0, number))
-        history.reader_done("n0", reached_end=True)
+        history.add_read_end("n0", reached_end=True)
         verdict = judge(history, Thresholds(min_acked_before=0, min_acked_after=0, min_replicas=1))
         return RunResult("RaftNode00", schedule, tuple(done), verdict, history, {})
 
@@ -63,7 +63,7 @@ class Chaos:
 @pytest.fixture
 def chaos(monkeypatch: pytest.MonkeyPatch) -> Chaos:
     scenario = Chaos()
-    spec = ClusterSpec.pod(base_port=20000, name="t")
+    spec = ClusterSpec.local(base_port=20000, name="t")
     cluster: Any = SimpleNamespace(
         members=from_spec(spec),
         spec=spec,
@@ -74,14 +74,14 @@ def chaos(monkeypatch: pytest.MonkeyPatch) -> Chaos:
         nameservers=("127.0.0.1:20000",),
         nameserver_services=("namesrv0",),
         unnamed_nameservers=(),
-        run="t",
+        name="t",
         unsupported_reason=lambda _feature: "",
         backend=object.__new__(DockerBackend),
     )
 
     @contextmanager
-    def up(*_: object, pod: object, **__: object) -> Iterator[Any]:
-        scenario.pods.append(pod)
+    def up(*_: object, spec_overrides: object, **__: object) -> Iterator[Any]:
+        scenario.spec_overrides.append(spec_overrides)
         yield cluster
 
     monkeypatch.setattr("rmqkit.scenario.chaos", scenario)
@@ -149,7 +149,9 @@ def test_the_json_result_contains_a_reusable_schedule(
 def test_unsupported_faults_are_skipped_with_a_message(
     chaos: Chaos, run_chaos: Callable[..., Result], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(Transfer, "unsupported_reason", lambda _fault, _cluster: "n0 is too old; take another")
+    monkeypatch.setattr(
+        TransferLeadership, "unsupported_reason", lambda _fault, _cluster: "n0 is too old; take another"
+    )
     code, _, err = run_chaos("--seed", "1", "--faults", "transfer,kill", "--duration", "60")
     assert code == EXIT_OK
     assert "transfer is left out: n0 is too old; take another" in err
@@ -187,7 +189,7 @@ def test_a_new_cluster_is_prepared_for_the_faults(
     for options in (["--faults", "kill"], ["--faults", "kill,disk-full,clock-skew"], ["--schedule", str(written)]):
         assert run_chaos(*options)[0] == EXIT_OK
     limited = {"store": "limited:1g"}
-    assert chaos.pods == [{}, {**limited, "own_clocks": True}, limited]
+    assert chaos.spec_overrides == [{}, {**limited, "own_clocks": True}, limited]
 
 
 def said_again(text: str) -> list[str]:
@@ -203,7 +205,7 @@ def test_the_repeat_command_contains_all_options(chaos: Chaos, run_chaos: Callab
     assert again == ["--seed", "4", "--duration", "60", "--faults", "kill,stop,restart,pause", *given]
     assert said_again(run_chaos(*again)[2]) == again
     assert chaos.plans[0] == chaos.plans[1]
-    assert said_again(run_chaos("--seed", "4", "--run", "mine")[2])[-2:] == ["--run", "mine"]
+    assert said_again(run_chaos("--seed", "4", "--cluster", "mine")[2])[-2:] == ["--cluster", "mine"]
 
 
 def test_every_failure_shows_the_repeat_command(chaos: Chaos, run_chaos: Callable[..., Result]) -> None:

@@ -36,7 +36,7 @@ from rmqkit.errors import (
     WaitTimeoutError,
     WireError,
 )
-from rmqkit.transport.connect import OPEN
+from rmqkit.transport.connect import NO_SECURITY
 
 NAMES = [name for section in COMMANDS.values() for name in section]
 NO_ENGINE = "unix:///nonexistent/rmqkit-test.sock"
@@ -96,10 +96,10 @@ def test_every_command_that_connects_takes_a_client_configuration_and_none_takes
         (["status", "--no-such-option"], "No such option: --no-such-option"),
         (["status", "--json", "--watch"], "--json and --watch do not go together"),
         (["kill-leader", "--project", "p"], "--project needs --namesrv"),
-        (["status", "cluster.yaml", "--run", "r"], "with a cluster.yaml, status only takes"),
+        (["status", "cluster.yaml", "--cluster", "r"], "with a cluster.yaml, status only takes"),
         (
-            ["kill-leader", "cluster.yaml", "--run", "r"],
-            "cluster.yaml and --namesrv, --project or --run name two clusters",
+            ["kill-leader", "cluster.yaml", "--cluster", "r"],
+            "cluster.yaml and --namesrv, --project or --cluster name two clusters",
         ),
         (["kill-leader", "--engine", "a=b"], "--engine needs a cluster.yaml"),
         (["down", "run-1", "--all"], "give one of NAME, --all and --stale"),
@@ -109,7 +109,7 @@ def test_every_command_that_connects_takes_a_client_configuration_and_none_takes
         (["up", "--timeout", "soon"], "Invalid value for '--timeout'"),
         (["up", "--timeout", "0"], "option timeout: 0.0 is not a number of seconds"),
         (["up", "--peers", "0"], "peers is empty"),
-        (["up", "--nameservers", "11"], "nameservers=11 in a pod"),
+        (["up", "--nameservers", "11"], "nameservers=11 in a local cluster"),
         (["drill", "--rate", "nan"], "--rate and --threads must be positive"),
         (["drill", "--acked", "0"], "--acked must be positive"),
         (["drill", "--history", "/nonexistent/h.jsonl"], "/nonexistent is not a folder that you can write to"),
@@ -182,7 +182,7 @@ def test_kill_leader_uses_the_given_credentials(
     asked: list[tuple[object, ...]] = []
 
     def attach(namesrv: str, *, backend: object, project: str, timeout_s: float, access: object) -> Any:
-        assert access == OPEN
+        assert access == NO_SECURITY
         asked.append((namesrv, backend, project, timeout_s))
         raise NotFoundError("nobody")
 

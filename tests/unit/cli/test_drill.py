@@ -21,11 +21,11 @@ from rmqkit.cluster.build import BuildInfo
 from rmqkit.cluster.peers import from_spec
 from rmqkit.faults import Injection, Kill, Schedule, Step
 from rmqkit.history import Event, History, Outcome, ReadRecord, ReceiveRecord, SendRecord, load_history
-from rmqkit.scenario import DrillPlan, RunResult
+from rmqkit.scenario import RunPlan, RunResult
 from rmqkit.spec.spec import ClusterSpec
 
 ROOT = Path(__file__).parents[3]
-MEMBERS = from_spec(ClusterSpec.pod(base_port=20000, name="t"))
+MEMBERS = from_spec(ClusterSpec.local(base_port=20000, name="t"))
 BUILD = BuildInfo.parse(
     b'{"version": "4.9.8", "source": "release", "rocketmq_version": "4.9.8", '
     b'"rocketmq_checksum": "sha1:55a2e03936a10f", "dledger_version": "0.3.1.2", '
@@ -49,7 +49,7 @@ class Drill:
         self.meanwhile: Callable[[], object] = lambda: None
 
     def __call__(
-        self, _cluster: object, _schedule: Schedule, *, plan: DrillPlan, history: History, **_: object
+        self, _cluster: object, _schedule: Schedule, *, plan: RunPlan, history: History, **_: object
     ) -> RunResult:
         self.meanwhile()
         history.add_run_prefix("r-")
@@ -90,10 +90,10 @@ class Drill:
         ):
             known = 0 if step in ("injected", "healed", "restored") else 20_000_000
             took = 200_000_000 if step == "injected" else 0
-            history.faults.append(Event("kill", step, who, zero + int(at_s * SECOND), known, took))
+            history.fault_events.append(Event("kill", step, who, zero + int(at_s * SECOND), known, took))
         for peer in MEMBERS.peers:
-            history.reader_done(peer.id, reached_end=peer.id not in self.unread)
-        history.consumer_done(GROUP, drained=True)
+            history.add_read_end(peer.id, reached_end=peer.id not in self.unread)
+        history.add_consumer_end(GROUP, drained=True)
         injection = Injection(Kill(), MEMBERS.peers[:1], "n0", MEMBERS)
         schedule = Schedule((Step(Kill(), failover=True),))
         verdict = judge(history, plan.thresholds(3))
@@ -109,7 +109,7 @@ def drill(monkeypatch: pytest.MonkeyPatch) -> Drill:
         timing="stock",
         status=lambda: SimpleNamespace(group=lambda name: SimpleNamespace(summary=f"{name}: all agree")),
         nameservers=("127.0.0.1:20000",),
-        run="t",
+        name="t",
     )
 
     @contextmanager

@@ -76,7 +76,7 @@ def cluster() -> Iterator[LoopbackCluster]:
         (["produce", "--count", "-1"], "--count -1 is"),
         (["produce", "--batch", "8", "--window", "8"], "--batch and --window cannot be combined"),
         (["produce", "--topic", "a topic"], "not a topic name: 'a topic'"),
-        (["produce", "--namesrv", "127.0.0.1:1", "--run", "r"], "--namesrv and --run name two clusters"),
+        (["produce", "--namesrv", "127.0.0.1:1", "--cluster", "r"], "--namesrv and --cluster name two clusters"),
         (["produce", "--history", __file__], "exists already"),
         (["produce", "--history", "/nonexistent/h"], "/nonexistent is not a folder that you can write to"),
         (["consume", "--group", "a group"], "not a group name: 'a group'"),
@@ -267,7 +267,7 @@ def test_the_summary_text_explains_failures() -> None:
     errors = tuple(ErrorCount(kind="unknown", reason=f"reason {number}", count=9 - number) for number in range(12))
     produced = dataclasses.replace(SUMMARY.produced, errors=errors, unsent=5)
     history = History()
-    history.faults.append(Event("kill-leader", "injected", "n0", 5))
+    history.fault_events.append(Event("kill-leader", "injected", "n0", 5))
     bad = changed(dataclasses.replace(SUMMARY, produced=produced, notes=("a note",)), drained=False)
     said = "\n".join(
         summary_lines(changed(bad, missing=1, unknown_busy=3, lag={"b/0": 4, "b/1": 0}), timelines(history))

@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from rmqkit.artifacts.locate import LocationReport, LogPlace, ReplicaView, classify
+from rmqkit.artifacts.locate import LocationReport, LogEntryLocation, ReplicaView, classify
 from rmqkit.checks import Thresholds, lost_ids
 from rmqkit.cli import clusters
 from rmqkit.cli import saved_runs as command
@@ -21,17 +21,17 @@ from rmqkit.cli.output import EXIT_FAILED, EXIT_USAGE, exit_code
 from rmqkit.cluster.peers import from_spec
 from rmqkit.errors import EngineError, NotFoundError, RmqkitError
 from rmqkit.history import History, load_history
-from rmqkit.report import check, write_artifacts
+from rmqkit.report import recheck_run, write_artifacts
 from rmqkit.spec.spec import ClusterSpec
 
 SAVED = Path(__file__).parents[2] / "histories"
 LOST = SAVED / "failed-acknowledged-lost-whole-tail.jsonl"
 PASSED = SAVED / "passed-drill-4.5.1-leader-killed.jsonl"
-THERE = LogPlace(index=1, term=1, position=0, queue=0, offset=1, committed=True, dispatched=True)
+THERE = LogEntryLocation(index=1, term=1, position=0, queue=0, offset=1, committed=True, dispatched=True)
 VIEWS = {
-    "present": [ReplicaView(peer, log=(THERE,), served=True, keyed=True) for peer in ("n0", "n1", "n2")],
-    "lost": [ReplicaView(peer, served=False, keyed=False) for peer in ("n0", "n1", "n2")],
-    "undecided": [ReplicaView(peer, unread="no files", unasked="it is down") for peer in ("n0", "n1", "n2")],
+    "present": [ReplicaView(peer, log=(THERE,), served=True, found_by_key=True) for peer in ("n0", "n1", "n2")],
+    "lost": [ReplicaView(peer, served=False, found_by_key=False) for peer in ("n0", "n1", "n2")],
+    "undecided": [ReplicaView(peer, read_error="no files", query_error="it is down") for peer in ("n0", "n1", "n2")],
 }
 
 
@@ -42,8 +42,8 @@ class Search:
         self.calls: list[tuple[list[str], History | None, dict[str, Any]]] = []
         self.views = "present"
         self.cluster = SimpleNamespace(
-            members=from_spec(ClusterSpec.pod(base_port=20000, name="t")),
-            run="rmqkit-1-here",
+            members=from_spec(ClusterSpec.local(base_port=20000, name="t")),
+            name="rmqkit-1-here",
             namesrv_addr="127.0.0.1:1",
             nameserver=lambda: SimpleNamespace(topics=self.topics),
         )
@@ -70,7 +70,7 @@ def search(monkeypatch: pytest.MonkeyPatch) -> Search:
         yield found.cluster
 
     monkeypatch.setattr(command, "locate_messages", found)
-    monkeypatch.setattr(clusters, "own_cluster", there)
+    monkeypatch.setattr(clusters, "attach_own_cluster", there)
     monkeypatch.setattr(command.Cluster, "attach", there)
     monkeypatch.delenv("RMQKIT_NAMESRV", raising=False)
     return found
@@ -137,7 +137,7 @@ def test_a_saved_run_is_judged_by_its_recorded_thresholds(search: Search, run_lo
     )
     failed = drill(tmp_path / "failed", PASSED, needs=replace(lax, max_outage_s=2.0))
     code, out, err = run_locate("--history", str(failed))
-    assert (code, out) == (check(failed).verdict.exit_code, "no message of this history is lost\n") == (1, out)
+    assert (code, out) == (recheck_run(failed).verdict.exit_code, "no message of this history is lost\n") == (1, out)
     assert "rmqkit: FAILED: outage: " in err
     assert search.calls == []
 
@@ -159,10 +159,10 @@ def test_locating_messages_of_a_saved_run_never_asks_another_cluster(
     code, out, err = run_locate(*ids, "--history", str(theirs))
     assert (code, out, search.calls) == (EXIT_USAGE, "", [])
     assert "the run used cluster rmqkit-7-gone, not rmqkit-1-here" in err
-    assert "--run rmqkit-7-gone" in err
+    assert "--cluster rmqkit-7-gone" in err
     ours = drill(tmp_path / "ours", LOST, needs=Thresholds(), run="rmqkit-1-here")
     assert run_locate(*ids, "--history", str(ours))[0] == 0
-    search.cluster.run = ""  # attached to by its NameServer: which run it is of is not known
+    search.cluster.name = ""  # attached to by its NameServer: which run it is of is not known
     assert run_locate(*ids, "--history", str(theirs), "--namesrv", "127.0.0.1:1")[0] == 0
     assert len(search.calls) == 2
 
@@ -184,13 +184,13 @@ def test_for_a_removed_cluster_the_recorded_locations_are_shown(
     ids = list(lost_ids(load_history(LOST)))
     found = LocationReport(tuple(classify(each, VIEWS["lost"]) for each in ids[:-1]), left_out=1)
     theirs = drill(tmp_path / "theirs", LOST, needs=Thresholds(), run="rmqkit-7-gone", lost=found)
-    monkeypatch.setattr(clusters, "own_cluster", gone(error))
+    monkeypatch.setattr(clusters, "attach_own_cluster", gone(error))
     code, out, err = run_locate("--history", str(theirs))
     assert (code, out) == (EXIT_FAILED, f"{found}\n")
     assert "cluster rmqkit-7-gone is not running any more; this is what the run itself found out" in err
     code, out, _ = run_locate(ids[1], "--history", str(theirs), "--json")
     assert (code, [each["id"] for each in json.loads(out)["places"]]) == (EXIT_FAILED, [ids[1]])
-    for asked in ([ids[-1]], [ids[0], "--store", f"n0={tmp_path}"], [ids[0], "--run", "rmqkit-8-other"]):
+    for asked in ([ids[-1]], [ids[0], "--store", f"n0={tmp_path}"], [ids[0], "--cluster", "rmqkit-8-other"]):
         code, out, err = run_locate(*asked, "--history", str(theirs))
         assert (code, out) == (exit_code(error), "")
     assert search.calls == []
@@ -200,7 +200,7 @@ def test_for_a_removed_cluster_the_recorded_locations_are_shown(
     ("argv", "said"),
     [
         ([], "there is nothing to look for"),
-        (["a", "--run", "r", "--namesrv", "x:1"], "name two clusters"),
+        (["a", "--cluster", "r", "--namesrv", "x:1"], "name two clusters"),
         (["a", "--limit", "0"], "--limit 0 is not positive"),
         (["a", "--store", "n0"], "is not BROKER=FOLDER"),
         (["a", "--store", "n0=/nonexistent/store"], "with a folder that exists"),

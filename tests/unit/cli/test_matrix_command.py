@@ -18,7 +18,7 @@ from rmqkit.cli import main
 from rmqkit.cli.output import EXIT_CLUSTER, EXIT_FAILED, EXIT_INCONCLUSIVE, EXIT_INTERRUPTED, EXIT_OK, EXIT_USAGE
 from rmqkit.cluster.peers import from_spec
 from rmqkit.errors import EngineError, ImageError, NotReadyError
-from rmqkit.faults import Injection, Isolate, Kill, Schedule, SlowDisk, Transfer
+from rmqkit.faults import Injection, Isolate, Kill, Schedule, SlowDisk, TransferLeadership
 from rmqkit.history import History, Outcome, ReadRecord, SendRecord
 from rmqkit.scenario import RunResult
 from rmqkit.spec.spec import ClusterSpec
@@ -42,10 +42,12 @@ class Runs:
 
     @contextmanager
     def cluster(
-        self, chosen: Any, _step: object, *, pod: Mapping[str, Any], config: Mapping[str, str]
+        self, chosen: Any, _step: object, *, spec_overrides: Mapping[str, Any], config: Mapping[str, str]
     ) -> Iterator[Any]:
         self.up += 1
-        spec = ClusterSpec.pod(base_port=20000, version=chosen.version, mode=chosen.mode, config=config, **pod)
+        spec = ClusterSpec.local(
+            base_port=20000, version=chosen.version, mode=chosen.mode, config=config, **spec_overrides
+        )
         self.started.append((spec.version, spec.mode, dict(config)))
         try:
             yield SimpleNamespace(
@@ -54,7 +56,7 @@ class Runs:
                 build_info=lambda: None,
                 timing="stock",
                 nameservers=("127.0.0.1:20000",),
-                run="t",
+                name="t",
                 version=chosen.version,
             )
         finally:
@@ -73,7 +75,7 @@ class Runs:
             history.add_fault(step.fault.kind, phase, "n1")
         if one not in self.lost:
             history.add_read(ReadRecord("n0", "m-1", "T", 0, 1))
-        history.reader_done("n0", reached_end=True)
+        history.add_read_end("n0", reached_end=True)
         if (lost := one in self.lost) not in VERDICTS:
             VERDICTS[lost] = judge(history, Thresholds(min_acked_before=0, min_acked_after=0, min_replicas=1))
         return RunResult("RaftNode00", schedule, (Injection(step.fault, (), "n1"),), VERDICTS[lost], history, {})
@@ -90,11 +92,11 @@ def runs(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Runs:
     monkeypatch.setattr("rmqkit.cli.matrix.new_cluster", made.cluster)
     monkeypatch.setattr("rmqkit.scenario.chaos", made.chaos)
     monkeypatch.setattr("rmqkit.cli.matrix.measure_throughput", lambda *_, **__: 2000.0)
-    monkeypatch.setattr("rmqkit.cli.matrix.RunReport.watching", lambda *_, **__: _nothing())
+    monkeypatch.setattr("rmqkit.cli.matrix.RunRecorder.watching", lambda *_, **__: _nothing())
     monkeypatch.setattr("rmqkit.cli.matrix._ensure_built", made.build)
     # test_matrix.py in tests/unit/report draws them.
     monkeypatch.setattr("rmqkit.report.matrix.figures", lambda _matrix: {})
-    for fault in (Kill, Isolate, SlowDisk, Transfer):
+    for fault in (Kill, Isolate, SlowDisk, TransferLeadership):
         monkeypatch.setattr(fault, "unsupported_reason", lambda _fault, _cluster: "")
     return made
 
@@ -178,7 +180,7 @@ def test_unsupported_combinations_are_skipped_with_a_message(
     runs: Runs, run_matrix: Callable[..., Result], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(
-        Transfer, "unsupported_reason", lambda _fault, cluster: "too old" * (cluster.version == "4.5.1")
+        TransferLeadership, "unsupported_reason", lambda _fault, cluster: "too old" * (cluster.version == "4.5.1")
     )
     arguments = ["--versions", "4.5.1,4.9.8", "--scenario", "slow-disk,transfer"]
     code, out, _ = run_matrix(*arguments, "--backend", "docker,process")

@@ -14,7 +14,7 @@ from process_parts import fake_distribution, fake_java
 
 from rmqkit.cli.output import EXIT_INTERRUPTED, EXIT_MACHINE, EXIT_OK, EXIT_USAGE
 from rmqkit.cluster.backends.distribution import Cache
-from rmqkit.cluster.backends.process import ProcessBackend, end_run, process_runs
+from rmqkit.cluster.backends.process import ProcessBackend, cluster_records, end_cluster
 from rmqkit.cluster.ownership import reserve_block, started_from
 from rmqkit.spec.spec import ClusterSpec
 
@@ -29,12 +29,12 @@ def machine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Process
     monkeypatch.setenv("RMQKIT_JAVA", str(java.home))
     processes = ProcessBackend(cache=cache, javas=[java])
     with reserve_block(40) as block:
-        spec = ClusterSpec.pod(base_port=block.base, version="4.9.8")
-        with processes.running(spec, run="rmqkit-1-abc", keep=True):
+        spec = ClusterSpec.local(base_port=block.base, version="4.9.8")
+        with processes.running(spec, cluster_name="rmqkit-1-abc", keep=True):
             pass
         yield processes
-    for folder, _ in process_runs(cache):
-        end_run(folder)
+    for folder, _ in cluster_records(cache):
+        end_cluster(folder)
 
 
 RunRmqkit = Callable[..., tuple[int, str, str]]
@@ -63,7 +63,7 @@ def test_down_removes_a_cluster_by_name_or_all_of_them(
 ) -> None:
     code, out, _ = run_rmqkit("down", *words)
     assert (code, out) == (EXIT_OK, "removed rmqkit-1-abc\n")
-    assert list(process_runs(machine.cache)) == []
+    assert list(cluster_records(machine.cache)) == []
 
 
 def test_a_cluster_started_in_another_folder_must_be_named(
@@ -83,11 +83,11 @@ def test_a_kept_cluster_is_preferred_to_clusters_of_running_tests(
     machine: ProcessBackend, run_rmqkit: RunRmqkit, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with reserve_block(40) as block:
-        spec = ClusterSpec.pod(base_port=block.base, version="4.9.8")
-        with machine.running(spec, run="rmqkit-2-test"):
+        spec = ClusterSpec.local(base_port=block.base, version="4.9.8")
+        with machine.running(spec, cluster_name="rmqkit-2-test"):
             code, out, _ = run_rmqkit("down")
             assert (code, out) == (EXIT_OK, "removed rmqkit-1-abc\n")
-            assert [run.name for _, run in process_runs(machine.cache)] == ["rmqkit-2-test"]
+            assert [record.name for _, record in cluster_records(machine.cache)] == ["rmqkit-2-test"]
 
 
 @pytest.mark.parametrize(
@@ -120,7 +120,7 @@ def test_destructive_commands_ask_before_they_use_an_unnamed_cluster(
     assert code == expected
     assert terminal.read() == "", "the question was not asked"
     assert "rmqkit-1-abc" in out + err
-    assert len(list(process_runs(machine.cache))) == left
+    assert len(list(cluster_records(machine.cache))) == left
 
 
 def test_a_machine_without_docker_gets_no_hint_to_start_it(

@@ -14,14 +14,14 @@ from rmqkit import cli
 from rmqkit.artifacts.locate import LocationReport, ReplicaView, SendInfo, classify
 from rmqkit.checks import Thresholds, judge
 from rmqkit.cli.output import EXIT_MACHINE
-from rmqkit.cli.results import RunReport
+from rmqkit.cli.results import RunRecorder
 from rmqkit.cluster.peers import Peer
 from rmqkit.errors import ClusterError, EngineError
 from rmqkit.faults import Injection, Kill, Schedule, Step
 from rmqkit.history import History, Outcome, ReadRecord, SendRecord, export_jsonl
-from rmqkit.report import check, load_report, page, write_report
+from rmqkit.report import load_report, page, recheck_run, write_report
 from rmqkit.scenario import RunResult
-from rmqkit.transport.connect import OPEN
+from rmqkit.transport.connect import NO_SECURITY
 
 SUMMARY = {"format": 1, "command": "drill"}
 
@@ -30,7 +30,7 @@ SUMMARY = {"format": 1, "command": "drill"}
 def _quick(monkeypatch: pytest.MonkeyPatch) -> None:
     """Skip drawing, which is slow and has its own tests."""
     healthy = SimpleNamespace(as_dict=lambda: {"healthy": True})
-    monkeypatch.setattr("rmqkit.artifacts.collect.ask", lambda *_, **__: healthy)
+    monkeypatch.setattr("rmqkit.artifacts.collect.fetch_status", lambda *_, **__: healthy)
     monkeypatch.setattr(page, "render_files", lambda *_: {"index.html": b"a page", "plots/latency.svg": b"<svg/>"})
 
 
@@ -70,7 +70,7 @@ def test_a_drill_that_cannot_be_reported_does_not_begin(
 
 
 def test_a_drill_that_fails_halfway_is_reported_with_its_error(tmp_path: Path) -> None:
-    with pytest.raises(ClusterError), RunReport(directory=tmp_path / "new", history=history(), options={"rate": 200}):
+    with pytest.raises(ClusterError), RunRecorder(directory=tmp_path / "new", history=history(), options={"rate": 200}):
         raise ClusterError("n1 exited by itself")
     report = load_report(tmp_path / "new")
     assert report.saved.summary["notes"] == ["The drill did not finish: n1 exited by itself"]
@@ -79,7 +79,7 @@ def test_a_drill_that_fails_halfway_is_reported_with_its_error(tmp_path: Path) -
     assert str(report.verdict).startswith("verdict: INCONCLUSIVE")
 
 
-ATTACHED: Any = SimpleNamespace(spec=None, backend=None, members=None, nameservers=(), access=OPEN)
+ATTACHED: Any = SimpleNamespace(spec=None, backend=None, members=None, nameservers=(), access=NO_SECURITY)
 """A cluster that is only attached to."""
 
 
@@ -88,7 +88,7 @@ def test_an_interrupted_run_is_saved_as_incomplete(tmp_path: Path, reported: boo
     record = history()
     with (
         pytest.raises(KeyboardInterrupt),
-        RunReport(
+        RunRecorder(
             directory=tmp_path / "new" if reported else None, history=record, options={}, command="chaos"
         ) as told,
         told.watching(ATTACHED),
@@ -96,10 +96,10 @@ def test_an_interrupted_run_is_saved_as_incomplete(tmp_path: Path, reported: boo
         raise KeyboardInterrupt
     assert record.incomplete == "the chaos did not finish: interrupted"
     export_jsonl(record, tmp_path / "history.jsonl")
-    assert check(tmp_path / "history.jsonl").verdict.doubts[0].kind == "incomplete"
+    assert recheck_run(tmp_path / "history.jsonl").verdict.doubts[0].kind == "incomplete"
     if reported:
-        found = check(tmp_path / "new")
-        assert (found.verdict.exit_code, found.verdict.numbers["sent"]) == (3, 3)
+        found = recheck_run(tmp_path / "new")
+        assert (found.verdict.exit_code, found.verdict.counts["sent"]) == (3, 3)
         assert found.saved.summary["notes"] == ["The chaos did not finish: interrupted"]
         assert json.loads((tmp_path / "new" / "status.jsonl").read_text().splitlines()[0])["healthy"]
 
@@ -108,9 +108,9 @@ def test_missing_artifacts_are_mentioned_in_the_notes(tmp_path: Path) -> None:
     gone: Any = SimpleNamespace(**{**vars(ATTACHED), "services": ("n0",), "container_of": str})
     gone.backend = SimpleNamespace(logs=_gone, log_files=_gone)
     record = history()
-    with RunReport(directory=tmp_path / "new", history=record, options={}) as told, told.watching(gone):
+    with RunRecorder(directory=tmp_path / "new", history=record, options={}) as told, told.watching(gone):
         told.ended(judge(record))
-    assert check(tmp_path / "new").saved.summary["notes"] == [
+    assert recheck_run(tmp_path / "new").saved.summary["notes"] == [
         "The console of n0 could not be read: the engine is gone",
         "The log files of n0 could not be read: the engine is gone",
     ]
@@ -120,11 +120,11 @@ def test_no_artifacts_are_lost_if_the_folder_was_taken_meanwhile(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     record = history()
-    with RunReport(directory=tmp_path / "new", history=record, options={}) as told:
+    with RunRecorder(directory=tmp_path / "new", history=record, options={}) as told:
         write_report(tmp_path / "new", history=history(5), summary=SUMMARY)
         told.ended(judge(record))
-    assert check(tmp_path / "new").verdict.numbers["sent"] == 5
-    assert check(tmp_path / "new-2").verdict.numbers["sent"] == 3
+    assert recheck_run(tmp_path / "new").verdict.counts["sent"] == 5
+    assert recheck_run(tmp_path / "new-2").verdict.counts["sent"] == 3
     assert f"report: {tmp_path / 'new-2' / 'index.html'}" in capsys.readouterr().err
 
 
@@ -141,11 +141,11 @@ def test_an_unwritable_report_does_not_hide_another_error(tmp_path: Path, runs: 
     (tmp_path / "wanted").mkdir()
     with (
         pytest.raises(ClusterError, match="n1 exited by itself"),
-        RunReport(directory=tmp_path / "wanted" / "report", history=history(), options={}),
+        RunRecorder(directory=tmp_path / "wanted" / "report", history=history(), options={}),
     ):
         failing()
     (kept,) = runs.iterdir()
-    assert check(kept).saved.summary["ended_by"] == "ClusterError"
+    assert recheck_run(kept).saved.summary["ended_by"] == "ClusterError"
 
 
 def test_no_artifacts_are_lost_if_the_page_cannot_be_drawn(
@@ -155,9 +155,9 @@ def test_no_artifacts_are_lost_if_the_page_cannot_be_drawn(
         raise ZeroDivisionError("a bug in a figure")
 
     monkeypatch.setattr(page, "render_files", failing)
-    with RunReport(directory=tmp_path / "new", history=history(), options={}):
+    with RunRecorder(directory=tmp_path / "new", history=history(), options={}):
         pass
-    assert check(tmp_path / "new").verdict.numbers["sent"] == 3
+    assert recheck_run(tmp_path / "new").verdict.counts["sent"] == 3
     assert f"a bug in a figure\nthe data is in {tmp_path / 'new'}" in capsys.readouterr().err
 
 
@@ -167,19 +167,21 @@ def lossy_result() -> RunResult:
     for name in ("n0", "n1", "n2"):
         for number in (0, 2):
             record.add_read(ReadRecord(name, f"r-{number}", "T", 0, number))
-        record.reader_done(name, reached_end=True)
+        record.add_read_end(name, reached_end=True)
     peers = [Peer("g", f"n{number}", f"a:{number}", f"b:{number}") for number in range(3)]
-    views = [ReplicaView(peer.id, served=False, keyed=False, extent="entries 0 to 1 of term 1") for peer in peers]
+    views = [
+        ReplicaView(peer.id, served=False, found_by_key=False, extent="entries 0 to 1 of term 1") for peer in peers
+    ]
     places = LocationReport((classify("r-1", views, send=SendInfo("acknowledged", "T", 0, 1, "a:1")),))
     injection = Injection(Kill(), (peers[0],), "n0")
     verdict = judge(record)
-    assert [violation.ids for violation in verdict.violations] == [("r-1",)] * 3
+    assert [violation.examples for violation in verdict.violations] == [("r-1",)] * 3
     return RunResult("g", Schedule((Step(Kill()),)), (injection,), verdict, record, {}, places)
 
 
 def test_a_drill_that_lost_messages_shows_their_locations(tmp_path: Path) -> None:
     result = lossy_result()
-    with RunReport(directory=tmp_path / "new", history=result.history, options={}) as told:
+    with RunRecorder(directory=tmp_path / "new", history=result.history, options={}) as told:
         told.ended(result.verdict, lost=result.as_dict()["lost"])
     summary = load_report(tmp_path / "new").saved.summary
     assert summary["lost"] == json.loads(json.dumps(result.as_dict()["lost"]))
@@ -190,12 +192,12 @@ def test_a_drill_that_lost_messages_shows_their_locations(tmp_path: Path) -> Non
 def test_a_run_interrupted_after_its_verdict_is_complete(tmp_path: Path) -> None:
     record = history()
 
-    def judged_and_then(told: RunReport) -> None:
+    def judged_and_then(told: RunRecorder) -> None:
         with told.watching(ATTACHED):
             told.ended(judge(record))
             raise ClusterError("it would not go down")
 
-    with pytest.raises(ClusterError), RunReport(directory=tmp_path / "new", history=record, options={}) as told:
+    with pytest.raises(ClusterError), RunRecorder(directory=tmp_path / "new", history=record, options={}) as told:
         judged_and_then(told)
     assert record.incomplete == ""
-    assert check(tmp_path / "new").saved.summary["notes"] == ["The drill did not finish: it would not go down"]
+    assert recheck_run(tmp_path / "new").saved.summary["notes"] == ["The drill did not finish: it would not go down"]

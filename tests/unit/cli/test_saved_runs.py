@@ -29,7 +29,7 @@ RunRmqkit = Callable[..., tuple[int, str, str]]
 
 SAVED = Path(__file__).parents[2] / "histories"
 ENOUGH = Thresholds(min_acked_before=5, min_acked_after=5, min_replicas=3)
-SPEC = ClusterSpec.pod(base_port=20000, name="recorded", version="4.9.8", peers=5)
+SPEC = ClusterSpec.local(base_port=20000, name="recorded", version="4.9.8", peers=5)
 SCHEDULE = Schedule((Step(Kill(), gap_s=1.0, hold_s=2.0), Step(Pause("follower"))), seed=7)
 
 
@@ -173,7 +173,7 @@ def test_a_drill_is_repeated_with_its_options(tmp_path: Path, fake_run: FakeRun,
         "drill",
         {
             "version": "4.9.8",
-            "run": None,
+            "cluster": None,
             "group": "RaftNode00",
             "rate": 99.5,
             "threads": 2,

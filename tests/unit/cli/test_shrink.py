@@ -96,7 +96,7 @@ def verdict_of(saved: str) -> Verdict:
 def saved_run(folder: Path, saved: str) -> str:
     beside = folder.parent / "beside"
     beside.mkdir()
-    (beside / "spec.json").write_text(ClusterSpec.pod(base_port=20000, name="recorded", version="4.9.8").to_json())
+    (beside / "spec.json").write_text(ClusterSpec.local(base_port=20000, name="recorded", version="4.9.8").to_json())
     (beside / "schedule.json").write_text(Schedule(EVERY, seed=7).to_json())
     write_artifacts(
         folder,
@@ -127,7 +127,7 @@ def fake(monkeypatch: pytest.MonkeyPatch) -> Runs:
             timing="stock",
             status=lambda: SimpleNamespace(group=lambda name: SimpleNamespace(summary=f"{name}: all agree")),
             nameservers=("127.0.0.1:20000",),
-            run=f"run-{len(scenario.done) + 1}",
+            name=f"run-{len(scenario.done) + 1}",
         )
 
     monkeypatch.setattr("rmqkit.scenario.chaos", scenario)

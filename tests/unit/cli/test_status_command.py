@@ -21,7 +21,7 @@ from rmqkit.cli.output import EXIT_FAILED, EXIT_OK
 from rmqkit.cli.status import RunningCluster, show_status, watch_status
 from rmqkit.cluster.backends import process
 from rmqkit.cluster.build import BUILD_INFO_PATH
-from rmqkit.cluster.status import ClusterStatus, ask
+from rmqkit.cluster.status import ClusterStatus, fetch_status
 from rmqkit.spec.spec import ClusterSpec
 
 sys.path.append(str(Path(__file__).parents[1] / "cluster"))
@@ -36,12 +36,12 @@ BUILD = "4.9.8: RocketMQ 4.9.8 from release"
 def running_cluster(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     """A healthy group, and a fake `docker` that copies the build information out of one broker."""
     group = ScriptedGroup()
-    spec_json = ClusterSpec.pod(base_port=20000, name="t").to_json()
+    spec_json = ClusterSpec.local(base_port=20000, name="t").to_json()
     run = RunningCluster("t", "4.9.8", spec_json, "", True, lambda: command._container_build("the-broker"))
-    monkeypatch.setattr(command, "choose_run", lambda _name: run)
+    monkeypatch.setattr(command, "choose_cluster", lambda _name: run)
     monkeypatch.setattr(command, "from_spec", lambda _spec: MEMBERS)
     monkeypatch.setattr(command, "discover", lambda *_: MEMBERS)
-    monkeypatch.setattr(command, "ask", lambda *_: ask(group.pool, MEMBERS, [NAMESRV]))  # type: ignore[arg-type]
+    monkeypatch.setattr(command, "fetch_status", lambda *_: fetch_status(group.pool, MEMBERS, [NAMESRV]))  # type: ignore[arg-type]
     raw = json.dumps(INFO).encode()
     with tarfile.open(tmp_path / "notes.tar", "w") as archive:
         entry = tarfile.TarInfo("BUILD-INFO.json")
@@ -66,7 +66,7 @@ def test_status_shows_the_build_of_its_own_clusters(
 
 def test_the_build_of_a_cluster_that_has_just_ended_is_unknown(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     record = MagicMock(distribution=str(tmp_path / "gone"), java_version="8")
-    monkeypatch.setattr(process, "process_runs", lambda _cache: [(tmp_path, record)])
+    monkeypatch.setattr(process, "cluster_records", lambda _cache: [(tmp_path, record)])
     monkeypatch.setattr(process, "supervisor_answers", lambda _folder: True)
     monkeypatch.setenv("RMQKIT_BACKEND", "process")
     (cluster,) = command.running_clusters()
@@ -108,7 +108,7 @@ class Script:
 
     def ask(self, *_: object) -> ClusterStatus:
         self.asked += 1
-        return ask(self.group.pool, MEMBERS, [NAMESRV])  # type: ignore[arg-type]
+        return fetch_status(self.group.pool, MEMBERS, [NAMESRV])  # type: ignore[arg-type]
 
     def pause(self, seconds: float) -> None:
         assert seconds == 1.0
@@ -138,7 +138,7 @@ def scripted(monkeypatch: pytest.MonkeyPatch) -> Callable[..., Script]:
         script = Script(*steps)
         monkeypatch.setenv("RMQKIT_NAMESRV", NAMESRV)
         monkeypatch.setattr(command, "discover", lambda *_: MEMBERS)
-        monkeypatch.setattr(command, "ask", script.ask)
+        monkeypatch.setattr(command, "fetch_status", script.ask)
         monkeypatch.setattr("rmqkit.cli.status.time.sleep", lambda _: None)
         monkeypatch.setattr(watch_status, "__kwdefaults__", {"pause": script.pause, "console": None})
         return script

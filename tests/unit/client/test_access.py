@@ -14,10 +14,10 @@ from rmqkit.history import Outcome
 from rmqkit.protocol.codes import RequestCode
 from rmqkit.protocol.frames import Command, Credentials, Secret
 from rmqkit.settings import Settings
-from rmqkit.transport.connect import OPEN, Access, Tls, Verify
+from rmqkit.transport.connect import NO_SECURITY, ClientSecurity, Tls, TlsVerification
 
 
-def access(environ: dict[str, str] | None = None, **options: object) -> Access:
+def access(environ: dict[str, str] | None = None, **options: object) -> ClientSecurity:
     return access_of(Settings.read(environ=environ or {}, options=options))
 
 
@@ -37,7 +37,9 @@ def test_keys_come_from_the_environment_or_a_file(file: Path) -> None:
     of_file = Credentials("of-the-file", Secret("hunter2"))
     assert access({"RMQKIT_CLIENT_CONFIG": str(file)}).credentials == of_file
     environ = {**keys, "RMQKIT_TLS": "true"}
-    assert access(environ, client_config=file) == Access(credentials=of_file), "the option replaces the environment"
+    assert access(environ, client_config=file) == ClientSecurity(credentials=of_file), (
+        "the option replaces the environment"
+    )
 
 
 @pytest.mark.parametrize(
@@ -86,7 +88,7 @@ def test_any_tls_option_enables_tls(file: Path) -> None:
         "RMQKIT_TLS_SERVER_NAME": "broker.example",
     }
     assert access(every).tls == Tls(
-        certificate=file, key=file, key_password=Secret("word"), verify=Verify.CA, server_name="broker.example"
+        certificate=file, key=file, key_password=Secret("word"), verify=TlsVerification.CA, server_name="broker.example"
     )
 
 
@@ -110,7 +112,7 @@ def config(tmp_path: Path, text: str) -> Path:
     ],
 )
 def test_rocketmqs_own_files_of_credentials_are_client_configurations(tmp_path: Path, text: str) -> None:
-    expected = Access(credentials=Credentials("RocketMQ", Secret("12345678")))
+    expected = ClientSecurity(credentials=Credentials("RocketMQ", Secret("12345678")))
     assert read_client_config(config(tmp_path, text)) == expected
 
 
@@ -137,11 +139,11 @@ tls.client.serverName=broker.example
         certificate=tmp_path / "own.pem",
         key=tmp_path / "own.key",
         key_password=Secret("hunter2"),
-        verify=Verify.CA,
+        verify=TlsVerification.CA,
         server_name="broker.example",
     )
-    assert read_client_config(config(tmp_path, "tls.client.authServer=false")).tls == Tls(verify=Verify.NONE)
-    assert read_client_config(config(tmp_path, "tls.enable=false\ntls.client.trustCertPath=ca.pem")) == OPEN
+    assert read_client_config(config(tmp_path, "tls.client.authServer=false")).tls == Tls(verify=TlsVerification.NONE)
+    assert read_client_config(config(tmp_path, "tls.enable=false\ntls.client.trustCertPath=ca.pem")) == NO_SECURITY
 
 
 @pytest.mark.parametrize(

@@ -47,16 +47,16 @@ def consumer(peer: LoopbackGroup, **options: Any) -> GroupConsumer:
     return GroupConsumer([peer.address], **{"group": "g", "topics": {"T": "*"}, "timeout_s": 1, **options})
 
 
-def until(condition: Callable[[], object], *, within_s: float = 5.0) -> None:
-    end = time.monotonic() + within_s
+def until(condition: Callable[[], object], *, timeout_s: float = 5.0) -> None:
+    end = time.monotonic() + timeout_s
     while not condition():
         assert time.monotonic() < end, "it did not come to that"
         time.sleep(0.005)
 
 
-def take(member: GroupConsumer, count: int, *, within_s: float = 5.0) -> list[StoredMessage]:
+def take(member: GroupConsumer, count: int, *, timeout_s: float = 5.0) -> list[StoredMessage]:
     messages: list[StoredMessage] = []
-    until(lambda: messages.extend(member.poll(0.05)) or len(messages) >= count, within_s=within_s)
+    until(lambda: messages.extend(member.poll(0.05)) or len(messages) >= count, timeout_s=timeout_s)
     return messages
 
 
@@ -135,10 +135,10 @@ def test_a_new_member_triggers_a_rebalance_at_once(peer: LoopbackGroup) -> None:
         with consumer(peer) as second:
             notice = Command(code=RequestCode.NOTIFY_CONSUMER_IDS_CHANGED, flag=FLAG_ONEWAY, ext={"consumerGroup": "g"})
             peer.tell(notice)
-            until(lambda: [len(member.assignment), len(second.assignment)] == [1, 1], within_s=3)
+            until(lambda: [len(member.assignment), len(second.assignment)] == [1, 1], timeout_s=3)
         until(lambda: len(peer._clients) == 1)
         peer.tell(notice)
-        until(lambda: len(member.assignment) == 2, within_s=3)
+        until(lambda: len(member.assignment) == 2, timeout_s=3)
 
 
 def test_a_reset_request_moves_the_assigned_queues(peer: LoopbackGroup) -> None:
@@ -225,7 +225,7 @@ def test_flow_control_stops_pulling_until_messages_are_taken(peer: LoopbackGroup
         time.sleep(0.3)
         pulls = [c for c in peer.codes(RequestCode.PULL_MESSAGE) if c.ext["queueId"] == "0"]
         assert [int(c.ext["queueOffset"]) for c in pulls] == [0, 32]
-        assert len(take(member, 10_000, within_s=20)) == 10_000
+        assert len(take(member, 10_000, timeout_s=20)) == 10_000
 
 
 def test_a_failed_commit_on_close_is_reported(peer: LoopbackGroup) -> None:

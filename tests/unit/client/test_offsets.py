@@ -12,8 +12,8 @@ from scripted_pool import ScriptedPool
 
 from rmqkit.client.broker import BrokerClient
 from rmqkit.client.message import MessageQueue
-from rmqkit.client.pull import FIRST, LAST, Begin, first_offset
-from rmqkit.client.request import ask_each
+from rmqkit.client.pull import FIRST, LAST, StartPosition, first_offset
+from rmqkit.client.request import request_all
 from rmqkit.errors import ConnectFailedError, RemoteError, RmqkitError, UsageError
 from rmqkit.protocol.codes import RequestCode
 from rmqkit.protocol.frames import Command
@@ -39,7 +39,7 @@ def queue_stored_at(pool: ScriptedPool, times: list[int], *, first: int = 10) ->
 )
 def test_the_first_offset_at_a_time_is_exact(pool: ScriptedPool, when: int, expected: int) -> None:
     broker = queue_stored_at(pool, [100, 100, 200, 200, 200, 300, 300])
-    assert first_offset(broker, pool, QUEUE, Begin.at(when)) == expected
+    assert first_offset(broker, pool, QUEUE, StartPosition.at(when)) == expected
 
 
 def test_a_missing_offset_differs_from_offset_zero(pool: ScriptedPool) -> None:
@@ -53,23 +53,23 @@ def test_a_missing_offset_differs_from_offset_zero(pool: ScriptedPool) -> None:
 def test_a_failed_request_does_not_prevent_others(pool: ScriptedPool) -> None:
     pool.on(ADDRESS, RequestCode.UPDATE_CONSUMER_OFFSET, say(), say(code=1, remark="no"))
     command = Command.request(RequestCode.UPDATE_CONSUMER_OFFSET)
-    results = ask_each(pool, {1: (ADDRESS, command), 2: (DEAD, command), 3: (ADDRESS, command)}, timeout_s=1)  # type: ignore[arg-type]
+    results = request_all(pool, {1: (ADDRESS, command), 2: (DEAD, command), 3: (ADDRESS, command)}, timeout_s=1)  # type: ignore[arg-type]
     assert not isinstance(results[1], RmqkitError)
     assert [type(results[number]) for number in (2, 3)] == [ConnectFailedError, RemoteError]
 
 
 def test_a_new_group_starts_at_the_configured_offset(pool: ScriptedPool) -> None:
     broker = queue_stored_at(pool, [100, 200])
-    assert [first_offset(broker, pool, QUEUE, begin) for begin in (FIRST, LAST, Begin.at(150))] == [10, 12, 11]
+    assert [first_offset(broker, pool, QUEUE, begin) for begin in (FIRST, LAST, StartPosition.at(150))] == [10, 12, 11]
 
 
 def test_times_are_milliseconds_or_have_a_time_zone() -> None:
-    assert Begin.at(datetime(1970, 1, 1, 0, 0, 2, tzinfo=UTC)).timestamp_ms == 2000
+    assert StartPosition.at(datetime(1970, 1, 1, 0, 0, 2, tzinfo=UTC)).timestamp_ms == 2000
     for bad in (datetime(2020, 1, 1), -1, True, "now"):  # noqa: DTZ001 - a naive one is the bad input
         with pytest.raises(UsageError):
-            Begin.at(bad)  # type: ignore[arg-type]
+            StartPosition.at(bad)  # type: ignore[arg-type]
 
 
 def test_an_empty_queue_starts_at_its_end(pool: ScriptedPool) -> None:
     broker = queue_stored_at(pool, [])
-    assert [first_offset(broker, pool, QUEUE, begin) for begin in (FIRST, LAST, Begin.at(5))] == [0, 0, 0]
+    assert [first_offset(broker, pool, QUEUE, begin) for begin in (FIRST, LAST, StartPosition.at(5))] == [0, 0, 0]

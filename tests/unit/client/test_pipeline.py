@@ -47,7 +47,7 @@ def test_every_message_gets_its_own_outcome(broker: LoopbackBroker, pool: Channe
     assert [message_id for message_id, _ in done] == [f"m{number}" for number in range(100)]
     assert [outcome.queue_offset for _, outcome in done if isinstance(outcome, Receipt)] == list(range(100))
     assert broker.routes_asked == 1
-    assert pipeline.under_way == 0
+    assert pipeline.in_flight == 0
 
 
 def test_the_window_limits_the_messages_in_flight(broker: LoopbackBroker, pool: ChannelPool) -> None:
@@ -61,10 +61,10 @@ def test_the_window_limits_the_messages_in_flight(broker: LoopbackBroker, pool: 
     done: Done = []
     with PipelinedProducer(pool, [broker.address], window=8, gather=2, timeout_s=0.3) as pipeline:
         submit(pipeline, 8, done)
-        assert (pipeline.under_way, done, len(broker.sends) <= 8) == (8, [], True)
+        assert (pipeline.in_flight, done, len(broker.sends) <= 8) == (8, [], True)
         submit(pipeline, 1, done)
         assert done, "it waited until there was room"
-        assert pipeline.under_way <= 8
+        assert pipeline.in_flight <= 8
 
 
 def test_a_timeout_is_unknown_and_a_new_connection_is_used(broker: LoopbackBroker, pool: ChannelPool) -> None:

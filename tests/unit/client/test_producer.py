@@ -63,7 +63,7 @@ def pool() -> ScriptedPool:
 @pytest.fixture
 def producer(pool: ScriptedPool, monkeypatch: pytest.MonkeyPatch) -> Producer:
     """Return a producer that starts with the first queue."""
-    monkeypatch.setattr("rmqkit.client.producer.first_turn", lambda: 0)
+    monkeypatch.setattr("rmqkit.client.producer.random_queue_index", lambda: 0)
     return Producer(pool, [NAMESERVER])
 
 

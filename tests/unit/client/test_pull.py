@@ -12,7 +12,7 @@ from scripted_pool import ScriptedPool
 from single_frame import decode
 from stored_bytes import encode_stored
 
-from rmqkit.client.pull import Gap, PullStatus, pull_once, read_queue, read_topic_from
+from rmqkit.client.pull import OffsetGap, PullStatus, pull_once, read_queue, read_topic_from
 from rmqkit.errors import ClusterError, RemoteError, RequestTimeoutError, WaitTimeoutError
 from rmqkit.protocol.codes import RequestCode
 from rmqkit.protocol.frames import Command
@@ -96,7 +96,7 @@ def test_a_range_of_a_queue_is_read_with_any_batch_size(
 
 def test_a_gap_within_an_answer_is_reported(pool: ScriptedPool) -> None:
     MemoryBroker(pool, ADDRESS, queues={0: [stored(0, 0), stored(0, 2), stored(0, 3)]})
-    gaps: list[Gap] = []
+    gaps: list[OffsetGap] = []
     assert len(list(read_topic_from(pool, ADDRESS, "T", on_gap=gaps.append))) == 3
     assert [str(gap) for gap in gaps] == [f"{ADDRESS} shows no message of T queue 0 at offset 1"]
 
@@ -105,7 +105,7 @@ def test_a_gap_at_the_end_is_reported(pool: ScriptedPool) -> None:
     broker = MemoryBroker(pool, ADDRESS, queues={0: [stored(0, 0), stored(0, 1), stored(0, 2), stored(0, 3)]})
     skipped = say(code=20, remark="MESSAGE_WAS_REMOVING", ext={"nextBeginOffset": 4, "minOffset": 0, "maxOffset": 4})
     pool.on(ADDRESS, RequestCode.PULL_MESSAGE, broker.pull, skipped)
-    gaps: list[Gap] = []
+    gaps: list[OffsetGap] = []
     read = read_queue(pool, ADDRESS, topic="T", queue_id=0, on_gap=gaps.append)
     assert [message.queue_offset for message in read] == [0, 1]
     assert [(gap.start, gap.end) for gap in gaps] == [(2, 4)]
@@ -121,7 +121,7 @@ def test_a_message_that_the_broker_cannot_read_is_reported_and_skipped(pool: Scr
         return answer
 
     pool.on(ADDRESS, RequestCode.PULL_MESSAGE, refusing)
-    gaps: list[Gap] = []
+    gaps: list[OffsetGap] = []
     read = read_queue(pool, ADDRESS, topic="T", queue_id=0, on_gap=gaps.append)
     assert [message.queue_offset for message in read] == [0, 1, 3]
     assert [(gap.start, gap.end, "IndexOutOfBounds" in gap.damage) for gap in gaps] == [(2, 3, True)]
@@ -144,7 +144,7 @@ def test_empty_queue_entries_are_a_gap_if_the_broker_does_not_answer(pool: Scrip
 
     pool.on(ADDRESS, RequestCode.PULL_MESSAGE, silent)
     pool.on(ADDRESS, RequestCode.QUERY_CONSUME_QUEUE, entries)
-    gaps: list[Gap] = []
+    gaps: list[OffsetGap] = []
     read = read_queue(pool, ADDRESS, topic="T", queue_id=0, on_gap=gaps.append)
     assert [message.queue_offset for message in read] == [0, 1, 2, 5, 6, 7]
     assert [(gap.start, gap.end) for gap in gaps] == [(3, 5)]
@@ -189,7 +189,7 @@ def test_messages_with_shifted_offsets_are_all_read(pool: ScriptedPool) -> None:
         )
 
     pool.on(ADDRESS, RequestCode.PULL_MESSAGE, by_place)
-    gaps: list[Gap] = []
+    gaps: list[OffsetGap] = []
     read = read_queue(pool, ADDRESS, topic="T", queue_id=0, end=3, on_gap=gaps.append)
     assert [message.queue_offset for message in read] == [0, 5, 6]
     assert [(gap.start, gap.end) for gap in gaps] == [(1, 5)]

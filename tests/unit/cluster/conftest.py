@@ -30,6 +30,6 @@ def machine(tmp_path: Path) -> ProcessBackend:
 
 @pytest.fixture
 def spec() -> Iterator[ClusterSpec]:
-    """A pod on ports that are free."""
+    """A local cluster on ports that are free."""
     with reserve_block(40) as block:
-        yield ClusterSpec.pod(base_port=block.base, version="4.9.8")
+        yield ClusterSpec.local(base_port=block.base, version="4.9.8")

@@ -64,6 +64,6 @@ def cluster_of(machine: ProcessBackend, spec: ClusterSpec, up: Mapping[str, str]
         pool=pool,
         spec=spec,
         backend=machine,
-        run="r",
+        name="r",
         containers=up,
     )

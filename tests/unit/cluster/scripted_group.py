@@ -10,7 +10,7 @@ from scripted_pool import Handler, ScriptedPool
 
 from rmqkit.cluster.peers import Members, Peer
 from rmqkit.cluster.replication import CONTROLLER
-from rmqkit.cluster.status import GroupStatus, ask
+from rmqkit.cluster.status import GroupStatus, fetch_status
 from rmqkit.errors import RequestTimeoutError
 from rmqkit.protocol.codes import DLedgerCode, RequestCode
 from rmqkit.protocol.frames import Command
@@ -131,7 +131,7 @@ class ControlledGroup(ScriptedGroup):
 
     def status(self) -> GroupStatus:
         """The group as its NameServer, its brokers and the controllers see it."""
-        return ask(self.pool, self.controlled, [NAMESRV]).group(GROUP)
+        return fetch_status(self.pool, self.controlled, [NAMESRV]).group(GROUP)
 
     def _refuse(self, _address: str, command: Command) -> Command:
         return Command.answer(command, code=2007, remark="The controller is not in leader state")

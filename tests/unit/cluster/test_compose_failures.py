@@ -10,10 +10,10 @@ import pytest
 from rmqkit.cluster.backends.docker import DockerBackend
 from rmqkit.cluster.backends.docker_command import LOCAL, compose_error
 from rmqkit.errors import ComposeError
-from rmqkit.spec.layout import LABEL_RUN, LABEL_SPEC
+from rmqkit.spec.layout import LABEL_CLUSTER, LABEL_SPEC
 from rmqkit.spec.spec import ClusterSpec
 
-SPEC = ClusterSpec.pod(base_port=20_000)
+SPEC = ClusterSpec.local(base_port=20_000)
 
 
 def failed(output: str) -> ComposeError:
@@ -79,14 +79,14 @@ class StillCreating:
 def test_after_an_interrupted_start_late_containers_are_removed_too() -> None:
     """Compose, killed, may have asked the engine for one more container, which is made after the first look."""
     api = StillCreating(3, 0, 1)
-    DockerBackend(cast("Any", SimpleNamespace(api=api))).remove_run("r", interrupted=True)
+    DockerBackend(cast("Any", SimpleNamespace(api=api))).remove_cluster("r", interrupted=True)
     assert api.asked == 3 + 4
 
 
 def test_containers_without_a_service_are_ignored() -> None:
     entries = [
-        {"Id": "a", "Labels": {LABEL_RUN: "r", "com.docker.compose.service": "n0"}},
-        {"Id": "b", "Labels": {LABEL_RUN: "r"}},
+        {"Id": "a", "Labels": {LABEL_CLUSTER: "r", "com.docker.compose.service": "n0"}},
+        {"Id": "b", "Labels": {LABEL_CLUSTER: "r"}},
     ]
     api = SimpleNamespace(containers=lambda **_: entries)
     containers = [SimpleNamespace(labels={LABEL_SPEC: SPEC.to_json()})]

@@ -131,14 +131,14 @@ class Restarting:
 @pytest.mark.parametrize("error", [requests.exceptions.ConnectionError, requests.exceptions.ChunkedEncodingError])
 def test_a_cluster_is_removed_although_the_engine_restarts_meanwhile(error: type[Exception]) -> None:
     api = Restarting(away=4, error=error)
-    DockerBackend(cast("Any", SimpleNamespace(api=api))).remove_run("rmqkit-1-abc")
+    DockerBackend(cast("Any", SimpleNamespace(api=api))).remove_cluster("rmqkit-1-abc")
     assert api.there == []
 
 
 def test_if_the_engine_stays_down_the_error_names_the_command_to_clean_up() -> None:
     engine = DockerBackend(cast("Any", SimpleNamespace(api=Restarting(away=1000))))
     with pytest.raises(EngineError, match=r"cluster rmqkit-1-abc could not be removed within 0\.2 s") as raised:
-        engine.remove_run("rmqkit-1-abc", within_s=0.2)
+        engine.remove_cluster("rmqkit-1-abc", timeout_s=0.2)
     assert raised.value.hint.endswith("rmqkit down rmqkit-1-abc")
 
 
@@ -151,18 +151,18 @@ def remote(host: str, *, published: Iterable[int] = ()) -> DockerBackend:
 
 
 def test_a_cluster_on_a_remote_engine_advertises_the_address_of_that_machine() -> None:
-    spec = ClusterSpec.pod(base_port=20_000)
+    spec = ClusterSpec.local(base_port=20_000)
     placed = remote("192.0.2.7").place(spec)
-    assert placed == ClusterSpec.pod(base_port=20_000, advertise="192.0.2.7")
+    assert placed == ClusterSpec.local(base_port=20_000, advertise="192.0.2.7")
     assert remote("127.0.0.1").place(spec) == spec
 
 
 def test_a_cluster_on_a_remote_engine_avoids_ports_that_are_taken_there() -> None:
-    spec = ClusterSpec.pod(base_port=20_000)
+    spec = ClusterSpec.local(base_port=20_000)
     taken = set(range(20_012, 30_000))
     assert taken.isdisjoint(remote("192.0.2.7", published=taken).place(spec).ports())
 
 
 def test_an_unresolvable_remote_engine_names_the_variable_to_set() -> None:
     with pytest.raises(EngineError, match="TESTCONTAINERS_HOST_OVERRIDE"):
-        remote("build-machine.invalid").place(ClusterSpec.pod(base_port=20_000))
+        remote("build-machine.invalid").place(ClusterSpec.local(base_port=20_000))

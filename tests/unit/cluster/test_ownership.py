@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from rmqkit.cluster.backends.docker import DockerBackend
-from rmqkit.cluster.ownership import OwnedRun, Owner, machine_id
+from rmqkit.cluster.ownership import OwnedCluster, Owner, machine_id
 from rmqkit.resources import TEMP_PREFIX, pid_namespace, start_time, temp_prefix
 
 
@@ -33,8 +33,8 @@ class EngineOfLabels(DockerBackend):
     def volumes(self, **_: object) -> dict[str, object]:
         return {"Volumes": None}
 
-    def remove_run(self, run: str, **_: object) -> None:
-        self.removed.append(run)
+    def remove_cluster(self, cluster_name: str, **_: object) -> None:
+        self.removed.append(cluster_name)
 
 
 def a_dead_process() -> Owner:
@@ -48,7 +48,7 @@ def a_dead_process() -> Owner:
 
 
 def test_a_reused_pid_is_not_the_owner() -> None:
-    number = Owner.myself().pid.partition("@")[0]
+    number = Owner.current().pid.partition("@")[0]
     assert not Owner(f"{number}@1", machine_id()).alive
 
 
@@ -72,14 +72,14 @@ def test_an_owner_on_another_machine_counts_as_alive() -> None:
 def test_runs_from_before_a_reboot_are_leftovers() -> None:
     before = Owner("1@1", machine_id().rpartition("-")[0] + "-deadbeef")
     assert before.before_reboot
-    assert OwnedRun("r", before, kept=False, ended=True).stale
-    assert not OwnedRun("r", before, kept=False, ended=False).stale, "it runs: another machine of this name has it"
-    assert not OwnedRun("r", before, kept=True, ended=True).stale
-    assert not OwnedRun("r", Owner.myself(), kept=False, ended=True).stale, "its owner may start it again"
+    assert OwnedCluster("r", before, kept=False, ended=True).stale
+    assert not OwnedCluster("r", before, kept=False, ended=False).stale, "it runs: another machine of this name has it"
+    assert not OwnedCluster("r", before, kept=True, ended=True).stale
+    assert not OwnedCluster("r", Owner.current(), kept=False, ended=True).stale, "its owner may start it again"
 
 
 def test_only_leftovers_of_dead_owners_are_removed() -> None:
-    me, dead = Owner.myself(), a_dead_process()
+    me, dead = Owner.current(), a_dead_process()
     engine = EngineOfLabels(
         me.labels("mine", kept=False), dead.labels("left", kept=False), dead.labels("kept", kept=True)
     )
@@ -90,7 +90,7 @@ def test_only_leftovers_of_dead_owners_are_removed() -> None:
 def test_only_temporary_folders_of_dead_owners_are_removed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
     mine = Path(tempfile.mkdtemp(prefix=temp_prefix())).name
-    dead = mine.replace(Owner.myself().pid, a_dead_process().pid)
+    dead = mine.replace(Owner.current().pid, a_dead_process().pid)
     in_another_container = dead.replace(f"@{pid_namespace()}-", "@1234-")
     stay = {mine, in_another_container, f"{TEMP_PREFIX}odd", "unrelated"}
     for name in {dead, *stay}:

@@ -101,7 +101,7 @@ def test_an_empty_nameserver_and_a_silent_one_are_different_errors(pool: Scripte
 
 
 def test_an_unknown_group_or_peer_lists_the_existing_ones() -> None:
-    one = from_spec(ClusterSpec.pod(base_port=20000, name="t"))
+    one = from_spec(ClusterSpec.local(base_port=20000, name="t"))
     with pytest.raises(NotFoundError, match="there is no group 'Raft'") as caught:
         one.of("Raft")
     assert caught.value.hint == "groups of this cluster: RaftNode00"
@@ -111,7 +111,7 @@ def test_an_unknown_group_or_peer_lists_the_existing_ones() -> None:
 
 
 def test_with_several_groups_one_must_be_named() -> None:
-    two = from_spec(ClusterSpec.pod(base_port=20000, name="t", groups=2))
+    two = from_spec(ClusterSpec.local(base_port=20000, name="t", groups=2))
     with pytest.raises(NotFoundError, match="this cluster has 2 groups: RaftNode00, RaftNode01"):
         two.one("n0")
     with pytest.raises(NotFoundError, match="this cluster has 0 groups: none"):

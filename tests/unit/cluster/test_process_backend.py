@@ -19,7 +19,7 @@ from process_parts import NOT_ROOT, cluster_of, fake_distribution, fake_java
 from rmqkit.artifacts.collect import copy_logs
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.backends.distribution import Cache
-from rmqkit.cluster.backends.process import HELPERS, ProcessBackend, process_runs, supervisor_answers
+from rmqkit.cluster.backends.process import HELPERS, ProcessBackend, cluster_records, supervisor_answers
 from rmqkit.cluster.backends.supervisor import start_time
 from rmqkit.cluster.sidecar import copy_store, run_beside
 from rmqkit.errors import EngineError, NotSupportedError
@@ -46,7 +46,7 @@ def gone(pid: int) -> None:
 
 
 def test_each_process_has_its_own_folder_configuration_and_home(machine: ProcessBackend, spec: ClusterSpec) -> None:
-    with machine.running(spec, run="r") as up:
+    with machine.running(spec, cluster_name="r") as up:
         assert list(up) == SERVICES
         for service, process in up.items():
             data = machine.data_of(process)
@@ -71,7 +71,7 @@ def test_java_tool_options_are_removed_and_limits_are_set(
     machine: ProcessBackend, spec: ClusterSpec, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("JAVA_TOOL_OPTIONS", "-Xmx8g")
-    with machine.running(spec.replace(broker_heap="1g"), run="r"):
+    with machine.running(spec.replace(broker_heap="1g"), cluster_name="r"):
         said = spoken(machine, "r/n0")
     assert "tool None" in said[1]
     _, files, data = said[0].split()
@@ -86,14 +86,14 @@ def test_processes_bind_to_loopback_where_the_version_supports_it(
     cache = Cache(tmp_path / "cache")
     fake_distribution(cache, version)
     machine = ProcessBackend(cache=cache, javas=[fake_java(tmp_path / "java")])
-    with machine.running(spec.replace(version=version), run="r") as up:
+    with machine.running(spec.replace(version=version), cluster_name="r") as up:
         for process in up.values():
             (conf,) = (machine.data_of(process) / "conf").glob("*.conf")
             assert ("bindAddress=127.0.0.1" in conf.read_text().splitlines()) is bound
 
 
 def test_processes_can_be_killed_started_stopped_and_paused(machine: ProcessBackend, spec: ClusterSpec) -> None:
-    with machine.running(spec, run="r"):
+    with machine.running(spec, cluster_name="r"):
         spoken(machine, "r/n0")
         pid = machine.pid("r/n0")
         machine.kill("r/n0")
@@ -124,7 +124,7 @@ def test_processes_can_be_killed_started_stopped_and_paused(machine: ProcessBack
 @pytest.mark.parametrize(("end", "keep"), [("well", False), ("well", True), ("badly", True)])
 def test_only_a_kept_cluster_survives_its_run(machine: ProcessBackend, spec: ClusterSpec, end: str, keep: bool) -> None:
     try:
-        with machine.running(spec, run="r", keep=keep):
+        with machine.running(spec, cluster_name="r", keep=keep):
             pids = [machine.pid(f"r/{service}") for service in SERVICES]
             if end == "badly":
                 raise KeyboardInterrupt
@@ -136,12 +136,12 @@ def test_only_a_kept_cluster_survives_its_run(machine: ProcessBackend, spec: Clu
         found, containers = machine.find("r")
         assert found == spec
         assert sorted(containers) == sorted(SERVICES)
-        assert [(each.run, each.kept) for each in machine.runs()] == [("r", True)]
-        machine.remove_run("r")
+        assert [(each.name, each.kept) for each in machine.owned_clusters()] == [("r", True)]
+        machine.remove_cluster("r")
     for pid in pids:
         gone(pid)
-    assert list(process_runs(machine.cache)) == []
-    assert not list(machine.cache.runs.iterdir())
+    assert list(cluster_records(machine.cache)) == []
+    assert not list(machine.cache.clusters.iterdir())
 
 
 OWNER = """
@@ -152,7 +152,7 @@ from rmqkit.cluster.backends.java import find_javas
 from rmqkit.cluster.backends.process import ProcessBackend
 from rmqkit.spec.spec import ClusterSpec
 machine = ProcessBackend(cache=Cache(Path(sys.argv[1])), javas=find_javas(Path(sys.argv[2])))
-with machine.running(ClusterSpec.from_json(sys.argv[3]), run="r") as up:
+with machine.running(ClusterSpec.from_json(sys.argv[3]), cluster_name="r") as up:
     print(json.dumps([machine.pid(each) for each in up.values()]), flush=True)
     sys.stdin.read()
 """
@@ -170,14 +170,14 @@ def test_the_cluster_ends_when_its_owner_is_killed(machine: ProcessBackend, spec
         for pid in pids:
             gone(pid)
     wait_until(
-        lambda: not list(machine.cache.runs.iterdir()) or Pending("there"), label="its folder is gone", timeout_s=60
+        lambda: not list(machine.cache.clusters.iterdir()) or Pending("there"), label="its folder is gone", timeout_s=60
     )
 
 
 def test_leftovers_of_a_killed_supervisor_are_removed(machine: ProcessBackend, spec: ClusterSpec) -> None:
-    with machine.running(spec, run="r", keep=True):
+    with machine.running(spec, cluster_name="r", keep=True):
         pid = machine.pid("r/n0")
-    ((folder, record),) = process_runs(machine.cache)
+    ((folder, record),) = cluster_records(machine.cache)
     os.kill(int(Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[1]), signal.SIGKILL)
     gone(pid)
     assert not supervisor_answers(folder)
@@ -195,7 +195,7 @@ def test_leftovers_of_a_killed_supervisor_are_removed(machine: ProcessBackend, s
 
 @pytest.fixture
 def cluster(machine: ProcessBackend, spec: ClusterSpec) -> Iterator[Cluster]:
-    with machine.running(spec, run="r") as up, ChannelPool() as pool:
+    with machine.running(spec, cluster_name="r") as up, ChannelPool() as pool:
         yield cluster_of(machine, spec, up, pool)
 
 
@@ -205,7 +205,7 @@ NEEDS_ROOT = {"power-cut", *(kind for kind, fault in FAULTS.items() if issubclas
 def test_faults_that_cannot_work_say_what_is_missing(cluster: Cluster) -> None:
     for kind in FAULTS.keys() - {"transfer"}:  # which asks the brokers
         why = FAULTS[kind]().unsupported_reason(cluster)
-        if FAULTS[kind].docker_only:
+        if FAULTS[kind].docker_requirement:
             assert re.match(rf"{kind} needs .*; this cluster runs as plain processes: use Docker", why)
         elif kind in NEEDS_ROOT:
             more = "(start one as root, or )?use Docker"
@@ -244,5 +244,5 @@ def test_stores_are_copied_sparsely_and_logs_are_collected(
 
 
 def test_a_helper_that_is_being_started_is_not_orphaned(machine: ProcessBackend) -> None:
-    (machine.cache.runs / "r" / HELPERS / "helper-1").mkdir(parents=True)
+    (machine.cache.clusters / "r" / HELPERS / "helper-1").mkdir(parents=True)
     assert machine.orphaned_helpers("r") == {}

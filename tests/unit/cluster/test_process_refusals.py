@@ -22,9 +22,11 @@ from rmqkit.spec.spec import ClusterSpec
 
 
 def refused(machine: ProcessBackend, spec: ClusterSpec, error: type[Exception], words: str) -> str:
-    with pytest.raises(error, match=words) as raised, machine.running(spec, run="r"):
+    with pytest.raises(error, match=words) as raised, machine.running(spec, cluster_name="r"):
         pass
-    assert not machine.cache.runs.is_dir() or not list(machine.cache.runs.iterdir()), "something was left behind"
+    assert not machine.cache.clusters.is_dir() or not list(machine.cache.clusters.iterdir()), (
+        "something was left behind"
+    )
     return str(raised.value)
 
 
@@ -46,7 +48,7 @@ def test_options_that_need_containers_are_refused(machine: ProcessBackend, spec:
     refused(machine, spec.replace(own_clocks=True), NotSupportedError, "libfaketime")
     refused(machine, spec.replace(acl=AclSpec(file="/etc/plain_acl.yml")), NotSupportedError, "acl with processes")
     refused(machine, spec.replace(image="mine:1"), NotSupportedError, "image='mine:1'")
-    refused(machine, ClusterSpec.stock(), UsageError, "processes run a test pod")
+    refused(machine, ClusterSpec.stock(), UsageError, "processes run a local cluster")
 
 
 def test_a_store_directory_of_the_user_is_kept_and_never_shared(
@@ -54,14 +56,14 @@ def test_a_store_directory_of_the_user_is_kept_and_never_shared(
 ) -> None:
     mine = tmp_path / "my stores"
     own = spec.replace(store=str(mine))
-    with machine.running(own, run="r") as up:
+    with machine.running(own, cluster_name="r") as up:
         assert machine.data_of(up["n0"]) == mine / "n0"
         with reserve_block(40) as block:
             before = (mine / "n0" / "conf" / "broker.conf").read_text()
             moved = own.shifted(block.base - min(spec.ports()) // 10 * 10)
             with (
-                pytest.raises(EngineError, match=r"my stores/.* is locked by another run"),
-                machine.running(moved, run="s"),
+                pytest.raises(EngineError, match=r"my stores/.* is locked by another cluster"),
+                machine.running(moved, cluster_name="s"),
             ):
                 pass
         assert machine.state("r/n0").running
@@ -78,12 +80,12 @@ def test_a_full_disk_is_reported(machine: ProcessBackend, spec: ClusterSpec, mon
     def full(*_: object) -> None:
         raise OSError(28, "No space left on device", "run.json.new")
 
-    monkeypatch.setattr("rmqkit.cluster.backends.process.RunRecord.write", full)
+    monkeypatch.setattr("rmqkit.cluster.backends.process.ClusterRecord.write", full)
     text = refused(machine, spec, MachineError, r"could not write to run\.json\.new: No space left on device")
     assert "free some space" in text
 
 
 def test_an_unknown_run_lists_the_existing_ones(machine: ProcessBackend, spec: ClusterSpec) -> None:
-    with machine.running(spec, run="here"), pytest.raises(NotFoundError) as raised:
+    with machine.running(spec, cluster_name="here"), pytest.raises(NotFoundError) as raised:
         machine.find("elsewhere")
     assert "there are: here" in str(raised.value)

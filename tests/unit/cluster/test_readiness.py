@@ -27,7 +27,7 @@ def group() -> ScriptedGroup:
 
 def asked(group: ScriptedGroup) -> ClusterStatus:
     pool: Any = group.pool
-    return status.ask(pool, MEMBERS, [NAMESRV])
+    return status.fetch_status(pool, MEMBERS, [NAMESRV])
 
 
 def ready(group: ScriptedGroup, *, timeout_s: float = 0.0, **options: Any) -> ClusterStatus:
@@ -48,7 +48,7 @@ def test_a_replica_that_stays_behind_makes_the_group_unhealthy(
 ) -> None:
     monkeypatch.setattr(status, "BEHIND_AFTER_S", 0.2)
     group.positions["n2"] = 0
-    found = status.ask_and_compare(lambda: asked(group))
+    found = status.fetch_and_compare(lambda: asked(group))
     assert not found.healthy
     assert found.groups[0].summary == "RaftNode00: all agree, n0 leads; but n2 is 1,000 bytes behind"
     assert found.as_dict()["groups"][0]["behind"] == {"n2": 1000}
@@ -65,24 +65,24 @@ def test_a_replica_that_does_not_report_its_position_yet_is_asked_again(group: S
         return group._runtime(name, command)
 
     group.pool.on(N2.address, RequestCode.GET_BROKER_RUNTIME_INFO, group._answer("n2", runtime))
-    assert status.ask_and_compare(lambda: asked(group)).groups[0].peers[2].position == 1000
+    assert status.fetch_and_compare(lambda: asked(group)).groups[0].peers[2].position == 1000
 
 
 def test_followers_slightly_behind_under_traffic_are_healthy(
     group: ScriptedGroup, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(status, "BEHIND_AFTER_S", 0.02)
-    positions = status.Positions()
+    lag_tracker = status.LagTracker()
     for _ in range(5):
         group.positions = {"n0": group.positions["n0"] + 500, "n1": group.positions["n0"], "n2": group.positions["n0"]}
-        assert positions.compared(asked(group)).healthy
+        assert lag_tracker.mark_behind(asked(group)).healthy
         time.sleep(0.03)
 
 
 def test_the_status_of_many_busy_groups_takes_no_longer_than_that_of_the_slowest() -> None:
     """Each group is behind in every other answer, and there is never an answer in which none is."""
     pool: Any = ScriptedGroup().pool
-    group = status.ask(pool, MEMBERS, [NAMESRV]).groups[0]
+    group = status.fetch_status(pool, MEMBERS, [NAMESRV]).groups[0]
     answers = 0
 
     def ask() -> ClusterStatus:
@@ -96,7 +96,7 @@ def test_the_status_of_many_busy_groups_takes_no_longer_than_that_of_the_slowest
             groups.append(replace(group, name=name, peers=peers))
         return ClusterStatus(tuple(groups), ())
 
-    assert status.ask_and_compare(ask).groups
+    assert status.fetch_and_compare(ask).groups
     assert answers <= 3
 
 

@@ -9,9 +9,9 @@ from scripted_group import GROUP, LEADING, MEMBERS, N1, N2, NAMESRV, ControlledG
 
 from rmqkit.cluster import peers, readiness
 from rmqkit.cluster.peers import from_spec
-from rmqkit.cluster.readiness import OutOfSync, wait_caught_up
+from rmqkit.cluster.readiness import SlaveRestarter, wait_caught_up
 from rmqkit.cluster.replication import CONTROLLER
-from rmqkit.cluster.status import ask
+from rmqkit.cluster.status import fetch_status
 from rmqkit.errors import WaitTimeoutError
 from rmqkit.protocol.codes import RequestCode
 from rmqkit.protocol.frames import Command
@@ -40,7 +40,7 @@ def test_a_slave_that_stays_outside_the_sync_state_set_is_restarted_once(monkeyp
     monkeypatch.setattr(readiness, "RESTART_AFTER_S", -1.0)
     group = ControlledGroup()
     restarted: list[str] = []
-    out_of_sync = OutOfSync(lambda peer: restarted.append(peer.id))
+    out_of_sync = SlaveRestarter(lambda peer: restarted.append(peer.id))
     out_of_sync.check(group.status())
     assert restarted == []
     group.behind = {N2}
@@ -54,14 +54,14 @@ def test_a_controller_that_does_not_follow_the_others_is_shown() -> None:
     """While one of three is apart, the next one must not be stopped."""
     controllers = ["127.0.0.1:9877", "127.0.0.1:9878", "127.0.0.1:9879"]
     group = ControlledGroup(controllers=controllers)
-    status = ask(group.pool, group.controlled, [NAMESRV])
+    status = fetch_status(group.pool, group.controlled, [NAMESRV])
     assert (status.healthy, status.stray_controllers) == (True, {})
     group.followed[controllers[0]] = ""
-    status = ask(group.pool, group.controlled, [NAMESRV])
+    status = fetch_status(group.pool, group.controlled, [NAMESRV])
     assert (status.healthy, status.groups[0].healthy) == (False, True)
     assert "the controller at 127.0.0.1:9877 follows nobody" in status.lines()
     group.followed[controllers[1]] = ""
-    assert list(ask(group.pool, group.controlled, [NAMESRV]).stray_controllers) == controllers, "no majority"
+    assert list(fetch_status(group.pool, group.controlled, [NAMESRV]).stray_controllers) == controllers, "no majority"
 
 
 def test_the_controller_transfers_leadership_to_a_member_of_the_sync_state_set() -> None:
@@ -75,7 +75,7 @@ def test_the_controller_transfers_leadership_to_a_member_of_the_sync_state_set()
 
 
 def test_the_members_of_a_new_cluster_know_its_controllers() -> None:
-    spec = ClusterSpec.pod(base_port=20000, mode="controller", version="5.3.2", nameservers=3, advertise="10.0.0.7")
+    spec = ClusterSpec.local(base_port=20000, mode="controller", version="5.3.2", nameservers=3, advertise="10.0.0.7")
     members = from_spec(spec)
     assert members.replication is CONTROLLER
     assert {peer.raft_address for peer in members.peers} == {"10.0.0.7:20009;10.0.0.7:20008;10.0.0.7:20007"}

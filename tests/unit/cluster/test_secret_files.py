@@ -16,9 +16,9 @@ from rmqkit.errors import SpecError
 from rmqkit.protocol.frames import Credentials, Secret
 from rmqkit.spec.layout import LABEL_SERVICE
 from rmqkit.spec.spec import AclSpec, ClusterSpec, TlsSpec
-from rmqkit.transport.connect import OPEN, Tls, Verify
+from rmqkit.transport.connect import NO_SECURITY, Tls, TlsVerification
 
-PLAIN = ClusterSpec.pod(base_port=20_000)
+PLAIN = ClusterSpec.local(base_port=20_000)
 ACCOUNTS = """\
 globalWhiteRemoteAddresses: [127.0.0.1]
 accounts:
@@ -72,10 +72,10 @@ def test_requests_are_signed_as_the_first_admin_or_the_given_account(acl: Path) 
 
 
 def test_certificates_are_verified_when_the_ca_is_known(tmp_path: Path) -> None:
-    assert access_for(PLAIN.replace(tls=TlsSpec())).tls == Tls(verify=Verify.NONE)
+    assert access_for(PLAIN.replace(tls=TlsSpec())).tls == Tls(verify=TlsVerification.NONE)
     tls = TlsSpec(certificate="/s.pem", key="/s.key", ca="/ca.pem", client_certificate="/c.pem", client_key="/c.key")
     assert access_for(PLAIN.replace(tls=tls)).tls == Tls(
-        ca=Path("/ca.pem"), certificate=Path("/c.pem"), key=Path("/c.key"), verify=Verify.CA
+        ca=Path("/ca.pem"), certificate=Path("/c.pem"), key=Path("/c.key"), verify=TlsVerification.CA
     )
 
 
@@ -118,5 +118,5 @@ def test_logs_contain_neither_current_nor_old_secrets(acl: Path) -> None:
 
 def test_a_cluster_without_acl_and_tls_has_no_secret_files() -> None:
     assert secret_files(PLAIN) == ()
-    assert access_for(PLAIN) == OPEN
+    assert access_for(PLAIN) == NO_SECURITY
     assert secret_keys(PLAIN) == secret_keys(None) == ()

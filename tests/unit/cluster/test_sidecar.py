@@ -100,7 +100,7 @@ class FakeEngine(DockerBackend):
 def cluster_with(engine: FakeEngine) -> Cluster:
     cluster = SimpleNamespace(
         backend=engine,
-        run="t",
+        name="t",
         network_mode="none",
         members=SimpleNamespace(peers=("n0",)),
         container_of=lambda _peer: "broker",
@@ -143,7 +143,7 @@ def test_a_sidecar_that_hangs_is_removed_only_after_another_reverted_the_change(
     sidecar = Sidecar.start(cluster_with(engine), TASK, auto_revert_s=30)
     engine.hangs.add("c1")
     engine.codes["c2"] = 0
-    sidecar.stop(within_s=0.1)
+    sidecar.stop(timeout_s=0.1)
     assert engine.did[-4:] == ["create c2", "start c2", "remove c2", "remove c1"]
 
 
@@ -154,14 +154,14 @@ def test_a_sidecar_that_hangs_stays_if_no_other_could_revert_the_change() -> Non
         engine.hangs.add("c1")
         engine.refuses, engine.codes["c2"] = refuses, code
         with pytest.raises(FaultError, match="could not be reverted"):
-            sidecar.stop(within_s=0.1)
+            sidecar.stop(timeout_s=0.1)
         assert engine.there == ["c1"], "nothing would revert the change at the deadline"
 
 
 def test_two_processes_that_attach_at_the_same_time_revert_an_orphaned_change_once() -> None:
     class WithOrphan(FakeEngine):
-        def orphaned_helpers(self, run: str) -> dict[str, str]:
-            del run
+        def orphaned_helpers(self, cluster_name: str) -> dict[str, str]:
+            del cluster_name
             found = dict.fromkeys(self.there, "cut n0")
             time.sleep(0.1)
             return found
@@ -195,7 +195,7 @@ def test_a_sidecar_that_ended_without_undoing_its_change_is_removed() -> None:
     engine.over.add("c1")
     engine.codes.update({"c1": NOT_REVERTED, "c2": NOT_REVERTED})
     with pytest.raises(FaultError, match="could not be reverted"):
-        sidecar.stop(within_s=0.1)
+        sidecar.stop(timeout_s=0.1)
     assert engine.there == []
 
 
@@ -208,6 +208,6 @@ def test_a_killed_sidecar_is_only_replaced_if_its_network_still_exists(pod_died:
     engine.over = {"c1", "net"} if pod_died else {"c1"}
     engine.codes = {"c1": 137, "c2": 0}
     engine.refuses = "start c2" if pod_died else ""  # nobody can join the network of a container that has exited
-    assert sidecar.stop(within_s=0.1) is None
+    assert sidecar.stop(timeout_s=0.1) is None
     assert ("create c2" in engine.did) is not pod_died
     assert engine.there == []

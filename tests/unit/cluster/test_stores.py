@@ -15,11 +15,11 @@ from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.peers import Members, Peer
 from rmqkit.cluster.sidecar import run_beside
 from rmqkit.errors import EngineError
-from rmqkit.spec.layout import LABEL_HOST, LABEL_KEPT, LABEL_OWNER_PID, LABEL_RUN, LABEL_SPEC, LABEL_STARTED_FROM
+from rmqkit.spec.layout import LABEL_CLUSTER, LABEL_HOST, LABEL_KEPT, LABEL_OWNER_PID, LABEL_SPEC, LABEL_STARTED_FROM
 from rmqkit.transport.pool import ChannelPool
 
 OWNED = {
-    LABEL_RUN: "run-1",
+    LABEL_CLUSTER: "run-1",
     LABEL_OWNER_PID: "7@8",
     LABEL_HOST: "here",
     LABEL_STARTED_FROM: "me@here:/shop",
@@ -80,7 +80,7 @@ def cluster(api: ScriptedApi) -> tuple[Cluster, Peer]:
         nameservers=["127.0.0.1:3"],
         pool=ChannelPool(),
         backend=engine,
-        run="run-1",
+        name="run-1",
         containers={"n0": "c0"},
     )
     return made, peer

@@ -14,7 +14,13 @@ from pathlib import Path
 import pytest
 
 from rmqkit.cluster.backends import supervisor
-from rmqkit.cluster.backends.process import ask_supervisor, end_run, keep_running, start_supervisor, supervisor_answers
+from rmqkit.cluster.backends.process import (
+    end_cluster,
+    keep_running,
+    request_supervisor,
+    start_supervisor,
+    supervisor_answers,
+)
 from rmqkit.cluster.backends.supervisor import start_time
 from rmqkit.cluster.ownership import ports_in_use, reserve_block
 from rmqkit.errors import EngineError, WaitTimeoutError
@@ -23,11 +29,11 @@ from rmqkit.waiting import Pending, wait_until
 SLEEPS = ["sleep", "600"]
 
 
-def gone(pid: int, *, within_s: float = 60.0) -> None:
+def gone(pid: int, *, timeout_s: float = 60.0) -> None:
     wait_until(
         lambda: not start_time(pid) or Pending("it runs"),
         label=f"process {pid} is gone",
-        timeout_s=within_s,
+        timeout_s=timeout_s,
         every_s=0.02,
     )
 
@@ -45,7 +51,7 @@ def folder(tmp_path: Path) -> Iterator[Path]:
     deep = tmp_path / "a folder" / ("x" * 120)
     deep.mkdir(parents=True)
     yield deep
-    end_run(deep)
+    end_cluster(deep)
 
 
 @pytest.fixture
@@ -57,7 +63,7 @@ def owner() -> Iterator[subprocess.Popen[bytes]]:
 
 
 def pid_of(folder: Path, service: str = "a") -> int:
-    return int(ask_supervisor(folder, "state", service=service)["pid"])
+    return int(request_supervisor(folder, "state", service=service)["pid"])
 
 
 def supervisor_of(pid: int) -> int:
@@ -66,24 +72,24 @@ def supervisor_of(pid: int) -> int:
 
 def test_all_children_end_when_the_supervisor_is_killed(folder: Path) -> None:
     start_supervisor(folder, plan(folder))
-    ask_supervisor(folder, "start", service="a")
+    request_supervisor(folder, "start", service="a")
     pid = pid_of(folder)
     os.kill(supervisor_of(pid), signal.SIGKILL)
     gone(pid)
     assert not supervisor_answers(folder)
     with pytest.raises(EngineError, match="does not answer"):
-        ask_supervisor(folder, "state", service="a")
+        request_supervisor(folder, "state", service="a")
 
 
 def test_a_kept_run_outlives_its_owner(folder: Path, owner: subprocess.Popen[bytes]) -> None:
     start_supervisor(folder, plan(folder, owner=owner.pid))
-    ask_supervisor(folder, "start", service="a")
+    request_supervisor(folder, "start", service="a")
     keep_running(folder)
     owner.kill()
     pid = pid_of(folder)
     with pytest.raises(WaitTimeoutError, match="is gone"):
-        gone(pid, within_s=4 * supervisor.POLL_S)
-    end_run(folder)
+        gone(pid, timeout_s=4 * supervisor.POLL_S)
+    end_cluster(folder)
     gone(pid)
 
 
@@ -92,14 +98,14 @@ def test_a_store_in_use_by_another_run_is_refused(folder: Path, tmp_path: Path) 
     start_supervisor(folder, plan(folder, locks=[lock]))
     second = tmp_path / "second"
     second.mkdir()
-    with pytest.raises(EngineError, match="the store /srv/n0 is locked by another run"):
+    with pytest.raises(EngineError, match="the store /srv/n0 is locked by another cluster"):
         start_supervisor(second, plan(second, locks=[lock]))
-    end_run(folder)
+    end_cluster(folder)
     for again in range(3):
         third = tmp_path / f"third{again}"
         third.mkdir()
         start_supervisor(third, plan(third, locks=[lock]))
-        end_run(third)
+        end_cluster(third)
 
 
 # Only root can make a network. Here the machine's ports are on 127.0.0.1, and the cluster's on 127.0.0.2.
@@ -124,7 +130,7 @@ def test_a_killed_port_proxy_is_restarted_and_its_ports_are_freed_at_the_end(
         server.settimeout(60)
         with socket.create_connection(("127.0.0.1", block.base)):
             server.accept()[0].close()
-        end_run(folder)
+        end_cluster(folder)
         assert ports_in_use((block.base,)) == []
 
 

@@ -159,10 +159,10 @@ def test_failed_and_unanswered_commands_raise_errors(docker: Callable[[str], Non
     )
     with JavaProcess(PLACE) as process:
         with pytest.raises(DriverError, match="refused bad: MQClientException: group is null"):
-            process.ask("bad", timeout_s=10)
+            process.call("bad", timeout_s=10)
         with pytest.raises(DriverError, match=r"no answer to silent within 0\.2 s"):
-            process.ask("silent", timeout_s=0.2)
-        assert process.ask("ping", timeout_s=10)["ok"]
+            process.call("silent", timeout_s=0.2)
+        assert process.call("ping", timeout_s=10)["ok"]
 
 
 def test_sends_in_flight_are_unknown_when_the_process_dies(
@@ -177,13 +177,13 @@ def test_sends_in_flight_are_unknown_when_the_process_dies(
     )
     with JavaProducer(TARGET, image="i:1") as producer:
         assert isinstance(producer, DriverProducer)
-        under_way = producer.send(OutgoingMessage("T", b"x"))
-        assert isinstance(under_way, OutcomeUnknown)
-        assert "ended by itself with exit code 3" in under_way.reason
+        in_flight = producer.send(OutgoingMessage("T", b"x"))
+        assert isinstance(in_flight, OutcomeUnknown)
+        assert "ended by itself with exit code 3" in in_flight.reason
         after = producer.send(OutgoingMessage("T", b"x"))
         assert isinstance(after, Refused)
         with pytest.raises(DriverError, match="exit code 3") as caught:
-            producer.process.ask("ping", timeout_s=5)
+            producer.process.call("ping", timeout_s=5)
         assert "closed" not in str(caught.value)
 
 

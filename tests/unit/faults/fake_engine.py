@@ -92,9 +92,9 @@ def fake_cluster(
         members=group.members,
         nameservers=(NAMESRV,),
         pool=cast("Any", group.pool),
-        spec=ClusterSpec.pod(base_port=20000, name="t", nameservers=nameservers, store="limited:1g", own_clocks=True),
+        spec=ClusterSpec.local(base_port=20000, name="t", nameservers=nameservers, store="limited:1g", own_clocks=True),
         backend=engine or FakeEngine(),
-        run="t",
+        name="t",
         containers={service: service for service in services},
         timeout_s=2.0,
     )

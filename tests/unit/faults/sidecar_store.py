@@ -11,7 +11,7 @@ from pathlib import Path
 from fake_engine import fake_cluster
 
 from rmqkit.cluster.sidecar import SidecarTask
-from rmqkit.faults import make
+from rmqkit.faults import create_fault
 
 
 @dataclass
@@ -35,7 +35,7 @@ class Store:
     def task(self, kind: str, **values: object) -> SidecarTask:
         """Return the task of a fault for the peer n0."""
         cluster = fake_cluster()
-        return make(kind, **values).task(cluster, cluster.peer("n0"))
+        return create_fault(kind, **values).task(cluster, cluster.peer("n0"))
 
     def run(self, script: str) -> tuple[int, str]:
         """Return the exit code and the output of shell commands."""

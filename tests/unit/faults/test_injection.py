@@ -12,7 +12,7 @@ import pytest
 from fake_engine import FakeEngine, fake_cluster
 from scripted_group import ScriptedGroup
 
-from rmqkit.checks import intervals
+from rmqkit.checks import fault_intervals
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.peers import Peer
 from rmqkit.errors import EngineError, FaultError, NoLeaderError, NotFoundError, ReadOnlyClusterError
@@ -26,9 +26,9 @@ from rmqkit.faults import (
     Restart,
     RollingRestart,
     Stop,
+    create_fault,
     inject,
     kill_peers,
-    make,
 )
 from rmqkit.faults.fault import PeerFault, Revert
 from rmqkit.history import History
@@ -53,30 +53,30 @@ def sidecar(what: str) -> tuple[list[str], list[str]]:
 
 # A fault, the calls to the engine that inject it, and the calls that undo it. n0 leads.
 CALLS = [
-    (make("kill"), ["kill n0"], ["start n0"]),
-    (make("kill", target="n2"), ["kill n2"], ["start n2"]),
-    (make("stop", target="n1"), ["term n1"], ["start n1"]),
-    (make("restart", target="n1"), ["kill n1", "start n1"], ["start n1"]),
-    (make("pause"), ["pause n0"], ["unpause n0"]),
-    (make("rolling-restart"), ["term n1", "start n1", "term n2", "start n2", "term n0", "start n0"], []),
-    (make("nameserver-kill"), ["kill namesrv0", "kill namesrv1"], ["start namesrv1", "start namesrv0"]),
-    (make("nameserver-kill", target="namesrv1"), ["kill namesrv1"], ["start namesrv1"]),
-    (make("nameserver-pause"), ["pause namesrv0", "pause namesrv1"], ["unpause namesrv1", "unpause namesrv0"]),
-    (make("isolate"), *sidecar("isolate the leader (raft+copy)")),
-    (make("halves"), *sidecar("halves a minority (raft+copy)")),
-    (make("ring"), *sidecar("ring all peers")),
-    (make("cut-link"), *sidecar("cut the link leader -- follower (raft+copy)")),
-    (make("cut-nameserver"), *sidecar("cut-nameserver the leader from every NameServer")),
-    (make("cut-clients"), *sidecar("cut-clients the leader")),
-    (make("loss"), *sidecar("loss the leader: 10% of packets (raft+copy)")),
-    (make("slow-network"), *sidecar("slow-network a follower: 256 kbit/s (raft+copy)")),
-    (make("latency"), *sidecar("latency the leader: 100 ms (raft+copy)")),
-    (make("power-cut", target="n1"), ["flush config and stop disk of n1", "kill n1"], ["start n1"]),
-    (make("disk-full"), *sidecar("fill the store of n0 to 96%")),
-    (make("slow-disk"), *sidecar("slow the disk of n0 to 64 KiB/s")),
-    (make("clock-skew", target="n1"), *sidecar("set the clock of n1 +60 s")),
+    (create_fault("kill"), ["kill n0"], ["start n0"]),
+    (create_fault("kill", target="n2"), ["kill n2"], ["start n2"]),
+    (create_fault("stop", target="n1"), ["term n1"], ["start n1"]),
+    (create_fault("restart", target="n1"), ["kill n1", "start n1"], ["start n1"]),
+    (create_fault("pause"), ["pause n0"], ["unpause n0"]),
+    (create_fault("rolling-restart"), ["term n1", "start n1", "term n2", "start n2", "term n0", "start n0"], []),
+    (create_fault("nameserver-kill"), ["kill namesrv0", "kill namesrv1"], ["start namesrv1", "start namesrv0"]),
+    (create_fault("nameserver-kill", target="namesrv1"), ["kill namesrv1"], ["start namesrv1"]),
+    (create_fault("nameserver-pause"), ["pause namesrv0", "pause namesrv1"], ["unpause namesrv1", "unpause namesrv0"]),
+    (create_fault("isolate"), *sidecar("isolate the leader (raft+copy)")),
+    (create_fault("halves"), *sidecar("halves a minority (raft+copy)")),
+    (create_fault("ring"), *sidecar("ring all peers")),
+    (create_fault("cut-link"), *sidecar("cut the link leader -- follower (raft+copy)")),
+    (create_fault("cut-nameserver"), *sidecar("cut-nameserver the leader from every NameServer")),
+    (create_fault("cut-clients"), *sidecar("cut-clients the leader")),
+    (create_fault("loss"), *sidecar("loss the leader: 10% of packets (raft+copy)")),
+    (create_fault("slow-network"), *sidecar("slow-network a follower: 256 kbit/s (raft+copy)")),
+    (create_fault("latency"), *sidecar("latency the leader: 100 ms (raft+copy)")),
+    (create_fault("power-cut", target="n1"), ["flush config and stop disk of n1", "kill n1"], ["start n1"]),
+    (create_fault("disk-full"), *sidecar("fill the store of n0 to 96%")),
+    (create_fault("slow-disk"), *sidecar("slow the disk of n0 to 64 KiB/s")),
+    (create_fault("clock-skew", target="n1"), *sidecar("set the clock of n1 +60 s")),
     (
-        make("damage", target="n1", restart=True),
+        create_fault("damage", target="n1", restart=True),
         ["kill n1", "run sidecar: damage a bit in the body of a message of n1", "start n1"],
         ["term sidecar: damage a bit in the body of a message of n1", "start n1"],
     ),
@@ -100,9 +100,9 @@ def test_each_fault_is_injected_and_undone(
     assert engine.did == before + after
     assert (engine.down, engine.frozen) == (set(), set())
     assert [event.step for event in injection.events] == ["injected", "healed", "restored"]
-    assert injection.events == history.faults
+    assert injection.events == history.fault_events
     assert injection.at("injected") <= injection.at("healed") <= injection.at("restored")
-    (interval,) = intervals(history.faults)
+    (interval,) = fault_intervals(history.fault_events)
     assert (interval.kind, interval.target) == (fault.kind, injection.target)
     assert interval.end_ns is not None
 
@@ -119,17 +119,21 @@ def test_a_fault_is_recorded_before_it_is_injected(
     monkeypatch.setattr(engine, "kill", noted)
     with inject(cluster, Kill(), history=history) as injection:
         assert injection.at("injected") * 1e9 >= in_the_call[0] - injection.started_ns
-    assert history.faults[0].step == "injected"
-    assert history.faults[0].at_ns <= in_the_call[0] <= history.faults[0].at_ns + history.faults[0].took_ns
+    assert history.fault_events[0].step == "injected"
+    assert (
+        history.fault_events[0].at_ns
+        <= in_the_call[0]
+        <= history.fault_events[0].at_ns + history.fault_events[0].took_ns
+    )
 
 
-@pytest.mark.parametrize("fault", [make(kind) for kind in KINDS], ids=str)
+@pytest.mark.parametrize("fault", [create_fault(kind) for kind in KINDS], ids=str)
 def test_a_fault_is_undone_when_the_block_fails(cluster: Cluster, engine: FakeEngine, fault: Fault) -> None:
     history = History()
     with pytest.raises(ZeroDivisionError), inject(cluster, fault, history=history):
         raise ZeroDivisionError
     assert (engine.down, engine.frozen) == (set(), set())
-    assert [event.step for event in history.faults] == ["injected", "healed"]
+    assert [event.step for event in history.fault_events] == ["injected", "healed"]
 
 
 @pytest.mark.parametrize("fault", [Kill("majority"), Pause("all"), Stop("RaftNode00/majority"), Restart("all")])
@@ -178,7 +182,7 @@ def test_an_injection_that_fails_half_way_is_undone(cluster: Cluster, engine: Fa
     ):
         pytest.fail("entered")
     assert engine.did == ["kill n0", "kill n1", "start n1", "start n0"], "n1 may be dead: an answer can get lost"
-    assert history.faults == [], "nothing was injected"
+    assert history.fault_events == [], "nothing was injected"
 
 
 def test_peers_whose_disks_could_not_be_stopped_run_again(cluster: Cluster, engine: FakeEngine) -> None:
@@ -196,7 +200,7 @@ def test_a_failed_rolling_restart_starts_the_stopped_peer_again(cluster: Cluster
         pytest.fail("entered")
     assert engine.did[:4] == ["term n1", "start n1", "term n2", "kill n2"]
     assert engine.did[-1] == "start n2"
-    assert [event.step for event in history.faults] == ["injected", "healed"]
+    assert [event.step for event in history.fault_events] == ["injected", "healed"]
 
 
 def test_an_unhealthy_cluster_gets_no_fault(engine: FakeEngine, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -218,7 +222,7 @@ def test_an_unhealthy_cluster_gets_no_fault(engine: FakeEngine, monkeypatch: pyt
     assert engine.did == []
 
 
-@pytest.mark.parametrize("fault", [make(kind) for kind in KINDS], ids=str)
+@pytest.mark.parametrize("fault", [create_fault(kind) for kind in KINDS], ids=str)
 def test_an_attached_cluster_is_read_only(cluster: Cluster, fault: Fault) -> None:
     attached = Cluster(members=cluster.members, nameservers=cluster.nameservers, pool=cluster.pool)
     assert "read-only; start one with rmqkit" in fault.unsupported_reason(attached)
@@ -278,7 +282,7 @@ class Counting(PeerFault):
     """A fault that affected this many packets; None if it has no rules."""
 
     kind: ClassVar[str] = "counting"
-    leaves_running: ClassVar[bool] = True
+    targets_keep_running: ClassVar[bool] = True
     packets: int | None = 0
 
     def apply(self, cluster: Cluster, targets: Sequence[Peer]) -> Revert:
@@ -293,9 +297,9 @@ def test_a_network_fault_without_effect_is_recorded_as_unfelt(
     with inject(cluster, Counting(packets=packets), history=history) as injection:
         pass
     assert injection.packets == packets
-    assert [event.step for event in history.faults] == ["injected", *lines, "healed", "restored"]
+    assert [event.step for event in history.fault_events] == ["injected", *lines, "healed", "restored"]
     assert ("unfelt" in str(injection)) is bool(lines)
-    assert [fault.end_ns is not None for fault in intervals(history.faults)] == [True]
+    assert [fault.end_ns is not None for fault in fault_intervals(history.fault_events)] == [True]
 
 
 def test_peers_isolated_by_another_fault_count_for_the_quorum(cluster: Cluster, engine: FakeEngine) -> None:

@@ -52,7 +52,7 @@ def test_the_next_fault_waits_until_the_cluster_has_recovered(
 
 @contextmanager
 def attached() -> Iterator[Cluster]:
-    members = from_spec(ClusterSpec.pod(base_port=20000, name="t"))
+    members = from_spec(ClusterSpec.local(base_port=20000, name="t"))
     with ChannelPool() as pool:
         yield Cluster(members=members, nameservers=["127.0.0.1:20000"], pool=pool)
 

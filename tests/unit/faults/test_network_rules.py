@@ -8,13 +8,13 @@ import pytest
 
 from rmqkit.errors import NotFoundError
 from rmqkit.faults import network
-from rmqkit.faults.network import FirewallRules, Flow, Shape
+from rmqkit.faults.network import FirewallRules, Flow, TrafficShaping
 from rmqkit.spec.spec import ClusterSpec, PeerSpec
 
-SPEC = ClusterSpec.pod(base_port=20000, nameservers=2)
+SPEC = ClusterSpec.local(base_port=20000, nameservers=2)
 GROUP = SPEC.groups[0]
 N0, N1, N2 = GROUP.peers
-FIVE = ClusterSpec.pod(base_port=20000, peers=5).groups[0].peers
+FIVE = ClusterSpec.local(base_port=20000, peers=5).groups[0].peers
 
 
 def rules(*flows: Flow, **changes: object) -> FirewallRules:
@@ -135,5 +135,5 @@ def test_a_fault_counts_as_removed_only_if_its_rules_are_gone(saved: str, code: 
 
 
 def test_latency_is_added_by_netem() -> None:
-    shape = Shape("0001e240", "r", (Flow(1234, 7),), device="lo", rate_kbit=1, netem="delay 100ms 20ms")
+    shape = TrafficShaping("0001e240", "r", (Flow(1234, 7),), device="lo", rate_kbit=1, netem="delay 100ms 20ms")
     assert "tc qdisc add dev lo parent e243:10 netem delay 100ms 20ms\n" in shape.apply_script()

@@ -15,7 +15,18 @@ from rmqkit import faults
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.peers import from_spec
 from rmqkit.errors import FaultError, NotFoundError, UsageError
-from rmqkit.faults import FAULTS, Isolate, Kill, NameServerKill, Pause, Schedule, Step, Stop, Transfer, make
+from rmqkit.faults import (
+    FAULTS,
+    Isolate,
+    Kill,
+    NameServerKill,
+    Pause,
+    Schedule,
+    Step,
+    Stop,
+    TransferLeadership,
+    create_fault,
+)
 from rmqkit.faults.schedule import (
     STEP_KEYS,
     changed_fields,
@@ -43,7 +54,7 @@ def test_a_seed_always_gives_the_same_schedule() -> None:
 
 
 def test_new_faults_come_after_those_that_seeds_depend_on() -> None:
-    assert (EVERY[0], EVERY[5], EVERY[19], EVERY[20]) == (Kill, Isolate, Transfer, NameServerKill)
+    assert (EVERY[0], EVERY[5], EVERY[19], EVERY[20]) == (Kill, Isolate, TransferLeadership, NameServerKill)
 
 
 def test_every_fault_of_the_package_can_be_in_a_schedule() -> None:
@@ -187,7 +198,7 @@ def test_unsupported_faults_are_skipped_with_a_message() -> None:
     cluster = fake_cluster()
     assert split_supported(cluster, [Kill, NameServerKill]) == ([Kill, NameServerKill], [])
     attached = Cluster(members=cluster.members, nameservers=cluster.nameservers, pool=cluster.pool)
-    supported, left_out = split_supported(attached, [Kill, Transfer])
+    supported, left_out = split_supported(attached, [Kill, TransferLeadership])
     assert supported == []
     assert [line.split(":")[0] for line in left_out] == ["kill is left out", "transfer is left out"]
     assert all("read-only" in line for line in left_out)
@@ -203,12 +214,12 @@ def test_every_fault_survives_json() -> None:
         assert not names & set(STEP_KEYS), f"{kind}: a step has these already"
         for instances in (fault(), *(fault.random(Random(seed)) for seed in range(10))):
             values = changed_fields(instances)
-            assert make(kind, **json.loads(json.dumps(values))) == instances
+            assert create_fault(kind, **json.loads(json.dumps(values))) == instances
             assert instances.describe()
 
 
 def test_a_schedule_for_a_group_without_traffic_is_refused() -> None:
-    members = from_spec(ClusterSpec.pod(base_port=20000, name="t", groups=2))
+    members = from_spec(ClusterSpec.local(base_port=20000, name="t", groups=2))
     cluster = cast("Cluster", SimpleNamespace(members=members))
     other = Step(Kill("RaftNode01/leader"))
     with pytest.raises(UsageError, match="no step of the schedule affects RaftNode00"):
@@ -235,7 +246,7 @@ def test_an_empty_schedule_is_refused(options: dict[str, Any]) -> None:
         ("majority-pause", Step(Pause(target="majority"), allow_quorum_loss=True)),
         ("partition", Step(Isolate())),
         ("follower-partition", Step(Isolate(target="follower"))),
-        ("transfer", Step(Transfer())),
+        ("transfer", Step(TransferLeadership())),
         ("nameserver-kill", Step(NameServerKill())),
     ],
 )

@@ -16,7 +16,7 @@ from rmqkit.spec.spec import ClusterSpec
 
 def of(peers: int, *, groups: int = 1) -> Any:
     """The part of a cluster that ``select`` uses. The first peer of each group leads."""
-    members: Members = from_spec(ClusterSpec.pod(base_port=20000, name="t", peers=peers, groups=groups))
+    members: Members = from_spec(ClusterSpec.local(base_port=20000, name="t", peers=peers, groups=groups))
     return SimpleNamespace(
         members=members,
         leader=lambda group: members.of(group)[0],

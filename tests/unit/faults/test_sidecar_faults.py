@@ -28,7 +28,7 @@ from rmqkit.faults import (
     Damage,
     DiskFull,
     Isolate,
-    Loss,
+    PacketLoss,
     PowerCut,
 )
 from rmqkit.faults.disk_clock import PARTS
@@ -37,7 +37,7 @@ from rmqkit.faults.network import NetworkFault, ShapedFault
 from rmqkit.spec.spec import ClusterSpec
 from rmqkit.waiting import Pending, wait_until
 
-SPEC = ClusterSpec.pod(base_port=20000)
+SPEC = ClusterSpec.local(base_port=20000)
 NETWORK = [kind for kind in FAULTS.values() if issubclass(kind, NetworkFault)]
 
 
@@ -48,7 +48,7 @@ def cluster_of(spec: ClusterSpec = SPEC, **facts: str) -> Cluster:
         "Cluster",
         SimpleNamespace(
             spec=spec,
-            run="t",
+            name="t",
             backend=object.__new__(DockerBackend),
             unsupported_reason=lambda _feature: "",
             members=members,
@@ -77,11 +77,11 @@ def test_network_faults_work_on_clusters_started_by_the_kit(kind: type[Fault]) -
 def test_no_rules_are_set_in_the_network_of_the_host(kind: type[Fault]) -> None:
     why = kind().unsupported_reason(cluster_of(ClusterSpec.stock()))
     assert "no network of their own" in why
-    assert "ClusterSpec.pod" in why
+    assert "ClusterSpec.local" in why
 
 
 def test_clients_in_the_network_of_the_brokers_cannot_be_cut_off() -> None:
-    spec = ClusterSpec.pod(base_port=20000, advertise="10.1.2.3")
+    spec = ClusterSpec.local(base_port=20000, advertise="10.1.2.3")
     assert "advertises 10.1.2.3" in CutClients().unsupported_reason(cluster_of(spec))
     assert "advertises 10.1.2.3" in Isolate(traffic="all").unsupported_reason(cluster_of(spec))
     assert Isolate().unsupported_reason(cluster_of(spec)) == ""
@@ -96,7 +96,7 @@ def test_a_peer_can_be_isolated_in_one_direction(direction: str, senders: set[in
 
 
 def test_a_peer_is_isolated_from_its_controllers_in_both_directions() -> None:
-    spec = ClusterSpec.pod(base_port=20000, mode="controller", version="5.5.0")
+    spec = ClusterSpec.local(base_port=20000, mode="controller", version="5.5.0")
     cluster = cluster_of(spec)
     flows = Isolate().flows(cluster, cluster.members.peers[:1])
     (server,), peer = spec.nameservers, spec.groups[0].peers[0]
@@ -136,8 +136,8 @@ def test_only_faults_on_raft_traffic_count_for_the_quorum() -> None:
     peers = from_spec(SPEC).peers[:1]
     assert list(Isolate().out_of_service(peers)) == [peers]
     assert list(Isolate(traffic="nameserver,client").out_of_service(peers)) == []
-    assert list(Loss(probability=0.9).out_of_service(peers)) == [peers]
-    assert list(Loss(probability=0.1).out_of_service(peers)) == []
+    assert list(PacketLoss(probability=0.9).out_of_service(peers)) == [peers]
+    assert list(PacketLoss(probability=0.1).out_of_service(peers)) == []
 
 
 @pytest.mark.parametrize(
@@ -175,7 +175,7 @@ def test_disk_and_clock_faults_need_a_prepared_cluster() -> None:
 def test_only_stores_of_dledger_have_an_index_and_a_term(part: str) -> None:
     fault = Damage(part=part)
     assert fault.unsupported_reason(cluster_of()) == ""
-    why = fault.unsupported_reason(cluster_of(ClusterSpec.pod(base_port=20000, mode="controller", version="5.5.0")))
+    why = fault.unsupported_reason(cluster_of(ClusterSpec.local(base_port=20000, mode="controller", version="5.5.0")))
     assert ("do not use DLedger" in why) == (part in ("index", "term"))
 
 

@@ -8,12 +8,12 @@ from scripted_group import N1
 from transferring import Transferring
 
 from rmqkit.errors import FaultError, UsageError
-from rmqkit.faults import Transfer, inject
+from rmqkit.faults import TransferLeadership, inject
 
 
 def test_a_leadership_transfer_only_sends_one_request_to_the_leader() -> None:
     group, engine = Transferring(200), FakeEngine()
-    with inject(fake_cluster(group, engine=engine), Transfer("n1")) as injection:
+    with inject(fake_cluster(group, engine=engine), TransferLeadership("n1")) as injection:
         assert injection.targets == (N1,)
     assert group.asked == [
         {"group": "RaftNode00", "remoteId": "n0", "transferId": "n0", "transfereeId": "n1", "term": 7}
@@ -24,7 +24,7 @@ def test_a_leadership_transfer_only_sends_one_request_to_the_leader() -> None:
 def test_a_temporary_refusal_is_retried() -> None:
     """417 FALL_BEHIND_TOO_MUCH, 418 TAKE_LEADERSHIP_FAILED, 500 INTERNAL_ERROR, 506 LEADER_TRANSFERRING."""
     group = Transferring(417, 418, 500, 506, 200)
-    with inject(fake_cluster(group), Transfer()):
+    with inject(fake_cluster(group), TransferLeadership()):
         assert len(group.asked) == 5
         assert group.codes == []
 
@@ -33,7 +33,7 @@ def test_a_transfer_without_effect_is_an_error(monkeypatch: pytest.MonkeyPatch) 
     monkeypatch.setattr("rmqkit.faults.process.TRANSFER_WITHIN_S", 0.3)
     with (
         pytest.raises(FaultError, match=r"did not go from n0 to n1 within .* s: n0: 417 FALL_BEHIND_TOO_MUCH"),
-        inject(fake_cluster(Transferring(*[417] * 99)), Transfer("n1")),
+        inject(fake_cluster(Transferring(*[417] * 99)), TransferLeadership("n1")),
     ):
         pytest.fail("entered")
 
@@ -43,7 +43,7 @@ def test_a_transfer_without_effect_is_an_error(monkeypatch: pytest.MonkeyPatch) 
 )
 def test_a_transfer_needs_exactly_one_target(target: str, text: str) -> None:
     group = Transferring(200)
-    with pytest.raises(UsageError, match=text), inject(fake_cluster(group), Transfer(target)):
+    with pytest.raises(UsageError, match=text), inject(fake_cluster(group), TransferLeadership(target)):
         pytest.fail("entered")
     assert group.asked == []
 
@@ -51,7 +51,7 @@ def test_a_transfer_needs_exactly_one_target(target: str, text: str) -> None:
 @pytest.mark.parametrize("version", ["V4_5_1", "V4_7_1"])
 def test_brokers_without_leadership_transfer_are_reported_with_their_version(version: str) -> None:
     group = Transferring(version=version)
-    with pytest.raises(FaultError) as caught, inject(fake_cluster(group), Transfer()):
+    with pytest.raises(FaultError) as caught, inject(fake_cluster(group), TransferLeadership()):
         pytest.fail("entered")
     number = version[1:].replace("_", ".")
     assert f"n0 runs RocketMQ {number}, whose DLedger has no leadership transfer" in caught.value.what

@@ -147,10 +147,10 @@ def test_every_phase_of_a_failover_is_recorded() -> None:
         injection.at("injected")
         <= injection.at("elected")
         <= injection.at("serves")
-        <= injection.outage_s
+        <= injection.failover_s
         == injection.at("acked")
     )
-    events = sorted(history.faults, key=lambda event: event.at_ns)
+    events = sorted(history.fault_events, key=lambda event: event.at_ns)
     assert {(event.step, event.target) for event in events if event.step == "left"} == {("left", "n1"), ("left", "n2")}
     assert [(event.step, event.target) for event in events if event.step != "left"] == [
         ("injected", "n0"),

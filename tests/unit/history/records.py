@@ -75,9 +75,9 @@ def filled(
             case RangeRecord():
                 history.add_range(record)
             case Event():
-                history.faults.append(record)
+                history.fault_events.append(record)
     for replica, reached_end in (readers or {}).items():
-        history.reader_done(replica, reached_end=reached_end)
+        history.add_read_end(replica, reached_end=reached_end)
     return history
 
 
@@ -92,7 +92,7 @@ def content(history: History, *, like: History | None = None) -> tuple[Any, ...]
         list(history.offsets()),
         history.ranges,
         history.peers,
-        history.faults,
+        history.fault_events,
         history.readers,
         history.unread,
         history.consumers,

@@ -45,8 +45,8 @@ def rewrite(part: Path, select: str, limit: str = "") -> None:
 @pytest.fixture
 def whole() -> History:
     history = filled(SEND, READ, RECEIVE, Event("kill", "injected", "n0", 4), readers={"n0": True, "n1": False})
-    history.reader_done("n1", reached_end=False, reason="it was silent")
-    history.consumer_done("g", drained=False, topics=["T"], reason="it was stopped")
+    history.add_read_end("n1", reached_end=False, reason="it was silent")
+    history.add_consumer_end("g", drained=False, topics=["T"], reason="it was stopped")
     history.add_run_prefix("m")
     history.add_offset(OFFSET)
     history.add_range(RANGE)
@@ -257,7 +257,7 @@ with record_history(Path(sys.argv[1])) as history:
     for number in range(5):
         history.add_send(SendRecord(f"m-{number}", "T", 1, 2, Outcome.REFUSED, -1, -1, "", ""))
     history.add_read(ReadRecord("n0", "m-1", "T", 0, 0))
-    history.reader_done("n0", reached_end=True)
+    history.add_read_end("n0", reached_end=True)
     history.flush()
     history.add_send(SendRecord("m-1", "T", 1, 2, Outcome.UNKNOWN, -1, -1, "", ""))  # it would excuse the phantom
     history.add_fault("kill", "healed", "n0")  # written at once: it may be why the run was killed
@@ -283,7 +283,7 @@ def test_the_history_of_a_killed_run_is_readable_but_incomplete(killed: Path) ->
     assert (history.send_count, history.read_count) == (5, 1)
     assert history.readers == {"n0": True}
     assert history.run_prefixes == ("m-",)
-    assert [fault.step for fault in history.faults] == ["injected", "healed"]
+    assert [fault.step for fault in history.fault_events] == ["injected", "healed"]
     assert CUT in history.incomplete
     verdict = judge(history)
     assert verdict.status is VerdictStatus.INCONCLUSIVE

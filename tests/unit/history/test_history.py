@@ -45,8 +45,8 @@ def test_an_exported_history_is_loaded_unchanged(
     path = tmp_path_factory.mktemp("history") / "h.jsonl"
     history = filled(*some, *found, *handed, *steps, readers=readers)
     history.add_run_prefix("run-")
-    history.reader_done("n9", reached_end=False, reason="it was silent")
-    history.consumer_done("g", drained=False, topics=["T"], reason="it was stopped")
+    history.add_read_end("n9", reached_end=False, reason="it was silent")
+    history.add_consumer_end("g", drained=False, topics=["T"], reason="it was stopped")
     history.add_range(RANGE)
     history.add_peer("127.0.0.1:1", "broker-a")
     export_jsonl(history, path)
@@ -77,39 +77,39 @@ def test_concurrent_writers_lose_nothing() -> None:
 def test_new_records_do_not_affect_a_running_read() -> None:
     history = filled(readers={"n0": True})
     history.add_peer("a:1", "broker-a")
-    history.consumer_done("g", drained=True)
+    history.add_consumer_end("g", drained=True)
     for replica in history.readers:
-        history.reader_done(f"{replica}-later", reached_end=False, reason="it was silent")
+        history.add_read_end(f"{replica}-later", reached_end=False, reason="it was silent")
     for address in history.peers:
         history.add_peer(f"{address}0", "broker-a")
     for group in history.consumers:
-        history.consumer_done(f"{group}-later", drained=True)
+        history.add_consumer_end(f"{group}-later", drained=True)
     assert (len(history.readers), len(history.peers), len(history.consumers)) == (2, 2, 2)
 
 
 def test_a_replica_is_complete_only_if_all_readers_finished() -> None:
     history = History()
-    history.reader_done("n0", reached_end=True)
-    history.reader_done("n0", reached_end=False)
-    history.reader_done("n0", reached_end=True)
+    history.add_read_end("n0", reached_end=True)
+    history.add_read_end("n0", reached_end=False)
+    history.add_read_end("n0", reached_end=True)
     assert history.readers == {"n0": False}
 
 
 def test_a_group_is_drained_only_if_all_members_were() -> None:
     history = History()
-    history.consumer_done("g", drained=True, topics=["T"])
-    history.consumer_done("g", drained=False, topics=["U"], reason="it was stopped")
-    history.consumer_done("g", drained=True, topics=["U"])
+    history.add_consumer_end("g", drained=True, topics=["T"])
+    history.add_consumer_end("g", drained=False, topics=["U"], reason="it was stopped")
+    history.add_consumer_end("g", drained=True, topics=["U"])
     (end,) = history.consumers.values()
     assert (end.group, end.drained, end.topics, end.reason) == ("g", False, ("T", "U"), "it was stopped")
     with pytest.raises(UsageError, match="'g/0' is a member, not a group"):
-        history.consumer_done("g/0", drained=True)
+        history.add_consumer_end("g/0", drained=True)
 
 
 def test_a_single_topic_may_be_given_as_a_string() -> None:
     """Read as a sequence of letters, it would name unused topics, and no message could be missing."""
     history = History()
-    history.consumer_done("g", drained=True, topics="orders")
+    history.add_consumer_end("g", drained=True, topics="orders")
     assert history.consumers["g"].topics == ("orders",)
 
 
@@ -162,7 +162,7 @@ from rmqkit.checks import judge, longest_gap_s, timelines
 from rmqkit.client.outcomes import Receipt
 from rmqkit.history import Outcome, ReadRecord, SendRecord, record_history
 from rmqkit.load.plan import SendPlan
-from rmqkit.load.recording import Ending, SendRow, record_sends
+from rmqkit.load.recording import SendStatus, SendRow, record_sends
 from rmqkit.load.statistics import Statistics
 
 folder, plan, rows = Path(sys.argv[1]), SendPlan(threads=1), []
@@ -172,13 +172,13 @@ with record_history(folder) as history:
     history.add_fault("kill", "healed", "n0", at_ns=60)
     for at in range(100):
         receipt = Receipt(message_id="", address="a:1", latency_ms=1, msg_id="", queue_id=0, queue_offset=at)
-        rows.append(SendRow(0, f"r-0-{at}", at, at, at + 1, Ending.ACKNOWLEDGED, receipt))
+        rows.append(SendRow(0, f"r-0-{at}", at, at, at + 1, SendStatus.ACKNOWLEDGED, receipt))
         history.add_read(ReadRecord("n0", f"r-0-{at}", "TopicTest", 0, at))
     record_sends(history, plan, rows)
     statistics = Statistics(0, plan)
     statistics.add_sends(rows)
     assert statistics.traffic(1.0).acknowledged == 100
-    history.reader_done("n0", reached_end=True)
+    history.add_read_end("n0", reached_end=True)
 assert judge(history).status == "PASSED", judge(history)
 assert len(timelines(history)) == 1 and longest_gap_s(history) == 1e-9
 sys.exit(cli.main(["check", str(folder), "-v"]))

@@ -9,7 +9,7 @@ import pytest
 from loopback_cluster import QUEUES, LoopbackCluster
 
 from rmqkit.errors import ClusterError, NoLeaderError, NotFoundError, NotSupportedError, UsageError
-from rmqkit.load.plan import ClusterFacts, Pace, ReceivePlan, SendPlan, survey
+from rmqkit.load.plan import ClusterFacts, Pacer, ReceivePlan, SendPlan, inspect_cluster
 from rmqkit.protocol.codes import RequestCode
 from rmqkit.protocol.frames import Command
 from rmqkit.transport.pool import ChannelPool
@@ -87,7 +87,7 @@ def test_bodies_are_reproducible_and_incompressible() -> None:
     assert len(set(body)) > 200
 
 
-def simulate_pace(pace: Pace, now: float, answers: list[float]) -> tuple[list[float], list[float]]:
+def simulate_pace(pace: Pacer, now: float, answers: list[float]) -> tuple[list[float], list[float]]:
     """Return when messages were sent and when they were due, given the latency of each answer."""
     sent, due = [], []
     for answer_s in answers:
@@ -99,25 +99,25 @@ def simulate_pace(pace: Pace, now: float, answers: list[float]) -> tuple[list[fl
 
 
 def test_the_rate_does_not_depend_on_the_latency() -> None:
-    sent, due = simulate_pace(Pace(10.0, interval_s=2.0), 7.0, [0.5, 1.5, 0.0, 1.0])
+    sent, due = simulate_pace(Pacer(10.0, interval_s=2.0), 7.0, [0.5, 1.5, 0.0, 1.0])
     assert sent == due == [10.0, 12.0, 14.0, 16.0]
 
 
 def test_without_a_fixed_schedule_a_pause_causes_no_burst() -> None:
-    sent, _ = simulate_pace(Pace(10.0, interval_s=2.0), 10.0, [9.0, 0.5, 0.0, 0.0])
+    sent, _ = simulate_pace(Pacer(10.0, interval_s=2.0), 10.0, [9.0, 0.5, 0.0, 0.0])
     assert sent == [10.0, 19.0, 19.5, 21.0]
 
 
 def test_a_fixed_schedule_catches_up_after_a_pause() -> None:
     """A tool that restarts its schedule after a slow answer hides the delay (coordinated omission)."""
-    sent, due = simulate_pace(Pace(10.0, interval_s=2.0, catch_up=True), 10.0, [9.0, 0.5, 0.0, 0.0, 0.0, 0.0])
+    sent, due = simulate_pace(Pacer(10.0, interval_s=2.0, catch_up=True), 10.0, [9.0, 0.5, 0.0, 0.0, 0.0, 0.0])
     assert due == [10.0, 12.0, 14.0, 16.0, 18.0, 20.0]
     assert sent == [10.0, 19.0, 19.5, 19.5, 19.5, 20.0]
 
 
 def run_survey(cluster: LoopbackCluster, plan: SendPlan | None = None, *, topic: str = "TopicTest") -> ClusterFacts:
     with ChannelPool() as pool:
-        return survey(pool, [cluster.address], topic=topic, plan=plan)
+        return inspect_cluster(pool, [cluster.address], topic=topic, plan=plan)
 
 
 def test_the_survey_describes_topic_and_brokers(loopback_cluster: LoopbackCluster) -> None:
@@ -186,14 +186,14 @@ def test_a_nameserver_that_does_not_answer_is_named(loopback_cluster: LoopbackCl
         dead = f"127.0.0.1:{listener.getsockname()[1]}"
     with ChannelPool() as pool:
         with pytest.raises(ClusterError, match=f"no NameServer answers at {dead}"):
-            survey(pool, [dead], topic="T", plan=SendPlan())
-        facts = survey(pool, [dead, loopback_cluster.address], topic="TopicTest", plan=SendPlan())
+            inspect_cluster(pool, [dead], topic="T", plan=SendPlan())
+        facts = inspect_cluster(pool, [dead, loopback_cluster.address], topic="TopicTest", plan=SendPlan())
         assert facts.queues
         assert {master["address"]: name for name, master in facts.brokers.items()}.items() <= facts.peers.items()
         with pytest.raises(UsageError, match="not an address: 'nonsense'"):
-            survey(pool, ["nonsense"], topic="T", plan=SendPlan())
+            inspect_cluster(pool, ["nonsense"], topic="T", plan=SendPlan())
         with pytest.raises(UsageError, match="no NameServer is named"):
-            survey(pool, [], topic="T", plan=SendPlan())
+            inspect_cluster(pool, [], topic="T", plan=SendPlan())
 
 
 def test_a_nameserver_that_closes_the_connection_may_need_tls() -> None:
@@ -207,7 +207,7 @@ def test_a_nameserver_that_closes_the_connection_may_need_tls() -> None:
         closing.start()
         address = f"127.0.0.1:{listener.getsockname()[1]}"
         with pytest.raises(ClusterError, match="no NameServer answers") as caught:
-            survey(pool, [address], topic="T", plan=SendPlan())
+            inspect_cluster(pool, [address], topic="T", plan=SendPlan())
         closing.join()
     assert "tls.enable=true" in caught.value.hint
 

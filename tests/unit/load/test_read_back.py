@@ -152,7 +152,7 @@ def test_messages_in_a_gap_or_damaged_beyond_decoding_are_named(pool: ScriptedPo
         history.add_send(SendRecord(f"ID0.{offset}", "T", 1, 2, Outcome.ACKNOWLEDGED, 0, offset, "", ""))
     assert read_back(pool, REPLICAS, topic="T", history=history) == {}
     verdict = judge(history, Thresholds(min_acked_before=2, fault_required=False))
-    assert {violation.kind: violation.ids for violation in verdict.violations} == {
+    assert {violation.kind: violation.examples for violation in verdict.violations} == {
         "acknowledged-lost": ("ID0.2", "ID0.4"),
         "corrupt": ("a message without an id at T queue 0 offset 4 on n1",),
         "divergent": ("T queue 0 offset 4: ID0.4 on n0 / a message without an id on n1",),

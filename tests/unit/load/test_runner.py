@@ -22,7 +22,7 @@ from rmqkit.client.outcomes import SendOutcome
 from rmqkit.errors import ConnectionLostError, NotFoundError, RmqkitError, WaitTimeoutError
 from rmqkit.history import History, Outcome
 from rmqkit.load.plan import ReceivePlan, SendPlan
-from rmqkit.load.runner import Load, LoadParts, Progress
+from rmqkit.load.runner import Load, LoadConfig, Progress
 
 
 @pytest.fixture(autouse=True)
@@ -32,9 +32,9 @@ def _quickly(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(rmqkit.load.clients, "_PAUSE_S", 0.02)
 
 
-def parts(cluster: LoopbackCluster | None = None, **changes: Any) -> LoadParts:
+def parts(cluster: LoopbackCluster | None = None, **changes: Any) -> LoadConfig:
     options = {"command": "run", "run": "ab12"}
-    return LoadParts(nameservers=(cluster.address if cluster else "127.0.0.1:1",), **(options | changes))
+    return LoadConfig(nameservers=(cluster.address if cluster else "127.0.0.1:1",), **(options | changes))
 
 
 class FakeProducer:
@@ -261,7 +261,7 @@ def test_an_error_in_a_parallel_action_fails_the_load(
         load.history.add_fault("kill-leader", "injected", "n0")
         raise ZeroDivisionError("the act failed")
 
-    load = Load(parts(loopback_cluster, send=SendPlan(threads=1)), alongside=act)
+    load = Load(parts(loopback_cluster, send=SendPlan(threads=1)), background_action=act)
     summary = load.run()
     assert 0.1 <= times[0] < 5
     assert isinstance(load.failure, ZeroDivisionError)

@@ -12,17 +12,17 @@ import pytest
 from rmqkit.client.outcomes import OutcomeUnknown, Receipt, Refused, SendOutcome
 from rmqkit.history import History, Outcome
 from rmqkit.load.plan import SendPlan
-from rmqkit.load.recording import Ending, SendRow, classify_ending, record_sends
+from rmqkit.load.recording import SendRow, SendStatus, classify_send, record_sends
 from rmqkit.load.statistics import (
-    Consumption,
+    ConsumerSummary,
+    DeliveryCounter,
     ErrorCount,
     Percentiles,
-    Production,
+    ProducerSummary,
     SecondStats,
     SendStats,
     Statistics,
     Summary,
-    Tally,
 )
 
 MS = 1_000_000
@@ -54,7 +54,7 @@ def batch(*sends: tuple[int, float, float, float, SendOutcome]) -> list[SendRow]
             int(due * MS),
             int(start * MS),
             int(end * MS),
-            classify_ending(outcome),
+            classify_send(outcome),
             outcome,
         )
         for sequence, (worker, due, start, end, outcome) in enumerate(sends)
@@ -64,19 +64,19 @@ def batch(*sends: tuple[int, float, float, float, SendOutcome]) -> list[SendRow]
 @pytest.mark.parametrize(
     ("outcome", "ending"),
     [
-        (receipt(), Ending.ACKNOWLEDGED),
-        (refused(), Ending.REFUSED),
-        (refused(code=None), Ending.REFUSED),
-        (refused(code=2), Ending.FLOW_CONTROL),
-        (refused(code=215), Ending.FLOW_CONTROL),
-        (refused(code=1, remark="SYSTEM BUSY, try again"), Ending.FLOW_CONTROL),
-        (unknown(), Ending.UNKNOWN),
-        (unknown("system busy"), Ending.UNKNOWN),
-        (BUSY_OR_STORED, Ending.UNKNOWN_BUSY),
+        (receipt(), SendStatus.ACKNOWLEDGED),
+        (refused(), SendStatus.REFUSED),
+        (refused(code=None), SendStatus.REFUSED),
+        (refused(code=2), SendStatus.FLOW_CONTROL),
+        (refused(code=215), SendStatus.FLOW_CONTROL),
+        (refused(code=1, remark="SYSTEM BUSY, try again"), SendStatus.FLOW_CONTROL),
+        (unknown(), SendStatus.UNKNOWN),
+        (unknown("system busy"), SendStatus.UNKNOWN),
+        (BUSY_OR_STORED, SendStatus.UNKNOWN_BUSY),
     ],
 )
-def test_flow_control_is_counted_separately(outcome: SendOutcome, ending: Ending) -> None:
-    assert classify_ending(outcome) is ending
+def test_flow_control_is_counted_separately(outcome: SendOutcome, status: SendStatus) -> None:
+    assert classify_send(outcome) is status
 
 
 def test_sends_are_counted_in_the_second_they_ended() -> None:
@@ -98,7 +98,7 @@ def test_sends_are_counted_in_the_second_they_ended() -> None:
         (3, 0, 1, 1, 1),
         (4, 0, 0, 0, 0),
     ]
-    assert (statistics.sent, statistics.ended(Ending.ACKNOWLEDGED)) == (5, 2)
+    assert (statistics.sent, statistics.ended(SendStatus.ACKNOWLEDGED)) == (5, 2)
     errors = {(error.kind, error.reason): error.count for error in statistics.errors()}
     assert errors == {("refused", "no leader"): 1, ("unknown", "no answer"): 1, ("flow control", "busy"): 1}
     assert statistics.error_kinds() == {"refused": 1, "unknown": 1, "flow control": 1}
@@ -170,7 +170,7 @@ def sends() -> list[SendRow]:
 
 
 def test_acknowledged_messages_that_were_not_received_are_missing() -> None:
-    tally = Tally("ab12")
+    tally = DeliveryCounter("ab12")
     tally.add_sent(sends())
     assert tally.missing == 3
     tally.add_received(["ab12-0-0", "ab12-1-1"])
@@ -180,20 +180,20 @@ def test_acknowledged_messages_that_were_not_received_are_missing() -> None:
 
 
 def test_messages_may_arrive_before_their_acknowledgement() -> None:
-    tally = Tally("ab12")
+    tally = DeliveryCounter("ab12")
     tally.add_received(["ab12-0-0", "ab12-1-1", "ab12-0-4"])
     tally.add_sent(sends())
     assert (tally.own, tally.missing) == (3, 0)
 
 
 def test_redelivered_messages_are_counted() -> None:
-    tally = Tally("ab12")
+    tally = DeliveryCounter("ab12")
     tally.add_received(["ab12-0-9000", "ab12-0-9000", "ab12-0-9000", "ab12-0-1"])
     assert (tally.own, tally.again) == (2, 2)
 
 
 def test_messages_of_other_runs_are_ignored() -> None:
-    tally = Tally("ab12")
+    tally = DeliveryCounter("ab12")
     tally.add_received(["", "ab12", "ab12-0", "ab12-0-1x", "xab12-0-1", "cd34-0-1", "ab12--1-1", "7F0000010001"])
     assert (tally.own, tally.again, tally.missing) == (0, 0, 0)
 
@@ -223,7 +223,7 @@ SUMMARY = Summary(
     ended_by="count",
     topic="T",
     options=MappingProxyType({"threads": 1}),
-    produced=Production(
+    produced=ProducerSummary(
         traffic=TRAFFIC,
         drivers=(TRAFFIC,),
         errors=(ErrorCount(kind="flow control", reason="busy", count=1),),
@@ -232,7 +232,7 @@ SUMMARY = Summary(
         backed_off_s=0.01,
         cpu_us_per_message=60.0,
     ),
-    consumed=Consumption(
+    consumed=ConsumerSummary(
         group="g",
         members=1,
         received=2,

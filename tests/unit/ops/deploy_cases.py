@@ -3,32 +3,32 @@
 from __future__ import annotations
 
 from rmqkit.cluster.backends.docker_command import Container
-from rmqkit.ops.changes import Desired
+from rmqkit.ops.changes import DesiredProcess
 
 PEERS = "n0-10.0.0.1:40911;n1-10.0.0.2:40912;n2-10.0.0.3:40913"
 IMAGE = "rmqkit/rocketmq:4.9.8"
 HOSTS = ("a", "b", "c")
 
 
-def desired(host: str, service: str, environment: dict[str, str], labels: dict[str, str]) -> Desired:
+def desired(host: str, service: str, environment: dict[str, str], labels: dict[str, str]) -> DesiredProcess:
     hashed = f"hash of {environment}"
-    return Desired(host=host, service=service, hash=hashed, image=IMAGE, environment=environment, labels=labels)
+    return DesiredProcess(host=host, service=service, hash=hashed, image=IMAGE, environment=environment, labels=labels)
 
 
-def broker(host: str, peer: str, *, group: str = "RaftNode00", peers: str = PEERS, **settings: str) -> Desired:
+def broker(host: str, peer: str, *, group: str = "RaftNode00", peers: str = PEERS, **settings: str) -> DesiredProcess:
     raft = {"enableDLegerCommitLog": "true", "dLegerGroup": group, "dLegerPeers": peers, "dLegerSelfId": peer}
     environment = {f"RMQ_CONF_{key}": value for key, value in raft.items()} | settings
     labels = {"rmqkit.role": "broker", "rmqkit.group": group, "rmqkit.peer": peer}
     return desired(host, f"{group}-{peer}".lower(), environment, labels)
 
 
-def nameserver(host: str, name: str, **settings: str) -> Desired:
+def nameserver(host: str, name: str, **settings: str) -> DesiredProcess:
     labels = {"rmqkit.role": "nameserver", "rmqkit.peer": name}
     return desired(host, name, settings, labels)
 
 
 def running(
-    desired: Desired, *, image_id: str = "sha256:1", status: str = "running", health: str = "healthy"
+    desired: DesiredProcess, *, image_id: str = "sha256:1", status: str = "running", health: str = "healthy"
 ) -> Container:
     return Container(
         host=desired.host,

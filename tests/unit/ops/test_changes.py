@@ -13,7 +13,7 @@ from rmqkit.ops.changes import (
     Action,
     Batch,
     Change,
-    Desired,
+    DesiredProcess,
     RolloutPlan,
     UpgradePlan,
     compare,
@@ -23,7 +23,7 @@ from rmqkit.ops.changes import (
 )
 
 
-def compared(wanted: list[Desired], present: list[Container], image_id: str = "sha256:1") -> list[Change]:
+def compared(wanted: list[DesiredProcess], present: list[Container], image_id: str = "sha256:1") -> list[Change]:
     return compare(wanted, present, {desired.host: image_id for desired in wanted})
 
 
@@ -179,7 +179,7 @@ def order(
     return [str(batch) for batch in order_changes(changes, serving=serving, leaders=leaders or {}, hosts=HOSTS)]
 
 
-def recreated(*wanted: Desired) -> list[Change]:
+def recreated(*wanted: DesiredProcess) -> list[Change]:
     return compared(list(wanted), [running(each) for each in wanted], image_id="sha256:2")
 
 
@@ -289,27 +289,27 @@ GROUP = "RaftNode00"
 LEADERS = {GROUP: "n1"}
 
 
-def at_version(desired: Desired, version: str) -> Desired:
+def at_version(desired: DesiredProcess, version: str) -> DesiredProcess:
     """Return the same process with another version, as a rendered folder would define it."""
     labels = {**desired.labels, "rmqkit.version": version}
     return replace(desired, labels=labels, image=f"rmqkit/rocketmq:{version}", hash=f"{desired.hash} of {version}")
 
 
-def processes(version: str, **settings: str) -> list[Desired]:
+def processes(version: str, **settings: str) -> list[DesiredProcess]:
     found = [nameserver(host, f"namesrv{n}") for n, host in enumerate(HOSTS)]
     found += [broker(host, f"n{n}", **settings) for n, host in enumerate(HOSTS)]
     return [at_version(each, version) for each in found]
 
 
 def plan(
-    before: list[Desired] | list[Container],
+    before: list[DesiredProcess] | list[Container],
     after: str = "4.9.8",
     *,
-    wanted: list[Desired] | None = None,
+    wanted: list[DesiredProcess] | None = None,
     leaders: dict[str, str] | None = None,
     unhealthy: tuple[tuple[str, str], ...] = (),
 ) -> UpgradePlan:
-    present = [running(each) if isinstance(each, Desired) else each for each in before]
+    present = [running(each) if isinstance(each, DesiredProcess) else each for each in before]
     asked = wanted if wanted is not None else processes(after)
     leaders = LEADERS if leaders is None else leaders
     changes = compare(asked, present, {})

@@ -16,19 +16,19 @@ from transferring import Transferring
 from rmqkit.cluster.backends.docker_command import Container, DockerCommand
 from rmqkit.cluster.peers import Members
 from rmqkit.cluster.replication import CONTROLLER, DLEDGER
-from rmqkit.cluster.status import GroupStatus, ask
+from rmqkit.cluster.status import GroupStatus, fetch_status
 from rmqkit.errors import ClusterError, NotReadyError, UsageError
 from rmqkit.ops import rollout
 from rmqkit.ops.changes import Batch
 from rmqkit.ops.deployment import load_deployment
-from rmqkit.ops.rollout import DeployOptions, deploy, hand_over, transfer_targets
-from rmqkit.ops.site import HostView, Site, Survey
+from rmqkit.ops.rollout import DeployOptions, deploy, transfer_targets, try_leadership_transfer
+from rmqkit.ops.site import HostInventory, HostView, Site
 
 BROKERS = tuple(broker(host, f"n{number}") for number, host in enumerate(HOSTS))
 BACK = "`rmqkit upgrade cluster.yaml --version 4.8.0`"
 
 
-class Running(Survey):
+class Running(HostInventory):
     """Every broker runs, but with another image than the desired one."""
 
     @property
@@ -44,7 +44,7 @@ class Views:
     peers = ("n0", "n1", "n2")
 
     def __init__(self, site: Site, pool: Any, seen: Any, changes: Any, *, on_step: Any, **_: object) -> None:
-        self.site, self.pool, self.survey, self.changes, self.on_step = site, pool, seen, changes, on_step
+        self.site, self.pool, self.inventory, self.changes, self.on_step = site, pool, seen, changes, on_step
         self.todo = {change.key for change in changes}
 
     def leaders(self) -> Mapping[str, str]:
@@ -82,13 +82,13 @@ def started(monkeypatch: pytest.MonkeyPatch) -> list[str]:
         "build_snapshot": None,
         "diagnose": (),
         "examine_hosts": (),
-        "survey": Running((), BROKERS),
-        "hand_over": None,
+        "fetch_inventory": Running((), BROKERS),
+        "try_leadership_transfer": None,
     }.items():
         monkeypatch.setattr(rollout, name, lambda *_, answer=answer, **__: answer)
     monkeypatch.setattr(rollout, "HealthMonitor", Views)
-    monkeypatch.setattr(rollout, "plan_shipment", lambda *_: shipment)
-    monkeypatch.setattr(rollout, "ship", lambda *_, **__: None)
+    monkeypatch.setattr(rollout, "plan_image_transfer", lambda *_: shipment)
+    monkeypatch.setattr(rollout, "transfer_image", lambda *_, **__: None)
     monkeypatch.setattr(Site, "up", lambda _self, _host, services: found.extend(services))
     return found
 
@@ -165,7 +165,9 @@ def test_the_leader_is_not_stopped_if_its_successor_dies_during_the_handover(
     def not_healthy(*_: object) -> None:
         raise NotReadyError("n0 does not answer")
 
-    monkeypatch.setattr(rollout, "hand_over", lambda *_, **__: monkeypatch.setattr(Views, "wait_before", not_healthy))
+    monkeypatch.setattr(
+        rollout, "try_leadership_transfer", lambda *_, **__: monkeypatch.setattr(Views, "wait_before", not_healthy)
+    )
     with pytest.raises(NotReadyError, match="n0 does not answer"):
         upgrade()
     assert started == ["raftnode00-n0", "raftnode00-n2"]
@@ -188,14 +190,14 @@ def test_a_master_that_was_killed_is_started_again_before_ctrl_c_ends_the_deploy
 def test_brokers_that_came_up_while_the_image_was_copied_are_not_stopped_at_once(
     started: list[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def hosts(status: str) -> Survey:
+    def hosts(status: str) -> HostInventory:
         containers = tuple(running(each, image_id="sha256:of 4.8.0", status=status) for each in BROKERS)
-        return Survey((HostView(DockerCommand("a"), containers=containers),), BROKERS)
+        return HostInventory((HostView(DockerCommand("a"), containers=containers),), BROKERS)
 
     surveys = [hosts("exited"), hosts("running")]
     shipment = SimpleNamespace(ids=dict.fromkeys(HOSTS, "sha256:of 4.9.8"), targets=(DockerCommand("a"),))
-    monkeypatch.setattr(rollout, "survey", lambda _site: surveys.pop(0))
-    monkeypatch.setattr(rollout, "plan_shipment", lambda *_: shipment)
+    monkeypatch.setattr(rollout, "fetch_inventory", lambda _site: surveys.pop(0))
+    monkeypatch.setattr(rollout, "plan_image_transfer", lambda *_: shipment)
     with pytest.raises(ClusterError, match=r"raftnode00-n0 on a, .* started while the image was copied"):
         upgrade()
     assert started == []
@@ -217,7 +219,7 @@ def test_a_stopped_group_is_never_started_with_empty_stores(
 
 def group_status(group: ScriptedGroup) -> GroupStatus:
     pool: Any = group.pool
-    return ask(pool, MEMBERS, [NAMESRV]).group(GROUP)
+    return fetch_status(pool, MEMBERS, [NAMESRV]).group(GROUP)
 
 
 def transfer(group: Transferring, *, stopping: str = "n0", changed: tuple[str, ...] = ()) -> tuple[bool, list[str]]:
@@ -226,7 +228,7 @@ def transfer(group: Transferring, *, stopping: str = "n0", changed: tuple[str, .
     now = group_status(group)
     successors = transfer_targets(now, stopping={stopping}, changed=changed)
     if successors:
-        hand_over(pool, now, successors, replication=DLEDGER, on_step=said.append)
+        try_leadership_transfer(pool, now, successors, replication=DLEDGER, on_step=said.append)
     return any("transferred leadership" in line for line in said), said
 
 

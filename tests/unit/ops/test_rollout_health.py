@@ -16,10 +16,10 @@ from rmqkit.cluster.backends.docker_command import Container
 from rmqkit.cluster.peers import from_spec
 from rmqkit.errors import ClusterError, NotReadyError, WaitTimeoutError
 from rmqkit.ops import rollout
-from rmqkit.ops.changes import Batch, Change, Desired, compare, order_changes
+from rmqkit.ops.changes import Batch, Change, DesiredProcess, compare, order_changes
 from rmqkit.ops.deployment import Plan, load_deployment
 from rmqkit.ops.rollout import HealthMonitor
-from rmqkit.ops.site import Site, Survey
+from rmqkit.ops.site import HostInventory, Site
 from rmqkit.spec.broker_conf import CONF, broker_config, nameserver_config
 
 SPEC = """\
@@ -34,7 +34,7 @@ groups: 1
 RAFT = "n0-127.0.0.1:40911;n1-127.0.0.1:40912;n2-127.0.0.1:40913"
 
 
-def wanted(peer: str) -> Desired:
+def wanted(peer: str) -> DesiredProcess:
     environment = {
         "RMQ_CONF_enableDLegerCommitLog": "true",
         "RMQ_CONF_dLegerGroup": "RaftNode00",
@@ -51,7 +51,7 @@ def wanted(peer: str) -> Desired:
 ALL = [nameserver("a", "namesrv0"), *(wanted(f"n{n}") for n in range(3))]
 
 
-class Hosts(Survey):
+class Hosts(HostInventory):
     """The one host, with containers and no views."""
 
     health = "healthy"
@@ -65,7 +65,7 @@ class Hosts(Survey):
 def group(monkeypatch: pytest.MonkeyPatch) -> ScriptedGroup:
     monkeypatch.setattr(rollout, "UNHEALTHY_AFTER_S", 0.3)
     monkeypatch.setattr(rollout, "LEADER_TIMEOUT_S", 0.3)
-    monkeypatch.setattr(rollout, "survey", lambda _site: Survey(()))
+    monkeypatch.setattr(rollout, "fetch_inventory", lambda _site: HostInventory(()))
     return ScriptedGroup()
 
 
@@ -261,7 +261,7 @@ class Controlled:
         for server in spec.nameservers:
             self.group.serve_table(server.address)
 
-    def _wanted(self, service: str, config: dict[str, str]) -> Desired:
+    def _wanted(self, service: str, config: dict[str, str]) -> DesiredProcess:
         group, _, peer = service.rpartition("-")
         labels = {"rmqkit.role": "broker" if group else "nameserver", "rmqkit.peer": peer}
         labels |= {"rmqkit.group": "RaftNode00"} if group else {}
@@ -336,7 +336,7 @@ class Moving:
         self.watch = HealthMonitor(site, pool, Hosts(()), changes, timeout_s=20, on_step=lambda _: None)  # type: ignore[arg-type]
 
     @staticmethod
-    def _brokers(hosts: dict[str, str]) -> tuple[Plan, list[Desired]]:
+    def _brokers(hosts: dict[str, str]) -> tuple[Plan, list[DesiredProcess]]:
         more = "  - {name: d, address: 10.0.0.4, cores: 4, memory: 8g}\nnameservers: {on: [a, b, c]}\n"
         groups = f"groups:\n  - {{name: RaftNode00, on: [{', '.join(hosts.values())}]}}\n"
         plan = load_deployment(three_hosts().replace("groups: 1\n", more + groups), source="cluster.yaml")

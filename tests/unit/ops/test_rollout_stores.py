@@ -13,8 +13,8 @@ from scripted_group import ScriptedGroup
 from rmqkit.cluster.backends.docker_command import Container, DockerCommand
 from rmqkit.ops.changes import Batch, compare, order_changes
 from rmqkit.ops.deployment import load_deployment
-from rmqkit.ops.rollout import abandoned_stores, create_stores, leader_first
-from rmqkit.ops.site import Site, left_behind
+from rmqkit.ops.rollout import abandoned_stores, create_stores, split_for_empty_stores
+from rmqkit.ops.site import Site, find_orphaned_brokers
 from rmqkit.protocol.codes import DLedgerCode
 
 GROUP = "RaftNode00"
@@ -27,7 +27,7 @@ BROKERS = [
 def first_deploy(*empty: str, group: str = GROUP) -> list[Batch]:
     """Return the steps of a first deploy in which these brokers have empty stores."""
     planned = order_changes(compare(BROKERS, [], {}), serving=(), leaders={}, hosts=HOSTS)
-    return list(leader_first(planned, {(group, peer) for peer in empty}, {GROUP: 3}))
+    return list(split_for_empty_stores(planned, {(group, peer) for peer in empty}, {GROUP: 3}))
 
 
 def test_two_empty_replicas_never_start_beside_a_full_one() -> None:
@@ -106,8 +106,8 @@ def test_a_broker_on_a_removed_host_is_not_started_twice() -> None:
     changes = compare([*others, broker("c", "n2")], present, {})
     reason = "raftnode00-n2 still runs at 127.0.0.1:40913, on a host that is no longer in the specification"
     there = [f"{reason}: take it down there"]
-    assert left_behind(group.pool, plan.spec, changes) == there
+    assert find_orphaned_brokers(group.pool, plan.spec, changes) == there
     group.silent = {"n2"}
-    assert left_behind(group.pool, plan.spec, changes) == there, "a frozen broker listens, and will go on"
+    assert find_orphaned_brokers(group.pool, plan.spec, changes) == there, "a frozen broker listens, and will go on"
     group.pool.on("127.0.0.1:40913", DLedgerCode.METADATA)
-    assert left_behind(group.pool, plan.spec, changes) == [], "nothing listens there"
+    assert find_orphaned_brokers(group.pool, plan.spec, changes) == [], "nothing listens there"

@@ -26,7 +26,14 @@ from rmqkit.ops.deployment import HostSpec, Plan, load_deployment
 from rmqkit.ops.diagnosis import engine_facts
 from rmqkit.ops.doctor.model import COMPOSE_VIEW, Member, Setting
 from rmqkit.ops.rollout import ports_of, prepare_stores
-from rmqkit.ops.site import RemoteBackend, attached, desired_of, engines_of, members_of, nameservers_of
+from rmqkit.ops.site import (
+    RemoteBackend,
+    attach_deployment,
+    engines_of,
+    members_of,
+    nameservers_of,
+    read_desired_processes,
+)
 
 SPEC = """\
 name: orders
@@ -134,7 +141,7 @@ ENGINES = [DockerCommand(host, host) for host in HOSTS]
 
 def test_the_local_image_is_copied_to_hosts_without_it(docker: Docker) -> None:
     docker(ids(here="id1", a="id1", b="id2"))
-    plan = site.plan_shipment("i:1", ENGINES)
+    plan = site.plan_image_transfer("i:1", ENGINES)
     assert (plan.original.id, plan.source.host) == ("id1", "this machine")
     assert [engine.host for engine in plan.targets] == ["b", "c"]
     assert plan.ids == {"a": "id1", "b": "id1", "c": "id1"}
@@ -143,12 +150,12 @@ def test_the_local_image_is_copied_to_hosts_without_it(docker: Docker) -> None:
 def test_the_same_image_with_another_id_is_not_copied(docker: Docker) -> None:
     """New installations of Docker 29 hash the manifest, while other engines hash the configuration."""
     docker(ids(here="id1 layers", a="id1 layers", b="id9 layers"))
-    plan = site.plan_shipment("i:1", ENGINES)
+    plan = site.plan_image_transfer("i:1", ENGINES)
     assert [engine.host for engine in plan.targets] == ["c"]
     assert plan.ids == {"a": "id1", "b": "id9", "c": "id1"}
     docker("""case $all in save*) echo bytes;; *load) cat > /dev/null;; *inspect*) echo id9 layers;; esac""")
     said: list[str] = []
-    site.ship(plan, on_step=said.append)
+    site.transfer_image(plan, on_step=said.append)
     assert "c: image i:1 shipped from this machine" in said[0]
     assert site.pull("i:1", ENGINES, on_step=said.append) == {"a": "id9", "b": "id9", "c": "id9"}
 
@@ -156,18 +163,18 @@ def test_the_same_image_with_another_id_is_not_copied(docker: Docker) -> None:
 def test_missing_and_different_images_are_reported_by_host(docker: Docker) -> None:
     docker(ids())
     with pytest.raises(ImageError, match=r"image i:1 is absent: .* and none on a, b, c"):
-        site.plan_shipment("i:1", ENGINES)
+        site.plan_image_transfer("i:1", ENGINES)
     docker(ids(a="id1", b="id2"))
     with pytest.raises(ImageError) as caught:
-        site.plan_shipment("i:1", ENGINES)
+        site.plan_image_transfer("i:1", ENGINES)
     assert caught.value.details == ("a: id1", "b: id2")
 
 
 def test_a_failed_image_copy_names_the_host(docker: Docker) -> None:
     docker("""case $all in save*) echo bytes;; *load) echo 'no space left on device' >&2; exit 1;; esac""")
-    plan = site.Shipment("i:1", Image("id1", "layers"), LOCAL, (DockerCommand("rmq-b", "b"),))
+    plan = site.ImageTransfer("i:1", Image("id1", "layers"), LOCAL, (DockerCommand("rmq-b", "b"),))
     with pytest.raises(ImageError) as caught:
-        site.ship(plan, on_step=lambda _text: None)
+        site.transfer_image(plan, on_step=lambda _text: None)
     text = str(caught.value)
     assert text.startswith("rmq-b (b): image i:1 could not be shipped there from this machine")
     assert "load: no space left on device" in text
@@ -175,9 +182,9 @@ def test_a_failed_image_copy_names_the_host(docker: Docker) -> None:
 
 def test_a_copied_image_must_be_the_expected_one(docker: Docker) -> None:
     docker("""case $all in save*) echo bytes;; *load) cat > /dev/null;; *inspect*) echo id9 others;; esac""")
-    plan = site.Shipment("i:1", Image("id1", "layers"), LOCAL, (DockerCommand("rmq-b", "b"),))
+    plan = site.ImageTransfer("i:1", Image("id1", "layers"), LOCAL, (DockerCommand("rmq-b", "b"),))
     with pytest.raises(ImageError, match="differs from the one that was sent"):
-        site.ship(plan, on_step=lambda _text: None)
+        site.transfer_image(plan, on_step=lambda _text: None)
 
 
 def test_failed_and_different_pulls_are_reported_by_host(docker: Docker) -> None:
@@ -321,7 +328,7 @@ def test_planned_and_running_containers_are_compared_equally(
         f"""case $all in *--hash*) printf 'n0 h\\nn1 h\\n';; *config*) echo '{wants}';;
 *inspect*) echo '[{runs}]';; *) echo 1;; esac"""
     )
-    (wanted,) = desired_of(tmp_path, "a")
+    (wanted,) = read_desired_processes(tmp_path, "a")
     (there,) = DockerCommand("a").containers("orders")
     for name in ("service", "hash", "user", "store", "environment"):
         assert getattr(wanted, name) == getattr(there, name), name
@@ -336,7 +343,7 @@ def test_an_invalid_engine_in_the_specification_is_refused(text: str) -> None:
 
 def test_an_image_missing_here_is_copied_from_another_host(docker: Docker) -> None:
     docker(ids(b="id2"))
-    plan = site.plan_shipment("i:1", ENGINES)
+    plan = site.plan_image_transfer("i:1", ENGINES)
     assert (plan.source.host, [engine.host for engine in plan.targets]) == ("b", ["a", "c"])
 
 
@@ -383,7 +390,7 @@ def test_in_staging_each_container_belongs_to_its_host(
     attach_arguments: Mapping[str, Any], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     asked = engines(monkeypatch)
-    with attached(plan(), engines={"b": "unix:///run/b.sock"}) as cluster:
+    with attach_deployment(plan(), engines={"b": "unix:///run/b.sock"}) as cluster:
         assert cluster == "the cluster"  # type: ignore[comparison-overlap]
     assert sorted(asked) == ["ssh://10.0.0.1", "ssh://10.0.0.3", "unix:///run/b.sock"]
     hosts = attach_arguments["backend"]
@@ -400,12 +407,12 @@ def test_no_docker_engine_of_a_production_cluster_is_used(
     attach_arguments: Mapping[str, Any], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     asked = engines(monkeypatch)
-    with attached(plan("production")):
+    with attach_deployment(plan("production")):
         pass
     assert (asked, attach_arguments["backend"], attach_arguments["project"]) == ([], None, "")
     assert "orders is a deployment for production, and therefore read-only" in attach_arguments["read_only_reason"]
     assert "`environment: staging`" in attach_arguments["read_only_reason"]
-    with attached(plan(), read_only_reason="not today"):
+    with attach_deployment(plan(), read_only_reason="not today"):
         pass
     assert (asked, attach_arguments["backend"], attach_arguments["read_only_reason"]) == ([], None, "not today")
 
@@ -414,12 +421,12 @@ def test_unreachable_hosts_are_reported_and_the_others_used(
     attach_arguments: Mapping[str, Any], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     engines(monkeypatch, "b")
-    with attached(plan()):
+    with attach_deployment(plan()):
         pass
     assert [each.host for each in attach_arguments["backend"].containers] == ["10.0.0.1", "10.0.0.3"]
     assert attach_arguments["read_only_reason"] == "b: cannot reach its Docker engine at ssh://10.0.0.2"
     engines(monkeypatch, "a", "b", "c")
-    with attached(plan()):
+    with attach_deployment(plan()):
         pass
     assert (attach_arguments["backend"], attach_arguments["project"]) == (None, "")
     assert attach_arguments["read_only_reason"].count("cannot reach") == 3

@@ -2,16 +2,16 @@
 
 from __future__ import annotations
 
-from rmqkit.report.matrix import IMPOSSIBLE, Cell, Figures, Matrix, Run
+from rmqkit.report.matrix import IMPOSSIBLE, Cell, Matrix, Run, RunMetrics
 
 KILL_OLD, KILL_NEW = Cell("leader-kill", "4.5.1", "docker"), Cell("leader-kill", "4.9.8", "docker")
 CUT_OLD, CUT_NEW = Cell("partition", "4.5.1", "process"), Cell("partition", "4.9.8", "docker")
 OPTIONS = {"hold_s": 20.0, "rate": 200.0, "threads": 4, "max_outage_s": 0.0, "speed_threads": 10, "timing": "stock"}
 
 
-def run(cell: Cell, number: int, away_s: float, *, status: str = "PASSED", code: int = 0, lost: int = 0) -> Run:
+def run(cell: Cell, number: int, outage_s: float, *, status: str = "PASSED", code: int = 0, lost: int = 0) -> Run:
     """Return a run with a verdict and a change of leader."""
-    phases = {"left": away_s - 1, "elected": away_s - 0.5, "registered": away_s - 0.2, "first-ack": away_s}
+    phases = {"left": outage_s - 1, "elected": outage_s - 0.5, "registered": outage_s - 0.2, "first-ack": outage_s}
     return Run(
         cell=cell,
         number=number,
@@ -19,7 +19,9 @@ def run(cell: Cell, number: int, away_s: float, *, status: str = "PASSED", code:
         exit_code=code,
         why=f"{lost} acknowledged messages are missing" if lost else "",
         build=f"{cell.version}: RocketMQ {cell.version}",
-        figures=Figures(away_s=away_s, phases=phases, known_s=0.021, back_s=2.0 * number, acknowledged=5000, lost=lost),
+        metrics=RunMetrics(
+            outage_s=outage_s, phases=phases, precision_s=0.021, recovery_s=2.0 * number, acknowledged=5000, lost=lost
+        ),
         sends_per_s=1000.0 * number,
         lasted_s=60.0,
     )

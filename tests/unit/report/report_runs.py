@@ -33,7 +33,7 @@ def empty() -> History:
 def fault(history: History, at_s: float, *, kind: str = "kill-leader") -> None:
     """A leader kill at that second, with the usual steps."""
     for step, target, after_s in STEPS:
-        history.faults.append(Event(kind, step, target, START + round((at_s + after_s - 0.17) * SECOND)))
+        history.fault_events.append(Event(kind, step, target, START + round((at_s + after_s - 0.17) * SECOND)))
 
 
 def small(*, sender: str = "built-in/0", hostile: str = "") -> History:
@@ -57,7 +57,7 @@ def small(*, sender: str = "built-in/0", hostile: str = "") -> History:
         for each in list(history.sends()):
             if each.outcome is Outcome.ACKNOWLEDGED:
                 history.add_read(ReadRecord(replica, each.message_id, "T", 0, each.offset))
-        history.reader_done(replica, reached_end=True)
+        history.add_read_end(replica, reached_end=True)
     return history
 
 

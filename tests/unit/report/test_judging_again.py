@@ -12,10 +12,10 @@ from pathlib import Path
 import pytest
 from report_runs import small
 
-from rmqkit.checks import ANY_RUN, Thresholds, VerdictStatus, judge
+from rmqkit.checks import LENIENT_THRESHOLDS, Thresholds, VerdictStatus, judge
 from rmqkit.errors import UsageError
 from rmqkit.history import History, OffsetRecord, export_jsonl, load_history, record_history, save_history
-from rmqkit.report import check, load_report, write_artifacts
+from rmqkit.report import load_report, recheck_run, write_artifacts
 
 SAVED = Path(__file__).parents[2] / "histories"
 RECORDED = SAVED / "passed-drill-4.5.1-leader-killed.jsonl"
@@ -65,7 +65,7 @@ def test_a_recorded_run_is_judged_the_same_from_its_folder(folder: Path, monkeyp
     expected = judge(load_history(RECORDED), NEEDS)
     for name in ("matplotlib", "jinja2", "docker"):
         monkeypatch.setitem(sys.modules, name, None)  # none of them is needed
-    checked = check(folder)
+    checked = recheck_run(folder)
     assert checked.verdict == expected
     assert (checked.verdict.exit_code, checked.saved.recorded, checked.remarks) == (0, "PASSED", [])
     assert json.loads((folder / "verdict.json").read_text()) == json.loads(json.dumps(expected.as_dict()))
@@ -75,11 +75,11 @@ def test_a_recorded_run_is_judged_the_same_from_its_folder(folder: Path, monkeyp
 @pytest.mark.parametrize("verdict", ["passed", "failed", "inconclusive"])
 def test_a_history_without_a_report_is_judged_by_the_defaults(verdict: str, tmp_path: Path) -> None:
     path = min(SAVED.glob(f"{verdict}-*.jsonl"))
-    checked = check(path)
-    assert checked.verdict == judge(load_history(path), ANY_RUN)
+    checked = recheck_run(path)
+    assert checked.verdict == judge(load_history(path), LENIENT_THRESHOLDS)
     assert checked.remarks == ["no thresholds were recorded for this run: it is judged with the defaults"]
     save_history(load_history(path), tmp_path / "history")
-    assert check(tmp_path / "history").verdict.status == checked.verdict.status
+    assert recheck_run(tmp_path / "history").verdict.status == checked.verdict.status
 
 
 def test_notes_of_a_drill_do_not_fail_its_history(tmp_path: Path) -> None:
@@ -89,14 +89,14 @@ def test_notes_of_a_drill_do_not_fail_its_history(tmp_path: Path) -> None:
         history.add_offset(OffsetRecord("g", "T", 0, offset, number, number))
     assert judge(history).status is VerdictStatus.FAILED, "who asks for it"
     export_jsonl(history, tmp_path / "run.jsonl")
-    checked = check(tmp_path / "run.jsonl")
+    checked = recheck_run(tmp_path / "run.jsonl")
     assert checked.verdict.violations == ()
     assert "offset-moved-back" in {note.kind for note in checked.verdict.notes}
 
 
 def test_the_outage_limit_can_be_changed(folder: Path) -> None:
-    assert check(folder, max_outage_s=30.0).verdict.exit_code == 0
-    checked = check(folder, max_outage_s=2.0)
+    assert recheck_run(folder, max_outage_s=30.0).verdict.exit_code == 0
+    checked = recheck_run(folder, max_outage_s=2.0)
     assert checked.verdict.exit_code == 1
     assert {each.kind for each in checked.verdict.violations} == {"outage"}
     assert checked.remarks == ["the recorded verdict was PASSED; it is FAILED now"]
@@ -105,7 +105,7 @@ def test_the_outage_limit_can_be_changed(folder: Path) -> None:
 def test_a_measured_run_is_judged_by_the_defaults(tmp_path: Path) -> None:
     write_artifacts(tmp_path / "run", history=History(), summary=SUMMARY)
     assert not (tmp_path / "run" / "verdict.json").exists()
-    checked = check(tmp_path / "run")
+    checked = recheck_run(tmp_path / "run")
     assert checked.verdict.exit_code == 3
     assert checked.remarks[0].startswith("no thresholds were recorded")
 
@@ -124,7 +124,7 @@ def kept(folder: Path, **needs: float) -> Path:
 
 def test_the_history_of_a_failed_test_never_passes(tmp_path: Path) -> None:
     assert judge(load_history(RECORDED), NEEDS).exit_code == 0
-    checked = check(kept(tmp_path / "run"))
+    checked = recheck_run(kept(tmp_path / "run"))
     assert (checked.verdict.exit_code, checked.saved.recorded, checked.remarks) == (3, "INCONCLUSIVE", [])
     assert [each.text for each in checked.verdict.doubts] == ["the test itself failed: test_m.py::test_it"]
     text = (tmp_path / "run" / "verdict.md").read_text()
@@ -138,11 +138,11 @@ def test_the_history_of_a_failed_test_never_passes(tmp_path: Path) -> None:
 def test_a_removed_message_fails_the_check(folder: Path, tmp_path: Path) -> None:
     victim = next(each for each in load_history(RECORDED).sends() if each.outcome == 0).message_id
     replace_history(folder, without(RECORDED, victim, replica="n1", out=tmp_path / "tampered.jsonl"))
-    checked = check(folder)
+    checked = recheck_run(folder)
     assert checked.verdict.exit_code == 1
     # One of two replicas that show it lacks it: that is told as such, too.
     (lost,) = (each for each in checked.verdict.violations if each.kind == "acknowledged-lost")
-    assert lost.ids == (victim,)
+    assert lost.examples == (victim,)
     assert checked.remarks[-1] == "the recorded verdict was PASSED; it is FAILED now"
 
 
@@ -216,7 +216,7 @@ BAD: list[tuple[Callable[[Path], None], str]] = [
 def test_other_files_are_refused(folder: Path, damage: Callable[[Path], None], said: str) -> None:
     damage(folder)
     with pytest.raises(UsageError) as caught:
-        check(folder)
+        recheck_run(folder)
     assert said in str(caught.value)
     assert "What to do" in str(caught.value)
 
@@ -224,7 +224,7 @@ def test_other_files_are_refused(folder: Path, damage: Callable[[Path], None], s
 def test_the_history_of_a_killed_run_is_inconclusive(folder: Path, tmp_path: Path) -> None:
     path = folder / "history" / "history.jsonl"
     path.write_text("".join(path.read_text().splitlines(keepends=True)[:-1]))
-    checked = check(folder)
+    checked = recheck_run(folder)
     assert checked.verdict.exit_code == 3
     assert "incomplete" in {each.kind for each in checked.verdict.doubts}
     with record_history(tmp_path / "growing") as history:
@@ -232,7 +232,7 @@ def test_the_history_of_a_killed_run_is_inconclusive(folder: Path, tmp_path: Pat
             history.add_send(each)
         history.flush()
         shutil.copytree(tmp_path / "growing", tmp_path / "killed")
-    assert check(tmp_path / "killed").verdict.doubts[0].kind == "incomplete"
+    assert recheck_run(tmp_path / "killed").verdict.doubts[0].kind == "incomplete"
 
 
 # ---- what is written

@@ -15,13 +15,22 @@ from rmqkit.checks import Thresholds, judge
 from rmqkit.errors import UsageError
 from rmqkit.history import Outcome, load_history
 from rmqkit.report import matrix as matrix_folder
-from rmqkit.report.matrix import IMPOSSIBLE, Matrix, costs, figures_of, page, remarks, seconds_of, speeds
+from rmqkit.report.matrix import (
+    IMPOSSIBLE,
+    Matrix,
+    compute_metrics,
+    format_durations,
+    impact_table,
+    page,
+    remarks,
+    throughput_table,
+)
 
 HISTORIES = Path(__file__).parents[2] / "histories"
 
 
 def row(matrix: Matrix, place: int) -> dict[str, str]:
-    found = costs(matrix)
+    found = impact_table(matrix)
     return dict(zip(found.columns, found.rows[place], strict=True))
 
 
@@ -30,8 +39,8 @@ def row(matrix: Matrix, place: int) -> dict[str, str]:
 
 def test_a_recorded_leader_kill_has_outage_phases_and_recovery() -> None:
     history = load_history(HISTORIES / "passed-drill-4.5.1-leader-killed.jsonl")
-    found = figures_of(history, judge(history, Thresholds(min_acked_before=5)))
-    assert (found.away_s, found.again_s, found.back_s) == (6.106, (), 10.655)
+    found = compute_metrics(history, judge(history, Thresholds(min_acked_before=5)))
+    assert (found.outage_s, found.other_outages_s, found.recovery_s) == (6.106, (), 10.655)
     assert found.phases == {"elected": 5.488, "serves": 5.628, "registered": 5.563, "first-ack": 5.64}
     assert (found.acknowledged, found.refused, found.unknown, found.lost, found.duplicated) == (77, 28, 2, 0, 0)
 
@@ -43,8 +52,8 @@ def test_a_second_outage_is_reported_separately() -> None:
         away = 10.0 <= number / 10 < 16.0 or 20.0 <= number / 10 < 23.0
         history.add_send(send(number, Outcome.REFUSED if away else Outcome.ACKNOWLEDGED, start_s=number / 10))
     fault(history, 10.0)
-    found = figures_of(history, judge(history))
-    assert (found.away_s, found.again_s) == (6.1, (2.902,))
+    found = compute_metrics(history, judge(history))
+    assert (found.outage_s, found.other_outages_s) == (6.1, (2.902,))
 
 
 @pytest.mark.parametrize(
@@ -53,7 +62,7 @@ def test_a_second_outage_is_reported_separately() -> None:
 )
 def test_losses_and_duplicates_are_counted_once(name: str, lost: int, duplicated: int) -> None:
     history = load_history(HISTORIES / f"{name}.jsonl")
-    found = figures_of(history, judge(history))
+    found = compute_metrics(history, judge(history))
     assert (found.lost, found.duplicated) == (lost, duplicated)
 
 
@@ -61,8 +70,8 @@ def test_losses_and_duplicates_are_counted_once(name: str, lost: int, duplicated
 
 
 def test_several_runs_are_summarised_by_median_and_range() -> None:
-    assert seconds_of([None, 3.0, 1.0, 2.0]) == "2.00 s (1.00–3.00)"
-    assert seconds_of([None]) == "–"
+    assert format_durations([None, 3.0, 1.0, 2.0]) == "2.00 s (1.00–3.00)"
+    assert format_durations([None]) == "–"
     assert row(whole(), 0) == {
         "scenario": "leader-kill",
         "version": "4.5.1",
@@ -74,7 +83,7 @@ def test_several_runs_are_summarised_by_median_and_range() -> None:
         "duplicated": "0",
         "all back after": "4.00 s (2.00–6.00)",
     }
-    found = speeds(whole())
+    found = throughput_table(whole())
     assert found is not None
     assert list(found.rows) == [["4.5.1 docker", "2,000", "1,000–3,000", "3"]]
 
@@ -178,9 +187,9 @@ def test_runs_of_other_options_are_not_compared(tmp_path: Path) -> None:
     [
         ("{", "damaged"),
         ("[]", "format None"),
-        ('{"format": 2}', "format 2"),
-        ('{"format": 1, "cells": []}', "damaged"),
-        (json.dumps({**whole().as_dict(), "runs": [{"status": "GREAT", "figures": None}]}), "damaged"),
+        ('{"format": 1}', "format 1"),
+        ('{"format": 2, "cells": []}', "damaged"),
+        (json.dumps({**whole().as_dict(), "runs": [{"status": "GREAT", "metrics": None}]}), "damaged"),
     ],
 )
 def test_an_invalid_matrix_file_is_refused(tmp_path: Path, text: str, words: str) -> None:

@@ -15,7 +15,7 @@ from rmqkit.artifacts.run_folder import build_saved_run
 from rmqkit.checks import Thresholds, judge
 from rmqkit.errors import UsageError
 from rmqkit.history import Event, History
-from rmqkit.load.statistics import Consumption
+from rmqkit.load.statistics import ConsumerSummary
 from rmqkit.report import page
 from rmqkit.report.figures import COLOURS
 
@@ -123,7 +123,9 @@ def load() -> dict[str, str]:
 @pytest.fixture(scope="module")
 def hostile() -> dict[str, str]:
     history = small(sender=f"{HOSTILE}/0", hostile=HOSTILE)
-    history.faults += [Event(HOSTILE, step, HOSTILE, small().faults[0].at_ns) for step in ("injected", "odd", "acked")]
+    history.fault_events += [
+        Event(HOSTILE, step, HOSTILE, small().fault_events[0].at_ns) for step in ("injected", "odd", "acked")
+    ]
     summary = {"format": 1, "command": HOSTILE, "topic": HOSTILE, "notes": [HOSTILE], "cluster": {HOSTILE: [HOSTILE]}}
     return rendered(history, summary, title=HOSTILE, command=[HOSTILE], environment={HOSTILE: HOSTILE})
 
@@ -192,9 +194,9 @@ def test_the_summary_of_a_load_is_on_the_page(load: dict[str, str]) -> None:
 def test_findings_are_shown_on_the_page(status: str) -> None:
     history = small()
     if status == "FAILED":
-        history.reader_done("n3", reached_end=True)
+        history.add_read_end("n3", reached_end=True)
     else:
-        history.reader_done("n0", reached_end=False, reason="2 gaps <here>")
+        history.add_read_end("n0", reached_end=False, reason="2 gaps <here>")
     text = Parsed(rendered(history)["index.html"]).text
     assert status in text
     assert "Nothing lost" not in text
@@ -204,7 +206,7 @@ def test_findings_are_shown_on_the_page(status: str) -> None:
 @pytest.mark.usefixtures("undrawn")
 def test_a_load_without_a_verdict_has_a_page() -> None:
     """The processor time is unknown if senders and consumers share a process, or if there are no senders."""
-    unknown = [name for name, kind in get_type_hints(Consumption).items() if type(None) in get_args(kind)]
+    unknown = [name for name, kind in get_type_hints(ConsumerSummary).items() if type(None) in get_args(kind)]
     assert "cpu_us_per_message" in unknown
     consumed = LOAD["consumed"] | dict.fromkeys(unknown)
     page = rendered(big(300, lasted_s=6), {**LOAD, "consumed": consumed}, judged=False)["index.html"]

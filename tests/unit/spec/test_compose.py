@@ -13,7 +13,7 @@ import yaml
 
 from rmqkit.spec import layout
 from rmqkit.spec.broker_conf import DATA_DIR, broker_config, nameserver_config, proxy_config
-from rmqkit.spec.compose import compose_file, pod_file, volume_name
+from rmqkit.spec.compose import compose_file, local_compose_file, volume_name
 from rmqkit.spec.layout import TEST_JAVA_OPTS
 from rmqkit.spec.spec import ClusterSpec, GroupSpec, Topology
 
@@ -37,15 +37,15 @@ def interpolated(value: Any) -> Any:
 
 
 def document(spec: ClusterSpec, **options: Any) -> dict[str, Any]:
-    is_pod = spec.topology is Topology.POD
-    text = pod_file(spec, labels=LABELS, **options) if is_pod else compose_file(spec).text
+    is_local = spec.topology is Topology.LOCAL
+    text = local_compose_file(spec, labels=LABELS, **options) if is_local else compose_file(spec).text
     tree: dict[str, Any] = interpolated(yaml.load(text, Loader=_LOADER))
     return tree
 
 
-def pod(**changes: Any) -> ClusterSpec:
+def local(**changes: Any) -> ClusterSpec:
     fields: dict[str, Any] = {"base_port": 20000, "name": "t", **changes}
-    return ClusterSpec.pod(**fields)
+    return ClusterSpec.local(**fields)
 
 
 def configuration(service: Mapping[str, Any]) -> dict[str, str]:
@@ -56,18 +56,18 @@ def configuration(service: Mapping[str, Any]) -> dict[str, str]:
 
 
 SPECS = {
-    "a pod": pod(),
-    "a pod of one": pod(peers=1, config={"fileReservedTime": "1"}),
-    "a pod of several groups": pod(
+    "a local cluster": local(),
+    "a local cluster of one": local(peers=1, config={"fileReservedTime": "1"}),
+    "a local cluster of several groups": local(
         peers=2,
         groups=3,
         nameservers=2,
         config={"note": "100$ ${HOME} \\ \"'"},
         nameserver_config={"scanNotActiveBrokerInterval": "5000"},
     ),
-    "a pod with a proxy": pod(version="5.3.2", proxy=True),
-    "a pod in Controller mode": pod(mode="controller", version="5.3.2", nameservers=3),
-    "a pod with a fixed master": pod(mode="master-slave", peers=3),
+    "a local cluster with a proxy": local(version="5.3.2", proxy=True),
+    "a local cluster in Controller mode": local(mode="controller", version="5.3.2", nameservers=3),
+    "a local cluster with a fixed master": local(mode="master-slave", peers=3),
     "hosts": ClusterSpec.stock(),
     "hosts in Controller mode": ClusterSpec.stock(mode="controller", version="5.5.0"),
     "hosts with settings": ClusterSpec.stock(version="4.9.8", config={"note": "100$ ${HOME}"}),
@@ -130,15 +130,15 @@ def test_every_process_has_its_own_volume(spec: ClusterSpec) -> None:
     assert len(mounts) == len(spec.nameservers) + len(spec.all_peers()) + (spec.proxy_port is not None)
 
 
-def test_a_pod_publishes_its_ports_on_loopback_only() -> None:
-    spec = pod(groups=2, nameservers=2)
+def test_a_local_cluster_publishes_its_ports_on_loopback_only() -> None:
+    spec = local(groups=2, nameservers=2)
     services = document(spec)["services"]
     assert services["net"]["ports"] == [f"127.0.0.1:{port}:{port}" for port in spec.ports()]
     assert [name for name, service in services.items() if "ports" in service] == ["net"]
 
 
-def test_a_pod_is_also_published_on_its_advertised_address() -> None:
-    spec = pod(advertise="172.17.0.1", peers=1)
+def test_a_local_cluster_is_also_published_on_its_advertised_address() -> None:
+    spec = local(advertise="172.17.0.1", peers=1)
     services = document(spec)["services"]
     assert services["net"]["ports"] == [
         f"{address}:{port}:{port}" for address in ("127.0.0.1", "172.17.0.1") for port in spec.ports()
@@ -147,8 +147,8 @@ def test_a_pod_is_also_published_on_its_advertised_address() -> None:
     assert configuration(services["n0"])["namesrvAddr"] == "127.0.0.1:20000"
 
 
-def test_all_processes_of_a_pod_share_one_network() -> None:
-    services = document(pod())["services"]
+def test_all_processes_of_a_local_cluster_share_one_network() -> None:
+    services = document(local())["services"]
     net = services.pop("net")
     assert net["command"] == ["idle"]
     assert "network_mode" not in net
@@ -156,21 +156,21 @@ def test_all_processes_of_a_pod_share_one_network() -> None:
     assert {service["network_mode"] for service in services.values()} == {"service:net"}
 
 
-def test_brokers_of_a_pod_have_no_restart_policy_or_health_check() -> None:
-    for service in document(pod())["services"].values():
+def test_brokers_of_a_local_cluster_have_no_restart_policy_or_health_check() -> None:
+    for service in document(local())["services"].values():
         assert "restart" not in service
         assert service["healthcheck"] == {"disable": True}
 
 
 def test_brokers_start_after_the_nameservers() -> None:
-    assert document(pod(nameservers=2))["services"]["n0"]["depends_on"] == ["namesrv0", "namesrv1"]
+    assert document(local(nameservers=2))["services"]["n0"]["depends_on"] == ["namesrv0", "namesrv1"]
     stock = document(ClusterSpec.stock())["services"]["n0"]
     assert stock["depends_on"] == {"namesrv0": {"condition": "service_started", "required": False}}
 
 
 def test_a_limited_store_is_on_the_disk_of_its_broker() -> None:
     disks = {"n0": "/dev/loop7", "n1": "/dev/loop9", "n2": "/dev/loop8"}
-    tree = document(pod(store="limited:256m"), disks=disks)
+    tree = document(local(store="limited:256m"), disks=disks)
     for name, device in disks.items():
         assert tree["volumes"][volume_name(name)]["driver_opts"] == {"type": "ext4", "device": device}
         assert f"{volume_name(name)}:{DATA_DIR}" in tree["services"][name]["volumes"]
@@ -178,10 +178,10 @@ def test_a_limited_store_is_on_the_disk_of_its_broker() -> None:
 
 
 def test_brokers_only_have_their_own_clock_on_request() -> None:
-    services = document(pod(own_clocks=True))["services"]
+    services = document(local(own_clocks=True))["services"]
     names = {name for name, service in services.items() if "RMQ_FAKETIME" in service.get("environment", {})}
     assert names == {"n0", "n1", "n2"}
-    assert "RMQ_FAKETIME" not in pod_file(pod(), labels={})
+    assert "RMQ_FAKETIME" not in local_compose_file(local(), labels={})
 
 
 def test_production_services_have_restart_policy_health_check_and_limits() -> None:
@@ -199,9 +199,9 @@ def test_a_test_cluster_uses_the_quick_compiler_by_default() -> None:
         services = document(spec)["services"]
         return {services[name]["environment"].get("RMQ_JAVA_OPTS") for name in ("namesrv0", "n0", "n1", "n2")}
 
-    assert options(pod()) == {TEST_JAVA_OPTS}
-    assert options(pod().replace(java_opts="-Da=b$c -Xss1m")) == {"-Da=b$$c -Xss1m"}
-    assert options(pod().replace(java_opts="")) == {None}
+    assert options(local()) == {TEST_JAVA_OPTS}
+    assert options(local().replace(java_opts="-Da=b$c -Xss1m")) == {"-Da=b$$c -Xss1m"}
+    assert options(local().replace(java_opts="")) == {None}
     assert options(ClusterSpec.stock()) == {""}
 
 

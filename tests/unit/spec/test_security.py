@@ -8,11 +8,11 @@ import pytest
 import yaml
 
 from rmqkit.errors import SpecError
-from rmqkit.spec.compose import compose_file, pod_file
+from rmqkit.spec.compose import compose_file, local_compose_file
 from rmqkit.spec.security import AclFile
 from rmqkit.spec.spec import AclSpec, ClusterSpec, TlsSpec
 
-PLAIN = ClusterSpec.pod(base_port=20_000)
+PLAIN = ClusterSpec.local(base_port=20_000)
 ACL = AclSpec(file="/etc/rocketmq/plain_acl.yml")
 TLS = TlsSpec(certificate="/tls/server.pem", key="/tls/server.key", ca="/tls/ca.pem")
 MUTUAL = TlsSpec(
@@ -56,8 +56,8 @@ def test_invalid_combinations_are_refused(make: Any, text: str) -> None:
     assert text in str(error.value)
 
 
-def test_the_compose_file_of_a_pod_contains_no_path_of_a_secret() -> None:
-    text = pod_file(PLAIN.replace(acl=ACL, tls=MUTUAL), labels={})
+def test_the_compose_file_of_a_local_cluster_contains_no_path_of_a_secret() -> None:
+    text = local_compose_file(PLAIN.replace(acl=ACL, tls=MUTUAL), labels={})
     assert "/tls/server" not in text.replace("/etc/rocketmq/tls/server", "")
     assert ACL.file not in text
     services = yaml.safe_load(text)["services"]

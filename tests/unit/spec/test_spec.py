@@ -15,7 +15,7 @@ from rmqkit.spec.spec import (
     NameServerSpec,
     PeerSpec,
     Topology,
-    pod_ports_needed,
+    local_ports_needed,
 )
 
 
@@ -39,8 +39,8 @@ def cluster(*peers: PeerSpec, **changes: Any) -> ClusterSpec:
     return ClusterSpec(**(fields | changes))
 
 
-pods = st.builds(
-    ClusterSpec.pod,
+local_specs = st.builds(
+    ClusterSpec.local,
     base_port=st.integers(1024, 60000),
     name=st.from_regex(r"[a-z0-9][a-z0-9_-]{0,20}", fullmatch=True),
     peers=st.integers(1, 5),
@@ -67,11 +67,11 @@ def test_the_stock_cluster_matches_the_tutorial() -> None:
     assert spec.image_ref == "rmqkit/rocketmq:store_with_dledger"
 
 
-@given(spec=pods)
-def test_the_ports_of_a_pod_never_overlap(spec: ClusterSpec) -> None:
+@given(spec=local_specs)
+def test_the_ports_of_a_local_cluster_never_overlap(spec: ClusterSpec) -> None:
     base = min(server.port for server in spec.nameservers)
     groups = len(spec.groups)
-    needed = pod_ports_needed(peers=len(spec.groups[0].peers), groups=groups)
+    needed = local_ports_needed(peers=len(spec.groups[0].peers), groups=groups)
     claimed = [port for _, member in spec.all_peers() for port in member.claimed_ports()]
     claimed += [*(server.port for server in spec.nameservers), *spec.proxy_ports()]
     assert len(claimed) == len(set(claimed))
@@ -79,7 +79,7 @@ def test_the_ports_of_a_pod_never_overlap(spec: ClusterSpec) -> None:
     assert set(spec.ports()) <= set(claimed)
 
 
-@given(spec=pods)
+@given(spec=local_specs)
 def test_a_specification_survives_json(spec: ClusterSpec) -> None:
     again = ClusterSpec.from_json(spec.to_json())
     assert again == spec
@@ -87,8 +87,8 @@ def test_a_specification_survives_json(spec: ClusterSpec) -> None:
     assert "\n" not in spec.to_json()
 
 
-def test_a_pod_advertises_one_address_and_keeps_its_raft_traffic_inside() -> None:
-    spec = ClusterSpec.pod(base_port=20000, name="t", advertise="172.17.0.1")
+def test_a_local_cluster_advertises_one_address_and_keeps_its_raft_traffic_inside() -> None:
+    spec = ClusterSpec.local(base_port=20000, name="t", advertise="172.17.0.1")
     member = spec.groups[0].peer("n1")
     assert member.address == "172.17.0.1:20022"
     assert member.raft_address == "127.0.0.1:20025"
@@ -148,8 +148,11 @@ BAD_CLUSTERS: list[tuple[dict[str, Any], str]] = [
     ({"nameservers": (NameServerSpec(uid=1, name="n1"),)}, "service name: n1 occurs more than once"),
     ({"nameservers": (NameServerSpec(uid=1, port=20025),)}, "port 20025 on 127.0.0.1 is claimed by namesrv0"),
     ({"nameserver_config": {"listenPort": "1"}}, "(?s)listenPort=1.*NameServerSpec.port"),
-    ({"topology": Topology.POD, "restart": True}, "restart=True in a pod"),
-    ({"topology": Topology.POD, "advertise": "10.0.0.1"}, "hosts 127.0.0.1 in a pod that advertises 10.0.0.1"),
+    ({"topology": Topology.LOCAL, "restart": True}, "restart=True in a local cluster"),
+    (
+        {"topology": Topology.LOCAL, "advertise": "10.0.0.1"},
+        "hosts 127.0.0.1 in a local cluster that advertises 10.0.0.1",
+    ),
 ]
 
 
@@ -187,7 +190,7 @@ def test_a_host_name_with_a_dash_is_refused_if_dledger_would_split_it(version: s
         cluster(*members, version=version)
 
 
-BAD_PODS: list[dict[str, Any]] = [
+BAD_LOCAL_SPECS: list[dict[str, Any]] = [
     {"peers": 0},
     {"groups": 0},
     {"nameservers": 0},
@@ -196,24 +199,24 @@ BAD_PODS: list[dict[str, Any]] = [
 ]
 
 
-@pytest.mark.parametrize("changes", BAD_PODS)
-def test_an_invalid_pod_is_refused(changes: dict[str, Any]) -> None:
+@pytest.mark.parametrize("changes", BAD_LOCAL_SPECS)
+def test_an_invalid_local_cluster_is_refused(changes: dict[str, Any]) -> None:
     with pytest.raises(SpecError):
-        ClusterSpec.pod(**{"base_port": 20000, "name": "t", **changes})
+        ClusterSpec.local(**{"base_port": 20000, "name": "t", **changes})
 
 
 @pytest.mark.parametrize("version", ["4.9.8", "store_with_dledger"])
 def test_a_version_without_a_proxy_is_refused_in_one_sentence(version: str) -> None:
     with pytest.raises(SpecError) as caught:
-        ClusterSpec.pod(base_port=20000, version=version, proxy=True)
+        ClusterSpec.local(base_port=20000, version=version, proxy=True)
     assert caught.value.what == f"RocketMQ {version} has no proxy for gRPC clients; 5.0.0 is the first release with it"
 
 
 def test_a_proxy_moves_with_its_cluster() -> None:
     config = {"anyReport": "1"}
-    spec = ClusterSpec.pod(base_port=20000, version="5.3.2", proxy=True, config=config).shifted(100)
+    spec = ClusterSpec.local(base_port=20000, version="5.3.2", proxy=True, config=config).shifted(100)
     assert spec.advertising("10.0.0.1").grpc_endpoint == "10.0.0.1:20117"
-    assert spec == ClusterSpec.pod(base_port=20100, version="5.3.2", proxy=True, config=config)
+    assert spec == ClusterSpec.local(base_port=20100, version="5.3.2", proxy=True, config=config)
 
 
 BAD_JSON = ["", "[]", "{}", "null", '{"nameservers": [1], "groups": []}', '{"nameservers": [], "groups": [{}]}']

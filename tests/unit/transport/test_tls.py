@@ -17,7 +17,7 @@ from loopback_peer import LoopbackPeer, commands_from, echo
 
 from rmqkit.errors import ConnectFailedError, ConnectionLostError, RequestTimeoutError, TransportError, UsageError
 from rmqkit.protocol.frames import Command, Credentials, Secret, encode
-from rmqkit.transport.connect import Access, Tls, Verify
+from rmqkit.transport.connect import ClientSecurity, Tls, TlsVerification
 from rmqkit.transport.pool import ChannelPool
 
 if TYPE_CHECKING:
@@ -51,7 +51,7 @@ def server(
 
 @contextlib.contextmanager
 def pool(**tls: object) -> Iterator[ChannelPool]:
-    with ChannelPool(access=Access(tls=Tls(**tls))) as client:  # type: ignore[arg-type]
+    with ChannelPool(access=ClientSecurity(tls=Tls(**tls))) as client:  # type: ignore[arg-type]
         yield client
 
 
@@ -141,7 +141,7 @@ def test_an_untrusted_server_is_refused_with_the_reason(
 @pytest.mark.parametrize(
     ("own", "tls"),
     [
-        ("elsewhere", {"ca": "ca", "verify": Verify.CA}),
+        ("elsewhere", {"ca": "ca", "verify": TlsVerification.CA}),
         ("elsewhere", {"ca": "ca", "server_name": "broker.example"}),
         ("stranger", {"verify": "none"}),
     ],
@@ -254,7 +254,7 @@ def test_every_request_of_a_pool_with_credentials_is_signed(start_peer: Start) -
 
     peer = start_peer(note)
     command = Command.request(1, ext={"a": "b"}, body=b"body")
-    with ChannelPool(access=Access(credentials=Credentials("RocketMQ", Secret("12345678")))) as client:
+    with ChannelPool(access=ClientSecurity(credentials=Credentials("RocketMQ", Secret("12345678")))) as client:
         client.request(peer.address, command, timeout_s=5)
         for ticket in client.begin(peer.address, [command] * 4, timeout_s=5):
             ticket.answer()

@@ -1,25 +1,36 @@
 """rmqkit: integration and failover tests with real Apache RocketMQ clusters.
 
-The names in ``__all__`` are imported on first use, because pytest loads this package in every run.
+docs/api.md describes the public API. Its names are imported on first use, because pytest loads rmqkit in every run.
 """
 
 from importlib import import_module
 
 __version__ = "0.1.0"
 
-_MODULES = {
-    "Cluster": "rmqkit.cluster.cluster",
-    "ClusterSpec": "rmqkit.spec.spec",
-    "History": "rmqkit.history",
-    "SteadyTraffic": "rmqkit.load",
-    "Thresholds": "rmqkit.checks",
-    "Verdict": "rmqkit.checks",
-    "VerdictStatus": "rmqkit.checks",
-    "inject": "rmqkit.faults",
-    "judge": "rmqkit.checks",
-    "kill_leader": "rmqkit.faults",
-    "read_back": "rmqkit.load",
+_EXPORTS = {
+    "artifacts.locate": ["locate"],
+    "artifacts.store": ["read_store"],
+    "checks": ["Thresholds", "Verdict", "VerdictStatus", "judge", "lost_ids"],
+    "client.access": ["read_client_config"],
+    "client.consumer": ["GroupConsumer"],
+    "client.message": ["OutgoingMessage"],
+    "client.outcomes": ["OutcomeUnknown", "Receipt", "Refused"],
+    "client.producer": ["PipelinedProducer", "Producer"],
+    "client.pull": ["read_queue", "read_topic_from"],
+    "client.transactions": ["Decision", "TransactionProducer"],
+    "cluster.backends.docker": ["DockerBackend"],
+    "cluster.cluster": ["Cluster"],
+    "faults": ["inject", "kill_leader"],
+    "fixtures.helpers": ["RmqAdmin", "RmqConsumer", "RmqProducer"],
+    "history": ["History", "load_history", "record_history"],
+    "load": ["SteadyTraffic", "read_back"],
+    "report": ["recheck_run", "write_report"],
+    "scenario": ["chaos", "replica_addresses"],
+    "spec.spec": ["AclSpec", "ClusterSpec", "TlsSpec"],
+    "transport.connect": ["ClientSecurity"],
+    "transport.pool": ["ChannelPool"],
 }
+_MODULES = {name: f"rmqkit.{module}" for module, names in _EXPORTS.items() for name in names}
 __all__ = list(_MODULES)
 
 

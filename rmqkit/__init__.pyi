@@ -1,22 +1,66 @@
 # The public API for type checkers and editors. __init__.py imports these names on first use.
-from rmqkit.checks import Thresholds, Verdict, VerdictStatus, judge
+from rmqkit.artifacts.locate import locate
+from rmqkit.artifacts.store import read_store
+from rmqkit.checks import Thresholds, Verdict, VerdictStatus, judge, lost_ids
+from rmqkit.client.access import read_client_config
+from rmqkit.client.consumer import GroupConsumer
+from rmqkit.client.message import OutgoingMessage
+from rmqkit.client.outcomes import OutcomeUnknown, Receipt, Refused
+from rmqkit.client.producer import PipelinedProducer, Producer
+from rmqkit.client.pull import read_queue, read_topic_from
+from rmqkit.client.transactions import Decision, TransactionProducer
+from rmqkit.cluster.backends.docker import DockerBackend
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.faults import inject, kill_leader
-from rmqkit.history import History
+from rmqkit.fixtures.helpers import RmqAdmin, RmqConsumer, RmqProducer
+from rmqkit.history import History, load_history, record_history
 from rmqkit.load import SteadyTraffic, read_back
-from rmqkit.spec.spec import ClusterSpec
+from rmqkit.report import recheck_run, write_report
+from rmqkit.scenario import chaos, replica_addresses
+from rmqkit.spec.spec import AclSpec, ClusterSpec, TlsSpec
+from rmqkit.transport.connect import ClientSecurity
+from rmqkit.transport.pool import ChannelPool
 
 __all__ = [
+    "AclSpec",
+    "ChannelPool",
+    "ClientSecurity",
     "Cluster",
     "ClusterSpec",
+    "Decision",
+    "DockerBackend",
+    "GroupConsumer",
     "History",
+    "OutcomeUnknown",
+    "OutgoingMessage",
+    "PipelinedProducer",
+    "Producer",
+    "Receipt",
+    "Refused",
+    "RmqAdmin",
+    "RmqConsumer",
+    "RmqProducer",
     "SteadyTraffic",
     "Thresholds",
+    "TlsSpec",
+    "TransactionProducer",
     "Verdict",
     "VerdictStatus",
+    "chaos",
     "inject",
     "judge",
     "kill_leader",
+    "load_history",
+    "locate",
+    "lost_ids",
     "read_back",
+    "read_client_config",
+    "read_queue",
+    "read_store",
+    "read_topic_from",
+    "recheck_run",
+    "record_history",
+    "replica_addresses",
+    "write_report",
 ]
 __version__: str

@@ -1,11 +1,11 @@
-"""A service that itself runs in a container reaches the cluster: two ways, each with a worker that really does.
+"""Two ways for a service in a container to reach the test cluster.
 
 The brokers of a test cluster advertise 127.0.0.1, which in another container means that container. So either
 
 1. the container joins the cluster's network: ``network_mode=cluster.network_mode``. Nothing about the cluster changes;
    or
-2. the cluster advertises an address that both sides reach: ``ClusterSpec.local(advertise=...)``, for example the
-   gateway of the Docker network that the containers are on, which is an address of the host itself.
+2. the cluster advertises an address that both sides can reach (``advertise``), such as the gateway of the
+   containers' Docker network, which is an address of the host.
 """
 
 from __future__ import annotations
@@ -19,11 +19,7 @@ from pathlib import Path
 import pytest
 from docker.models.networks import Network
 
-from rmqkit.cluster import Cluster
-from rmqkit.cluster.backends.docker import DockerBackend
-from rmqkit.cluster.ownership import reserve_block
-from rmqkit.fixtures.helpers import RmqAdmin, RmqConsumer, RmqProducer
-from rmqkit.spec.spec import ClusterSpec, local_ports_needed
+from rmqkit import Cluster, ClusterSpec, DockerBackend, RmqAdmin, RmqConsumer, RmqProducer
 
 WORKER = Path(__file__).resolve().parent / "fulfilment"
 ORDERS, SHIPMENTS = "orders", "shipments"
@@ -43,7 +39,7 @@ def worker_image(rmq_spec: ClusterSpec, rmq_backend: DockerBackend) -> Iterator[
 
 @pytest.fixture(scope="module")
 def service_network(rmq_backend: DockerBackend) -> Iterator[Network]:
-    """A Docker network such as a Compose project of the service has."""
+    """A Docker network like the one that the service's Compose project creates."""
     network = rmq_backend.client.networks.create(f"order-service-{secrets.token_hex(4)}", driver="bridge")
     network.reload()
     yield network
@@ -52,24 +48,17 @@ def service_network(rmq_backend: DockerBackend) -> Iterator[Network]:
 
 @pytest.fixture(scope="module")
 def reachable_cluster(rmq_spec: ClusterSpec, rmq_backend: DockerBackend, service_network: Network) -> Iterator[Cluster]:
-    """The suite's cluster once more, at an address that the host and the service's network both reach."""
+    """A second cluster, at an address that both the host and the service's network can reach."""
     gateway = service_network.attrs["IPAM"]["Config"][0]["Gateway"]
-    with reserve_block(local_ports_needed()) as ports:
-        spec = ClusterSpec.local(
-            base_port=ports.base,
-            advertise=gateway,
-            config=rmq_spec.config,
-            version=rmq_spec.version,
-            image=rmq_spec.image,
-        )
-        with Cluster.start(spec, backend=rmq_backend) as cluster:
-            yield cluster
+    overrides = {"advertise": gateway, "config": rmq_spec.config, "image": rmq_spec.image}
+    with Cluster.start(version=rmq_spec.version, backend=rmq_backend, spec_overrides=overrides) as cluster:
+        yield cluster
 
 
 @contextmanager
-def worker_of(cluster: Cluster, engine: DockerBackend, image: str, *, network_mode: str) -> Iterator[None]:
-    """The worker's container for as long as the block runs; what it printed is shown when a test fails."""
-    container = engine.client.containers.run(
+def worker_of(cluster: Cluster, backend: DockerBackend, image: str, *, network_mode: str) -> Iterator[None]:
+    """Run the worker's container during the block. pytest shows its output if the test fails."""
+    container = backend.client.containers.run(
         image,
         detach=True,
         network_mode=network_mode,
@@ -82,15 +71,15 @@ def worker_of(cluster: Cluster, engine: DockerBackend, image: str, *, network_mo
         container.remove(force=True, v=True)
 
 
-def ship_orders(cluster: Cluster, engine: DockerBackend, image: str, *, network_mode: str) -> None:
-    """Orders are placed here, the worker in its container ships them, and the shipments are read here."""
+def ship_orders(cluster: Cluster, backend: DockerBackend, image: str, *, network_mode: str) -> None:
+    """Place orders, and check that the worker in its container ships them."""
     admin = RmqAdmin(cluster)
     for topic in (ORDERS, SHIPMENTS):
         admin.create_topic(topic)
     with (
         RmqProducer(cluster.nameservers) as producer,
         RmqConsumer(cluster.nameservers, topic=SHIPMENTS) as shipments,
-        worker_of(cluster, engine, image, network_mode=network_mode),
+        worker_of(cluster, backend, image, network_mode=network_mode),
     ):
         for order in (b"tea", b"coffee"):
             producer.send_acked(ORDERS, order)

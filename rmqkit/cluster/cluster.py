@@ -132,9 +132,8 @@ class Cluster:
             if spec is None:
                 size = {key: spec_overrides[key] for key in ("peers", "groups") if spec_overrides.get(key)}
                 block = stack.enter_context(reserve_block(local_ports_needed(**size)))
-                spec = ClusterSpec.local(
-                    base_port=block.base, version=version, image=image_name(version), **spec_overrides
-                )
+                defaults = {"base_port": block.base, "version": version, "image": image_name(version)}
+                spec = ClusterSpec.local(**{**defaults, **spec_overrides})
             # Two clusters in one Compose project would take over each other's containers.
             spec = backend.place(spec.replace(name=name))
             access = access_for(spec) if access is None else access

@@ -51,7 +51,7 @@ class FakeEngine(Backend):
     def stop_disks(self, containers: Sequence[str], *, flush_config: bool) -> None:
         self._act("flush config and stop disk of" if flush_config else "stop disk of", ",".join(containers))
 
-    def build_info(self, version: str, *, image: str | None = None, run: str = "") -> Any:
+    def build_info(self, version: str, *, image: str | None = None, cluster_name: str = "") -> Any:
         return None
 
     def store_volume(self, container: str) -> str:

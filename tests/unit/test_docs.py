@@ -17,7 +17,7 @@ import pytest
 import typer
 import yaml
 
-from rmqkit.checks.rules import RULES, VIOLATION
+from rmqkit.checks.rules import DOUBT, RULES
 from rmqkit.cli.app import app
 from rmqkit.faults import FAULTS
 from rmqkit.fixtures import plugin
@@ -312,12 +312,13 @@ def test_the_fixtures_page_names_every_fixture_option_and_ini_entry() -> None:
     assert not {name for name in wanted if f"`{name}`" not in page}
 
 
-def test_every_fault_and_every_violation_is_described() -> None:
+def test_every_fault_and_every_violation_and_note_is_described() -> None:
     faults = (ROOT / "docs" / "faults.md").read_text(encoding="utf-8")
     missing = [kind for kind in FAULTS if f"| `{kind}` |" not in faults]
     assert not missing, "describe them in docs/faults.md"
     rules = (ROOT / "docs" / "verdict.md").read_text(encoding="utf-8")
-    missing = [rule.kind for rule in RULES if rule.severity is VIOLATION and f"| **{rule.kind}** |" not in rules]
+    doubts = {rule.kind for rule in RULES if rule.severity is DOUBT}
+    missing = [rule.kind for rule in RULES if rule.kind not in doubts and f"| **{rule.kind}** |" not in rules]
     assert not missing, "describe them in docs/verdict.md, under Rules"
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field, replace
+from typing import Any
 
 from rmqkit.history import Event, History, OffsetRecord, Outcome, RangeRecord, ReadRecord, ReceiveRecord, SendRecord
 
@@ -64,6 +65,11 @@ class Run:
             name = _FIELDS[type(record)]
             run = replace(run, **{name: [*getattr(run, name), record]})
         return run
+
+    def with_send(self, message_id: str, **changes: Any) -> Run:
+        """Return the same run with other values in the sends of one message."""
+        sends = [replace(send, **changes) if send.message_id == message_id else send for send in self.sends]
+        return replace(self, sends=sends)
 
     def with_reads(self, reads: list[ReadRecord]) -> Run:
         """Return the same run with other reads."""

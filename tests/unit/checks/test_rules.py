@@ -40,6 +40,7 @@ class Case:
 CASES = [
     Case("acknowledged-lost", VIOLATION, without(RUN, "a3", on="n1"), 1, ["a3"], text="1 of 10"),
     Case("duplicated", VIOLATION, also(RUN, "a3"), 3, ["a3"] * 3, text="n1 has more copies of 1 message "),
+    Case("duplicated", VIOLATION, also(RUN, "a3").with_send("a3", attempts=2), 0),
     Case("phantom", VIOLATION, also(RUN, "refused"), 1, ["refused"]),
     Case(
         "divergent",
@@ -74,7 +75,7 @@ def test_a_rule_finds_what_is_wrong(case: Case) -> None:
     found = [finding for finding in by_severity[case.severity] if finding.kind == case.kind]
     assert sum(finding.count for finding in found) == case.count, verdict
     assert [example for finding in found for example in finding.examples] == list(case.examples)
-    assert any(case.text in finding.text for finding in found), verdict
+    assert case.text in "\n".join(finding.text for finding in found), verdict
     others = {finding.kind for findings in by_severity.values() for finding in findings if finding not in found}
     assert others - {"recovered"} == set(case.besides), verdict  # that note is about the send "unknown"
     expected = (FAILED, 1) if verdict.violations else (INCONCLUSIVE, 3) if verdict.doubts else (PASSED, 0)

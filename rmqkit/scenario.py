@@ -28,7 +28,7 @@ from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.peers import Peer
 from rmqkit.cluster.status import find_group_problems
 from rmqkit.cluster.topics import create_topic, delete_consumer_group, delete_topic, wait_topic_everywhere
-from rmqkit.errors import FaultError, NotReadyError
+from rmqkit.errors import FaultError, NotReadyError, plural
 from rmqkit.faults import Injection, Kill, Schedule, Step, inject, kill_leader
 from rmqkit.history import History
 from rmqkit.load import SteadyTraffic, read_back
@@ -48,11 +48,11 @@ class RunPlan:
     rate: float = DEFAULT_RATE
     threads: int = DEFAULT_THREADS
     acked: int = DEFAULT_ACKED
-    """How many messages must be acknowledged before the faults, and again after them."""
+    """The number of messages that must be acknowledged before the faults, and again after them."""
     max_outage_s: float = 0.0
     """The longest allowed time without an acknowledgement; 0 for no limit."""
     consume: bool = True
-    """Whether a consumer group receives the messages. Turn it off for more messages than one consumer can take."""
+    """Whether a consumer group receives the messages. Turn it off for more messages than one consumer can handle."""
 
     def thresholds(self, replicas: int) -> Thresholds:
         """Return the thresholds of the verdict. Half of the planned messages are enough, as machines may be slow."""
@@ -77,7 +77,7 @@ class RunResult:
     unread: Mapping[str, str]
     """Replicas that were not read to their end, and why."""
     locations: LocationReport | None = None
-    """Where the lost messages are; None if the verdict found none."""
+    """The locations of the lost messages; None if the verdict found none."""
 
     @property
     def longest_outage_s(self) -> float:
@@ -143,7 +143,7 @@ def chaos(
     If the plan has a consumer group, it must receive every message. :meth:`Schedule.check` checks all steps before the
     first one runs. Raises the errors of that method and of :func:`~rmqkit.faults.inject`; faults are reverted in any
     case. Too little traffic or an unread replica is not an error, but makes the verdict INCONCLUSIVE. If a replica
-    never recovers from a fault, no further faults are injected, and the run is judged by the others. A process that
+    never recovers from a fault, no further faults are injected, and only the other replicas are judged. A process that
     exits by itself is restarted once; the verdict notes that.
     """
     history = history if history is not None else History()
@@ -212,7 +212,7 @@ def find_lost(
     if not any(violation.kind in LOST for violation in verdict.violations):
         return None
     lost = lost_ids(history)
-    on_step(f"{len(lost)} messages are missing; looking for them on every replica and in its files")
+    on_step(f"{plural(len(lost), 'message')} missing; searching every replica and its files")
     return locate(cluster, lost, history, group=broker_group)
 
 
@@ -294,9 +294,9 @@ def _read_all_back(
 ) -> dict[str, str]:
     """Wait until ``consumer`` has every message, then read every replica. Returns the unread replicas and why.
 
-    A replica that has not caught up is not read, because what it lacks is not lost.
+    A replica that has not caught up is not read, because its missing messages are not lost.
     """
-    on_step("traffic ended; waiting until every replica has everything")
+    on_step("traffic ended; waiting until every replica has caught up")
     unread = _lagging_replicas(cluster, members[0].group)
     for replica, reason in unread.items():
         on_step(f"{replica} has not caught up, and is not read: {reason}")
@@ -304,7 +304,7 @@ def _read_all_back(
     if consumer is not None and not consumer.drain(timeout_s=cluster.timeout_s):
         on_step(f"{consumer.group} did not receive everything in time")
     replicas = replica_addresses(tuple(peer for peer in members if peer.id not in unread))
-    on_step(f"reading {len(replicas)} replicas back")
+    on_step(f"reading {plural(len(replicas), 'replica')} back")
     return {**unread, **read_back(cluster.pool, replicas, topic=topic, history=history)}
 
 
@@ -348,7 +348,7 @@ def kill_leader_during(
     and FaultError if the traffic ends earlier.
     """
 
-    def act(load: Load) -> None:
+    def kill_at_time(load: Load) -> None:
         if not load.wait_for(at_s):
             raise FaultError(f"the traffic ended before {at_s:g} s: no leader was killed", hint="let it run for longer")
         on_step("killing the leader")
@@ -356,7 +356,7 @@ def kill_leader_during(
             on_step(f"{failover.successor} serves {failover.failover_s:.1f} s later; starting {failover.victim} again")
         on_step(f"{failover.victim} has caught up")
 
-    return act
+    return kill_at_time
 
 
 def replica_addresses(members: tuple[Peer, ...]) -> dict[str, str]:

@@ -30,9 +30,9 @@ CONSOLE = "console.log"
 LOG_PATTERNS = ("broker*.log", "namesrv*.log", "store*.log", "remoting.log", "gc*")
 """The log files to copy. The others contain watermarks, statistics and traffic."""
 MAX_BYTES = 8 << 20
-"""How many bytes are kept from the end of each log file."""
+"""The number of bytes kept from the end of each log file."""
 MAX_LINES = 20_000
-"""How many lines are kept from the end of each console output."""
+"""The number of lines kept from the end of each console output."""
 
 
 def copy_logs(cluster: Cluster, folder: Path) -> list[str]:
@@ -84,19 +84,19 @@ def read_log_tails(files: Iterable[tuple[str, IO[bytes]]]) -> Iterator[tuple[str
 
 
 MAX_SAMPLES = 900
-"""The samples of 15 minutes, which are a few megabytes."""
+"""Enough for 15 minutes of samples, which take a few megabytes."""
 
 
 class StatusSamples(Sampler):
-    """Samples a cluster's status every second, which costs it a few ms, and keeps the last samples in memory.
+    """Samples a cluster's status every second (a few ms each) and keeps the latest samples in memory.
 
     Each sample is a line of JSON with ``at_ns`` (on the monotonic clock, like the history), ``at`` in UTC, and the
     output of ``rmqkit status --json``, without the positions of the replicas, or ``error`` if the status could not be
-    read. They are also added to the file ``path``, if it is given. If that fails, ``problem`` says why.
+    read. Samples are also appended to the file ``path``, if given. If that fails, ``problem`` says why.
     """
 
     def __init__(self, cluster: Cluster, path: Path | None = None, *, every_s: float = 1.0) -> None:
-        # The last sample takes long if peers are frozen. Wait for it only if it is written to a file.
+        # The last sample is slow if peers are frozen. Wait for it only if it is written to a file.
         super().__init__(cluster.access, every_s=every_s, stop_timeout_s=0.5 if path is None else 10.0)
         self._cluster = cluster
         self._path = path
@@ -105,7 +105,7 @@ class StatusSamples(Sampler):
         self.problem = ""
 
     def since(self, at_ns: int) -> list[str]:
-        """Return the samples since ``at_ns`` (monotonic clock) and the last one before, which shows the state then."""
+        """Return the samples since ``at_ns`` (monotonic clock) and the preceding one, for the initial state."""
         self._sampled.wait(1.0)  # a test can fail before the first sample is complete
         samples = list(self._samples)
         older = sum(sample_ns < at_ns for sample_ns, _ in samples)
@@ -192,6 +192,6 @@ def save_logs(cluster: Cluster, collector: ArtifactCollector) -> None:
 
 @contextmanager
 def artifact_folder() -> Iterator[ArtifactCollector]:
-    """Create a temporary folder, and delete it after the block. If the run is killed, the next one deletes it."""
+    """Create a temporary folder for the block. If the run is killed, the next run deletes the folder."""
     with tempfile.TemporaryDirectory(prefix=temp_prefix()) as folder:
         yield ArtifactCollector(Path(folder))

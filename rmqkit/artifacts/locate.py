@@ -18,7 +18,7 @@ from rmqkit.cluster.peers import Peer
 from rmqkit.cluster.replication import DLEDGER
 from rmqkit.cluster.sidecar import copy_store
 from rmqkit.cluster.status import PeerStatus
-from rmqkit.errors import RmqkitError
+from rmqkit.errors import RmqkitError, plural
 from rmqkit.history import History, Outcome
 from rmqkit.load.recording import unique_key
 from rmqkit.protocol.messages import StoredMessage
@@ -30,7 +30,7 @@ IdOf = Callable[[StoredMessage], str]
 
 
 class MessageState(StrEnum):
-    """What happened to a message, from the worst case to the most harmless one.
+    """The state of a message, from most to least severe.
 
     * DATA_LOSS: no majority of the replicas has the message as committed. The group broke its promise.
     * LOST_ON: a majority has the message, but some peers do not.
@@ -67,9 +67,9 @@ class SendInfo:
 
 @dataclass(frozen=True, slots=True)
 class LogEntryLocation:
-    """An entry in a replica's log that contains the message. ``position`` is that of the entry, in bytes.
+    """An entry in a replica's log that contains the message. ``position`` is the entry's offset in bytes.
 
-    Only logs of DLedger have a ``term``.
+    Only DLedger logs have a ``term``.
 
     ``committed`` is None if it is unknown, because the peer is down and its checkpoint lags by up to 3 s. ``topic`` is
     set if the entry belongs to an internal topic, such as that of delayed messages. Consumers do not receive it from
@@ -88,7 +88,7 @@ class LogEntryLocation:
 
 @dataclass(frozen=True, slots=True)
 class ReplicaView:
-    """What one replica has of one message.
+    """The state of one message on one replica.
 
     ``log``: the entries with the message. Empty if the log does not contain it, or could not be read.
     ``read_error``: why the files could not be read. ``query_error``: why the broker could not be asked.
@@ -125,7 +125,7 @@ class ReplicaView:
 
 @dataclass(frozen=True, slots=True)
 class MessageLocation:
-    """The result for one message. ``peers`` are those that ``kind`` refers to, ``why`` gives the reason."""
+    """The result for one message. ``kind`` applies to ``peers``, and ``why`` gives the reason."""
 
     message_id: str
     kind: MessageState
@@ -154,7 +154,7 @@ def classify(
         _check_missing(views)
         or _check_committed(views)
         or _check_deliverable(views)
-        or (MessageState.PRESENT, (), "every replica that could be asked or read has it and would deliver it")
+        or (MessageState.PRESENT, (), "every replica that could be checked has it and would deliver it")
     )
     if kind is MessageState.DATA_LOSS and was_received:
         why += "; a consumer received it"
@@ -183,15 +183,15 @@ def _check_missing(views: Sequence[ReplicaView]) -> _Ruling | None:
         text = f"{', '.join(unknown)} neither answered nor could be read, and may have it"
         return (MessageState.UNDECIDED, tuple(unknown), text)
     if non_holders:
-        text = f"{', '.join(holders)} {'has' if len(holders) == 1 else 'have'} it, {', '.join(peers)} not"
+        text = f"{', '.join(holders)} {'has' if len(holders) == 1 else 'have'} it, but not {', '.join(peers)}"
         if leaders := [view.peer for view in non_holders if view.leads]:
-            text = f"{text}; {leaders[0]} leads, so consumers do not get it"
+            text = f"{text}; {leaders[0]} is the leader, so consumers do not get it"
         return (MessageState.LOST_ON, peers, text)
     return None
 
 
 def _check_committed(views: Sequence[ReplicaView]) -> _Ruling | None:
-    """Check whether the message is only in logs as uncommitted."""
+    """Check whether every log entry of the message is uncommitted."""
     states = {place.committed for view in views for place in view.log}
     if True in states or any(view.served for view in views):
         return None
@@ -203,7 +203,7 @@ def _check_committed(views: Sequence[ReplicaView]) -> _Ruling | None:
 
 
 def _check_deliverable(views: Sequence[ReplicaView]) -> _Ruling | None:
-    """Check whether consume queues lack the message. Consumers notice it if the leader's does."""
+    """Check whether consume queues lack the message. Only the leader's queue affects consumers."""
     undeliverable = [view for view in views if view.holds and view.deliverable is False]
     if not undeliverable:
         return None
@@ -239,13 +239,13 @@ ADVICE: Final = {
     ),
     MessageState.TRIMMED: "raise fileReservedTime, give the store a larger disk, or consume sooner",
     MessageState.UNDECIDED: "start the peers again, or pass copies of their stores, and look again",
-    MessageState.PRESENT: "look again: the replicas were read too early, or at another place",
+    MessageState.PRESENT: "look again: the replicas were read too early, or at the wrong offset",
 }
 
 
 @dataclass(frozen=True, slots=True)
 class LocationReport:
-    """The results of a search for lost messages. ``left_out`` counts those above the limit, which were skipped."""
+    """The results of a search for lost messages. ``left_out`` counts the messages skipped because of the limit."""
 
     places: tuple[MessageLocation, ...]
     left_out: int = 0
@@ -256,7 +256,7 @@ class LocationReport:
 
     @property
     def unanswered(self) -> int:
-        """The number of messages about which no broker was asked, or none answered."""
+        """The number of messages for which no broker was queried or answered."""
         return sum(
             all(view.served is None and view.found_by_key is None for view in place.views) for place in self.places
         )
@@ -271,7 +271,7 @@ class LocationReport:
             of_kind = [place for place in self.places if place.kind is kind]
             if not of_kind:
                 continue
-            text.append(f"{kind}: {len(of_kind)} of {len(self.places)} messages that were looked for")
+            text.append(f"{kind}: {len(of_kind)} of {plural(len(self.places), 'message')} searched for")
             for place in of_kind[:shown]:
                 text += [f"  {line}" for line in _describe_location(place)]
             if len(of_kind) > shown:
@@ -279,10 +279,10 @@ class LocationReport:
             text.append(f"  What to do: {ADVICE[kind]}")
         if self.unanswered:
             text.append(
-                f"For {self.unanswered} no broker was asked, or none answered: only store files can show where they are"
+                f"No broker was queried or answered for {plural(self.unanswered, 'message')}: rely on the store files"
             )
         if self.left_out:
-            text.append(f"{self.left_out} more were not looked for")
+            text.append(f"Not searched for: {plural(self.left_out, 'more message')}")
         return text
 
     def as_dict(self) -> dict[str, Any]:
@@ -376,10 +376,10 @@ def _describe_entry(entry: LogEntryLocation) -> str:
 
 @dataclass(frozen=True, slots=True)
 class StoreFiles:
-    """The places of the messages in a replica's store files.
+    """The locations of the messages in a replica's store files.
 
-    ``extent`` describes the log. ``read_error`` says why it could not be read, ``incomplete`` why it is incomplete, so
-    that messages that are not found may have been there.
+    ``extent`` describes the log. ``read_error`` says why the log could not be read. ``incomplete`` says why it has
+    gaps, which may have contained the messages that were not found.
     """
 
     matches: Mapping[str, tuple[StoreMatch, ...]] = field(default_factory=dict)
@@ -400,7 +400,7 @@ def read_files(
         with ExitStack() as stack:
             if store_folder is None:
                 if not copy:
-                    return StoreFiles(read_error="its store was not copied: `rmqkit locate` does that")
+                    return StoreFiles(read_error="its store was not copied: run `rmqkit locate` to copy it")
                 folder = stack.enter_context(tempfile.TemporaryDirectory(prefix=temp_prefix()))
                 store_folder = copy_store(cluster, peer, Path(folder))
                 if not find_logs(store_folder):
@@ -460,7 +460,7 @@ def find_deliveries(history: History, ids: Sequence[str]) -> dict[str, ByTopic] 
 
 _ANSWER_S: Final = 10.0
 _MAX_FAILURES: Final = 2
-"""A broker is not asked any more after this many failures in a row, because each may take the whole timeout."""
+"""Stop querying a broker after this many consecutive failures, because each may take the whole timeout."""
 
 _INTERNAL_TOPICS: Final = (
     "SCHEDULE_TOPIC_XXXX",
@@ -475,7 +475,7 @@ TimerMessageStore, MixAll)."""
 
 
 class ReplicaQuery:
-    """One replica, which can be asked about messages. Its files and its status were read already."""
+    """Queries one replica about messages. Its files and status have already been read."""
 
     def __init__(self, pool: ChannelPool, status: PeerStatus, files: StoreFiles, *, id_of: IdOf, leads: bool) -> None:
         self._pool = pool
@@ -491,7 +491,7 @@ class ReplicaQuery:
         self._query_error = self._query_error or why
 
     def view(self, message_id: str, where: SendInfo | None) -> ReplicaView:
-        """Return what this replica has of one message. ``where`` is the topic, queue and offset to ask for."""
+        """Return the state of a message on this replica. ``where`` is the topic, queue and offset to ask for."""
         log = tuple(self._log_places(message_id, where.topic if where is not None else ""))
         view = ReplicaView(
             self._status.peer.id,
@@ -523,7 +523,7 @@ class ReplicaQuery:
             answers["query_error"] = error.what
             self._failures += 1
             if self._failures >= _MAX_FAILURES:
-                self._query_error = f"not asked any more after {self._failures} failures in a row: {error.what}"
+                self._query_error = f"skipped after {self._failures} failures in a row: {error.what}"
         return answers
 
     def _serves(self, address: str, message_id: str, where: SendInfo) -> bool:
@@ -601,7 +601,7 @@ def locate(
     Searches the store files for up to :data:`MAX_IDS_IN_FILES` ids, then asks the brokers about the first ``limit`` of
     them. If no files can be read, the other ids are skipped.
 
-    ``history``: what producers and consumers got. An id that was sent to several topics means several messages, and has
+    ``history``: the producers' and consumers' results. An id sent to several topics means several messages, and has
     several results.
     ``topic``: search for the message in this topic only. Also needed for ids that are not in the history.
     ``stores``: folders with the store files of peers, by id. By default they are copied from the containers of a
@@ -633,7 +633,7 @@ def locate(
     for number, message_id in enumerate(searched):
         if number == limit:
             for replica in replicas:
-                replica.stop_asking(f"not asked: that is done for the first {limit} messages")
+                replica.stop_asking(f"skipped: the limit is {plural(limit, 'message')}")
         deliveries = (received or {}).get(message_id, {})
         for send, delivery in pair_by_topic(sends.get(message_id, {}), deliveries, topic=topic):
             where = _place_to_ask(message_id, send, delivery, files.values(), topic)

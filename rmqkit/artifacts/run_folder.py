@@ -32,7 +32,7 @@ def render_markdown(verdict: Verdict, saved: SavedRun, *, remarks: Sequence[str]
     lines += [f"| {name} | {escape_markdown(value)} |" for name, value in _table_rows(verdict, saved) if value]
     for heading, findings in (
         ("Violations", verdict.violations),
-        ("What the verdict lacks", verdict.doubts),
+        ("Missing evidence", verdict.doubts),
         ("Notes", verdict.notes),
     ):
         if findings:
@@ -97,13 +97,13 @@ def check_target(directory: Path) -> Path:
     if names:
         examples = ", ".join(names[:3]) + (", …" if len(names) > 3 else "")
         raise UsageError(
-            f"{directory} is not empty: it holds {examples}",
+            f"{directory} is not empty: it contains {examples}",
             hint="a report never overwrites files: choose a new folder",
         )
     if not ancestor.is_dir() or not os.access(ancestor, os.W_OK | os.X_OK):
         raise UsageError(
             f"{directory} cannot be created: {ancestor} is not a folder that you can write to",
-            hint="choose another one",
+            hint="choose another folder",
         )
     return directory
 
@@ -181,7 +181,7 @@ def build_saved_run(
 
 @contextmanager
 def reading_summary(part: str) -> Iterator[None]:
-    """Raise UsageError, which names ``part`` of the summary, if the block finds invalid data in it."""
+    """Raise UsageError if the block finds invalid data in ``part`` of the summary."""
     try:
         yield
     except (KeyError, TypeError, ValueError, AttributeError, OverflowError) as error:
@@ -199,12 +199,12 @@ def validate_summary(summary: Any, *, where: str) -> dict[str, Any]:
     try:
         data = json.loads(json.dumps(summary, allow_nan=False))
     except (TypeError, ValueError, RecursionError) as error:
-        raise UsageError(f"{where} cannot be written as JSON: {error}", hint="plain values only") from error
+        raise UsageError(f"{where} cannot be written as JSON: {error}", hint="use only plain values") from error
     if not isinstance(data, dict):
         raise UsageError(f"{where} is not a JSON object", hint="use a file that rmqkit wrote")
     check_format(data, FORMAT, where=where)
     if not isinstance(data.get("command"), str) or not data["command"]:
-        raise UsageError(f"{where} names no command", hint="use a file that rmqkit wrote")
+        raise UsageError(f"{where} has no command", hint="use a file that rmqkit wrote")
     return data
 
 
@@ -214,7 +214,7 @@ def check_format(
     """Raise UsageError unless ``data`` is a JSON object with the ``expected`` number as its ``format``."""
     found = data.get("format") if isinstance(data, Mapping) else None
     if found != expected:
-        raise UsageError(f"{where} is of format {found!r}; this version reads format {expected}", hint=hint)
+        raise UsageError(f"{where} uses format {found!r}; this version reads format {expected}", hint=hint)
 
 
 def save(saved: SavedRun, folder: Path, *, verdict: Verdict | None = None, beside: Path | None = None) -> None:
@@ -223,7 +223,7 @@ def save(saved: SavedRun, folder: Path, *, verdict: Verdict | None = None, besid
     * ``history/``: all operations
     * ``summary.json``: what was run
     * ``verdict.json`` and ``verdict.md``: the verdict
-    * ``report.json``, the manifest: title, command, machine, thresholds and verdict. It is complete if the rest is
+    * ``report.json``, the manifest: title, command, machine, thresholds and verdict. It is written last
 
     The files in the folder ``beside``, such as logs and status samples, are added unchanged.
 
@@ -253,12 +253,12 @@ def save(saved: SavedRun, folder: Path, *, verdict: Verdict | None = None, besid
         unfinished.rename(folder / MANIFEST)
     except FileExistsError as error:
         raise UsageError(
-            f"{error.filename} exists: another run is written there", hint="choose a new folder"
+            f"{error.filename} exists: another run is writing there", hint="choose a new folder"
         ) from error
     except OSError as error:
         raise MachineError(
             f"{folder} cannot be written: {error.strerror or error}",
-            hint="is the disk full, or do you have no write permission?",
+            hint="check the free disk space and the folder's permissions",
         ) from error
 
 
@@ -266,7 +266,7 @@ def _save_files(saved: SavedRun, folder: Path, *, verdict: Verdict | None, besid
     if beside is not None:
         for source in beside.iterdir():
             if source.name in _RESERVED_NAMES:
-                raise UsageError(f"{source} has the name of a part of the report", hint="rename it")
+                raise UsageError(f"{source} has a name that is reserved for the report", hint="rename it")
         shutil.copytree(beside, folder, dirs_exist_ok=True)
     save_history(saved.history, folder / HISTORY)
     _write_json(folder / SUMMARY, saved.summary)

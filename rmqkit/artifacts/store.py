@@ -27,7 +27,7 @@ BLANK_MAGIC: Final = -1
 
 ENTRY_HEADER: Final = struct.Struct(">iiqqqiiii")  # magic, size, index, term, position, channel, two CRCs, body length
 INDEX_UNIT: Final = struct.Struct(">iqiqq")  # magic, position, size, index, term
-QUEUE_UNIT: Final = struct.Struct(">qiq")  # position, size, tags' code
+QUEUE_UNIT: Final = struct.Struct(">qiq")  # position, size, tag hash
 _MESSAGE_HEADER: Final = struct.Struct(">IIIIIqq")
 """Size, magic, checksum, queue, flag, queue offset, position (MessageExtEncoder)."""
 
@@ -88,7 +88,7 @@ def _map_file(path: Path) -> bytes | mmap.mmap:
 
 
 def _first_written(content: bytes | mmap.mmap) -> int | None:
-    """Return the place of the first byte that is not zero; None if there is none."""
+    """Return the offset of the first byte that is not zero; None if there is none."""
     for at in range(0, len(content), _STEP):
         if rest := content[at : at + _STEP].lstrip(b"\0"):
             return min(at + _STEP, len(content)) - len(rest)
@@ -103,7 +103,7 @@ class Log:
     """The entries of a log, read in order until there are no more. ``ended`` describes what follows the last one.
 
     DLedger truncates a log by moving its end back, and old bytes stay in the files until they are overwritten. The rest
-    of a truncated log after the last entry is therefore no damage. Complete old entries at the end count as entries,
+    of a truncated log after the last entry is therefore not damage. Complete old entries at the end count as entries,
     because a recovery restores them, too (DLedgerMmapFileStore.recover).
     """
 
@@ -150,7 +150,7 @@ class Log:
         is_next = index == self.end + 1 if self.positions else 0 <= index <= at // ENTRY_HEADER.size
         is_intact = magic == MAGIC and position == at and 0 < body == size - ENTRY_HEADER.size
         if not (is_intact and is_next and term >= next(reversed(self.terms), FIRST_TERM)):
-            raise _LogEndError(f"bytes at {at} that are no entry: the rest of a truncated log, or damage")
+            raise _LogEndError(f"bytes at {at} that are not an entry: the rest of a truncated log, or damage")
         if rest < size:
             raise _LogEndError(f"an entry at {at} that is cut off: only {rest} bytes are there")
         self.begin = index if self.begin < 0 else self.begin
@@ -167,7 +167,7 @@ class Log:
         if not any(header):
             raise _LogEndError(f"nothing is written at {at}")
         if magic not in (MAGIC_V1, MAGIC_V2) or position != at or not 0 < size <= rest:
-            raise _LogEndError(f"bytes at {at} that are no message: the rest of a truncated log, or damage")
+            raise _LogEndError(f"bytes at {at} that are not a message: the rest of a truncated log, or damage")
         self.begin = 0
         self.positions.append(at)
         return size
@@ -212,7 +212,7 @@ class Store(Closing):
         self.end_index, self.ended = self._log.end, self._log.ended
         self._queues = {(path.parent.name, path.name): path for path in folder.glob("consumequeue/*/*")}
         self._open_queues: dict[tuple[str, str], SegmentFiles] = {}
-        self.damage = [f"{path} is not a file of a log" for path in self._data.foreign_files]
+        self.damage = [f"{path} is not a log file" for path in self._data.foreign_files]
         self.is_truncated = False
         self.committed_index = -1
         """The last entry that is known to be committed; -1 for none. A running peer may be up to 3 s ahead."""
@@ -222,12 +222,12 @@ class Store(Closing):
             self._read_checkpoint(log)
         for start, content in self._data.contents.items():
             if start > self._log.end_position and _first_written(content) is not None:
-                self._lacks_entries(f"the log ends before {start:020}, which was written to")
+                self._mark_truncated(f"the log ends before {start:020}, which was written to")
         if self._log.positions and self._read(len(self._log.positions) - 1)[1] is None:
             self.damage.append(f"entry {self.end_index}, the last, holds no message")
 
     def close(self) -> None:
-        """Close the files. Messages that were found already stay valid."""
+        """Close the files. Messages that were already found stay valid."""
         self._open.close()
 
     @property
@@ -246,7 +246,7 @@ class Store(Closing):
             first = last + 1
         return f"entries {', '.join(terms)}; committed up to {self.committed_index} (checkpoint); {self.ended}"
 
-    def _lacks_entries(self, damage: str) -> None:
+    def _mark_truncated(self, damage: str) -> None:
         self.damage.append(damage)
         self.is_truncated = True
 
@@ -271,19 +271,21 @@ class Store(Closing):
             missing = 0 if any(fields) else missing + 1
         if mismatches > missing:
             total = len(self._log.positions)
-            self.damage.append(f"{mismatches} of {total} units of the index contradict the data files")
+            self.damage.append(f"{mismatches} of {total} index units contradict the data files")
         last, last_term = self.end_index, next(reversed(self._log.terms))
         while unit(last + 1)[::2] == (MAGIC, last + 1) and unit(last + 1)[3] >= last_term:
             last += 1
         if last > self.end_index:
-            self._lacks_entries(f"the index goes on to entry {last}, the data files end with entry {self.end_index}")
+            self._mark_truncated(
+                f"the index continues to entry {last}, but the data files end with entry {self.end_index}"
+            )
 
     def _read_checkpoint(self, log: Path) -> None:
         """Read the last entry and the last committed one.
 
         They are up to 3 s old, because DLedger writes them every 3 s and at a graceful stop
         (DLedgerMmapFileStore.persistCheckPoint). It deletes the old file before it renames the new one
-        (IOUtils.string2File), so a crash may leave only the others.
+        (IOUtils.string2File), so a crash may leave only the ``.tmp`` and ``.bak`` files.
         """
         paths = (log / name for name in ("checkpoint", "checkpoint.tmp", "checkpoint.bak"))
         path = next((path for path in paths if path.exists()), None)
@@ -297,7 +299,7 @@ class Store(Closing):
             return
         self.committed_index = min(committed, self.end_index)
         if end > self.end_index:
-            self._lacks_entries(
+            self._mark_truncated(
                 f"the log ends with entry {self.end_index}, but its checkpoint says that it had entry {end}"
             )
 
@@ -305,7 +307,7 @@ class Store(Closing):
     def find(
         self, ids: Collection[str], *, id_of: Callable[[StoredMessage], str] = lambda message: message.unique_key
     ) -> dict[str, tuple[StoreMatch, ...]]:
-        """Search for messages, and return all places of each id that was found. Takes some seconds for a million.
+        """Search for messages, and return all matches for each id. Takes a few seconds per million entries.
 
         ``id_of`` returns the id of a message.
         """
@@ -361,7 +363,7 @@ def read_store(folder: Path) -> Store:
     if len(logs) != 1:
         names = ", ".join(path.name for path in logs)
         raise StoreError(
-            f"{folder} holds {f'several logs: {names}' if logs else 'no log'}",
+            f"{folder} contains {f'several logs: {names}' if logs else 'no log'}",
             hint=f"use a broker's storePathRootDir, which contains one folder dledger-ID, or {PLAIN_LOG}",
         )
     return Store(folder, log=logs[0])

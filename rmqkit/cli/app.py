@@ -1,4 +1,4 @@
-"""The table of commands. The module of a command is only imported when that command is called or explained.
+"""The table of commands. The module of a command is imported only to run the command or show its help.
 
 To add a command, write a function whose parameters are its options (``options`` has those that several commands share),
 and add a line to :data:`COMMANDS`.
@@ -134,7 +134,7 @@ def root(
 
 
 def run(argv: list[str]) -> int:
-    """Parse and run a command. Wrong use raises UsageError, or prints click's own message and returns 2."""
+    """Parse and run a command. On misuse, raises UsageError, or prints click's message and returns 2."""
     try:
         result = app(argv, standalone_mode=False)
     except typer.Exit as end:

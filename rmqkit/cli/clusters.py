@@ -66,7 +66,7 @@ def attach_own_cluster(
     access = access_of(settings)
     with (
         backend_of_cluster(read_settings(), running.name) as backend,
-        # Without credentials in the settings, those of the cluster's own specification are used.
+        # Without credentials in the settings, use the credentials in the cluster's specification.
         Cluster.attach_by_name(
             running.name,
             backend=backend,
@@ -95,12 +95,12 @@ def build(
     source: Annotated[str | None, typer.Option(help="where the code comes from: git, release, path or auto")] = None,
     checkout: Annotated[Path | None, typer.Option(help="build this checkout of RocketMQ")] = None,
     rocketmq_url: Annotated[str | None, typer.Option(help="git repository of RocketMQ")] = None,
-    rocketmq_ref: Annotated[str | None, typer.Option(help="its branch, tag or commit")] = None,
+    rocketmq_ref: Annotated[str | None, typer.Option(help="branch, tag or commit in that repository")] = None,
     dledger_url: Annotated[str | None, typer.Option(help="git repository of DLedger")] = None,
-    dledger_ref: Annotated[str | None, typer.Option(help="its branch, tag or commit")] = None,
+    dledger_ref: Annotated[str | None, typer.Option(help="branch, tag or commit in that repository")] = None,
     build_image: Annotated[str | None, typer.Option(help="image with a JDK and Maven, for the build")] = None,
     runtime_image: Annotated[str | None, typer.Option(help="image with a Java runtime, for the brokers")] = None,
-    ca_bundle: Annotated[Path | None, typer.Option(help="PEM file of your proxy's authority, for the build")] = None,
+    ca_bundle: Annotated[Path | None, typer.Option(help="PEM file with your proxy's CA, for the build")] = None,
     maven_settings: Annotated[Path | None, typer.Option(help="Maven settings.xml, for the build")] = None,
     network: Annotated[str | None, typer.Option(help="network of the build, as in docker build --network")] = None,
     refresh: Annotated[
@@ -109,8 +109,8 @@ def build(
     backend: BackendName = None,
     verbose: Annotated[bool, typer.Option("--verbose", "-v", help="print the whole output of the build")] = False,
 ) -> int:
-    """Makes a Docker image or, with --backend process, a distribution for plain Java processes. Other commands build a
-    missing version by themselves.
+    """Builds a Docker image or, with --backend process, a distribution for plain Java processes. Other commands build a
+    missing version automatically.
     """
     settings = read_settings(
         version=version,
@@ -135,8 +135,8 @@ def build(
         network=network,
         refresh=str(time.time_ns()) if refresh else None,
     )
-    with sigterm_as_exception(), connect_backend(settings, request.version) as engine:
-        without_docker = bool(engine.unsupported_reason(Feature.CONTAINERS))
+    with sigterm_as_exception(), connect_backend(settings, request.version) as selected_backend:
+        without_docker = bool(selected_backend.unsupported_reason(Feature.CONTAINERS))
         artifact = f"RocketMQ {request.version} for plain processes" if without_docker else request.image
         say(f"building {artifact}; a first build takes up to three minutes")
         started = time.monotonic()
@@ -144,7 +144,7 @@ def build(
             # Images that the environment names are for Docker builds. Only options that were given are refused.
             request = replace(request, build_image=build_image, runtime_image=runtime_image)
         with build_progress(say, verbose=verbose) as on_line:
-            info = engine.build(request, on_line=on_line)
+            info = selected_backend.build(request, on_line=on_line)
     # The note is read from the image, because a build from the cache prints nothing.
     note = [f"note: {info.note}"] if info.note else []
     show_text([f"{artifact}: {info}", *note, f"built in {time.monotonic() - started:.1f} s"])
@@ -191,17 +191,19 @@ def up(
             )
 
         spec_at(FIRST_PORT)  # reject an invalid cluster now, before it can fail for lack of ports
-        engine = stack.enter_context(connect_backend(settings, settings.version))
-        build_if_missing(settings, backend=engine, say=say)
+        selected_backend = stack.enter_context(connect_backend(settings, settings.version))
+        build_if_missing(settings, backend=selected_backend, say=say)
         started = time.monotonic()
         port_count = local_ports_needed(peers=peers, groups=groups)
         spec = spec_at(stack.enter_context(reserve_block(port_count)).base)
-        artifact = engine.describe(spec.version)
+        artifact = selected_backend.describe(spec.version)
         brokers = f"{plural(groups, 'group')} of {plural(peers, 'broker')}"
         say(f"starting {plural(nameservers, 'NameServer')} and {brokers} from {artifact}")
-        cluster = stack.enter_context(Cluster.start(spec, backend=engine, timeout_s=settings.timeout_s, keep=True))
+        cluster = stack.enter_context(
+            Cluster.start(spec, backend=selected_backend, timeout_s=settings.timeout_s, keep=True)
+        )
         ready_s = time.monotonic() - started
-        if note := engine.exposure_warning(cluster.name):
+        if note := selected_backend.exposure_warning(cluster.name):
             say(note)
         status = cluster.status(metrics=as_json)
         build = str(cluster.build_info())
@@ -236,7 +238,7 @@ def create_topic(
         int | None, typer.Option(help="queues in each broker group (default: as many as the topic has, or 8)")
     ] = None,
     message_type: Annotated[
-        str, typer.Option("--type", help="what gRPC clients may send to it: NORMAL (default), DELAY, FIFO, TRANSACTION")
+        str, typer.Option("--type", help="message type for gRPC clients: NORMAL (default), DELAY, FIFO, TRANSACTION")
     ] = "",
     timeout: Timeout = None,
 ) -> int:
@@ -245,7 +247,7 @@ def create_topic(
     """
     with connect(cluster.cluster_name, cluster.settings(timeout_s=timeout)) as target:
         queues = topics.create_topic(target, name, queues=queues, message_type=message_type)
-        say(f"topic {name}: {queues} queues in {' and '.join(target.members.groups)}")
+        say(f"topic {name}: {plural(queues, 'queue')} in {' and '.join(target.members.groups)}")
     return EXIT_OK
 
 
@@ -263,8 +265,8 @@ def kill_leader(
     yes: Yes = False,
     as_json: AsJson = False,
 ) -> int:
-    """Sends SIGKILL to the leading broker, waits until another one leads and accepts messages, and starts the old one
-    again. A cluster that rmqkit did not start is only touched if you name its --project.
+    """Sends SIGKILL to the leading broker, waits until a new leader accepts messages, and restarts the killed
+    broker. For a cluster that rmqkit did not start, you must pass its --project.
     """
     if spec is not None and (cluster.namesrv, cluster.cluster_name, project) != (None, None, None):
         raise UsageError(
@@ -344,7 +346,7 @@ def down(
     ] = None,
     *,
     everything: Annotated[
-        bool, typer.Option("--all", help="remove all clusters of rmqkit, whoever started them")
+        bool, typer.Option("--all", help="remove all rmqkit clusters, including other users'")
     ] = False,
     stale: Annotated[
         bool, typer.Option("--stale", help="only remove leftovers of tests and drills that were killed")
@@ -378,7 +380,7 @@ def _down(cluster_name: str | None, *, everything: bool, stale: bool, yes: bool)
             try:
                 backends.append(stack.enter_context(DockerBackend.connect()))
             except EngineError:
-                # If there never was an engine, all clusters are processes.
+                # Without a Docker engine, all clusters run as plain processes.
                 if not cache.clusters.is_dir() and not docker_is_absent(settings):
                     raise
         if stale:
@@ -397,7 +399,7 @@ def _down(cluster_name: str | None, *, everything: bool, stale: bool, yes: bool)
         with signals_deferred():
             for name in names:
                 owned[name][0].remove_cluster(name)
-        show_text([f"removed {', '.join(names)}" if names else "nothing to remove: no cluster of rmqkit is here"])
+        show_text([f"removed {', '.join(names)}" if names else "nothing to remove: no rmqkit cluster was found"])
     return EXIT_OK
 
 
@@ -418,7 +420,7 @@ def _choose_for_removal(
         question = "" if yes else "Remove it?"
         candidates = started_here((name, owned.owner.started_from, owned.kept) for name, owned in clusters.items())
         if len(candidates) != 1:
-            # The only one that is up, or an error that lists them.
+            # Choose the only running cluster, or raise an error that lists the clusters.
             return [choose_cluster(None, question=question).name]
         announce(candidates[0], question=question)
         return candidates

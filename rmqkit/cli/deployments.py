@@ -114,7 +114,7 @@ def doctor(
 def _describe_check(check: Check, places: Sequence[Problem]) -> list[str]:
     """Describe a failed check and its locations. Except for errors, only the first few locations are listed."""
     listed = places if check.severity is Level.ERROR or len(places) <= MAX_LOCATIONS + 1 else places[:MAX_LOCATIONS]
-    more = [f"    and {len(places) - len(listed)} more places"] if len(listed) < len(places) else []
+    more = [f"    and {len(places) - len(listed)} more locations"] if len(listed) < len(places) else []
     return [
         f"{check.severity}: {check.name}: {check.what}",
         *(f"    {finding.where}: {finding.detail}" for finding in listed),
@@ -163,7 +163,7 @@ def deploy(
     output: Annotated[
         Path | None, typer.Option("--output", "-o", help="keep the files of each host in this folder")
     ] = None,
-    force: Annotated[bool, typer.Option("--force", help="overwrite files there that were changed by hand")] = False,
+    force: Annotated[bool, typer.Option("--force", help="overwrite output files that were changed by hand")] = False,
     dry_run: DryRun = False,
     pull: Pull = False,
     remove: Annotated[
@@ -182,8 +182,8 @@ def deploy(
             result = roll_out(site, spec, options=options, on_step=say)
         except KeyboardInterrupt as error:
             raise StoppedError(
-                "interrupted; what was started on the hosts is still running",
-                hint=f"`rmqkit status {spec}` shows it; `rmqkit deploy {spec}` continues",
+                "interrupted; processes already started on the hosts are still running",
+                hint=f"`rmqkit status {spec}` shows their state; `rmqkit deploy {spec}` continues",
             ) from error
         state = overview(site, status=result.status)
     changes = [
@@ -211,11 +211,11 @@ def _deploy_summary(result: DeployResult) -> list[str]:
         lines = [f"would copy the image to {host}" for host in result.shipped]
         lines += [f"would change {change}" for change in result.updates]
         lines += [f"would leave {change}" for change in result.left]
-        return lines or ["nothing would change: everything runs as the cluster.yaml says"]
+        return lines or ["nothing would change: everything matches the cluster.yaml"]
     lines = [f"still running: {change} (--remove stops it)" for change in result.left]
     if result.updates or result.shipped:
         return [*lines, f"{len(result.updates)} of {len(result.changes)} processes changed"]
-    return [*lines, f"nothing changed: all {len(result.changes)} processes run as the cluster.yaml says"]
+    return [*lines, f"nothing changed: all {len(result.changes)} processes match the cluster.yaml"]
 
 
 # ---- upgrade ---------------------------------------------------------------------------------------------------------
@@ -249,9 +249,9 @@ def upgrade(
             result = roll_out(site, spec, options=options, on_step=say, text=upgrade.text, review=review)
         except KeyboardInterrupt as error:
             raise StoppedError(
-                "interrupted; every broker runs the version that it had at this moment",
-                hint=f"`rmqkit status {spec}` shows it; the same command continues"
-                + (f", `{upgrade.rollback}` goes back" if upgrade.rollback else ""),
+                "interrupted; every broker keeps running its current version",
+                hint=f"`rmqkit status {spec}` shows the state; the same command continues"
+                + (f", `{upgrade.rollback}` rolls back" if upgrade.rollback else ""),
             ) from error
         written = upgrade.write() if result.status is not None else False
         state = overview(site, status=result.status)
@@ -281,14 +281,14 @@ class _Upgrade:
         self.text = self.original_text if unchanged else with_version(self.original_text, self.version)
         if self.text != self.original_text and not os.access(spec, os.W_OK):
             raise UsageError(
-                f"{spec} cannot be written, but it has to name the new version at the end",
+                f"{spec} cannot be written, but the upgrade must save the new version in it",
                 hint="make it writable, or change `version` there yourself and leave --version out",
             )
         self.plan: Plan = load_deployment(self.text, source=str(spec))
         self.rollback = ""
 
     def review(self, rollout: RolloutPlan, *, dry_run: bool) -> str:
-        """Print the plan, and return how to go back. Raises UsageError with the reasons against it."""
+        """Print the plan, and return rollback instructions. Raises UsageError if the upgrade is refused."""
         deployment = self.plan.deployment
         plan = self.upgrade_plan = UpgradePlan(deployment.name, self.version, rollout)
         self.rollback = rollback_command(plan, str(self.spec), known=(self.original_version,), engines=self.engines)
@@ -301,21 +301,21 @@ class _Upgrade:
         )
         if objections:
             raise UsageError(
-                f"{deployment.name} is not upgraded to {self.version}: nothing was changed",
+                f"{deployment.name} cannot be upgraded to {self.version}: nothing was changed",
                 details=objections,
                 hint="an upgrade only changes the version of a healthy deployment. Make other changes with `rmqkit "
-                "deploy`, before or after it; it also repairs a group that does not work",
+                "deploy`, before or after the upgrade; a deploy also repairs a broken group",
             )
         if not self.rollback:
             return "tag the previous image with its name again, and upgrade to it"
-        say(f"to go back at any time: {self.rollback}")
+        say(f"to roll back at any time: {self.rollback}")
         return f"`{self.rollback}`"
 
     def write(self) -> bool:
-        """Write the new version into the file. Returns False if it is there already."""
+        """Write the new version into the file. Returns False if the file already has that version."""
         if self.text == self.original_text:
             return False
-        # Read again: it may have been changed meanwhile.
+        # Read the file again: it may have changed in the meantime.
         text = with_version(read_text(self.spec), self.version, before=self.original_version)
         # Write a new file and rename it, so that a full disk does not truncate the old one.
         temporary = self.spec.with_name(f".{self.spec.name}.new")
@@ -344,6 +344,6 @@ class _Upgrade:
         if result.status is None:
             return [f"would copy the image to {host}" for host in result.shipped] + self.upgrade_plan.lines()
         first = "" if self.upgrade_plan.updates else "nothing changed: "
-        back = f"; to go back: {self.rollback}" if self.upgrade_plan.updates and self.rollback else ""
+        back = f"; to roll back: {self.rollback}" if self.upgrade_plan.updates and self.rollback else ""
         file_note = [f"{self.spec} names {self.version} now (before: {self.original_version})"] if written else []
         return [f"{first}all processes run {self.version}{back}", *file_note]

@@ -40,7 +40,7 @@ from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.ownership import sigterm_as_exception
 from rmqkit.cluster.topics import wait_topic_everywhere
 from rmqkit.drivers import BUILT_IN, JAVA, Target, open_producer
-from rmqkit.errors import MachineError, ReadOnlyClusterError, RmqkitError, UsageError, printable
+from rmqkit.errors import MachineError, ReadOnlyClusterError, RmqkitError, UsageError, plural, printable
 from rmqkit.history import History, record_history, save_history
 from rmqkit.load.plan import LONGEST_S, ReceivePlan, SendPlan, inspect_cluster
 from rmqkit.load.runner import Load, LoadConfig, Progress
@@ -52,12 +52,12 @@ from rmqkit.transport.pool import ChannelPool
 
 _SEED_LIMIT = 1 << 31
 _MIN_CLIENT_THREADS = 32
-"""A send that was given up may still occupy a thread of its client."""
+"""An abandoned send may still occupy a thread of its client."""
 _MAX_REASONS = 10
 
 app = typer.Typer(
     name="load",
-    help="Send and receive messages, and count every outcome. It writes to the cluster, even if it is "
+    help="Send and receive messages, and count every outcome. This command writes to the cluster, even to "
     "one that you named with --namesrv.",
     epilog="""Exit codes: 0 ended as requested, and every message was acknowledged; 1 a message was not acknowledged
 (except in a run with --kill-leader-at), an acknowledged message was not received, or nothing was received; 2 usage
@@ -81,7 +81,7 @@ ConsumerGroup = Annotated[str, typer.Option("--group", help="consumer group")]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SendOptions:
-    """What is sent, how fast and for how long."""
+    """The messages, rate and duration of a load."""
 
     topic: Topic = "TopicTest"
     tag: Annotated[str, typer.Option(help="tag of every message")] = "TagA"
@@ -99,7 +99,7 @@ class SendOptions:
     seed: Annotated[int | None, typer.Option(help="seed of all random choices (default: a new one, printed)")] = None
 
     def plan(self, drivers: Sequence[str] = (BUILT_IN,)) -> SendPlan:
-        """Return the plan of the load. Raises UsageError for values that do not go together."""
+        """Return the plan of the load. Raises UsageError for conflicting values."""
         return SendPlan(
             topic=self.topic,
             tag=self.tag,
@@ -117,7 +117,7 @@ class SendOptions:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class OutputOptions:
-    """Where the results of a load go. Checked before it begins, because a load may run for an hour."""
+    """The outputs of a load. They are checked first, because a load may run for an hour."""
 
     report: ReportFolder = None
     history: Annotated[Path | None, typer.Option(help="write every operation to this new folder")] = None
@@ -133,14 +133,14 @@ class OutputOptions:
     def begin(self, stack: ExitStack) -> History | None:
         """Return a history for all operations, or None if no option asks for one.
 
-        With --history it is written during the load, needs little memory, and survives if the load is killed.
+        With --history, the history is written during the load, needs little memory, and survives if the load is killed.
         """
         if self.history is not None:
             return stack.enter_context(_recording(self.history))
         return None if self.report is None else History()
 
     def keep(self, summary: Mapping[str, Any], history: History | None, collector: ArtifactCollector) -> None:
-        """Write the report, also of a load that failed."""
+        """Write the report, even if the load failed."""
         if self.report is not None and history is not None:
             write_run(
                 self.report,
@@ -161,13 +161,13 @@ def _recording(folder: Path) -> Iterator[History]:
         yield history
         try:
             stack.close()
-            say(f"every operation is in {folder}")
+            say(f"history saved to {folder}")
         except MachineError as error:
             say(f"rmqkit: {error.what}")
 
             def save(to: Path) -> None:
                 save_history(history, to)
-                say(f"every operation is in {to}")
+                say(f"history saved to {to}")
 
             write_with_fallback(save, None, name=timestamped_name("history", time.time()))
 
@@ -376,7 +376,7 @@ def progress_line(progress: Progress, *, sends: bool, receives: bool) -> str:
         parts.append(f"{progress.acknowledged} acked")
         parts += [f"{count} {kind}" for kind, count in progress.errors.items() if count]
     if receives:
-        parts.append(f"{window.received} received/s, {progress.received} in all, lag {sum(progress.lag.values())}")
+        parts.append(f"{window.received} received/s, {progress.received} in total, lag {sum(progress.lag.values())}")
     if progress.problem:
         parts.append(progress.problem)
     return printable("  ".join(parts))
@@ -427,18 +427,18 @@ def _production_lines(produced: ProducerSummary) -> list[str]:
     ]
     if traffic.service != traffic.latency:
         lines.append(f"service  {_format_times(traffic.service)}")
-    lines.append(f"client   {produced.cpu_us_per_message:.0f} µs of processor time a message")
+    lines.append(f"client   {produced.cpu_us_per_message:.0f} µs of CPU time per message")
     if produced.unsent:
-        lines.append(f"{produced.unsent} messages were due and not sent: the senders could not keep up with the rate")
-    if traffic.flow_control:
-        lines.append(f"flow control: {traffic.flow_control} sends, {produced.backed_off_s:.2f} s held back")
-    if traffic.unknown_busy:
         lines.append(
-            f"{traffic.unknown_busy} of the unknown: the broker said that it is busy, and may have stored them"
+            f"{plural(produced.unsent, 'message')} due but not sent: the senders could not keep up with the rate"
         )
+    if traffic.flow_control:
+        lines.append(f"flow control: {plural(traffic.flow_control, 'send')}, {produced.backed_off_s:.2f} s held back")
+    if traffic.unknown_busy:
+        lines.append(f"{traffic.unknown_busy} of the unknown sends: the broker reported busy, but may have stored them")
     lines += [f"  {error.count:8d}  {error.kind}: {error.reason}" for error in produced.errors[:_MAX_REASONS]]
     if len(produced.errors) > _MAX_REASONS:
-        lines.append(f"  and {len(produced.errors) - _MAX_REASONS} more reasons")
+        lines.append(f"  and {plural(len(produced.errors) - _MAX_REASONS, 'more reason')}")
     if len(produced.drivers) > 1 or traffic.acknowledged < traffic.sent:
         lines += [_outage(driver) for driver in produced.drivers]
     return lines
@@ -452,7 +452,9 @@ def _outage(driver: SendStats) -> str:
 
 
 def _consumption_lines(stats: ConsumerSummary) -> list[str]:
-    lines = [f"received {stats.received} ({stats.received_per_s:.0f}/s) as {stats.group}, {stats.members} members"]
+    lines = [
+        f"received {stats.received} ({stats.received_per_s:.0f}/s) as {stats.group}, {plural(stats.members, 'member')}"
+    ]
     if stats.missing is not None:
         lines.append(
             f"of this run: {stats.own} received, {stats.again} again, {stats.missing} acknowledged and not received"

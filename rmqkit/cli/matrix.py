@@ -37,7 +37,7 @@ from rmqkit.cluster.backends.backend import DOCKER, PROCESS
 from rmqkit.cluster.backends.choice import build_if_missing, connect_backend
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.ownership import sigterm_as_exception
-from rmqkit.errors import MachineError, RmqkitError, UsageError
+from rmqkit.errors import MachineError, RmqkitError, UsageError, plural
 from rmqkit.faults import Schedule, Step
 from rmqkit.faults.schedule import parse_scenarios, scenario_step
 from rmqkit.history import History
@@ -51,7 +51,7 @@ from rmqkit.spec.timing import STOCK
 
 SPEED_THREADS: Final = 10
 GAP_S: Final = 1.0
-"""How long traffic goes on between the first acknowledged messages and the fault."""
+"""Seconds of traffic between the first acknowledged messages and the fault."""
 _ESTIMATED_RUN_S: Final = 75.0
 """Estimated duration of a run, before the first one has ended."""
 
@@ -86,7 +86,7 @@ def matrix(
     ),
     as_json: AsJson = False,
 ) -> int:
-    """Writes one page with the outage of every combination. If it is interrupted, the same command continues."""
+    """Writes one page with the outage of every combination. To resume after an interruption, repeat the command."""
     check_max_outage(max_outage)
     options = MatrixOptions(
         hold_s=hold,
@@ -100,7 +100,9 @@ def matrix(
     modes, keys = _split_option("--mode", read_settings(mode=mode).mode), tuple(config or ())
     check_traffic(rate, threads)
     if not 1 <= hold <= 250:
-        raise UsageError(f"--hold {hold:g} is not between 1 and 250 seconds", hint="20 s are enough for a new leader")
+        raise UsageError(
+            f"--hold {hold:g} is not between 1 and 250 seconds", hint="20 s is enough to elect a new leader"
+        )
     if not 1 <= repeat <= 1000:
         raise UsageError(f"--repeat {repeat} is not between 1 and 1000", hint="for example --repeat 5")
     broker_keys(keys)
@@ -153,7 +155,7 @@ class MatrixOptions:
 def _split_option(option: str, text: str) -> tuple[str, ...]:
     words = tuple(dict.fromkeys(filter(None, (word.strip() for word in text.split(",")))))
     if not words:
-        raise UsageError(f"{option} names nothing", hint="for example 4.5.1,4.9.8")
+        raise UsageError(f"{option} is empty", hint="for example 4.5.1,4.9.8")
     return words
 
 
@@ -163,8 +165,8 @@ def _backends(option: str | None, version: str) -> tuple[str, ...]:
     for name in _split_option("--backend", option) if option is not None else (None,):
         settings = read_settings(backend=name)
         if settings.backend not in (DOCKER, PROCESS):
-            with connect_backend(settings, version) as engine:
-                backends.append(engine.name)
+            with connect_backend(settings, version) as connected:
+                backends.append(connected.name)
         else:
             backends.append(settings.backend)
     return tuple(dict.fromkeys(backends))
@@ -179,7 +181,7 @@ def _run_missing(matrix: Matrix, cells: Sequence[Cell], options: MatrixOptions, 
 
     todo = missing()
     finished = sum(run.done for run in matrix.runs)
-    prefix = f"{finished} runs are in {directory} already; " if finished else ""
+    prefix = f"{directory} already has {plural(finished, 'run')}; " if finished else ""
     say(f"{prefix}{len(todo)} to do" if todo else f"{prefix}nothing to do; to measure again, name another folder")
     if not matrix.runs:
         directory = _save(matrix, directory)  # so that the command can continue if the first run is interrupted
@@ -202,7 +204,7 @@ def _run_missing(matrix: Matrix, cells: Sequence[Cell], options: MatrixOptions, 
                 say(f"[{len(tried)}/{len(tried) + len(todo)}] {name}: {_outcome(run)}{_time_left(matrix, len(todo))}")
     except KeyboardInterrupt:
         if finished := sum(run.done for run in matrix.runs):
-            say(f"{finished} runs are in {directory}; the same command continues")
+            say(f"{directory} has {plural(finished, 'run')}; repeat the command to resume")
         raise
     finally:
         if matrix.runs:
@@ -252,8 +254,8 @@ def _commands(matrix: Matrix, options: MatrixOptions) -> Iterator[str]:
 
 def _ensure_built(version: str, *, backend: str) -> None:
     settings = read_settings(version=version, backend=backend)
-    with connect_backend(settings, version) as engine:
-        build_if_missing(settings, backend=engine, say=say)
+    with connect_backend(settings, version) as connected:
+        build_if_missing(settings, backend=connected, say=say)
 
 
 def _outcome(run: Run) -> str:
@@ -272,14 +274,14 @@ def _time_left(matrix: Matrix, runs_left: int) -> str:
 
 
 class SharedCluster(Closing):
-    """The cluster of a run. The next run uses it too if it needs the same one, and if this one left it healthy."""
+    """The cluster of a run. The next run reuses the cluster if it is healthy and has the right configuration."""
 
     def __init__(self) -> None:
         self._stack = ExitStack()
         self._key: tuple[object, ...] = ()
         self._cluster: Cluster | None = None
         self.used = False
-        """Whether a run on it has ended with every replica read to its end."""
+        """Whether a run has finished on this cluster with every replica fully read."""
 
     def close(self) -> None:
         """Take the cluster down, if there is one."""
@@ -305,7 +307,7 @@ class SharedCluster(Closing):
 def _run(cell: Cell, number: int, options: MatrixOptions, *, directory: Path, shared: SharedCluster, label: str) -> Run:
     """Do one run and keep its data below ``directory``. An error of the cluster or the machine is part of the result.
 
-    Raises KeyboardInterrupt, which leaves nothing of the run.
+    On KeyboardInterrupt, the run is discarded.
     """
     try:
         _ensure_built(cell.version, backend=cell.backend)  # before live(): a build has a progress bar of its own
@@ -351,7 +353,7 @@ def _run_on_cluster(
         plan = RunPlan(rate=options.rate, threads=options.threads, max_outage_s=options.max_outage_s)
         result = report.run(cluster, Schedule((step,)), group=group, plan=plan, on_step=on_step)
         if not shared.used:
-            on_step("measuring how fast it takes messages")
+            on_step("measuring throughput")
             # After the fault, because brokers are slower just after their start.
             with suppress(RmqkitError):
                 run = replace(run, sends_per_s=measure_throughput(cluster, broker_group=group, threads=SPEED_THREADS))

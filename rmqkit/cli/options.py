@@ -1,4 +1,4 @@
-"""The options that several commands have, each declared once, and how they become settings.
+"""Options that several commands share, and their conversion to settings.
 
 A group of options that belong together is a dataclass. A command that has a parameter of such a type has all of its
 options, and gets them as one value.
@@ -116,7 +116,7 @@ Verbose = Annotated[bool, typer.Option("--verbose", "-v", help="print all detail
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ClusterOptions:
-    """Which running cluster a command uses, and how to connect to it."""
+    """The options that select a running cluster and connect to it."""
 
     namesrv: Namesrv = None
     cluster_name: ClusterName = None
@@ -190,7 +190,7 @@ def read_settings(**options: object) -> Settings:
     """Read the settings from a command's options and the environment."""
     settings = Settings.read(environ=os.environ, options=options)
     if settings.timing is not None:
-        heartbeat_ms(settings.timing)  # refused now, and not after the minutes of a build
+        heartbeat_ms(settings.timing)  # fail early, before a build that takes minutes
     return settings
 
 
@@ -220,6 +220,6 @@ def check_max_outage(seconds: float | None) -> None:
 def check_new(path: Path) -> None:
     """Raise UsageError unless ``path`` can be created."""
     if path.exists():
-        raise UsageError(f"{path} exists already", hint="name a new one")
+        raise UsageError(f"{path} already exists", hint="choose a new path")
     if not os.access(path.parent, os.W_OK):
         raise UsageError(f"{path.parent} is not a folder that you can write to", hint="choose another folder")

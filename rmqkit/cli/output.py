@@ -71,7 +71,7 @@ def show(lines: Sequence[str]) -> bool:
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())  # Python writes the rest again when it exits
         if not isinstance(error, BrokenPipeError):
             raise MachineError(
-                f"the answer cannot be written to standard output: {error.strerror}", hint="is the disk full?"
+                f"the result cannot be written to standard output: {error.strerror}", hint="is the disk full?"
             ) from error
         return False
     return True

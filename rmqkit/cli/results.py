@@ -19,7 +19,7 @@ from rmqkit.artifacts.locate import LocationReport
 from rmqkit.checks import Outage, Thresholds, Timeline, Verdict, VerdictStatus
 from rmqkit.cli.output import columns, say
 from rmqkit.cluster.cluster import Cluster
-from rmqkit.errors import RmqkitError
+from rmqkit.errors import RmqkitError, plural
 from rmqkit.faults import Schedule
 from rmqkit.history import History, export_jsonl
 from rmqkit.history.history import FAULT_UNDONE, RECOVERED
@@ -29,7 +29,7 @@ from rmqkit.scenario import RunPlan, RunResult
 T = TypeVar("T")
 
 RUNS: Final = Path("rmqkit-runs")
-"""The folder for results that were not given another one."""
+"""The default folder for results."""
 
 
 # ---- printing --------------------------------------------------------------------------------------------------------
@@ -85,7 +85,7 @@ def detail_lines(
             f"{counts['refused']} refused, {counts['unknown']} unknown"
         ),
         *map(_describe_outage, outages),
-        f"{counts['read']} messages read back from {counts['replicas']} replicas",
+        f"{counts['read']} messages read back from {plural(counts['replicas'], 'replica')}",
         *(f"{replica} was not read to its end: {reason}" for replica, reason in (unread or {}).items()),
         "",
         *str(verdict).splitlines(),
@@ -96,7 +96,7 @@ def detail_lines(
 def _describe_outage(outage: Outage) -> str:
     fault = f"{outage.fault} of {outage.target}"
     if outage.upper_s is None:
-        return f"{fault}: too little was sent to know how long the service was unavailable"
+        return f"{fault}: too few messages were sent, so the length of the outage is unknown"
     sends = f"{outage.refused} sends refused in between, {outage.unknown} with unknown outcome"
     return f"{fault}: the service was unavailable for {outage.lower_s:.2f} to {outage.upper_s:.2f} s ({sends})"
 
@@ -178,7 +178,7 @@ def export_history(history: History, path: Path) -> None:
 
     def export(to: Path) -> None:
         export_jsonl(history, to)
-        say(f"every operation is in {to}")
+        say(f"history saved to {to}")
 
     if history.send_count:
         write_with_fallback(export, path, name=timestamped_name("history.jsonl", time.time()))
@@ -186,7 +186,7 @@ def export_history(history: History, path: Path) -> None:
 
 @dataclass(kw_only=True)
 class RunRecorder:
-    """Collects what a run does, and writes it to ``directory`` when the ``with`` block ends, even after an error.
+    """Collects the data of a run and writes it to ``directory`` when the ``with`` block ends, even after an error.
 
     Without a ``directory``, only a run that did not pass is kept, in a new folder below ``rmqkit-runs``. ``fault`` says
     what was done to the cluster. Without a ``page`` only the data is written: the run is one of many, and leaves
@@ -258,7 +258,7 @@ class RunRecorder:
                 try:
                     yield
                 except KeyboardInterrupt:
-                    self._interrupted = True  # before it is decided whether logs are copied
+                    self._interrupted = True  # must be set before logs_wanted() is called
                     raise
         except BaseException as error:
             if self._verdict is None:
@@ -293,7 +293,7 @@ class RunRecorder:
 
     @property
     def _is_kept(self) -> bool:
-        """Whether this run is written to disk, as far as is known by now."""
+        """Whether this run will be saved, given its current state."""
         if self.history.send_count == 0:
             return False
         if self._interrupted:

@@ -98,12 +98,12 @@ def chaos(
     schedule: Annotated[Path | None, typer.Option(help="inject the faults of this JSON file instead")] = None,
     options: RunOptions,
 ) -> int:
-    """Sends messages while it injects one random fault after the other, then reads every
+    """Sends messages while it injects random faults one at a time, then reads every
     replica. The same --seed gives the same faults. Exit code: 0 PASSED, 1 FAILED, 3 INCONCLUSIVE.
     """
     if schedule is not None:
         if (seed, duration, faults) != (None, None, None):
-            raise UsageError("--seed, --duration and --faults do not go with --schedule", hint="leave them out")
+            raise UsageError("--seed, --duration and --faults cannot be used with --schedule", hint="leave them out")
         return _run(options, _FaultSource(file=schedule, schedule=_read_schedule(schedule)), command="chaos")
     seconds = DEFAULT_DURATION_S if duration is None else duration
     if not 0 < seconds < 1e6:
@@ -129,7 +129,7 @@ def _run(
     settings = _check_options(options)
     if acked / options.rate > settings.timeout_s / 2:
         raise UsageError(
-            f"{acked} messages at --rate {options.rate:g} take {acked / options.rate:.0f} s; a wait ends after "
+            f"{acked} messages at --rate {options.rate:g} take {acked / options.rate:.0f} s, but the timeout is "
             f"{settings.timeout_s:g} s",
             hint="send faster, or allow more time with --timeout",
         )
@@ -161,7 +161,7 @@ def _run(
 
 @dataclass(slots=True)
 class _FaultSource:
-    """Where the faults come from: the ``schedule`` of a ``file``, or a ``seed`` and the ``kinds`` to choose from.
+    """The source of the faults: the ``schedule`` of a ``file``, or a ``seed`` and the ``kinds`` to choose from.
 
     Without any of them, the leader is killed once.
     """
@@ -205,7 +205,7 @@ def _draw_schedule(source: _FaultSource, cluster: Cluster, group: str, *, rate: 
     if DiskFull in supported and (message_count := rate * source.seconds) > MESSAGES_KEPT:
         supported.remove(DiskFull)
         left_out.append(
-            f"{DiskFull.kind} is left out: brokers delete old messages when a disk is full, and are only sure to keep "
+            f"{DiskFull.kind} is left out: brokers delete old messages when a disk is full, and are guaranteed to keep only "
             f"the last {MESSAGES_KEPT} of about {message_count:.0f}; use a shorter --duration or a lower --rate"
         )
     members = cluster.members
@@ -226,9 +226,11 @@ def _draw_schedule(source: _FaultSource, cluster: Cluster, group: str, *, rate: 
         step(line)
     if not supported:
         raise FaultError(
-            "this cluster supports none of the chosen faults", details=left_out, hint="choose others with --faults"
+            "this cluster supports none of the chosen faults",
+            details=left_out,
+            hint="choose other faults with --faults",
         )
-    # The kinds decide what a seed draws: without those that are left out, the run is the same on any cluster.
+    # A seed's schedule depends on the kinds. Keep only supported kinds, so the run repeats on any cluster.
     source.kinds = supported
     return draw(supported, source.seconds)
 
@@ -250,7 +252,7 @@ def _changed_options(options: RunOptions, settings: Settings) -> dict[str, objec
     changed = {name: getattr(options, name) for name in names if getattr(options, name) != getattr(defaults, name)}
     if options.cluster is not None:
         return changed
-    # Those of a new cluster may also come from the environment.
+    # The options of a new cluster may also come from the environment.
     usual = {"version": DEFAULT_VERSION, "mode": DEFAULT_MODE, "timing": None}
     return {name: getattr(settings, name) for name in usual if getattr(settings, name) != usual[name]} | changed
 
@@ -361,14 +363,14 @@ def _warn_if_build_differs(saved: SavedRun, spec: ClusterSpec, backend: str | No
 
     Raises ImageError or DistributionError if it is not built.
     """
-    with connect_backend(read_settings(backend=backend), spec.version) as engine:
-        artifact, info = engine.artifact, engine.build_info(spec.version, image=spec.image_ref)
+    with connect_backend(read_settings(backend=backend), spec.version) as connected:
+        artifact, info = connected.artifact, connected.build_info(spec.version, image=spec.image_ref)
     recorded_build = saved.about_cluster("build")
     if recorded_build and str(info) != recorded_build:
         say(f"rmqkit: the run was recorded with {recorded_build}; this {artifact} is {info}")
 
 
-# ---- what they have in common ----------------------------------------------------------------------------------------
+# ---- shared helpers --------------------------------------------------------------------------------------------------
 
 
 def _check_options(options: RunOptions) -> Settings:
@@ -379,8 +381,8 @@ def _check_options(options: RunOptions) -> Settings:
     for name, value in (("timing", options.timing), ("mode", options.mode), ("config", options.config)):
         if value is not None and options.cluster is not None:
             raise UsageError(
-                f"--{name} is for a new cluster, but --cluster names one that is running",
-                hint="leave one of them out; `rmqkit status` shows what the cluster has",
+                f"--{name} is for a new cluster, but --cluster names a running cluster",
+                hint="leave one of them out; `rmqkit status` shows the cluster's settings",
             )
     if options.history is not None:
         check_new(options.history)
@@ -436,7 +438,7 @@ def _open_cluster(
     spec: ClusterSpec | None = None,
     spec_overrides: Mapping[str, Any] = MappingProxyType({}),
 ) -> Iterator[tuple[Cluster, str]]:
-    """Start a cluster, or attach to that of ``--cluster``. Yields it with the name of the chosen group."""
+    """Start a cluster, or attach to ``--cluster``. Yields the cluster and the name of the chosen group."""
     if options.cluster is not None:
         opening = attach_own_cluster(options.cluster, settings)
     else:
@@ -464,7 +466,7 @@ def new_cluster(
     broker.conf.
     """
     if spec is None:
-        check_mode(settings.mode, version=settings.version)  # now, and not after the minutes of a build
+        check_mode(settings.mode, version=settings.version)  # fail early, before a build that takes minutes
     with connect_backend(settings, settings.version) as backend:
         if spec is None:  # a specification may name an image of its own
             build_if_missing(settings, backend=backend, say=say)
@@ -477,7 +479,7 @@ def new_cluster(
             if not backend.unsupported_reason(needs.get(name, Feature.CONTAINERS))
         }
         if settings.timing == FAST:
-            # A run sends no timed messages, and their wheel takes a fifth of the processor time of a 5.x broker.
+            # A run sends no timed messages, and the timer wheel takes a fifth of the CPU time of a 5.x broker.
             config = {"timerWheelEnable": "false", **config}
         spec_overrides = {**supported, "mode": settings.mode, "config": config, "timing": settings.timing or STOCK}
         starting = Cluster.start(

@@ -62,7 +62,7 @@ def check(
         try:
             with markdown.open("a", encoding="utf-8") as file:  # several steps of a CI job share it
                 file.write(render_markdown(checked.verdict, checked.saved, remarks=checked.remarks))
-        except OSError as error:  # the exit code is still that of the verdict
+        except OSError as error:  # the verdict still decides the exit code
             say(f"rmqkit: {markdown} cannot be written: {error.strerror}")
     return checked.verdict.exit_code
 
@@ -88,7 +88,7 @@ def report(
     *,
     as_json: AsJson = False,
 ) -> int:
-    """Writes index.html and the figures into the folder. The exit code is that of the verdict."""
+    """Writes index.html and the figures into the folder. The verdict decides the exit code."""
     saved_report = load_report(directory)
     if saved_report.verdict_remark:
         say(f"rmqkit: {saved_report.verdict_remark}")
@@ -140,12 +140,13 @@ def locate(
             say(f"rmqkit: {result_lines(checked.verdict, ())[0]}")
             return checked.verdict.exit_code
     settings, saved = cluster.settings(timeout_s=timeout), checked.saved if checked else None
-    used = saved.about_cluster("run") if saved else ""
+    recorded_name = saved.about_cluster("run") if saved else ""
     with sigterm_as_exception(), ExitStack() as stack:
         try:
-            target = stack.enter_context(connect(cluster.cluster_name or used or None, settings))
+            target = stack.enter_context(connect(cluster.cluster_name or recorded_name or None, settings))
         except (NotFoundError, EngineError) as error:
-            if settings.namesrv is not None or saved is None or not used or cluster.cluster_name not in (None, used):
+            other_cluster = settings.namesrv is not None or cluster.cluster_name not in (None, recorded_name)
+            if other_cluster or saved is None or not recorded_name:
                 raise
             locations = _recorded_locations_of(saved, message_ids, error, stores=stores)
         else:
@@ -181,18 +182,18 @@ def _recorded_locations_of(
 ) -> LocationReport:
     """Return the locations that the run recorded, because ``error`` prevents asking its cluster.
 
-    Raises if it looked for none of them: ``error`` itself if no engine answers, because the cluster may be up.
+    Raises NotFoundError if the run recorded none, or ``error`` if no engine answers, because the cluster may be up.
     """
     recorded = _recorded_locations(saved) if not stores else None
     ids, name = set(message_ids), saved.about_cluster("run")
     places = tuple(place for place in recorded.places if place.message_id in ids) if recorded is not None else ()
     if places:
-        say(f"rmqkit: cluster {name} is not running any more; this is what the run itself found out")
+        say(f"rmqkit: cluster {name} is no longer running; showing the locations that the run recorded")
         return LocationReport(places, len(ids - {place.message_id for place in places}))
     if isinstance(error, EngineError):
         raise error
     raise NotFoundError(
-        f"cluster {name} of this run is not running any more",
+        f"cluster {name} of this run is no longer running",
         hint="repeat the run: drill, chaos and a failing test look for lost messages before they take their cluster "
         "down. If you have copies of the stores, rmqkit.artifacts.store.read_store reads them",
     ) from error
@@ -215,7 +216,7 @@ def _check_same_cluster(cluster: Cluster, saved: SavedRun | None, topic: str | N
     if recorded_name and cluster.name and recorded_name != cluster.name:
         raise UsageError(
             f"the run used cluster {recorded_name}, not {cluster.name}",
-            hint=f"name it with --cluster {recorded_name}. If it is gone, only copies of its stores can tell: "
+            hint=f"name it with --cluster {recorded_name}. If the cluster is gone, use copies of its stores: "
             "rmqkit.artifacts.store.read_store reads them",
         )
     topics = set(saved.history.sent_to() if saved else ()) | ({topic} if topic else set())

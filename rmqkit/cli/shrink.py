@@ -15,7 +15,7 @@ from rmqkit.checks import Finding
 from rmqkit.cli.options import AsJson, BackendName, duration
 from rmqkit.cli.output import EXIT_INCONCLUSIVE, EXIT_OK, live, show_json, show_text, step_printer
 from rmqkit.cli.runs import read_replay_plan
-from rmqkit.errors import MachineError, RmqkitError, UsageError
+from rmqkit.errors import MachineError, RmqkitError, UsageError, plural
 from rmqkit.faults import Schedule, Step
 from rmqkit.report import recheck_run
 
@@ -29,7 +29,7 @@ class LimitReachedError(Exception):
 def shrink(
     directory: Annotated[Path, typer.Argument(metavar="DIR", help="folder of a chaos run that did not pass")],
     *,
-    repeat: Annotated[int, typer.Option(help="runs without the failure after which a schedule counts as harmless")] = 5,
+    repeat: Annotated[int, typer.Option(help="runs without the failure needed to rule out a schedule")] = 5,
     max_runs: Annotated[int, typer.Option(help="start at most this many runs")] = 100,
     max_time: Annotated[
         float,
@@ -84,7 +84,7 @@ def shrink(
     except LimitReachedError:
         step("the limit of --max-runs or --max-time is reached")
     finally:
-        # Also after Ctrl-C: the runs took long.
+        # Print the result even after Ctrl-C, because the runs took a long time.
         folder = folders.get(shrinker.smallest)
         again = ["rmqkit shrink", str(folder), f"--repeat {repeat}", *([f"--backend {backend}"] if backend else ())]
         _show(shrinker, failure, all_steps, folder, again=None if finished else " ".join(again), as_json=as_json)
@@ -102,7 +102,7 @@ def _failure(directory: Path) -> Finding:
 
 
 def _count(subset: Sequence[Step], all_steps: Sequence[Step]) -> str:
-    return f"{len(subset)} of {len(all_steps)} faults"
+    return f"{len(subset)} of {plural(len(all_steps), 'fault')}"
 
 
 def _show(
@@ -121,7 +121,7 @@ def _show(
         }
         show_json(answer)
         return
-    how_often = f" in {failures} of {runs} runs" if runs else ""
+    how_often = f" in {failures} of {plural(runs, 'run')}" if runs else ""
     lines = [f"{failure.kind}{how_often} with {_count(shrinker.smallest, all_steps)}:"]
     lines += [f"  {line}" for line in smallest.lines()]
     if folder is not None:
@@ -148,7 +148,7 @@ class Shrinker:
     failures: Counter[Steps] = field(default_factory=Counter, init=False)
 
     def shrink(self) -> None:
-        """Remove steps, then shorten the rest, then count how often the result fails. Passes on what ``fails`` raises.
+        """Remove steps, then shorten the rest, then count how often the result fails. Errors of ``fails`` propagate.
 
         If the failure does not occur again, ``failures`` remains empty.
         """
@@ -160,10 +160,10 @@ class Shrinker:
             self._run(self.smallest)
 
     def _remove_steps(self) -> bool:
-        """Leave out half of the steps, then smaller parts, until each single one is needed.
+        """Leave out half of the steps, then smaller parts, until every remaining step is needed.
 
         This is the algorithm ddmin (Zeller and Hildebrandt, "Simplifying and isolating failure-inducing input", 2002).
-        Returns False if all steps together do not fail again either.
+        Returns False if even the full schedule does not fail again.
         """
         size = (len(self.smallest) + 1) // 2
         while size:

@@ -54,14 +54,14 @@ def status(
     engine: Engines = None,
     watch: Annotated[bool, typer.Option("--watch", "-w", help="refresh every second until Ctrl-C")] = False,
     wide: Annotated[bool, typer.Option("--wide", help="show all columns of mqadmin clusterList")] = False,
-    list_clusters: Annotated[bool, typer.Option("--list", help="list the running clusters of rmqkit")] = False,
+    list_clusters: Annotated[bool, typer.Option("--list", help="list the running rmqkit clusters")] = False,
     as_json: AsJson = False,
 ) -> int:
-    """Shows who leads according to the brokers, to Raft and to the NameServers. The exit code is 0 only if they agree,
+    """Shows the leader according to the brokers, Raft and the NameServers. The exit code is 0 only if they agree,
     and every broker is up and has all messages.
     """
     if as_json and watch:
-        raise UsageError("--json and --watch do not go together", hint="run `rmqkit status --json` repeatedly")
+        raise UsageError("--json and --watch cannot be used together", hint="run `rmqkit status --json` repeatedly")
     if spec is not None:
         if watch or list_clusters or (cluster.namesrv, cluster.cluster_name) != (None, None):
             raise UsageError(
@@ -74,7 +74,7 @@ def status(
     if list_clusters:
         if watch or as_json or (cluster.namesrv, cluster.cluster_name) != (None, None):
             raise UsageError("--list takes no other option", hint="rmqkit status --list")
-        show([str(running) for running in running_clusters()] or ["no cluster of rmqkit is running"])
+        show([str(running) for running in running_clusters()] or ["no rmqkit cluster is running"])
         return EXIT_OK
     return _cluster_status(cluster, watch=watch, wide=wide, as_json=as_json)
 
@@ -96,7 +96,7 @@ def _cluster_status(options: ClusterOptions, *, watch: bool, wide: bool, as_json
         if watch:
             lag_tracker = LagTracker()
             return watch_status(lambda: lag_tracker.mark_behind(fetch_status(pool, members, nameservers)), wide=wide)
-        # Reading the build takes as long as the cluster's answers.
+        # Read the build info in parallel: it takes as long as fetching the status.
         pending_build = stack.enter_context(ThreadPoolExecutor()).submit(running.read_build) if running else None
         result = fetch_and_compare(lambda: fetch_status(pool, members, nameservers))
         proxy_error = ""
@@ -161,7 +161,7 @@ def docker_is_absent(settings: Settings) -> bool:
 
 
 def running_clusters() -> list[RunningCluster]:
-    """Return all clusters of rmqkit on this machine. Those of processes are found even if Docker does not answer."""
+    """Return all rmqkit clusters on this machine. Process clusters are found even if Docker does not answer."""
     settings = read_settings()
     clusters = {} if settings.backend == "docker" else _process_clusters(settings)
     if settings.backend != "process":
@@ -250,7 +250,7 @@ def choose_cluster(cluster_name: str | None, *, question: str = "") -> RunningCl
         return candidates[0]
     if not clusters:
         raise NotFoundError(
-            "no cluster of rmqkit is running",
+            "no rmqkit cluster is running",
             hint="start one with `rmqkit up`, or name another cluster with --namesrv host:port (status, kill-leader, "
             "load and locate have this option)",
         )
@@ -273,7 +273,7 @@ def started_here(clusters: Iterable[tuple[T, str, bool]]) -> list[T]:
 
 
 def announce(cluster_name: str, *, question: str = "") -> None:
-    """Print which cluster a command has chosen by itself, and on a terminal ask the ``question``, if there is one.
+    """Print the name of an automatically chosen cluster. On a terminal, also ask ``question``, if given.
 
     Raises StoppedError if the answer is no.
     """
@@ -407,7 +407,7 @@ def watch_status(
     console: Console | None = None,
     wide: bool = False,
 ) -> int:
-    """Ask every second until Ctrl-C. The exit code is that of the last answer; Ctrl-C before the first one is raised.
+    """Poll every second until Ctrl-C. The last status decides the exit code; without one, Ctrl-C is re-raised.
 
     On a terminal the table is drawn in place, with the last changes below it. A pipe or a file gets only the changes.
     """
@@ -423,7 +423,7 @@ def watch_status(
 
 
 class StatusChanges:
-    """Tracks what differs between one status and the next. ``last`` has the latest changes, with UTC times."""
+    """Tracks changes between consecutive statuses. ``last`` has the latest changes, with UTC times."""
 
     def __init__(self) -> None:
         self.last: deque[str] = deque(maxlen=10)
@@ -465,9 +465,9 @@ def _open_display(screen: Console | None, *, wide: bool) -> Iterator[Callable[[C
 
         def draw(status: ClusterStatus) -> bool:
             changes.update(status)
-            clock = time.strftime("%H:%M:%SZ now; Ctrl-C ends it", time.gmtime())
+            clock = time.strftime("%H:%M:%SZ now; press Ctrl-C to stop", time.gmtime())
             lines = [*table_lines(status, width=screen.width, wide=wide), "", *view_lines(status), "", clock]
-            lines += reversed(changes.last)  # a low terminal cuts off the oldest ones
+            lines += reversed(changes.last)  # a short terminal cuts off the oldest changes
             display.update(text.Text(printable("\n".join(lines))), refresh=True)
             return True
 

@@ -11,6 +11,7 @@ from typing import Final
 
 from rmqkit.cluster.backends.docker_command import Container, Process
 from rmqkit.cluster.peers import detect_replication
+from rmqkit.errors import plural
 from rmqkit.spec.broker_conf import CONF
 from rmqkit.spec.layout import CONTROLLER, LABEL_VERSION
 from rmqkit.spec.security import SECRET_NAME
@@ -18,11 +19,11 @@ from rmqkit.spec.versions import BATCH_PUSH, VersionCompatibility, supports_tran
 
 _CONTROLLERS: Final = "controllerDLegerPeers"
 _UPGRADE_REASONS: Final = ("version ", "image ")
-"""Prefixes of the reasons that an upgrade has. Any other reason means that something else changes, too."""
+"""Prefixes of the change reasons that an upgrade allows. Any other reason means that something else changes, too."""
 
 
 class Action(StrEnum):
-    """What a deploy does with a process."""
+    """The action that a deploy takes on a process."""
 
     CREATE = "create"
     RECREATE = "recreate"
@@ -41,9 +42,9 @@ class DesiredProcess(Process):
 
 @dataclass(frozen=True, slots=True)
 class Change:
-    """What a deploy does with one process, and why.
+    """The planned action for one process, and its reasons.
 
-    ``desired`` is None if it is removed, and ``before`` if it has no container.
+    ``desired`` is None if the process is removed. ``before`` is None if it has no container.
     """
 
     action: Action
@@ -125,7 +126,7 @@ def compare(
         else:
             changes.append(_change(desired, before, images.get(desired.host, "")))
     for container in unmatched.values():
-        reasons = (f"not in the specification any more ({container.status}); its volume stays",)
+        reasons = (f"no longer in the specification ({container.status}); its volume stays",)
         changes.append(Change(Action.REMOVE, None, container, reasons))
     return changes
 
@@ -163,7 +164,7 @@ def _changed_keys(desired: Mapping[str, str], actual: Mapping[str, str]) -> Iter
             yield f"{name} changed" if SECRET_NAME.search(change) else change
     for key in actual:
         if key.startswith(CONF) and key not in desired:
-            yield f"{key.removeprefix(CONF)} is not set any more"
+            yield f"{key.removeprefix(CONF)} is no longer set"
 
 
 def refusals(changes: Sequence[Change], *, remove: bool) -> list[str]:
@@ -180,7 +181,7 @@ def refusals(changes: Sequence[Change], *, remove: bool) -> list[str]:
         elif change.action is Action.RECREATE:
             reasons += _recreate_refusals(change.desired, change.before)
     for group in dict.fromkeys(change.group for change in changes if change.action is Action.MOVE):
-        # An even number of NameServers has one without a controller.
+        # With an even number of NameServers, one of them has no controller.
         processes = [change for change in changes if change.desired and change.group == group]
         members = [change for change in processes if group or _CONTROLLERS in change.process.config]
         empty = [change.service for change in members if change.action in (Action.CREATE, Action.MOVE)]
@@ -188,7 +189,7 @@ def refusals(changes: Sequence[Change], *, remove: bool) -> list[str]:
             owner, loss = (group, "its messages are") if group else ("the controllers", "their records of masters are")
             reasons.append(
                 f"{', '.join(empty)} would begin with empty stores: a majority of {owner}. If they elect one of "
-                f"themselves, {loss} gone. Move one after the other"
+                f"themselves, {loss} gone. Move them one at a time"
             )
     return list(dict.fromkeys(reasons))
 
@@ -197,12 +198,12 @@ def _move_refusals(desired: DesiredProcess, before: Container, *, remove: bool) 
     if before.host == desired.host:
         yield (
             f"{desired.host}: {before.service} would be renamed to {desired.service}: its volume has the old "
-            "name, and would not be used any more"
+            "name, and would no longer be used"
         )
     elif not remove:
-        yield f"{desired.service} runs on {before.host} and is to run on {desired.host} (--remove)"
+        yield f"{desired.service} runs on {before.host} but should run on {desired.host} (use --remove)"
     elif _mode(before) == CONTROLLER:
-        yield f"{desired.service} would leave {before.host}, and the controllers would go on listing it there"
+        yield f"{desired.service} would leave {before.host}, and the controllers would still list it there"
 
 
 def _recreate_refusals(desired: DesiredProcess, before: Container) -> Iterable[str]:
@@ -215,7 +216,7 @@ def _recreate_refusals(desired: DesiredProcess, before: Container) -> Iterable[s
         if (before_mode := _mode(before)) != (after_mode := _mode(desired)):
             yield (
                 f"{desired.group} is in {before_mode} mode, and its stores cannot be read in {after_mode} mode: "
-                "make a new group"
+                "create a new group"
             )
     owner, key = (desired.group, "dLegerPeers") if desired.group else ("the group of controllers", _CONTROLLERS)
     # Each entry is id-host:port.
@@ -275,7 +276,7 @@ def order_changes(
             return 3
         if change.key in unhealthy:
             return 0
-        # Only brokers that were changed reach a moved one, so the other followers come before it.
+        # Only updated brokers can reach a moved broker, so the other followers go first.
         return 2 if change.action is Action.MOVE else 1
 
     careful = sorted(filter(serves, updates), key=stage) if serving else []
@@ -369,7 +370,7 @@ class UpgradePlan:
             if group not in self.rollout.leaders:
                 reasons.append(f"{group} has no working leader: an upgrade cannot keep it available")
             elif (members := replicas[group]) < 3:
-                reasons.append(f"{group} has {members} replicas: without one of them it has no quorum")
+                reasons.append(f"{group} has {plural(members, 'replica')}: stopping one would lose the quorum")
         reasons += self._batch_push_objections()
         if production and not untried:
             reasons += [f"{mix}; use --untried to upgrade anyway" for mix in self.version_pairs if not mix.tried]
@@ -394,7 +395,7 @@ class UpgradePlan:
             return []
         brokers = [change.before for change in self.updates if change.before and change.before.group]
         services = [broker.service for broker in brokers if broker.config.get(BATCH_PUSH, "").lower() == "true"]
-        advice = f"brokers of {old} take no batches: unset {BATCH_PUSH} first"
+        advice = f"brokers of {old} do not accept batches: unset {BATCH_PUSH} first"
         return [f"{advice} ({', '.join(services)})"] if services else []
 
 

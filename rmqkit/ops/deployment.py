@@ -96,8 +96,8 @@ class HostSpec:
     def __post_init__(self) -> None:
         if not _HOST_NAME.fullmatch(self.name):
             raise SpecError(
-                f"name={self.name!r} cannot be a host's name",
-                hint="use lower-case letters, digits and '-': it names a folder too",
+                f"name={self.name!r} is not a valid host name",
+                hint="use lower-case letters, digits and '-': the name is also used for a folder",
             )
         rules.check_host("address", self.address)
         if self.cores < 1:
@@ -173,7 +173,7 @@ class Brokers:
                 hint="give a number, or auto for the host's cores",
             )
         if not 1024 <= self.nofile <= 2**30:
-            raise SpecError(f"nofile={self.nofile} is not a usable limit of open files", hint="give 655350")
+            raise SpecError(f"nofile={self.nofile} is not a valid open-file limit", hint="give 655350")
         object.__setattr__(self, "config", validate_config("config", self.config, owned=DERIVED_KEYS))
 
 
@@ -198,10 +198,10 @@ class Group:
     def __post_init__(self) -> None:
         rules.check_rocketmq_name("name", self.name)
         if not 1 <= self.replicas <= 9:
-            raise SpecError(f"replicas={self.replicas} is not between 1 and 9", hint="three is usual")
+            raise SpecError(f"replicas={self.replicas} is not between 1 and 9", hint="most groups have three replicas")
         if self.on and len(self.on) != self.replicas:
             raise SpecError(
-                f"on names {len(self.on)} hosts for {self.replicas} replicas",
+                f"on names {plural(len(self.on), 'host')} for {plural(self.replicas, 'replica')}",
                 hint="name one host for each replica, or leave `on` out",
             )
         object.__setattr__(self, "config", validate_config("config", self.config, owned=DERIVED_KEYS))
@@ -234,7 +234,7 @@ class Kubernetes:
         object.__setattr__(self, "network", PodNetwork(self.network))
         if megabytes("store_size", self.store_size) < MIN_STORE_MB:
             raise SpecError(
-                f"store_size={self.store_size!r} is less than the files that an empty broker makes",
+                f"store_size={self.store_size!r} is too small for the files that an empty broker creates",
                 hint="give 4g or more; docs/scaling.md has the formula",
             )
         if self.storage_class and not _STORAGE_CLASS.fullmatch(self.storage_class):
@@ -449,7 +449,7 @@ def _hosts_of(deployment: Deployment, group: Group, load: dict[str, int]) -> lis
     else:
         if len(load) < group.replicas and not deployment.share_hosts:
             raise SpecError(
-                f"group {group.name}: {group.replicas} replicas on {len(load)} hosts that may run brokers",
+                f"group {group.name}: {group.replicas} replicas on {plural(len(load), 'broker host')}",
                 hint="add hosts, use fewer replicas, or set share_hosts: true (then several replicas fail with one "
                 "host)",
             )
@@ -603,7 +603,7 @@ def _keys(kind: type) -> tuple[str, ...]:
 
 
 class _Table:
-    """One mapping of a ``file``, to whose problems and lines it adds. Without ``valid_keys``, it may have any key."""
+    """One YAML mapping. Records its problems and lines in ``file``. Without ``valid_keys``, any key is allowed."""
 
     def __init__(self, node: yaml.MappingNode, path: str, valid_keys: Sequence[str], file: ParsedDeployment) -> None:
         self.path = path
@@ -677,7 +677,7 @@ class _Table:
                     yield _Table(item, self.path_of(f"{key}[{place}]"), valid_keys, self.file)
                 else:
                     fix = f"its keys are {', '.join(valid_keys)}"
-                    self.report(f"{key}[{place}]", "is not an entry of keys", fix, line=item.start_mark.line + 1)
+                    self.report(f"{key}[{place}]", "is not a mapping of keys", fix, line=item.start_mark.line + 1)
 
     def table(self, key: str, valid_keys: Sequence[str]) -> _Table | None:
         """Return the table below a key; None if it is missing or not a mapping."""

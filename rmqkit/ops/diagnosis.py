@@ -55,7 +55,7 @@ def read_documents(paths: Sequence[Path]) -> list[Document]:
     if not any(document.kind is not FileKind.SECRET for document in documents):
         names = ", ".join(map(str, paths))
         raise UsageError(
-            f"nothing to check in {names}", hint="it holds no cluster.yaml, .env, Compose file or broker.conf"
+            f"nothing to check in {names}", hint="expected a cluster.yaml, .env, Compose file or broker.conf"
         )
     # A `.env` that was given alone needs the Compose file beside it.
     composes = [_compose_beside(Path(env.path).parent, env.text) for env in documents if env.kind is FileKind.ENV]
@@ -94,7 +94,7 @@ def _host(file: Path, kind: FileKind) -> str | None:
 
 
 def _kind(file: Path, *, explicit: bool) -> FileKind | None:
-    """Return what a file is, by its name or else by its content; None for any other file.
+    """Return the kind of a file, by its name or else by its content; None if it is not recognised.
 
     ``explicit`` means that the user named the file itself. It may then have an unusual name.
     """
@@ -143,7 +143,7 @@ def _compose_beside(folder: Path, env: str) -> Path | None:
 
 
 def _is_unused_compose(file: Path) -> bool:
-    """Return whether this is one of rmqkit's own Compose files, and its folder is for the other one."""
+    """Return whether this is one of rmqkit's own Compose files, but its folder is set up for the other."""
     env = file.parent / ".env"
     return file.name in _OWN_COMPOSES and file != _compose_beside(file.parent, read_text(env) if env.is_file() else "")
 
@@ -210,7 +210,7 @@ def examine_paths(
             hosts = ", ".join(sorted({member.host or member.address or "?" for member in snapshot.members}))
             raise UsageError(
                 "none of these brokers is meant for this machine" if host is None else f"no broker is on host {host!r}",
-                hint=f"say which host this is with --host; the files know {hosts}",
+                hint=f"name this machine with --host; the hosts in the files are {hosts}",
             )
         snapshot = replace(snapshot, machine=facts, here=[member for member in local if not member.container])
     if network is not None:
@@ -411,7 +411,7 @@ def _run_probe(engine: DockerCommand, places: Sequence[str], *, image: str, file
         raise MachineError(
             f"{engine}: the doctor could not examine that host",
             details=last_lines(result.stderr),
-            hint=f"it runs a shell in a container of {image} there; the lines above are docker's own",
+            hint=f"the doctor runs a shell in a {image} container on that host; the lines above come from docker",
         )
     return result.stdout
 

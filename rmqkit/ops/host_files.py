@@ -180,7 +180,7 @@ def _jvm_options(plan: Plan, sizes_mb: tuple[int, int], *, home: str, broker: bo
     heap, direct = sizes_mb
     extra = plan.deployment.brokers.java_opts if broker else plan.deployment.nameservers.java_opts
     sizes = f"-Xms{heap}m -Xmx{heap}m -Xmn{heap // 2}m -XX:MaxDirectMemorySize={direct}m"
-    logs = "" if " " in home else f"-Duser.home={home}"  # the scripts split their options at blanks
+    logs = "" if " " in home else f"-Duser.home={home}"  # the scripts split their options at spaces
     opts = with_tls(plan.spec, " ".join(filter(None, (sizes, logs, extra))), broker=broker)
     for container_path, file in plan.spec.tls.files().items() if plan.spec.tls is not None else ():
         opts = opts.replace(f"={container_path}", f"={file}")
@@ -195,7 +195,7 @@ def _quoted(value: str) -> str:
 
 
 RECORD: Final = "rendered.json"
-"""Checksums of the rendered files. They tell files that were edited by hand from outdated ones."""
+"""Checksums of the rendered files. They distinguish hand-edited files from outdated ones."""
 
 
 def write_folder(folder: Path, files: Mapping[str, str], *, force: bool = False) -> None:

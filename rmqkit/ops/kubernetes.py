@@ -27,7 +27,7 @@ NAMESERVER_CPU_M: Final = 250
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Workload:
-    """One process. ``name`` is that of its objects. ``group`` and ``peer`` are empty for a NameServer.
+    """One process. ``name`` is the name of its objects. ``group`` and ``peer`` are empty for a NameServer.
 
     ``address`` is the host under which clients reach it; ``ports`` maps the name of each port to its number.
     ``memory_mb`` is the memory that it needs without page cache, ``limit_mb`` its limit (0 for none), both in MiB.
@@ -114,7 +114,7 @@ def _limit(section: str, text: str, needed: int) -> int:
     if 0 < limit < needed:
         raise SpecError(
             f"{section}.memory_limit={text} is less than the {needed}m that heap, direct memory and JVM take",
-            hint="raise it, lower the heap, or leave it out: page cache counts in it too",
+            hint="raise it, lower the heap, or leave it out: the page cache also counts towards the limit",
         )
     return limit
 
@@ -180,20 +180,20 @@ def _check(plan: Plan) -> None:
         )
     if not _NAMESPACE.fullmatch(deployment.name):
         raise SpecError(
-            f"name={deployment.name!r} cannot be a namespace of Kubernetes",
+            f"name={deployment.name!r} is not a valid Kubernetes namespace",
             hint="use at most 63 lower-case letters, digits and '-', beginning and ending with a letter or digit",
         )
     for group in deployment.groups:
         name = _dns_name(group.name)
         if not _NAME.fullmatch(name) or len(name) > MAX_NAME_LENGTH - 2:
             raise SpecError(
-                f"group {group.name}: {name!r} cannot name services of Kubernetes",
+                f"group {group.name}: {name!r} is not a valid Kubernetes service name",
                 hint=f"it must begin with a letter, and have at most {MAX_NAME_LENGTH - 2} letters and digits",
             )
     check_unique("groups: name (in lower case, without '-' and '_')", (_dns_name(g.name) for g in deployment.groups))
     if deployment.acl is not None and not _uses_host_network(plan):
         raise SpecError(
-            "acl where pods have addresses of their own: followers copy topics and consumer offsets without a "
+            "acl does not work with pod addresses: followers copy topics and consumer offsets without a "
             "signature, so they must be allowed by address, and a pod's address changes with every start",
             hint="set `kubernetes: {network: host}`, where each broker has its node's address; or leave acl out, and "
             "restrict access with a NetworkPolicy",

@@ -125,7 +125,7 @@ class HealthMonitor:
             return Pending("; ".join(silent)) if silent else True
 
         try:
-            wait_until(probe, label="a leader of each group is seen", timeout_s=LEADER_TIMEOUT_S, every_s=0.5)
+            wait_until(probe, label="every group has a leader", timeout_s=LEADER_TIMEOUT_S, every_s=0.5)
         except WaitTimeoutError as error:
             healthy = [container for container in running if container.up]
             if any(self._is_majority(name, healthy) for name in running_groups if name not in leader_ids):
@@ -197,7 +197,7 @@ class HealthMonitor:
         self._wait_until_resolved(
             find_problems,
             label=f"{', '.join(sorted(groups))} led by a broker that has a store",
-            hint="the other brokers have empty stores and start later, because without the first ones they would "
+            hint="the other brokers have empty stores and start later, because on their own they would "
             "elect a leader that has no messages. Repair the brokers that have stores, and deploy again; "
             "`rmqkit status` shows all views",
         )
@@ -246,7 +246,7 @@ class HealthMonitor:
             except NotReadyError as error:
                 error.hint = (
                     "the processes were left as they are: see `rmqkit status` on the specification, and `docker logs` "
-                    "on the hosts. Fix the problem and deploy again; a slow machine needs more --timeout"
+                    "on the hosts. Fix the problem and deploy again; a slow machine needs a longer --timeout"
                 )
                 raise
         status = self._wait(Batch(tuple(self.changes)), excused=())
@@ -268,7 +268,7 @@ class HealthMonitor:
         return lines
 
     def _current_members(self, groups: Collection[str]) -> tuple[Members, list[str]]:
-        """Return the peers of ``groups`` that exist, at their present addresses, and the NameServers that all know.
+        """Return the peers of ``groups`` that exist, at their present addresses, and the NameServers they all know.
 
         Brokers that were not changed yet may have other addresses, and do not know a new NameServer.
         """
@@ -342,13 +342,13 @@ class HealthMonitor:
                 f"{', '.join(groups)} not healthy after {error.waited_s:.0f} s: {error.last_seen}",
                 details=[*views, *hints.values(), *self.describe_failures()],
                 hint="see `rmqkit status` on the specification, and `docker logs` on the hosts; a slow machine, or "
-                "a large store, needs more --timeout",
+                "a large store, needs a longer --timeout",
             ) from error
 
     def _check(
         self, members: Members, nameservers: Sequence[str], excused: Collection[Key]
     ) -> tuple[ClusterStatus, list[str]]:
-        """Return the status and what is wrong. Brokers are asked for their metrics only if nothing is."""
+        """Return the status and what is wrong. Brokers are asked for their metrics only if nothing is wrong."""
         for metrics in (False, True):
             status = fetch_status(
                 self.pool, members, nameservers, timeout_s=METRICS_TIMEOUT_S if metrics else 2.0, metrics=metrics
@@ -427,7 +427,7 @@ def create_stores(site: Site, changes: Iterable[Change], *, on_step: Callable[[s
             users = {store: int(process.user) for store, process in places.items()}
             new = set(prepare_stores(engine, users, image=site.plan.spec.image_ref))
             for store in sorted(new):
-                on_step(f"{host.name}: {store} begins empty")
+                on_step(f"{host.name}: {store} starts empty")
         empty.update(places[store].key for store in new)
     return frozenset(empty)
 
@@ -464,16 +464,16 @@ def prepare_stores(engine: DockerCommand, stores: Mapping[str, int], *, image: s
     lines = [line.split() for line in result.stdout.splitlines()]
     if taken := [(paths[words[1]], words[2]) for words in lines if words[0] == "taken"]:
         raise MachineError(
-            f"{engine}: a store directory belongs to somebody else",
+            f"{engine}: a store directory belongs to another user",
             details=[f"{path}: owner {owner}, wanted {stores[path]}" for path, owner in taken],
             hint="if it is this broker's own store, change its owner there with `chown -R UID PATH`; if not, set "
             "another `store` for that host",
         )
     if result.returncode != 0:
         raise MachineError(
-            f"{engine}: could not make the store directories {', '.join(stores)}",
+            f"{engine}: could not create the store directories {', '.join(stores)}",
             details=last_lines(result.stderr),
-            hint="the lines above are docker's own; by hand: `install -d -o UID PATH` on that host",
+            hint="the lines above come from docker; by hand: `install -d -o UID PATH` on that host",
         )
     return [paths[words[1]] for words in lines if words[0] == "empty"]
 
@@ -648,14 +648,14 @@ def _warnings(findings: Collection[Problem], *, where: str) -> list[str]:
 
 
 STEP_TIMEOUT_S: Final = 180.0
-"""A broker with a large store takes long to start."""
+"""A broker with a large store takes a long time to start."""
 
 
 @dataclass(frozen=True, slots=True)
 class DeployOptions:
     """Options of a deploy.
 
-    ``pull``: take the image from a registry. ``remove``: remove containers that are not in the specification any more.
+    ``pull``: take the image from a registry. ``remove``: remove containers that are no longer in the specification.
     ``dry_run``: change nothing. ``timeout_s`` bounds each wait.
     """
 
@@ -667,13 +667,13 @@ class DeployOptions:
 
 @dataclass(frozen=True, slots=True)
 class DeployResult:
-    """What a deploy changed, or would change. ``status`` is the cluster's status at the end, None for a dry run."""
+    """The actual or planned changes of a deploy. ``status`` is the cluster's final status, None for a dry run."""
 
     changes: tuple[Change, ...]
     shipped: tuple[str, ...]
     status: ClusterStatus | None
     left: tuple[Change, ...] = ()
-    """Containers that are not in the specification any more and were kept."""
+    """Containers that are no longer in the specification and were kept."""
 
     @property
     def updates(self) -> tuple[Change, ...]:
@@ -696,7 +696,7 @@ def deploy(
     :func:`~rmqkit.ops.changes.order_changes`.
 
     ``text``, if given, replaces the content of the file ``spec``. ``review`` is called with the planned changes before
-    any process is changed, in a dry run, too. It returns how to go back to the previous state, for errors, or raises to
+    any process is changed, in a dry run, too. It returns rollback instructions for error messages, or raises to
     stop the deploy.
 
     Raises UsageError (errors of the doctor, refused changes), EngineError, ImageError, PortInUseError or ComposeError,
@@ -706,7 +706,9 @@ def deploy(
     for line in _warnings(diagnose(snapshot), where=str(spec)):
         on_step(line)
     hosts = fetch_inventory(site).require_all()
-    on_step(f"{len(hosts.views)} engines answer: " + ", ".join(view.engine.host for view in hosts.views))
+    on_step(
+        f"connected to {plural(len(hosts.views), 'engine')}: " + ", ".join(view.engine.host for view in hosts.views)
+    )
     image, engines = site.plan.spec.image_ref, list(site.engines.values())
     transfer = None
     images: Mapping[str, str] = {}
@@ -728,7 +730,7 @@ def deploy(
                 "the running deployment cannot be changed to this specification; nothing was changed",
                 details=reasons,
                 hint="a broker stays where it is if `on` of its group names that host, and moves with --remove; for "
-                "another number of members make a new group and let clients drain the old one",
+                "a different number of members, create a new group and let clients drain the old one",
             )
         monitor = HealthMonitor(site, pool, hosts, changes, timeout_s=options.timeout_s, on_step=on_step)
         rollback = "deploy the specification as it was before" if review is None else review(plan_rollout(monitor))
@@ -744,7 +746,7 @@ def deploy(
 
 
 def _check_nothing_started(site: Site, *, since: HostInventory) -> None:
-    """Raise ClusterError if a process has come up since a survey. The plan would stop it without any precaution."""
+    """Raise ClusterError if a process has started since the inventory. The plan would stop it without precautions."""
     running = {container.id for container in since.present if container.status == "running"}
     healthy = (
         c for c in fetch_inventory(site).require_all().present if c.status == "running" and c.health == "healthy"
@@ -785,7 +787,7 @@ def _roll_out(monitor: HealthMonitor, *, rollback: str) -> ClusterStatus:
             "fill them; no process was changed",
             details=abandoned,
             hint="`rmqkit down` on the specification, copy those stores to their new places, and deploy; without a "
-            "copy they begin with nothing. A serving group of three fills them by itself",
+            "copy the brokers start empty. A serving group of three refills its stores automatically",
         )
     order = split_for_empty_stores(planned, empty, replicas)
     for number, batch in enumerate(order):
@@ -797,7 +799,7 @@ def _roll_out(monitor: HealthMonitor, *, rollback: str) -> ClusterStatus:
             finished, rest = ("; ".join(map(str, part)) or "nothing" for part in (order[:number], order[number + 1 :]))
             error.add_note(f"Stopped in step {number + 1} of {len(order)} ({batch}). Done: {finished}. Left: {rest}.")
             if any(change.interrupts for attempted in order[: number + 1] for change in attempted.changes):
-                error.add_note(f"To go back, {rollback}: it is done one host at a time, too.")
+                error.add_note(f"To roll back, {rollback}. A rollback also changes one host at a time.")
             raise
     began = time.monotonic()
     status = monitor.wait_until_healthy()
@@ -819,7 +821,7 @@ def _apply(monitor: HealthMonitor, batch: Batch) -> None:
         if services := [c.service for c in batch.changes if c.desired is not None and c.host == engine.host]:
             site.up(engine.host, services)
 
-    # Docker restarts no container that was killed or stopped. Ctrl-C must wait until it has been replaced.
+    # Docker does not restart a container that was killed or stopped. Ctrl-C must wait until it has been replaced.
     with signals_deferred():
         for master in masters:
             monitor.on_step(f"{master.group}: kill {master.key[1]}, so that another master is elected at once")
@@ -836,7 +838,7 @@ def _apply(monitor: HealthMonitor, batch: Batch) -> None:
 
 
 def _replace_leaders(monitor: HealthMonitor, batch: Batch) -> list[Container]:
-    """Let other brokers lead instead of those that ``batch`` stops, preferably some that no later batch stops.
+    """Move leadership away from the brokers that ``batch`` stops, preferably to brokers that no later batch stops.
 
     Returns the leaders to kill instead, because a transfer of their leadership can lose messages. After a kill, another
     one is elected at once, and not only when the leader has stopped.

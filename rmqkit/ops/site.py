@@ -1,4 +1,4 @@
-"""The hosts of a deployment through their Docker engines: what should run there, what runs, and their images."""
+"""Inspect and control a deployment's hosts through their Docker engines: processes, containers and images."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.ownership import sigterm_as_exception
 from rmqkit.cluster.peers import Members, detect_replication, from_configs, from_spec
 from rmqkit.cluster.status import ClusterStatus, fetch_and_compare, fetch_status
-from rmqkit.errors import EngineError, ImageError, RequestTimeoutError, RmqkitError, UsageError
+from rmqkit.errors import EngineError, ImageError, RequestTimeoutError, RmqkitError, UsageError, plural
 from rmqkit.ops.changes import Action, Change, DesiredProcess, compare
 from rmqkit.ops.deployment import Deployment, Environment, Plan
 from rmqkit.ops.host_files import COMPOSE_NAME, ENV_NAME, deployment_files, write_folder
@@ -142,7 +142,7 @@ class RemoteBackend(Backend):
             raise EngineError(
                 f"{engine}: could not read the log of {container_id[:12]}",
                 details=last_lines(result.stderr),
-                hint="the lines above are docker's own, from that host's engine",
+                hint="the lines above come from that host's Docker engine",
             )
         return (result.stdout + result.stderr).splitlines()
 
@@ -172,7 +172,7 @@ def attach_deployment(
     deployment = plan.deployment
     if not read_only_reason and deployment.environment is not Environment.STAGING:
         read_only_reason = (
-            f"{deployment.name} is a deployment for {deployment.environment}, and therefore read-only; faults need "
+            f"{deployment.name} is a {deployment.environment} deployment, and therefore read-only; faults need "
             "`environment: staging` in its specification"
         )
     commands = [] if read_only_reason else engines_of(deployment, engines).values()
@@ -308,7 +308,7 @@ def _output(docker: DockerCommand, *arguments: str) -> str:
 
 @dataclass(frozen=True, slots=True)
 class HostInventory:
-    """What the engines of all hosts report, in the order of the specification, and the processes that should run."""
+    """The state of all hosts, in the order of the specification, and the processes that should run."""
 
     views: tuple[HostView, ...]
     desired: tuple[DesiredProcess, ...] = ()
@@ -334,7 +334,7 @@ class HostInventory:
         )
 
     def require_all(self) -> HostInventory:
-        """Return this survey if every engine answered, else raise EngineError for those that did not."""
+        """Return this inventory if every engine answered, else raise EngineError for those that did not."""
         if (error := self.error) is not None:
             raise error
         return self
@@ -489,7 +489,7 @@ def take_down(site: Site, *, volumes: bool, on_step: Callable[[str], None]) -> l
     """
     if volumes and site.plan.deployment.environment is not Environment.STAGING:
         raise UsageError(
-            f"{site.project} is a deployment for production: its volumes are not removed",
+            f"{site.project} is a production deployment: its volumes are not removed",
             hint="stop it without --volumes; to delete the volumes, run `docker volume rm` on each host",
         )
     hosts = fetch_inventory(site)
@@ -501,14 +501,15 @@ def take_down(site: Site, *, volumes: bool, on_step: Callable[[str], None]) -> l
         if host not in containers:
             return
         if not containers[host] and not volumes:
-            on_step(f"{host}: nothing of {site.project} is there")
+            on_step(f"{host}: no containers of {site.project}")
             return
         try:
             site.down(host, volumes=volumes)
         except RmqkitError as error:
             errors.append(error)
             return
-        on_step(f"{host}: {len(containers[host])} processes down, {'volumes removed' if volumes else 'stores kept'}")
+        stores = "volumes removed" if volumes else "stores kept"
+        on_step(f"{host}: {plural(len(containers[host]), 'container')} removed, {stores}")
 
     site.map_engines(stop_host)  # in parallel, because a broker takes 5 s to stop
     for further in errors[1:]:
@@ -548,8 +549,8 @@ def plan_image_transfer(image: str, engines: Sequence[DockerCommand]) -> ImageTr
         if not copies:
             version = image.rpartition(":")[2]
             raise ImageError(
-                f"image {image} is absent: {missing}, and none on {', '.join(engine.host for engine in engines)}",
-                hint=f"build it here (rmqkit build {version}), or let the hosts take it from a registry (--pull)",
+                f"image {image} was not found: {missing}, and none on {', '.join(engine.host for engine in engines)}",
+                hint=f"build it here (rmqkit build {version}), or let the hosts pull it from a registry (--pull)",
             )
         if len({copy.content for copy in copies.values()}) > 1:
             raise ImageError(
@@ -576,7 +577,7 @@ def transfer_image(transfer: ImageTransfer, *, on_step: Callable[[str], None]) -
                 details=[f"sent: {transfer.original}", f"there: {arrived}"],
                 hint="does another process use that image name there? Deploy again, or use a registry (--pull)",
             )
-        on_step(f"{target.host}: image {image} shipped from {source.host} in {time.monotonic() - began:.1f} s")
+        on_step(f"{target.host}: image {image} copied from {source.host} in {time.monotonic() - began:.1f} s")
 
 
 def _copy(image: str, source: DockerCommand, target: DockerCommand) -> None:
@@ -601,7 +602,7 @@ def _copy(image: str, source: DockerCommand, target: DockerCommand) -> None:
     if load.returncode != 0 or saving.returncode != 0:
         outputs = (("save", errors), ("load", load.stdout + load.stderr))
         raise ImageError(
-            f"{target}: image {image} could not be shipped there from {source.host}",
+            f"{target}: image {image} could not be copied from {source.host}",
             details=[f"{name}: {line}" for name, output in outputs for line in last_lines(output, most=6)],
             hint="is there room on that host (`docker system df`)? By hand: "
             f"`docker save {image} | {' '.join(target.command('load'))}`",
@@ -622,7 +623,7 @@ def pull(image: str, engines: Sequence[DockerCommand], *, on_step: Callable[[str
                 f"{engine}: could not pull image {image}",
                 details=last_lines(result.stderr),
                 hint="does that host reach the registry, and is it logged in there? Without --pull the image is "
-                "shipped from this machine",
+                "copied from this machine",
             )
         images[engine.host] = pulled
         on_step(f"{engine.host}: image {image} pulled")

@@ -134,7 +134,9 @@ def _check_is_saved_run(path: Path) -> None:
     if (path / run_folder.MANIFEST).is_file():
         return
     if inside := sorted(path.glob(f"*/{run_folder.MANIFEST}")):
-        raise UsageError(f"{path} is not a saved run, but contains some", hint=f"name one, such as {inside[0].parent}")
+        raise UsageError(
+            f"{path} is not a saved run, but contains saved runs", hint=f"name one, such as {inside[0].parent}"
+        )
     if _is_history(path / run_folder.HISTORY):
         raise UsageError(
             f"{path} has a history but no {run_folder.MANIFEST}: it is still being written, or the run was killed",
@@ -165,7 +167,7 @@ class Report:
         if self.saved.recorded == (str(self.verdict.status) if self.verdict else None):
             return ""
         recorded = self.saved.recorded or "not judged"
-        return f"it was {recorded} when the report was written: this version of rmqkit judges differently"
+        return f"the run was {recorded} when the report was written: this version of rmqkit judges differently"
 
 
 def prepare_report(directory: Path) -> Path:
@@ -209,7 +211,7 @@ def write_artifacts(
     """
     directory = check_target(directory)
     if verdict is not None and thresholds is None:
-        raise UsageError("a verdict without the thresholds that it was judged with", hint="give write_report both")
+        raise UsageError("a verdict needs the thresholds that produced it", hint="pass both to write_report")
     if thresholds is not None and verdict is None:
         verdict = _judge(history, thresholds, summary)
     saved = build_saved_run(history, summary, thresholds=thresholds, verdict=verdict, title=title, command=command)
@@ -229,7 +231,7 @@ def load_report(directory: Path) -> Report:
 
 
 def render_report(report: Report) -> None:
-    """Draw the figures and the page. Replaces those that exist."""
+    """Draw the figures and the page. Replaces existing files."""
     ensure_available()
     from rmqkit.report.page import render_files  # noqa: PLC0415 - matplotlib and jinja2 take a second
 
@@ -247,5 +249,6 @@ def write_files(directory: Path, files: Mapping[str, bytes]) -> None:
             unfinished.replace(path)
         except OSError as error:
             raise MachineError(
-                f"{path} cannot be written: {error.strerror}", hint="is the disk full, or the folder not yours?"
+                f"{path} cannot be written: {error.strerror}",
+                hint="check the free disk space and the folder's permissions",
             ) from error

@@ -26,9 +26,9 @@ SHORT_S = 60
 MAX_POINTS = 900
 """The maximum number of points in a curve. More would only make files larger than a screen can show."""
 CLOSEUPS = 3
-"""How many faults, from the first on, get a figure of their own."""
+"""The number of faults, counted from the first, that get their own figure."""
 KINDS_SHOWN = 5
-"""How many kinds of errors get a colour of their own. The others share one."""
+"""The number of error kinds that get their own colour. The other kinds share one colour."""
 
 
 def steps_between(begin_s: float, end_s: float) -> Floats:
@@ -130,7 +130,7 @@ class NumberedEvent:
     """An event with its number in the timeline and the figures. ``fault`` is the index of its fault, from 0.
 
     ``at_s`` counts from the start of the run, ``since_fault_s`` from the injection (None if there is none), and
-    ``since_step_s`` from the event before of the same fault.
+    ``since_step_s`` from the previous event of the same fault.
     """
 
     number: int

@@ -290,7 +290,7 @@ def _draw_line(axes: Axes, edges_s: Floats, values: Floats, place: int, name: st
 
 
 def _throughput(run: Analysis) -> FigureBlock:
-    figure, axes = over_time(run, "Messages a second")
+    figure, axes = over_time(run, "Messages per second")
     curves = {"acknowledged": rate_curve(run.edges_s, run.ended_s[run.acked])} if run.drivers else {}
     if len(run.received_s):
         curves["received"] = rate_curve(run.edges_s, run.received_s)
@@ -299,7 +299,7 @@ def _throughput(run: Analysis) -> FigureBlock:
     acked = [int(np.count_nonzero(part.ended & run.acked)) for part in parts]
     received = [int(np.count_nonzero(part.received)) for part in parts]
 
-    def a_second(numbers: Sequence[int]) -> list[str]:
+    def per_second(numbers: Sequence[int]) -> list[str]:
         return [
             format_rate(n / part.lasted_s if part.lasted_s else None) for n, part in zip(numbers, parts, strict=True)
         ]
@@ -308,10 +308,10 @@ def _throughput(run: Analysis) -> FigureBlock:
         ["lasted", *(format_seconds(part.lasted_s, 1) for part in parts)],
         ["sends ended", *(format_count(int(np.count_nonzero(part.ended))) for part in parts)],
         ["acknowledged", *map(format_count, acked)],
-        ["a second", *a_second(acked)],
+        ["per second", *per_second(acked)],
     ]
     if len(run.received_s):
-        lines += [["received", *map(format_count, received)], ["a second", *a_second(received)]]
+        lines += [["received", *map(format_count, received)], ["per second", *per_second(received)]]
     note = "Each send is counted when it ends."
     if len(run.edges_s) > len(next(iter(curves.values())).edges_s):
         note += " The pale band spans from the slowest to the fastest second of each step."
@@ -320,9 +320,9 @@ def _throughput(run: Analysis) -> FigureBlock:
 
 
 def _closeup(run: Analysis, number: int, begin_s: float, end_s: float) -> FigureBlock:
-    """Draw what each driver had acknowledged around one fault."""
+    """Draw each driver's acknowledgement rate around one fault."""
     fault = run.faults[number - 1]
-    figure, axes = over_time(run, "Messages acknowledged a second", begin_s=begin_s, end_s=end_s)
+    figure, axes = over_time(run, "Messages acknowledged per second", begin_s=begin_s, end_s=end_s)
     edges_s = steps_between(begin_s, end_s)
     acked_s = {name: run.ended_s[run.acked & (run.driver == place)] for place, name in enumerate(run.drivers)}
     _draw_rates(axes, {name: rate_curve(edges_s, times_s) for name, times_s in acked_s.items()})
@@ -340,7 +340,7 @@ def _closeup(run: Analysis, number: int, begin_s: float, end_s: float) -> Figure
         f"fault-{number}",
         f"Close-up of fault {number}" if len(run.faults) > 1 else "Close-up of the fault",
         f"{sanitize_text(fault.name)}, by driver.{_shading_note(run)}",
-        TextTable(["driver", "gap seen", "refused in it", "unknown"], table),
+        TextTable(["driver", "gap seen", "refused", "unknown"], table),
         figure,
     )
 
@@ -459,7 +459,7 @@ def _errors(run: Analysis) -> FigureBlock:
     kinds = run.errors[:KINDS_SHOWN]
     if others := run.errors[KINDS_SHOWN:]:
         kinds.append(("others", f"{len(others)} more reasons", np.concatenate([ended_s for *_, ended_s in others])))
-    figure, axes = over_time(run, "Sends not acknowledged, a second")
+    figure, axes = over_time(run, "Unacknowledged sends per second")
     table = []
     total: Floats | float = 0.0
     for place, (letter, (outcome, reason, ended_s)) in enumerate(zip("abcdef", kinds, strict=False)):

@@ -145,7 +145,7 @@ class Cell:
 
     @property
     def cluster(self) -> tuple[object, ...]:
-        """Cells can use the same cluster if this is equal."""
+        """A key that is equal for cells that can share a cluster."""
         return self.version, self.backend, self.mode, self.config
 
 
@@ -248,7 +248,9 @@ class Matrix:
             cells, runs = tuple(map(Cell.parse, values["cells"])), tuple(map(_parse_run, values["runs"]))
             return cls(**{**values, "cells": cells, "runs": runs, "commands": tuple(values["commands"])})
         except (KeyError, TypeError, ValueError, AttributeError) as error:
-            raise UsageError(f"{where} is damaged, or not rmqkit's: {error!r}", hint="name another folder") from error
+            raise UsageError(
+                f"{where} is damaged or was not written by rmqkit: {error!r}", hint="name another folder"
+            ) from error
 
 
 def _parse_run(data: Mapping[str, Any]) -> Run:
@@ -338,7 +340,7 @@ def throughput_table(matrix: Matrix) -> TextTable | None:
         if rates or any(run.metrics is not None for run in runs):
             spread = f"{format_rate(min(rates))}–{format_rate(max(rates))}" if len(rates) > 1 else NONE
             rows.append([name, format_rate(median(rates) if rates else None), spread, str(len(rates))])
-    return TextTable(["version", "sends a second", "range", "runs"], rows) if rows else None
+    return TextTable(["version", "sends per second", "range", "runs"], rows) if rows else None
 
 
 def tables(matrix: Matrix) -> list[TextTable]:
@@ -407,7 +409,7 @@ def figures(matrix: Matrix) -> dict[str, Figure]:
     speeds = {name: drop_none(run.sends_per_s for run in runs) for name, runs in _series(matrix).items()}
     bars = [(name, n, rates, f"{median(rates):,.0f}") for n, (name, rates) in enumerate(speeds.items()) if rates]
     if bars:
-        plots["speed"] = _bars("Sends at full speed", bars, unit="messages a second")
+        plots["speed"] = _bars("Sends at full speed", bars, unit="messages per second")
     return plots
 
 
@@ -495,7 +497,9 @@ def open_matrix(directory: Path, *, cells: tuple[Cell, ...], repeat: int, option
     try:
         matrix = Matrix.parse(json.loads(path.read_text(encoding="utf-8")), where=str(path))
     except ValueError as error:
-        raise UsageError(f"{path} is damaged, or not rmqkit's: {error}", hint="name another folder") from error
+        raise UsageError(
+            f"{path} is damaged or was not written by rmqkit: {error}", hint="name another folder"
+        ) from error
     except OSError as error:
         raise MachineError(
             f"{path} cannot be read: {error.strerror}", hint="check its owner and permissions"
@@ -528,7 +532,7 @@ def draw(matrix: Matrix, directory: Path) -> Path:
 
 
 def artifacts_folder(directory: Path, cell: Cell, number: int) -> Path:
-    """Return a path for the data of a run that does not exist yet."""
+    """Return an unused path for the data of a run."""
     words = [cell.version, cell.backend, cell.mode, *cell.config, cell.scenario, str(number)]
     name = re.sub(r"[^\w.=-]+", "_", "-".join(filter(None, words)))
     with suppress(MachineError):  # for example if the disk is full: the run then saves its data elsewhere

@@ -64,7 +64,7 @@ def key_figures(run: Analysis) -> Iterator[tuple[str, str, str]]:
         yield "p99 latency", format_milliseconds(percentiles["p99"]), others
         lasted_s = float(run.ended_s.max())
         yield (
-            "acknowledged a second",
+            "acknowledged per second",
             format_rate(acked / lasted_s if lasted_s else None),
             f"over {format_seconds(lasted_s, 1)}",
         )
@@ -123,7 +123,7 @@ def phases_table(run: Analysis) -> TextTable | None:
 
 def _microseconds(value: float | None) -> str:
     # If senders and consumers share a process, their processor time cannot be told apart.
-    return "not known: senders ran in the same process" if value is None else f"{value:.1f} µs"
+    return "unknown: senders ran in the same process" if value is None else f"{value:.1f} µs"
 
 
 def _lag(lag: Mapping[str, int]) -> str:
@@ -132,10 +132,10 @@ def _lag(lag: Mapping[str, int]) -> str:
 
 
 SENDERS: Mapping[str, tuple[str, Callable[[Any], str]]] = {
-    "body_bytes": ("bytes of a body", format_count),
+    "body_bytes": ("body size in bytes", format_count),
     "unsent": ("due but never sent", format_count),
     "backed_off_s": ("waited for flow control, all threads", format_seconds),
-    "cpu_us_per_message": ("processor time a message", _microseconds),
+    "cpu_us_per_message": ("CPU time per message", _microseconds),
 }
 CONSUMERS: Mapping[str, tuple[str, Callable[[Any], str]]] = {
     "group": ("group", str),
@@ -144,10 +144,10 @@ CONSUMERS: Mapping[str, tuple[str, Callable[[Any], str]]] = {
     "own": ("of this run, each once", format_count),
     "again": ("more than once", format_count),
     "missing": ("acknowledged and never received", format_count),
-    "received_per_s": ("received a second", format_rate),
+    "received_per_s": ("received per second", format_rate),
     "drained": ("drained", _format_value),
     "lag": ("lag left", _lag),
-    "cpu_us_per_message": ("processor time a message", _microseconds),
+    "cpu_us_per_message": ("CPU time per message", _microseconds),
 }
 """The label of each value of the summary, and how it is shown."""
 
@@ -176,8 +176,8 @@ def load_tables(summary: Mapping[str, Any]) -> Iterator[TextTable]:
                 for kind, since in (("latency", "when it was due"), ("service", "the request"))
             ]
             facts = [(label, show(produced[name])) for name, (label, show) in SENDERS.items()]
-        columns = ["driver", *(name.replace("_", " ") for name in numbers), "a second", "longest gap"]
-        caption = "As the load counted them. Refused sends include flow control, and unknown ones busy brokers"
+        columns = ["driver", *(name.replace("_", " ") for name in numbers), "per second", "longest gap"]
+        caption = "Counted by the load. Refused sends include flow control; unknown sends include busy brokers"
         yield TextTable(columns, sends, caption=caption)
         columns = ["driver", "from", "mean", "p50", "p90", "p99", "p99.9", "max"]
         yield TextTable(columns, latencies, text_columns=2, caption="Latency of acknowledged sends, to three digits")
@@ -226,7 +226,7 @@ def render_files(saved: SavedRun, verdict: Verdict | None, remark: str) -> dict[
 
 
 def templates(*, finalize: Callable[[Any], Any] | None = None) -> Environment:
-    """Return the templates of this package. Values in those for HTML are escaped."""
+    """Return the templates of this package. HTML templates escape their values."""
     return Environment(
         loader=FileSystemLoader(HERE),
         autoescape=select_autoescape(["html.jinja"]),

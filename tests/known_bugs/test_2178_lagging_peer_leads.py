@@ -13,7 +13,7 @@ Seen on store_with_dledger, built from release 4.5.1:
     n2 was killed when n0 had 4427203 bytes of log, and n1 1111061
     n1 was elected; the verdict: FAILED
     acknowledged-lost: n1 lacks 197 of 521 acknowledged messages
-    data loss: 100 of 100 messages that were looked for
+    data loss: 100 of 100 messages searched for
 """
 
 from __future__ import annotations

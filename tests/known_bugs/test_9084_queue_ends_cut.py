@@ -12,7 +12,7 @@ Seen on 5.3.2 without it; all is well with it, and on 4.9.8:
     acknowledged-lost: n0 lacks 38 of 228 acknowledged messages
     acknowledged-lost: n1 lacks 38 of 228 acknowledged messages
     acknowledged-lost: n2 lacks 38 of 228 acknowledged messages
-    not dispatched: 38 of 38 messages that were looked for
+    not dispatched: 38 of 38 messages searched for
 """
 
 from __future__ import annotations

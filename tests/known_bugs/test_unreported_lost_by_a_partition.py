@@ -9,7 +9,7 @@ broker until the controllers agree, and acknowledges nothing.
 
 Seen on 5.5.0 (5.4.0 and 5.5.1 have the same code); on 5.3.3 nothing was lost:
     n0 and n1 were cut off from n2 and the controllers, which elected n2
-    data loss: 1819 of 1819 messages that were looked for
+    data loss: 1819 of 1819 messages searched for
     verdict: FAILED
     acknowledged-lost: n0 lacks 1819 of 1954 acknowledged messages
 """

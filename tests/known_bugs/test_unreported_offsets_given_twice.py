@@ -15,7 +15,7 @@ Seen on 4.9.8 without it; all is well with it:
     a leader was killed, started again, and elected again in its term: 2 times; the last was n1
     verdict: FAILED
     acknowledged-lost: n0 lacks 9 of 445 acknowledged messages
-    not dispatched: 9 of 9 messages that were looked for
+    not dispatched: 9 of 9 messages searched for
 """
 
 from __future__ import annotations

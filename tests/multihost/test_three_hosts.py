@@ -74,7 +74,7 @@ def deployed(spec: Path, three_hosts: tuple[Host, ...]) -> Iterator[CommandResul
 def test_a_missing_image_is_reported_before_anything_starts(three_hosts: tuple[Host, ...], tmp_path: Path) -> None:
     result = rmqkit("deploy", write_spec(tmp_path / "cluster.yaml", three_hosts, image="nobody/has:this"))
     assert result.code == 4, str(result)
-    assert "image nobody/has:this is absent" in result.err
+    assert "image nobody/has:this was not found" in result.err
     assert "rmq-a, rmq-b, rmq-c" in result.err
     assert not any(host.docker("ps", "--all", "--quiet") for host in three_hosts)
 
@@ -113,7 +113,7 @@ def test_a_second_deploy_reports_no_changes(deployed: CommandResult, spec: Path,
     before = started()
     result = rmqkit("deploy", spec)
     assert result.code == 0, str(result)
-    assert f"nothing changed: all {PROCESSES} processes run as the cluster.yaml says" in result.out
+    assert f"nothing changed: all {PROCESSES} processes match the cluster.yaml" in result.out
     assert started() == before
 
 
@@ -189,6 +189,6 @@ def test_store_directories_are_created_with_the_right_owners(three_hosts: tuple[
     assert prepare_stores(engine, {str(fresh): 21101}, image=image) == []
     used.mkdir()
     (used / "somebodys").write_text("file", encoding="utf-8")
-    with pytest.raises(MachineError, match="a store directory belongs to somebody else"):
+    with pytest.raises(MachineError, match="a store directory belongs to another user"):
         prepare_stores(engine, {str(used): 21101}, image=image)
     assert used.stat().st_uid == os.getuid()

@@ -89,7 +89,7 @@ def test_an_upgrade_stops_at_the_first_failed_broker_and_explains_the_rollback(
                 result
             )
             load.wait_acknowledged(200)
-            back = re.search(r"^to go back at any time: (.+)$", result.err, re.MULTILINE)
+            back = re.search(r"^to roll back at any time: (.+)$", result.err, re.MULTILINE)
             assert back is not None, str(result)
             doc_runner.check_output(back[1])
             load.note("upgrade", "healed", f"{VERSION} to {broken}")

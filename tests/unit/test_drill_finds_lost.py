@@ -36,4 +36,4 @@ def test_every_lost_message_is_located(monkeypatch: pytest.MonkeyPatch) -> None:
     steps: list[str] = []
     assert find_lost(cast("Cluster", None), judge(made), made, on_step=steps.append) == LocationReport(())
     assert [set(ids) for ids in asked] == [{f"m{number}" for number in range(30)}]
-    assert steps == ["30 messages are missing; looking for them on every replica and in its files"]
+    assert steps == ["30 messages missing; searching every replica and its files"]

@@ -13,6 +13,7 @@ from functools import partial
 from pathlib import PurePath
 from typing import Final
 
+from rmqkit.errors import plural
 from rmqkit.ops.deployment import Environment, parse_deployment
 from rmqkit.ops.doctor import keys, machine, peers
 from rmqkit.ops.doctor.model import (
@@ -50,7 +51,7 @@ checks: Final = Checks()
 checks.error(
     "spec-invalid",
     what="a mistake in cluster.yaml",
-    why="no files can be rendered from it, and an unknown key would have no effect",
+    why="no files can be rendered from the specification, and an unknown key would have no effect",
     fix="fix the line; docs/production.md describes every key",
 )
 checks.error(
@@ -62,7 +63,7 @@ checks.error(
 checks.unchecked(
     "broker-not-read",
     what="a broker whose configuration is not in the files",
-    why="it is in the image, in a template, or in a file that was not passed",
+    why="the configuration is in the image, in a template, or in a file that was not passed",
     fix="pass every file that the container mounts; render templates first, and write the result of scripts to a file",
 )
 checks.unchecked(
@@ -74,14 +75,14 @@ checks.unchecked(
 checks.warning(
     "mounted-file-unused",
     what="a container mounts a broker.conf that the broker does not read",
-    why="mqbroker only reads the file of -c. All settings in the other one, such as brokerIP1, have no effect",
+    why="mqbroker reads only the file passed with -c. Settings in the mounted file, such as brokerIP1, have no effect",
     fix="start the broker with `mqbroker -c FILE`, where FILE is the path at which the file is mounted",
 )
 checks.error(
     "prints-and-exits",
     what="mqbroker with -p or -m",
     why="these options print the configuration. The broker then exits instead of starting (BrokerStartup)",
-    fix="remove the option, and put settings such as brokerIP1 into the file of -c",
+    fix="remove the option, and put settings such as brokerIP1 into the file passed with -c",
 )
 
 CHECKS: Final[Mapping[str, Check]] = {**checks, **peers.checks, **keys.checks, **machine.checks}
@@ -157,7 +158,7 @@ def build_snapshot(
     for services in _containers(documents, version, snapshot.notes, mount):
         snapshot.add(services)
         switched_off |= bool(services.off)
-    # A container whose file is missing may run a copy of one that is here. Then ports and stores are its own.
+    # A container whose file is missing may run a copy of one of these files, with its own ports and stores.
     contained = any(note.finding == "broker-not-read" for note in snapshot.notes)
     others = [file for file in documents if posixpath.normpath(file.path) not in mounted]
     for document in others:
@@ -168,7 +169,7 @@ def build_snapshot(
     snapshot.notes += _acl(documents, snapshot.members)
     explained = switched_off or not _WHY_NO_BROKER.isdisjoint(note.finding for note in snapshot.notes)
     if not snapshot.members and not snapshot.controllers and not explained:
-        detail = f"{len(snapshot.servers)} NameServers, no broker"
+        detail = f"{plural(len(snapshot.servers), 'NameServer')}, no broker"
         snapshot.notes.append(ParseNote("no-brokers", f"{documents[0].path}:1", detail))
     return snapshot
 

@@ -81,7 +81,7 @@ def suggest_key(key: str) -> str | None:
 
 
 def _unknown_keys(member: Member) -> list[str]:
-    """Return the unknown keys of a broker; a file that is no broker.conf may have very many."""
+    """Return the unknown keys of a broker; limited, because a file that is not a broker.conf may have many."""
     known = _OTHER_READERS | KEYS.keys()
     unknown = (key for key in member.settings if key not in known and not key.startswith("tls."))
     return list(islice(unknown, 100))
@@ -117,7 +117,7 @@ def _unknown_key(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
 @checks.warning(
     "key-of-another-release",
     what="a key that this version does not have",
-    why="it is silently ignored: the release lacks the feature, or has another name for it (mapedFileSizeCommitLog "
+    why="the key is ignored: the release lacks the feature, or has another name for it (mapedFileSizeCommitLog "
     "became mappedFileSizeCommitLog)",
     fix="use the name that this version knows, or a version that has the key",
 )
@@ -127,7 +127,7 @@ def _key_of_another_release(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
         for key in member.settings:
             if release and key in KEYS and release not in KEYS[key].releases and key != _RECHECK:
                 releases = ", ".join(KEYS[key].releases)
-                yield member.where(key), f"{key} is known by {releases}, not by {member.version}"
+                yield member.where(key), f"{key} exists in {releases}, but not in {member.version}"
 
 
 checks.warning(
@@ -148,7 +148,7 @@ checks.warning(
 @checks.warning(
     "value-unreadable",
     what="a value that RocketMQ cannot parse",
-    why="it silently keeps the default (MixAll.properties2Object): with «listenPort=30911 # mine», the port is 10911",
+    why="RocketMQ keeps the default (MixAll.properties2Object): with «listenPort=30911 # mine», the port is 10911",
     fix="write nothing after the value; a comment needs a line of its own",
 )
 def _value_unreadable(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
@@ -163,9 +163,9 @@ def _value_unreadable(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
 
 @checks.warning(
     "trailing-blank",
-    what="a text value ends with a blank",
-    why="releases before 5.3 keep the blank: «n0 » is not n0, and a path with a blank is another directory",
-    fix="remove the blank",
+    what="a text value ends with a space",
+    why="releases before 5.3 keep the space: «n0 » is not n0, and a path with a space is a different directory",
+    fix="remove the space",
 )
 def _trailing_blank(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     for member in snapshot.members:
@@ -204,9 +204,9 @@ def _delete_when(member: Member) -> bool:
 @checks.warning(
     "sync-flush-ignored",
     what="flushDiskType=SYNC_FLUSH together with DLedger",
-    why="it has no effect: DLedger always flushes every 10 ms. An acknowledged message is in the page cache of a "
+    why="the key is ignored: DLedger always flushes every 10 ms. An acknowledged message is in the page cache of a "
     "majority, not on a disk (DLedgerMmapFileStore)",
-    fix="remove it, and run the replicas on hosts with separate power supplies",
+    fix="remove the key, and run the replicas on hosts with separate power supplies",
 )
 @wrong_value("flushDiskType")
 def _sync_flush_ignored(member: Member) -> bool:
@@ -217,7 +217,7 @@ def _sync_flush_ignored(member: Member) -> bool:
     "transient-store-pool",
     what="transientStorePoolEnable=true together with DLedger and brokerRole=SLAVE",
     why="such a broker refuses every send when it is the leader (SendMessageProcessor.rejectRequest, #2457)",
-    fix="remove it",
+    fix="remove the key",
 )
 @wrong_value("transientStorePoolEnable")
 def _transient_store_pool(member: Member) -> bool:
@@ -266,9 +266,9 @@ def _waits_for_others(member: Member) -> bool:
 @checks.advice(
     "lost-at-power-failure",
     what="a broker acknowledges messages that are neither on its disk nor on another broker",
-    why="with ASYNC_FLUSH, the default, it writes to its disk every 500 ms, or every 10 s if there are few messages "
+    why="with ASYNC_FLUSH, the default, a broker flushes to disk every 500 ms, or every 10 s if there are few messages "
     "(CommitLog.FlushRealTimeService). A power failure loses all messages since then",
-    fix="if you must not lose them, set flushDiskType=SYNC_FLUSH; see docs/replication-modes.md",
+    fix="to prevent this, set flushDiskType=SYNC_FLUSH; see docs/replication-modes.md",
 )
 @wrong_value("flushDiskType")
 def _lost_at_power_failure(member: Member) -> bool:
@@ -282,7 +282,7 @@ def _lost_at_power_failure(member: Member) -> bool:
     what="storePathEpochFile is a folder of the store, not a file",
     why="the broker cannot save its epochs there. A master that was killed then keeps messages that the others lack, "
     "and cannot deliver the ones after them, but counts as in sync (tried on 5.5.0; AutoSwitchHAClient.doTruncate)",
-    fix="remove it: the default is the file epochFileCheckpoint in storePathRootDir",
+    fix="remove the key: the default is the file epochFileCheckpoint in storePathRootDir",
 )
 @wrong_value("storePathEpochFile")
 def _epoch_file_is_folder(member: Member) -> bool:
@@ -296,7 +296,7 @@ def _epoch_file_is_folder(member: Member) -> bool:
     "unclean-election",
     what="enableElectUncleanMaster=true",
     why="if no replica with all messages is left, the controllers choose one that lacks some (DefaultElectPolicy)",
-    fix="remove it: the default is false",
+    fix="remove the key: the default is false",
 )
 def _unclean_election(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     for controller in snapshot.controllers:
@@ -309,7 +309,7 @@ def _unclean_election(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     what="preferredLeaderId is set",
     why="after a failover, leadership moves back: a second outage. This transfer has known bugs (dledger #85, #106, "
     "#247, #248)",
-    fix="remove it, unless one host must lead",
+    fix="remove the key, unless one host must lead",
 )
 @wrong_value("preferredLeaderId")
 def _preferred_leader(member: Member) -> bool:
@@ -321,7 +321,7 @@ def _preferred_leader(member: Member) -> bool:
     what="forceRegister=false together with DLedger",
     why="a new leader does not register: clients use the dead one until the next full registration "
     "(BrokerController.registerBrokerAll, #3381)",
-    fix="remove it: the default is true",
+    fix="remove the key: the default is true",
 )
 @wrong_value("forceRegister")
 def _role_not_registered(member: Member) -> bool:
@@ -331,7 +331,7 @@ def _role_not_registered(member: Member) -> bool:
 
 @checks.warning(
     "queue-ends-cut",
-    what="DLedger of 5.2.0 or later without recheckReputOffsetFromCq=true",
+    what="DLedger on 5.2.0 or later without recheckReputOffsetFromCq=true",
     why="after a kill or a power failure, a sixth of the last log file is never delivered, if its messages are small "
     "(DLedgerCommitLog.dledgerRecoverAbnormally, #9084)",
     fix="set recheckReputOffsetFromCq=true",

@@ -50,7 +50,7 @@ def claimed_ports(process: Member) -> dict[int, str]:
     what="two processes on one machine use the same port",
     why="the process that starts second exits with a BindException. A broker uses listenPort, listenPort-2, "
     "listenPort+1 and its Raft port, and a controller the port in controllerDLegerPeers",
-    fix="leave 10 between listen ports, and keep the ports of Raft and of controllers away from them",
+    fix="space listen ports 10 apart, and keep Raft and controller ports away from them",
 )
 def _port_clash(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     claims: dict[tuple[str, str, int], str] = {}
@@ -63,7 +63,7 @@ def _port_clash(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
                 claim = f"{member.name} ({purpose})"
                 first = claims.setdefault((member.view, member.machine, port), claim)
                 if first != claim:
-                    yield where, f"port {port} ({purpose}) is that of {first} too"
+                    yield where, f"port {port} ({purpose}) is also used by {first}"
 
 
 @checks.unchecked(
@@ -100,7 +100,7 @@ def _port_invalid(member: Member) -> bool:
 @checks.error(
     "store-shared",
     what="two brokers on one machine use the same store",
-    why="the second one exits with «Lock failed,MQ already started» (DefaultMessageStore.start)",
+    why="the second broker exits with «Lock failed,MQ already started» (DefaultMessageStore.start)",
     fix="give each broker its own storePathRootDir (a volume)",
 )
 def _store_shared(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
@@ -129,7 +129,7 @@ def _store_default(member: Member) -> bool:
 @checks.warning(
     "store-relative",
     what="storePathRootDir is not an absolute path",
-    why="it is below the current directory, even with ~ or $HOME: started elsewhere, the broker has no messages",
+    why="the path is relative even with ~ or $HOME: a broker started in another directory has no messages",
     fix="use an absolute path, such as /srv/rocketmq/n0/store",
 )
 @wrong_value("storePathRootDir")
@@ -142,7 +142,7 @@ def _store_relative(member: Member) -> bool:
 @checks.error(
     "store-volatile",
     what="the store is in memory (/dev/shm, /run, a tmpfs)",
-    why="it is empty after a reboot, and a peer without its votes can help to elect a leader that lacks acknowledged "
+    why="a reboot empties the store, and a peer without its votes can help elect a leader that lacks acknowledged "
     "messages (MemberState.loadTerm)",
     fix="move it to a disk",
 )
@@ -222,7 +222,7 @@ def parse_int(text: str) -> int | None:
 
 
 def requested_bytes(process: Mapping[str, Setting]) -> int:
-    """Return the heap and direct memory of a process. Direct memory is like the heap if it is not set."""
+    """Return the heap and direct memory of a process. Direct memory defaults to the heap size."""
     heap = _bytes_of(process, "@heap")
     return heap + (_bytes_of(process, "@direct") or heap)
 
@@ -239,7 +239,7 @@ def _settings(snapshot: ConfigSnapshot, key: str) -> Iterator[tuple[str, Setting
 @checks.error(
     "heap-unreadable",
     what="heap or direct memory is not a valid JVM size",
-    why="the container exits with code 64, again and again; only `docker compose logs` shows the reason",
+    why="the container keeps exiting with code 64; only `docker compose logs` shows the reason",
     fix="write it as 512m or 8g",
 )
 def _heap_unreadable(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
@@ -285,7 +285,7 @@ def _heap_over_limit(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
 @checks.error(
     "heap-over-memory",
     what="the heaps of all processes are together at least as large as the host's memory",
-    why="the machine swaps, and a JVM that swaps misses heartbeats: elections without a failure",
+    why="the machine swaps, and a JVM that swaps misses heartbeats, which causes needless elections",
     fix="reduce the heaps, or put fewer brokers on the host",
 )
 def _heap_over_memory(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
@@ -329,7 +329,7 @@ def _memory_by_host(snapshot: ConfigSnapshot) -> Iterator[tuple[str, int, str, i
 @checks.warning(
     "few-open-files",
     what="the limit of open files is low",
-    why="every store file and connection needs one: at the limit, the broker refuses connections",
+    why="every store file and connection needs a descriptor: at the limit, the broker refuses connections",
     fix="set RMQ_NOFILE=655350, or for a broker without Docker, nofile in /etc/security/limits.conf",
 )
 def _few_open_files(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
@@ -345,7 +345,7 @@ def _few_open_files(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
 @checks.warning(
     "short-stop",
     what="the stop grace period is shorter than a clean stop",
-    why="a broker needs up to 14 s to stop. If Docker kills it before, the next start has to repair the store "
+    why="a broker needs up to 14 s to stop. If Docker kills it sooner, the next start has to repair the store "
     "(DefaultMessageStore.isTempFileExist)",
     fix="set RMQ_STOP_GRACE=30s",
 )
@@ -360,7 +360,7 @@ def _short_stop(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
 @checks.error(
     "timing-refused",
     what="the image refuses this timing profile",
-    why="the container exits with code 64, again and again; only `docker compose logs` shows the reason",
+    why="the container keeps exiting with code 64; only `docker compose logs` shows the reason",
     fix="use stock, fast, or an interval from 100ms to 10000ms; leave it out for a broker without DLedger",
 )
 def _timing_refused(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
@@ -443,7 +443,7 @@ def _no_restart(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
 
 checks.warning(
     "unknown-variable",
-    what="a RMQ_ variable in .env that the Compose file does not read",
+    what="an RMQ_ variable in .env that the Compose file does not read",
     why="Compose ignores it, and uses the default",
     fix="see compose/.env.example for the correct name",
 )
@@ -451,8 +451,8 @@ checks.warning(
 checks.error(
     "not-a-switch",
     what="a variable that switches a process on or off is neither 0 nor 1",
-    why="it is the number of replicas: with 2, two processes use one host's ports and store",
-    fix="write 1 on the host that it runs on, and 0 on the others",
+    why="the value is a replica count: with 2, two processes use one host's ports and store",
+    fix="set it to 1 on the host that runs the process, and to 0 on the other hosts",
 )
 
 checks.error(
@@ -586,14 +586,14 @@ def _broker_ip_not_here(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
         address = member.get("brokerIP1")
         numeric = address.replace(".", "").isdigit()
         if numeric and address not in machine.addresses and not is_loopback(address):
-            yield member.where("brokerIP1"), f"{address}; here are {', '.join(sorted(machine.addresses))}"
+            yield member.where("brokerIP1"), f"{address}; this machine has {', '.join(sorted(machine.addresses))}"
 
 
 @checks.error(
     "port-in-use",
     what="something else listens on a port that the broker needs",
     why="the broker exits with a BindException",
-    fix="find it with `ss -tlnp`, and stop it or move the broker",
+    fix="find the process with `ss -tlnp`, and stop it or move the broker",
 )
 def _port_in_use(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     for member, machine in _local_members(snapshot):
@@ -609,7 +609,7 @@ def _port_in_use(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     "ephemeral-port",
     what="a port is in the range that the kernel uses for outgoing connections",
     why="if such a connection has the port, the broker exits with a BindException. The tutorial's 40911 to 40913 are in"
-    " Linux' default range",
+    " the default range on Linux",
     fix="run sysctl -w net.ipv4.ip_local_reserved_ports=40911-40913 (and add it to /etc/sysctl.d), or use other ports",
 )
 def _ephemeral_port(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
@@ -635,7 +635,7 @@ def _store_full(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
 
 @checks.warning(
     "store-small",
-    what="less than 4 GiB are free for the store",
+    what="less than 4 GiB is free for the store",
     why="files of 1 GiB are created as sparse files: the disk fills up unexpectedly, which kills the JVM with SIGBUS",
     fix="use a separate disk; docs/scaling.md explains how much it needs",
 )
@@ -662,7 +662,7 @@ def _file_limit(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
         setting, limit = member.process.get("@nofile"), machine.engine_nofile
         requested = parse_int(setting.value) if setting else None
         if setting and requested and limit is not None and limit < requested:
-            yield setting.where, f"{requested} wanted, {limit} is the limit of the engine"
+            yield setting.where, f"{requested} requested, but the engine's limit is {limit}"
 
 
 @checks.warning(

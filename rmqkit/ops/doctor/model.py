@@ -25,7 +25,7 @@ CONTROLLER = "controllerDLeger"
 NAMESERVER = ""
 """A NameServer has no Raft group."""
 TRIMS_SINCE = (5, 3, 0)
-"""MixAll.properties2Object of 5.3.2 removes blanks around a text; 4.9.8 does not."""
+"""MixAll.properties2Object of 5.3.2 trims spaces around a text value; 4.9.8 does not."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -88,7 +88,7 @@ class Member:
     files: tuple[str, ...] = ()
 
     def get(self, key: str, default: str = "") -> str:
-        """Return a text as RocketMQ reads it: releases before 5.3 keep blanks at its end."""
+        """Return a text value as RocketMQ reads it: releases before 5.3 keep trailing spaces."""
         setting = self.settings.get(key)
         if setting is None:
             return default
@@ -100,7 +100,7 @@ class Member:
         return (4, 5, 1) if self.version == "store_with_dledger" else release(self.version or "")
 
     def flag(self, key: str) -> bool:
-        """Return a flag as Boolean.parseBoolean reads it: case is ignored, but a blank at its end makes it false."""
+        """Return a flag as Boolean.parseBoolean reads it: case is ignored, but a trailing space makes it false."""
         setting = self.settings.get(key)
         return setting is not None and setting.value.lower() == "true"
 
@@ -110,7 +110,7 @@ class Member:
         return setting.where if setting is not None else f"{self.source}:{self.line}"
 
     def found(self, key: str) -> Occurrence:
-        """Return the location of a key, and its value or that it has none."""
+        """Return the location of a key, and its value or "not set"."""
         return self.where(key), f"{key}={self.get(key)}" if key in self.settings else f"{key} is not set"
 
     def number(self, key: str, default: int) -> int:
@@ -225,7 +225,7 @@ class MachineFacts:
 
 @dataclass(frozen=True, slots=True)
 class NetworkFacts:
-    """What was found by connecting to brokers and NameServers.
+    """The results of connecting to brokers and NameServers.
 
     ``failures`` maps each address that was not reached to the reason. ``clock_offsets`` maps a broker's address to how
     far its clock is ahead of ours, at least and at most, in seconds.
@@ -237,7 +237,7 @@ class NetworkFacts:
 
 @dataclass(slots=True)
 class ConfigSnapshot:
-    """All input of the checks: brokers (``members``), NameServers, controllers, and what was seen while reading them.
+    """All input of the checks: brokers (``members``), NameServers, controllers, and notes from the parsers.
 
     ``here`` are the brokers on ``machine`` that use its network.
     """
@@ -263,7 +263,7 @@ class ConfigSnapshot:
         return [*self.members, *self.controllers]
 
     def add(self, other: ConfigSnapshot) -> None:
-        """Add the processes, hosts and notes of another one."""
+        """Add the processes, hosts and notes of another snapshot."""
         for name in ("members", "servers", "controllers", "hosts", "notes"):
             getattr(self, name).extend(getattr(other, name))
         self.staging |= other.staging
@@ -395,11 +395,11 @@ class Checks(dict[str, Check]):
         """Register a check, and return a decorator that adds a detector to it."""
         check = self[name] = Check(name, severity, what, why, fix)
 
-        def put(detector: Detector) -> Detector:
+        def add_detector(detector: Detector) -> Detector:
             check.detectors.append(detector)
             return detector
 
-        return put
+        return add_detector
 
     error = partialmethod(add, Level.ERROR)
     unchecked = partialmethod(add, Level.UNCHECKED)

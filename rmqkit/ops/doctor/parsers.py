@@ -51,7 +51,7 @@ def is_template(text: str) -> bool:
 
 
 def read_properties(text: str, source: str, *, first_line: int = 1) -> tuple[dict[str, Setting], list[ParseNote]]:
-    """Read a file as java.util.Properties.load does, which keeps blanks at the end of a value.
+    """Read a file as java.util.Properties.load does, which keeps trailing spaces in a value.
 
     Also return notes about keys that are set twice, and about backslashes. ``first_line`` is the number of the first
     line in ``source``.
@@ -105,7 +105,7 @@ class EnvFile:
 
 
 def read_env(text: str, source: str) -> EnvFile:
-    """Read a `.env` as Compose does: quotes, comments after a blank, references to earlier variables."""
+    """Read a `.env` as Compose does: quotes, comments after a space, references to earlier variables."""
     variables: dict[str, Setting] = {}
     values: dict[str, str] = {}
     notes: list[ParseNote] = []
@@ -334,7 +334,7 @@ def read_manifests(texts: Mapping[str, str], *, version: str | None = None) -> S
             )
     for source, config, key, file in files:
         if file not in reader.files and BROKER_KEYS.search(file.text):
-            # No container here mounts it, or a script copies it. How that starts the broker is unknown.
+            # No container here mounts it, or a script copies it. The command that starts the broker is unknown.
             mount = _Mount(f"/{key}", Setting("", ""), file)
             service = {"command": ["mqbroker", "-c", mount.target], "env_file": "?", "@mounts": [mount]}
             reader.source = source
@@ -439,7 +439,7 @@ _SHELLS: Final = ("sh", "bash", "ash")
 
 @dataclass(frozen=True, slots=True)
 class _Command:
-    """What a container runs: the first broker in its command, else the first other program of RocketMQ."""
+    """A container's program: the first broker in its command, else the first other program of RocketMQ."""
 
     role: str = ""
     options: Mapping[str, str] = field(default_factory=dict)
@@ -477,7 +477,7 @@ class _Command:
 
 
 def _words(command: Any) -> list[str]:
-    """Return the words of a command. Compose splits a text at blanks, and ignores what follows an unquoted ``;``."""
+    """Return the words of a command. Compose splits a string at spaces, and ignores what follows an unquoted ``;``."""
     if not isinstance(command, str):
         return [str(word) for word in _items(command)]
     return list(takewhile(lambda word: not _SEPARATOR.fullmatch(word), _split(command)))
@@ -709,7 +709,7 @@ class ServiceReader(ConfigSnapshot):
         elif "conf" in command.options:
             settings["brokerName"] = Setting("broker-a", self.place)  # the image's own broker.conf
         if unused and not conf:
-            self.file(unused.target, [unused])  # so that it is not taken for another broker's
+            self.file(unused.target, [unused])  # so that it is not mistaken for another broker's file
             self.note("mounted-file-unused", f"{base.name} mounts {unused.target}")
         process = {"@env-file": Setting("", self.place)} if service.get("env_file") else {}
         address = self.nameservers(base.name, service, command)
@@ -839,8 +839,8 @@ def _unreadable_reason(role: str, image: str, command: _Command, conf: _File | N
         return f"has a command that changes {path}"
     if conf:
         return "reads a template" if is_template(conf.text) else ""
-    of_image = path.endswith("conf/broker.conf") and _OFFICIAL.match(image) and not any(_mounted(path, mounts))
-    return f"reads {path}, which is not here" if path and not of_image else ""
+    is_stock_conf = path.endswith("conf/broker.conf") and _OFFICIAL.match(image) and not any(_mounted(path, mounts))
+    return f"reads {path}, which is not here" if path and not is_stock_conf else ""
 
 
 def _table(value: Any) -> Mapping[str, Any]:

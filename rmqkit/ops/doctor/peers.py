@@ -46,7 +46,7 @@ def _peers_missing(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     what="dLegerPeers is not id-host:port;id-host:port;…",
     why="the broker exits when it starts, with an ArrayIndexOutOfBoundsException or StringIndexOutOfBoundsException "
     "that does not name the key (MemberState)",
-    fix="write n0-10.0.0.1:40911;n1-10.0.0.2:40912;n2-10.0.0.3:40913, without blanks",
+    fix="write n0-10.0.0.1:40911;n1-10.0.0.2:40912;n2-10.0.0.3:40913, without spaces",
 )
 def _malformed_peers(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     for member in snapshot.raft_members:
@@ -57,8 +57,8 @@ def _malformed_peers(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
 @checks.error(
     "duplicate-peer",
     what="two peers in dLegerPeers have the same id or address",
-    why="of two ids only the last one counts, and of two addresses only one gets messages: a majority of votes is then "
-    "no majority of stores (MemberState.peerMap, DLedgerEntryPusher)",
+    why="only the last duplicate id counts, and only one peer per address gets messages: a majority of votes is then "
+    "not a majority of stores (MemberState.peerMap, DLedgerEntryPusher)",
     fix="give each peer its own id (n0, n1, n2), and its own address and port",
 )
 def _duplicate_peer(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
@@ -66,7 +66,7 @@ def _duplicate_peer(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
         peers = member.peers or ()
         for value, times in Counter([peer.id for peer in peers] + [peer.address for peer in peers]).items():
             if times > 1:
-                yield member.where(f"{member.raft}Peers"), f"{value} is there {times} times"
+                yield member.where(f"{member.raft}Peers"), f"{value} appears {times} times"
 
 
 @checks.error(
@@ -100,7 +100,7 @@ def _self_id_not_a_peer(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     "duplicate-self-id",
     what="two members of a group have the same dLegerSelfId",
     why="both vote and store under one id, but their peers reach only the one with its address (DLedgerServer)",
-    fix="give each member its own id, also in copied files",
+    fix="give each member its own id, especially in copied files",
 )
 def _duplicate_self_id(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     for members in snapshot.raft_groups():
@@ -151,7 +151,7 @@ def _group_names_differ(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
 @checks.warning(
     "replica-count",
     what="a group has one replica, or an even number",
-    why="two replicas tolerate no failure, as one does, and four no more than three (MemberState.isQuorum)",
+    why="two replicas tolerate no more failures than one, and four no more than three (MemberState.isQuorum)",
     fix="use three replicas, or five, on as many hosts",
 )
 def _replica_count(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
@@ -235,7 +235,7 @@ def _peer_in_another_container(snapshot: ConfigSnapshot) -> Iterator[Occurrence]
 checks.unchecked(
     "controller-not-read",
     what="a controller whose settings are not checked",
-    why="they are not in the files, or it is a JRaft controller, whose rules the doctor does not know",
+    why="its settings are not in the files, or it is a JRaft controller, whose rules the doctor does not know",
     fix="pass its file; with controllerType=DLedger, which is the default, it can be checked",
 )
 
@@ -296,7 +296,7 @@ def _wrong_addresses(addresses: Iterable[str], ports: Mapping[str, Collection[in
 @checks.error(
     "controller-at-loopback",
     what="a controller has a loopback address in controllerDLegerPeers, but a broker runs elsewhere",
-    why="brokers ask for the address of the leading controller, and connect to that one: here, to themselves "
+    why="brokers ask for the address of the leading controller, and with a loopback address they connect to themselves "
     "(ReplicasManager.updateControllerMetadata)",
     fix="use an address at which all brokers reach the controller, such as the name of its container",
 )
@@ -345,7 +345,7 @@ def _controller_one_of_several(snapshot: ConfigSnapshot) -> Iterator[Occurrence]
 
 @checks.error(
     "dashed-host",
-    what="a host in dLegerPeers contains '-', and this version cuts it there",
+    what="a host in dLegerPeers contains '-', and this version truncates the host name there",
     why="before RocketMQ 4.8.0, DLedger connects to the part between the dashes (MemberState)",
     fix="use the IP address",
 )
@@ -404,29 +404,29 @@ def _broker_ip_malformed(member: Member) -> bool:
 
 @checks.error(
     "broker-ip-unreachable",
-    what="brokerIP1 is an address that only its own machine can reach, but its group is on several",
+    what="brokerIP1 is an address that only its own machine can reach, but its group spans several hosts",
     why="messages are still replicated, so the cluster seems healthy. But clients cannot reach the broker, and the "
     "first failover loses topics and offsets, which followers copy from brokerIP1 (SlaveSynchronize)",
     fix="set brokerIP1 to the host's address in dLegerPeers",
 )
 @wrong_value("brokerIP1")
 def _broker_ip_unreachable(member: Member) -> bool:
-    return _only_reached_from_its_machine(member) is Level.ERROR
+    return _local_only_ip_level(member) is Level.ERROR
 
 
 @checks.warning(
     "broker-ip-local",
     what="brokerIP1 is an address that only this machine, or only its containers, can reach",
-    why="clients on other machines, or in other containers, connect to themselves or to nothing",
-    fix="set brokerIP1 to the address of the host's own network interface, unless all clients reach this one",
+    why="clients on other machines, or in other containers, connect to themselves or cannot connect",
+    fix="set brokerIP1 to the address of the host's own network interface, unless all clients reach the current address",
 )
 @wrong_value("brokerIP1")
 def _broker_ip_local(member: Member) -> bool:
-    return _only_reached_from_its_machine(member) is Level.WARNING
+    return _local_only_ip_level(member) is Level.WARNING
 
 
-def _only_reached_from_its_machine(member: Member) -> Level | None:
-    """Return whether other machines cannot reach brokerIP1: an error if its group is on several, else a warning."""
+def _local_only_ip_level(member: Member) -> Level | None:
+    """Return the level if other machines cannot reach brokerIP1: an error for a multi-host group, else a warning."""
     address = member.get("brokerIP1")
     # Containers of one host reach each other through docker0 and published ports.
     reached = bool(member.container or (member.own_peer and member.own_peer.host == address))
@@ -453,7 +453,7 @@ def _listen_port_not_published(snapshot: ConfigSnapshot) -> Iterator[Occurrence]
 @checks.warning(
     "broker-ip2-missing",
     what="a container's broker has replicas on other hosts, but brokerIP2 is not set",
-    why="they copy its messages from brokerIP2:listenPort+1. By default that is the container's own address. If they"
+    why="replicas copy messages from brokerIP2:listenPort+1, by default the container's address. If they"
     " cannot reach it, they stay empty (BrokerController.getHAServerAddr)",
     fix="set brokerIP2 to the same address as brokerIP1, and publish listenPort+1",
 )
@@ -495,7 +495,7 @@ def _broker_ip_of_another_peer(snapshot: ConfigSnapshot) -> Iterator[Occurrence]
 )
 @wrong_value("namesrvAddr")
 def _namesrv_missing(member: Member) -> bool:
-    # How the broker of a plain broker.conf is started is unknown.
+    # A plain broker.conf does not show the broker's command line.
     known = member.view == COMPOSE_VIEW and "@env-file" not in member.process
     return known and not member.get("namesrvAddr")
 
@@ -566,7 +566,7 @@ def _namesrv_differ(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
         everywhere = {address for member in members for address in member.nameservers}
         for member in members:
             if missing := everywhere - set(member.nameservers):
-                yield member.where("namesrvAddr"), f"not in it: {', '.join(sorted(missing))}"
+                yield member.where("namesrvAddr"), f"missing: {', '.join(sorted(missing))}"
 
 
 @checks.warning(
@@ -660,7 +660,7 @@ def _differing(members: Sequence[Member], key: str, default: str = "") -> Iterat
 @checks.warning(
     "broker-name-missing",
     what="a broker with replicas has no brokerName",
-    why="the default is the name of its host, so replicas on different hosts are no group (BrokerConfig)",
+    why="the default is the name of its host, so replicas on different hosts do not form a group (BrokerConfig)",
     fix="set brokerName to the same value for all replicas of a group",
 )
 @wrong_value("brokerName")

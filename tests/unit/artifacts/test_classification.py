@@ -61,7 +61,12 @@ def named(views: list[ReplicaView]) -> list[ReplicaView]:
         ([has(UNCOMMITTED), has(UNCOMMITTED), lacks()], MessageState.LOST_ON, ("n2",), "n0, n1 have it"),
         ([has(UNCOMMITTED, served=False)] * 3, MessageState.DATA_LOSS, (), "not committed"),
         ([has(), has(), lacks()], MessageState.LOST_ON, ("n2",), "n0, n1 have it, n2 not"),
-        ([has(), has(), lacks(leads=True)], MessageState.LOST_ON, ("n2",), "n2 leads, so consumers do not get it"),
+        (
+            [has(), has(), lacks(leads=True)],
+            MessageState.LOST_ON,
+            ("n2",),
+            "n2 is the leader, so consumers do not get it",
+        ),
         ([has(), has(), DOWN_WITHOUT], MessageState.LOST_ON, ("n2",), "n2 not"),
         ([has(), lacks(), GONE], MessageState.UNDECIDED, ("n2",), "n2 neither answered nor could be read"),
         ([lacks(), GONE, GONE], MessageState.UNDECIDED, ("n1", "n2"), "may have it"),
@@ -89,7 +94,7 @@ def named(views: list[ReplicaView]) -> list[ReplicaView]:
         ([has(), has(), lacks(trimmed=True)], MessageState.TRIMMED, ("n2",), "deleted by retention"),
         ([lacks(trimmed=True), lacks(), lacks()], MessageState.DATA_LOSS, (), "no replica's log has it"),
         ([has(), has(), has()], MessageState.PRESENT, (), "would deliver it"),
-        ([has(), has(), GONE], MessageState.PRESENT, (), "every replica that could be asked"),
+        ([has(), has(), GONE], MessageState.PRESENT, (), "every replica that could be checked"),
         ([ONLY_ASKED_HAS] * 3, MessageState.PRESENT, (), "would deliver it"),
         ([ONLY_ASKED_LACKS] * 3, MessageState.UNDECIDED, ("n0", "n1", "n2"), "may have it"),
         ([has()], MessageState.PRESENT, (), ""),
@@ -123,7 +128,7 @@ def test_the_text_explains_location_and_advice() -> None:
     queued = "in its consume queue 1 at offset 3"
     everything = f"entry 7 of term 2 at byte 900, committed, {queued}; a pull returns it; found by its key"
     assert str(places()).splitlines() == [
-        "data loss: 1 of 2 messages that were looked for",
+        "data loss: 1 of 2 messages searched for",
         (
             "  m1: data loss: only n1 still has it; n2 could not be read, and cannot make a majority: "
             "no majority of 5 replicas keeps it"
@@ -138,14 +143,14 @@ def test_the_text_explains_location_and_advice() -> None:
             "  What to do: the group continues without it, so send it again. If the files of a stopped peer still"
             " have it, copy them before that peer starts: a follower removes everything that its leader does not have"
         ),
-        "lost on: 1 of 2 messages that were looked for",
+        "lost on: 1 of 2 messages searched for",
         "  m2: lost on n2: n0, n1 have it, n2 not",
         "    result of the send: not in the history",
         f"    n0 (leads): {everything}",
         f"    n1: {everything}",
         "    n2: not in its log (entries 0 to 4 of term 2); a pull does not return it; not found by its key",
         f"  What to do: {ADVICE[MessageState.LOST_ON]}",
-        "3 more were not looked for",
+        "Not searched for: 3 more messages",
     ]
 
 
@@ -155,7 +160,7 @@ def test_messages_without_an_answer_are_counted() -> None:
         tuple(classify(f"m{n}", named(views)) for n, views in enumerate(([has()] * 3, [unasked] * 3)))
     )
     assert (report.of(MessageState.PRESENT), report.as_dict()["unanswered"]) == (("m0", "m1"), 1)
-    assert report.lines()[-1] == "For 1 no broker was asked, or none answered: only store files can show where they are"
+    assert report.lines()[-1] == "No broker was queried or answered for 1 message: rely on the store files"
     assert sum(line.endswith("; no answer (not asked)") for line in report.lines()) == 3
 
 

@@ -168,7 +168,7 @@ def test_only_the_first_ids_are_looked_up_at_the_brokers(
     assert (places.unanswered, places.left_out) == (398, 0)
     assert [place.views[0].query_error for place in places.places[1:3]] == [
         "",
-        "not asked: that is done for the first 2 messages",
+        "skipped: the limit is 2 messages",
     ]
     assert len(places.lines()) < 200
 

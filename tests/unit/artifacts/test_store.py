@@ -167,7 +167,7 @@ def test_a_partly_written_entry_ends_the_log(tmp_path: Path) -> None:
     with read_store(store.write(tmp_path / "header", spare=0)) as reading:
         assert reading.end_index == 2
         assert "only 20 bytes are there" in reading.ended
-        assert "the index goes on to entry 3" in "\n".join(reading.damage)
+        assert "the index continues to entry 3" in "\n".join(reading.damage)
         assert "its checkpoint says that it had entry 3" in "\n".join(reading.damage)
     store = build_store(4)
     del store.data[0][store.positions[3] + 60 :]
@@ -188,8 +188,8 @@ def test_an_overwritten_entry_ends_the_log(tmp_path: Path) -> None:
     with read_store(store.write(tmp_path)) as reading:
         assert reading.end_index == 1
         assert reading.is_truncated
-        assert "that are no entry" in reading.ended
-        assert "the index goes on to entry 5, the data files end with entry 1" in reading.damage
+        assert "that are not an entry" in reading.ended
+        assert "the index continues to entry 5, but the data files end with entry 1" in reading.damage
         assert "the log ends with entry 1, but its checkpoint says that it had entry 5" in reading.damage
 
 
@@ -321,7 +321,7 @@ def test_a_truncated_data_file_ends_the_log(version: str, tmp_path: Path) -> Non
         assert "that is cut off" in reading.ended
         damage = "\n".join(reading.damage)
         assert "the log ends before" in damage
-        assert "the index goes on to entry" in damage
+        assert "the index continues to entry" in damage
         assert "but its checkpoint says" in damage
         assert 0 < len(reading.find(sent(version))) < len(sent(version))
 
@@ -333,7 +333,7 @@ def test_an_index_of_another_log_is_reported(version: str, tmp_path: Path) -> No
     content = index.read_bytes()
     index.write_bytes(content[INDEX_UNIT.size :] + content[: INDEX_UNIT.size])
     with read_store(store) as reading:
-        assert "units of the index contradict the data files" in "\n".join(reading.damage)
+        assert "index units contradict the data files" in "\n".join(reading.damage)
         assert len(reading.find(sent(version))) == len(sent(version)), "the data files are what counts"
 
 

@@ -94,7 +94,7 @@ def test_every_command_that_connects_takes_a_client_configuration_and_none_takes
     [
         (["no-such-command"], "No such command 'no-such-command'"),
         (["status", "--no-such-option"], "No such option: --no-such-option"),
-        (["status", "--json", "--watch"], "--json and --watch do not go together"),
+        (["status", "--json", "--watch"], "--json and --watch cannot be used together"),
         (["kill-leader", "--project", "p"], "--project needs --namesrv"),
         (["status", "cluster.yaml", "--cluster", "r"], "with a cluster.yaml, status only takes"),
         (
@@ -113,13 +113,16 @@ def test_every_command_that_connects_takes_a_client_configuration_and_none_takes
         (["drill", "--rate", "nan"], "--rate and --threads must be positive"),
         (["drill", "--acked", "0"], "--acked must be positive"),
         (["drill", "--history", "/nonexistent/h.jsonl"], "/nonexistent is not a folder that you can write to"),
-        (["drill", "--history", __file__], "exists already"),
+        (["drill", "--history", __file__], "already exists"),
         (["drill", "--report", str(Path(__file__).parent)], "is not empty"),
         (["drill", "--max-outage", "0"], "--max-outage 0 is not between 0 and 1000000 seconds"),
         (["chaos", "--duration", "nan"], "--duration nan is not between 0 and 1000000 seconds"),
         (["chaos", "--faults", "kill,explode"], "there is no fault 'explode'"),
         (["chaos", "--faults", "partion"], "What to do: did you mean partition? faults: "),
-        (["chaos", "--schedule", "f.json", "--seed", "1"], "--seed, --duration and --faults do not go with --schedule"),
+        (
+            ["chaos", "--schedule", "f.json", "--seed", "1"],
+            "--seed, --duration and --faults cannot be used with --schedule",
+        ),
         (["chaos", "--schedule", __file__], "test_command_line.py is not JSON"),
         (["report", __file__], "A history by itself can only be judged: rmqkit check FILE"),
         (["report", str(Path(__file__).parent)], "report.json does not exist"),

@@ -52,7 +52,7 @@ def test_a_custom_image_is_not_changed_by_a_version(spec: Path) -> None:
 
 def test_a_read_only_file_is_reported_before_the_upgrade(spec: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("os.access", lambda *_: False)
-    with pytest.raises(UsageError, match="cannot be written, but it has to name the new version at the end"):
+    with pytest.raises(UsageError, match="cannot be written, but the upgrade must save the new version in it"):
         _Upgrade(spec, "4.9.8", untried=False, engines=())
 
 

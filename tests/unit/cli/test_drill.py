@@ -229,7 +229,7 @@ def test_results_that_cannot_be_written_are_kept_in_a_temporary_folder(
         assert err.count("could not be written anywhere") == 2
         return
     (page,) = re.findall("report: (.*)/index.html", err)
-    (history,) = re.findall("every operation is in (.*)", err)
+    (history,) = re.findall("history saved to (.*)", err)
     assert Path(page).is_relative_to(runs if somewhere == "runs" else temporary)
     assert main(["check", page]) == code
     assert load_history(Path(history)).send_count == 400

@@ -31,7 +31,7 @@ def test_errors_set_the_exit_code_of_the_process() -> None:
     done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
     assert (done.returncode, done.stdout) == (EXIT_USAGE, "")
     assert done.stderr == (
-        "rmqkit: --json and --watch do not go together\nWhat to do: run `rmqkit status --json` repeatedly\n"
+        "rmqkit: --json and --watch cannot be used together\nWhat to do: run `rmqkit status --json` repeatedly\n"
     )
 
 
@@ -61,7 +61,7 @@ def test_a_failed_write_to_stdout_has_its_own_exit_code() -> None:
         command = [sys.executable, "-m", "rmqkit", "check", str(LOST)]
         done = subprocess.run(command, stdout=full, stderr=subprocess.PIPE, text=True, timeout=60, check=False)
     assert done.returncode == EXIT_MACHINE
-    assert done.stderr.startswith("rmqkit: the answer cannot be written to standard output: No space left on device\n")
+    assert done.stderr.startswith("rmqkit: the result cannot be written to standard output: No space left on device\n")
 
 
 def test_matrix_without_the_extra_report_says_how_to_install_it() -> None:

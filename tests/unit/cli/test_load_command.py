@@ -77,7 +77,7 @@ def cluster() -> Iterator[LoopbackCluster]:
         (["produce", "--batch", "8", "--window", "8"], "--batch and --window cannot be combined"),
         (["produce", "--topic", "a topic"], "not a topic name: 'a topic'"),
         (["produce", "--namesrv", "127.0.0.1:1", "--cluster", "r"], "--namesrv and --cluster name two clusters"),
-        (["produce", "--history", __file__], "exists already"),
+        (["produce", "--history", __file__], "already exists"),
         (["produce", "--history", "/nonexistent/h"], "/nonexistent is not a folder that you can write to"),
         (["consume", "--group", "a group"], "not a group name: 'a group'"),
         (["consume", "--expression", "A ||"], "--expression is 'A ||'"),
@@ -134,7 +134,7 @@ def test_the_history_contains_every_operation(
     path = tmp_path / "history"
     code, _, err = run_load("produce", "--namesrv", cluster.address, "--count", "30", "--history", str(path))
     assert code == EXIT_OK, err
-    assert f"every operation is in {path}" in err
+    assert f"history saved to {path}" in err
     history = load_history(path)
     assert {send.message_id for send in history.sends()} == set(cluster.ids)
     assert history.incomplete == ""
@@ -274,8 +274,8 @@ def test_the_summary_text_explains_failures() -> None:
     )
     for words in (
         "2 acknowledged (2/s), 1 refused, 0 unknown",
-        "5 messages were due and not sent",
-        "3 of the unknown: the broker said that it is busy, and may have stored them",
+        "5 messages due but not sent",
+        "3 of the unknown sends: the broker reported busy, but may have stored them",
         "unknown: reason 0",
         "and 2 more reasons",
         "built-in: nothing acknowledged for 0.50 s at most",

@@ -187,7 +187,7 @@ def test_for_a_removed_cluster_the_recorded_locations_are_shown(
     monkeypatch.setattr(clusters, "attach_own_cluster", gone(error))
     code, out, err = run_locate("--history", str(theirs))
     assert (code, out) == (EXIT_FAILED, f"{found}\n")
-    assert "cluster rmqkit-7-gone is not running any more; this is what the run itself found out" in err
+    assert "cluster rmqkit-7-gone is no longer running; showing the locations that the run recorded" in err
     code, out, _ = run_locate(ids[1], "--history", str(theirs), "--json")
     assert (code, [each["id"] for each in json.loads(out)["places"]]) == (EXIT_FAILED, [ids[1]])
     for asked in ([ids[-1]], [ids[0], "--store", f"n0={tmp_path}"], [ids[0], "--cluster", "rmqkit-8-other"]):

@@ -131,7 +131,7 @@ def test_an_interrupted_matrix_is_continued(runs: Runs, run_matrix: Callable[...
     runs.ends[("4.9.8", "kill")] = KeyboardInterrupt()
     code, _, err = run_matrix(*TWO)
     assert (code, runs.up) == (EXIT_INTERRUPTED, 0)
-    assert "2 runs are in matrix; the same command continues" in err
+    assert "matrix has 2 runs; repeat the command to resume" in err
     artifacts = {path.name for path in Path("matrix/artifacts").iterdir() if path.is_dir()}
     assert artifacts == {"4.5.1-docker-dledger-leader-kill-1", "4.5.1-docker-dledger-partition-1"}
     assert "not run" in Path("matrix/README.md").read_text(encoding="utf-8")
@@ -196,7 +196,7 @@ def test_unsupported_combinations_are_skipped_with_a_message(
     ("argv", "words"),
     [
         (["--scenario", "explode"], "no scenario 'explode'"),
-        (["--versions", ","], "--versions names nothing"),
+        (["--versions", ","], "--versions is empty"),
         (["--backend", "cloud"], "no backend 'cloud'"),
         (["--mode", "controler"], "controler"),
         (["--config", "minInSyncReplicas"], "has no value"),

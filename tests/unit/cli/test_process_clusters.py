@@ -133,7 +133,7 @@ def test_a_machine_without_docker_gets_no_hint_to_start_it(
     for words in (["status"], ["logs"], ["down"], ["kill-leader"]):
         code, _, err = run_rmqkit(*words)
         assert code == EXIT_USAGE
-        assert "no cluster of rmqkit is running" in err
+        assert "no rmqkit cluster is running" in err
         assert "start one with `rmqkit up`" in err
     assert run_rmqkit("down", "--stale")[0] == EXIT_OK
     monkeypatch.setenv("RMQKIT_BACKEND", "docker")

@@ -9,6 +9,7 @@ import pytest
 from deploy_cases import HOSTS, IMAGE, PEERS, broker, nameserver, running
 
 from rmqkit.cluster.backends.docker_command import Container
+from rmqkit.errors import plural
 from rmqkit.ops.changes import (
     Action,
     Batch,
@@ -52,7 +53,7 @@ def test_a_changed_setting_only_recreates_its_brokers() -> None:
     ("before", "after", "said"),
     [
         ({"RMQ_CONF_x": "1"}, {"RMQ_CONF_x": "2"}, "x: 1 → 2"),
-        ({"RMQ_CONF_x": "1"}, {}, "x is not set any more"),
+        ({"RMQ_CONF_x": "1"}, {}, "x is no longer set"),
         ({"RMQ_HEAP": "1g"}, {"RMQ_HEAP": "2g"}, "RMQ_HEAP: 1g → 2g"),
         ({"RMQ_CONF_secretKey": "old"}, {"RMQ_CONF_secretKey": "new"}, "secretKey changed"),
         ({"RMQ_JAVA_OPTS": ""}, {"RMQ_JAVA_OPTS": "-Dtls.server.keyPassword=new"}, "RMQ_JAVA_OPTS changed"),
@@ -85,7 +86,7 @@ def test_a_broker_only_moves_to_another_host_on_request() -> None:
     changes = compared(wanted, [running(each) for each in ALL])
     (change,) = [change for change in changes if change.action is not Action.KEEP]
     assert (change.action, change.host, change.before.host if change.before else "") == (Action.MOVE, "d", "c")
-    assert refusals(changes, remove=False) == ["raftnode00-n2 runs on c and is to run on d (--remove)"]
+    assert refusals(changes, remove=False) == ["raftnode00-n2 runs on c but should run on d (use --remove)"]
     assert refusals(changes, remove=True) == []
 
 
@@ -143,7 +144,7 @@ def test_a_broker_in_controller_mode_stays_on_its_host() -> None:
     wanted = [broker(host, f"n{n}", **settings) for n, host in enumerate(("a", "b", "d"))]
     there = [running(broker(host, f"n{n}", **settings)) for n, host in enumerate(HOSTS)]
     (told,) = refusals(compared(wanted, there), remove=True)
-    assert told.startswith("raftnode00-n2 would leave c, and the controllers would go on listing it there")
+    assert told.startswith("raftnode00-n2 would leave c, and the controllers would still list it there")
 
 
 def test_a_new_address_of_a_member_is_accepted() -> None:
@@ -370,7 +371,7 @@ def test_an_unhealthy_or_too_small_group_is_not_upgraded() -> None:
     assert objections(made) == ["RaftNode00 has no working leader: an upgrade cannot keep it available"]
     for replicas in (1, 2):
         assert objections(plan(processes("4.8.0")), replicas=replicas) == [
-            f"RaftNode00 has {replicas} replicas: without one of them it has no quorum"
+            f"RaftNode00 has {plural(replicas, 'replica')}: stopping one would lose the quorum"
         ]
     assert objections(plan(processes("4.8.0")), replicas=5) == []
 
@@ -388,7 +389,8 @@ def test_batch_replication_is_refused_between_incompatible_versions() -> None:
     batches = {"RMQ_CONF_enableBatchPush": "true"}
     made = plan(processes("4.5.1", **batches), wanted=processes("4.9.8", **batches))
     assert objections(made) == [
-        "brokers of 4.5.1 take no batches: unset enableBatchPush first (raftnode00-n0, raftnode00-n2, raftnode00-n1)"
+        "brokers of 4.5.1 do not accept batches: unset enableBatchPush first "
+        "(raftnode00-n0, raftnode00-n2, raftnode00-n1)"
     ]
     made = plan(processes("4.8.0", **batches), wanted=processes("4.9.8", **batches))
     assert objections(made) == []

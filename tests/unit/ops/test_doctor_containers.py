@@ -272,7 +272,7 @@ def test_controllers_are_a_raft_group_like_brokers(change: tuple[str, str], find
         ),
         (
             {".env": "", "controller.conf": CONTROLLER.format(own="n0"), "broker.conf": f"{CONF}listenPort=9880\n"},
-            r"port 9878 \(the Raft port\) is that of \S*broker.conf \(listenPort-2\) too",
+            r"port 9878 \(the Raft port\) is also used by \S*broker.conf \(listenPort-2\)",
         ),
     ],
 )

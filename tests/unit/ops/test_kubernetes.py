@@ -222,8 +222,16 @@ def test_rendering_is_reproducible_and_a_new_group_changes_no_other() -> None:
     ("text", "said", "fix"),
     [
         (ONE_GROUP + ACL, "without a signature", "network: host"),
-        (ONE_GROUP.replace("name: orders", "name: my_orders"), "'my_orders' cannot be a namespace", "'-'"),
-        (f"name: o\n{HOSTS}groups: [{{name: 7up}}]\n", "'7up' cannot name services", "begin with a letter"),
+        (
+            ONE_GROUP.replace("name: orders", "name: my_orders"),
+            "'my_orders' is not a valid Kubernetes namespace",
+            "'-'",
+        ),
+        (
+            f"name: o\n{HOSTS}groups: [{{name: 7up}}]\n",
+            "'7up' is not a valid Kubernetes service name",
+            "begin with a letter",
+        ),
         (f"name: o\n{HOSTS}groups: [{{name: a-b}}, {{name: ab}}]\n", "ab occurs more than once", "different value"),
         (
             ONE_GROUP.replace("4.9.8", "5.5.0") + "mode: controller\n",
@@ -244,7 +252,7 @@ def test_unsupported_settings_are_refused_with_the_reason(text: str, said: str, 
     ("section", "said"),
     [
         ("{network: both}", "network='both'"),
-        ("{store_size: 1g}", "less than the files that an empty broker makes"),
+        ("{store_size: 1g}", "too small for the files that an empty broker creates"),
         ("{storage_class: A B}", "storage_class='A B'"),
         ("{storageclass: fast}", "unknown key"),
     ],

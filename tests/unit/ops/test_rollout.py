@@ -155,7 +155,7 @@ def test_a_failed_step_stops_the_rollout_and_says_how_to_go_back(
     assert started == ["raftnode00-n0", "raftnode00-n2"], "the third step was begun"
     assert raised.value.__notes__ == [
         "Stopped in step 2 of 3 (raftnode00-n2 on c). Done: raftnode00-n0 on a. Left: raftnode00-n1 on b.",
-        f"To go back, {BACK}: it is done one host at a time, too.",
+        f"To roll back, {BACK}. A rollback also changes one host at a time.",
     ]
 
 

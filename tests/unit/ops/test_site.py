@@ -156,13 +156,13 @@ def test_the_same_image_with_another_id_is_not_copied(docker: Docker) -> None:
     docker("""case $all in save*) echo bytes;; *load) cat > /dev/null;; *inspect*) echo id9 layers;; esac""")
     said: list[str] = []
     site.transfer_image(plan, on_step=said.append)
-    assert "c: image i:1 shipped from this machine" in said[0]
+    assert "c: image i:1 copied from this machine" in said[0]
     assert site.pull("i:1", ENGINES, on_step=said.append) == {"a": "id9", "b": "id9", "c": "id9"}
 
 
 def test_missing_and_different_images_are_reported_by_host(docker: Docker) -> None:
     docker(ids())
-    with pytest.raises(ImageError, match=r"image i:1 is absent: .* and none on a, b, c"):
+    with pytest.raises(ImageError, match=r"image i:1 was not found: .* and none on a, b, c"):
         site.plan_image_transfer("i:1", ENGINES)
     docker(ids(a="id1", b="id2"))
     with pytest.raises(ImageError) as caught:
@@ -176,7 +176,7 @@ def test_a_failed_image_copy_names_the_host(docker: Docker) -> None:
     with pytest.raises(ImageError) as caught:
         site.transfer_image(plan, on_step=lambda _text: None)
     text = str(caught.value)
-    assert text.startswith("rmq-b (b): image i:1 could not be shipped there from this machine")
+    assert text.startswith("rmq-b (b): image i:1 could not be copied from this machine")
     assert "load: no space left on device" in text
 
 
@@ -410,7 +410,7 @@ def test_no_docker_engine_of_a_production_cluster_is_used(
     with attach_deployment(plan("production")):
         pass
     assert (asked, attach_arguments["backend"], attach_arguments["project"]) == ([], None, "")
-    assert "orders is a deployment for production, and therefore read-only" in attach_arguments["read_only_reason"]
+    assert "orders is a production deployment, and therefore read-only" in attach_arguments["read_only_reason"]
     assert "`environment: staging`" in attach_arguments["read_only_reason"]
     with attach_deployment(plan(), read_only_reason="not today"):
         pass

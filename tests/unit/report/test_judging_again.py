@@ -200,7 +200,7 @@ def killed_while_it_was_written(folder: Path) -> None:
 BAD: list[tuple[Callable[[Path], None], str]] = [
     (cut_in_mid_line, "was cut short after line"),
     (older_history, "format 2, and this version reads format 5"),
-    (other_manifest, "is of format 7; this version reads format 1"),
+    (other_manifest, "uses format 7; this version reads format 1"),
     (garbage, "is damaged or was not written by rmqkit"),
     (empty_manifest, "is damaged or was not written by rmqkit"),
     (no_history, "history does not exist"),
@@ -244,7 +244,7 @@ def test_the_history_of_a_killed_run_is_inconclusive(folder: Path, tmp_path: Pat
 def test_additional_files_cannot_replace_the_report(tmp_path: Path, name: str) -> None:
     (tmp_path / "beside" / name).parent.mkdir(parents=True)
     (tmp_path / "beside" / name).write_text("mine")
-    with pytest.raises(UsageError, match="has the name of a part of the report"):
+    with pytest.raises(UsageError, match="has a name that is reserved for the report"):
         write_artifacts(tmp_path / "run", history=small(), summary=SUMMARY, beside=tmp_path / "beside")
     assert not (tmp_path / "run").exists()
 
@@ -259,9 +259,7 @@ def test_broker_messages_are_escaped_in_markdown(folder: Path) -> None:
     assert text.startswith(
         "## INCONCLUSIVE: T\n\n| | |\n|---|---|\n| sends | 300: 240 acknowledged, 59 refused, 1 unknown |"
     )
-    assert (
-        "### What the verdict lacks\n\n- only 3 replicas were read back; 9 needed\n  - read back every replica" in text
-    )
+    assert "### Missing evidence\n\n- only 3 replicas were read back; 9 needed\n  - read back every replica" in text
     assert "- &lt;b&gt;\\|\\`x\\` \\# no heading\n" in text
     assert "| cluster | 4.9.8 \\| \\[x](y) |" in text
     assert "| command | 'a b' |" in text

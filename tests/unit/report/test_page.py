@@ -160,7 +160,7 @@ def test_the_page_of_a_drill_has_all_figures(drill: dict[str, str]) -> None:
 def test_the_page_of_a_load_compares_drivers(load: dict[str, str]) -> None:
     found = Parsed(load["index.html"])
     assert {"outages", "lag", "load"} <= {attributes["id"] for attributes in found.all("section")}
-    for words in ("built-in", "java", "native", "test_consumer_group", "measured, not judged", "As the load counted"):
+    for words in ("built-in", "java", "native", "test_consumer_group", "measured, not judged", "Counted by the load"):
         assert words in found.text
 
 
@@ -210,7 +210,7 @@ def test_a_load_without_a_verdict_has_a_page() -> None:
     assert "cpu_us_per_message" in unknown
     consumed = LOAD["consumed"] | dict.fromkeys(unknown)
     page = rendered(big(300, lasted_s=6), {**LOAD, "consumed": consumed}, judged=False)["index.html"]
-    assert "processor time a message not known: senders ran in the same process" in Parsed(page).text
+    assert "CPU time per message unknown: senders ran in the same process" in Parsed(page).text
 
 
 def test_an_empty_run_has_no_figures() -> None:

@@ -142,7 +142,7 @@ def test_concurrent_writers_do_not_mix(tmp_path: Path, monkeypatch: pytest.Monke
     monkeypatch.setattr(writing, "prepare_report", lambda directory: directory)
     monkeypatch.setattr(writing, "check_target", lambda directory: directory)
     (tmp_path / "report.json.unfinished").touch()
-    with pytest.raises(UsageError, match="another run is written there"):
+    with pytest.raises(UsageError, match="another run is writing there"):
         write(tmp_path)
     assert contents(tmp_path) == {"report.json.unfinished": b""}
 
@@ -233,7 +233,7 @@ def test_an_invalid_target_is_refused_before_the_run(tmp_path: Path, monkeypatch
     [
         ({}, "format None"),
         ({"format": 2, "command": "drill"}, "format 2"),
-        ({"format": 1}, "names no command"),
+        ({"format": 1}, "has no command"),
         ({"format": 1, "command": "x", "odd": object()}, "JSON"),
         ({"format": 1, "command": "x", "odd": float("nan")}, "JSON"),
         ([], "not a JSON object"),

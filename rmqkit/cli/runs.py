@@ -205,7 +205,7 @@ def _draw_schedule(source: _FaultSource, cluster: Cluster, group: str, *, rate: 
     if DiskFull in supported and (message_count := rate * source.seconds) > MESSAGES_KEPT:
         supported.remove(DiskFull)
         left_out.append(
-            f"{DiskFull.kind} is left out: brokers delete old messages when a disk is full, and are guaranteed to keep only "
+            f"{DiskFull.kind} is left out: brokers delete old messages when a disk is full, and may keep only "
             f"the last {MESSAGES_KEPT} of about {message_count:.0f}; use a shorter --duration or a lower --rate"
         )
     members = cluster.members

@@ -418,7 +418,7 @@ def _broker_ip_unreachable(member: Member) -> bool:
     "broker-ip-local",
     what="brokerIP1 is an address that only this machine, or only its containers, can reach",
     why="clients on other machines, or in other containers, connect to themselves or cannot connect",
-    fix="set brokerIP1 to the address of the host's own network interface, unless all clients reach the current address",
+    fix="set brokerIP1 to the address of the host's own network interface, unless all clients reach this address",
 )
 @wrong_value("brokerIP1")
 def _broker_ip_local(member: Member) -> bool:

@@ -99,7 +99,7 @@ def test_unread_replicas_may_have_the_message(silent_cluster: Cluster, tmp_path:
     unread = [view.read_error for view in places.places[0].views]
     assert unread[0] == ""
     assert "only known by its NameServer" in unread[1]
-    assert "holds no log" in unread[2]
+    assert "contains no log" in unread[2]
 
 
 def test_received_messages_are_searched_at_their_offset(

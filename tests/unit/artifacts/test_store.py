@@ -137,7 +137,7 @@ def test_a_log_without_dledger_contains_only_messages(tmp_path: Path) -> None:
 
 
 def test_other_folders_are_refused(tmp_path: Path) -> None:
-    with pytest.raises(StoreError, match="holds no log"):
+    with pytest.raises(StoreError, match="contains no log"):
         read_store(tmp_path / "nowhere")
     for name in ("dledger-n0", "dledger-n1"):
         (tmp_path / name).mkdir()

@@ -129,7 +129,7 @@ def test_the_result_lists_every_fault_and_its_effect(chaos: Chaos, run_chaos: Ca
     assert len(re.findall("^nameserver-kill +n1 ", out, re.MULTILINE)) == steps
     for line in ("fault injected", "n1: fault undone", "n1 is back, and every replica has caught up"):
         assert out.count(line) == steps
-    assert "messages read back from 1 replicas" in out
+    assert "messages read back from 1 replica" in out
 
 
 def test_the_json_result_contains_a_reusable_schedule(

@@ -173,7 +173,7 @@ def test_a_run_that_fails_in_another_way_does_not_count(
     fake.does = does
     assert cli.main(["shrink", saved_run(tmp_path / "red", LOST), "--repeat", "1"]) == EXIT_INCONCLUSIVE
     out, err = capsys.readouterr()
-    assert out.startswith("acknowledged-lost in 0 of 1 runs with 15 of 15 faults:\n")
+    assert out.startswith("acknowledged-lost in 0 of 1 run with 15 of 15 faults:\n")
     assert "run 1, 7 of 15 faults: another result, INCONCLUSIVE: " in err
     assert "run 3, 15 of 15 faults: no verdict: no leader" in err
 
@@ -198,7 +198,7 @@ def test_the_best_result_so_far_is_printed_if_it_ends_early(
         return
     assert code == (EXIT_INTERRUPTED if ended_by == "Ctrl-C" else EXIT_OK)
     smallest = min((steps for steps in fake.done if has(steps, 7)), key=len)
-    assert out.startswith(f"acknowledged-lost in 1 of 1 runs with {len(smallest)} of 15 faults:\n")
+    assert out.startswith(f"acknowledged-lost in 1 of 1 run with {len(smallest)} of 15 faults:\n")
     assert f"not finished; to continue: rmqkit shrink {kept(1 + fake.done.index(smallest))} --repeat 4" in out
     assert "Traceback" not in err
 

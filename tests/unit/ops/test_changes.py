@@ -389,8 +389,10 @@ def test_batch_replication_is_refused_between_incompatible_versions() -> None:
     batches = {"RMQ_CONF_enableBatchPush": "true"}
     made = plan(processes("4.5.1", **batches), wanted=processes("4.9.8", **batches))
     assert objections(made) == [
-        "brokers of 4.5.1 do not accept batches: unset enableBatchPush first "
-        "(raftnode00-n0, raftnode00-n2, raftnode00-n1)"
+        (
+            "brokers of 4.5.1 do not accept batches: unset enableBatchPush first "
+            "(raftnode00-n0, raftnode00-n2, raftnode00-n1)"
+        )
     ]
     made = plan(processes("4.8.0", **batches), wanted=processes("4.9.8", **batches))
     assert objections(made) == []

@@ -52,24 +52,24 @@
 #
 #   Addresses and ports
 #     RMQ_NAMESRV0_HOST             127.0.0.1          where brokers reach this NameServer
-#     RMQ_NAMESRV0_PORT             9876               port that it listens on
+#     RMQ_NAMESRV0_PORT             9876               listen port of the NameServer
 #     RMQ_NAMESRV1_PORT             9876
 #     RMQ_NAMESRV2_PORT             9876
 #     RMQ_NAMESRV_ADDR              127.0.0.1:9876     all NameServers: 10.0.0.1:9876;10.0.0.2:9876;10.0.0.3:9876
 #     RMQ_NAMESRV0_CONTROLLER_PORT  9877               port of the NameServer's controller
 #     RMQ_CONTROLLER_ADDR           127.0.0.1:9877     all controllers: 10.0.0.1:9877;10.0.0.2:9877;10.0.0.3:9877
 #     RMQ_CONTROLLER_PEERS          n0-127.0.0.1:9877  the same with their ids: n0-10.0.0.1:9877;n1-10.0.0.2:9877;n2-10.0.0.3:9877
-#     RMQ_N0_PORT                   30911              port for clients; the one 2 below is taken too: keep them 10 apart
+#     RMQ_N0_PORT                   30911              client port; this port minus 2 is used too: keep brokers 10 apart
 #     RMQ_N1_PORT                   30921
 #     RMQ_N2_PORT                   30931
-#     RMQ_N0_HOST                   127.0.0.1          where clients and other brokers reach it (brokerIP1)
+#     RMQ_N0_HOST                   127.0.0.1          address for clients and other brokers (brokerIP1)
 #     RMQ_N1_HOST                   127.0.0.1
 #     RMQ_N2_HOST                   127.0.0.1
 #
 #   Names and users
 #     RMQ_CLUSTER_NAME       RaftCluster  name of the cluster
 #     RMQ_GROUP              RaftNode00   name of the group, which RocketMQ calls broker name
-#     RMQ_NAMESRV0_UID       21001        user that it runs as: never 0, and no two alike
+#     RMQ_NAMESRV0_UID       21001        user id of the process: not 0, and unique
 #     RMQ_NAMESRV1_UID       21002
 #     RMQ_NAMESRV2_UID       21003
 #     RMQ_N0_UID             21101
@@ -113,7 +113,7 @@
 
 name: rocketmq-controller
 
-# What every process has.
+# Settings shared by all processes.
 x-process: &process
   image: "${RMQ_IMAGE:-rmqkit/rocketmq:${RMQ_VERSION:-5.5.0}}"
   # Nothing here needs a privilege, and nothing runs as root.
@@ -121,17 +121,17 @@ x-process: &process
     - ALL
   security_opt:
     - "no-new-privileges:true"
-  # The image is built here, never looked for under this name in a registry.
+  # The image is built here, never pulled from a registry under this name.
   pull_policy: ${RMQ_PULL_POLICY:-never}
   # Clients, peers and followers must all reach a broker under the one address that it advertises.
   network_mode: host
   # A process that dies is back within seconds, often as the leader again. For a failover drill set
   # RMQ_RESTART=no, or the killed leader returns before another is elected.
   restart: ${RMQ_RESTART:-unless-stopped}
-  # A clean stop takes about 5 s, on 5.3.2 about 14 s. A broker that is killed in it checks its last files at the
+  # A clean stop takes about 5 s, on 5.3.2 about 14 s. A broker killed while stopping checks its last files at the
   # next start.
   stop_grace_period: ${RMQ_STOP_GRACE:-30s}
-  # Each store file and each connection takes one. Above the engine's own limit nothing would start.
+  # Each store file and connection needs a descriptor. Nothing starts above the engine's own limit.
   ulimits:
     nofile:
       soft: ${RMQ_NOFILE:-16384}
@@ -152,12 +152,12 @@ x-process: &process
       max-size: ${RMQ_LOG_MAX_SIZE:-50m}
       max-file: ${RMQ_LOG_MAX_FILES:-5}
 
-# What every NameServer has. RMQ_CONF_<key>=<value> becomes a line of namesrv.conf.
+# Shared by all NameServers. RMQ_CONF_<key>=<value> becomes a line of namesrv.conf.
 x-nameserver-environment: &nameserver-environment
   RMQ_HEAP: ${RMQ_NAMESRV_HEAP:-256m}
   RMQ_JAVA_OPTS: ${RMQ_NAMESRV_JAVA_OPTS:-}
 
-# What every broker of the group has. RMQ_CONF_<key>=<value> becomes a line of broker.conf; any key of
+# Shared by all brokers of the group. RMQ_CONF_<key>=<value> becomes a line of broker.conf; any key of
 # RocketMQ can be added in a second file, given with another `-f`.
 x-broker-environment: &broker-environment
   RMQ_HEAP: ${RMQ_BROKER_HEAP:-512m}
@@ -165,7 +165,7 @@ x-broker-environment: &broker-environment
   RMQ_JAVA_OPTS: ${RMQ_BROKER_JAVA_OPTS:-}
   RMQ_CONF_brokerClusterName: ${RMQ_CLUSTER_NAME:-RaftCluster}
   RMQ_CONF_brokerName: ${RMQ_GROUP:-RaftNode00}
-  # Every NameServer, ';' between them: a broker registers with each.
+  # All NameServers, separated by ';'. A broker registers with each one.
   RMQ_CONF_namesrvAddr: "${RMQ_NAMESRV_ADDR:-${RMQ_NAMESRV0_HOST:-127.0.0.1}:${RMQ_NAMESRV0_PORT:-9876}}"
   RMQ_CONF_storePathRootDir: /var/lib/rocketmq/store
   RMQ_CONF_storePathCommitLog: /var/lib/rocketmq/store/commitlog

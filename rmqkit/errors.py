@@ -102,7 +102,7 @@ class PortInUseError(MachineError):
 
 
 class DriverMissingError(MachineError):
-    """A driver's client (package, library or image) is not installed; ``details`` say where it was looked for."""
+    """A driver's client (package, library or image) is not installed; ``details`` list the places searched."""
 
 
 class DriverError(RmqkitError):

@@ -1,4 +1,4 @@
-"""What the kit must find or release: files of the package, temporary files, and objects with a ``close`` method."""
+"""Package data, temporary files, and a base class for objects with a ``close`` method."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ class Closing(ABC):
 
     @abstractmethod
     def close(self) -> None:
-        """Release what this object uses."""
+        """Release this object's resources."""
 
 
 _PACKAGE = Path(__file__).resolve().parent
@@ -56,9 +56,9 @@ def _folder(name: str) -> Path:
         if candidate.is_dir():
             return candidate
     raise MachineError(
-        f"the folder {name!r} of rmqkit is missing",
+        f"rmqkit's folder {name!r} is missing",
         details=[f"looked at {candidate}" for candidate in candidates],
-        hint="install rmqkit again: its wheel carries this folder; in a checkout it lies at the top level",
+        hint="reinstall rmqkit; this folder ships in the wheel, and is at the top level of a checkout",
     )
 
 
@@ -72,19 +72,19 @@ def this_process() -> str:
 
 
 def start_time(pid: int) -> str:
-    """Return the start time of ``pid``; empty if it does not run.
+    """Return the start time of ``pid``; empty if the process is not running.
 
     On Linux, the unit is clock ticks since boot (field 22 of /proc/PID/stat).
     """
     if sys.platform != "linux":
-        asked = subprocess.run(
+        result = subprocess.run(
             ["ps", "-o", "lstart=", "-p", str(pid)],
             env={**os.environ, "LC_ALL": "C", "TZ": "UTC"},
             capture_output=True,
             text=True,
             check=False,
         )
-        return re.sub(r"\W", "", asked.stdout)
+        return re.sub(r"\W", "", result.stdout)
     try:
         text = Path(f"/proc/{pid}/stat").read_text(encoding="utf-8", errors="replace")
     except OSError:
@@ -94,7 +94,7 @@ def start_time(pid: int) -> str:
 
 
 def pid_namespace() -> str:
-    """Return the number of the namespace in which this process has its id. Each container usually has its own."""
+    """Return the number of this process's PID namespace. Each container usually has its own."""
     try:
         return str(Path("/proc/self/ns/pid").readlink()).strip("pid:[]")
     except OSError:
@@ -109,16 +109,16 @@ def temp_prefix() -> str:
 def remove_stale_files() -> None:
     """Remove the temporary files of owners that no longer run.
 
-    Containers may share the folder. Whether a process of another one runs is not known here, so its files stay.
+    Containers may share the folder. Processes in other containers cannot be checked, so their files are kept.
     """
-    for left in Path(tempfile.gettempdir()).glob(f"{TEMP_PREFIX}*"):
-        number, _, rest = left.name.removeprefix(TEMP_PREFIX).partition("-")[0].partition("@")
+    for path in Path(tempfile.gettempdir()).glob(f"{TEMP_PREFIX}*"):
+        number, _, rest = path.name.removeprefix(TEMP_PREFIX).partition("-")[0].partition("@")
         started, _, namespace = rest.partition("@")
         if number.isdigit() and namespace == pid_namespace() and start_time(int(number)) != started:
-            shutil.rmtree(left, ignore_errors=True)
+            shutil.rmtree(path, ignore_errors=True)
             # A build log is a file, not a folder. Another user's file cannot be removed.
             with suppress(OSError):
-                left.unlink()
+                path.unlink()
 
 
 def kept_log(log: Path) -> Path:

@@ -31,7 +31,7 @@ def check_platform() -> None:
     """Raise MachineError on Windows."""
     if sys.platform == "win32":
         raise MachineError(
-            "rmqkit does not run on Windows itself",
+            "rmqkit does not run natively on Windows",
             hint="run it in WSL 2, and turn on Docker Desktop's WSL integration for that distribution",
         )
 
@@ -49,7 +49,7 @@ class Settings:
     ``artifacts``: the folder for artifacts of failed tests; "off" disables them.
     ``backend``: docker, process (plain Java processes) or auto.
     ``java``: the only Java to use for plain processes and their builds.
-    ``cache``: the folder for the distributions and runs of plain processes.
+    ``cache``: the folder for the distributions and clusters of the process backend.
     ``build``: whether to build a version that a cluster needs and that is not built yet: missing or never.
     ``client_config``: a file with credentials and TLS settings (read by ``rmqkit.client.access``). It replaces
     ``access_key``, ``secret_key``, ``security_token`` and ``tls…``. Any ``tls_…`` setting turns TLS on.
@@ -119,7 +119,7 @@ _TLS = ("tls", "tls_ca", "tls_cert", "tls_key", "tls_key_password", "tls_verify"
 
 
 def _check_access(values: dict[str, tuple[str, object]], *, by_option: bool) -> None:
-    """Let a client configuration file replace the single settings.
+    """Let a client configuration file replace the individual settings.
 
     Raises UsageError if the environment has both, or only one of the two keys.
     """
@@ -129,7 +129,7 @@ def _check_access(values: dict[str, tuple[str, object]], *, by_option: bool) -> 
             shown = " and ".join(f"RMQKIT_{name.upper()}" for name in ("client_config", *single))
             raise UsageError(
                 f"environment variables {shown} contradict each other",
-                hint="write everything into the file, or unset RMQKIT_CLIENT_CONFIG",
+                hint="put all settings in the file, or unset RMQKIT_CLIENT_CONFIG",
             )
         for name in single:
             del values[name]
@@ -150,7 +150,7 @@ _WORDS = {"1": True, "true": True, "yes": True, "on": True, "0": False, "false":
 
 
 def _converted(name: str, source: str, value: object) -> Any:
-    """Return a setting in its type. Raises UsageError, which names the source, for an invalid value."""
+    """Convert a setting to its type. Raises UsageError, which names the source, for an invalid value."""
     text = str(value)
     if name in _CHOICES and text not in _CHOICES[name]:
         raise UsageError(f"{source}: there is no {name} {value!r}", hint=f"one of {', '.join(_CHOICES[name])}")
@@ -161,7 +161,7 @@ def _converted(name: str, source: str, value: object) -> Any:
     if name in _FILES:
         path = Path(text).expanduser()
         if not path.is_file():
-            raise UsageError(f"{source}: {path} is not a file", hint="name an existing file, or leave it unset")
+            raise UsageError(f"{source}: {path} is not a file", hint="specify an existing file, or leave it unset")
         return path
     if name in ("java", "cache"):  # they need not exist yet
         return Path(text).expanduser().absolute()

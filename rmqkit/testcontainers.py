@@ -1,4 +1,4 @@
-"""RocketMQ containers in the manner of testcontainers: a single broker, or a whole DLedger group."""
+"""RocketMQ containers for testcontainers: a single broker, or a whole DLedger group."""
 
 from __future__ import annotations
 
@@ -75,24 +75,24 @@ class RocketMQContainer(DockerContainer):
     def start(self) -> Self:
         """Start the container, and wait until the broker serves clients. Nothing is left behind if that fails."""
         docker = self.get_docker_client()
-        engine = DockerBackend(docker.client, host=docker.host())
-        _build(self._settings, engine)
+        backend = DockerBackend(docker.client, host=docker.host())
+        _build(self._settings, backend)
         with suppress(EngineError):
-            engine.remove_stale()
+            backend.remove_stale()
         labels = Owner.current().labels(new_cluster_name(), kept=False)
         self._kwargs = {**self._kwargs, "labels": {**labels, **self._kwargs.get("labels", {})}}
         # Brokers and proxies tell clients their own ports, so these have the same numbers inside and outside the
         # container. The port after a broker's is its replication port.
         ports = dict(self.ports)
-        with reserve_block(3 if self._proxy else 1, taken=engine.published_ports()) as block:
+        with reserve_block(3 if self._proxy else 1, taken=backend.published_ports()) as block:
             self.with_bind_ports(block.base, block.base).with_env(f"{CONF}listenPort", str(block.base))
             if self._proxy:
                 self._grpc_port = block.base + 2
                 self.with_bind_ports(self._grpc_port, self._grpc_port).with_env("RMQ_GRPC_PORT", str(self._grpc_port))
             # The default of brokerIP1 is the container's own address. It can be reached from the container's network,
             # and from this process if the engine runs on the same machine.
-            if self._network is None or engine.address != LOOPBACK:
-                self.env.setdefault(f"{CONF}brokerIP1", engine.address)
+            if self._network is None or backend.address != LOOPBACK:
+                self.env.setdefault(f"{CONF}brokerIP1", backend.address)
             try:
                 super().start()
                 self._wait_ready()
@@ -101,7 +101,7 @@ class RocketMQContainer(DockerContainer):
                 self._container = None
                 raise
             finally:
-                self.ports = ports  # the next start has other ports
+                self.ports = ports  # the next start uses different ports
         return self
 
     def _wait_ready(self) -> None:
@@ -114,7 +114,7 @@ class RocketMQContainer(DockerContainer):
                     raise BrokerExitedError(
                         f"the container exited by itself (exit code {container.attrs['State']['ExitCode']})",
                         details=self._last_lines(),
-                        hint="see its last lines above; usual causes are an invalid setting or too little memory",
+                        hint="see the log lines above; common causes are an invalid setting or too little memory",
                     )
                 nameserver = NameServerClient(pool, self.get_namesrv_address(), timeout_s=1)
                 if not nameserver.cluster_info().brokers:
@@ -148,7 +148,7 @@ class DLedgerCluster:
 
     def __init__(self, version: str | None = None, **spec_overrides: Any) -> None:
         self._settings = _settings(version)
-        self._pod = spec_overrides
+        self._spec_overrides = spec_overrides
         self._undo = ExitStack()
 
     def get_namesrv_address(self) -> str:
@@ -158,12 +158,12 @@ class DLedgerCluster:
     def start(self) -> Self:
         """Start the containers, and wait until the group has a leader that acknowledges messages."""
         with ExitStack() as undo:
-            engine = undo.enter_context(DockerBackend.connect())
-            _build(self._settings, engine)
-            spec_overrides = {"timing": self._settings.timing or FAST, **self._pod}
+            backend = undo.enter_context(DockerBackend.connect())
+            _build(self._settings, backend)
+            spec_overrides = {"timing": self._settings.timing or FAST, **self._spec_overrides}
             started = Cluster.start(
                 version=self._settings.version,
-                backend=engine,
+                backend=backend,
                 timeout_s=self._settings.timeout_s,
                 spec_overrides=spec_overrides,
             )
@@ -186,5 +186,5 @@ def _settings(version: str | None) -> Settings:
     return Settings.read(environ=os.environ, options={"version": version})
 
 
-def _build(settings: Settings, engine: DockerBackend) -> None:
-    build_if_missing(settings, backend=engine, say=partial(print, file=sys.stderr, flush=True), bar=False)
+def _build(settings: Settings, backend: DockerBackend) -> None:
+    build_if_missing(settings, backend=backend, say=partial(print, file=sys.stderr, flush=True), bar=False)

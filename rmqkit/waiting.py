@@ -43,7 +43,7 @@ class Deadline:
 
 
 def throttled(action: Callable[[], None], *, every_s: float) -> Callable[[], None]:
-    """Return a function that calls ``action`` at most once in ``every_s`` seconds, and not in the first ones."""
+    """Return a function that calls ``action`` at most once every ``every_s`` seconds, skipping the first interval."""
     called_at = time.monotonic()
 
     def call() -> None:
@@ -68,7 +68,7 @@ def wait_until(
     """Call ``probe`` every ``every_s`` seconds until it returns something other than :class:`Pending`, and return that.
 
     An exception of a type in ``tolerate`` counts as :class:`Pending`. Raises :class:`~rmqkit.errors.WaitTimeoutError`
-    after ``timeout_s`` seconds. ``hint`` and ``details`` may be functions; they are called only then.
+    after ``timeout_s`` seconds. ``hint`` and ``details`` may be functions; they are called only on a timeout.
     """
     import tenacity  # noqa: PLC0415 - this import takes a tenth of the time of `rmqkit status`, which never waits
 

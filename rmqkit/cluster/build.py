@@ -1,4 +1,4 @@
-"""Builds of RocketMQ: what to build, what was built, and the progress."""
+"""RocketMQ builds: requests, build information and progress output."""
 
 from __future__ import annotations
 
@@ -27,14 +27,14 @@ from rmqkit.spec.versions import release, unavailable_reason
 E = TypeVar("E", bound=RmqkitError)
 
 OnLine: TypeAlias = Callable[[str], None]
-"""Is called with each line of a build's output."""
+"""A callback for each line of a build's output."""
 
 BUILD_INFO_PATH = "/opt/rocketmq/BUILD-INFO.json"
 
 
 @dataclass(frozen=True, slots=True)
 class BuildInfo:
-    """What an image or a distribution was built from, as recorded in its ``BUILD-INFO.json``."""
+    """The sources of an image or a distribution, as recorded in its ``BUILD-INFO.json``."""
 
     version: str
     source: str
@@ -93,7 +93,7 @@ _REF = re.compile(r"^[A-Za-z0-9][A-Za-z0-9._/-]*$")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BuildRequest:
-    """What to build.
+    """The version and sources to build.
 
     Without ``source``, the version determines it: a number is a release, ``store_with_dledger`` is ``auto``, and any
     other name is a git ref. A number is also built from git if a repository or a ref is given. The version
@@ -130,10 +130,10 @@ class BuildRequest:
         if self.checkout is not None and not (self.checkout / "pom.xml").is_file():
             raise UsageError(
                 f"{self.checkout} is not a checkout of RocketMQ: it has no pom.xml",
-                hint="name the folder that holds RocketMQ's top pom.xml",
+                hint="specify the folder that contains RocketMQ's top-level pom.xml",
             )
-        if self._means_a_release and (reason := unavailable_reason(self.version)):
-            raise UsageError(reason, hint=f"to try it all the same: rmqkit build {self.version} --source release")
+        if self._is_official_release and (reason := unavailable_reason(self.version)):
+            raise UsageError(reason, hint=f"to try anyway: rmqkit build {self.version} --source release")
 
     @property
     def from_image(self) -> str:
@@ -141,7 +141,7 @@ class BuildRequest:
         return self.version.removeprefix(IMAGE_PREFIX) if self.version.startswith(IMAGE_PREFIX) else ""
 
     @property
-    def _means_a_release(self) -> bool:
+    def _is_official_release(self) -> bool:
         """Whether an official release is built: the version is a release number, and nothing else is specified."""
         sources = (self.source, self.checkout, self.rocketmq_url, self.rocketmq_ref, self.dledger_url, self.dledger_ref)
         return release(self.version) is not None and not any(sources)
@@ -161,7 +161,7 @@ class BuildRequest:
             args["SOURCE"] = "path"
         elif self.source is not None:
             args["SOURCE"] = self.source
-        elif self._means_a_release:
+        elif self._is_official_release:
             args["SOURCE"] = "release"
         else:
             args["SOURCE"] = "auto" if self.version == DEFAULT_VERSION else "git"
@@ -206,8 +206,8 @@ def check_git_ref(request: BuildRequest) -> None:
         reason = re.sub(r"^fatal: (unable to access '.*': )?", "", first_line)
         raise UsageError(
             f"{ref} is not a release number, and branches cannot be built, because git cannot read {url}: {reason}",
-            hint=f"use a release, such as 4.9.8, or a checkout: rmqkit build {ref} --checkout DIR. To try it all the "
-            f"same: rmqkit build {ref} --source git",
+            hint=f"use a release, such as 4.9.8, or a checkout: rmqkit build {ref} --checkout DIR. To try "
+            f"anyway: rmqkit build {ref} --source git",
         )
     names = re.findall(r"refs/(?:heads|tags)/(\S+?)(?:\^\{\})?$", result.stdout, re.MULTILINE)
     if ref not in names:
@@ -242,11 +242,11 @@ def stage_checkout(checkout: Path, folder: Path) -> None:
         raise ImageError(
             f"the checkout {checkout} could not be copied into the build",
             details=[f"{source}: {reason}" for source, _, reason in failures[:10]] or [str(error)],
-            hint="is the disk full, or a file not readable?",
+            hint="check for a full disk or unreadable files",
         ) from error
 
 
-_MAVENS_ADVICE = re.compile(r"\[ERROR\] *($|\[Help|Re-run Maven|To see the full|For more information|After correcting)")
+_MAVEN_ADVICE = re.compile(r"\[ERROR\] *($|\[Help|Re-run Maven|To see the full|For more information|After correcting)")
 
 
 def failure_causes(lines: Sequence[str]) -> list[str]:
@@ -256,7 +256,7 @@ def failure_causes(lines: Sequence[str]) -> list[str]:
     """
     # BuildKit adds the step and the time to each line, and repeats the last lines of a failed step.
     plain = list(dict.fromkeys(re.sub(r"^(#\d+ +)?(\d+\.\d+ )?", "", line) for line in lines if line.strip()))
-    causes = [line for line in plain if line.startswith("[ERROR]") and not _MAVENS_ADVICE.match(line)][:5]
+    causes = [line for line in plain if line.startswith("[ERROR]") and not _MAVEN_ADVICE.match(line)][:5]
     for number, line in enumerate(plain):
         if line.startswith("[rmqkit] ERROR: "):
             # Leave out "the last lines of Maven's output:", because Maven's errors are in the list already.
@@ -283,11 +283,11 @@ _HINTS: Final = {
     ),
     r"Could not transfer artifact|Unknown host|Connection refused": NO_REPOSITORY,
 }
-"""What to do if a pattern occurs in the output of a build."""
+"""The hint for each pattern in a build's output."""
 
 
 def failure_hint(output: str) -> str:
-    """Return what to do about a failed build or download; "" if nothing is known."""
+    """Return a hint for a failed build or download; "" if the cause is unknown."""
     return next((hint for pattern, hint in _HINTS.items() if re.search(pattern, output)), "")
 
 
@@ -372,7 +372,7 @@ def build_progress(say: Callable[[str], None], *, verbose: bool = False, bar: bo
         # The build fetches the sources first, which takes an unknown time.
         task = progress.add_task("fetching sources", total=None)
 
-        def see(line: str) -> None:
+        def on_line(line: str) -> None:
             if message := script_message(line):
                 progress.console.print(f"  {message}", markup=False, highlight=False, soft_wrap=True)
             elif module := module_of(line):
@@ -381,13 +381,13 @@ def build_progress(say: Callable[[str], None], *, verbose: bool = False, bar: bo
             elif _MODULE_DONE.search(line):
                 progress.update(task, completed=progress.tasks[0].total or 0)
 
-        yield see
+        yield on_line
 
 
 def _print_progress(say: Callable[[str], None]) -> OnLine:
     last = time.monotonic()
 
-    def see(line: str) -> None:
+    def on_line(line: str) -> None:
         nonlocal last
         message, module = script_message(line), module_of(line)
         if not message and module and time.monotonic() - last > QUIET_S:
@@ -398,4 +398,4 @@ def _print_progress(say: Callable[[str], None]) -> OnLine:
             say(f"  {message}")
             last = time.monotonic()
 
-    return see
+    return on_line

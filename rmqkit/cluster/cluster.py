@@ -90,7 +90,7 @@ class Cluster:
         self._containers = dict(containers or {})
         self.start_times: StartTimes | None = None
         self.excluded_by_faults: list[Sequence[Sequence[Peer]]] = []
-        """For each active fault, sets of peers. One of the sets is out of service, although its peers still run."""
+        """Per active fault, the peer sets that may be out of service. One set is, although its peers still run."""
         self.expected_down: set[str] = set()
         self._on_exit: Callable[[str, str], None] | None = None
         self._recovering: set[str] = set()
@@ -138,18 +138,18 @@ class Cluster:
             # Two clusters in one Compose project would take over each other's containers.
             spec = backend.place(spec.replace(name=name))
             access = access_for(spec) if access is None else access
-            began = time.monotonic()
+            started_at = time.monotonic()
             containers = stack.enter_context(backend.running(spec, cluster_name=name, keep=keep))
-            up_s = time.monotonic() - began
+            up_s = time.monotonic() - started_at
             pool = stack.enter_context(ChannelPool(access=access))
-            cluster = cls._of_spec(spec, pool, backend=backend, name=name, containers=containers, timeout_s=timeout_s)
+            cluster = cls._from_spec(spec, pool, backend=backend, name=name, containers=containers, timeout_s=timeout_s)
             written: list[float] = []
-            cluster.expected_down.add(PROXY_SERVICE)  # it exits if no master is registered yet, so it starts last
-            cluster.wait_ready(on_written=lambda _group: written.append(time.monotonic() - began))
+            cluster.expected_down.add(PROXY_SERVICE)  # the proxy needs a registered master, so it starts last
+            cluster.wait_ready(on_written=lambda _group: written.append(time.monotonic() - started_at))
             if spec.proxy_port is not None:
                 cluster.start_peer(PROXY_SERVICE)
                 cluster.wait_ready()
-            cluster.start_times = StartTimes(up_s, max(written), time.monotonic() - began)
+            cluster.start_times = StartTimes(up_s, max(written), time.monotonic() - started_at)
             yield cluster
 
     @classmethod
@@ -176,7 +176,7 @@ class Cluster:
         """
         if (backend is None) != (not project):
             raise UsageError(
-                "backend= and project= go together: the Compose project that runs the brokers, and its Docker engine",
+                "backend= and project= go together: pass the brokers' Compose project and its Docker engine",
                 hint='Cluster.attach(namesrv, backend=DockerBackend.connect(), project="rocketmq-dledger")',
             )
         nameservers = split_addresses(namesrv if isinstance(namesrv, str) else ";".join(namesrv))
@@ -206,12 +206,12 @@ class Cluster:
         """
         spec, containers = backend.find(name)
         with ChannelPool(access=access_for(spec) if access is None else access) as pool:
-            yield cls._of_spec(spec, pool, backend=backend, name=name, containers=containers, timeout_s=timeout_s)
+            yield cls._from_spec(spec, pool, backend=backend, name=name, containers=containers, timeout_s=timeout_s)
 
     @classmethod
-    def _of_spec(cls, spec: ClusterSpec, pool: ChannelPool, **process: Any) -> Cluster:
+    def _from_spec(cls, spec: ClusterSpec, pool: ChannelPool, **options: Any) -> Cluster:
         nameservers = [server.address for server in spec.nameservers]
-        return cls(members=from_spec(spec), nameservers=nameservers, pool=pool, spec=spec, **process)
+        return cls(members=from_spec(spec), nameservers=nameservers, pool=pool, spec=spec, **options)
 
     # ---- acting on processes ------------------------------------------------------------------------------------
 
@@ -237,7 +237,7 @@ class Cluster:
             if self.read_only_reason:
                 raise ReadOnlyClusterError(f"cannot act on {target}: {self.read_only_reason}")
             raise ReadOnlyClusterError(
-                f"cannot act on {target}: this cluster is only known by its NameServer, and therefore read-only",
+                f"cannot act on {target}: this cluster is attached by NameServer address only, so it is read-only",
                 hint="start one with rmqkit (rmqkit up, Cluster.start), attach by name (Cluster.attach_by_name), "
                 "or give access to its Docker engine (Cluster.attach with backend= and project=)",
             )
@@ -261,7 +261,7 @@ class Cluster:
         """
         if self.spec is None:
             raise ReadOnlyClusterError(
-                "the network of this cluster is not known, because rmqkit did not start it",
+                "the network of this cluster is unknown, because rmqkit did not start it",
                 hint="use the host's network if it reaches the NameServers",
             )
         if self.spec.topology is Topology.HOST or self.unsupported_reason(Feature.CONTAINERS):
@@ -271,7 +271,7 @@ class Cluster:
     def unsupported_reason(self, feature: Feature) -> str:
         """Return why this cluster's backend does not support ``feature``; "" if it does."""
         if self.backend is None:
-            return self.read_only_reason or "this cluster is only known by its NameServer, and therefore read-only"
+            return self.read_only_reason or "this cluster is attached by NameServer address only, so it is read-only"
         return self.backend.unsupported_reason(feature, self.name)
 
     def kill(self, peer: Peer | str) -> None:
@@ -332,7 +332,7 @@ class Cluster:
         if self.spec is None or not self.spec.grpc_endpoint:
             raise NotFoundError(
                 "this cluster has no proxy for gRPC clients",
-                hint="start one with it: --rmq-proxy, `rmqkit up --proxy`, or ClusterSpec.local(proxy=True, …)",
+                hint="enable the proxy: --rmq-proxy, `rmqkit up --proxy`, or ClusterSpec.local(proxy=True, …)",
             )
         return self.spec.grpc_endpoint
 
@@ -355,13 +355,13 @@ class Cluster:
     def broker(self, peer: Peer | str) -> BrokerClient:
         """Return a client for one broker.
 
-        Raises NotFoundError if its address is unknown, because it was down when the cluster was attached to.
+        Raises NotFoundError if its address is unknown, because the broker was down when rmqkit attached.
         """
         peer = self.peer(peer) if isinstance(peer, str) else peer
         if peer.address is None:
             raise NotFoundError(
-                f"the address of {peer.group}/{peer.id} is not known: it is not registered",
-                hint="it was down when you connected to the cluster; connect again when it is up",
+                f"the address of {peer.group}/{peer.id} is unknown: the broker is not registered",
+                hint="the broker was down when you connected to the cluster; reconnect when it is up",
             )
         return BrokerClient(self.pool, peer.address)
 
@@ -386,7 +386,7 @@ class Cluster:
             raise NoLeaderError(
                 f"group {name} has no agreed leader: {'; '.join(status.disagreements)}",
                 details=[f"{v.peer.id}: leader={v.raft_leader} {v.role} {v.raft_error}" for v in status.peers],
-                hint="wait for one (`rmqkit status --watch`); with a majority down there can be none",
+                hint="wait for one (`rmqkit status --watch`); no leader can be elected while a majority is down",
             )
         return status.leader
 
@@ -471,9 +471,9 @@ class Cluster:
         logging.getLogger("rmqkit").warning(
             "restarting %s: it is still not in the SyncStateSet, probably because of a bug (docs/known-bugs.md)", peer
         )
-        with signals_deferred():  # Ctrl-C in between would leave it down in a cluster that keeps running
+        with signals_deferred():  # Ctrl-C in between would leave the peer down in a cluster that keeps running
             # SIGTERM first: a broker that is killed soon after truncating its log can lose messages (rocketmq #10666).
-            with suppress(EngineError):  # it may have ended
+            with suppress(EngineError):  # the peer may have exited
                 self.terminate(peer)
             wait_exited(self, peer)
             start_after_terminate(self, peer)
@@ -536,14 +536,14 @@ class Cluster:
             raise BrokerExitedError(
                 f"{service} exited by itself ({reason})",
                 details=self.logs(service, tail=20),
-                hint="see its last lines above; usual causes are an invalid setting or too little memory",
+                hint="see the log lines above; common causes are an invalid setting or too little memory",
             )
 
 
 def wait_exited(cluster: Cluster, peer: Peer) -> None:
     """Wait until a peer has exited after SIGTERM. If it does not, :func:`start_after_terminate` kills it."""
     with suppress(WaitTimeoutError):
-        _wait_ended(cluster, peer, after="SIGTERM", timeout_s=30)
+        _wait_stopped(cluster, peer, after="SIGTERM", timeout_s=30)
 
 
 def start_after_terminate(cluster: Cluster, peer: Peer) -> None:
@@ -553,12 +553,12 @@ def start_after_terminate(cluster: Cluster, peer: Peer) -> None:
             # It may exit before the kill, which then fails.
             with suppress(EngineError):
                 cluster.kill(peer)
-            _wait_ended(cluster, peer, after="SIGKILL", timeout_s=10)
+            _wait_stopped(cluster, peer, after="SIGKILL", timeout_s=10)
     finally:
         cluster.start_peer(peer)
 
 
-def _wait_ended(cluster: Cluster, peer: Peer, *, after: str, timeout_s: float) -> None:
+def _wait_stopped(cluster: Cluster, peer: Peer, *, after: str, timeout_s: float) -> None:
     def probe() -> bool | Pending:
         return Pending("it still runs") if cluster.state(peer).running else True
 

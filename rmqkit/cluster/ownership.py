@@ -70,7 +70,7 @@ def signals_deferred() -> Iterator[None]:
 def run_lines(command: Sequence[str], on_line: Callable[[str], None], **options: Any) -> int:
     """Run a command, and call ``on_line`` with each line of its output and errors. Returns its exit code.
 
-    ``options`` are those of :class:`subprocess.Popen`. The process is terminated if this is interrupted. Signals are
+    ``options`` are passed to :class:`subprocess.Popen`. An interruption terminates the process. Signals are
     deferred while it is created.
     """
     with ExitStack() as undo:
@@ -173,7 +173,7 @@ class OwnedCluster:
     def stale(self) -> bool:
         """Whether the cluster can be removed: its owner is dead, and did not ask to keep it.
 
-        After a reboot, its containers must have exited, too. Running ones belong to another machine of the same name.
+        After a reboot, its containers must have exited, too. Running containers belong to a machine of the same name.
         """
         return not self.kept and (not self.owner.alive or (self.ended and self.owner.before_reboot))
 
@@ -193,7 +193,7 @@ class PortBlock:
 
 
 def ports_in_use(ports: Iterable[int], *, host: str = LOOPBACK) -> list[int]:
-    """Return those of ``ports`` on which something else listens."""
+    """Return the ``ports`` that are already in use."""
     taken = []
     for port in ports:
         with socket.socket(socket.AF_INET, socket.SOCK_STREAM) as probe:
@@ -217,7 +217,7 @@ def port_in_use(taken: Sequence[int], host: str, command: str) -> PortInUseError
     """Return the error for ports on which something else listens. The hint suggests running ``command``."""
     return PortInUseError(
         f"port{'s' if len(taken) > 1 else ''} {', '.join(map(str, taken))} on {host} already taken",
-        hint=f"see what listens with `{command}`, or choose other ports",
+        hint=f"find the listener with `{command}`, or choose other ports",
     )
 
 
@@ -244,7 +244,7 @@ def reserve_block(size: int, *, seed: int | None = None, taken: Set[int] = froze
             return
     raise PortInUseError(
         f"no {size} consecutive free ports between {FIRST_PORT} and {LAST_PORT}",
-        hint="look for leftovers with `rmqkit down --stale`, or see what listens there with `ss -ltn`",
+        hint="look for leftovers with `rmqkit down --stale`, or list the listeners with `ss -ltn`",
     )
 
 
@@ -256,7 +256,7 @@ def on_free_ports(spec: ClusterSpec) -> Iterator[ClusterSpec]:
 
 
 def _locked(name: str) -> socket.socket:
-    """Take a lock that excludes all other processes of this machine, of any user. Raises OSError if one has it.
+    """Take a lock that excludes all other processes of this machine, of any user. Raises OSError if it is held.
 
     The lock is a bound socket, because the kernel closes it when the process ends, even after kill -9. Only Linux has
     abstract Unix sockets. Elsewhere it is a TCP port below those of clusters.
@@ -284,7 +284,7 @@ def locked_on_this_machine(name: str, *, on_wait: Callable[[], None] = lambda: N
 
 
 def take_lock(take: Callable[[], object], *, label: str, on_wait: Callable[[], None]) -> None:
-    """Call ``take`` until it gets the lock. ``on_wait`` is called once if another process has it."""
+    """Call ``take`` until it gets the lock. ``on_wait`` is called once if another process holds the lock."""
     waiting = False
 
     def attempt() -> bool | Pending:
@@ -297,7 +297,7 @@ def take_lock(take: Callable[[], object], *, label: str, on_wait: Callable[[], N
             if not waiting:
                 on_wait()
             waiting = True
-            return Pending("another process has it")
+            return Pending("another process holds it")
         return True
 
     wait_until(attempt, label=f"the lock {label}", timeout_s=LOCK_WAIT_S, every_s=0.2)

@@ -42,7 +42,7 @@ class Members:
             if len(self.groups) != 1:
                 raise NotFoundError(
                     f"this cluster has {len(self.groups)} groups: {', '.join(self.groups) or 'none'}",
-                    hint="name one with group= (--group)",
+                    hint="select a group with group= (--group)",
                 )
             group = self.groups[0]
         peers = tuple(peer for peer in self.peers if peer.group == group)
@@ -100,22 +100,22 @@ def discover(pool: ChannelPool, nameservers: Sequence[str], *, timeout_s: float 
     ClusterError if no broker is found, and UsageError if ``nameservers`` has an invalid address.
     """
     if not nameservers:
-        raise UsageError("no NameServer is named", hint="name one or more: host:port;host:port (stock port 9876)")
+        raise UsageError("no NameServer was given", hint="give one or more: host:port;host:port (stock port 9876)")
     for nameserver in nameservers:
         parse_address(nameserver)
     addresses, errors = _broker_addresses(pool, nameservers, timeout_s=timeout_s)
-    refused = ""
+    refusal_hint = ""
     replication: Replication = DLEDGER
     known: dict[tuple[str, str], Peer] = {}
     configured: dict[tuple[str, str], str] = {}
     for address, config in _configs(pool, addresses, timeout_s=timeout_s):
         if isinstance(config, RmqkitError):
             errors.append(f"{address}: {error_summary(config)}")
-            refused = config.hint if isinstance(config, RemoteError) else refused
+            refusal_hint = config.hint if isinstance(config, RemoteError) else refusal_hint
             continue
         recognized = detect_replication(config)
         if recognized is None:
-            errors.append(f"{address}: its configuration does not tell its replication mode")
+            errors.append(f"{address}: cannot determine the replication mode from its configuration")
             continue
         replication, own = recognized
         configured |= {(own.group, name): _seen_from(address, raft) for name, raft in own.peers.items()}
@@ -127,7 +127,7 @@ def discover(pool: ChannelPool, nameservers: Sequence[str], *, timeout_s: float 
         raise ClusterError(
             f"no broker is known to {', '.join(nameservers)}",
             details=errors,
-            hint=refused or "check the NameServer's address, and that brokers run and register there",
+            hint=refusal_hint or "check the NameServer's address, and that brokers run and register there",
         )
     return Members(tuple(known[key] for key in sorted(known)), replication)
 
@@ -216,12 +216,12 @@ def find_project(
                 f"the cluster's brokers: {', '.join(_describe_broker(*key) for key in wanted.values())}",
                 f"the project has {len(containers)} containers; brokers among them: {brokers}",
             ],
-            hint=f"`docker compose ls` names projects; a broker has the labels {LABEL_GROUP} and {LABEL_PEER}, and its "
+            hint=f"`docker compose ls` lists projects; a broker has the labels {LABEL_GROUP} and {LABEL_PEER}, and its "
             "address as RMQ_CONF_brokerIP1 and RMQ_CONF_listenPort in its environment",
         )
     peers = tuple(replace(peer, service=local[peer][0]) if peer in local else peer for peer in members.peers)
-    of_compose = (container for container in containers if LABEL_SERVICE in container.labels)
-    servers = [server for server in of_compose if server.labels.get(LABEL_ROLE) == ROLE_NAMESERVER]
+    with_service = (container for container in containers if LABEL_SERVICE in container.labels)
+    servers = [server for server in with_service if server.labels.get(LABEL_ROLE) == ROLE_NAMESERVER]
     named = {server.labels[LABEL_SERVICE]: server.id for server in servers if _is_one_of(server, nameservers)}
     unnamed = {server.labels[LABEL_SERVICE] for server in servers} - named.keys()
     return Project(replace(members, peers=peers), {**named, **dict(local.values())}, tuple(sorted(unnamed)))
@@ -244,4 +244,4 @@ def _address(container: ProjectContainer) -> str:
 
 
 def _describe_broker(group: str, peer: str, address: str) -> str:
-    return f"{group}/{peer} at {address or 'an address that it does not say'}"
+    return f"{group}/{peer} at {address or 'an unknown address'}"

@@ -22,9 +22,9 @@ from rmqkit.waiting import Pending, throttled, wait_until
 PROBE_TOPIC = "rmqkit_probe"
 
 POLL_S = 0.02
-"""How often a surviving peer is asked during a failover. Limits the precision of the measured times."""
+"""How often a surviving peer is polled during a failover. Limits the precision of the measured times."""
 START_POLL_S = 0.2
-"""How often a cluster is asked while brokers start. Each round of questions takes processor time from them."""
+"""How often a cluster is polled while brokers start. Each poll takes CPU time from the brokers."""
 ALIVE_EVERY_S = 1.0
 """How often a wait checks that no process has exited. In Docker, this takes a request for each container."""
 
@@ -33,7 +33,7 @@ RESTART_AFTER_S = 45.0
 
 METRICS_TIMEOUT_S = 10.0
 """How long a broker may take to report its metrics. For each report, brokers of 5.x count all slots of their timer
-wheel (TimerWheel.getAllNum), which takes 75 ms of processor time. On a busy machine these are seconds."""
+wheel (TimerWheel.getAllNum), which takes 75 ms of processor time. On a busy machine it takes seconds."""
 
 
 def probe_write(pool: ChannelPool, leader: Peer, *, timeout_s: float = 3.0) -> Receipt | Pending:
@@ -86,7 +86,7 @@ def _http2_header(name: bytes, value: bytes) -> bytes:
 
 
 def _query_route(topic: bytes) -> bytes:
-    """Return a whole connection of a gRPC client that asks for the route of a topic (QueryRouteRequest)."""
+    """Return all bytes that a gRPC client sends to ask for the route of a topic (QueryRouteRequest)."""
     name = bytes((2 << 3 | 2, len(topic))) + topic
     request = bytes((1 << 3 | 2, len(name))) + name
     headers = {
@@ -123,7 +123,7 @@ def proxy_error(endpoint: str, *, timeout_s: float = 2.0) -> str:
                     frames.read(int.from_bytes(head[:3], "big"))
     except OSError as error:
         return str(error)
-    return "it closed the connection"
+    return "the proxy closed the connection"
 
 
 def wait_ready(

@@ -53,8 +53,8 @@ class Membership:
 class LeaderView:
     """The state of a group as one replica sees it, or as its controller sees that replica.
 
-    ``leader_id`` is None if there is no leader. ``term`` is None if it was not asked for, or cannot be. A replica that
-    is not ``in_sync`` may lack acknowledged messages, and is not elected; None if the mode has no set of such replicas.
+    ``leader_id`` is None if there is no leader. ``term`` is None if it was not requested or is unavailable. A replica
+    that is not ``in_sync`` may lack acknowledged messages, and is not elected; None if the mode has no in-sync set.
     """
 
     leader_id: str | None
@@ -67,9 +67,9 @@ class Replication(abc.ABC):
 
     name: ClassVar[str]
     authority: ClassVar[str] = "Raft"
-    """Who decides which broker leads, for messages."""
+    """The component that chooses the leader, as named in messages."""
     no_leader: ClassVar[str] = "no majority names a Raft leader"
-    """What it means if the views of the replicas name no leader."""
+    """The message for a group whose replicas name no leader."""
     no_election_reason: ClassVar[str] = ""
     """Why a dead leader is not replaced; empty if it is."""
     extra_failover_s: ClassVar[float] = 0.0
@@ -104,7 +104,7 @@ class Replication(abc.ABC):
         return {replica.id: replica for replica in group}
 
     def controllers(self, pool: Requester, group: Sequence[Peer], *, timeout_s: float) -> Mapping[str, str]:
-        """Return the address of each controller, with the leader of the controllers that it names ("" for none).
+        """Return the address of each controller, with the controller leader that it reports ("" for none).
 
         A controller that does not answer names none. The result is empty in modes without controllers.
         """
@@ -213,19 +213,19 @@ class DLedger(Replication):
         return ""
 
     def try_transfer(self, pool: Requester, leader: Peer, target: Peer) -> bool | Pending:
-        present = _raft(pool, target).metadata().leader_id
-        if present == target.id:
+        current_id = _raft(pool, target).metadata().leader_id
+        if current_id == target.id:
             return True
-        if present != leader.id:
-            return Pending(f"{target} says that {present or 'nobody'} leads")
-        asked = _raft(pool, leader)
+        if current_id != leader.id:
+            return Pending(f"{target} says that {current_id or 'nobody'} leads")
+        client = _raft(pool, leader)
         try:
-            asked.transfer_leadership(target.id, term=asked.term(other_peer_id=target.id))
+            client.transfer_leadership(target.id, term=client.term(other_peer_id=target.id))
         except RemoteError as error:
             if error.code not in RETRYABLE:
                 raise
             return Pending(f"{leader}: {error.remark}")
-        return Pending(f"{target} took leadership, and does not say so yet")
+        return Pending(f"{target} took leadership, but does not report it yet")
 
     def acknowledged_copies(self, replicas: int) -> int:
         return replicas // 2 + 1
@@ -240,7 +240,7 @@ NO_CANDIDATE: Final = frozenset({2004, 2012})
 
 
 class Controller(Replication):
-    """The ``raft_address`` of a replica lists the controllers. The master and the SyncStateSet are what they say."""
+    """The ``raft_address`` of a replica lists the controllers. They report the master and the SyncStateSet."""
 
     name: ClassVar[str] = "controller"
     transfer_loses: ClassVar[bool] = True
@@ -269,7 +269,7 @@ class Controller(Replication):
         return {replica.address for replica in state.replicas}
 
     def voters(self, group: Sequence[Peer]) -> Mapping[str, Peer]:
-        """Return the controllers as one voter: only the one that leads them answers."""
+        """Return the controllers as one voter: only their leader answers."""
         return {"controller": group[0]}
 
     def controllers(self, pool: Requester, group: Sequence[Peer], *, timeout_s: float) -> Mapping[str, str]:
@@ -303,7 +303,7 @@ class Controller(Replication):
             if error.code not in (*NO_CANDIDATE, NOT_LEADING):
                 raise
             return Pending(error.what)
-        return Pending(f"{target} was elected, and the controller does not say so yet")
+        return Pending(f"{target} was elected, but the controller does not report it yet")
 
     def acknowledged_copies(self, replicas: int) -> int:
         """Return ``minInSyncReplicas`` of rmqkit's clusters: each member of the SyncStateSet has the message."""
@@ -323,7 +323,7 @@ class FixedMaster(Replication):
     no_election_reason: ClassVar[str] = "its replication mode has no elections, so no other broker becomes the master"
 
     def membership(self, config: Mapping[str, str]) -> Membership | None:
-        """Read ``brokerName`` and ``brokerId``. Every broker without another replication mode is in this one."""
+        """Read ``brokerName`` and ``brokerId``. This mode applies if no other replication mode does."""
         if "brokerRole" not in config:
             return None
         peer_id = f"n{config.get('brokerId', '0')}"
@@ -352,5 +352,5 @@ REPLICATIONS: Final[tuple[Replication, ...]] = (DLEDGER, CONTROLLER, FixedMaster
 
 
 def detect_replication(config: Mapping[str, str]) -> tuple[Replication, Membership] | None:
-    """Return the replication mode of a broker and its group, or None if its configuration does not tell."""
+    """Return the replication mode of a broker and its group, or None if its configuration shows neither."""
     return next(((mode, own) for mode in REPLICATIONS if (own := mode.membership(config)) is not None), None)

@@ -105,7 +105,7 @@ def _check_acl(acl: AclSpec, *, hosts: Sequence[str]) -> None:
         raise SpecError(
             f"{acl.file}: globalWhiteRemoteAddresses does not contain the brokers' own address: {unlisted}",
             hint="add it: otherwise, followers cannot copy topics and consumer offsets, and a failover loses them; "
-            "AclSpec(unlisted_peers=True) starts the cluster nevertheless",
+            "AclSpec(unlisted_peers=True) starts the cluster anyway",
         )
 
 

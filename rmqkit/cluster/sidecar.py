@@ -111,7 +111,7 @@ class Sidecar:
             running = self._running()
             lines = self.backend.logs(self.container, tail=None)
             ended = not running or any(line.startswith(CHANGED) for line in lines)
-            return lines if ended else Pending("its command still runs")
+            return lines if ended else Pending("the command is still running")
 
         lines = wait_until(probe, label=self.task.what, timeout_s=CHANGE_TIMEOUT_S, every_s=0.01)
         if f"{CHANGED}0" not in lines:
@@ -125,7 +125,7 @@ class Sidecar:
             except RmqkitError as second:
                 if error is None:
                     raise
-                error.add_note(f"Besides, {second}")
+                error.add_note(f"Reverting the change also failed: {second}")
 
     def stop(self, *, timeout_s: float = 10.0) -> int | None:
         """Revert the change, verify that nothing of it is left, and remove the sidecar.
@@ -143,7 +143,7 @@ class Sidecar:
         self.backend.remove_helper(self.container)
         if early:
             raise FaultError(
-                f"{self.task.what}: it was reverted too early: its sidecar does that after {self.auto_revert_s:g} s, "
+                f"{self.task.what}: reverted too early: the sidecar's timer expires after {self.auto_revert_s:g} s, "
                 f"and {time.monotonic() - self.since:.0f} s have passed",
                 details=lines,
                 hint="give the fault more time than the test takes",
@@ -173,7 +173,7 @@ class Sidecar:
         raise FaultError(
             f"{self.task.what}: could not be reverted (exit code {code})",
             details=lines,
-            hint=f"to get rid of it, remove the cluster: rmqkit down {self.cluster.name}",
+            hint=f"to clear the fault, remove the cluster: rmqkit down {self.cluster.name}",
         )
 
 
@@ -196,7 +196,7 @@ def _exit_code(backend: Backend, sidecar: str, label: str, *, timeout_s: float) 
 
 
 def run_sidecar(cluster: Cluster, task: SidecarTask, script: str, *, timeout_s: float = 10.0) -> tuple[int, list[str]]:
-    """Run ``script`` with the rights of ``task``; return its exit code and output. Raises WaitTimeoutError."""
+    """Run ``script`` with the permissions of ``task``; return its exit code and output. Raises WaitTimeoutError."""
     backend = _backend_of(cluster, "a sidecar", Feature.SIDECARS)
     with ExitStack() as undo:
         # A signal must not arrive before the clean-up is registered, as in Sidecar.start.
@@ -217,7 +217,7 @@ def revert_orphaned(cluster: Cluster) -> list[str]:
             code, lines = _stop_and_wait(cluster.backend, sidecar, purpose, timeout_s=10)
             if code != 0:
                 raise FaultError(
-                    f"{purpose}: a killed run left this fault, and it could not be reverted (exit code {code})",
+                    f"{purpose}: could not revert this fault, which a killed run left behind (exit code {code})",
                     details=lines,
                     hint=f"remove the cluster: rmqkit down {cluster.name}",
                 )
@@ -258,7 +258,7 @@ def _backend_of(cluster: Cluster, what: str, feature: Feature) -> Backend:
 
 
 def _start(cluster: Cluster, task: SidecarTask, script: str) -> str:
-    """Start ``script`` with the rights of ``task``; return the sidecar's id. Call this with signals deferred."""
+    """Start ``script`` with the permissions of ``task``; return the sidecar's id. Call this with signals deferred."""
     backend, beside = _backend_of(cluster, "a sidecar", Feature.SIDECARS), cluster.members.peers[0]
     return backend.start_helper(task, script, beside=cluster.container_of(beside), network=_network_of(cluster, task))
 

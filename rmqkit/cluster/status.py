@@ -35,7 +35,7 @@ Followers normally learn within a second what was committed (DLedgerEntryPusher.
 
 @dataclass(frozen=True, slots=True)
 class PeerStatus:
-    """What one peer reports about itself. ``raft_error`` and ``broker_error`` are empty if it answered."""
+    """The status that one peer reports. ``raft_error`` and ``broker_error`` are empty if it answered."""
 
     peer: Peer
     raft_leader: str | None = None
@@ -45,12 +45,12 @@ class PeerStatus:
     role: str = ""
     runtime: RuntimeInfo | None = None
     position: int | None = None
-    """The end of the log that it knows to be replicated, in bytes; None if it did not report it."""
+    """The end of the log that the peer knows to be replicated, in bytes; None if not reported."""
     broker_error: str = ""
     timing: str = ""
     """The timing profile with which its broker was started; empty if the broker did not answer."""
     in_sync: bool | None = None
-    """Whether it is in the SyncStateSet of its group; None outside Controller mode."""
+    """Whether the peer is in the SyncStateSet of its group; None outside Controller mode."""
 
     @property
     def leads(self) -> bool:
@@ -67,7 +67,7 @@ class PeerStatus:
 
 @dataclass(frozen=True, slots=True)
 class NameServerStatus:
-    """What one NameServer reports. ``error`` is empty if it answered.
+    """The status that one NameServer reports. ``error`` is empty if it answered.
 
     ``table`` maps each group to its broker ids and their addresses, and ``clusters`` maps each group to its cluster.
     """
@@ -129,7 +129,7 @@ class GroupStatus:
 class ClusterStatus:
     """The answers of all peers, brokers and NameServers, from about the same time.
 
-    ``controllers`` maps the address of each controller to the leader of the controllers that it names, or to "". It is
+    ``controllers`` maps the address of each controller to the controller leader that it reports, or to "". It is
     empty outside Controller mode. ``mode`` is the replication mode.
     """
 
@@ -140,7 +140,7 @@ class ClusterStatus:
 
     @property
     def stray_controllers(self) -> Mapping[str, str]:
-        """A text for each controller that does not follow the leader of their majority, by address."""
+        """A description of each controller that does not follow the majority's leader, by address."""
         named = Counter(leader for leader in self.controllers.values() if leader)
         majority = next((leader for leader, count in named.items() if count * 2 > len(self.controllers)), None)
         return {
@@ -225,7 +225,7 @@ def describe_behind(behind: Mapping[str, int | None]) -> list[str]:
 
 
 def refill_hint(group: GroupStatus, behind: Collection[str], nameservers: Sequence[str]) -> str:
-    """Return what to do if the replicas in ``behind`` do not catch up."""
+    """Return a hint for replicas in ``behind`` that do not catch up."""
     hint = (
         f"if {' and '.join(behind)} {'stays' if len(behind) == 1 else 'stay'} behind, write something to this group: "
         f"`rmqkit load produce --namesrv '{';'.join(nameservers)}' --topic rmqkit_refill --count 100`"
@@ -427,7 +427,7 @@ def _wrong_masters(registered: Mapping[str, str | None], leader: Peer | None, me
 def find_group_problems(
     name: str, views: Sequence[PeerStatus], nameservers: Sequence[NameServerStatus]
 ) -> list[tuple[str, str]]:
-    """List what is missing in a group, as the id of a peer (empty for a NameServer) and a text.
+    """List the problems of a group, as pairs of a peer id (empty for a NameServer) and a description.
 
     This includes peers that answer but do not follow the leader, because they are cut off from it or have just started.
     They do not count for a quorum.

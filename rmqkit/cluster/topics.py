@@ -20,7 +20,7 @@ def create_topic(
     """Create a topic on the leader of ``group`` (None: of every group), and wait until every NameServer has its route.
 
     During an election, this waits for the next leader. ``message_type``: see ``BrokerClient.create_topic``. Returns the
-    number of queues; if ``queues`` is None, an existing topic keeps its own, and a new one gets 8.
+    number of queues; if ``queues`` is None, an existing topic keeps its queues; a new topic gets 8.
     """
     groups = cluster.members.groups if group is None else (group,)
     leaders = [
@@ -43,7 +43,7 @@ def create_topic(
             try:
                 route = cluster.nameserver(index).topic_route(name)
             except NotFoundError:
-                return Pending(f"NameServer {address} has no route of it")
+                return Pending(f"NameServer {address} has no route for the topic")
             routed_to = {queue.broker_name for queue in route.queues}
             if not routed_to.issuperset(groups):
                 return Pending(f"NameServer {address} routes only to {', '.join(sorted(routed_to))}")

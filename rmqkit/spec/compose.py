@@ -1,5 +1,4 @@
-"""Compose files of a specification: a plain one for a local cluster, and one with variables for the hosts of a
-deployment.
+"""Render Compose files: with fixed values for a local cluster, and with variables for the hosts of a deployment.
 
 The files in ``compose/`` are not rendered. ``tests/unit/spec/test_stock_compose_file.py`` compares them with
 :meth:`ClusterSpec.stock`.
@@ -52,12 +51,12 @@ TLS_FILES = {
     CA_PATH: ("RMQ_TLS_CA", VariableDoc(_SERVICES, "certificate of the authority that signed all of them")),
 }
 
-HOST = VariableDoc(_ADDRESSES, "where clients and other brokers reach it (brokerIP1)")
-PORT = VariableDoc(_ADDRESSES, "port for clients; the one 2 below is taken too: keep them 10 apart")
-RAFT_HOST = VariableDoc(_ADDRESSES, "where its group reaches it, if that differs from its host")
+HOST = VariableDoc(_ADDRESSES, "address for clients and other brokers (brokerIP1)")
+PORT = VariableDoc(_ADDRESSES, "client port; this port minus 2 is used too: keep brokers 10 apart")
+RAFT_HOST = VariableDoc(_ADDRESSES, "address for the group's other peers, if not the host")
 RAFT_PORT = VariableDoc(_ADDRESSES, "port for the group's own traffic")
 NAMESRV_HOST = VariableDoc(_ADDRESSES, "where brokers reach this NameServer")
-NAMESRV_PORT = VariableDoc(_ADDRESSES, "port that it listens on")
+NAMESRV_PORT = VariableDoc(_ADDRESSES, "listen port of the NameServer")
 CONTROLLER_PORT = VariableDoc(_ADDRESSES, "port of the NameServer's controller")
 CONTROLLER_ADDR = VariableDoc(_ADDRESSES, "all controllers: 10.0.0.1:9877;10.0.0.2:9877;10.0.0.3:9877")
 CONTROLLER_PEERS = VariableDoc(
@@ -68,7 +67,7 @@ NAMESRV_ADDR = VariableDoc(_ADDRESSES, "all NameServers: 10.0.0.1:9876;10.0.0.2:
 CLUSTER_NAME = VariableDoc(_NAMES, "name of the cluster")
 GROUP = VariableDoc(_NAMES, "name of the group, which RocketMQ calls broker name")
 PEER_ID = VariableDoc(_NAMES, "id in the group: one letter and a number")
-UID = VariableDoc(_NAMES, "user that it runs as: not 0, and different for each")
+UID = VariableDoc(_NAMES, "user id of the process: not 0, and unique")
 
 NAMESRV_HEAP = VariableDoc(_RESOURCES, "heap of a NameServer (production: 4g)")
 BROKER_HEAP = VariableDoc(_RESOURCES, "heap of a broker (production: 8g)")
@@ -129,7 +128,7 @@ def local_compose_file(
         "cap_drop": ["ALL"],
         "security_opt": ["no-new-privileges:true"],
         "stop_grace_period": "1s",
-        # Readiness is asked over the protocol. Probes every few seconds would take the test's processor time.
+        # Readiness is checked over the protocol. Probes every few seconds would take the test's processor time.
         "healthcheck": {"disable": True},
     }
     net_labels = {**cluster_labels, layout.LABEL_ROLE: layout.ROLE_NET}
@@ -143,7 +142,7 @@ def local_compose_file(
             "command": ["idle"],
             "user": str(NET_UID),
             "ports": [f"{address}:{port}:{port}" for address in addresses for port in spec.ports()],
-            "tmpfs": [DATA_DIR],  # in the place of the image's volume, which would be left behind without a name
+            "tmpfs": [DATA_DIR],  # replaces the image's anonymous volume, which would be left behind
             "labels": net_labels,
         }
     }
@@ -230,7 +229,7 @@ def variable_prefix(service: str) -> str:
 
 _PER_PEER_KEYS: Final = ("listenPort", "brokerIP1", "brokerIP2", "dLegerSelfId", "brokerId")
 _REASONS: Final = {
-    "namesrvAddr": "Every NameServer, ';' between them: a broker registers with each.",
+    "namesrvAddr": "All NameServers, separated by ';'. A broker registers with each one.",
     "dLegerPeers": "The same text for every member. Use IP addresses: before RocketMQ 4.8.0 a host must not contain "
     "'-'.",
     "allAckInSyncStateSet": "A message is acknowledged when every broker in the SyncStateSet has it, at least two of "
@@ -259,17 +258,17 @@ class _Renderer:
     def document(self) -> Mapping[str, Node]:
         tree: dict[str, Node] = {
             "name": self.spec.name,
-            "x-process": Commented(Anchor("process", self._process()), "What every process has."),
+            "x-process": Commented(Anchor("process", self._process()), "Settings shared by all processes."),
             "x-nameserver-environment": Commented(
                 Anchor("nameserver-environment", self._nameserver_environment()),
-                "What every NameServer has. RMQ_CONF_<key>=<value> becomes a line of namesrv.conf.",
+                "Shared by all NameServers. RMQ_CONF_<key>=<value> becomes a line of namesrv.conf.",
             ),
         }
         for group in self.spec.groups:
             anchor = self._anchor(group)
             tree[f"x-{anchor}"] = Commented(
                 Anchor(anchor, self._group_environment(group)),
-                "What every broker of the group has. RMQ_CONF_<key>=<value> becomes a line of broker.conf; any key of\n"
+                "Shared by all brokers of the group. RMQ_CONF_<key>=<value> becomes a line of broker.conf; any key of\n"
                 "RocketMQ can be added in a second file, given with another `-f`.",
             )
         services: dict[str, Node] = {server.name: self._nameserver(server) for server in self.spec.nameservers}
@@ -296,7 +295,7 @@ class _Renderer:
             "security_opt": ["no-new-privileges:true"],
             "pull_policy": Commented(
                 self.value("RMQ_PULL_POLICY", "never", PULL),
-                "The image is built here, never looked for under this name in a registry.",
+                "The image is built here, never pulled from a registry under this name.",
             ),
             "network_mode": Commented(
                 "host", "Clients, peers and followers must all reach a broker under the one address that it advertises."
@@ -308,12 +307,12 @@ class _Renderer:
             ),
             "stop_grace_period": Commented(
                 self.value("RMQ_STOP_GRACE", "30s", STOP_TIME),
-                "A clean stop takes about 5 s, on 5.3.2 about 14 s. A broker that is killed in it checks its last "
+                "A clean stop takes about 5 s, on 5.3.2 about 14 s. A broker killed while stopping checks its last "
                 "files at the\nnext start.",
             ),
             "ulimits": Commented(
                 {"nofile": {"soft": files, "hard": files}},
-                "Each store file and each connection takes one. Above the engine's own limit nothing would start.",
+                "Each store file and connection needs a descriptor. Nothing starts above the engine's own limit.",
             ),
             "healthcheck": Commented(
                 {

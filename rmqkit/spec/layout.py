@@ -12,13 +12,13 @@ LABEL_OWNER_PID: Final = "rmqkit.owner-pid"
 LABEL_HOST: Final = "rmqkit.host"
 """The host of the owner process, because process ids are only valid on one machine."""
 LABEL_STARTED_FROM: Final = "rmqkit.started-from"
-"""``user@host:/folder``. Commands choose a cluster by it if none is named."""
+"""``user@host:/folder``. Commands use this label to choose a cluster if none is named."""
 LABEL_KEPT: Final = "rmqkit.kept"
 """``yes`` on clusters that keep running after their owner has ended."""
 LABEL_CREATOR: Final = "rmqkit.creator"
-"""On sidecars: the process that started it and its host, with a space between them."""
+"""On sidecars: the process that started the sidecar and its host, separated by a space."""
 LABEL_PURPOSE: Final = "rmqkit.purpose"
-"""On sidecars: what it does to the cluster."""
+"""On sidecars: the change that the sidecar makes to the cluster."""
 LABEL_SPEC: Final = "rmqkit.spec"
 """``ClusterSpec.to_json()``, so that the labels are enough to attach to a cluster."""
 LABEL_VERSION: Final = "rmqkit.version"
@@ -54,7 +54,7 @@ NET_UID: Final = 21000
 NAMESERVER_UID: Final = 21001
 PROXY_UID: Final = 21100
 BROKER_UID: Final = 21101
-"""The first user id of brokers. These ids belong to no account on usual hosts, and fit into user namespaces."""
+"""The first user id of brokers. These ids belong to no account on typical hosts, and fit into user namespaces."""
 
 PROXY_OFFSET: Final = 17
 """The distance of the proxy's port from a local cluster's first port. The first broker's ten ports have room for it."""

@@ -36,7 +36,7 @@ def validate_config(field: str, items: Mapping[str, str], *, owned: Mapping[str,
         if not isinstance(value, str):
             raise SpecError(
                 f"{field}: the value of {key} is {value!r}, which is not text",
-                hint=f'write it as the file would hold it, for example {key!r}: "{value}"',
+                hint=f'write the value as a string, for example {key!r}: "{value}"',
             )
         if not _VALUE.fullmatch(value) or value != value.strip():
             raise SpecError(
@@ -46,7 +46,7 @@ def validate_config(field: str, items: Mapping[str, str], *, owned: Mapping[str,
         if key in owned:
             _, _, reason = owned[key].partition("nothing: ")
             raise SpecError(
-                f"{field}: {key}={value} is decided by the specification itself",
+                f"{field}: {key}={value} is set by the specification itself",
                 hint=f"remove it: {reason}" if reason else f"set {owned[key]} instead",
             )
     return Config(sorted(items.items()))
@@ -87,7 +87,7 @@ check_peer_id = _pattern_check(
     r"[A-Za-z](0|[1-9][0-9]{0,5})",
     "is not one letter followed by a number",
     hint="use ids such as n0, n1, n2: a follower's brokerId is the number after the letter, plus 1 "
-    "(DLedgerCommitLog); anything else ends in a NumberFormatException",
+    "(DLedgerCommitLog); anything else causes a NumberFormatException",
 )
 check_service_name = _pattern_check(
     r"[a-z][a-z0-9_-]*",
@@ -97,7 +97,7 @@ check_service_name = _pattern_check(
 check_engine = _pattern_check(  # with the same rule as docker/cli
     r"(ssh|tcp)://[^\s/]+(/\S*)?|unix:///\S+|[A-Za-z0-9][A-Za-z0-9_.+-]*",
     "is neither a DOCKER_HOST nor the name of a Docker context",
-    hint="write ssh://user@host, unix:///run/docker.sock, tcp://host:2376, or a name of `docker context ls`",
+    hint="write ssh://user@host, unix:///run/docker.sock, tcp://host:2376, or a name from `docker context ls`",
 )
 # A size needs a unit, because -Xmx512 means 512 bytes.
 check_heap = _pattern_check(_SIZE, "is not a heap size", hint="write it as 512m or 8g")
@@ -118,7 +118,7 @@ def check_host(field: str, value: str) -> None:
     if not is_host(value):
         raise SpecError(
             f"{field}={value!r} is not an IPv4 address or host name",
-            hint="give the host alone, no port, no scheme; IPv6 cannot be used (addresses are split at ':')",
+            hint="give only the host, without port or scheme; IPv6 cannot be used (addresses are split at ':')",
         )
 
 
@@ -141,17 +141,17 @@ def check_uid(field: str, value: int) -> None:
     if type(value) is not int or not 0 < value <= HIGHEST_UID:
         raise SpecError(
             f"{field}={value!r} is not a valid user id",
-            hint="use a number above 0: nothing of the cluster runs as root",
+            hint="use a number above 0: no process of the cluster runs as root",
         )
 
 
 def check_java_opts(field: str, value: str) -> None:
-    """Check JVM options. The image's entrypoint splits them at blanks, so each word must begin with a dash."""
+    """Check JVM options. The image's entrypoint splits them at spaces, so each word must begin with a dash."""
     invalid = next((word for word in value.split() if not word.startswith("-")), None)
     if invalid is not None or "\n" in value:
         raise SpecError(
-            f"{field}={value!r} are not JVM options" + (f": {invalid!r} begins with no dash" if invalid else ""),
-            hint="write them as on a java command line, separated by blanks; an option must not contain a blank",
+            f"{field}={value!r} are not JVM options" + (f": {invalid!r} does not begin with a dash" if invalid else ""),
+            hint="write them as on a java command line, separated by spaces; an option must not contain a space",
         )
 
 
@@ -194,5 +194,5 @@ def check_store(field: str, value: str) -> None:
     elif not re.fullmatch(r"volume|/[^:\r\n\0]+", value):
         raise SpecError(
             f"{field}={value!r} is neither 'volume' nor 'limited:SIZE' nor an absolute path",
-            hint="use 'volume' (a named one for each process) or a directory such as /srv/rocketmq",
+            hint="use 'volume' (a named volume for each process) or a directory such as /srv/rocketmq",
         )

@@ -100,7 +100,7 @@ class TlsSpec:
         return TlsMode(self.nameserver_mode or self.mode)
 
     def java_opts(self, *, broker: bool) -> str:
-        """Return the JVM options of a broker or NameServer, separated by blanks. They contain paths, but no secrets."""
+        """Return the JVM options of a broker or NameServer, separated by spaces. They contain paths, but no secrets."""
         mode = self.mode if broker else self.nameserver_tls_mode
         options = [f"-Dtls.server.mode={mode.value}"]
         if self.certificate:
@@ -153,7 +153,7 @@ def _check_path(field: str, value: str) -> None:
     if not value.startswith("/") or value.endswith("/") or any(mark in value for mark in ":\r\n\0$"):
         raise SpecError(
             f"{field}={value!r} is not the absolute path of a file",
-            hint="write it from / on, without ':' and '$', such as /etc/rocketmq/plain_acl.yml",
+            hint="start it with / and avoid ':' and '$', as in /etc/rocketmq/plain_acl.yml",
         )
 
 
@@ -199,7 +199,7 @@ class AclFile:
             line = f":{mark.line + 1}" if mark else ""
             raise SpecError(f"{where}{line} is not YAML", hint="fix the line's indentation or quoting") from None
         if not isinstance(data, dict) or not data:
-            raise SpecError(f"{where} holds nothing", hint="a broker with aclEnable=true needs accounts in it")
+            raise SpecError(f"{where} has no settings", hint="a broker with aclEnable=true needs accounts in this file")
         listed = _parse_list(data, "globalWhiteRemoteAddresses", where)
         accounts = tuple(
             _parse_account(entry, f"{where}: accounts[{place}]")
@@ -217,7 +217,7 @@ class AclFile:
         return any(_matches(pattern, address) for pattern in self.listed)
 
     def unlisted(self, addresses: Iterable[str]) -> tuple[str, ...]:
-        """Return those ``addresses`` that need an account."""
+        """Return the ``addresses`` that need an account."""
         return tuple(address for address in dict.fromkeys(addresses) if not self.allows(address))
 
 

@@ -129,7 +129,7 @@ class GroupSpec:
         rules.check_rocketmq_name("GroupSpec.name", self.name)
         object.__setattr__(self, "peers", tuple(self.peers))
         if not self.peers:
-            raise SpecError(f"group {self.name}: peers is empty", hint="give at least one peer; three is usual")
+            raise SpecError(f"group {self.name}: peers is empty", hint="give at least one peer; three are typical")
         # Only the number counts: n1 and m1 would register the same brokerId and overwrite each other.
         check_unique(f"group {self.name}: the number in a peer's id", (int(p.id[1:]) for p in self.peers))
         check_unique(f"group {self.name}: raft_address", (peer.raft_address for peer in self.peers))
@@ -186,7 +186,7 @@ NET_SERVICE: Final = "net"
 PROXY_SERVICE: Final = "proxy"
 """The service of a local cluster that translates between gRPC clients and the brokers."""
 LISTEN_PORT_GAP: Final = 10
-"""The distance of the listen ports of brokers on one host, because each broker also uses ports next to its own."""
+"""The gap between the listen ports of brokers on one host, because each broker also uses ports next to its own."""
 
 
 def local_ports_needed(*, peers: int = 3, groups: int = 1) -> int:
@@ -202,7 +202,7 @@ class ClusterSpec:
     ``mode``: how the brokers of a group replicate messages (``USUAL_PEERS``).
     ``config``, ``nameserver_config``: extra keys of broker.conf and namesrv.conf for every process. A peer's own
     ``config`` overrides the cluster's.
-    ``java_opts``: additional JVM options of every process, separated by blanks.
+    ``java_opts``: additional JVM options of every process, separated by spaces.
     ``timer_slack_ms``: how much later than requested the kernel may wake sleeping threads; 0 for the kernel's default.
     ``timing``: how soon a dead leader is replaced in DLedger mode (``rmqkit.spec.timing``).
     ``store``: ``volume``, a directory, or in a local cluster ``limited:256m``: a disk of that size for each broker. Use
@@ -276,8 +276,8 @@ class ClusterSpec:
             )
         if self.acl is not None or self.tls is not None:
             raise SpecError(
-                f"a proxy for gRPC clients beside {'acl' if self.acl is not None else 'tls'}",
-                hint="the proxy of a test cluster neither signs requests nor uses TLS: leave one of the two out",
+                f"a proxy for gRPC clients cannot be combined with {'acl' if self.acl is not None else 'tls'}",
+                hint="the proxy of a test cluster neither signs requests nor uses TLS: remove one of the two settings",
             )
 
     def _check_parts(self) -> None:
@@ -286,7 +286,7 @@ class ClusterSpec:
         if (self.mode == CONTROLLER) != any(server.controller_port for server in self.nameservers):
             raise SpecError(
                 f"mode={self.mode!r} {'without' if self.mode == CONTROLLER else 'with'} a controller",
-                hint="NameServers have a controller_port in Controller mode, and only there",
+                hint="NameServers have a controller_port in Controller mode, and in no other mode",
             )
         if self.mode == SINGLE and any(len(group.peers) > 1 for group in self.groups):
             raise SpecError("mode='single' with several peers in a group", hint="use one peer, or another mode")
@@ -323,7 +323,7 @@ class ClusterSpec:
     def _check_hosts(self) -> None:
         if rules.store_limit(self.store):
             raise SpecError(
-                f"store={self.store!r} on hosts: only local clusters have disks that rmqkit makes",
+                f"store={self.store!r} on hosts: rmqkit creates disks only for local clusters",
                 hint="use 'volume' or a directory",
             )
         for group in self.groups:
@@ -331,7 +331,7 @@ class ClusterSpec:
             local = sorted(host for host in hosts if host.startswith("127.") or host == "localhost")
             if local and len(hosts) > len(local):
                 raise SpecError(
-                    f"group {group.name}: host {local[0]} beside {', '.join(sorted(hosts - set(local)))}",
+                    f"group {group.name}: host {local[0]} is mixed with {', '.join(sorted(hosts - set(local)))}",
                     hint="give every peer an address at which clients and the other peers reach it",
                 )
 
@@ -404,10 +404,10 @@ class ClusterSpec:
         if nameservers + controllers > LISTEN_PORT_GAP:
             raise SpecError(
                 f"nameservers={nameservers} in a local cluster",
-                hint="give fewer: a local cluster has ten ports for them",
+                hint="use fewer NameServers: a local cluster has ten ports for them",
             )
         # NameServers have the first ten ports, with the controllers from the last one down. Each broker has ten more:
-        # +0 is its fast port, +2 its listen port, +3 the one for replication, and +5 that of Raft.
+        # +0 is its fast port, +2 its listen port, +3 its replication port, and +5 its Raft port.
         servers = tuple(
             NameServerSpec(
                 name=f"namesrv{i}",
@@ -419,11 +419,11 @@ class ClusterSpec:
             for i in range(nameservers)
         )
 
-        def broker(group: int, place: int) -> PeerSpec:
-            number = group * peers + place
+        def broker(group: int, index: int) -> PeerSpec:
+            number = group * peers + index
             first = base_port + LISTEN_PORT_GAP * (number + 1)
             return PeerSpec(
-                id=f"n{place}",
+                id=f"n{index}",
                 listen_port=first + VIP_OFFSET,
                 raft_port=first + 5 if mode == DLEDGER else None,
                 host=advertise,
@@ -437,7 +437,7 @@ class ClusterSpec:
             "topology": Topology.LOCAL,
             "nameservers": servers,
             "groups": tuple(
-                GroupSpec(name=f"RaftNode{group:02d}", peers=tuple(broker(group, place) for place in range(peers)))
+                GroupSpec(name=f"RaftNode{group:02d}", peers=tuple(broker(group, index) for index in range(peers)))
                 for group in range(groups)
             ),
             "advertise": advertise,
@@ -552,5 +552,5 @@ class ClusterSpec:
         except (ValueError, TypeError, KeyError, AttributeError, RecursionError) as error:
             raise SpecError(
                 f"not a specification in JSON: {error}",
-                hint="it must be what ClusterSpec.to_json() of this version of rmqkit wrote",
+                hint="use the output of ClusterSpec.to_json() from this version of rmqkit",
             ) from None

@@ -1,6 +1,6 @@
 """Timing profiles: how soon a DLedger group notices that its leader is dead.
 
-A profile is the interval of heartbeats. Followers elect a new leader after three missed heartbeats
+A profile is a heartbeat interval. Followers elect a new leader after three missed heartbeats
 (DLedgerConfig.maxHeartBeatLeak).
 """
 
@@ -33,7 +33,7 @@ def heartbeat_ms(timing: str) -> int:
     if interval is None or not SHORTEST_MS <= int(interval[1]) <= LONGEST_MS:
         raise SpecError(
             f"timing={timing!r} is not a timing profile",
-            hint=f"use stock, fast, or an interval of heartbeats from {SHORTEST_MS}ms to {LONGEST_MS}ms",
+            hint=f"use stock, fast, or a heartbeat interval from {SHORTEST_MS}ms to {LONGEST_MS}ms",
         )
     return int(interval[1])
 

@@ -32,7 +32,7 @@ LAST_PATCH: Final[Mapping[tuple[int, int], int]] = {
 NO_SOURCE_RELEASE: Final = frozenset(("4.9.7", "5.4.0", "5.5.0", "5.5.1"))
 """Releases that Maven Central has only as jars, which are listed in ``images/rocketmq/jars``."""
 NOT_AVAILABLE: Final[Mapping[str, str]] = {"5.1.3": "5.1.4", "5.3.4": "5.3.3"}
-"""Releases of which Maven Central has neither the sources nor all jars, and the nearest release that it has."""
+"""Releases for which Maven Central has neither the sources nor all jars, each with the nearest available release."""
 
 BATCH_PUSH: Final = "enableBatchPush"
 TRANSFER_SINCE: Final = (4, 8, 0)
@@ -42,7 +42,7 @@ REPUT_RECHECK_SINCE: Final = (5, 2, 0)
 5.5.0 still has it."""
 
 TRIED: Final[Mapping[frozenset[str], str]] = {
-    frozenset(("4.5.1", "4.9.8")): "tried; a leader is stopped without a handover, which 4.5.1 does not know",
+    frozenset(("4.5.1", "4.9.8")): "tried; a leader is stopped without a handover, which 4.5.1 does not support",
     frozenset(("4.8.0", "4.9.8")): "tried",
 }
 """Pairs of versions that were tested in one group under load. Each replica was upgraded and downgraded in turn, and led
@@ -51,7 +51,7 @@ the group with both versions."""
 
 @dataclass(frozen=True, slots=True)
 class VersionCompatibility:
-    """What is known about two versions in one group. ``tried`` says whether the pair was tested successfully."""
+    """The compatibility of two versions in one group. ``tried`` says whether the pair was tested successfully."""
 
     before: str
     after: str

@@ -228,7 +228,7 @@ def test_an_attached_cluster_cannot_be_killed(rmq_cluster: Cluster) -> None:
     leader = agreed_leader(rmq_cluster)
     with Cluster.attach(rmq_cluster.namesrv_addr) as attached:
         assert agreed_leader(attached).address == leader.address
-        with pytest.raises(ReadOnlyClusterError, match=r"cannot act on n0: .* only known by its NameServer"):
+        with pytest.raises(ReadOnlyClusterError, match=r"cannot act on n0: .* attached by NameServer address only"):
             kill_leader(attached).__enter__()
     done = rmqkit("kill-leader", "--namesrv", rmq_cluster.namesrv_addr)
     assert done.returncode == 2

@@ -93,7 +93,7 @@ def test_concurrent_requests_for_a_version_build_it_once(
         builds = [both.submit(build, first)]
         wait_until(lambda: (pytester.path / "builds").exists() or Pending("not yet"), label="it builds", timeout_s=60)
         builds.append(both.submit(build, second))
-        waiting = "  another process is building it: waiting"
+        waiting = "  waiting for another process that is building this image"
         wait_until(lambda: waiting in second or Pending(f"{second}"), label="the second one waits", timeout_s=60)
         gate.write_text("go on\n")
         for each in builds:

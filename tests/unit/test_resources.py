@@ -20,7 +20,7 @@ def test_resources_in_the_wheel_take_precedence(tmp_path: Path, monkeypatch: pyt
 
 def test_a_missing_resource_lists_the_searched_places(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(resources, "_PACKAGE", tmp_path / "rmqkit")
-    with pytest.raises(MachineError, match="the folder 'images' of rmqkit is missing") as caught:
+    with pytest.raises(MachineError, match="rmqkit's folder 'images' is missing") as caught:
         resources.images_dir()
     assert caught.value.details == (
         f"looked at {tmp_path / 'rmqkit' / 'data' / 'images'}",

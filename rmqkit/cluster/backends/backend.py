@@ -44,7 +44,7 @@ class ProcessState:
 
     @classmethod
     def inspected(cls, attributes: Mapping[str, Any]) -> ProcessState:
-        """Create it from the output of ``docker inspect`` for a container."""
+        """Create a state from the output of ``docker inspect`` for a container."""
         state = attributes["State"]
         return cls(
             running=bool(state["Running"]),
@@ -69,7 +69,7 @@ class ProjectContainer:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class HelperSpec:
-    """The purpose and the rights of a helper beside a cluster. ``volumes`` maps names or paths to mount points."""
+    """A sidecar's task and permissions. ``volumes`` maps names or paths to mount points."""
 
     what: str
     user: str = "0:0"
@@ -87,7 +87,7 @@ class Backend(Closing):
     name: ClassVar[str]
     """``docker``, ``process`` or ``remote``."""
     artifact: ClassVar[str] = "image"
-    """What a build produces and a cluster runs from."""
+    """The kind of artifact that a build produces and a cluster runs from."""
     test_id_suffix: ClassVar[str] = ""
     """The suffix of the version in the ids of tests that use this backend."""
     restarts_processes: ClassVar[bool] = False
@@ -95,7 +95,7 @@ class Backend(Closing):
 
     def __init__(self) -> None:
         self.verified: set[tuple[str, str]] = set()
-        """Pairs of an image and something that its helpers have been verified to support here."""
+        """The (image, capability) pairs that sidecars have been verified to support on this backend."""
 
     def close(self) -> None:
         """Close the connection, if there is one. Processes keep running."""
@@ -163,7 +163,7 @@ class Backend(Closing):
         raise NotImplementedError
 
     def remove_stale(self, *, kept: bool = False) -> list[str]:  # noqa: ARG002
-        """Remove clusters whose owner is dead, and with ``kept`` also kept ones that have ended; return their names."""
+        """Remove clusters whose owner is dead, and with ``kept`` also exited kept clusters; return their names."""
         return []
 
     def project_containers(self, project: str) -> list[ProjectContainer]:
@@ -187,7 +187,7 @@ class Backend(Closing):
     def build(self, request: BuildRequest, *, on_line: OnLine = ignore, only_if_missing: bool = False) -> BuildInfo:
         """Build RocketMQ from source. ``on_line`` is called with each line of output.
 
-        If another process builds the same, this waits for it. ``only_if_missing`` then uses its result.
+        Waits if another process is building the same version. ``only_if_missing`` then uses that build.
         """
         raise NotImplementedError
 
@@ -202,9 +202,9 @@ class Backend(Closing):
     # ---- helpers beside a cluster -----------------------------------------------------------------------
 
     def start_helper(self, task: HelperSpec, script: str, *, beside: str, network: str) -> str:
-        """Run ``script`` with the rights of ``task`` beside the process ``beside`` of a cluster; return its id at once.
+        """Run ``script`` with the permissions of ``task`` next to the process ``beside``; return its id at once.
 
-        It is removed with the cluster. Backends with containers run it in one of the same image. ``network`` is its
+        The helper is removed with the cluster. Backends with containers run it from the same image. ``network`` is its
         ``network_mode``, "none" for no network. Call this with signals deferred: an interruption before the id is known
         would leave the helper behind.
         """
@@ -223,7 +223,7 @@ class Backend(Closing):
         return True
 
     def stop_disks(self, container_ids: Sequence[str], *, flush_config: bool) -> None:  # noqa: ARG002
-        """Freeze brokers, all within a few ms, and stop their disks. What they had not flushed is lost.
+        """Freeze brokers, all within a few ms, and stop their disks. Unflushed data is lost.
 
         Kill the brokers afterwards. Their next start mounts the disks again. ``flush_config`` flushes the
         configuration files first. Needs limited stores.

@@ -30,16 +30,16 @@ def connect_backend(settings: Settings, version: str) -> Backend:
     if settings.backend == PROCESS:
         return _processes_for(settings, version)
     # Do not fall back to processes if the user chose an engine, or if this system cannot run them.
-    named = os.environ.get("DOCKER_HOST") or os.environ.get("DOCKER_CONTEXT")
-    if settings.backend == DOCKER or named or sys.platform != "linux":
+    engine_chosen = os.environ.get("DOCKER_HOST") or os.environ.get("DOCKER_CONTEXT")
+    if settings.backend == DOCKER or engine_chosen or sys.platform != "linux":
         return DockerBackend.connect()
     try:
-        engine = DockerBackend.connect()
+        docker = DockerBackend.connect()
     except EngineError as error:
         return _fall_back(settings, version, error)
     if shutil.which("docker"):  # Compose and builds need the command, too
-        return engine
-    engine.close()
+        return docker
+    docker.close()
     return _fall_back(settings, version, missing_command())
 
 
@@ -79,7 +79,7 @@ def _fall_back(settings: Settings, version: str, no_engine: EngineError) -> Proc
 def build_if_missing(settings: Settings, *, backend: Backend, say: Callable[[str], None], bar: bool = True) -> None:
     """Build the version that the settings name, unless it is built already or the settings forbid it.
 
-    ``say`` and ``bar`` are those of :func:`~rmqkit.cluster.build.build_progress`. Raises UsageError for a version that
+    ``say`` and ``bar`` are passed to :func:`~rmqkit.cluster.build.build_progress`. Raises UsageError for a version that
     does not exist, and the errors of :meth:`Backend.build`.
     """
     version = settings.version

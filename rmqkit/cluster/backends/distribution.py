@@ -80,7 +80,7 @@ class Cache:
             return cls(Path.home() / ".cache" / "rmqkit")
         except RuntimeError as error:
             raise MachineError(
-                "this user has no home folder, in which rmqkit could store its builds",
+                "this user has no home folder for rmqkit's builds",
                 hint="set RMQKIT_CACHE to a folder",
             ) from error
 
@@ -233,9 +233,9 @@ def build_distribution(
     if not published and _needs_git(arguments):
         _find_program("git", "apt-get install git")
     key = _cache_key(request, {**arguments, "JARS": published}, java)
-    waiting = "[rmqkit] another process is building: waiting"
+    waiting = "[rmqkit] waiting for another process that is building"
     with disk_errors(cache.root), cache.locked(on_wait=lambda: on_line(waiting)):
-        _remove(cache.staging)  # of a build that was killed
+        _remove(cache.staging)  # left by a killed build
         if only_if_missing and folders_of(cache, request.version):
             return find_distribution(cache, request.version)
         if (existing := _built_before(cache, request, key)) is not None:
@@ -266,7 +266,7 @@ def _release_from_jars(arguments: Mapping[str, str], javas: Sequence[Java]) -> t
         return "", ""
     if arguments["SOURCE"] == "auto" and not _needs_git(arguments):
         release = dockerfile_defaults()["RELEASE"]
-        return release, f"there are no JDK and Maven to build the branch; using the published jars of release {release}"
+        return release, f"building the branch needs a JDK and Maven; using the published jars of release {release}"
     return (release if jar_list(release).is_file() else ""), ""
 
 
@@ -475,9 +475,7 @@ class Repository:
         except FileNotFoundError:
             return cls()
         except (OSError, ET.ParseError) as error:
-            raise DistributionError(
-                f"{settings} cannot be read: {error}", hint="correct it, or move it away"
-            ) from error
+            raise DistributionError(f"{settings} cannot be read: {error}", hint="fix or remove the file") from error
         for mirror in root.iterfind("{*}mirrors/{*}mirror"):
             names = [name.strip() for name in _text(mirror, "mirrorOf").split(",")]
             if {"*", "external:*", "central"} & set(names) and "!central" not in names:
@@ -546,13 +544,13 @@ def _download(
         raise DistributionError(
             f"{url} does not have the expected checksum",
             details=[f"expected: sha256:{digest}", f"received: sha256:{received}"],
-            hint="does the mirror answer with a login page, or does it have changed files?",
+            hint="does the mirror answer with a login page, or serve modified files?",
         )
     file = into / path
     file.parent.mkdir(parents=True, exist_ok=True)
-    beside = file.with_name(f"{file.name}.part")
-    beside.write_bytes(content)
-    beside.replace(file)
+    partial = file.with_name(f"{file.name}.part")
+    partial.write_bytes(content)
+    partial.replace(file)
 
 
 def unpack_jars(
@@ -560,7 +558,7 @@ def unpack_jars(
 ) -> Mapping[str, str]:
     """Put the jars of a release into ``home/lib`` and its log configuration into ``home/conf``.
 
-    Returns what the build information says about them.
+    Returns their entries for the build information.
     """
     repository = Repository.configured(_maven_settings(request))
     text = jar_list(release).read_bytes()

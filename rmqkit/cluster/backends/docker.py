@@ -76,7 +76,7 @@ if TYPE_CHECKING:
 
 _INSTALL = "Engine (Debian: `apt-get install docker.io`)" if sys.platform == "linux" else "Desktop"
 _HINT = (
-    f"install and start Docker {_INSTALL}, check `docker info` as this user, or name another engine with DOCKER_HOST"
+    f"install and start Docker {_INSTALL}, check `docker info` as this user, or select another engine with DOCKER_HOST"
 )
 _HINT_NAMED = "see why `docker info` fails, or unset DOCKER_HOST; without Docker: RMQKIT_BACKEND=process"
 _HINT_SSH = "pip install paramiko (docker-py needs it for ssh://)"
@@ -111,7 +111,7 @@ wait
 """
 
 # All brokers must stop within a few ms, because DLedger flushes every 10 ms. `docker pause` takes 100 ms or more, and
-# not the same time for each container. So the script freezes their control groups itself (cgroup v1 or v2).
+# the time differs between containers. So the script freezes their control groups itself (cgroup v1 or v2).
 #
 # The request stops the whole file system that a folder is on. So it is only made in a folder where this script has just
 # mounted the loop device of one of its own files, and only if the folder is on that device.
@@ -164,7 +164,7 @@ for attempt in $(seq 300); do
     if [ $works = yes ]; then rmdir "$folder"; exit 0; fi
     sleep 0.1
 done
-echo "$device is stopped, and something has still mounted it"
+echo "$device is stopped, but is still mounted somewhere"
 exit 1
 """
 
@@ -172,7 +172,7 @@ exit 1
 @contextmanager
 def engine_errors(doing: str) -> Iterator[None]:
     """Turn the errors of docker-py into an EngineError that says what was attempted (``doing``)."""
-    import docker.errors  # noqa: PLC0415 - costs 0.25 s, so not at start
+    import docker.errors  # noqa: PLC0415 - costs 0.25 s, so import it lazily
     import requests  # noqa: PLC0415
 
     try:
@@ -201,7 +201,7 @@ class DockerBackend(Backend):
         That is ``tc.host`` in ``~/.testcontainers.properties``, DOCKER_CONTEXT, DOCKER_HOST, the current context or the
         default socket. Raises EngineError.
         """
-        from testcontainers.core import docker_client  # noqa: PLC0415 - costs 0.25 s, so not at start
+        from testcontainers.core import docker_client  # noqa: PLC0415 - costs 0.25 s, so import it lazily
 
         if os.environ.get("DOCKER_CONTEXT"):
             # testcontainers ignores this variable, but the docker CLI prefers it to DOCKER_HOST.
@@ -329,8 +329,8 @@ class DockerBackend(Backend):
 
         Unlike ``docker compose down``, this does not wait seven seconds for a graceful shutdown. Objects that are still
         in use, or that another process is removing, are tried again until nothing is left, and so is an engine that
-        restarts. After an interrupted start, Compose may still create containers. Then this ends when no new one has
-        appeared for a second. Raises EngineError with what is left.
+        restarts. After an interrupted start, Compose may still create containers. The removal then ends when none has
+        appeared for a second. Raises EngineError if objects remain.
         """
         import docker.errors  # noqa: PLC0415 - costs 0.25 s
         import requests  # noqa: PLC0415
@@ -343,7 +343,7 @@ class DockerBackend(Backend):
             nonlocal empty
             remaining, errors = self._remove_once(filters)
             empty = 0 if remaining else empty + 1
-            return empty == checks or Pending(f"{len(remaining)} things were still there", details=tuple(errors))
+            return empty == checks or Pending(f"{len(remaining)} objects remained", details=tuple(errors))
 
         try:
             wait_until(
@@ -367,7 +367,7 @@ class DockerBackend(Backend):
         api = self.client.api
         errors: list[str] = []
 
-        def drop(remove: Callable[[str], object], name: str) -> None:
+        def try_remove(remove: Callable[[str], object], name: str) -> None:
             try:
                 remove(name)
             except docker.errors.NotFound:
@@ -379,9 +379,9 @@ class DockerBackend(Backend):
         networks = [entry["Id"] for entry in api.networks(filters=filters)]
         volumes = [entry["Name"] for entry in api.volumes(filters=filters)["Volumes"] or ()]
         with ThreadPoolExecutor(max_workers=8, thread_name_prefix="rmqkit-remove") as workers:
-            list(workers.map(partial(drop, partial(api.remove_container, force=True, v=True)), containers))
-            list(workers.map(partial(drop, api.remove_network), networks))
-            list(workers.map(partial(drop, partial(api.remove_volume, force=True)), volumes))
+            list(workers.map(partial(try_remove, partial(api.remove_container, force=True, v=True)), containers))
+            list(workers.map(partial(try_remove, api.remove_network), networks))
+            list(workers.map(partial(try_remove, partial(api.remove_volume, force=True)), volumes))
         return [*containers, *networks, *volumes], errors
 
     # ---- clusters ------------------------------------------------------------------------------------------
@@ -413,8 +413,7 @@ class DockerBackend(Backend):
         return address if testcontainers_config.tc_host_override or not _is_local(address) else LOOPBACK
 
     def place(self, spec: ClusterSpec) -> ClusterSpec:
-        """Let a local cluster on another machine advertise that machine's address, with other ports if its own are
-        taken there.
+        """Make a local cluster on a remote engine advertise that machine's address, on ports that are free there.
 
         The ports were only reserved on this machine.
         """
@@ -440,11 +439,13 @@ class DockerBackend(Backend):
         if not published:
             return ""
         where = "all addresses" if "0.0.0.0" in published else " and ".join(sorted(published))  # noqa: S104
-        return f"note: the cluster's ports are open on {where} of the Docker engine's machine, for all who can reach it"
+        return (
+            f"note: the cluster's ports are open on {where} of the Docker engine's machine, to anyone who can reach it"
+        )
 
     @contextmanager
     def running(self, spec: ClusterSpec, *, cluster_name: str, keep: bool = False) -> Iterator[Mapping[str, str]]:
-        """Start the containers. Raises ImageError, PortInUseError or ComposeError if that fails, and leaves nothing."""
+        """Start the containers. Raises ImageError, PortInUseError or ComposeError after cleaning up a failed start."""
         self._require_image(spec.image_ref)
         # Test suites that start at the same time remove the same leftovers. An error there must not prevent this start.
         with suppress(EngineError):
@@ -456,7 +457,7 @@ class DockerBackend(Backend):
             check_ports(spec.ports(), (LOOPBACK, spec.advertise))
         files = secret_files(spec)
         labels = {**Owner.current().labels(cluster_name, kept=keep), LABEL_SPEC: spec.to_json()}
-        came_up = kept = False
+        started = kept = False
         fill = partial(self._put_files, cluster_name, files) if files else None
         # The proxy exits if no master is registered yet.
         only = [NET_SERVICE, *(server.name for server in spec.nameservers), *spec.brokers()] if spec.proxy_port else []
@@ -474,24 +475,24 @@ class DockerBackend(Backend):
                 # That machine is behind NAT or a tunnel: the address at which we reach it is not its own.
                 self.remove_cluster(cluster_name)
                 up("0.0.0.0")  # noqa: S104
-            came_up = True
+            started = True
             yield self._services(cluster_name)
             kept = keep
         finally:
             if not kept:
                 with signals_deferred():
-                    self.remove_cluster(cluster_name, interrupted=not came_up)
+                    self.remove_cluster(cluster_name, interrupted=not started)
 
     def _make_disks(self, spec: ClusterSpec, *, cluster_name: str, kept: bool) -> dict[str, str]:
-        """Start the container that makes and holds the brokers' disks; return the device of each service."""
+        """Start the container that creates and holds the brokers' disks; return the device of each service."""
         brokers = spec.brokers()
-        with engine_errors(f"make the disks of {cluster_name}"):
+        with engine_errors(f"create the disks of {cluster_name}"):
             container = self._start(
                 spec.image_ref,
                 ["sh", "-c", _MAKE_DISKS, ROLE_DISKS, store_limit(spec.store), *brokers],
                 name=f"{cluster_name}-disks",
                 labels={**Owner.current().labels(cluster_name, kept=kept), LABEL_ROLE: ROLE_DISKS},
-                # It may mount, but of all disks it can only open loop devices.
+                # The container may mount file systems, but can open no disks except loop devices.
                 host={
                     "cap_add": ["SYS_ADMIN", "MKNOD"],
                     "security_opt": ["no-new-privileges:true", "apparmor=unconfined"],
@@ -505,16 +506,16 @@ class DockerBackend(Backend):
             if lines[-1:] == ["ready"]:
                 return lines
             if running:
-                return Pending(f"{len(lines)} of {len(brokers)} are made")
+                return Pending(f"{len(lines)} of {len(brokers)} disks created")
             raise EngineError(
-                f"the disks of {cluster_name} could not be made",
+                f"the disks of {cluster_name} could not be created",
                 details=lines,
                 hint="limited stores are loop devices, which this engine may not allow: leave out the faults that need "
                 "them (disk-full, power-cut), or use another engine",
             )
 
         lines = wait_until(
-            probe, label=f"the disks of {cluster_name} are made", timeout_s=DISKS_TIMEOUT_S, every_s=0.05
+            probe, label=f"the disks of {cluster_name} are created", timeout_s=DISKS_TIMEOUT_S, every_s=0.05
         )
         return dict(line.split()[1:] for line in lines if line.startswith("disk "))
 
@@ -572,7 +573,7 @@ class DockerBackend(Backend):
         containers = self.containers({LABEL_CLUSTER: cluster_name, LABEL_SPEC: None})
         if not containers:
             raise NotFoundError(
-                f"no cluster {cluster_name!r} is up", hint="`rmqkit status --list` shows those that are"
+                f"no cluster {cluster_name!r} is up", hint="`rmqkit status --list` lists running clusters"
             )
         return ClusterSpec.from_json(containers[0].labels[LABEL_SPEC]), self._services(cluster_name)
 
@@ -594,7 +595,7 @@ class DockerBackend(Backend):
             clusters[cluster_name] = OwnedCluster(cluster_name, owner, labels.get(LABEL_KEPT) == "yes", ended)
         return list(clusters.values())
 
-    def remove_stale(self, *, kept: bool = False) -> list[str]:  # noqa: ARG002 - the engine restarts kept ones
+    def remove_stale(self, *, kept: bool = False) -> list[str]:  # noqa: ARG002 - Docker restarts kept clusters
         """Remove the containers, networks, volumes and temporary files of dead owners; return the clusters' names."""
         stale = [owned.name for owned in self.owned_clusters() if owned.stale]
         for cluster_name in stale:
@@ -612,14 +613,14 @@ class DockerBackend(Backend):
 
     def build(self, request: BuildRequest, *, on_line: OnLine = ignore, only_if_missing: bool = False) -> BuildInfo:
         """Build an image. Raises ImageError with the lines that explain a failure, and the path of the full log."""
-        waiting = "[rmqkit] another process is building it: waiting"
+        waiting = "[rmqkit] waiting for another process that is building this image"
         with locked_on_this_machine(f"build of {request.image}", on_wait=lambda: on_line(waiting)):
             if not only_if_missing or self.image_id(request.image) is None:
                 self._build(request, on_line)
         return self.build_info(request.version, image=request.image)
 
     def _build(self, request: BuildRequest, on_line: OnLine) -> None:
-        from testcontainers.core.config import testcontainers_config  # noqa: PLC0415 - costs 0.25 s, so not at start
+        from testcontainers.core.config import testcontainers_config  # noqa: PLC0415 - costs 0.25 s, so import it lazily
 
         with engine_errors("ask for its version"):
             parts = self.client.version().get("Components") or ()
@@ -708,7 +709,7 @@ class DockerBackend(Backend):
         return str(container["Id"])
 
     def _start(self, image: str, command: Sequence[str], **options: Any) -> str:
-        """Create and start a container; return its id. ``options`` are those of :meth:`_create`."""
+        """Create and start a container; return its id. ``options`` are passed to :meth:`_create`."""
         container = self._create(image, command, **options)
         try:
             self.client.api.start(container)
@@ -719,7 +720,7 @@ class DockerBackend(Backend):
 
     @contextmanager
     def _container(self, image: str, command: Sequence[str], **options: Any) -> Iterator[str]:
-        """Create a container that is removed at the end of the block. ``options`` are those of :meth:`_create`."""
+        """Create a container that is removed at the end of the block. ``options`` are passed to :meth:`_create`."""
         with ExitStack() as undo:
             # A signal between the container's creation and the moment when its id is known would leave it behind.
             with signals_deferred():
@@ -767,7 +768,7 @@ class DockerBackend(Backend):
     def run_beside(
         self, container_id: str, command: Sequence[str], *, output: IO[bytes] | None = None, writable: bool = False
     ) -> list[str] | None:
-        from docker.types import LogConfig  # noqa: PLC0415 - costs 0.25 s, so not at start
+        from docker.types import LogConfig  # noqa: PLC0415 - costs 0.25 s, so import it lazily
 
         api = self.client.api
         errors = bytearray()
@@ -827,7 +828,7 @@ def compose_up(text: str, *, fill: Callable[[], None] | None = None, only: Seque
     With ``fill``, the containers are created first, and ``fill`` is called before any of them starts. With
     ``only``, all containers are created, but only those of these services start.
     """
-    from testcontainers.compose import DockerCompose  # noqa: PLC0415 - costs 0.25 s, so not at start
+    from testcontainers.compose import DockerCompose  # noqa: PLC0415 - costs 0.25 s, so import it lazily
 
     with tempfile.TemporaryDirectory(prefix=temp_prefix()) as folder:
         (Path(folder) / "compose.yml").write_text(text, encoding="utf-8")

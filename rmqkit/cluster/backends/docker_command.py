@@ -46,7 +46,7 @@ def _testcontainers_host() -> str:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Process:
-    """A process of a deployment: as the Compose file of its ``host`` defines it, or as its container has it."""
+    """A process of a deployment: as defined in the Compose file of its ``host``, or as found in its container."""
 
     host: str
     service: str
@@ -65,12 +65,12 @@ class Process:
 
     @property
     def key(self) -> tuple[str, str]:
-        """Its group and its id there; for a NameServer, "" and its name."""
+        """The group and peer id; for a NameServer, "" and its name."""
         return self.group, self.labels.get(LABEL_PEER, "")
 
     @property
     def config(self) -> dict[str, str]:
-        """Its broker.conf or namesrv.conf, which the image's entrypoint makes of the environment."""
+        """The broker.conf or namesrv.conf that the image's entrypoint generates from the environment."""
         return {key.removeprefix(CONF): value for key, value in self.environment.items() if key.startswith(CONF)}
 
 
@@ -106,7 +106,7 @@ class Image:
 
 @dataclass(frozen=True, slots=True)
 class EngineFacts:
-    """What an engine reports about itself. ``ahead_s`` is how far its clock is ahead of ours: at least and at most."""
+    """What an engine reports about itself. ``ahead_s`` is how far its clock is ahead of ours, as (minimum, maximum)."""
 
     version: str
     root: str
@@ -166,7 +166,7 @@ class DockerCommand:
             raise missing_command() from error
         except subprocess.TimeoutExpired as error:
             raise EngineError(
-                f"{self}: docker {' '.join(arguments[:3])} did not end within {timeout_s:g} s",
+                f"{self}: docker {' '.join(arguments[:3])} did not finish within {timeout_s:g} s",
                 hint="run `docker info` on that host to check its engine",
             ) from error
 
@@ -206,7 +206,7 @@ class DockerCommand:
         tried = " ".join(self.command("info"))
         check = "that the engine runs, and that this user may use it"
         if self.reference.startswith("ssh://"):
-            check = "that ssh logs in by key without a question, and that docker runs there for that user"
+            check = "that ssh logs in by key without a prompt, and that docker runs there for that user"
         return EngineError(
             f"{self.host}: cannot reach its Docker engine at {self.reference or 'the default socket'}",
             details=details,
@@ -263,7 +263,7 @@ def compose_error(engine: DockerCommand, what: str, output: str) -> ComposeError
     hint = "`docker compose version` must be 2.20 or later on this machine"
     if "is not a docker command" in output or "unknown shorthand flag" in output:
         hint = (
-            "install the Compose plugin on this machine: `docker compose version` must answer with 2.20 or later "
+            "install the Compose plugin on this machine: `docker compose version` must report 2.20 or later "
             "(Debian 12's package docker-compose is v1 and does not work)"
         )
     elif "port is already allocated" in output or "address already in use" in output:

@@ -69,9 +69,9 @@ class ClusterRecord:
 
     def write(self, folder: Path) -> None:
         """Write the file into the cluster's folder, atomically."""
-        beside = folder / f"{RECORD}.new"
-        beside.write_text(json.dumps(asdict(self)), encoding="utf-8")
-        beside.replace(folder / RECORD)
+        temporary = folder / f"{RECORD}.new"
+        temporary.write_text(json.dumps(asdict(self)), encoding="utf-8")
+        temporary.replace(folder / RECORD)
 
     @classmethod
     def read(cls, folder: Path) -> ClusterRecord | None:
@@ -96,7 +96,7 @@ def find_cluster(cache: Cache, cluster_name: str) -> ClusterRecord:
     records = {record.name: record for _, record in cluster_records(cache)}
     if cluster_name not in records:
         raise NotFoundError(
-            f"no cluster {cluster_name!r} of processes is here", hint=f"there are: {', '.join(records) or 'none'}"
+            f"there is no process cluster {cluster_name!r}", hint=f"existing clusters: {', '.join(records) or 'none'}"
         )
     return records[cluster_name]
 
@@ -122,7 +122,7 @@ def start_supervisor(folder: Path, plan: Mapping[str, Any]) -> None:
     if "ready" not in answer:
         reason = answer.get("error", "it ended")
         lines = (folder / "supervisor.log").read_text(encoding="utf-8", errors="replace").splitlines()[-5:]
-        hint = "is the disk full, or a port taken by now? Try again"
+        hint = "check for a full disk or a port that is now in use, then try again"
         if "is locked by another cluster" in reason:
             hint = "stop the cluster that uses this store: rmqkit status --list"
         raise EngineError(f"the supervisor of the processes did not start: {reason}", details=lines, hint=hint)
@@ -140,7 +140,7 @@ def request_supervisor(folder: Path, do: str, **more: Any) -> Any:
     except (OSError, ValueError) as error:
         raise EngineError(
             f"the supervisor of {folder.name} does not answer ({what}): {error}",
-            hint="if it was killed, its processes were, too: rmqkit down --stale removes what is left",
+            hint="killing a supervisor also kills its processes; clean up with rmqkit down --stale",
         ) from error
     if "error" in answer:
         raise EngineError(f"the supervisor refused: {what}: {answer['error']}", hint="`rmqkit status` shows what runs")
@@ -187,7 +187,7 @@ def end_cluster(folder: Path) -> None:
 
 
 ISOLATION_CHECK = (*supervisor.PYTHON, supervisor.__file__, "try")
-"""The command that checks whether processes can be isolated. Even root often lacks the rights in a container."""
+"""The command that checks whether processes can be isolated. Even root often lacks permission in a container."""
 
 
 def isolation_unsupported_reason(advertise: str = LOOPBACK) -> str:
@@ -195,16 +195,16 @@ def isolation_unsupported_reason(advertise: str = LOOPBACK) -> str:
     if os.geteuid() != 0:
         return "its owner is not root"
     if advertise != LOOPBACK:
-        return f"it advertises {advertise}, which a network of its own does not have"
+        return f"it advertises {advertise}, which does not exist in an isolated network"
     try:
         result = subprocess.run(
             ISOLATION_CHECK, capture_output=True, text=True, errors="replace", timeout=30, check=False
         )
     except (OSError, subprocess.TimeoutExpired) as error:
-        return f"the check whether its owner may make networks failed: {error}"
+        return f"could not check whether its owner may create networks: {error}"
     if result.returncode != 0:
         reason = (result.stderr.strip().splitlines() or [f"exit code {result.returncode}"])[-1]
-        return f"its owner is root, but may not make networks and change users ({reason})"
+        return f"its owner is root, but may not create networks and change users ({reason})"
     return ""
 
 
@@ -235,18 +235,22 @@ def check_spec(spec: ClusterSpec) -> None:
             f"processes run a local cluster; this specification is for {spec.topology}",
             hint="use ClusterSpec.local(...)",
         )
-    for what, asked, reason in (
-        ("own_clocks=True", spec.own_clocks, "clocks apart from the machine's come with the image (libfaketime)"),
+    for what, requested, reason in (
+        ("own_clocks=True", spec.own_clocks, "separate clocks need the image (libfaketime)"),
         ("acl", spec.acl is not None, "the secret files are put into containers"),
         ("tls", spec.tls is not None, "the secret files are put into containers"),
-        (f"image={spec.image!r}", spec.image not in (None, image_name(spec.version)), "they do not run from images"),
+        (
+            f"image={spec.image!r}",
+            spec.image not in (None, image_name(spec.version)),
+            "plain processes do not use images",
+        ),
     ):
-        if asked:
+        if requested:
             raise NotSupportedError(f"{what} with processes: {reason}", hint="use Docker (--backend docker)")
 
 
 def service_folders(spec: ClusterSpec, folder: Path) -> dict[str, str]:
-    """Return the folder of each process. ``folder`` is that of the cluster."""
+    """Return the folder of each process. ``folder`` is the cluster's folder."""
     names = [*(server.name for server in spec.nameservers), *spec.brokers()]
     names += [PROXY_SERVICE] if spec.proxy_port is not None else []
     return {name: f"{spec.store if spec.store.startswith('/') else folder / 'data'}/{name}" for name in names}
@@ -279,7 +283,7 @@ def plan_processes(
             (data / subfolder).mkdir(parents=True, exist_ok=True)
         locks.append({"path": str(data / STORE_LOCK), "shared": False, "what": f"the store {data}"})
         conf = data / "conf" / ("rmq-proxy.json" if role == "proxy" else f"{role}.conf")
-        launched = role == "broker" and spec.heartbeat_ms is not None
+        needs_launcher = role == "broker" and spec.heartbeat_ms is not None
         argv = jvm_command(
             role,
             java=java,
@@ -288,7 +292,7 @@ def plan_processes(
             home=distribution.home,
             conf=conf,
             more=spec.java_opts.split(),
-            launcher=distribution.launcher if launched else None,
+            launcher=distribution.launcher if needs_launcher else None,
             heartbeat_ms=spec.heartbeat_ms,
         )
         services[name] = {
@@ -347,7 +351,7 @@ EVERY_ADDRESS = "0.0.0.0"  # noqa: S104 - checked, not listened on
 
 
 class ProcessBackend(Backend):
-    """Runs clusters as plain processes, with the distributions in a cache and the Javas of this machine."""
+    """Runs clusters as plain processes, with the distributions in a cache and this machine's Java."""
 
     name: ClassVar[str] = PROCESS
     artifact: ClassVar[str] = "distribution"
@@ -414,7 +418,7 @@ class ProcessBackend(Backend):
             return Path(record.services[service])
         if (helper := folder / HELPERS / service).is_dir():
             return helper
-        raise EngineError(f"there is no process {container_id}", hint="`rmqkit status --list` names clusters")
+        raise EngineError(f"there is no process {container_id}", hint="`rmqkit status --list` lists clusters")
 
     # ---- helpers beside a cluster ------------------------------------------------------------------------
 
@@ -477,7 +481,7 @@ class ProcessBackend(Backend):
         return f"this machine has no {tool}", f"install it (Debian and Ubuntu: {package})"
 
     def pack_store(self, container_id: str, script: str, *, output: IO[bytes]) -> list[str] | None:
-        # A disk of the broker's own is only mounted where the supervisor sees it.
+        # A broker's own disk is mounted only in the supervisor's mount namespace.
         root = f"/proc/{self._request(container_id, 'state')['supervisor']}/root"
         store = shlex.quote(f"{root}{self.data_of(container_id)}/store")
         command = ["sh", "-c", script.format(store=store)]
@@ -638,5 +642,5 @@ def check_linux() -> None:
     if not sys.platform.startswith("linux"):
         raise MachineError(
             f"clusters of processes need Linux; this is {sys.platform}",
-            hint="use Docker (--backend docker): elsewhere nothing ends a process when its owner is killed",
+            hint="use Docker (--backend docker): only Linux can stop a process when its owner is killed",
         )

@@ -9,7 +9,7 @@ sends that signal when the *thread* that started the child exits, so the supervi
 
 If the plan asks for isolation, which requires root, the supervisor moves to a new network namespace before it starts
 anything, and each child runs as its own user. The port proxy forwards the machine's ports into that namespace. Brokers
-can have disks of their own. They are mounted in a mount namespace of the supervisor's, so the kernel unmounts them when
+can have disks of their own. They are mounted in the supervisor's mount namespace, so the kernel unmounts them when
 the last process of the cluster has ended.
 
     supervisor.py serve FOLDER                    read a plan (JSON) from standard input, print "ready" or the error
@@ -119,9 +119,9 @@ def _become(uid: int) -> None:
     os.setgroups([])
     os.setgid(uid)
     os.setuid(uid)
-    right = 1 << _CAP_DAC_READ_SEARCH
+    mask = 1 << _CAP_DAC_READ_SEARCH
     # Effective, permitted and inheritable capabilities from 0 to 31; then the same for those from 32 up.
-    if _LIBC.capset(struct.pack("Ii", _CAPABILITIES_V3, 0), struct.pack("6I", right, right, right, 0, 0, 0)) != 0:
+    if _LIBC.capset(struct.pack("Ii", _CAPABILITIES_V3, 0), struct.pack("6I", mask, mask, mask, 0, 0, 0)) != 0:
         raise OSError(ctypes.get_errno(), "capset")
     if _LIBC.prctl(_PR_CAP_AMBIENT, 2, _CAP_DAC_READ_SEARCH, 0, 0) != 0:
         raise OSError(ctypes.get_errno(), "prctl(PR_CAP_AMBIENT)")
@@ -151,7 +151,7 @@ def enter_own_network(host: str, ports: Sequence[int]) -> list[socket.socket]:
         except OSError as error:
             raise OSError(error.errno, f"port {port} on {host}: {os.strerror(error.errno or 0)}") from error
     if _LIBC.unshare(_CLONE_NEWNET) != 0:
-        raise OSError(ctypes.get_errno(), "a network of the cluster's own was refused")
+        raise OSError(ctypes.get_errno(), "could not create a network namespace")
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as any_socket:
         fcntl.ioctl(any_socket, _SIOCSIFFLAGS, struct.pack("16sh22x", b"lo", _IFF_UP))
     return listeners
@@ -160,7 +160,7 @@ def enter_own_network(host: str, ports: Sequence[int]) -> list[socket.socket]:
 def enter_own_mounts() -> None:
     """Move this process to a new mount namespace, whose mounts nobody else sees."""
     if _LIBC.unshare(_CLONE_NEWNS) != 0 or _LIBC.mount(b"none", b"/", None, _MS_REC | _MS_PRIVATE, None) != 0:
-        raise OSError(ctypes.get_errno(), "mounts of the cluster's own were refused")
+        raise OSError(ctypes.get_errno(), "could not create a mount namespace")
 
 
 def _run(*command: str) -> None:
@@ -189,7 +189,7 @@ class Disk:
         _run("umount", self.folder)
 
     def stop(self, *, flush_config: bool) -> None:
-        """Stop the file system. What was not flushed is lost."""
+        """Stop the file system. Unflushed data is lost."""
         opened = os.open(self.folder, os.O_RDONLY | os.O_DIRECTORY)
         try:
             # The request stops the whole file system that the folder is on. It must be the one on our file.
@@ -198,7 +198,7 @@ class Disk:
             if os.major(device) != _LOOP_MAJOR or not Path(backing.read_text().rstrip("\n")).samefile(self.file):
                 raise OSError(f"{self.folder} is not on {self.file}")
             if flush_config:
-                for pattern in ("config/**/*", "epochFile*", "brokerIdentity*"):  # the last two are of Controller mode
+                for pattern in ("config/**/*", "epochFile*", "brokerIdentity*"):  # the last two: Controller mode
                     for path in Path(self.folder).glob(pattern):
                         _flush(path)
             self.stopped = True
@@ -207,7 +207,7 @@ class Disk:
             os.close(opened)
 
     def repair(self) -> None:
-        """Mount it again if it was stopped. The process that used it must have ended."""
+        """Remount the disk if it was stopped. The process that used it must have exited."""
         if self.stopped:
             if Path(self.folder).is_mount():  # not if an earlier attempt failed halfway
                 self.unmount()
@@ -233,7 +233,7 @@ class Child:
         self.finished_at = ""
 
     def start(self) -> None:
-        """Start the process, if it does not run."""
+        """Start the process, unless it is running."""
         if self.running:
             return
         uid = self.plan.get("uid")
@@ -257,7 +257,7 @@ class Child:
 
     @property
     def running(self) -> bool:
-        """Whether it runs. Also reaps the process if it has exited."""
+        """Whether the process is running. Also reaps it if it has exited."""
         if self.process is None or self.process.poll() is None:
             return self.process is not None
         self.finished_at = self.finished_at or _now()
@@ -266,7 +266,7 @@ class Child:
     def signal(self, number: int) -> None:
         """Send a signal to the process and its children: it leads its own process group."""
         if not self.running or self.process is None:
-            raise ProcessLookupError("it does not run")
+            raise ProcessLookupError("the process is not running")
         os.killpg(self.process.pid, number)
 
     def wait_for_effect(self, number: int, *, timeout_s: float = 20.0) -> None:
@@ -312,12 +312,12 @@ class Supervisor:
         self.children = {name: Child(service) for name, service in plan["services"].items()}
         self.held = list(held)
         """The descriptors of locks and of the machine's ports."""
-        self.over = False
+        self.finished = False
 
     def serve(self, listener: socket.socket) -> None:
         """Answer requests one after the other; check the owner and the children in between."""
         try:
-            while not self.over:
+            while not self.finished:
                 if self.owner is not None and start_time(self.owner[0]) != self.owner[1]:
                     return
                 ready, _, _ = select.select([listener], [], [], POLL_S)
@@ -346,7 +346,7 @@ class Supervisor:
     def _handle(self, request: Mapping[str, Any]) -> Any:
         verb = request["do"]
         if verb == "end":
-            self.over = True
+            self.finished = True
             self.end()
             return True
         if verb == "keep":
@@ -451,7 +451,7 @@ def serve(folder: Path) -> int:
 
 
 def start_port_proxy(folder: Path, host: str, ports: Sequence[int]) -> Child:
-    """Enter a network of the cluster's own, and start the program that forwards the machine's ports into it."""
+    """Enter a new network namespace, and start the program that forwards the machine's ports into it."""
     descriptors = [listener.detach() for listener in enter_own_network(host, ports)]
     pairs = [f"{descriptor}:{port}" for descriptor, port in zip(descriptors, ports, strict=True)]
     proxy = Child(

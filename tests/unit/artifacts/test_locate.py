@@ -98,7 +98,7 @@ def test_unread_replicas_may_have_the_message(silent_cluster: Cluster, tmp_path:
     assert [(place.kind, place.peers) for place in places.places] == [(MessageState.UNDECIDED, ("n1", "n2"))] * 2
     unread = [view.read_error for view in places.places[0].views]
     assert unread[0] == ""
-    assert "only known by its NameServer" in unread[1]
+    assert "attached by NameServer address only" in unread[1]
     assert "holds no log" in unread[2]
 
 

@@ -124,7 +124,7 @@ def test_every_command_that_connects_takes_a_client_configuration_and_none_takes
         (["report", __file__], "A history by itself can only be judged: rmqkit check FILE"),
         (["report", str(Path(__file__).parent)], "report.json does not exist"),
         (["status", "--namesrv", "nonsense"], "not an address: 'nonsense'"),
-        (["status", "--namesrv", ""], "no NameServer is named"),
+        (["status", "--namesrv", ""], "no NameServer was given"),
         (["build", "not a version"], "version 'not a version' is neither a release number nor a git ref"),
         (["build", "--checkout", "/nonexistent"], "/nonexistent is not a checkout of RocketMQ"),
         (["build", "--ca-bundle", "/nonexistent"], "option ca-bundle: /nonexistent is not a file"),

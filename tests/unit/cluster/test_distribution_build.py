@@ -225,7 +225,7 @@ def test_concurrent_builds_run_one_after_the_other(machine: Machine) -> None:
         for thread in threads:
             thread.start()
         wait_until(lambda: all(said.values()) or Pending("not yet"), label="both wait", timeout_s=60)
-        assert all(lines == ["[rmqkit] another process is building: waiting"] for lines in said.values())
+        assert all(lines == ["[rmqkit] waiting for another process that is building"] for lines in said.values())
     for thread in threads:
         thread.join(60)
     assert not failures

@@ -98,7 +98,7 @@ def test_a_java_older_than_the_build_jdk_is_not_used(tmp_path: Path) -> None:
     with pytest.raises(JavaError) as raised:
         pick_java((old,), required)
     text = str(raised.value)
-    assert "is too old for RocketMQ 4.9.8 as JDK 17 built it: it needs Java 17 to" in text
+    assert "is too old for RocketMQ 4.9.8 built with JDK 17: it needs Java 17 to" in text
     assert "build it again with an older JDK (rmqkit build --backend process 4.9.8); or install a JDK" in text
     assert pick_java((old,), required_java("4.9.8", "4.9.8", built_by="1.8.0_504")) == old
 

@@ -86,7 +86,7 @@ def test_a_broker_without_dledger_is_reported_with_the_missing_setting(pool: Scr
     broker(pool, BROKERS["n0"], brokerName="broker-a", enableDLegerCommitLog="false")
     with pytest.raises(ClusterError, match="no broker is known") as caught:
         discover(pool, [NAMESRV])
-    assert f"{BROKERS['n0']}: its configuration does not tell its replication mode" in caught.value.details
+    assert f"{BROKERS['n0']}: cannot determine the replication mode from its configuration" in caught.value.details
 
 
 def test_an_empty_nameserver_and_a_silent_one_are_different_errors(pool: ScriptedPool) -> None:

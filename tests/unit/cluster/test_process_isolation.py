@@ -17,10 +17,11 @@ def _root(monkeypatch: pytest.MonkeyPatch) -> None:
 def test_a_root_user_without_the_capability_is_told_what_failed(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(process, "ISOLATION_CHECK", ("sh", "-c", "echo 'unshare: Operation not permitted' >&2; exit 1"))
     reason = isolation_unsupported_reason()
-    assert "may not make networks and change users (unshare: Operation not permitted)" in reason
+    assert "may not create networks and change users (unshare: Operation not permitted)" in reason
 
 
 def test_a_cluster_that_advertises_another_address_cannot_be_isolated() -> None:
     assert (
-        isolation_unsupported_reason("192.0.2.7") == "it advertises 192.0.2.7, which a network of its own does not have"
+        isolation_unsupported_reason("192.0.2.7")
+        == "it advertises 192.0.2.7, which does not exist in an isolated network"
     )

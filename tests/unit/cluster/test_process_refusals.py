@@ -88,4 +88,4 @@ def test_a_full_disk_is_reported(machine: ProcessBackend, spec: ClusterSpec, mon
 def test_an_unknown_run_lists_the_existing_ones(machine: ProcessBackend, spec: ClusterSpec) -> None:
     with machine.running(spec, cluster_name="here"), pytest.raises(NotFoundError) as raised:
         machine.find("elsewhere")
-    assert "there are: here" in str(raised.value)
+    assert "existing clusters: here" in str(raised.value)

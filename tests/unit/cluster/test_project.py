@@ -121,7 +121,7 @@ def test_a_broker_of_another_cluster_with_the_same_name_is_not_used() -> None:
         attached(Engine(theirs, silent)).__enter__()
     assert caught.value.details[1] == (
         f"the project has 2 containers; brokers among them: {GROUP}/n0 at 10.0.0.1:30911, "
-        f"{GROUP}/n1 at an address that it does not say"
+        f"{GROUP}/n1 at an unknown address"
     )
     engine = Engine(theirs, BROKERS[1])
     with attached(engine) as cluster:
@@ -195,7 +195,7 @@ def test_only_faults_on_broker_processes_are_allowed(monkeypatch: pytest.MonkeyP
     with attached(Engine(*BROKERS)) as cluster:
         possible = {kind for kind, fault in FAULTS.items() if not fault().unsupported_reason(cluster)}
         refused = {fault().unsupported_reason(cluster) for kind, fault in FAULTS.items() if kind not in possible}
-        with pytest.raises(ReadOnlyClusterError, match="network of this cluster is not known"):
+        with pytest.raises(ReadOnlyClusterError, match="network of this cluster is unknown"):
             _ = cluster.network_mode
         with pytest.raises(ReadOnlyClusterError, match="image of a cluster that rmqkit did not start"):
             JavaContainer.inside(cluster, network="host")

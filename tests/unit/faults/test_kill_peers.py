@@ -61,7 +61,7 @@ def attached() -> Iterator[Cluster]:
 def test_killing_the_leader_of_an_attached_cluster_is_refused(fault: Any) -> None:
     with attached() as cluster:
         with pytest.raises(
-            ReadOnlyClusterError, match="only known by its NameServer, and therefore read-only"
+            ReadOnlyClusterError, match="attached by NameServer address only, so it is read-only"
         ) as caught:
             fault(cluster).__enter__()
         assert "rmqkit up" in caught.value.hint

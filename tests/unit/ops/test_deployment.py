@@ -125,7 +125,7 @@ MISTAKES: list[tuple[str, str, int, str, str]] = [
     ("cores: 8", "cores: eight", 6, "hosts[1].cores: is 'eight'", "digits only"),
     ("memory: 16g", "memory: 16", 6, "hosts[1].memory: memory='16' is not a size", "512m or 32g"),
     ("10.0.0.2", "10.0.0.2:9876", 6, "hosts[1].address: address='10.0.0.2:9876'", "no port"),
-    ("10.0.0.2", "10.0.0.256", 6, "hosts[1].address: address='10.0.0.256'", "host alone"),
+    ("10.0.0.2", "10.0.0.256", 6, "hosts[1].address: address='10.0.0.256'", "only the host"),
     ("    address: 10.0.0.3\n", "", 7, "hosts[2].address: is missing", "add `address:`"),
     ("10.0.0.3", "10.0.0.1", 4, "10.0.0.1 occurs more than once", "use a different value for each"),
     ("name: orders", "name: Orders", 1, "name: name='Orders'", "lower-case"),

@@ -150,8 +150,8 @@ def test_address_patterns_match_as_in_rocketmq(pattern: str, inside: str, outsid
 @pytest.mark.parametrize(
     ("text", "expected"),
     [
-        ("", "holds nothing"),
-        ("- a", "holds nothing"),
+        ("", "has no settings"),
+        ("- a", "has no settings"),
         ("accounts: {", " is not YAML"),
         ("accounts: a", "accounts is not a list"),
         ("accounts:\n- hunter2hunter2", "accounts[0] is not an account"),

@@ -107,7 +107,7 @@ BAD_PEERS: list[tuple[dict[str, Any], str]] = [
     ({"host": "10.0.0.1:99"}, "10.0.0.1:99"),
     ({"host": "::1"}, "IPv6"),
     ({"host": ""}, "host=''"),
-    ({"uid": 0}, "(?s)uid=0.*nothing of the cluster runs as root"),
+    ({"uid": 0}, "(?s)uid=0.*no process of the cluster runs as root"),
     ({"config": {"listenPort": "1"}}, "(?s)listenPort=1 is decided.*PeerSpec.listen_port"),
     ({"config": {"brokerId": "1"}}, "(?s)brokerId=1 is decided.*set PeerSpec.id"),
     ({"config": {"transientStorePoolEnable": "true"}}, "(?s)PoolEnable=true is decided.*remove it: DLedger does not"),
@@ -132,7 +132,10 @@ BAD_CLUSTERS: list[tuple[dict[str, Any], str]] = [
     ({"image": "a b"}, "image='a b'"),
     ({"broker_heap": "1"}, "broker_heap='1'"),
     ({"nameserver_heap": "2t"}, "nameserver_heap='2t'"),
-    ({"java_opts": "-Xss1m server"}, "java_opts='-Xss1m server' are not JVM options: 'server' begins with no dash"),
+    (
+        {"java_opts": "-Xss1m server"},
+        "java_opts='-Xss1m server' are not JVM options: 'server' does not begin with a dash",
+    ),
     ({"java_opts": "-Da=b\n-Dc=d"}, "java_opts=.* are not JVM options"),
     ({"timer_slack_ms": -1}, "timer_slack_ms=-1 is not a whole number of milliseconds from 0 to 100"),
     ({"timer_slack_ms": 101}, "timer_slack_ms=101 is no"),
@@ -174,7 +177,7 @@ def test_a_nameserver_and_its_controller_may_not_share_a_port() -> None:
 
 
 def test_loopback_and_other_addresses_do_not_mix() -> None:
-    with pytest.raises(SpecError, match=r"host 127.0.0.1 beside 10.0.0.2"):
+    with pytest.raises(SpecError, match=r"host 127.0.0.1 is mixed with 10.0.0.2"):
         cluster(peer(0), peer(1, host="10.0.0.2"))
 
 

@@ -46,7 +46,7 @@ def validate_config(field: str, items: Mapping[str, str], *, owned: Mapping[str,
         if key in owned:
             _, _, reason = owned[key].partition("nothing: ")
             raise SpecError(
-                f"{field}: {key}={value} is set by the specification itself",
+                f"{field}: {key}={value} is decided by the specification itself",
                 hint=f"remove it: {reason}" if reason else f"set {owned[key]} instead",
             )
     return Config(sorted(items.items()))
@@ -118,7 +118,7 @@ def check_host(field: str, value: str) -> None:
     if not is_host(value):
         raise SpecError(
             f"{field}={value!r} is not an IPv4 address or host name",
-            hint="give only the host, without port or scheme; IPv6 cannot be used (addresses are split at ':')",
+            hint="give only the host: no port, no scheme; IPv6 cannot be used (addresses are split at ':')",
         )
 
 

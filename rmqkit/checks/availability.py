@@ -2,9 +2,9 @@
 
 A gap lies between two consecutive acknowledgements to the same client or by the same group, or between the first or
 last one and the beginning or end of the traffic. It begins at the earlier acknowledgement or, if that is later, at the
-first send that ended in the gap or ended it. So an idle client has no outage, but one that waits for an answer has.
-A pause before the send that ended the gap does not count either: a client that was refused once and tried again much
-later was not without service all that time.
+first send that ended in the gap or ended it. So an idle client has no outage, but a client that waits for an answer
+does. A pause before the send that ended the gap does not count either: a client that was refused once and tried again
+much later was not without service all that time.
 
 A client is a sender as the history names it: a thread of a driver with its own connection and route, which can be cut
 off while all others are served. If gaps of one driver's clients overlap, only the longest is reported, with its
@@ -71,7 +71,7 @@ def fault_intervals(events: Iterable[Event]) -> list[FaultInterval]:
 
 
 def _interval(events: Sequence[Event]) -> FaultInterval | None:
-    """Return the time of a fault from its events; None if its injection was not recorded."""
+    """Return the interval of a fault from its events; None if its injection was not recorded."""
     injected = _injection(events)
     if injected is None:
         return None
@@ -89,19 +89,19 @@ def _group_by_fault(events: Iterable[Event]) -> list[list[Event]]:
     faults: list[list[Event]] = []
     open_faults: dict[str, list[list[Event]]] = {}
     for event in sorted(events, key=lambda event: event.at_ns):
-        of_kind = open_faults.setdefault(event.kind, [])
-        if not of_kind or (event.step == "injected" and _injection(of_kind[-1])):
-            of_kind.append([])
-            faults.append(of_kind[-1])
-        own_events = of_kind[-1]
+        same_kind = open_faults.setdefault(event.kind, [])
+        if not same_kind or (event.step == "injected" and _injection(same_kind[-1])):
+            same_kind.append([])
+            faults.append(same_kind[-1])
+        own_events = same_kind[-1]
         if event.step in (NO_EFFECT, FAULT_UNDONE, RECOVERED):
             same_target = (
-                fault for fault in reversed(of_kind) if (first := _injection(fault)) and first.target == event.target
+                fault for fault in reversed(same_kind) if (first := _injection(fault)) and first.target == event.target
             )
             own_events = next(same_target, own_events)
         own_events.append(event)
         if event.step == RECOVERED:
-            of_kind[:] = [fault for fault in of_kind if fault is not own_events]
+            same_kind[:] = [fault for fault in same_kind if fault is not own_events]
     return faults
 
 
@@ -114,14 +114,14 @@ def _injection(events: Iterable[Event]) -> Event | None:
 
 @dataclass(frozen=True, slots=True)
 class AckGap:
-    """A time without an acknowledgement.
+    """A period without an acknowledgement.
 
     ``kind`` is ``client`` or ``group``; ``name`` is the name of that client or group. ``at_s`` counts from the run's
     first send. ``open`` is set if the gap may have lasted longer: it began before the first acknowledgement
     (``start``), no acknowledgement followed (``end``), or there was none at all (``both``). ``refused`` and ``unknown``
-    count the sends that ended in it. ``others`` is the number of other clients of the same driver that had a gap at
-    the same time, but not a longer one. Nothing was sent between ``idle_from_ns`` and ``idle_until_ns``, which does not
-    count; both are 0 if there was no such pause.
+    count the sends that ended in the gap. ``others`` is the number of other clients of the same driver that had a gap
+    at the same time, but not a longer one. Nothing was sent between ``idle_from_ns`` and ``idle_until_ns``, which does
+    not count; both are 0 if there was no such pause.
     """
 
     kind: str
@@ -145,12 +145,12 @@ class AckGap:
         return (self.start_ns, self.idle_from_ns), (self.idle_until_ns, self.end_ns)
 
     def overlaps(self, start_ns: int, end_ns: float) -> bool:
-        """Return whether the gap overlaps a time, apart from its pause."""
+        """Return whether the gap overlaps an interval, not counting its pause."""
         return any(since < end_ns and start_ns < until for since, until in self.spans)
 
     @property
     def is_ongoing(self) -> bool:
-        """Whether it had not ended when the traffic did."""
+        """Whether the gap was still open when the traffic ended."""
         return self.open in ("end", "both")
 
     @property
@@ -174,8 +174,8 @@ class AckGap:
 def ack_gaps(history: History, *, min_s: float = 1.0) -> tuple[AckGap, ...]:
     """Return every gap of at least ``min_s`` seconds: first those of clients, then those of groups, each by time.
 
-    At most the thousand longest of each client or group are included. If gaps of one driver's clients overlap, only
-    the longest is.
+    At most the 1000 longest gaps of each client or group are included. If gaps of one driver's clients overlap, only
+    the longest is included.
     """
     with open_database(history) as db:
         return query_ack_gaps(db, min_s=min_s)
@@ -217,7 +217,7 @@ def _groups(db: DuckDBPyConnection) -> list[tuple[str, str]]:
 
 _ACK_GAPS = """
 WITH sent AS (SELECT name, start_ns, end_ns, outcome FROM {sends}),
--- A gap between two acknowledgements is not within one of these steps of time, so there is no need to sort all of them.
+-- A long gap never fits into one of these time buckets, so the acknowledgements need not all be sorted.
 acks AS (
   SELECT name, min(end_ns) AS oldest_ns, max(end_ns) AS newest_ns FROM sent WHERE outcome = 'ACKNOWLEDGED'
   GROUP BY name, end_ns // $min_ns),
@@ -258,7 +258,7 @@ FROM measured WHERE lasted_ns >= $min_ns
 QUALIFY row_number() OVER (PARTITION BY name ORDER BY lasted_ns DESC) <= 1000
 ORDER BY name, since_ns
 """
-"""Its columns are the fields of :class:`AckGap` after ``kind``."""
+"""The columns are the fields of :class:`AckGap` after ``kind``."""
 
 
 def _ack_gaps(db: DuckDBPyConnection, kind: str, sends: str, *, min_s: float) -> list[AckGap]:
@@ -309,7 +309,7 @@ class Outage:
 
 
 def outages(history: History, *, each_sender: bool = False) -> tuple[Outage, ...]:
-    """Return what each driver saw of each fault, in the order of the faults.
+    """Return each driver's outage around each fault, in the order of the faults.
 
     ``each_sender`` treats each of a driver's workers separately. A gap belongs to a fault if it ends after the
     injection and begins before the fault's end. Drivers that sent nothing are left out.
@@ -360,7 +360,7 @@ FROM longest l JOIN faults f USING (number) LEFT JOIN (FROM sent WHERE outcome <
   ON s.name = l.name AND s.end_ns BETWEEN gap.since_ns AND gap.until_ns
 GROUP BY number, l.name, kind, target, f.start_ns, gap ORDER BY number, l.name
 """
-"""Its columns are the fields of :class:`Outage`."""
+"""The columns are the fields of :class:`Outage`."""
 
 
 def query_outages(db: DuckDBPyConnection, *, each_sender: bool = False) -> tuple[Outage, ...]:
@@ -384,7 +384,7 @@ def longest_gap_s(history: History) -> float:
 
 @dataclass(frozen=True, slots=True)
 class Timeline:
-    """One fault with its events in the order of time. ``injected_ns`` is None if no injection was recorded.
+    """One fault with its events in chronological order. ``injected_ns`` is None if no injection was recorded.
 
     An event's ``took_ns`` is the duration of an injection, or how long a driver or its slowest client had no
     acknowledgement. ``clients`` has the first acknowledgement to each client after its outage. There may be hundreds,
@@ -458,8 +458,8 @@ def timelines(history: History) -> tuple[Timeline, ...]:
         events += [event for outage in outages_of_fault for event in _outage_events(outage)]
         events += _slowest_events(fault, longest_first, outages_of_fault)
         events += [Event(fault.kind, FIRST_CONSUMED, *item) for item in consumed.get(served_ns.get(injection), [])]
-        of_clients = [event for outage in clients.get(injection, []) for event in _outage_events(outage)]
-        first_acks = _sort_events(event for event in of_clients if event.step == FIRST_ACK)
+        client_events = [event for outage in clients.get(injection, []) for event in _outage_events(outage)]
+        first_acks = _sort_events(event for event in client_events if event.step == FIRST_ACK)
         result.append(Timeline(fault.kind, fault.target, fault.start_ns, _sort_events(events), first_acks))
     return tuple(result)
 
@@ -477,7 +477,7 @@ def _sort_events(events: Iterable[Event]) -> tuple[Event, ...]:
 
 
 def _clamp_to_injection(fault: FaultInterval, event: Event) -> Event:
-    """Return an event that was observed after the injection with the injection as its earliest time."""
+    """Limit the uncertainty of an event observed after the injection, so that it cannot predate the injection."""
     if event.at_ns <= fault.start_ns:
         return event
     return replace(event, within_ns=min(event.within_ns, event.at_ns - fault.start_ns))
@@ -504,9 +504,9 @@ def _outage_events(outage: Outage) -> Iterator[Event]:
 def _slowest_events(
     fault: FaultInterval, drivers: Iterable[Iterable[AckGap]], outages: Iterable[Outage]
 ) -> Iterator[Event]:
-    """Yield the longest gap of a client of each driver around a fault, unless all were served at about that time.
+    """Yield each driver's longest client gap around a fault, unless all its clients recovered at about the same time.
 
-    A driver counts as served again when one of its clients is, but another one may wait much longer.
+    A driver counts as served again when one of its clients is, but another client may wait much longer.
     """
     served_ns = {item.sender or UNNAMED: item.first_ack_ns or 0 for item in outages}
     for longest_first in drivers:

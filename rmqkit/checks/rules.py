@@ -1,8 +1,8 @@
 """The rules of the verdict as SQL queries, each with its definition. The limit on outages is in ``verdict.py``.
 
 Queries read the tables of the history (``rmqkit/history/database.py``) and those made from them (:data:`TABLES`). Every
-row of a result is something that was found. ``about`` says what it concerns, such as a replica: rows with the same
-``about`` become one finding, with their number and up to ten examples. The second column is optional:
+row of a result is one occurrence. ``about`` names its subject, such as a replica. Rows with the same
+``about`` become one finding, with a count and up to ten examples. The second column is optional:
 
 * ``message``: the examples are the ids of these messages.
 * ``example``: the examples are these strings.
@@ -20,19 +20,19 @@ from enum import Enum
 
 @dataclass(frozen=True, slots=True)
 class Thresholds:
-    """The evidence that a verdict needs, and what is allowed.
+    """The evidence that a verdict requires, and the limits that it applies.
 
     * ``min_acked_before`` and ``min_acked_after``: messages acknowledged before the first fault and after the last one.
       A message that a replica has deleted by its own retention does not count.
-    * ``min_replicas``: replicas that were read to their ends. 0 means as many as the history has addresses of brokers
+    * ``min_replicas``: replicas that were read to their ends. 0 means one for each broker address in the history
       (``History.add_peer``), and at least one.
     * ``min_consumers``: consumer groups that received everything.
     * ``ordered``: consumers must receive the messages of a queue, and of a sharding key, in order.
     * ``offsets_may_move_back``: a committed offset that moves back is only noted.
     * ``max_outage_s``: the longest time without an acknowledgement that is allowed; 0 allows any. The verdict lists all
-      times of at least ``min_window_s``, or ``max_outage_s`` if that is shorter.
-    * ``delay_grace_s``: how long after it was due a delayed message must be there.
-    * ``settle_s``: how long after its half message a transactional message must be there.
+      gaps of at least ``min_window_s``, or ``max_outage_s`` if that is shorter.
+    * ``delay_grace_s``: the time allowed for a delayed message to appear after it is due.
+    * ``settle_s``: the time allowed for a transactional message to appear after its half message.
     """
 
     min_acked_before: int = 20
@@ -57,7 +57,7 @@ Every release moves committed offsets back when the leader changes (rocketmq #77
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """Something that was found ``count`` times. ``examples`` are the first ten: message ids or places."""
+    """A finding that occurred ``count`` times. ``examples`` are the first ten message ids or locations."""
 
     kind: str
     count: int
@@ -93,18 +93,18 @@ class Rule:
     only_note: Callable[[Thresholds], bool] = lambda _thresholds: False
     """Whether findings are only notes with these thresholds."""
     finds_lost: bool = False
-    """Whether its examples are the ids of lost messages. A run then looks for them in the stores."""
+    """Whether the examples are ids of lost messages, which a run then looks for in the stores."""
     by_place: bool = False
-    """Whether it compares a replica with others of its group, which needs a history of one group."""
+    """Whether the rule compares the replicas of a group, which requires a history of one group."""
 
 
 TABLES = """
 CREATE MACRO never() AS 9223372036854775807;
--- Longer delays count as this one, because a time has 64 bits of nanoseconds.
+-- Longer delays are capped at this value, because times are 64-bit nanoseconds.
 CREATE MACRO century_ms() AS 3155760000000;
 CREATE MACRO readable_id(message) AS if(message = 0, 'a message without an id', message_id(message));
 
--- Each send with what it can have done: ``stored`` a message that consumers see, perhaps stored it (``maybe``), or
+-- Each send with its possible effect: ``stored`` a message that consumers see, perhaps stored it (``maybe``), or
 -- certainly not (``refused``). A half message is seen once it is committed, for which the broker may also ask the
 -- producer later. A delayed message is due its delay after the acknowledgement; a delay of -1 is unknown.
 CREATE VIEW sent AS
@@ -115,7 +115,7 @@ CREATE VIEW sent AS
     if(delay_ms < 0, never(), end_ns + least(delay_ms, century_ms()) * 1000000) AS due_ns
   FROM sends;
 
--- The places that receipts name. Those of delayed and half messages are in a queue of the broker's own.
+-- The places that receipts name. Receipts of delayed and half messages name an internal queue of the broker.
 CREATE VIEW receipts AS
   SELECT message, topic, queue, queue_offset, end_ns AS at_ns FROM sends
   WHERE outcome = 'ACKNOWLEDGED' AND queue_offset >= 0 AND delay_ms = 0 AND transaction = '';
@@ -155,8 +155,8 @@ CREATE TABLE locations AS
 CREATE TABLE received AS
   SELECT consumer_group, message, count(*) AS times, min(at_ns) AS first_ns FROM receives GROUP BY ALL;
 
--- Each message of this run: must it exist (``acknowledged``), may it (``possible``), how often (``attempts``), from
--- when on, and which replicas have it. At the end those that were never sent, but have an id of this run.
+-- Each message of this run: whether it must exist (``acknowledged``) or may exist (``possible``), how often
+-- (``attempts``), since when, and on which replicas. The INSERT adds unsent messages that have an id of this run.
 CREATE TABLE messages AS
   WITH expected AS (
     SELECT message, true AS sent, bool_or(stored) AS acknowledged,
@@ -183,8 +183,7 @@ INSERT INTO messages BY NAME
   WHERE message <> 0 AND message < ids()
     AND EXISTS (FROM id_prefixes WHERE starts_with(message_id(message), prefix)) GROUP BY message;
 
--- When each replica was last asked for each topic that was sent to: 0 if it was not, never() if the history does not
--- tell.
+-- When each replica was last asked for each topic that was sent to: 0 if it was not, never() if that is unknown.
 CREATE TABLE read_times AS
   SELECT replica, topic, complete, CASE
       WHEN began_ns IS NULL OR asked_ns = 0 THEN never()
@@ -254,7 +253,7 @@ CREATE TABLE displaced AS
   WHERE p.replicas IS DISTINCT FROM (SELECT bit_or(bit) FROM replicas);
 
 -- Places with several ``messages``, or where one replica that was read to its end has a message and another has none.
--- ``there``: those that have one.
+-- ``there``: the replicas that have a message there.
 CREATE TABLE divergent_offsets AS
   SELECT topic, queue, queue_offset, any_value(message) AS message, count(*) AS messages,
     bit_or(replicas) & complete AS there
@@ -262,7 +261,7 @@ CREATE TABLE divergent_offsets AS
   GROUP BY topic, queue, queue_offset, complete
   HAVING count(*) > 1 OR found(bit_or(replicas) & complete) AND bit_or(replicas) & complete <> complete;
 
--- Messages that a consumer group received before they can have been there (``early``), or more often than they were
+-- Messages that a consumer group received before they could have existed (``early``), or more often than they were
 -- sent; and whether several of its members received them.
 CREATE TABLE unexpected_deliveries AS
   WITH unexpected AS (
@@ -284,9 +283,8 @@ CREATE TABLE keyed_messages AS
   FROM sends WHERE sharding_key <> '' AND delay_ms = 0 AND transaction = ''
   GROUP BY message HAVING count(*) = 1 AND bool_and(outcome = 'ACKNOWLEDGED');
 
--- Half messages that were stored, and of which no end is known: neither was an end acknowledged, nor a rollback
--- decided, nor has anybody seen the message. ``overdue``: the broker should have asked the producer long before the
--- read-back.
+-- Stored half messages with no known outcome: no commit or rollback was acknowledged, no rollback was decided, and the
+-- message was never seen. ``overdue``: the broker should have asked the producer long before the read-back.
 CREATE TABLE unsettled_halves AS
   WITH halves AS (
     SELECT message, min(end_ns) FILTER (transaction = 'half' AND outcome = 'ACKNOWLEDGED') AS half_ns,
@@ -298,7 +296,7 @@ CREATE TABLE unsettled_halves AS
   FROM halves JOIN messages USING (message) ANTI JOIN received USING (message)
   WHERE half_ns IS NOT NULL AND NOT settled AND NOT found(replicas);
 
--- The groups of brokers that acknowledged messages of each topic. Each group has a queue 0 of its own.
+-- The groups of brokers that acknowledged messages of each topic. Each group has its own queue 0.
 CREATE TABLE groups_of_topics AS
   SELECT DISTINCT topic, broker_group FROM sends JOIN brokers USING (address) WHERE outcome = 'ACKNOWLEDGED';
 
@@ -368,8 +366,8 @@ RULES = (
         "misplaced",
         VIOLATION,
         """
-        -- A replica has a message, but not at the place that its receipt names; or it has another one at the place
-        -- from which a consumer group received it. So the log was written again. Places that the replica has deleted
+        -- A replica has a message, but not at the place that its receipt names; or it has a different message at the
+        -- place from which a consumer group received it. So the log was rewritten. Places that the replica has deleted
         -- do not count, nor messages that were acknowledged or received after the replica had been read.
         SELECT DISTINCT replica AS about, format('{}: {} queue {} offset {} holds {}', message_id(e.message), e.topic,
           e.queue, e.queue_offset, coalesce(readable_id(other.message), 'nothing')) AS example
@@ -421,11 +419,10 @@ RULES = (
         "divergent",
         VIOLATION,
         """
-        -- Replicas have different messages at one place; or one that was read to its end has none where another one
-        -- has a message, even one that is not of this run. Not counted: messages in "missing"; places that the
-        -- replica has deleted; delayed messages that may not have been due; and messages that may have been stored
-        -- after the replica was read: these are beyond the end that it reported, and no other replica had them by
-        -- then.
+        -- Replicas have different messages at one place; or a replica that was read to its end has no message where
+        -- another replica has one, even from another run. Not counted: messages in "missing"; places that the replica
+        -- has deleted; delayed messages that may not have been due; and messages that may have been stored after the
+        -- replica was read: these are beyond the end that it reported, and no other replica had them by then.
         WITH gaps AS (
           SELECT topic, queue, queue_offset, replica
           FROM (FROM divergent_offsets WHERE messages = 1) u
@@ -475,9 +472,10 @@ RULES = (
         "vanished",
         VIOLATION,
         """
-        -- A consumer group received a message of unknown outcome, and afterwards no replica has it. Brokers only hand
-        -- out what a majority has, so it was committed and then lost. Nothing is said if there may be another reason:
-        -- a majority of a group was not read, a replica was not read to its end, or one has deleted messages.
+        -- A consumer group received a message of unknown outcome, and afterwards no replica has it. Brokers only
+        -- deliver messages that a majority has, so it was committed and then lost. Nothing is reported if there may be
+        -- another reason: a majority of a group was not read, a replica was not read to its end, or one has deleted
+        -- messages.
         SELECT DISTINCT '' AS about, message
         FROM received_not_stored JOIN receives r USING (message)
         JOIN (SELECT topic, min(asked_ns) AS read_ns
@@ -496,8 +494,8 @@ RULES = (
         "transaction-unresolved",
         VIOLATION,
         """
-        -- The commit of a transactional message was decided, but settle_s after its half was stored the message is
-        -- nowhere. The broker should have asked the producer.
+        -- The commit of a transactional message was decided, but settle_s after its half message was stored, the
+        -- message is still missing. The broker should have asked the producer.
         SELECT '' AS about, message FROM unsettled_halves WHERE overdue
         """,
         text="transaction-unresolved: {count:committed transaction} still had no visible message after {settle_s:g} s",
@@ -556,9 +554,9 @@ RULES = (
         "out-of-order",
         VIOLATION,
         """
-        -- A consumer group received a message before another one with the same topic and sharding key, although that
-        -- one had been acknowledged when this one was sent. Messages that were sent more than once have no such
-        -- order.
+        -- A consumer group received a message before an earlier message with the same topic and sharding key, although
+        -- the earlier message was acknowledged before the later one was sent. Messages that were sent more than once
+        -- have no such order.
         WITH came AS (
           SELECT keyed_messages.*, consumer_group, min((at_ns, seq)) AS came
           FROM keyed_messages JOIN receives USING (message) GROUP BY ALL),
@@ -579,9 +577,8 @@ RULES = (
         "offset-moved-back",
         VIOLATION,
         """
-        -- The committed offset of a consumer group is lower than in an answer that had come before this one was
-        -- requested. A deliberate reset starts a new count; answers that were on their way during one are not
-        -- compared.
+        -- The committed offset of a consumer group is lower than in an answer that arrived before this request was
+        -- sent. A deliberate reset starts a new count; answers that were in flight during a reset are not compared.
         WITH sure AS (
           SELECT *, count(*) FILTER (deliberate) OVER (
             PARTITION BY consumer_group, topic, queue ORDER BY end_ns, seq) AS resets
@@ -657,7 +654,7 @@ RULES = (
         "fault-not-ended",
         DOUBT,
         """
-        -- The history has no end for a fault, so it does not tell which messages were sent after it.
+        -- The history has no end for a fault, so it is unknown which messages were sent after it.
         SELECT kind || ' of ' || target AS about FROM faults WHERE end_ns IS NULL
         """,
         text="{about} has no recorded end, so it is unknown which messages were sent after it",
@@ -722,7 +719,7 @@ RULES = (
         "reader-incomplete",
         DOUBT,
         """
-        -- A replica was not read to its end, or nobody recorded whether it was.
+        -- A replica was not read to its end, or that was not recorded.
         SELECT concat_ws(': ', if(complete IS NULL, format('it is unknown whether {} was read to its end',
           replica), format('{} was not read to its end', replica)), nullif(reason, '')) AS about
         FROM replicas WHERE complete IS NOT TRUE
@@ -746,8 +743,8 @@ RULES = (
         "too-few-replicas",
         DOUBT,
         """
-        -- A topic was read from fewer replicas than the groups of brokers have that acknowledged its messages; if
-        -- that is not known, from fewer than required.
+        -- A topic was read from fewer replicas than there are in the broker groups that acknowledged its messages; if
+        -- those are unknown, from fewer than required.
         WITH sizes AS (
           SELECT topic, count(*) AS size FROM groups_of_topics JOIN brokers USING (broker_group) GROUP BY topic)
         SELECT format('{} was read back from {} replicas only; {} needed', topic, count(*) FILTER (at_ns > 0), needed)
@@ -826,8 +823,8 @@ RULES = (
         "possibly-trimmed",
         DOUBT,
         """
-        -- A replica has deleted messages of the topic, and neither a receipt nor another replica tells where this one
-        -- was.
+        -- A replica has deleted messages of the topic, and neither a receipt nor another replica shows where the
+        -- missing message was.
         SELECT owner AS about, message FROM missing WHERE why = 'possibly-trimmed'
         """,
         text="{about} lacks {count:acknowledged message} that retention may have deleted",
@@ -857,7 +854,7 @@ RULES = (
         "group-not-drained",
         DOUBT,
         """
-        -- A consumer group did not receive everything, or nobody recorded whether it did.
+        -- A consumer group did not receive everything, or that was not recorded.
         SELECT concat_ws(': ', consumer_group || ' was not drained', nullif(reason, '')) AS about
         FROM consumer_ends WHERE NOT drained
         UNION
@@ -881,7 +878,7 @@ RULES = (
         "several-groups",
         DOUBT,
         """
-        -- Several groups of brokers have the topic. Each has a queue 0 of its own, so their replicas cannot be
+        -- Several groups of brokers have the topic. Each has its own queue 0, so their replicas cannot be
         -- compared.
         SELECT format('{} is on {} groups of brokers, {}', topic, len(broker_groups),
           array_to_string(broker_groups, ', ')) AS about
@@ -894,8 +891,8 @@ RULES = (
         "several-groups",
         DOUBT,
         """
-        -- A topic was read from more replicas than its group of brokers has, so some are of another group that has it,
-        -- too.
+        -- A topic was read from more replicas than its group of brokers has, so some belong to another group that also
+        -- has the topic.
         WITH sizes AS (SELECT broker_group, count(*) AS size FROM brokers GROUP BY broker_group),
         most AS (SELECT topic, sum(size) AS most FROM groups_of_topics JOIN sizes USING (broker_group) GROUP BY topic)
         SELECT format('{} was read from {} replicas, but its group has {}', topic, count(*), replicas_of_group) AS about
@@ -913,7 +910,7 @@ RULES = (
         "recovered",
         NOTE,
         """
-        -- The outcome of sends was unknown. The messages of some are there, which is allowed.
+        -- Some sends had an unknown outcome. Their messages may have been stored, which is allowed.
         SELECT '' AS about, count(*) AS amount FROM messages WHERE possible AND NOT acknowledged AND found(replicas)
         HAVING (SELECT count(*) FROM sends WHERE outcome = 'UNKNOWN') > 0
         """,
@@ -924,7 +921,7 @@ RULES = (
         NOTE,
         """
         -- How long before a power failure each lost message was acknowledged. This is counted from the last
-        -- acknowledgement before it, because a broker without power gives none. So a few ms are the time between two
+        -- acknowledgement before it, because a broker without power sends none. So a few ms are the time between two
         -- flushes of DLedger, and some hundred ms are ASYNC_FLUSH.
         WITH cuts AS (
           SELECT target, at_ns + took_ns AS cut_ns, (

@@ -1,4 +1,4 @@
-"""The verdict: did the cluster keep its promises, and does the history of the run suffice to say so?
+"""The verdict on a run: whether the cluster kept its guarantees, and whether the history has enough evidence.
 
 The rules are in ``rules.py``, except for the limit on outages. A broken rule makes the verdict FAILED, unless an
 incomplete history or a topic on several groups may explain it. Without enough evidence, the verdict is INCONCLUSIVE.
@@ -46,7 +46,7 @@ class VerdictStatus(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Verdict:
-    """The verdict with its findings and counts. ``ack_gaps`` are the times in which nothing was acknowledged."""
+    """The verdict with its findings and counts. ``ack_gaps`` are the periods in which nothing was acknowledged."""
 
     status: VerdictStatus
     violations: tuple[Finding, ...]
@@ -103,7 +103,7 @@ def judge(history: History, thresholds: Thresholds | None = None) -> Verdict:
     notes = findings[NOTE]
     if history.incomplete:
         doubts.insert(0, Finding("incomplete", 1, f"the history is incomplete: {history.incomplete}"))
-        # The missing part may explain them.
+        # The missing part may explain the violations.
         notes, violations = [*_mark_not_counted(violations), *notes], []
     status = VerdictStatus.FAILED if violations else VerdictStatus.INCONCLUSIVE if doubts else VerdictStatus.PASSED
     return Verdict(status, tuple(violations), tuple(doubts), tuple(notes), counts, ack_gaps)
@@ -163,7 +163,7 @@ def _evaluate_rule(
     *,
     all_examples: bool = False,
 ) -> list[Finding]:
-    # Most rules find nothing. Ask for that first, because DuckDB needs longer to plan the lookup of ids than to run it.
+    # Most rules find nothing. Check that first, because DuckDB needs longer to plan the lookup of ids than to run it.
     probe = _execute(db, f"FROM ({rule.sql}) LIMIT 1", thresholds)
     if not probe.fetchall():
         return []
@@ -194,7 +194,7 @@ class _PluralFormatter(Formatter):
 def _outage_violations(ack_gaps: Iterable[AckGap], max_s: float) -> Iterator[Finding]:
     """Yield a violation for each driver and group with gaps longer than ``max_s``; 0 allows any.
 
-    It names the client that waited longest.
+    Each violation names the client that waited longest.
     """
     if max_s <= 0:
         return

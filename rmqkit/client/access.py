@@ -1,4 +1,4 @@
-"""How to connect to servers, from the settings or from a client configuration file."""
+"""Credentials and TLS options, read from the settings or from a client configuration file."""
 
 from __future__ import annotations
 
@@ -115,6 +115,6 @@ def _parse_value(setting: str, text: str, location: str, folder: Path) -> Any:
     file = folder / Path(text).expanduser()
     if not file.is_file():
         raise UsageError(
-            f"{location}: there is no file {file}", hint="a relative path starts at the folder of this file"
+            f"{location}: there is no file {file}", hint="relative paths are resolved from this file's folder"
         )
     return file

@@ -62,7 +62,7 @@ class RuntimeInfo:
     def earliest_message_ms(self) -> int | None:
         """When the oldest message was stored, in milliseconds since the epoch, or None if the broker does not know.
 
-        In DLedger mode, a broker answers -1 until its log has 8 MB (twice maxMessageSize). After that, 4.5 answers a
+        In DLedger mode, a broker returns -1 until its log has 8 MB (twice maxMessageSize). After that, 4.5 returns a
         number that is not a time, because it reads the wrong bytes (DefaultMessageStore.getEarliestMessageTime).
         """
         value = int(self.number("earliestMessageTimeStamp"))
@@ -70,12 +70,12 @@ class RuntimeInfo:
 
     @property
     def disk_ratio(self) -> float | None:
-        """Used fraction of the log's disk, 0 to 1, or None if the broker answers -1 (4.5 in DLedger mode)."""
+        """Used fraction of the log's disk, 0 to 1, or None if the broker returns -1 (4.5 in DLedger mode)."""
         value = self.number("commitLogDiskRatio")
         return value if value >= 0 else None
 
     def number(self, name: str) -> float:
-        """Return the first number of an entry. Some list the averages of three periods, or are blank at first."""
+        """Return the first number of an entry. Some entries list averages of three periods, or are blank at first."""
         text = self.table.get(name, "none")
         try:
             return float(text.split()[0]) if text.strip() else 0.0
@@ -84,11 +84,11 @@ class RuntimeInfo:
 
 
 MESSAGE_TYPES = ("NORMAL", "DELAY", "FIFO", "TRANSACTION")
-"""The types of messages that a topic can be for (TopicMessageType, from 5.0 on)."""
+"""The types of messages that a topic can accept (TopicMessageType, from 5.0 on)."""
 
 
 class BrokerClient(ServerClient):
-    """One broker. ``address`` is that of its listenPort; the port two below does not serve pulls.
+    """One broker. ``address`` uses its listenPort; the VIP port (two lower) does not serve pulls.
 
     Methods raise :class:`~rmqkit.errors.RemoteError` if the broker refuses a request, and
     :class:`~rmqkit.errors.TransportError` if it does not answer.
@@ -106,7 +106,7 @@ class BrokerClient(ServerClient):
         try:
             return bodies.parse_properties(body.decode())
         except UnicodeDecodeError as error:
-            raise WireError(f"{self.address} answered a configuration that is not UTF-8: {error}") from error
+            raise WireError(f"{self.address} returned a configuration that is not UTF-8: {error}") from error
 
     def leads(self) -> bool:
         """Return whether the broker considers itself the master, according to its live configuration."""
@@ -131,11 +131,11 @@ class BrokerClient(ServerClient):
         ``message_type`` is one of :data:`MESSAGE_TYPES`. gRPC clients refuse to send any other type to the topic;
         without one, it is NORMAL. Brokers before 5.0 ignore it.
 
-        4.5.1 answers success before it applies the change, so this checks the broker's topic table (request 21). Raises
+        4.5.1 reports success before it applies the change, so this checks the broker's topic table (request 21). Raises
         :class:`~rmqkit.errors.WaitTimeoutError` if the topic does not appear within the client's timeout.
         """
         if message_type not in ("", *MESSAGE_TYPES):
-            raise UsageError(f"message_type is {message_type!r}", hint=f"use one of {', '.join(MESSAGE_TYPES)}")
+            raise UsageError(f"unknown message_type {message_type!r}", hint=f"use one of {', '.join(MESSAGE_TYPES)}")
         perm = bodies.READ_PERMISSION | bodies.WRITE_PERMISSION
         deadline = Deadline.after(self._timeout_s)
         self._request(
@@ -219,7 +219,7 @@ class BrokerClient(ServerClient):
         )
         if answer.code == ResponseCode.QUERY_NOT_FOUND:
             return None
-        # If the queue was never trimmed, a broker answers 0 instead: look for it in the table of all offsets.
+        # If the queue was never trimmed, a broker returns 0 instead, so check the table of all offsets.
         offset = header_int(answer, "offset", address=self.address)
         return offset or self.consumer_offsets().get((topic, group), {}).get(queue_id)
 
@@ -299,7 +299,7 @@ class BrokerClient(ServerClient):
         answer = self._request(RequestCode.VIEW_MESSAGE_BY_ID, offset=physical_offset)
         messages = decode_messages(answer.body)
         if len(messages) != 1:
-            raise WireError(f"{self.address} answered {len(messages)} messages for position {physical_offset}")
+            raise WireError(f"{self.address} returned {len(messages)} messages for position {physical_offset}")
         return messages[0]
 
     def query_messages(
@@ -338,7 +338,7 @@ class BrokerClient(ServerClient):
 
 @dataclass(frozen=True, slots=True)
 class BrokerFacts:
-    """What one broker reports about itself: version, such as (4, 9, 8), DLedger mode, and delay levels."""
+    """The facts that a broker reports about itself: version, such as (4, 9, 8), DLedger mode, and delay levels."""
 
     address: str
     version: tuple[int, ...]
@@ -366,8 +366,8 @@ class BrokerFacts:
         """Raise :class:`UsageError` for a level above the broker's highest, which it would silently use instead."""
         if level > len(self.delay_levels):
             raise UsageError(
-                f"delay level {level} of {len(self.delay_levels)}: {self.address} has {' '.join(self.delay_levels)}",
-                hint="a broker silently takes its longest delay instead (messageDelayLevel in broker.conf)",
+                f"delay level {level} is too high: {self.address} has {' '.join(self.delay_levels)}",
+                hint="a broker silently uses its longest delay instead (messageDelayLevel in broker.conf)",
             )
 
 
@@ -402,7 +402,7 @@ class Capabilities:
         text, config = broker.runtime_info().version, broker.config()
         version = re.match(r"V?(\d+)[._](\d+)[._](\d+)", text)  # such as V4_9_8
         if version is None:
-            raise WireError(f"{address} says that its version is {text!r}")
+            raise WireError(f"{address} reports an unrecognized version: {text!r}")
         return BrokerFacts(
             address=address,
             version=tuple(map(int, version.groups())),

@@ -1,8 +1,8 @@
 """A member of a consumer group that behaves like Java's push consumer. Both can share a group.
 
-A :class:`GroupConsumer` has two threads. One keeps the membership: it finds the masters, sends heartbeats, takes over
-and releases queues, and commits offsets. The other one reads the brokers' answers and keeps one pull in flight for each
-queue. If a queue has no new message, the broker holds the pull until one arrives (PullRequestHoldService).
+A :class:`GroupConsumer` has two threads. The membership thread finds the masters, sends heartbeats, takes over
+and releases queues, and commits offsets. The pull thread reads the brokers' answers and keeps one pull in flight for
+each queue. If a queue has no new message, the broker holds the pull until one arrives (PullRequestHoldService).
 """
 
 from __future__ import annotations
@@ -50,6 +50,7 @@ from rmqkit.errors import (
     RmqkitError,
     UsageError,
     WaitTimeoutError,
+    plural,
 )
 from rmqkit.protocol.bodies import Subscription, parse_reset_offsets
 from rmqkit.protocol.codes import RequestCode, ResponseCode
@@ -97,12 +98,12 @@ class OffsetJump:
     reason: str
 
     def __str__(self) -> str:
-        return f"{self.queue}: from offset {self.start} to {self.to}, as {self.address} says ({self.reason})"
+        return f"{self.queue}: from offset {self.start} to {self.to}, as directed by {self.address} ({self.reason})"
 
 
 @dataclass(slots=True, eq=False)
 class PulledBatch:
-    """The messages of a pull, for the offsets from ``start`` to before ``end``. ``size`` is their number of bytes."""
+    """The messages of a pull, for the offsets from ``start`` to before ``end``. ``size`` is in bytes."""
 
     start: int
     end: int
@@ -229,7 +230,7 @@ def query_lag(
     ]
     if missing:  # an empty answer must not look like no lag
         raise ClusterError(
-            f"no master reported how far {group} is in {', '.join(missing)}",
+            f"no master reported the progress of {group} in {', '.join(missing)}",
             hint="a new leader omits topics without an online subscriber until it has received a heartbeat",
         )
     return tuple(sorted(lags, key=lambda lag: lag.queue.order))
@@ -311,12 +312,12 @@ class GroupConsumer:
         self._masters: Mapping[str, str] = {}  # by broker name
         self._registered: dict[str, Channel] = {}  # by address: the connection over which a broker got our heartbeat
         self._arrived = threading.Condition(self._lock)  # notified when messages arrive or the consumer ends
-        self._wake = threading.Event()  # for the thread that keeps the membership
+        self._wake = threading.Event()  # for the membership thread
         self._stopping = threading.Event()
         self._failure: BaseException | None = None
         self._failure_raised = False
 
-        # For the thread that keeps the membership: its tasks, how often they are done, and when they are due.
+        # For the membership thread: its tasks, how often they are done, and when they are due.
         self._tasks: dict[Callable[[], None], float] = {
             self._refresh_routes: ROUTES_EVERY_S,
             self._check_subscriptions: REBALANCE_EVERY_S,  # first: a heartbeat overwrites the subscription
@@ -359,7 +360,7 @@ class GroupConsumer:
         try:  # do not acknowledge messages that the failed block was processing
             self._leave()
         except Exception as second:  # noqa: BLE001 - the block's own error is raised
-            error.add_note(f"closing the consumer of {self.group}, too: {second}")
+            error.add_note(f"closing the consumer of {self.group} also failed: {second}")
 
     def close(self) -> None:
         """Commit, leave the group and end all threads. With ``auto_commit``, all returned messages count as consumed.
@@ -372,7 +373,7 @@ class GroupConsumer:
         self._leave()
 
     def _join(self) -> None:
-        """Run the tasks of the membership until all have succeeded or the time is over."""
+        """Run the membership tasks until all have succeeded or the timeout expires."""
         deadline = Deadline.after(self._join_timeout_s)
         while True:
             self._run_due_tasks()
@@ -403,9 +404,9 @@ class GroupConsumer:
             thread.join(max(deadline.left_s, 1.0))
         if running := [thread.name for thread in threads if thread.is_alive()]:
             raise WaitTimeoutError(
-                f"the threads of the consumer of {self.group} to end",
+                f"the consumer threads of {self.group} to end",
                 waited_s=_CLOSE_S,
-                last_seen=f"{', '.join(running)} still run",
+                last_seen=f"{', '.join(running)} still running",
             )
         if self._failure is not None:
             if not self._failure_raised:
@@ -418,7 +419,7 @@ class GroupConsumer:
             )
 
     def _new_thread(self, name: str, work: Callable[[], None]) -> threading.Thread:
-        """Create a thread. An error in it ends the consumer, which raises it to the user."""
+        """Create a thread. An error in the thread ends the consumer and is raised to the caller."""
 
         def run() -> None:
             try:
@@ -491,13 +492,13 @@ class GroupConsumer:
         return messages
 
     def _acknowledge(self) -> None:
-        """Acknowledge what :meth:`poll` returned."""
+        """Acknowledge the messages that :meth:`poll` returned."""
         with self._lock:
             for state in self._states.values():
                 state.returned.clear()
 
     def commit(self) -> None:
-        """Mark all returned messages as consumed, and commit it to the masters now.
+        """Mark all returned messages as consumed, and commit their offsets to the masters now.
 
         Raises an error if a commit fails. Followers copy offsets every 10 s, so a failover soon after may repeat
         messages.
@@ -522,7 +523,7 @@ class GroupConsumer:
             ]
         if not queues:
             raise UsageError(
-                f"{message.msg_id} is not a message of the last poll",
+                f"{message.msg_id} was not returned by the last poll",
                 hint="send messages back before the next poll; if the queue has moved to another member, that "
                 "member receives them",
             )
@@ -545,7 +546,7 @@ class GroupConsumer:
 
     @property
     def jumps(self) -> tuple[OffsetJump, ...]:
-        """Where the consumer skipped offsets or went back, for example after retention or a reset by an operator."""
+        """The places where the consumer skipped offsets or went back, such as after retention or an offset reset."""
         return tuple(self._jumps)
 
     @property
@@ -563,14 +564,14 @@ class GroupConsumer:
             state = self._states.get(queue)
             if state is None:
                 names = ", ".join(str(name) for name in self._states) or "none"
-                raise UsageError(f"{queue} is not held by this member", hint=f"it holds: {names}")
+                raise UsageError(f"{queue} is not held by this member", hint=f"assigned queues: {names}")
             state.move_to(offset)
         self._pull(state)
 
     def lag(self) -> tuple[QueueLag, ...]:
         """Return the lag of the whole group in every queue of its topics. Raises an error if a master does not answer.
 
-        In this member's own queues, it counts from the acknowledged offset, in others from the committed one.
+        The lag counts from the acknowledged offset in this member's queues, and from the committed offset in others.
         """
         self._check_open()
         with self._lock:
@@ -578,7 +579,7 @@ class GroupConsumer:
         brokers = [self._broker(address) for address in self._masters.values()]
         return query_lag(brokers, self.group, tuple(self._subscriptions), own)
 
-    # -- The thread that pulls
+    # -- The pull thread
 
     def _keep_pulling(self) -> None:
         while not self._stopping.is_set():
@@ -632,7 +633,7 @@ class GroupConsumer:
         """Give up a pull that is overdue, or that was sent over a connection that is no longer read.
 
         The connection changes when another broker leads, or after a timeout. The old connection closes with its last
-        pull. So keep the pull until the new one has had a heartbeat, or the broker would remove the member.
+        pull. So keep the pull until the new connection has sent a heartbeat, or the broker would remove the member.
         """
         pull, now = state.pull, time.monotonic()
         if pull is None or pull.ticket is None:
@@ -685,7 +686,7 @@ class GroupConsumer:
         subscription = self._subscriptions[state.queue.topic]
         if messages:
             is_complete = not subscription.is_all or len(messages) == end - start
-            reason = f"the broker gave {len(messages)} messages for these offsets"
+            reason = f"the broker returned {plural(len(messages), 'message')} for these offsets"
         else:
             is_complete = result.status is not PullStatus.OFFSET_MOVED and reason in ("NO_MATCHED_MESSAGE", "")
         if not is_complete:
@@ -694,7 +695,7 @@ class GroupConsumer:
         self._arrived.notify()
 
     def _deliverable(self, messages: Sequence[StoredMessage], subscription: Subscription) -> Sequence[StoredMessage]:
-        """Return the messages that match the subscription. Those that were sent back get their old topic."""
+        """Return the messages that match the subscription. Messages that were sent back get their original topic."""
         messages = filter_by_tags(messages, subscription.tags)
         if subscription.topic == retry_topic(self.group):
             messages = tuple(replace(item, topic=item.properties.get(RETRY_TOPIC) or item.topic) for item in messages)
@@ -704,7 +705,7 @@ class GroupConsumer:
         """Handle an answer with an earlier offset.
 
         After a reset by an operator, continue there immediately. Otherwise, the broker may be starting and only claim
-        to be the master, so wait until it has answered this for ten seconds, as Java's clients do.
+        to be the master, so wait until it has given this answer for ten seconds, as Java's clients do.
         """
         now = time.monotonic()
         state.back_since = state.back_since or now
@@ -714,7 +715,7 @@ class GroupConsumer:
             state.back_since = None
             return
         problem = RemoteError(
-            f"{address} has {state.queue} only up to before offset {state.pull_offset} ({result.remark})",
+            f"{address} has {state.queue} only below offset {state.pull_offset} ({result.remark})",
             address=address,
             code=result.status,
             remark=result.remark,
@@ -732,7 +733,7 @@ class GroupConsumer:
         if isinstance(error, RemoteError) and error.code == ResponseCode.SUBSCRIPTION_PARSE_FAILED:
             self._end(error)  # no broker will ever accept it
 
-    # -- The thread that keeps the membership
+    # -- The membership thread
 
     def _keep_membership(self) -> None:
         while not self._stopping.is_set():
@@ -743,9 +744,9 @@ class GroupConsumer:
             self._stopping.wait(_RETRY_S)
 
     def _run_due_tasks(self) -> None:
-        """Do the tasks that are due. A task that fails is repeated by the next call.
+        """Run the tasks that are due. A task that fails is repeated by the next call.
 
-        Raises only mistakes of the user, such as :class:`OtherSubscriptionError`.
+        Raises only usage errors, such as :class:`OtherSubscriptionError`.
         """
         problem: Exception | None = None
         for task, every_s in self._tasks.items():
@@ -796,7 +797,7 @@ class GroupConsumer:
         return self._broker(address)
 
     def _refresh_routes(self) -> None:
-        """Ask the NameServers for the queues and brokers of all topics. Without an answer, the last known ones stay."""
+        """Ask the NameServers for the queues and brokers of all topics. On failure, keep the last known routes."""
         masters: dict[str, str] = {}
         addresses: set[str] = set()
         problem: RmqkitError | None = None
@@ -884,7 +885,7 @@ class GroupConsumer:
 
     def _members(self) -> tuple[str, ...]:
         """Return the client ids of the group, from the first broker that answers. Raises the last error otherwise."""
-        problem: RmqkitError = NoLeaderError(f"no broker is known that has the topics of {self.group}")
+        problem: RmqkitError = NoLeaderError(f"no known broker has the topics of {self.group}")
         for address in self._addresses:
             try:
                 return self._broker(address).consumer_ids(self.group)

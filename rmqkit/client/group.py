@@ -17,7 +17,7 @@ from dataclasses import dataclass
 
 from rmqkit.client.broker import BrokerClient
 from rmqkit.client.message import DLQ_PREFIX, RETRY_PREFIX, MessageQueue, check_topic, java_order, retry_topic
-from rmqkit.errors import OtherSubscriptionError, RemoteError, TransportError, UsageError, WireError
+from rmqkit.errors import OtherSubscriptionError, RemoteError, TransportError, UsageError, WireError, plural
 from rmqkit.protocol.bodies import SQL92, SUBSCRIBE_ALL, ConsumerConnections, Subscription, TopicRoute
 from rmqkit.protocol.codes import RequestCode, ResponseCode
 from rmqkit.protocol.frames import Command
@@ -33,7 +33,10 @@ _numbers = itertools.count()
 def check_group(group: str) -> str:
     """Return ``group``. Raises :class:`UsageError` for a name that Java's clients refuse, too."""
     if not isinstance(group, str) or not _GROUP.fullmatch(group):
-        raise UsageError(f"not a group name: {group!r}", hint="1 to 255 of a-z A-Z 0-9 _ - % | (Validators.checkGroup)")
+        raise UsageError(
+            f"not a group name: {group!r}",
+            hint="use 1 to 255 characters from a-z A-Z 0-9 _ - % | (Validators.checkGroup)",
+        )
     return group
 
 
@@ -96,13 +99,15 @@ class Sql92:
 
     def __post_init__(self) -> None:
         if not isinstance(self.expression, str) or not self.expression.strip():
-            raise UsageError(f"not an SQL92 expression: {self.expression!r}", hint="give one, or '*' for all messages")
+            raise UsageError(
+                f"not an SQL92 expression: {self.expression!r}", hint="give an expression, or '*' for all messages"
+            )
 
 
 def parse_subscription(topic: str, expression: str | Sql92) -> Subscription:
     """Create a subscription from ``*``, ``A || B``, or an :class:`Sql92`.
 
-    Raises :class:`UsageError` for an invalid topic, and for what is most likely a mistake: an empty tag, or a single
+    Raises :class:`UsageError` for an invalid topic, and for likely mistakes: an empty tag, or a single
     ``|`` (Java would read ``A | B`` as one tag).
     """
     version = time.time_ns() // 1_000_000  # as in Java's clients
@@ -124,7 +129,7 @@ def parse_subscription(topic: str, expression: str | Sql92) -> Subscription:
         if not tag.strip() or "|" in tag or tag.strip() == SUBSCRIBE_ALL:
             raise UsageError(
                 f"the subscription {expression!r} to {topic} has the tag {tag.strip()!r}",
-                hint="separate tags with '||'; '*' stands alone",
+                hint="separate tags with '||'; '*' cannot be combined with tags",
             )
     return Subscription(topic, expression, version=version)
 
@@ -132,7 +137,7 @@ def parse_subscription(topic: str, expression: str | Sql92) -> Subscription:
 def parse_subscriptions(topics: Mapping[str, str | Sql92]) -> tuple[Subscription, ...]:
     """Create the subscriptions to all ``topics``. Raises :class:`UsageError` if one is invalid or there is none."""
     if not isinstance(topics, Mapping) or not topics:
-        raise UsageError(f"topics is {topics!r}", hint='give a mapping of topic to expression: {"Orders": "*"}')
+        raise UsageError(f"invalid topics: {topics!r}", hint='give a mapping of topic to expression: {"Orders": "*"}')
     return tuple(parse_subscription(topic, expression) for topic, expression in topics.items())
 
 
@@ -171,8 +176,8 @@ def allocate_averagely(
 ) -> tuple[MessageQueue, ...]:
     """Return the queues of one topic that ``client_id`` consumes in a group with the members ``client_ids``.
 
-    The result must be that of Java's clients, including the order of queues and client ids, so that Java's members and
-    ours can share a group (RebalanceImpl.rebalanceByTopic, AllocateMessageQueueAveragely).
+    The result must match Java's clients, including the order of queues and client ids, so that Java and rmqkit members
+    can share a group (RebalanceImpl.rebalanceByTopic, AllocateMessageQueueAveragely).
 
     The exception is a client id that occurs more than once. A broker lists an id for each of its connections, and keeps
     a dead connection for up to two minutes if a late heartbeat was delivered after it closed. Java counts such an id
@@ -195,11 +200,11 @@ def allocate_averagely(
 def check_subscriptions(
     brokers: Iterable[BrokerClient], client_id: str, group: str, subscriptions: Sequence[Subscription]
 ) -> None:
-    """Check whether ``client_id`` may join ``group`` with these subscriptions. Brokers that do not answer are left out.
+    """Check whether ``client_id`` may join ``group`` with these subscriptions. Brokers that do not answer are skipped.
 
     Raises :class:`UsageError` if a broker refuses an SQL92 expression, and :class:`OtherSubscriptionError` if online
-    members have another subscription. Brokers keep one subscription for each group, that of the latest heartbeat, and
-    members divide the queues as if all had the same topics. With different subscriptions, some messages are not
+    members have another subscription. Brokers keep one subscription for each group, taken from the latest heartbeat,
+    and members divide the queues as if all had the same topics. With different subscriptions, some messages are not
     consumed although all members are online.
     """
     for broker in brokers:
@@ -213,7 +218,7 @@ def check_subscriptions(
             if lines := compare_subscriptions(subscriptions, connections, retry_topic=retry_topic(group)):
                 raise OtherSubscriptionError(
                     f"the consumer group {group} is online at {broker.address} with another subscription"
-                    f" ({len(connections.members)} members)",
+                    f" ({plural(len(connections.members), 'member')})",
                     details=(*lines, f"members: {', '.join(sorted(connections.members))}"),
                     hint="all members of a group must subscribe to the same topics and tags: use another group,"
                     " or the same subscription",
@@ -229,5 +234,5 @@ def _check_expression(broker: BrokerClient, client_id: str, group: str, subscrip
         raise UsageError(
             f"{broker.address} rejects the SQL92 expression {subscription.expression!r} for"
             f" {subscription.topic}: {error.remark.strip()}",
-            hint="brokers evaluate SQL92 with enablePropertyFilter=true only",
+            hint="brokers evaluate SQL92 only with enablePropertyFilter=true",
         ) from error

@@ -25,7 +25,7 @@ Never send an equal or higher term: an equal one may set the peer's leader, and 
 
 
 class RaftClient:
-    """One peer of a DLedger group. ``address`` is that of its port in dLegerPeers, not of its listenPort.
+    """One peer of a DLedger group. ``address`` uses its port in dLegerPeers, not its listenPort.
 
     Methods raise :class:`~rmqkit.errors.RemoteError` if the peer has another ``group`` or ``peer_id``.
     """
@@ -63,10 +63,10 @@ class RaftClient:
         return answer.term
 
     def transfer_leadership(self, to_peer_id: str, *, term: int) -> None:
-        """Transfer leadership from this peer, the leader in ``term``, to ``to_peer_id``, and wait until that one leads.
+        """Transfer leadership from this peer, the leader in ``term``, to ``to_peer_id``, and wait for the result.
 
-        Raises RemoteError with the DLedger code of the peer that refused: this one (it is not the leader, has another
-        term, or the other peer is 1,000 entries behind) or the other one. Raises RequestTimeoutError before dledger 0.2
+        Raises RemoteError with the DLedger code of the peer that refused: this peer (it is not the leader, has another
+        term, or the target is 1,000 entries behind) or the target. Raises RequestTimeoutError before dledger 0.2
         (RocketMQ 4.8.0), which does not answer this request. Source: DLedgerServer.handleLeadershipTransfer of 0.3.1.2.
         """
         self._request(
@@ -109,7 +109,7 @@ class RaftClient:
 
 
 NOT_LEADING: Final = 2007
-"""The answer of a controller that does not lead the others (CONTROLLER_NOT_LEADER)."""
+"""The answer of a controller that is not the leader (CONTROLLER_NOT_LEADER)."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -135,7 +135,7 @@ class SyncState:
 
 
 class ControllerClient:
-    """The controllers of a cluster. They are asked in turn, because only the one that leads answers most requests."""
+    """The controllers of a cluster. They are asked in turn, because most requests need their leader."""
 
     def __init__(self, pool: Requester, addresses: Sequence[str], *, timeout_s: float = 2.0) -> None:
         self._pool = pool
@@ -158,7 +158,7 @@ class ControllerClient:
         return SyncState(info.get("masterAddress") or None, info.get("masterEpoch"), tuple(replicas))
 
     def leader(self) -> str:
-        """Return the address of the controller that leads the others; "" if the one that answers knows of none."""
+        """Return the address of the leading controller, or "" if the responding controller knows no leader."""
         return self._request(RequestCode.CONTROLLER_GET_METADATA_INFO).ext.get("controllerLeaderAddress") or ""
 
     def elect(self, group: str, number: int, *, cluster: str) -> None:

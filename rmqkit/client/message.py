@@ -98,7 +98,9 @@ _NO_PROPERTIES: Mapping[str, str] = MappingProxyType({})
 def check_topic(topic: str) -> str:
     """Return ``topic``. Raises :class:`UsageError` for a name that brokers refuse."""
     if not isinstance(topic, str) or not _TOPIC.fullmatch(topic):
-        raise UsageError(f"not a topic name: {topic!r}", hint="1 to 127 of a-z A-Z 0-9 _ - % | (TopicValidator)")
+        raise UsageError(
+            f"not a topic name: {topic!r}", hint="use 1 to 127 characters from a-z A-Z 0-9 _ - % | (TopicValidator)"
+        )
     return topic
 
 
@@ -106,8 +108,8 @@ def check_fits(size: int, *, what: str) -> None:
     """Raise :class:`UsageError` if a body of ``size`` bytes leaves no room for a header in the largest frame."""
     if size > MAX_FRAME_BYTES - _HEADER_ROOM:
         raise UsageError(
-            f"{what} of {size} bytes does not fit into a frame of {MAX_FRAME_BYTES}",
-            hint="brokers take 4 MiB by default (maxMessageSize)",
+            f"{what} of {size} bytes does not fit into a frame of {MAX_FRAME_BYTES} bytes",
+            hint="brokers accept 4 MiB by default (maxMessageSize)",
         )
 
 
@@ -117,7 +119,7 @@ class OutgoingMessage:
 
     ``delay_level`` is the broker's delay level (messageDelayLevel: 1 is 1 s, 2 is 5 s, … 18 is 2 h), or 0 for no delay.
     Messages with the same ``sharding_key`` go to the same queue: see :class:`~rmqkit.client.producer.Producer`. Raises
-    :class:`UsageError` for a message that cannot be sent or that consumers would receive changed.
+    :class:`UsageError` for a message that cannot be sent or that would be altered on its way to consumers.
     """
 
     topic: str
@@ -134,7 +136,7 @@ class OutgoingMessage:
         check_topic(self.topic)
         _check_body(self.body)
         if self.delay_level.__class__ is not int or self.delay_level < 0:
-            raise UsageError(f"delay_level is {self.delay_level!r}", hint="0 for no delay, or a level from 1 up")
+            raise UsageError(f"delay_level is {self.delay_level!r}", hint="use 0 for no delay, or a level of 1 or more")
         if self.keys != ():
             if isinstance(self.keys, str):
                 raise UsageError(f"keys is the string {self.keys!r}", hint="give a sequence of strings")
@@ -142,7 +144,7 @@ class OutgoingMessage:
         for key in (self.message_id, *self.keys):
             if not isinstance(key, str) or len(key.split()) != 1 or key != key.strip():
                 raise UsageError(
-                    f"not a message key: {_describe_value(key)}", hint="KEYS are texts, separated by white space"
+                    f"not a message key: {_describe_value(key)}", hint="keys are strings without whitespace"
                 )
         if self.properties is not _NO_PROPERTIES:
             object.__setattr__(self, "properties", _freeze_properties(self.properties))
@@ -166,7 +168,7 @@ class OutgoingMessage:
 
 def _check_body(body: bytes) -> None:
     if body.__class__ is not bytes and not isinstance(body, bytes | bytearray | memoryview):
-        raise UsageError(f"the body is {_describe_value(body)}", hint='give bytes: for a text, "…".encode()')
+        raise UsageError(f"the body is {_describe_value(body)}", hint='give bytes; for a string, use "…".encode()')
     if not body:
         raise UsageError("the message has no body", hint="RocketMQ's own clients refuse an empty body too")
     check_fits(len(body), what="a body")
@@ -180,27 +182,27 @@ def _freeze_properties(properties: Mapping[str, str]) -> Mapping[str, str]:
         raise UsageError(f"properties may not contain {', '.join(reserved)}", hint=f"use {instead}")
     for name, value in properties.items():
         if not isinstance(value, str):
-            raise UsageError(f"property {name!r} is {_describe_value(value)}", hint="properties are texts: use str()")
+            raise UsageError(f"property {name!r} is {_describe_value(value)}", hint="properties are strings: use str()")
         if not value:
             raise UsageError(
                 f"property {name!r} is empty",
-                hint="brokers from 4.9 and Java's readers drop it (MessageDecoder.string2messageProperties)",
+                hint="brokers since 4.9 and Java clients drop it (MessageDecoder.string2messageProperties)",
             )
     return MappingProxyType(dict(properties))
 
 
 def _check_size(properties: str) -> None:
-    """Raise :class:`UsageError` for properties that brokers refuse, or that would be sent changed."""
+    """Raise :class:`UsageError` for properties that brokers refuse, or that would be altered when sent."""
     try:
         size = len(properties) if properties.isascii() else len(properties.encode())
-    except UnicodeEncodeError as error:  # it would be sent as "?"; Python uses them in file names that are not UTF-8
+    except UnicodeEncodeError as error:  # a surrogate, as in file names that are not UTF-8, would be sent as "?"
         raise UsageError(
-            f"tags, keys or properties hold {properties[error.start]!r}, which is half of a surrogate pair",
-            hint="for the name of a file, use os.fsencode(name).decode(errors='replace')",
+            f"tags, keys or properties contain {properties[error.start]!r}, which is half of a surrogate pair",
+            hint="for a file name, use os.fsencode(name).decode(errors='replace')",
         ) from None
     if size > MAX_PROPERTIES_BYTES:
         raise UsageError(
-            f"properties of {size} bytes; {MAX_PROPERTIES_BYTES} is the maximum", hint="put it into the body"
+            f"properties of {size} bytes; {MAX_PROPERTIES_BYTES} is the maximum", hint="move large values into the body"
         )
 
 

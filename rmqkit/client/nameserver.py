@@ -13,7 +13,7 @@ from rmqkit.transport.pool import Requester
 
 
 class NameServerClient(ServerClient):
-    """One NameServer. What it knows may differ from what other NameServers know.
+    """One NameServer. Its routes may differ from those of other NameServers.
 
     Methods raise :class:`~rmqkit.errors.TransportError` if it does not answer.
     """
@@ -48,7 +48,7 @@ class NameServerClient(ServerClient):
 
 
 SECOND_OPINION_S: Final = 0.3
-"""Timeout of further NameServers after one has returned a route in which a group has no master."""
+"""Timeout for the remaining NameServers after one has returned a route in which a group has no master."""
 
 
 class Routes:
@@ -74,7 +74,7 @@ class Routes:
         self._routes.pop(topic, None)
 
     def refresh(self, topic: str, *, doubted: Collection[str] = ()) -> TopicRoute:
-        """Ask the NameServers for the route and return the one with the most masters, or the first of several.
+        """Ask the NameServers for the route and return the first one with the most masters.
 
         Another NameServer is asked if one fails, has no route, or lists no master for a group: a NameServer that is cut
         off from some brokers lists only the others. Once there is a route, the timeout is ``SECOND_OPINION_S``, so that
@@ -83,7 +83,8 @@ class Routes:
         The masters in ``doubted`` and the one that has just failed do not count. A NameServer that is cut off continues
         to list the old leader for two minutes, while the others list the new one.
 
-        If there is no route, raises :class:`NotFoundError` if a NameServer has answered that, else the last error.
+        If there is no route, raises :class:`NotFoundError` if a NameServer does not know the topic, else the last
+        error.
         """
         doubted = {*doubted, self._doubted.pop(topic, "")}
         failures: list[RmqkitError] = []

@@ -103,7 +103,7 @@ def combine_failures(message_id: str, attempts: Sequence[Attempt], *, latency_ms
 
 @dataclass(frozen=True, slots=True)
 class ResponseRule:
-    """What the answer of a broker, or the exception of an official client, means for a send.
+    """Maps a broker's answer, or an official client's exception, to the outcome of a send.
 
     ``error`` is the code of the answer, or the name of the exception; None matches all. ``text`` is a pattern for the
     remark or message. ``request_kind`` is the kind of request; None matches all. The comment above a rule names the
@@ -229,7 +229,7 @@ RULES: tuple[ResponseRule, ...] = (
         Code.MESSAGE_ILLEGAL, "", REFUSED, "the message is too long, or this version has no batches in DLedger mode"
     ),
     # DefaultMessageStore.putMessage: SLAVE role, shutdown, not writeable. DLedgerCommitLog could map NOT_LEADER to it
-    # after the append, but no such completion follows a given position in dledger
+    # after the append, but dledger never reports that after it has assigned a position
     ResponseRule(
         Code.SERVICE_NOT_AVAILABLE, "", REFUSED, "this broker is not the leader, is stopping, or cannot write"
     ),

@@ -65,7 +65,7 @@ def send_once(
 ) -> SendOutcome:
     """Send ``message`` to queue ``queue_id`` of the broker at ``address``, with one request.
 
-    Problems of the cluster or the network are outcomes. Raises :class:`UsageError` for a mistake of the caller.
+    Cluster and network problems are returned as outcomes. Raises :class:`UsageError` on misuse.
     """
     target = QueueTarget.of(address, topic=message.topic, queue_id=queue_id, group=group, broker_name=broker_name)
     return send_to(pool, target, message, timeout_s=timeout_s)
@@ -113,7 +113,7 @@ Answer = Command | RmqkitError | None
 def exchange(
     pool: ChannelPool, address: str, request: Request, *, timeout_s: float, oneway: bool = False
 ) -> tuple[Answer, float]:
-    """Send a request and return its answer and the latency in milliseconds. Raises a mistake of the caller."""
+    """Send a request and return its answer and the latency in milliseconds. Raises UsageError on misuse."""
     started = time.perf_counter()
     answer: Answer = None
     try:
@@ -131,14 +131,14 @@ def exchange(
 def classify_attempt(
     address: str, queue_id: int, answer: Answer, latency_ms: float, request_kind: RequestKind = RequestKind.SEND
 ) -> Attempt:
-    """Return what the answer to a request of the kind ``request_kind`` means."""
+    """Classify the answer to a request of the kind ``request_kind``."""
     code: int | None = None
     remark = ""
     if answer is None:
         outcome = Outcome.UNKNOWN
         reason = "sent one-way: written to the connection, and a broker never answers that"
     elif isinstance(answer, RmqkitError):
-        # A mistake of the caller, such as a closed pool, is detected before anything is written.
+        # Misuse, such as a closed pool, is detected before anything is written.
         is_unsent = isinstance(answer, UsageError) or (isinstance(answer, TransportError) and not answer.request_sent)
         outcome, reason = Outcome.REFUSED if is_unsent else Outcome.UNKNOWN, answer.what
     else:
@@ -242,7 +242,9 @@ class TopicTargets:
         targets = self._targets
         if sharding_key:
             if queue_id is not None:
-                raise UsageError(f"both queue_id={queue_id} and a sharding key", hint="give one of the two")
+                raise UsageError(
+                    f"both queue_id={queue_id} and a sharding key were given", hint="give only one of them"
+                )
             return self._choose_by_key(sharding_key)
         if queue_id is not None:
             targets = tuple(target for target in targets if target.queue_id == queue_id)
@@ -272,7 +274,7 @@ def check_batch(messages: Sequence[OutgoingMessage]) -> None:
     A batch may not contain a message twice, nor several sharding keys, because all its messages go to the same queue.
     """
     if not messages:
-        raise UsageError("the batch is empty", hint="give one message or more")
+        raise UsageError("the batch is empty", hint="give at least one message")
     topics = dict.fromkeys(message.topic for message in messages)
     if len(topics) > 1:
         raise UsageError(
@@ -428,9 +430,9 @@ class Producer:
     ) -> SendOutcome:
         """Send one message. If it is not acknowledged, send it up to ``retries`` more times.
 
-        Each retry goes to another broker than the attempt before it, if the topic has several, and carries the same
+        Each retry goes to a different broker than the previous attempt, if the topic has several, and carries the same
         message id. The outcome is a receipt if any attempt was acknowledged, unknown if any was unknown, and refused
-        only if all were refused. Problems of the cluster never raise an exception. The receipt of a delayed message has
+        only if all were refused. Cluster problems never raise an exception. The receipt of a delayed message has
         the offset in the queue of its delay level, not in the topic.
         """
         message = OutgoingMessage(
@@ -452,7 +454,7 @@ class Producer:
         retries: int = 0,
         timeout_s: float | None = None,
     ) -> SendOutcome:
-        """Send an :class:`OutgoingMessage`, as :meth:`send` does. ``timeout_s`` replaces the producer's own."""
+        """Send an :class:`OutgoingMessage`, as :meth:`send` does. ``timeout_s`` overrides the producer's timeout."""
         return self._repeat(lambda: [self._attempt(message, queue_id, timeout_s)], retries)[0]
 
     def send_oneway(
@@ -554,13 +556,13 @@ class _Send:
 
 
 class PipelinedProducer:
-    """Sends without waiting for each answer, with at most ``window`` messages in flight. For one thread.
+    """Sends without waiting for each answer, with at most ``window`` messages in flight. Not thread-safe.
 
-    There is no background thread. :meth:`submit` takes a message. ``on_done(message, outcome)`` is called once for
-    each, during a call of :meth:`submit`, :meth:`poll` or :meth:`flush`, or at the end of the ``with`` block, which
-    flushes. It must not use the producer. Outcomes are reported in the order of the answers. A message that is refused
-    without a request, for example because there is no leader, does not wait for earlier ones. An exception of
-    ``on_done`` is raised by the call in which it ran, and the next call reports the remaining outcomes.
+    There is no background thread. :meth:`submit` queues a message. ``on_done(message, outcome)`` is called once per
+    message, during a call of :meth:`submit`, :meth:`poll` or :meth:`flush`, or at the end of the ``with`` block, which
+    flushes. The callback must not use the producer. Outcomes are reported in the order of the answers. A message that
+    is refused without a request, for example because there is no leader, does not wait for earlier ones. An exception
+    from ``on_done`` is raised by the call in which it ran, and the next call reports the remaining outcomes.
 
     Messages may be stored in any order, even those with the same sharding key: a broker handles requests in flight with
     several threads (sendMessageThreadPoolNums). Use a :class:`~rmqkit.client.producer.Producer` if the order matters.
@@ -611,9 +613,9 @@ class PipelinedProducer:
         return sum(map(len, self._unwritten.values())) + len(self._in_flight) + len(self._outcomes)
 
     def submit(self, message: OutgoingMessage, *, on_done: OnDone | None = None, queue_id: int | None = None) -> None:
-        """Take a message. Waits while the window is full.
+        """Queue a message for sending. Waits while the window is full.
 
-        Problems of the cluster are outcomes. Raises :class:`UsageError` for a mistake of the caller.
+        Cluster problems are reported as outcomes. Raises :class:`UsageError` on misuse.
         """
         while self.in_flight >= self._window:
             self._write_all()
@@ -665,14 +667,14 @@ class PipelinedProducer:
                 self._channels.add(tickets[0].channel)
 
     def _report(self, wait_s: float) -> None:
-        """Report outcomes. If no answer is there yet, wait up to ``wait_s`` seconds for one."""
+        """Report outcomes. If no answer has arrived yet, wait up to ``wait_s`` seconds for one."""
         if self._in_flight and not self._ended:
             self._channels = {channel for channel in self._channels if channel.is_waiting}
             read_any(self._channels, timeout_s=wait_s)
         while self._ended:
             self._take(self._ended.popleft())
         while self._in_flight and (oldest := next(iter(self._in_flight))).deadline <= time.monotonic():
-            self._take(oldest)  # if the answer has arrived during a long break of the caller, this finds it
+            self._take(oldest)  # finds an answer that arrived while the caller was busy
         while self._outcomes:
             message, on_done, outcome = self._outcomes.popleft()
             if on_done is not None:

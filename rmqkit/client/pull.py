@@ -41,7 +41,7 @@ COPYING_S = 3.0
 """How long :func:`retry_until_copied` repeats a request."""
 
 ANSWER_S = 5.0
-"""If a pull is not answered in this time, empty entries of the queue may be the reason: then they are skipped."""
+"""If a pull is not answered in this time, the queue is checked for empty entries, which are skipped."""
 
 MAX_MESSAGES = 32
 """The most messages that a broker returns at once (maxTransferCountOnMessageInMemory)."""
@@ -102,7 +102,7 @@ class OffsetGap:
             place = f"{self.topic} queue {self.queue_id} offset {self.start}"
             return f"{self.address} returns bytes for {place} that are not a message: {self.damage}"
         offsets = f"offset {self.start}" if self.end == self.start + 1 else f"offsets {self.start} to {self.end - 1}"
-        return f"{self.address} shows no message of {self.topic} queue {self.queue_id} at {offsets}"
+        return f"{self.address} returns no message of {self.topic} queue {self.queue_id} at {offsets}"
 
 
 def _raise_gap(gap: OffsetGap) -> None:
@@ -305,7 +305,7 @@ def _read(
 def _pull_past_damage(
     pull: Callable[..., PullResult], offset: int, *, sizes: Callable[[], Sequence[int]]
 ) -> PullResult:
-    """Pull a batch. If that fails because of damage, pull what is before the damage, or skip it if nothing is.
+    """Pull a batch. If that fails because of damage, pull the messages before the damage, or else skip it.
 
     ``sizes`` returns the sizes that the consume queue has for the messages from ``offset`` on.
     """
@@ -358,7 +358,7 @@ LAST = StartPosition("last")
 
 
 def first_offset(broker: BrokerClient, pool: ChannelPool, queue: MessageQueue, begin: StartPosition) -> int:
-    """Return the offset at which a group without a committed one starts (RebalancePushImpl.computePullFromWhere)."""
+    """Return the offset at which a group with no committed offset starts (RebalancePushImpl.computePullFromWhere)."""
     first = max(broker.min_offset(queue.topic, queue.queue_id), 0)
     if begin == FIRST:
         return first

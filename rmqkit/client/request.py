@@ -1,4 +1,4 @@
-"""Send one request and check its answer. Errors of access control get a hint."""
+"""Send one request and check its answer. Access control errors get a hint."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from rmqkit.transport.pool import ChannelPool, Requester
 
 K = TypeVar("K")
 
-# Brokers answer an error of access control with code 1; the remark is the exception's name and message
+# Brokers answer an access control error with code 1; the remark is the exception's name and message
 # (NettyRemotingAbstract). The messages are the same in PlainPermissionLoader (4.5.1) and in PlainPermissionManager and
 # PlainPermissionChecker (4.9.8, 5.3.2). NameServers and the DLedger port check nothing.
 _ACCESS_REFUSED = re.compile(r"^\S*(AclException|AuthenticationException|AuthorizationException)\b")
@@ -23,7 +23,7 @@ _ACCESS_REFUSED = re.compile(r"^\S*(AclException|AuthenticationException|Authori
 
 @dataclass(frozen=True, slots=True)
 class AclErrorPattern:
-    """An error of access control: a pattern for the broker's remark, the reason in one line, and a hint."""
+    """An access control error: a pattern for the broker's remark, the reason in one line, and a hint."""
 
     remark: str
     reason: str
@@ -34,18 +34,18 @@ ACCESS_ERRORS: tuple[AclErrorPattern, ...] = (
     AclErrorPattern(
         r"No accessKey is configured",
         "the broker requires a signature, and the request has none",
-        "give an account of its plain_acl.yml: --client-config FILE, or RMQKIT_ACCESS_KEY and RMQKIT_SECRET_KEY,"
+        "give an account from plain_acl.yml: --client-config FILE, or RMQKIT_ACCESS_KEY and RMQKIT_SECRET_KEY,"
         " or ClientSecurity(credentials=…)",
     ),
     AclErrorPattern(
         r"No acl config for",
         "the broker does not know this access key",
-        "check the accounts in its plain_acl.yml: each broker has its own file, and all should be identical",
+        "check the accounts in plain_acl.yml: each broker has its own file, and all should be identical",
     ),
     AclErrorPattern(
         r"Check signature failed",
         "the secret key is not the one that the broker has for this access key",
-        "check the account in its plain_acl.yml: each broker has its own file, and all should be identical",
+        "check the account in plain_acl.yml: each broker has its own file, and all should be identical",
     ),
     AclErrorPattern(
         r"Need admin permission",
@@ -67,10 +67,10 @@ _OTHER_ACCESS_ERROR = AclErrorPattern(
 
 _HINTS: Mapping[int, str] = {
     ResponseCode.TOPIC_NOT_EXIST: "create it on the leader; a follower copies topics from its leader every 10 s",
-    ResponseCode.SYSTEM_BUSY: "the broker is busy: try again. From RocketMQ 5.0 on, a follower says the same: "
+    ResponseCode.SYSTEM_BUSY: "the broker is busy: try again. Since RocketMQ 5.0, followers give this answer too: "
     "ask the leader, or let followers serve reads with slaveReadEnable=true",
     ResponseCode.SERVICE_NOT_AVAILABLE: "ask the leader: this broker is a follower, is stopping, or cannot write",
-    ResponseCode.REQUEST_CODE_NOT_SUPPORTED: "is this the right port of the right kind of server?",
+    ResponseCode.REQUEST_CODE_NOT_SUPPORTED: "check the port and the kind of server",
 }
 
 
@@ -96,7 +96,7 @@ def send_request(
 
 
 class ServerClient:
-    """The base of the clients of one NameServer or broker."""
+    """Base class for the client of one NameServer or broker."""
 
     def __init__(self, pool: Requester, address: str, *, timeout_s: float = 3.0) -> None:
         self.address = address
@@ -112,7 +112,7 @@ class ServerClient:
 def request_all(
     pool: ChannelPool, requests: Mapping[K, tuple[str, Command]], *, timeout_s: float
 ) -> dict[K, Ticket | RmqkitError]:
-    """Send all requests before waiting for the first answer. Returns the ticket of each that succeeds, or its error."""
+    """Send all requests before waiting for the first answer. Returns each request's ticket or error."""
     results: dict[K, Ticket | RmqkitError] = {}
     for key, (address, command) in requests.items():
         try:
@@ -156,4 +156,4 @@ def header_int(answer: Command, name: str, *, address: str) -> int:
     try:
         return int(text)
     except ValueError:
-        raise WireError(f"{address} answered {name}={text!r}, which is not a number") from None
+        raise WireError(f"{address} returned {name}={text!r}, which is not a number") from None

@@ -140,7 +140,7 @@ class TransactionProducer:
     ) -> TransactionOutcome:
         """Store a half message, call ``local`` once it is acknowledged, and send the decision to the broker.
 
-        An exception of ``local`` is raised here, and the broker asks later. Problems of the cluster never raise an
+        An exception from ``local`` is raised here, and the broker asks later. Cluster problems never raise an
         exception. Raises :class:`UsageError` for a delayed message, because brokers ignore the delay.
         """
         if not self._open:
@@ -281,7 +281,7 @@ class TransactionProducer:
             self._channels[address] = ticket.channel
 
     def _find_brokers(self) -> None:
-        """Add the masters of all topics, among them new leaders, which ask about older messages."""
+        """Add the masters of all topics, including new leaders, which ask about older messages."""
         for topic in tuple(self._topics):
             with suppress(RmqkitError):  # tried again in the next round
                 for broker in self._selector.routes.refresh(topic).brokers:
@@ -291,5 +291,5 @@ class TransactionProducer:
 
 def _check_decision(decision: object, origin: str) -> Decision:
     if not isinstance(decision, Decision):
-        raise UsageError(f"{origin} decided {decision!r}", hint="return a Decision")
+        raise UsageError(f"{origin} returned {decision!r}", hint="return a Decision")
     return decision

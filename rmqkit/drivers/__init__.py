@@ -4,9 +4,9 @@
 
 Rules for a driver:
 
-- A problem of the cluster or of the client process is an *outcome* of a send. For a consumer it is an empty poll or an
+- A problem in the cluster or the client process is an *outcome* of a send. For a consumer it is an empty poll or an
   :class:`~rmqkit.errors.RmqkitError`, after which the caller may poll again.
-- A mistake of the caller is a :class:`~rmqkit.errors.UsageError`. If the client is not installed, the constructor
+- Misuse raises a :class:`~rmqkit.errors.UsageError`. If the client is not installed, the constructor
   raises :class:`~rmqkit.errors.DriverMissingError`.
 - The constructor starts the client, so every object is ready for use.
 - ``close`` has a time limit, may be called twice, and leaves no process, container, thread or file behind.
@@ -131,7 +131,7 @@ def check_plain_text(target: Target, *, driver: str) -> None:
 
 @runtime_checkable
 class DriverClient(Protocol):
-    """What producers and consumers have in common."""
+    """The interface that producers and consumers share."""
 
     @property
     def name(self) -> str:
@@ -144,8 +144,8 @@ class DriverClient(Protocol):
     def close(self) -> None:
         """End the client within a limited time.
 
-        Pending sends end as unknown. Messages that were not acknowledged are delivered again to the group's other or
-        next members.
+        Pending sends end as unknown. Messages that were not acknowledged are delivered again to other or future members
+        of the group.
         """
 
     def __enter__(self) -> Self: ...
@@ -194,7 +194,7 @@ class DriverConsumer(DriverClient, Protocol):
         """Mark the messages as consumed. The group's offset is committed some time later."""
 
     def later(self, messages: Sequence[Received]) -> None:
-        """Have the messages delivered again (RECONSUME_LATER): after 10 s at first, and later each time."""
+        """Have the messages delivered again (RECONSUME_LATER): after 10 s at first, with a longer delay each time."""
 
 
 def check_group_subscription(target: Target, *, topic: str, group: str, expression: str) -> None:

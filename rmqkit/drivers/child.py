@@ -74,7 +74,7 @@ class Native:
         consumer.set_thread_count(job["threads"])
         consumer.set_message_batch_max_size(1)
         # By default, the library starts a queue at its end if the broker's answer about the group's offset is lost
-        # (RebalancePush::computePullFromWhere), and skips messages. Neither package can change that, nor the C API.
+        # (RebalancePush::computePullFromWhere), and skips messages. Neither the packages nor the C API can change that.
         with contextlib.suppress(AttributeError):
             set_consume_from_where = getattr(self.dll, SET_CONSUME_FROM_WHERE)
             set_consume_from_where(ctypes.c_void_p(_handle(consumer)), CONSUME_FROM_FIRST_OFFSET)
@@ -251,7 +251,7 @@ def load(client: str) -> Native | Grpc:
         package = importlib.import_module("rocketmq")
     except ModuleNotFoundError as error:
         if error.name != "rocketmq":
-            raise MissingClientError("package", f"the package rocketmq does not import: {error}") from error
+            raise MissingClientError("package", f"the package rocketmq cannot be imported: {error}") from error
         raise MissingClientError("package", "no package named rocketmq", searched) from error
     folder = Path((list(getattr(package, "__path__", [])) or [""])[0])
     name, version = _distribution(folder)
@@ -271,7 +271,7 @@ def load(client: str) -> Native | Grpc:
         raise MissingClientError("package", f"{label} is another package: it has no {error.name}") from error
     except (ImportError, OSError, NotImplementedError) as error:  # both packages: "rocketmq dynamic library not found"
         raise MissingClientError(
-            "library", f"{label} finds no librocketmq: {error}", _library_locations(folder)
+            "library", f"{label} cannot find librocketmq: {error}", _library_locations(folder)
         ) from error
     except AttributeError as error:
         what = f"the library that {label} found does not match it: {error}"

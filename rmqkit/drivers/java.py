@@ -64,7 +64,7 @@ RULES: tuple[ResponseRule, ...] = (
     ResponseRule("RemotingConnectException", "", REFUSED, "no connection to the broker: nothing was written"),
     # sendKernelImpl and MQClientAPIImpl.sendMessage: 'call timeout' before invokeSync; invokeOneway: too fast
     ResponseRule("RemotingTooMuchRequestException", "", REFUSED, "the time was over before the request was written"),
-    # NettyRemotingClient.invokeSync: the connection took it all; NettyRemotingAbstract: no permit in time
+    # NettyRemotingClient.invokeSync: connecting used up the timeout; NettyRemotingAbstract: no permit in time
     ResponseRule(
         "RemotingTimeoutException",
         r"^(invokeSync call|invokeAsyncImpl|invokeOnewayImpl)\b",
@@ -87,7 +87,7 @@ RULES: tuple[ResponseRule, ...] = (
 
 
 def classify_attempt(fields: Mapping[str, Any], request_kind: RequestKind = RequestKind.SEND) -> Attempt:
-    """Convert an attempt that the driver's hook reported. What a broker's code means depends on ``request_kind``."""
+    """Convert an attempt reported by the driver's hook. The meaning of a broker's code depends on ``request_kind``."""
     outcome, code, remark, reason = UNKNOWN, None, "", "the client reported no result"
     error, status = fields.get("error"), fields.get("status")
     if error is not None:
@@ -189,7 +189,7 @@ _DATA = PurePosixPath("/var/lib/rocketmq")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class JavaContainer:
-    """Where the driver runs: an image built by rmqkit, a network (Docker's ``--network``) and container labels."""
+    """The driver's container: an image built by rmqkit, a network (Docker's ``--network``) and labels."""
 
     image: str
     network: str
@@ -200,7 +200,7 @@ class JavaContainer:
     def inside(cls, cluster: Cluster, *, network: str | None = None) -> JavaContainer:
         """Run in the cluster's network, with its image and labels. Removing the cluster also removes the driver.
 
-        ``network`` selects another one: ``host`` reaches a local cluster through its published ports. Raises
+        ``network`` selects another network: ``host`` reaches a local cluster through its published ports. Raises
         ReadOnlyClusterError for a cluster that rmqkit did not start.
         """
         network = network or cluster.network_mode
@@ -211,7 +211,7 @@ class JavaContainer:
                 "the image of a cluster that rmqkit did not start is unknown", hint="give image="
             )
         container_labels = cluster.backend.state(container).labels
-        # Copy the owner, too: a run's owner is read from any of its containers.
+        # Copy the owner, too: a cluster's owner is read from any of its containers.
         labels = {name: container_labels[name] for name in OWNERSHIP if name in container_labels}
         return cls(
             image=cluster.spec.image_ref, network=network, labels={**labels, LABEL_ROLE: "client"}, name=cluster.name
@@ -244,7 +244,7 @@ QUICK_START = "-XX:TieredStopAtLevel=1"
 
 
 _IMAGE_ERRORS = ("No such image", "Unable to find image", "unknown command: driver", "has no Java driver")
-"""What Docker or the image says if the image is missing, or was built by an older rmqkit."""
+"""Messages from Docker or the image if the image is missing, or was built by an older rmqkit."""
 
 
 class JavaProcess(LineProcess, Closing):
@@ -268,7 +268,7 @@ class JavaProcess(LineProcess, Closing):
             super().__init__(place.command(self.container, heap=heap, java_options=java_options), name=self.container)
         except FileNotFoundError as error:
             raise DriverMissingError(
-                "the Java driver runs in a container, and there is no `docker` in the PATH",
+                "the Java driver runs in a container, and `docker` is not in the PATH",
                 hint="install Docker's command line (Debian: docker.io or docker-cli)",
             ) from error
         try:
@@ -349,9 +349,9 @@ class JavaProcess(LineProcess, Closing):
         code = self._process.returncode
         if self.hello.done():
             return DriverError(
-                f"the Java driver ended by itself with exit code {code}",
+                f"the Java driver exited unexpectedly with exit code {code}",
                 details=self.last_lines,
-                hint="137 is a kill, 3 an out-of-memory error of the JVM (raise heap)",
+                hint="137 means that it was killed, 3 that the JVM ran out of memory (increase heap)",
             )
         if any(text in line for line in self.last_lines for text in _IMAGE_ERRORS):
             return DriverMissingError(
@@ -362,7 +362,7 @@ class JavaProcess(LineProcess, Closing):
         return DriverMissingError(
             f"the Java driver did not start: exit code {code}",
             details=self.last_lines,
-            hint="the lines above are docker's or Java's own; does `docker info` answer?",
+            hint="the lines above come from Docker or Java; check that `docker info` works",
         )
 
 
@@ -420,7 +420,7 @@ class _Client(Closing):
                 place = JavaContainer.inside(target.cluster, network=network)
             else:
                 raise UsageError(
-                    "the Java driver runs in a container, and it is not known in which image and network",
+                    "the Java driver runs in a container, but its image and network are unknown",
                     hint="give the cluster (Target.of(cluster)), or image= (made by `rmqkit build`) and network=",
                 )
             process = JavaProcess(place, heap=heap)
@@ -510,7 +510,7 @@ class JavaProducer(_Client):
         4.5.1 refuses all batches in DLedger mode.
         """
         if not messages:
-            raise UsageError("the batch is empty", hint="give one message or more")
+            raise UsageError("the batch is empty", hint="give at least one message")
         return self._send("batch", {"messages": [_fields(message) for message in messages]}, messages, timeout_s)
 
     def send_transaction(

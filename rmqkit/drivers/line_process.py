@@ -29,7 +29,7 @@ class NotWrittenError(DriverError):
 class LineProcess:
     """A running process. Several threads may use it.
 
-    Each command has a number (``id``), and its answer has the same one. Other lines of the process are events, which
+    Each command has a number (``id``), which its answer repeats. Other lines of the process are events, which
     are passed to :meth:`on_event`. If the process ends, :meth:`end_error` is the result of all pending commands. Raises
     OSError if the process cannot be started.
     """
@@ -149,7 +149,7 @@ class LineProcess:
             try:
                 line = json.loads(text)
             except ValueError:
-                self._last_lines.append(f"(no JSON) {text[:200].decode('utf-8', 'replace')}")
+                self._last_lines.append(f"(not JSON) {text[:200].decode('utf-8', 'replace')}")
                 continue
             self._take(line)
         self._process.wait()

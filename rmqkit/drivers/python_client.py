@@ -57,9 +57,8 @@ class ProcessEndedError(DriverError):
 class ClientProcess(LineProcess):
     """A running child process with its client.
 
-    ``job`` is the child's configuration. ``hints`` say how to install what is missing: the ``package``, or its
-    ``library``. Raises DriverMissingError if one of them is not usable, and DriverError if the client does not start
-    within ``START_S``.
+    ``job`` is the child's configuration. ``hints`` say how to install the ``package`` and its ``library``. Raises
+    DriverMissingError if one of them is not usable, and DriverError if the client does not start within ``START_S``.
     """
 
     def __init__(self, job: Mapping[str, Any], *, hints: Mapping[str, str], python: str) -> None:
@@ -75,7 +74,7 @@ class ClientProcess(LineProcess):
         except OSError as error:
             shutil.rmtree(self._home, ignore_errors=True)
             raise DriverMissingError(
-                f"the interpreter for the {self.name} client does not start: {python}: {error}", hint=hints["package"]
+                f"the interpreter for the {self.name} client failed to start: {python}: {error}", hint=hints["package"]
             ) from error
         try:
             with contextlib.suppress(NotWrittenError):  # the first line, or its absence, says why it has ended
@@ -91,21 +90,21 @@ class ClientProcess(LineProcess):
         except TimeoutError:
             raise DriverError(
                 f"the {self.name} client did not start within {START_S:g} s",
-                hint="does the cluster answer? the process was killed",
+                hint="the process was killed; check that the cluster is reachable",
                 details=self.last_lines,
             ) from None
         except ProcessEndedError as error:
             raise DriverError(
-                f"the {self.name} client's process ended at its start: {error.what}", hint=hints["package"]
+                f"the {self.name} client's process ended during startup: {error.what}", hint=hints["package"]
             ) from None
         if "missing" in line:
             raise DriverMissingError(
                 f"the {self.name} driver has no usable client: {line['what']}",
                 hint=hints[line["missing"]],
-                details=[*line["tried"], f"asked: {python}"],
+                details=[*line["tried"], f"interpreter: {python}"],
             )
         if "failed" in line:
-            raise DriverError(f"the {self.name} client does not start: {line['failed']}", details=self.last_lines)
+            raise DriverError(f"the {self.name} client failed to start: {line['failed']}", details=self.last_lines)
 
     def answers(self, op: str, timeout_s: float) -> bool:
         """Send ``ping`` or ``close``, and return whether the process answers. If not, it is stopped or stuck."""
@@ -166,7 +165,7 @@ _CONSUMER_PING_S = 5.0  # longer than for a producer, which has already waited f
 
 
 class _Client(Closing):
-    """The base of producers and consumers. It runs a process, and replaces it if it has ended.
+    """Base class of producers and consumers. It runs a process, and replaces it if it has ended.
 
     A client may hang, abort or be killed. Then pending calls have an unknown outcome, and the next call starts a new
     process. ``python`` is the interpreter that has the package; ``path`` is put before its module path.
@@ -174,7 +173,7 @@ class _Client(Closing):
 
     name: ClassVar[str]
     hints: ClassVar[Mapping[str, str]]
-    """How to install what is missing: the ``package``, or its ``library``."""
+    """Installation hints for the ``package`` and its ``library``."""
 
     def __init__(self, job: Mapping[str, Any], *, python: str = sys.executable, path: Sequence[str] = ()) -> None:
         check_group(job["group"])
@@ -220,14 +219,14 @@ class _Client(Closing):
 
 
 class PythonProducer(_Client):
-    """The base of producers. Up to ``threads`` sends may be pending.
+    """Base class of producers. Up to ``threads`` sends may be pending.
 
     These clients try each send several times, and do not report that. One message may therefore be stored more than
     once, so rmqkit's id is sent in KEYS and in the property rmqkit-id.
     """
 
     rules: ClassVar[tuple[ResponseRule, ...]]
-    """What the client's exceptions mean. The last rule matches all."""
+    """Rules that map the client's exceptions to outcomes. The last rule matches any exception."""
     hidden_retries = True
 
     def __init__(
@@ -331,7 +330,7 @@ def _classify(answer: Mapping[str, Any], rules: Sequence[ResponseRule]) -> tuple
 
 
 class PythonConsumer(_Client):
-    """The base of consumers.
+    """Base class of consumers.
 
     The client blocks one of its ``threads`` for each message until it is acknowledged, so at most that many messages
     are delivered at the same time.
@@ -392,7 +391,7 @@ class PythonConsumer(_Client):
 
 
 def _to_received(fields: dict[str, Any], pid: int) -> Received:
-    """Convert a message of the child process, whose fields have the names of those of :class:`Received`."""
+    """Convert a message of the child process, whose fields are named as in :class:`Received`."""
     fields |= {
         "body": base64.b64decode(fields["body"]),
         "message_id": message_id_of(fields["properties"]),
@@ -451,10 +450,10 @@ NATIVE_RULES: tuple[ResponseRule, ...] = (
 )
 
 _NATIVE_HINTS = {
-    "package": "pip install 'rmqkit[native-bundled]' (Linux x86-64, brings its library), or 'rmqkit[native]' where"
-    " librocketmq 2.x is installed; both own the import name rocketmq, so only one of them",
+    "package": "pip install 'rmqkit[native-bundled]' (Linux x86-64, includes the library), or 'rmqkit[native]' where"
+    " librocketmq 2.x is installed; both use the import name rocketmq, so install only one",
     "library": "install librocketmq 2.x so that the system's loader finds it; or, on Linux x86-64, pip uninstall"
-    " rocketmq-client-python and pip install 'rmqkit[native-bundled]', which brings a library",
+    " rocketmq-client-python and pip install 'rmqkit[native-bundled]', which includes the library",
 }
 
 NATIVE_ATTEMPTS = 5
@@ -543,8 +542,8 @@ GRPC_RULES: tuple[ResponseRule, ...] = (
 )
 
 _GRPC_HINTS = {
-    "package": "pip install 'rmqkit[grpc]'. If another client with the import name rocketmq is installed, use a folder"
-    " of its own: pip install --target FOLDER rocketmq-python-client, and set RMQKIT_GRPC_PATH=FOLDER"
+    "package": "pip install 'rmqkit[grpc]'. If another client with the import name rocketmq is installed, use a"
+    " separate folder: pip install --target FOLDER rocketmq-python-client, and set RMQKIT_GRPC_PATH=FOLDER"
 }
 GRPC_ATTEMPTS = 3
 """How many times the client tries each send (grpcClientProducerMaxAttempts of the proxy)."""

@@ -1,4 +1,4 @@
-"""Faults of disks and clocks: power failures, full or slow disks, damaged stores, and clocks that are wrong."""
+"""Faults of disks and clocks: power failures, full or slow disks, damaged stores, and skewed clocks."""
 
 from __future__ import annotations
 
@@ -22,11 +22,11 @@ from rmqkit.faults.process import ProcessFault
 from rmqkit.spec.rules import store_limit
 
 OWN_DISKS: Final[Mapping[str, Any]] = {"store": "limited:1g"}
-"""The argument of ``ClusterSpec.local`` that gives each broker a disk of its own. Unused space costs nothing."""
+"""The argument of ``ClusterSpec.local`` that gives each broker its own disk. Unused space costs nothing."""
 
 
 def disk_unsupported_reason(cluster: Cluster, kind: str) -> str:
-    """Return why the brokers of a cluster have no disks of their own; "" if they do."""
+    """Return why a cluster's brokers have no dedicated disks, or "" if they have them."""
     store = spec_of(cluster).store
     if store_limit(store):
         return ""
@@ -35,16 +35,16 @@ def disk_unsupported_reason(cluster: Cluster, kind: str) -> str:
             f"{kind} needs brokers with disks of their own; this cluster of plain processes has none: {reason}; "
             f"{USE_DOCKER}"
         )
-    return f'its stores ({store}) are on the machine\'s own disk; start one with ClusterSpec(store="limited:1g")'
+    return f'the stores ({store}) are on the machine\'s own disk; start a cluster with ClusterSpec(store="limited:1g")'
 
 
 @dataclass(frozen=True, slots=True)
 class PowerCut(ProcessFault):
-    """Cut the power of peers: they end at once, and what they had not flushed to their disks is lost.
+    """Cut the power of peers: they stop immediately, and unflushed data is lost.
 
     The revert starts them again. Needs a cluster with ``store="limited:SIZE"``. Before 5.4.0, RocketMQ does not flush
-    its configuration files (MixAll.string2File), so a broker can forget a topic that was created soon before the power
-    failure. ``flush_config`` flushes them first, so that the run tests the messages.
+    its configuration files (MixAll.string2File), so a broker can forget a topic that was created shortly before the
+    power failure. ``flush_config`` flushes these files first, so that the run tests the messages.
     """
 
     kind: ClassVar[str] = "power-cut"
@@ -57,7 +57,7 @@ class PowerCut(ProcessFault):
 
     def apply(self, cluster: Cluster, targets: Sequence[Peer]) -> Revert:
         """Freeze all targets, so that none acknowledges anything after the power failure, and stop their disks."""
-        starts = ExitStack()  # if one fails, the others are started all the same
+        starts = ExitStack()  # if one fails, the others are still started
         for peer in targets:
             starts.callback(cluster.start_peer, peer)
         with reverted_on_error(starts.close):
@@ -77,7 +77,7 @@ STORE: Final = "/store"
 class StoreFault(SidecarFault):
     """A fault that a sidecar injects into the store of each peer."""
 
-    docker_requirement: ClassVar[str] = "a helper that mounts the store of the broker"
+    docker_requirement: ClassVar[str] = "a sidecar that mounts the broker's store"
 
     def task(self, cluster: Cluster, peer: Peer) -> SidecarTask:
         """Return the task of the sidecar."""
@@ -92,7 +92,7 @@ class StoreFault(SidecarFault):
 
 
 def broker_user(cluster: Cluster, peer: Peer) -> str:
-    """Return the user of a broker, who owns its store."""
+    """Return the user that runs a broker and owns its store."""
     uid = spec_of(cluster).group(peer.group).peer(peer.id).uid
     return f"{uid}:{uid}"
 
@@ -107,8 +107,8 @@ the last one, which has room for twice as many small messages (64 MiB in rmqkit'
 class DiskFull(StoreFault):
     """Fill the store of peers up to ``ratio`` of its size with a file that does not belong to RocketMQ.
 
-    Needs a cluster with ``store="limited:SIZE"``, because other stores are on the machine's own disk. From 85 % on,
-    DLedger deletes its oldest data files. From 90 % on, a leader remains the leader but rejects messages ("broker
+    Needs a cluster with ``store="limited:SIZE"``, because other stores are on the machine's own disk. At 85 %,
+    DLedger deletes its oldest data files. At 90 %, a leader remains the leader but rejects messages ("broker
     busy"), and a follower falls behind.
     """
 
@@ -121,7 +121,7 @@ class DiskFull(StoreFault):
         StoreFault.__post_init__(self)
         if not 0.5 <= self.ratio <= 1:
             raise UsageError(
-                f"ratio={self.ratio:g} is not between 0.5 and 1", hint="RocketMQ refuses messages from 0.9 on"
+                f"ratio={self.ratio:g} is not between 0.5 and 1", hint="RocketMQ refuses messages at 0.9 and above"
             )
 
     def unsupported_reason(self, cluster: Cluster) -> str:
@@ -162,7 +162,7 @@ HOST_CGROUPS: Final = "/sys/fs/cgroup"
 
 @dataclass(frozen=True, slots=True)
 class SlowDisk(StoreFault):
-    """Limit the rate at which peers write to the disk of their store to ``kib_per_s`` KiB/s, with their control group.
+    """Limit the peers' writes to their store's disk to ``kib_per_s`` KiB/s, using their control groups.
 
     This slows the flush of DLedger's files, but acknowledgements need only the page cache of a majority. With control
     groups of version 1, the kernel's own write-back is not slowed. A broker that is restarted during the fault has a
@@ -171,7 +171,7 @@ class SlowDisk(StoreFault):
 
     kind: ClassVar[str] = "slow-disk"
     targets_stay_available: ClassVar[bool] = True
-    docker_requirement: ClassVar[str] = "a control group of the broker's own"
+    docker_requirement: ClassVar[str] = "a separate control group for each broker"
     random_values: ClassVar[Mapping[str, Sequence[Any]]] = {"kib_per_s": (16, 64, 512)}
     kib_per_s: int = 64
 
@@ -186,9 +186,9 @@ class SlowDisk(StoreFault):
             return reason
         peer = cluster.members.peers[0]
         script = f"{find_limit_script(cluster.container_of(peer))}[ -w $limit ] || {{ echo 'no access'; exit 1; }}"
-        purpose = f"limit writes to a store of the kind {spec_of(cluster).store}"
+        purpose = f"limit writes to a store of type {spec_of(cluster).store}"
         reason = sidecar_unsupported_reason(cluster, self.task(cluster, peer), script, to=purpose)
-        return f"the writes of its containers cannot be limited: {reason}" if reason else ""
+        return f"container writes cannot be limited: {reason}" if reason else ""
 
     def task(self, cluster: Cluster, peer: Peer) -> SidecarTask:
         container = cluster.container_of(peer)
@@ -216,7 +216,7 @@ def find_limit_script(container: str) -> str:
         f"disk=$(awk '$5 == \"{STORE}\" {{print $3}}' /proc/self/mountinfo | tail -n 1)\n"
         # A limit applies to a whole disk, not to a partition.
         "if [ -e /sys/dev/block/$disk/partition ]; then disk=$(cat /sys/dev/block/$disk/../dev); fi\n"
-        '[ -e "/sys/dev/block/$disk" ] || { echo "the store is on no disk of its own ($disk)" >&2; exit 1; }\n'
+        '[ -e "/sys/dev/block/$disk" ] || { echo "the store is not on a block device ($disk)" >&2; exit 1; }\n'
         f"top={CGROUPS}\n"
         "name=io.max prefix=wbps= none=max\n"
         "if [ -d $top/blkio ]; then top=$top/blkio name=blkio.throttle.write_bps_device prefix= none=0; fi\n"
@@ -240,7 +240,7 @@ class ClockSkew(StoreFault):
 
     kind: ClassVar[str] = "clock-skew"
     targets_stay_available: ClassVar[bool] = True
-    docker_requirement: ClassVar[str] = "a clock of each broker's own (libfaketime, which comes with the image)"
+    docker_requirement: ClassVar[str] = "a separate clock for each broker (libfaketime, which comes with the image)"
     spec_overrides: ClassVar[Mapping[str, Any]] = {"own_clocks": True}
     random_values: ClassVar[Mapping[str, Sequence[Any]]] = {"by_s": (-3600.0, -5.0, 5.0, 60.0, 3600.0)}
     target: str = "follower"
@@ -257,8 +257,8 @@ class ClockSkew(StoreFault):
         if reason := PeerFault.unsupported_reason(self, cluster):
             return reason
         if cluster.spec is not None and not cluster.spec.own_clocks:
-            return "its brokers share the machine's clock; start one with ClusterSpec(own_clocks=True)"
-        return missing_tool_reason(cluster, "faketime", "clocks of their own")
+            return "the brokers share the machine's clock; start a cluster with ClusterSpec(own_clocks=True)"
+        return missing_tool_reason(cluster, "faketime", "separate clocks")
 
     def task(self, cluster: Cluster, peer: Peer) -> SidecarTask:
         path = f"{STORE}/{FAKETIME}"
@@ -267,9 +267,7 @@ class ClockSkew(StoreFault):
             # Written to a new file and renamed, because libfaketime may read it at any time.
             return f"echo '{text}' >{path}.new && mv {path}.new {path}\n"
 
-        check_faketime = (
-            f"[ -s {path} ] || {{ echo 'no {FAKETIME} in its store: it runs without libfaketime' >&2; exit 1; }}\n"
-        )
+        check_faketime = f"[ -s {path} ] || {{ echo 'no {FAKETIME} in the store: libfaketime is off' >&2; exit 1; }}\n"
         return SidecarTask(
             what=f"set the clock of {peer} {self.by_s:+g} s",
             do=f"{check_faketime}{write_script(f'{self.by_s:+.3f}')}",
@@ -389,14 +387,14 @@ unlink($record) or die "$record: $!\n";
 class Damage(StoreFault):
     """Damage a ``part`` of the store of peers. The revert writes the original bytes back.
 
-    ``part`` is a key of :data:`PARTS`. ``topic`` selects the topic of the message; by default it is the one with the
-    longest queue. A running broker reads the damaged bytes at once, but it checks its files and reads the small ones
-    only when it starts: with ``restart`` it is killed before and started after the damage.
+    ``part`` is a key of :data:`PARTS`. ``topic`` selects the topic of the message; the default is the topic with the
+    longest queue. A running broker sees the damaged bytes immediately, but it checks its files and reads the small
+    files only at startup. With ``restart``, the broker is killed before the damage and started after it.
     """
 
     kind: ClassVar[str] = "damage"
     random_targets: ClassVar[tuple[str, ...]] = ()
-    # Stores of every replication mode have these.
+    # Stores of every replication mode have these parts.
     random_values: ClassVar[Mapping[str, Sequence[Any]]] = {"part": ("body", "size", "log", "queue")}
     target: str = "follower"
     part: str = "body"
@@ -406,13 +404,13 @@ class Damage(StoreFault):
     def __post_init__(self) -> None:
         StoreFault.__post_init__(self)
         if self.part not in PARTS:
-            raise UsageError(f"part={self.part!r} of a store cannot be damaged", hint=f"one of {', '.join(PARTS)}")
+            raise UsageError(f"part={self.part!r} of a store cannot be damaged", hint=f"use one of {', '.join(PARTS)}")
 
     def unsupported_reason(self, cluster: Cluster) -> str:
         if reason := PeerFault.unsupported_reason(self, cluster):
             return reason
         if self.part in ONLY_DLEDGER and cluster.members.replication is not DLEDGER:
-            return f"its brokers do not use DLedger, so their stores have no {self.part}"
+            return f"the brokers do not use DLedger, so their stores have no {self.part}"
         return ""
 
     def apply(self, cluster: Cluster, targets: Sequence[Peer]) -> Revert:
@@ -430,7 +428,7 @@ class Damage(StoreFault):
         return undo.close
 
     def task(self, cluster: Cluster, peer: Peer) -> SidecarTask:
-        # A record of its own: with a common one, the end of another damage to this store would undo this one, too.
+        # Each fault has its own record file. With a shared file, reverting another fault would also undo this one.
         record = f"{STORE}/rmqkit-damage.{secrets.token_hex(4)}"
         damage = ["perl", "-e", DAMAGE, f"{STORE}/store", self.part, self.topic, record]
         return SidecarTask(

@@ -13,14 +13,14 @@ from rmqkit.cluster.backends.backend import Feature
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.ownership import signals_deferred
 from rmqkit.cluster.peers import Peer
-from rmqkit.errors import NotFoundError, RmqkitError, UsageError
+from rmqkit.errors import NotFoundError, RmqkitError, UsageError, plural
 
 T = TypeVar("T")
 
 Revert = Callable[[], int | None]
-"""Reverts a fault, and returns how many packets it affected; None if it has no packet rules or the number is unknown.
+"""Reverts a fault. Returns the number of affected packets, or None if there are no packet rules or it is unknown.
 
-It must be short and bounded, because signals wait until it returns, and harmless if there is nothing left to revert.
+It must return quickly, because signals are deferred meanwhile, and be harmless if nothing is left to revert.
 """
 
 ROLES: Final = ("leader", "follower", "minority", "majority", "all")
@@ -33,7 +33,7 @@ ROLE_TEXT: Final = {
 }
 
 READ_ONLY: Final = (
-    "this cluster is only known by its NameServer, and therefore read-only; "
+    "this cluster is attached by NameServer address only, so it is read-only; "
     "start one with rmqkit (rmqkit up, Cluster.start), attach by name (Cluster.attach_by_name), or give access to the "
     "engine (Cluster.attach with backend= and project=)"
 )
@@ -47,25 +47,25 @@ AUTO_REVERT_S: Final = 300.0
 
 
 class Fault(abc.ABC):
-    """Something that breaks a cluster. :func:`~rmqkit.faults.injection.inject` applies it and reverts it.
+    """Base class of all faults. :func:`~rmqkit.faults.injection.inject` applies and reverts a fault.
 
     Concrete faults are frozen dataclasses. Their fields are plain values with defaults, so that a schedule can be
-    written to a file. ``kind`` is the name of the fault there, on the command line and in the history.
+    written to a file. ``kind`` names the fault in that file, on the command line and in the history.
     """
 
     __slots__ = ()
     kind: ClassVar[str]
     applies_quickly: ClassVar[bool] = True
-    """Whether ``apply`` takes a few seconds at most. Then signals wait until it returns. A fault that takes longer
+    """Whether ``apply`` takes a few seconds at most. If so, signals wait until it returns. A fault that takes longer
     counts as injected from its start, and has to revert its changes itself if it fails."""
     targets_stay_available: ClassVar[bool] = False
-    """Whether its targets stay in service."""
+    """Whether the targets stay in service."""
     targets_keep_running: ClassVar[bool] = False
-    """Whether the peers that it puts out of service still run."""
+    """Whether the targets keep running while they are out of service."""
     own_clusters_only: ClassVar[bool] = False
-    """Whether it needs a cluster that rmqkit started."""
+    """Whether the fault needs a cluster that rmqkit started."""
     docker_requirement: ClassVar[str] = ""
-    """What it needs that clusters of plain processes do not have; empty if it works with them."""
+    """The required feature that clusters of plain processes lack; empty if the fault works without Docker."""
     spec_overrides: ClassVar[Mapping[str, Any]] = {}
     """Arguments of ``ClusterSpec.local`` that a cluster needs for this fault."""
 
@@ -90,7 +90,7 @@ class Fault(abc.ABC):
 
     @abc.abstractmethod
     def targets(self, cluster: Cluster) -> tuple[Peer, ...]:
-        """Return the peers to apply it to; none for faults of NameServers. Called once, right before the injection.
+        """Return the target peers, or none for NameServer faults. Called once, right before the injection.
 
         Raises NotFoundError for an unknown name, and UsageError if the fault makes no sense for these targets.
         """
@@ -107,7 +107,7 @@ class Fault(abc.ABC):
     def apply(self, cluster: Cluster, targets: Sequence[Peer]) -> Revert:
         """Apply the fault and return the function that reverts it.
 
-        If this raises an error, it has reverted its own changes.
+        On failure, revert any partial changes before raising.
         """
 
     def wait_before_revert(self, cluster: Cluster, targets: Sequence[Peer]) -> None:  # noqa: B027 - most need not wait
@@ -128,7 +128,7 @@ class Fault(abc.ABC):
 
 @dataclass(frozen=True, slots=True)
 class PeerFault(Fault):
-    """A fault of peers. ``target`` selects them, as described in :func:`select`.
+    """A fault that targets peers. ``target`` selects them, as described in :func:`select`.
 
     ``group`` is required if a cluster has several groups and ``target`` names none. ``seed`` determines the choice if
     several peers match.
@@ -164,13 +164,13 @@ class PeerFault(Fault):
 
 
 def group_of(cluster: Cluster, target: str, *, group: str | None = None) -> str:
-    """Return the group of ``target``: the one before its slash, else ``group``, else the only one of the cluster.
+    """Return the group of ``target``: the part before the slash, else ``group``, else the cluster's only group.
 
     Raises NotFoundError for an unknown group, or if there are several and none is named; UsageError for two groups.
     """
     prefix, slash, _ = target.partition("/")
     if slash and group is not None and prefix != group:
-        raise UsageError(f"{target!r} of group {group!r} names two groups", hint="name one of them")
+        raise UsageError(f"target {target!r} and group {group!r} name two groups", hint="name only one group")
     return cluster.members.of(prefix if slash else group)[0].group
 
 
@@ -184,7 +184,7 @@ def select(cluster: Cluster, target: str, *, group: str | None = None, rng: Rand
     * ``all``: the whole group.
     * ``n1``, ``n0,n1``, ``RaftNode00/n1``: these peers. ``RaftNode00/leader`` works too.
 
-    ``rng`` chooses if several peers match; without it the first ones are taken. Raises NotFoundError for an unknown
+    ``rng`` chooses if several peers match; without it, the first matches are used. Raises NotFoundError for an unknown
     name.
     """
     name = group_of(cluster, target, group=group)
@@ -197,13 +197,15 @@ def select(cluster: Cluster, target: str, *, group: str | None = None, rng: Rand
     if selector == "follower":
         followers = cluster.followers(name)
         if not followers:
-            raise NotFoundError(f"group {name} has no follower: it is one peer", hint="start a group of three or more")
+            raise NotFoundError(
+                f"group {name} has no follower: it has only one peer", hint="start a group of three or more"
+            )
         return (rng.choice(followers) if rng else followers[0],)
     if selector in ("minority", "majority"):
         count = (len(peers) - 1) // 2 if selector == "minority" else len(peers) // 2 + 1
         if not count:
             raise UsageError(
-                f"group {name} of {len(peers)} has no minority that could fail: every peer is needed",
+                f"group {name} has no minority that could fail: it has only {plural(len(peers), 'peer')}",
                 hint="start a group of three or more",
             )
         sample = rng.sample(peers, count) if rng else peers[:count]
@@ -221,10 +223,10 @@ def select(cluster: Cluster, target: str, *, group: str | None = None, rng: Rand
 
 
 @contextmanager
-def reverted_on_error(revert: Callable[[], object], *, what: str = "undoing it") -> Iterator[None]:
+def reverted_on_error(revert: Callable[[], object], *, what: str = "undoing the fault") -> Iterator[None]:
     """Call ``revert`` if the block fails. Signals wait until it returns.
 
-    If it fails, too, its error is a note on the first one.
+    If ``revert`` also fails, its error is added as a note to the original error.
     """
     try:
         yield
@@ -233,7 +235,7 @@ def reverted_on_error(revert: Callable[[], object], *, what: str = "undoing it")
             try:
                 revert()
             except RmqkitError as second:
-                error.add_note(f"Besides, {what} failed: {second}")
+                error.add_note(f"{what} also failed: {second}")
         raise
 
 
@@ -247,10 +249,10 @@ def ensure_reverted(revert: Callable[[], object], *, what: str) -> Iterator[None
 
 
 def apply_to_all(items: Iterable[T], apply: Callable[[T], None], revert: Callable[[T], None]) -> Revert:
-    """Apply something to each of ``items``. Returns the function that reverts it for all of them, the last one first.
+    """Call ``apply`` for each item. Returns a function that reverts all items in reverse order.
 
-    If one fails, it is reverted together with those before it, because the engine may have applied it although its
-    answer was lost. Every revert is tried, even if another one fails.
+    An item that fails is reverted together with the earlier items, because the backend may have applied the change even
+    though its response was lost. Every revert is tried, even if another one fails.
     """
     reverts = ExitStack()
     with reverted_on_error(reverts.close):
@@ -270,6 +272,6 @@ class SidecarFault(PeerFault):
     def __post_init__(self) -> None:
         if not 0 < self.auto_revert_s < 1e6:
             raise UsageError(
-                f"auto_revert_s={self.auto_revert_s:g} is not a time limit for a fault",
-                hint=f"use more seconds than the fault lasts, such as {AUTO_REVERT_S:g}",
+                f"auto_revert_s={self.auto_revert_s:g} is not a valid time limit for a fault",
+                hint=f"use a limit longer than the fault, such as {AUTO_REVERT_S:g}",
             )

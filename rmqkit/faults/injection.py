@@ -34,7 +34,7 @@ REGISTERED: Final = "registered"
 """Every NameServer that answers lists the new leader as broker 0."""
 EVERY_S = 0.02
 _ANSWER_S = 0.5
-"""Time limit for an answer. After it, the process is asked again over a new connection."""
+"""Timeout of a poll. After a timeout, the process is polled again over a new connection."""
 
 
 def _event_target(members: Members, group: str, name: str) -> str:
@@ -43,11 +43,11 @@ def _event_target(members: Members, group: str, name: str) -> str:
 
 
 class ElectionWatcher:
-    """Asks every peer of a group, its broker and every NameServer every ``EVERY_S`` seconds during the ``with`` block.
+    """Polls every peer of a group, its broker and every NameServer every ``EVERY_S`` seconds during the ``with`` block.
 
     ``leader`` is the leader before the fault. ``on_event`` is called for each step, by the thread that saw it, with the
-    parameters of :meth:`Injection.record`. Each process is asked by a thread of its own, over connections of its own,
-    so that a frozen one delays nothing.
+    parameters of :meth:`Injection.record`. Each process is polled by its own thread over its own connections, so a
+    frozen process does not delay the others.
     """
 
     def __init__(self, cluster: Cluster, *, leader: Peer, on_event: Callable[..., None]) -> None:
@@ -98,7 +98,7 @@ class ElectionWatcher:
         self._pool.close()
 
     def stop(self) -> None:
-        """Report no further event."""
+        """Stop reporting events."""
         with self._lock:
             self._stopping.set()
 
@@ -111,9 +111,9 @@ class ElectionWatcher:
         return broker.addresses.get(0) if broker is not None else None
 
     def _poll(self, answers: dict[str, Any], name: str, question: Callable[[], object]) -> None:
-        """Ask one process again and again, and report the steps that its answers complete.
+        """Poll one process, and report the steps that its answers complete.
 
-        A change happened after the last answer. If there is no answer, the last one stays valid, except that of a
+        A change is dated after the previous answer. If a poll fails, the previous answer stays valid, except for a
         NameServer.
         """
         answered_ns = time.monotonic_ns()
@@ -172,8 +172,7 @@ class Injection:
     started_ns: int = field(default_factory=time.monotonic_ns)
     events: list[Event] = field(default_factory=list)
     packets: int | None = None
-    """How many packets matched its rules, known after the revert; None if the fault has no rules or the number is
-    unknown."""
+    """Number of packets that matched the fault's rules, set by the revert; None without rules or if unknown."""
     _revert: Revert | None = None
 
     @property
@@ -195,18 +194,18 @@ class Injection:
 
     @property
     def elections(self) -> int:
-        """How many leaders were elected until one stayed."""
+        """Number of elections until the leadership was stable."""
         return len(self.elected)
 
     @property
     def failover_s(self) -> float:
-        """Seconds from the fault to the first message that the successor acknowledged. Raises KeyError before."""
+        """Seconds from the fault to the first message that the successor acknowledged. Raises KeyError until then."""
         return self.at(PROBE_ACKED)
 
     def at(self, step: str) -> float:
         """Return the seconds from the start of the fault until a step was complete.
 
-        Raises KeyError if it has not happened.
+        Raises KeyError if the step has not happened.
         """
         for event in reversed(self.events):
             if event.step == step:
@@ -272,11 +271,11 @@ def inject(
 ) -> Iterator[Injection]:
     """Inject a fault into a healthy cluster, revert it at the end of the block, and wait for the recovery.
 
-    Every step is recorded in ``history``. ``watch`` also records each change of leader, which takes up to 50 requests a
-    second to each process. With ``failover`` the block starts when a new leader has acknowledged a message; until then
-    changes of leader are recorded, and ``on_event`` is called with a line of text for each event. ``timeout_s`` limits
-    the failover and the recovery separately. Without ``wait``, the next fault or ``Cluster.wait_recovered`` waits for
-    the recovery.
+    Every step is recorded in ``history``. ``watch`` also records each change of leader, which sends up to 50 requests
+    per second to each process. With ``failover`` the block starts when a new leader has acknowledged a message; until
+    then changes of leader are recorded, and ``on_event`` is called with a line of text for each event. ``timeout_s``
+    limits the failover and the recovery separately. Without ``wait``, the next fault or ``Cluster.wait_recovered``
+    waits for the recovery.
 
     Raises ReadOnlyClusterError if rmqkit cannot act on the cluster; FaultError if the fault is not possible there, the
     cluster is not healthy, a group would lose its majority without ``allow_quorum_loss``, or no new leader serves;
@@ -289,14 +288,14 @@ def inject(
     with ExitStack() as stack:
         stack.enter_context(_out_of_service(cluster, fault, targets))
         watched = leaders if watch or failover else []
-        watches = [
+        watchers = [
             stack.enter_context(ElectionWatcher(cluster, leader=leader, on_event=injection.record))
             for leader in watched
         ]
         with ensure_reverted(lambda: injection.revert(cluster, groups), what=f"bringing {target} back"):
             injection.apply(cluster)
             if failover:
-                _wait_failover(cluster, injection, watches, timeout_s=timeout_s, on_event=on_event)
+                _wait_failover(cluster, injection, watchers, timeout_s=timeout_s, on_event=on_event)
             yield injection
             fault.wait_before_revert(cluster, targets)
         for group in groups if wait else []:
@@ -365,7 +364,9 @@ def kill_peers(
     """Kill peers of one group with SIGKILL, and start them again at the end. See :func:`inject`."""
     groups = {peer.group for peer in peers}
     if len(groups) != 1:
-        raise UsageError(f"peers of {len(groups)} groups to kill", hint="name one or more peers of one group")
+        raise UsageError(
+            f"the peers to kill belong to {len(groups)} groups", hint="name one or more peers of one group"
+        )
     fault = Kill(",".join(peer.id for peer in peers), group=groups.pop())
     return inject(cluster, fault, history=history, allow_quorum_loss=allow_quorum_loss, timeout_s=timeout_s)
 
@@ -373,7 +374,7 @@ def kill_peers(
 def _wait_failover(
     cluster: Cluster,
     injection: Injection,
-    watches: Sequence[ElectionWatcher],
+    watchers: Sequence[ElectionWatcher],
     *,
     timeout_s: float | None,
     on_event: Callable[[str], None],
@@ -383,7 +384,7 @@ def _wait_failover(
     check_alive = throttled(cluster.check_alive, every_s=1.0)  # more often would disturb the measured times
 
     def report() -> None:
-        # Called here and not in the threads that watch, because they measure times.
+        # Called here and not in the watcher threads, because they measure times.
         nonlocal reported
         while reported < len(injection.events):
             event = injection.events[reported]
@@ -393,21 +394,21 @@ def _wait_failover(
     def probe() -> bool | Pending:
         report()
         check_alive()
-        views = "; ".join(map(str, watches))
+        views = "; ".join(map(str, watchers))
         reached = _completed_steps(injection)
         if not injection.elected:
             return Pending(f"no majority of the peers names a new leader: {views}")
         successor = injection.successor
         if missing := [step for step in (SERVING, REGISTERED) if step not in reached]:
-            return Pending(f"{successor} is elected; not yet: {missing[0]} ({views})")
+            return Pending(f"{successor} is elected; waiting for step {missing[0]} ({views})")
         began_ns = time.monotonic_ns()
         answer = probe_write(cluster.pool, successor, timeout_s=3.0)
         if not isinstance(answer, Receipt):
             return answer
         if injection.successor != successor:
             return Pending(f"{injection.successor} was elected after {successor}")
-        for watch in watches:
-            watch.stop()
+        for watcher in watchers:
+            watcher.stop()
         now_ns = time.monotonic_ns()  # later than every event that was seen
         injection.record(
             PROBE_ACKED,
@@ -461,7 +462,7 @@ def check_quorum(cluster: Cluster, targets: Sequence[Peer], *, allow_quorum_loss
         raise FaultError(
             f"no majority without {', '.join(map(str, targets))}: {remaining} of {len(group)} peers of "
             f"{group[0].group} would be in service",
-            hint="start the others first, or pass allow_quorum_loss=True if that is the purpose",
+            hint="start the others first, or pass allow_quorum_loss=True if that is intended",
         )
 
 

@@ -1,4 +1,4 @@
-"""Faults of the network: partitions, packet loss and slow links, and the iptables and tc rules that cause them."""
+"""Network faults: partitions, packet loss and slow links, and the iptables and tc rules that cause them."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ class Traffic(StrEnum):
 
     RAFT = "raft"
     """Replication and elections: pushes, heartbeats and votes between the Raft ports of a group. In Controller mode,
-    the copies that slaves request from their master, and all requests to the controllers and from them."""
+    the slaves' replication requests to their master, and all requests to and from the controllers."""
     COPY = "copy"
     """Requests of followers that copy topics and offsets from their leader, to its listen and fast ports
     (SlaveSynchronize)."""
@@ -122,7 +122,7 @@ def isolation_flows(
 
 
 def ring_flows(peers: Sequence[PeerSpec], kinds: frozenset[Traffic] = PEERS) -> tuple[Flow, ...]:
-    """Return all requests except those to the next peers in the ring, with which each peer has a bare majority."""
+    """Return all requests except those to the next peers in the ring, which give each peer a bare majority."""
     count, reach = len(peers), len(peers) // 2
     flows: list[Flow] = []
     for at, peer in enumerate(peers):
@@ -235,8 +235,8 @@ def _restore_script(text: str) -> str:
 class TrafficShaping(FirewallRules):
     """Limit the flows on ``device`` to ``rate_kbit`` kbit/s, with optional ``netem`` parameters such as "delay 100ms".
 
-    The rules put the packets into a traffic class. A device can have one shape at a time. A second one is rejected, and
-    reverting it does not change the first one, because each has its own handle.
+    The rules put the packets into a traffic class. Only one fault at a time can shape a device. A second fault is
+    rejected, and reverting it does not affect the first, because each has its own handle.
     """
 
     table: ClassVar[str] = "mangle"
@@ -255,7 +255,7 @@ class TrafficShaping(FirewallRules):
 
     def apply_script(self) -> str:
         # The kernel would refuse a second shape too, but with an unclear message.
-        error = "this network is shaped already: end the other fault (slow-network, latency) first"
+        error = "this network is already shaped: end the other fault (slow-network, latency) first"
         tc = f"if tc qdisc show dev {self.device} root | grep -q htb; then echo '{error}'; exit 1; fi\n"
         tc += f"tc qdisc add dev {self.device} root handle {self.major}: htb default 0\n"
         limit = f"classid {self.major}:10 htb rate {self.rate_kbit}kbit"
@@ -279,7 +279,7 @@ NET_ADMIN: Final = ("NET_ADMIN",)
 
 @dataclass(frozen=True, slots=True)
 class NetworkFault(SidecarFault):
-    """A fault of the network links of peers."""
+    """A fault on the network links of peers."""
 
     targets_keep_running: ClassVar[bool] = True
 
@@ -288,11 +288,11 @@ class NetworkFault(SidecarFault):
         return (
             PeerFault.unsupported_reason(self, cluster)
             or network_unsupported_reason(cluster, self.kind)
-            or missing_tool_reason(cluster, "iptables", "faults of network links")
+            or missing_tool_reason(cluster, "iptables", "network faults")
         )
 
     def flows(self, cluster: Cluster, targets: Sequence[Peer]) -> tuple[Flow, ...]:
-        """Return the packets that it affects."""
+        """Return the flows that the fault affects."""
         raise NotImplementedError
 
     def targets(self, cluster: Cluster) -> tuple[Peer, ...]:
@@ -324,13 +324,13 @@ def network_unsupported_reason(cluster: Cluster, kind: str) -> str:
     """Return why the cluster has no network of its own in which rules can be set; "" if it has one."""
     if reason := cluster.unsupported_reason(Feature.SIDECARS):
         return (
-            f"{kind} needs a network of the cluster's own, and brokers that are users of their own; this cluster of "
+            f"{kind} needs a separate network for the cluster and a separate user for each broker; this cluster of "
             f"plain processes has neither: {reason}; start one as root, or {USE_DOCKER}"
         )
     if cluster.spec is None or cluster.spec.topology is Topology.LOCAL:
         return ""
     return (
-        f"its brokers (topology {cluster.spec.topology}) have no network of their own: the rules would change the "
+        f"the brokers (topology {cluster.spec.topology}) have no network of their own: the rules would change the "
         "machine's network; start a local cluster (ClusterSpec.local, the default of rmqkit up)"
     )
 
@@ -351,7 +351,7 @@ def spec_of(cluster: Cluster) -> ClusterSpec:
     """Return the cluster's specification. Raises ReadOnlyClusterError if rmqkit did not start it."""
     if cluster.spec is None:
         raise ReadOnlyClusterError(
-            "this cluster is only known by its NameServer, and therefore read-only", hint="attach by name"
+            "this cluster is attached by NameServer address only, so it is read-only", hint="attach by name"
         )
     return cluster.spec
 
@@ -371,7 +371,7 @@ def parse_traffic(text: str) -> frozenset[Traffic]:
     names = {kind.value for kind in Traffic}
     if not words or not set(words) <= names:
         raise UsageError(
-            f"traffic={text!r} names no kind of traffic",
+            f"traffic={text!r} is not a known kind of traffic",
             hint=f"use {', '.join(sorted(names))}, peers (raft,copy) or all",
         )
     return frozenset(map(Traffic, words))
@@ -439,7 +439,7 @@ class Isolate(GroupLinksFault):
         return flows
 
     def describe(self) -> str:
-        direction = {"both": "", "out": ", what it sends", "in": ", what is sent to it"}[self.direction]
+        direction = {"both": "", "out": ", outgoing", "in": ", incoming"}[self.direction]
         return f"{PeerFault.describe(self)} ({format_traffic(self.traffic)}{direction})"
 
 
@@ -511,7 +511,7 @@ class CutLink(NetworkFault):
 class Ring(GroupLinksFault):
     """Arrange the peers in a ring, in which each can only send requests to the next ones.
 
-    Each peer reaches a bare majority, but every peer a different one. ``seed`` determines the order.
+    Each peer reaches a different bare majority. ``seed`` determines the order.
     """
 
     kind: ClassVar[str] = "ring"
@@ -571,7 +571,7 @@ def clients_unsupported_reason(cluster: Cluster) -> str:
     if not uses_published_ports(spec_of(cluster)):
         return ""
     return (
-        f"this cluster advertises {spec_of(cluster).advertise}, so that its brokers reach one another through the "
+        f"this cluster advertises {spec_of(cluster).advertise}, so its brokers reach one another through the "
         "published ports, as its clients do; use a Docker engine on this machine, and advertise 127.0.0.1"
     )
 
@@ -580,7 +580,7 @@ def clients_unsupported_reason(cluster: Cluster) -> str:
 class PacketLoss(GroupLinksFault):
     """Drop each packet between ``target`` and the rest of its group with ``probability``.
 
-    TCP retransmits lost packets, so requests take longer. From about 0.5 on, heartbeats are late and leaders change.
+    TCP retransmits lost packets, so requests take longer. Above about 0.5, heartbeats are late and leaders change.
     """
 
     kind: ClassVar[str] = "loss"
@@ -592,7 +592,7 @@ class PacketLoss(GroupLinksFault):
         if not 0 < self.probability < 1:
             raise UsageError(
                 f"probability={self.probability} is not between 0 and 1",
-                hint="to drop every packet, use the fault isolate",
+                hint="to drop every packet, use the isolate fault",
             )
 
     def out_of_service(self, targets: Sequence[Peer]) -> Iterable[Sequence[Peer]]:
@@ -624,12 +624,12 @@ class ShapedFault(GroupLinksFault):
         GroupLinksFault.__post_init__(self)
         if Traffic.CLIENT in parse_traffic(self.traffic):  # it would have to be shaped at the clients, where it is sent
             raise UsageError(
-                f"traffic={self.traffic!r}: requests of clients cannot be slowed on the brokers' side",
-                hint="use raft, copy and nameserver; the fault loss slows clients too",
+                f"traffic={self.traffic!r}: client requests cannot be slowed on the brokers' side",
+                hint="use raft, copy and nameserver; the loss fault slows clients too",
             )
 
     def unsupported_reason(self, cluster: Cluster) -> str:
-        """Check for ``tc``, and for its disciplines in the kernel. These are tried in a separate network."""
+        """Check for ``tc``, and for its disciplines in the kernel. The check runs in a separate network."""
         if reason := NetworkFault.unsupported_reason(self, cluster) or missing_tool_reason(
             cluster, "tc", "slow networks"
         ):
@@ -660,7 +660,7 @@ class SlowNetwork(ShapedFault):
         ShapedFault.__post_init__(self)
         if self.kbit < 8:
             raise UsageError(
-                f"kbit={self.kbit} is too low", hint="use 8 or more; to stop all traffic, use the fault isolate"
+                f"kbit={self.kbit} is too low", hint="use 8 or more; to stop all traffic, use the isolate fault"
             )
 
     def rules(self, cluster: Cluster, targets: Sequence[Peer]) -> FirewallRules:
@@ -686,7 +686,7 @@ class Latency(ShapedFault):
         if self.ms <= 0 or not 0 <= self.jitter_ms <= self.ms:
             raise UsageError(
                 f"ms={self.ms:g}, jitter_ms={self.jitter_ms:g} is not a valid delay",
-                hint="ms must be above 0, and jitter_ms at most as high",
+                hint="ms must be above 0, and jitter_ms must not exceed it",
             )
 
     def rules(self, cluster: Cluster, targets: Sequence[Peer]) -> FirewallRules:

@@ -1,4 +1,4 @@
-"""Faults of processes: kill, stop, restart or freeze brokers and NameServers; transfer leadership."""
+"""Process faults: kill, stop, restart or freeze brokers and NameServers; transfer leadership."""
 
 from __future__ import annotations
 
@@ -21,10 +21,10 @@ FREEZE_WITHIN_S = 10.0
 
 @dataclass(frozen=True, slots=True)
 class ProcessFault(PeerFault):
-    """A fault of the processes of peers."""
+    """A fault that targets the processes of peers."""
 
     def targets(self, cluster: Cluster) -> tuple[Peer, ...]:
-        """Return the peers. Raises NotFoundError if rmqkit cannot act on the process of one."""
+        """Return the peers. Raises NotFoundError if rmqkit cannot control a peer's process."""
         targets = PeerFault.targets(self, cluster)
         for peer in targets:
             cluster.container_of(peer)
@@ -54,7 +54,7 @@ class Stop(ProcessFault):
         return apply_to_all(targets, cluster.terminate, lambda peer: start_after_terminate(cluster, peer))
 
     def wait_before_revert(self, cluster: Cluster, targets: Sequence[Peer]) -> None:
-        """Let each finish its shutdown before it is started again."""
+        """Let each target finish its shutdown before it is started again."""
         for peer in targets:
             wait_exited(cluster, peer)
 
@@ -98,8 +98,8 @@ class Pause(ProcessFault):
 class RollingRestart(Fault):
     """Restart every peer of ``group`` in turn, followers first, as in an upgrade.
 
-    After each restart it waits until all peers have caught up. The block starts when all have been restarted, after one
-    to three minutes. There is nothing left to revert then.
+    Each restart is followed by a wait until all peers have caught up. The block starts after the last restart, which
+    takes one to three minutes in total. Nothing is left to revert.
     """
 
     kind: ClassVar[str] = "rolling-restart"
@@ -128,12 +128,12 @@ class RollingRestart(Fault):
         return lambda: None
 
     def describe(self) -> str:
-        return "restart every peer in turn" + (f" of {self.group}" if self.group else "")
+        return f"restart every peer of {self.group} in turn" if self.group else "restart every peer in turn"
 
 
 @dataclass(frozen=True, slots=True)
 class TransferLeadership(PeerFault):
-    """Transfer the leadership of a group to ``target``, one follower. It stays there: nothing is reverted.
+    """Transfer the leadership of a group to ``target``, a single follower. The transfer is not reverted.
 
     Needs RocketMQ 4.8.0 (DLedger 0.2).
     """
@@ -150,9 +150,7 @@ class TransferLeadership(PeerFault):
         for group in self.groups(cluster):
             replication = cluster.members.replication
             if reason := replication.transfer_unsupported_reason(capabilities, cluster.members.of(group)):
-                return (
-                    reason if replication.no_election_reason else f"{reason}; use a version of 4.8.0 or later (4.9.8)"
-                )
+                return reason if replication.no_election_reason else f"{reason}; use version 4.8.0 or later (4.9.8)"
         return ""
 
     def targets(self, cluster: Cluster) -> tuple[Peer, ...]:
@@ -168,19 +166,19 @@ class TransferLeadership(PeerFault):
         return targets
 
     def apply(self, cluster: Cluster, targets: Sequence[Peer]) -> Revert:
-        """Ask the leader until the target leads. Some errors are temporary, for example if the target is behind."""
+        """Repeat the request until the target leads. Some errors are temporary, for example if the target is behind."""
         target = targets[0]
         leader = cluster.leader(target.group)
         if target == leader:
-            raise UsageError(f"{target} leads {target.group} already", hint="name another peer, or follower")
+            raise UsageError(f"{target} already leads {target.group}", hint="name another peer, or follower")
 
         try:
             cluster.members.replication.transfer_leadership(cluster.pool, leader, target, timeout_s=TRANSFER_WITHIN_S)
         except WaitTimeoutError as error:
             raise FaultError(
-                f"leadership of {target.group} did not go from {leader} to {target} within {error.waited_s:.0f} s: "
+                f"leadership of {target.group} did not move from {leader} to {target} within {error.waited_s:.0f} s: "
                 f"{error.last_seen}",
-                hint="`rmqkit status` shows each peer's view; send slower, so that the follower is not behind",
+                hint="`rmqkit status` shows each peer's view; lower the send rate so that the follower can keep up",
             ) from error
         return lambda: None
 
@@ -191,7 +189,7 @@ class TransferLeadership(PeerFault):
 
 @dataclass(frozen=True, slots=True)
 class NameServerFault(Fault):
-    """A fault of NameServers. ``target`` is "all", "one" (``seed`` determines which) or a name such as "namesrv0"."""
+    """A NameServer fault. ``target`` is "all", "one" (``seed`` determines which) or a name such as "namesrv0"."""
 
     target: str = "all"
     seed: int = 0
@@ -203,12 +201,12 @@ class NameServerFault(Fault):
         reachable, total = len(cluster.nameserver_services), len(cluster.nameservers)
         if reachable < total:
             return (
-                cluster.read_only_reason or f"rmqkit can act on {reachable} of this cluster's {total} NameServers only"
+                cluster.read_only_reason or f"rmqkit can act on only {reachable} of this cluster's {total} NameServers"
             )
         if self.target == "all" and cluster.unnamed_nameservers:
             return (
-                f"its Compose project has NameServers that were not named ({', '.join(cluster.unnamed_nameservers)}), "
-                "and brokers use those, too: name every one (host:port;host:port), or take one of them"
+                f"the Compose project has NameServers that were not named ({', '.join(cluster.unnamed_nameservers)}), "
+                "but that brokers also use; name them all (host:port;host:port), or target a single NameServer"
             )
         return ""
 

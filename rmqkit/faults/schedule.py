@@ -84,9 +84,8 @@ def create_fault(kind: str, **values: object) -> Fault:
     unknown = sorted(set(values) - set(defaults))
     if unknown:
         raise UsageError(
-            f"fault {kind!r} has no {', '.join(map(repr, unknown))}",
-            hint=f"it has: {', '.join(defaults) or 'nothing to set'}; a step of a schedule also has "
-            f"{', '.join(STEP_KEYS[1:])}",
+            f"fault {kind!r} has no field {', '.join(map(repr, unknown))}",
+            hint=f"fields: {', '.join(defaults) or 'none'}; a schedule step also has {', '.join(STEP_KEYS[1:])}",
         )
     _check_types(f"fault {kind!r}", values, defaults)
     return fault(**values)
@@ -99,7 +98,8 @@ def _check_types(owner: str, values: Mapping[str, object], defaults: Mapping[str
         allowed = (int, float) if expected is float else (expected,)
         if type(value) not in allowed and not (value is None and default is None):
             raise UsageError(
-                f"{name}={value!r} of {owner} is not of type {expected.__name__}", hint=f"as in {name}={default!r}"
+                f"{name}={value!r} of {owner} is not of type {expected.__name__}",
+                hint=f"for example {name}={default!r}",
             )
 
 
@@ -141,7 +141,7 @@ class Step:
             )
         for name, value in (("gap_s", self.gap_s), ("hold_s", self.hold_s)):
             if not 0 <= value < 1e6:
-                raise UsageError(f"{name}={value:g} of {self.fault} is not a number of seconds", hint="0 or more")
+                raise UsageError(f"{name}={value:g} of {self.fault} is not a number of seconds", hint="use 0 or more")
 
     def __str__(self) -> str:
         before = f"after {self.gap_s:g} s: " if self.gap_s else ""
@@ -168,7 +168,7 @@ class Step:
         auto_revert_s = getattr(self.fault, "auto_revert_s", math.inf)
         if self.hold_s >= auto_revert_s:
             return (
-                f"its hold_s is {self.hold_s:g}, but the fault ends by itself after {auto_revert_s:g} s; "
+                f"hold_s is {self.hold_s:g}, but the fault ends by itself after {auto_revert_s:g} s; "
                 "set a longer auto_revert_s"
             )
         if reason := self.fault.unsupported_reason(cluster):
@@ -193,7 +193,7 @@ class Schedule:
 
     def __post_init__(self) -> None:
         if not self.steps:
-            raise UsageError("a schedule without a step tests nothing", hint="give it one or more")
+            raise UsageError("a schedule without a step tests nothing", hint="add at least one step")
 
     @classmethod
     def random(
@@ -231,7 +231,7 @@ class Schedule:
     def check(self, cluster: Cluster) -> None:
         """Raise FaultError with every step that is not possible on this cluster, before any is injected.
 
-        Raises NotFoundError for an unknown name. Asks the cluster for its leaders, so it has to be healthy.
+        Raises NotFoundError for an unknown name. The cluster must be healthy, because its leaders are looked up.
         """
         problems = []
         for number, step in enumerate(self.steps, 1):
@@ -246,7 +246,7 @@ class Schedule:
             raise FaultError(
                 f"{len(problems)} of {len(self.steps)} steps of the schedule are not possible on this cluster",
                 details=problems,
-                hint="remove them; if losing the quorum is the purpose, set allow_quorum_loss in the step",
+                hint="remove them; if losing the quorum is intended, set allow_quorum_loss in the step",
             )
 
     def check_affects(self, cluster: Cluster, group: str) -> None:
@@ -254,7 +254,7 @@ class Schedule:
         if not any(group in step.fault.groups(cluster) for step in self.steps):
             raise UsageError(
                 f"no step of the schedule affects {group}, which receives the traffic: nothing would be tested",
-                hint="name that group in a step's target, or another one for the traffic (--group)",
+                hint="name that group in a step's target, or send the traffic to another group (--group)",
             )
 
     def lines(self) -> list[str]:
@@ -275,7 +275,7 @@ class Schedule:
 
     @classmethod
     def parse(cls, text: str, *, where: str = "the schedule") -> Schedule:
-        """Read a schedule from JSON. Raises UsageError, which names the wrong step."""
+        """Read a schedule from JSON. Raises UsageError, which names the invalid step."""
         try:
             data = json.loads(text)
         except ValueError as error:
@@ -283,10 +283,10 @@ class Schedule:
         if not isinstance(data, dict) or not isinstance(data.get("steps"), list):
             raise UsageError(f"{where} has no list of steps", hint=EXAMPLE)
         if data.get("format", FORMAT) != FORMAT:
-            raise UsageError(f"{where} is of format {data['format']!r}; this release knows {FORMAT}")
+            raise UsageError(f"{where} uses format {data['format']!r}; this release reads format {FORMAT}")
         unknown = sorted(set(data) - {"format", "seed", "steps"})
         if unknown:
-            raise UsageError(f"{where} has {', '.join(map(repr, unknown))} beside its steps", hint=EXAMPLE)
+            raise UsageError(f"{where} has unknown keys: {', '.join(map(repr, unknown))}", hint=EXAMPLE)
         seed = data.get("seed")
         if seed is not None and type(seed) is not int:
             raise UsageError(f"{where}: seed {seed!r} is not a whole number", hint="leave it out")
@@ -342,16 +342,16 @@ def parse_scenarios(text: str) -> tuple[str, ...]:
 
 
 def scenario_step(name: str, *, gap_s: float = 5.0, hold_s: float = 10.0) -> Step:
-    """Return the step of a scenario: a kind of fault, with the role of its target before it if that is not the default.
+    """Return the step of a scenario: a kind of fault, optionally prefixed with the role of its target.
 
     ``majority-`` and ``all-`` allow the loss of the quorum. Raises UsageError for an unknown name.
     """
     role, _, rest = name.partition("-")
     kind, target = (rest, {"target": role}) if role in ROLES and rest in NAMES else (name, {})
     if kind not in NAMES:
-        choices = f"{', '.join(NAMES)}; with {', '.join(ROLES)} before it: leader-kill"
+        choices = f"{', '.join(NAMES)}; optionally prefixed with {', '.join(ROLES)}, as in leader-kill"
         raise UsageError(f"there is no scenario {name!r}", hint=f"scenarios: {choices}")
     if target and not issubclass(parse_kind(kind), PeerFault):
-        raise UsageError(f"scenario {name!r}: {kind} has no peers as targets", hint=f"leave {role} out")
+        raise UsageError(f"scenario {name!r}: {kind} does not target peers", hint=f"remove the prefix {role}-")
     allow_quorum_loss = bool(target) and role in ("majority", "all")
     return Step(create_fault(kind, **target), gap_s=gap_s, hold_s=hold_s, allow_quorum_loss=allow_quorum_loss)

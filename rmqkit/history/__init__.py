@@ -1,4 +1,4 @@
-"""The history of a run: what clients did, what replicas contain, and which faults there were."""
+"""The history of a run: client operations, the contents of replicas, and faults."""
 
 from __future__ import annotations
 

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 _TABLES = """
 -- ``message`` is a number that stands for the same message in all tables; 0 is a message without an id. message_id()
--- gives the id. An id that was sent stands for a message of its own in each topic in which it was seen.
+-- gives the id. An id that was sent stands for a separate message in each topic in which it was seen.
 -- Strings that occur often are of the type ``names``, an ENUM, which takes less time and memory.
 CREATE TABLE sends (
   message {number}, topic names, start_ns BIGINT, end_ns BIGINT, outcome VARCHAR, queue BIGINT, queue_offset BIGINT,
@@ -44,7 +44,7 @@ CREATE TABLE brokers (address names, broker_group VARCHAR);
 CREATE TABLE id_prefixes (prefix VARCHAR);
 
 -- The parts that ids share (see table.py). Each has ``width`` numbers for its messages, from ``number * width`` on.
--- These are followed by as many for messages that have the id of another one, but a different topic, and so on.
+-- Further ranges of the same size follow, for messages that share an id but have different topics.
 CREATE MACRO width() AS {width}::{number};
 CREATE MACRO ids() AS width() * {stems};
 CREATE MACRO message_id(message) AS (
@@ -86,7 +86,7 @@ UPDATE receives SET message = receives.message + number * ids()
 """
 
 _MAX_IDS = 1 << 53
-"""If there may be more ids, their numbers have 128 bits. With 64 bits the verdict takes less time and memory."""
+"""Above this many ids, message numbers have 128 bits. With 64 bits the verdict takes less time and memory."""
 _IN_MEMORY_ROWS = 6_000_000
 """The tables of a larger history are in a temporary file, where they are compressed."""
 _names = count()
@@ -116,7 +116,7 @@ def open_database(history: History) -> Iterator[DuckDBPyConnection]:
                 _load(history, db)
             yield db
     except (duckdb.IOException, duckdb.OutOfMemoryException) as error:
-        hint = f"is there enough space in {tempfile.gettempdir()}? TMPDIR names another folder"
+        hint = f"check the free space in {tempfile.gettempdir()}, or set TMPDIR to another folder"
         raise MachineError(f"the history could not be queried: {error}", hint=hint) from error
 
 
@@ -180,7 +180,7 @@ def _load(history: History, db: DuckDBPyConnection) -> None:
     insert(db, "id_prefixes", [(prefix,) for prefix in history.run_prefixes])
     several_topics, step = db.execute(_CHECK).fetchone() or (False, None)
     if step is not None:
-        hint = f"it is empty, {HALF}, {COMMIT} or {ROLLBACK}"
-        raise UsageError(f"a send is the step {step!r} of a transaction", hint=hint)
+        hint = f"use {HALF}, {COMMIT} or {ROLLBACK}, or leave it empty"
+        raise UsageError(f"a send has the unknown transaction step {step!r}", hint=hint)
     if several_topics:
         db.execute(_SEVERAL_TOPICS)

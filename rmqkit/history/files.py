@@ -4,7 +4,7 @@ A history is saved as a folder: Parquet files with the operations (``table.py``)
 everything else and the number of rows of each Parquet file. :func:`export_jsonl` writes everything to one file of JSON
 lines, with a line for each operation.
 
-The last line contains the number of lines. While a run is recorded it is missing, so it shows whether a run was killed.
+The last line contains the number of lines. It is written last, so a missing line shows that the run was killed.
 """
 
 from __future__ import annotations
@@ -37,10 +37,10 @@ INDEX = "history.jsonl"
 
 
 def load_history(path: Path, *, incomplete_ok: bool = False) -> History:
-    """Load a folder written by :func:`save_history` or :func:`record_history`, or a file by :func:`export_jsonl`.
+    """Load a folder written by :func:`save_history` or :func:`record_history`, or a file from :func:`export_jsonl`.
 
     Raises :class:`UsageError` if it is damaged, or incomplete because the run was killed. With ``incomplete_ok``, loads
-    what there is of an incomplete folder and sets :attr:`History.incomplete`, so that it is judged as INCONCLUSIVE.
+    the existing part of an incomplete folder and sets :attr:`History.incomplete`, so that it is judged as INCONCLUSIVE.
     """
     history = History()
     try:
@@ -63,7 +63,7 @@ def load_history(path: Path, *, incomplete_ok: bool = False) -> History:
 
 
 def save_history(history: History, folder: Path) -> None:
-    """Save a history to a new folder, with only some bytes for each operation.
+    """Save a history to a new folder, using only a few bytes per operation.
 
     Raises :class:`UsageError` if the folder exists or cannot be created, and :class:`MachineError` if writing fails.
     """
@@ -73,7 +73,7 @@ def save_history(history: History, folder: Path) -> None:
         if len(table):
             path = folder / f"{table.name}-{len(parts):06d}.parquet"
             with connect() as db:
-                rows = write_parquet(db, table.select(db), path)  # another thread may still add some
+                rows = write_parquet(db, table.select(db), path)  # another thread may still add rows
             parts[table.name] = [Part(path, rows)]
     _write_index(history, folder, parts, complete=True)
 
@@ -116,21 +116,23 @@ def export_jsonl(history: History, path: Path) -> None:
                 count += 1
             file.write(_line("end", {"lines": count}))
     except FileExistsError as error:
-        raise UsageError(f"{path} exists already", hint="name a file that does not exist yet") from error
+        raise UsageError(f"{path} already exists", hint="name a file that does not exist yet") from error
     except OSError as error:
         with suppress(OSError):
             path.unlink()  # an incomplete file is useless
-        raise UsageError(f"{path} cannot be written: {error.strerror}", hint="name a file in a folder") from error
+        raise UsageError(
+            f"{path} cannot be written: {error.strerror}", hint="name a file in an existing folder"
+        ) from error
 
 
 def _make_folder(folder: Path) -> None:
     try:
         folder.mkdir()
     except FileExistsError as error:
-        raise UsageError(f"{folder} exists already", hint="name a folder that does not exist yet") from error
+        raise UsageError(f"{folder} already exists", hint="name a folder that does not exist yet") from error
     except OSError as error:
         raise UsageError(
-            f"{folder} cannot be made: {error.strerror}", hint="choose a new folder in an existing one"
+            f"{folder} cannot be created: {error.strerror}", hint="choose a new folder in an existing one"
         ) from error
 
 
@@ -200,20 +202,20 @@ def _read_lines(history: History, path: Path, *, incomplete_ok: bool = False) ->
                 break
             try:
                 if has_end:
-                    raise ValueError("it follows the end")
+                    raise ValueError("it follows the end line")
                 record = json.loads(line)
                 kind = record.pop("type")
                 if (count == 0) != (kind == "run"):
-                    raise ValueError("a history has one run line, its first")
+                    raise ValueError("the first line, and no other, must be the run line")
                 if kind == "end" and record["lines"] != count:
-                    raise ValueError(f"{record['lines']} lines were written, {count} are here")
+                    raise ValueError(f"{record['lines']} lines were written, but {count} were found")
                 has_end = kind == "end"
                 if not has_end:
                     loaders[kind](**record)
             except (ValueError, TypeError, KeyError, AttributeError, RecursionError) as error:
                 reason = f"{error.args[0]!r} is unknown or missing" if isinstance(error, KeyError) else str(error)
                 raise UsageError(
-                    f"{path} line {count + 1} is not a line of a history: {reason}",
+                    f"{path} line {count + 1} is not a valid history line: {reason}",
                     details=[line.rstrip()[:120]],
                     hint="use a file that rmqkit wrote",
                 ) from error
@@ -230,7 +232,7 @@ def _loaders(history: History, folder: Path) -> dict[str, Callable[..., None]]:
 
     def run(*, wall_start: float, start_ns: int, id_prefixes: list[str], incomplete: str = "", **fields: Any) -> None:
         if fields != {"format": FORMAT}:
-            raise ValueError(f"format {fields.get('format')}, and this version reads format {FORMAT}")
+            raise ValueError(f"it uses format {fields.get('format')}, but this version reads format {FORMAT}")
         history.wall_start, history.start_ns, history.incomplete = wall_start, start_ns, incomplete
         for prefix in id_prefixes:
             history.add_run_prefix(prefix)

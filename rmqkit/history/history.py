@@ -127,8 +127,8 @@ class RangeRecord:
 class ConsumerEnd:
     """The end of a consumer group. ``drained`` says whether it had received all messages of its queues.
 
-    ``topics`` are those that it consumed from the first message on; empty means every topic of the history. ``reason``
-    says why it was not drained. ``at_ns`` is the time of the end, or 0 if it is unknown.
+    ``topics`` are the topics that the group consumed from the first message on; empty means every topic of the history.
+    ``reason`` says why it was not drained. ``at_ns`` is the time of the end, or 0 if it is unknown.
     """
 
     group: str
@@ -173,7 +173,7 @@ class Event:
     """One step of a fault, or of the failover that it caused.
 
     ``kind`` is the fault, for example "kill". ``step`` is a key of :data:`MEANING`, for example "elected". ``target``
-    is a peer, a NameServer, a driver, a client or a consumer group. Times are of the monotonic clock: the event
+    is a peer, a NameServer, a driver, a client or a consumer group. Times come from the monotonic clock: the event
     happened at most ``within_ns`` before it was observed at ``at_ns``. ``took_ns`` is a duration: for "injected", how
     long the injection took from ``at_ns`` on; for the first acknowledgement after an outage, how long there was none.
     """
@@ -234,7 +234,7 @@ class History:
         self.unread: dict[str, str] = {}
         """Why replicas were not read to their end, if that is known."""
         self.ranges: list[RangeRecord] = []
-        """The offsets that replicas reported to have, in the order of the reports."""
+        """The offset ranges that replicas reported, in the order of the reports."""
         self.consumers: dict[str, ConsumerEnd] = {}
         """The consumer groups whose end was recorded."""
         # For rmqkit.history.files only:
@@ -271,9 +271,9 @@ class History:
     ) -> None:
         """Record that a consumer group ended, and whether it had received all messages (``drained``).
 
-        ``topics`` are those that it consumed from the first message on and without a filter; none means every topic of
-        the history. If this is called more than once for a group, it is drained only if all calls say so. ``reason``
-        says why it was not drained, ``at_ns`` when it ended (default: now).
+        ``topics`` are the topics that the group consumed from the first message on and without a filter; none means
+        every topic of the history. If this is called more than once for a group, it is drained only if all calls say
+        so. ``reason`` says why it was not drained, ``at_ns`` when it ended (default: now).
         """
         topics = (topics,) if isinstance(topics, str) else tuple(topics)
         if "/" in group:
@@ -365,7 +365,7 @@ class History:
         return len(self._sends)
 
     def sends(self, ids: Collection[str] | None = None) -> Iterator[SendRecord]:
-        """Return all sends in the order in which they were recorded, or those of some message ids."""
+        """Return all sends in the order in which they were recorded, or only those with the given ids."""
         return self._sends.records(ids)
 
     def sent_to(self) -> dict[str, set[int]]:
@@ -382,7 +382,7 @@ class History:
         return len(self._receives)
 
     def receives(self, ids: Collection[str] | None = None) -> Iterator[ReceiveRecord]:
-        """Return all messages that consumers received, or those of some message ids."""
+        """Return all messages that consumers received, or only those with the given ids."""
         return self._receives.records(ids)
 
     @property

@@ -57,7 +57,7 @@ _SPLIT_IDS = """(
         WHEN regexp_full_match(message_id, '[0-9a-f]+') THEN 'x' ELSE '' END AS hex
     FROM new_rows))"""
 
-_DAMAGED = "the file was changed or damaged after it was written: it can no longer be judged"
+_DAMAGED = "the file was changed or damaged after it was written, so the run can no longer be judged"
 _SQL_TYPES = {str: "VARCHAR", int: "BIGINT", bool: "BOOLEAN"}
 JOINED_ID = """
   id_stem[2:] || CASE id_stem[1] WHEN 'd' THEN id_number::VARCHAR WHEN '=' THEN ''
@@ -66,9 +66,9 @@ JOINED_ID = """
 
 
 class Storage:
-    """What the tables of one history share: a lock, and a folder for their files.
+    """The lock and the folder that the tables of one history share.
 
-    ``folder`` is the one that the history is recorded to. Without it, the files are temporary.
+    ``folder`` is where the history is recorded. Without it, the files are temporary.
     """
 
     def __init__(self) -> None:
@@ -144,7 +144,7 @@ class Table(Generic[Record]):
                 self._storage.lock.release()
 
     def records(self, ids: Collection[str] | None = None) -> Iterator[Record]:
-        """Return all records in the order in which they were appended, or those of some message ids."""
+        """Return all records in the order in which they were appended, or only those with the given ids."""
         with self._storage.lock:
             parts, rows = self.parts[:], self._rows[:]
         columns = ", ".join(JOINED_ID if name == "message_id" else f'"{name}"' for name in self._types)
@@ -175,23 +175,23 @@ class Table(Generic[Record]):
         import duckdb  # noqa: PLC0415 - slow to import
 
         if not path.exists():
-            raise UsageError(f"{path} is missing, and was a part of the history", hint=_DAMAGED)
+            raise UsageError(f"{path} is part of the history but is missing", hint=_DAMAGED)
         try:
             with connect() as db:
                 db.execute(f"SELECT * EXCLUDE file_row_number FROM {read_parquet_sql(path)} LIMIT 0")
                 types = {name: str(kind) for name, kind, *_ in db.description or ()}
                 if types != self.columns:
-                    raise UsageError(f"{path} is not a part of a history that can be read: {types}", hint=_DAMAGED)
+                    raise UsageError(f"{path} is not a readable history file: {types}", hint=_DAMAGED)
                 (count,) = db.execute(f"SELECT count(*) FROM {read_parquet_sql(path)}").fetchone() or (0,)
                 if rows not in (count, None):
                     raise UsageError(f"{path} has {count} rows; {rows} were written", hint=_DAMAGED)
         except duckdb.Error as error:
             what = " ".join(str(error).split())[:200]
-            raise UsageError(f"{path} is not a part of a history that can be read: {what}", hint=_DAMAGED) from error
+            raise UsageError(f"{path} is not a readable history file: {what}", hint=_DAMAGED) from error
         self.parts.append(Part(path, count))
 
     def write(self) -> None:
-        """Write the rows in memory to a file. Raises :class:`MachineError` if that fails; the rows are kept then."""
+        """Write the rows in memory to a file. Raises :class:`MachineError` if that fails; the rows are then kept."""
         with self._storage.lock:
             rows = self._rows[:]
             self._max_rows = len(rows) + PART_ROWS  # if it fails, do not try again for each row
@@ -212,7 +212,7 @@ class Table(Generic[Record]):
             names = ", ".join(f'"{name}"' for name in self.columns)
             selects.append(f"SELECT {names} FROM {read_parquet_sql(*(part.path for part in parts))}")
         if rows or not parts:
-            # As a table, because queries may contain this one several times.
+            # As a table, because queries may use these rows several times.
             db.execute(f"CREATE OR REPLACE TEMP TABLE new_{self.name} AS {self._select_new(db, rows)}")
             selects.append(f"FROM new_{self.name}")
         return " UNION ALL ".join(selects)
@@ -279,7 +279,7 @@ def reading_files() -> Iterator[None]:
 
 
 def write_parquet(db: DuckDBPyConnection, select: str, path: Path) -> int:
-    """Write the rows of a query to a new file, under a temporary name until it is complete. Returns their number.
+    """Write the rows of a query to a new file, under a temporary name until it is complete. Returns the row count.
 
     Raises :class:`MachineError`.
     """
@@ -293,7 +293,9 @@ def write_parquet(db: DuckDBPyConnection, select: str, path: Path) -> int:
     except (OSError, duckdb.Error) as error:
         with suppress(OSError):
             unfinished.unlink()
-        raise MachineError(f"the history's {path} could not be written: {error}", hint="is the disk full?") from error
+        raise MachineError(
+            f"the history file {path} could not be written: {error}", hint="is the disk full?"
+        ) from error
     return int(rows)
 
 
@@ -319,7 +321,7 @@ def read_parquet_sql(*paths: Path) -> str:
 
 
 def sql_literal(value: object) -> str:
-    """Return a text as an SQL literal."""
+    """Return a value as an SQL literal."""
     return "'" + str(value).replace("'", "''") + "'"
 
 
@@ -403,7 +405,7 @@ class ArrowTable:
 
     def __arrow_c_array__(self, requested_schema: object = None) -> tuple[object, object]:
         """Return capsules with the schema and the columns."""
-        # A reader marks what it has taken over as released, so each one gets its own copy.
+        # A reader marks the structures that it takes over as released, so each reader gets its own copy.
         schema, columns = _Schema.from_buffer_copy(self._schema), _Array.from_buffer_copy(self._array)
         self._memory += [schema, columns]
         return (
@@ -425,7 +427,7 @@ class ArrowTable:
 
 
 def _text_buffers(values: Iterable[str]) -> tuple[array[int], array[int]]:
-    """Return where each text begins and the last one ends, and all texts together."""
+    """Return the offsets of the strings, including the end of the last one, and their concatenated bytes."""
     texts = list(values)
     joined = "".join(texts)
     if joined.isascii():

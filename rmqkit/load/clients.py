@@ -1,4 +1,4 @@
-"""The threads that send and receive messages, for every driver: those of a load, and the steady traffic of a test."""
+"""The threads that send and receive messages, for every driver: a load's workers and a test's steady traffic."""
 
 from __future__ import annotations
 
@@ -71,7 +71,7 @@ class ThreadGroup:
         return [thread.name for thread in self._threads if thread.is_alive()]
 
     def check(self) -> None:
-        """Raise the first error of a thread, if any. Problems of the cluster are recorded as outcomes instead."""
+        """Raise the first error of a thread, if any. Cluster problems are recorded as outcomes instead."""
         if self.failure is not None:
             raise self.failure
 
@@ -93,8 +93,8 @@ class ThreadGroup:
                 thread.join(timeout=deadline.left_s)
         if self.running:
             raise RmqkitError(
-                f"traffic did not end: {', '.join(self.running)} still run, and their sends are not in the history",
-                hint="this is a bug of rmqkit: a send is bounded by timeout_s for each NameServer and for the broker",
+                f"traffic did not end: {', '.join(self.running)} still running; those sends are not in the history",
+                hint="this is a bug in rmqkit: a send is bounded by timeout_s for each NameServer and for the broker",
             )
 
     def _run(self, number: int) -> None:
@@ -116,7 +116,7 @@ OpenConsumer = Callable[[], AbstractContextManager[GroupConsumer]]
 
 
 class _MemberView(NamedTuple):
-    """What a member of the group saw: how many queues it has, and the lag of every queue by ``broker/queue``."""
+    """A group member's view: its number of queues, and the lag of every queue by ``broker/queue``."""
 
     queues: int
     lag: Mapping[str, int]
@@ -199,7 +199,7 @@ class Consumers:
             count = sum(view.queues for view in tuple(self._views.values()))
             return count >= queues or Pending(f"{count} of {queues} queues {self.problem}".strip())
 
-        hint = "does the group have other members? Choose another one with --group"
+        hint = "does the group have other members? Choose another group with --group"
         self._threads.wait_until(probe, label=f"{self.plan.group} has every queue", timeout_s=timeout_s, hint=hint)
 
     def _work(self, number: int, stop: threading.Event) -> None:
@@ -225,7 +225,7 @@ class Consumers:
                 self._update_view(consumer, number, asked_s)
 
     def _update_view(self, consumer: GroupConsumer, number: int, now_s: float) -> None:
-        """Update the member's view. Only the topic's own queues count, not that of the group's retry topic."""
+        """Update the member's view. Only the topic's own queues count, not the group's retry queue."""
         queues = sum(queue.topic == self.plan.topic for queue in consumer.assignment)
         before = self._views.get(number, _MemberView(0, {}, 0.0))
         self._views[number] = before._replace(queues=queues)
@@ -239,10 +239,10 @@ class Consumers:
         self._views[number] = _MemberView(queues, lag, now_s)
 
     def _record_problem(self, error: RmqkitError) -> None:
-        """Keep a cluster problem in ``problem``; raise a mistake of the user.
+        """Keep a cluster problem in ``problem``; raise a usage error.
 
-        A missing topic that was consumed before is not a mistake: a NameServer drops the routes of brokers that have
-        been away for long.
+        A missing topic that was consumed before is not a usage error: a NameServer drops the routes of brokers that
+        have been down for a long time.
         """
         if isinstance(error, UsageError) and not (self._has_joined and isinstance(error, NotFoundError)):
             raise error
@@ -301,7 +301,7 @@ def open_built_in_sender(
 ) -> Iterator[Sender]:
     """Open a sender of the built-in client. Each thread has its own route and connections, as separate services do.
 
-    With ``shared``, the threads share these connections, like those of a service with one producer. A broker then
+    With ``shared``, the threads share these connections, as in a service with one producer. A broker then
     handles more sends per second, because one packet carries several. Pipelined senders (``plan.window``) always have
     their own connections, since one sender fills a connection.
     """
@@ -338,7 +338,7 @@ PROBE_EVERY_S = 0.005
 """Minimum time between the starts of a failed send and of the next one in a closed loop.
 
 A port that nothing listens on refuses a connection within microseconds. Ten threads that retry at once would take
-processor time from the brokers whose election they measure, and 5 ms are finer than any outage.
+processor time from the brokers whose election they measure, and 5 ms is shorter than any outage.
 """
 
 _SENDER_POLL_S = 0.05
@@ -447,8 +447,8 @@ def longest_end_s(nameservers: Sequence[str], timeout_s: float) -> float:
 class WorkerPool(Closing):
     """All senders of ``plan``. Call :meth:`start`, :meth:`take` until :attr:`running` is false, and :meth:`finish`.
 
-    ``producers`` are those of drivers other than the built-in one. All threads of a driver share its producer, as they
-    do in a service.
+    ``producers`` are the producers of all drivers except the built-in one. All threads of a driver share its producer,
+    as they do in a service.
     """
 
     def __init__(
@@ -471,7 +471,7 @@ class WorkerPool(Closing):
         self.cpu_s = 0.0
         """The processor time of this process from :meth:`start` to :meth:`finish`."""
         self._stopped_ns = 0
-        # Clients of other drivers retry by themselves, for as long as they decide.
+        # Clients of other drivers retry by themselves, with their own time limits.
         other_drivers_s = 60 if set(plan.drivers) - {BUILT_IN} else 0
         self.longest_end_s = longest_end_s(nameservers, plan.timeout_s) + other_drivers_s
         """How long the senders may take to end after :meth:`stop`."""
@@ -505,7 +505,7 @@ class WorkerPool(Closing):
         return self._threads.failure
 
     def take(self) -> list[SendRow]:
-        """Return the sends that finished since the last call. After an error of a thread, the others are stopped."""
+        """Return the sends that finished since the last call. If a thread failed, stop the other threads."""
         if self.failure is not None:
             self.stop()
         return _take_all(self._sends)
@@ -552,10 +552,10 @@ class SteadyTraffic:
 
     With ``always_new`` each message is sent by a new client, like the first message of a service that has just started.
     Only such clients notice that a NameServer has lost the leader, because others keep their route. The history names
-    them ``newcomer/0`` and so on. Senders of a second traffic in the same history get their own names, such as
+    them ``newcomer/0`` and so on. Senders of a second SteadyTraffic in the same history get their own names, such as
     ``built-in/1-0``, because outages are judged per sender.
 
-    Leaving the block ends the traffic and raises the first error of a thread. That is a bug of rmqkit: cluster problems
+    Leaving the block ends the traffic and raises the first error of a thread. That is a bug in rmqkit: cluster problems
     are recorded as outcomes.
     """
 
@@ -620,7 +620,7 @@ class SteadyTraffic:
         )
 
     def wait_all_served(self, *, timeout_s: float) -> bool:
-        """Wait until each thread has begun a send and got it acknowledged; return False if one has not in time.
+        """Wait until each thread has begun a send that was acknowledged; return False on timeout.
 
         Call this before the traffic ends if outages are limited (``Thresholds(max_outage_s=…)``): if a client is still
         without service at the end, the length of its outage is unknown.
@@ -629,7 +629,7 @@ class SteadyTraffic:
 
         def probe() -> bool | Pending:
             unserved = [number for number in range(self._plan.threads) if self._served_ns.get(number, 0) < since]
-            return not unserved or Pending(f"threads {unserved} are not")
+            return not unserved or Pending(f"threads {unserved} are not served yet")
 
         try:
             self._threads.wait_until(probe, label="every thread is served", timeout_s=timeout_s, every_s=0.02)

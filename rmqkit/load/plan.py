@@ -1,4 +1,4 @@
-"""Plans for sending and receiving, the pace of a load, and what is checked before it starts."""
+"""Plans for sending and receiving, the pace of a load, and the checks before it starts."""
 
 from __future__ import annotations
 
@@ -22,11 +22,11 @@ from rmqkit.waiting import Pending, wait_until
 FIRST_BACKOFF_S = 0.01
 LONGEST_BACKOFF_S = 1.0
 ROUNDING_S = 1e-6
-"""Tolerance for the end of a run: a message due this shortly before it counts as due at it, since sums are inexact."""
+"""Tolerance for the end of a run: a message due this close to the end counts as due at the end (rounding errors)."""
 
 
 class Pacer:
-    """Tells when each message of one thread is due, in seconds of the monotonic clock.
+    """Computes when each message of one thread is due, in seconds of the monotonic clock.
 
     With ``catch_up`` the schedule is fixed (open loop): after a slow answer the messages behind it are sent at once,
     and their delay counts as latency (no coordinated omission). Without it the schedule restarts after a slow answer,
@@ -62,7 +62,7 @@ class Pacer:
 
 
 class Backoff:
-    """How long to wait after flow control: doubled each time up to a limit, with jitter from the seed.
+    """The wait after flow control: doubled each time up to a limit, with jitter from the seed.
 
     The jitter prevents threads that were refused together from retrying together.
     """
@@ -130,13 +130,13 @@ class SendPlan:
             )
         if self.tag != self.tag.strip() or "|" in self.tag:
             raise UsageError(
-                f"--tag {self.tag!r} is not a tag", hint="give one tag, without | and without surrounding blanks"
+                f"--tag {self.tag!r} is not a tag", hint="give one tag, without | and without surrounding whitespace"
             )
         self._check_combination()
 
     def _check_combination(self) -> None:
         if self.batch > 1 and self.window:
-            raise UsageError("--batch and --window cannot be combined", hint="both send faster: choose one")
+            raise UsageError("--batch and --window cannot be combined", hint="both speed up sending: choose one")
         if self.count is not None and self.count < self.batch:
             raise UsageError(
                 f"--count {self.count} is less than one --batch {self.batch}", hint="raise --count, or lower --batch"
@@ -200,7 +200,9 @@ class ReceivePlan:
         check_topic(self.topic)
         check_group(self.group)
         if not all(tag.strip() for tag in self.expression.split("||")):
-            raise UsageError(f"--expression is {self.expression!r}", hint='"*", or tags: "TagA || TagB"')
+            raise UsageError(
+                f"invalid --expression {self.expression!r}", hint='use "*", or tags such as "TagA || TagB"'
+            )
         _check_count("--threads", self.threads, maximum=MAX_THREADS)
         _check_limits(self.duration_s, self.count)
 
@@ -271,7 +273,9 @@ def inspect_cluster(pool: Requester, nameservers: Sequence[str], *, topic: str, 
     created = False
     if not queues:
         if plan is None:
-            raise NotFoundError(f"there is no topic {topic!r}", hint="name one that exists, or send to it first")
+            raise NotFoundError(
+                f"there is no topic {topic!r}", hint="name an existing topic, or send to this topic first"
+            )
         # The brokers may have a topic that the NameServers do not know yet. Creating it again would change its queues.
         owners = {name for name, master in masters.items() if topic in master.topic_configs()}
         if not owners:
@@ -318,8 +322,8 @@ def _create_topic(masters: Mapping[str, BrokerClient], topic: str) -> None:
     for name, config in configs.items():
         if config.get("autoCreateTopicEnable", "true") != "true":
             raise NotFoundError(
-                f"there is no topic {topic!r}, and {name} at {masters[name].address} does not create topics by itself "
-                "(autoCreateTopicEnable=false)",
+                f"there is no topic {topic!r}, and {name} at {masters[name].address} does not create topics "
+                "automatically (autoCreateTopicEnable=false)",
                 hint=f"create it first: rmqkit create-topic {topic}, with the same --namesrv or --cluster",
             )
     for name, config in configs.items():

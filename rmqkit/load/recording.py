@@ -54,7 +54,7 @@ class SendStatus(IntEnum):
 
 
 def classify_send(outcome: SendOutcome) -> SendStatus:
-    """Return how a send ended. :func:`~rmqkit.client.outcomes.is_flow_control` decides what flow control is."""
+    """Return how a send ended. :func:`~rmqkit.client.outcomes.is_flow_control` identifies flow control."""
     if isinstance(outcome, Receipt):
         return SendStatus.ACKNOWLEDGED
     if isinstance(outcome, Refused):
@@ -191,7 +191,7 @@ class CommittedOffsets(Sampler):
 
     They are asked every ``every_s`` seconds, and once more at the end. A broker must itself be configured as master: a
     NameServer may name one that is not (rocketmq #1464), and a follower's offsets are outdated. Nothing is recorded
-    while no master answers. If nothing was ever recorded, ``problem`` tells why.
+    while no master answers. If nothing was ever recorded, ``problem`` says why.
     """
 
     def __init__(
@@ -264,8 +264,7 @@ def record_transaction(
 
 
 ANSWER_WITHIN_S: Final = 20.0
-"""A broker that has just started on a busy machine took longer than five seconds. Without an answer there is no
-verdict."""
+"""A broker that has just started on a busy machine took longer than five seconds. A timeout prevents a verdict."""
 LAG_S: Final = 3.0
 """How long a replica may take to catch up with the others before it is read."""
 
@@ -297,7 +296,7 @@ def read_back(
     a damaged message without an id. The first offset of each queue is recorded, too: messages that a broker deleted by
     its retention rules are not lost.
 
-    ``id_of`` returns a message's id as the history's sends have it; not every client sends it as UNIQ_KEY.
+    ``id_of`` returns a message's id as it is recorded in the history's sends; not every client sends it as UNIQ_KEY.
 
     This reads every queue that the replica has or that an acknowledged send went to. So a replica that lacks such a
     queue counts as not read to its end, rather than as empty. Nothing more is read after ``deadline``.
@@ -361,7 +360,7 @@ def _record_ranges(
         return Pending(f"queues {lagging}") if lagging else True
 
     wait_s = LAG_S if deadline is None else min(LAG_S, deadline.left_s)
-    with suppress(WaitTimeoutError):  # then messages may be missing, which the verdict decides
+    with suppress(WaitTimeoutError):  # the verdict judges any missing messages
         wait_until(caught_up, label=f"{replica} has caught up with the other replicas", timeout_s=wait_s)
     records = {}
     for queue, offsets in ranges.items():
@@ -372,7 +371,7 @@ def _record_ranges(
 
 
 def _record_deleted(ranges: Mapping[int, RangeRecord], broker: BrokerClient, topic: str, history: History) -> None:
-    """Record what the replica deleted while it was read, which may take minutes: those messages are not lost either."""
+    """Record the offsets that the replica deleted during the read, which may take minutes. They are not lost."""
     with suppress(RmqkitError):  # the replica has been read anyway
         for queue, offsets in retry_until_copied(lambda: broker.topic_stats(topic)).items():
             if queue in ranges and (first := offsets.min_offset) > ranges[queue].first:

@@ -1,4 +1,4 @@
-"""Runs one load from start to end; it can be stopped in an orderly way at any time."""
+"""Run one load from start to end. A load can be stopped gracefully at any time."""
 
 from __future__ import annotations
 
@@ -29,8 +29,8 @@ class LoadConfig:
     """The configuration of a load.
 
     Every message id begins with ``run``. ``queues`` is the number of queues that the consumers must have before
-    anything is sent. ``producers`` are those of drivers that are not built in. ``cluster`` is the summary's description
-    of the cluster. ``open_consumer`` replaces the members of the group in tests.
+    anything is sent. ``producers`` are the producers of all drivers except the built-in one. ``cluster`` is the
+    summary's description of the cluster. ``open_consumer`` replaces the members of the group in tests.
     """
 
     nameservers: tuple[str, ...]
@@ -76,7 +76,7 @@ class Load:
     ``history``, if given, records every operation and every fault event.
 
     ``background_action`` is called in its own thread once the traffic has started. It may wait for a given time of the
-    run (:meth:`wait_for`) and inject a fault. The run does not end before it returns.
+    run (:meth:`wait_for`) and inject a fault. The run does not end before the action returns.
 
     Ctrl-C and SIGTERM stop the traffic, but pending sends still get their outcome and are counted. A second signal ends
     the drain, a third one raises KeyboardInterrupt. While the load still waits for its consumers to get their queues,
@@ -115,7 +115,7 @@ class Load:
         self.start_ns = 0
 
     def run(self) -> Summary:
-        """Run the load and return its summary. Raises an error if it cannot start; later ones go to ``failure``."""
+        """Run the load and return its summary. Raises an error if it cannot start; later errors go to ``failure``."""
         config = self.config
         cpu_began_s = time.process_time()
         self.history.add_run_prefix(f"{config.run}-")
@@ -211,13 +211,13 @@ class Load:
         if self._workers is not None:
             # After the deadline, finish() reports what is still running.
             is_overdue = self._stop_by is not None and self._stop_by.passed
-            return is_overdue or not self._workers.running or Pending("senders run")
+            return is_overdue or not self._workers.running or Pending("senders are running")
         if plan is not None:
             if plan.count is not None and self._statistics.received >= plan.count:
                 self._ended_by = self._ended_by or "count"
             elif plan.duration_s is not None and self._elapsed_s() >= plan.duration_s:
                 self._ended_by = self._ended_by or "duration"
-        return bool(self._ended_by) or Pending("receivers run")
+        return bool(self._ended_by) or Pending("receivers are running")
 
     def _finish(self, clients: WorkerPool | Consumers) -> None:
         try:

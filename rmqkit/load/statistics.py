@@ -229,7 +229,7 @@ class LongestOutage:
         """Add acknowledgements by the time at which they arrived."""
         self._recent_ns = sorted([*self._recent_ns, *ends_ns])
         if self._recent_ns:
-            # One that is added after its time was settled must not count as a gap.
+            # An acknowledgement added after its time was settled must not count as a gap.
             del self._recent_ns[: bisect_left(self._recent_ns, self._settled_ns)]
             settled = bisect_left(self._recent_ns, self._recent_ns[-1] - SETTLE_S * SECOND_NS)
             self._longest_ns = self._longest_until(settled)
@@ -435,7 +435,7 @@ class DeliveryCounter:
                 self._set_flag(row.message_id, _ACKNOWLEDGED)
 
     def add_received(self, message_ids: Iterable[str]) -> None:
-        """Note received messages. Those of other runs are ignored."""
+        """Count received messages, ignoring those from other runs."""
         for message_id in message_ids:
             before = self._set_flag(message_id, _RECEIVED)
             if before is not None:
@@ -449,7 +449,7 @@ class DeliveryCounter:
         return sum(flags.count(_ACKNOWLEDGED) for flags in self._flags.values())
 
     def _set_flag(self, message_id: str, flag: int) -> int | None:
-        """Set a flag of a message, and return the earlier ones; None if it is not of this run."""
+        """Set a flag of a message, and return its previous flags; None if it is from another run."""
         match = self._own.fullmatch(message_id)
         if match is None:
             return None

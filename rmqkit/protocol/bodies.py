@@ -370,7 +370,7 @@ def parse_json_tolerantly(text: str) -> Any:
             raise ValueError(f"text after the value at character {at}: {text[at : at + 20]!r}")
     except (ValueError, IndexError, RecursionError) as error:
         reason = str(error) or type(error).__name__
-        raise WireError(f"a JSON body does not parse ({reason}): {text[:120]!r}") from error
+        raise WireError(f"a JSON body cannot be parsed ({reason}): {text[:120]!r}") from error
     return value
 
 
@@ -401,7 +401,7 @@ def _json_value(text: str, at: int, depth: int) -> tuple[Any, int]:
 
 
 def _expect(text: str, at: int, character: str) -> int:
-    """Skip ``character`` and the blanks after it, and return the new position."""
+    """Skip ``character`` and the whitespace after it, and return the new position."""
     if text[at : at + 1] != character:
         raise ValueError(f"expected {character!r} at character {at}, found {text[at : at + 20]!r}")
     return _skip_space(text, at + 1)
@@ -420,7 +420,7 @@ def _hashable(value: Any) -> Any:
 
 _PROPERTY_BLANKS = " \t\f"
 _PROPERTY = re.compile(r"((?:\\.|[^\\=: \t\f])*)[ \t\f]*[=:]?[ \t\f]*(.*)", re.DOTALL)
-"""Key, separator with surrounding blanks, value."""
+"""Key, separator with surrounding whitespace, value."""
 _PROPERTY_ESCAPE = re.compile(r"\\(?:u([0-9a-fA-F]{4})|(.?))", re.DOTALL)
 
 

@@ -119,7 +119,7 @@ def join_frame(header: bytes, body: bytes) -> bytes:
     total = 4 + len(header) + len(body)
     if total > MAX_FRAME_BYTES:
         raise FrameTooLargeError(
-            f"a frame of {total} bytes (header {len(header)}, body {len(body)}) is beyond"
+            f"a frame of {total} bytes (header {len(header)}, body {len(body)}) exceeds"
             f" the protocol's limit of {MAX_FRAME_BYTES}",
             hint="send a smaller body; the peer would close the connection",
         )
@@ -208,12 +208,14 @@ def _decode_json(header: bytes, body: bytes) -> Command:
             or flag.__class__ is not int
             or remark.__class__ is not str
         ):
-            raise TypeError("code, opaque and flag must be integers, remark text")
+            raise TypeError("code, opaque and flag must be integers, and remark a string")
         if ext:
             ext = {name: value if value.__class__ is str else _field_text(value) for name, value in ext.items()}
         return Command(code, opaque, flag, remark, ext or _NO_EXT, body)
     except (ValueError, KeyError, TypeError, AttributeError, RecursionError) as error:
-        raise WireError(f"a JSON header does not parse ({type(error).__name__}: {error}): {header[:120]!r}") from error
+        raise WireError(
+            f"a JSON header cannot be parsed ({type(error).__name__}: {error}): {header[:120]!r}"
+        ) from error
 
 
 def _field_text(value: object) -> str:
@@ -235,7 +237,7 @@ def _decode_binary(header: bytes, body: bytes) -> Command:
             value, at = _take(header, at + 4, _INT.unpack_from(header, at)[0])
             ext[name] = value
     except (struct.error, ValueError) as error:
-        raise WireError(f"a binary header does not parse ({error}): {header[:120]!r}") from error
+        raise WireError(f"a binary header cannot be parsed ({error}): {header[:120]!r}") from error
     return Command(code, opaque, flag, remark, ext or _NO_EXT, body)
 
 
@@ -247,13 +249,13 @@ def _take(data: bytes, at: int, length: int) -> tuple[str, int]:
 
 
 _DECODERS = {0: _decode_json, 1: _decode_binary}
-"""By the type of the header (SerializeType)."""
+"""The decoder for each header type (SerializeType)."""
 
 
 def _frame_error(problem: str, first: bytes, kind: type[WireError] = WireError) -> WireError:
     return kind(
         f"a frame {problem}; first bytes {first!r}",
-        hint="is this a RocketMQ port, and not one of HTTP or TLS? NameServers listen on 9876, brokers on their"
+        hint="is this a RocketMQ port, and not an HTTP or TLS port? NameServers listen on 9876, brokers on their"
         " listenPort",
     )
 
@@ -302,7 +304,7 @@ class Credentials:
     """An account: the access key, which is its name and not secret, and the secret key.
 
     ``secret_key`` and ``security_token`` given as strings are converted to :class:`Secret`. Raises :class:`UsageError`
-    if a key is empty or has blanks around it.
+    if a key is empty or has surrounding whitespace.
     """
 
     access_key: str
@@ -316,10 +318,10 @@ class Credentials:
                 object.__setattr__(self, name, Secret(value))
         for name, text in (("access key", self.access_key), ("secret key", self.secret_key.reveal())):
             if not text:
-                raise UsageError(f"the {name} is empty", hint="give both: accessKey and secretKey")
+                raise UsageError(f"the {name} is empty", hint="give both accessKey and secretKey")
             if text != text.strip():
                 raise UsageError(
-                    f"the {name} has a blank or a line break at its beginning or end",
+                    f"the {name} has leading or trailing whitespace",
                     hint="remove it: RocketMQ's own tools do so when they read a file",
                 )
 

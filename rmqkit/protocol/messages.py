@@ -36,7 +36,7 @@ UNIQUE_KEY = "UNIQ_KEY"
 _TAGS_MARK = b"\x02TAGS\x01"
 _UNIQUE_KEY_MARK = b"\x02UNIQ_KEY\x01"
 MAX_PROPERTIES_BYTES = 32_767
-"""Brokers refuse messages with more (DefaultMessageStore.checkMessage)."""
+"""Brokers refuse messages with larger properties (DefaultMessageStore.checkMessage)."""
 MAX_BODY_BYTES = 16_777_216
 
 _LENGTH_AND_MAGIC = struct.Struct(">II")
@@ -142,9 +142,9 @@ def _inflate(data: bytes, msg_id: str) -> bytes:
     try:
         body = decompressor.decompress(data, MAX_BODY_BYTES)
     except zlib.error as error:
-        raise WireError(f"the compressed body of {msg_id} does not decompress: {error}") from error
+        raise WireError(f"the compressed body of {msg_id} cannot be decompressed: {error}") from error
     if not decompressor.eof:
-        raise WireError(f"the compressed body of {msg_id} is cut short or beyond {MAX_BODY_BYTES} bytes")
+        raise WireError(f"the compressed body of {msg_id} is cut short or exceeds {MAX_BODY_BYTES} bytes")
     return body
 
 
@@ -171,7 +171,7 @@ def decode_messages(data: bytes) -> tuple[StoredMessage, ...]:
             size, magic = _LENGTH_AND_MAGIC.unpack_from(data, at)
             end = at + size
             if size < _LENGTH_AND_MAGIC.size or end > len(data):
-                raise ValueError(f"it announces {size} bytes of {len(data) - at} left")
+                raise ValueError(f"it announces {size} bytes, but {len(data) - at} are left")
             if magic == MAGIC_FILLER:
                 at = end
                 continue
@@ -191,7 +191,9 @@ def decode_messages(data: bytes) -> tuple[StoredMessage, ...]:
             properties_at = topic_at + topic_length + 2
             properties_length = data[properties_at - 2] << 8 | data[properties_at - 1]
             if fixed[14] < 0 or properties_at + properties_length != end:
-                raise ValueError(f"it announces {size} bytes, its parts make {properties_at + properties_length - at}")
+                raise ValueError(
+                    f"it announces {size} bytes, but its parts total {properties_at + properties_length - at}"
+                )
             if data[topic_at : properties_at - 2] != topic_bytes:
                 topic_bytes = data[topic_at : properties_at - 2]
                 topic = topic_bytes.decode()
@@ -221,7 +223,7 @@ def decode_messages(data: bytes) -> tuple[StoredMessage, ...]:
             messages.append(draft)
             at = end
     except (struct.error, IndexError, ValueError) as error:
-        raise DamagedMessageError(f"a stored message at byte {at} does not decode: {error}") from error
+        raise DamagedMessageError(f"a stored message at byte {at} cannot be decoded: {error}") from error
     return tuple(messages)
 
 

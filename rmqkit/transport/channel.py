@@ -37,7 +37,7 @@ _OWN_ANSWER_TIMEOUT_S = 3.0
 
 LOST_HINT = "the process ended, or (behind Docker's port proxy) nothing listens there any more"
 PLAIN_HINT = (
-    f"{LOST_HINT}; or it speaks TLS only (tls.server.mode=enforcing): connect with TLS"
+    f"{LOST_HINT}; or it accepts only TLS (tls.server.mode=enforcing): connect with TLS"
     " (tls.enable=true in --client-config, RMQKIT_TLS=true, or ClientSecurity(tls=…))"
 )
 """The hint if the peer closed a plain-text connection before it sent anything."""
@@ -95,7 +95,7 @@ class Channel(Closing):
         self._tickets: dict[int, Ticket] = {}  # requests in flight
         self._sleepers: dict[int, Ticket] = {}  # tickets whose owners sleep while another thread reads
         self._on_request = on_request
-        self._requests: deque[Command] = deque()  # requests of the peer, which are handled without any lock
+        self._requests: deque[Command] = deque()  # requests from the peer, which are handled without any lock
         self._outbox: deque[bytes] = deque()  # answers to them, to be sent with the writer lock
         self._retired = False
         self._failure: RmqkitError | None = None
@@ -142,7 +142,7 @@ class Channel(Closing):
         self._write(frame, command.code, time.monotonic() + timeout_s, timeout_s, is_idle=not self._tickets)
 
     def read(self) -> None:
-        """Handle what has arrived. If another thread is reading, leave it to that one, and wait a moment."""
+        """Handle the data that has arrived. If another thread is reading, only wait briefly."""
         if self._reader.acquire(timeout=_TURN_S):
             try:
                 if self._failure is None:
@@ -329,7 +329,7 @@ class Channel(Closing):
         except OSError as error:
             self._fail(RmqkitError(f"the connection broke ({describe_error(error)})", hint=LOST_HINT))
             return
-        except RmqkitError as error:  # of TLS, or bytes that are not a frame
+        except RmqkitError as error:  # a TLS error, or bytes that are not a frame
             self._fail(error)
             return
         if not count or (self._tls is not None and self._tls.closed):
@@ -348,7 +348,7 @@ class Channel(Closing):
                 ticket.finish()
         self._close_if_retired()
 
-    # -- Requests of the peer
+    # -- Requests from the peer
 
     def _serve_peer(self) -> None:
         """Handle the requests that were read, and send the answers. Must not be called with the writer lock."""
@@ -439,9 +439,9 @@ class Ticket:
 
 
 def read_any(channels: Iterable[Channel], *, timeout_s: float) -> None:
-    """Wait until one of the connections has data, for up to ``timeout_s`` seconds, and handle what has arrived.
+    """Wait until one of the connections has data, for up to ``timeout_s`` seconds, and handle that data.
 
-    This delivers answers and handles requests of the peers. Does not raise if a connection is lost: the tickets do.
+    This delivers answers and handles requests from the peers. Does not raise if a connection is lost: the tickets do.
     """
     poll = select.poll()
     open_channels: dict[int, Channel] = {}
@@ -454,7 +454,7 @@ def read_any(channels: Iterable[Channel], *, timeout_s: float) -> None:
 
 
 def report_uncaught(error: Exception) -> None:
-    """Show an error that no caller can handle, like one that ends a thread."""
+    """Show an error that no caller can handle, as an uncaught exception in a thread is shown."""
     threading.excepthook(
         threading.ExceptHookArgs((type(error), error, error.__traceback__, threading.current_thread()))
     )

@@ -56,7 +56,7 @@ class Tls:
             object.__setattr__(self, "verify", TlsVerification(self.verify))
         except ValueError:
             modes = ", ".join(TlsVerification)
-            raise UsageError(f"TLS certificates cannot be verified {self.verify!r}", hint=f"use {modes}") from None
+            raise UsageError(f"unknown TLS verification mode {self.verify!r}", hint=f"use {modes}") from None
         if self.key is not None and self.certificate is None:
             raise UsageError(
                 f"the key {self.key} was given without its certificate", hint="name the client's certificate, too"
@@ -152,7 +152,7 @@ _RECORD_BYTES = 16_384
 
 
 class TlsClient:
-    """Makes TLS handshakes. The PEM files are read once, at the first handshake."""
+    """Performs TLS handshakes. The PEM files are read once, at the first handshake."""
 
     def __init__(self, tls: Tls) -> None:
         self._tls = tls
@@ -162,7 +162,7 @@ class TlsClient:
         return _ssl_context(self._tls)
 
     def handshake(self, stream: socket.socket, address: str, *, timeout_s: float) -> TlsRecords:
-        """Make the handshake on a new connection, which is closed if that fails.
+        """Perform the handshake on a new connection, which is closed if that fails.
 
         Raises :class:`ConnectFailedError` within ``timeout_s``, and :class:`UsageError` for unusable files.
         """
@@ -185,7 +185,7 @@ class TlsClient:
 
 
 def _handshake(stream: socket.socket, records: TlsRecords, deadline: Deadline) -> tuple[str, str]:
-    """Make a handshake. Returns two empty strings, or the reason why it failed and a hint."""
+    """Perform a handshake. Returns two empty strings, or the reason why it failed and a hint."""
     data = b""
     has_received = False
     try:
@@ -268,12 +268,12 @@ class TlsRecords:
 
 
 _REFUSED_HINT = (
-    "does this port speak TLS? With tls.server.mode=disabled, or where its certificate could not be loaded (its log"
-    " says so), a server closes such a connection: connect without TLS, or look at its tls.* settings"
+    "does this port speak TLS? With tls.server.mode=disabled, or if its certificate could not be loaded (its log"
+    " says so), a server closes such a connection: connect without TLS, or check its tls.* settings"
 )
 _ENDED_HINT = (
-    "the server ended the handshake: it may want a client certificate (tls.server.need.client.auth=require), or one"
-    " that its tls.server.trustCertPath knows"
+    "the server ended the handshake: it may require a client certificate (tls.server.need.client.auth=require), or one"
+    " that its tls.server.trustCertPath trusts"
 )
 _SILENT_HINT = "the process is paused, cut off or overloaded; or something other than RocketMQ listens there"
 
@@ -292,23 +292,23 @@ def _tls_hint(error: ssl.SSLError) -> str:
     if isinstance(error, ssl.SSLCertVerificationError):
         if error.verify_code in (62, 64):  # X509_V_ERR_HOSTNAME_MISMATCH, X509_V_ERR_IP_ADDRESS_MISMATCH
             return (
-                "clients connect to the address that a broker advertises (brokerIP1): have it among the certificate's"
-                " subjectAltName, or set tls.client.serverName to the name that is there (--client-config), or check"
+                "clients connect to the address that a broker advertises (brokerIP1): add it to the certificate's"
+                " subjectAltName, or set tls.client.serverName to a name listed there (--client-config), or check"
                 " only the authority, as Java clients do (tls.client.authServer=true)"
             )
         return (
             "name the authority that signed it as tls.client.trustCertPath in --client-config; a server without"
-            " tls.server.certPath makes up a certificate at each start (tls.test.mode.enable, on by default), which"
+            " tls.server.certPath generates a certificate at each start (tls.test.mode.enable, on by default), which"
             " only tls.client.authServer=false accepts"
         )
     name = (error.reason or "").upper()
     if "PROTOCOL_VERSION" in name:
-        return "the server's Java speaks other versions of TLS than this Python (1.2 and 1.3)"
+        return "the server's Java supports none of this Python's TLS versions (1.2 and 1.3)"
     # The alert depends on the version of RocketMQ and Java: 4.5.1 on Java 8 sends "internal error".
     if "CERTIFICATE" in name or "ALERT" in name:
         return (
-            "the server wants a client certificate that its tls.server.trustCertPath knows: set tls.client.certPath and"
-            " tls.client.keyPath in --client-config; if it has one, its log (remoting.log) says more"
+            "the server requires a client certificate that its tls.server.trustCertPath trusts: set"
+            " tls.client.certPath and tls.client.keyPath in --client-config; if they are set, see its remoting.log"
         )
     if "WRONG_VERSION_NUMBER" in name or "UNKNOWN_PROTOCOL" in name:
         return "the answer was not TLS: is this a RocketMQ port?"

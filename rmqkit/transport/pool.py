@@ -77,7 +77,7 @@ class ChannelPool(Closing):
         self._with_channel(address, lambda channel, left_s: channel.oneway(request, timeout_s=left_s), timeout_s)
 
     def connect_all(self, addresses: Iterable[str], *, timeout_s: float) -> Mapping[str, TransportError]:
-        """Connect to all addresses at once that have no channel. Returns the errors of those that cannot be reached."""
+        """Connect in parallel to all addresses that have no channel. Returns an error for each unreachable address."""
         deadline = Deadline.after(timeout_s)
         errors: dict[str, TransportError] = {}
 
@@ -142,6 +142,6 @@ class ChannelPool(Closing):
                     self._channels[address] = channel
                     return channel
             channel.close()
-            raise UsageError(f"the channel pool was closed while it connected to {address}")
+            raise UsageError(f"the channel pool was closed while connecting to {address}")
         finally:
             opening.release()

@@ -179,7 +179,7 @@ def test_a_polled_message_can_be_sent_back(
         send_all(rmq_producer, rmq_topic, [b"again"])
         (first,) = gather([consumer], 1, settle_s=0)[0]
         assert consumer.poll(0) == ()
-        with pytest.raises(UsageError, match="not a message of the last poll"):
+        with pytest.raises(UsageError, match="not returned by the last poll"):
             consumer.send_back(first)
         (queue,) = (q for q in consumer.assignment if (q.topic, q.queue_id) == (rmq_topic, first.queue_id))
         consumer.seek(queue, first.queue_offset)

@@ -226,7 +226,7 @@ def test_a_rolled_back_message_that_is_found_is_a_phantom() -> None:
 
 
 def test_an_unknown_transaction_step_is_refused() -> None:
-    with pytest.raises(UsageError, match="a send is the step 'haf' of a transaction"):
+    with pytest.raises(UsageError, match="a send has the unknown transaction step 'haf'"):
         judge(transaction(("haf", ACKED), seen=False))
 
 

@@ -80,7 +80,7 @@ def cluster() -> Iterator[LoopbackCluster]:
         (["produce", "--history", __file__], "exists already"),
         (["produce", "--history", "/nonexistent/h"], "/nonexistent is not a folder that you can write to"),
         (["consume", "--group", "a group"], "not a group name: 'a group'"),
-        (["consume", "--expression", "A ||"], "--expression is 'A ||'"),
+        (["consume", "--expression", "A ||"], "invalid --expression 'A ||'"),
         (["run", "--driver", "fast"], "there is no driver fast"),
         (["run", "--driver", "native", "--window", "8"], "--window only works with the built-in driver"),
         (["run", "--kill-leader-at", "0"], "--kill-leader-at 0 is not within the load"),

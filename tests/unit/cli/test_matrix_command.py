@@ -185,7 +185,7 @@ def test_unsupported_combinations_are_skipped_with_a_message(
     arguments = ["--versions", "4.5.1,4.9.8", "--scenario", "slow-disk,transfer"]
     code, out, _ = run_matrix(*arguments, "--backend", "docker,process")
     assert code == EXIT_OK
-    assert out.count("NOT POSSIBLE: slow-disk needs a control group of the broker's own") == 2
+    assert out.count("NOT POSSIBLE: slow-disk needs a separate control group for each broker") == 2
     assert out.count("NOT POSSIBLE: too old") == 2
     assert runs.made.count(("4.9.8", "slow-disk")) == 1, "on docker alone"
     assert runs.made.count(("4.9.8", "transfer")) == 2

@@ -196,7 +196,7 @@ def test_gaps_in_the_offsets_are_reported(peer: LoopbackGroup) -> None:
     with consumer(peer) as member:
         assert [m.queue_offset for m in take(member, 2)] == [0, 2]
         assert [str(jump) for jump in member.jumps] == [
-            f"T b/0: from offset 0 to 3, as {peer.address} says (the broker gave 2 messages for these offsets)"
+            f"T b/0: from offset 0 to 3, as {peer.address} says (the broker returned 2 messages for these offsets)"
         ]
 
 
@@ -208,7 +208,7 @@ def test_a_broker_that_is_behind_does_not_reset_the_consumer(peer: LoopbackGroup
         peer.queues[0] = 4  # ends the pull that is held
         take(member, 1)
         until(lambda: member.problem is not None)
-        with pytest.raises(RemoteError, match="only up to before offset 4"):
+        with pytest.raises(RemoteError, match="only below offset 4"):
             until(lambda: member.poll(0.05))
         assert member.jumps == ()
         assert member.positions()[MessageQueue("T", "b", 0)] == 4

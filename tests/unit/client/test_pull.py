@@ -98,7 +98,7 @@ def test_a_gap_within_an_answer_is_reported(pool: ScriptedPool) -> None:
     MemoryBroker(pool, ADDRESS, queues={0: [stored(0, 0), stored(0, 2), stored(0, 3)]})
     gaps: list[OffsetGap] = []
     assert len(list(read_topic_from(pool, ADDRESS, "T", on_gap=gaps.append))) == 3
-    assert [str(gap) for gap in gaps] == [f"{ADDRESS} shows no message of T queue 0 at offset 1"]
+    assert [str(gap) for gap in gaps] == [f"{ADDRESS} returns no message of T queue 0 at offset 1"]
 
 
 def test_a_gap_at_the_end_is_reported(pool: ScriptedPool) -> None:
@@ -170,7 +170,7 @@ def _no_answer(_command: Command) -> Command:
 
 def test_an_unhandled_gap_is_an_error(pool: ScriptedPool) -> None:
     MemoryBroker(pool, ADDRESS, queues={0: [stored(0, 0), stored(0, 1), stored(0, 50)]})
-    with pytest.raises(ClusterError, match="shows no message of T queue 0 at offsets 2 to 49"):
+    with pytest.raises(ClusterError, match="returns no message of T queue 0 at offsets 2 to 49"):
         list(read_queue(pool, ADDRESS, topic="T", queue_id=0))
 
 

@@ -209,7 +209,9 @@ def test_faults_that_cannot_work_say_what_is_missing(cluster: Cluster) -> None:
             assert re.match(rf"{kind} needs .*; this cluster runs as plain processes: use Docker", why)
         elif kind in NEEDS_ROOT:
             more = "(start one as root, or )?use Docker"
-            assert re.match(rf"{kind} needs .* of their own; this .* has (none|neither): {NOT_ROOT}; {more}", why)
+            assert re.match(
+                rf"{kind} needs .* (of their own|for each broker); this .* has (none|neither): {NOT_ROOT}; {more}", why
+            )
         else:
             assert why == ""
 

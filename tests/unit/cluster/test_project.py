@@ -202,7 +202,7 @@ def test_only_faults_on_broker_processes_are_allowed(monkeypatch: pytest.MonkeyP
     of_processes = {kind for kind, fault in FAULTS.items() if issubclass(fault, ProcessFault)}
     assert possible == (of_processes - {"power-cut"}) | {"rolling-restart", "transfer"}
     assert len(refused) == 2
-    assert "rmqkit can act on 0 of this cluster's 1 NameServers only" in refused
+    assert "rmqkit can act on only 0 of this cluster's 1 NameServers" in refused
     assert any("rmqkit did not start this cluster" in why for why in refused)
 
 

@@ -62,7 +62,7 @@ def program(body: str = "", hello: str = HELLO) -> str:
 
 def test_without_docker_the_error_says_so(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setenv("PATH", str(tmp_path))
-    with pytest.raises(DriverMissingError, match="no `docker` in the PATH"):
+    with pytest.raises(DriverMissingError, match="`docker` is not in the PATH"):
         JavaProcess(PLACE)
 
 
@@ -179,7 +179,7 @@ def test_sends_in_flight_are_unknown_when_the_process_dies(
         assert isinstance(producer, DriverProducer)
         in_flight = producer.send(OutgoingMessage("T", b"x"))
         assert isinstance(in_flight, OutcomeUnknown)
-        assert "ended by itself with exit code 3" in in_flight.reason
+        assert "exited unexpectedly with exit code 3" in in_flight.reason
         after = producer.send(OutgoingMessage("T", b"x"))
         assert isinstance(after, Refused)
         with pytest.raises(DriverError, match="exit code 3") as caught:

@@ -185,12 +185,12 @@ def test_closing_ends_the_process_and_removes_its_home(
 
 
 def test_a_missing_interpreter_is_reported() -> None:
-    with pytest.raises(DriverMissingError, match="the interpreter for the native client does not start: /no/python"):
+    with pytest.raises(DriverMissingError, match="the interpreter for the native client failed to start: /no/python"):
         NativeProducer(TARGET, python="/no/python")
 
 
 def test_an_interpreter_that_is_not_python_is_reported() -> None:
-    with pytest.raises(DriverError, match="ended at its start"):
+    with pytest.raises(DriverError, match="ended during startup"):
         NativeProducer(TARGET, python="/bin/false")
 
 
@@ -214,7 +214,7 @@ def test_a_missing_library_is_reported_with_the_searched_paths(
         native_v2.producer()
     text = str(caught.value)
     assert "rocketmq-client-python 2.0.0 in " in text
-    assert "finds no librocketmq: rocketmq dynamic library not found" in text
+    assert "cannot find librocketmq: rocketmq dynamic library not found" in text
     assert f"beside the package: {native_v2.path[0]}/rocketmq/librocketmq.so" in text
     assert "by the system's loader (ldconfig; LD_LIBRARY_PATH is " in text
     assert "What to do: install librocketmq 2.x" in text

@@ -100,5 +100,5 @@ def test_a_consumer_receives_acknowledges_and_returns_messages(native_v2: Native
 
 
 def test_a_client_that_does_not_start_reports_the_reason(native_v2: NativeV2) -> None:
-    with pytest.raises(DriverError, match="does not start: PushConsumerStartFailed: the client does not want to"):
+    with pytest.raises(DriverError, match="failed to start: PushConsumerStartFailed: the client does not want to"):
         native_v2.consumer(topic="cannot-start")

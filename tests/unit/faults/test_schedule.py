@@ -114,7 +114,7 @@ def test_a_schedule_can_be_written_by_hand() -> None:
     [
         ("kill the leader", "is not JSON"),
         ('{"steps": 3}', "has no list of steps"),
-        ('{"steps": [{"fault": "kill"}], "stepps": []}', "'stepps' beside its steps"),
+        ('{"steps": [{"fault": "kill"}], "stepps": []}', "unknown keys: 'stepps'"),
         ('{"format": 9, "steps": [{"fault": "kill"}]}', "format 9"),
         ('{"seed": "x", "steps": [{"fault": "kill"}]}', "seed 'x' is not a whole number"),
         ('{"steps": [{"target": "n1"}]}', "step 1 names no fault"),
@@ -156,7 +156,7 @@ def every_tool_is_there(monkeypatch: pytest.MonkeyPatch) -> None:
     [
         (
             '{"fault": "isolate", "hold_s": 300}',
-            "its hold_s is 300, but the fault ends by itself after 300 s",
+            "hold_s is 300, but the fault ends by itself after 300 s",
         ),
         ('{"fault": "clock-skew", "auto_revert_s": 8, "hold_s": 9}', "the fault ends by itself after 8 s"),
         ('{"fault": "isolate", "target": "all", "allow_quorum_loss": true}', "affects no traffic"),
@@ -270,7 +270,7 @@ def test_common_names_of_faults_are_accepted() -> None:
         ("boss-kill", "no scenario 'boss-kill'"),
         ("leader-", "no scenario 'leader-'"),
         ("kill,leader-explode", "no scenario 'leader-explode'"),
-        ("leader-nameserver-kill", "nameserver-kill has no peers as targets"),
+        ("leader-nameserver-kill", "nameserver-kill does not target peers"),
         (" , ", "no scenario is named"),
     ],
 )

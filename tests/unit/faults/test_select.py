@@ -76,7 +76,7 @@ def test_with_several_groups_exactly_one_must_be_named() -> None:
         select(cluster, "leader")
     assert [peer.group for peer in select(cluster, "leader", group="RaftNode01")] == ["RaftNode01"]
     assert [peer.group for peer in select(cluster, "RaftNode01/all")] == ["RaftNode01"] * 3
-    with pytest.raises(UsageError, match="names two groups"):
+    with pytest.raises(UsageError, match="name two groups"):
         select(cluster, "RaftNode01/n0", group="RaftNode00")
 
 

@@ -32,7 +32,7 @@ def test_a_temporary_refusal_is_retried() -> None:
 def test_a_transfer_without_effect_is_an_error(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("rmqkit.faults.process.TRANSFER_WITHIN_S", 0.3)
     with (
-        pytest.raises(FaultError, match=r"did not go from n0 to n1 within .* s: n0: 417 FALL_BEHIND_TOO_MUCH"),
+        pytest.raises(FaultError, match=r"did not move from n0 to n1 within .* s: n0: 417 FALL_BEHIND_TOO_MUCH"),
         inject(fake_cluster(Transferring(*[417] * 99)), TransferLeadership("n1")),
     ):
         pytest.fail("entered")
@@ -55,5 +55,5 @@ def test_brokers_without_leadership_transfer_are_reported_with_their_version(ver
         pytest.fail("entered")
     number = version[1:].replace("_", ".")
     assert f"n0 runs RocketMQ {number}, whose DLedger has no leadership transfer" in caught.value.what
-    assert "use a version of 4.8.0 or later" in caught.value.what
+    assert "use version 4.8.0 or later" in caught.value.what
     assert group.asked == []

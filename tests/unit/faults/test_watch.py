@@ -222,7 +222,7 @@ def test_a_timeout_names_the_missing_phase() -> None:
     with pytest.raises(FaultError) as caught:
         observed(Switching(elect("n1"), register(N1)), timeout_s=3)
     assert caught.value.details[0] == "reached: injected, elected, registered"
-    assert "n1 is elected; not yet: serves" in caught.value.details[1]
+    assert "n1 is elected; waiting for step serves" in caught.value.details[1]
 
 
 def test_the_failover_is_complete_only_after_an_acknowledged_write() -> None:

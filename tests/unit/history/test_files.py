@@ -85,7 +85,7 @@ def test_a_folder_may_be_named_after_a_test(whole: History, tmp_path: Path) -> N
 def test_a_part_without_a_column_is_refused(whole: History, tmp_path: Path) -> None:
     save_history(whole, tmp_path / "h")
     rewrite(tmp_path / "h" / "sends-000000.parquet", "SELECT * EXCLUDE (delay_ms)")
-    with pytest.raises(UsageError, match="is not a part of a history that can be read"):
+    with pytest.raises(UsageError, match="is not a readable history file"):
         load_history(tmp_path / "h")
 
 
@@ -118,9 +118,9 @@ def test_after_an_error_the_history_is_complete(tmp_path: Path) -> None:
 
 def test_nothing_is_overwritten(whole: History, tmp_path: Path) -> None:
     (tmp_path / "h").mkdir()
-    with pytest.raises(UsageError, match="exists already"):
+    with pytest.raises(UsageError, match="already exists"):
         save_history(whole, tmp_path / "h")
-    with pytest.raises(UsageError, match="exists already"), record_history(tmp_path / "h"):
+    with pytest.raises(UsageError, match="already exists"), record_history(tmp_path / "h"):
         pass
     assert list((tmp_path / "h").iterdir()) == []
 
@@ -128,7 +128,7 @@ def test_nothing_is_overwritten(whole: History, tmp_path: Path) -> None:
 @pytest.mark.parametrize("name", ["no/h", "file/h"])
 def test_a_folder_that_cannot_be_created_is_a_usage_error(whole: History, tmp_path: Path, name: str) -> None:
     (tmp_path / "file").touch()
-    with pytest.raises(UsageError, match="cannot be made"):
+    with pytest.raises(UsageError, match="cannot be created"):
         save_history(whole, tmp_path / name)
 
 
@@ -145,10 +145,10 @@ def test_a_missing_or_changed_part_is_refused(whole: History, tmp_path: Path) ->
     good = part.read_bytes()
     for bad in (good[: len(good) // 2], b"", good[:-40] + bytes(40)):
         part.write_bytes(bad)
-        with pytest.raises(UsageError, match=r"sends-000000\.parquet is not a part of a history"):
+        with pytest.raises(UsageError, match=r"sends-000000\.parquet is not a readable history file"):
             load_history(tmp_path / "h")
     part.write_bytes((tmp_path / "h" / "reads-000001.parquet").read_bytes())
-    with pytest.raises(UsageError, match=r"sends-000000\.parquet is not a part of a history"):
+    with pytest.raises(UsageError, match=r"sends-000000\.parquet is not a readable history file"):
         load_history(tmp_path / "h")
     part.unlink()
     with pytest.raises(UsageError, match=r"sends-000000\.parquet is missing"):
@@ -179,7 +179,7 @@ def test_missing_rows_are_noticed(whole: History, tmp_path: Path) -> None:
         ('{"type": "part", "table": "sends"}', "missing 2 required"),
         ('{"type": "part", "table": "sents", "file": "x", "rows": 1}', "names an invalid part"),
         ('{"type": "part", "table": "sends", "file": "../x", "rows": 1}', "names an invalid part"),
-        ("garbage", "line 2 is not a line of a history"),
+        ("garbage", "line 2 is not a valid history line"),
     ],
 )
 def test_an_invalid_line_of_the_index_is_refused(tmp_path: Path, line: str, why: str) -> None:

@@ -192,7 +192,7 @@ sys.exit(cli.main(["check", str(folder), "-v"]))
 def test_an_existing_file_is_never_overwritten(tmp_path: Path) -> None:
     path = tmp_path / "h.jsonl"
     path.write_text("precious", encoding="utf-8")
-    with pytest.raises(UsageError, match="exists already"):
+    with pytest.raises(UsageError, match="already exists"):
         export_jsonl(History(), path)
     assert path.read_text(encoding="utf-8") == "precious"
 
@@ -226,7 +226,10 @@ def test_a_truncated_history_is_refused(tmp_path: Path) -> None:
         ('{"type": "offset", "group": "g"}', "missing 5 required positional arguments"),
         ('{"type": "range", "replica": "n0"}', "missing 5 required positional arguments"),
         ('{"type": "send", "outcome": "LOST"}', "'LOST' is unknown or missing"),
-        ('{"type": "run", "format": 5, "wall_start": 1, "start_ns": 1}', "one run line, its first"),
+        (
+            '{"type": "run", "format": 5, "wall_start": 1, "start_ns": 1}',
+            "the first line, and no other, must be the run line",
+        ),
         ("[" * 20_000, "recursion"),
     ],
 )
@@ -234,7 +237,7 @@ def test_an_invalid_line_is_reported_with_its_number(tmp_path: Path, line: str, 
     lines = exported(filled(SEND), tmp_path)
     path = tmp_path / "bad.jsonl"
     path.write_text("".join([lines[0], line + "\n", *lines[1:]]), encoding="utf-8")
-    with pytest.raises(UsageError, match=r"bad\.jsonl line 2 is not a line of a history") as caught:
+    with pytest.raises(UsageError, match=r"bad\.jsonl line 2 is not a valid history line") as caught:
         load_history(path)
     assert why in caught.value.what
     assert caught.value.details == (line[:120],)

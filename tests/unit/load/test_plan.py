@@ -67,8 +67,8 @@ def test_invalid_plans_are_refused(changes: dict[str, object], text: str) -> Non
     [
         ({"group": "a group"}, "not a group name: 'a group'"),
         ({"group": ""}, "not a group name: ''"),
-        ({"expression": ""}, "--expression is ''"),
-        ({"expression": "A || "}, "--expression is 'A || '"),
+        ({"expression": ""}, "invalid --expression ''"),
+        ({"expression": "A || "}, "invalid --expression 'A || '"),
         ({"topic": "a/b"}, "not a topic name"),
         ({"threads": 0}, "--threads 0 is"),
         ({"duration_s": -1.0}, "--duration -1 is"),
@@ -169,7 +169,9 @@ def test_a_topic_missing_only_at_the_nameserver_is_not_created_again(loopback_cl
 
 def test_a_missing_topic_is_an_error_if_brokers_do_not_create_topics(loopback_cluster: LoopbackCluster) -> None:
     loopback_cluster.config["autoCreateTopicEnable"] = "false"
-    with pytest.raises(NotFoundError, match=r"no topic 'New', and b at .* does not create topics by itself") as caught:
+    with pytest.raises(
+        NotFoundError, match=r"no topic 'New', and b at .* does not create topics automatically"
+    ) as caught:
         run_survey(loopback_cluster, SendPlan(topic="New"), topic="New")
     assert "rmqkit create-topic New" in caught.value.hint
     assert "New" not in loopback_cluster.topics

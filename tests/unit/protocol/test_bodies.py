@@ -112,7 +112,7 @@ def test_truncated_json_is_a_wire_error(value: Any, data: st.DataObject) -> None
     ["", " ", "{", "{0}", "{0:}", "{0:1,}", "[1,]", "[1 2]", '{"a" 1}', "{0:1}x", "nul", '"open', "{:1}", "[-]"],
 )
 def test_invalid_json_is_a_wire_error_that_shows_the_text(text: str) -> None:
-    with pytest.raises(WireError, match="does not parse"):
+    with pytest.raises(WireError, match="cannot be parsed"):
         parse_json(text)
 
 

@@ -95,7 +95,7 @@ def test_commands_before_the_garbage_are_still_returned() -> None:
 )
 def test_a_json_header_without_its_fields_is_a_wire_error(header: bytes) -> None:
     frame = (4 + len(header)).to_bytes(4, "big") + len(header).to_bytes(4, "big") + header
-    with pytest.raises(WireError, match="JSON header does not parse"):
+    with pytest.raises(WireError, match="JSON header cannot be parsed"):
         decode(frame)
 
 

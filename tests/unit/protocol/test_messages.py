@@ -213,5 +213,5 @@ def test_the_fast_encoder_for_sends_equals_the_general_one() -> None:
 def test_a_wrong_size_is_a_wire_error() -> None:
     record = bytearray(encode_stored(MESSAGE)) + b"\x00"
     record[:4] = len(record).to_bytes(4, "big")
-    with pytest.raises(WireError, match="its parts make"):
+    with pytest.raises(WireError, match="its parts total"):
         decode_messages(bytes(record))

@@ -199,13 +199,13 @@ def killed_while_it_was_written(folder: Path) -> None:
 
 BAD: list[tuple[Callable[[Path], None], str]] = [
     (cut_in_mid_line, "was cut short after line"),
-    (older_history, "format 2, and this version reads format 5"),
+    (older_history, "format 2, but this version reads format 5"),
     (other_manifest, "is of format 7; this version reads format 1"),
     (garbage, "is damaged or was not written by rmqkit"),
     (empty_manifest, "is damaged or was not written by rmqkit"),
     (no_history, "history does not exist"),
-    (part_is_garbage, "is not a part of a history that can be read"),
-    (part_is_missing, "is missing, and was a part of the history"),
+    (part_is_garbage, "is not a readable history file"),
+    (part_is_missing, "is part of the history but is missing"),
     (nothing_at_all, "is not the folder of a run: it has no report.json"),
     (not_there, "does not exist"),
     (killed_while_it_was_written, "has a history but no report.json"),

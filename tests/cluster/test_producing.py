@@ -153,7 +153,7 @@ def test_a_delayed_message_arrives_after_its_delay_and_an_unknown_level_is_rejec
     message = wait_for_message(healthy_cluster, leader, rmq_topic, receipt.message_id)
     assert message.body == b"later"
     assert message.store_ms - message.born_ms >= 900, "1 s is level 1"
-    with pytest.raises(UsageError, match="delay level 19 of 18"):
+    with pytest.raises(UsageError, match="delay level 19 is too high"):
         producer.send(rmq_topic, b"never", delay_level=19)
 
     # The fixtures recorded the send with its delay, and the time of delivery to the group.

@@ -93,7 +93,7 @@ def test_a_frozen_broker_delays_all_threads_at_the_same_time() -> None:
 
 def test_delay_levels_are_checked_against_the_broker_configuration(pool: ScriptedPool) -> None:
     producer = Producer(pool, [NAMESERVER])
-    with pytest.raises(UsageError, match=r"delay level 4 of 3: 127\.0\.0\.1:30911 has 1s 5s 10s"):
+    with pytest.raises(UsageError, match=r"delay level 4 is too high: 127\.0\.0\.1:30911 has 1s 5s 10s"):
         producer.send("T", b"x", delay_level=4)
     pool.on(OLD, RequestCode.SEND_MESSAGE_V2, say(ext={"msgId": IDS[0], "queueId": 0, "queueOffset": 0}))
     assert isinstance(producer.send("T", b"x", delay_level=3), Receipt)

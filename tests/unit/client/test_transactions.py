@@ -204,7 +204,7 @@ def test_wrong_use_of_transactions_is_refused(broker: LoopbackBroker) -> None:
         producer.send(OutgoingMessage("T", b"x", delay_level=2), lambda _message: Decision.COMMIT)
     with pytest.raises(UsageError, match="opened once"):
         producer.__enter__()
-    with open_producer(broker) as other, pytest.raises(UsageError, match="decided 'yes'"):
+    with open_producer(broker) as other, pytest.raises(UsageError, match="returned 'yes'"):
         other.send(OutgoingMessage("T", b"x"), lambda _message: "yes")  # type: ignore[arg-type, return-value]
     with pytest.raises(UsageError, match="not a group name"):
         TransactionProducer([broker.address], group="a b", check=never)

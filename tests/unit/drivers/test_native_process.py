@@ -201,7 +201,7 @@ def test_a_missing_package_is_reported_with_the_extra_to_install(tmp_path: Path)
         NativeProducer(TARGET, python=str(bare / "bin" / "python"))
     text = str(caught.value)
     assert text.startswith("the native driver has no usable client: no package named rocketmq\n")
-    assert f"asked: {bare}/bin/python" in text
+    assert f"interpreter: {bare}/bin/python" in text
     assert "rmqkit[native-bundled]" in text
     assert "rmqkit[native]" in text
 

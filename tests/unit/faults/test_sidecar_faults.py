@@ -235,7 +235,7 @@ def test_a_broker_without_a_clock_of_its_own_is_noticed(store: Store) -> None:
     store.write("conf/broker.conf")
     code, output = store.run(store.task("clock-skew").do)
     assert code != 0
-    assert "without libfaketime" in output
+    assert "libfaketime is off" in output
 
 
 def fake_disk(*, used_after: int) -> str:

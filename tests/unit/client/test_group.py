@@ -192,7 +192,7 @@ def test_lag_combines_the_offsets_of_the_master_and_the_member(pool: ScriptedPoo
 
 def test_a_queue_missing_in_the_answer_does_not_count_as_no_lag(pool: ScriptedPool, broker: BrokerClient) -> None:
     pool.on(ADDRESS, RequestCode.GET_CONSUME_STATS, say(body=b'{"offsetTable":{}}'))
-    with pytest.raises(ClusterError, match="how far g is in T"):
+    with pytest.raises(ClusterError, match="the progress of g in T"):
         query_lag([broker], "g", ("T",), {})
     pool.on(ADDRESS, RequestCode.GET_CONSUME_STATS, say(body=STATS))
     with pytest.raises(ClusterError, match="T b/2"):

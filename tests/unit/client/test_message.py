@@ -54,7 +54,7 @@ def test_ids_keys_delay_and_sharding_key_travel_as_properties() -> None:
         ({"body": None}, "the body is None (NoneType)"),
         ({"keys": [7]}, "not a message key: 7 (int)"),
         ({"properties": {"price": 0}}, "property 'price' is 0 (int)"),
-        ({"tags": "\udcff"}, r"hold '\udcff', which is half of a surrogate pair"),
+        ({"tags": "\udcff"}, r"contain '\udcff', which is half of a surrogate pair"),
     ],
 )
 def test_messages_that_would_arrive_changed_are_refused(options: dict[str, Any], text: str) -> None:

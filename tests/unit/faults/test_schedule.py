@@ -119,7 +119,7 @@ def test_a_schedule_can_be_written_by_hand() -> None:
         ('{"seed": "x", "steps": [{"fault": "kill"}]}', "seed 'x' is not a whole number"),
         ('{"steps": [{"target": "n1"}]}', "step 1 names no fault"),
         ('{"steps": [{"fault": "kill"}, {"fault": "kil"}]}', "step 2: there is no fault 'kil'"),
-        ('{"steps": [{"fault": "kill", "tarjet": "n1"}]}', "step 1: fault 'kill' has no 'tarjet'"),
+        ('{"steps": [{"fault": "kill", "tarjet": "n1"}]}', "step 1: fault 'kill' has no field 'tarjet'"),
         ('{"steps": [{"fault": "kill", "target": 1}]}', "step 1: target=1 of fault 'kill' is not of type str"),
         ('{"steps": [{"fault": "kill", "hold_s": "10"}]}', "step 1: hold_s='10' of a step is not of type float"),
         ('{"steps": [{"fault": "kill", "gap_s": -1}]}', "step 1: gap_s=-1 of kill the leader"),

@@ -39,7 +39,7 @@ def test_a_transfer_without_effect_is_an_error(monkeypatch: pytest.MonkeyPatch) 
 
 
 @pytest.mark.parametrize(
-    ("target", "text"), [("n0", "n0 leads RaftNode00 already"), ("all", "cannot be transferred to 3 peers")]
+    ("target", "text"), [("n0", "n0 already leads RaftNode00"), ("all", "cannot be transferred to 3 peers")]
 )
 def test_a_transfer_needs_exactly_one_target(target: str, text: str) -> None:
     group = Transferring(200)

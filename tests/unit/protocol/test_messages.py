@@ -151,7 +151,7 @@ def test_a_body_that_does_not_decompress_is_a_wire_error(stored: bytes) -> None:
 
 def test_a_decompression_bomb_is_refused() -> None:
     bomb = replace(MESSAGE, stored_body=zlib.compress(bytes(20_000_000)), sys_flag=1)
-    with pytest.raises(WireError, match="beyond 16777216 bytes"):
+    with pytest.raises(WireError, match="exceeds 16777216 bytes"):
         _ = bomb.body
 
 

@@ -460,9 +460,8 @@ def _consumption_lines(stats: ConsumerSummary) -> list[str]:
             f"of this run: {stats.own} received, {stats.again} again, {stats.missing} acknowledged and not received"
         )
         if not stats.drained:
-            lines.append(
-                f"not drained: {sum(stats.lag.values())} behind in {sum(map(bool, stats.lag.values()))} queues"
-            )
+            behind = sum(map(bool, stats.lag.values()))
+            lines.append(f"not drained: {sum(stats.lag.values())} behind in {plural(behind, 'queue')}")
     return lines
 
 

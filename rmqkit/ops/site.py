@@ -57,7 +57,7 @@ def parse_engines(options: Sequence[str] | None) -> dict[str, str]:
         if not (host and equals and reference):
             raise UsageError(
                 f"--engine {option!r} is not HOST=ENGINE",
-                hint="write --engine rmq-a=ssh://root@10.0.0.1, unix:///path, or a name of `docker context ls`",
+                hint="write --engine rmq-a=ssh://root@10.0.0.1, unix:///path, or a name from `docker context ls`",
             )
         engines[host] = reference
     return engines

@@ -80,7 +80,7 @@ def cluster() -> Iterator[LoopbackCluster]:
         (["produce", "--history", __file__], "already exists"),
         (["produce", "--history", "/nonexistent/h"], "/nonexistent is not a folder that you can write to"),
         (["consume", "--group", "a group"], "not a group name: 'a group'"),
-        (["consume", "--expression", "A ||"], "--expression is 'A ||'"),
+        (["consume", "--expression", "A ||"], "invalid --expression 'A ||'"),
         (["run", "--driver", "fast"], "there is no driver fast"),
         (["run", "--driver", "native", "--window", "8"], "--window only works with the built-in driver"),
         (["run", "--kill-leader-at", "0"], "--kill-leader-at 0 is not within the load"),
@@ -280,7 +280,7 @@ def test_the_summary_text_explains_failures() -> None:
         "and 2 more reasons",
         "built-in: nothing acknowledged for 0.50 s at most",
         "1 acknowledged and not received",
-        "not drained: 4 behind in 1 queues",
+        "not drained: 4 behind in 1 queue",
         "kill-leader of n0\n   0.000 s             fault injected",
         "a note",
     ):

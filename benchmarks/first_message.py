@@ -12,7 +12,7 @@ from _pairs import options, ratio, row
 
 from rmqkit.client.broker import BrokerClient
 from rmqkit.client.nameserver import NameServerClient
-from rmqkit.client.outcomes import Receipt
+from rmqkit.client.outcomes import Acknowledged
 from rmqkit.client.producer import Producer
 from rmqkit.testcontainers import DLedgerCluster, RocketMQContainer
 from rmqkit.transport.pool import ChannelPool
@@ -27,7 +27,7 @@ def first_message_s(started: RocketMQContainer | DLedgerCluster) -> float:
         assert group.master is not None
         BrokerClient(pool, group.master).create_topic("Orders")
         outcome = Producer(pool, [nameserver], group="benchmark").send("Orders", b"first")
-        assert isinstance(outcome, Receipt), outcome
+        assert isinstance(outcome, Acknowledged), outcome
         return time.perf_counter() - began
 
 

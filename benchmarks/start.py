@@ -11,7 +11,7 @@ import time
 
 from _pairs import options, ratio, row
 
-from rmqkit.client.outcomes import Receipt
+from rmqkit.client.outcomes import Acknowledged
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.build import image_name
 from rmqkit.cluster.cluster import new_cluster_name
@@ -59,7 +59,7 @@ def first_write(spec: ClusterSpec, began: float) -> float:
             # Same timeout as rmqkit's own wait: a server that accepts a connection but does not respond costs a second.
             group = fetch_status(pool, members, [spec.nameservers[0].address], timeout_s=1.0, metrics=False).groups[0]
             leader = group.raft_leader
-            if leader and leader in group.serving and isinstance(probe_write(pool, leader), Receipt):
+            if leader and leader in group.serving and isinstance(probe_write(pool, leader), Acknowledged):
                 return time.perf_counter() - began
             time.sleep(0.02)
     raise SystemExit("the bare cluster acknowledged nothing within 120 s")

@@ -78,7 +78,9 @@ def judged(folder: Path, sends: int) -> dict[str, float]:
     for table in history.tables:
         table.load(folder / f"{table.name}.parquet", rows=None)
     # A fault in the middle, during which traffic continues.
-    history.fault_events += [Event("kill-leader", step, "n0", sends // 20 * 100_000) for step in ("injected", "acked")]
+    history.fault_events += [
+        Event("kill-leader", step, "n0", sends // 20 * 100_000) for step in ("injected", "probe-acked")
+    ]
     for replica in REPLICAS:
         history.add_read_end(replica, reached_end=True)
     history.add_consumer_end("TopicTest_group", drained=True, topics=("TopicTest",))

@@ -5,23 +5,24 @@ from rmqkit.checks import Thresholds, Verdict, VerdictStatus, judge, lost_ids
 from rmqkit.client.access import read_client_config
 from rmqkit.client.consumer import GroupConsumer
 from rmqkit.client.message import OutgoingMessage
-from rmqkit.client.outcomes import OutcomeUnknown, Receipt, Refused
+from rmqkit.client.outcomes import Acknowledged, OutcomeUnknown, Refused
 from rmqkit.client.producer import PipelinedProducer, Producer
 from rmqkit.client.pull import read_queue, read_topic_from
 from rmqkit.client.transactions import Decision, TransactionProducer
 from rmqkit.cluster.backends.docker import DockerBackend
 from rmqkit.cluster.cluster import Cluster
-from rmqkit.faults import inject, kill_leader
+from rmqkit.faults import inject, kill_leader, stop_leader
 from rmqkit.fixtures.helpers import RmqAdmin, RmqConsumer, RmqProducer
 from rmqkit.history import History, load_history, record_history
 from rmqkit.load import SteadyTraffic, read_back
 from rmqkit.report import recheck_run, write_report
-from rmqkit.scenario import chaos, replica_addresses
+from rmqkit.scenario import RunPlan, RunResult, chaos, replica_addresses
 from rmqkit.spec.spec import AclSpec, ClusterSpec, TlsSpec
 from rmqkit.transport.connect import ClientSecurity
 from rmqkit.transport.pool import ChannelPool
 
 __all__ = [
+    "Acknowledged",
     "AclSpec",
     "ChannelPool",
     "ClientSecurity",
@@ -35,11 +36,12 @@ __all__ = [
     "OutgoingMessage",
     "PipelinedProducer",
     "Producer",
-    "Receipt",
     "Refused",
     "RmqAdmin",
     "RmqConsumer",
     "RmqProducer",
+    "RunPlan",
+    "RunResult",
     "SteadyTraffic",
     "Thresholds",
     "TlsSpec",
@@ -61,6 +63,7 @@ __all__ = [
     "recheck_run",
     "record_history",
     "replica_addresses",
+    "stop_leader",
     "write_report",
 ]
 __version__: str

@@ -136,7 +136,7 @@ def chaos(
     broker_group: str | None = None,
     plan: RunPlan = RunPlan(),
     history: History | None = None,
-    on_step: Callable[[str], None] = lambda _text: None,
+    on_progress: Callable[[str], None] = lambda _text: None,
 ) -> RunResult:
     """Inject the faults of a schedule one after the other under traffic, read every replica and judge the history.
 
@@ -158,15 +158,15 @@ def chaos(
     not_recovered: NotReadyError | None = None
 
     def exited(service: str, text: str) -> None:
-        history.add_fault("exit", "exited", service)
-        on_step(text)
+        history.add_fault_event("exit", "exited", service)
+        on_progress(text)
 
-    with cluster.restart_exited(exited), _new_topic(cluster, broker_group=name, on_step=on_step) as topic:
+    with cluster.auto_restart(exited), _new_topic(cluster, broker_group=name, on_progress=on_progress) as topic:
         with _consumer_group(cluster, topic, broker_group=name, plan=plan, history=history) as consumer:
-            with _traffic(cluster, topic, plan=plan, history=history, on_step=on_step) as traffic:
+            with _traffic(cluster, topic, plan=plan, history=history, on_progress=on_progress) as traffic:
                 traffic.wait_acknowledged(plan.acked, timeout_s=cluster.timeout_s)
                 for number, step in enumerate(schedule.steps, 1):
-                    on_step(f"{number}/{len(schedule.steps)} {step}")
+                    on_progress(f"{number}/{len(schedule.steps)} {step}")
                     traffic.run_for(step.gap_s)
                     cluster.check_alive()
                     try:
@@ -177,23 +177,25 @@ def chaos(
                             allow_quorum_loss=step.allow_quorum_loss,
                             watch=True,
                             failover=step.failover,
-                            on_event=lambda text: on_step(f"  {text}"),
+                            on_event=lambda text: on_progress(f"  {text}"),
                         ) as injection:
                             injections.append(injection)
                             traffic.run_for(step.hold_s)
                     except NotReadyError as error:
                         not_recovered = error
-                        on_step(f"{error.what}; no further faults are injected")
+                        on_progress(f"{error.what}; no further faults are injected")
                         break
-                    on_step(f"{injection}; {traffic.acknowledged} sends acknowledged so far")
+                    on_progress(f"{injection}; {traffic.acknowledged} sends acknowledged so far")
                 traffic.wait_acknowledged(plan.acked, timeout_s=cluster.timeout_s)
-            unread = _read_all_back(cluster, members, topic=topic, history=history, consumer=consumer, on_step=on_step)
+            unread = _read_all_back(
+                cluster, members, topic=topic, history=history, consumer=consumer, on_progress=on_progress
+            )
         if not_recovered is not None and not unread:
             # Every replica is back after all, but a verdict would hide that faults are missing.
             raise not_recovered
         verdict = judge(history, plan.thresholds(len(members)))
         # This must happen before the topic is deleted, because its consume queues are deleted with it.
-        locations = find_lost(cluster, verdict, history, broker_group=name, on_step=on_step)
+        locations = find_lost(cluster, verdict, history, broker_group=name, on_progress=on_progress)
     return RunResult(name, schedule, tuple(injections), verdict, history, unread, locations)
 
 
@@ -203,7 +205,7 @@ def find_lost(
     history: History,
     *,
     broker_group: str | None = None,
-    on_step: Callable[[str], None] = lambda _text: None,
+    on_progress: Callable[[str], None] = lambda _text: None,
 ) -> LocationReport | None:
     """Search the replicas for lost messages. Returns None if the verdict found none.
 
@@ -212,7 +214,7 @@ def find_lost(
     if not any(violation.kind in LOST for violation in verdict.violations):
         return None
     lost = lost_ids(history)
-    on_step(f"{plural(len(lost), 'message')} missing; searching every replica and its files")
+    on_progress(f"{plural(len(lost), 'message')} missing; searching every replica and its files")
     return locate(cluster, lost, history, group=broker_group)
 
 
@@ -229,7 +231,9 @@ def measure_throughput(
     create_topic(cluster, topic, group=name)
     try:
         plan = SendPlan(topic=topic, threads=threads, duration_s=seconds)
-        config = LoadConfig(nameservers=tuple(cluster.nameservers), command="produce", send=plan, access=cluster.access)
+        config = LoadConfig(
+            nameservers=tuple(cluster.nameservers), command="produce", send=plan, security=cluster.security
+        )
         summary = Load(config).run()
     finally:
         delete_topic(cluster, topic, group=name)
@@ -240,12 +244,12 @@ def measure_throughput(
 
 
 @contextmanager
-def _new_topic(cluster: Cluster, *, broker_group: str, on_step: Callable[[str], None]) -> Iterator[str]:
+def _new_topic(cluster: Cluster, *, broker_group: str, on_progress: Callable[[str], None]) -> Iterator[str]:
     """Create a topic on every replica of ``broker_group``, and delete it after the block."""
     topic = f"rmqkit_run_{secrets.token_hex(4)}"
     create_topic(cluster, topic, queues=QUEUES, group=broker_group)
     try:
-        on_step(f"created topic {topic}; waiting until the followers have copied it")
+        on_progress(f"created topic {topic}; waiting until the followers have copied it")
         wait_topic_everywhere(cluster, topic, group=broker_group)
         yield topic
     finally:
@@ -254,15 +258,20 @@ def _new_topic(cluster: Cluster, *, broker_group: str, on_step: Callable[[str], 
 
 @contextmanager
 def _traffic(
-    cluster: Cluster, topic: str, *, plan: RunPlan, history: History, on_step: Callable[[str], None]
+    cluster: Cluster, topic: str, *, plan: RunPlan, history: History, on_progress: Callable[[str], None]
 ) -> Iterator[SteadyTraffic]:
     """Send during the block, then until every client is served again, so that the length of every outage is known."""
     with SteadyTraffic(
-        cluster.nameservers, topic=topic, history=history, threads=plan.threads, rate=plan.rate, access=cluster.access
+        cluster.nameservers,
+        topic=topic,
+        history=history,
+        threads=plan.threads,
+        rate=plan.rate,
+        security=cluster.security,
     ) as traffic:
         yield traffic
         if not traffic.wait_all_served(timeout_s=cluster.timeout_s):
-            on_step(f"some clients are still not served after {cluster.timeout_s:g} s")
+            on_progress(f"some clients are still not served after {cluster.timeout_s:g} s")
 
 
 @contextmanager
@@ -273,7 +282,7 @@ def _consumer_group(
     if not plan.consume:
         yield None
         return
-    options: dict[str, Any] = {"topic": topic, "history": history, "access": cluster.access}
+    options: dict[str, Any] = {"topic": topic, "history": history, "security": cluster.security}
     consumer = SteadyConsumer(cluster.nameservers, queues=QUEUES, **options)
     try:
         with CommittedOffsets(cluster.nameservers, group=consumer.group, **options), consumer:
@@ -290,21 +299,21 @@ def _read_all_back(
     topic: str,
     history: History,
     consumer: SteadyConsumer | None,
-    on_step: Callable[[str], None],
+    on_progress: Callable[[str], None],
 ) -> dict[str, str]:
     """Wait until ``consumer`` has every message, then read every replica. Returns the unread replicas and why.
 
     A replica that has not caught up is not read, because its missing messages are not lost.
     """
-    on_step("traffic ended; waiting until every replica has caught up")
+    on_progress("traffic ended; waiting until every replica has caught up")
     unread = _lagging_replicas(cluster, members[0].group)
     for replica, reason in unread.items():
-        on_step(f"{replica} has not caught up, and is not read: {reason}")
+        on_progress(f"{replica} has not caught up, and is not read: {reason}")
         history.add_read_end(replica, reached_end=False, reason=reason)
     if consumer is not None and not consumer.drain(timeout_s=cluster.timeout_s):
-        on_step(f"{consumer.group} did not receive everything in time")
+        on_progress(f"{consumer.group} did not receive everything in time")
     replicas = replica_addresses(tuple(peer for peer in members if peer.id not in unread))
-    on_step(f"reading {plural(len(replicas), 'replica')} back")
+    on_progress(f"reading {plural(len(replicas), 'replica')} back")
     return {**unread, **read_back(cluster.pool, replicas, topic=topic, history=history)}
 
 
@@ -340,7 +349,7 @@ def kill_leader_during(
     *,
     at_s: float,
     broker_group: str | None = None,
-    on_step: Callable[[str], None] = lambda _text: None,
+    on_progress: Callable[[str], None] = lambda _text: None,
 ) -> Callable[[Load], None]:
     """Return a function that kills the leader ``at_s`` seconds after the start of a load, and restarts it.
 
@@ -351,10 +360,12 @@ def kill_leader_during(
     def kill_at_time(load: Load) -> None:
         if not load.wait_for(at_s):
             raise FaultError(f"the traffic ended before {at_s:g} s: no leader was killed", hint="let it run for longer")
-        on_step("killing the leader")
+        on_progress("killing the leader")
         with kill_leader(cluster, group=broker_group, history=load.history) as failover:
-            on_step(f"{failover.successor} serves {failover.failover_s:.1f} s later; starting {failover.victim} again")
-        on_step(f"{failover.victim} has caught up")
+            on_progress(
+                f"{failover.successor} serves {failover.failover_s:.1f} s later; starting {failover.victim} again"
+            )
+        on_progress(f"{failover.victim} has caught up")
 
     return kill_at_time
 

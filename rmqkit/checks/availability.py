@@ -27,6 +27,7 @@ from typing import TYPE_CHECKING, Any
 from rmqkit.errors import plural
 from rmqkit.history import Event, History, driver_of, insert, open_database
 from rmqkit.history.history import (
+    CAUGHT_UP,
     FAULT_UNDONE,
     FIRST_ACK,
     FIRST_CONSUMED,
@@ -34,7 +35,6 @@ from rmqkit.history.history import (
     MEANING,
     NO_EFFECT,
     PROBE_ACKED,
-    RECOVERED,
     SLOWEST,
 )
 
@@ -63,8 +63,8 @@ class FaultInterval:
 def fault_intervals(events: Iterable[Event]) -> list[FaultInterval]:
     """Return each fault of a history, in the order of injection.
 
-    A fault ends at the first send that a new leader acknowledges (``acked``). If there is none, for example because
-    only followers were killed, it ends when its target is healed.
+    A fault ends at the first send that a new leader acknowledges (``probe-acked``). If there is none, for example
+    because only followers were killed, it ends when it is undone.
     """
     faults = [fault for group in _group_by_fault(events) if (fault := _interval(group)) is not None]
     return sorted(faults, key=lambda fault: fault.start_ns)
@@ -94,13 +94,13 @@ def _group_by_fault(events: Iterable[Event]) -> list[list[Event]]:
             same_kind.append([])
             faults.append(same_kind[-1])
         own_events = same_kind[-1]
-        if event.step in (NO_EFFECT, FAULT_UNDONE, RECOVERED):
+        if event.step in (NO_EFFECT, FAULT_UNDONE, CAUGHT_UP):
             same_target = (
                 fault for fault in reversed(same_kind) if (first := _injection(fault)) and first.target == event.target
             )
             own_events = next(same_target, own_events)
         own_events.append(event)
-        if event.step == RECOVERED:
+        if event.step == CAUGHT_UP:
             same_kind[:] = [fault for fault in same_kind if fault is not own_events]
     return faults
 

@@ -49,7 +49,7 @@ class Thresholds:
 
 
 LENIENT_THRESHOLDS = Thresholds(offsets_may_move_back=True)
-"""For runs without a stated purpose.
+"""The thresholds for a saved run that has none.
 
 Every release moves committed offsets back when the leader changes (rocketmq #7790), so this is only noted.
 """
@@ -94,7 +94,7 @@ class Rule:
     """Whether findings are only notes with these thresholds."""
     finds_lost: bool = False
     """Whether the examples are ids of lost messages, which a run then looks for in the stores."""
-    by_place: bool = False
+    compares_replicas: bool = False
     """Whether the rule compares the replicas of a group, which requires a history of one group."""
 
 
@@ -314,7 +314,7 @@ CREATE TABLE faults_without_sends AS
 CREATE TABLE faults_without_effect AS
   SELECT kind || ' of ' || target AS fault, count(*) OVER () = (
     SELECT count(*) FROM fault_events WHERE step = 'injected') AS all_faults
-  FROM fault_events WHERE step = 'unfelt';
+  FROM fault_events WHERE step = 'no-effect';
 
 -- How many messages were acknowledged before the first fault and after the last one, and how many of these some
 -- replica has deleted. One row.
@@ -347,7 +347,7 @@ RULES = (
         text="acknowledged-lost: {about} lacks {count} of {acknowledged:acknowledged message}",
         advice="to find them, run `rmqkit locate --history FOLDER` (docs/lost-messages.md)",
         finds_lost=True,
-        by_place=True,
+        compares_replicas=True,
     ),
     Rule(
         "delayed-lost",
@@ -360,7 +360,7 @@ RULES = (
         text="delayed-lost: {count:overdue delayed message} {about}",
         advice="check delayOffset.json on the former leader; in 4.5, a follower does not load it when it is elected",
         finds_lost=True,
-        by_place=True,
+        compares_replicas=True,
     ),
     Rule(
         "misplaced",
@@ -381,7 +381,7 @@ RULES = (
         """,
         text="misplaced: {about} does not have {count:message} at the queue and offset that a client was told",
         advice="the log was rewritten; check whether the broker reported the offset before a majority had the message",
-        by_place=True,
+        compares_replicas=True,
     ),
     Rule(
         "phantom",
@@ -453,7 +453,7 @@ RULES = (
         """,
         text="divergent: the replicas differ at {count:offset}",
         advice="compare the replicas' DLedger logs there, and do not let the replica that differs become the leader",
-        by_place=True,
+        compares_replicas=True,
     ),
     Rule(
         "corrupt",
@@ -865,7 +865,7 @@ RULES = (
         advice="consume until the group's lag is 0, and record that with History.add_consumer_end",
     ),
     Rule(
-        "too-few-groups-drained",
+        "too-few-consumer-groups-drained",
         DOUBT,
         """
         -- Fewer consumer groups than required were drained.
@@ -875,7 +875,7 @@ RULES = (
         advice="consume until each group's lag is 0, and record that with History.add_consumer_end",
     ),
     Rule(
-        "several-groups",
+        "several-broker-groups",
         DOUBT,
         """
         -- Several groups of brokers have the topic. Each has its own queue 0, so their replicas cannot be
@@ -888,7 +888,7 @@ RULES = (
         advice="use a separate topic, or a separate history, for each group of brokers",
     ),
     Rule(
-        "several-groups",
+        "several-broker-groups",
         DOUBT,
         """
         -- A topic was read from more replicas than its group of brokers has, so some belong to another group that also

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from duckdb import DuckDBPyConnection
 
 _SHOWN = 10
-_BY_PLACE = {rule.kind for rule in RULES if rule.by_place}
+_COMPARES_REPLICAS = {rule.kind for rule in RULES if rule.compares_replicas}
 
 LOST = frozenset(rule.kind for rule in RULES if rule.finds_lost)
 """The kinds of violations that :func:`lost_ids` covers."""
@@ -149,9 +149,11 @@ def _evaluate_rules(
     for rule in RULES:
         severity = NOTE if rule.only_note(thresholds) else rule.severity
         findings[severity] += _evaluate_rule(rule, db, thresholds, counts, all_examples=all_examples)
-    if any(finding.kind == "several-groups" for finding in findings[DOUBT]):
-        findings[NOTE] += _mark_not_counted([finding for finding in findings[VIOLATION] if finding.kind in _BY_PLACE])
-        findings[VIOLATION] = [finding for finding in findings[VIOLATION] if finding.kind not in _BY_PLACE]
+    if any(finding.kind == "several-broker-groups" for finding in findings[DOUBT]):
+        findings[NOTE] += _mark_not_counted(
+            [finding for finding in findings[VIOLATION] if finding.kind in _COMPARES_REPLICAS]
+        )
+        findings[VIOLATION] = [finding for finding in findings[VIOLATION] if finding.kind not in _COMPARES_REPLICAS]
     return findings
 
 

@@ -48,7 +48,7 @@ from rmqkit.history import History
 from rmqkit.ops.deployment import read_deployment
 from rmqkit.ops.site import attach_deployment, open_site, parse_engines, take_down
 from rmqkit.settings import DEFAULT_VERSION, Settings
-from rmqkit.spec.layout import USUAL_PEERS
+from rmqkit.spec.layout import DEFAULT_PEER_COUNT
 from rmqkit.spec.spec import NET_SERVICE, AclSpec, ClusterSpec, TlsSpec, local_ports_needed
 from rmqkit.spec.timing import FAST, describe_timing
 from rmqkit.transport.connect import NO_SECURITY
@@ -63,7 +63,7 @@ def attach_own_cluster(
     ``revert_faults`` first reverts faults that a killed run left, because they would distort the result.
     """
     running = choose_cluster(cluster_name, question=question)
-    access = access_of(settings)
+    security = access_of(settings)
     with (
         backend_of_cluster(read_settings(), running.name) as backend,
         # Without credentials in the settings, use the credentials in the cluster's specification.
@@ -71,7 +71,7 @@ def attach_own_cluster(
             running.name,
             backend=backend,
             timeout_s=settings.timeout_s,
-            access=None if access == NO_SECURITY else access,
+            security=None if security == NO_SECURITY else security,
         ) as cluster,
     ):
         for fault in revert_orphaned(cluster) if revert_faults else ():
@@ -83,7 +83,7 @@ def connect(cluster_name: str | None, settings: Settings) -> AbstractContextMana
     """Attach to the NameServers in the settings, or else to rmqkit's cluster ``cluster_name``. Changes nothing."""
     if settings.namesrv is None:
         return attach_own_cluster(cluster_name, settings, revert_faults=False)
-    return Cluster.attach(settings.namesrv, timeout_s=settings.timeout_s, access=access_of(settings))
+    return Cluster.attach(settings.namesrv, timeout_s=settings.timeout_s, security=access_of(settings))
 
 
 def build(
@@ -171,7 +171,7 @@ def up(
 ) -> int:
     """The cluster uses free ports, by default on 127.0.0.1, and runs until `rmqkit down`."""
     settings = read_settings(version=version, backend=backend, mode=mode, timing=timing, timeout_s=timeout)
-    peers = USUAL_PEERS.get(settings.mode, 1) if peers is None else peers
+    peers = DEFAULT_PEER_COUNT.get(settings.mode, 1) if peers is None else peers
     with ExitStack() as stack:
 
         def spec_at(base_port: int) -> ClusterSpec:
@@ -280,14 +280,16 @@ def kill_leader(
     with sigterm_as_exception(), ExitStack() as stack:
         if spec is not None:
             plan, engines = read_deployment(spec), parse_engines(engine)
-            context = attach_deployment(plan, engines=engines, timeout_s=settings.timeout_s, access=access_of(settings))
+            context = attach_deployment(
+                plan, engines=engines, timeout_s=settings.timeout_s, security=access_of(settings)
+            )
         elif settings.namesrv is not None:
             context = Cluster.attach(
                 settings.namesrv,
                 backend=stack.enter_context(DockerBackend.connect()) if project is not None else None,
                 project=project or "",
                 timeout_s=settings.timeout_s,
-                access=access_of(settings),
+                security=access_of(settings),
             )
         else:
             context = attach_own_cluster(cluster.cluster_name, settings, question="" if yes else "Kill its leader?")
@@ -362,8 +364,8 @@ def down(
         raise UsageError("give one of NAME, --all and --stale", hint="rmqkit down --help")
     if cluster_name is not None and Path(cluster_name).suffix in (".yaml", ".yml"):
         plan = read_deployment(Path(cluster_name))
-        with open_site(plan, engines=engine, access=access_of(read_settings())) as site:
-            hosts = take_down(site, volumes=volumes, on_step=say)
+        with open_site(plan, engines=engine, security=access_of(read_settings())) as site:
+            hosts = take_down(site, volumes=volumes, on_progress=say)
         show_text([f"removed {site.project} from {', '.join(hosts)}" if hosts else f"{site.project} is not running"])
         return EXIT_OK
     if engine or volumes:

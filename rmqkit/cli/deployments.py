@@ -19,7 +19,7 @@ from rmqkit.client.access import access_of
 from rmqkit.errors import StoppedError, UsageError, plural
 from rmqkit.ops import kubernetes
 from rmqkit.ops.changes import RolloutPlan, UpgradePlan, rollback_command
-from rmqkit.ops.deployment import Environment, Plan, load_deployment, read_deployment, read_text
+from rmqkit.ops.deployment import DeploymentPlan, Environment, load_deployment, read_deployment, read_text
 from rmqkit.ops.diagnosis import Diagnosis, examine_paths, local_facts, network_facts
 from rmqkit.ops.doctor import by_check
 from rmqkit.ops.doctor.model import Check, Level, Problem
@@ -92,12 +92,12 @@ def doctor(
     as_json: AsJson = False,
 ) -> int:
     """Exit code: 0 if there is no error, 1 if there is one, 2 if something could not be checked."""
-    access = access_of(read_settings(client_config=client_config)) if network else NO_SECURITY
+    security = access_of(read_settings(client_config=client_config)) if network else NO_SECURITY
     diagnosis = examine_paths(
         paths,
         version=version,
         machine=local_facts if machine or host is not None else None,
-        network=partial(network_facts, access=access) if network else None,
+        network=partial(network_facts, security=security) if network else None,
         host=host,
     )
     if as_json:
@@ -176,10 +176,10 @@ def deploy(
     options = DeployOptions(pull=pull, remove=remove, dry_run=dry_run, timeout_s=timeout or STEP_TIMEOUT_S)
     plan = read_deployment(spec)
     folder = None if dry_run else output
-    access = access_of(read_settings(client_config=client_config))
-    with open_site(plan, engines=engine, access=access, folder=folder, force=force) as site:
+    security = access_of(read_settings(client_config=client_config))
+    with open_site(plan, engines=engine, security=security, folder=folder, force=force) as site:
         try:
-            result = roll_out(site, spec, options=options, on_step=say)
+            result = roll_out(site, spec, options=options, on_progress=say)
         except KeyboardInterrupt as error:
             raise StoppedError(
                 "interrupted; processes already started on the hosts are still running",
@@ -243,10 +243,12 @@ def upgrade(
     """Followers first, leaders last. Prints the plan, and the command that reverts the upgrade."""
     options = DeployOptions(pull=pull, dry_run=dry_run, timeout_s=timeout or STEP_TIMEOUT_S)
     upgrade = _Upgrade(spec, version, untried=untried, engines=tuple(engine or ()))
-    with open_site(upgrade.plan, engines=engine, access=access_of(read_settings(client_config=client_config))) as site:
+    with open_site(
+        upgrade.plan, engines=engine, security=access_of(read_settings(client_config=client_config))
+    ) as site:
         try:
             review = partial(upgrade.review, dry_run=dry_run)
-            result = roll_out(site, spec, options=options, on_step=say, text=upgrade.text, review=review)
+            result = roll_out(site, spec, options=options, on_progress=say, text=upgrade.text, review=review)
         except KeyboardInterrupt as error:
             raise StoppedError(
                 "interrupted; every broker keeps running its current version",
@@ -284,7 +286,7 @@ class _Upgrade:
                 f"{spec} cannot be written, but the upgrade must save the new version in it",
                 hint="make it writable, or change `version` there yourself and leave --version out",
             )
-        self.plan: Plan = load_deployment(self.text, source=str(spec))
+        self.plan: DeploymentPlan = load_deployment(self.text, source=str(spec))
         self.rollback = ""
 
     def review(self, rollout: RolloutPlan, *, dry_run: bool) -> str:

@@ -270,18 +270,20 @@ def _run(
             cluster = None
             if settings.namesrv is None:
                 cluster = stack.enter_context(attach_own_cluster(options.cluster_name, settings, question=question))
-                nameservers, access = tuple(cluster.nameservers), cluster.access
+                nameservers, security = tuple(cluster.nameservers), cluster.security
             else:
                 _refuse_for_foreign_cluster(drivers, kill)
-                nameservers, access = tuple(split_addresses(settings.namesrv)), access_of(settings)
-            with ChannelPool(access=access) as pool:
+                nameservers, security = tuple(split_addresses(settings.namesrv)), access_of(settings)
+            with ChannelPool(security=security) as pool:
                 facts = inspect_cluster(pool, nameservers, topic=topic, plan=send)
             background_action = None
             if cluster is not None and kill is not None:
                 say(f"waiting until every follower has copied {topic}")
                 wait_topic_everywhere(cluster, topic, group=kill.group)
-                background_action = kill_leader_during(cluster, at_s=kill.at_s, broker_group=kill.group, on_step=say)
-            target = Target(nameservers=nameservers, cluster=cluster, access=access)
+                background_action = kill_leader_during(
+                    cluster, at_s=kill.at_s, broker_group=kill.group, on_progress=say
+                )
+            target = Target(nameservers=nameservers, cluster=cluster, security=security)
             # A missing client library is found here, before anything is sent.
             threads = max(send.threads if send is not None else 0, _MIN_CLIENT_THREADS)
             producers = {
@@ -297,7 +299,7 @@ def _run(
                 queues=sum(facts.queues.values()),
                 producers=producers,
                 cluster={**facts.as_dict(), **_describe_cluster(cluster)},
-                access=access,
+                security=security,
             )
             show_progress = stack.enter_context(_progress_display(sends=send is not None, receives=receive is not None))
             history = output.begin(stack)
@@ -333,7 +335,7 @@ def _refuse_for_foreign_cluster(drivers: Sequence[str], kill: PlannedKill | None
 def _collect_artifacts(stack: ExitStack, target: Target, collector: ArtifactCollector) -> None:
     """Collect the cluster's logs and status until the stack ends; only the status if rmqkit did not start it."""
     try:
-        cluster = target.cluster or stack.enter_context(Cluster.attach(target.nameservers, access=target.access))
+        cluster = target.cluster or stack.enter_context(Cluster.attach(target.nameservers, security=target.security))
     except RmqkitError as error:
         collector.problems.append(f"cannot attach to the cluster, so its status is not recorded: {error.what}")
     else:

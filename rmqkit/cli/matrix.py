@@ -288,14 +288,14 @@ class SharedCluster(Closing):
         self._cluster, self.used = None, False
         self._stack.close()
 
-    def start(self, cell: Cell, step: Step, options: MatrixOptions, *, on_step: Callable[[str], None]) -> Cluster:
+    def start(self, cell: Cell, step: Step, options: MatrixOptions, *, on_progress: Callable[[str], None]) -> Cluster:
         """Return the running cluster if it is the right one, or start another."""
         key = (cell.cluster, step.fault.spec_overrides)
         if self._cluster is None or key != self._key:
             self.close()
             starting = new_cluster(
                 options.settings(cell),
-                on_step,
+                on_progress,
                 spec_overrides=step.fault.spec_overrides,
                 config=broker_keys(cell.config),
             )
@@ -320,13 +320,13 @@ def _run(cell: Cell, number: int, options: MatrixOptions, *, directory: Path, sh
     if cell.backend == PROCESS and (reason := step.fault.unsupported_by_processes()):
         return replace(run, status=IMPOSSIBLE, why=reason)
     try:
-        with live(label) as on_step:
+        with live(label) as on_progress:
             try:
-                run = _run_on_cluster(run, step, options, shared=shared, folder=folder, on_step=on_step)
+                run = _run_on_cluster(run, step, options, shared=shared, folder=folder, on_progress=on_progress)
             finally:
                 shared.used = run.status in (PASSED, FAILED)
                 if not shared.used:
-                    on_step("taking the cluster down")
+                    on_progress("taking the cluster down")
                     shared.close()
     except RmqkitError as error:
         run = replace(run, exit_code=exit_code(error), why=error.what, error=str(error))
@@ -335,14 +335,20 @@ def _run(cell: Cell, number: int, options: MatrixOptions, *, directory: Path, sh
 
 
 def _run_on_cluster(
-    run: Run, step: Step, options: MatrixOptions, *, shared: SharedCluster, folder: Path, on_step: Callable[[str], None]
+    run: Run,
+    step: Step,
+    options: MatrixOptions,
+    *,
+    shared: SharedCluster,
+    folder: Path,
+    on_progress: Callable[[str], None],
 ) -> Run:
     cell, history = run.cell, History()
     recorded = {"version": cell.version, **options.as_dict(), "timeout_s": options.settings(cell).timeout_s}
     fault = cell.scenario.capitalize()
     report = RunRecorder(directory=folder, history=history, options=recorded, command="chaos", fault=fault, page=False)
     with report:
-        cluster = shared.start(cell, step, options, on_step=on_step)
+        cluster = shared.start(cell, step, options, on_progress=on_progress)
         group = cluster.members.groups[0]
         if info := cluster.build_info():
             run = replace(run, build=str(info), label=info.short)
@@ -351,9 +357,9 @@ def _run_on_cluster(
         if cluster.members.replication.no_election_reason:
             step = replace(step, allow_quorum_loss=True)  # the point is to measure this outage
         plan = RunPlan(rate=options.rate, threads=options.threads, max_outage_s=options.max_outage_s)
-        result = report.run(cluster, Schedule((step,)), group=group, plan=plan, on_step=on_step)
+        result = report.run(cluster, Schedule((step,)), group=group, plan=plan, on_progress=on_progress)
         if not shared.used:
-            on_step("measuring throughput")
+            on_progress("measuring throughput")
             # After the fault, because brokers are slower just after their start.
             with suppress(RmqkitError):
                 run = replace(run, sends_per_s=measure_throughput(cluster, broker_group=group, threads=SPEED_THREADS))

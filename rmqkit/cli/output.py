@@ -45,7 +45,7 @@ def say(text: str) -> None:
     print(printable(text), file=sys.stderr, flush=True)  # noqa: T201
 
 
-def step_printer() -> Callable[[str], None]:
+def progress_printer() -> Callable[[str], None]:
     """Return a function that prints each step with the seconds since this call."""
     started = time.monotonic()
     return lambda text: say(f"[{time.monotonic() - started:6.1f} s] {text}")

@@ -22,7 +22,7 @@ from rmqkit.cluster.cluster import Cluster
 from rmqkit.errors import RmqkitError, plural
 from rmqkit.faults import Schedule
 from rmqkit.history import History, export_jsonl
-from rmqkit.history.history import FAULT_UNDONE, RECOVERED
+from rmqkit.history.history import CAUGHT_UP, FAULT_UNDONE
 from rmqkit.report import prepare_report, render_report, write_artifacts
 from rmqkit.scenario import RunPlan, RunResult
 
@@ -57,7 +57,7 @@ def _row(timeline: Timeline) -> Sequence[str]:
     """
     first = {event.step: timeline.since_s(event) for event in reversed(timeline.events)}
     gaps = [event.took_ns / 1e9 for event in timeline.events if event.step == "first-ack"]
-    restored, healed = first.get(RECOVERED), first.get(FAULT_UNDONE)
+    restored, healed = first.get(CAUGHT_UP), first.get(FAULT_UNDONE)
     recovery = restored - (healed or 0.0) if restored is not None else None
     return [timeline.fault, timeline.target, *map(_seconds, (max(gaps, default=None), first.get("elected"), recovery))]
 
@@ -218,7 +218,7 @@ class RunRecorder:
         return self
 
     def run(
-        self, cluster: Cluster, schedule: Schedule, *, group: str, plan: RunPlan, on_step: Callable[[str], None]
+        self, cluster: Cluster, schedule: Schedule, *, group: str, plan: RunPlan, on_progress: Callable[[str], None]
     ) -> RunResult:
         """Inject the faults of ``schedule`` into a cluster under traffic, and judge the run."""
         info = cluster.build_info()
@@ -236,7 +236,7 @@ class RunRecorder:
         self._title = f"{self.fault} on {info.short}" if info else self.fault
         with self.watching(cluster, schedule=schedule):
             result = scenario.chaos(
-                cluster, schedule, broker_group=group, plan=plan, history=self.history, on_step=on_step
+                cluster, schedule, broker_group=group, plan=plan, history=self.history, on_progress=on_progress
             )
             self.ended(
                 result.verdict,

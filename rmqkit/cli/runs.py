@@ -34,7 +34,7 @@ from rmqkit.cli.options import (
     duration,
     read_settings,
 )
-from rmqkit.cli.output import say, show_json, show_text, step_printer
+from rmqkit.cli.output import progress_printer, say, show_json, show_text
 from rmqkit.cli.results import RunRecorder, detail_lines, export_history, result_lines
 from rmqkit.cluster.backends.backend import Feature
 from rmqkit.cluster.backends.choice import build_if_missing, connect_backend
@@ -53,7 +53,7 @@ from rmqkit.spec.rules import check_mode
 from rmqkit.spec.spec import ClusterSpec
 from rmqkit.spec.timing import FAST, STOCK, describe_timing
 
-OnStep = Callable[[str], None]
+OnProgress = Callable[[str], None]
 DEFAULT_DURATION_S: Final = 60.0
 DEFAULT_FAULTS: Final = "kill,stop,restart,pause"
 
@@ -133,7 +133,7 @@ def _run(
             f"{settings.timeout_s:g} s",
             hint="send faster, or allow more time with --timeout",
         )
-    step = step_printer()
+    progress = progress_printer()
 
     def repeat() -> str:
         """Return the command that repeats the run. It changes when unsupported faults are left out."""
@@ -142,18 +142,18 @@ def _run(
 
     with _record_run(options, settings, command=command, source=source, acked=acked) as report, ExitStack() as stack:
         if command == "chaos":
-            step(f"to repeat this run: {repeat()}")
+            progress(f"to repeat this run: {repeat()}")
             # Errors show this command, too.
             stack.push(lambda _, error, __: error.add_note(f"To repeat this run: {repeat()}") if error else None)
         cluster, group = stack.enter_context(
-            _open_cluster(options, settings, step, spec=spec, spec_overrides=source.spec_overrides())
+            _open_cluster(options, settings, progress, spec=spec, spec_overrides=source.spec_overrides())
         )
-        schedule = source.schedule or _draw_schedule(source, cluster, group, rate=options.rate, step=step)
+        schedule = source.schedule or _draw_schedule(source, cluster, group, rate=options.rate, progress=progress)
         if command == "chaos":
             for line in schedule.lines():
                 say(f"  {line}")
-        result = report.run(cluster, schedule, group=group, plan=_plan(options, acked), on_step=step)
-        _print_result(options, cluster, result, step)
+        result = report.run(cluster, schedule, group=group, plan=_plan(options, acked), on_progress=progress)
+        _print_result(options, cluster, result, progress)
         if command == "chaos":
             say(f"to repeat this run: {repeat()}")
     return result.verdict.exit_code
@@ -194,7 +194,9 @@ def _read_schedule(path: Path) -> Schedule:
     return Schedule.parse(text, where=str(path))
 
 
-def _draw_schedule(source: _FaultSource, cluster: Cluster, group: str, *, rate: float, step: OnStep) -> Schedule:
+def _draw_schedule(
+    source: _FaultSource, cluster: Cluster, group: str, *, rate: float, progress: OnProgress
+) -> Schedule:
     """Return a random schedule of the faults that this cluster supports, or the leader kill of a drill.
 
     Raises FaultError if it supports none of the faults.
@@ -223,7 +225,7 @@ def _draw_schedule(source: _FaultSource, cluster: Cluster, group: str, *, rate: 
                 supported.remove(kind)
                 left_out.append(f"{kind.kind} is left out: {reason}")
     for line in left_out:
-        step(line)
+        progress(line)
     if not supported:
         raise FaultError(
             "this cluster supports none of the chosen faults",
@@ -305,7 +307,7 @@ class ReplayPlan:
     spec: ClusterSpec
     schedule: Schedule
 
-    def repeat(self, schedule: Schedule, *, on_step: OnStep) -> tuple[Verdict, Path | None]:
+    def repeat(self, schedule: Schedule, *, on_progress: OnProgress) -> tuple[Verdict, Path | None]:
         """Run it again with the faults of ``schedule``. Returns the verdict, and the folder of a run that did not pass.
 
         Prints no result.
@@ -314,9 +316,11 @@ class ReplayPlan:
         with (
             _record_run(self.options, settings, command=self.command, source=source, acked=self.acked) as report,
             on_free_ports(self.spec) as spec,
-            _open_cluster(self.options, settings, on_step, spec=spec) as (cluster, group),
+            _open_cluster(self.options, settings, on_progress, spec=spec) as (cluster, group),
         ):
-            result = report.run(cluster, schedule, group=group, plan=_plan(self.options, self.acked), on_step=on_step)
+            result = report.run(
+                cluster, schedule, group=group, plan=_plan(self.options, self.acked), on_progress=on_progress
+            )
         return result.verdict, report.folder
 
 
@@ -433,7 +437,7 @@ def _record_run(
 def _open_cluster(
     options: RunOptions,
     settings: Settings,
-    step: OnStep,
+    progress: OnProgress,
     *,
     spec: ClusterSpec | None = None,
     spec_overrides: Mapping[str, Any] = MappingProxyType({}),
@@ -443,18 +447,18 @@ def _open_cluster(
         opening = attach_own_cluster(options.cluster, settings)
     else:
         opening = new_cluster(
-            settings, step, spec=spec, spec_overrides=spec_overrides, config=broker_keys(options.config)
+            settings, progress, spec=spec, spec_overrides=spec_overrides, config=broker_keys(options.config)
         )
     with opening as cluster:
         group = cluster.members.of(options.group)[0].group
-        step(f"{cluster.status().group(group).summary} ({cluster.build_info()})")
+        progress(f"{cluster.status().group(group).summary} ({cluster.build_info()})")
         yield cluster, group
 
 
 @contextmanager
 def new_cluster(
     settings: Settings,
-    step: OnStep,
+    progress: OnProgress,
     *,
     spec: ClusterSpec | None = None,
     spec_overrides: Mapping[str, Any] = MappingProxyType({}),
@@ -470,7 +474,7 @@ def new_cluster(
     with connect_backend(settings, settings.version) as backend:
         if spec is None:  # a specification may name an image of its own
             build_if_missing(settings, backend=backend, say=say)
-        step(f"starting a cluster of {backend.describe(settings.version)}")
+        progress(f"starting a cluster of {backend.describe(settings.version)}")
         # Plain processes have no clocks of their own, and disks only as root. Faults that need these report it later.
         needs = {"store": Feature.DISKS}
         supported = {
@@ -487,11 +491,11 @@ def new_cluster(
         )
         with starting as cluster:
             if note := backend.exposure_warning(cluster.name):
-                step(note)
+                progress(note)
             yield cluster
 
 
-def _print_result(options: RunOptions, cluster: Cluster, result: RunResult, step: OnStep) -> None:
+def _print_result(options: RunOptions, cluster: Cluster, result: RunResult, progress: OnProgress) -> None:
     """Print the result, before the cluster is taken down."""
     timing, mode = cluster.timing, cluster.members.replication.name
     if options.as_json:
@@ -504,4 +508,4 @@ def _print_result(options: RunOptions, cluster: Cluster, result: RunResult, step
                 result.verdict, result.timelines, result.outages, locations=result.locations, unread=result.unread
             )
         show_text(lines)
-    step("taking the cluster down" if options.cluster is None else "done; the cluster is still running")
+    progress("taking the cluster down" if options.cluster is None else "done; the cluster is still running")

@@ -13,7 +13,7 @@ import typer
 
 from rmqkit.checks import Finding
 from rmqkit.cli.options import AsJson, BackendName, duration
-from rmqkit.cli.output import EXIT_INCONCLUSIVE, EXIT_OK, live, show_json, show_text, step_printer
+from rmqkit.cli.output import EXIT_INCONCLUSIVE, EXIT_OK, live, progress_printer, show_json, show_text
 from rmqkit.cli.runs import read_replay_plan
 from rmqkit.errors import MachineError, RmqkitError, UsageError, plural
 from rmqkit.faults import Schedule, Step
@@ -48,7 +48,7 @@ def shrink(
     recorded = read_replay_plan(directory, backend=backend)
     all_steps = recorded.schedule.steps
     folders = {all_steps: directory}
-    step, deadline = step_printer(), time.monotonic() + max_time
+    progress, deadline = progress_printer(), time.monotonic() + max_time
 
     def fails(candidate: Steps, *, again: bool = False) -> bool:
         number = shrinker.runs.total() + 1
@@ -56,33 +56,33 @@ def shrink(
             raise LimitReachedError
         name = f"run {number}, {_count(candidate, all_steps)}"
         try:
-            with live(name) as on_step:
-                verdict, folder = recorded.repeat(Schedule(candidate), on_step=on_step)
+            with live(name) as on_progress:
+                verdict, folder = recorded.repeat(Schedule(candidate), on_progress=on_progress)
         except MachineError as error:
             if again:
                 raise  # the next run would end in the same way
-            step(f"{name}: {error.what}; trying it once more")
+            progress(f"{name}: {error.what}; trying it once more")
             return fails(candidate, again=True)
         except RmqkitError as error:
-            step(f"{name}: no verdict: {error.what}")
+            progress(f"{name}: no verdict: {error.what}")
             return False
         findings = [*verdict.violations, *verdict.doubts]
         if all(finding.kind != failure.kind for finding in findings):
             outcome = f"another result, {verdict.status}: {findings[0].text}" if findings else verdict.status
-            step(f"{name}: {outcome}")
+            progress(f"{name}: {outcome}")
             return False
-        step(f"{name}: {failure.kind} again")
+        progress(f"{name}: {failure.kind} again")
         if folder is not None:
             folders[candidate] = folder
         return True
 
     shrinker, finished = Shrinker(all_steps, fails, repeat=repeat), False
-    step(f"looking for the faults that cause this: {failure.text}")
+    progress(f"looking for the faults that cause this: {failure.text}")
     try:
         shrinker.shrink()
         finished = True
     except LimitReachedError:
-        step("the limit of --max-runs or --max-time is reached")
+        progress("the limit of --max-runs or --max-time is reached")
     finally:
         # Print the result even after Ctrl-C, because the runs took a long time.
         folder = folders.get(shrinker.smallest)

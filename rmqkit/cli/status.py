@@ -26,7 +26,7 @@ from rmqkit.cluster.backends.docker_command import LOCAL
 from rmqkit.cluster.build import BUILD_INFO_PATH, BuildInfo
 from rmqkit.cluster.ownership import started_from
 from rmqkit.cluster.peers import discover, from_spec
-from rmqkit.cluster.security import access_for
+from rmqkit.cluster.security import security_for
 from rmqkit.cluster.status import ClusterStatus, LagTracker, PeerStatus, fetch_and_compare, fetch_status, refill_hint
 from rmqkit.errors import EngineError, NotFoundError, StoppedError, UsageError, printable
 from rmqkit.settings import Settings
@@ -81,16 +81,18 @@ def status(
 
 def _cluster_status(options: ClusterOptions, *, watch: bool, wide: bool, as_json: bool) -> int:
     settings = options.settings()
-    access, grpc_endpoint = access_of(settings), ""
+    security, grpc_endpoint = access_of(settings), ""
     with ExitStack() as stack:
         if settings.namesrv is not None:
             running, nameservers = None, split_addresses(settings.namesrv)
-            pool = stack.enter_context(ChannelPool(access=access))
+            pool = stack.enter_context(ChannelPool(security=security))
             members = discover(pool, nameservers)
         else:
             running = choose_cluster(options.cluster_name)
             spec = ClusterSpec.from_json(running.spec_json)
-            pool = stack.enter_context(ChannelPool(access=access_for(spec) if access == NO_SECURITY else access))
+            pool = stack.enter_context(
+                ChannelPool(security=security_for(spec) if security == NO_SECURITY else security)
+            )
             members, grpc_endpoint = from_spec(spec), spec.grpc_endpoint
             nameservers = [nameserver.address for nameserver in spec.nameservers]
         if watch:
@@ -124,7 +126,7 @@ def _deployment_status(
     from rmqkit.ops import deployment, site  # noqa: PLC0415 - other clusters need none of it
 
     plan = deployment.read_deployment(spec)
-    with site.open_site(plan, engines=engines, access=access_of(options.settings())) as hosts:
+    with site.open_site(plan, engines=engines, security=access_of(options.settings())) as hosts:
         overview = site.overview(hosts)
     if as_json:
         show_json(overview.as_dict())

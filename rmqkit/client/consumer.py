@@ -276,7 +276,7 @@ class GroupConsumer:
         timeout_s: float = 3.0,
         join_timeout_s: float = 15.0,
         give_up_s: float = 30.0,
-        access: ClientSecurity = NO_SECURITY,
+        security: ClientSecurity = NO_SECURITY,
     ) -> None:
         check_group(group)
         subscriptions = (*parse_subscriptions(topics), Subscription(retry_topic(group)))
@@ -300,7 +300,7 @@ class GroupConsumer:
         self._join_timeout_s = join_timeout_s
         self._give_up_s = give_up_s
         self._pool = ChannelPool(
-            connect_timeout_s=min(timeout_s, 2.0), on_request=self._on_broker_request, access=access
+            connect_timeout_s=min(timeout_s, 2.0), on_request=self._on_broker_request, security=security
         )
         self._routes = Routes(self._pool, nameservers, timeout_s=timeout_s)
 

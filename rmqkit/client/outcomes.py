@@ -40,7 +40,7 @@ class Attempt:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Receipt:
+class Acknowledged:
     """Stored on a majority of the group. Only a message with a receipt can be lost."""
 
     message_id: str
@@ -83,7 +83,7 @@ class OutcomeUnknown(_NotAcknowledged):
     __slots__ = ()
 
 
-SendOutcome: TypeAlias = Receipt | Refused | OutcomeUnknown
+SendOutcome: TypeAlias = Acknowledged | Refused | OutcomeUnknown
 
 
 def combine_failures(message_id: str, attempts: Sequence[Attempt], *, latency_ms: float) -> Refused | OutcomeUnknown:

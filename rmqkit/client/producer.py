@@ -17,9 +17,9 @@ from rmqkit.client.message import COMPRESS_OVER_BYTES, RETRY_PREFIX, OutgoingMes
 from rmqkit.client.nameserver import Routes
 from rmqkit.client.outcomes import (
     NOT_IN_SYNC,
+    Acknowledged,
     Attempt,
     OutcomeUnknown,
-    Receipt,
     Refused,
     RequestKind,
     SendOutcome,
@@ -175,7 +175,7 @@ def classify_outcomes(
             ids = answer.ext["msgId"].split(",")
             queue_id, first = int(answer.ext["queueId"]), int(answer.ext["queueOffset"])
             return [
-                Receipt(
+                Acknowledged(
                     message_id=message_id,
                     address=target.address,
                     latency_ms=latency_ms,
@@ -369,7 +369,7 @@ class QueueSelector:
         Returns the outcome. If a broker without DLedger has too few replicas in sync, it changes from unknown to
         refused.
         """
-        if isinstance(outcome, Receipt):
+        if isinstance(outcome, Acknowledged):
             self._failed_at.pop(outcome.message_id, None)
             return outcome
         if len(self._failed_at) >= _MAX_REMEMBERED_FAILURES:
@@ -483,7 +483,7 @@ class Producer:
         started = time.perf_counter()
         rounds = [attempt()]
         for _ in range(retries):
-            if all(isinstance(outcome, Receipt) for outcome in rounds[-1]):
+            if all(isinstance(outcome, Acknowledged) for outcome in rounds[-1]):
                 break
             try:
                 rounds.append(attempt())
@@ -525,7 +525,7 @@ class Producer:
 def merge_outcomes(outcomes: Sequence[SendOutcome], *, latency_ms: float) -> SendOutcome:
     """Combine the outcomes of several attempts into one that lists all attempts."""
     attempts = tuple(attempt for outcome in outcomes for attempt in outcome.attempts)
-    decisive = next((outcome for outcome in outcomes if isinstance(outcome, Receipt)), None) or next(
+    decisive = next((outcome for outcome in outcomes if isinstance(outcome, Acknowledged)), None) or next(
         (outcome for outcome in reversed(outcomes) if isinstance(outcome, OutcomeUnknown)), outcomes[-1]
     )
     return replace(decisive, attempts=attempts, latency_ms=latency_ms)

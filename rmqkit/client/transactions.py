@@ -21,7 +21,7 @@ from typing import Self
 
 from rmqkit.client.group import HEARTBEAT_EVERY_S, heartbeat_command, new_client_id, unregister_command
 from rmqkit.client.message import PRODUCER_GROUP, TRANSACTION_PREPARED, OutgoingMessage
-from rmqkit.client.outcomes import Attempt, OutcomeUnknown, Receipt, Refused, RequestKind, SendOutcome
+from rmqkit.client.outcomes import Acknowledged, Attempt, OutcomeUnknown, Refused, RequestKind, SendOutcome
 from rmqkit.client.producer import QueueSelector, QueueTarget, classify_attempt, exchange, send_to
 from rmqkit.client.request import header_int
 from rmqkit.errors import RmqkitError, TransportError, UsageError, WireError
@@ -90,16 +90,16 @@ class TransactionProducer:
         check: Callable[[StoredMessage], Decision],
         topics: Sequence[str] = (),
         timeout_s: float = 3.0,
-        access: ClientSecurity = NO_SECURITY,
+        security: ClientSecurity = NO_SECURITY,
     ) -> None:
         self.group = group
         self.client_id = new_client_id()
         self._check = check
         self._timeout_s = timeout_s
-        self._pool = ChannelPool(access=access)
+        self._pool = ChannelPool(security=security)
         # Only for heartbeats and the checks that brokers send over the same connection, so that a send does not wake
         # the thread that waits for them.
-        self._heartbeat_pool = ChannelPool(on_request=self._on_request, access=access)
+        self._heartbeat_pool = ChannelPool(on_request=self._on_request, security=security)
         self._selector = QueueSelector(self._pool, nameservers, group=group, timeout_s=timeout_s)
         self._topics = dict.fromkeys(topics)
         self._requests: deque[tuple[str, Command]] = deque()
@@ -168,14 +168,14 @@ class TransactionProducer:
             extra_properties=encode_properties({TRANSACTION_PREPARED: "true", PRODUCER_GROUP: self.group}),
             flags=_PREPARED,
         )
-        if not isinstance(half, Receipt):
+        if not isinstance(half, Acknowledged):
             self._selector.record_outcome(message.topic, half)
             return TransactionOutcome(half=half, decision=None, outcome=half)
         decision = _check_decision(local(message), f"the local transaction of message {message.message_id}")
         outcome = self._end(message.topic, target, half, decision)
         return TransactionOutcome(half=half, decision=decision, outcome=outcome)
 
-    def _end(self, topic: str, target: QueueTarget, half: Receipt, decision: Decision) -> SendOutcome:
+    def _end(self, topic: str, target: QueueTarget, half: Acknowledged, decision: Decision) -> SendOutcome:
         """Send the decision, and return the outcome of the message."""
         unknown = partial(OutcomeUnknown, message_id=half.message_id, address=half.address)
         if decision is Decision.UNKNOWN:

@@ -21,7 +21,7 @@ from rmqkit.cluster.build import BuildInfo, image_name
 from rmqkit.cluster.ownership import reserve_block, signals_deferred, sigterm_as_exception
 from rmqkit.cluster.peers import Members, Peer, Project, discover, find_project, from_spec
 from rmqkit.cluster.readiness import wait_caught_up, wait_ready
-from rmqkit.cluster.security import access_for, redact, secret_keys
+from rmqkit.cluster.security import redact, secret_keys, security_for
 from rmqkit.cluster.status import ClusterStatus, GroupStatus, fetch_status
 from rmqkit.errors import (
     BrokerExitedError,
@@ -90,7 +90,7 @@ class Cluster:
         self._containers = dict(containers or {})
         self.start_times: StartTimes | None = None
         self.excluded_by_faults: list[Sequence[Sequence[Peer]]] = []
-        """Per active fault, the peer sets that may be out of service. One set is, although its peers still run."""
+        """Per active fault, sets of peers. One set at a time is out of service, although its processes still run."""
         self.expected_down: set[str] = set()
         self._on_exit: Callable[[str, str], None] | None = None
         self._recovering: set[str] = set()
@@ -109,7 +109,7 @@ class Cluster:
         backend: Backend | None = None,
         timeout_s: float = 90.0,
         keep: bool = False,
-        access: ClientSecurity | None = None,
+        security: ClientSecurity | None = None,
         spec_overrides: Mapping[str, Any] = MappingProxyType({}),
     ) -> Iterator[Cluster]:
         """Start a cluster, wait until it is ready, and remove it at the end of the block.
@@ -117,8 +117,8 @@ class Cluster:
         Without a ``spec``, the cluster has one NameServer and the group RaftNode00 with the peers n0, n1 and n2, of
         ``version``, on free ports of the engine's machine. ``spec_overrides`` has further arguments for
         ``ClusterSpec.local``. The Compose project always gets a unique name, not ``spec.name``. ``timeout_s`` limits
-        each wait. ``backend`` runs the cluster; the default is Docker. ``access`` has the credentials and TLS settings;
-        the default is to derive them from ``spec`` (acl, tls). With ``keep`` the cluster keeps running if the block
+        each wait. ``backend`` runs the cluster; the default is Docker. ``security`` has the credentials and TLS
+        settings, by default from ``spec`` (acl, tls). With ``keep`` the cluster keeps running if the block
         ends without an error.
 
         Raises ImageError or DistributionError (not built), SpecError (a file of acl or tls), PortInUseError,
@@ -136,11 +136,11 @@ class Cluster:
                 spec = ClusterSpec.local(**{**defaults, **spec_overrides})
             # Two clusters in one Compose project would take over each other's containers.
             spec = backend.place(spec.replace(name=name))
-            access = access_for(spec) if access is None else access
+            security = security_for(spec) if security is None else security
             started_at = time.monotonic()
             containers = stack.enter_context(backend.running(spec, cluster_name=name, keep=keep))
             up_s = time.monotonic() - started_at
-            pool = stack.enter_context(ChannelPool(access=access))
+            pool = stack.enter_context(ChannelPool(security=security))
             cluster = cls._from_spec(spec, pool, backend=backend, name=name, containers=containers, timeout_s=timeout_s)
             written: list[float] = []
             cluster.expected_down.add(PROXY_SERVICE)  # the proxy needs a registered master, so it starts last
@@ -160,7 +160,7 @@ class Cluster:
         backend: Backend | None = None,
         project: str = "",
         timeout_s: float = 90.0,
-        access: ClientSecurity = NO_SECURITY,
+        security: ClientSecurity = NO_SECURITY,
         read_only_reason: str = "",
     ) -> Iterator[Cluster]:
         """Attach to a running cluster by the addresses of its NameServers (``host:port;host:port``).
@@ -168,7 +168,7 @@ class Cluster:
         The cluster is read-only: nothing is written to it, and acting on its processes raises ReadOnlyClusterError.
         With ``backend`` and ``project``, a Compose project such as ``rocketmq-dledger``, the processes of that project
         can be killed, stopped, frozen and started. A fault that measures the failover then writes its probe messages to
-        the cluster. ``access`` has the credentials and TLS settings, if the brokers need them. ``read_only_reason``
+        the cluster. ``security`` has the credentials and TLS settings, if the brokers need them. ``read_only_reason``
         replaces the standard text that explains why a process cannot be acted on.
 
         Raises ClusterError if no server answers, and NotFoundError if the project has none of the brokers.
@@ -179,7 +179,7 @@ class Cluster:
                 hint='Cluster.attach(namesrv, backend=DockerBackend.connect(), project="rocketmq-dledger")',
             )
         nameservers = split_addresses(namesrv if isinstance(namesrv, str) else ";".join(namesrv))
-        with ChannelPool(access=access) as pool:
+        with ChannelPool(security=security) as pool:
             layout = Project(discover(pool, nameservers), {}, ())
             if backend is not None:
                 layout = find_project(backend.project_containers(project), project, layout.members, nameservers)
@@ -197,14 +197,14 @@ class Cluster:
     @classmethod
     @contextmanager
     def attach_by_name(
-        cls, name: str, *, backend: Backend, timeout_s: float = 90.0, access: ClientSecurity | None = None
+        cls, name: str, *, backend: Backend, timeout_s: float = 90.0, security: ClientSecurity | None = None
     ) -> Iterator[Cluster]:
         """Attach to a running cluster of rmqkit (``rmqkit up``, ``--rmq-keep``), with access to its processes.
 
-        Without ``access``, credentials and TLS settings come from the specification and the files that it names.
+        Without ``security``, credentials and TLS settings come from the specification and the files that it names.
         """
         spec, containers = backend.find(name)
-        with ChannelPool(access=access_for(spec) if access is None else access) as pool:
+        with ChannelPool(security=security_for(spec) if security is None else security) as pool:
             yield cls._from_spec(spec, pool, backend=backend, name=name, containers=containers, timeout_s=timeout_s)
 
     @classmethod
@@ -336,9 +336,9 @@ class Cluster:
         return self.spec.grpc_endpoint
 
     @property
-    def access(self) -> ClientSecurity:
+    def security(self) -> ClientSecurity:
         """The credentials and TLS settings of the cluster's connections."""
-        return self.pool.access
+        return self.pool.security
 
     @property
     def peers(self) -> tuple[Peer, ...]:
@@ -492,7 +492,7 @@ class Cluster:
                 self.wait_caught_up(name)
 
     @contextmanager
-    def restart_exited(self, on_exit: Callable[[str, str], None]) -> Iterator[None]:
+    def auto_restart(self, on_exit: Callable[[str, str], None]) -> Iterator[None]:
         """During the block, restart a process that exits unexpectedly, instead of raising BrokerExitedError.
 
         Each process is restarted once. If it exits again, it stays down. ``on_exit`` is called with the name of the

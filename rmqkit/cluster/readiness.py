@@ -11,7 +11,7 @@ from collections.abc import Callable, Sequence
 
 from rmqkit.client.broker import BrokerClient
 from rmqkit.client.message import OutgoingMessage
-from rmqkit.client.outcomes import Receipt
+from rmqkit.client.outcomes import Acknowledged
 from rmqkit.client.producer import send_once
 from rmqkit.cluster.peers import Members, Peer
 from rmqkit.cluster.status import ClusterStatus, GroupStatus, LagTracker, describe_behind, fetch_status, refill_hint
@@ -36,12 +36,12 @@ METRICS_TIMEOUT_S = 10.0
 wheel (TimerWheel.getAllNum), which takes 75 ms of processor time. On a busy machine it takes seconds."""
 
 
-def probe_write(pool: ChannelPool, leader: Peer, *, timeout_s: float = 3.0) -> Receipt | Pending:
+def probe_write(pool: ChannelPool, leader: Peer, *, timeout_s: float = 3.0) -> Acknowledged | Pending:
     """Write one message to the group's leader; return its receipt, or the reason why it was not acknowledged."""
     assert leader.address is not None
     message = OutgoingMessage(PROBE_TOPIC, b"probe")
     outcome = send_once(pool, leader.address, message, queue_id=0, timeout_s=timeout_s)
-    if isinstance(outcome, Receipt):
+    if isinstance(outcome, Acknowledged):
         return outcome
     if outcome.code in (1, 17) and "not exist" in outcome.remark:
         # The user's configuration may disable the automatic creation of topics.

@@ -47,7 +47,7 @@ def secret_files(spec: ClusterSpec) -> tuple[SecretFile, ...]:
     return tuple(files)
 
 
-def access_for(spec: ClusterSpec) -> ClientSecurity:
+def security_for(spec: ClusterSpec) -> ClientSecurity:
     """Return the credentials and TLS settings for ``spec``. Raises :class:`SpecError` if a file cannot be used."""
     return ClientSecurity(
         credentials=_credentials(spec.acl) if spec.acl else None, tls=_tls(spec.tls) if spec.tls else None

@@ -63,12 +63,12 @@ class Target:
     """The cluster that a driver talks to.
 
     ``cluster`` is for drivers that run inside it (java); it is None if only the NameServers' addresses are known.
-    ``access`` holds credentials and TLS settings; the default is that of ``cluster``.
+    ``security`` holds credentials and TLS settings; the default is that of ``cluster``.
     """
 
     nameservers: tuple[str, ...]
     cluster: Cluster | None = None
-    access: ClientSecurity = NO_SECURITY
+    security: ClientSecurity = NO_SECURITY
 
     def __post_init__(self) -> None:
         if isinstance(self.nameservers, str) or not self.nameservers:
@@ -76,8 +76,8 @@ class Target:
                 f"nameservers is {self.nameservers!r}", hint='give a sequence of addresses: ["127.0.0.1:9876"]'
             )
         object.__setattr__(self, "nameservers", tuple(self.nameservers))
-        if self.cluster is not None and self.access == NO_SECURITY:
-            object.__setattr__(self, "access", self.cluster.access)
+        if self.cluster is not None and self.security == NO_SECURITY:
+            object.__setattr__(self, "security", self.cluster.security)
 
     @classmethod
     def of(cls, cluster: Cluster) -> Target:
@@ -166,8 +166,8 @@ class DriverProducer(DriverClient, Protocol):
     def send(self, message: OutgoingMessage, *, timeout_s: float | None = None) -> SendOutcome:
         """Send one message, including the client's own retries.
 
-        The call ends within ``timeout_s`` (None: the client's default) plus a few seconds. The Receipt has queue_id and
-        queue_offset -1 if the client does not report them.
+        The call ends within ``timeout_s`` (None: the client's default) plus a few seconds. ``queue_id`` and
+        ``queue_offset`` are -1 if the client does not report them.
         """
 
     def send_oneway(self, message: OutgoingMessage, *, timeout_s: float | None = None) -> SendOutcome:
@@ -204,7 +204,7 @@ def check_group_subscription(target: Target, *, topic: str, group: str, expressi
     """
     with (
         suppress(TransportError, RemoteError, WireError, ClusterError, NotFoundError),
-        ChannelPool(connect_timeout_s=_ANSWER_S, access=target.access) as pool,
+        ChannelPool(connect_timeout_s=_ANSWER_S, security=target.security) as pool,
     ):
         route = Routes(pool, target.nameservers, timeout_s=_ANSWER_S).get(topic)
         masters = [BrokerClient(pool, broker.master, timeout_s=_ANSWER_S) for broker in route.brokers if broker.master]

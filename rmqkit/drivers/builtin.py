@@ -26,7 +26,7 @@ class BuiltInProducer(Closing):
     hidden_retries = False
 
     def __init__(self, target: Target, *, group: str) -> None:
-        self._pool = ChannelPool(access=target.access)
+        self._pool = ChannelPool(security=target.security)
         self._producer = Producer(self._pool, target.nameservers, group=group)
 
     def close(self) -> None:
@@ -47,7 +47,7 @@ class BuiltInConsumer(Closing):
 
     def __init__(self, target: Target, *, topic: str, group: str, expression: str = "*") -> None:
         consumer = GroupConsumer(
-            target.nameservers, group=group, topics={topic: expression}, auto_commit=False, access=target.access
+            target.nameservers, group=group, topics={topic: expression}, auto_commit=False, security=target.security
         )
         self._consumer = consumer.__enter__()  # joins the group; close() leaves it
         self._unacknowledged: dict[str, StoredMessage] = {}

@@ -21,9 +21,9 @@ from rmqkit.client.message import OutgoingMessage
 from rmqkit.client.outcomes import (
     REFUSED,
     UNKNOWN,
+    Acknowledged,
     Attempt,
     OutcomeUnknown,
-    Receipt,
     Refused,
     RequestKind,
     ResponseRule,
@@ -138,7 +138,7 @@ def classify_outcomes(
         ids = str(answer.get("offsetMsgId") or answer["attempts"][-1].get("offsetMsgId") or "").split(",")
         if all(ids) and len(ids) == len(message_ids) and "queueOffset" in answer:
             return tuple(
-                Receipt(
+                Acknowledged(
                     message_id=message_id,
                     address=attempts[-1].address if attempts else "",
                     latency_ms=latency_ms,

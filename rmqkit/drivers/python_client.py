@@ -28,8 +28,8 @@ from rmqkit.client.outcomes import (
     ACKNOWLEDGED,
     REFUSED,
     UNKNOWN,
+    Acknowledged,
     OutcomeUnknown,
-    Receipt,
     Refused,
     ResponseRule,
     SendOutcome,
@@ -270,7 +270,7 @@ class PythonProducer(_Client):
         # The outcome lists no attempts, because the client does not report them.
         latency_ms = (time.perf_counter() - started) * 1000
         if outcome is ACKNOWLEDGED:
-            return Receipt(
+            return Acknowledged(
                 message_id=message.message_id,
                 address="",
                 latency_ms=latency_ms,
@@ -463,7 +463,7 @@ NATIVE_ATTEMPTS = 5
 def _native_nameservers(target: Target) -> str:
     """Return the NameServers' addresses. Raises UsageError for TLS and accounts: this client supports neither."""
     check_plain_text(target, driver=NATIVE)
-    if target.access.credentials is not None:
+    if target.security.credentials is not None:
         raise UsageError(
             "the native driver does not sign requests, and this cluster requires accounts (aclEnable)",
             hint="use the built-in driver",

@@ -138,6 +138,8 @@ class PeerFault(Fault):
     """The targets that :meth:`random` chooses from; if there are none, it takes the default."""
     random_values: ClassVar[Mapping[str, Sequence[Any]]] = {}
     """The values that :meth:`random` chooses from, for other fields."""
+    verb: ClassVar[str] = ""
+    """The first words of its description, if ``kind`` is not a verb."""
     target: str = "leader"
     group: str | None = field(default=None, kw_only=True)
     seed: int = field(default=0, kw_only=True)
@@ -150,7 +152,7 @@ class PeerFault(Fault):
 
     def describe(self) -> str:
         suffix = f" of {self.group}" if self.group else ""
-        return f"{self.kind} {ROLE_TEXT.get(self.target, self.target)}{suffix}"
+        return f"{self.verb or self.kind} {ROLE_TEXT.get(self.target, self.target)}{suffix}"
 
     @classmethod
     def random(cls, rng: Random) -> Self:

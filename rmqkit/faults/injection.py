@@ -14,7 +14,7 @@ from typing import Any, Final, Self
 
 from rmqkit.client.broker import BrokerClient
 from rmqkit.client.nameserver import NameServerClient
-from rmqkit.client.outcomes import Receipt
+from rmqkit.client.outcomes import Acknowledged
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.ownership import signals_deferred
 from rmqkit.cluster.peers import Members, Peer
@@ -24,7 +24,7 @@ from rmqkit.errors import FaultError, NoLeaderError, RmqkitError, UsageError, Wa
 from rmqkit.faults.fault import Fault, Revert, ensure_reverted
 from rmqkit.faults.process import Kill, Stop
 from rmqkit.history import Event, History
-from rmqkit.history.history import FAULT_UNDONE, LEADER_LOST, NO_EFFECT, PROBE_ACKED, RECOVERED, SERVING
+from rmqkit.history.history import CAUGHT_UP, FAULT_UNDONE, LEADER_LOST, NO_EFFECT, PROBE_ACKED, SERVING
 from rmqkit.transport.pool import ChannelPool
 from rmqkit.waiting import Pending, throttled, wait_until
 
@@ -64,7 +64,7 @@ class ElectionWatcher:
         self._masters: dict[str, bool] = {}
         self._routes: dict[str, str | None] = {}
         self._on_event = on_event
-        self._pool = ChannelPool(access=cluster.access)
+        self._pool = ChannelPool(security=cluster.security)
         self._stopping = threading.Event()
         self._lock = threading.Lock()
         self._threads: list[threading.Thread] = []
@@ -217,8 +217,8 @@ class Injection:
         return (event.at_ns + event.took_ns - self.started_ns) / 1e9
 
     def record(self, step: str, target: str = "", **details: Any) -> None:
-        """Add an event to the history. ``details`` are further parameters of :meth:`History.add_fault`."""
-        self.events.append(self.history.add_fault(self.fault.kind, step, target or self.target, **details))
+        """Add an event to the history. ``details`` are further parameters of :meth:`History.add_fault_event`."""
+        self.events.append(self.history.add_fault_event(self.fault.kind, step, target or self.target, **details))
 
     def apply(self, cluster: Cluster) -> None:
         """Apply the fault. Called by :func:`inject`."""
@@ -301,7 +301,7 @@ def inject(
         for group in groups if wait else []:
             cluster.wait_caught_up(group, timeout_s=timeout_s)
     if wait:
-        injection.record(RECOVERED)
+        injection.record(CAUGHT_UP)
 
 
 def _check_injectable(
@@ -403,7 +403,7 @@ def _wait_failover(
             return Pending(f"{successor} is elected; waiting for step {missing[0]} ({views})")
         began_ns = time.monotonic_ns()
         answer = probe_write(cluster.pool, successor, timeout_s=3.0)
-        if not isinstance(answer, Receipt):
+        if not isinstance(answer, Acknowledged):
             return answer
         if injection.successor != successor:
             return Pending(f"{injection.successor} was elected after {successor}")

@@ -447,7 +447,8 @@ class Isolate(GroupLinksFault):
 class MinorityPartition(Isolate):
     """Split a group into a minority and a majority that cannot reach one another. ``seed`` determines the split."""
 
-    kind: ClassVar[str] = "halves"
+    kind: ClassVar[str] = "minority-partition"
+    verb: ClassVar[str] = "separate"
     random_targets: ClassVar[tuple[str, ...]] = ()
     target: str = "minority"
 
@@ -583,7 +584,8 @@ class PacketLoss(GroupLinksFault):
     TCP retransmits lost packets, so requests take longer. Above about 0.5, heartbeats are late and leaders change.
     """
 
-    kind: ClassVar[str] = "loss"
+    kind: ClassVar[str] = "packet-loss"
+    verb: ClassVar[str] = "drop packets of"
     random_values: ClassVar[Mapping[str, Sequence[Any]]] = {"probability": (0.1, 0.2, 0.3)}
     probability: float = 0.1
 
@@ -603,7 +605,7 @@ class PacketLoss(GroupLinksFault):
         return replace(NetworkFault.rules(self, cluster, targets), probability=self.probability)
 
     def describe(self) -> str:
-        return f"{PeerFault.describe(self)}: {self.probability:.0%} of packets ({format_traffic(self.traffic)})"
+        return f"{PeerFault.describe(self)}: {self.probability:.0%} ({format_traffic(self.traffic)})"
 
 
 _TRIALS: Final = {

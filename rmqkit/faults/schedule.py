@@ -18,8 +18,9 @@ from rmqkit.faults.fault import ROLES, Fault, PeerFault
 from rmqkit.faults.injection import check_quorum
 
 _SEED_ORDER: Final = (
-    "kill stop restart pause power-cut isolate halves ring cut-link cut-nameserver cut-clients loss slow-network "
-    "latency damage disk-full slow-disk clock-skew rolling-restart transfer nameserver-kill nameserver-pause"
+    "kill stop restart pause power-cut isolate minority-partition ring cut-link cut-nameserver cut-clients "
+    "packet-loss slow-network latency damage disk-full slow-disk clock-skew rolling-restart transfer "
+    "nameserver-kill nameserver-pause"
 )
 """The schedule of a seed depends on the order of the faults. A new fault needs no entry here: it comes after these."""
 

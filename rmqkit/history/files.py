@@ -227,6 +227,17 @@ def _read_lines(history: History, path: Path, *, incomplete_ok: bool = False) ->
             raise UsageError(history.incomplete, hint=hint)
 
 
+_RENAMED_STEPS = {
+    "left": "leader-lost",
+    "serves": "serving",
+    "acked": "probe-acked",
+    "unfelt": "no-effect",
+    "healed": "undone",
+    "restored": "caught-up",
+}
+"""The names of steps in older saved runs, and their names now."""
+
+
 def _loaders(history: History, folder: Path) -> dict[str, Callable[..., None]]:
     """Return a function for each type of line. Values of a wrong type are noticed when the history is judged."""
 
@@ -240,9 +251,12 @@ def _loaders(history: History, folder: Path) -> dict[str, Callable[..., None]]:
     def send(*, outcome: str, **record: Any) -> None:
         history.add_send(SendRecord(outcome=Outcome[outcome], **record))
 
+    def fault(*, step: str, **record: Any) -> None:
+        history.fault_events.append(Event(step=_RENAMED_STEPS.get(step, step), **record))
+
     return {
         "run": run,
-        "fault": lambda **record: history.fault_events.append(Event(**record)),
+        "fault": fault,
         "send": send,
         "read": lambda **record: history.add_read(ReadRecord(**record)),
         "receive": lambda **record: history.add_receive(ReceiveRecord(**record)),

@@ -143,11 +143,11 @@ def driver_of(sender: str) -> str:
     return sender.partition("/")[0]
 
 
-LEADER_LOST = "left"
+LEADER_LOST = "leader-lost"
 """A voter no longer names the leader that it named before."""
-SERVING = "serves"
+SERVING = "serving"
 """The live configuration of the new leader's broker says that it is the master."""
-PROBE_ACKED, NO_EFFECT, FAULT_UNDONE, RECOVERED = "acked", "unfelt", "healed", "restored"
+PROBE_ACKED, NO_EFFECT, FAULT_UNDONE, CAUGHT_UP = "probe-acked", "no-effect", "undone", "caught-up"
 LAST_ACK, FIRST_ACK, SLOWEST, FIRST_CONSUMED = "last-ack", "first-ack", "slowest-client", "first-consumed"
 MEANING = {
     LAST_ACK: "{who}: last acknowledgement before the outage",
@@ -163,7 +163,7 @@ MEANING = {
     NO_EFFECT: "{who}: no packet was affected",
     "exited": "{who} exited by itself",
     FAULT_UNDONE: "{who}: fault undone",
-    RECOVERED: "{who} is back, and every replica has caught up",
+    CAUGHT_UP: "{who} is back, and every replica has caught up",
 }
 """The text for each step. If two events have the same time, the one whose step comes first here is listed first."""
 
@@ -323,7 +323,7 @@ class History:
                 raise UsageError(f"{address} cannot belong to both {before} and {group}")
             self.peers = {**self.peers, address: group}
 
-    def add_fault(
+    def add_fault_event(
         self,
         kind: str,
         step: str,

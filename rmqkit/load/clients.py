@@ -13,7 +13,7 @@ from typing import Any, NamedTuple, Self, TypeVar
 
 from rmqkit.client.consumer import GroupConsumer
 from rmqkit.client.message import OutgoingMessage
-from rmqkit.client.outcomes import Receipt, SendOutcome
+from rmqkit.client.outcomes import Acknowledged, SendOutcome
 from rmqkit.client.producer import OnDone, PipelinedProducer, Producer
 from rmqkit.drivers import BUILT_IN, DriverProducer
 from rmqkit.errors import NotFoundError, RmqkitError, UsageError, WaitTimeoutError, error_summary
@@ -135,14 +135,14 @@ class Consumers:
         plan: ReceivePlan,
         nameservers: Sequence[str],
         *,
-        access: ClientSecurity = NO_SECURITY,
+        security: ClientSecurity = NO_SECURITY,
         id_of: Callable[[StoredMessage], str] = unique_key,
         record: Callable[[list[ReceivedRow]], None] | None = None,
         open_consumer: OpenConsumer | None = None,
     ) -> None:
         self.plan = plan
         self._open_consumer = open_consumer or partial(
-            GroupConsumer, nameservers, group=plan.group, topics={plan.topic: plan.expression}, access=access
+            GroupConsumer, nameservers, group=plan.group, topics={plan.topic: plan.expression}, security=security
         )
         self._id_of = id_of
         self._received: list[ReceivedRow] = []
@@ -297,7 +297,7 @@ def open_built_in_sender(
     plan: SendPlan,
     *,
     shared: ChannelPool | None = None,
-    access: ClientSecurity = NO_SECURITY,
+    security: ClientSecurity = NO_SECURITY,
 ) -> Iterator[Sender]:
     """Open a sender of the built-in client. Each thread has its own route and connections, as separate services do.
 
@@ -305,7 +305,7 @@ def open_built_in_sender(
     handles more sends per second, because one packet carries several. Pipelined senders (``plan.window``) always have
     their own connections, since one sender fills a connection.
     """
-    with nullcontext(shared) if shared and not plan.window else ChannelPool(access=access) as pool:
+    with nullcontext(shared) if shared and not plan.window else ChannelPool(security=security) as pool:
         # Compression would change the message size that the user asked for.
         if plan.window:
             with PipelinedProducer(
@@ -319,13 +319,13 @@ def open_built_in_sender(
 
 @contextmanager
 def open_new_client_sender(
-    nameservers: Sequence[str], plan: SendPlan, *, access: ClientSecurity = NO_SECURITY
+    nameservers: Sequence[str], plan: SendPlan, *, security: ClientSecurity = NO_SECURITY
 ) -> Iterator[Sender]:
     """Open a sender that uses a new built-in client for each message, which first asks the NameServers for the route.
 
     A client that is being served keeps its route, so it does not notice that a NameServer has lost the leader.
     """
-    with ChannelPool(access=access) as pool:
+    with ChannelPool(security=security) as pool:
 
         def first_send(message: OutgoingMessage) -> SendOutcome:
             producer = Producer(pool, nameservers, timeout_s=plan.timeout_s, compress_over=None)
@@ -458,13 +458,13 @@ class WorkerPool(Closing):
         nameservers: Sequence[str],
         *,
         producers: Mapping[str, DriverProducer] | None = None,
-        access: ClientSecurity = NO_SECURITY,
+        security: ClientSecurity = NO_SECURITY,
     ) -> None:
         self._run = run
         self.plan = plan
         self._nameservers = nameservers
         self._producers = producers or {}
-        self._pool = ChannelPool(access=access)
+        self._pool = ChannelPool(security=security)
         self._sends: list[SendRow] = []
         self._threads = ThreadGroup(self._work, range(plan.senders), name="rmqkit-load")
         self._workers: list[Worker] = []
@@ -533,7 +533,7 @@ class WorkerPool(Closing):
         if producer is not None:
             self._workers[number].run(nullcontext(Sender(partial(map, producer.send))), stop)
         else:
-            sender = open_built_in_sender(self._nameservers, self.plan, shared=self._pool, access=self._pool.access)
+            sender = open_built_in_sender(self._nameservers, self.plan, shared=self._pool, security=self._pool.security)
             self._workers[number].run(sender, stop)
 
 
@@ -569,7 +569,7 @@ class SteadyTraffic:
         rate: float = 200.0,
         body: bytes = b"Test",
         timeout_s: float = 3.0,
-        access: ClientSecurity = NO_SECURITY,
+        security: ClientSecurity = NO_SECURITY,
         always_new: bool = False,
     ) -> None:
         if not rate > 0 or threads < 1:
@@ -577,7 +577,7 @@ class SteadyTraffic:
                 f"rate={rate}, threads={threads}: both must be positive", hint="for example rate=200, threads=4"
             )
         self._nameservers = tuple(nameservers)
-        self._access = access
+        self._security = security
         self._history = history
         self._body = body
         self._always_new = always_new
@@ -651,12 +651,12 @@ class SteadyTraffic:
             self.run, self._plan, number, start_ns=self._start_ns, body=self._body, record=self._record, catch_up=False
         )
         open_sender = open_new_client_sender if self._always_new else open_built_in_sender
-        worker.run(open_sender(self._nameservers, self._plan, access=self._access), stop)
+        worker.run(open_sender(self._nameservers, self._plan, security=self._security), stop)
 
     def _record(self, row: SendRow) -> None:
         sender = f"{NEWCOMER if self._always_new else BUILT_IN}/{self._name_prefix}{row.worker}"
         self._history.add_send(send_record(row.outcome, self._plan.topic, row.start_ns, row.end_ns, sender))
-        if isinstance(row.outcome, Receipt):
+        if isinstance(row.outcome, Acknowledged):
             self._served_ns[row.worker] = row.start_ns
             with self._lock:
                 self.acknowledged += 1
@@ -675,7 +675,7 @@ class SteadyConsumer(Consumers):
         topic: str,
         queues: int,
         history: History,
-        access: ClientSecurity = NO_SECURITY,
+        security: ClientSecurity = NO_SECURITY,
         open_consumer: OpenConsumer | None = None,
     ) -> None:
         self.group = f"{topic}_group"
@@ -683,7 +683,7 @@ class SteadyConsumer(Consumers):
         self._history = history
         plan = ReceivePlan(topic=topic, group=self.group)
         record = partial(record_received, history, plan)
-        super().__init__(plan, nameservers, access=access, record=record, open_consumer=open_consumer)
+        super().__init__(plan, nameservers, security=security, record=record, open_consumer=open_consumer)
 
     def __enter__(self) -> Self:
         super().__enter__()

@@ -14,7 +14,7 @@ from typing import Any, Final, NamedTuple, Self
 
 from rmqkit.client.broker import BrokerClient
 from rmqkit.client.nameserver import Routes
-from rmqkit.client.outcomes import Receipt, Refused, SendOutcome
+from rmqkit.client.outcomes import Acknowledged, Refused, SendOutcome
 from rmqkit.client.pull import OffsetGap, read_queue, retry_until_copied
 from rmqkit.client.transactions import Decision, TransactionOutcome
 from rmqkit.drivers import message_id_of
@@ -55,7 +55,7 @@ class SendStatus(IntEnum):
 
 def classify_send(outcome: SendOutcome) -> SendStatus:
     """Return how a send ended. :func:`~rmqkit.client.outcomes.is_flow_control` identifies flow control."""
-    if isinstance(outcome, Receipt):
+    if isinstance(outcome, Acknowledged):
         return SendStatus.ACKNOWLEDGED
     if isinstance(outcome, Refused):
         return SendStatus.FLOW_CONTROL if outcome.is_flow_control else SendStatus.REFUSED
@@ -64,7 +64,7 @@ def classify_send(outcome: SendOutcome) -> SendStatus:
 
 def _outcome_fields(outcome: SendOutcome) -> tuple[Outcome, int, int, str, str]:
     """Return the fields of a :class:`SendRecord` from ``outcome`` to ``reason``."""
-    if isinstance(outcome, Receipt):
+    if isinstance(outcome, Acknowledged):
         return Outcome.ACKNOWLEDGED, outcome.queue_id, outcome.queue_offset, outcome.address, ""
     return Outcome.REFUSED if isinstance(outcome, Refused) else Outcome.UNKNOWN, -1, -1, outcome.address, outcome.reason
 
@@ -151,8 +151,8 @@ def sample_offsets(pool: Requester, leader: str, *, group: str, topic: str, hist
 class Sampler:
     """Calls :meth:`sample` every ``every_s`` seconds in a thread during a ``with`` block, and once more at its end."""
 
-    def __init__(self, access: ClientSecurity, *, every_s: float, stop_timeout_s: float = 10.0) -> None:
-        self._access = access
+    def __init__(self, security: ClientSecurity, *, every_s: float, stop_timeout_s: float = 10.0) -> None:
+        self._security = security
         self._every_s = every_s
         self._stop_timeout_s = stop_timeout_s
         self._stopping = threading.Event()
@@ -179,7 +179,7 @@ class Sampler:
         self.stop()
 
     def _work(self) -> None:
-        with ChannelPool(access=self._access) as pool:
+        with ChannelPool(security=self._security) as pool:
             self.sample(pool)
             while not self._stopping.wait(self._every_s):
                 self.sample(pool)
@@ -202,9 +202,9 @@ class CommittedOffsets(Sampler):
         topic: str,
         history: History,
         every_s: float = EVERY_S,
-        access: ClientSecurity = NO_SECURITY,
+        security: ClientSecurity = NO_SECURITY,
     ) -> None:
-        super().__init__(access, every_s=every_s)
+        super().__init__(security, every_s=every_s)
         self._nameservers = nameservers
         self._group = group
         self._topic = topic

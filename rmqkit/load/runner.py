@@ -41,7 +41,7 @@ class LoadConfig:
     queues: int = 0
     producers: Mapping[str, DriverProducer] = field(default_factory=dict)
     cluster: Mapping[str, object] = field(default_factory=dict)
-    access: ClientSecurity = NO_SECURITY
+    security: ClientSecurity = NO_SECURITY
     open_consumer: OpenConsumer | None = None
 
 
@@ -124,7 +124,7 @@ class Load:
                 self._open_consumers(stack, config.receive)
             if config.send is not None:
                 workers = WorkerPool(
-                    config.run, config.send, config.nameservers, producers=config.producers, access=config.access
+                    config.run, config.send, config.nameservers, producers=config.producers, security=config.security
                 )
                 self._workers = stack.enter_context(workers)
             self.start_ns = time.monotonic_ns() + START_DELAY_NS
@@ -164,7 +164,7 @@ class Load:
     def _open_consumers(self, stack: ExitStack, plan: ReceivePlan) -> None:
         """Start the members of the group and, if anything will be sent, wait until they have every queue."""
         config = self.config
-        connection: dict[str, Any] = {"nameservers": config.nameservers, "access": config.access}
+        connection: dict[str, Any] = {"nameservers": config.nameservers, "security": config.security}
         if self._is_recording:
             # Entered before the consumers, so that it ends after their last commits.
             committed = CommittedOffsets(**connection, group=plan.group, topic=plan.topic, history=self.history)

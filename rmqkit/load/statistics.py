@@ -13,7 +13,7 @@ from operator import sub
 from types import MappingProxyType
 from typing import Any
 
-from rmqkit.client.outcomes import Receipt
+from rmqkit.client.outcomes import Acknowledged
 from rmqkit.history import Event
 from rmqkit.load.plan import SendPlan
 from rmqkit.load.recording import ReceivedRow, SendRow, SendStatus
@@ -291,7 +291,7 @@ class Statistics:
             driver, second = drivers[place], self._second(row.end_ns)
             driver.statuses[status] += 1
             second.statuses[status] += 1
-            if isinstance(row.outcome, Receipt):
+            if isinstance(row.outcome, Acknowledged):
                 latency_us = round_latency((row.end_ns - row.due_ns) // 1000)
                 second.latency[latency_us] += 1
                 driver.latency[latency_us] += 1

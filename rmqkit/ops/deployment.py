@@ -307,7 +307,7 @@ MIN_HEAP_MB = 256
 
 
 @dataclass(frozen=True, slots=True)
-class Plan:
+class DeploymentPlan:
     """A deployment with its processes placed. ``host_of`` maps each service to the name of its host."""
 
     deployment: Deployment
@@ -367,7 +367,7 @@ class Plan:
         return config
 
 
-def place_processes(deployment: Deployment) -> Plan:
+def place_processes(deployment: Deployment) -> DeploymentPlan:
     """Place every process of ``deployment`` on a host.
 
     Each group gets the hosts that have the fewest brokers so far, in the order of the file. The result is
@@ -423,7 +423,7 @@ def place_processes(deployment: Deployment) -> Plan:
     names = {host.address: host.name for host in deployment.hosts}
     host_of = {server.name: names[server.host] for server in servers}
     host_of |= {spec.service_of(group, peer): names[peer.host] for group, peer in spec.all_peers()}
-    return Plan(deployment, spec, host_of)
+    return DeploymentPlan(deployment, spec, host_of)
 
 
 def _nameserver_hosts(deployment: Deployment) -> list[HostSpec]:
@@ -487,7 +487,7 @@ class SpecProblem:
 class ParsedDeployment:
     """A plan, or the problems that prevent one. ``lines`` maps each path of the file to its line."""
 
-    plan: Plan | None = None
+    plan: DeploymentPlan | None = None
     problems: list[SpecProblem] = field(default_factory=list)
     lines: dict[str, int] = field(default_factory=dict)
 
@@ -516,12 +516,12 @@ def read_with_encoding(path: Path) -> tuple[str, str]:
         return content.decode("latin-1"), "latin-1"
 
 
-def read_deployment(path: Path) -> Plan:
+def read_deployment(path: Path) -> DeploymentPlan:
     """Read a ``cluster.yaml`` and place its processes. Raises :class:`UsageError` if it is unreadable or invalid."""
     return load_deployment(read_text(path), source=str(path))
 
 
-def load_deployment(text: str, *, source: str) -> Plan:
+def load_deployment(text: str, *, source: str) -> DeploymentPlan:
     """Parse a ``cluster.yaml`` and place its processes. ``source`` is the name of the file, for errors.
 
     Raises :class:`SpecError` that lists every mistake with its line, its path and how to fix it.

@@ -417,13 +417,13 @@ def _run_probe(engine: DockerCommand, places: Sequence[str], *, image: str, file
 
 
 def network_facts(
-    members: Sequence[Member], *, timeout_s: float = 3.0, access: ClientSecurity = NO_SECURITY
+    members: Sequence[Member], *, timeout_s: float = 3.0, security: ClientSecurity = NO_SECURITY
 ) -> NetworkFacts:
     """Connect to every Raft address, NameServer and broker of ``members``, and ask the brokers for their time."""
     brokers = _valid({f"{member.get('brokerIP1')}:{member.listen_port}" for member in members})
     others = {peer.address for member in members for peer in member.peers or ()}
     others |= {address for member in members for address in member.nameservers}
-    with ChannelPool(connect_timeout_s=timeout_s, access=access) as pool:
+    with ChannelPool(connect_timeout_s=timeout_s, security=security) as pool:
         failed = pool.connect_all(sorted(_valid(others) | brokers), timeout_s=timeout_s)
         offsets = {
             address: offset

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Final
 
 from rmqkit.errors import UsageError, plural
-from rmqkit.ops.deployment import HostSpec, Plan
+from rmqkit.ops.deployment import DeploymentPlan, HostSpec
 from rmqkit.spec.broker_conf import DATA_DIR, nameserver_config
 from rmqkit.spec.compose import Variable, compose_file, group_by_section, variable_prefix, with_tls
 from rmqkit.spec.spec import GroupSpec, NameServerSpec, PeerSpec
@@ -55,7 +55,7 @@ KEY_COMMENTS: Final[Mapping[str, str]] = {
 }
 
 
-def deployment_files(plan: Plan) -> dict[str, str]:
+def deployment_files(plan: DeploymentPlan) -> dict[str, str]:
     """Return every file of the deployment: path below the output folder -> text. Same input, same bytes.
 
     Each host has ``HOST/.env`` and ``HOST/docker-compose.yml`` (the same on all hosts). ``HOST/SERVICE/broker.conf``
@@ -74,7 +74,7 @@ def deployment_files(plan: Plan) -> dict[str, str]:
     return files
 
 
-def host_env(plan: Plan, host: HostSpec, variables: Mapping[str, Variable]) -> str:
+def host_env(plan: DeploymentPlan, host: HostSpec, variables: Mapping[str, Variable]) -> str:
     """Return the ``.env`` of a host for the Compose file that reads ``variables``."""
     services = plan.services_on(host)
     values = _host_values(plan, host)
@@ -105,7 +105,7 @@ def host_env(plan: Plan, host: HostSpec, variables: Mapping[str, Variable]) -> s
     return "\n".join(lines) + "\n"
 
 
-def _host_values(plan: Plan, host: HostSpec) -> dict[str, str]:
+def _host_values(plan: DeploymentPlan, host: HostSpec) -> dict[str, str]:
     """Return the variables that differ between hosts or are set by the specification."""
     values = {
         "RMQ_VERSION": plan.spec.version,
@@ -128,7 +128,7 @@ def _host_values(plan: Plan, host: HostSpec) -> dict[str, str]:
     return values
 
 
-def broker_conf(plan: Plan, host: HostSpec, group: GroupSpec, peer: PeerSpec) -> str:
+def broker_conf(plan: DeploymentPlan, host: HostSpec, group: GroupSpec, peer: PeerSpec) -> str:
     """Return the ``broker.conf`` for running a broker without Docker, with a comment for each key."""
     home = _home(host, plan.spec.service_of(group, peer))
     root = f"{home}/store"
@@ -148,7 +148,7 @@ def broker_conf(plan: Plan, host: HostSpec, group: GroupSpec, peer: PeerSpec) ->
     return "\n".join(lines + _with_comments(config)) + "\n"
 
 
-def namesrv_conf(plan: Plan, host: HostSpec, server: NameServerSpec) -> str:
+def namesrv_conf(plan: DeploymentPlan, host: HostSpec, server: NameServerSpec) -> str:
     """Return the ``namesrv.conf`` for running a NameServer without Docker."""
     heap = plan.nameserver_heap_mb(host)
     opts = _jvm_options(plan, (heap, heap), home=_home(host, server.name), broker=False)
@@ -175,7 +175,7 @@ def _home(host: HostSpec, service: str) -> str:
     return f"{DATA_DIR if host.store == 'volume' else host.store}/{service}"
 
 
-def _jvm_options(plan: Plan, sizes_mb: tuple[int, int], *, home: str, broker: bool) -> str:
+def _jvm_options(plan: DeploymentPlan, sizes_mb: tuple[int, int], *, home: str, broker: bool) -> str:
     """Return JAVA_OPT_EXT for RocketMQ's scripts, which otherwise give each broker 8 GB of heap."""
     heap, direct = sizes_mb
     extra = plan.deployment.brokers.java_opts if broker else plan.deployment.nameservers.java_opts

@@ -8,7 +8,7 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from rmqkit.errors import SpecError
-from rmqkit.ops.deployment import HostSpec, Plan, PodNetwork, megabytes
+from rmqkit.ops.deployment import DeploymentPlan, HostSpec, PodNetwork, megabytes
 from rmqkit.spec import layout
 from rmqkit.spec.broker_conf import DATA_DIR, nameserver_config
 from rmqkit.spec.compose import escape_dollars, with_tls
@@ -48,7 +48,7 @@ class Workload:
     peer: str = ""
 
 
-def _nameserver(plan: Plan, server: NameServerSpec) -> Workload:
+def _nameserver(plan: DeploymentPlan, server: NameServerSpec) -> Workload:
     host = _host(plan, server.name)
     heap = plan.nameserver_heap_mb(host)
     needed = heap + NAMESERVER_OVERHEAD_MB
@@ -70,7 +70,7 @@ def _nameserver(plan: Plan, server: NameServerSpec) -> Workload:
     )
 
 
-def _broker(plan: Plan, group: GroupSpec, peer: PeerSpec) -> Workload:
+def _broker(plan: DeploymentPlan, group: GroupSpec, peer: PeerSpec) -> Workload:
     service = plan.spec.service_of(group, peer)
     host = _host(plan, service)
     heap, direct = plan.broker_heap_mb(host), plan.broker_direct_mb(host)
@@ -98,11 +98,11 @@ def _broker(plan: Plan, group: GroupSpec, peer: PeerSpec) -> Workload:
     )
 
 
-def _host(plan: Plan, service: str) -> HostSpec:
+def _host(plan: DeploymentPlan, service: str) -> HostSpec:
     return next(host for host in plan.deployment.hosts if host.name == plan.host_of[service])
 
 
-def _java_opts(plan: Plan, *, broker: bool) -> dict[str, str]:
+def _java_opts(plan: DeploymentPlan, *, broker: bool) -> dict[str, str]:
     extra = plan.deployment.brokers.java_opts if broker else plan.deployment.nameservers.java_opts
     opts = with_tls(plan.spec, extra, broker=broker)
     return {"RMQ_JAVA_OPTS": opts} if opts else {}
@@ -152,7 +152,7 @@ one that is checking a large store after a crash must not be interrupted."""
 BUDGET: Final = "Draining nodes stops only one of these pods at a time."
 
 
-def kubernetes_files(plan: Plan) -> dict[str, str]:
+def kubernetes_files(plan: DeploymentPlan) -> dict[str, str]:
     """Return the manifests: path below the output folder -> text. Same input, same bytes.
 
     All objects are in the namespace that is named after the deployment. The namespace itself is not rendered, because
@@ -167,12 +167,12 @@ def kubernetes_files(plan: Plan) -> dict[str, str]:
     return {f"{FOLDER}/{name}.yaml": _manifest(plan, name, members) for name, members in groups.items()}
 
 
-def namesrv_addr(plan: Plan) -> str:
+def namesrv_addr(plan: DeploymentPlan) -> str:
     """Return the addresses of all NameServers for clients of the rendered cluster."""
     return _with_service_names(plan).spec.namesrv_addr
 
 
-def _check(plan: Plan) -> None:
+def _check(plan: DeploymentPlan) -> None:
     deployment = plan.deployment
     if plan.spec.mode != layout.DLEDGER:
         raise SpecError(
@@ -208,7 +208,7 @@ def _dns_name(name: str) -> str:
     return re.sub(r"[^a-z0-9]", "", name.lower())
 
 
-def _with_service_names(plan: Plan) -> Plan:
+def _with_service_names(plan: DeploymentPlan) -> DeploymentPlan:
     """Replace host addresses with service names, unless pods use the addresses of their nodes.
 
     Clients may be in another namespace, so their names include it. Peers are always in the same one; their names leave
@@ -226,7 +226,7 @@ def _with_service_names(plan: Plan) -> Plan:
     return replace(plan, spec=plan.spec.replace(nameservers=servers, groups=tuple(groups)))
 
 
-def _manifest(plan: Plan, name: str, members: list[Workload]) -> str:
+def _manifest(plan: DeploymentPlan, name: str, members: list[Workload]) -> str:
     """Return the objects of one group of brokers, or of all NameServers."""
     labels = _group_labels(plan, members[0])
     budget = Commented({"maxUnavailable": 1, "selector": {"matchLabels": labels}}, BUDGET)
@@ -238,23 +238,23 @@ def _manifest(plan: Plan, name: str, members: list[Workload]) -> str:
     return f"# {plan.deployment.name} ({plan.deployment.environment}). {HEAD}\n" + "---\n".join(objects)
 
 
-def _object(plan: Plan, kind: str, version: str, *, name: str, labels: Mapping[str, str], spec: Node) -> str:
+def _object(plan: DeploymentPlan, kind: str, version: str, *, name: str, labels: Mapping[str, str], spec: Node) -> str:
     metadata: Node = {"name": name, "namespace": plan.deployment.name, "labels": labels}
     return yaml_text({"apiVersion": version, "kind": kind, "metadata": metadata, "spec": spec})
 
 
-def _group_labels(plan: Plan, workload: Workload) -> dict[str, str]:
+def _group_labels(plan: DeploymentPlan, workload: Workload) -> dict[str, str]:
     """Return the labels that a process shares with those that must not be stopped together with it."""
     labels = {"app.kubernetes.io/name": "rocketmq", "app.kubernetes.io/instance": plan.deployment.name}
     labels["app.kubernetes.io/component"] = layout.ROLE_BROKER if workload.group else layout.ROLE_NAMESERVER
     return labels | ({layout.LABEL_GROUP: _dns_name(workload.group)} if workload.group else {})
 
 
-def _pod_labels(plan: Plan, workload: Workload) -> dict[str, str]:
+def _pod_labels(plan: DeploymentPlan, workload: Workload) -> dict[str, str]:
     return _group_labels(plan, workload) | {layout.LABEL_PEER: workload.peer or workload.name}
 
 
-def _service(plan: Plan, workload: Workload) -> str:
+def _service(plan: DeploymentPlan, workload: Workload) -> str:
     labels = _pod_labels(plan, workload)
     spec: Node = {
         "publishNotReadyAddresses": Commented(value=True, comment=NOT_READY),
@@ -264,7 +264,7 @@ def _service(plan: Plan, workload: Workload) -> str:
     return _object(plan, "Service", "v1", name=workload.name, labels=labels, spec=Commented(spec, ADDRESS))
 
 
-def _stateful_set(plan: Plan, workload: Workload) -> str:
+def _stateful_set(plan: DeploymentPlan, workload: Workload) -> str:
     """Return a StatefulSet with one replica.
 
     A single StatefulSet for a group would not do: each broker has its own address, ports and user, and Kubernetes would
@@ -283,7 +283,7 @@ def _stateful_set(plan: Plan, workload: Workload) -> str:
     return _object(plan, "StatefulSet", "apps/v1", name=workload.name, labels=labels, spec=spec)
 
 
-def _claim(plan: Plan, workload: Workload) -> Node:
+def _claim(plan: DeploymentPlan, workload: Workload) -> Node:
     settings = plan.deployment.kubernetes
     size = _quantity(megabytes("kubernetes.store_size", settings.store_size)) if workload.group else NAMESERVER_CLAIM
     spec: dict[str, Node] = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": size}}}
@@ -292,7 +292,7 @@ def _claim(plan: Plan, workload: Workload) -> Node:
     return {"metadata": {"name": "data"}, "spec": spec}
 
 
-def _pod(plan: Plan, workload: Workload) -> Mapping[str, Node]:
+def _pod(plan: DeploymentPlan, workload: Workload) -> Mapping[str, Node]:
     pod: dict[str, Node] = {
         "automountServiceAccountToken": False,
         "enableServiceLinks": False,
@@ -325,7 +325,7 @@ def _pod(plan: Plan, workload: Workload) -> Mapping[str, Node]:
     return pod
 
 
-def _anti_affinity(plan: Plan, workload: Workload) -> dict[str, Node]:
+def _anti_affinity(plan: DeploymentPlan, workload: Workload) -> dict[str, Node]:
     selector: Node = {"matchLabels": _group_labels(plan, workload)}
     term: Node = {"labelSelector": selector, "topologyKey": "kubernetes.io/hostname"}
     rule: Node = Commented({"requiredDuringSchedulingIgnoredDuringExecution": [term]}, APART)
@@ -340,7 +340,7 @@ def _anti_affinity(plan: Plan, workload: Workload) -> dict[str, Node]:
     return {"affinity": {"podAntiAffinity": rule}, "topologySpreadConstraints": Commented([spread], ZONES)}
 
 
-def _container_defaults(plan: Plan) -> dict[str, Node]:
+def _container_defaults(plan: DeploymentPlan) -> dict[str, Node]:
     return {
         "image": plan.spec.image_ref,
         "imagePullPolicy": "IfNotPresent" if plan.deployment.image else Commented("Never", NOT_PULLED),
@@ -348,7 +348,7 @@ def _container_defaults(plan: Plan) -> dict[str, Node]:
     }
 
 
-def _container(plan: Plan, workload: Workload) -> Node:
+def _container(plan: DeploymentPlan, workload: Workload) -> Node:
     requests: dict[str, Node] = {"cpu": f"{workload.cpu_m}m", "memory": _quantity(workload.memory_mb)}
     resources: dict[str, Node] = {"requests": requests}
     if workload.limit_mb:
@@ -372,7 +372,7 @@ def _container(plan: Plan, workload: Workload) -> Node:
     }
 
 
-def _secrets(plan: Plan, workload: Workload) -> list[tuple[Node, Node]]:
+def _secrets(plan: DeploymentPlan, workload: Workload) -> list[tuple[Node, Node]]:
     """Return the volume of each Secret, and where it is mounted."""
     secrets: list[tuple[Node, Node]] = []
     if plan.spec.acl is not None and workload.group:
@@ -387,7 +387,7 @@ def _secrets(plan: Plan, workload: Workload) -> list[tuple[Node, Node]]:
     return secrets
 
 
-def _uses_host_network(plan: Plan) -> bool:
+def _uses_host_network(plan: DeploymentPlan) -> bool:
     return plan.deployment.kubernetes.network is PodNetwork.HOST
 
 

@@ -79,7 +79,7 @@ class HealthMonitor:
     inventory: HostInventory
     changes: Sequence[Change]
     timeout_s: float
-    on_step: Callable[[str], None]
+    on_progress: Callable[[str], None]
     served: Collection[str] = ()
     """The groups that had a leader before the first step."""
 
@@ -331,7 +331,7 @@ class HealthMonitor:
                         continue  # a new leader may refuse messages for a moment
                     hints[group.name] = f"{group.name}: {refill_hint(group, behind, list(self.nameservers))}"
                     if not self.may_write:
-                        self.on_step(hints[group.name])
+                        self.on_progress(hints[group.name])
             return Pending("; ".join(problems)) if problems else status
 
         try:
@@ -404,7 +404,7 @@ def _is_excused(group: GroupStatus, peer: str, excused: Collection[Key]) -> bool
     return (group.name, peer) in excused and not leads
 
 
-def create_stores(site: Site, changes: Iterable[Change], *, on_step: Callable[[str], None]) -> frozenset[Key]:
+def create_stores(site: Site, changes: Iterable[Change], *, on_progress: Callable[[str], None]) -> frozenset[Key]:
     """Create missing store directories, and return all processes that start with an empty store.
 
     Hosts on which every store stays where it is are not asked. Raises MachineError if a directory belongs to another
@@ -427,7 +427,7 @@ def create_stores(site: Site, changes: Iterable[Change], *, on_step: Callable[[s
             users = {store: int(process.user) for store, process in places.items()}
             new = set(prepare_stores(engine, users, image=site.plan.spec.image_ref))
             for store in sorted(new):
-                on_step(f"{host.name}: {store} starts empty")
+                on_progress(f"{host.name}: {store} starts empty")
         empty.update(places[store].key for store in new)
     return frozenset(empty)
 
@@ -535,7 +535,7 @@ def try_leadership_transfer(
     successors: Sequence[Peer],
     *,
     replication: Replication,
-    on_step: Callable[[str], None],
+    on_progress: Callable[[str], None],
 ) -> None:
     """Transfer leadership to the first of ``successors`` that can take it.
 
@@ -556,9 +556,9 @@ def try_leadership_transfer(
         except (WaitTimeoutError, RemoteError, TransportError) as error:
             obstacle = error.what
             break
-        on_step(f"{group.name}: {leader} transferred leadership to {successor} in {time.monotonic() - began:.1f} s")
+        on_progress(f"{group.name}: {leader} transferred leadership to {successor} in {time.monotonic() - began:.1f} s")
         return
-    on_step(f"{group.name}: {leader} leads and is stopped without a handover, so an election follows: {obstacle}")
+    on_progress(f"{group.name}: {leader} leads and is stopped without a handover, so an election follows: {obstacle}")
 
 
 def examine_hosts(
@@ -686,7 +686,7 @@ def deploy(
     spec: Path,
     *,
     options: DeployOptions,
-    on_step: Callable[[str], None],
+    on_progress: Callable[[str], None],
     text: str | None = None,
     review: Callable[[RolloutPlan], str] | None = None,
 ) -> DeployResult:
@@ -704,9 +704,9 @@ def deploy(
     """
     snapshot = build_snapshot([Document(str(spec), FileKind.SPEC, read_text(spec) if text is None else text)])
     for line in _warnings(diagnose(snapshot), where=str(spec)):
-        on_step(line)
+        on_progress(line)
     hosts = fetch_inventory(site).require_all()
-    on_step(
+    on_progress(
         f"connected to {plural(len(hosts.views), 'engine')}: " + ", ".join(view.engine.host for view in hosts.views)
     )
     image, engines = site.plan.spec.image_ref, list(site.engines.values())
@@ -716,12 +716,12 @@ def deploy(
         transfer = plan_image_transfer(image, engines)
         images = transfer.ids
     elif not options.dry_run:
-        images = pull(image, engines, on_step=on_step)
+        images = pull(image, engines, on_progress=on_progress)
     all_changes = compare(hosts.desired, hosts.present, images)
     left = tuple(change for change in all_changes if change.action is Action.REMOVE and not options.remove)
     changes = tuple(change for change in all_changes if change not in left)
     shipped = tuple(engine.host for engine in transfer.targets) if transfer is not None else ()
-    with ChannelPool(access=site.access) as pool:
+    with ChannelPool(security=site.security) as pool:
         reasons = refusals(all_changes, remove=options.remove) + find_orphaned_brokers(
             pool, site.plan.spec, all_changes
         )
@@ -732,16 +732,16 @@ def deploy(
                 hint="a broker stays where it is if `on` of its group names that host, and moves with --remove; for "
                 "a different number of members, create a new group and let clients drain the old one",
             )
-        monitor = HealthMonitor(site, pool, hosts, changes, timeout_s=options.timeout_s, on_step=on_step)
+        monitor = HealthMonitor(site, pool, hosts, changes, timeout_s=options.timeout_s, on_progress=on_progress)
         rollback = "deploy the specification as it was before" if review is None else review(plan_rollout(monitor))
         if options.dry_run:
             return DeployResult(changes, shipped, None, left)
         if transfer is not None:
-            transfer_image(transfer, on_step=on_step)
+            transfer_image(transfer, on_progress=on_progress)
         if shipped or options.pull:
             _check_nothing_started(site, since=hosts)
         for line in examine_hosts(site, snapshot, hosts.views, changes, where=str(spec)):
-            on_step(line)
+            on_progress(line)
         return DeployResult(changes, shipped, _roll_out(monitor, rollback=rollback), left)
 
 
@@ -775,11 +775,11 @@ def plan_rollout(monitor: HealthMonitor) -> RolloutPlan:
 
 def _roll_out(monitor: HealthMonitor, *, rollback: str) -> ClusterStatus:
     """Make the changes batch by batch, and wait until the cluster is healthy."""
-    planned, on_step = plan_rollout(monitor).batches, monitor.on_step
+    planned, on_progress = plan_rollout(monitor).batches, monitor.on_progress
     for change in monitor.changes:
         if change.action is not Action.KEEP:
-            on_step(str(change))
-    empty = create_stores(monitor.site, monitor.changes, on_step=on_step)
+            on_progress(str(change))
+    empty = create_stores(monitor.site, monitor.changes, on_progress=on_progress)
     replicas = {group.name: len(group.peers) for group in monitor.site.plan.spec.groups}
     if abandoned := abandoned_stores(planned, empty, replicas):
         raise UsageError(
@@ -792,7 +792,7 @@ def _roll_out(monitor: HealthMonitor, *, rollback: str) -> ClusterStatus:
     order = split_for_empty_stores(planned, empty, replicas)
     for number, batch in enumerate(order):
         if len(order) > 1:
-            on_step(f"step {number + 1} of {len(order)}: {batch}")
+            on_progress(f"step {number + 1} of {len(order)}: {batch}")
         try:
             _apply(monitor, batch)
         except RmqkitError as error:
@@ -803,7 +803,7 @@ def _roll_out(monitor: HealthMonitor, *, rollback: str) -> ClusterStatus:
             raise
     began = time.monotonic()
     status = monitor.wait_until_healthy()
-    on_step(f"all views agree, {time.monotonic() - began:.1f} s after the last step")
+    on_progress(f"all views agree, {time.monotonic() - began:.1f} s after the last step")
     return status
 
 
@@ -824,7 +824,7 @@ def _apply(monitor: HealthMonitor, batch: Batch) -> None:
     # Docker does not restart a container that was killed or stopped. Ctrl-C must wait until it has been replaced.
     with signals_deferred():
         for master in masters:
-            monitor.on_step(f"{master.group}: kill {master.key[1]}, so that another master is elected at once")
+            monitor.on_progress(f"{master.group}: kill {master.key[1]}, so that another master is elected at once")
             site.engines[master.host].run("kill", master.id, doing=f"kill {master.service}")
         for change in batch.changes:
             if change.action in (Action.MOVE, Action.REMOVE) and (old := change.before) is not None:
@@ -850,7 +850,9 @@ def _replace_leaders(monitor: HealthMonitor, batch: Batch) -> list[Container]:
         changed = {view.peer.id for view in group.peers if (name, view.peer.id) not in monitor.todo}
         successors = transfer_targets(group, stopping=stopping, changed=changed)
         if successors and not replication.transfer_loses:
-            try_leadership_transfer(monitor.pool, group, successors, replication=replication, on_step=monitor.on_step)
+            try_leadership_transfer(
+                monitor.pool, group, successors, replication=replication, on_progress=monitor.on_progress
+            )
             monitor.wait_before(batch)  # also if it failed: the reason may be that the successor has died
         elif successors and group.raft_leader is not None and (master := stopping[group.raft_leader.id]) is not None:
             to_kill.append(master)

@@ -33,7 +33,7 @@ from rmqkit.cluster.peers import Members, detect_replication, from_configs, from
 from rmqkit.cluster.status import ClusterStatus, fetch_and_compare, fetch_status
 from rmqkit.errors import EngineError, ImageError, RequestTimeoutError, RmqkitError, UsageError, plural
 from rmqkit.ops.changes import Action, Change, DesiredProcess, compare
-from rmqkit.ops.deployment import Deployment, Environment, Plan
+from rmqkit.ops.deployment import Deployment, DeploymentPlan, Environment
 from rmqkit.ops.host_files import COMPOSE_NAME, ENV_NAME, deployment_files, write_folder
 from rmqkit.resources import temp_prefix
 from rmqkit.spec.broker_conf import DATA_DIR
@@ -153,12 +153,12 @@ class RemoteBackend(Backend):
 
 
 def attach_deployment(
-    plan: Plan,
+    plan: DeploymentPlan,
     *,
     engines: Mapping[str, str] | None = None,
     read_only_reason: str = "",
     timeout_s: float = 90.0,
-    access: ClientSecurity = NO_SECURITY,
+    security: ClientSecurity = NO_SECURITY,
 ) -> AbstractContextManager[Cluster]:
     """Attach to the deployment of a specification.
 
@@ -192,7 +192,7 @@ def attach_deployment(
         backend=hosts,
         project=deployment.name if hosts is not None else "",
         timeout_s=timeout_s,
-        access=access,
+        security=security,
         read_only_reason=read_only_reason or "; ".join(view.error.what for view in views if view.error is not None),
     )
 
@@ -201,10 +201,10 @@ def attach_deployment(
 class Site:
     """A planned deployment: its rendered ``folder``, the engine of each host, and the access to its servers."""
 
-    plan: Plan
+    plan: DeploymentPlan
     folder: Path
     engines: Mapping[str, DockerCommand]
-    access: ClientSecurity = NO_SECURITY
+    security: ClientSecurity = NO_SECURITY
 
     @property
     def project(self) -> str:
@@ -245,10 +245,10 @@ class Site:
 
 @contextmanager
 def open_site(
-    plan: Plan,
+    plan: DeploymentPlan,
     *,
     engines: Sequence[str] | None,
-    access: ClientSecurity,
+    security: ClientSecurity,
     folder: Path | None = None,
     force: bool = False,
 ) -> Iterator[Site]:
@@ -257,7 +257,7 @@ def open_site(
     Raises UsageError if ``engines`` names an unknown host, or if :func:`write_folder` refuses the folder.
     """
     with sigterm_as_exception(), tempfile.TemporaryDirectory(prefix=temp_prefix()) as temporary:
-        site = Site(plan, folder or Path(temporary), engines_of(plan.deployment, parse_engines(engines)), access)
+        site = Site(plan, folder or Path(temporary), engines_of(plan.deployment, parse_engines(engines)), security)
         write_folder(site.folder, deployment_files(plan), force=force)
         yield site
 
@@ -465,7 +465,7 @@ def overview(site: Site, *, status: ClusterStatus | None = None) -> Overview:
     """Ask every engine, peer and NameServer. Changes nothing; errors are part of the result."""
     hosts = fetch_inventory(site)
     if status is None:
-        with ChannelPool(access=site.access) as pool:
+        with ChannelPool(security=site.security) as pool:
             spec = site.plan.spec
             members, nameservers = from_spec(spec), [server.address for server in spec.nameservers]
             status = fetch_and_compare(lambda: fetch_status(pool, members, nameservers))
@@ -480,7 +480,7 @@ def overview(site: Site, *, status: ClusterStatus | None = None) -> Overview:
     return Overview(tuple(sorted(rows, key=lambda row: order.index(row.host))), status)
 
 
-def take_down(site: Site, *, volumes: bool, on_step: Callable[[str], None]) -> list[str]:
+def take_down(site: Site, *, volumes: bool, on_progress: Callable[[str], None]) -> list[str]:
     """Stop and remove the deployment's containers on every host, and return the hosts that had any.
 
     Stores are kept. ``volumes`` removes named volumes too, but never directories. If one host cannot be reached, the
@@ -501,7 +501,7 @@ def take_down(site: Site, *, volumes: bool, on_step: Callable[[str], None]) -> l
         if host not in containers:
             return
         if not containers[host] and not volumes:
-            on_step(f"{host}: no containers of {site.project}")
+            on_progress(f"{host}: no containers of {site.project}")
             return
         try:
             site.down(host, volumes=volumes)
@@ -509,7 +509,7 @@ def take_down(site: Site, *, volumes: bool, on_step: Callable[[str], None]) -> l
             errors.append(error)
             return
         stores = "volumes removed" if volumes else "stores kept"
-        on_step(f"{host}: {plural(len(containers[host]), 'container')} removed, {stores}")
+        on_progress(f"{host}: {plural(len(containers[host]), 'container')} removed, {stores}")
 
     site.map_engines(stop_host)  # in parallel, because a broker takes 5 s to stop
     for further in errors[1:]:
@@ -564,7 +564,7 @@ def plan_image_transfer(image: str, engines: Sequence[DockerCommand]) -> ImageTr
     return ImageTransfer(image, original, source, tuple(engine for engine in engines if engine not in same), ids)
 
 
-def transfer_image(transfer: ImageTransfer, *, on_step: Callable[[str], None]) -> None:
+def transfer_image(transfer: ImageTransfer, *, on_progress: Callable[[str], None]) -> None:
     """Copy the image to every target, one after the other. Raises ImageError that names the host that failed."""
     image, source = transfer.image, transfer.source
     for target in transfer.targets:
@@ -577,7 +577,7 @@ def transfer_image(transfer: ImageTransfer, *, on_step: Callable[[str], None]) -
                 details=[f"sent: {transfer.original}", f"there: {arrived}"],
                 hint="does another process use that image name there? Deploy again, or use a registry (--pull)",
             )
-        on_step(f"{target.host}: image {image} copied from {source.host} in {time.monotonic() - began:.1f} s")
+        on_progress(f"{target.host}: image {image} copied from {source.host} in {time.monotonic() - began:.1f} s")
 
 
 def _copy(image: str, source: DockerCommand, target: DockerCommand) -> None:
@@ -609,7 +609,7 @@ def _copy(image: str, source: DockerCommand, target: DockerCommand) -> None:
         )
 
 
-def pull(image: str, engines: Sequence[DockerCommand], *, on_step: Callable[[str], None]) -> dict[str, str]:
+def pull(image: str, engines: Sequence[DockerCommand], *, on_progress: Callable[[str], None]) -> dict[str, str]:
     """Pull the image on every host. Return host -> image id.
 
     Raises ImageError that names the host that failed, or all ids if the hosts got different images.
@@ -626,7 +626,7 @@ def pull(image: str, engines: Sequence[DockerCommand], *, on_step: Callable[[str
                 "copied from this machine",
             )
         images[engine.host] = pulled
-        on_step(f"{engine.host}: image {image} pulled")
+        on_progress(f"{engine.host}: image {image} pulled")
     ids = {host: pulled.id for host, pulled in images.items()}
     if len({pulled.content for pulled in images.values()}) > 1:
         raise ImageError(

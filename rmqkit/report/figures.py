@@ -20,7 +20,7 @@ from matplotlib.figure import Figure
 from matplotlib.ticker import EngFormatter, FuncFormatter, MaxNLocator, NullLocator
 
 from rmqkit.checks import Outage
-from rmqkit.history.history import FAULT_UNDONE, RECOVERED
+from rmqkit.history.history import CAUGHT_UP, FAULT_UNDONE
 from rmqkit.report.analysis import (
     CLOSEUPS,
     KINDS_SHOWN,
@@ -62,7 +62,7 @@ WIDTH = 8.0
 """The width of all figures in inches of 72 units."""
 _MIN_EVENT_SPACING = 4.0
 """The minimum average distance of fault events, in units of the drawing. If they are closer, only faults are shown."""
-_AFTERMATH = (FAULT_UNDONE, RECOVERED)
+_AFTERMATH = (FAULT_UNDONE, CAUGHT_UP)
 """Steps that come long after the service is back."""
 _CONTROL = re.compile(r"[\x00-\x1f\x7f-\x9f\u2028\u2029\ud800-\udfff\ufffe\uffff]")
 

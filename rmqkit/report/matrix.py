@@ -22,7 +22,7 @@ from rmqkit.artifacts.run_folder import check_format, check_target, ensure_avail
 from rmqkit.checks import LOST, AckGap, Outage, Timeline, Verdict, lost_ids, outages, timelines
 from rmqkit.errors import MachineError, UsageError
 from rmqkit.history import Event, History
-from rmqkit.history.history import FAULT_UNDONE, LEADER_LOST, RECOVERED, SERVING
+from rmqkit.history.history import CAUGHT_UP, FAULT_UNDONE, LEADER_LOST, SERVING
 from rmqkit.report import write_files
 from rmqkit.report.analysis import NONE, TextTable, format_count, format_milliseconds, format_rate
 from rmqkit.report.figures import colour, fixed_settings, legend, row_panel, save_figure, series_colour
@@ -115,9 +115,9 @@ def _first_leader_change(fault: Timeline) -> dict[str, Event]:
 
 def _recovery_s(fault: Timeline) -> float | None:
     times_ns = {event.step: event.at_ns for event in fault.events}
-    if FAULT_UNDONE not in times_ns or RECOVERED not in times_ns:
+    if FAULT_UNDONE not in times_ns or CAUGHT_UP not in times_ns:
         return None
-    return round((times_ns[RECOVERED] - times_ns[FAULT_UNDONE]) / 1e9, 3)
+    return round((times_ns[CAUGHT_UP] - times_ns[FAULT_UNDONE]) / 1e9, 3)
 
 
 @dataclass(frozen=True, slots=True, order=True)

@@ -37,7 +37,7 @@ DLEDGER: Final = "dledger"
 CONTROLLER: Final = "controller"
 MASTER_SLAVE: Final = "master-slave"
 SINGLE: Final = "single"
-USUAL_PEERS: Final[Mapping[str, int]] = {DLEDGER: 3, CONTROLLER: 3, MASTER_SLAVE: 2, SINGLE: 1}
+DEFAULT_PEER_COUNT: Final[Mapping[str, int]] = {DLEDGER: 3, CONTROLLER: 3, MASTER_SLAVE: 2, SINGLE: 1}
 """The replication modes, each with the usual number of brokers in a group (docs/replication-modes.md)."""
 
 CONTROLLER_PORT: Final = 9877

@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from rmqkit.errors import NotFoundError, SpecError
 from rmqkit.spec import layout, rules
-from rmqkit.spec.layout import CONTROLLER, DLEDGER, HA_OFFSET, LOOPBACK, SINGLE, USUAL_PEERS, VIP_OFFSET
+from rmqkit.spec.layout import CONTROLLER, DEFAULT_PEER_COUNT, DLEDGER, HA_OFFSET, LOOPBACK, SINGLE, VIP_OFFSET
 from rmqkit.spec.rules import Config, validate_config
 from rmqkit.spec.security import AclSpec, TlsSpec, check_enforcing
 from rmqkit.spec.timing import STOCK, heartbeat_ms, timing_of
@@ -199,7 +199,7 @@ class ClusterSpec:
     """A whole cluster. Create one with :meth:`stock` or :meth:`local`, and change it with :meth:`replace`.
 
     ``name``: the Compose project of the rendered file. A cluster that rmqkit starts gets a unique name instead.
-    ``mode``: how the brokers of a group replicate messages (``USUAL_PEERS``).
+    ``mode``: how the brokers of a group replicate messages (``DEFAULT_PEER_COUNT``).
     ``config``, ``nameserver_config``: extra keys of broker.conf and namesrv.conf for every process. A peer's own
     ``config`` overrides the cluster's.
     ``java_opts``: additional JVM options of every process, separated by spaces.
@@ -399,7 +399,7 @@ class ClusterSpec:
         because the defaults are made for quick starts and idle clusters. ``proxy`` adds RocketMQ's proxy for gRPC
         clients.
         """
-        peers = USUAL_PEERS.get(mode, 1) if peers is None else peers
+        peers = DEFAULT_PEER_COUNT.get(mode, 1) if peers is None else peers
         controllers = layout.controllers(nameservers) if mode == CONTROLLER else 0
         if nameservers + controllers > LISTEN_PORT_GAP:
             raise SpecError(

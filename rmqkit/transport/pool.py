@@ -33,8 +33,8 @@ class ChannelPool(Closing):
     ``threading.excepthook`` is called. It runs in the thread that reads the connection, so it must be quick and must
     not wait for answers over the same pool (``oneway`` is fine).
 
-    ``access`` determines whether requests are signed and whether connections use TLS. Its files are read when the first
-    connection is opened.
+    ``security`` determines whether requests are signed and whether connections use TLS. Its files are read when the
+    first connection is opened.
     """
 
     def __init__(
@@ -42,10 +42,10 @@ class ChannelPool(Closing):
         *,
         connect_timeout_s: float = 3.0,
         on_request: OnRequest | None = None,
-        access: ClientSecurity = NO_SECURITY,
+        security: ClientSecurity = NO_SECURITY,
     ) -> None:
-        self.access = access
-        self._tls = None if access.tls is None else TlsClient(access.tls)
+        self.security = security
+        self._tls = None if security.tls is None else TlsClient(security.tls)
         self._connect_timeout_s = connect_timeout_s
         self._on_request = on_request
         self._lock = threading.Lock()
@@ -102,7 +102,7 @@ class ChannelPool(Closing):
             channel.close()
 
     def _sign(self, command: Request) -> Request:
-        credentials = self.access.credentials
+        credentials = self.security.credentials
         return command if credentials is None else SignedRequest(command, credentials)
 
     def _with_channel(self, address: str, action: Callable[[Channel, float], T], timeout_s: float) -> T:

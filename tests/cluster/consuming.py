@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from rmqkit.client.consumer import GroupConsumer
-from rmqkit.client.outcomes import Receipt
+from rmqkit.client.outcomes import Acknowledged
 from rmqkit.fixtures.helpers import RmqProducer
 from rmqkit.protocol.messages import StoredMessage
 from rmqkit.waiting import Deadline
@@ -27,5 +27,5 @@ def gather(
     return got
 
 
-def send_all(producer: RmqProducer, topic: str, bodies: Sequence[bytes], *, tags: str = "") -> list[Receipt]:
+def send_all(producer: RmqProducer, topic: str, bodies: Sequence[bytes], *, tags: str = "") -> list[Acknowledged]:
     return [producer.send_acked(topic, body, tags=tags, retries=3) for body in bodies]

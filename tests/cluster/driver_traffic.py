@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 from rmqkit.client.message import OutgoingMessage
-from rmqkit.client.outcomes import OutcomeUnknown, Receipt, SendOutcome
+from rmqkit.client.outcomes import Acknowledged, OutcomeUnknown, SendOutcome
 from rmqkit.cluster import Cluster
 from rmqkit.drivers import DRIVERS, GRPC, DriverProducer
 from rmqkit.history import History, Outcome, SendRecord
@@ -78,7 +78,7 @@ class DriverTraffic:
 
     def _record(self, thread: int, message: OutgoingMessage, started: int, ended: int, outcome: SendOutcome) -> None:
         kind, queue, offset, reason = Outcome.REFUSED, -1, -1, getattr(outcome, "reason", "")
-        if isinstance(outcome, Receipt):
+        if isinstance(outcome, Acknowledged):
             kind, queue, offset = Outcome.ACKNOWLEDGED, outcome.queue_id, outcome.queue_offset
             with self._lock:  # protects the threads' state, not the history
                 self.acks.append((started / 1e9, ended / 1e9))

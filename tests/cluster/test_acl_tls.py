@@ -20,7 +20,7 @@ from rmqkit.client.broker import BrokerClient
 from rmqkit.client.consumer import GroupConsumer
 from rmqkit.client.message import OutgoingMessage
 from rmqkit.client.nameserver import NameServerClient
-from rmqkit.client.outcomes import Receipt, Refused
+from rmqkit.client.outcomes import Acknowledged, Refused
 from rmqkit.client.producer import Producer
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.backends.docker import DockerBackend
@@ -109,13 +109,13 @@ def tls(certificates: Certificates) -> Tls:
 
 
 @contextmanager
-def producer(cluster: Cluster, access: ClientSecurity) -> Iterator[Producer]:
-    with ChannelPool(access=access) as pool:
+def producer(cluster: Cluster, security: ClientSecurity) -> Iterator[Producer]:
+    with ChannelPool(security=security) as pool:
         yield Producer(pool, cluster.nameservers, timeout_s=5)
 
 
-def send(cluster: Cluster, topic: str, access: ClientSecurity) -> Any:
-    with producer(cluster, access) as made:
+def send(cluster: Cluster, topic: str, security: ClientSecurity) -> Any:
+    with producer(cluster, security) as made:
         return made.send_message(OutgoingMessage(topic, b"Test"))
 
 
@@ -124,9 +124,11 @@ def send(cluster: Cluster, topic: str, access: ClientSecurity) -> Any:
 
 def test_the_right_key_can_send_and_receive(healthy_cluster: Cluster, rmq_topic: str, tls: Tls) -> None:
     outcome = send(healthy_cluster, rmq_topic, ClientSecurity(credentials=PRODUCER, tls=tls))
-    assert isinstance(outcome, Receipt)
-    access = ClientSecurity(credentials=CONSUMER, tls=tls)
-    with GroupConsumer(healthy_cluster.nameservers, group=GROUP, topics={rmq_topic: "*"}, access=access) as consumer:
+    assert isinstance(outcome, Acknowledged)
+    security = ClientSecurity(credentials=CONSUMER, tls=tls)
+    with GroupConsumer(
+        healthy_cluster.nameservers, group=GROUP, topics={rmq_topic: "*"}, security=security
+    ) as consumer:
 
         def received() -> str | Pending:
             found = consumer.poll(1.0)
@@ -159,13 +161,13 @@ def test_a_request_without_the_right_key_is_rejected_with_a_hint(healthy_cluster
     address = healthy_cluster.leader().address
     assert address is not None
     with (
-        ChannelPool(access=ClientSecurity(tls=tls)) as pool,
+        ChannelPool(security=ClientSecurity(tls=tls)) as pool,
         pytest.raises(RemoteError, match="--client-config FILE") as error,
     ):
         BrokerClient(pool, address).config()
     assert "No accessKey is configured" in str(error.value)
-    access = ClientSecurity(credentials=PRODUCER, tls=tls)
-    with ChannelPool(access=access) as pool, pytest.raises(RemoteError, match="the account is not an admin"):
+    security = ClientSecurity(credentials=PRODUCER, tls=tls)
+    with ChannelPool(security=security) as pool, pytest.raises(RemoteError, match="the account is not an admin"):
         BrokerClient(pool, address).create_topic("never-made")
 
 
@@ -175,14 +177,16 @@ def test_messages_topics_and_offsets_survive_a_failover(
     """Followers copy topics and offsets with unsigned requests, so they are whitelisted by address."""
     history = History()
     offsets_wanted = rmq_version != "5.5.0"  # its followers do not copy them (rocketmq #10284)
-    access = ClientSecurity(credentials=CONSUMER, tls=tls)
-    with GroupConsumer(healthy_cluster.nameservers, group=GROUP, topics={copied_topic: "*"}, access=access) as consumer:
+    security = ClientSecurity(credentials=CONSUMER, tls=tls)
+    with GroupConsumer(
+        healthy_cluster.nameservers, group=GROUP, topics={copied_topic: "*"}, security=security
+    ) as consumer:
         traffic = SteadyTraffic(
             healthy_cluster.nameservers,
             topic=copied_topic,
             history=history,
             rate=100,
-            access=ClientSecurity(credentials=PRODUCER, tls=tls),
+            security=ClientSecurity(credentials=PRODUCER, tls=tls),
         )
         with traffic:
             traffic.wait_acknowledged(100, timeout_s=30)
@@ -217,14 +221,14 @@ def test_a_client_without_a_certificate_is_rejected_with_a_clear_error(
     healthy_cluster: Cluster, certificates: Certificates
 ) -> None:
     for own in ({}, {"certificate": certificates.stranger, "key": certificates.stranger_key}):
-        access = ClientSecurity(tls=Tls(ca=certificates.ca, **own))
-        with ChannelPool(access=access) as pool, pytest.raises(TransportError, match="certificate"):
+        security = ClientSecurity(tls=Tls(ca=certificates.ca, **own))
+        with ChannelPool(security=security) as pool, pytest.raises(TransportError, match="certificate"):
             NameServerClient(pool, healthy_cluster.nameservers[0]).cluster_info()
 
 
 def test_a_server_signed_by_another_ca_is_rejected(healthy_cluster: Cluster, certificates: Certificates) -> None:
-    access = ClientSecurity(tls=Tls(ca=certificates.other_ca, verify=TlsVerification.CA))
-    with ChannelPool(access=access) as pool, pytest.raises(TransportError, match="its certificate is not accepted"):
+    security = ClientSecurity(tls=Tls(ca=certificates.other_ca, verify=TlsVerification.CA))
+    with ChannelPool(security=security) as pool, pytest.raises(TransportError, match="its certificate is not accepted"):
         NameServerClient(pool, healthy_cluster.nameservers[0]).cluster_info()
 
 
@@ -237,7 +241,7 @@ def test_brokers_use_tls_with_each_other_and_their_nameserver(healthy_cluster: C
     leader = healthy_cluster.leader()
     assert leader.address is not None
     signs = ClientSecurity(credentials=ADMIN)
-    with ChannelPool(access=signs) as pool:
+    with ChannelPool(security=signs) as pool:
         assert BrokerClient(pool, leader.address).config()["aclEnable"] == "true"
 
 
@@ -247,7 +251,7 @@ def test_brokers_use_tls_with_each_other_and_their_nameserver(healthy_cluster: C
 def test_cluster_artifacts_contain_no_secret(
     healthy_cluster: Cluster, rmq_backend: DockerBackend, tmp_path: Path
 ) -> None:
-    shown = [repr(healthy_cluster.access), json.dumps(healthy_cluster.status().as_dict())]
+    shown = [repr(healthy_cluster.security), json.dumps(healthy_cluster.status().as_dict())]
     assert healthy_cluster.spec is not None
     shown += [healthy_cluster.spec.to_json(), repr(healthy_cluster.spec)]
     shown += ["\n".join(healthy_cluster.logs(service, tail=None)) for service in healthy_cluster.services]
@@ -395,18 +399,20 @@ def test_brokers_that_enforce_tls_elect_a_leader_only_if_raft_supports_tls(
 ) -> None:
     """This is why rmqkit rejects tls.mode=enforcing on 4.x: the Raft port enforces TLS, but peers send plaintext."""
     lowest = min(rmq_spec.ports()) // 10 * 10
-    access = ClientSecurity(tls=Tls(verify=TlsVerification.NONE))
+    security = ClientSecurity(tls=Tls(verify=TlsVerification.NONE))
     with reserve_block(max(rmq_spec.ports()) - lowest + 10) as block:
         spec = rmq_spec.shifted(block.base - lowest).replace(
             acl=None, tls=None, java_opts=f"{rmq_spec.java_opts} -Dtls.server.mode=enforcing"
         )
         if raft_connects_with_tls(spec.version):
-            with Cluster.start(spec, backend=rmq_backend, timeout_s=rmq_settings.timeout_s, access=access) as cluster:
+            with Cluster.start(
+                spec, backend=rmq_backend, timeout_s=rmq_settings.timeout_s, security=security
+            ) as cluster:
                 assert cluster.wait_ready().healthy
             return
         with (
             pytest.raises(NotReadyError) as error,
-            Cluster.start(spec, backend=rmq_backend, timeout_s=40, access=access),
+            Cluster.start(spec, backend=rmq_backend, timeout_s=40, security=security),
         ):
             pass
     assert "leader=None" in str(error.value) or "no leader" in str(error.value)

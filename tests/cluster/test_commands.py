@@ -64,7 +64,7 @@ def test_a_drill_prints_a_timeline_and_a_verdict_that_match_its_artifacts(
     assert (artifacts / "plots" / "phases-1.svg").stat().st_size > 0
 
 
-EXACT = ("injected", "healed", "restored", "slowest-client", "first-consumed")
+EXACT = ("injected", "undone", "caught-up", "slowest-client", "first-consumed")
 """Phases whose exact time is recorded."""
 
 
@@ -74,10 +74,10 @@ def assert_timeline(timelines: list[dict[str, Any]], victim: str) -> None:
     assert (found["fault"], found["target"]) == ("kill", victim)
     names = [each["step"] for each in found["events"]]
     # On a busy machine there may be more than one election.
-    steps = ["injected", "elected", "acked", "healed", "restored"]
+    steps = ["injected", "elected", "probe-acked", "undone", "caught-up"]
     assert list(dict.fromkeys(name for name in names if name in steps)) == steps
     assert names.index("last-ack") < names.index("first-ack")
-    assert {"left", "serves", "registered", "first-consumed"} <= set(names)
+    assert {"leader-lost", "serving", "registered", "first-consumed"} <= set(names)
     seen = {each["step"]: each for each in reversed(found["events"])}
     # On a busy machine, a client may be served before the poll notices that service is back, but never before it is.
     assert seen["elected"]["at_s"] - seen["elected"]["within_s"] <= seen["first-ack"]["at_s"]
@@ -239,7 +239,7 @@ def test_a_matrix_reports_the_cost_of_each_fault_with_matching_artifacts(rmq_ver
     killed, handed = found["runs"]
     assert killed["status"] == "PASSED"
     assert killed["metrics"]["outage_s"] > 1.0, "nothing was interrupted: was the leader really killed?"
-    assert set(killed["metrics"]["phases"]) == {"left", "elected", "serves", "registered", "first-ack"}
+    assert set(killed["metrics"]["phases"]) == {"leader-lost", "elected", "serving", "registered", "first-ack"}
     assert killed["sends_per_s"] > 0
     assert handed["status"] == "PASSED" or "4.8.0" in handed["why"]
     checked = json.loads(rmqkit("check", str(folder / killed["artifacts"]), "--json").stdout)

@@ -24,7 +24,7 @@ from audits import assert_nothing_lost
 
 from rmqkit.client.broker import BrokerClient
 from rmqkit.client.nameserver import NameServerClient
-from rmqkit.client.outcomes import Receipt
+from rmqkit.client.outcomes import Acknowledged
 from rmqkit.client.producer import Producer
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.backends.docker import DockerBackend
@@ -188,13 +188,13 @@ def registered(pool: ChannelPool, namesrv: str) -> Mapping[int, str]:
     )
 
 
-def acknowledged(pool: ChannelPool, namesrv: str, body: bytes) -> Receipt:
+def acknowledged(pool: ChannelPool, namesrv: str, body: bytes) -> Acknowledged:
     """Send to queue 0 of TopicTest and return the receipt. Creates the topic on the leader if necessary."""
     producer = Producer(pool, [namesrv])
 
-    def probe() -> Receipt | Pending:
+    def probe() -> Acknowledged | Pending:
         outcome = producer.send("TopicTest", body, queue_id=0)
-        if isinstance(outcome, Receipt):
+        if isinstance(outcome, Acknowledged):
             return outcome
         # Also needed after a restart: followers copy topics late, so the new leader may not have it.
         BrokerClient(pool, registered(pool, namesrv)[0]).create_topic("TopicTest")

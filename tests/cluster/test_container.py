@@ -11,7 +11,7 @@ from leftovers import resources_of
 from testcontainers.core.network import Network
 
 from rmqkit.client.message import OutgoingMessage
-from rmqkit.client.outcomes import Receipt
+from rmqkit.client.outcomes import Acknowledged
 from rmqkit.client.producer import Producer
 from rmqkit.cluster.build import image_name
 from rmqkit.drivers import GRPC, Target, open_consumer, open_producer
@@ -39,7 +39,7 @@ def test_clients_on_this_machine_and_in_the_containers_network_use_the_same_brok
         inside = Target(nameservers=["mq:9876"])
         with open_producer("java", inside, image=image_name(rmq_version), network=network.name) as producer:
             outcome = producer.send(OutgoingMessage("Orders", b"from its network"))
-        assert isinstance(outcome, Receipt), outcome
+        assert isinstance(outcome, Acknowledged), outcome
         here = Target(nameservers=[in_network.get_namesrv_address()])
         with open_consumer("built-in", here, topic="Orders", group="g") as consumer:
             assert [message.body for message in consumer.poll(10)] == [b"from its network"]
@@ -47,7 +47,7 @@ def test_clients_on_this_machine_and_in_the_containers_network_use_the_same_brok
         other.create_topic("Orders")
         with ChannelPool() as pool:
             outcome = Producer(pool, [other.get_namesrv_address()], group="g").send("Orders", b"from this machine")
-            assert isinstance(outcome, Receipt), outcome
+            assert isinstance(outcome, Acknowledged), outcome
 
 
 @pytest.mark.proxy
@@ -60,7 +60,7 @@ def test_grpc_clients_use_a_container_with_a_proxy(rmq_version: str) -> None:
             open_consumer(GRPC, target, topic="Orders", group="g", endpoint=mq.get_grpc_endpoint()) as consumer,
         ):
             outcome = producer.send(OutgoingMessage("Orders", b"in order", sharding_key="order-7"))
-            assert isinstance(outcome, Receipt), outcome
+            assert isinstance(outcome, Acknowledged), outcome
             assert [message.body for message in consumer.poll(20)] == [b"in order"]
 
 

@@ -14,7 +14,7 @@ from driver_traffic import drivers_of
 
 from rmqkit.client.message import OutgoingMessage
 from rmqkit.client.nameserver import NameServerClient
-from rmqkit.client.outcomes import OutcomeUnknown, Receipt, Refused, SendOutcome
+from rmqkit.client.outcomes import Acknowledged, OutcomeUnknown, Refused, SendOutcome
 from rmqkit.client.pull import read_topic_from
 from rmqkit.cluster import Cluster
 from rmqkit.drivers import BUILT_IN, DRIVERS, NATIVE, Target, message_id_of, open_producer
@@ -53,7 +53,7 @@ def test_every_driver_receives_the_messages_of_every_driver_unchanged(
             outcome = producer.send(
                 rmq_topic, f"{driver} {number}".encode(), tags="TagA", keys=["order-1"], properties={"colour": "blue"}
             )
-            assert isinstance(outcome, Receipt), outcome
+            assert isinstance(outcome, Acknowledged), outcome
             sent[outcome.message_id] = f"{driver} {number}"
     for driver in drivers_of(healthy_cluster):
         options = {"properties": ["colour"]} if driver == NATIVE else {}
@@ -115,7 +115,7 @@ def test_every_driver_sends_a_sharding_key_to_the_same_queue_in_order(
     native, built_in = (rmq_make_producer(driver=driver) for driver in (NATIVE, BUILT_IN))
     messages = [OutgoingMessage(rmq_topic, b"%d" % number, sharding_key="order-7") for number in range(10)]
     for number, message in enumerate(messages):
-        assert isinstance((native if number % 2 else built_in).send_message(message), Receipt)
+        assert isinstance((native if number % 2 else built_in).send_message(message), Acknowledged)
     stored = on_the_leader(healthy_cluster, rmq_topic)
     places = [(stored[each.message_id].queue_id, stored[each.message_id].queue_offset) for each in messages]
     assert places == [(places[0][0], offset) for offset in range(10)]
@@ -147,7 +147,7 @@ def test_native_retries_may_store_a_message_twice_under_two_unique_keys(rmq_vers
         target = Target(nameservers=[mq.get_namesrv_address()])
         producer = stack.enter_context(open_producer(NATIVE, target, attempt_timeout_s=1.0))
         receipt = producer.send(OutgoingMessage("Orders", b"so that it knows the route"))
-        assert isinstance(receipt, Receipt), receipt
+        assert isinstance(receipt, Acknowledged), receipt
         outcomes: list[SendOutcome] = []
         sender = threading.Thread(
             target=lambda: outcomes.append(producer.send(OutgoingMessage("Orders", b"once"))), daemon=True
@@ -160,7 +160,7 @@ def test_native_retries_may_store_a_message_twice_under_two_unique_keys(rmq_vers
             mq.get_wrapped_container().unpause()
         sender.join(20)
         (outcome,) = outcomes
-        assert isinstance(outcome, Receipt), outcome
+        assert isinstance(outcome, Acknowledged), outcome
 
         (broker,) = NameServerClient(pool, mq.get_namesrv_address()).topic_route("Orders").brokers
 
@@ -190,7 +190,9 @@ def under_traffic(producer: NativeProducer, topic: str, harm: Callable[[], None]
             outcomes.append(producer.send(OutgoingMessage(topic, b"x"), timeout_s=2))
 
     def acknowledged(more_than: int) -> Callable[[], bool | Pending]:
-        return lambda: sum(isinstance(each, Receipt) for each in list(outcomes)) > more_than or Pending(str(outcomes))
+        return lambda: (
+            sum(isinstance(each, Acknowledged) for each in list(outcomes)) > more_than or Pending(str(outcomes))
+        )
 
     threads = [threading.Thread(target=send, daemon=True) for _ in range(4)]
     for thread in threads:
@@ -236,7 +238,7 @@ def test_disrupting_a_native_process_mid_send_leaves_known_outcomes(
     assert 1 <= len(ended) <= 8, f"what was in flight, and no more: {unknown}"
     # The new process can have unknown outcomes too: it may start without a route, or while the leader is frozen.
     stored = on_the_leader(healthy_cluster, rmq_topic)
-    assert {each.message_id for each in outcomes if isinstance(each, Receipt)} <= stored.keys()
+    assert {each.message_id for each in outcomes if isinstance(each, Acknowledged)} <= stored.keys()
     assert not {each.message_id for each in outcomes if isinstance(each, Refused)} & stored.keys()
 
 

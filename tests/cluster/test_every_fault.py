@@ -21,15 +21,24 @@ pytestmark = pytest.mark.cluster
 
 TESTED_ELSEWHERE = {
     *("kill", "pause", "transfer", "nameserver-kill", "nameserver-pause"),  # test_faults.py
-    *("isolate", "cut-link", "cut-nameserver", "loss", "latency"),  # test_network_faults.py
+    *("isolate", "cut-link", "cut-nameserver", "packet-loss", "latency"),  # test_network_faults.py
     "damage",  # test_damage.py
 }
-IN_LONG_TESTS_TOO = {"stop", "restart", "halves", "ring", "slow-disk", "rolling-restart", "disk-full", "clock-skew"}
+IN_LONG_TESTS_TOO = {
+    "stop",
+    "restart",
+    "minority-partition",
+    "ring",
+    "slow-disk",
+    "rolling-restart",
+    "disk-full",
+    "clock-skew",
+}
 NOBODY_IS_SERVED = {"cut-clients", "disk-full"}
 OPTIONS = {
     "stop": {"target": "follower"},
     "restart": {"target": "follower"},
-    "halves": {"seed": 3},
+    "minority-partition": {"seed": 3},
     "ring": {"seed": 1},
     "slow-network": {"kbit": 512},
     "slow-disk": {"kib_per_s": 64},
@@ -84,5 +93,5 @@ def test_a_fault_is_injected_and_reverted_without_losing_a_message(
                 traffic.wait_acknowledged(20, timeout_s=60)
         traffic.wait_acknowledged(60, timeout_s=60)
     assert injection.packets != 0, "it affected no packets"
-    assert [event.step for event in injection.events] == ["injected", "healed", "restored"]
+    assert [event.step for event in injection.events] == ["injected", "undone", "caught-up"]
     assert_nothing_lost(cluster, topic, history)

@@ -12,7 +12,7 @@ import pytest
 from audits import assert_nothing_lost, shortest_outage_s, term_of
 
 from rmqkit.checks import longest_gap_s
-from rmqkit.client.outcomes import Receipt, Refused
+from rmqkit.client.outcomes import Acknowledged, Refused
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.backends.backend import ProcessState
 from rmqkit.faults import Injection, kill_leader, kill_peers, stop_leader
@@ -49,8 +49,8 @@ def test_a_successor_is_elected_and_serves_topics_and_consumers(
         assert {queue.write_queues for queue in route.queues} == {queues}
         rmq_consumer.assert_received([rmq_producer.send_acked(copied_topic, b"after", retries=2)], timeout_s=30)
     steps = [event.step for event in sorted(failover.events, key=lambda event: event.at_ns)]
-    assert (steps[0], steps[-3:]) == ("injected", ["acked", "healed", "restored"])
-    assert {"left", "elected", "serves", "registered"} <= set(steps)
+    assert (steps[0], steps[-3:]) == ("injected", ["probe-acked", "undone", "caught-up"])
+    assert {"leader-lost", "elected", "serving", "registered"} <= set(steps)
     # A follower votes after three missed heartbeats. The last one arrived at most one interval before the kill.
     assert shortest_outage_s(healthy_cluster) < failover.at("elected") < 60.0
 
@@ -114,7 +114,7 @@ def test_nothing_is_acknowledged_until_the_quorum_returns(
 
         def refused() -> bool | Pending:
             outcome = rmq_producer.send(copied_topic, b"nobody stores this")
-            assert not isinstance(outcome, Receipt)
+            assert not isinstance(outcome, Acknowledged)
             return isinstance(outcome, Refused) or Pending(str(outcome))
 
         # Until then, the leader accepts messages and times out waiting for its followers.
@@ -122,7 +122,7 @@ def test_nothing_is_acknowledged_until_the_quorum_returns(
         assert traffic.acknowledged == 0, "acknowledged without a quorum"
     assert history.send_count > 0, "no traffic: nothing was tried while the quorum was gone"
     healthy_cluster.wait_ready()
-    assert isinstance(rmq_producer.send(copied_topic, b"back again", retries=3), Receipt)
+    assert isinstance(rmq_producer.send(copied_topic, b"back again", retries=3), Acknowledged)
 
 
 def test_a_graceful_leader_stop_loses_nothing_but_does_not_hand_over(
@@ -151,7 +151,9 @@ def test_a_graceful_stop_adds_its_shutdown_time_to_the_election_time(
     assert stopped.victim == killed.successor
     for failover in (killed, stopped):
         assert failover.successor != failover.victim
-        assert {"injected", "elected", "serves", "registered", "acked"} <= {event.step for event in failover.events}
+        assert {"injected", "elected", "serving", "registered", "probe-acked"} <= {
+            event.step for event in failover.events
+        }
     # The broker closes its client ports immediately (BrokerController.shutdown). It stays leader for at least another
     # second, because DefaultMessageStore.shutdown sleeps before it stops Raft. Only then do heartbeats stop, and the
     # followers wait as long as after a kill before they vote.

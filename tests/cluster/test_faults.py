@@ -16,7 +16,7 @@ from rmqkit.checks import VerdictStatus
 from rmqkit.cli import main
 from rmqkit.cli.output import EXIT_OK
 from rmqkit.client.broker import Capabilities
-from rmqkit.client.outcomes import Receipt
+from rmqkit.client.outcomes import Acknowledged
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.peers import Peer
 from rmqkit.errors import FaultError, NoLeaderError, NotFoundError
@@ -66,7 +66,7 @@ def test_a_frozen_leader_is_replaced_later_than_a_killed_one_and_nothing_is_lost
             assert healthy_cluster.state(before).paused
             successor = other_leader(healthy_cluster, before)
             took_s = time.monotonic() - injection.started_ns / 1e9
-            phases = {("elected", successor.id), ("serves", successor.id), ("registered", successor.id)}
+            phases = {("elected", successor.id), ("serving", successor.id), ("registered", successor.id)}
             wait_until(
                 lambda: phases <= {(each.step, each.target) for each in injection.events} or Pending(f"{injection}"),
                 label="all phases are seen by who watches, too",
@@ -78,14 +78,14 @@ def test_a_frozen_leader_is_replaced_later_than_a_killed_one_and_nothing_is_lost
     assert successor != before
     assert shortest_outage_s(healthy_cluster) < took_s < 60.0
     steps = [(each.step, each.target) for each in history.fault_events if each.kind == "pause"]
-    assert [step for step in steps if step[1] == before.id and step[0] != "left"] == [
-        (step, before.id) for step in ("injected", "healed", "restored")
+    assert [step for step in steps if step[1] == before.id and step[0] != "leader-lost"] == [
+        (step, before.id) for step in ("injected", "undone", "caught-up")
     ]
     voters = healthy_cluster.members.replication.voters(healthy_cluster.members.of(before.group))
-    assert voters.keys() - {before.id} <= {each.target for each in injection.events if each.step == "left"}
-    for phase in ("elected", "serves", "registered"):
+    assert voters.keys() - {before.id} <= {each.target for each in injection.events if each.step == "leader-lost"}
+    for phase in ("elected", "serving", "registered"):
         seen = next(each for each in injection.events if (each.step, each.target) == (phase, successor.id))
-        assert 0 < seen.within_ns / 1e9 < injection.seconds(seen) < injection.at("healed"), seen
+        assert 0 < seen.within_ns / 1e9 < injection.seconds(seen) < injection.at("undone"), seen
         assert (phase, successor.id) in steps
 
 
@@ -118,10 +118,10 @@ def test_sends_with_a_cached_route_survive_an_outage_of_all_nameservers(
         for _ in range(20):
             rmq_producer.send_acked(copied_topic, b"with the route in hand")
         with RmqProducer(healthy_cluster.nameservers) as newcomer:
-            assert not isinstance(newcomer.send(copied_topic, b"without a route"), Receipt)
+            assert not isinstance(newcomer.send(copied_topic, b"without a route"), Acknowledged)
     assert copied_topic in rmq_admin.topics()
     with RmqProducer(healthy_cluster.nameservers) as newcomer:
-        assert isinstance(newcomer.send(copied_topic, b"with a new route"), Receipt)
+        assert isinstance(newcomer.send(copied_topic, b"with a new route"), Acknowledged)
 
 
 def test_a_frozen_nameserver_serves_no_routes_and_resumes_without_a_restart(
@@ -132,9 +132,9 @@ def test_a_frozen_nameserver_serves_no_routes_and_resumes_without_a_restart(
     with inject(healthy_cluster, NameServerPause("namesrv0")), RmqProducer(healthy_cluster.nameservers) as newcomer:
         assert healthy_cluster.state("namesrv0").paused
         rmq_producer.send_acked(copied_topic, b"with the route in hand")
-        assert not isinstance(newcomer.send(copied_topic, b"without a route"), Receipt)
+        assert not isinstance(newcomer.send(copied_topic, b"without a route"), Acknowledged)
     with RmqProducer(healthy_cluster.nameservers) as newcomer:
-        assert isinstance(newcomer.send(copied_topic, b"with a new route"), Receipt)
+        assert isinstance(newcomer.send(copied_topic, b"with a new route"), Acknowledged)
     assert healthy_cluster.state("namesrv0").started_at == began
 
 
@@ -198,10 +198,10 @@ def test_chaos_picks_faults_from_the_seed_and_loses_no_acknowledged_message(
         [each["fault"] for each in answer["faults"]] == [step.fault.kind for step in drawn.steps] == ["kill", "pause"]
     )
     killed, frozen = (timeline["events"] for timeline in answer["timelines"])
-    assert killed[-1]["step"] == frozen[-1]["step"] == "restored"
-    assert {"left", "elected", "serves", "registered"} <= {each["step"] for each in killed}
+    assert killed[-1]["step"] == frozen[-1]["step"] == "caught-up"
+    assert {"leader-lost", "elected", "serving", "registered"} <= {each["step"] for each in killed}
     # A resumed peer may call an election before it reads the heartbeats queued in its socket.
-    thawed_s = next(each["at_s"] for each in frozen if each["step"] == "healed")
+    thawed_s = next(each["at_s"] for each in frozen if each["step"] == "undone")
     elected = [each for each in frozen if each["step"] == "elected" and each["at_s"] < thawed_s]
     assert not elected, "a follower's pause elects nobody"
     assert answer["verdict"]["counts"]["replicas"] == 3
@@ -217,13 +217,13 @@ def test_chaos_picks_faults_from_the_seed_and_loses_no_acknowledged_message(
 def test_chaos_restarts_a_crashed_broker_and_reaches_a_verdict(healthy_cluster: Cluster) -> None:
     follower = healthy_cluster.followers()[0]
 
-    def on_step(text: str) -> None:
+    def on_progress(text: str) -> None:
         if text.startswith("1/1 "):
             assert healthy_cluster.backend is not None
             # Cluster.kill would tell the cluster that this broker is down on purpose.
             healthy_cluster.backend.kill(healthy_cluster.container_of(follower))
 
-    result = chaos(healthy_cluster, Schedule((Step(Kill("leader"), gap_s=1, hold_s=0),)), on_step=on_step)
+    result = chaos(healthy_cluster, Schedule((Step(Kill("leader"), gap_s=1, hold_s=0),)), on_progress=on_progress)
     assert result.verdict.status is VerdictStatus.PASSED, str(result.verdict)
     assert f"{follower.service} exited by itself" in str(result.verdict)
 

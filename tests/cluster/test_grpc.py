@@ -7,7 +7,7 @@ from collections.abc import Callable
 import pytest
 
 from rmqkit.client.message import OutgoingMessage
-from rmqkit.client.outcomes import Receipt, Refused
+from rmqkit.client.outcomes import Acknowledged, Refused
 from rmqkit.cluster import Cluster
 from rmqkit.drivers import GRPC
 from rmqkit.faults import kill_leader
@@ -31,14 +31,14 @@ def test_a_grpc_client_uses_every_type_of_topic_and_follows_the_leader(
         rmq_admin.create_topic(topic, message_type=message_type)
         for sent_type, option in options.items():
             outcome = producer.send_message(OutgoingMessage(topic, b"x", **option))
-            assert isinstance(outcome, Receipt if sent_type == message_type else Refused), outcome
+            assert isinstance(outcome, Acknowledged if sent_type == message_type else Refused), outcome
             if sent_type == message_type:
                 rmq_make_consumer(driver=GRPC, topic=topic).assert_received([outcome], timeout_s=30)
 
     # With RocketMQ's defaults, the proxy keeps sending to the dead leader for up to 20 s.
     with kill_leader(healthy_cluster):
         wait_until(
-            lambda: isinstance(outcome := producer.send(rmq_topic, b"after"), Receipt) or Pending(str(outcome)),
+            lambda: isinstance(outcome := producer.send(rmq_topic, b"after"), Acknowledged) or Pending(str(outcome)),
             label="a send to the new leader",
             timeout_s=5,
         )

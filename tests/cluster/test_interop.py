@@ -8,7 +8,7 @@ from collections.abc import Iterator, Sequence
 import pytest
 
 from rmqkit.client.message import OutgoingMessage
-from rmqkit.client.outcomes import Receipt, SendOutcome
+from rmqkit.client.outcomes import Acknowledged, SendOutcome
 from rmqkit.client.producer import Producer
 from rmqkit.client.pull import read_topic_from
 from rmqkit.cluster import Cluster
@@ -48,8 +48,8 @@ def built_in(rmq_cluster: Cluster) -> Producer:
     return Producer(rmq_cluster.pool, rmq_cluster.nameservers, group="interop_built_in")
 
 
-def acked(outcome: SendOutcome) -> Receipt:
-    assert isinstance(outcome, Receipt), outcome
+def acked(outcome: SendOutcome) -> Acknowledged:
+    assert isinstance(outcome, Acknowledged), outcome
     return outcome
 
 

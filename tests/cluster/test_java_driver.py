@@ -12,7 +12,7 @@ from collections.abc import Iterator
 import pytest
 
 from rmqkit.client.message import OutgoingMessage
-from rmqkit.client.outcomes import OutcomeUnknown, Receipt, Refused
+from rmqkit.client.outcomes import Acknowledged, OutcomeUnknown, Refused
 from rmqkit.client.pull import pull_once
 from rmqkit.cluster import Cluster
 from rmqkit.drivers import DriverConsumer, Target, open_consumer, open_producer
@@ -39,12 +39,12 @@ def producer(rmq_cluster: Cluster, java_process: JavaProcess) -> Iterator[JavaPr
         yield producer
 
 
-def receipt(outcome: object) -> Receipt:
-    assert isinstance(outcome, Receipt), outcome
+def receipt(outcome: object) -> Acknowledged:
+    assert isinstance(outcome, Acknowledged), outcome
     return outcome
 
 
-def message_at(cluster: Cluster, topic: str, place: Receipt):  # type: ignore[no-untyped-def]
+def message_at(cluster: Cluster, topic: str, place: Acknowledged):  # type: ignore[no-untyped-def]
     address = cluster.leader(place.broker_name).address
     assert address is not None
     found = pull_once(cluster.pool, address, topic=topic, queue_id=place.queue_id, offset=place.queue_offset, group="r")

@@ -19,7 +19,7 @@ from typing import Any
 import pytest
 import yaml
 
-from rmqkit.client.outcomes import Receipt
+from rmqkit.client.outcomes import Acknowledged
 from rmqkit.client.producer import Producer
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.topics import create_topic, wait_topic_everywhere
@@ -129,12 +129,12 @@ def cluster(pods: Pods, monkeypatch: pytest.MonkeyPatch) -> Iterator[Cluster]:
         yield found
 
 
-def acknowledged(cluster: Cluster, topic: str) -> Receipt:
+def acknowledged(cluster: Cluster, topic: str) -> Acknowledged:
     producer = Producer(cluster.pool, cluster.nameservers)
 
-    def probe() -> Receipt | Pending:
+    def probe() -> Acknowledged | Pending:
         outcome = producer.send(topic, b"order")
-        return outcome if isinstance(outcome, Receipt) else Pending(repr(outcome))
+        return outcome if isinstance(outcome, Acknowledged) else Pending(repr(outcome))
 
     return wait_until(probe, label="an acknowledged send", timeout_s=60, every_s=0.2, tolerate=(RmqkitError,))
 

@@ -90,8 +90,8 @@ def assert_artifacts_can_be_checked(folder: Path, group: str, summary: Any) -> N
     (timeline,) = [each.as_dict() for each in checked.timelines]
     assert [timeline] == summary["timelines"]
     names = [each["step"] for each in timeline["events"]]
-    assert names.index("last-ack") < names.index("first-ack") < names.index("restored")
-    assert {"left", "elected", "serves", "registered", "acked"} <= set(names)
+    assert names.index("last-ack") < names.index("first-ack") < names.index("caught-up")
+    assert {"leader-lost", "elected", "serving", "registered", "probe-acked"} <= set(names)
     assert [each["target"] for each in timeline["events"] if each["step"] == "first-consumed"] == [group]
     assert checked.verdict.counts["committed_offsets"] > 8
     # The new leader may have older committed offsets. No other finding is allowed.
@@ -116,7 +116,7 @@ def test_a_leader_kill_shows_as_an_outage_and_loses_no_acknowledged_message(
     assert driver["outage_s"] > 1.0, "nothing was interrupted: was the leader really killed?"
     steps = [step["step"] for step in summary["faults"]]
     assert steps[0] == "injected"
-    assert steps[-1] == "restored"
+    assert steps[-1] == "caught-up"
     assert 8 <= summary["faults"][0]["at_s"] < 20, "the leader is killed when all are healthy, as soon as they say so"
     assert summary["consumed"]["missing"] == 0
     # Messages due during the outage are counted, either as failures or as late acknowledgements.

@@ -19,7 +19,7 @@ import pytest
 from audits import assert_nothing_lost, shortest_outage_s
 
 from rmqkit.cli.clusters import attach_own_cluster
-from rmqkit.client.outcomes import Receipt
+from rmqkit.client.outcomes import Acknowledged
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.backends.docker import ROLE_SIDECAR
 from rmqkit.cluster.backends.process import ProcessBackend
@@ -319,7 +319,7 @@ def test_clients_cut_off_from_the_leader_time_out_while_it_keeps_leading(
     leader = healthy_cluster.leader()
     rmq_producer.send_acked(copied_topic, b"before")
     with inject(healthy_cluster, CutClients()):
-        assert not isinstance(rmq_producer.send(copied_topic, b"nobody takes this"), Receipt)
+        assert not isinstance(rmq_producer.send(copied_topic, b"nobody takes this"), Acknowledged)
         assert packets_matched(healthy_cluster) > 0
         assert healthy_cluster.status().groups[0].raft_leader == leader
     assert rules_of(healthy_cluster) == []
@@ -377,7 +377,7 @@ def test_a_full_disk_and_a_skewed_clock(breakable_cluster: Cluster) -> None:
 
             def refused() -> bool | Pending:
                 outcome = producer.send(topic, b"no room")
-                return not isinstance(outcome, Receipt) or Pending("it was acknowledged")
+                return not isinstance(outcome, Acknowledged) or Pending("it was acknowledged")
 
             wait_until(refused, label=f"{injection.target} takes no more", timeout_s=60, every_s=0.5)
         traffic.wait_acknowledged(100, timeout_s=60)

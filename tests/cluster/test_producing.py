@@ -15,7 +15,7 @@ from audits import held_by_every_replica
 
 from rmqkit.checks import Thresholds, VerdictStatus, judge
 from rmqkit.client.message import OutgoingMessage
-from rmqkit.client.outcomes import OutcomeUnknown, Receipt, Refused, SendOutcome
+from rmqkit.client.outcomes import Acknowledged, OutcomeUnknown, Refused, SendOutcome
 from rmqkit.client.producer import PipelinedProducer, Producer, QueueTarget, send_batch_to
 from rmqkit.client.pull import read_topic_from
 from rmqkit.cluster import Cluster
@@ -46,9 +46,9 @@ def producer(healthy_cluster: Cluster) -> Producer:
     return Producer(healthy_cluster.pool, healthy_cluster.nameservers)
 
 
-def receipts(outcomes: Sequence[SendOutcome]) -> tuple[Receipt, ...]:
-    assert all(isinstance(outcome, Receipt) for outcome in outcomes), outcomes
-    return tuple(outcome for outcome in outcomes if isinstance(outcome, Receipt))
+def receipts(outcomes: Sequence[SendOutcome]) -> tuple[Acknowledged, ...]:
+    assert all(isinstance(outcome, Acknowledged) for outcome in outcomes), outcomes
+    return tuple(outcome for outcome in outcomes if isinstance(outcome, Acknowledged))
 
 
 def assert_receipts_match_replicas(outcomes: Sequence[SendOutcome], held: Mapping[str, StoredMessage]) -> None:
@@ -244,10 +244,10 @@ def test_pipelined_messages_each_get_one_outcome_and_a_position(healthy_cluster:
             )
     assert {len(each) for each in outcomes.values()} == {1}
     assert len(outcomes) == 1000
-    acknowledged = [each[0] for each in outcomes.values() if isinstance(each[0], Receipt)]
-    others = [each[0] for each in outcomes.values() if not isinstance(each[0], Receipt)]
+    acknowledged = [each[0] for each in outcomes.values() if isinstance(each[0], Acknowledged)]
+    others = [each[0] for each in outcomes.values() if not isinstance(each[0], Acknowledged)]
     # A busy machine may shed load. Any other error is a failure.
-    assert all(not isinstance(each, Receipt) and each.is_flow_control for each in others), others[:3]
+    assert all(not isinstance(each, Acknowledged) and each.is_flow_control for each in others), others[:3]
     assert len(acknowledged) > 100
     held = held_by_every_replica(healthy_cluster, topic)
     assert_receipts_match_replicas(acknowledged, held)
@@ -277,9 +277,11 @@ class Traffic:
         return [outcome for _, outcome in tuple(self.done) if isinstance(outcome, kind)]
 
     def wait_acknowledged(self, count: int) -> None:
-        wanted = len(self.of(Receipt)) + count
+        wanted = len(self.of(Acknowledged)) + count
         wait_until(
-            lambda: len(self.of(Receipt)) >= wanted or Pending(f"{len(self.of(Receipt))}, last {self.done[-1:]}"),
+            lambda: (
+                len(self.of(Acknowledged)) >= wanted or Pending(f"{len(self.of(Acknowledged))}, last {self.done[-1:]}")
+            ),
             label=f"{type(self).__name__} has {wanted} acknowledged",
             timeout_s=60,
         )
@@ -323,7 +325,7 @@ def test_acknowledged_pipelined_and_batched_messages_survive_a_killed_leader(
     for traffic in traffics:
         ids = [message.message_id for message, _ in traffic.done]
         assert len(ids) == traffic.submitted == len(set(ids)), "exactly one outcome for each"
-        assert_receipts_match_replicas(traffic.of(Receipt), held)  # each one is at the position in its receipt
+        assert_receipts_match_replicas(traffic.of(Acknowledged), held)  # each one is at the position in its receipt
         there = [outcome for outcome in traffic.of(Refused) if outcome.message_id in held]
         assert there == [], "called refused, but stored"
     assert traffics[0].of(OutcomeUnknown), "nothing was under way when the leader died: was it killed?"

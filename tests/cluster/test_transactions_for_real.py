@@ -14,7 +14,7 @@ from audits import held_by_every_replica
 
 from rmqkit.checks import Thresholds, VerdictStatus, judge
 from rmqkit.client.message import OutgoingMessage
-from rmqkit.client.outcomes import OutcomeUnknown, Receipt, Refused
+from rmqkit.client.outcomes import Acknowledged, OutcomeUnknown, Refused
 from rmqkit.client.producer import Producer, send_once
 from rmqkit.client.pull import read_topic_from
 from rmqkit.client.transactions import CheckBack, Decision, TransactionProducer
@@ -84,9 +84,9 @@ def test_a_committed_transaction_is_visible_and_a_rolled_back_one_is_not(asking_
                 result = producer.send(message, local)
                 times = {"start_ns": start_ns, "end_ns": time.monotonic_ns()}
                 record_transaction(history, message.message_id, "Orders", result, **times)
-                assert isinstance(result.half, Receipt)
+                assert isinstance(result.half, Acknowledged)
                 assert result.decision is now
-                kinds = {Decision.COMMIT: Receipt, Decision.ROLLBACK: Refused, Decision.UNKNOWN: OutcomeUnknown}
+                kinds = {Decision.COMMIT: Acknowledged, Decision.ROLLBACK: Refused, Decision.UNKNOWN: OutcomeUnknown}
                 assert isinstance(result.outcome, kinds[now]), result.outcome
                 if now is Decision.COMMIT or (now is Decision.UNKNOWN and later is Decision.COMMIT):
                     expected.add(message.message_id)
@@ -157,7 +157,7 @@ def test_a_transaction_interrupted_by_a_failover_is_committed_by_the_new_leaders
             return Decision.COMMIT
 
         result = producer.send(message, local)
-        assert isinstance(result.half, Receipt)
+        assert isinstance(result.half, Acknowledged)
         assert isinstance(result.outcome, OutcomeUnknown), "its leader is dead: nobody confirmed the commit"
         assert "the broker will check the transaction" in result.outcome.reason
         leader = asking_cluster.leader().address

@@ -12,7 +12,7 @@ from known_bug import BugFinding, Seen
 
 from rmqkit.checks import Thresholds, Verdict, VerdictStatus, judge
 from rmqkit.client.message import OutgoingMessage
-from rmqkit.client.outcomes import Receipt, SendOutcome
+from rmqkit.client.outcomes import Acknowledged, SendOutcome
 from rmqkit.client.producer import QueueTarget, send_to
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.peers import Peer
@@ -49,7 +49,7 @@ def senders(
 
     def send(number: int) -> None:
         while not enough.wait(0.005):
-            acked[number] += isinstance(_send(cluster, topic, to, history, client=str(number)), Receipt)
+            acked[number] += isinstance(_send(cluster, topic, to, history, client=str(number)), Acknowledged)
 
     with ThreadPoolExecutor(threads) as pool:
         try:

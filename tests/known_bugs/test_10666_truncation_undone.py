@@ -66,7 +66,7 @@ def replace_the_master(cluster: Cluster, *, kill_again: bool) -> BugFinding:
 
         return wait_until(probe, label=f"a new master with {members} in sync", timeout_s=90, every_s=0.1)
 
-    history.add_fault("kill", "injected", str(old))
+    history.add_fault_event("kill", "injected", str(old))
     for slave in slaves:
         freeze(cluster, slave)
     store_unacknowledged(cluster, topic, old, history, REMOVED)
@@ -83,7 +83,7 @@ def replace_the_master(cluster: Cluster, *, kill_again: bool) -> BugFinding:
     if kill_again:
         cluster.start_peer(old)
     cluster.wait_ready()
-    history.add_fault("kill", "healed", str(old))
+    history.add_fault_event("kill", "undone", str(old))
     acknowledged(cluster, topic, history)
     verdict = judge_topic(cluster, topic, history, Thresholds(min_replicas=3))
     places = find_lost(cluster, verdict, history)

@@ -56,11 +56,11 @@ def restart(cluster: Cluster, victim: Peer, history: History, watch: Watch) -> N
         group = watch.look()
         return group.healthy or Pending(group.summary)
 
-    history.add_fault("kill", "injected", str(victim))
+    history.add_fault_event("kill", "injected", str(victim))
     cluster.kill(victim)
     wait_until(unregistered, label=f"{victim} is gone from the NameServer", timeout_s=20)
     cluster.start_peer(victim)
-    history.add_fault("kill", "healed", str(victim))
+    history.add_fault_event("kill", "undone", str(victim))
     wait_until(back, label=f"{victim} is back, and every view agrees", timeout_s=120, every_s=0.05)
 
 

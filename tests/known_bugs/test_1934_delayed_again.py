@@ -20,7 +20,7 @@ from by_verdict import found, judge_topic
 from known_bug import BugFinding, red_and_green
 
 from rmqkit.checks import Thresholds
-from rmqkit.client.outcomes import Receipt
+from rmqkit.client.outcomes import Acknowledged
 from rmqkit.client.producer import Producer
 from rmqkit.client.pull import pull_once, read_topic_from
 from rmqkit.cluster import Cluster
@@ -42,7 +42,7 @@ def send_delayed(cluster: Cluster, topic: str, history: History) -> set[str]:
     for n in range(MESSAGES):
         started = time.monotonic_ns()
         outcome = producer.send(topic, f"{n}".encode(), delay_level=LEVEL, retries=3)
-        assert isinstance(outcome, Receipt), outcome
+        assert isinstance(outcome, Acknowledged), outcome
         times = (started, time.monotonic_ns())
         # The receipt gives a position in the delay queue, not in the topic, so the checks cannot use it.
         record = SendRecord(outcome.message_id, topic, *times, Outcome.ACKNOWLEDGED, -1, -1, "", "")

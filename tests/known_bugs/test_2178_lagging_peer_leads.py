@@ -93,14 +93,14 @@ def kill_while_a_follower_copies(cluster: Cluster) -> BugFinding:
         victim = wait_led(cluster, [lagging], [first, complete])
         (witness,) = {first, complete} - {victim}
         slow.enter_context(raw_fault(cluster, CutLink(target=victim.id, to=lagging.id, one_way=True)))
-        history.add_fault("kill", "injected", str(victim))
+        history.add_fault_event("kill", "injected", str(victim))
         cluster.kill(victim)
         has, all_of_it = position(cluster, lagging), position(cluster, witness)
         assert had < has < all_of_it, f"{lagging} had {had} bytes, has {has} of {all_of_it}: it was to be on its way"
     elected = wait_led(cluster, [lagging, witness], [lagging, witness])
     cluster.start_peer(victim)
     cluster.wait_ready()
-    history.add_fault("kill", "healed", str(victim))
+    history.add_fault_event("kill", "undone", str(victim))
     # A peer whose log was truncated below its committed position only follows once the log has outgrown its old length.
     acknowledged(cluster, topic, history, MISSED + 50, body=BODY)
     cluster.wait_caught_up()

@@ -83,7 +83,7 @@ def kill_the_leader(cluster: Cluster) -> BugFinding:
     assert cluster.leader() == leader
     with SteadyTraffic(cluster.nameservers, topic=topic, history=history, rate=20) as traffic:
         traffic.wait_acknowledged(ENOUGH, timeout_s=60)
-        history.add_fault("kill", "injected", str(leader))
+        history.add_fault_event("kill", "injected", str(leader))
         cluster.kill(leader)
         successor = wait_succeeded(cluster, leader)
         watch = Watch(cluster)
@@ -93,7 +93,7 @@ def kill_the_leader(cluster: Cluster) -> BugFinding:
         assert group.leader == successor or unregistered, f"not for want of a registration: {group.summary}"
         cluster.broker(successor).update_config({"forceRegister": "true"})
         traffic.wait_acknowledged(1, timeout_s=60)
-        history.add_fault("kill", "acked", str(successor))
+        history.add_fault_event("kill", "probe-acked", str(successor))
         traffic.wait_acknowledged(ENOUGH, timeout_s=60)
     return found(
         "rocketmq #3381",

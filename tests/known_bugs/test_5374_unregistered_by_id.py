@@ -90,7 +90,7 @@ def stop_the_leader(cluster: Cluster) -> BugFinding:
     assert ports, f"{leader} has no connection to the NameServer"
     with ExitStack() as lasting:
         with dropped(cluster, [f"-p tcp --sport {port} --dport {nameserver_port}" for port in ports]):
-            history.add_fault("stop", "injected", str(leader))
+            history.add_fault_event("stop", "injected", str(leader))
             cluster.terminate(leader)
             successor = wait_succeeded(cluster, leader)
             create_topic(cluster, topic, queues=1)
@@ -98,7 +98,7 @@ def stop_the_leader(cluster: Cluster) -> BugFinding:
                 SteadyTraffic(cluster.nameservers, topic=topic, history=history, rate=20, always_new=True)
             )
             traffic.wait_acknowledged(1, timeout_s=60)
-            history.add_fault("stop", "acked", str(successor))
+            history.add_fault_event("stop", "probe-acked", str(successor))
             traffic.wait_acknowledged(ENOUGH, timeout_s=60)
             assert unsent_from(cluster, ports), "nothing was held back: the goodbye was delivered early"
         watch = keep_watching(cluster, ports)

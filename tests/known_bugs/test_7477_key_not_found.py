@@ -18,7 +18,7 @@ from collections.abc import Callable, Mapping
 import pytest
 from known_bug import BugFinding, Seen, red_and_green
 
-from rmqkit.client.outcomes import Receipt
+from rmqkit.client.outcomes import Acknowledged
 from rmqkit.client.producer import Producer
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.topics import create_topic
@@ -54,7 +54,7 @@ def kill_all_brokers(cluster: Cluster) -> BugFinding:
     ids: dict[str, int] = {}
     for n in range(MESSAGES):
         outcome = producer.send(topic, f"{n}".encode(), retries=3)
-        assert isinstance(outcome, Receipt), outcome
+        assert isinstance(outcome, Acknowledged), outcome
         ids[outcome.message_id] = int(outcome.msg_id[16:], 16)
     everything = {peer.id: MESSAGES for peer in cluster.peers}
 

@@ -63,13 +63,13 @@ def replace_the_master(cluster: Cluster) -> BugFinding:
     ]
     with senders(cluster, topic, old, history, threads=32) as acked:
         wait_until(lambda: acked() >= 300 or Pending(f"{acked()}"), label="300 messages", timeout_s=60)
-        history.add_fault("isolate", "injected", str(old))
+        history.add_fault_event("isolate", "injected", str(old))
         # The next messages do not reach the new master, and wait for it.
         copies = [f"-p tcp -m tcp --sport {port} --dport {each}" for each in connections]
         with dropped(cluster, [*unaware, *copies]):
             CONTROLLER.transfer_leadership(cluster.pool, old, new)
             wait_until(left, label=f"{new} leaves {old}", timeout_s=60)
-        history.add_fault("isolate", "healed", str(old))
+        history.add_fault_event("isolate", "undone", str(old))
     return found(
         "not reported",
         "a master that has been replaced acknowledges messages that no other broker has",

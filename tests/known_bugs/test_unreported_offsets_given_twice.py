@@ -65,7 +65,7 @@ def restart_unnoticed(cluster: Cluster, leader: Peer, history: History) -> None:
     frozen = cluster.followers()[0]
     freeze(cluster, frozen)
     try:
-        history.add_fault("restart", "injected", str(leader))
+        history.add_fault_event("restart", "injected", str(leader))
         cluster.kill(leader)
         cluster.start_peer(leader)
 
@@ -76,7 +76,7 @@ def restart_unnoticed(cluster: Cluster, leader: Peer, history: History) -> None:
     finally:
         thaw(cluster, frozen)
     cluster.wait_ready()
-    history.add_fault("restart", "healed", str(leader))
+    history.add_fault_event("restart", "undone", str(leader))
 
 
 def restart_the_leader_at_once(cluster: Cluster) -> BugFinding:

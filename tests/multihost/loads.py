@@ -37,7 +37,7 @@ class Load:
     def note(self, kind: str, step: str, target: str) -> None:
         """Record a phase of a fault: injected, healed or restored."""
         for each in self.groups:
-            each.history.add_fault(kind, step, target)
+            each.history.add_fault_event(kind, step, target)
 
     def wait_acknowledged(self, more: int, *, timeout_s: float = 120) -> None:
         """Wait until each group has acknowledged this many more messages."""
@@ -59,18 +59,18 @@ def prepare(cluster: Cluster, name: str) -> dict[str, str]:
 
 @contextmanager
 def under_load(
-    cluster: Cluster, name: str, *, acked: int = 100, access: ClientSecurity | None = None
+    cluster: Cluster, name: str, *, acked: int = 100, security: ClientSecurity | None = None
 ) -> Iterator[Load]:
     """Send to all groups during the block. Then read back every replica and assert that each verdict is PASSED.
 
-    ``access`` overrides the credentials of ``cluster`` for the producers. Prints the longest outage of each group.
+    ``security`` overrides the credentials of ``cluster`` for the producers. Prints the longest outage of each group.
     """
     loads = []
     for group, topic in prepare(cluster, name).items():
         history = History()
         wait_topic_everywhere(cluster, topic, group=group)
         traffic = SteadyTraffic(
-            cluster.nameservers, topic=topic, history=history, rate=RATE, access=access or cluster.access
+            cluster.nameservers, topic=topic, history=history, rate=RATE, security=security or cluster.security
         )
         loads.append(GroupLoad(group, topic, history, traffic))
     load = Load(cluster, tuple(loads))
@@ -81,7 +81,7 @@ def under_load(
         yield load
         load.wait_acknowledged(acked)
     # Attach again, because a broker's address may have changed.
-    with Cluster.attach(cluster.nameservers, timeout_s=cluster.timeout_s, access=cluster.access) as now:
+    with Cluster.attach(cluster.nameservers, timeout_s=cluster.timeout_s, security=cluster.security) as now:
         now.wait_ready()
         for each in loads:
             _judge(now, each, name)

@@ -20,7 +20,7 @@ from rmqkit.checks import Thresholds, VerdictStatus, judge
 from rmqkit.client.broker import BrokerClient
 from rmqkit.client.message import OutgoingMessage
 from rmqkit.client.nameserver import NameServerClient
-from rmqkit.client.outcomes import Receipt
+from rmqkit.client.outcomes import Acknowledged
 from rmqkit.cluster.backends.docker import DockerBackend
 from rmqkit.cluster.build import image_name
 from rmqkit.cluster.ownership import Owner
@@ -167,7 +167,7 @@ class Service:
                 more = {"queue": -1, "offset": -1, "attempts": max(1, len(outcome.attempts))}
                 record = send_record(outcome, self.topic, start_ns, time.monotonic_ns(), self.topic, **more)
                 record = replace(record, sharding_key=message.sharding_key)
-                self.sent.append((record, outcome.broker_name if isinstance(outcome, Receipt) else ""))
+                self.sent.append((record, outcome.broker_name if isinstance(outcome, Acknowledged) else ""))
 
         with JavaProducer(self.target, group=self.topic, transactional=True, process=self.process) as producer:
             with thread(work):

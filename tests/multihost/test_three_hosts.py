@@ -136,7 +136,7 @@ def test_acknowledged_messages_survive_the_loss_of_a_host(
             traffic.wait_acknowledged(100, timeout_s=60)
             began = time.monotonic()
             victim.power_off()
-            history.add_fault("host-off", "injected", victim.name)
+            history.add_fault_event("host-off", "injected", victim.name)
             traffic.wait_acknowledged(100, timeout_s=120)
             successor = wait_until(
                 cluster.leader, label="all that are left agree", timeout_s=60, every_s=0.2, tolerate=(NoLeaderError,)
@@ -147,9 +147,9 @@ def test_acknowledged_messages_survive_the_loss_of_a_host(
             assert f"{victim.name}: cannot reach its Docker engine" in seen.out
             assert f"{successor} leads" in seen.out
             victim.power_on()
-            history.add_fault("host-off", "healed", victim.name)
+            history.add_fault_event("host-off", "undone", victim.name)
             cluster.wait_ready()
-            history.add_fault("host-off", "restored", victim.name)
+            history.add_fault_event("host-off", "caught-up", victim.name)
             back_s = time.monotonic() - began
             traffic.wait_acknowledged(100, timeout_s=60)
         cluster.wait_caught_up()
@@ -181,7 +181,7 @@ def test_a_port_conflict_names_the_host(three_hosts: tuple[Host, ...], tmp_path:
 @pytest.mark.long
 def test_store_directories_are_created_with_the_right_owners(three_hosts: tuple[Host, ...], tmp_path: Path) -> None:
     engine, image = DockerCommand("rmq-a", three_hosts[0].engine), f"rmqkit/rocketmq:{VERSION}"
-    site.transfer_image(site.plan_image_transfer(image, [engine]), on_step=print)
+    site.transfer_image(site.plan_image_transfer(image, [engine]), on_progress=print)
     fresh, used = tmp_path / "fresh" / "n0", tmp_path / "used"
     assert prepare_stores(engine, {str(fresh): 21101}, image=image) == [str(fresh)]
     assert fresh.stat().st_uid == 21101

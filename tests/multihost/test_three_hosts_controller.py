@@ -57,11 +57,11 @@ def test_acknowledged_messages_survive_a_killed_master(spec: Path, three_hosts: 
         with under_load(cluster, "killed") as load:
             load.note("kill", "injected", str(master))
             killed = rmqkit("kill-leader", spec, "--yes")
-            load.note("kill", "healed", str(master))
+            load.note("kill", "undone", str(master))
             assert killed.code == 0, str(killed)
             assert cluster.leader() != master
             cluster.wait_ready()
-            load.note("kill", "restored", str(master))
+            load.note("kill", "caught-up", str(master))
 
     def healthy() -> bool | Pending:
         seen = rmqkit("status", spec)
@@ -79,11 +79,11 @@ def test_a_rolling_config_change_loses_no_acknowledged_message(spec: Path, three
         changed["brokers"]["config"]["fileReservedTime"] = "48"
         spec.write_text(yaml.safe_dump(changed), encoding="utf-8")
         result = rmqkit("deploy", spec, "--timeout", 300)
-        load.note("restart", "healed", "all processes")
+        load.note("restart", "undone", "all processes")
         assert result.code == 0, str(result)
         assert "so that another master is elected at once" in result.err
         cluster.wait_ready()
-        load.note("restart", "restored", "all processes")
+        load.note("restart", "caught-up", "all processes")
 
 
 @pytest.mark.long
@@ -92,9 +92,9 @@ def test_an_upgrade_under_load_loses_no_acknowledged_message(spec: Path, three_h
     with Cluster.attach(namesrv_addr(three_hosts), timeout_s=240) as cluster, under_load(cluster, "upgrade") as load:
         load.note("upgrade", "injected", f"{BEFORE} to {VERSION}")
         result = rmqkit("upgrade", spec, "--version", VERSION, "--timeout", 300)
-        load.note("upgrade", "healed", f"{BEFORE} to {VERSION}")
+        load.note("upgrade", "undone", f"{BEFORE} to {VERSION}")
         assert result.code == 0, str(result)
         cluster.wait_ready()
-        load.note("upgrade", "restored", f"{BEFORE} to {VERSION}")
+        load.note("upgrade", "caught-up", f"{BEFORE} to {VERSION}")
         versions = {cluster.broker(peer).runtime_info().version for peer in cluster.peers}
         assert versions == {f"V{VERSION.replace('.', '_')}"}

@@ -62,7 +62,7 @@ def test_no_data_is_lost_when_all_three_hosts_die(doc_runner: DocRunner, cluster
         load.note("power-cut", "injected", "all hosts")
         for host in doc_runner.hosts:
             host.power_on()
-        load.note("power-cut", "healed", "all hosts")
+        load.note("power-cut", "undone", "all hosts")
         assert_healthy(doc_runner, cluster)
 
 
@@ -89,9 +89,9 @@ def test_docker_restarts_a_crashed_container_but_not_one_it_killed(doc_runner: D
             label="Docker starts it again",
             timeout_s=60,
         )
-        load.note("kill", "healed", peer)
+        load.note("kill", "undone", peer)
         assert_healthy(doc_runner, cluster)
-        load.note("kill", "restored", peer)
+        load.note("kill", "caught-up", peer)
         load.wait_acknowledged(100)
 
         peer, host, name = found()
@@ -105,9 +105,9 @@ def test_docker_restarts_a_crashed_container_but_not_one_it_killed(doc_runner: D
         )
         assert told(host, name, "{{.State.Status}}") == "exited"
         host.docker("start", name)
-        load.note("kill", "healed", peer)
+        load.note("kill", "undone", peer)
         assert_healthy(doc_runner, cluster)
-        load.note("kill", "restored", peer)
+        load.note("kill", "caught-up", peer)
 
 
 def test_an_empty_host_replaces_a_dead_one(doc_runner: DocRunner, cluster: Cluster) -> None:
@@ -125,9 +125,9 @@ def test_an_empty_host_replaces_a_dead_one(doc_runner: DocRunner, cluster: Clust
             output
         )
         doc_runner.check_output(deploy)
-        load.note("host-off", "healed", host.name)
+        load.note("host-off", "undone", host.name)
         assert_healthy(doc_runner, cluster)
-        load.note("host-off", "restored", host.name)
+        load.note("host-off", "caught-up", host.name)
 
 
 def test_two_empty_hosts_are_restored_from_the_third(doc_runner: DocRunner, cluster: Cluster) -> None:
@@ -169,9 +169,9 @@ def test_a_host_changes_its_address_under_load_and_back_while_stopped(doc_runner
         load.note("address", "injected", host.name)
         doc_runner.edit(f"address: {old}\n", f"address: {new}\n")
         doc_runner.check_output(with_both)
-        load.note("address", "healed", host.name)
+        load.note("address", "undone", host.name)
         assert f" {new}:" in doc_runner.retry_until_ok(LOOK)
-        load.note("address", "restored", host.name)
+        load.note("address", "caught-up", host.name)
     run_on_host(host, "ip", "address", "del", f"{old}/24", "dev", "eth0")
     assert f" {new}:" in doc_runner.retry_until_ok(LOOK)
 

@@ -16,7 +16,7 @@ from hosts import Host
 from loads import under_load
 
 from rmqkit.client.access import read_client_config
-from rmqkit.client.outcomes import Receipt, Refused
+from rmqkit.client.outcomes import Acknowledged, Refused
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.topics import create_topic
 from rmqkit.faults import kill_leader
@@ -83,14 +83,14 @@ def secured(three_hosts: tuple[Host, ...], tmp_path_factory: pytest.TempPathFact
 def cluster(secured: Secured) -> Iterator[Cluster]:
     """The healthy deployment, attached as the operator."""
     plan = load_deployment(secured.doc_runner.spec.read_text(encoding="utf-8"), source="cluster.yaml")
-    with attach_deployment(plan, timeout_s=180, access=secured.operator) as found:
+    with attach_deployment(plan, timeout_s=180, security=secured.operator) as found:
         found.wait_ready()
         yield found
 
 
 def test_acknowledged_messages_survive_a_killed_leader_with_acl_and_tls(secured: Secured, cluster: Cluster) -> None:
     """Followers copy topics from the leader with unsigned requests, and each host's certificate is verified."""
-    with under_load(cluster, "secured", access=secured.service) as load:
+    with under_load(cluster, "secured", security=secured.service) as load:
         (group,) = load.groups
         with kill_leader(cluster, history=group.history) as failover:
             assert failover.successor != failover.victim
@@ -103,17 +103,17 @@ def test_bad_credentials_and_plaintext_are_rejected(secured: Secured, cluster: C
     service = secured.service
     assert service.credentials is not None
     wrong = replace(service.credentials, secret_key=Secret("not-the-secret-of-this-one"))
-    for access, output in (
+    for security, output in (
         (replace(service, credentials=None), "the broker requires a signature, and the request has none"),
         (replace(service, credentials=wrong), "the secret key is not the one that the broker has"),
         (replace(service, tls=None), "does it accept only TLS?"),
     ):
-        with RmqProducer(cluster.nameservers, access=access) as producer:
+        with RmqProducer(cluster.nameservers, security=security) as producer:
             outcome = producer.send("refused", b"Test")
         assert isinstance(outcome, Refused), str(outcome)
         assert output in outcome.reason
-    with RmqProducer(cluster.nameservers, access=service) as producer:
-        assert isinstance(producer.send("refused", b"Test"), Receipt)
+    with RmqProducer(cluster.nameservers, security=service) as producer:
+        assert isinstance(producer.send("refused", b"Test"), Acknowledged)
     cluster.wait_caught_up()
     stats = cluster.broker(cluster.leader()).topic_stats("refused")
     assert sum(queue.max_offset for queue in stats.values()) == 1

@@ -51,11 +51,11 @@ def test_an_upgrade_under_load_loses_no_acknowledged_message(
         with under_load(cluster, "upgrade") as load:
             load.note("upgrade", "injected", change)
             result = doc_runner.run(upgrade)
-            load.note("upgrade", "healed", change)
+            load.note("upgrade", "undone", change)
             assert result.code == 0, str(result)
             print(result.err)
             cluster.wait_ready()
-            load.note("upgrade", "restored", change)
+            load.note("upgrade", "caught-up", change)
         versions = {cluster.broker(peer).runtime_info().version for peer in cluster.peers}
         assert versions == {f"V{DOCUMENTED_VERSION.replace('.', '_')}"}
     assert f"version: {DOCUMENTED_VERSION}  # before: {BEFORE}" in doc_runner.spec.read_text(encoding="utf-8")
@@ -92,9 +92,9 @@ def test_an_upgrade_stops_at_the_first_failed_broker_and_explains_the_rollback(
             back = re.search(r"^to roll back at any time: (.+)$", result.err, re.MULTILINE)
             assert back is not None, str(result)
             doc_runner.check_output(back[1])
-            load.note("upgrade", "healed", f"{VERSION} to {broken}")
+            load.note("upgrade", "undone", f"{VERSION} to {broken}")
             cluster.wait_ready()
-            load.note("upgrade", "restored", f"{VERSION} to {broken}")
+            load.note("upgrade", "caught-up", f"{VERSION} to {broken}")
         assert load.outage_s("RaftNode00") < 5, "one follower was stopped, and nobody else"
     assert f"version: {VERSION}\n" in doc_runner.spec.read_text(encoding="utf-8")
     images = {host.docker("ps", "--format", "{{.Image}}").strip() for host in three_hosts}

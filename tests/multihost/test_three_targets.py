@@ -25,7 +25,7 @@ pytestmark = [pytest.mark.cluster, pytest.mark.long]
 SUITE = """
 import pytest
 
-from rmqkit.client.outcomes import Receipt
+from rmqkit.client.outcomes import Acknowledged
 from rmqkit.faults import NameServerPause, Pause, inject
 
 
@@ -44,7 +44,7 @@ def test_a_killed_leader_takes_nothing_acknowledged_with_it(
     with rmq_kill_leader() as failover:
         assert failover.successor != failover.victim
         outcomes += rmq_producer.send_many(rmq_topic, 50)
-    acknowledged = [each for each in outcomes if isinstance(each, Receipt)]
+    acknowledged = [each for each in outcomes if isinstance(each, Acknowledged)]
     assert len(acknowledged) > 50, "nothing was acknowledged by the successor"
     rmq_consumer.assert_received(acknowledged, timeout_s=120)
 

@@ -71,7 +71,7 @@ def test_a_killed_leader_loses_nothing_and_does_not_affect_the_other_group(
         Cluster.attach(cluster.nameservers, backend=engine, project="orders", timeout_s=180) as there,
     ):
         result = chaos(
-            there, drill_schedule(there, GROUPS[0]), broker_group=GROUPS[0], plan=RunPlan(rate=100), on_step=print
+            there, drill_schedule(there, GROUPS[0]), broker_group=GROUPS[0], plan=RunPlan(rate=100), on_progress=print
         )
         print(f"leader killed: nothing acknowledged for {result.longest_outage_s:.1f} s; {result.verdict}")
         assert result.verdict.status is VerdictStatus.PASSED, str(result.verdict)
@@ -96,7 +96,7 @@ def test_a_partitioned_host_loses_leadership_but_no_acknowledged_message(
                 load.note("partition", "injected", victim.name)
                 wait_until(led_by_another, label="the others have a leader of their own", timeout_s=60, every_s=0.2)
                 load.wait_acknowledged(200)
-            load.note("partition", "healed", victim.name)
+            load.note("partition", "undone", victim.name)
             cluster.wait_ready()
-            load.note("partition", "restored", victim.name)
+            load.note("partition", "caught-up", victim.name)
         assert load.outage_s(GROUPS[0]) > 1, "nothing was interrupted: was the host really cut off?"

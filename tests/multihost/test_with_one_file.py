@@ -99,7 +99,7 @@ def test_one_of_three_nameservers_is_enough_for_existing_and_new_clients(
             load.wait_acknowledged(300)
             for host, name in dead:
                 host.docker("start", name)
-            load.note("nameservers-kill", "healed", "two of three")
+            load.note("nameservers-kill", "undone", "two of three")
             cluster.wait_ready()
-            load.note("nameservers-kill", "restored", "two of three")
+            load.note("nameservers-kill", "caught-up", "two of three")
         assert load.outage_s("RaftNode00") < 5, "clients that had a route need no NameServer"

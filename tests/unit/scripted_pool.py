@@ -31,7 +31,7 @@ class ScriptedPool:
     """
 
     def __init__(self) -> None:
-        self.access = NO_SECURITY
+        self.security = NO_SECURITY
         self._handlers: dict[tuple[str, int], list[Handler]] = {}
         self.asked: list[Asked] = []
 

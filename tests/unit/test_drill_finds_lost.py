@@ -34,6 +34,6 @@ def test_every_lost_message_is_located(monkeypatch: pytest.MonkeyPatch) -> None:
         "rmqkit.scenario.locate", lambda _cluster, ids, *_, **__: asked.append(ids) or LocationReport(())
     )
     steps: list[str] = []
-    assert find_lost(cast("Cluster", None), judge(made), made, on_step=steps.append) == LocationReport(())
+    assert find_lost(cast("Cluster", None), judge(made), made, on_progress=steps.append) == LocationReport(())
     assert [set(ids) for ids in asked] == [{f"m{number}" for number in range(30)}]
     assert steps == ["30 messages missing; searching every replica and its files"]

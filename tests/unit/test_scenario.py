@@ -71,7 +71,7 @@ def test_a_chaos_run_records_its_groups_committed_offsets(monkeypatch: pytest.Mo
     monkeypatch.setattr(scenario, "SteadyConsumer", listeners)
     monkeypatch.setattr(scenario, "delete_topic", lambda _cluster, topic, **_: deleted.append(topic))
     monkeypatch.setattr(scenario, "delete_consumer_group", lambda _cluster, name, **_: deleted.append(name))
-    cluster: Any = SimpleNamespace(nameservers=["127.0.0.1:1"], access=NO_SECURITY)
+    cluster: Any = SimpleNamespace(nameservers=["127.0.0.1:1"], security=NO_SECURITY)
     with scenario._consumer_group(cluster, "T", broker_group="RaftNode00", plan=RunPlan(), history=History()) as group:
         assert group is not None
         assert asked == [("T_group", "T")]
@@ -207,7 +207,7 @@ def measured(monkeypatch: pytest.MonkeyPatch) -> dict[str, Any]:
     found["cluster"] = SimpleNamespace(
         members=SimpleNamespace(of=lambda _group: [SimpleNamespace(group="RaftNode00")]),
         nameservers=["127.0.0.1:1"],
-        access=NO_SECURITY,
+        security=NO_SECURITY,
     )
     return found
 

@@ -53,7 +53,7 @@ class Cluster:
         self.asked = threading.Semaphore(0)
         self.error: Exception | None = None
         self.members, self.nameservers = self, ("127.0.0.1:1",)
-        self.access = NO_SECURITY
+        self.security = NO_SECURITY
         self.spec: ClusterSpec | None = SPEC
         self.services = ("n0", "namesrv0", "net")
         self.archives = {"n0": tar_chunks(**{"broker.log": b"b", "gc-1.log.0.current": b"g", "stats.log": b"s"})}

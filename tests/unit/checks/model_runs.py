@@ -84,7 +84,7 @@ def send(message_id: str, outcome: Outcome, *, at_s: float, queue: int = -1, off
 
 def faults() -> list[Event]:
     """A leader kill from 10 s to 15 s, as ``faults/`` records it."""
-    steps = (("injected", INJECTED), ("elected", 14 * SECOND), ("acked", ACKED_AGAIN), ("healed", 20 * SECOND))
+    steps = (("injected", INJECTED), ("elected", 14 * SECOND), ("probe-acked", ACKED_AGAIN), ("undone", 20 * SECOND))
     return [Event("kill-leader", step, "n0", at) for step, at in steps]
 
 

@@ -240,7 +240,7 @@ def nothing_was_broken(story: Story, random: Random) -> Story | None:
 @way("fault-without-effect", into=DOUBTS)
 def no_packet_met_the_rules(story: Story, random: Random) -> Story | None:
     injected = [fault for fault in story.faults if fault.step == "injected"]
-    story.faults = [*story.faults, *(replace(fault, step="unfelt", at_ns=fault.at_ns + 1) for fault in injected)]
+    story.faults = [*story.faults, *(replace(fault, step="no-effect", at_ns=fault.at_ns + 1) for fault in injected)]
     return story if injected else None
 
 

@@ -127,7 +127,7 @@ class Teller:
         r, story = self.random, self.story
         self.fault_at = [self.start_ns + r.randint(3, 20) * S for _ in range(r.choice([0, 1, 1, 2]))]
         for number, at_ns in enumerate(self.fault_at):
-            steps = (("injected", 0), ("elected", 3), ("acked", 4), ("healed", 9))
+            steps = (("injected", 0), ("elected", 3), ("probe-acked", 4), ("undone", 9))
             story.faults += [Event("kill-leader", step, f"n{number}", at_ns + s * S) for step, s in steps]
         for worker in range(r.randint(1, 3)):
             self.work(worker, f"{r.choice(DRIVERS)}/{worker}")

@@ -103,8 +103,8 @@ def test_every_fault_needs_sends_while_it_lasts(sent: tuple[tuple[int, int], ...
     for number, second in enumerate(second for since, until in sent for second in range(since, until)):
         history.add_send(send(f"{number}", ACKED, at_s=second))
     for target, (since, until) in faults.items():
-        history.add_fault("pause", "injected", target, at_ns=since * SECOND)
-        history.add_fault("pause", "healed", target, at_ns=until * SECOND)
+        history.add_fault_event("pause", "injected", target, at_ns=since * SECOND)
+        history.add_fault_event("pause", "undone", target, at_ns=until * SECOND)
     doubts = {finding.kind: finding for finding in judge(history, Thresholds(max_outage_s=99)).doubts}
     result = doubts["no-sends-during-fault"].examples if "no-sends-during-fault" in doubts else ()
     assert result == tuple(f"pause of {target}" for target in untried)

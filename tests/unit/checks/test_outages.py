@@ -87,7 +87,7 @@ def test_outages_are_measured_per_driver_and_fault() -> None:
     history(*((s, e, o) for s, e, o in PLAIN if o is not ACK or s < 10), (16.9, 17.0, ACK), sender="java/0", into=run)
     run.fault_events += [
         Event("pause", "injected", "n1", 30 * SECOND),
-        Event("pause", "healed", "n1", 31 * SECOND),
+        Event("pause", "undone", "n1", 31 * SECOND),
     ]
     result = outages(run)
     assert [(item.fault, item.sender) for item in result] == [
@@ -126,11 +126,11 @@ def test_many_faults_are_evaluated_quickly() -> None:
     ends = range(0, 1000 * SECOND, SECOND // 100)
     for at in ends:
         run.add_send(SendRecord(f"m-{at}", "T", at, at, ACK, -1, -1, "", ""))
-    run.fault_events += [Event("pause", "injected", "n0", 0), Event("pause", "healed", "n0", SECOND)]
+    run.fault_events += [Event("pause", "injected", "n0", 0), Event("pause", "undone", "n0", SECOND)]
     one_s = took_s(run)
     for at_s in range(5, 500, 5):
         run.fault_events.append(Event("pause", "injected", "n0", at_s * SECOND))
-        run.fault_events.append(Event("pause", "healed", "n0", (at_s + 1) * SECOND))
+        run.fault_events.append(Event("pause", "undone", "n0", (at_s + 1) * SECOND))
     assert len(outages(run)) == 100
     assert took_s(run) < 10 * one_s
 

@@ -58,11 +58,13 @@ CASES = [
         examples=["T queue 0: 6 after 7"],
     ),
     Case("no-fault", DOUBT, replace(RUN, faults=faults()[1:]), besides=["too-little-traffic"]),
-    Case("fault-without-effect", DOUBT, RUN.plus(Event("kill-leader", "unfelt", "n0", 20 * SECOND))),
+    Case("fault-without-effect", DOUBT, RUN.plus(Event("kill-leader", "no-effect", "n0", 20 * SECOND))),
     Case("negative-duration", DOUBT, RUN.plus(replace(send("x", Outcome.REFUSED, at_s=12), start_ns=13 * SECOND))),
     Case("too-few-replicas", DOUBT, plain_run(replicas=("n0", "n1")), text="only 2"),
-    Case("too-few-groups-drained", DOUBT, CONSUMED, text="only 1 ", thresholds=replace(ENOUGH, min_consumers=2)),
-    Case("too-few-groups-drained", DOUBT, RUN, text="; 2 needed", thresholds=replace(ENOUGH, min_consumers=2)),
+    Case(
+        "too-few-consumer-groups-drained", DOUBT, CONSUMED, text="only 1 ", thresholds=replace(ENOUGH, min_consumers=2)
+    ),
+    Case("too-few-consumer-groups-drained", DOUBT, RUN, text="; 2 needed", thresholds=replace(ENOUGH, min_consumers=2)),
     Case("recovered", NOTE, also(RUN, "unknown"), text="stored 1 of 1 send "),
     Case("redelivered", NOTE, CONSUMED.plus(ReceiveRecord("g/0", "a3", TOPIC, 0, 3, 50 * SECOND)), 1, ["a3"]),
 ]

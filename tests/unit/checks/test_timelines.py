@@ -43,14 +43,14 @@ def killed() -> History:
     history = History()
     history.fault_events += [
         step("injected", "n0", 10.0, within_s=0.2),
-        step("left", "n1", 13.9, within_s=0.03),
-        step("left", "n2", 14.0, within_s=0.04),
+        step("leader-lost", "n1", 13.9, within_s=0.03),
+        step("leader-lost", "n2", 14.0, within_s=0.04),
         step("elected", "n1", 14.5, within_s=0.025),
-        step("serves", "n1", 14.9, within_s=0.02),
+        step("serving", "n1", 14.9, within_s=0.02),
         step("registered", "n1", 15.0, within_s=0.02),
-        step("acked", "n1", 15.01, within_s=0.004),
-        step("healed", "n0", 18.0),
-        step("restored", "n0", 25.0),
+        step("probe-acked", "n1", 15.01, within_s=0.004),
+        step("undone", "n0", 18.0),
+        step("caught-up", "n0", 25.0),
     ]
     sent(history, "a-1", 9.8, 9.9, ACK)
     sent(history, "a-2", 9.9, 10.1, REFUSED)
@@ -81,23 +81,23 @@ def test_events_of_clients_and_brokers_form_one_timeline() -> None:
         ("last-ack", "java", -0.2, 0.1),
         ("last-ack", "built-in", -0.1, 0.1),
         ("injected", "n0", 0.0, 0.2),
-        ("left", "n1", 3.9, 0.03),
-        ("left", "n2", 4.0, 0.04),
+        ("leader-lost", "n1", 3.9, 0.03),
+        ("leader-lost", "n2", 4.0, 0.04),
         ("elected", "n1", 4.5, 0.025),
-        ("serves", "n1", 4.9, 0.02),
+        ("serving", "n1", 4.9, 0.02),
         ("registered", "n1", 5.0, 0.02),
-        ("acked", "n1", 5.01, 0.004),
+        ("probe-acked", "n1", 5.01, 0.004),
         ("first-consumed", "g", 5.25, 0.0),
         ("first-ack", "built-in", 5.3, 0.2),
         ("first-ack", "java", 6.5, 0.5),
         ("first-consumed", "h", 7.0, 0.0),
-        ("healed", "n0", 8.0, 0.0),
-        ("restored", "n0", 15.0, 0.0),
+        ("undone", "n0", 8.0, 0.0),
+        ("caught-up", "n0", 15.0, 0.0),
     ]
     assert [event["step"] for event in timeline.as_dict()["events"]] == [name for name, *_ in events]
     assert timeline.as_dict()["events"][3] == {
         "kind": "kill-leader",
-        "step": "left",
+        "step": "leader-lost",
         "target": "n1",
         "at_s": 3.9,
         "within_s": 0.03,
@@ -108,9 +108,9 @@ def test_phases_begin_after_the_injection() -> None:
     """An event cannot precede the injection if only the previous poll did. Earlier events are unchanged."""
     history = History()
     history.fault_events += [
-        step("left", "n2", 9.0, within_s=0.5),
+        step("leader-lost", "n2", 9.0, within_s=0.5),
         Event("kill-leader", "injected", "n0", at(10), took_ns=at(0.3)),
-        step("left", "n1", 10.1, within_s=0.5),
+        step("leader-lost", "n1", 10.1, within_s=0.5),
         step("elected", "n1", 12.0, within_s=0.5),
     ]
     timeline = only(history)
@@ -159,9 +159,9 @@ def test_the_slowest_client_is_determined_for_each_fault() -> None:
     history = History()
     for target, second in (("n0", 60), ("n1", 100)):
         history.fault_events += [
-            step(name, target, second + later) for name, later in (("injected", 0), ("healed", 10))
+            step(name, target, second + later) for name, later in (("injected", 0), ("undone", 10))
         ]
-        history.fault_events.append(step("restored", target, second + 15))
+        history.fault_events.append(step("caught-up", target, second + 15))
     for second in range(50, 150):
         sent(history, f"served-{second}", second, second + 0.5, ACK)
     sent(history, "a-1", 99, 99.9, ACK, worker=1)
@@ -202,17 +202,17 @@ def test_each_injection_has_its_own_timeline() -> None:
     """Watching begins before the injection, so events after a recovery belong to the next fault."""
     history = killed()
     history.fault_events += [
-        step("left", "n0", 29.9, within_s=0.02),
+        step("leader-lost", "n0", 29.9, within_s=0.02),
         step("injected", "n1", 30.0),
         step("elected", "n2", 34.0),
-        step("restored", "n1", 40.0),
+        step("caught-up", "n1", 40.0),
     ]
     sent(history, "a-5", 29.0, 29.1, ACK)
     sent(history, "a-6", 34.1, 34.2, ACK)
     received(history, "a-6", 34.5)
     first, second = timelines(history)
     assert [event.step for event in second.events] == [
-        "last-ack", "last-ack", "left", "injected", "elected", "first-ack", "first-consumed", "restored"
+        "last-ack", "last-ack", "leader-lost", "injected", "elected", "first-ack", "first-consumed", "caught-up"
     ]  # fmt: skip
     assert [event.target for event in second.events if event.step == "first-consumed"] == ["g"], (
         "h got nothing after it"
@@ -226,14 +226,14 @@ def test_events_of_overlapping_faults_are_kept_apart() -> None:
         step("injected", "n1", 1, kind="isolate"),
         step("injected", "n2", 2, kind="isolate"),
         step("elected", "n0", 3, kind="isolate"),
-        step("healed", "n1", 4, kind="isolate"),
-        step("restored", "n1", 5, kind="isolate"),
-        step("unfelt", "n2", 6, kind="isolate"),
-        step("healed", "n2", 6, kind="isolate"),
+        step("undone", "n1", 4, kind="isolate"),
+        step("caught-up", "n1", 5, kind="isolate"),
+        step("no-effect", "n2", 6, kind="isolate"),
+        step("undone", "n2", 6, kind="isolate"),
     ]
     assert [(timeline.target, [event.step for event in timeline.events]) for timeline in timelines(history)] == [
-        ("n1", ["injected", "healed", "restored"]),
-        ("n2", ["injected", "elected", "unfelt", "healed"]),
+        ("n1", ["injected", "undone", "caught-up"]),
+        ("n2", ["injected", "elected", "no-effect", "undone"]),
     ]
 
 

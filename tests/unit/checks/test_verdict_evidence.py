@@ -11,12 +11,12 @@ from verdict_helpers import ENOUGH, FAILED, INCONCLUSIVE, NOTHING_NEEDED, PASSED
 from rmqkit.checks import Thresholds, judge
 from rmqkit.history import Event, History, Outcome, RangeRecord, ReadRecord
 
-UNFELT = Event("kill-leader", "unfelt", "n0", faults()[-1].at_ns)
+NO_EFFECT = Event("kill-leader", "no-effect", "n0", faults()[-1].at_ns)
 
 
 def test_a_fault_without_a_failover_ends_when_it_is_undone() -> None:
-    """If followers are killed, there is no election and no ``acked`` event."""
-    steps = [Event("kill", "injected", "n1", INJECTED), Event("kill", "healed", "n1", 15 * SECOND)]
+    """If followers are killed, there is no election and no ``probe-acked`` event."""
+    steps = [Event("kill", "injected", "n1", INJECTED), Event("kill", "undone", "n1", 15 * SECOND)]
     assert verdict(replace(plain_run(), faults=steps)).status is PASSED
 
 
@@ -144,7 +144,7 @@ def test_deleted_messages_are_no_evidence(sends: int, to: int, on: tuple[str, ..
 
 
 def test_a_single_fault_without_effect_is_only_a_note() -> None:
-    result = verdict(replace(plain_run(), faults=[*faults(), *faults(), UNFELT]))
+    result = verdict(replace(plain_run(), faults=[*faults(), *faults(), NO_EFFECT]))
     assert "fault-without-effect" not in doubts(result)
     assert [note.text for note in result.notes if note.kind == "fault-without-effect"] == [
         "kill-leader of n0 affected no packets"

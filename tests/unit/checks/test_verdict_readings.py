@@ -102,7 +102,7 @@ def test_a_topic_on_two_broker_groups_is_inconclusive() -> None:
     """Each group has a queue 0 of its own."""
     history = of_two_groups(TOPIC)
     result = judge(history, replace(ENOUGH, min_replicas=0))
-    assert (result.status, doubts(result), lost_ids(history)) == (INCONCLUSIVE, {"several-groups"}, ()), result
+    assert (result.status, doubts(result), lost_ids(history)) == (INCONCLUSIVE, {"several-broker-groups"}, ()), result
     assert "T is on 2 groups of brokers, one, two" in str(result)
     assert "not counted: divergent" in str(result)
 
@@ -119,7 +119,7 @@ def test_a_broker_group_without_the_messages_lost_nothing(address: str) -> None:
     for name in others:
         history.add_read_end(name, reached_end=True)
     result = judge(asked(history, TOPIC, by=others), replace(ENOUGH, min_replicas=0))
-    assert (result.status, doubts(result), lost_ids(history)) == (INCONCLUSIVE, {"several-groups"}, ()), result
+    assert (result.status, doubts(result), lost_ids(history)) == (INCONCLUSIVE, {"several-broker-groups"}, ()), result
     assert "T was read from 6 replicas, but its group has 3" in str(result)
 
 

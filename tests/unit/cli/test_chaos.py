@@ -50,7 +50,7 @@ class Chaos:
         for number, step in enumerate(schedule.steps):
             history.add_send(SendRecord(f"m-{number}", "T", 0, 1, Outcome.ACKNOWLEDGED, 0, number, "", ""))
             injection = Injection(step.fault, (), "n1", history=history)
-            for event in ("injected", "healed", "restored"):
+            for event in ("injected", "undone", "caught-up"):
                 injection.record(event)
             done.append(injection)
             if self.passes:

@@ -172,7 +172,7 @@ def test_a_silent_nameserver_is_a_cluster_error(run_rmqkit: Callable[..., Result
 
 
 @pytest.mark.parametrize(
-    ("options", "access"),
+    ("options", "security"),
     [((), (None, "")), (("--project", "theirs"), ("the engine", "theirs"))],
     ids=["looked at only", "with its project"],
 )
@@ -180,19 +180,19 @@ def test_kill_leader_uses_the_given_credentials(
     run_rmqkit: Callable[..., Result],
     monkeypatch: pytest.MonkeyPatch,
     options: tuple[str, ...],
-    access: tuple[object, str],
+    security: tuple[object, str],
 ) -> None:
     asked: list[tuple[object, ...]] = []
 
-    def attach(namesrv: str, *, backend: object, project: str, timeout_s: float, access: object) -> Any:
-        assert access == NO_SECURITY
+    def attach(namesrv: str, *, backend: object, project: str, timeout_s: float, security: object) -> Any:
+        assert security == NO_SECURITY
         asked.append((namesrv, backend, project, timeout_s))
         raise NotFoundError("nobody")
 
     monkeypatch.setattr("rmqkit.cli.clusters.DockerBackend.connect", lambda: nullcontext("the engine"))
     monkeypatch.setattr("rmqkit.cli.clusters.Cluster.attach", attach)
     assert run_rmqkit("kill-leader", "--namesrv", "h:1", "--timeout", "7", *options)[0] == EXIT_USAGE
-    assert asked == [("h:1", *access, 7.0)]
+    assert asked == [("h:1", *security, 7.0)]
 
 
 @pytest.mark.parametrize(

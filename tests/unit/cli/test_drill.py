@@ -79,16 +79,16 @@ class Drill:
                 history.add_receive(ReceiveRecord(f"{GROUP}/0", f"r-{number}", "T", 0, number, at + 2000))
         for step, at_s, who in (
             ("injected", killed + 0.02, "n0"),
-            ("left", back - 2, "n1"),
-            ("left", back - 2, "n2"),
+            ("leader-lost", back - 2, "n1"),
+            ("leader-lost", back - 2, "n2"),
             ("elected", back - 1, "n1"),
             ("registered", back - 0.2, "n1"),
-            ("serves", back - 0.1, "n1"),
-            ("acked", back, "n1"),
-            ("healed", back + 1, "n0"),
-            ("restored", back + 2, "n0"),
+            ("serving", back - 0.1, "n1"),
+            ("probe-acked", back, "n1"),
+            ("undone", back + 1, "n0"),
+            ("caught-up", back + 2, "n0"),
         ):
-            known = 0 if step in ("injected", "healed", "restored") else 20_000_000
+            known = 0 if step in ("injected", "undone", "caught-up") else 20_000_000
             took = 200_000_000 if step == "injected" else 0
             history.fault_events.append(Event("kill", step, who, zero + int(at_s * SECOND), known, took))
         for peer in MEMBERS.peers:

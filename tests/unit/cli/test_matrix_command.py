@@ -71,8 +71,8 @@ class Runs:
         history.add_send(SendRecord("m-1", "T", 0, 1, Outcome.ACKNOWLEDGED, 0, 1, "", ""))
         if one in self.ends:
             raise self.ends[one]
-        for phase in ("injected", "healed", "restored"):
-            history.add_fault(step.fault.kind, phase, "n1")
+        for phase in ("injected", "undone", "caught-up"):
+            history.add_fault_event(step.fault.kind, phase, "n1")
         if one not in self.lost:
             history.add_read(ReadRecord("n0", "m-1", "T", 0, 1))
         history.add_read_end("n0", reached_end=True)

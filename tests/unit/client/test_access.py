@@ -17,7 +17,7 @@ from rmqkit.settings import Settings
 from rmqkit.transport.connect import NO_SECURITY, ClientSecurity, Tls, TlsVerification
 
 
-def access(environ: dict[str, str] | None = None, **options: object) -> ClientSecurity:
+def security(environ: dict[str, str] | None = None, **options: object) -> ClientSecurity:
     return access_of(Settings.read(environ=environ or {}, options=options))
 
 
@@ -30,14 +30,14 @@ def file(tmp_path: Path) -> Path:
 
 def test_keys_come_from_the_environment_or_a_file(file: Path) -> None:
     keys = {"RMQKIT_ACCESS_KEY": "of-the-shell", "RMQKIT_SECRET_KEY": "hunter3"}
-    assert access(keys).credentials == Credentials("of-the-shell", Secret("hunter3"))
-    assert access({**keys, "RMQKIT_SECURITY_TOKEN": "t"}).credentials == Credentials(
+    assert security(keys).credentials == Credentials("of-the-shell", Secret("hunter3"))
+    assert security({**keys, "RMQKIT_SECURITY_TOKEN": "t"}).credentials == Credentials(
         "of-the-shell", Secret("hunter3"), Secret("t")
     )
     of_file = Credentials("of-the-file", Secret("hunter2"))
-    assert access({"RMQKIT_CLIENT_CONFIG": str(file)}).credentials == of_file
+    assert security({"RMQKIT_CLIENT_CONFIG": str(file)}).credentials == of_file
     environ = {**keys, "RMQKIT_TLS": "true"}
-    assert access(environ, client_config=file) == ClientSecurity(credentials=of_file), (
+    assert security(environ, client_config=file) == ClientSecurity(credentials=of_file), (
         "the option replaces the environment"
     )
 
@@ -59,7 +59,7 @@ def test_keys_come_from_the_environment_or_a_file(file: Path) -> None:
 )
 def test_invalid_credentials_are_refused_without_showing_a_secret(environ: dict[str, str], text: str) -> None:
     with pytest.raises(UsageError) as error:
-        access(environ)
+        security(environ)
     assert text in str(error.value)
     assert "hunter" not in str(error.value)
 
@@ -77,9 +77,9 @@ def test_settings_show_no_secret() -> None:
 
 
 def test_any_tls_option_enables_tls(file: Path) -> None:
-    assert access(tls=True).tls == Tls()
-    assert access(tls_ca=file).tls == Tls(ca=file)
-    assert access({"RMQKIT_TLS_CA": str(file)}, tls=False).tls is None
+    assert security(tls=True).tls == Tls()
+    assert security(tls_ca=file).tls == Tls(ca=file)
+    assert security({"RMQKIT_TLS_CA": str(file)}, tls=False).tls is None
     every = {
         "RMQKIT_TLS_CERT": str(file),
         "RMQKIT_TLS_KEY": str(file),
@@ -87,7 +87,7 @@ def test_any_tls_option_enables_tls(file: Path) -> None:
         "RMQKIT_TLS_VERIFY": "ca",
         "RMQKIT_TLS_SERVER_NAME": "broker.example",
     }
-    assert access(every).tls == Tls(
+    assert security(every).tls == Tls(
         certificate=file, key=file, key_password=Secret("word"), verify=TlsVerification.CA, server_name="broker.example"
     )
 

@@ -12,7 +12,7 @@ from test_producer import NAMESERVER, OLD, ROUTE, route
 
 from rmqkit.client.broker import Capabilities
 from rmqkit.client.message import OutgoingMessage
-from rmqkit.client.outcomes import OutcomeUnknown, Receipt, Refused, SendOutcome
+from rmqkit.client.outcomes import Acknowledged, OutcomeUnknown, Refused, SendOutcome
 from rmqkit.client.producer import Producer, check_batch
 from rmqkit.errors import NotSupportedError, RequestTimeoutError, UsageError
 from rmqkit.history import Outcome
@@ -53,7 +53,7 @@ def send(pool: ScriptedPool, messages: list[OutgoingMessage], *, retries: int = 
 def test_each_message_of_a_batch_gets_its_own_offset(pool: ScriptedPool) -> None:
     pool.on(OLD, BATCH, say(ext={"msgId": ",".join(IDS), "queueId": 1, "queueOffset": 40}))
     outcomes = send(pool, batch())
-    assert [(o.message_id, o.msg_id, o.queue_id, o.queue_offset) for o in outcomes if isinstance(o, Receipt)] == [
+    assert [(o.message_id, o.msg_id, o.queue_id, o.queue_offset) for o in outcomes if isinstance(o, Acknowledged)] == [
         ("m0", IDS[0], 1, 40),
         ("m1", IDS[1], 1, 41),
         ("m2", IDS[2], 1, 42),
@@ -96,7 +96,7 @@ def test_delay_levels_are_checked_against_the_broker_configuration(pool: Scripte
     with pytest.raises(UsageError, match=r"delay level 4 is too high: 127\.0\.0\.1:30911 has 1s 5s 10s"):
         producer.send("T", b"x", delay_level=4)
     pool.on(OLD, RequestCode.SEND_MESSAGE_V2, say(ext={"msgId": IDS[0], "queueId": 0, "queueOffset": 0}))
-    assert isinstance(producer.send("T", b"x", delay_level=3), Receipt)
+    assert isinstance(producer.send("T", b"x", delay_level=3), Acknowledged)
     assert decode_properties(pool.asked[-1].command.ext["i"])["DELAY"] == "3"
 
 

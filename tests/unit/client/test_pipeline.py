@@ -8,7 +8,7 @@ import pytest
 from loopback_broker import LoopbackBroker, stored
 
 from rmqkit.client.message import OutgoingMessage
-from rmqkit.client.outcomes import Receipt, Refused, SendOutcome
+from rmqkit.client.outcomes import Acknowledged, Refused, SendOutcome
 from rmqkit.client.producer import PipelinedProducer
 from rmqkit.protocol.frames import Command
 from rmqkit.transport.pool import ChannelPool
@@ -45,7 +45,7 @@ def test_every_message_gets_its_own_outcome(broker: LoopbackBroker, pool: Channe
     with PipelinedProducer(pool, [broker.address], window=10) as pipeline:
         submit(pipeline, 100, done)
     assert [message_id for message_id, _ in done] == [f"m{number}" for number in range(100)]
-    assert [outcome.queue_offset for _, outcome in done if isinstance(outcome, Receipt)] == list(range(100))
+    assert [outcome.queue_offset for _, outcome in done if isinstance(outcome, Acknowledged)] == list(range(100))
     assert broker.routes_asked == 1
     assert pipeline.in_flight == 0
 
@@ -74,7 +74,7 @@ def test_a_timeout_is_unknown_and_a_new_connection_is_used(broker: LoopbackBroke
         submit(pipeline, 1, done)
         pipeline.flush()
         submit(pipeline, 1, done)
-    assert kinds(done) == ["OutcomeUnknown", "Receipt"]
+    assert kinds(done) == ["OutcomeUnknown", "Acknowledged"]
     assert "no answer came" in done[0][1].attempts[0].reason
     assert broker.routes_asked == 2, "the route is asked for anew after a failure"
 
@@ -94,7 +94,7 @@ def test_a_lost_connection_makes_all_messages_in_flight_unknown(broker: Loopback
         assert {message_id for message_id, _ in done} == {f"m{number}" for number in range(16)}
         assert set(kinds(done)) == {"OutcomeUnknown"}, "answers of the same write were not sent either"
         submit(pipeline, 3, done)
-    assert kinds(done)[16:] == ["Receipt"] * 3
+    assert kinds(done)[16:] == ["Acknowledged"] * 3
 
 
 def test_without_a_connection_sends_are_refused(pool: ChannelPool) -> None:
@@ -116,7 +116,7 @@ def test_a_refusal_only_concerns_its_own_message(broker: LoopbackBroker, pool: C
     done: Done = []
     with PipelinedProducer(pool, [broker.address]) as pipeline:
         submit(pipeline, 6, done)
-    assert kinds(done) == ["Receipt", "Refused", "Receipt"] * 2
+    assert kinds(done) == ["Acknowledged", "Refused", "Acknowledged"] * 2
     refused = done[1][1]
     assert isinstance(refused, Refused)
     assert refused.is_flow_control
@@ -147,7 +147,7 @@ def test_without_a_leader_a_message_is_refused_at_once(broker: LoopbackBroker, p
         assert kinds(done) == ["Refused"] * 2
         broker.master = True
         submit(pipeline, 1, done)
-    assert kinds(done) == ["Refused", "Refused", "Receipt"]
+    assert kinds(done) == ["Refused", "Refused", "Acknowledged"]
     refused = done[0][1]
     assert isinstance(refused, Refused)
     assert "no broker has a master" in refused.reason

@@ -8,7 +8,7 @@ from scripted_pool import Handler, ScriptedPool
 from single_frame import decode
 
 from rmqkit.client.message import OutgoingMessage
-from rmqkit.client.outcomes import OutcomeUnknown, Receipt, Refused
+from rmqkit.client.outcomes import Acknowledged, OutcomeUnknown, Refused
 from rmqkit.client.producer import Producer, send_once
 from rmqkit.errors import (
     ConnectFailedError,
@@ -71,9 +71,9 @@ def test_queues_are_used_in_turn(pool: ScriptedPool, producer: Producer) -> None
     pool.on(NAMESERVER, ROUTE, route(f'0:"{OLD}"'))
     pool.on(OLD, SEND, stored)
     outcomes = [producer.send("T", b"x") for _ in range(8)]
-    assert [outcome.queue_id for outcome in outcomes if isinstance(outcome, Receipt)] == [0, 1, 2, 3] * 2
+    assert [outcome.queue_id for outcome in outcomes if isinstance(outcome, Acknowledged)] == [0, 1, 2, 3] * 2
     assert pool.codes(NAMESERVER) == (ROUTE,)
-    assert isinstance(outcomes[0], Receipt)
+    assert isinstance(outcomes[0], Acknowledged)
     assert outcomes[0].broker_name == "b"
 
 
@@ -81,7 +81,7 @@ def test_new_producers_start_with_a_random_queue(pool: ScriptedPool) -> None:
     pool.on(NAMESERVER, ROUTE, route(f'0:"{OLD}"'))
     pool.on(OLD, SEND, stored)
     outcomes = [Producer(pool, [NAMESERVER]).send("T", b"x") for _ in range(100)]
-    assert {outcome.queue_id for outcome in outcomes if isinstance(outcome, Receipt)} == {0, 1, 2, 3}
+    assert {outcome.queue_id for outcome in outcomes if isinstance(outcome, Acknowledged)} == {0, 1, 2, 3}
 
 
 @pytest.mark.parametrize(
@@ -99,7 +99,7 @@ def test_after_a_leader_change_sends_go_to_the_new_leader(
     pool.on(OLD, SEND, former_leader)
     pool.on(NEW, SEND, stored)
     assert isinstance(producer.send("T", b"x"), Refused)
-    assert isinstance(producer.send("T", b"x"), Receipt)
+    assert isinstance(producer.send("T", b"x"), Acknowledged)
 
 
 def test_a_retry_uses_the_new_route_and_the_same_id(pool: ScriptedPool, producer: Producer) -> None:
@@ -107,7 +107,7 @@ def test_a_retry_uses_the_new_route_and_the_same_id(pool: ScriptedPool, producer
     pool.on(OLD, SEND, fail(LOST))
     pool.on(NEW, SEND, stored)
     outcome = producer.send("T", b"x", retries=2)
-    assert isinstance(outcome, Receipt)
+    assert isinstance(outcome, Acknowledged)
     assert [(attempt.address, attempt.outcome) for attempt in outcome.attempts] == [
         (OLD, Outcome.UNKNOWN),
         (NEW, Outcome.ACKNOWLEDGED),
@@ -131,14 +131,14 @@ def test_one_unknown_attempt_makes_the_outcome_unknown(pool: ScriptedPool, produ
 def test_a_frozen_group_does_not_block_the_others(pool: ScriptedPool, producer: Producer) -> None:
     two_groups(pool)
     outcomes = [producer.send("T", b"x") for _ in range(16)]
-    assert [type(outcome) for outcome in outcomes] == ([OutcomeUnknown] * 4 + [Receipt] * 4) * 2
+    assert [type(outcome) for outcome in outcomes] == ([OutcomeUnknown] * 4 + [Acknowledged] * 4) * 2
 
 
 def test_a_retry_prefers_another_group(pool: ScriptedPool, producer: Producer) -> None:
     two_groups(pool)
     for _ in range(8):
         outcome = producer.send("T", b"x", retries=1)
-        assert isinstance(outcome, Receipt)
+        assert isinstance(outcome, Acknowledged)
         assert outcome.attempts[-1].address == NEW
     outcome = producer.send("T", b"x", sharding_key="a", retries=1)  # its hash is 97: queue 1 of a, and no other
     assert [attempt.address for attempt in outcome.attempts] == [OLD, OLD]
@@ -248,7 +248,7 @@ def test_the_send_request_matches_a_captured_one(pool: ScriptedPool, version: st
         message_id=f"KIT{0:029d}",
     )
     receipt = send_once(pool, ADDRESS, message, queue_id=0, broker_name="RaftNode00")
-    assert isinstance(receipt, Receipt)
+    assert isinstance(receipt, Acknowledged)
     assert (receipt.message_id, receipt.queue_id, receipt.queue_offset) == (message.message_id, 0, 0)
     assert receipt.msg_id.startswith("7F000001")
     assert (receipt.address, receipt.broker_name) == (ADDRESS, "RaftNode00")

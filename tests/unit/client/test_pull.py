@@ -179,7 +179,7 @@ def test_messages_with_shifted_offsets_are_all_read(pool: ScriptedPool) -> None:
     shifted = [stored(0, 0), stored(0, 5), stored(0, 6)]
     MemoryBroker(pool, ADDRESS, queues={0: shifted})
 
-    def by_place(command: Command) -> Command:
+    def compares_replicas(command: Command) -> Command:
         at = int(command.ext["queueOffset"])
         return Command.answer(
             command,
@@ -188,7 +188,7 @@ def test_messages_with_shifted_offsets_are_all_read(pool: ScriptedPool) -> None:
             body=encode_stored(shifted[at]),
         )
 
-    pool.on(ADDRESS, RequestCode.PULL_MESSAGE, by_place)
+    pool.on(ADDRESS, RequestCode.PULL_MESSAGE, compares_replicas)
     gaps: list[OffsetGap] = []
     read = read_queue(pool, ADDRESS, topic="T", queue_id=0, end=3, on_gap=gaps.append)
     assert [message.queue_offset for message in read] == [0, 5, 6]

@@ -10,7 +10,7 @@ from loopback_broker import LoopbackBroker, until
 from stored_bytes import encode_stored, host_bytes
 
 from rmqkit.client.message import OutgoingMessage
-from rmqkit.client.outcomes import OutcomeUnknown, Receipt, Refused
+from rmqkit.client.outcomes import Acknowledged, OutcomeUnknown, Refused
 from rmqkit.client.transactions import Decision, TransactionProducer
 from rmqkit.errors import UsageError
 from rmqkit.history import Outcome
@@ -65,14 +65,14 @@ def test_a_half_message_and_its_commit_are_linked(broker: LoopbackBroker) -> Non
         "bname": "b",
     }
     assert not end.is_oneway
-    assert isinstance(result.outcome, Receipt)
+    assert isinstance(result.outcome, Acknowledged)
     assert (result.outcome.queue_offset, len(result.outcome.attempts)) == (-1, 2)
 
 
 @pytest.mark.parametrize(
     ("decision", "answer", "kind", "text"),
     [
-        (Decision.COMMIT, {}, Receipt, ""),
+        (Decision.COMMIT, {}, Acknowledged, ""),
         (Decision.ROLLBACK, {}, Refused, "rolled back by the local transaction"),
         (Decision.UNKNOWN, {}, OutcomeUnknown, "the broker will check the transaction later"),
         (

@@ -11,7 +11,7 @@ from typing import Any, cast
 import pytest
 
 from rmqkit.cluster.backends.docker import DockerBackend
-from rmqkit.cluster.security import access_for, redact, secret_files, secret_keys
+from rmqkit.cluster.security import redact, secret_files, secret_keys, security_for
 from rmqkit.errors import SpecError
 from rmqkit.protocol.frames import Credentials, Secret
 from rmqkit.spec.layout import LABEL_SERVICE
@@ -64,17 +64,17 @@ def test_secret_files_are_readable_by_the_process_user_only(tmp_path: Path, acl:
 
 
 def test_requests_are_signed_as_the_first_admin_or_the_given_account(acl: Path) -> None:
-    assert access_for(PLAIN.replace(acl=AclSpec(file=str(acl)))).credentials == Credentials(
+    assert security_for(PLAIN.replace(acl=AclSpec(file=str(acl)))).credentials == Credentials(
         "operator", Secret("hunter3hunter3")
     )
     named = AclSpec(file=str(acl), account="service")
-    assert access_for(PLAIN.replace(acl=named)).credentials == Credentials("service", Secret("hunter2hunter2"))
+    assert security_for(PLAIN.replace(acl=named)).credentials == Credentials("service", Secret("hunter2hunter2"))
 
 
 def test_certificates_are_verified_when_the_ca_is_known(tmp_path: Path) -> None:
-    assert access_for(PLAIN.replace(tls=TlsSpec())).tls == Tls(verify=TlsVerification.NONE)
+    assert security_for(PLAIN.replace(tls=TlsSpec())).tls == Tls(verify=TlsVerification.NONE)
     tls = TlsSpec(certificate="/s.pem", key="/s.key", ca="/ca.pem", client_certificate="/c.pem", client_key="/c.key")
-    assert access_for(PLAIN.replace(tls=tls)).tls == Tls(
+    assert security_for(PLAIN.replace(tls=tls)).tls == Tls(
         ca=Path("/ca.pem"), certificate=Path("/c.pem"), key=Path("/c.key"), verify=TlsVerification.CA
     )
 
@@ -118,5 +118,5 @@ def test_logs_contain_neither_current_nor_old_secrets(acl: Path) -> None:
 
 def test_a_cluster_without_acl_and_tls_has_no_secret_files() -> None:
     assert secret_files(PLAIN) == ()
-    assert access_for(PLAIN) == NO_SECURITY
+    assert security_for(PLAIN) == NO_SECURITY
     assert secret_keys(PLAIN) == secret_keys(None) == ()

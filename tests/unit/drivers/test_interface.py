@@ -38,7 +38,7 @@ def test_an_unknown_driver_is_an_error_that_lists_all_drivers() -> None:
 @pytest.mark.parametrize("driver", ["native", "java"])
 def test_a_driver_without_tls_is_refused_for_a_secured_cluster(driver: str) -> None:
     tls = TlsSpec(nameserver_mode="enforcing")
-    cluster: Any = SimpleNamespace(spec=ClusterSpec.local(base_port=20_000, tls=tls), access=NO_SECURITY)
+    cluster: Any = SimpleNamespace(spec=ClusterSpec.local(base_port=20_000, tls=tls), security=NO_SECURITY)
     with pytest.raises(UsageError, match=f"the {driver} driver uses plain text"):
         open_producer(driver, Target(nameservers=("h:1",), cluster=cluster))
     with pytest.raises(UsageError, match=f"the {driver} driver uses plain text"):
@@ -46,19 +46,19 @@ def test_a_driver_without_tls_is_refused_for_a_secured_cluster(driver: str) -> N
 
 
 def test_the_native_driver_refuses_credentials() -> None:
-    access = ClientSecurity(credentials=Credentials("operator", Secret("hunter2")))
+    security = ClientSecurity(credentials=Credentials("operator", Secret("hunter2")))
     with pytest.raises(UsageError, match="does not sign requests"):
-        open_producer("native", Target(nameservers=("h:1",), access=access))
+        open_producer("native", Target(nameservers=("h:1",), security=security))
 
 
 def test_a_target_uses_the_access_settings_of_its_cluster_by_default() -> None:
-    access, other = (
+    security, other = (
         ClientSecurity(credentials=Credentials(name, Secret("hunter2"))) for name in ("operator", "service")
     )
-    cluster: Any = SimpleNamespace(nameservers=["h:1"], access=access, spec=None)
-    assert Target.of(cluster).access == access
-    assert Target(nameservers=("h:1",), cluster=cluster, access=other).access == other
-    assert Target(nameservers=("h:1",)).access == NO_SECURITY
+    cluster: Any = SimpleNamespace(nameservers=["h:1"], security=security, spec=None)
+    assert Target.of(cluster).security == security
+    assert Target(nameservers=("h:1",), cluster=cluster, security=other).security == other
+    assert Target(nameservers=("h:1",)).security == NO_SECURITY
 
 
 CLASSES = {"java": "rmqkit.drivers.java.JavaConsumer", "native": "rmqkit.drivers.python_client.NativeConsumer"}

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from rmqkit.client.outcomes import OutcomeUnknown, Receipt, Refused, RequestKind, SendOutcome
+from rmqkit.client.outcomes import Acknowledged, OutcomeUnknown, Refused, RequestKind, SendOutcome
 from rmqkit.drivers.java import classify_attempt, classify_outcomes
 from rmqkit.history import Outcome
 
@@ -48,7 +48,7 @@ NOT_LEADER = ("MQBrokerException", "broker is not the master")
 
 def test_send_ok_is_a_receipt_with_offset_and_latency() -> None:
     outcome = outcome_of(answer(attempt(status="SEND_OK"), **STORED))
-    assert isinstance(outcome, Receipt)
+    assert isinstance(outcome, Acknowledged)
     assert (outcome.message_id, outcome.address, outcome.msg_id) == ("m", BROKER, "7F00")
     assert (outcome.queue_id, outcome.queue_offset, outcome.broker_name) == (3, 9, "RaftNode00")
     assert (outcome.latency_ms, outcome.attempts[0].latency_ms) == (5.0, 2.0)
@@ -119,7 +119,7 @@ def test_a_one_way_send_is_unknown_once_written_and_refused_without_a_connection
 def test_a_batch_has_a_receipt_for_each_message_at_consecutive_offsets() -> None:
     line = answer(attempt(status="SEND_OK"), **{**STORED, "offsetMsgId": "A,B,C"})
     outcomes = batch_outcomes(line, "x", "y", "z")
-    assert [(o.message_id, o.msg_id, o.queue_offset) for o in outcomes if isinstance(o, Receipt)] == [
+    assert [(o.message_id, o.msg_id, o.queue_offset) for o in outcomes if isinstance(o, Acknowledged)] == [
         ("x", "A", 9),
         ("y", "B", 10),
         ("z", "C", 11),

@@ -14,7 +14,7 @@ import pytest
 from native_v2 import TARGET, NativeV2
 
 from rmqkit.client.message import OutgoingMessage
-from rmqkit.client.outcomes import OutcomeUnknown, Receipt, Refused, SendOutcome
+from rmqkit.client.outcomes import Acknowledged, OutcomeUnknown, Refused, SendOutcome
 from rmqkit.drivers.python_client import NativeProducer
 from rmqkit.errors import DriverError, DriverMissingError, UsageError
 from rmqkit.waiting import Pending, wait_until
@@ -43,7 +43,7 @@ def test_a_send_is_unknown_if_its_process_is_killed(native_v2: NativeV2) -> None
         (outcome,) = outcomes
         assert isinstance(outcome, OutcomeUnknown)
         assert outcome.reason.startswith(f"in flight when the native client's process {first} was ended by signal 9")
-        assert isinstance(producer.send(OutgoingMessage("T", b"x")), Receipt)
+        assert isinstance(producer.send(OutgoingMessage("T", b"x")), Acknowledged)
         assert producer.pid != first
         assert producer.processes_started == 2
 
@@ -57,7 +57,7 @@ def test_a_crash_of_the_native_library_does_not_end_the_test(native_v2: NativeV2
         outcome = producer.send(OutgoingMessage(topic, b"x"))
         assert isinstance(outcome, OutcomeUnknown)
         assert action in outcome.reason
-        assert isinstance(producer.send(OutgoingMessage("T", b"x")), Receipt)
+        assert isinstance(producer.send(OutgoingMessage("T", b"x")), Acknowledged)
 
 
 def test_a_hanging_send_is_unknown_and_blocks_no_other(native_v2: NativeV2) -> None:
@@ -66,7 +66,7 @@ def test_a_hanging_send_is_unknown_and_blocks_no_other(native_v2: NativeV2) -> N
         outcome = producer.send(OutgoingMessage("hang", b"x"), timeout_s=0.3)
         assert isinstance(outcome, OutcomeUnknown)
         assert outcome.reason == "no answer in time; the native client still works on it"
-        assert isinstance(producer.send(OutgoingMessage("T", b"x")), Receipt)
+        assert isinstance(producer.send(OutgoingMessage("T", b"x")), Acknowledged)
         assert producer.pid == pid, "it answers pings: no reason to end what others have in flight"
 
 
@@ -77,7 +77,7 @@ def test_a_process_with_hanging_calls_is_replaced(native_v2: NativeV2, monkeypat
         producer.send(OutgoingMessage("hang", b"x"), timeout_s=0.1)
 
         def replaced() -> bool:
-            return isinstance(producer.send(OutgoingMessage("T", b"x")), Receipt) and producer.pid != pid
+            return isinstance(producer.send(OutgoingMessage("T", b"x")), Acknowledged) and producer.pid != pid
 
         until(replaced, "another process")
 
@@ -90,7 +90,7 @@ def test_a_stopped_process_is_replaced(native_v2: NativeV2) -> None:
         assert isinstance(outcome, OutcomeUnknown)
         assert "hung: no answer in time, nor to a ping; it was killed" in outcome.reason
         assert is_gone(pid)
-        assert isinstance(producer.send(OutgoingMessage("T", b"x")), Receipt)
+        assert isinstance(producer.send(OutgoingMessage("T", b"x")), Acknowledged)
 
 
 def test_a_message_not_read_by_a_stopped_process_is_refused(
@@ -104,7 +104,7 @@ def test_a_message_not_read_by_a_stopped_process_is_refused(
         outcome = producer.send(OutgoingMessage("T", b"x" * 1_000_000), timeout_s=0.2)
         assert isinstance(outcome, Refused)
         assert f"process {pid} was killed: it read no input for 1.5 s" in outcome.reason
-        assert isinstance(producer.send(OutgoingMessage("T", b"x" * 1_000_000)), Receipt)
+        assert isinstance(producer.send(OutgoingMessage("T", b"x" * 1_000_000)), Acknowledged)
     assert len(native_v2.calls("SetByteMessageBody")) == 1
 
 
@@ -117,7 +117,7 @@ def test_a_message_is_refused_if_no_new_process_starts(native_v2: NativeV2, monk
             outcome = producer.send(OutgoingMessage("T", b"x"))
         assert isinstance(outcome, Refused)
         assert "the native client did not start within 0.001 s" in outcome.reason
-        assert isinstance(producer.send(OutgoingMessage("T", b"x")), Receipt)
+        assert isinstance(producer.send(OutgoingMessage("T", b"x")), Acknowledged)
 
 
 def test_a_consumer_reports_a_dead_process_once_and_starts_a_new_one(

@@ -6,7 +6,7 @@ import pytest
 from native_v2 import NativeV2
 
 from rmqkit.client.message import OutgoingMessage
-from rmqkit.client.outcomes import OutcomeUnknown, Receipt, Refused
+from rmqkit.client.outcomes import Acknowledged, OutcomeUnknown, Refused
 from rmqkit.drivers import DriverConsumer
 from rmqkit.errors import DriverError
 from rmqkit.waiting import Pending, wait_until
@@ -16,7 +16,7 @@ def test_messages_are_sent_with_all_properties(native_v2: NativeV2) -> None:
     with native_v2.producer(group="mine", attempt_timeout_s=1.5) as producer:
         message = OutgoingMessage("T", b"a\0b", tags="TagA", keys=["k"], properties={"colour": "blue"})
         outcome = producer.send(message)
-    assert isinstance(outcome, Receipt)
+    assert isinstance(outcome, Acknowledged)
     assert (outcome.message_id, outcome.msg_id) == (message.message_id, "0102")
     assert (outcome.queue_id, outcome.queue_offset, outcome.address) == (-1, -1, "")
     assert outcome.attempts == (), "how many there were is not told"
@@ -37,8 +37,8 @@ def test_messages_are_sent_with_all_properties(native_v2: NativeV2) -> None:
 
 def test_ordered_messages_use_an_ordered_producer(native_v2: NativeV2) -> None:
     with native_v2.producer() as producer:
-        assert isinstance(producer.send(OutgoingMessage("T", b"1", sharding_key="order-7")), Receipt)
-        assert isinstance(producer.send(OutgoingMessage("T", b"2", sharding_key="order-7")), Receipt)
+        assert isinstance(producer.send(OutgoingMessage("T", b"1", sharding_key="order-7")), Acknowledged)
+        assert isinstance(producer.send(OutgoingMessage("T", b"2", sharding_key="order-7")), Acknowledged)
     assert len(native_v2.calls("CreateOrderlyProducer")) == 1
     assert [call[-1] for call in native_v2.calls("SendMessageOrderlyByShardingKey")] == ["order-7", "order-7"]
     names = [call[-1] for call in native_v2.calls("SetProducerInstanceName")]
@@ -63,7 +63,7 @@ def test_library_errors_become_outcomes(native_v2: NativeV2, text: str, kind: ty
 def test_only_the_status_ok_means_stored(native_v2: NativeV2) -> None:
     with native_v2.producer() as producer:
         outcomes = [producer.send(OutgoingMessage(f"status{status}", b"x")) for status in range(5)]
-    assert [type(outcome) for outcome in outcomes] == [Receipt] + [OutcomeUnknown] * 4
+    assert [type(outcome) for outcome in outcomes] == [Acknowledged] + [OutcomeUnknown] * 4
 
 
 def test_a_consumer_receives_acknowledges_and_returns_messages(native_v2: NativeV2) -> None:

@@ -63,12 +63,12 @@ CALLS = [
     (create_fault("nameserver-kill", target="namesrv1"), ["kill namesrv1"], ["start namesrv1"]),
     (create_fault("nameserver-pause"), ["pause namesrv0", "pause namesrv1"], ["unpause namesrv1", "unpause namesrv0"]),
     (create_fault("isolate"), *sidecar("isolate the leader (raft+copy)")),
-    (create_fault("halves"), *sidecar("halves a minority (raft+copy)")),
+    (create_fault("minority-partition"), *sidecar("separate a minority (raft+copy)")),
     (create_fault("ring"), *sidecar("ring all peers")),
     (create_fault("cut-link"), *sidecar("cut the link leader -- follower (raft+copy)")),
     (create_fault("cut-nameserver"), *sidecar("cut-nameserver the leader from every NameServer")),
     (create_fault("cut-clients"), *sidecar("cut-clients the leader")),
-    (create_fault("loss"), *sidecar("loss the leader: 10% of packets (raft+copy)")),
+    (create_fault("packet-loss"), *sidecar("drop packets of the leader: 10% (raft+copy)")),
     (create_fault("slow-network"), *sidecar("slow-network a follower: 256 kbit/s (raft+copy)")),
     (create_fault("latency"), *sidecar("latency the leader: 100 ms (raft+copy)")),
     (create_fault("power-cut", target="n1"), ["flush config and stop disk of n1", "kill n1"], ["start n1"]),
@@ -99,9 +99,9 @@ def test_each_fault_is_injected_and_undone(
         assert [event.step for event in injection.events] == ["injected"]
     assert engine.did == before + after
     assert (engine.down, engine.frozen) == (set(), set())
-    assert [event.step for event in injection.events] == ["injected", "healed", "restored"]
+    assert [event.step for event in injection.events] == ["injected", "undone", "caught-up"]
     assert injection.events == history.fault_events
-    assert injection.at("injected") <= injection.at("healed") <= injection.at("restored")
+    assert injection.at("injected") <= injection.at("undone") <= injection.at("caught-up")
     (interval,) = fault_intervals(history.fault_events)
     assert (interval.kind, interval.target) == (fault.kind, injection.target)
     assert interval.end_ns is not None
@@ -133,7 +133,7 @@ def test_a_fault_is_undone_when_the_block_fails(cluster: Cluster, engine: FakeEn
     with pytest.raises(ZeroDivisionError), inject(cluster, fault, history=history):
         raise ZeroDivisionError
     assert (engine.down, engine.frozen) == (set(), set())
-    assert [event.step for event in history.fault_events] == ["injected", "healed"]
+    assert [event.step for event in history.fault_events] == ["injected", "undone"]
 
 
 @pytest.mark.parametrize("fault", [Kill("majority"), Pause("all"), Stop("RaftNode00/majority"), Restart("all")])
@@ -200,7 +200,7 @@ def test_a_failed_rolling_restart_starts_the_stopped_peer_again(cluster: Cluster
         pytest.fail("entered")
     assert engine.did[:4] == ["term n1", "start n1", "term n2", "kill n2"]
     assert engine.did[-1] == "start n2"
-    assert [event.step for event in history.fault_events] == ["injected", "healed"]
+    assert [event.step for event in history.fault_events] == ["injected", "undone"]
 
 
 def test_an_unhealthy_cluster_gets_no_fault(engine: FakeEngine, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -289,7 +289,7 @@ class Counting(PeerFault):
         return lambda: self.packets
 
 
-@pytest.mark.parametrize(("packets", "lines"), [(0, ["unfelt"]), (3, []), (None, [])])
+@pytest.mark.parametrize(("packets", "lines"), [(0, ["no-effect"]), (3, []), (None, [])])
 def test_a_network_fault_without_effect_is_recorded_as_unfelt(
     cluster: Cluster, packets: int | None, lines: list[str]
 ) -> None:
@@ -297,8 +297,8 @@ def test_a_network_fault_without_effect_is_recorded_as_unfelt(
     with inject(cluster, Counting(packets=packets), history=history) as injection:
         pass
     assert injection.packets == packets
-    assert [event.step for event in history.fault_events] == ["injected", *lines, "healed", "restored"]
-    assert ("unfelt" in str(injection)) is bool(lines)
+    assert [event.step for event in history.fault_events] == ["injected", *lines, "undone", "caught-up"]
+    assert ("no-effect" in str(injection)) is bool(lines)
     assert [fault.end_ns is not None for fault in fault_intervals(history.fault_events)] == [True]
 
 

@@ -147,7 +147,7 @@ def test_only_faults_on_raft_traffic_count_for_the_quorum() -> None:
         ("isolate", {"direction": "up"}),
         ("cut-link", {"traffic": "client"}),
         ("ring", {"traffic": "udp"}),
-        ("loss", {"probability": 1.0}),
+        ("packet-loss", {"probability": 1.0}),
         ("slow-network", {"kbit": 1}),
         ("slow-network", {"traffic": "all"}),
         ("latency", {"ms": 0}),

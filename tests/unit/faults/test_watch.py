@@ -136,7 +136,7 @@ def observed(
 
 
 def steps(failover: Injection) -> list[str]:
-    return [event.step for event in failover.events if event.step != "left"]
+    return [event.step for event in failover.events if event.step != "leader-lost"]
 
 
 def test_every_phase_of_a_failover_is_recorded() -> None:
@@ -146,19 +146,22 @@ def test_every_phase_of_a_failover_is_recorded() -> None:
     assert (
         injection.at("injected")
         <= injection.at("elected")
-        <= injection.at("serves")
+        <= injection.at("serving")
         <= injection.failover_s
-        == injection.at("acked")
+        == injection.at("probe-acked")
     )
     events = sorted(history.fault_events, key=lambda event: event.at_ns)
-    assert {(event.step, event.target) for event in events if event.step == "left"} == {("left", "n1"), ("left", "n2")}
-    assert [(event.step, event.target) for event in events if event.step != "left"] == [
+    assert {(event.step, event.target) for event in events if event.step == "leader-lost"} == {
+        ("leader-lost", "n1"),
+        ("leader-lost", "n2"),
+    }
+    assert [(event.step, event.target) for event in events if event.step != "leader-lost"] == [
         ("injected", "n0"),
         ("elected", "n2"),
-        ("serves", "n2"),
+        ("serving", "n2"),
         ("registered", "n2"),
-        ("acked", "n2"),
-        ("healed", "n0"),
+        ("probe-acked", "n2"),
+        ("undone", "n0"),
     ]
     assert all(event.within_ns > 0 for event in events[1:-1]), "how finely each is known is recorded"
 
@@ -181,7 +184,7 @@ def test_missing_answers_make_the_time_of_a_phase_less_precise() -> None:
     injection = observed(Switching(wait, silent, elect("n2"), quiet, speak, wait, serve("n2"), register(N2)))
     known = {event.step: event.within_ns / 1e9 for event in injection.events}
     assert known["elected"] >= 1
-    assert known["serves"] < known["elected"] > known["registered"]
+    assert known["serving"] < known["elected"] > known["registered"]
 
 
 @pytest.mark.parametrize(
@@ -209,7 +212,7 @@ def test_a_second_election_restarts_the_timeline() -> None:
     injection = observed(Switching(elect("n1"), serve("n1"), elect("n2"), wait, serve("n2"), register(N2)))
     assert injection.successor == N2
     assert injection.elections == 2
-    assert steps(injection) == ["injected", "elected", "serves", "elected", "serves", "registered", "acked"]
+    assert steps(injection) == ["injected", "elected", "serving", "elected", "serving", "registered", "probe-acked"]
 
 
 def test_the_killed_leader_is_not_its_own_successor() -> None:

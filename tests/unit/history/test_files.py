@@ -253,14 +253,14 @@ from pathlib import Path
 from rmqkit.history import SendRecord, Outcome, ReadRecord, record_history
 with record_history(Path(sys.argv[1])) as history:
     history.add_run_prefix("m-")
-    history.add_fault("kill", "injected", "n0")
+    history.add_fault_event("kill", "injected", "n0")
     for number in range(5):
         history.add_send(SendRecord(f"m-{number}", "T", 1, 2, Outcome.REFUSED, -1, -1, "", ""))
     history.add_read(ReadRecord("n0", "m-1", "T", 0, 0))
     history.add_read_end("n0", reached_end=True)
     history.flush()
     history.add_send(SendRecord("m-1", "T", 1, 2, Outcome.UNKNOWN, -1, -1, "", ""))  # it would excuse the phantom
-    history.add_fault("kill", "healed", "n0")  # written at once: it may be why the run was killed
+    history.add_fault_event("kill", "undone", "n0")  # written at once: it may be why the run was killed
     os.kill(os.getpid(), signal.SIGKILL)
 """
 
@@ -283,7 +283,7 @@ def test_the_history_of_a_killed_run_is_readable_but_incomplete(killed: Path) ->
     assert (history.send_count, history.read_count) == (5, 1)
     assert history.readers == {"n0": True}
     assert history.run_prefixes == ("m-",)
-    assert [fault.step for fault in history.fault_events] == ["injected", "healed"]
+    assert [fault.step for fault in history.fault_events] == ["injected", "undone"]
     assert CUT in history.incomplete
     verdict = judge(history)
     assert verdict.status is VerdictStatus.INCONCLUSIVE

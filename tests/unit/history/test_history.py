@@ -139,7 +139,7 @@ import sys
 import rmqkit.cli.app, rmqkit.cli.status, rmqkit.cli.runs, rmqkit.fixtures.plugin, rmqkit.scenario
 from rmqkit.history import History, Outcome, SendRecord
 history = History()
-history.add_fault("kill", "injected", "n0")
+history.add_fault_event("kill", "injected", "n0")
 history.add_send(SendRecord("m", "T", 1, 2, Outcome.UNKNOWN, -1, -1, "", ""))
 assert len(list(history.sends())) == 1
 assert "duckdb" not in sys.modules
@@ -159,7 +159,7 @@ for module in pkgutil.walk_packages(rmqkit.__path__, "rmqkit."):
         __import__(module.name)
 from rmqkit import cli
 from rmqkit.checks import judge, longest_gap_s, timelines
-from rmqkit.client.outcomes import Receipt
+from rmqkit.client.outcomes import Acknowledged
 from rmqkit.history import Outcome, ReadRecord, SendRecord, record_history
 from rmqkit.load.plan import SendPlan
 from rmqkit.load.recording import SendStatus, SendRow, record_sends
@@ -168,10 +168,10 @@ from rmqkit.load.statistics import Statistics
 folder, plan, rows = Path(sys.argv[1]), SendPlan(threads=1), []
 with record_history(folder) as history:
     history.add_run_prefix("r-")
-    history.add_fault("kill", "injected", "n0", at_ns=50)
-    history.add_fault("kill", "healed", "n0", at_ns=60)
+    history.add_fault_event("kill", "injected", "n0", at_ns=50)
+    history.add_fault_event("kill", "undone", "n0", at_ns=60)
     for at in range(100):
-        receipt = Receipt(message_id="", address="a:1", latency_ms=1, msg_id="", queue_id=0, queue_offset=at)
+        receipt = Acknowledged(message_id="", address="a:1", latency_ms=1, msg_id="", queue_id=0, queue_offset=at)
         rows.append(SendRow(0, f"r-0-{at}", at, at, at + 1, SendStatus.ACKNOWLEDGED, receipt))
         history.add_read(ReadRecord("n0", f"r-0-{at}", "TopicTest", 0, at))
     record_sends(history, plan, rows)

@@ -12,7 +12,7 @@ from scripted_pool import ScriptedPool
 from test_statistics import batch, receipt
 
 from rmqkit.checks import Thresholds, judge
-from rmqkit.client.outcomes import OutcomeUnknown, Receipt, Refused, SendOutcome
+from rmqkit.client.outcomes import Acknowledged, OutcomeUnknown, Refused, SendOutcome
 from rmqkit.client.transactions import Decision, TransactionOutcome
 from rmqkit.history import COMMIT, HALF, ROLLBACK, History, OffsetRecord, Outcome, ReceiveRecord
 from rmqkit.load.plan import ReceivePlan, SendPlan
@@ -57,7 +57,7 @@ LEADER = "127.0.0.1:30911"
 NAMESERVER = "127.0.0.1:1"
 ANY = Thresholds(min_acked_before=0, min_acked_after=0, fault_required=False)
 ACKED, REFUSED, UNKNOWN = Outcome.ACKNOWLEDGED, Outcome.REFUSED, Outcome.UNKNOWN
-RECEIPT = Receipt(
+RECEIPT = Acknowledged(
     message_id="m",
     address=LEADER,
     latency_ms=1.0,

@@ -258,7 +258,7 @@ def test_an_error_in_a_parallel_action_fails_the_load(
     def act(load: Load) -> None:
         assert load.wait_for(0.1)
         times.append((time.monotonic_ns() - load.start_ns) / 1e9)
-        load.history.add_fault("kill-leader", "injected", "n0")
+        load.history.add_fault_event("kill-leader", "injected", "n0")
         raise ZeroDivisionError("the act failed")
 
     load = Load(parts(loopback_cluster, send=SendPlan(threads=1)), background_action=act)

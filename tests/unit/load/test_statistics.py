@@ -9,7 +9,7 @@ from types import MappingProxyType
 
 import pytest
 
-from rmqkit.client.outcomes import OutcomeUnknown, Receipt, Refused, SendOutcome
+from rmqkit.client.outcomes import Acknowledged, OutcomeUnknown, Refused, SendOutcome
 from rmqkit.history import History, Outcome
 from rmqkit.load.plan import SendPlan
 from rmqkit.load.recording import SendRow, SendStatus, classify_send, record_sends
@@ -30,7 +30,7 @@ SECOND = 1000 * MS
 
 
 def receipt(queue: int = 1, offset: int = 2) -> SendOutcome:
-    return Receipt(message_id="m", address="a:1", latency_ms=1, msg_id="x", queue_id=queue, queue_offset=offset)
+    return Acknowledged(message_id="m", address="a:1", latency_ms=1, msg_id="x", queue_id=queue, queue_offset=offset)
 
 
 def refused(code: int | None = 14, remark: str = "", reason: str = "no leader") -> SendOutcome:

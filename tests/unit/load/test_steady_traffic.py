@@ -14,7 +14,7 @@ from fake_group import QUEUES, FakeGroup
 from loopback_cluster import LoopbackCluster
 
 from rmqkit.client.message import OutgoingMessage
-from rmqkit.client.outcomes import OutcomeUnknown, Receipt, Refused, SendOutcome
+from rmqkit.client.outcomes import Acknowledged, OutcomeUnknown, Refused, SendOutcome
 from rmqkit.client.producer import Producer
 from rmqkit.errors import ClusterError, UsageError, WaitTimeoutError
 from rmqkit.history import History, Outcome
@@ -25,8 +25,8 @@ from rmqkit.waiting import Pending, wait_until
 Answer = Callable[[OutgoingMessage], SendOutcome]
 
 
-def receipt(message: OutgoingMessage) -> Receipt:
-    return Receipt(
+def receipt(message: OutgoingMessage) -> Acknowledged:
+    return Acknowledged(
         message_id=message.message_id,
         address="127.0.0.1:1",
         latency_ms=1.0,

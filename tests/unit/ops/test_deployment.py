@@ -10,7 +10,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from rmqkit.errors import SpecError
-from rmqkit.ops.deployment import Plan, load_deployment, parse_deployment
+from rmqkit.ops.deployment import DeploymentPlan, load_deployment, parse_deployment
 from rmqkit.ops.host_files import deployment_files
 from rmqkit.spec.broker_conf import broker_config
 from rmqkit.spec.spec import AclSpec, ClusterSpec, TlsSpec
@@ -30,7 +30,7 @@ groups: 2
 """
 
 
-def plan(text: str = SPEC) -> Plan:
+def plan(text: str = SPEC) -> DeploymentPlan:
     return load_deployment(text, source="cluster.yaml")
 
 

@@ -11,7 +11,7 @@ import pytest
 import yaml
 
 from rmqkit.errors import SpecError
-from rmqkit.ops.deployment import Plan, load_deployment
+from rmqkit.ops.deployment import DeploymentPlan, load_deployment
 from rmqkit.ops.kubernetes import kubernetes_files, namesrv_addr
 from rmqkit.spec.broker_conf import broker_config
 
@@ -67,7 +67,7 @@ SPECIFICATIONS = {
 Object = dict[str, Any]
 
 
-def plan(text: str) -> Plan:
+def plan(text: str) -> DeploymentPlan:
     """Return the placement of the specification."""
     return load_deployment(text, source="cluster.yaml")
 

@@ -43,8 +43,8 @@ class Views:
     members = Members(())
     peers = ("n0", "n1", "n2")
 
-    def __init__(self, site: Site, pool: Any, seen: Any, changes: Any, *, on_step: Any, **_: object) -> None:
-        self.site, self.pool, self.inventory, self.changes, self.on_step = site, pool, seen, changes, on_step
+    def __init__(self, site: Site, pool: Any, seen: Any, changes: Any, *, on_progress: Any, **_: object) -> None:
+        self.site, self.pool, self.inventory, self.changes, self.on_progress = site, pool, seen, changes, on_progress
         self.todo = {change.key for change in changes}
 
     def leaders(self) -> Mapping[str, str]:
@@ -103,7 +103,7 @@ def upgrade(options: DeployOptions | None = None) -> Any:
         site,
         Path("cluster.yaml"),
         options=options or DeployOptions(),
-        on_step=lambda _line: None,
+        on_progress=lambda _line: None,
         review=lambda _: BACK,
     )
 
@@ -228,7 +228,7 @@ def transfer(group: Transferring, *, stopping: str = "n0", changed: tuple[str, .
     now = group_status(group)
     successors = transfer_targets(now, stopping={stopping}, changed=changed)
     if successors:
-        try_leadership_transfer(pool, now, successors, replication=DLEDGER, on_step=said.append)
+        try_leadership_transfer(pool, now, successors, replication=DLEDGER, on_progress=said.append)
     return any("transferred leadership" in line for line in said), said
 
 

@@ -17,7 +17,7 @@ from rmqkit.cluster.peers import from_spec
 from rmqkit.errors import ClusterError, NotReadyError, WaitTimeoutError
 from rmqkit.ops import rollout
 from rmqkit.ops.changes import Batch, Change, DesiredProcess, compare, order_changes
-from rmqkit.ops.deployment import Plan, load_deployment
+from rmqkit.ops.deployment import DeploymentPlan, load_deployment
 from rmqkit.ops.rollout import HealthMonitor
 from rmqkit.ops.site import HostInventory, Site
 from rmqkit.spec.broker_conf import CONF, broker_config, nameserver_config
@@ -76,12 +76,12 @@ def changes(*services: str) -> list[Change]:
 
 
 def watch(
-    group: ScriptedGroup, *services: str, spec: str = SPEC, on_step: Callable[[str], None] = lambda _: None
+    group: ScriptedGroup, *services: str, spec: str = SPEC, on_progress: Callable[[str], None] = lambda _: None
 ) -> HealthMonitor:
     plan = load_deployment(spec, source="cluster.yaml")
     site = Site(plan, Path("nowhere"), {})
     pool: Any = group.pool
-    return HealthMonitor(site, pool, Hosts(()), changes(*services), timeout_s=0.3, on_step=on_step)
+    return HealthMonitor(site, pool, Hosts(()), changes(*services), timeout_s=0.3, on_progress=on_progress)
 
 
 def step(*services: str) -> Batch:
@@ -130,7 +130,7 @@ def test_a_probe_message_for_lagging_replicas_is_only_sent_in_staging(
     steps: list[str] = []
     spec = SPEC.replace("staging", environment)
     with pytest.raises(NotReadyError, match="n2 is 990 bytes behind") as caught:
-        watch(group, spec=spec, on_step=steps.append).wait_after(step("raftnode00-n2"))
+        watch(group, spec=spec, on_progress=steps.append).wait_after(step("raftnode00-n2"))
     assert any("`rmqkit load produce --namesrv" in line for line in caught.value.details)
     assert len(group.sends) == (environment == "staging")
     assert [text.partition(":")[0] for text in steps] == ["RaftNode00"] * (environment == "production")
@@ -270,7 +270,7 @@ class Controlled:
 
     def watch(self) -> HealthMonitor:
         site, pool = Site(self.plan, Path("nowhere"), {}), self.group.pool
-        return HealthMonitor(site, pool, Hosts(()), self.changes, timeout_s=0.3, on_step=lambda _: None)  # type: ignore[arg-type]
+        return HealthMonitor(site, pool, Hosts(()), self.changes, timeout_s=0.3, on_progress=lambda _: None)  # type: ignore[arg-type]
 
     def step(self, service: str) -> Batch:
         return Batch(tuple(change for change in self.changes if change.service == service))
@@ -333,10 +333,10 @@ class Moving:
         for server in plan.spec.nameservers:
             self.group.serve_table(server.address)
         site, pool = Site(plan, Path("nowhere"), {}), self.group.pool
-        self.watch = HealthMonitor(site, pool, Hosts(()), changes, timeout_s=20, on_step=lambda _: None)  # type: ignore[arg-type]
+        self.watch = HealthMonitor(site, pool, Hosts(()), changes, timeout_s=20, on_progress=lambda _: None)  # type: ignore[arg-type]
 
     @staticmethod
-    def _brokers(hosts: dict[str, str]) -> tuple[Plan, list[DesiredProcess]]:
+    def _brokers(hosts: dict[str, str]) -> tuple[DeploymentPlan, list[DesiredProcess]]:
         more = "  - {name: d, address: 10.0.0.4, cores: 4, memory: 8g}\nnameservers: {on: [a, b, c]}\n"
         groups = f"groups:\n  - {{name: RaftNode00, on: [{', '.join(hosts.values())}]}}\n"
         plan = load_deployment(three_hosts().replace("groups: 1\n", more + groups), source="cluster.yaml")

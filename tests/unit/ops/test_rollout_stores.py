@@ -70,7 +70,7 @@ def begins(present: list[Container], text: str, *, docker: str, tmp_path: Path, 
     wanted = (
         [replace(each, store=f"orders_{each.service}-data") for each in BROKERS] if "store" not in text else BROKERS
     )
-    found = create_stores(site(text), compare(wanted, present, {}), on_step=lambda _line: None)
+    found = create_stores(site(text), compare(wanted, present, {}), on_progress=lambda _line: None)
     return " ".join(sorted(peer for _, peer in found))
 
 

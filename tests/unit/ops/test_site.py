@@ -22,7 +22,7 @@ from rmqkit.cluster.backends.docker_command import (
 )
 from rmqkit.errors import EngineError, ImageError, MachineError, SpecError, UsageError
 from rmqkit.ops import site
-from rmqkit.ops.deployment import HostSpec, Plan, load_deployment
+from rmqkit.ops.deployment import DeploymentPlan, HostSpec, load_deployment
 from rmqkit.ops.diagnosis import engine_facts
 from rmqkit.ops.doctor.model import COMPOSE_VIEW, Member, Setting
 from rmqkit.ops.rollout import ports_of, prepare_stores
@@ -155,9 +155,9 @@ def test_the_same_image_with_another_id_is_not_copied(docker: Docker) -> None:
     assert plan.ids == {"a": "id1", "b": "id9", "c": "id1"}
     docker("""case $all in save*) echo bytes;; *load) cat > /dev/null;; *inspect*) echo id9 layers;; esac""")
     said: list[str] = []
-    site.transfer_image(plan, on_step=said.append)
+    site.transfer_image(plan, on_progress=said.append)
     assert "c: image i:1 copied from this machine" in said[0]
-    assert site.pull("i:1", ENGINES, on_step=said.append) == {"a": "id9", "b": "id9", "c": "id9"}
+    assert site.pull("i:1", ENGINES, on_progress=said.append) == {"a": "id9", "b": "id9", "c": "id9"}
 
 
 def test_missing_and_different_images_are_reported_by_host(docker: Docker) -> None:
@@ -174,7 +174,7 @@ def test_a_failed_image_copy_names_the_host(docker: Docker) -> None:
     docker("""case $all in save*) echo bytes;; *load) echo 'no space left on device' >&2; exit 1;; esac""")
     plan = site.ImageTransfer("i:1", Image("id1", "layers"), LOCAL, (DockerCommand("rmq-b", "b"),))
     with pytest.raises(ImageError) as caught:
-        site.transfer_image(plan, on_step=lambda _text: None)
+        site.transfer_image(plan, on_progress=lambda _text: None)
     text = str(caught.value)
     assert text.startswith("rmq-b (b): image i:1 could not be copied from this machine")
     assert "load: no space left on device" in text
@@ -184,16 +184,16 @@ def test_a_copied_image_must_be_the_expected_one(docker: Docker) -> None:
     docker("""case $all in save*) echo bytes;; *load) cat > /dev/null;; *inspect*) echo id9 others;; esac""")
     plan = site.ImageTransfer("i:1", Image("id1", "layers"), LOCAL, (DockerCommand("rmq-b", "b"),))
     with pytest.raises(ImageError, match="differs from the one that was sent"):
-        site.transfer_image(plan, on_step=lambda _text: None)
+        site.transfer_image(plan, on_progress=lambda _text: None)
 
 
 def test_failed_and_different_pulls_are_reported_by_host(docker: Docker) -> None:
     docker("echo 'pull access denied' >&2; exit 1")
     with pytest.raises(ImageError, match=r"a \(a\): could not pull image i:1"):
-        site.pull("i:1", ENGINES, on_step=lambda _text: None)
+        site.pull("i:1", ENGINES, on_progress=lambda _text: None)
     docker("""case $all in *"--context c image"*) echo id2 others;; *inspect*) echo id1 layers;; esac""")
     with pytest.raises(ImageError) as caught:
-        site.pull("i:1", ENGINES, on_step=lambda _text: None)
+        site.pull("i:1", ENGINES, on_progress=lambda _text: None)
     assert caught.value.details == ("a: id1", "b: id1", "c: id2")
 
 
@@ -350,7 +350,7 @@ def test_an_image_missing_here_is_copied_from_another_host(docker: Docker) -> No
 # ---- attaching to a deployment
 
 
-def plan(environment: str = "staging") -> Plan:
+def plan(environment: str = "staging") -> DeploymentPlan:
     return load_deployment(three_hosts(environment), source="cluster.yaml")
 
 

@@ -11,7 +11,12 @@ OPTIONS = {"hold_s": 20.0, "rate": 200.0, "threads": 4, "max_outage_s": 0.0, "sp
 
 def run(cell: Cell, number: int, outage_s: float, *, status: str = "PASSED", code: int = 0, lost: int = 0) -> Run:
     """Return a run with a verdict and a change of leader."""
-    phases = {"left": outage_s - 1, "elected": outage_s - 0.5, "registered": outage_s - 0.2, "first-ack": outage_s}
+    phases = {
+        "leader-lost": outage_s - 1,
+        "elected": outage_s - 0.5,
+        "registered": outage_s - 0.2,
+        "first-ack": outage_s,
+    }
     return Run(
         cell=cell,
         number=number,

@@ -8,8 +8,8 @@ from rmqkit.history import Event, History, Outcome, ReadRecord, ReceiveRecord, S
 
 SECOND = 1_000_000_000
 START = 1_000 * SECOND
-STEPS = (("injected", "n0", 0.17), ("elected", "n1", 5.37), ("registered", "n1", 5.94), ("serves", "n1", 5.98),
-         ("acked", "n1", 6.0), ("healed", "n0", 8.2), ("restored", "n0", 19.3))  # fmt: skip
+STEPS = (("injected", "n0", 0.17), ("elected", "n1", 5.37), ("registered", "n1", 5.94), ("serving", "n1", 5.98),
+         ("probe-acked", "n1", 6.0), ("undone", "n0", 8.2), ("caught-up", "n0", 19.3))  # fmt: skip
 
 
 def send(

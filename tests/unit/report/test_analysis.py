@@ -146,7 +146,17 @@ def marked(history: History) -> list[NumberedEvent]:
 
 def test_phases_are_numbered_and_timed_from_the_fault() -> None:
     found = marked(small())
-    names = ["last-ack", "injected", "elected", "registered", "serves", "acked", "first-ack", "healed", "restored"]
+    names = [
+        "last-ack",
+        "injected",
+        "elected",
+        "registered",
+        "serving",
+        "probe-acked",
+        "first-ack",
+        "undone",
+        "caught-up",
+    ]
     assert [(each.number, each.event.step) for each in found] == list(enumerate(names, start=1))
     assert [each.since_fault_s for each in found] == [-0.098, 0.0, 5.2, 5.77, 5.81, 5.83, 6.002, 8.03, 19.13]
     assert found[0].since_step_s is None

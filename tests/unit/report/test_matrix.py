@@ -41,7 +41,7 @@ def test_a_recorded_leader_kill_has_outage_phases_and_recovery() -> None:
     history = load_history(HISTORIES / "passed-drill-4.5.1-leader-killed.jsonl")
     found = compute_metrics(history, judge(history, Thresholds(min_acked_before=5)))
     assert (found.outage_s, found.other_outages_s, found.recovery_s) == (6.106, (), 10.655)
-    assert found.phases == {"elected": 5.488, "serves": 5.628, "registered": 5.563, "first-ack": 5.64}
+    assert found.phases == {"elected": 5.488, "serving": 5.628, "registered": 5.563, "first-ack": 5.64}
     assert (found.acknowledged, found.refused, found.unknown, found.lost, found.duplicated) == (77, 28, 2, 0, 0)
 
 

@@ -124,7 +124,7 @@ def load() -> dict[str, str]:
 def hostile() -> dict[str, str]:
     history = small(sender=f"{HOSTILE}/0", hostile=HOSTILE)
     history.fault_events += [
-        Event(HOSTILE, step, HOSTILE, small().fault_events[0].at_ns) for step in ("injected", "odd", "acked")
+        Event(HOSTILE, step, HOSTILE, small().fault_events[0].at_ns) for step in ("injected", "odd", "probe-acked")
     ]
     summary = {"format": 1, "command": HOSTILE, "topic": HOSTILE, "notes": [HOSTILE], "cluster": {HOSTILE: [HOSTILE]}}
     return rendered(history, summary, title=HOSTILE, command=[HOSTILE], environment={HOSTILE: HOSTILE})

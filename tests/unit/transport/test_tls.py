@@ -51,7 +51,7 @@ def server(
 
 @contextlib.contextmanager
 def pool(**tls: object) -> Iterator[ChannelPool]:
-    with ChannelPool(access=ClientSecurity(tls=Tls(**tls))) as client:  # type: ignore[arg-type]
+    with ChannelPool(security=ClientSecurity(tls=Tls(**tls))) as client:  # type: ignore[arg-type]
         yield client
 
 
@@ -254,7 +254,7 @@ def test_every_request_of_a_pool_with_credentials_is_signed(start_peer: Start) -
 
     peer = start_peer(note)
     command = Command.request(1, ext={"a": "b"}, body=b"body")
-    with ChannelPool(access=ClientSecurity(credentials=Credentials("RocketMQ", Secret("12345678")))) as client:
+    with ChannelPool(security=ClientSecurity(credentials=Credentials("RocketMQ", Secret("12345678")))) as client:
         client.request(peer.address, command, timeout_s=5)
         for ticket in client.begin(peer.address, [command] * 4, timeout_s=5):
             ticket.answer()

@@ -11,7 +11,7 @@ from rmqkit.settings import DEFAULT_VERSION
 
 
 def options(doc: str, *, rounds: int) -> argparse.Namespace:
-    """``--version`` and ``--rounds``."""
+    """Parse ``--version`` and ``--rounds``."""
     parser = argparse.ArgumentParser(description=doc)
     parser.add_argument("--version", default=DEFAULT_VERSION)
     parser.add_argument("--rounds", type=int, default=rounds)

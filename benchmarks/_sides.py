@@ -69,7 +69,7 @@ class Site:
 
     @contextmanager
     def java_main(self, name: str, *words: str) -> Iterator[int]:
-        """Run RocketMQ's benchmark class in a container, with the heap of benchmark/runclass.sh. Gives its pid."""
+        """Run RocketMQ's benchmark class in a container, with the heap of benchmark/runclass.sh. Yields its pid."""
         assert self.cluster.spec is not None
         assert self.cluster.backend is not None
         container = f"{self.cluster.name}-bench-{secrets.token_hex(3)}"

@@ -34,7 +34,7 @@ SLOWEST_FILL_PER_S = 500
 
 
 def drain(task: dict[str, object]) -> None:
-    """The process of the built-in client. Prints the times of the first and last message, and its CPU cost."""
+    """Drain the topic in a child process. Prints the times of the first and last message, and the CPU time."""
     wanted, topic, group = int(str(task["count"])), str(task["topic"]), str(task["group"])
     servers = str(task["nameservers"]).split(";")
     with GroupConsumer(servers, group=group, topics={topic: "*"}) as consumer:

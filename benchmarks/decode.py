@@ -1,6 +1,6 @@
-"""Decoding the body of a pull, without and with the UNIQ_KEY of each message.
+"""Measures the decoding of a pull response, with and without reading each message's UNIQ_KEY.
 
-Needs no cluster. CPU time of this process, so that a busy machine counts less.
+Needs no cluster. It measures this process's CPU time, which a busy machine affects less than elapsed time.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ def cpu_us(act: Callable[[], object], count: int) -> float:
 
 
 def main() -> None:
-    """Alternate, ``--rounds`` times."""
+    """Alternate the two variants, ``--rounds`` times."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--rounds", type=int, default=9)
     chosen = parser.parse_args()

@@ -36,7 +36,7 @@ def main() -> None:
             file.write_text(compose_file(spec).text, encoding="utf-8")
             compose = ["docker", "compose", "-f", str(file)]
             subprocess.run([*compose, "up", "-d"], check=True, capture_output=True)
-            time.sleep(8)  # as long as the other side took to become ready; nothing depends on it
+            time.sleep(8)  # roughly the other side's startup time; nothing depends on it
             began = time.perf_counter()
             subprocess.run([*compose, "down", "--volumes"], check=True, capture_output=True)
             theirs.append(time.perf_counter() - began)

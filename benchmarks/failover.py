@@ -36,7 +36,7 @@ def steps(cluster: Cluster) -> Iterator[tuple[str, float]]:
 
 
 def main() -> None:
-    """Alternate the two profiles, ``--rounds`` times; medians, ranges and their ratio."""
+    """Alternate the two profiles ``--rounds`` times, and print medians, ranges and their ratio."""
     chosen = options(__doc__ or "", rounds=3)
     seen: dict[str, dict[str, list[float]]] = {}
     for _ in range(chosen.rounds):

@@ -108,7 +108,7 @@ def ours(cluster: Cluster, fault: Fault) -> Times:
 
 
 def bare(cluster: Cluster, engine: DockerBackend, fault: Fault) -> Times:
-    """The same with only the minimum calls. The revert time is 0 if there is nothing to revert."""
+    """Inject and revert the fault with the minimum calls. The revert time is 0 if there is nothing to revert."""
     follower = cluster.followers()[0]
     nameserver = cluster.nameserver_services[0]
     process = cluster.container_of(nameserver if isinstance(fault, NameServerFault) else follower)
@@ -144,7 +144,7 @@ def _transfer_leadership(cluster: Cluster, leader: Peer, target: Peer) -> None:
         try:
             raft.transfer_leadership(target.id, term=raft.term(other_peer_id=target.id))
         except (RemoteError, RequestTimeoutError) as error:
-            # Either temporarily rejected, or done with a late response.
+            # The transfer was either rejected temporarily, or it succeeded and the response is late.
             return cluster.raft(target).metadata().leader_id == target.id or Pending(error.what)
         return True
 

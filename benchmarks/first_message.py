@@ -1,4 +1,4 @@
-"""From the start of a test to its first acknowledged message: one ``RocketMQContainer`` and a ``DLedgerCluster``.
+"""Time from test start to the first acknowledged message, for ``RocketMQContainer`` and ``DLedgerCluster``.
 
 Both begin with the image on the engine. The test creates its topic first.
 """
@@ -19,7 +19,7 @@ from rmqkit.transport.pool import ChannelPool
 
 
 def first_message_s(started: RocketMQContainer | DLedgerCluster) -> float:
-    """Start it, send a message, and return the seconds that this took."""
+    """Start the broker or cluster, send a message, and return the elapsed seconds."""
     began = time.perf_counter()
     with started, ChannelPool() as pool:
         nameserver = started.get_namesrv_address()
@@ -34,7 +34,7 @@ def first_message_s(started: RocketMQContainer | DLedgerCluster) -> float:
 def main() -> None:
     """Alternate the two, ``--rounds`` times."""
     chosen = options(__doc__ or "", rounds=6)
-    os.environ["TESTCONTAINERS_RYUK_DISABLED"] = "true"  # the start of Ryuk would count
+    os.environ["TESTCONTAINERS_RYUK_DISABLED"] = "true"  # keep Ryuk's startup out of the measurement
     single: list[float] = []
     group: list[float] = []
     for _ in range(chosen.rounds):

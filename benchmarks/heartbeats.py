@@ -114,7 +114,7 @@ def row(version: str, timing: str, load_s: float) -> str:
 
 
 def main() -> None:
-    """A table for one version."""
+    """Print the table for one version."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--version", default="4.9.8")
     parser.add_argument("--timings", default="200ms,500ms,1000ms,stock")

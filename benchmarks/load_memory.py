@@ -21,7 +21,7 @@ from rmqkit.settings import DEFAULT_VERSION
 
 
 def resident_mib(pid: int) -> float:
-    """Resident size of a process; 0 when it has ended."""
+    """Return the resident size of a process, or 0 if it has exited."""
     try:
         status = Path(f"/proc/{pid}/status").read_text(encoding="utf-8")
     except OSError:
@@ -30,7 +30,7 @@ def resident_mib(pid: int) -> float:
 
 
 def options() -> argparse.Namespace:
-    """What to run, and for how long."""
+    """Parse the command line."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--version", default=DEFAULT_VERSION)
     parser.add_argument("--seconds", type=float, default=3600.0, help="of traffic")
@@ -43,7 +43,7 @@ def options() -> argparse.Namespace:
 
 
 def main() -> None:
-    """Run it, print each sample, then the slope."""
+    """Run the load, and print each sample and then the slope."""
     chosen = options()
     with ExitStack() as stack:
         cluster = stack.enter_context(Cluster.start(version=chosen.version))

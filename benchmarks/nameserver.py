@@ -83,7 +83,7 @@ def topic_table(topics: int) -> bytes:
 
 
 def registration(topics: int, version: int) -> bytes:
-    """RegisterBrokerBody as a broker writes it."""
+    """Return a RegisterBrokerBody as a broker writes it."""
     head = (
         f'{{"filterServerList":[],"topicConfigSerializeWrapper":{{"dataVersion":{{"counter":{version},"timestamp":1}},'
     )
@@ -91,7 +91,7 @@ def registration(topics: int, version: int) -> bytes:
 
 
 def ask_on(address: str, code: int, topics: int, changed: bool, seconds: float) -> tuple[int, float]:  # noqa: FBT001
-    """The process of one connection. Measures the number of responses and the elapsed seconds.
+    """Send requests on one connection in a child process. Measures the responses and the elapsed seconds.
 
     It connects, reports that it is ready, and waits for the start signal.
     """
@@ -159,7 +159,7 @@ def row(name: str, turns: Sequence[Turn]) -> None:
 
 
 def sides(site: Site) -> list[Asked]:
-    """Queries and the control, over one and ten connections, followed by registrations."""
+    """List the cases: queries and the control, over one and ten connections, followed by registrations."""
     cluster = site.cluster
     assert cluster.spec is not None
     leader, server = cluster.leader(), cluster.spec.nameservers[0]

@@ -30,7 +30,7 @@ BATCH = 32
 
 
 def send_for_ever(task: dict[str, object]) -> None:
-    """The process of the built-in client. Its threads send until it is stopped."""
+    """Send with the built-in client in a child process, until the process is stopped."""
     modes: dict[str, Callable[[ChannelPool, dict[str, object]], None]] = {
         "sync": _sync,
         "pipelined": _pipelined,
@@ -96,7 +96,7 @@ def java(site: Site, options: argparse.Namespace) -> Rate:
 
 
 def options() -> argparse.Namespace:
-    """The command line."""
+    """Parse the command line."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--version", default=DEFAULT_VERSION)
     parser.add_argument("--rounds", type=int, default=4)

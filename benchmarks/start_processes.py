@@ -98,7 +98,7 @@ def _megabytes(pid: int) -> float:
 
 
 def main() -> None:
-    """Each of the three in every round, ``--rounds`` times."""
+    """Measure all three once per round, ``--rounds`` times."""
     chosen = options(__doc__ or "", rounds=6)
     machine = process_backend(Settings())
 

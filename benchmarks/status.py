@@ -23,7 +23,7 @@ _SINGLE = 201
 
 
 def main() -> None:
-    """Alternate them, ``--rounds`` times."""
+    """Alternate the ways of getting a status, ``--rounds`` times."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--version", default=DEFAULT_VERSION)
     parser.add_argument("--rounds", type=int, default=10)
@@ -38,7 +38,7 @@ def main() -> None:
 
 
 def in_process(namesrv: str) -> list[float]:
-    """Median seconds of a status: views, and views with figures."""
+    """Return the median seconds that a status takes, without and with the brokers' statistics."""
     with Cluster.attach(namesrv) as cluster:
         acts = [cluster.status, partial(cluster.status, metrics=True)]
         return [sorted(timed(act) for _ in range(_SINGLE))[_SINGLE // 2] for act in acts]

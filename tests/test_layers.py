@@ -189,7 +189,7 @@ def _imported(node: ast.AST) -> list[str]:
 
 
 def _room_of(module: str) -> str | None:
-    """The package of rmqkit that ``module`` is in. None if it is not in rmqkit, and for names of rmqkit itself."""
+    """Return the rmqkit package of ``module``, or None for other modules and for rmqkit's top-level names."""
     parts = module.split(".")
     if parts[0] != "rmqkit" or len(parts) == 1:
         return None

@@ -174,7 +174,7 @@ def test_messages_topics_and_offsets_survive_a_failover(
 ) -> None:
     """Followers copy topics and offsets with unsigned requests, so they are whitelisted by address."""
     history = History()
-    offsets_wanted = rmq_version != "5.5.0"  # its followers do not copy them (rocketmq #10284)
+    offsets_wanted = rmq_version != "5.5.0"  # 5.5.0 followers do not copy offsets (rocketmq #10284)
     access = ClientSecurity(credentials=CONSUMER, tls=tls)
     with GroupConsumer(healthy_cluster.nameservers, group=GROUP, topics={copied_topic: "*"}, access=access) as consumer:
         traffic = SteadyTraffic(

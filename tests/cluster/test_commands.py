@@ -79,7 +79,8 @@ def assert_timeline(timelines: list[dict[str, Any]], victim: str) -> None:
     assert names.index("last-ack") < names.index("first-ack")
     assert {"left", "serves", "registered", "first-consumed"} <= set(names)
     seen = {each["step"]: each for each in reversed(found["events"])}
-    # On a busy machine, a client may be served before the poll notices that service is back, but never before it is.
+    # On a busy machine, a client may be served before the poll notices the recovery, but never before the recovery
+    # itself.
     assert seen["elected"]["at_s"] - seen["elected"]["within_s"] <= seen["first-ack"]["at_s"]
     assert len({each["target"] for each in found["clients"]}) == DEFAULT_THREADS, "each was served again"
     times = [each["at_s"] for each in found["events"]]

@@ -57,7 +57,7 @@ def wait_drained(consumer: GroupConsumer) -> None:
 
 
 def wait_shared(shares: object, *, timeout_s: float = 60.0) -> None:
-    """Wait until the shares (a callable) are disjoint and cover all eight queues, two or three per member."""
+    """Wait until the members' queues are disjoint and cover all eight, with two or three per member."""
 
     def shared() -> bool | Pending:
         now: list[set[int]] = shares()  # type: ignore[operator]

@@ -103,7 +103,7 @@ def test_restoring_all_stores_from_a_snapshot_loses_later_messages(rmq_fresh_clu
     cluster.wait_caught_up()
     verdict = judged(cluster, history, cluster.peers)
     assert_exactly_lost(history, verdict, lost)
-    places = find_lost(cluster, verdict, history)  # as a drill does
+    places = find_lost(cluster, verdict, history)  # a drill does the same
     assert places is not None
     assert_data_loss(places, lost)
     for place in places.places[:LIMIT]:  # these are looked up on the brokers
@@ -124,7 +124,7 @@ def test_restoring_all_stores_from_a_snapshot_loses_later_messages(rmq_fresh_clu
 def test_a_wiped_follower_is_refilled_even_without_new_writes(
     rmq_fresh_cluster: Cluster, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """On its own, DLedger leaves it empty (dledger #61)."""
+    """DLedger alone would leave the follower empty (dledger #61)."""
     cluster, history = rmq_fresh_cluster, History()
     create_topic(cluster, TOPIC, queues=4)
     wait_topic_everywhere(cluster, TOPIC)
@@ -166,7 +166,7 @@ def test_two_wiped_stores_lose_messages_if_the_third_peer_stays_down(rmq_fresh_c
     on_volume(cluster, wiped, f"rm -rf {STORE_DIR}")
     start(cluster, wiped)
     wait_leader(cluster)
-    create_topic(cluster, TOPIC, queues=4)  # it was wiped with the stores
+    create_topic(cluster, TOPIC, queues=4)  # the topic was wiped with the stores
 
     def copied() -> bool | Pending:
         without = [peer.id for peer in wiped if TOPIC not in cluster.broker(peer).topic_configs()]

@@ -1,4 +1,4 @@
-"""Briefly injects each kind of fault, reverts it, and checks that nothing is lost. A new fault is included by itself.
+"""Briefly injects each kind of fault, reverts it, and checks that nothing is lost. Covers new faults automatically.
 
 The long tests (``test_faults``, ``test_network_faults``) check the other guarantees of each fault. They also cover most
 of these cases, which are deselected when the long tests run.

@@ -44,7 +44,6 @@ def java_producer(rmq_cluster: Cluster, java_process: JavaProcess) -> Iterator[J
 
 @pytest.fixture
 def built_in(rmq_cluster: Cluster) -> Producer:
-    """The built-in producer."""
     return Producer(rmq_cluster.pool, rmq_cluster.nameservers, group="interop_built_in")
 
 

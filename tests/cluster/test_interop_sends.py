@@ -33,7 +33,6 @@ def java_process(rmq_cluster: Cluster) -> Iterator[JavaProcess]:
 
 @pytest.fixture
 def built_in(rmq_cluster: Cluster) -> Producer:
-    """The built-in producer."""
     return Producer(rmq_cluster.pool, rmq_cluster.nameservers, group="interop_built_in")
 
 

@@ -21,7 +21,7 @@ from rmqkit.history import History, Outcome, ReceiveRecord, SendRecord, export_j
 from rmqkit.spec.broker_conf import STORE_DIR
 from rmqkit.spec.layout import LABEL_CLUSTER, LABEL_PEER, LABEL_ROLE
 
-pytestmark = [pytest.mark.cluster, pytest.mark.dledger]  # they read its folders
+pytestmark = [pytest.mark.cluster, pytest.mark.dledger]  # these tests read DLedger's folders
 
 
 def sent(producer: RmqProducer, topic: str, history: History, count: int = 5) -> list[str]:

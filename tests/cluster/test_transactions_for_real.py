@@ -111,7 +111,8 @@ def test_a_committed_transaction_is_visible_and_a_rolled_back_one_is_not(asking_
     replicas = replica_addresses(asking_cluster.peers)
     assert read_back(asking_cluster.pool, replicas, topic="Orders", history=history) == {}
     needs = Thresholds(min_acked_before=2, min_replicas=3, fault_required=False)
-    # Messages committed in a check-back are visible. For those rolled back then, the history has no outcome yet.
+    # Messages committed in a check-back are visible. The history has no outcome yet for those that a check-back rolled
+    # back.
     verdict = judge(history, needs)
     assert verdict.violations == (), str(verdict)
     assert [(doubt.kind, set(doubt.examples)) for doubt in verdict.doubts] == [("transaction-pending", dropped)], str(

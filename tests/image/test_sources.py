@@ -18,7 +18,7 @@ Tag = Callable[[str], str]
 
 @pytest.fixture
 def unreachable(tmp_path: Path) -> Path:
-    """A build context with unreachable default repositories. One named by a test would not be a default."""
+    """A build context whose default repositories are unreachable. A URL passed by a test is not a default."""
     context = tmp_path / "context"
     shutil.copytree(CONTEXT, context)
     for path in (context / "Dockerfile", context / "build/git-sources.sh"):

@@ -1,9 +1,9 @@
-"""rocketmq #10284: when another broker becomes the master, consumer groups begin again with the first message.
+"""rocketmq #10284: when another broker becomes the master, consumer groups restart from the first message.
 
-Slaves no longer copy the committed offsets of their master as soon as a consumer has pulled from it. Since 5.5.0, the
-master's answer has a table of pull offsets with numbers as keys (ConsumerOffsetManager.pullOffsetTable), which the
-slave's JSON parser refuses: "SyncConsumerOffset Exception … not support unquoted name" in broker.log. In 5.5.1 the
-table is not part of the answer. DLedger groups copy offsets in the same way.
+Slaves stop copying their master's committed offsets once a consumer has pulled from it. Since 5.5.0, the master's
+response includes a table of pull offsets with numeric keys (ConsumerOffsetManager.pullOffsetTable). The slave's JSON
+parser rejects it: "SyncConsumerOffset Exception … not support unquoted name" in broker.log. 5.5.1 omits the table from
+the response. DLedger groups copy offsets in the same way.
 
 Seen on 5.5.0:
     offset 23 was committed at n1, which was killed; its successor has None
@@ -63,7 +63,7 @@ def change_the_master(cluster: Cluster) -> BugFinding:
         offsets = {str(peer): committed(peer) for peer in cluster.peers}
         return set(offsets.values()) == {offset} or Pending(f"{offsets}")
 
-    with suppress(WaitTimeoutError):  # the bug: it never ends
+    with suppress(WaitTimeoutError):  # with the bug, this wait times out
         wait_until(copied, label=f"every broker knows offset {offset}", timeout_s=COPIED_WITHIN_S, every_s=1)
     with kill_leader(cluster) as failover:
         now = committed(failover.successor)

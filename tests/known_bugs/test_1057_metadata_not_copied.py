@@ -9,7 +9,7 @@ one release, with and without a rule that blocks the client ports between broker
 Seen on 4.9.8:
     after 45 s: not on RaftNode00/n0
     n2, elected after n1 was killed, does not have the topic; messages in its queue: 21
-What the verdict makes of it:
+The verdict:
     outage: nothing acknowledged to client built-in/1 for up to 24.61 s; 17 s are allowed
 """
 

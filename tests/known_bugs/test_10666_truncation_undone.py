@@ -1,10 +1,10 @@
-"""rocketmq #10666: an old master that is killed again after it has truncated its log brings the removed messages back.
+"""rocketmq #10666: an old master that is killed again after truncating its log restores the removed messages.
 
-A slave removes what its master does not have, but only from the positions in its memory: the messages stay in the file
-(AutoSwitchHAClient.doTruncate, MappedFileQueue.truncateDirtyFiles). If it is killed before new messages have
-overwritten them, it recovers them when it starts. They are now in the latest epoch of its log, so it takes them for
-messages of the present master, and does not copy those that belong there. It is counted as in sync without them, and
-may be elected. No release has a fix yet; PR #10816 marks the end of the log in the file.
+A slave truncates the messages that its master lacks, but only moves its positions in memory. The messages stay in the
+file (AutoSwitchHAClient.doTruncate, MappedFileQueue.truncateDirtyFiles). If the slave is killed before new messages
+overwrite them, it recovers them at startup. They are now in the latest epoch of its log, so it mistakes them for the
+current master's messages and does not copy the real ones. It still counts as in sync, and may be elected. No release
+has a fix yet; PR #10816 marks the end of the log in the file.
 
 Seen on 5.5.0, if it is killed again:
     verdict: FAILED

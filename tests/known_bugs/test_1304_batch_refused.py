@@ -6,7 +6,7 @@ sends batches therefore always fails, while the same leader accepts single messa
 Seen on 4.5.1:
     in-batches/0: 120 messages 13 MESSAGE_ILLEGAL
     singly/0: 40 messages acknowledged
-What the verdict makes of it:
+The verdict:
     outage: nothing acknowledged to client in-batches/0 for up to 5.83 s; 5 s are allowed
 """
 

@@ -8,7 +8,7 @@ register once a minute here; the default is every thirty seconds.
 Seen on 4.5.1, n2 leading, n0 restarted:
     NameServer 127.0.0.1:24240 names n0 as broker 0, not n2 (first seen at 12.2 s, last at 13.7 s)
     NameServer 127.0.0.1:24240 has no broker 0 (first seen at 13.7 s, last at 59.6 s)
-What the verdict makes of it:
+The verdict:
     outage: nothing acknowledged to client newcomer/1 for up to 47.56 s; 10 s are allowed
 """
 

@@ -1,9 +1,9 @@
 """rocketmq #1778, dledger #87: a follower stays behind if its leader has deleted the messages that it needs next.
 
-A leader sends each message to a follower until the follower confirms it, also while the follower is down. With 1,000
-unconfirmed messages (``maxPendingSize``), it only repeats the oldest one. If it has deleted that one meanwhile, it
-fails to read it, again and again, and sends nothing else (DLedgerEntryPusher.doCheckAppendResponse). A new leader
-compares its log with the follower's and continues with the oldest message that it has.
+A leader resends each message to a follower until the follower confirms it, even while the follower is down. At 1,000
+unconfirmed messages (``maxPendingSize``), it only resends the oldest one. If that message has been deleted, every
+attempt to read it fails, and the leader sends nothing else (DLedgerEntryPusher.doCheckAppendResponse). A new leader
+compares its log with the follower's, and continues from its own oldest message.
 
 Seen on 4.5.1:
     n2 has deleted everything before position 6,291,456
@@ -38,7 +38,7 @@ LEFT_ALONE_S = 20.0
 
 @pytest.fixture
 def config() -> Mapping[str, str]:
-    """Small files, which are deleted at any hour."""
+    """Use small log files, and allow deleting them at any time of day."""
     size = str(1 << 20)
     return {
         "mapedFileSizeCommitLog": size,

@@ -6,7 +6,7 @@ test waits two and a half registration periods, and then forces a registration s
 
 Seen on 4.5.1:
     n2 serves, but NameServer 127.0.0.1:26560 has no broker 0 (first seen at 0.0 s, last at 25.1 s)
-What the verdict makes of it:
+The verdict:
     outage: nothing acknowledged to client built-in/2 for up to 32.81 s; 25 s are allowed
 """
 

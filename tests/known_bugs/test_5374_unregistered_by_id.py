@@ -10,7 +10,7 @@ delivers the request. Existing clients keep their route, so the test uses new cl
 Seen on 4.9.8:
     n2 was stopped; n1 was elected, and broker 0 of the NameServer, before its goodbye came
     n1 serves, but NameServer 127.0.0.1:21560 has no broker 0 (first seen at 6.2 s, last at 16.2 s)
-What the verdict makes of it:
+The verdict:
     outage: nothing acknowledged to client newcomer/1 for up to 10.00 s; 5 s are allowed
 """
 

@@ -1,15 +1,15 @@
-"""rocketmq #7355: a broker that lost its power has gaps in its consume queues, and assigns offsets again as the leader.
+"""rocketmq #7355: a power failure leaves gaps in a broker's consume queues. As the leader, it then reuses offsets.
 
-A broker flushes a consume queue when 8 KiB are new (409 messages), otherwise once a minute. After a power failure the
-rest is missing, although the messages are in the log. The broker continues after the last message that *any* of its
-queues has (DefaultMessageStore.start), so the other queues never get what they lack. Brokers without DLedger read their
-log again from the last checkpoint; DLedgerCommitLog does so since 5.2.0 (PR #7599).
+A broker flushes a consume queue after 8 KiB of new entries (409 messages), or else once a minute. A power failure loses
+the unflushed entries, although the messages are in the log. The broker resumes dispatching after the last message in
+*any* of its queues (DefaultMessageStore.start), so the gaps in the other queues are never filled. Brokers without
+DLedger reread their log from the last checkpoint; DLedgerCommitLog does so since 5.2.0 (PR #7599).
 
-When this broker is elected, it continues at the end of its own queue, so new messages get offsets that others already
-have. They are acknowledged, but the other brokers do not put them into their queues ("Build consume queue repeatedly").
+When this broker is elected, it continues at the end of its own queue, so new messages get offsets that are already in
+use. They are acknowledged, but the other brokers do not add them to their queues ("Build consume queue repeatedly").
 
-Here one queue gets a few messages and another one many; a follower loses its power, comes back, and becomes the leader.
-On 4.9.8, a broker whose consume queues were deleted before its start builds all of them again. Then nothing is lost.
+In the test, one queue gets a few messages and another gets many. A follower loses power, restarts and becomes the
+leader. On 4.9.8, nothing is lost if its consume queues are deleted before the restart, because it rebuilds them all.
 
 Seen on 4.9.8:
     after its power failure, n0 had 0 of 54 messages in the queue

@@ -9,7 +9,7 @@ bug wait in the same way.
 Seen on 4.9.8:
     offset 10 was committed at n1, which was killed a moment later
     committed at its successor n2: 1; 9 messages come again
-What the verdict makes of it:
+The verdict:
     offset-moved-back: a committed offset of known_bugs had moved backwards in 1 sample
 """
 

@@ -7,7 +7,7 @@ messages after the last checkpoint, which is up to 3 s old, are dispatched again
 reaches a consumer. The 5.5.0 sources still have the defect. ``recheckReputOffsetFromCq=true``, which rmqkit sets on
 every broker, dispatches all of them again.
 
-Seen on 5.3.2 without it; all is well with it, and on 4.9.8:
+Seen on 5.3.2 without it; not seen with it, or on 4.9.8:
     verdict: FAILED
     acknowledged-lost: n0 lacks 38 of 228 acknowledged messages
     acknowledged-lost: n1 lacks 38 of 228 acknowledged messages
@@ -44,7 +44,7 @@ MESSAGES = 200
 
 @pytest.fixture
 def config(recheck: str) -> Mapping[str, str]:
-    """Whether a starting broker dispatches what its queues lack. RocketMQ's default is false, rmqkit's is true."""
+    """Set whether a starting broker rebuilds missing queue entries. RocketMQ's default is false, rmqkit's is true."""
     return {"recheckReputOffsetFromCq": recheck}
 
 

@@ -1,8 +1,8 @@
-"""rocketmq #9705, #5905: after a power failure, a broker has forgotten its topics, and nobody can read their messages.
+"""rocketmq #9705, #5905: after a power failure, a broker loses its topics, and their messages cannot be read.
 
-Before 5.4.0, a broker does not flush topics.json. 4.9.8 writes a new file and renames it (MixAll.string2File). For up
-to 30 s, ext4 has such a file on the disk with 0 bytes, and so a broker that lost its power starts without topics. The
-messages are still there: when the topic is created again, with as many queues, they can be read. 5.4.0 flushes the file
+Before 5.4.0, a broker does not flush topics.json. 4.9.8 writes a new file and renames it (MixAll.string2File). On ext4,
+such a file can be empty on disk for up to 30 s, so a broker that lost power starts without topics. The messages are
+still stored, and can be read once the topic is recreated with the same number of queues. 5.4.0 flushes the file
 (ConfigManager.persist, PR #9706).
 
 Seen on 4.9.8:

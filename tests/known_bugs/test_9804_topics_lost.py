@@ -1,10 +1,10 @@
-"""rocketmq #9804, #9864: topics are lost when another broker becomes the master, and nobody can read their messages.
+"""rocketmq #9804, #9864: topics are lost when another broker becomes the master, and their messages cannot be read.
 
-A slave that copies its master's topics deletes its own first, and then enters the master's one by one with
-updateSingleTopicConfigWithoutPersist (SlaveSynchronize.syncTopicConfig, since PR #9207 in 5.3.2). That method is for
-requests of administrators, and refuses a topic that has attributes, such as ``message.type``. So the copy ends at the
-first topic of a type: the slave has neither this one nor those after it. 5.4.0 enters them with putTopicConfig. DLedger
-groups copy their topics in the same way.
+To copy its master's topics, a slave first deletes its own, and then adds the master's one by one with
+updateSingleTopicConfigWithoutPersist (SlaveSynchronize.syncTopicConfig, since PR #9207 in 5.3.2). That method is meant
+for admin requests, and rejects a topic that has attributes, such as ``message.type``. Copying therefore stops at the
+first such topic, and the slave lacks it and all later ones. 5.4.0 uses putTopicConfig instead. DLedger groups copy
+their topics in the same way.
 
 Seen on 5.3.2:
     n0 replaced n2 as the master, and lacks 21 of 21 topics
@@ -46,7 +46,7 @@ def change_the_master(cluster: Cluster) -> BugFinding:
     def copied() -> bool | Pending:
         return not any(missing().values()) or Pending(f"missing: {missing()}")
 
-    with suppress(WaitTimeoutError):  # the bug: it never ends
+    with suppress(WaitTimeoutError):  # with the bug, this wait times out
         wait_until(copied, label="the slaves have the topics", timeout_s=COPIED_WITHIN_S, every_s=1)
     old, new = cluster.leader(), cluster.followers()[0]
     CONTROLLER.transfer_leadership(cluster.pool, old, new)

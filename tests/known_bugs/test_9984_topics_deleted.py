@@ -5,7 +5,7 @@ To copy its leader's topics, a follower first deletes its own one by one, and th
 the versions never match and every round repeats this. In the meantime readers get "topic not exist", and a follower
 elected at that moment lacks most topics. rmqkit's readers retry for three seconds.
 
-Seen on 5.3.2; on 4.9.8 no look missed one:
+Seen on 5.3.2; on 4.9.8 no poll found a topic missing:
     n0 lacked some of 50 topics at 80 looks; it had 0 at the worst
     n2 lacked some of 50 topics at 105 looks; it had 0 at the worst
 """

@@ -1,17 +1,18 @@
 """dledger #325: a follower that was isolated for some seconds never follows again, because its term is higher.
 
-Every release with DLedger 0.3.1.2 (4.9.8, 5.3.2). A follower that misses its leader asks for votes in the current term,
-and begins a new term only after a vote that nobody won (``lastParseResult`` is WAIT_TO_VOTE_NEXT). Becoming a follower
-again resets this result, but a vote that is still running writes it once more when it ends. So the next time-out begins
-a new term at once, even for a follower that is cut off from everybody (DLedgerLeaderElector.maintainAsCandidate).
+Affects every release with DLedger 0.3.1.2 (4.9.8, 5.3.2). A follower that loses its leader requests votes in the
+current term, and starts a new term only after a vote without a winner (``lastParseResult`` is WAIT_TO_VOTE_NEXT).
+Becoming a follower again resets this result, but a vote that is still running overwrites it when it ends. The next
+timeout then starts a new term immediately, even on a fully isolated follower
+(DLedgerLeaderElector.maintainAsCandidate).
 
-When it is back, it rejects the heartbeats of the leader, whose term is lower. The others reject its requests for votes
-because its log is shorter, before they look at the term (handleVote). The leader has its majority without it, and
-ignores the higher term (sendHeartbeats). Nothing changes until another leader is elected. DLedger 0.3.2 has a fix: the
-leader steps down.
+Once reconnected, the follower rejects the leader's heartbeats, because their term is lower. The other peers reject its
+vote requests because of its shorter log, before they check the term (handleVote). The leader still has a majority, and
+ignores the higher term (sendHeartbeats). This lasts until another leader is elected. In DLedger 0.3.2, which has a fix,
+the leader steps down.
 
-Here the leader is frozen until one follower asks for votes. Its request does not reach the leader, so that the vote is
-still running when the leader is back. Then this follower is isolated under traffic.
+The test freezes the leader until one follower requests votes. The request to the leader is blocked, so the vote is
+still running when the leader resumes. The test then isolates this follower under traffic.
 
 Seen on 4.9.8:
     verdict: INCONCLUSIVE

@@ -1,11 +1,10 @@
 """Unreported: consumers receive messages that were damaged on the broker's disk.
 
-A broker stores the CRC32 of each body, but compares it only when it recovers its log after a crash
-(CommitLog.checkMessageAndReturnSize), not when it reads a message (DefaultMessageStore.getMessage). Java's clients get
-the CRC32 with the message, and do not compare it either: MessageDecoder.decode has a parameter for it (checkCRC), which
-is false for consumers.
+A broker stores the CRC32 of each body, but only checks it during crash recovery (CommitLog.checkMessageAndReturnSize),
+not when it reads a message (DefaultMessageStore.getMessage). Java clients receive the CRC32 with the message, but do
+not check it either: consumers call MessageDecoder.decode with checkCRC=false.
 
-Here one bit of the master's log is flipped. In the control, it is a bit of the slave's log, from which nobody reads.
+The test flips one bit in the master's log. The control flips one in the log of the slave, which no consumer reads.
 
 Seen on 5.5.0:
     1 of 24 messages that a Java consumer received had another body: [b'Uest']

@@ -4,9 +4,9 @@ A broker writes the epochs of its masters to epochFileCheckpoint without a flush
 can be empty after a power failure. CheckpointFile.read then throws a NumberFormatException instead of an IOException.
 So it does not try the backup, and the broker exits.
 
-The control is the same, but the file was flushed.
+The control flushes the file before the power failure.
 
-Seen on 5.5.0; all is well if the file was flushed:
+Seen on 5.5.0; not seen if the file was flushed:
     n2 exited by itself (exit code 255)
 """
 

@@ -1,14 +1,14 @@
-"""Not reported: a slave goes on copying from the old master, and is never in sync again.
+"""Unreported: a slave keeps copying from the old master, and never gets back in sync.
 
-A slave that learns of a new master asks the NameServer where to copy from. If the new master has not registered there
-yet, it gets the address of the old one. That broker is a slave now, but accepts the connection and passes on what it
-copies. The slave learns the right address when it next registers, but uses it only when the connection
-breaks (AutoSwitchHAClient.updateHaMasterAddress). The master does not know this slave, and never takes it into the
-SyncStateSet. The group has one replica less until the slave or the old master is restarted.
+A slave that learns of a new master asks the NameServer where to copy from. If the new master has not registered yet,
+the slave gets the old master's address. That broker is now a slave, but accepts the connection and forwards what it
+copies. The slave learns the right address at its next registration, but only uses it once the connection breaks
+(AutoSwitchHAClient.updateHaMasterAddress). The master does not know this slave, and never adds it to the SyncStateSet.
+The group is one replica short until the slave or the old master is restarted.
 
-``rmqkit chaos`` found it when the controller was frozen for some seconds, and then elected another master. Here, the
-old and the new master are kept from registering for a moment. Without that, it happens after some changes of master,
-but never if the old master is dead.
+``rmqkit chaos`` found the bug when the controller was frozen for a few seconds and then elected another master. The
+test briefly blocks the registration of the old and the new master. Without that, the bug follows only some changes of
+master, and never one in which the old master is dead.
 
 Seen on 5.5.0, if the old master runs:
     n1 replaced n0 as the master; n2 is connected to n0 1 times
@@ -69,7 +69,7 @@ def change_the_master(cluster: Cluster, *, old_master_runs: bool) -> BugFinding:
         status = cluster.wait_caught_up(timeout_s=IN_SYNC_WITHIN_S)
     except NotReadyError:
         status = cluster.status().groups[0]
-        # After a while, rmqkit restarts the slave. That helps.
+        # rmqkit restarts the slave after a while, which brings it back in sync.
         assert len(cluster.wait_caught_up(timeout_s=150).in_sync) == len(cluster.peers)
     return BugFinding(
         "not reported",

@@ -1,17 +1,18 @@
-"""Unreported: after a power failure DLedger forgets its term, and messages that are acknowledged later can be lost.
+"""Unreported: DLedger forgets its term in a power failure, and messages acknowledged afterwards can be lost.
 
-DLedger writes its term to a new file, deletes the old one and renames the new one, without fsync
-(IOUtils.string2File). For up to 30 s after an election the file is therefore empty after a power failure, and the peer
-begins with term 0. Two such peers can elect a leader in a term that already had one. Votes compare the term of the last
-entry and the length of the log (DLedgerLeaderElector.handleVote), so the old leader of that term, which has entries
-that were never acknowledged, wins against a peer that has what was acknowledged since.
+DLedger writes its term to a new file, deletes the old one and renames the new one, without fsync (IOUtils.string2File).
+A power failure within 30 s of an election can therefore leave the file empty, and the peer restarts in term 0. Two such
+peers can elect a leader in a term that already had one. Votes compare the term of the last entry and the length of the
+log (DLedgerLeaderElector.handleVote). So the term's old leader, with its unacknowledged entries, beats a peer that has
+the messages acknowledged since.
 
-Here both followers lose their power while the leader gets messages that it cannot acknowledge; the leader is killed;
-the followers elect a leader, which acknowledges messages; it is killed, and the old leader returns.
+In the test, both followers lose power while the leader receives messages that it cannot acknowledge. The leader is
+killed, and the followers elect a new one, which acknowledges messages. That one is killed too, and the old leader
+returns.
 
-The control is the same, but the followers' files with the term were flushed. Then the new leader has a later term.
+The control flushes the followers' term files first, so the new leader has a later term.
 
-Seen on 4.9.8; all is well if the term was flushed:
+Seen on 4.9.8; not seen if the term was flushed:
     n1 leads in term 1
     n2 leads in term 1 after the power failure of n0,n2
     n1 leads after the return of n1
@@ -88,7 +89,7 @@ def let_an_old_leader_return(cluster: Cluster, *, flush_term: bool) -> BugFindin
         with raw_fault(cluster, cut):
             for _ in range(UNACKNOWLEDGED):
                 producer.send_oneway(topic, b"never acknowledged")
-            producer.send(topic, b"the last one")  # by the time this one times out, the leader has the others
+            producer.send(topic, b"the last one")  # when this send times out, the leader has all earlier ones
             cluster.kill(old)
     for _ in range(MOST_CUTS):
         new = wait_led(cluster, followers, followers)

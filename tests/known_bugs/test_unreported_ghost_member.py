@@ -13,7 +13,7 @@ so the test runs on one release, with and without waiting for the response befor
 Seen on 4.9.8:
     the group's one member has 1 connection; 5 s after the other was closed the broker lists 2
     it had received everything 142 s after the other was closed
-What the verdict makes of it:
+The verdict:
     known_bugs was not drained: after 25 s: 77 messages, not yet RaftNode00 queue 2 up to offset 36, …
 """
 
@@ -72,7 +72,7 @@ def beat_and_close(cluster: Cluster, topic: str, client_id: str, *, answered: bo
 
 
 def second_connection(cluster: Cluster, topic: str, traffic: SteadyTraffic, *, answered: bool) -> tuple[float, int]:
-    """Return when the second connection was closed, and how many times the broker lists the member seconds later."""
+    """Return when the second connection was closed, and how often the broker lists the member a few seconds later."""
     broker = cluster.broker(cluster.leader())
     (client_id,) = broker.consumer_ids(GROUP)
     for _ in range(TRIES):

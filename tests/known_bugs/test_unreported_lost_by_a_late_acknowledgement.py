@@ -1,15 +1,15 @@
-"""Not reported: in Controller mode on 5.5.0, messages that are being sent when the master is replaced can be lost.
+"""Unreported: in Controller mode on 5.5.0, messages in flight can be lost when the master is replaced.
 
 The controllers elect another master while the old one is still running, for example because its machine is overloaded
-and its heartbeats are late. The slaves close their connections to the old master. It removes them from its own
-SyncStateSet at once (AutoSwitchHAService, removeConnection, since PR #9897), and is the only member then. So it
-acknowledges all messages that were waiting for the slaves (GroupTransferService, doWaitTransfer), which no other
-broker has. ``minInSyncReplicas=2`` does not help, because it is only checked when a message arrives. Up to 5.3.2 the
-old master goes on waiting for the slaves, and these sends fail.
+and its heartbeats are late. The slaves close their connections to the old master. It immediately removes them from its
+own SyncStateSet (AutoSwitchHAService, removeConnection, since PR #9897), and is then the only member. So it
+acknowledges all messages that were waiting for the slaves (GroupTransferService, doWaitTransfer), although no other
+broker has them. ``minInSyncReplicas=2`` does not help, because it is only checked when a message arrives. Up to 5.3.2
+the old master keeps waiting for the slaves, and these sends fail.
 
-``rmqkit chaos`` found it on an overloaded machine: one of 75,540 acknowledged messages was lost. Another time, four
-planned changes of master cost seven of 1,278 messages. Here, 32 clients are sending, the old master does not hear of
-the election, and the last messages do not reach the new master. So each client loses one message.
+``rmqkit chaos`` found the bug on an overloaded machine: one of 75,540 acknowledged messages was lost. In another run,
+four planned changes of master lost seven of 1,278 messages. In the test, 32 clients are sending, the old master is not
+told of the election, and the last messages do not reach the new master. Each client loses one message.
 
 Seen on 5.5.0 (5.4.0 and 5.5.1 have the same code); on 5.3.2 nothing was lost:
     n0 replaced n1, which was still running
@@ -64,7 +64,7 @@ def replace_the_master(cluster: Cluster) -> BugFinding:
     with senders(cluster, topic, old, history, threads=32) as acked:
         wait_until(lambda: acked() >= 300 or Pending(f"{acked()}"), label="300 messages", timeout_s=60)
         history.add_fault("isolate", "injected", str(old))
-        # The next messages do not reach the new master, and wait for it.
+        # Block replication to the new master, so that the next sends wait for it.
         copies = [f"-p tcp -m tcp --sport {port} --dport {each}" for each in connections]
         with dropped(cluster, [*unaware, *copies]):
             CONTROLLER.transfer_leadership(cluster.pool, old, new)

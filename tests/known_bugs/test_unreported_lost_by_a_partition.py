@@ -1,4 +1,4 @@
-"""Not reported: in Controller mode on 5.5.0, messages that a master acknowledges during a network partition are lost.
+"""Unreported: in Controller mode on 5.5.0, messages that a master acknowledges during a network partition are lost.
 
 The master and one slave lose contact with the controllers and the other slave. The master removes that slave from its
 own SyncStateSet as soon as their connection closes, without waiting for the controllers (AutoSwitchHAService,

@@ -11,7 +11,7 @@ reaches a consumer.
 With ``brokerRole=SLAVE``, which rmqkit's brokers use, a broker accepts nothing until it has recomputed the offsets. The
 bug affects any setup that restarts brokers within seconds, such as systemd with ``Restart=always``.
 
-Seen on 4.9.8 without it; all is well with it:
+Seen on 4.9.8 without it; not seen with it:
     a leader was killed, started again, and elected again in its term: 2 times; the last was n1
     verdict: FAILED
     acknowledged-lost: n0 lacks 9 of 445 acknowledged messages

@@ -93,7 +93,7 @@ def _judge(cluster: Cluster, load: GroupLoad, name: str) -> None:
         assert peer.address is not None
         load.history.add_peer(peer.address, load.group)
     cluster.wait_caught_up(load.group)
-    wait_topic_everywhere(cluster, load.topic, group=load.group)  # a host that started empty gets the messages first
+    wait_topic_everywhere(cluster, load.topic, group=load.group)  # an empty host copies messages before topics
     unread = read_back(cluster.pool, replica_addresses(members), topic=load.topic, history=load.history)
     assert unread == {}, unread
     verdict = judge(load.history, Thresholds(min_acked_before=50, min_acked_after=50, min_replicas=len(members)))

@@ -172,7 +172,7 @@ class Service:
         with JavaProducer(self.target, group=self.topic, transactional=True, process=self.process) as producer:
             with thread(work):
                 yield
-            self.wait_consumed()  # brokers ask the producer about open transactions
+            self.wait_consumed()  # brokers check back with the producer on open transactions
 
     @contextmanager
     def receiving(self) -> Iterator[JavaConsumer]:

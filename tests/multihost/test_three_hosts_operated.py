@@ -131,7 +131,7 @@ def test_an_empty_host_replaces_a_dead_one(doc_runner: DocRunner, cluster: Clust
 
 
 def test_two_empty_hosts_are_restored_from_the_third(doc_runner: DocRunner, cluster: Cluster) -> None:
-    """If they started together, they could elect one of themselves, and the third host's data would be lost."""
+    """If the two started together, they could elect one of themselves, and the third host's data would be lost."""
     create_topic(cluster, "two_lost", queues=8, group=GROUP)
     with RmqProducer(cluster.nameservers) as producer:
         for number in range(50):

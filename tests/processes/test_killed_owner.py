@@ -95,7 +95,7 @@ class Owner:
         wait_until(probe, label="its run begins", timeout_s=120, every_s=0.002)
 
     def serves_within(self, seconds: float) -> bool:
-        """Return whether it reports a ready cluster in time."""
+        """Return whether the process reports a ready cluster in time."""
         assert self.process.stdout is not None
         ready, _, _ = select.select([self.process.stdout], [], [], seconds)
         assert not ready or self.process.stdout.readline() == b"it serves\n"

@@ -1,5 +1,4 @@
-"""Unit tests have no container engine, and no folder of distributions and runs: one that reached for these would pass
-or fail by what the machine has."""
+"""Hides the container engine and the cache from unit tests, so that their results do not depend on the machine."""
 
 from __future__ import annotations
 
@@ -13,7 +12,7 @@ IMPORTED = (duckdb, np, yaml)
 """pytester removes the modules that a run inside this process has imported, but these do not work if they are imported
 a second time."""
 
-# How long an example takes is the machine's affair: a busy one made a good test red. Every run tries other examples.
+# Disable the deadline, which failed a correct test on a busy machine. Every run tries different examples.
 settings.register_profile("rmqkit", deadline=None, max_examples=25)
 settings.load_profile("rmqkit")
 

@@ -1,4 +1,4 @@
-"""A checkout of stand-ins around the real shell scripts: programs that only take notes."""
+"""A fake checkout for the real shell scripts, with stub programs that only record their calls."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ compose_ensure() { :; }
 engine_stop() { echo 'engine stopped' >>"$NOTES"; }
 """
 
-# The system's Python, and the virtual environment's: `-m venv` copies it there, `-m pip` brings rmqkit.
+# A stub for the system's and the venv's Python. `-m venv` copies it into the venv, and `-m pip` installs rmqkit.
 PYTHON = f"""#!/bin/bash
 case "$*" in
     '-c '*) exit 0 ;;
@@ -54,7 +54,8 @@ echo "rmqkit $1" >>"$NOTES"
 [ -z "$LINGER" ] || exec {sys.executable} -c "$LINGER"
 exit "${{DRILL_CODE:-0}}"
 """,
-    # $HAVE lists the engine's images; with $THERE it holds something of the kit always, $LEFT is there at the end.
+    # $HAVE lists the engine's images. With $THERE, rmqkit resources exist from the start. $LEFT is left over at the
+    # end.
     "docker": """#!/bin/bash
 echo "docker $*" >>"$NOTES"
 [ -z "$DEAD" ] || { echo 'Cannot connect to the Docker daemon' >&2; exit 1; }
@@ -76,7 +77,7 @@ esac
     "mypy": "#!/bin/sh\n",
 }
 
-# What a test or a drill does when it is interrupted: it takes its time to clean up.
+# Simulates an interrupted test or drill, which takes a while to clean up.
 LINGER = """
 import os, time
 def note(text):
@@ -94,7 +95,7 @@ except KeyboardInterrupt:
 def run(
     *command: str, stdin: str = "", env: Mapping[str, str] | None = None, cwd: Path | None = None
 ) -> subprocess.CompletedProcess[str]:
-    """Run a command that sees nothing of the environment but PATH and ``env``."""
+    """Run a command with only PATH and ``env`` in its environment."""
     return subprocess.run(
         command,
         check=False,
@@ -108,7 +109,7 @@ def run(
 
 
 class Machine:
-    """A checkout and the programs around it, all of them stand-ins but the scripts."""
+    """A checkout with the real scripts, and stubs for the programs that they call."""
 
     def __init__(self, at: Path) -> None:
         self.root, self.stubs, self.notes_file, self.temp = at / "root", at / "stubs", at / "notes", at / "tmp"
@@ -131,7 +132,7 @@ class Machine:
         path.chmod(0o755)
 
     def path_without(self, *programs: str) -> str:
-        """A PATH with the stand-ins and the system's tools, but for those that this machine may happen to have."""
+        """Return a PATH with the stubs and the system's tools, except the given programs."""
         few = self.root.parent / "few"
         few.mkdir()
         for folder in ("/bin", "/usr/bin"):
@@ -165,7 +166,7 @@ class Machine:
         )
 
     def ready(self) -> Machine:
-        """Docker is no matter, and the tools are where scripts/test looks for them."""
+        """Stub out the Docker setup, and install the tools where scripts/test expects them."""
         (self.root / "scripts/lib/engine.sh").write_text(ENGINE)
         (self.venv / "bin").mkdir(parents=True)
         for name in ("ruff", "mypy"):

@@ -26,8 +26,8 @@ class Asked:
 class ScriptedPool:
     """Replaces a :class:`~rmqkit.transport.pool.ChannelPool`. ``on`` sets the handlers of a request.
 
-    A request without a handler fails like a connection to a dead port. Several handlers are used one after the other;
-    the last one stays.
+    A request without a handler fails like a connection to a closed port. Several handlers are used in order, and the
+    last one repeats.
     """
 
     def __init__(self) -> None:
@@ -59,26 +59,26 @@ class ScriptedPool:
         return handler(command)
 
     def begin(self, address: str, commands: Sequence[Request], *, timeout_s: float) -> list[ScriptedAnswer]:
-        """The same for several, answered when they are asked for."""
+        """Begin several requests. Each handler runs when its response is requested."""
         return [ScriptedAnswer(self, address, command, timeout_s) for command in commands]
 
     def connect_all(self, addresses: Iterable[str], *, timeout_s: float) -> dict[str, ConnectFailedError]:
-        """Nothing to connect in a script: who has no handlers fails when it is asked."""
+        """Do nothing. An address without handlers fails at its first request instead."""
         del addresses, timeout_s
         return {}
 
     def oneway(self, address: str, command: Request, *, timeout_s: float) -> None:
-        """Record the request; its handler may raise, and what it answers is dropped."""
+        """Record the request and discard the response. The handler may raise."""
         self.request(address, decode(command.frame(0, oneway=True)), timeout_s=timeout_s)
 
     def codes(self, address: str) -> tuple[int, ...]:
-        """The codes that were asked at ``address``, in order."""
+        """Return the request codes sent to ``address``, in order."""
         return tuple(asked.command.code for asked in self.asked if asked.address == address)
 
 
 @dataclass(frozen=True, slots=True)
 class ScriptedAnswer:
-    """A request under way in a script."""
+    """A pending request of a scripted pool."""
 
     pool: ScriptedPool
     address: str
@@ -90,4 +90,4 @@ class ScriptedAnswer:
         return self.pool.request(self.address, self.command, timeout_s=self.timeout_s)
 
     def abandon(self) -> None:
-        """Nothing is under way in a script."""
+        """Nothing to cancel."""

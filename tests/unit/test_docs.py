@@ -1,7 +1,6 @@
-"""Holds the documents against the code (commands, options, variables, fixtures, links), and one README to the other.
+"""Checks the documents against the code (commands, options, variables, fixtures, links), and compares the READMEs.
 
-What belongs here: what can be checked by reading, without Docker and without running a command. What does not:
-whether a command does what a document says. Each check is shown bad texts that it must catch.
+These checks only read text; they do not test what a command does. Each is also tested with bad input.
 """
 
 from __future__ import annotations
@@ -28,7 +27,7 @@ ROOT = Path(__file__).resolve().parents[2]
 README, README_ZH = ROOT / "README.md", ROOT / "README.zh-CN.md"
 DOCUMENTS = sorted([*ROOT.glob("*.md"), *(ROOT / "docs").glob("*.md")])
 
-# Other tools' options that documents name by themselves, each with the tool.
+# Options of other tools that the documents mention without their command, mapped to the tool.
 FOREIGN_OPTIONS = {"--wait": "docker compose up", "--strict-markers": "pytest", "--lf": "pytest"}
 # Hosts that a document may link to. Anything else is a registry, a mirror or a mistake.
 LINKED_HOSTS = {"github.com", "keepachangelog.com", "semver.org"}
@@ -59,7 +58,7 @@ def code_lines(text: str) -> list[str]:
 
 
 def invocations(text: str, program: str) -> Iterator[list[str]]:
-    """The words after ``program`` wherever it is called, up to the end of that command."""
+    """Return the arguments of every call of ``program``."""
     for line in code_lines(text):
         try:
             lexer = shlex.shlex(line, posix=True, punctuation_chars=True)
@@ -75,18 +74,18 @@ def invocations(text: str, program: str) -> Iterator[list[str]]:
 
 
 def _begins_command(before: list[str]) -> bool:
-    """Whether what comes next is a command's name: at a line's start, after a separator or after VAR=value."""
+    """Whether the next word is a command name: at the start of a line, after a separator, or after VAR=value."""
     return set(before[-1]) <= set("|&;()$") or bool(re.fullmatch(r"[A-Z_]+=.*", before[-1]))
 
 
-# ---- what exists -------------------------------------------------------------------------------------------------
+# ---- names that exist in the code --------------------------------------------------------------------------------
 
 
 @cache
 def cli_commands() -> dict[str, tuple[set[str], int]]:
-    """Each subcommand of ``rmqkit``: its options, and how many arguments it takes; the program itself has no name.
+    """Return the options and the number of arguments of each subcommand. ``rmqkit`` itself has an empty name.
 
-    A command of a command has both names: ``load produce``.
+    A nested command has both names, as in ``load produce``.
     """
     return {name: _options_of(command) for name, command in _commands()}
 
@@ -100,7 +99,7 @@ def _commands() -> Iterator[tuple[str, Any]]:
 
 
 def _below(command: Any) -> list[tuple[str, Any]]:
-    """The commands of a group, which imports each of them when it is asked for it."""
+    """Return the commands of a group, which imports them lazily."""
     return [(name, command.get_command(None, name)) for name in getattr(command, "commands", {})]
 
 
@@ -116,7 +115,7 @@ def _options_of(command: Any) -> tuple[set[str], int]:
 
 @cache
 def flags() -> set[tuple[str, str]]:
-    """Commands of ``rmqkit``, each with one of its options that take no value."""
+    """Return the (command, option) pairs of all options that take no value."""
     return {
         (name, opt)
         for name, command in _commands()
@@ -127,7 +126,7 @@ def flags() -> set[tuple[str, str]]:
 
 
 class _Parser:
-    """Stands in for pytest's: remembers the names of options and ini entries."""
+    """A fake pytest parser that records the names of options and ini entries."""
 
     def __init__(self) -> None:
         self.options: set[str] = set()
@@ -145,7 +144,7 @@ class _Parser:
 
 @cache
 def plugin_names() -> _Parser:
-    """What the pytest plugin registers."""
+    """Return the names that the pytest plugin registers."""
     parser = _Parser()
     pytest_addoption(parser)  # type: ignore[arg-type]
     return parser
@@ -153,7 +152,7 @@ def plugin_names() -> _Parser:
 
 @cache
 def script_options(script: Path) -> set[str]:
-    """The long options that a script of ours speaks of."""
+    """Return the long options that one of our scripts mentions."""
     return set(re.findall(r"--[a-z][a-z-]+", script.read_text(encoding="utf-8")))
 
 
@@ -169,7 +168,7 @@ def variables() -> set[str]:
     return settings | set(re.findall(r"\bRMQ(?:KIT)?_[A-Z0-9_]*[A-Z0-9]\b", text))
 
 
-# ---- the checks: each returns what is wrong with a text ----------------------------------------------------------
+# ---- the checks, each of which returns the problems in a text ----------------------------------------------------
 
 
 def wrong_commands(text: str) -> list[str]:
@@ -193,7 +192,7 @@ def wrong_commands(text: str) -> list[str]:
                 wrong.append(f"{shown}: there is no option {option}")
                 break
             elif not value and (name, option) not in flags():
-                # Nothing may follow: where a sentence only names the option.
+                # Skip the value. It may be missing if a sentence only mentions the option.
                 next(rest, None)
         else:
             if given > most:
@@ -218,7 +217,7 @@ def wrong_scripts(text: str) -> list[str]:
 
 
 def wrong_options(text: str) -> list[str]:
-    """Options named by themselves that neither the command line, the plugin, a script nor a known tool has."""
+    """Standalone options that do not exist in the command line, the plugin, a script or a known tool."""
     known = {option for options, _ in cli_commands().values() for option in options} | plugin_names().options
     known |= set(FOREIGN_OPTIONS) | {"--all", "--quick"}
     for script in (ROOT / "scripts").glob("*"):
@@ -247,7 +246,7 @@ def anchors(text: str) -> set[str]:
 
 
 def wrong_links(text: str, document: Path) -> list[str]:
-    """Relative links that lead nowhere, and hosts that are not on the list."""
+    """Broken relative links, and links to hosts that are not allowed."""
     wrong = []
     for target in LINK.findall(prose(text)):
         if "://" in target:
@@ -263,7 +262,7 @@ def wrong_links(text: str, document: Path) -> list[str]:
 
 
 def private_names(text: str) -> list[str]:
-    """Hosts of registries and mirrors, and paths of one machine."""
+    """Host names of registries and mirrors, and machine-specific paths."""
     without_links = re.sub(r"https?://(?:" + "|".join(map(re.escape, LINKED_HOSTS)) + r")\S*", "", text)
     hosts = [match.group(0) for match in REGISTRY.finditer(without_links)]
     return [f"{host}: a registry's host name" for host in hosts] + [
@@ -272,7 +271,7 @@ def private_names(text: str) -> list[str]:
 
 
 def shape(text: str) -> dict[str, list[Any]]:
-    """What two translations must have in common, in order (within a cell of a table the order may change)."""
+    """Return the elements that translations must share, in order. The order within a table cell may differ."""
     outside = prose(text)
     rows = re.findall(r"^\|.*\|$", outside, re.MULTILINE)
     return {
@@ -286,7 +285,7 @@ def shape(text: str) -> dict[str, list[Any]]:
 
 
 def differences(text: str, translation: str) -> list[str]:
-    """Where a translation is not of the same shape."""
+    """Return the structural differences between two translations."""
     ours, theirs = shape(text), shape(translation)
     return [f"{what} differ: {ours[what]} / {theirs[what]}" for what in ours if ours[what] != theirs[what]]
 
@@ -351,7 +350,7 @@ def test_both_readmes_have_the_same_structure() -> None:
     assert not differences(README.read_text(encoding="utf-8"), README_ZH.read_text(encoding="utf-8"))
 
 
-# ---- that each check can fail ------------------------------------------------------------------------------------
+# ---- each check catches bad input --------------------------------------------------------------------------------
 
 BAD: list[tuple[str, str]] = [
     ("`rmqkit stats`", "there is no command 'stats'"),

@@ -1,4 +1,4 @@
-"""Promises of what a drill does with a verdict of lost messages: it looks for all of them, and for nothing else."""
+"""When the verdict reports lost messages, a drill locates all of them and no others."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Promises of rmqkit.errors: one root, text built from data, and who is at fault by class."""
+"""Errors share one base class, build their text from data, and indicate the cause by their class."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def test_every_error_has_the_same_base_class_and_a_docstring(kind: type) -> None
 
 @pytest.mark.parametrize("kind", ALL, ids=lambda kind: kind.__name__)
 def test_every_error_has_at_most_one_exit_code(kind: type) -> None:
-    """The command line's exit code goes by these classes: an error in two of them would have two codes."""
+    """These classes determine the exit code, so an error in two of them would have two codes."""
     parties = (UsageError, MachineError, TransportError, RemoteError, ClusterError)
     assert sum(issubclass(kind, party) for party in parties) <= 1
 
@@ -39,7 +39,7 @@ def test_the_text_has_the_error_the_details_and_the_hint() -> None:
 
 
 def test_control_characters_in_a_servers_text_are_escaped() -> None:
-    """pytest prints an error as it is."""
+    """pytest prints errors without escaping them."""
     error = RmqkitError("n1 refused: \x1b[2J\u009b1m\r", details=["\tat Broker.java\x07"])
     assert str(error) == "n1 refused: \\u001b[2J\\u009b1m\\u000d\n  \tat Broker.java\\u0007"
 

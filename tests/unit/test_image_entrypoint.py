@@ -1,4 +1,4 @@
-"""The image's entrypoint without Docker: configuration files, JVM options, health; with a java that only prints."""
+"""The image's entrypoint, with a fake java and no Docker: configuration files, JVM options and health checks."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ Rmq = Callable[..., CompletedProcess[str]]
 
 @pytest.fixture
 def rmq(tmp_path: Path) -> Rmq:
-    """The entrypoint with a java that prints its arguments, one a line."""
+    """The entrypoint, with a fake java that prints one argument per line."""
     home, data, bin_dir, lib = tmp_path / "home", tmp_path / "data", tmp_path / "bin", tmp_path / "lib"
     for each in (home / "conf", data, bin_dir):
         each.mkdir(parents=True)
@@ -111,7 +111,7 @@ def test_the_environment_overrides_a_mounted_file_and_keeps_its_other_lines(rmq:
     assert done.stdout.splitlines()[:3] == ["# brokerName=in a comment", "fileReservedTime=48", "!also a comment"]
     assert lines(done.stdout)["brokerName"] == "fromEnv"
     assert "fromFile" not in done.stdout
-    # The second half of a line that was continued goes with its first half.
+    # A continuation line is removed together with the line that it continues.
     assert "n1-b" not in done.stdout
     assert done.stdout.count("listenPort") == 1
 
@@ -182,15 +182,15 @@ def test_each_jdk_gets_only_options_that_it_supports(rmq: Rmq, tmp_path: Path, j
     assert "-Duser.timezone=UTC" in options
     assert ("-XX:-UseBiasedLocking" in options) == (jdk <= 14 and role in ("broker", "namesrv"))
     assert any(each.startswith("--add-opens") for each in options) == (jdk >= 9)
-    # Without it the NameServer of 4.5.1 ends at once on 16 and later.
+    # Without this option, the 4.5.1 NameServer exits immediately on Java 16 and later.
     opened = jdk >= 9 and role in ("broker", "namesrv")
     assert ("--add-opens=java.base/java.nio=ALL-UNNAMED" in options) == opened
-    # Of what serves, collections are logged: a file for each start, of a bounded size.
+    # Servers log their garbage collections, in one size-limited file per start.
     logs = [each for each in options if "/logs/gc-%t.log" in each]
     assert len(logs) == (role in ("broker", "namesrv"))
     assert all(each.startswith("-Xloggc:" if jdk == 8 else "-Xlog:gc*,safepoint:file=") for each in logs)
     assert ("-XX:+UseGCLogFileRotation" in options) == (bool(logs) and jdk == 8)
-    # What was fatal on one JDK or another in RocketMQ's own scripts.
+    # These options from RocketMQ's own scripts are fatal on some JDKs.
     assert not [
         each for each in options if "CMS" in each or "ParNew" in each or "ext.dirs" in each or "PermSize" in each
     ]
@@ -287,7 +287,6 @@ def test_a_single_broker_registers_with_the_nameserver_in_its_own_jvm(rmq: Rmq, 
 
 
 def test_a_failed_admin_command_exits_with_an_error(rmq: Rmq, tmp_path: Path) -> None:
-    """RocketMQ's own script does."""
     java = tmp_path / "bin" / "java"
     for stderr, code, expected in (("", 0, 0), ("", 255, 255), ("SubCommandException: failed", 0, 1)):
         java.write_text(f"#!/bin/sh\necho topics\necho '{stderr}' >&2\nexit {code}\n")

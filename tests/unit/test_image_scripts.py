@@ -1,4 +1,4 @@
-"""The image's shell scripts without Docker: git's complaints, poms, configuration files, JVM options, logs."""
+"""The image's shell scripts without Docker: git errors, poms, configuration files, JVM options and logs."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def test_a_host_that_responded_is_not_treated_as_unreachable(said: str) -> None:
     assert run("sh", str(BUILD / "git-unreachable.sh"), stdin=said).returncode == 1
 
 
-# ---- which DLedger ------------------------------------------------------------
+# ---- choosing the DLedger version ---------------------------------------------
 
 
 def in_common(script: str, tmp_path: Path, **env: str) -> CompletedProcess[str]:
@@ -59,7 +59,7 @@ def test_only_the_default_branch_has_a_fallback_release(tmp_path: Path, asked: s
 
 
 def test_the_default_repositories_match_the_dockerfile(tmp_path: Path) -> None:
-    """What differs from them was named, and no release stands in for it."""
+    """Any other repository counts as chosen by the user, and the build does not fall back to a release."""
     known = in_common('echo "$DEFAULT_ROCKETMQ_URL" "$DEFAULT_REF" "$DEFAULT_DLEDGER_URL"', tmp_path).stdout.split()
     lines = (IMAGE / "Dockerfile").read_text().splitlines()
     names = ("ROCKETMQ_URL", "ROCKETMQ_REF", "DLEDGER_URL")
@@ -128,7 +128,7 @@ def test_a_pom_without_a_version_inherits_its_parents(tmp_path: Path, pom: str, 
 
 @pytest.fixture(scope="module")
 def dledger_repository(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """0.1-SNAPSHOT, 0.1, then a correction that is tagged v0.1, then 0.2-SNAPSHOT, each a commit on master."""
+    """A repository with four commits on master: 0.1-SNAPSHOT, 0.1, a fix tagged v0.1, and 0.2-SNAPSHOT."""
     where = tmp_path_factory.mktemp("dledger")
 
     def git(*words: str) -> str:
@@ -170,12 +170,12 @@ def test_the_dledger_ref_is_the_tag_or_else_the_commit_of_that_version(
 
 class QuietFiles(SimpleHTTPRequestHandler):
     def log_message(self, format: str, *args: object) -> None:  # noqa: A002
-        """Not on the test's standard error."""
+        """Print nothing."""
 
 
 @pytest.fixture(params=["smart", "plain http"])
 def served(request: pytest.FixtureRequest, dledger_repository: Path) -> Iterator[str]:
-    """The repository's URL: once a server that knows shallow fetches and bare commits, once one that knows neither."""
+    """The repository's URL, on a server with or without support for shallow fetches and fetching by commit."""
     if request.param == "smart":
         yield f"file://{dledger_repository}"
         return
@@ -267,7 +267,7 @@ def test_logs_are_in_utc_and_cluster_events_also_go_to_stdout(tmp_path: Path) ->
 
 
 def test_no_log_pattern_prints_a_brokers_accounts(tmp_path: Path) -> None:
-    """That logback makes of it what is wanted is seen on a real broker: tests/multihost/test_three_hosts_secured.py."""
+    """tests/multihost/test_three_hosts_secured.py checks the effect of these patterns on a real broker."""
     assert logback_after(tmp_path, "logback_broker.xml").returncode == 0
     document = xml.dom.minidom.parse(str(tmp_path / "logback_broker.xml"))
     patterns = [each.firstChild.data for each in document.getElementsByTagName("pattern")]
@@ -305,7 +305,7 @@ def test_a_log_file_in_an_unknown_format_fails_the_build(tmp_path: Path) -> None
 
 @pytest.mark.parametrize("script", sorted([*BUILD.glob("*.sh"), RUNTIME / "rmq"]), ids=lambda path: path.name)
 def test_the_scripts_of_the_image_are_plain_posix_shell(script: Path) -> None:
-    """dash runs them in the image; where it is here too, its parser must accept them."""
+    """The image runs them with dash. If dash is installed here, it must be able to parse them."""
     shell = shutil.which("dash") or "sh"
     done = run(shell, "-n", str(script))
     assert done.returncode == 0, done.stderr

@@ -63,7 +63,7 @@ def test_an_unexpected_result_fails(
 
 
 def found_in(saved: str, *, kind: str, monkeypatch: pytest.MonkeyPatch) -> str:
-    """What the scenarios' own frame makes of a saved history in which a violation of ``kind`` is the bug."""
+    """Return the known-bug harness's result for a saved history, where a violation of ``kind`` is the bug."""
     monkeypatch.syspath_prepend(str(FOLDER))
     from by_verdict import found
 

@@ -1,4 +1,4 @@
-"""On macOS and Windows."""
+"""Behaviour on macOS and Windows."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def test_the_start_time_of_a_process_is_known_without_proc(monkeypatch: pytest.M
 
 
 def test_without_docker_macos_is_told_to_start_docker_desktop(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Plain processes are no alternative there."""
+    """The process backend is not available on macOS."""
     monkeypatch.setattr(sys, "platform", "darwin")
     monkeypatch.delenv("DOCKER_HOST")
 

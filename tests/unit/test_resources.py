@@ -1,4 +1,4 @@
-"""Promises of rmqkit.resources: the files that travel with the package are found, or their absence is explained."""
+"""The files shipped with the package are found, and a missing one gives a clear error."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Promises of the drill's numbers; the drill itself is held by the cluster tests."""
+"""Unit tests of the drill's measurements. tests/cluster runs real drills."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def history(*ends: tuple[float, Outcome]) -> History:
 
 
 def test_the_outage_is_the_longest_time_between_two_acknowledgements() -> None:
-    """Threads end their sends in any order, and what was refused in between did not serve anybody."""
+    """Threads finish their sends in any order, and a refused send does not end an outage."""
     ok, no = Outcome.ACKNOWLEDGED, Outcome.REFUSED
     assert longest_gap_s(history((7.0, ok), (1.0, ok), (3.0, no), (1.5, ok), (9.0, no))) == 5.5
 
@@ -81,7 +81,7 @@ def test_a_chaos_run_records_its_groups_committed_offsets(monkeypatch: pytest.Mo
 
 def test_a_drill_checks_what_its_consumer_group_received(monkeypatch: pytest.MonkeyPatch) -> None:
     class Group:
-        """Is handed nothing, and finds nothing left."""
+        """A consumer that receives nothing and reports that it is drained."""
 
         group = "g"
 
@@ -110,7 +110,7 @@ def test_a_drill_checks_what_its_consumer_group_received(monkeypatch: pytest.Mon
 def run_without_n2(
     monkeypatch: pytest.MonkeyPatch, *, on_n1: tuple[str, ...], back_at_last: bool = False, out_of_sync: bool = False
 ) -> RunResult:
-    """Run a schedule of two faults. The first one leaves n2 in a higher term, or with the whole log, but not in sync.
+    """Run two faults. The first leaves n2 either in a higher term, or out of sync despite a complete log.
 
     m0 and m1 are acknowledged.
     """
@@ -189,7 +189,7 @@ def test_traffic_that_ends_before_the_leader_kill_is_an_error() -> None:
 
 @pytest.mark.parametrize(("bound_s", "status"), [(0.0, "PASSED"), (60.0, "PASSED"), (2.0, "FAILED")])
 def test_an_outage_limit_can_fail_a_drill(bound_s: float, status: str) -> None:
-    """The recorded run: a leader of 4.5.1 was killed, and nothing was acknowledged for some six seconds."""
+    """In the recorded run, a 4.5.1 leader was killed, and nothing was acknowledged for about six seconds."""
     recorded = Path(__file__).parents[1] / "histories" / "passed-drill-4.5.1-leader-killed.jsonl"
     plan = RunPlan(acked=20, max_outage_s=bound_s)
     verdict = judge(load_history(recorded), plan.thresholds(3))
@@ -199,7 +199,7 @@ def test_an_outage_limit_can_fail_a_drill(bound_s: float, status: str) -> None:
 
 @pytest.fixture
 def measured(monkeypatch: pytest.MonkeyPatch) -> dict[str, Any]:
-    """What a load comes to (``summary``), and the topics that are there."""
+    """Fake the load. The test sets its ``summary``, and ``topics`` tracks the existing topics."""
     found: dict[str, Any] = {"topics": set()}
     monkeypatch.setattr("rmqkit.load.runner.Load.run", lambda _load: found["summary"])
     monkeypatch.setattr("rmqkit.scenario.create_topic", lambda _cluster, topic, **_: found["topics"].add(topic))
@@ -227,7 +227,7 @@ def test_full_speed_is_the_median_second_excluding_warm_up_and_late_results(meas
 
 
 def test_ctrl_c_during_the_speed_measurement_stops_the_whole_run(measured: dict[str, Any]) -> None:
-    """A load takes the first one for its orderly end."""
+    """A load treats the first Ctrl-C as a normal stop."""
     measured["summary"] = summary("interrupt", 5, 900)
     with pytest.raises(KeyboardInterrupt):
         measure_throughput(measured["cluster"])

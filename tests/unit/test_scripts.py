@@ -1,7 +1,7 @@
-"""The shell scripts without Docker: on a checkout of stand-ins, with `docker`, `python`, `rmqkit` that only take notes.
+"""The shell scripts, run in a fake checkout with stubs for `docker`, `python` and `rmqkit`.
 
-What is promised: a set-up step that failed is never taken for done, exit codes say who is at fault, a signal reaches
-what runs before anything is taken away from under it, and a run that proved nothing is no success.
+A failed setup step never counts as done. Exit codes indicate the cause of a failure. A signal reaches the running
+command before clean-up starts. A run that tested nothing does not pass.
 """
 
 from __future__ import annotations
@@ -123,9 +123,9 @@ def test_a_drill_uses_docker_or_else_the_local_java(
 def signalled(
     machine: Machine, *command: str, number: signal.Signals, deaf: bool, lingers: str = "LINGER"
 ) -> tuple[int, str]:
-    """Sends a signal to the script alone once its child runs; exit code and output of the script."""
+    """Signal only the script once its child is running, and return the script's exit code and output."""
     if deaf:
-        # As a shell starts what is put in the background.
+        # Ignore SIGINT, as a shell does for background jobs.
         command = ("sh", "-c", 'trap "" INT; exec "$@"', "sh", *command)
     with subprocess.Popen(
         command,
@@ -133,7 +133,7 @@ def signalled(
         text=True,
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,
-        # Whoever runs these tests by nohup has them inherit a SIGHUP that is ignored.
+        # Under nohup, the script would inherit an ignored SIGHUP.
         preexec_fn=lambda: signal.signal(signal.SIGHUP, signal.SIG_DFL),  # noqa: PLW1509 - no threads here
     ) as process:
         try:
@@ -168,7 +168,7 @@ def test_an_interrupted_drill_cleans_up_before_the_engine_stops(
 def test_an_interrupted_test_run_stops(machine: Machine, number: signal.Signals, deaf: bool) -> None:
     code, output = signalled(machine.ready(), str(machine.root / "scripts/test"), number=number, deaf=deaf)
     assert code == 130, output
-    # Images are made beside it.
+    # Ignore the image builds, which run in parallel.
     notes = [note for note in machine.notes if not note.startswith(("docker", "rmqkit build", "pip"))]
     assert notes[-4:] == ["pytest tests/test_layers.py", "running", "cleaned up", "engine stopped"]
     assert machine.notes[-1] == "engine stopped"
@@ -200,7 +200,7 @@ def test_the_default_run_includes_failover_tests_without_docker(
     done = machine.ready().script("test", *filter(None, [option]), WORDS=str(words))
     assert done.returncode == 0, done.stdout
     assert machine.notes.count("pytest --rmq-backend=process") == stages
-    # Beside the checks, and once more to be told of a failure in its own place.
+    # The build runs once in parallel with the checks, and again so that a failure is reported in its own stage.
     assert words.read_text().splitlines().count("build --backend process 4.9.8") == 2 * stages
 
 

@@ -1,4 +1,4 @@
-"""What the shell scripts install where it is missing and they may: by an apt-get whose packages are stand-ins."""
+"""The shell scripts install missing programs if they are allowed to. Uses a fake apt-get with stub packages."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ Packages = Mapping[str, Mapping[str, str]]
 
 @pytest.fixture
 def debian(tmp_path: Path) -> Callable[[Packages], Machine]:
-    """Makes a Debian on which we are root, with these programs in its packages and none of them installed."""
+    """Simulate root on a Debian system on which these programs are available but not installed."""
 
     def make(packages: Packages) -> Machine:
         machine = Machine(tmp_path)

@@ -26,7 +26,7 @@ UNREACHABLE = "http://user:to%40ken@127.0.0.1:1/rocketmq.git"
 
 
 def fetched(machine: Machine, **arguments: str) -> str:
-    """What the build says and notes of its sources where nobody answers, neither git hosting nor Maven's repository."""
+    """Return the build's output and recorded source if both git hosting and the Maven repository are unreachable."""
     build = machine.temp / "rmqkit/build"
     shutil.copytree(ROOT / "images/rocketmq/build", build)
     git = build / "git-sources.sh"
@@ -51,7 +51,7 @@ def fetched(machine: Machine, **arguments: str) -> str:
 def test_a_token_in_a_repository_url_is_neither_shown_nor_stored(machine: Machine, source: str) -> None:
     told = fetched(machine, SOURCE=source, ROCKETMQ_REF="store_with_dledger")
     assert "http://127.0.0.1:1/rocketmq.git" in told
-    # Git that was asked for by name has no release to fall back on.
+    # If git was requested explicitly, the build does not fall back to a release.
     assert ("source release" in told) is ("https://mirror.invalid/x" in told) is (source == "auto")
     assert "user" not in told
     assert "ken" not in told

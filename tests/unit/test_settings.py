@@ -1,4 +1,4 @@
-"""Promises of rmqkit.settings: precedence, and errors that name where a value came from."""
+"""The precedence of settings, and errors that name the source of a value."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ def test_the_machines_ca_bundle_is_used_for_builds(tmp_path: Path) -> None:
 
 
 def test_a_wrong_ca_variable_of_another_tool_is_ignored(tmp_path: Path) -> None:
-    """``requests`` takes a folder too, and a stale SSL_CERT_FILE must not break somebody's whole test suite."""
+    """``requests`` also accepts a folder, and a stale SSL_CERT_FILE must not break a user's whole test suite."""
     bundle = tmp_path / "bundle.pem"
     bundle.touch()
     assert Settings.read(environ={"SSL_CERT_FILE": "/no/such", "REQUESTS_CA_BUNDLE": str(tmp_path)}).ca_bundle is None

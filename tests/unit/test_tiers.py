@@ -1,4 +1,4 @@
-"""Which tests a run has: the long ones are asked for, and then nothing runs that only stands in for them."""
+"""Test selection: long tests only run on request, and then replace their short substitutes."""
 
 from __future__ import annotations
 
@@ -34,6 +34,6 @@ def test_a_short_test_replaces_a_long_one_and_they_never_run_together(
 
 
 def test_all_tiers_can_be_collected_in_one_run() -> None:
-    """pytest imports test files, and what they share, by their bare names."""
+    """pytest imports test files and their helpers by base name, so the names must be unique."""
     names = [path.name for path in Path(__file__).parents[1].rglob("*.py") if path.name != "conftest.py"]
     assert [name for name, times in Counter(names).items() if times > 1] == []

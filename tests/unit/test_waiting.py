@@ -1,4 +1,4 @@
-"""Promises of rmqkit.waiting: an end, a label, the last thing seen, and no cost before it is needed."""
+"""A wait ends at its timeout with its label and last state, and only then collects details."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from rmqkit.waiting import Pending, wait_until
 
 
 def in_turn(*answers: object) -> Callable[[], object]:
-    """A probe that gives or raises ``answers`` one after the other; the last one stays."""
+    """Return a probe that returns or raises ``answers`` in order, and repeats the last one."""
     left = list(answers)
 
     def probe() -> object:

@@ -1,4 +1,4 @@
-"""No wait and no outcome hangs on the clock on the wall, which may jump: these modules alone look at it, and why."""
+"""No wait or outcome depends on the wall clock, which may jump. Only the listed modules may read it."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ MAY = {
 
 
 def looks(source: str) -> bool:
-    """Whether the source reads the clock on the wall, called or handed on, or imports what reads it by name."""
+    """Return whether the source calls, references or imports a function that reads the wall clock."""
     for node in ast.walk(ast.parse(source)):
         if isinstance(node, ast.Attribute) and isinstance(node.value, ast.Name):
             read = {(node.value.id, node.attr)}

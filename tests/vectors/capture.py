@@ -2,9 +2,9 @@
 
     python tests/vectors/capture.py IMAGE DIRECTORY      e.g. rmqkit/rocketmq:4.5.1 tests/vectors/4.5.1
 
-Starts a NameServer, a second one that answers with binary headers, and a three-peer DLedger group in containers
-of its own (``wirelab-…``), asks what the kit's clients ask, writes ``NAME.request.bin`` and ``NAME.answer.bin``
-for each exchange, and removes the containers.
+Starts a NameServer, a second one that answers with binary headers, and a DLedger group of three peers in separate
+containers (``wirelab-…``). Sends the requests that rmqkit's clients use, writes ``NAME.request.bin`` and
+``NAME.answer.bin`` for each exchange, and removes the containers.
 """
 
 from __future__ import annotations
@@ -57,7 +57,7 @@ class Recorder:
         """One exchange over a raw socket."""
         host, _, port = address.rpartition(":")
         frame = _with_binary_header(command) if self._binary else command.frame(7)
-        if self._name == "route_plain":  # as an old client, which gets another form of JSON
+        if self._name == "route_plain":  # imitate an old client, which gets a different JSON format
             frame = frame.replace(b'"version":401', b'"version":315')
         try:
             with socket.create_connection((host, int(port)), timeout=timeout_s) as stream:
@@ -97,7 +97,7 @@ def _read(stream: socket.socket, size: int) -> bytes:
 
 @contextmanager
 def cluster(image: str) -> Iterator[Callable[[], None]]:
-    """NameServers at once; the brokers when the yielded function is called."""
+    """Start the NameServers, and yield a function that starts the brokers."""
     ports = [address.rpartition(":")[2] for address in (NAMESERVER, BINARY_NAMESERVER, *BROKERS.values())]
     ports += [address.rpartition(":")[2] for address in PEERS.values()]
     publish = [word for port in ports for word in ("-p", f"127.0.0.1:{port}:{port}")]
@@ -148,7 +148,7 @@ def docker(*words: str) -> None:
 
 
 def capture(image: str, directory: Path) -> None:
-    """Ask everything, in an order in which each answer has something to show."""
+    """Send all requests, in an order that gives every response some content."""
     pool = Recorder(directory)
     with cluster(image) as start_brokers:
         servers(pool)

@@ -1,9 +1,9 @@
-"""Copy the store of a real broker as a test vector: two terms, several data files, what was never written cut away.
+"""Copy a real broker's store as a test vector, with two terms and several data files, and without unused space.
 
     python tests/vectors/capture_stores.py VERSION DIRECTORY      e.g. 4.9.8 tests/vectors/store/4.9.8
 
-Starts a cluster of its own with data files of 8 KiB, sends, kills the leader, sends again, and keeps the log and the
-consume queues of one topic of the peer that was killed and has caught up.
+Starts a cluster with data files of 8 KiB, sends messages, kills the leader and sends again. Once the killed peer has
+caught up, it saves that peer's log and the consume queues of one topic.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ SPARE = 64
 
 
 def capture(version: str, directory: Path) -> None:
-    """Make ``directory``: the store's files, and ``sent.json`` with what was acknowledged, in order."""
+    """Create ``directory`` with the store's files, and list the acknowledged messages in order in ``sent.json``."""
     history = History()
     with reserve_block(local_ports_needed()) as block:
         spec = ClusterSpec.local(base_port=block.base, version=version, image=image_name(version))
@@ -50,13 +50,13 @@ def capture(version: str, directory: Path) -> None:
 
 
 def send(cluster: Cluster, history: History) -> None:
-    """Some messages, one after the other."""
+    """Send a few messages in sequence."""
     with SteadyTraffic(cluster.nameservers, topic=TOPIC, history=history, rate=20, threads=1) as traffic:
         traffic.wait_acknowledged(40, timeout_s=120)
 
 
 def keep(store: Path, directory: Path, peer: str) -> None:
-    """Copy the log and the topic's queues, each file without most of its unwritten end."""
+    """Copy the log and the topic's queues, dropping most of the unused space at the end of each file."""
     shutil.rmtree(directory, ignore_errors=True)
     for part in (f"dledger-{peer}", f"consumequeue/{TOPIC}"):
         for path in sorted((store / part).rglob("*")):

@@ -84,7 +84,7 @@ class StoreBuilder:
         self.states["currterm"] = f"currTerm={term}\nvoteLeader=n0\n"
 
     def _file(self, size: int) -> bytearray:
-        """Return the data file for the next entry. A full one ends with a blank (MmapFileList.preAppend)."""
+        """Return the data file for the next entry. A full file ends with a blank entry (MmapFileList.preAppend)."""
         start = self.at // self.segment * self.segment
         if self.at % self.segment + size + 8 > self.segment and self.at != start:
             rest = start + self.segment - self.at

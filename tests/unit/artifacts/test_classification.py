@@ -179,7 +179,7 @@ def test_every_kind_has_its_advice() -> None:
         assert "What to do: " in str(LocationReport((place,)))
 
 
-# ---- what the history knows ------------------------------------------------------------------------------------------
+# ---- evidence from the history ---------------------------------------------------------------------------------------
 
 
 def history() -> History:
@@ -223,7 +223,7 @@ def test_received_messages_are_shown() -> None:
     run = history()
     assert find_deliveries(run, ["run-1-1"]) is None
     run.add_receive(ReceiveRecord("g/0", "run-1-1", "T", 0, 5, 9))
-    run.add_receive(ReceiveRecord("g/0", "run-1-1", "T", -1, -1, 10))  # again, from the retry topic
+    run.add_receive(ReceiveRecord("g/0", "run-1-1", "T", -1, -1, 10))  # redelivered from the retry topic
     assert find_deliveries(run, ["run-1-1", "run-1-2"]) == {"run-1-1": {"T": SendInfo("", "T", 0, 5)}}
 
 

@@ -47,7 +47,7 @@ def tar_chunks(**files: bytes) -> list[bytes]:
 
 
 class Cluster:
-    """Two services with logs, and a status that can be counted."""
+    """A fake cluster with the logs of two services. It counts the status requests."""
 
     def __init__(self) -> None:
         self.asked = threading.Semaphore(0)

@@ -145,7 +145,7 @@ def test_other_folders_are_refused(tmp_path: Path) -> None:
         read_store(tmp_path)
 
 
-# ---- what is damaged, or left over, is told -----------------------------------------------------------
+# ---- damage and leftover bytes are reported -----------------------------------------------------------
 
 
 def test_the_remains_of_a_truncated_log_are_ignored(tmp_path: Path) -> None:
@@ -242,7 +242,7 @@ def test_a_damaged_index_in_the_first_entry_is_not_believed(tmp_path: Path) -> N
         assert "damage" in reading.ended
 
 
-# ---- whatever is in the files, no traceback -----------------------------------------------------
+# ---- arbitrary file contents cause no traceback -------------------------------------------------
 
 
 @settings(max_examples=200, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])

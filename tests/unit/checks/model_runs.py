@@ -1,4 +1,4 @@
-"""A small good run as plain lists, which tests change."""
+"""A small passing run as plain lists, which tests can modify."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ _FIELDS = {
 
 @dataclass(frozen=True)
 class Run:
-    """Everything that one history holds."""
+    """The records of one history."""
 
     sends: list[SendRecord] = field(default_factory=list)
     reads: list[ReadRecord] = field(default_factory=list)
@@ -89,7 +89,7 @@ def faults() -> list[Event]:
 
 
 def plain_run(*, before: int = 5, after: int = 5, replicas: tuple[str, ...] = REPLICAS) -> Run:
-    """Acknowledged sends before and after the fault, one unknown and one refused in it, and nothing wrong."""
+    """A passing run: acknowledged sends before and after the fault, and one unknown and one refused during it."""
     times = [("a", 1.0 + i / 100) for i in range(before)] + [("b", 16.0 + i / 100) for i in range(after)]
     sends = [send(f"{kind}{i}", Outcome.ACKNOWLEDGED, at_s=at, queue=0, offset=i) for i, (kind, at) in enumerate(times)]
     sends += [send("unknown", Outcome.UNKNOWN, at_s=11.0), send("refused", Outcome.REFUSED, at_s=12.0)]

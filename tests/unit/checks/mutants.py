@@ -1,7 +1,7 @@
-"""One thing wrong in a good run: for each kind of finding, ways to make it so.
+"""Mutations that inject one defect into a passing run, for each kind of finding.
 
-A way changes a copy of the story, or says by returning None that there is nothing in it to change. It shares no code
-with ``rmqkit.checks``.
+A mutation changes a copy of the story, or returns None if it does not apply. This module shares no code with
+``rmqkit.checks``.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ DOUBTS: dict[str, tuple[str, Way]] = {}
 
 
 def way(kind: str, *, into: dict[str, tuple[str, Way]] = WAYS) -> Callable[[Way], Way]:
-    """Register a way to get a finding of ``kind``."""
+    """Register a mutation that causes a finding of ``kind``."""
 
     def register(act: Way) -> Way:
         into[act.__name__] = (kind, act)
@@ -33,7 +33,7 @@ def way(kind: str, *, into: dict[str, tuple[str, Way]] = WAYS) -> Callable[[Way]
     return register
 
 
-# ---- what a story has that can be changed
+# ---- helpers that select records to change
 
 
 def whole_replicas(story: Story) -> list[str]:
@@ -45,7 +45,7 @@ def firsts(story: Story, replica: str) -> dict[int, int]:
 
 
 def kept(story: Story, replica: str, send: SendRecord) -> bool:
-    """Whether the replica must still hold what this receipt names."""
+    """Return whether the replica must still hold this message, despite retention."""
     first = firsts(story, replica)
     return first.get(send.queue, 0) <= send.offset if send.offset >= 0 else not any(first.values())
 
@@ -72,7 +72,7 @@ def without_read(story: Story, replica: str, message_id: str) -> None:
 @way("acknowledged-lost")
 def one_message_is_missing_on_one_replica(story: Story, random: Random) -> Story | None:
     choices = [(r, s) for r in whole_replicas(story) for s in plain_acked(story) if kept(story, r, s)]
-    # Of a message that was stored several times, one place may be deleted and the other not.
+    # If a message was stored several times, retention may have deleted one copy but not another.
     choices = [(r, s) for r, s in choices if s.offset >= 0 or not any(firsts(story, r).values())]
     if not (chosen := pick(choices, random)):
         return None
@@ -109,7 +109,7 @@ def a_committed_transaction_is_missing_on_one_replica(story: Story, random: Rand
 def an_id_that_was_sent_to_two_topics_is_on_one_of_them(story: Story, random: Random) -> Story | None:
     if not whole_replicas(story) or not (twin := pick(plain_acked(story), random)):
         return None
-    # By a client that does not tell places.
+    # This client does not report queues and offsets.
     story.sends.append(replace(twin, topic=OTHER, queue=-1, offset=-1))
     read_ns = max(held.at_ns for held in story.ranges) if story.ranges else 0
     story.ranges += [RangeRecord(replica, OTHER, 0, 0, 0, read_ns) for replica in story.readers if read_ns]
@@ -135,7 +135,7 @@ def a_receipt_names_another_place(story: Story, random: Random) -> Story | None:
 
 
 def also_there(story: Story, random: Random, message_id: str | None) -> Story | None:
-    """The message is shown where nothing else is, by some replicas."""
+    """Add the message at an unused offset on some replicas."""
     if message_id is None:
         return None
     offset = fresh(story)
@@ -228,7 +228,7 @@ def a_body_is_damaged_on_one_replica(story: Story, random: Random) -> Story | No
     return story
 
 
-# ---- thin evidence
+# ---- insufficient evidence
 
 
 @way("no-fault", into=DOUBTS)
@@ -275,7 +275,7 @@ def nothing_was_read_back(story: Story, random: Random) -> Story | None:
 
 @way("too-few-replicas", into=DOUBTS)
 def one_replica_was_not_read_back(story: Story, random: Random) -> Story | None:
-    """The history says how many there are."""
+    """Remove a replica's read-back. The history still records how many replicas there are."""
     if not story.peers or len(story.readers) < 2:
         return None
     replica = random.choice(sorted(story.readers))
@@ -331,14 +331,14 @@ def nothing_was_acknowledged(story: Story, random: Random) -> Story | None:
 
 
 def with_silence(story: Story, random: Random) -> tuple[Story, str, float] | None:
-    """One client's acknowledgements are taken away between two of them: the story, the client, and for how long."""
+    """Give one client an outage. Return the story, the client and the length of the outage."""
     client = random.choice(sorted({send.sender for send in story.sends}))
     lasted_s = silenced(story, random, [number for number, send in enumerate(story.sends) if send.sender == client])
     return None if lasted_s is None else (story, client, lasted_s)
 
 
 def with_a_silent_group(story: Story, random: Random) -> tuple[Story, str, float] | None:
-    """The same of all that one of two groups acknowledged, whoever asked it; the other group goes on serving."""
+    """Give one of two broker groups an outage for all clients, while the other group keeps serving."""
     story.peers = dict(zip(ADDRESSES, ("broker-a", "broker-b"), strict=True))
     address = random.choice(ADDRESSES)
     lasted_s = silenced(story, random, [number for number, send in enumerate(story.sends) if send.address == address])
@@ -346,7 +346,7 @@ def with_a_silent_group(story: Story, random: Random) -> tuple[Story, str, float
 
 
 def silenced(story: Story, random: Random, mine: list[int]) -> float | None:
-    """Between two acknowledgements of the sends ``mine`` there are no others any more: how long that lasts."""
+    """Turn the acknowledgements between two of the sends ``mine`` into unknowns. Return the outage in seconds."""
     mine = sorted(mine, key=lambda number: story.sends[number].end_ns)
     acked = [at for at, number in enumerate(mine) if story.sends[number].outcome is ACKED]
     if len(acked) < 3:
@@ -360,7 +360,7 @@ def silenced(story: Story, random: Random, mine: list[int]) -> float | None:
             story.sends[number] = replace(story.sends[number], outcome=UNKNOWN)
     before, after = (story.sends[mine[acked[each]]] for each in (first, last))
     tried = min(story.sends[number].start_ns for number in [*between, mine[acked[last]]])
-    # Nobody tried between the last one that failed and the first start of what ended after it.
+    # No send was attempted between the last failure and the next start, so that pause does not count.
     again = min(story.sends[number].start_ns for number in mine[acked[last] :])
     paused = max(0, again - story.sends[between[-1]].end_ns)
     return (after.end_ns - max(before.end_ns, tried) - paused) / S

@@ -1,4 +1,4 @@
-"""More of the same: what consumers were handed, and what became of delayed and transactional messages."""
+"""Mutations of deliveries, delayed messages and transactions. See also ``mutants``."""
 
 from __future__ import annotations
 
@@ -73,7 +73,7 @@ def two_messages_of_a_queue_come_the_wrong_way_round(story: Story, random: Rando
     if not (chosen := pick(pairs, random)):
         return None
     one, other = (story.receives[number] for number in chosen)
-    # Everything that is handed out of the first place comes after all of the other's.
+    # Move every delivery of the first offset after all deliveries of the other one.
     late_ns = max(each.at_ns for each in story.receives) + S
     place = (one.consumer.partition("/")[0], one.queue, one.offset)
     story.receives = [
@@ -104,7 +104,7 @@ def two_messages_of_a_key_come_the_wrong_way_round(story: Story, random: Random)
     mine = [r for r in story.receives if r.consumer.partition("/")[0] == group and r.message_id == one.message_id]
     story.receives = [each for each in story.receives if each not in mine]
     late_ns = max(each.at_ns for each in [*story.receives, *mine]) + S
-    # By a client that does not tell places.
+    # This client does not report queues and offsets.
     story.receives.append(replace(mine[0], at_ns=late_ns, queue=-1, offset=-1))
     return story
 

@@ -1,4 +1,4 @@
-"""A second implementation of the main rules, in plain Python. The verdict must find the same in random histories.
+"""A plain Python implementation of the main rules. The verdict must agree with it on random histories.
 
 It follows the rules' definitions and shares no code with them. Delays, transactions and deleted messages are covered by
 ``test_mutations.py`` and ``test_broker_records.py`` instead.
@@ -80,13 +80,13 @@ class Reference:
             (self.violations if ordered else self.notes).extend(late)
 
     def of_its_topic(self, record: Record) -> Record:
-        """An id that was sent is a message of its own in each topic. Beyond the first one it gets a name for it."""
+        """Treat an id as a separate message in each topic, by appending the topic to it in all but the first."""
         if not record.message_id or record.topic == self.topics.get(record.message_id, [record.topic])[0]:
             return record
         return replace(record, message_id=f"{record.message_id}\0{record.topic}\0")
 
     def ours(self, message_id: str) -> bool:
-        """Services copy properties to what they send, so an id in a topic that it was not sent to proves nothing."""
+        """Return whether this run owns the id. Services copy properties, so an id in another topic does not count."""
         begins = "\0" not in message_id and message_id.startswith(self.history.run_prefixes)
         return bool(message_id) and (message_id in self.sent or begins)
 
@@ -232,12 +232,12 @@ class Reference:
 
 
 def as_set(found: Iterable[Finding]) -> set[tuple[str, int, tuple[str, ...]]]:
-    """Kinds, counts and examples. The examples of divergent places also name replicas, which the reference does not."""
+    """Return kinds, counts and examples. Divergence examples are omitted: the reference does not name replicas."""
     return {(each.kind, each.count, () if each.kind == "divergent" else each.examples) for each in found}
 
 
 def assert_as_the_reference(verdict: Verdict, history: History, *, ordered: bool = False) -> None:
-    """Compare the findings of the kinds that the reference knows. A new rule does not have to be one of them."""
+    """Compare only the kinds of finding that the reference implements, so new rules need not be added to it."""
     expected = Reference(history, ordered=ordered)
     for found, wanted in ((verdict.violations, expected.violations), (verdict.notes, expected.notes)):
         assert as_set(each for each in found if each.kind in IMPLEMENTED | NEVER_FOUND) == as_set(wanted)

@@ -1,7 +1,7 @@
-"""Good runs of every kind, from a seed: what a correct cluster, its clients and its own retention may do.
+"""Generates passing runs from a seed, covering what a correct cluster, its clients and retention may do.
 
-This shares no code with ``rmqkit.checks``. A story is told from the inside: what each send put into which queue and
-when, what each replica still holds when it is read, and what each group was handed. The records follow from that.
+This module shares no code with ``rmqkit.checks``. It simulates what each send stores and when, what each replica still
+holds when it is read, and what each group receives. The records are derived from that simulation.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ ADDRESSES = PEERS[:2]
 
 @dataclass
 class Story:
-    """Everything that one history holds, in plain lists. ``sure``: the evidence is enough, so that it must pass."""
+    """The records of one history as plain lists. If ``sure``, there is enough evidence and the run must pass."""
 
     sends: list[SendRecord] = field(default_factory=list)
     reads: list[ReadRecord] = field(default_factory=list)
@@ -51,7 +51,7 @@ class Story:
     sure: bool = False
 
     def history(self) -> History:
-        """The story, recorded."""
+        """Convert the story to a history."""
         history = History()
         for prefix in self.prefixes:
             history.add_run_prefix(prefix)
@@ -78,7 +78,7 @@ class Story:
 
     @classmethod
     def of(cls, history: History) -> Story:
-        """A recorded history as a story."""
+        """Convert a history to a story."""
         return cls(
             [*history.sends()],
             [*history.reads()],
@@ -93,7 +93,7 @@ class Story:
         )
 
     def copy(self) -> Story:
-        """One whose lists may be changed."""
+        """Return a copy whose lists can be changed."""
         lists = ("sends", "reads", "receives", "offsets", "ranges", "consumers", "faults", "prefixes")
         changed = {name: list(getattr(self, name)) for name in lists}
         return replace(self, **changed, readers=dict(self.readers), peers=dict(self.peers))
@@ -101,7 +101,7 @@ class Story:
 
 @dataclass
 class Copy:
-    """One message in one queue's log, seen from ``at_ns`` on; ``send`` is the record whose receipt names it."""
+    """One stored copy of a message, visible from ``at_ns``. ``send`` is the record whose receipt points to it."""
 
     message_id: str
     queue: int
@@ -110,7 +110,7 @@ class Copy:
 
 
 class Teller:
-    """Tells one good run."""
+    """Generates one passing run."""
 
     def __init__(self, seed: int) -> None:
         self.random = r = Random(seed)
@@ -123,7 +123,7 @@ class Teller:
         self.end_ns = self.start_ns
 
     def tell(self) -> Story:
-        """The run, from its first send to the last fact about it."""
+        """Generate the whole run."""
         r, story = self.random, self.story
         self.fault_at = [self.start_ns + r.randint(3, 20) * S for _ in range(r.choice([0, 1, 1, 2]))]
         for number, at_ns in enumerate(self.fault_at):
@@ -147,13 +147,13 @@ class Teller:
         return story
 
     def moment(self) -> int:
-        """Some time during the traffic."""
+        """Return a random time during the traffic."""
         return self.random.randint(self.start_ns, max(self.start_ns, self.end_ns))
 
     # ---- senders
 
     def work(self, worker: int, sender: str) -> None:
-        """Some sends, one after the other."""
+        """Generate a sequence of sends."""
         r, at_ns = self.random, self.start_ns
         for number in range(r.randint(2, 14)):
             at_ns += r.randint(1, 2500) * MS
@@ -163,7 +163,7 @@ class Teller:
         self.end_ns = max(self.end_ns, at_ns)
 
     def add(self, message_id: str, sender: str, at_ns: int, outcome: Outcome, **more: object) -> SendRecord:
-        """A send that began at ``at_ns``."""
+        """Add a send that started at ``at_ns``."""
         took = self.random.randint(1, 3000 if outcome is UNKNOWN else 40) * MS
         reason = "" if outcome is ACKED else "no answer" if outcome is UNKNOWN else "no leader"
         place = {"queue": -1, "offset": -1, "address": self.random.choice(ADDRESSES), "reason": reason}
@@ -172,12 +172,12 @@ class Teller:
         return send
 
     def outcome(self, at_ns: int) -> Outcome:
-        """What may come of a send at that time."""
+        """Choose a possible outcome for a send at this time."""
         away = any(fault <= at_ns < fault + 4 * S for fault in self.fault_at)
         return self.random.choices([ACKED, REFUSED, UNKNOWN], [1, 4, 4] if away else [20, 1, 1])[0]
 
     def stored(self, send: SendRecord, queue: int, most: int, *, late_s: int = 0) -> None:
-        """One to ``most`` copies in a log, the last of which the receipt names, if there is one."""
+        """Store one to ``most`` copies in a log. The receipt, if any, points to the last one."""
         r = self.random
         count = r.randint(1, most) if r.random() < 0.3 else 1
         number = len(self.story.sends) - 1
@@ -188,7 +188,7 @@ class Teller:
             self.copies.append(Copy(send.message_id, queue, at_ns, number if named and left == 0 else None))
 
     def plain(self, message_id: str, sender: str, at_ns: int) -> int:
-        """One message; after a failure perhaps again, with the same id."""
+        """Send a plain message, and possibly retry it with the same id after a failure."""
         r = self.random
         attempts = 5 if sender.startswith("native") else r.choice([1, 1, 1, 2])
         key = r.choice(["", "", f"key-{sender}"])
@@ -204,7 +204,7 @@ class Teller:
             at_ns = send.end_ns + r.randint(0, 200) * MS
 
     def delayed(self, message_id: str, sender: str, at_ns: int) -> int:
-        """One that is due later; its receipt names a place in the queue of its delay."""
+        """Send a delayed message. Its receipt gives a position in the delay queue."""
         r = self.random
         delay_ms = r.choice([1000, 5000, 30_000])
         place = {"queue": r.randrange(4), "offset": r.randrange(9)}
@@ -217,7 +217,7 @@ class Teller:
         return send.end_ns
 
     def transactional(self, message_id: str, sender: str, at_ns: int) -> int:
-        """A half, then its end; where that was not heard of, the broker asks back."""
+        """Send a half message and its decision. The broker checks back if it does not get the decision."""
         r = self.random
         half = self.add(message_id, sender, at_ns, self.outcome(at_ns), transaction=HALF)
         if half.outcome is not ACKED:
@@ -241,7 +241,7 @@ class Teller:
         return end.end_ns
 
     def logs(self) -> list[list[Copy]]:
-        """Each queue's log; receipts are given their places."""
+        """Build each queue's log, and fill in the positions of the receipts."""
         logs = [sorted((c for c in self.copies if c.queue == q), key=lambda c: c.at_ns) for q in range(self.queues)]
         for queue, log in enumerate(logs):
             for offset, each in enumerate(log):
@@ -252,10 +252,10 @@ class Teller:
     # ---- after the traffic
 
     def read_back(self, logs: list[list[Copy]]) -> None:
-        """Every replica, each with what its retention left, some of them not to their ends."""
+        """Read back what retention left on each replica. Some reads are incomplete."""
         r, story = self.random, self.story
         early = not self.whole and r.random() < 0.5
-        last_ns = max(send.end_ns for send in story.sends)  # not before the last acknowledgement, which would be no use
+        last_ns = max(send.end_ns for send in story.sends)  # reading before the last acknowledgement proves nothing
         self.read_ns = last_ns + (1 if early else LONG_AFTER_S) * S
         self.trimmed = r.random() < 0.3
         for replica in range(r.choice([1, 3, 3, 5])):
@@ -272,7 +272,7 @@ class Teller:
             r.shuffle(story.reads)
 
     def consume(self, group: str, logs: list[list[Copy]]) -> None:
-        """A group is handed every queue in order; members change, and what was in hand comes again."""
+        """Deliver every queue to a group in order. A rebalance redelivers uncommitted messages."""
         r, story = self.random, self.story
         drained = self.whole or r.random() < 0.5
         members = [f"{group}/{number}" for number in range(r.randint(1, 3))]
@@ -287,17 +287,17 @@ class Teller:
                 at_ns = max(at_ns, each.at_ns) + r.randint(1, 50) * MS
                 story.receives.append(ReceiveRecord(member, each.message_id, TOPIC, queue, position, at_ns))
                 position += 1
-                if r.random() < 0.06:  # sent back: it comes again from the retry topic
+                if r.random() < 0.06:  # rejected, and redelivered from the retry topic
                     again_ns = at_ns + r.randint(1, 9) * S
                     story.receives.append(ReceiveRecord(member, each.message_id, TOPIC, -1, -1, again_ns))
-                if r.random() < 0.06:  # a rebalance: the next member begins where the group had committed
+                if r.random() < 0.06:  # a rebalance: the next member starts at the committed offset
                     member, position = r.choice(members), max(committed, position - r.randint(0, 4))
                 if r.random() < 0.3 and at_ns > asked_ns:
                     before, committed = committed, max(committed, position - r.randint(0, 2))
                     start_ns = r.randint(asked_ns, at_ns)
                     story.offsets.append(OffsetRecord(group, TOPIC, queue, committed, start_ns, at_ns))
                     asked_ns = at_ns
-                    if r.random() < 0.2:  # another question is under way at once, and is answered from before
+                    if r.random() < 0.2:  # a concurrent query returns the older offset
                         story.offsets.append(OffsetRecord(group, TOPIC, queue, before, start_ns - 1, at_ns + 1))
                         asked_ns = at_ns + 1
             if story.offsets and r.random() < 0.1:
@@ -311,5 +311,5 @@ class Teller:
 
 
 def good(seed: int) -> Story:
-    """A good run, always the same of one seed."""
+    """Return a passing run. The same seed always gives the same run."""
     return Teller(seed).tell()

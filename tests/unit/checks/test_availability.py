@@ -97,7 +97,7 @@ def test_an_outage_limit_needs_sends_during_the_fault(until_s: float, tried: boo
     ids=["in all", "in the first", "in the one around another", "in none"],
 )
 def test_every_fault_needs_sends_while_it_lasts(sent: tuple[tuple[int, int], ...], untried: tuple[str, ...]) -> None:
-    """Of four faults, the last lies within the third. Sends during one say nothing about the others."""
+    """The fourth fault lies within the third. Sends during one fault are no evidence for the others."""
     faults = {"n0": (10, 20), "n1": (30, 40), "n2": (50, 80), "n3": (65, 70)}
     history = History()
     for number, second in enumerate(second for since, until in sent for second in range(since, until)):

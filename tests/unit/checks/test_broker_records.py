@@ -82,7 +82,7 @@ def test_a_group_that_missed_deleted_messages_is_inconclusive(read: bool) -> Non
 
 
 def committed(*answers: tuple[int, int, int], deliberate: int = -1) -> History:
-    """Return a good run with offsets (asked at, answered at, offset). Number ``deliberate`` is a reset."""
+    """Return a passing run with offsets (asked at, answered at, offset). The one at index ``deliberate`` is a reset."""
     history = plain_run().history()
     for number, (start, end, offset) in enumerate(answers):
         history.add_offset(OffsetRecord("g", TOPIC, 0, offset, start, end, deliberate=number == deliberate))

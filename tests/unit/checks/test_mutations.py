@@ -1,7 +1,7 @@
-"""Every kind of violation that is seeded into a good run is found, and no good run is condemned.
+"""Every violation injected into a passing run is found, and no passing run fails.
 
-The runs come from ``stories``, what is wrong in them from ``mutants``; neither shares code with the checks. Each
-failure names its seed: ``good(seed)`` is that run. Real recorded runs are among the good ones.
+The runs come from ``stories`` and the defects from ``mutants``; neither shares code with the checks. Each failure names
+its seed, and ``good(seed)`` reproduces the run. Recorded real runs are tested too.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ def assert_good(seeds: range) -> None:
 
 
 def mutants(name: str, count: int) -> dict[int, Story]:
-    """``count`` stories in which ``name`` went wrong, by their seeds."""
+    """Return ``count`` stories with the mutation ``name``, by seed."""
     ways = {**WAYS, **DOUBTS}
     cases: dict[int, Story] = {}
     for seed in range(FIRST_SEED, FIRST_SEED + 400 * count):
@@ -63,7 +63,7 @@ def mutants(name: str, count: int) -> dict[int, Story]:
 
 
 def overlooked(name: str, count: int) -> list[str]:
-    """The seeds of the mutants in which nothing, or not the right thing, was found."""
+    """Describe each mutant in which the expected finding is missing."""
     kind = (WAYS.get(name) or DOUBTS[name])[0]
     missed = []
     for seed, story in mutants(name, count).items():
@@ -86,8 +86,10 @@ def test_every_injected_defect_is_found(name: str) -> None:
 
 
 def silenced(silence: Silence, count: int) -> Iterator[tuple[str, str, float, History, Verdict]]:
-    """``count`` runs that were silenced so, judged by a bound that is a little shorter than the silence: what to call a
-    run in a failure, who was silenced, for how long, its history and the verdict."""
+    """Yield ``count`` runs with an injected outage, each judged with a limit just below its length.
+
+    Each item has a label for failures, the affected client or group, the seconds, the history and the verdict.
+    """
     detected = 0
     for seed in range(FIRST_SEED, FIRST_SEED + 400 * count):
         changed = silence(good(seed).copy(), Random(seed))
@@ -107,7 +109,7 @@ def silenced(silence: Silence, count: int) -> Iterator[tuple[str, str, float, Hi
 
 def assert_silence_is_found(count: int) -> None:
     for run, client, lasted_s, history, verdict in silenced(with_silence, count):
-        # The client of that driver is named that waited longest, which may be another one.
+        # The finding names the driver's client that waited longest, which may be a different client.
         driver = driver_of(client)
         assert any(f"to client {driver}/" in text for text in outages_in(verdict)), run
         with open_database(history) as db:
@@ -136,7 +138,7 @@ def test_an_injected_outage_of_a_group_is_found() -> None:
 
 @pytest.mark.parametrize("path", [pytest.param(path, id=path.stem) for path in REAL])
 def test_defects_injected_into_recorded_runs_are_found(path: Path) -> None:
-    """One way to each kind that can be gone with it: real runs have no delays, and few have consumers."""
+    """Uses one applicable mutation per kind. Recorded runs have no delayed messages, and few have consumers."""
     recorded = Story.of(load_history(path))
     assert judge(recorded.history(), ANY_ORDER).violations == ()
     tried: set[str] = set()
@@ -155,7 +157,7 @@ def test_recorded_runs_include_unknown_sends_redelivery_and_retention() -> None:
     assert notes & {"redelivered", "redelivered-elsewhere"}
 
 
-# ---- the whole of it
+# ---- all mutations on many runs
 
 
 @pytest.mark.long
@@ -165,7 +167,7 @@ def test_thousands_of_good_runs_have_no_violations() -> None:
 
 @pytest.mark.long
 def test_every_defect_is_found_in_many_runs(capsys: pytest.CaptureFixture[str]) -> None:
-    """Prints the score: kinds, ways, and how many of each were found."""
+    """Prints how many defects were found for each kind and mutation."""
     score: dict[str, tuple[int, int]] = {}
     missed: list[str] = []
     for name in [*WAYS, *DOUBTS]:

@@ -1,4 +1,4 @@
-"""Histories that were saved once and must be judged the same for ever: see tests/histories/README.md.
+"""The verdicts of saved histories must never change. See tests/histories/README.md.
 
 The plain Python reference must agree.
 """
@@ -75,7 +75,7 @@ def test_an_incomplete_file_is_refused_with_its_line(path: Path) -> None:
 
 
 def test_there_are_saved_histories_of_every_kind() -> None:
-    """A folder that was moved would make all the tests above pass by being empty."""
+    """If the folder were moved, the tests above would have no cases and still pass."""
     assert {path.stem.partition("-")[0] for path in FOLDER.glob("*.jsonl")} == {
         "passed",
         "failed",

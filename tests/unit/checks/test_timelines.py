@@ -58,7 +58,7 @@ def killed() -> History:
     sent(history, "a-4", 15.3, 15.4, ACK)
     sent(history, "b-1", 9.7, 9.8, ACK, "java")
     sent(history, "b-2", 16.0, 16.5, ACK, "java")
-    # What was sent before comes first to both; the one that the producers hear of late came before they did.
+    # Both groups first receive a message sent before the fault. One delivery precedes its late acknowledgement.
     for group in ("g", "h"):
         received(history, "a-1", 15.2, f"{group}/0")
     received(history, "a-3", 15.25)
@@ -105,7 +105,7 @@ def test_events_of_clients_and_brokers_form_one_timeline() -> None:
 
 
 def test_phases_begin_after_the_injection() -> None:
-    """An event cannot precede the injection if only the previous poll did. Earlier events are unchanged."""
+    """An event is placed after the injection even if the previous poll preceded it. Earlier events are unchanged."""
     history = History()
     history.fault_events += [
         step("left", "n2", 9.0, within_s=0.5),

@@ -120,7 +120,7 @@ def test_a_late_copy_of_a_retried_message_is_no_divergence() -> None:
     assert judge(history, ENOUGH).status is PASSED
 
 
-# ---- what is shown
+# ---- output
 
 
 def test_the_text_shows_every_finding_with_examples() -> None:

@@ -113,7 +113,7 @@ def test_fewer_replicas_may_be_requested() -> None:
     assert judge(read_back("n0", peers=3), Thresholds(min_replicas=1)).status is PASSED
 
 
-# ---- how much of it replicas have deleted
+# ---- messages deleted by retention
 
 
 def trimmed(sends: int, *, to: int, on: tuple[str, ...], placed: bool = True) -> History:

@@ -133,7 +133,7 @@ def test_the_last_reading_of_a_replica_counts() -> None:
 
 @pytest.mark.parametrize(("at_s", "result"), [(70, set()), (50, {"divergent"})])
 def test_messages_stored_between_two_readings_are_no_divergence(at_s: float, result: set[str]) -> None:
-    """The send timed out. If one replica had the message before the others were read, they lack it."""
+    """The send timed out. The other replicas only lack the message if one had it before they were read."""
     history = asked(plain_run().history(), TOPIC, *log_of(plain_run()))
     asked(history, TOPIC, *log_of(plain_run()), "unknown", by=["n0"], at_s=at_s)
     asked(history, TOPIC, *log_of(plain_run()), "unknown", by=["n0"], at_s=80)
@@ -188,7 +188,7 @@ def test_an_overwritten_log_is_detected_by_received_messages() -> None:
     again = send("unknown", ACKED, at_s=17, queue=0, offset=10)
     history = asked(replace(run, sends=[*run.sends, again]).history(), TOPIC, *log_of(run), "unknown")
     history.add_receive(ReceiveRecord("g/0", "unknown", TOPIC, 0, 10, 50 * SECOND))
-    # Once more, a moment before the replicas were read: they may not show that yet.
+    # This delivery comes just before the read-back, so the replicas may not show it yet.
     history.add_receive(ReceiveRecord("g/0", "unknown", TOPIC, 0, 11, 59 * SECOND))
     assert kinds(judge(history, ENOUGH)) == set()
     history.add_receive(ReceiveRecord("g/0", "unknown", TOPIC, 0, 5, 14 * SECOND))

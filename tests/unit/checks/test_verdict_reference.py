@@ -1,4 +1,4 @@
-"""The SQL rules find the same as a plain Python reference in any history, however strange."""
+"""The SQL rules agree with a plain Python reference on arbitrary histories."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from rmqkit.checks import Thresholds, VerdictStatus, judge
 from rmqkit.checks.rules import RULES
 from rmqkit.history import History, Outcome, ReadRecord, ReceiveRecord, SendRecord, open_database
 
-# Few of each, so that they meet: ids that the kit gives, official clients' ids, none at all, and what looks alike.
+# Use few values, so that they collide: rmqkit's ids, official clients' ids, empty ids and lookalikes.
 JAVA = "7F00000105EC18B4AAC2{:012X}"
 ids = st.one_of(
     st.sampled_from(["", "r-1", "r-2", "r-10", "r-07", "r-7", "s-1", "other", "7", "r", "r-x", "é1"]),
@@ -52,11 +52,11 @@ def histories(draw: st.DrawFn) -> History:
     sent = draw(st.lists(sends, max_size=12))
     for send in sent:
         history.add_send(send)
-    # Most of what was sent is there, on most replicas, mostly where it should be.
+    # Most sent messages are on most replicas, usually at the right offset.
     stored = [ReadRecord(r, s.message_id, s.topic, s.queue, s.offset) for s in sent for r in ("n0", "n1", "n2")]
     keep = draw(st.lists(st.integers(0, 9), min_size=len(stored), max_size=len(stored)))
     found = [read for read, number in zip(stored, keep, strict=True) if number] + draw(st.lists(reads, max_size=8))
-    # A replica has one message at a place.
+    # A replica has only one message at each offset.
     reads_of_places = {(r.replica, r.topic, r.queue, r.offset): r for r in draw(st.permutations(found))}
     for read in reads_of_places.values():
         history.add_read(read)
@@ -85,7 +85,7 @@ def test_any_history_is_judged_as_by_the_reference(history: History, ordered: bo
 
 
 def test_the_compared_kinds_exist() -> None:
-    assert (IMPLEMENTED | NEVER_FOUND) - {rule.kind for rule in RULES} == {"outage"}  # which is not a query
+    assert (IMPLEMENTED | NEVER_FOUND) - {rule.kind for rule in RULES} == {"outage"}  # outages are not found by a query
 
 
 def test_a_history_without_offsets_is_judged() -> None:

@@ -103,7 +103,7 @@ def test_an_unknown_release_is_refused_before_the_build(
     assert capsys.readouterr().err.splitlines()[0].endswith("of RocketMQ 5.3.4; use 5.3.3")
 
 
-# A build that never ends, and whose caller is told to.
+# A build that never finishes, and sends SIGTERM to its caller.
 TERMINATED = """#!/bin/sh
 echo $$ >"$BUILDING"
 kill -TERM $PPID
@@ -136,7 +136,7 @@ def test_a_terminated_build_leaves_nothing_behind(
     assert not Path(f"/proc/{building.read_text().strip()}").exists()
 
 
-# ---- the bar ------------------------------------------------------------------------------------------------------
+# ---- progress bar -------------------------------------------------------------------------------------------------
 
 MAVEN = [
     "[rmqkit] RocketMQ: mvn clean install",

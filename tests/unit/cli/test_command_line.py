@@ -86,7 +86,7 @@ def test_every_command_that_connects_takes_a_client_configuration_and_none_takes
     assert {"deploy", "upgrade", "doctor", "status"} < connects
 
 
-# ---- wrong use
+# ---- usage errors
 
 
 @pytest.mark.parametrize(
@@ -144,7 +144,7 @@ def test_usage_errors_are_short_and_exit_with_2(
     assert len(err.splitlines()) <= SCREEN
 
 
-# ---- a machine or a cluster at fault
+# ---- machine and cluster errors
 
 
 @pytest.mark.parametrize(

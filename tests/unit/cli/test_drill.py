@@ -166,7 +166,7 @@ def test_the_result_shows_the_verdict_and_the_fault(drill: Drill, run_drill: Cal
     ]
 
 
-# ---- what documents show
+# ---- sample output in the documentation
 
 
 def shape(text: str) -> list[str]:
@@ -177,7 +177,7 @@ def shape(text: str) -> list[str]:
     text = re.sub(r"rmqkit_run_[0-9a-f]+", "topic", text)
     lines = [line.strip() for line in text.splitlines() if line.strip() and not line.strip().startswith("·")]
     lines = [re.sub(r"\bn\d\b", "n?", re.sub(r"\b[0-9a-f]*\d[\w.]*\b", "#", line)) for line in lines]
-    # The last acknowledgement may have come before the order or after it; the first line has no step.
+    # The last acknowledgement may come before or after the kill. The first line has no time difference.
     return sorted(re.sub(r"^-?# s +(\(\+ *#\) +)?", "# s ", line) for line in lines)
 
 

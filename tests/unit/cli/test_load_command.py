@@ -47,7 +47,7 @@ Result = tuple[int, str, str]
 
 @pytest.fixture
 def run_load(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> Callable[..., Result]:
-    """Runs the command line in this process: code, standard output, standard error."""
+    """Run the command in this process, and return its exit code, standard output and standard error."""
     monkeypatch.delenv("RMQKIT_NAMESRV", raising=False)
 
     def run(*argv: str) -> Result:
@@ -65,7 +65,7 @@ def cluster() -> Iterator[LoopbackCluster]:
         yield made
 
 
-# ---- wrong use
+# ---- usage errors
 
 
 @pytest.mark.parametrize(
@@ -106,7 +106,7 @@ def test_an_unreachable_nameserver_is_a_cluster_error(run_load: Callable[..., Re
     assert "no NameServer answers at 127.0.0.1:1" in err
 
 
-# ---- what it does
+# ---- behaviour
 
 
 def test_the_summary_goes_to_standard_output(run_load: Callable[..., Result], cluster: LoopbackCluster) -> None:

@@ -115,7 +115,7 @@ def test_messages_lost_by_the_history_are_located(
     assert history.send_count == record.send_count
 
 
-# ---- saved runs: their own thresholds and their own cluster count
+# ---- saved runs use their own thresholds and their own cluster
 
 
 def drill(folder: Path, saved: Path, *, needs: Thresholds, run: str = "", lost: LocationReport | None = None) -> Path:
@@ -162,7 +162,7 @@ def test_locating_messages_of_a_saved_run_never_asks_another_cluster(
     assert "--cluster rmqkit-7-gone" in err
     ours = drill(tmp_path / "ours", LOST, needs=Thresholds(), run="rmqkit-1-here")
     assert run_locate(*ids, "--history", str(ours))[0] == 0
-    search.cluster.name = ""  # attached to by its NameServer: which run it is of is not known
+    search.cluster.name = ""  # attached through its NameServer, so its run is unknown
     assert run_locate(*ids, "--history", str(theirs), "--namesrv", "127.0.0.1:1")[0] == 0
     assert len(search.calls) == 2
 

@@ -94,7 +94,7 @@ def runs(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Runs:
     monkeypatch.setattr("rmqkit.cli.matrix.measure_throughput", lambda *_, **__: 2000.0)
     monkeypatch.setattr("rmqkit.cli.matrix.RunRecorder.watching", lambda *_, **__: _nothing())
     monkeypatch.setattr("rmqkit.cli.matrix._ensure_built", made.build)
-    # test_matrix.py in tests/unit/report draws them.
+    # Drawing is tested in tests/unit/report/test_matrix.py.
     monkeypatch.setattr("rmqkit.report.matrix.figures", lambda _matrix: {})
     for fault in (Kill, Isolate, SlowDisk, TransferLeadership):
         monkeypatch.setattr(fault, "unsupported_reason", lambda _fault, _cluster: "")

@@ -126,7 +126,7 @@ def test_destructive_commands_ask_before_they_use_an_unnamed_cluster(
 def test_a_machine_without_docker_gets_no_hint_to_start_it(
     tmp_path: Path, run_rmqkit: RunRmqkit, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """On a machine that has run nothing yet."""
+    """Uses a machine that has never run a cluster."""
     monkeypatch.setenv("RMQKIT_CACHE", str(tmp_path / "cache"))
     monkeypatch.setenv("DOCKER_HOST", "unix:///nowhere.sock")
     monkeypatch.setenv("PATH", "/nowhere")

@@ -162,7 +162,7 @@ def test_no_artifacts_are_lost_if_the_page_cannot_be_drawn(
 
 
 def lossy_result() -> RunResult:
-    """A drill whose verdict calls one message lost, which no replica has."""
+    """Return a drill result in which one message is lost on all replicas."""
     record = history()
     for name in ("n0", "n1", "n2"):
         for number in (0, 2):

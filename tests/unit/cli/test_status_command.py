@@ -82,7 +82,7 @@ Step = Callable[[ScriptedGroup], None]
 
 
 def nothing(_: ScriptedGroup) -> None:
-    """Nothing happens."""
+    """A step that changes nothing."""
 
 
 def leader_dies(group: ScriptedGroup) -> None:

@@ -1,4 +1,4 @@
-"""Answers of real brokers, played back: see tests/vectors/README.md."""
+"""Replays the captured responses of real brokers. See tests/vectors/README.md."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A NameServer and broker in one, on a real socket on loopback, that answers sends as a test says."""
+"""A combined NameServer and broker on a loopback socket. Tests control how it answers sends."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def stored(command: Command, number: int) -> Command:
 
 
 def until(condition: Callable[[], bool]) -> None:
-    """Wait for a condition that another thread brings about. Fail after ten seconds."""
+    """Wait until another thread makes the condition true. Fail after ten seconds."""
     end = time.monotonic() + 10
     while not condition():
         assert time.monotonic() < end, "the other thread did not get there"
@@ -32,7 +32,7 @@ def until(condition: Callable[[], bool]) -> None:
 
 
 class LoopbackBroker:
-    """Knows one group, b, of which it is the master, with ``queues`` queues for every topic."""
+    """The master of a single group, b, with ``queues`` queues for every topic."""
 
     def __init__(self, answer: Answer = stored, *, queues: int = 1) -> None:
         self.answer = answer

@@ -1,4 +1,4 @@
-"""A NameServer and broker on loopback for tests of a group consumer's own behaviour: one topic, no Raft."""
+"""A NameServer and broker on loopback for tests of the group consumer. It has one topic and no Raft."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ Answer = Callable[[Command], Command | None]
 
 
 class LoopbackGroup:
-    """Answers what a group consumer asks, about topic T with ``queues`` queues. ``override`` a code to misbehave.
+    """Serves a group consumer on topic T with ``queues`` queues. ``override`` replaces a request's handler.
 
     A pull at the end of a queue is answered after ``hold_s``, on a thread of its own.
     """
@@ -31,7 +31,7 @@ class LoopbackGroup:
         self.override: dict[int, Answer] = {}
         self.hold_s = 0.2
         self.master = True
-        self.leader = ""  # whom the route names, where it is another one
+        self.leader = ""  # the leader in the route, if it is another broker
         self._clients: dict[socket.socket, str] = {}
         self._lock = threading.Lock()
         self._listener = socket.create_server(("127.0.0.1", 0))
@@ -45,13 +45,13 @@ class LoopbackGroup:
             stream.close()
 
     def cut(self) -> None:
-        """Break every connection, as a broker that ends does."""
+        """Close every connection, as an exiting broker does."""
         for stream in list(self._clients):
             with contextlib.suppress(OSError):
                 stream.shutdown(socket.SHUT_RDWR)
 
     def tell(self, command: Command) -> None:
-        """Ask every member, as a broker does."""
+        """Send a request to every member, as a broker does."""
         for stream, client_id in list(self._clients.items()):
             if client_id:
                 stream.sendall(encode(command))

@@ -205,7 +205,7 @@ def test_a_broker_that_is_behind_does_not_reset_the_consumer(peer: LoopbackGroup
     with consumer(peer, give_up_s=0.5) as member:
         take(member, 3)
         peer.override[RequestCode.PULL_MESSAGE] = lambda command: moved(command, 0, remark="OFFSET_OVERFLOW_BADLY")
-        peer.queues[0] = 4  # ends the pull that is held
+        peer.queues[0] = 4  # ends the pending long poll
         take(member, 1)
         until(lambda: member.problem is not None)
         with pytest.raises(RemoteError, match="only below offset 4"):
@@ -273,8 +273,11 @@ def test_a_refused_heartbeat_prevents_joining(peer: LoopbackGroup) -> None:
 
 
 def test_errors_before_and_after_a_working_leader_are_not_added_up(peer: LoopbackGroup) -> None:
-    """A leader is killed, its successor holds the pulls of an idle queue, then a broker claims to lead and refuses: the
-    time before the successor must not count (a consumer gave up two seconds after such a claim)."""
+    """Errors from before a working leader must not count towards the time limit.
+
+    A leader is killed, and its successor holds the pulls of an idle queue. Then another broker claims to lead and
+    rejects pulls. A consumer once gave up two seconds after such a claim.
+    """
     serving = LoopbackGroup()
     with contextlib.closing(serving):
         serving.hold_s = 60.0
@@ -343,7 +346,7 @@ def test_the_new_leader_is_found_although_a_nameserver_names_the_dead_one(
                 peer.queues[0] = number
                 assert [message.queue_offset for message in take(member, 1)] == [number - 1]
                 asked = len(behind.asked)
-                until(lambda asked=asked: len(behind.asked) > asked + 2)  # looked at again, and not followed
+                until(lambda asked=asked: len(behind.asked) > asked + 2)  # queried again, but ignored
                 assert member.problem is None
 
 
@@ -390,7 +393,7 @@ def poll_interrupted(member: GroupConsumer, monkeypatch: pytest.MonkeyPatch) -> 
 
 @pytest.fixture
 def one_queue(monkeypatch: pytest.MonkeyPatch) -> Iterator[LoopbackGroup]:
-    """A broker with five messages in its only queue. The consumer's own threads rest after their first round."""
+    """A broker with five messages in its only queue. The consumer's threads are idle after their first round."""
     monkeypatch.setattr(rmqkit.client.consumer, "_RETRY_S", 1.5)
     with closing(LoopbackGroup(queues=1)) as peer:
         peer.queues[0] = 5

@@ -141,7 +141,7 @@ def test_an_unlisted_member_gets_no_queue() -> None:
 
 ADDRESS, OTHER = "127.0.0.1:30911", "127.0.0.1:30921"
 
-# As 4.9.8 answers 203, shortened.
+# A shortened response of 4.9.8 to request 203.
 ONLINE = (
     b'{"connectionSet":[{"clientAddr":"127.0.0.1:5","clientId":"c1","language":"JAVA","version":401}],'
     b'"consumeFromWhere":"CONSUME_FROM_LAST_OFFSET","consumeType":"CONSUME_PASSIVELY","messageModel":"CLUSTERING",'

@@ -85,7 +85,7 @@ def test_message_ids_are_unique_even_if_the_clock_jumps(monkeypatch: pytest.Monk
     values = set()
     for number in range(70_000):
         if number % 1000 == 0:
-            now[0] += (-1) ** (number // 1000) * 40 * 86_400 * 10**9  # to and fro by more than a month
+            now[0] += (-1) ** (number // 1000) * 40 * 86_400 * 10**9  # jump back and forth by more than a month
         values.add(new_message_id())
     assert len(values) == 70_000
     assert {len(item) for item in values} == {32}

@@ -39,7 +39,7 @@ def route(addresses: str, *, queues: int = 4, perm: int = 6) -> Handler:
 
 
 def two_groups(pool: ScriptedPool) -> None:
-    """Group a is led at OLD and b at NEW, with four queues each. OLD is frozen, but still in the route."""
+    """Groups a and b have four queues each, and leaders at OLD and NEW. OLD is frozen, but still in the route."""
     brokers = (
         f'{{"brokerAddrs":{{0:"{address}"}},"brokerName":"{name}","cluster":"c"}}' for name, address in GROUPS.items()
     )
@@ -140,7 +140,7 @@ def test_a_retry_prefers_another_group(pool: ScriptedPool, producer: Producer) -
         outcome = producer.send("T", b"x", retries=1)
         assert isinstance(outcome, Receipt)
         assert outcome.attempts[-1].address == NEW
-    outcome = producer.send("T", b"x", sharding_key="a", retries=1)  # its hash is 97: queue 1 of a, and no other
+    outcome = producer.send("T", b"x", sharding_key="a", retries=1)  # hash 97 always selects queue 1 of a
     assert [attempt.address for attempt in outcome.attempts] == [OLD, OLD]
 
 

@@ -90,7 +90,7 @@ def test_a_range_of_a_queue_is_read_with_any_batch_size(
     read = read_queue(pool, ADDRESS, topic="T", queue_id=0, start=start, end=end)
     assert [message.queue_offset for message in read] == expected
     pulls = [asked.command for asked in pool.asked if asked.command.code == RequestCode.PULL_MESSAGE]
-    for command in pulls:  # a leader that is asked beyond its range writes an event message about it
+    for command in pulls:  # an out-of-range pull makes the leader write an event message
         assert 5 <= int(command.ext["queueOffset"]) < 12
 
 
@@ -175,7 +175,7 @@ def test_an_unhandled_gap_is_an_error(pool: ScriptedPool) -> None:
 
 
 def test_messages_with_shifted_offsets_are_all_read(pool: ScriptedPool) -> None:
-    """ConsumeQueue logs "[BUG]logic queue order maybe wrong" and puts the message into the next place all the same."""
+    """ConsumeQueue logs "[BUG]logic queue order maybe wrong", but still stores the message at the next offset."""
     shifted = [stored(0, 0), stored(0, 5), stored(0, 6)]
     MemoryBroker(pool, ADDRESS, queues={0: shifted})
 

@@ -1,4 +1,4 @@
-"""A machine that has all that clusters of plain processes need but RocketMQ: a java that only stays."""
+"""Fixtures for the process backend, with a fake Java and an empty RocketMQ distribution."""
 
 from __future__ import annotations
 
@@ -16,13 +16,13 @@ from rmqkit.spec.spec import ClusterSpec
 
 @pytest.fixture(autouse=True)
 def _not_root(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The same whoever runs these tests; what root has more is tested in tests/processes."""
+    """Behave as a normal user, even under root. tests/processes covers the features that need root."""
     monkeypatch.setattr("rmqkit.cluster.backends.process.isolation_unsupported_reason", lambda *_advertise: NOT_ROOT)
 
 
 @pytest.fixture
 def machine(tmp_path: Path) -> ProcessBackend:
-    """A cache in a folder with blanks, a distribution of 4.9.8 in it, a Java 17."""
+    """A machine with Java 17, and a 4.9.8 distribution in a cache whose path contains spaces."""
     cache = Cache(tmp_path / "my cache")
     fake_distribution(cache)
     return ProcessBackend(cache=cache, javas=[fake_java(tmp_path / "my java")])
@@ -30,6 +30,6 @@ def machine(tmp_path: Path) -> ProcessBackend:
 
 @pytest.fixture
 def spec() -> Iterator[ClusterSpec]:
-    """A local cluster on ports that are free."""
+    """A local cluster on free ports."""
     with reserve_block(40) as block:
         yield ClusterSpec.local(base_port=block.base, version="4.9.8")

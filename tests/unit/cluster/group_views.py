@@ -1,4 +1,4 @@
-"""Hand-made views of one group of three, for tests of how they are joined."""
+"""Builds the views of a group of three peers, for tests that combine them into a status."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ NAMESRV, NAMESRV2 = "127.0.0.1:9876", "127.0.0.1:9877"
 
 
 def leader(peer: Peer, *, says: str | None = None) -> PeerStatus:
-    """A peer that serves as master and, unless it ``says`` otherwise, names itself."""
+    """A peer that serves as master. It reports itself as the leader unless ``says`` is given."""
     return PeerStatus(peer, raft_leader=says or peer.id, broker_id=0, role="SYNC_MASTER")
 
 
@@ -25,7 +25,7 @@ def follower(peer: Peer, *, says: str | None) -> PeerStatus:
 
 
 def silent(peer: Peer) -> PeerStatus:
-    """A peer that answers on neither port: dead, or frozen."""
+    """A dead or frozen peer, which answers on neither port."""
     return PeerStatus(peer, raft_error="no answer", broker_error="no answer")
 
 
@@ -37,5 +37,5 @@ def table(master: Peer | None, *slaves: Peer, address: str = NAMESRV) -> NameSer
 
 
 def joined(views: tuple[PeerStatus, ...], *tables: NameServerStatus) -> GroupStatus:
-    """The group's status as these views make it."""
+    """Combine these views into the group's status."""
     return join_views(GROUP, views, tables, MEMBERS)

@@ -1,4 +1,4 @@
-"""Parts of a cluster of processes without RocketMQ: a java that only stays, a distribution with nothing in its jars."""
+"""Fakes for the process backend: a Java that only sleeps, and a distribution with empty jars."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from rmqkit.transport.pool import ChannelPool
 
 NOT_ROOT = "its owner is not root"
 
-# Prints what it was given, ends at SIGTERM as a JVM does, and stays otherwise.
+# Prints its limits, environment and arguments, and then sleeps. Exits on SIGTERM like a JVM.
 STAYS = f"""#!{sys.executable} -IS
 import os, resource, signal, sys, time
 signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
@@ -30,7 +30,7 @@ while True:
 
 
 def fake_java(home: Path, version: str = "17.0.15", *, program: str = STAYS, jdk: bool = True) -> Java:
-    """A folder as JAVA_HOME names it."""
+    """Create a fake Java installation, laid out like JAVA_HOME."""
     (home / "bin").mkdir(parents=True)
     for name in ("java", *(["javac"] if jdk else [])):
         (home / "bin" / name).write_text(program, encoding="utf-8")
@@ -40,7 +40,7 @@ def fake_java(home: Path, version: str = "17.0.15", *, program: str = STAYS, jdk
 
 
 def fake_distribution(cache: Cache, version: str = "4.9.8", *, release: str = "") -> Distribution:
-    """Published as a build publishes one."""
+    """Publish a fake distribution, as a real build would."""
     made = cache.root / "made" / version
     for name in ("lib/rocketmq-broker.jar", "conf/logback_broker.xml"):
         (made / "rocketmq" / name).parent.mkdir(parents=True, exist_ok=True)
@@ -57,7 +57,7 @@ def fake_distribution(cache: Cache, version: str = "4.9.8", *, release: str = ""
 
 
 def cluster_of(machine: ProcessBackend, spec: ClusterSpec, up: Mapping[str, str], pool: ChannelPool) -> Cluster:
-    """The cluster that is ``up`` as run ``r``; nobody waits until it is ready, for there is no broker in it."""
+    """Return the running cluster of run ``r``. It has no real broker, so this does not wait until it is ready."""
     return Cluster(
         members=from_spec(spec),
         nameservers=[spec.namesrv_addr],

@@ -1,4 +1,4 @@
-"""A group of three and its NameServer as a script: what each says is set, and changed, by the test."""
+"""A fake group of three peers and its NameServer. Tests control their responses."""
 
 from __future__ import annotations
 
@@ -31,10 +31,11 @@ IDLE |= {"earliestMessageTimeStamp": "-1", "commitLogDiskRatio": "0.18", "commit
 
 
 class ScriptedGroup:
-    """Healthy, with n0 as its leader, until a test says otherwise.
+    """A healthy group led by n0, until a test changes it.
 
-    ``votes``: whom each peer names as leader; ``masters``: whose brokers serve; ``registered``: broker id to address,
-    as the NameServer has it; ``silent``: addresses and peers that do not answer; ``refusal``: code and remark of sends.
+    ``votes`` is the leader that each peer reports, and ``masters`` are the peers that serve as master. ``registered``
+    maps broker ids to addresses in the NameServer. ``silent`` lists the addresses and peers that do not answer.
+    ``refusal`` is the code and remark with which sends are rejected.
     """
 
     def __init__(self, peers: Sequence[Peer] = PEERS) -> None:
@@ -57,11 +58,11 @@ class ScriptedGroup:
             self.pool.on(peer.address, RequestCode.SEND_MESSAGE_V2, self._answer(peer.id, self._send))
 
     def serve_table(self, nameserver: str) -> None:
-        """Let a NameServer at this address answer."""
+        """Serve a NameServer at this address."""
         self.pool.on(nameserver, RequestCode.GET_BROKER_CLUSTER_INFO, self._answer("namesrv", self._table))
 
     def lead(self, peer: Peer) -> None:
-        """Everybody who can speak agrees on ``peer``."""
+        """Make all responding peers agree that ``peer`` leads."""
         self.votes = dict.fromkeys(self.votes, peer.id)
         self.masters = {peer.id}
         self.registered = {0: peer.address} | {
@@ -106,9 +107,9 @@ class ScriptedGroup:
 
 
 class ControlledGroup(ScriptedGroup):
-    """The group with controllers, of which the last one leads.
+    """A group in Controller mode. The last controller leads.
 
-    ``behind``: peers outside the SyncStateSet; ``followed``: the leader that each controller names, or "".
+    ``behind`` lists the peers outside the SyncStateSet. ``followed`` is the leader that each controller reports, or "".
     """
 
     def __init__(self, peers: Sequence[Peer] = PEERS, controllers: Sequence[str] = (FOLLOWING, LEADING)) -> None:

@@ -1,4 +1,4 @@
-"""Promises of attaching: whatever listens at the address, the answer comes in time and in words."""
+"""Attaching to a wrong address fails promptly with a clear error."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from rmqkit.transport.pool import ChannelPool
 
 @contextmanager
 def listener(answer: Callable[[socket.socket], None]) -> Iterator[str]:
-    """Something that takes connections and does ``answer`` with each; gives its address."""
+    """Listen on a port, handle each connection with ``answer``, and yield the address."""
     done = threading.Event()
     with socket.create_server(("127.0.0.1", 0)) as server:
         server.settimeout(0.05)

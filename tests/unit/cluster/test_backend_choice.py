@@ -1,4 +1,4 @@
-"""Which ground a cluster gets, and the page of help where there is none."""
+"""How a backend is chosen, and the help text if none is available."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Other packages use backends through their interface: they ask what a backend can do, not what it is."""
+"""Other packages use backends only through their interface, and never check a backend's type."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ NAMES = {each.__name__ for each in (DockerBackend, ProcessBackend, RemoteBackend
 
 
 def kinds_asked_for(source: str) -> list[int]:
-    """The lines with an ``isinstance`` of an implementation."""
+    """Return the lines that call ``isinstance`` with a backend class."""
     calls = (node for node in ast.walk(ast.parse(source)) if isinstance(node, ast.Call))
     checks = (call for call in calls if isinstance(call.func, ast.Name) and call.func.id == "isinstance")
     return [check.lineno for check in checks if any(name in ast.unparse(check.args[1]) for name in NAMES)]

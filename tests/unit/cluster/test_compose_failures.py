@@ -28,7 +28,7 @@ def failed(output: str) -> ComposeError:
     ],
 )
 def test_a_missing_compose_v2_is_reported_as_such(output: str) -> None:
-    """What docker 20.10 and docker 24 say where the plugin is missing."""
+    """Uses the errors that docker 20.10 and docker 24 print if the plugin is missing."""
     error = failed(output)
     assert error.details[0] == output.splitlines()[0]
     assert "install the Compose plugin" in error.hint
@@ -54,7 +54,7 @@ def test_a_port_conflict_is_recognised(line: str) -> None:
 
 
 class StillCreating:
-    """The API of an engine that lists one container at each of these looks, and removes it."""
+    """A fake engine API. ``looks`` gives the number of containers that each successive listing returns."""
 
     def __init__(self, *looks: int) -> None:
         self.looks = list(looks)
@@ -77,7 +77,7 @@ class StillCreating:
 
 
 def test_after_an_interrupted_start_late_containers_are_removed_too() -> None:
-    """Compose, killed, may have asked the engine for one more container, which is made after the first look."""
+    """A killed Compose may already have requested another container, which appears after the first listing."""
     api = StillCreating(3, 0, 1)
     DockerBackend(cast("Any", SimpleNamespace(api=api))).remove_cluster("r", interrupted=True)
     assert api.asked == 3 + 4

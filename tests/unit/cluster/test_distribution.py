@@ -1,4 +1,4 @@
-"""Distributions are whole or not there; a new one takes an old one's place in one step."""
+"""Distributions are installed and replaced atomically."""
 
 from __future__ import annotations
 

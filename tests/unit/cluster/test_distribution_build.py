@@ -1,6 +1,6 @@
-"""The local build runs the image's own scripts: where their folders go, what Maven is told, and how it fails.
+"""The local build runs the image's scripts. Tests of its folders, Maven's arguments and its errors.
 
-A Maven that only pretends stands for the real one; what really comes out is proved by the tests of clusters.
+These tests use a fake Maven. The cluster tests cover the result of a real build.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from rmqkit.cluster.build import BuildRequest, build_failure
 from rmqkit.errors import DistributionError, JavaError, MachineError, UsageError
 from rmqkit.waiting import Pending, wait_until
 
-# ---- a build, with a Maven that only pretends ------------------------------------------------------------------------
+# ---- builds with a fake Maven ----------------------------------------------------------------------------------------
 
 MAVEN = """#!/bin/sh
 printf '%s\\n' "$*" >>"$MVN_LOG"
@@ -74,7 +74,7 @@ else:
 
 @pytest.fixture
 def machine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Callable[..., tuple[Java, Cache]]:
-    """A PATH with that Maven, a JDK whose jar unpacks, and a cache in a folder with blanks."""
+    """A machine with the fake Maven, a JDK with a working ``jar``, and a cache whose path contains spaces."""
     import zipfile
 
     sources, tools = tmp_path / "sources.zip", tmp_path / "tools"
@@ -259,7 +259,7 @@ def test_a_missing_maven_git_or_jdk_is_reported_before_the_build(
 
 @pytest.fixture
 def no_git(machine: Machine, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> tuple[Java, Cache]:
-    """The machine, with all the system's tools but git."""
+    """A machine with all system tools except git."""
     few = tmp_path / "few"
     few.mkdir()
     for folder in ("/bin", "/usr/bin"):

@@ -1,4 +1,4 @@
-"""What the seam to the engine promises when it is interrupted; the rest of it meets a real engine in tests/cluster."""
+"""How the Docker backend handles interruptions. tests/cluster covers the rest with a real engine."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def archive(name: str, content: bytes) -> bytes:
 
 
 class InterruptedWhileCreating:
-    """An engine's API: Ctrl-C comes when the container is there and nobody knows its id yet."""
+    """A fake engine API. Ctrl-C arrives after a container is created, but before its id is returned."""
 
     def __init__(self) -> None:
         self.there: set[str] = set()
@@ -66,7 +66,7 @@ def test_an_unreachable_engine_is_reported_with_the_system_error(monkeypatch: py
 
 
 def test_an_engine_behind_ssh_needs_one_more_package(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.delattr("docker.api.client.SSHHTTPAdapter", raising=False)  # as without paramiko
+    monkeypatch.delattr("docker.api.client.SSHHTTPAdapter", raising=False)  # as if paramiko were missing
     monkeypatch.setenv("DOCKER_HOST", "ssh://nowhere.invalid")
     with pytest.raises(EngineError, match="no Docker engine answers at ssh:") as raised:
         DockerBackend.connect()
@@ -74,7 +74,7 @@ def test_an_engine_behind_ssh_needs_one_more_package(monkeypatch: pytest.MonkeyP
 
 
 def test_the_docker_context_selects_the_engine(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
-    """Compose would otherwise start the cluster on one engine, and the kit would look for it on another."""
+    """Otherwise Compose would start the cluster on one engine, and rmqkit would look for it on another."""
     docker = tmp_path / "docker"
     docker.write_text('#!/bin/sh\n[ "$DOCKER_CONTEXT" = lab ] && echo unix:///lab.sock\n', encoding="utf-8")
     docker.chmod(0o755)
@@ -103,7 +103,7 @@ def test_the_docker_command_uses_the_engine_of_testcontainers(monkeypatch: pytes
 
 
 class Restarting:
-    """An engine's API that is away for the first ``away`` requests, and then has one container."""
+    """A fake engine API that fails the first ``away`` requests, and then lists one container."""
 
     def __init__(self, away: int, error: type[Exception] = requests.exceptions.ConnectionError) -> None:
         self.away = away

@@ -1,4 +1,4 @@
-"""Promises of rmqkit.cluster.backends.docker: what is asked of the build, and what its failure says."""
+"""Image builds: the arguments passed to Docker, and the errors of a failed build."""
 
 from __future__ import annotations
 
@@ -106,7 +106,7 @@ def test_a_checkout_needs_a_pom(tmp_path: Path) -> None:
         BuildRequest(version="mine", checkout=tmp_path)
 
 
-# ---- what was built
+# ---- build information
 
 
 @pytest.mark.parametrize(
@@ -120,7 +120,7 @@ def test_an_image_without_readable_build_info_is_an_error(raw: bytes) -> None:
     assert "rmqkit build" in caught.value.hint
 
 
-# ---- a build that failed
+# ---- failed builds
 
 
 @pytest.mark.parametrize(
@@ -203,7 +203,7 @@ class NoImages(DockerBackend):
 
 @pytest.fixture
 def checkout(tmp_path: Path) -> Path:
-    """A source tree as people have it: a clone, built and opened in an IDE before."""
+    """A typical source tree: a clone that has been built and opened in an IDE."""
     tree = tmp_path / "rocketmq"
     for name in ("pom.xml", "store/src/A.java", "store/target/classes/A.class", ".git/HEAD", ".idea/workspace.xml"):
         (tree / name).parent.mkdir(parents=True, exist_ok=True)
@@ -213,7 +213,7 @@ def checkout(tmp_path: Path) -> Path:
 
 @pytest.fixture
 def context_seen(monkeypatch: pytest.MonkeyPatch) -> list[dict[str, str]]:
-    """What `docker build` finds in its context: path to content, or to where a link points."""
+    """Record the context of `docker build`, mapping each path to its content or link target."""
     seen: list[dict[str, str]] = []
 
     def look(command: list[str], *_: object, **__: object) -> int:
@@ -253,7 +253,7 @@ def test_build_output_and_ide_files_of_a_checkout_are_not_sent(
 def test_symlinks_of_a_checkout_are_not_followed(
     checkout: Path, context_seen: list[dict[str, str]], tmp_path: Path
 ) -> None:
-    """Followed, the one would copy without end, the other fail, the third bring in what is not of the tree."""
+    """If followed, these links would cause an endless copy, an error, and a copy of files outside the tree."""
     (tmp_path / "outside").mkdir()
     (tmp_path / "outside" / "secret").touch()
     for name, target in {"loop": ".", "gone": "no-such-file", "out": "../outside"}.items():

@@ -23,7 +23,7 @@ SETTINGS = """<settings xmlns="http://maven.apache.org/SETTINGS/1.2.0">
 
 
 class WithLogin(SimpleHTTPRequestHandler):
-    """A mirror that knows one user."""
+    """A mirror that requires a login."""
 
     def do_GET(self) -> None:
         if self.headers["Authorization"] == "Basic bWU6c2VjcmV0":  # me:secret

@@ -1,4 +1,4 @@
-"""Which Javas are found, which is taken, and what is said of those that will not do."""
+"""Finding Java installations, choosing one, and explaining why others are unsuitable."""
 
 from __future__ import annotations
 
@@ -79,7 +79,7 @@ def test_an_unsuitable_java_is_reported_with_version_and_fix(
 
 @pytest.mark.parametrize("version", ["4.5.1", "4.9.8", "5.3.2", "store_with_dledger", "develop"])
 def test_all_versions_run_on_java_8_to_21(tmp_path: Path, version: str) -> None:
-    """As its sources and the table of options are made for."""
+    """RocketMQ's sources and the table of JVM options support this range."""
     required = required_java(version)
     javas = {major: fake_java(tmp_path / str(major), f"{major}.0.1") for major in (7, 8, 11, 17, 21, 22)}
     assert [major for major, java in javas.items() if not required.unsupported_reason(java, build=True)] == [
@@ -91,7 +91,7 @@ def test_all_versions_run_on_java_8_to_21(tmp_path: Path, version: str) -> None:
 
 
 def test_a_java_older_than_the_build_jdk_is_not_used(tmp_path: Path) -> None:
-    """Its classes may call what an older library lacks, and a broker that does acknowledges nothing."""
+    """The classes may call methods that an older Java lacks. Such a broker acknowledges nothing."""
     old, same = fake_java(tmp_path / "11", "11.0.1"), fake_java(tmp_path / "17", "17.0.2")
     required = required_java("4.9.8", "4.9.8", built_by="17.0.15")
     assert pick_java((old, same), required) == same

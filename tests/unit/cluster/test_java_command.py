@@ -1,4 +1,4 @@
-"""A process's command and configuration are the image's own: compared with the image's entrypoint."""
+"""The process backend uses the same command and configuration as the image's entrypoint."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ RUNTIME = images_dir() / "rocketmq" / "runtime"
 
 
 def entrypoint(tmp_path: Path, role: str, jdk: int, **env: str) -> list[str]:
-    """What the image's entrypoint gives to a java that prints its arguments."""
+    """Run the image's entrypoint with a fake java, and return the arguments that it receives."""
     home, data, lib = tmp_path / "home", tmp_path / "data", tmp_path / "lib"
     for each in (home / "conf", data):
         each.mkdir(parents=True, exist_ok=True)
@@ -93,7 +93,7 @@ def test_paths_with_blanks_work(tmp_path: Path) -> None:
 
 
 def read_back(text: str) -> dict[str, str]:
-    """As java.util.Properties.load reads lines of this kind."""
+    """Parse the lines as java.util.Properties.load does."""
     found = {}
     for line in text.splitlines():
         key, _, value = line.partition("=")

@@ -1,4 +1,4 @@
-"""Promises of how the three views of who leads are joined: Raft's, the brokers' and the NameServers'."""
+"""Combining the three views of who leads: those of Raft, the brokers and the NameServers."""
 
 from __future__ import annotations
 
@@ -108,7 +108,7 @@ def test_a_peer_that_answers_but_is_not_registered_is_absent() -> None:
     ("leader_id", "shown"), [(None, "nobody"), ("n1", "n1")], ids=["a candidate", "its own leader"]
 )
 def test_a_peer_that_does_not_follow_the_leader_is_absent(leader_id: str | None, shown: str) -> None:
-    """One that is cut off from its group alone: NameServers and clients still reach it, and no quorum has it."""
+    """The peer is cut off from its group only. NameServers and clients still reach it, but it is in no quorum."""
     status = joined((leader(N0), follower(N1, says=leader_id), FOLLOWERS[1]), TABLE)
     assert status.leader == N0
     assert not status.healthy
@@ -133,7 +133,7 @@ def test_a_paused_leader_does_not_outvote_the_majority() -> None:
     assert "n0 and n1 both serve as master" in joined(views, TABLE).disagreements
 
 
-# ---- what is shown
+# ---- output
 
 
 def cluster(group: GroupStatus, *tables: NameServerStatus) -> ClusterStatus:

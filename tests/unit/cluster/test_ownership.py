@@ -1,4 +1,4 @@
-"""Promises of rmqkit.cluster.ownership: what is a leftover, and what is not touched."""
+"""Which resources count as leftovers, and which are left alone."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from rmqkit.resources import TEMP_PREFIX, pid_namespace, start_time, temp_prefix
 
 
 class EngineOfLabels(DockerBackend):
-    """An engine that holds nothing but labelled containers, and remembers what was removed."""
+    """A fake engine with labelled containers, which records what is removed."""
 
     def __init__(self, *labels: Mapping[str, str], state: str = "running") -> None:
         self.client = self.api = self
@@ -38,7 +38,7 @@ class EngineOfLabels(DockerBackend):
 
 
 def a_dead_process() -> Owner:
-    """A process of this machine that has ended."""
+    """A local process that has exited."""
     child = subprocess.Popen(["sleep", "60"])
     known = Owner(f"{child.pid}@{start_time(child.pid)}", machine_id())
     assert known.alive
@@ -53,7 +53,7 @@ def test_a_reused_pid_is_not_the_owner() -> None:
 
 
 def test_a_zombie_counts_as_dead() -> None:
-    """A killed process whose parent has not looked after it holds nothing any more."""
+    """A killed process holds no resources, even if its parent has not reaped it yet."""
     child = subprocess.Popen(["sleep", "60"])
     started = start_time(child.pid)
     assert Owner(f"{child.pid}@{started}", machine_id()).alive

@@ -1,4 +1,4 @@
-"""Promises of rmqkit.cluster.peers: who belongs to a cluster, found from outside or known from its spec."""
+"""Finding a cluster's peers, by discovery or from its specification."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def pool() -> ScriptedPool:
 
 
 def nameserver(pool: ScriptedPool, registered: Mapping[str, Mapping[int, str]], *, at: str = NAMESRV) -> None:
-    """A NameServer that lists ``registered``: group to broker id to address."""
+    """A NameServer that lists ``registered``, a mapping of groups to broker ids and addresses."""
     table = {
         name: {"brokerName": name, "cluster": "C", "brokerAddrs": {str(number): at for number, at in ids.items()}}
         for name, ids in registered.items()
@@ -71,7 +71,7 @@ def test_a_dead_follower_is_known_by_the_configuration_of_the_others(pool: Scrip
 
 
 def test_a_registered_broker_that_does_not_answer_is_listed_without_a_raft_address(pool: ScriptedPool) -> None:
-    """It died a moment ago: the NameServer drops it after two minutes only."""
+    """The broker has just died, and the NameServer only drops it after two minutes."""
     nameserver(pool, {"RaftNode00": {0: BROKERS["n0"], 3: BROKERS["n2"]}})
     raft_broker(pool, "n0")
     assert [(peer.id, peer.address) for peer in discover(pool, [NAMESRV]).peers] == [

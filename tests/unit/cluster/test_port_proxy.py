@@ -1,4 +1,4 @@
-"""The port proxy between two addresses of this machine's loopback: every byte, every end, and no more than fits."""
+"""The port proxy between two loopback addresses: forwarding, closed connections and resource limits."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ OUTSIDE, INSIDE = "127.0.0.1", "127.0.0.2"
 
 
 def twins() -> tuple[socket.socket, socket.socket]:
-    """A server, and a socket bound to the same port of the other address: whoever has that is passed by."""
+    """Return a server, and a socket bound to the same port on the other address. Skips ports that are in use."""
     for _ in range(20):
         server, door = socket.create_server((INSIDE, 0)), socket.socket()
         try:
@@ -33,8 +33,7 @@ def twins() -> tuple[socket.socket, socket.socket]:
 
 @pytest.fixture
 def inside(request: pytest.FixtureRequest) -> Iterator[socket.socket]:
-    """A server on a port whose twin on the other address the port proxy has; the parameter is how many files that may
-    have open."""
+    """A server behind the port proxy. The parameter is the proxy's limit of open files."""
     files = getattr(request, "param", 1024)
     server, door = twins()
     with server, door:
@@ -109,7 +108,7 @@ def test_a_client_is_refused_if_no_thread_is_available_and_the_next_is_accepted(
 def test_a_connection_to_a_closed_port_is_refused_at_once(inside: socket.socket) -> None:
     port = inside.getsockname()[1]
     inside.close()
-    for _ in range(2):  # the next one is taken as well
+    for _ in range(2):  # the proxy also accepts the next connection
         with pytest.raises(ConnectionResetError), socket.create_connection((OUTSIDE, port), timeout=20) as client:
             client.recv(1)
 

@@ -1,4 +1,4 @@
-"""Promises of rmqkit.cluster.ownership: a block is nobody else's, and is free again with its owner."""
+"""A block of ports belongs to one process, and is released when that process exits."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ with reserve_block(int(sys.argv[1]), seed=int(sys.argv[2])) as block:
 
 @contextmanager
 def other_process(size: int, *, seed: int) -> Iterator[tuple[subprocess.Popen[str], int]]:
-    """Another process that holds a block; gives it with the block's base."""
+    """Start another process that holds a block, and yield it with the block's base port."""
     command = [sys.executable, "-c", HOLDER, str(size), str(seed)]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as process:
         try:
@@ -41,7 +41,7 @@ def spans(*blocks: PortBlock) -> set[int]:
 
 
 def test_two_processes_never_hold_the_same_ports_and_a_killed_owner_frees_its_own() -> None:
-    """With the same seed both want the same block first."""
+    """With the same seed, both processes try the same block first."""
     with other_process(40, seed=7) as (process, theirs):
         with reserve_block(40, seed=7) as mine:
             assert not spans(mine) & spans(PortBlock(theirs, 40))

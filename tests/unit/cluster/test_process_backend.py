@@ -1,4 +1,4 @@
-"""Clusters of processes with a java that only stays: what each process is given, its life, and what else is asked."""
+"""The process backend with a fake Java: each process's arguments and lifecycle, and other cluster operations."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ SERVICES = ["namesrv0", "n0", "n1", "n2"]
 
 
 def spoken(machine: ProcessBackend, process: str) -> list[str]:
-    """What the program said of itself, once it has."""
+    """Wait until the fake Java has printed its arguments, and return its output."""
     return wait_until(
         lambda: lines if "-c" in (lines := machine.logs(process, tail=None)) else Pending(f"{lines}"),
         label=f"{process} spoke",
@@ -190,7 +190,7 @@ def test_leftovers_of_a_killed_supervisor_are_removed(machine: ProcessBackend, s
     assert not folder.exists()
 
 
-# ---- what else is asked of a cluster ------------------------------------------------------------------------------
+# ---- other cluster operations -------------------------------------------------------------------------------------
 
 
 @pytest.fixture
@@ -203,7 +203,7 @@ NEEDS_ROOT = {"power-cut", *(kind for kind, fault in FAULTS.items() if issubclas
 
 
 def test_faults_that_cannot_work_say_what_is_missing(cluster: Cluster) -> None:
-    for kind in FAULTS.keys() - {"transfer"}:  # which asks the brokers
+    for kind in FAULTS.keys() - {"transfer"}:  # a transfer depends on the brokers, not the backend
         why = FAULTS[kind]().unsupported_reason(cluster)
         if FAULTS[kind].docker_requirement:
             assert re.match(rf"{kind} needs .*; this cluster runs as plain processes: use Docker", why)

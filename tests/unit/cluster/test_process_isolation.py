@@ -1,4 +1,4 @@
-"""Why processes stay on the machine's own network is said in words, each reason with its own."""
+"""Each reason why a cluster cannot get its own network has a clear message."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Bad input and a machine that lacks something: each is told in words, and leaves nothing behind."""
+"""Bad input and missing prerequisites give a clear error and leave nothing behind."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Promises of attaching with access to the engine: which containers are meant, and what may be done to whom."""
+"""Attaching with access to the engine: which containers are selected, and which faults are allowed."""
 
 from __future__ import annotations
 
@@ -60,7 +60,7 @@ OTHERS = (
 
 
 class Engine(FakeEngine):
-    """Knows some containers."""
+    """A fake engine with the given containers."""
 
     project_containers = DockerBackend.project_containers
 
@@ -74,7 +74,7 @@ class Engine(FakeEngine):
 
 @pytest.fixture(autouse=True)
 def group(monkeypatch: pytest.MonkeyPatch) -> ScriptedGroup:
-    """What `attach` finds: three peers, wherever they run."""
+    """The group that `attach` discovers: three peers, on any hosts."""
     scripted = ScriptedGroup()
     monkeypatch.setattr("rmqkit.cluster.cluster.discover", lambda *_: FOUND)
     return scripted
@@ -114,7 +114,7 @@ def test_a_project_without_a_broker_of_the_cluster_is_refused() -> None:
 
 
 def test_a_broker_of_another_cluster_with_the_same_name_is_not_used() -> None:
-    """The stock file gives every cluster the same project, group and peers."""
+    """The default Compose file gives every cluster the same project, group and peer names."""
     theirs = container("n0", peer="n0", host="10.0.0.1")
     silent = container("n1", peer="n1", host="")
     with pytest.raises(NotFoundError) as caught:
@@ -134,7 +134,7 @@ def test_a_broker_of_another_cluster_with_the_same_name_is_not_used() -> None:
 def test_a_leader_is_killed_though_its_peers_run_on_other_hosts(
     group: ScriptedGroup, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """What is not here is asked whether it is up: the quorum guard counts it."""
+    """The quorum check asks peers on other hosts whether they are up, and counts them."""
     engine = Engine(BROKERS[1])
     group.lead(FOUND.peers[1])
     monkeypatch.setattr(engine, "kill", _then(engine.kill, lambda: group.lead(FOUND.peers[0])))
@@ -154,7 +154,7 @@ def _then(act: Any, more: Any) -> Any:
 
 
 class NullContext:
-    """A pool that somebody else closes."""
+    """A context manager that leaves its pool open."""
 
     def __init__(self, pool: object) -> None:
         self._pool = pool
@@ -190,7 +190,7 @@ def test_faults_on_all_nameservers_need_all_of_them_to_be_named() -> None:
 
 
 def test_only_faults_on_broker_processes_are_allowed(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The machine's own network, and stores that rmqkit did not choose, are not touched."""
+    """Faults must not touch the machine's own network, or stores that rmqkit did not create."""
     monkeypatch.setattr("rmqkit.faults.process.Capabilities", lambda _: SimpleNamespace(of=lambda _: None))
     with attached(Engine(*BROKERS)) as cluster:
         possible = {kind for kind, fault in FAULTS.items() if not fault().unsupported_reason(cluster)}

@@ -1,4 +1,4 @@
-"""Promises of status and readiness over a scripted group: who is asked, what counts as ready, what a failure says."""
+"""Status and readiness of a scripted group: the requests made, the conditions for readiness, and the errors."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ def test_a_replica_that_stays_behind_makes_the_group_unhealthy(
 
 
 def test_a_replica_that_does_not_report_its_position_yet_is_asked_again(group: ScriptedGroup) -> None:
-    """As an emptied one does not for a moment: it must not look healthy."""
+    """A wiped replica briefly reports no position, and must not look healthy in that time."""
     assert N2.address is not None
     first = [True]
 
@@ -80,7 +80,7 @@ def test_followers_slightly_behind_under_traffic_are_healthy(
 
 
 def test_the_status_of_many_busy_groups_takes_no_longer_than_that_of_the_slowest() -> None:
-    """Each group is behind in every other answer, and there is never an answer in which none is."""
+    """The groups take turns lagging, so no single status shows all of them caught up."""
     pool: Any = ScriptedGroup().pool
     group = status.fetch_status(pool, MEMBERS, [NAMESRV]).groups[0]
     answers = 0
@@ -116,7 +116,7 @@ def test_an_attached_cluster_is_never_written_to(group: ScriptedGroup) -> None:
 
 
 def test_a_leader_that_acknowledges_nothing_is_not_ready(group: ScriptedGroup) -> None:
-    """One start in eighteen of 4.9.8 showed one, while all three views agreed."""
+    """This happened in one of eighteen starts of 4.9.8, although all three views agreed."""
     group.refusal = (1, "[PC_SYNCHRONIZED]broker busy, start flow control for a while")
     with pytest.raises(NotReadyError, match="probe write to n0"):
         ready(group)
@@ -153,7 +153,7 @@ def caught_up(group: ScriptedGroup, *, timeout_s: float = 0.0, write: bool = Tru
 def test_a_probe_message_starts_the_recovery_of_an_emptied_replica(
     group: ScriptedGroup, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """DLedger's leader then notices that its follower was emptied (dledger #61)."""
+    """The probe makes DLedger's leader notice that its follower was wiped (dledger #61)."""
     monkeypatch.setattr(status, "BEHIND_AFTER_S", 0.0)
     group.positions["n1"] = 0
     with pytest.raises(NotReadyError, match="n1 is 1,000 bytes behind") as caught:
@@ -184,7 +184,7 @@ def test_an_isolated_replica_has_not_caught_up_even_without_writes(group: Script
 
 
 def test_under_traffic_followers_must_reach_the_first_position_of_the_leader(group: ScriptedGroup) -> None:
-    """Each look finds the leader further ahead; the followers only have to reach where it was."""
+    """The leader is further ahead at each poll. The followers only have to reach its first position."""
     steps = iter([{"n0": 1000, "n1": 500, "n2": 1000}, {"n0": 2000, "n1": 1000, "n2": 1500}])
     real = group._runtime
 

@@ -1,4 +1,4 @@
-"""A deployment's processes are acted on by the engine of their own host."""
+"""Each process of a deployment is controlled through the engine of its own host."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from rmqkit.ops.site import RemoteBackend
 
 
 class Docker(DockerCommand):
-    """The docker command of one host, which remembers what it was called with."""
+    """A fake docker command for one host, which records its calls."""
 
     def __init__(self, host: str) -> None:
         super().__init__(host)
@@ -52,7 +52,7 @@ def _found(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def hosts(*which: int) -> tuple[RemoteBackend, list[Docker]]:
-    """A broker and a NameServer on each host; these are reached."""
+    """Return a backend with a broker and a NameServer on each host. Only the hosts in ``which`` are reachable."""
     engines = [Docker(address) for address in ADDRESSES]
     found, reached = [], {}
     for at in which:

@@ -1,4 +1,4 @@
-"""Status, readiness and leadership transfer in Controller mode, where controllers say who is the master."""
+"""Status, readiness and leadership transfer in Controller mode, where the controllers choose the master."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ def test_a_slave_that_stays_outside_the_sync_state_set_is_restarted_once(monkeyp
 
 
 def test_a_controller_that_does_not_follow_the_others_is_shown() -> None:
-    """While one of three is apart, the next one must not be stopped."""
+    """While one of three controllers is out of the group, no other may be stopped."""
     controllers = ["127.0.0.1:9877", "127.0.0.1:9878", "127.0.0.1:9879"]
     group = ControlledGroup(controllers=controllers)
     status = fetch_status(group.pool, group.controlled, [NAMESRV])

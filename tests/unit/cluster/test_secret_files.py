@@ -1,4 +1,4 @@
-"""Promises about secret files: who may read their copies, what the kit signs with, and that logs show none."""
+"""Secret files: the permissions of their copies, the account that rmqkit signs with, and redaction in logs."""
 
 from __future__ import annotations
 

@@ -29,9 +29,9 @@ TASK = SidecarTask(what="t", do="do", undo="undo", gone="gone")
 
 
 class FakeEngine(DockerBackend):
-    """Containers that are only remembered. ``hangs`` do not end when they are told to; ``codes`` are exit codes.
+    """A fake engine. Containers in ``hangs`` ignore stop requests, and ``codes`` holds the exit codes.
 
-    ``interrupted`` is the act during which Ctrl-C comes: what it made is there, and nobody knows its id yet.
+    Ctrl-C arrives during the call named by ``interrupted``, after it has taken effect but before it returns an id.
     """
 
     def __init__(self, *, interrupted: str = "") -> None:
@@ -80,7 +80,7 @@ class FakeEngine(DockerBackend):
     def inspect_container(self, _container: str) -> dict[str, Any]:
         return {"Image": "image", "Config": {"Labels": dict.fromkeys(OWNERSHIP, "x")}}
 
-    # ---- the seam
+    # ---- the backend's methods
 
     def state(self, container: str) -> ProcessState:
         running = container not in self.over
@@ -207,7 +207,7 @@ def test_a_killed_sidecar_is_only_replaced_if_its_network_still_exists(pod_died:
     sidecar = Sidecar.start(cluster, replace(TASK, network=True), auto_revert_s=30)
     engine.over = {"c1", "net"} if pod_died else {"c1"}
     engine.codes = {"c1": 137, "c2": 0}
-    engine.refuses = "start c2" if pod_died else ""  # nobody can join the network of a container that has exited
+    engine.refuses = "start c2" if pod_died else ""  # an exited container's network cannot be joined
     assert sidecar.stop(timeout_s=0.1) is None
     assert ("create c2" in engine.did) is not pod_died
     assert engine.there == []

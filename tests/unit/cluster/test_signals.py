@@ -1,4 +1,4 @@
-"""Promises of rmqkit.cluster.ownership: SIGTERM is cleaned up after as Ctrl-C is, and a second signal waits."""
+"""SIGTERM triggers the same clean-up as Ctrl-C, and a second signal is deferred until it is done."""
 
 from __future__ import annotations
 

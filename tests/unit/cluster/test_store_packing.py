@@ -1,4 +1,4 @@
-"""The archive of a store whose broker runs: files that come and go meanwhile are no failure, what cannot be read is."""
+"""Archiving the store of a running broker tolerates files that come and go, but fails on unreadable ones."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def store(tmp_path: Path) -> Path:
 
 
 def packed(store: Path, *, before_tar: str = "") -> subprocess.CompletedProcess[bytes]:
-    """What the shell in the container does; ``before_tar`` is done after the listing, as a broker would."""
+    """Run the container's packing script. ``before_tar`` simulates a broker's changes after the files are listed."""
     real = shutil.which("tar")
     assert real is not None
     tools = store.parent / "tools"
@@ -51,7 +51,7 @@ def test_a_file_renamed_between_listing_and_reading_is_not_a_failure(store: Path
 
 
 def test_a_log_that_disappears_while_it_is_packed_is_a_failure(store: Path) -> None:
-    """An archive without it would say of every message that the replica has not got it."""
+    """An archive without the log would make every message look lost on this replica."""
     done = packed(store, before_tar="rm -r dledger-n0/data")
     assert done.returncode != 0
     assert b"data: Cannot stat" in done.stderr

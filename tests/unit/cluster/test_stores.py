@@ -1,4 +1,4 @@
-"""What the container beside a broker promises when it is interrupted; the rest of it meets a real engine."""
+"""How a broker's helper container handles interruptions. The rest is tested with a real engine."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ OWNED = {
 
 
 class ScriptedApi:
-    """An engine's API with one container beside another; Ctrl-C comes in the call that is named."""
+    """A fake engine API with a broker and its helper container. Ctrl-C arrives during the named call."""
 
     def __init__(self, *, interrupted: str = "", code: int = 0) -> None:
         self.interrupted = interrupted

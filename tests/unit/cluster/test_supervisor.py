@@ -1,4 +1,4 @@
-"""The supervisor with real children that are no brokers: start, signals, limits, and that nothing outlives anybody."""
+"""The supervisor with real child processes instead of brokers: startup, signals, limits and clean-up."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ def plan(folder: Path, argv: list[str] = SLEEPS, *, owner: int | None = None, **
 
 @pytest.fixture
 def folder(tmp_path: Path) -> Iterator[Path]:
-    """A run's folder whose path is longer than a socket's name may be, with blanks."""
+    """A run folder whose path contains spaces and is too long for a socket name."""
     deep = tmp_path / "a folder" / ("x" * 120)
     deep.mkdir(parents=True)
     yield deep
@@ -56,7 +56,7 @@ def folder(tmp_path: Path) -> Iterator[Path]:
 
 @pytest.fixture
 def owner() -> Iterator[subprocess.Popen[bytes]]:
-    """A process that stays; its death is not looked at by anybody before the end of the test."""
+    """A sleeping process. If it is killed, it stays a zombie until the test ends."""
     with subprocess.Popen(SLEEPS) as process:
         yield process
         process.kill()
@@ -141,7 +141,7 @@ def guarded(owner: int, *command: str) -> subprocess.Popen[str]:
 
 @pytest.mark.parametrize("end", ["owner", "guard", "guard killed"])
 def test_a_guarded_command_ends_with_its_owner_and_with_its_guard(end: str, owner: subprocess.Popen[bytes]) -> None:
-    """A grandchild too, as Maven is one of the build's shell; only a guard that is killed leaves it to itself."""
+    """Grandchildren end too, such as Maven under the build's shell. They only survive if the guard gets SIGKILL."""
     with guarded(owner.pid, "sh", "-c", "sleep 600 & echo $$ $!; wait") as process:
         assert process.stdout is not None
         shell, grandchild = map(int, process.stdout.readline().split())
@@ -158,7 +158,7 @@ def test_a_guarded_command_ends_with_its_owner_and_with_its_guard(end: str, owne
 
 
 def test_the_supervisor_only_imports_the_standard_library() -> None:
-    """It is run as a file by itself, where the kit may not even be in the path."""
+    """The supervisor runs as a standalone script, and rmqkit may not be on its import path."""
     says = "import json,runpy,sys; runpy.run_path(sys.argv[1]); print(json.dumps(sorted(sys.modules)))"
     done = subprocess.run(
         [*supervisor.PYTHON, "-c", says, supervisor.__file__], capture_output=True, text=True, check=True

@@ -1,4 +1,4 @@
-"""Promises about topics of a whole cluster."""
+"""Topic operations on a whole cluster."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A scripted group whose leader n0 hands leadership over, or refuses to, as a test says."""
+"""A scripted group whose leader n0 accepts or rejects leadership transfers."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The real 2.0.0 package, unpacked, on a library whose functions are replaced."""
+"""Provides the real rocketmq-client-python 2.0.0 package with a fake native library."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-# The cluster in memory of the fixtures' tests, and the broker in memory of the client's, serve here too.
+# These tests reuse the in-memory cluster of the fixture tests and the in-memory broker of the client tests.
 sys.path += [str(Path(__file__).parents[1] / name) for name in ("client", "fixtures")]
 
 from native_v2 import NativeV2

@@ -1,7 +1,7 @@
 # ruff: noqa: N802, N815 - the names are the library's
-"""librocketmq, replaced: imported by the unpacked package before its ffi module, it takes the loader's place.
+"""A fake librocketmq. The unpacked package imports it before its ffi module, and it replaces the loader.
 
-Every call is a line in the file that FAKE_ROCKETMQ_LOG names. The topic of a message says what becomes of it.
+Every call is logged as a line in the file FAKE_ROCKETMQ_LOG. A message's topic selects its outcome.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ FAILED = 11
 
 
 class Function:
-    """A function as ctypes exports it: it has settable types and can be called."""
+    """A callable with settable types, like a ctypes function."""
 
     argtypes: Any = None
     restype: Any = None
@@ -38,7 +38,7 @@ class Function:
 
 
 class Library:
-    """The functions whose effect the tests look at; all others return 0."""
+    """Implements the functions that the tests check. All others return 0."""
 
     _name = "librocketmq.so of the tests"
 
@@ -123,7 +123,7 @@ class Library:
     def do_ShutdownPushConsumer(self, _consumer: int) -> int:
         if self.topic == b"hangs-at-its-end":
             time.sleep(3600)
-        for thread in self.threads:  # as the real one does
+        for thread in self.threads:  # like the real library
             thread.join()
         return 0
 

@@ -22,7 +22,7 @@ TARGET = Target(nameservers=("127.0.0.1:9876",))
 PLACE = JavaContainer(image="rmqkit/rocketmq:4.9.8", network="host", name="rmqkit-test")
 
 HELLO = '{"event": "hello", "protocol": 1, "client": "V4_9_8", "java": "1.8"}'
-# Answers like the program: each test adds what it does with `verb`.
+# Speaks the protocol of the Java program. Each test adds its own handling of `verb`.
 PROGRAM = """
 import json, sys, time
 if sys.argv[1] != "run":

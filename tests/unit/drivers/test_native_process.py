@@ -181,7 +181,7 @@ def test_closing_ends_the_process_and_removes_its_home(
         producer.send(OutgoingMessage("T", b"x"))
 
 
-# ---- what is missing
+# ---- missing packages and libraries
 
 
 def test_a_missing_interpreter_is_reported() -> None:

@@ -31,7 +31,7 @@ def test_the_error_texts_of_version_0_4_4_are_recognised(text: str, outcome: Out
 @pytest.mark.parametrize(
     ("text", "outcome"),
     [
-        ("No route info for this topic", Outcome.REFUSED),  # one letter: the path that tries once
+        ("No route info for this topic", Outcome.REFUSED),  # "for" instead of "of": the path without retries
         ("No route info of this topic, ", Outcome.UNKNOWN),
         ("response is null,error:-1", Outcome.UNKNOWN),
         ("The broker[RaftNode00] not exist", Outcome.UNKNOWN),

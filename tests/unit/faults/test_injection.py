@@ -41,7 +41,7 @@ def engine() -> FakeEngine:
 
 @pytest.fixture
 def cluster(engine: FakeEngine, monkeypatch: pytest.MonkeyPatch) -> Cluster:
-    """A cluster that supports every fault, without trying what its kernel can do."""
+    """A cluster that supports every fault, without probing the kernel."""
     for module in ("network", "disk_clock"):
         monkeypatch.setattr(f"rmqkit.faults.{module}.sidecar_unsupported_reason", lambda *_, **__: "")
     return fake_cluster(engine=engine, nameservers=2)

@@ -47,7 +47,7 @@ def test_the_next_fault_waits_until_the_cluster_has_recovered(
     assert waited == ["RaftNode00"]
 
 
-# ---- a cluster that is only attached to
+# ---- attached clusters
 
 
 @contextmanager

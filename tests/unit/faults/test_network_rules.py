@@ -130,7 +130,7 @@ def test_only_the_chains_of_the_fault_are_removed() -> None:
 )
 def test_a_fault_counts_as_removed_only_if_its_rules_are_gone(saved: str, code: int) -> None:
     script = f"iptables-save() {{ {saved}; }}\n{rules(Flow(1, 7)).check_script()}\n"
-    # bash: a function of that name is none in POSIX sh.
+    # Use bash, because POSIX sh does not allow a dash in a function name.
     assert subprocess.run(["bash", "-c", script], check=False, capture_output=True).returncode == code
 
 

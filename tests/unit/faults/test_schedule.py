@@ -83,7 +83,7 @@ def test_drawn_faults_never_break_the_majority() -> None:
                 assert len(out) == 1, step
 
 
-# ---- written down
+# ---- saved schedules
 
 
 @pytest.mark.parametrize("seed", range(20))
@@ -132,7 +132,7 @@ def test_errors_in_a_schedule_name_the_step(text: str, expected: str) -> None:
     assert expected in caught.value.what
 
 
-# ---- what a cluster can have
+# ---- faults that a cluster supports
 
 
 def test_impossible_steps_are_reported_before_the_run() -> None:

@@ -42,7 +42,7 @@ NETWORK = [kind for kind in FAULTS.values() if issubclass(kind, NetworkFault)]
 
 
 def cluster_of(spec: ClusterSpec = SPEC, **facts: str) -> Cluster:
-    """What a fault asks of a cluster before it does anything; n0 leads."""
+    """Return a fake cluster with the attributes that a fault checks before injection. n0 leads."""
     members = from_spec(spec)
     return cast(
         "Cluster",
@@ -60,7 +60,7 @@ def cluster_of(spec: ClusterSpec = SPEC, **facts: str) -> Cluster:
     )
 
 
-# ---- whom, and whether ----------------------------------------------------------------------------------------------
+# ---- targets and preconditions --------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("kind", NETWORK)
@@ -222,7 +222,7 @@ def test_an_incomplete_undo_has_its_own_exit_code(tmp_path: Path) -> None:
     assert sidecar.returncode == NOT_REVERTED
 
 
-# ---- the commands of faults of stores -------------------------------------------------------------------------------
+# ---- commands of store faults ---------------------------------------------------------------------------------------
 
 
 def test_a_clock_fault_is_set_and_removed(store: Store) -> None:
@@ -239,7 +239,7 @@ def test_a_broker_without_a_clock_of_its_own_is_noticed(store: Store) -> None:
 
 
 def fake_disk(*, used_after: int) -> str:
-    """A disk of 1,000,000 bytes, of which 100,000 are used until ``fallocate`` has written the size into its file."""
+    """A disk of 1,000,000 bytes with 100,000 in use. A fake ``fallocate`` records its size in the target file."""
     return (
         f'df() {{ echo size used; if [ -n "$(ls)" ]; then echo 1000000 {used_after}; else echo 1000000 100000; fi; }}\n'
         'fallocate() { echo "$2" >"$3"; }'

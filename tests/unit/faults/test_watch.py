@@ -28,11 +28,11 @@ RAFT, BROKER, TABLE = DLedgerCode.METADATA, RequestCode.GET_BROKER_CONFIG, Reque
 
 
 class Switching(ScriptedGroup):
-    """Does the next of ``steps`` once everybody who is ``asked`` has been answered since the last one.
+    """A group that runs the next of ``steps`` once every address has been polled since the previous step.
 
-    Each address is asked by a thread of its own, one question after the other: by the second one the first is dealt
-    with. ``frozen`` addresses take connections and answer nobody: each question costs its whole time. All that begins
-    when ``started`` is set.
+    Each address is polled sequentially by its own thread, so a second request shows that the first response was
+    handled. ``frozen`` addresses accept connections but never respond, so each request times out. None of this happens
+    until ``started`` is set.
     """
 
     def __init__(
@@ -177,7 +177,7 @@ def speak(group: ScriptedGroup) -> None:
 
 
 def test_missing_answers_make_the_time_of_a_phase_less_precise() -> None:
-    """n2 is silent for a while and then casts the deciding vote, which it may have had all along."""
+    """n2 is silent for a while and then reports the deciding vote, which it may have cast at any time in between."""
     injection = observed(Switching(wait, silent, elect("n2"), quiet, speak, wait, serve("n2"), register(N2)))
     known = {event.step: event.within_ns / 1e9 for event in injection.events}
     assert known["elected"] >= 1

@@ -1,4 +1,4 @@
-"""A saved history is loaded unchanged or refused. That of a killed run is marked as incomplete."""
+"""A saved history is either loaded unchanged or rejected. A killed run's history is marked as incomplete."""
 
 from __future__ import annotations
 
@@ -74,7 +74,7 @@ def test_a_saved_history_is_loaded_unchanged(
 
 
 def test_a_folder_may_be_named_after_a_test(whole: History, tmp_path: Path) -> None:
-    """DuckDB would take the brackets for a pattern that the other folder matches, and the version for a column."""
+    """DuckDB would read the brackets as a glob that matches the other folder, and the version as a column."""
     save_history(filled(SEND), tmp_path / "test_1=4.5.1")
     save_history(whole, tmp_path / "test_[12]=4.5.1")
     loaded = load_history(tmp_path / "test_[12]=4.5.1")
@@ -113,7 +113,7 @@ def test_after_an_error_the_history_is_complete(tmp_path: Path) -> None:
     assert list(load_history(tmp_path / "h").sends()) == [SEND]
 
 
-# ---- what is refused
+# ---- rejected files
 
 
 def test_nothing_is_overwritten(whole: History, tmp_path: Path) -> None:

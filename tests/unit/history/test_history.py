@@ -107,7 +107,7 @@ def test_a_group_is_drained_only_if_all_members_were() -> None:
 
 
 def test_a_single_topic_may_be_given_as_a_string() -> None:
-    """Read as a sequence of letters, it would name unused topics, and no message could be missing."""
+    """If the string were iterated, each letter would be an unused topic, and no message could be missing."""
     history = History()
     history.add_consumer_end("g", drained=True, topics="orders")
     assert history.consumers["g"].topics == ("orders",)

@@ -1,6 +1,6 @@
-"""A NameServer and a broker in one, on a loopback port: enough for a load to be sent by real clients over real sockets.
+"""A combined NameServer and broker on a loopback port, so that real clients can send a load over real sockets.
 
-For the mechanism of workers and processes only; what brokers do is tested against brokers.
+It is only for testing workers and processes. Broker behaviour is tested against real brokers.
 """
 
 from __future__ import annotations
@@ -22,8 +22,11 @@ QUEUES = 4
 
 
 class LoopbackCluster:
-    """Answers routes, configurations and sends. ``busy`` sends are refused as flow control does; ``config`` and
-    ``version`` are what the broker says of itself; ``ids`` are those of the messages that it took."""
+    """Answers route, configuration and send requests.
+
+    ``busy`` sends are rejected as by flow control. The broker reports ``config`` and ``version``. ``ids`` holds the ids
+    of the accepted messages.
+    """
 
     def __init__(self) -> None:
         self.busy = 0
@@ -54,7 +57,7 @@ class LoopbackCluster:
                     stream.sendall(encode(answer))
 
     def answer(self, command: Command) -> Command | None:
-        """What is answered; None for silence."""
+        """Return the response, or None to send none."""
         code = command.code
         if code == RequestCode.GET_ROUTEINTO_BY_TOPIC:
             return self._route(command)

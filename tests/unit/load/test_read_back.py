@@ -34,7 +34,7 @@ def test_every_message_of_every_queue_and_replica_is_recorded(pool: ScriptedPool
     history = History()
     assert read_back(pool, REPLICAS, topic="T", history=history) == {}
     assert history.readers == {"n0": True, "n1": True}
-    # What is below the first offset the broker has deleted: the verdict must know.
+    # The verdict must know the first offset, because the broker has deleted everything below it.
     held = [(item.replica, item.topic, item.queue, item.first, item.end) for item in history.ranges]
     assert held == [(replica, "T", *item) for replica in REPLICAS for item in ((0, 0, 3), (1, 5, 6))]
     assert history.start_ns <= min(item.at_ns for item in history.ranges)
@@ -80,7 +80,7 @@ def test_messages_deleted_while_reading_are_not_lost(pool: ScriptedPool) -> None
         broker.queues = {0: [stored(0, 3), stored(0, 4)]}
         return broker.pull(command)
 
-    answers = chain([broker._stats, no_topic], repeat(broker._stats))  # as between two copies of its topics
+    answers = chain([broker._stats, no_topic], repeat(broker._stats))  # like a follower that is copying its topics
 
     def stats(command: Command) -> Command:
         return next(answers)(command)

@@ -113,7 +113,7 @@ def test_each_step_of_a_transaction_is_a_record(
     assert [item.attempts for item in records] == [1, 0][: len(records)]
 
 
-# ---- sampled while a load goes on
+# ---- sampling during a load
 
 
 class Pool(ScriptedPool):
@@ -184,7 +184,7 @@ def test_sampled_offsets_show_an_offset_that_moves_back(topic: Topic) -> None:
 
 
 def test_only_brokers_that_call_themselves_master_are_asked(topic: Topic) -> None:
-    """A broker that starts claims broker 0 at the NameServer (rocketmq #1464); its offsets are old."""
+    """A starting broker registers as broker 0 (rocketmq #1464), but its offsets are stale."""
     topic.role = "SLAVE"
     history = History()
     with sampled(history) as offsets:

@@ -212,7 +212,7 @@ def test_a_signal_ends_the_load_cleanly(loopback_cluster: LoopbackCluster, numbe
             time.sleep(0.01)
         os.kill(os.getpid(), number)
 
-    threading.Thread(target=soon, daemon=True).start()  # should the run fail, it must not wait for ever
+    threading.Thread(target=soon, daemon=True).start()  # a daemon, so that a failed run does not hang
     summary = load.run()
     assert summary.ended_by == "interrupt"
     assert history.send_count == len(loopback_cluster.ids)
@@ -227,7 +227,7 @@ def test_ctrl_c_before_the_start_sends_nothing() -> None:
         send=SendPlan(threads=1, duration_s=5),
         receive=ReceivePlan(),
         open_consumer=group.open,
-        queues=QUEUES + 1,  # they never come to have all
+        queues=QUEUES + 1,  # the members can never hold this many
         producers={"built-in": sender},
     )
     load = Load(options)
@@ -281,7 +281,7 @@ def test_progress_is_reported_every_second(loopback_cluster: LoopbackCluster) ->
 
 
 def run_with_a_late_message(*, signals: int, monkeypatch: pytest.MonkeyPatch) -> History:
-    """Press Ctrl-C during the only send. Its message never arrives, and the member only saw the lag before it."""
+    """Press Ctrl-C during the only send. The message never arrives, and the member's lag predates it."""
     monkeypatch.setattr(rmqkit.load.clients, "LAG_EVERY_S", 60)
     group, history = FakeGroup(), History()
     group.hold_back.add("ab12-0-0")

@@ -46,7 +46,7 @@ BUSY_OR_STORED = unknown("either", code=1, remark="[PC_SYNCHRONIZED]broker busy,
 
 
 def batch(*sends: tuple[int, float, float, float, SendOutcome]) -> list[SendRow]:
-    """Worker, due, start and end in milliseconds, outcome."""
+    """Build a batch from rows of worker, due time, start, end (in milliseconds) and outcome."""
     return [
         SendRow(
             worker,

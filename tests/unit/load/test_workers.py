@@ -29,7 +29,7 @@ WINDOW = 64
 
 
 class FakeSender:
-    """Answers with ``answer``: at once, or with a ``window`` when it is polled or the window is full."""
+    """Answers with ``answer`` immediately or, with a ``window``, when it is polled or the window is full."""
 
     def __init__(self, answer: Callable[[int], SendOutcome], *, window: bool = False) -> None:
         self.ids: list[str] = []
@@ -219,7 +219,7 @@ def test_messages_sent_before_an_error_are_reported(loopback_cluster: LoopbackCl
         if command.code == RequestCode.SEND_BATCH_MESSAGE:
             sent = next(requests)
             if sent == 50:
-                loopback_cluster.version = "V4_5_1"  # the next leader, which takes no batches
+                loopback_cluster.version = "V4_5_1"  # the next leader does not support batches
         return answer(command)
 
     loopback_cluster.answer = replaced  # type: ignore[method-assign]

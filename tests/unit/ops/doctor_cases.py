@@ -1,7 +1,7 @@
 """The cases in ``tests/doctor_files``: a bad and a good set of files for each finding.
 
-``case.yml`` in a folder says what the files alone do not: ``version``; ``modes`` of files; ``machine`` and ``network``
-facts; and for a bad one ``at``, the places of its finding, and ``also``, the findings that come with it.
+A folder's ``case.yml`` adds what the files cannot show: ``version``, file ``modes``, and ``machine`` and ``network``
+facts. For a bad case, ``at`` lists the locations of the finding, and ``also`` lists other expected findings.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ def seen_network(said: dict[str, Any]) -> NetworkFacts:
 
 @dataclass(frozen=True)
 class DoctorCase:
-    """One folder, copied to where modes can be set."""
+    """One case folder, copied to a place where file modes can be set."""
 
     folder: Path
     said: dict[str, Any]
@@ -64,5 +64,5 @@ class DoctorCase:
         )
 
     def place(self, where: str) -> str:
-        """A finding's place, as the case names it."""
+        """Format a finding's location as in ``case.yml``."""
         return where.removeprefix(f"{self.folder}/")

@@ -99,7 +99,7 @@ def test_the_majority_of_a_group_never_moves_at_once() -> None:
     assert against.startswith(
         "raftnode00-n0, raftnode00-n1, raftnode00-n2 would begin with empty stores: a majority of"
     )
-    # Another replica that is not there either counts as well.
+    # A replica that is already missing counts too.
     changes = compared([broker("a", "n0"), broker("b", "n1"), broker("d", "n2")], [running(ALL[3]), running(ALL[5])])
     assert len(refusals(changes, remove=True)) == 1
 
@@ -241,7 +241,7 @@ def test_no_step_stops_two_replicas_of_a_serving_group() -> None:
     for leader in ("n0", "n1", "n2"):
         both = {"RaftNode00": leader, "RaftNode01": "n1"}
         assert never_two_of_a_group(order_changes(changes, serving=tuple(both), leaders=both, hosts=HOSTS))
-    # The check itself: a group that does not serve is changed at once, and that is seen.
+    # Verify the check itself: a group that is not serving is changed all at once, and the check detects that.
     assert not never_two_of_a_group(
         order_changes(changes, serving=("RaftNode01",), leaders={"RaftNode01": "n1"}, hosts=HOSTS)
     )
@@ -265,7 +265,7 @@ def test_unhealthy_brokers_are_changed_first() -> None:
         "raftnode00-n1 on b",
         "raftnode00-n0 on a",
     ]
-    # A leader is the last even so.
+    # The leader still comes last, even if it is unhealthy.
     found = order_changes(
         recreated(*ALL[3:]), serving=leaders, leaders=leaders, hosts=HOSTS, unhealthy={("RaftNode00", "n0")}
     )

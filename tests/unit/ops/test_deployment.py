@@ -92,7 +92,7 @@ def test_accounts_and_certificates_are_paths_of_each_host() -> None:
     )
     files = deployment_files(plan(SECURED))
     assert "\naclEnable=true\n" in files["a/raftnode00-n0/broker.conf"]
-    # Without Docker the JVM reads them where they are.
+    # Without Docker, the JVM reads the TLS files from their original paths.
     for file in ("a/raftnode00-n0/broker.conf", "a/namesrv0/namesrv.conf"):
         assert "-Dtls.server.keyPath=/etc/rocketmq/server.key" in files[file]
     assert "-Dtls.server.mode=enforcing" in files["a/namesrv0/namesrv.conf"]
@@ -172,7 +172,7 @@ def test_all_errors_are_reported_at_once() -> None:
     broken = SPEC.replace("cores: 8", "coars: 8").replace("environment:", "enviroment:")
     with pytest.raises(SpecError, match="4 mistakes") as caught:
         plan(broken)
-    assert len(caught.value.details) == 4  # two unknown keys, and what is missing for them
+    assert len(caught.value.details) == 4  # two unknown keys, and the required keys that are missing
 
 
 def spec_text(hosts: int, replicas: list[int], *, share: bool = False) -> str:

@@ -96,7 +96,7 @@ def test_a_rendered_folder_with_accounts_and_certificates_has_no_finding_either(
         "/etc/rocketmq/tls/ca.pem",
     ]
     assert "RMQ_ACL_FILE=/etc/rocketmq/plain_acl.yml" in (folder / "b" / ".env").read_text()
-    # Without the mount the accounts that everybody knows would be in force.
+    # Without the mount, RocketMQ's publicly known default accounts would apply.
     for file in folder.glob("*/docker-compose.yml"):
         file.write_text(file.read_text().replace("/opt/rocketmq/conf/plain_acl.yml", "/elsewhere"))
     assert {line.split()[0] for line in shown(examine_paths([folder]))} == {"acl-file-missing"}
@@ -130,7 +130,7 @@ def test_values_that_rocketmq_accepts_are_not_reported(tmp_path: Path) -> None:
 
 
 def with_line(folder: Path, line: str) -> Path:
-    """The first broker's file, with a line more."""
+    """Return the first broker's file with an extra line."""
     file = folder / "broker-n0.conf"
     file.write_text(f"{file.read_text(encoding='utf-8')}{line}\n", encoding="utf-8")
     return file

@@ -54,8 +54,7 @@ def test_the_documents_list_every_finding() -> None:
     assert rows == [f"| `{about.name}` | {about.severity} | {about.what} |" for about in CHECKS.values()]
 
 
-# ---- files of real users
-# Each was taken from an issue, a tutorial or a public repository, and shortened.
+# ---- files of real users, taken from issues, tutorials and public repositories, and shortened
 
 
 USER_FILES = Path(__file__).resolve().parents[2] / "user_files"
@@ -101,7 +100,7 @@ CASES = [
     ("nameserver-at-loopback/docker-compose.yml", EXIT_FAILED, ["namesrv-nowhere"], ["broker-ip-missing"]),
     # The second NameServer is published at 9877, but containers reach it at 9876.
     ("nameserver-at-its-published-port/docker-compose.yml", EXIT_OK, [], ["namesrv-not-run"]),
-    # The broker's file wins over NAMESRV_ADDR, and no container has the name in it.
+    # The broker's file overrides NAMESRV_ADDR, and names a host that is none of the containers.
     ("nameserver-of-another-name", EXIT_OK, [], ["namesrv-not-run"]),
     # A script fills in the address.
     ("placeholder", EXIT_USAGE, [], ["broker-not-read"]),
@@ -113,7 +112,7 @@ CASES = [
     ("proxy-without-c", EXIT_OK, [], []),
     ("host-docker-internal --version 4.7.0", EXIT_OK, [], ["broker-ip-local"]),
     ("acl-changed-on-the-leader-alone --version 4.5.2", EXIT_FAILED, ["acl-accounts-differ"], []),
-    # They work: three brokers on one machine.
+    # A working setup of three brokers on one machine.
     ("the-tutorials-own-files --version 4.9.8", EXIT_OK, [], ["master-at-start", "store-in-tmp"]),
     ("doctor-bombs/bomb-compose.yml", EXIT_FAILED, ["unreadable"], []),
     ("doctor-bombs/bomb.env", EXIT_FAILED, ["unreadable"], []),

@@ -86,7 +86,7 @@ def pod_of(stateful_set: Object) -> Object:
 
 
 def environment(stateful_set: Object) -> dict[str, str]:
-    """A container's environment as the kubelet gives it: in a value, `$$` is a dollar sign and `$(NAME)` a variable."""
+    """Resolve a container's environment like the kubelet: `$$` is a dollar sign, and `$(NAME)` is a variable."""
     (container,) = pod_of(stateful_set)["spec"]["containers"]
     found = {}
     for each in container["env"]:
@@ -183,7 +183,7 @@ def test_containers_have_the_user_and_limits_of_the_specification() -> None:
     assert pod["securityContext"]["runAsUser"] == 21102
     assert pod["securityContext"]["runAsNonRoot"]
     (container,) = pod["containers"]
-    assert container["resources"]["requests"]["memory"] == "2Gi"  # heap 1g, direct memory 512m, and the JVM's rest
+    assert container["resources"]["requests"]["memory"] == "2Gi"  # heap 1g, direct memory 512m, and JVM overhead
     assert container["resources"]["limits"] == {"memory": "4Gi"}
     assert environment(each)["RMQ_CONF_brokerIP2"] == "$(HOSTNAME) $$"
     (claim,) = each["spec"]["volumeClaimTemplates"]

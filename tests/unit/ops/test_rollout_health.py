@@ -52,7 +52,7 @@ ALL = [nameserver("a", "namesrv0"), *(wanted(f"n{n}") for n in range(3))]
 
 
 class Hosts(HostInventory):
-    """The one host, with containers and no views."""
+    """A single host with containers but no cluster views."""
 
     health = "healthy"
 
@@ -180,7 +180,7 @@ def test_the_leader_is_determined_by_the_brokers(
     if health == "healthy":
         with pytest.raises(ClusterError, match="no leader is visible from here"):
             watch(group).leaders()
-    else:  # nobody says that anything of it is well: it may be changed
+    else:  # no part of the group reports healthy, so it may be changed
         assert watch(group).leaders() == {}
 
 
@@ -210,7 +210,7 @@ def test_no_broker_is_stopped_before_a_recreated_one_has_caught_up(
 
 
 def told(peer: str, nameservers: str) -> Container:
-    """A broker that runs, and was given these NameServers."""
+    """Return a running broker that is configured with these NameServers."""
     desired = wanted(peer)
     return running(replace(desired, environment={**desired.environment, "RMQ_CONF_namesrvAddr": nameservers}))
 
@@ -219,7 +219,7 @@ def told(peer: str, nameservers: str) -> Container:
 def test_brokers_need_not_be_registered_at_new_nameservers_yet(
     group: ScriptedGroup, monkeypatch: pytest.MonkeyPatch, first: str
 ) -> None:
-    """They must have caught up all the same."""
+    """They must still have caught up."""
     there = (told("n0", first), *(told(peer, "127.0.0.1:9999") for peer in ("n1", "n2")))
     monkeypatch.setattr(Hosts, "present", there)
     group.registered = {0: "127.0.0.1:30911"}
@@ -279,7 +279,7 @@ class Controlled:
 def test_no_controller_is_stopped_before_the_others_follow_one_leader(
     group: ScriptedGroup, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The first one is back, its NameServer answers, and the controller inside it has not joined the others yet."""
+    """The first NameServer is back and responds, but its embedded controller has not rejoined the others yet."""
     three = Controlled(monkeypatch)
     first, second = three.step("namesrv0"), three.step("namesrv1")
     watch = three.watch()
@@ -361,7 +361,7 @@ def test_a_leader_that_moves_leads_until_its_own_step(group: ScriptedGroup, monk
 def test_no_broker_is_stopped_before_a_moved_one_has_caught_up(
     group: ScriptedGroup, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Only brokers that were changed reach it at its new address. So they come first, and one of them leads then."""
+    """Only recreated brokers know its new address. So they are changed first, and one of them takes over as leader."""
     moving = Moving(monkeypatch, "n1")
     assert [str(step) for step in moving.steps] == ["raftnode00-n2 on c", "raftnode00-n1 on d", "raftnode00-n0 on a"]
     last = moving.steps[-1]

@@ -85,7 +85,7 @@ def test_a_missing_volume_and_an_empty_directory_count_as_empty_stores(
 
 
 def test_a_new_store_directory_belongs_to_the_broker_user(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Docker would make the directory for root, and the broker could not write to it."""
+    """Docker would create the directory as root, and the broker could not write to it."""
     there = [running(replace(each, store="a volume", hash="before")) for each in BROKERS]
     directories = three_hosts().replace("memory: 8g", "memory: 8g, store: /srv/rocketmq")
     log = f'echo "$*" >> {tmp_path}/calls; echo empty /stores/0'

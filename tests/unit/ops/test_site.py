@@ -52,7 +52,7 @@ Docker = Callable[[str], Path]
 
 @pytest.fixture
 def docker(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Docker:
-    """Put a shell script in docker's place; it finds its arguments as one text in $all."""
+    """Replace docker with a shell script, which gets its arguments as one string in $all."""
 
     def put(script: str) -> Path:
         folder = tmp_path / "bin"
@@ -128,7 +128,7 @@ def test_a_missing_docker_command_is_reported(monkeypatch: pytest.MonkeyPatch, t
 def ids(**by_host: str) -> str:
     """Return a fake docker with the image under these ids; ``here`` is the id on this machine.
 
-    The image's content follows its id after a blank. Without that, each id has a different content.
+    An id may be followed by a space and the image's content. Otherwise each id has a different content.
     """
     told = {host: text if " " in text else f"{text} layers of {text}" for host, text in by_host.items()}
     lines = [f"""*"--context {host} image inspect"*) echo {text}; exit 0;;""" for host, text in told.items()]
@@ -259,7 +259,7 @@ def test_the_owner_of_an_existing_store_is_not_changed(docker: Docker) -> None:
     assert prepare_stores(DockerCommand("rmq-b", "b"), {"/srv/x": 21101}, image="i:1") == ["/srv/x"]
 
 
-# ---- what containers say of the cluster
+# ---- cluster information from containers
 
 
 def test_addresses_of_brokers_are_read_from_their_containers() -> None:
@@ -281,7 +281,7 @@ def test_addresses_of_brokers_are_read_from_their_containers() -> None:
     assert [ports_of(each) for each in present] == [{30909, 30911, 40911}, {9876}]
 
 
-# ---- what a process is to be, and what it is
+# ---- desired and actual state of a process
 
 
 CONFIGURED = {

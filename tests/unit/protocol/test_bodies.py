@@ -58,7 +58,8 @@ def test_an_unexpected_shape_gives_a_value_or_a_wire_error(parse: Callable[[byte
 
 scalars = st.none() | st.booleans() | st.integers() | st.floats(allow_nan=False) | st.text(max_size=12)
 plain_objects = st.dictionaries(st.text(max_size=6), st.integers() | st.text(max_size=6), max_size=3)
-# A key is text, an integer, or (as its items) an object: what fastjson writes for Long and MessageQueue keys.
+# A key is a string, an integer or an object (as a tuple of items). fastjson writes the last two for Long and
+# MessageQueue keys.
 keys = st.text(max_size=6) | st.integers() | plain_objects.map(lambda item: tuple(sorted(item.items())))
 values = st.recursive(
     scalars,
@@ -69,7 +70,7 @@ blanks = st.sampled_from(["", " ", "\n", "\t "])
 
 
 def write(value: Any, blank: str) -> str:
-    """``value`` as fastjson writes it: keys that are not text stay as they are."""
+    """Serialize ``value`` like fastjson, which does not quote non-string keys."""
     if isinstance(value, dict):
         items = (f"{write_key(key, blank)}{blank}:{blank}{write(item, blank)}" for key, item in value.items())
         return "{" + blank + f"{blank},{blank}".join(items) + blank + "}"

@@ -36,7 +36,7 @@ def test_every_captured_request_is_encoded_identically(version: str) -> None:
     assert len(files) > 40
     for file in files:
         frame = file.read_bytes()
-        if frame[4] == 0 and b'"version":401' in frame:  # the others are as another client sends them
+        if frame[4] == 0 and b'"version":401' in frame:  # the other frames imitate a different client
             assert encode(decode(frame)) == frame, file.name
 
 

@@ -37,9 +37,9 @@ def fault(history: History, at_s: float, *, kind: str = "kill-leader") -> None:
 
 
 def small(*, sender: str = "built-in/0", hostile: str = "") -> History:
-    """30 s at ten sends a second, no service from 10.0 s on for six seconds; read back from three replicas.
+    """A 30 s run at ten sends per second, with a 6 s outage at 10.0 s. Three replicas are read back.
 
-    A send is asked for every 100 ms and takes 2 ms. In the fault one is unknown and the others refused.
+    A send is due every 100 ms and takes 2 ms. During the fault, one send is unknown and the others are refused.
     """
     history = empty()
     for number in range(300):

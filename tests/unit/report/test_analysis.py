@@ -76,9 +76,9 @@ def test_lag_starts_at_the_acknowledgement() -> None:
         ("g/0", 0, 0.9),
         ("g/1", 0, 0.2),  # the earlier of two deliveries counts, whichever was recorded first
         ("g/0", 1, 1.4),
-        ("g/0", 2, 0.05),  # delivered before its sender knew
+        ("g/0", 2, 0.05),  # delivered before it was acknowledged
         ("other/0", 3, 0.6),
-        ("g/0", 77, 0.1),  # somebody else's
+        ("g/0", 77, 0.1),  # not sent by this run
     ):
         history.add_receive(ReceiveRecord(consumer, f"run-{number}", "T", 0, number, START + round(at_s * SECOND)))
     found = {group: lag.mean.tolist() for group, lag in Analysis(history, {}).lag.items()}

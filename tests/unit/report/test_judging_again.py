@@ -44,7 +44,7 @@ def folder(written: Path, tmp_path: Path) -> Path:
 
 
 def without(history: Path, message_id: str, *, replica: str, out: Path) -> History:
-    """The same history, but that replica never showed the message in its read-back."""
+    """Return the same history, with the message missing from this replica's read-back."""
     lines = [json.loads(line) for line in history.read_text().splitlines()[:-1]]
     kept = [each for each in lines if (each.get("replica"), each.get("message_id")) != (replica, message_id)]
     assert len(kept) == len(lines) - 1
@@ -83,7 +83,7 @@ def test_a_history_without_a_report_is_judged_by_the_defaults(verdict: str, tmp_
 
 
 def test_notes_of_a_drill_do_not_fail_its_history(tmp_path: Path) -> None:
-    """Every release sets committed offsets back at a change of leader."""
+    """In every release, a leader change moves committed offsets back."""
     history = load_history(RECORDED)
     for number, offset in enumerate((1499, 1490)):
         history.add_offset(OffsetRecord("g", "T", 0, offset, number, number))
@@ -140,13 +140,13 @@ def test_a_removed_message_fails_the_check(folder: Path, tmp_path: Path) -> None
     replace_history(folder, without(RECORDED, victim, replica="n1", out=tmp_path / "tampered.jsonl"))
     checked = recheck_run(folder)
     assert checked.verdict.exit_code == 1
-    # One of two replicas that show it lacks it: that is told as such, too.
+    # One replica lacks a message that the others have, which is also reported as divergence.
     (lost,) = (each for each in checked.verdict.violations if each.kind == "acknowledged-lost")
     assert lost.examples == (victim,)
     assert checked.remarks[-1] == "the recorded verdict was PASSED; it is FAILED now"
 
 
-# ---- folders that are no saved run, or incomplete
+# ---- folders that are incomplete or not a saved run
 
 
 def cut_in_mid_line(folder: Path) -> None:
@@ -235,7 +235,7 @@ def test_the_history_of_a_killed_run_is_inconclusive(folder: Path, tmp_path: Pat
     assert recheck_run(tmp_path / "killed").verdict.doubts[0].kind == "incomplete"
 
 
-# ---- what is written
+# ---- written files
 
 
 @pytest.mark.parametrize(

@@ -66,7 +66,7 @@ def test_losses_and_duplicates_are_counted_once(name: str, lost: int, duplicated
     assert (found.lost, found.duplicated) == (lost, duplicated)
 
 
-# ---- several -----------------------------------------------------------------------------------------------------
+# ---- several runs ------------------------------------------------------------------------------------------------
 
 
 def test_several_runs_are_summarised_by_median_and_range() -> None:

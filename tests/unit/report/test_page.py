@@ -59,7 +59,7 @@ LOAD: dict[str, Any] = {
 
 
 class Parsed(HTMLParser):
-    """A page's elements and text. Fails on an element that is closed and was not open."""
+    """A page's elements and text. Fails on a closing tag without an opening tag."""
 
     def __init__(self, text: str) -> None:
         super().__init__(convert_charrefs=True)
@@ -136,7 +136,7 @@ def undrawn(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(page, "save_figure", lambda name, _figure: {f"{name}.svg": b"<svg ></svg>"})
 
 
-# ---- what is on it
+# ---- content
 
 
 def test_the_page_of_a_drill_has_all_figures(drill: dict[str, str]) -> None:
@@ -222,7 +222,7 @@ def test_an_empty_run_has_no_figures() -> None:
 
 @pytest.mark.usefixtures("undrawn")
 def test_a_run_that_recorded_only_faults_has_a_timeline() -> None:
-    """Such as a failed test that sends with its service's own client."""
+    """An example is a failed test that sends with its service's own client."""
     history = empty()
     fault(history, 10.0)
     fault(history, 100.0)
@@ -256,7 +256,7 @@ def test_a_verdict_of_another_version_has_a_warning() -> None:
     assert "it was FAILED" in page.render_files(artifacts, verdict, "it was FAILED")["index.html"].decode()
 
 
-# ---- offline, safe, seen by everybody
+# ---- offline use, escaping and accessibility
 
 
 def fetched(html: str) -> list[str]:
@@ -326,7 +326,7 @@ def test_drawings_are_valid_and_small(which: str, request: pytest.FixtureRequest
 
 @pytest.mark.parametrize("ground", [0, 1])
 def test_colours_have_enough_contrast_in_both_themes(ground: int) -> None:
-    """WCAG 2: 4.5 to 1 for text, 3 to 1 for what is drawn."""
+    """WCAG 2 requires 4.5:1 for text and 3:1 for graphics."""
     surface = COLOURS["surface"][ground]
     for name in ("ink", "muted"):
         assert contrast(COLOURS[name][ground], surface) >= 4.5, name

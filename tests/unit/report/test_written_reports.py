@@ -36,7 +36,7 @@ def write(directory: Path, **more: Any) -> Path:
 
 @pytest.fixture(scope="module")
 def written(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """A report that tests only look at."""
+    """A report that tests must not modify."""
     directory = tmp_path_factory.mktemp("reports") / "one"
     write(directory, command=COMMAND)
     return directory
@@ -61,7 +61,7 @@ def contents(directory: Path) -> dict[str, bytes]:
     return {str(path.relative_to(directory)): path.read_bytes() for path in directory.rglob("*") if path.is_file()}
 
 
-# ---- what is written
+# ---- written files
 
 
 def test_a_report_contains_artifacts_page_and_figures(written: Path) -> None:
@@ -80,9 +80,9 @@ def test_a_report_can_be_drawn_again(copied: Path) -> None:
     first = contents(copied)
     shutil.rmtree(copied / "plots")
     (copied / "index.html").write_text("by another version")
-    with mpl.rc_context({"lines.linewidth": 9.0, "font.size": 30.0, "svg.hashsalt": "mine"}):  # is neither taken over
+    with mpl.rc_context({"lines.linewidth": 9.0, "font.size": 30.0, "svg.hashsalt": "mine"}):  # must be ignored
         render_report(load_report(copied))
-        assert mpl.rcParams["svg.hashsalt"] == "mine"  # nor left changed
+        assert mpl.rcParams["svg.hashsalt"] == "mine"  # and must be restored
     assert contents(copied) == first
     assert "matplotlib.pyplot" not in sys.modules
 
@@ -102,7 +102,7 @@ def test_a_changed_verdict_is_reported(copied: Path) -> None:
     assert "it was INCONCLUSIVE" in load_report(copied).verdict_remark
 
 
-# ---- never overwritten, never half
+# ---- no overwriting and no partial writes
 
 
 @pytest.mark.parametrize("name", ["report.json", "somebody's notes.txt"])
@@ -154,7 +154,7 @@ def raising(error: BaseException) -> Callable[..., Any]:
     return fail
 
 
-# ---- what is missing, damaged or foreign
+# ---- missing, damaged and unrelated files
 
 
 @pytest.mark.parametrize("name", ["summary.json", *HISTORY])
@@ -197,7 +197,7 @@ def test_a_manifest_with_a_wrong_value_is_refused(copied: Path, name: str, value
         load_report(copied)
 
 
-# ---- what is asked for before a long run
+# ---- checks before a long run
 
 
 @pytest.mark.parametrize("name", ["matplotlib", "jinja2"])
@@ -223,7 +223,7 @@ def test_an_invalid_target_is_refused_before_the_run(tmp_path: Path, monkeypatch
     for bad in ("file", "file/below", "dangling", "dangling/below"):
         with pytest.raises(UsageError, match=r"is not a folder|cannot be used"):
             check_target(tmp_path / bad)
-    monkeypatch.setattr(os, "access", lambda *_: False)  # root may write anywhere
+    monkeypatch.setattr(os, "access", lambda *_: False)  # simulated, because root may write anywhere
     with pytest.raises(UsageError, match="is not a folder that you can write to"):
         check_target(tmp_path / "new")
 

@@ -152,7 +152,7 @@ def test_all_processes_of_a_local_cluster_share_one_network() -> None:
     net = services.pop("net")
     assert net["command"] == ["idle"]
     assert "network_mode" not in net
-    assert net["tmpfs"] == [DATA_DIR]  # no nameless volume is left behind
+    assert net["tmpfs"] == [DATA_DIR]  # no anonymous volume is left behind
     assert {service["network_mode"] for service in services.values()} == {"service:net"}
 
 

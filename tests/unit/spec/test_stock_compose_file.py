@@ -116,7 +116,7 @@ def test_other_versions_are_built_from_their_own_sources() -> None:
     assert {service["image"] for service in tree["services"].values()} == {"rmqkit/rocketmq:4.9.8"}
     arguments = tree["services"]["namesrv0"]["build"]["args"]
     assert [arguments[key] for key in ("VERSION", "RELEASE", "ROCKETMQ_REF")] == ["4.9.8"] * 3
-    # Which is the release, as the image's build sees it: tests/unit/test_scripts.py.
+    # tests/unit/test_scripts.py checks that the image build resolves this to the release.
     assert arguments["SOURCE"] == "auto"
 
 

@@ -1,4 +1,4 @@
-"""Peers on loopback that behave as a test says."""
+"""Loopback peers whose behaviour is set by the test."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def echo(stream: socket.socket) -> None:
 
 
 def until(condition: Callable[[], bool]) -> None:
-    """Wait for a condition that another thread brings about. Fail after ten seconds."""
+    """Wait until another thread makes the condition true. Fail after ten seconds."""
     end = time.monotonic() + 10
     while not condition():
         assert time.monotonic() < end, "the other thread did not get there"

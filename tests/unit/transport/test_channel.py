@@ -104,7 +104,7 @@ def test_a_late_answer_is_ignored(start_peer: Start) -> None:
 
 
 def test_an_answer_that_leads_to_another_request_does_not_block_the_one_being_sent(start_peer: Start) -> None:
-    """As when a consumer commits offsets, finds the answer to a pull, and pulls again."""
+    """This happens when a consumer commits offsets, finds the response to a pull, and pulls again."""
     with Channel(start_peer(echo).address) as channel:
         following: list[Ticket] = []
         pull = Command.request(1, ext={"text": "pull"})
@@ -193,7 +193,7 @@ def test_closing_ends_waiting_requests(start_peer: Start) -> None:
         channel = Channel(start_peer(lambda stream: list(commands_from(stream)) and None).address)
         waiting = threads.submit(ask, channel)
         until(lambda: bool(channel._tickets) and channel._reader.locked())
-        time.sleep(0.1)  # now it waits for bytes
+        time.sleep(0.1)  # let it start waiting for data
         started = time.monotonic()
         channel.close()
         error = waiting.exception(5)

@@ -50,7 +50,7 @@ def test_an_unknown_host_name_is_reported() -> None:
 
 def test_a_socket_connected_to_itself_is_refused(monkeypatch: pytest.MonkeyPatch, dead_address: str) -> None:
     class ReachesItself(socket.socket):
-        """Takes the target as its own address first, as the kernel may choose for an ephemeral port."""
+        """A socket that connects to itself, which can happen if the target is an ephemeral port."""
 
         def connect(self, target: Any) -> None:
             self.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)

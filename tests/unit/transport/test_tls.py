@@ -34,7 +34,7 @@ def server(
     client_ca: Path | None = None,
     version: ssl.TLSVersion = ssl.TLSVersion.TLSv1_3,
 ) -> Callable[[socket.socket], None]:
-    """A peer's behaviour behind TLS."""
+    """Wrap a peer's behaviour in TLS."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.minimum_version = context.maximum_version = version
     context.load_cert_chain(*(own or (certificates.server, certificates.server_key)))
@@ -111,7 +111,7 @@ def test_a_peer_that_does_not_read_causes_a_timeout(start_peer: Start, certifica
     assert peer.connections == 2
 
 
-# -- who the server is
+# -- server identity
 
 
 @pytest.mark.parametrize(
@@ -156,7 +156,7 @@ def test_verification_can_be_turned_off(
         assert ask(client, peer.address) == b"hello"
 
 
-# -- who the client is
+# -- client identity
 
 
 @pytest.mark.parametrize("version", [ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3])

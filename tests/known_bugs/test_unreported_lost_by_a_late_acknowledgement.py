@@ -64,7 +64,7 @@ def replace_the_master(cluster: Cluster) -> BugFinding:
     with senders(cluster, topic, old, history, threads=32) as acked:
         wait_until(lambda: acked() >= 300 or Pending(f"{acked()}"), label="300 messages", timeout_s=60)
         history.add_fault_event("isolate", "injected", str(old))
-        # The next messages do not reach the new master, and wait for it.
+        # Block replication to the new master, so that the next sends wait for it.
         copies = [f"-p tcp -m tcp --sport {port} --dport {each}" for each in connections]
         with dropped(cluster, [*unaware, *copies]):
             CONTROLLER.transfer_leadership(cluster.pool, old, new)

@@ -24,7 +24,7 @@ _EXPORTS = {
     "fixtures.helpers": ["RmqAdmin", "RmqConsumer", "RmqProducer"],
     "history": ["History", "load_history", "record_history"],
     "load": ["SteadyTraffic", "read_back"],
-    "report": ["recheck_run", "write_report"],
+    "report": ["load_report", "recheck_run", "write_report"],
     "scenario": ["RunPlan", "RunResult", "chaos", "replica_addresses"],
     "spec.spec": ["AclSpec", "ClusterSpec", "TlsSpec"],
     "transport.connect": ["ClientSecurity"],

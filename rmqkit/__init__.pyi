@@ -15,7 +15,7 @@ from rmqkit.faults import inject, kill_leader, stop_leader
 from rmqkit.fixtures.helpers import RmqAdmin, RmqConsumer, RmqProducer
 from rmqkit.history import History, load_history, record_history
 from rmqkit.load import SteadyTraffic, read_back
-from rmqkit.report import recheck_run, write_report
+from rmqkit.report import load_report, recheck_run, write_report
 from rmqkit.scenario import RunPlan, RunResult, chaos, replica_addresses
 from rmqkit.spec.spec import AclSpec, ClusterSpec, TlsSpec
 from rmqkit.transport.connect import ClientSecurity
@@ -53,6 +53,7 @@ __all__ = [
     "judge",
     "kill_leader",
     "load_history",
+    "load_report",
     "locate",
     "lost_ids",
     "read_back",

@@ -35,7 +35,7 @@ class Load:
     groups: tuple[GroupLoad, ...]
 
     def note(self, kind: str, step: str, target: str) -> None:
-        """Record a phase of a fault: injected, healed or restored."""
+        """Record a phase of a fault: injected, undone or caught-up."""
         for each in self.groups:
             each.history.add_fault_event(kind, step, target)
 

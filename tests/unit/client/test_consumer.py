@@ -196,7 +196,10 @@ def test_gaps_in_the_offsets_are_reported(peer: LoopbackGroup) -> None:
     with consumer(peer) as member:
         assert [m.queue_offset for m in take(member, 2)] == [0, 2]
         assert [str(jump) for jump in member.jumps] == [
-            f"T b/0: from offset 0 to 3, as {peer.address} says (the broker returned 2 messages for these offsets)"
+            (
+                f"T b/0: from offset 0 to 3, as directed by {peer.address} "
+                "(the broker returned 2 messages for these offsets)"
+            )
         ]
 
 

@@ -225,7 +225,7 @@ def test_a_timeout_names_the_missing_phase() -> None:
     with pytest.raises(FaultError) as caught:
         observed(Switching(elect("n1"), register(N1)), timeout_s=3)
     assert caught.value.details[0] == "reached: injected, elected, registered"
-    assert "n1 is elected; waiting for step serves" in caught.value.details[1]
+    assert "n1 is elected; waiting for step serving" in caught.value.details[1]
 
 
 def test_the_failover_is_complete_only_after_an_acknowledged_write() -> None:
@@ -233,6 +233,6 @@ def test_the_failover_is_complete_only_after_an_acknowledged_write() -> None:
     group.refusal = (14, "service not available now")
     with pytest.raises(FaultError) as caught:
         observed(group, timeout_s=3)
-    assert caught.value.details[0] == "reached: injected, elected, serves, registered"
+    assert caught.value.details[0] == "reached: injected, elected, serving, registered"
     assert "probe write to n1" in caught.value.details[1]
     assert set(group.sends) == {"n1"}

@@ -151,7 +151,7 @@ def test_a_missing_or_changed_part_is_refused(whole: History, tmp_path: Path) ->
     with pytest.raises(UsageError, match=r"sends-000000\.parquet is not a readable history file"):
         load_history(tmp_path / "h")
     part.unlink()
-    with pytest.raises(UsageError, match=r"sends-000000\.parquet is missing"):
+    with pytest.raises(UsageError, match=r"sends-000000\.parquet is part of the history but is missing"):
         load_history(tmp_path / "h")
 
 

@@ -62,7 +62,7 @@ def batch(*sends: tuple[int, float, float, float, SendOutcome]) -> list[SendRow]
 
 
 @pytest.mark.parametrize(
-    ("outcome", "ending"),
+    ("outcome", "status"),
     [
         (receipt(), SendStatus.ACKNOWLEDGED),
         (refused(), SendStatus.REFUSED),

@@ -131,7 +131,7 @@ MISTAKES: list[tuple[str, str, int, str, str]] = [
     ("name: orders", "name: Orders", 1, "name: name='Orders'", "lower-case"),
     ("groups: 2", "groups: many", 11, "groups: is 'many'", "digits"),
     ("groups: 2", "groups: 100", 11, "groups: is 100", "1 to 99 groups"),
-    ("groups: 2", "groups:\n  - {name: A, replicas: 4}", 1, "4 replicas on 3 hosts", "share_hosts"),
+    ("groups: 2", "groups:\n  - {name: A, replicas: 4}", 1, "4 replicas on 3 broker hosts", "share_hosts"),
     ("groups: 2", "groups:\n  - {name: A, on: [a, b, x]}", 1, "there is no host 'x'", "the hosts are a, b, c"),
     ("groups: 2", "groups:\n  - {name: A, on: [a, a, b]}", 1, "names a more than once", "share_hosts"),
     ("groups: 2", "groups:\n  - {name: A, on: [a, b]}", 12, "on names 2 hosts for 3 replicas", "leave `on` out"),

@@ -99,7 +99,7 @@ def test_a_loaded_run_has_the_same_verdict(written: Path) -> None:
 def test_a_changed_verdict_is_reported(copied: Path) -> None:
     path = copied / "report.json"
     path.write_text(path.read_text().replace('"verdict": "PASSED"', '"verdict": "INCONCLUSIVE"'))
-    assert "it was INCONCLUSIVE" in load_report(copied).verdict_remark
+    assert "the run was INCONCLUSIVE" in load_report(copied).verdict_remark
 
 
 # ---- no overwriting and no partial writes

@@ -20,6 +20,7 @@ _EXPORTS = {
     "client.transactions": ["Decision", "TransactionProducer"],
     "cluster.backends.docker": ["DockerBackend"],
     "cluster.cluster": ["Cluster"],
+    "cluster.peers": ["Peer"],
     "faults": ["inject", "kill_leader", "stop_leader"],
     "fixtures.helpers": ["RmqAdmin", "RmqConsumer", "RmqProducer"],
     "history": ["History", "load_history", "record_history"],

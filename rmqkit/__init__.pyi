@@ -11,6 +11,7 @@ from rmqkit.client.pull import read_queue, read_topic_from
 from rmqkit.client.transactions import Decision, TransactionProducer
 from rmqkit.cluster.backends.docker import DockerBackend
 from rmqkit.cluster.cluster import Cluster
+from rmqkit.cluster.peers import Peer
 from rmqkit.faults import inject, kill_leader, stop_leader
 from rmqkit.fixtures.helpers import RmqAdmin, RmqConsumer, RmqProducer
 from rmqkit.history import History, load_history, record_history
@@ -34,6 +35,7 @@ __all__ = [
     "History",
     "OutcomeUnknown",
     "OutgoingMessage",
+    "Peer",
     "PipelinedProducer",
     "Producer",
     "Refused",

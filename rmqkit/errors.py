@@ -192,7 +192,7 @@ class BrokerExitedError(ClusterError):
 
 
 class NoLeaderError(ClusterError):
-    """A group has no leader that a majority of its peers agree on."""
+    """A group has no leader, or the views of its leader disagree."""
 
 
 class StoppedError(RmqkitError):

@@ -125,7 +125,7 @@ class RunResult:
 
 def drill_schedule(cluster: Cluster, broker_group: str | None = None) -> Schedule:
     """Return the schedule of a drill: kill the leader, and restart it when a new one serves."""
-    broker_group = cluster.members.of(broker_group)[0].group if len(cluster.members.groups) > 1 else None
+    broker_group = cluster.members.group_name(broker_group) if len(cluster.members.groups) > 1 else None
     return Schedule((Step(Kill("leader", group=broker_group), gap_s=0, hold_s=0, failover=True),))
 
 
@@ -226,7 +226,7 @@ def measure_throughput(
     The result is the median of all full seconds but the first, in which connections are opened. Raises
     KeyboardInterrupt after Ctrl-C.
     """
-    name = cluster.members.of(broker_group)[0].group
+    name = cluster.members.group_name(broker_group)
     topic = f"rmqkit_speed_{secrets.token_hex(4)}"
     create_topic(cluster, topic, group=name)
     try:

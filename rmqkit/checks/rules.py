@@ -168,6 +168,7 @@ CREATE TABLE messages AS
       bool_or(NOT refused AND delay_ms <> 0) AS delayed,
       min(end_ns) FILTER (stored) AS acked_ns, min(due_ns) FILTER (stored) AS due_ns,
       max(due_ns) FILTER (NOT refused) AS last_due_ns,
+      -- The earliest allowed delivery. A thousandth of the delay and 10 ms are tolerated (see delayed-early).
       min(start_ns + least(greatest(delay_ms, 0), century_ms()) * 999000 - 10000000) FILTER (NOT refused) AS soonest_ns
     FROM sent GROUP BY message),
   found AS (

@@ -450,7 +450,7 @@ def _open_cluster(
             settings, progress, spec=spec, spec_overrides=spec_overrides, config=broker_keys(options.config)
         )
     with opening as cluster:
-        group = cluster.members.of(options.group)[0].group
+        group = cluster.members.group_name(options.group)
         progress(f"{cluster.status().group(group).summary} ({cluster.build_info()})")
         yield cluster, group
 

@@ -90,7 +90,7 @@ class Cluster:
         self._containers = dict(containers or {})
         self.start_times: StartTimes | None = None
         self.excluded_by_faults: list[Sequence[Sequence[Peer]]] = []
-        """Per active fault, sets of peers. One set at a time is out of service, although its processes still run."""
+        """For each active fault, the sets of peers that it makes unavailable without stopping them, one at a time."""
         self.expected_down: set[str] = set()
         self._on_exit: Callable[[str, str], None] | None = None
         self._recovering: set[str] = set()
@@ -379,7 +379,7 @@ class Cluster:
 
     def leader(self, group: str | None = None) -> Peer:
         """Return the leader on which all views agree. Raises NoLeaderError with the views that differ."""
-        name = self.members.of(group)[0].group
+        name = self.members.group_name(group)
         status = fetch_status(self.pool, self.members, self.nameservers, metrics=False).group(name)
         if status.leader is None:
             raise NoLeaderError(
@@ -452,7 +452,7 @@ class Cluster:
         If nobody writes, DLedger never fills an emptied replica. So one message is written to the topic
         ``rmqkit_probe`` if a replica stays behind for some seconds, unless the cluster is read-only.
         """
-        name = self.members.of(group)[0].group
+        name = self.members.group_name(group)
         status = wait_caught_up(
             self.pool,
             self.members,
@@ -502,7 +502,7 @@ class Cluster:
 
         def restart(service: str, reason: str) -> None:
             if service in restarted:
-                self._backend_for(service, down=True)
+                self.expected_down.add(service)
                 on_exit(service, f"{service} exited again ({reason}) and stays down")
                 return
             restarted.add(service)

@@ -36,6 +36,10 @@ class Members:
         """The names of the groups, in order."""
         return tuple(dict.fromkeys(peer.group for peer in self.peers))
 
+    def group_name(self, group: str | None) -> str:
+        """Return ``group``, or with None the name of the only group. Raises NotFoundError."""
+        return self.of(group)[0].group
+
     def of(self, group: str | None) -> tuple[Peer, ...]:
         """Return the peers of one group; with None, of the only group. Raises NotFoundError."""
         if group is None:

@@ -8,6 +8,8 @@ from rmqkit.faults.disk_clock import DiskFull as DiskFull
 from rmqkit.faults.disk_clock import PowerCut as PowerCut
 from rmqkit.faults.disk_clock import SlowDisk as SlowDisk
 from rmqkit.faults.fault import Fault as Fault
+from rmqkit.faults.fault import PeerFault as PeerFault
+from rmqkit.faults.fault import Revert as Revert
 from rmqkit.faults.fault import select as select
 from rmqkit.faults.injection import Injection as Injection
 from rmqkit.faults.injection import inject as inject

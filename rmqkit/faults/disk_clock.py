@@ -48,6 +48,7 @@ class PowerCut(ProcessFault):
     """
 
     kind: ClassVar[str] = "power-cut"
+    verb: ClassVar[str] = "cut the power of"
     own_clusters_only: ClassVar[bool] = True
     spec_overrides: ClassVar[Mapping[str, Any]] = OWN_DISKS
     flush_config: bool = True
@@ -113,6 +114,7 @@ class DiskFull(StoreFault):
     """
 
     kind: ClassVar[str] = "disk-full"
+    verb: ClassVar[str] = "fill the disk of"
     targets_keep_running: ClassVar[bool] = True
     spec_overrides: ClassVar[Mapping[str, Any]] = OWN_DISKS
     ratio: float = 0.96  # brokers reject messages; at 1, a JVM would crash
@@ -170,6 +172,7 @@ class SlowDisk(StoreFault):
     """
 
     kind: ClassVar[str] = "slow-disk"
+    verb: ClassVar[str] = "slow down the disk of"
     targets_stay_available: ClassVar[bool] = True
     docker_requirement: ClassVar[str] = "a separate control group for each broker"
     random_values: ClassVar[Mapping[str, Sequence[Any]]] = {"kib_per_s": (16, 64, 512)}
@@ -239,6 +242,7 @@ class ClockSkew(StoreFault):
     """
 
     kind: ClassVar[str] = "clock-skew"
+    verb: ClassVar[str] = "shift the clock of"
     targets_stay_available: ClassVar[bool] = True
     docker_requirement: ClassVar[str] = "a separate clock for each broker (libfaketime, which comes with the image)"
     spec_overrides: ClassVar[Mapping[str, Any]] = {"own_clocks": True}

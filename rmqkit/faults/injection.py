@@ -494,7 +494,7 @@ def wait_healthy(cluster: Cluster, group: str | None) -> Peer:
 
     A single answer may be late on a busy machine, so the group has ``HEALTHY_WITHIN_S`` seconds to be healthy.
     """
-    name = cluster.members.of(group)[0].group
+    name = cluster.members.group_name(group)
     cluster.wait_recovered(name)
     status = None
 

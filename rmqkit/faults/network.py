@@ -516,6 +516,7 @@ class Ring(GroupLinksFault):
     """
 
     kind: ClassVar[str] = "ring"
+    verb: ClassVar[str] = "form a ring of"
     targets_stay_available: ClassVar[bool] = True
     random_targets: ClassVar[tuple[str, ...]] = ()
     target: str = "all"
@@ -541,6 +542,7 @@ class CutNameServer(NetworkFault):
     """Cut peers off from one NameServer, or from all of them, so that they cannot register."""
 
     kind: ClassVar[str] = "cut-nameserver"
+    verb: ClassVar[str] = "cut off"
     targets_stay_available: ClassVar[bool] = True
     nameserver: str = ""
 
@@ -558,6 +560,7 @@ class CutClients(NetworkFault):
     """Cut clients off from peers, which still lead and replicate. rmqkit's own requests are cut off too."""
 
     kind: ClassVar[str] = "cut-clients"
+    verb: ClassVar[str] = "cut clients off from"
     targets_stay_available: ClassVar[bool] = True
 
     def unsupported_reason(self, cluster: Cluster) -> str:
@@ -653,6 +656,7 @@ class SlowNetwork(ShapedFault):
     """Limit the traffic between ``target`` and the rest of its group to ``kbit`` kbit/s in total."""
 
     kind: ClassVar[str] = "slow-network"
+    verb: ClassVar[str] = "limit the bandwidth of"
     random_targets: ClassVar[tuple[str, ...]] = ()
     random_values: ClassVar[Mapping[str, Sequence[Any]]] = {"kbit": (128, 256, 1024)}  # enough for heartbeats
     target: str = "follower"
@@ -677,6 +681,7 @@ class Latency(ShapedFault):
     """Delay the traffic between ``target`` and the rest of its group by ``ms`` ± ``jitter_ms`` milliseconds."""
 
     kind: ClassVar[str] = "latency"
+    verb: ClassVar[str] = "delay packets of"
     disciplines: ClassVar[tuple[str, ...]] = ("htb", "netem")
     # As between two buildings, two regions or two continents.
     random_values: ClassVar[Mapping[str, Sequence[Any]]] = {"ms": (10.0, 50.0, 200.0), "jitter_ms": (0.0, 2.0, 10.0)}

@@ -107,7 +107,7 @@ class RollingRestart(Fault):
     group: str | None = None
 
     def groups(self, cluster: Cluster) -> tuple[str, ...]:
-        return (cluster.members.of(self.group)[0].group,)
+        return (cluster.members.group_name(self.group),)
 
     def targets(self, cluster: Cluster) -> tuple[Peer, ...]:
         """Return every peer, the leader last."""

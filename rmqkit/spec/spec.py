@@ -120,7 +120,7 @@ def follower_broker_id(peer_id: str) -> int:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class GroupSpec:
-    """One Raft group. Its peers share the group's name as their brokerName."""
+    """One broker group. Its peers share the group's name as their brokerName."""
 
     name: str = "RaftNode00"
     peers: tuple[PeerSpec, ...]

@@ -233,7 +233,7 @@ def test_the_next_command_reverts_a_fault_whose_run_was_killed(
     assert rules_of(healthy_cluster)
     with attach_own_cluster(healthy_cluster.name, Settings(timeout_s=60)):
         assert rules_of(healthy_cluster) == []
-    assert "reverted a fault that a killed run had left: cut-nameserver n0 " in capsys.readouterr().err
+    assert "reverted a fault that a killed run had left: cut off n0 " in capsys.readouterr().err
     assert guards_of(healthy_cluster) <= before, "its sidecar is gone"
 
 

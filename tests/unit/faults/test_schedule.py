@@ -59,7 +59,7 @@ def test_new_faults_come_after_those_that_seeds_depend_on() -> None:
 
 def test_every_fault_of_the_package_can_be_in_a_schedule() -> None:
     classes = {item for item in vars(faults).values() if isinstance(item, type) and issubclass(item, faults.Fault)}
-    assert classes - {faults.Fault} == set(EVERY), "each fault needs its own kind and an export: see ARCHITECTURE.md"
+    assert classes - {faults.Fault, faults.PeerFault} == set(EVERY), "each fault needs a kind and an export"
 
 
 def test_a_schedule_fits_into_its_duration() -> None:

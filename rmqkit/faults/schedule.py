@@ -319,11 +319,12 @@ def _with_group(fault: Fault, group: str | None) -> Fault:
 def _parse_step(data: Any, where: str) -> Step:
     if not isinstance(data, dict) or not isinstance(data.get("fault"), str):
         raise UsageError(f"{where} names no fault", hint=EXAMPLE)
+    kind: str = data["fault"]
     options = {name: data[name] for name in STEP_KEYS[1:] if name in data}
     values = {name: value for name, value in data.items() if name not in STEP_KEYS}
     try:
         _check_types("a step", options, _defaults(Step))
-        return Step(create_fault(_RENAMED.get(data["fault"], data["fault"]), **values), **options)
+        return Step(create_fault(_RENAMED.get(kind, kind), **values), **options)
     except UsageError as error:
         raise UsageError(f"{where}: {error.what}", hint=error.hint, details=error.details) from error
 

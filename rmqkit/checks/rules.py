@@ -380,7 +380,7 @@ RULES = (
         WHERE (receipt OR other.message IS NOT NULL) AND NOT deleted(e.queue_offset, first_offset)
           AND e.at_ns <= read_times.at_ns
         """,
-        text="misplaced: {about} does not have {count:message} at the queue and offset that a client was told",
+        text="misplaced: {about} does not have {count:message} at the queue and offset reported to the client",
         advice="the log was rewritten; check whether the broker reported the offset before a majority had the message",
         compares_replicas=True,
     ),

@@ -118,8 +118,8 @@ class Cluster:
         ``version``, on free ports of the engine's machine. ``spec_overrides`` has further arguments for
         ``ClusterSpec.local``. The Compose project always gets a unique name, not ``spec.name``. ``timeout_s`` limits
         each wait. ``backend`` runs the cluster; the default is Docker. ``security`` has the credentials and TLS
-        settings, by default from ``spec`` (acl, tls). With ``keep`` the cluster keeps running if the block
-        ends without an error.
+        settings, by default from ``spec`` (acl, tls). With ``keep`` the cluster keeps running if the block ends
+        without an error.
 
         Raises ImageError or DistributionError (not built), SpecError (a file of acl or tls), PortInUseError,
         ComposeError, BrokerExitedError (with its last log lines) or NotReadyError (with each peer's view).

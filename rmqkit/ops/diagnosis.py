@@ -57,7 +57,7 @@ def read_documents(paths: Sequence[Path]) -> list[Document]:
         raise UsageError(
             f"nothing to check in {names}", hint="expected a cluster.yaml, .env, Compose file or broker.conf"
         )
-    # A `.env` that was given alone needs the Compose file beside it.
+    # To check a `.env` file on its own, read the Compose file in the same folder.
     composes = [_compose_beside(Path(env.path).parent, env.text) for env in documents if env.kind is FileKind.ENV]
     return documents + [_document(file, FileKind.COMPOSE) for file in composes if file and file not in kinds]
 

@@ -205,7 +205,7 @@ def measured(monkeypatch: pytest.MonkeyPatch) -> dict[str, Any]:
     monkeypatch.setattr("rmqkit.scenario.create_topic", lambda _cluster, topic, **_: found["topics"].add(topic))
     monkeypatch.setattr("rmqkit.scenario.delete_topic", lambda _cluster, topic, **_: found["topics"].remove(topic))
     found["cluster"] = SimpleNamespace(
-        members=SimpleNamespace(of=lambda _group: [SimpleNamespace(group="RaftNode00")]),
+        members=SimpleNamespace(group_name=lambda _group: "RaftNode00"),
         nameservers=["127.0.0.1:1"],
         security=NO_SECURITY,
     )

@@ -106,7 +106,7 @@ class Image:
 
 @dataclass(frozen=True, slots=True)
 class EngineFacts:
-    """What an engine reports about itself. ``ahead_s`` is how far its clock is ahead of ours, as (minimum, maximum)."""
+    """An engine's properties. ``ahead_s`` is how far its clock is ahead of this machine's, as (minimum, maximum)."""
 
     version: str
     root: str

@@ -119,7 +119,10 @@ class Reference:
             yield Finding("corrupt", len(corrupt), "", some([*corrupt]))
         if self.unknown:
             recovered = len([mid for mid in self.possible if mid in found and mid not in self.acknowledged])
-            self.notes.append(Finding("recovered", recovered, ""))
+            text = f"{recovered} of {self.unknown} send{'' if self.unknown == 1 else 's'}"
+            self.notes.append(
+                Finding("recovered", recovered, f"recovered: the brokers stored {text} with an unknown outcome")
+            )
 
     def on_replica(self, name: str) -> Iterator[Finding]:
         at, copies = self.at[name], self.copies[name]
@@ -233,7 +236,12 @@ class Reference:
 
 def as_set(found: Iterable[Finding]) -> set[tuple[str, int, tuple[str, ...]]]:
     """Return kinds, counts and examples. Divergence examples are omitted: the reference does not name replicas."""
-    return {(each.kind, each.count, () if each.kind == "divergent" else each.examples) for each in found}
+    return {
+        (each.kind, each.count, (each.text,))  # only its text has the number of unknown outcomes
+        if each.kind == "recovered"
+        else (each.kind, each.count, () if each.kind == "divergent" else each.examples)
+        for each in found
+    }
 
 
 def assert_as_the_reference(verdict: Verdict, history: History, *, ordered: bool = False) -> None:

@@ -94,6 +94,8 @@ class HealthMonitor:
         """The address of each controller, and its NameServer."""
         self.todo = {change.key for change in self.changes if change.action is not Action.KEEP}
         """The processes that were not changed yet."""
+        self.removals = self.todo - {change.key for change in self.changes if change.desired}
+        """The processes that are no longer in the specification, on any host."""
 
     def leaders(self) -> dict[str, str]:
         """Return the leader of each group that serves now, whatever the NameServers report.
@@ -174,12 +176,26 @@ class HealthMonitor:
             wait_until(probe, label="all running processes are healthy", timeout_s=UNHEALTHY_AFTER_S, every_s=0.2)
         return frozenset(keys)
 
-    def wait_before(self, batch: Batch) -> None:
-        """Wait until all processes that ``batch`` does not stop are healthy.
+    def wait_before(self, batch: Batch) -> ClusterStatus | None:
+        """Wait until all processes that ``batch`` does not stop are healthy. Return the status of its groups, if any.
 
         A leader must be healthy even if the batch stops it.
         """
-        self._wait(batch, excused={change.key for change in batch.changes})
+        return self._wait(batch, excused={change.key for change in batch.changes})
+
+    def wait_before_removal(self, batch: Batch) -> None:
+        """Wait until the remaining processes are healthy, if ``batch`` removes one that runs.
+
+        A group is left out if a removed broker has one of its ports or peer ids: only the removal can make it healthy.
+        """
+        running = [c.before for c in batch.changes if c.before is not None and c.before.status == "running"]
+        held = {(container.host, port) for container in running if container.group for port in ports_of(container)}
+        remaining = [change for change in self.changes if change.action is not Action.REMOVE]
+        blocked = {c.group for c in remaining if any((c.host, port) in held for port in ports_of(c.process))}
+        blocked |= {container.group for container in running if container.key not in self.removals}
+        if running:
+            checked = Batch(tuple(change for change in remaining if change.group not in blocked))
+            self._wait(checked, excused={change.key for change in batch.changes})
 
     def wait_after(self, batch: Batch) -> None:
         """Wait until the groups of ``batch`` are healthy, except for peers that their leader cannot reach yet."""
@@ -207,11 +223,6 @@ class HealthMonitor:
             return Pending("; ".join(problems)) if (problems := find_problems()) else True
 
         wait_until(probe, label=label, timeout_s=self.timeout_s, every_s=0.2, hint=hint, details=self.describe_failures)
-
-    def group(self, name: str) -> GroupStatus:
-        """Return the current status of a group."""
-        members, nameservers = self._current_members({name})
-        return self._without_unreachable(fetch_status(self.pool, members, nameservers, metrics=False).group(name))
 
     def wait_for_nameservers(self, batch: Batch) -> None:
         """Wait until the NameServers that ``batch`` started answer.
@@ -267,10 +278,13 @@ class HealthMonitor:
                 lines += [f"{where} last logged: {redact((), line)}" for line in view.engine.logs(container.id, tail=2)]
         return lines
 
-    def _current_members(self, groups: Collection[str]) -> tuple[Members, list[str]]:
+    def _current_members(self, groups: Collection[str], removed: Collection[Key] = ()) -> tuple[Members, list[str]]:
         """Return the peers of ``groups`` that exist, at their present addresses, and the NameServers they all know.
 
         Brokers that were not changed yet may have other addresses, and do not know a new NameServer.
+
+        ``removed`` are brokers to include although they are no longer in the specification. Without DLedger, a group
+        can shrink, and one of them may be its master.
         """
         before = {(peer.group, peer.id): peer for peer in members_of(self.inventory.present).peers}
         peers = (
@@ -278,9 +292,10 @@ class HealthMonitor:
             for peer in self.members.peers
             if peer.group in groups
         )
-        known = nameservers_of(self.inventory.present) if self.todo else self.nameservers
+        leaving = [peer for key, peer in before.items() if key in removed and peer.group in groups]
+        known = self.nameservers if self.todo <= self.removals else nameservers_of(self.inventory.present)
         nameservers = [address for address in self.nameservers if address in known]
-        return replace(self.members, peers=tuple(filter(None, peers))), nameservers
+        return replace(self.members, peers=(*filter(None, peers), *leaving)), nameservers
 
     def _without_unreachable(self, group: GroupStatus) -> GroupStatus:
         """Leave out the peers that cannot be healthy, because their leader knows them by another address.
@@ -307,7 +322,7 @@ class HealthMonitor:
     def _wait(self, batch: Batch, *, excused: Collection[Key]) -> ClusterStatus | None:
         """Wait until all but the ``excused`` are healthy. Return the status of the groups of ``batch``, if any."""
         groups = dict.fromkeys(change.group for change in batch.changes if change.group)
-        members, nameservers = self._current_members(groups or self.members.groups)
+        members, nameservers = self._current_members(groups or self.members.groups, self.removals & {*excused})
         if not groups:
             addresses = [address for address in nameservers if ("", self.nameservers[address]) not in excused]
             self._wait_registered(members, addresses, excused=excused)
@@ -812,8 +827,9 @@ def _apply(monitor: HealthMonitor, batch: Batch) -> None:
     site, masters = monitor.site, []
     if batch.careful:
         # Stop no process while another replica of its group, or another NameServer, is down.
-        monitor.wait_before(batch)
-        masters = _replace_leaders(monitor, batch)
+        masters = _replace_leaders(monitor, batch, monitor.wait_before(batch))
+    if any(change.action is Action.REMOVE for change in batch.changes):
+        monitor.wait_before_removal(batch)
     if batch.needs_leader:
         monitor.wait_for_leaders(batch)
 
@@ -837,15 +853,19 @@ def _apply(monitor: HealthMonitor, batch: Batch) -> None:
         monitor.wait_after(batch)
 
 
-def _replace_leaders(monitor: HealthMonitor, batch: Batch) -> list[Container]:
+def _replace_leaders(monitor: HealthMonitor, batch: Batch, status: ClusterStatus | None) -> list[Container]:
     """Move leadership away from the brokers that ``batch`` stops, preferably to brokers that no later batch stops.
 
     Returns the leaders to kill instead, because a transfer of their leadership can lose messages. After a kill, another
     one is elected at once, and not only when the leader has stopped.
+
+    ``status`` is the one that passed the health check. In a new one, a late answer could hide the leader or its
+    successors, and the leader would be stopped without a handover.
     """
     replication, to_kill = monitor.members.replication, []
     for name in dict.fromkeys(change.group for change in batch.changes if change.group and change.interrupts):
-        group = monitor.group(name)
+        assert status is not None, "the batch stops a broker"
+        group = status.group(name)
         stopping = {change.key[1]: change.before for change in batch.changes if change.group == name}
         changed = {view.peer.id for view in group.peers if (name, view.peer.id) not in monitor.todo}
         successors = transfer_targets(group, stopping=stopping, changed=changed)
@@ -853,7 +873,7 @@ def _replace_leaders(monitor: HealthMonitor, batch: Batch) -> list[Container]:
             try_leadership_transfer(
                 monitor.pool, group, successors, replication=replication, on_progress=monitor.on_progress
             )
-            monitor.wait_before(batch)  # also if it failed: the reason may be that the successor has died
+            status = monitor.wait_before(batch)  # also if it failed: the reason may be that the successor has died
         elif successors and group.raft_leader is not None and (master := stopping[group.raft_leader.id]) is not None:
             to_kill.append(master)
     return to_kill

@@ -56,11 +56,9 @@ class Views:
     def unhealthy(self) -> frozenset[tuple[str, str]]:
         return frozenset()
 
-    def group(self, *_: object) -> SimpleNamespace:
+    def wait_before(self, *_: object) -> SimpleNamespace:
         views = [SimpleNamespace(peer=SimpleNamespace(id=peer), raft_error="", broker_error="") for peer in self.peers]
-        return SimpleNamespace(peers=views, raft_leader=SimpleNamespace(id="n1"))
-
-    def wait_before(self, *_: object) -> None: ...
+        return SimpleNamespace(group=lambda _name: SimpleNamespace(peers=views, raft_leader=SimpleNamespace(id="n1")))
 
     def wait_for_nameservers(self, *_: object) -> None: ...
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
@@ -12,7 +13,7 @@ from deploy_cases import broker, desired, nameserver, running, three_hosts
 from scripted_group import ControlledGroup, ScriptedGroup
 
 from rmqkit.cluster import status
-from rmqkit.cluster.backends.docker_command import Container
+from rmqkit.cluster.backends.docker_command import Container, DockerCommand
 from rmqkit.cluster.peers import from_spec
 from rmqkit.errors import ClusterError, NotReadyError, WaitTimeoutError
 from rmqkit.ops import rollout
@@ -371,8 +372,9 @@ def test_no_broker_is_stopped_before_a_moved_one_has_caught_up(
     for server in moving.watch.site.plan.spec.nameservers:
         moved.serve_table(server.address)
     moved.votes["n1"], moved.positions["n1"] = None, 0
-    moving.watch.wait_before(last)
-    heirs = [view.peer.id for view in moving.watch.group("RaftNode00").peers]
+    checked = moving.watch.wait_before(last)
+    assert checked is not None
+    heirs = [view.peer.id for view in checked.group("RaftNode00").peers]
     assert heirs == ["n0", "n2"]
     moved.lead(moving.new.one("n2"))
     moving.watch.timeout_s = 0.3
@@ -381,3 +383,96 @@ def test_no_broker_is_stopped_before_a_moved_one_has_caught_up(
     moving.watch.timeout_s = 20
     moved.positions["n1"] = 1000
     moving.watch.wait_before(last)
+
+
+# ---- whole steps
+
+
+def apply_step(monitor: HealthMonitor, batch: Batch, calls: list[str], monkeypatch: pytest.MonkeyPatch) -> None:
+    """Apply one step, and record its transfers of leadership and its Docker commands in ``calls``."""
+    monitor.site = replace(monitor.site, engines={host: DockerCommand(host) for host in "abc"})
+    monkeypatch.setattr(DockerCommand, "run", lambda _self, *words, **_: calls.append(f"{words[0]} {words[-1]}"))
+    monkeypatch.setattr(Site, "up", lambda _self, _host, services: calls.extend(f"up {name}" for name in services))
+    monkeypatch.setattr(rollout, "try_leadership_transfer", lambda *_, **__: calls.append("transfer"))
+    rollout._apply(monitor, batch)
+
+
+@pytest.mark.parametrize("late_from", [1, 2, 3], ids="query {}".format)
+def test_one_late_status_does_not_skip_the_handover(
+    group: ScriptedGroup, monkeypatch: pytest.MonkeyPatch, late_from: int
+) -> None:
+    queries = itertools.count(1)
+
+    def fetch_status(*arguments: Any, **options: Any) -> status.ClusterStatus:
+        group.silent = {"n1", "n2"} if next(queries) == late_from else set()
+        return status.fetch_status(*arguments, **options)
+
+    monkeypatch.setattr(rollout, "fetch_status", fetch_status)
+    monitor, calls = watch(group), list[str]()
+    monitor.timeout_s = 20
+    apply_step(monitor, replace(step("raftnode00-n0"), careful=True), calls, monkeypatch)
+    assert calls == ["transfer", "up raftnode00-n0"]
+
+
+def removing(group: ScriptedGroup, old: Container) -> tuple[HealthMonitor, Batch]:
+    """Return the monitor and the only step of a deploy that removes ``old``."""
+    monitor = watch(group)
+    planned = compare(ALL, [*monitor.inventory.present, old], {})
+    (batch,) = order_changes(planned, serving=(), leaders={}, hosts="a")
+    return replace(monitor, changes=planned), batch
+
+
+OLD_BROKER = broker("a", "n0", group="Old", RMQ_CONF_listenPort="31911", peers="n0-127.0.0.1:41911")
+
+
+@pytest.mark.parametrize("old", [OLD_BROKER, nameserver("a", "namesrv1")], ids=["broker", "NameServer"])
+def test_nothing_is_removed_before_the_remaining_processes_are_healthy(
+    group: ScriptedGroup, monkeypatch: pytest.MonkeyPatch, old: DesiredProcess
+) -> None:
+    monitor, batch = removing(group, running(old))
+    calls: list[str] = []
+    group.silent = {"n2"}
+    with pytest.raises(NotReadyError, match="n2 does not answer"):
+        apply_step(monitor, batch, calls, monkeypatch)
+    assert calls == []
+    group.silent = set()
+    apply_step(monitor, batch, calls, monkeypatch)
+    assert calls == [f"stop container of {old.service}", f"rm container of {old.service}"]
+
+
+@pytest.mark.parametrize(
+    "old",
+    [
+        pytest.param(running(OLD_BROKER, status="exited"), id="it does not run"),
+        pytest.param(running(broker("a", "n0", group="Old", RMQ_CONF_listenPort="30911")), id="it holds their port"),
+        pytest.param(running(broker("b", "n0")), id="it has the id of one of them"),
+    ],
+)
+def test_a_removal_does_not_wait_for_brokers_in_vain(
+    group: ScriptedGroup, monkeypatch: pytest.MonkeyPatch, old: Container
+) -> None:
+    monitor, batch = removing(group, old)
+    calls: list[str] = []
+    group.silent = {"n0", "n1", "n2"}
+    apply_step(monitor, batch, calls, monkeypatch)
+    assert calls == [f"stop {old.id}", f"rm {old.id}"]
+
+
+def test_a_master_is_only_removed_if_the_remaining_brokers_are_in_sync(
+    group: ScriptedGroup, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Unlike DLedger, Controller mode allows a group to shrink."""
+    three = Controlled(monkeypatch)
+    monitor, calls = three.watch(), list[str]()
+    present = monitor.inventory.present
+    wanted = [change.desired for change in three.changes if change.desired and change.service != "raftnode00-n0"]
+    monitor = replace(monitor, changes=compare(wanted, present, {}))
+    monitor.members = replace(monitor.members, peers=monitor.members.peers[1:])
+    (batch,) = order_changes(monitor.changes, serving=(), leaders={}, hosts="abc")
+    three.group.behind = {three.group.members.one("n2")}
+    with pytest.raises(NotReadyError, match="n2 is not in the SyncStateSet"):
+        apply_step(monitor, batch, calls, monkeypatch)
+    assert calls == []
+    three.group.behind = set()
+    apply_step(monitor, batch, calls, monkeypatch)
+    assert calls == ["stop container of raftnode00-n0", "rm container of raftnode00-n0"]

@@ -197,8 +197,7 @@ def test_an_added_group_takes_a_share_of_a_topic(doc_runner: DocRunner, cluster:
     assert "create" in output
     assert "recreate" not in output
     doc_runner.check_output(deploy)
-    # The document has two groups and adds a third.
-    doc_runner.check_output(update.replace("raftnode02", "raftnode01"))
+    doc_runner.check_output(update)
     route = doc_runner.check_output(
         "docker --host ssh://10.0.0.1 exec orders-raftnode01-n0-1 rmq mqadmin topicRoute -n 10.0.0.1:9876 -t orders"
     )

@@ -1,13 +1,10 @@
 package rmqkit;
 
 import io.openmessaging.storage.dledger.DLedgerConfig;
-import io.openmessaging.storage.dledger.DLedgerLeaderElector;
-import io.openmessaging.storage.dledger.DLedgerRpcNettyService;
 import io.openmessaging.storage.dledger.DLedgerServer;
 import io.openmessaging.storage.dledger.MemberState;
 import java.lang.management.ManagementFactory;
 import java.lang.management.OperatingSystemMXBean;
-import java.lang.reflect.Field;
 import java.util.Map;
 import java.util.Properties;
 import java.util.function.Consumer;
@@ -40,14 +37,14 @@ public final class BrokerLauncher {
     private final BrokerController broker;
     private final MemberState raft;
     private final DLedgerConfig config;
-    private final BoundedVotes votes;
+    private final ElectorRequests requests;
     private final int heartbeatMs;
 
-    private BrokerLauncher(BrokerController broker, DLedgerServer dledger, BoundedVotes votes, int heartbeatMs) {
+    private BrokerLauncher(BrokerController broker, DLedgerServer dledger, ElectorRequests requests, int heartbeatMs) {
         this.broker = broker;
         this.raft = dledger.getMemberState();
         this.config = dledger.getdLedgerConfig();
-        this.votes = votes;
+        this.requests = requests;
         this.heartbeatMs = heartbeatMs;
     }
 
@@ -71,7 +68,7 @@ public final class BrokerLauncher {
         DLedgerServer dledger =
             ((DLedgerCommitLog) ((DefaultMessageStore) broker.getMessageStore()).getCommitLog()).getdLedgerServer();
         configure(dledger.getdLedgerConfig(), heartbeatMs);
-        BoundedVotes votes = boundVotes(dledger.getdLedgerLeaderElector(), dledger.getdLedgerConfig());
+        ElectorRequests requests = ElectorRequests.install(dledger);
         // A new leader must not wait behind a registration with a NameServer that is frozen.
         broker.getBrokerConfig().setRegisterBrokerTimeoutMills(LONGEST_REGISTRATION_MS);
         // Shown by "mqadmin getBrokerConfig" and by rmqkit's status.
@@ -79,7 +76,7 @@ public final class BrokerLauncher {
         shown.setProperty("heartBeatTimeIntervalMs", String.valueOf(heartbeatMs));
         broker.getConfiguration().registerConfig(shown);
         BrokerStartup.start(broker);
-        daemon(new BrokerLauncher(broker, dledger, votes, heartbeatMs)::run).start();
+        daemon(new BrokerLauncher(broker, dledger, requests, heartbeatMs)::run).start();
     }
 
     /** DLedger's own values are 2000, 3, 300 and 1000. Candidates never wait longer than that for their next vote. */
@@ -103,16 +100,6 @@ public final class BrokerLauncher {
         return Math.max(MISSED_HEARTBEATS, Math.min(load, MISSED_HEARTBEATS_IF_BUSY));
     }
 
-    /** Makes the elector ask its peers through {@link BoundedVotes}. This is only possible by reflection. */
-    private static BoundedVotes boundVotes(DLedgerLeaderElector elector, DLedgerConfig config)
-        throws ReflectiveOperationException {
-        Field field = DLedgerLeaderElector.class.getDeclaredField("dLedgerRpcService");
-        field.setAccessible(true);
-        BoundedVotes votes = BoundedVotes.of((DLedgerRpcNettyService) field.get(elector), config);
-        field.set(elector, votes);
-        return votes;
-    }
-
     static Thread daemon(Runnable work) {
         Thread thread = new Thread(work, "rmqkit");
         thread.setDaemon(true);
@@ -123,7 +110,7 @@ public final class BrokerLauncher {
         for (long round = 0; ; round++) {
             config.setMaxHeartBeatLeak(missedHeartbeats(heartbeatMs));
             if (!raft.isCandidate()) {
-                votes.reset();
+                requests.reset();
             }
             try {
                 if (round % REGISTER_EVERY == 0 || leader() == null && follows()) {

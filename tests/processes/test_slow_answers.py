@@ -1,0 +1,91 @@
+"""A group with fast timing keeps its leader when the followers answer late, as they do on a busy machine."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from functools import partial
+
+import pytest
+
+from rmqkit.cluster import Cluster
+from rmqkit.cluster.backends import process
+from rmqkit.cluster.backends.choice import build_if_missing
+from rmqkit.cluster.topics import create_topic
+from rmqkit.history import History
+from rmqkit.load import SteadyTraffic
+from rmqkit.settings import Settings
+from rmqkit.spec import broker_conf
+from rmqkit.spec.layout import DLEDGER, LOOPBACK
+from rmqkit.spec.spec import ClusterSpec, GroupSpec, PeerSpec
+
+pytestmark = [pytest.mark.cluster, pytest.mark.long]
+
+DELAY_S = 0.25
+"""Longer than one heartbeat of 200 ms, and shorter than three."""
+
+
+async def forward(reader: asyncio.StreamReader, writer: asyncio.StreamWriter, *, delay_s: float) -> None:
+    loop = asyncio.get_running_loop()
+    with suppress(OSError):
+        while data := await reader.read(65536):
+            loop.call_later(delay_s, writer.write, data)
+    writer.close()
+
+
+async def relay(port: int, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    try:
+        answers, requests = await asyncio.open_connection(LOOPBACK, port)
+    except OSError:  # the peer is still starting
+        writer.close()
+        return
+    await asyncio.gather(forward(reader, requests, delay_s=0), forward(answers, writer, delay_s=DELAY_S))
+
+
+@pytest.fixture
+def slow_port() -> Iterator[Callable[[int], int]]:
+    """Return a port that forwards to the given one, and delays its answers. Unlike netem, this works on every kernel."""
+    loop = asyncio.new_event_loop()
+    thread = threading.Thread(target=loop.run_forever, daemon=True)
+    thread.start()
+    servers: list[asyncio.Server] = []
+
+    def open_port(port: int) -> int:
+        starting = asyncio.start_server(partial(relay, port), LOOPBACK, 0)
+        servers.append(asyncio.run_coroutine_threadsafe(starting, loop).result(timeout=10))
+        return int(servers[-1].sockets[0].getsockname()[1])
+
+    async def close() -> None:
+        for server in servers:
+            server.close()
+        await asyncio.gather(*(asyncio.all_tasks() - {asyncio.current_task()}))
+
+    yield open_port
+    asyncio.run_coroutine_threadsafe(close(), loop).result(timeout=10)
+    loop.call_soon_threadsafe(loop.stop)
+    thread.join(10)
+    loop.close()
+
+
+@pytest.mark.parametrize("release", ["4.5.1", "4.9.8"])
+def test_a_leader_stays_in_office_if_every_answer_takes_longer_than_a_heartbeat(
+    release: str, machine: process.ProcessBackend, slow_port: Callable[[int], int], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def through_slow_ports(spec: ClusterSpec, group: GroupSpec, own: PeerSpec) -> dict[str, str]:
+        ports = {peer.id: slow_port(peer.replication_port) for peer in group.peers} | {own.id: own.replication_port}
+        peers = ";".join(f"{name}-{LOOPBACK}:{port}" for name, port in ports.items())
+        return broker_conf.dledger_config(spec, group, own) | {"dLegerPeers": peers}
+
+    monkeypatch.setitem(broker_conf.MODE_CONFIG, DLEDGER, through_slow_ports)
+    monkeypatch.setattr(process, "isolation_unsupported_reason", lambda _advertise: "the slow ports are out here")
+    build_if_missing(Settings(version=release), backend=machine, say=print)
+    with Cluster.start(version=release, backend=machine, timeout_s=60, spec_overrides={"timing": "fast"}) as cluster:
+        create_topic(cluster, "Orders")
+        leader = cluster.leader()
+        with SteadyTraffic(cluster.nameservers, topic="Orders", history=History(), rate=10) as traffic:
+            traffic.wait_acknowledged(50, timeout_s=60)
+        changes = [line for line in cluster.logs(leader, tail=None) if "[ChangeRoleTo" in line]
+    elected = [number for number, line in enumerate(changes) if "ChangeRoleToLeader" in line]
+    assert elected == [len(changes) - 1], changes

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import secrets
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -13,7 +14,9 @@ from testcontainers.core.config import testcontainers_config
 
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.ownership import reserve_block
+from rmqkit.cluster.topics import create_topic
 from rmqkit.drivers import GRPC
+from rmqkit.errors import RemoteError
 from rmqkit.fixtures.helpers import RmqAdmin
 from rmqkit.fixtures.plugin import read_settings
 from rmqkit.settings import DEFAULT_MODE
@@ -69,6 +72,18 @@ def breakable_cluster(rmq_cluster: Cluster) -> Iterator[Cluster]:
         )
         with Cluster.start(spec, timeout_s=rmq_cluster.timeout_s) as cluster:
             yield cluster
+
+
+@pytest.fixture
+def transaction_topics(healthy_cluster: Cluster) -> None:
+    """Keep the results of transactions when a test's topic is deleted.
+
+    A 4.5 broker then deletes the queues of all topics that it has no configuration for, including these two. Finished
+    transactions would be open again, and hold up later changes of leader for a minute each (docs/known-bugs.md).
+    """
+    for topic in ("RMQ_SYS_TRANS_HALF_TOPIC", "RMQ_SYS_TRANS_OP_HALF_TOPIC"):
+        with suppress(RemoteError):  # later versions keep the results, and refuse to create system topics
+            create_topic(healthy_cluster, topic, queues=1)
 
 
 @pytest.fixture

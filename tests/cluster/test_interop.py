@@ -168,6 +168,7 @@ def test_the_built_in_client_receives_javas_delayed_message_when_due(
     assert came.properties["REAL_TOPIC"] == rmq_topic
 
 
+@pytest.mark.usefixtures("transaction_topics")
 def test_only_javas_committed_transaction_is_delivered(
     java_producer: JavaProducer, rmq_consumer: RmqConsumer, rmq_topic: str
 ) -> None:
@@ -184,6 +185,7 @@ def test_only_javas_committed_transaction_is_delivered(
 
 
 @pytest.mark.long
+@pytest.mark.usefixtures("transaction_topics")
 def test_an_undecided_transaction_is_checked_back_and_then_delivered(
     java_producer: JavaProducer, rmq_consumer: RmqConsumer, rmq_topic: str
 ) -> None:

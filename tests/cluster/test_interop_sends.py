@@ -95,6 +95,7 @@ def test_java_receives_the_built_in_clients_delayed_message_when_due(
     assert (came.message_id, came.body) == (message.message_id, b"later")
 
 
+@pytest.mark.usefixtures("transaction_topics")
 def test_java_receives_only_the_built_in_clients_committed_transaction(
     rmq_cluster: Cluster, java_process: JavaProcess, built_in: Producer, rmq_topic: str
 ) -> None:

@@ -1,9 +1,10 @@
 """Not reported upstream: a leader with an open transaction needs a minute to step down, and cannot lead meanwhile.
 
-A master that becomes a slave stops its TransactionalMessageCheckService and waits for it. The service wakes up and checks
-the open transactions once more. It must store each half message again, which a slave refuses. It retries without a pause
-for 60 s (TransactionalMessageServiceImpl.check, MAX_PROCESS_TIME_LIMIT). The broker's next change of role waits in the
-same thread (DLedgerRoleChangeHandler), so if it is elected again, the group has no master for the rest of that minute.
+A master that becomes a slave stops its TransactionalMessageCheckService and waits for it. The service wakes up and
+checks the open transactions once more. It must store each half message again, which a slave refuses. It retries without
+a pause for 60 s (TransactionalMessageServiceImpl.check, MAX_PROCESS_TIME_LIMIT). The broker's next change of role waits
+in the same thread (DLedgerRoleChangeHandler), so if it is elected again, the group has no master for the rest of that
+minute.
 
 The test transfers the leadership to a follower and back, with an open transaction and with a committed one.
 """

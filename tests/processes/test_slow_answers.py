@@ -46,7 +46,7 @@ async def relay(port: int, reader: asyncio.StreamReader, writer: asyncio.StreamW
 
 @pytest.fixture
 def slow_port() -> Iterator[Callable[[int], int]]:
-    """Return a port that forwards to the given one, and delays its answers. Unlike netem, this works on every kernel."""
+    """Return a port that forwards to the given one, and delays its answers. Not every kernel has netem."""
     loop = asyncio.new_event_loop()
     thread = threading.Thread(target=loop.run_forever, daemon=True)
     thread.start()

@@ -164,9 +164,9 @@ class Service:
                     outcome = producer.send_transaction(message, local="unknown", checks=["commit"])
                 else:
                     outcome = producer.send(message)
-                more = {"queue": -1, "offset": -1, "attempts": max(1, len(outcome.attempts))}
-                record = send_record(outcome, self.topic, start_ns, time.monotonic_ns(), self.topic, **more)
-                record = replace(record, sharding_key=message.sharding_key)
+                record = send_record(outcome, self.topic, start_ns, time.monotonic_ns(), self.topic)
+                attempts = max(1, len(outcome.attempts))
+                record = replace(record, queue=-1, offset=-1, attempts=attempts, sharding_key=message.sharding_key)
                 self.sent.append((record, outcome.broker_name if isinstance(outcome, Acknowledged) else ""))
 
         with JavaProducer(self.target, group=self.topic, transactional=True, process=self.process) as producer:

@@ -1,25 +1,27 @@
-# Apache RocketMQ with DLedger (Raft): NameServer namesrv0, namesrv1, namesrv2; RaftNode00 of n0, n1, n2.
+# Apache RocketMQ with DLedger (Raft): up to three NameServers, and a group of three brokers (n0, n1, n2).
 #
-# Run it from the folder above, with nothing prepared. The first time builds the image from source (minutes).
+# Run these commands in the repository's root folder. The first run builds the image, which takes a few minutes.
 #
 #     docker compose -f compose/docker-compose.dledger.yml up -d --wait
 #     docker compose -f compose/docker-compose.dledger.yml ps
 #     docker compose -f compose/docker-compose.dledger.yml down         # keeps the stores
-#     docker compose -f compose/docker-compose.dledger.yml down -v      # deletes them, with every message
+#     docker compose -f compose/docker-compose.dledger.yml down -v      # deletes the stores and all messages
 #
-# Change it by the variables below, in the shell or in a file `.env` beside this one; do not edit it.
+# You do not need to edit this file. Set the variables below in your shell, or in a `.env` file in the same folder.
 #
-# Mind
-#   - Linux only: host network. Ports are open on every interface, without a password: set a firewall.
-#   - A broker's host (RMQ_N0_HOST, ...) is where clients AND other brokers reach it. Followers copy topics and
-#     consumer offsets from the address that their leader advertises: one that only clients reach seems to work,
-#     and loses topics and offsets at the first failover.
-#   - 40911-40913 lie in the range from which Linux takes ports for outgoing connections, so that one of them
-#     may be taken when a broker starts: sysctl -w net.ipv4.ip_local_reserved_ports=40911-40913
-#   - A store belongs to its peer and to its uid: keep both when you move it.
+# Notes
+#   - The services use the host's network, so this file works only on Linux.
+#   - The ports are open on every interface, without a password. Set up a firewall.
+#   - Both clients and the other brokers must be able to reach each broker's address (RMQ_N0_HOST, ...). Followers
+#     copy topics and consumer offsets from their leader's address. If only clients can reach it, the cluster seems
+#     to work, but it loses topics and offsets at the first failover.
+#   - Reserve the Raft ports. Otherwise Linux may use one for an outgoing connection, and its broker cannot start:
+#     sysctl -w net.ipv4.ip_local_reserved_ports=40911-40913
+#   - If you move a store, keep its broker's id (n0, ...) and the user id that owns its files.
 #
-# On three hosts: the same file on each, and a `.env` that says who is where (.env.example has every variable).
-# All hosts need the same image: build it on one, then `docker save | docker load`. On the host of n1, for example:
+# To use three hosts, copy this file to each of them. All hosts need the same image, so build it once and copy it with
+# `docker save | docker load`. On each host, write a `.env` file that selects its services and lists all addresses.
+# .env.example has every variable. This example is for the host of n1:
 #
 #     RMQ_NAMESRV0=0
 #     RMQ_NAMESRV1=1
@@ -32,16 +34,16 @@
 #     RMQ_N2_HOST=10.0.0.3
 #     RMQ_NAMESRV_ADDR=10.0.0.1:9876;10.0.0.2:9876;10.0.0.3:9876
 #
-# Variables: name, default, meaning
+# Variables (name, default, description)
 #
-#   What runs on this host
-#     RMQ_NAMESRV0           1              1: runs on this host; 0: does not
+#   Services on this host
+#     RMQ_NAMESRV0           1              1 runs the service on this host, 0 turns it off
 #     RMQ_NAMESRV1           0
 #     RMQ_NAMESRV2           0
 #     RMQ_N0                 1
 #     RMQ_N1                 1
 #     RMQ_N2                 1
-#     RMQ_NAMESRV0_STORE     namesrv0-data  volume, or a directory of this host that the uid may write to
+#     RMQ_NAMESRV0_STORE     namesrv0-data  volume name, or a host directory that the service's uid can write to
 #     RMQ_NAMESRV1_STORE     namesrv1-data
 #     RMQ_NAMESRV2_STORE     namesrv2-data
 #     RMQ_N0_STORE           n0-data
@@ -49,31 +51,31 @@
 #     RMQ_N2_STORE           n2-data
 #
 #   Addresses and ports
-#     RMQ_NAMESRV0_HOST      127.0.0.1       where brokers reach this NameServer
+#     RMQ_NAMESRV0_HOST      127.0.0.1       address at which brokers reach this NameServer
 #     RMQ_NAMESRV0_PORT      9876            listen port of the NameServer
 #     RMQ_NAMESRV1_PORT      9876
 #     RMQ_NAMESRV2_PORT      9876
-#     RMQ_NAMESRV_ADDR       127.0.0.1:9876  all NameServers: 10.0.0.1:9876;10.0.0.2:9876;10.0.0.3:9876
+#     RMQ_NAMESRV_ADDR       127.0.0.1:9876  all NameServers, e.g. 10.0.0.1:9876;10.0.0.2:9876;10.0.0.3:9876
 #     RMQ_N0_HOST            127.0.0.1       address for clients and other brokers (brokerIP1)
 #     RMQ_N1_HOST            127.0.0.1
 #     RMQ_N2_HOST            127.0.0.1
-#     RMQ_N0_RAFT_HOST       127.0.0.1       address for the group's other peers, if not the host
+#     RMQ_N0_RAFT_HOST       127.0.0.1       address for Raft traffic, if it differs from the broker's address
 #     RMQ_N1_RAFT_HOST       127.0.0.1
 #     RMQ_N2_RAFT_HOST       127.0.0.1
-#     RMQ_N0_RAFT_PORT       40911           port for the group's own traffic
+#     RMQ_N0_RAFT_PORT       40911           port for Raft traffic
 #     RMQ_N1_RAFT_PORT       40912
 #     RMQ_N2_RAFT_PORT       40913
-#     RMQ_N0_PORT            30911           client port; this port minus 2 is used too: keep brokers 10 apart
+#     RMQ_N0_PORT            30911           client port; a broker also uses nearby ports, so keep these 10 apart
 #     RMQ_N1_PORT            30921
 #     RMQ_N2_PORT            30931
 #
 #   Names and users
 #     RMQ_CLUSTER_NAME       RaftCluster  name of the cluster
-#     RMQ_GROUP              RaftNode00   name of the group, which RocketMQ calls broker name
-#     RMQ_N0_ID              n0           id in the group: one letter and a number
+#     RMQ_GROUP              RaftNode00   name of the broker group (brokerName)
+#     RMQ_N0_ID              n0           the broker's id in its group: one letter and a number
 #     RMQ_N1_ID              n1
 #     RMQ_N2_ID              n2
-#     RMQ_NAMESRV0_UID       21001        user id of the process: not 0, and unique
+#     RMQ_NAMESRV0_UID       21001        user id of the process; must be unique and not 0
 #     RMQ_NAMESRV1_UID       21002
 #     RMQ_NAMESRV2_UID       21003
 #     RMQ_N0_UID             21101
@@ -81,36 +83,36 @@
 #     RMQ_N2_UID             21103
 #
 #   Resources and behaviour
-#     RMQ_NOFILE             16384           limit of open files (production: 655350); not above the engine's own
-#     RMQ_RESTART            unless-stopped  restart policy; `no` for failover drills
-#     RMQ_STOP_GRACE         30s             time for a clean stop
-#     RMQ_HEALTH_INTERVAL    5s              time between two health checks
+#     RMQ_NOFILE             16384           open file limit (production: 655350); at most Docker's own limit
+#     RMQ_RESTART            unless-stopped  restart policy; use `no` for failover drills
+#     RMQ_STOP_GRACE         30s             how long Docker waits for a clean stop
+#     RMQ_HEALTH_INTERVAL    5s              interval between health checks
 #     RMQ_LOG_MAX_SIZE       50m             size at which a container's log is rotated
-#     RMQ_LOG_MAX_FILES      5               how many rotated logs are kept
-#     RMQ_NAMESRV_HEAP       256m            heap of a NameServer (production: 4g)
-#     RMQ_NAMESRV_JAVA_OPTS                  further JVM options
+#     RMQ_LOG_MAX_FILES      5               number of log files to keep
+#     RMQ_NAMESRV_HEAP       256m            heap size of a NameServer (production: 4g)
+#     RMQ_NAMESRV_JAVA_OPTS                  additional JVM options
 #     RMQ_BROKER_JAVA_OPTS
-#     RMQ_BROKER_HEAP        512m            heap of a broker (production: 8g)
-#     RMQ_BROKER_DIRECT                      direct memory of a broker; empty: as much as heap
-#     RMQ_TIMING             stock           time to replace a dead leader: stock, or heartbeats such as 500ms
-#     RMQ_SEND_THREADS       auto            threads that take messages; auto: one for each core
-#     RMQ_NAMESRV_MEMORY     0               memory limit, such as 16g; 0: none. Page cache counts too
+#     RMQ_BROKER_HEAP        512m            heap size of a broker (production: 8g)
+#     RMQ_BROKER_DIRECT                      direct memory of a broker; defaults to the heap size
+#     RMQ_TIMING             stock           heartbeat interval: stock (2 s), or e.g. 500ms for faster failovers
+#     RMQ_SEND_THREADS       auto            threads that handle sends; auto means one per core
+#     RMQ_NAMESRV_MEMORY     0               memory limit including page cache, e.g. 16g; 0 means no limit
 #     RMQ_BROKER_MEMORY      0
 #
-#   The image, and how it is built
-#     RMQ_VERSION            store_with_dledger                            a version, such as 4.9.8, or a branch; the image's tag
-#     RMQ_IMAGE              rmqkit/rocketmq:store_with_dledger            image that every process runs
-#     RMQ_PULL_POLICY        never                                         `missing`: take the image from a registry of your own
-#     RMQ_SOURCE             auto                                          git, release, path; auto: a number is a release, a branch git
-#     RMQ_RELEASE            4.5.1                                         release to build, if not from git
+#   Image and build
+#     RMQ_VERSION            store_with_dledger                            release (e.g. 4.9.8) or branch; also the image tag
+#     RMQ_IMAGE              rmqkit/rocketmq:store_with_dledger            image for all services
+#     RMQ_PULL_POLICY        never                                         set to `missing` to pull from your own registry
+#     RMQ_SOURCE             auto                                          git, release or path; auto chooses by the version
+#     RMQ_RELEASE            4.5.1                                         release to build if the source is not git
 #     RMQ_ROCKETMQ_URL       https://github.com/apache/rocketmq.git        git repository
 #     RMQ_DLEDGER_URL        https://github.com/openmessaging/dledger.git
 #     RMQ_ROCKETMQ_REF       store_with_dledger                            branch, tag or commit
-#     RMQ_DLEDGER_REF                                                      branch, tag or commit; empty: as RocketMQ asks
-#     RMQ_REFRESH                                                          any new text looks at the sources again
+#     RMQ_DLEDGER_REF                                                      DLedger ref; defaults to the version RocketMQ needs
+#     RMQ_REFRESH                                                          change this value to fetch the sources again
 #     RMQ_BUILD_IMAGE        maven:3.9-eclipse-temurin-8                   base image with JDK and Maven
 #     RMQ_RUNTIME_IMAGE      eclipse-temurin:8-jre                         base image with a JRE
-#     RMQ_CA_BUNDLE          /dev/null                                     certificates of a company's proxy, for the build
+#     RMQ_CA_BUNDLE          /dev/null                                     CA certificates of your proxy, for the build
 #     RMQ_MAVEN_SETTINGS     /dev/null                                     Maven's settings.xml, for the build
 
 name: rocketmq-dledger
@@ -118,27 +120,28 @@ name: rocketmq-dledger
 # Settings shared by all processes.
 x-process: &process
   image: "${RMQ_IMAGE:-rmqkit/rocketmq:${RMQ_VERSION:-store_with_dledger}}"
-  # Nothing here needs a privilege, and nothing runs as root.
+  # The services need no capabilities and do not run as root.
   cap_drop:
     - ALL
   security_opt:
     - "no-new-privileges:true"
-  # The image is built here, never pulled from a registry under this name.
+  # By default, the image is built locally and never pulled from a registry.
   pull_policy: ${RMQ_PULL_POLICY:-never}
-  # Clients, peers and followers must all reach a broker under the one address that it advertises.
+  # A broker advertises one address, which both clients and other brokers must be able to reach.
   network_mode: host
-  # A process that dies is back within seconds, often as the leader again. For a failover drill set
-  # RMQ_RESTART=no, or the killed leader returns before another is elected.
+  # Docker restarts a dead broker within seconds, and it often becomes the leader again. For a drill,
+  # set RMQ_RESTART=no so that the other brokers have time to elect a new leader.
   restart: ${RMQ_RESTART:-unless-stopped}
-  # A clean stop takes about 5 s, on 5.3.2 about 14 s. A broker killed while stopping checks its last files at the
-  # next start.
+  # A clean stop takes about 5 s (14 s on 5.3.2). If Docker kills a broker before it has stopped,
+  # the broker checks its newest files at the next start.
   stop_grace_period: ${RMQ_STOP_GRACE:-30s}
-  # Each store file and connection needs a descriptor. Nothing starts above the engine's own limit.
+  # Each store file and connection needs a descriptor. Containers do not start if this exceeds
+  # Docker's own limit.
   ulimits:
     nofile:
       soft: ${RMQ_NOFILE:-16384}
       hard: ${RMQ_NOFILE:-16384}
-  # Looks whether the process listens on its ports, without starting a JVM.
+  # Checks that the process listens on its ports, without starting a JVM.
   healthcheck:
     test:
       - CMD
@@ -159,8 +162,8 @@ x-nameserver-environment: &nameserver-environment
   RMQ_HEAP: ${RMQ_NAMESRV_HEAP:-256m}
   RMQ_JAVA_OPTS: ${RMQ_NAMESRV_JAVA_OPTS:-}
 
-# Shared by all brokers of the group. RMQ_CONF_<key>=<value> becomes a line of broker.conf; any key of
-# RocketMQ can be added in a second file, given with another `-f`.
+# Shared by all brokers of the group. RMQ_CONF_<key>=<value> becomes a line of broker.conf.
+# To add keys, put them in a second Compose file and pass it with another `-f`.
 x-broker-environment: &broker-environment
   RMQ_HEAP: ${RMQ_BROKER_HEAP:-512m}
   RMQ_DIRECT: ${RMQ_BROKER_DIRECT:-}
@@ -174,7 +177,7 @@ x-broker-environment: &broker-environment
   RMQ_CONF_storePathCommitLog: /var/lib/rocketmq/store/commitlog
   RMQ_CONF_enableDLegerCommitLog: "true"
   RMQ_CONF_dLegerGroup: ${RMQ_GROUP:-RaftNode00}
-  # The same text for every member. Use IP addresses: before RocketMQ 4.8.0 a host must not contain '-'.
+  # Must be the same on all brokers. Use IP addresses: before 4.8.0, a host name cannot contain '-'.
   RMQ_CONF_dLegerPeers: "${RMQ_N0_ID:-n0}-${RMQ_N0_RAFT_HOST:-${RMQ_N0_HOST:-127.0.0.1}}:${RMQ_N0_RAFT_PORT:-40911};${RMQ_N1_ID:-n1}-${RMQ_N1_RAFT_HOST:-${RMQ_N1_HOST:-127.0.0.1}}:${RMQ_N1_RAFT_PORT:-40912};${RMQ_N2_ID:-n2}-${RMQ_N2_RAFT_HOST:-${RMQ_N2_HOST:-127.0.0.1}}:${RMQ_N2_RAFT_PORT:-40913}"
   RMQ_CONF_recheckReputOffsetFromCq: "true"
   RMQ_CONF_brokerRole: SLAVE
@@ -183,8 +186,8 @@ x-broker-environment: &broker-environment
 services:
   namesrv0:
     <<: *process
-    # The only build of this file: every service runs the image that it makes. Brokers depend on this service, so
-    # that it is built first, also where it does not run (0 replicas).
+    # This service builds the image for all services. The brokers depend on it, so the image is built first, even on
+    # hosts where this service is turned off.
     build:
       context: ../images/rocketmq
       args:
@@ -258,7 +261,7 @@ services:
     command:
       - broker
     user: ${RMQ_N0_UID:-21101}
-    # A broker that finds no NameServer at its start registers 10 s later. Not required: it may run elsewhere.
+    # Start local NameServers first: a broker that finds none does not register until 10 s later.
     depends_on:
       namesrv0:
         condition: service_started
@@ -291,7 +294,7 @@ services:
     command:
       - broker
     user: ${RMQ_N1_UID:-21102}
-    # A broker that finds no NameServer at its start registers 10 s later. Not required: it may run elsewhere.
+    # Start local NameServers first: a broker that finds none does not register until 10 s later.
     depends_on:
       namesrv0:
         condition: service_started
@@ -324,7 +327,7 @@ services:
     command:
       - broker
     user: ${RMQ_N2_UID:-21103}
-    # A broker that finds no NameServer at its start registers 10 s later. Not required: it may run elsewhere.
+    # Start local NameServers first: a broker that finds none does not register until 10 s later.
     depends_on:
       namesrv0:
         condition: service_started
@@ -352,7 +355,7 @@ services:
       replicas: ${RMQ_N2:-1}
     mem_limit: ${RMQ_BROKER_MEMORY:-0}
 
-# `docker compose down` keeps the stores; `down -v` deletes them, and with them every message.
+# `docker compose down` keeps the stores. `down -v` deletes them, including all messages.
 volumes:
   namesrv0-data:
     labels:
@@ -388,7 +391,7 @@ volumes:
       rmqkit.group: ${RMQ_GROUP:-RaftNode00}
       rmqkit.peer: ${RMQ_N2_ID:-n2}
 
-# Files that the build may read; they never become part of the image. /dev/null means none.
+# Optional files for the build. They are not stored in the image. /dev/null means no file.
 secrets:
   ca_bundle:
     file: ${RMQ_CA_BUNDLE:-/dev/null}

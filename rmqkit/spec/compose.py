@@ -30,62 +30,62 @@ class VariableDoc:
     text: str
 
 
-_SERVICES: Final = "What runs on this host"
+_SERVICES: Final = "Services on this host"
 _ADDRESSES: Final = "Addresses and ports"
 _NAMES: Final = "Names and users"
 _RESOURCES: Final = "Resources and behaviour"
-_BUILD: Final = "The image, and how it is built"
+_BUILD: Final = "Image and build"
 
-REPLICAS = VariableDoc(_SERVICES, "1: runs on this host; 0: does not")
-STORE = VariableDoc(_SERVICES, "volume, or a directory of this host that the uid may write to")
-ACL_FILE = VariableDoc(_SERVICES, "plain_acl.yml: accounts; readable only by root and its group (mode 640)")
+REPLICAS = VariableDoc(_SERVICES, "1 runs the service on this host, 0 turns it off")
+STORE = VariableDoc(_SERVICES, "volume name, or a host directory that the service's uid can write to")
+ACL_FILE = VariableDoc(_SERVICES, "path of plain_acl.yml; only root and its group may read it (mode 640)")
 TLS_FILES = {
     CERTIFICATE_PATH: (
         "RMQ_TLS_CERTIFICATE",
-        VariableDoc(_SERVICES, "certificate of what runs on this host, and of its authorities (PEM)"),
+        VariableDoc(_SERVICES, "certificate chain of the services on this host (PEM)"),
     ),
     KEY_PATH: (
         "RMQ_TLS_KEY",
-        VariableDoc(_SERVICES, "its key (PKCS#8); readable only by root and its group (mode 640)"),
+        VariableDoc(_SERVICES, "private key (PKCS#8); only root and its group may read it (mode 640)"),
     ),
-    CA_PATH: ("RMQ_TLS_CA", VariableDoc(_SERVICES, "certificate of the authority that signed all of them")),
+    CA_PATH: ("RMQ_TLS_CA", VariableDoc(_SERVICES, "certificate of the CA that signed every host's certificate")),
 }
 
 HOST = VariableDoc(_ADDRESSES, "address for clients and other brokers (brokerIP1)")
-PORT = VariableDoc(_ADDRESSES, "client port; this port minus 2 is used too: keep brokers 10 apart")
-RAFT_HOST = VariableDoc(_ADDRESSES, "address for the group's other peers, if not the host")
-RAFT_PORT = VariableDoc(_ADDRESSES, "port for the group's own traffic")
-NAMESRV_HOST = VariableDoc(_ADDRESSES, "where brokers reach this NameServer")
+PORT = VariableDoc(_ADDRESSES, "client port; a broker also uses nearby ports, so keep these 10 apart")
+RAFT_HOST = VariableDoc(_ADDRESSES, "address for Raft traffic, if it differs from the broker's address")
+RAFT_PORT = VariableDoc(_ADDRESSES, "port for Raft traffic")
+NAMESRV_HOST = VariableDoc(_ADDRESSES, "address at which brokers reach this NameServer")
 NAMESRV_PORT = VariableDoc(_ADDRESSES, "listen port of the NameServer")
 CONTROLLER_PORT = VariableDoc(_ADDRESSES, "port of the NameServer's controller")
-CONTROLLER_ADDR = VariableDoc(_ADDRESSES, "all controllers: 10.0.0.1:9877;10.0.0.2:9877;10.0.0.3:9877")
+CONTROLLER_ADDR = VariableDoc(_ADDRESSES, "all controllers, e.g. 10.0.0.1:9877;10.0.0.2:9877;10.0.0.3:9877")
 CONTROLLER_PEERS = VariableDoc(
-    _ADDRESSES, "the same with their ids: n0-10.0.0.1:9877;n1-10.0.0.2:9877;n2-10.0.0.3:9877"
+    _ADDRESSES, "controllers with ids, e.g. n0-10.0.0.1:9877;n1-10.0.0.2:9877;n2-10.0.0.3:9877"
 )
-NAMESRV_ADDR = VariableDoc(_ADDRESSES, "all NameServers: 10.0.0.1:9876;10.0.0.2:9876;10.0.0.3:9876")
+NAMESRV_ADDR = VariableDoc(_ADDRESSES, "all NameServers, e.g. 10.0.0.1:9876;10.0.0.2:9876;10.0.0.3:9876")
 
 CLUSTER_NAME = VariableDoc(_NAMES, "name of the cluster")
-GROUP = VariableDoc(_NAMES, "name of the group, which RocketMQ calls broker name")
-PEER_ID = VariableDoc(_NAMES, "id in the group: one letter and a number")
-UID = VariableDoc(_NAMES, "user id of the process: not 0, and unique")
+GROUP = VariableDoc(_NAMES, "name of the broker group (brokerName)")
+PEER_ID = VariableDoc(_NAMES, "the broker's id in its group: one letter and a number")
+UID = VariableDoc(_NAMES, "user id of the process; must be unique and not 0")
 
-NAMESRV_HEAP = VariableDoc(_RESOURCES, "heap of a NameServer (production: 4g)")
-BROKER_HEAP = VariableDoc(_RESOURCES, "heap of a broker (production: 8g)")
-BROKER_DIRECT = VariableDoc(_RESOURCES, "direct memory of a broker; empty: as much as heap")
-JAVA_OPTS = VariableDoc(_RESOURCES, "further JVM options")
-TIMING = VariableDoc(_RESOURCES, "time to replace a dead leader: stock, or heartbeats such as 500ms")
-MEMORY = VariableDoc(_RESOURCES, "memory limit, such as 16g; 0: none. Page cache counts too")
-SEND_THREADS = VariableDoc(_RESOURCES, "threads that handle sends; auto: one for each core")
-RESTART_POLICY = VariableDoc(_RESOURCES, "restart policy; `no` for failover drills")
-STOP_TIME = VariableDoc(_RESOURCES, "time for a clean stop")
-OPEN_FILES = VariableDoc(_RESOURCES, "limit of open files (production: 655350); not above the engine's own")
-HEALTH_INTERVAL = VariableDoc(_RESOURCES, "time between two health checks")
+NAMESRV_HEAP = VariableDoc(_RESOURCES, "heap size of a NameServer (production: 4g)")
+BROKER_HEAP = VariableDoc(_RESOURCES, "heap size of a broker (production: 8g)")
+BROKER_DIRECT = VariableDoc(_RESOURCES, "direct memory of a broker; defaults to the heap size")
+JAVA_OPTS = VariableDoc(_RESOURCES, "additional JVM options")
+TIMING = VariableDoc(_RESOURCES, "heartbeat interval: stock (2 s), or e.g. 500ms for faster failovers")
+MEMORY = VariableDoc(_RESOURCES, "memory limit including page cache, e.g. 16g; 0 means no limit")
+SEND_THREADS = VariableDoc(_RESOURCES, "threads that handle sends; auto means one per core")
+RESTART_POLICY = VariableDoc(_RESOURCES, "restart policy; use `no` for failover drills")
+STOP_TIME = VariableDoc(_RESOURCES, "how long Docker waits for a clean stop")
+OPEN_FILES = VariableDoc(_RESOURCES, "open file limit (production: 655350); at most Docker's own limit")
+HEALTH_INTERVAL = VariableDoc(_RESOURCES, "interval between health checks")
 LOG_SIZE = VariableDoc(_RESOURCES, "size at which a container's log is rotated")
-LOG_FILES = VariableDoc(_RESOURCES, "how many rotated logs are kept")
+LOG_FILES = VariableDoc(_RESOURCES, "number of log files to keep")
 
-VERSION = VariableDoc(_BUILD, "a version, such as 4.9.8, or a branch; the image's tag")
-IMAGE = VariableDoc(_BUILD, "image that every process runs")
-PULL = VariableDoc(_BUILD, "`missing`: take the image from a registry of your own")
+VERSION = VariableDoc(_BUILD, "release (e.g. 4.9.8) or branch; also the image tag")
+IMAGE = VariableDoc(_BUILD, "image for all services")
+PULL = VariableDoc(_BUILD, "set to `missing` to pull from your own registry")
 
 _INNERMOST = re.compile(r"\$\{\w+:-([^${}]*)\}")
 
@@ -230,10 +230,9 @@ def variable_prefix(service: str) -> str:
 _PER_PEER_KEYS: Final = ("listenPort", "brokerIP1", "brokerIP2", "dLegerSelfId", "brokerId")
 _REASONS: Final = {
     "namesrvAddr": "All NameServers, separated by ';'. A broker registers with each one.",
-    "dLegerPeers": "The same text for every member. Use IP addresses: before RocketMQ 4.8.0 a host must not contain "
-    "'-'.",
-    "allAckInSyncStateSet": "A message is acknowledged when every broker in the SyncStateSet has it, at least two of "
-    "three. With RocketMQ's\nown settings the master alone has it, and it is lost if the master dies.",
+    "dLegerPeers": "Must be the same on all brokers. Use IP addresses: before 4.8.0, a host name cannot contain '-'.",
+    "allAckInSyncStateSet": "Acknowledge a message only when all brokers in the SyncStateSet (at least two) have it.\n"
+    "By default, the master acknowledges it alone, and it can be lost if the master dies.",
 }
 """Comments for keys of broker.conf."""
 
@@ -268,8 +267,8 @@ class _Renderer:
             anchor = self._anchor(group)
             tree[f"x-{anchor}"] = Commented(
                 Anchor(anchor, self._group_environment(group)),
-                "Shared by all brokers of the group. RMQ_CONF_<key>=<value> becomes a line of broker.conf; any key of\n"
-                "RocketMQ can be added in a second file, given with another `-f`.",
+                "Shared by all brokers of the group. RMQ_CONF_<key>=<value> becomes a line of broker.conf.\n"
+                "To add keys, put them in a second Compose file and pass it with another `-f`.",
             )
         services: dict[str, Node] = {server.name: self._nameserver(server) for server in self.spec.nameservers}
         services |= {name: self._broker(name, group, peer) for name, (group, peer) in self.spec.brokers().items()}
@@ -277,7 +276,7 @@ class _Renderer:
         if self.spec.store == "volume":
             tree["volumes"] = Commented(
                 self.volumes,
-                "`docker compose down` keeps the stores; `down -v` deletes them, and with them every message.",
+                "`docker compose down` keeps the stores. `down -v` deletes them, including all messages.",
             )
         return tree
 
@@ -291,28 +290,29 @@ class _Renderer:
         files = self.value("RMQ_NOFILE", 16384, OPEN_FILES)
         return {
             "image": self.value("RMQ_IMAGE", image, IMAGE, nested=True),
-            "cap_drop": Commented(["ALL"], "Nothing here needs a privilege, and nothing runs as root."),
+            "cap_drop": Commented(["ALL"], "The services need no capabilities and do not run as root."),
             "security_opt": ["no-new-privileges:true"],
             "pull_policy": Commented(
                 self.value("RMQ_PULL_POLICY", "never", PULL),
-                "The image is built here, never pulled from a registry under this name.",
+                "By default, the image is built locally and never pulled from a registry.",
             ),
             "network_mode": Commented(
-                "host", "Clients, peers and followers must all reach a broker under the one address that it advertises."
+                "host", "A broker advertises one address, which both clients and other brokers must be able to reach."
             ),
             "restart": Commented(
                 self.value("RMQ_RESTART", "unless-stopped" if self.spec.restart else "no", RESTART_POLICY),
-                "A process that dies is back within seconds, often as the leader again. For a failover drill set\n"
-                "RMQ_RESTART=no, or the killed leader returns before another is elected.",
+                "Docker restarts a dead broker within seconds, and it often becomes the leader again. For a drill,\n"
+                "set RMQ_RESTART=no so that the other brokers have time to elect a new leader.",
             ),
             "stop_grace_period": Commented(
                 self.value("RMQ_STOP_GRACE", "30s", STOP_TIME),
-                "A clean stop takes about 5 s, on 5.3.2 about 14 s. A broker killed while stopping checks its last "
-                "files at the\nnext start.",
+                "A clean stop takes about 5 s (14 s on 5.3.2). If Docker kills a broker before it has stopped,\n"
+                "the broker checks its newest files at the next start.",
             ),
             "ulimits": Commented(
                 {"nofile": {"soft": files, "hard": files}},
-                "Each store file and connection needs a descriptor. Nothing starts above the engine's own limit.",
+                "Each store file and connection needs a descriptor. Containers do not start if this exceeds\n"
+                "Docker's own limit.",
             ),
             "healthcheck": Commented(
                 {
@@ -374,7 +374,7 @@ class _Renderer:
             environment["RMQ_FAKETIME"] = "yes"
         started = Commented(
             {server.name: {"condition": "service_started", "required": False} for server in self.spec.nameservers},
-            "A broker that finds no NameServer at its start registers 10 s later. Not required: it may run elsewhere.",
+            "Start local NameServers first: a broker that finds none does not register until 10 s later.",
         )
         labels = {
             layout.LABEL_GROUP: self._broker_value(group, peer, "brokerName", group.name),
@@ -501,20 +501,21 @@ class _Renderer:
 
 
 _USAGE: Final = """\
-Every host has the same Compose file. Its `.env` file determines which services run on the host, and contains the
-addresses of the others. Without it, nothing starts. The host needs the image: build it once, then copy it with
+Every host has the same Compose file. The host's `.env` file selects its services and lists the addresses of all
+hosts. Without that file, nothing starts. Build the image once, and copy it to each host with
 `docker save | docker load`.
 
     docker compose up -d --wait
     docker compose ps
-    docker compose down         # keeps the stores; -v deletes volumes, with every message in them
+    docker compose down         # keeps the stores; -v deletes the volumes and all messages in them
 
-Change the specification and render again; do not edit this file. `rmqkit doctor` looks at the whole folder.
+To check the configuration, run `rmqkit doctor` on the whole folder.
 
-Note
-  - Linux only: host network. Ports are open on every interface, without a password: set a firewall.
-  - A broker's host is where clients AND other brokers reach it.
-  - A store belongs to its peer and to its uid: keep both when you move it."""
+Notes
+  - The services use the host's network, so this file works only on Linux.
+  - The ports are open on every interface, without a password. Set up a firewall.
+  - Both clients and the other brokers must be able to reach each broker's address.
+  - If you move a store, keep its broker's id (n0, ...) and the user id that owns its files."""
 _MODE_TEXT: Final[Mapping[str, str]] = {
     layout.DLEDGER: "with DLedger (Raft)",
     layout.CONTROLLER: "in Controller mode",
@@ -526,14 +527,14 @@ _MODE_TEXT: Final[Mapping[str, str]] = {
 def _header(spec: ClusterSpec, variables: Mapping[str, Variable]) -> str:
     """Return the comment at the top of the file: its content, how to use it, and the table of variables."""
     servers = ", ".join(server.name for server in spec.nameservers)
-    groups = "; ".join(f"{group.name} of {', '.join(peer.id for peer in group.peers)}" for group in spec.groups)
+    groups = ", ".join(f"{group.name} ({', '.join(peer.id for peer in group.peers)})" for group in spec.groups)
     lines = [
-        f"Apache RocketMQ {_MODE_TEXT[spec.mode]}: NameServer {servers}; {groups}.",
-        "Rendered by rmqkit.spec from a specification; `rmqkit render` writes it again.",
+        f"Apache RocketMQ {_MODE_TEXT[spec.mode]}. NameServers: {servers}. Broker groups: {groups}.",
+        "Generated by `rmqkit render`. Do not edit this file: change the specification and render again.",
         "",
         *_USAGE.splitlines(),
         "",
-        "Variables: name, default, meaning",
+        "Variables (name, default, description)",
         *_table(variables),
     ]
     return "".join(f"# {line}".rstrip() + "\n" for line in lines) + "\n"

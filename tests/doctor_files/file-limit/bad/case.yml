@@ -1,5 +1,5 @@
 at:
-- docker-compose.dledger.yml:139
+- docker-compose.dledger.yml:142
 machine:
   addresses:
   - 127.0.0.1

@@ -20,6 +20,8 @@ import java.util.concurrent.ExecutorService;
 import java.util.concurrent.Executors;
 import java.util.concurrent.ScheduledExecutorService;
 import java.util.concurrent.TimeUnit;
+import org.apache.rocketmq.remoting.netty.NettyClientConfig;
+import org.apache.rocketmq.remoting.netty.NettyRemotingClient;
 import sun.misc.Unsafe;
 
 /**
@@ -33,7 +35,8 @@ import sun.misc.Unsafe;
  * than one heartbeat, as those of a follower do while it catches up. It also ignores the votes, so a new leader steps down if
  * its first heartbeat is answered late.
  *
- * <p><b>Requests have threads of their own.</b> Before DLedger 0.2, they connect on the thread that also counts heartbeats,
+ * <p><b>Requests have connections and threads of their own.</b> Otherwise they wait behind the thousands of entries that a
+ * leader sends to a follower that catches up. Before DLedger 0.2, they also connect on the thread that counts heartbeats,
  * which an unreachable host blocks for three seconds.
  */
 final class ElectorRequests extends DLedgerRpcNettyService {
@@ -67,6 +70,9 @@ final class ElectorRequests extends DLedgerRpcNettyService {
                 field.set(copy, field.get(service.get(elector)));
             }
         }
+        NettyRemotingClient client = new NettyRemotingClient(new NettyClientConfig(), null);
+        client.start();
+        field(DLedgerRpcNettyService.class, "remotingClient").set(copy, client);
         copy.config = dledger.getdLedgerConfig();
         copy.elector = elector;
         copy.majorityAnsweredAt = field(DLedgerLeaderElector.class, "lastSuccHeartBeatTime");

@@ -16,13 +16,9 @@ from rmqkit.client.broker import BrokerClient
 from rmqkit.client.nameserver import Routes
 from rmqkit.client.outcomes import Acknowledged, Refused, SendOutcome
 from rmqkit.client.pull import OffsetGap, read_queue, retry_until_copied
-from rmqkit.client.transactions import Decision, TransactionOutcome
 from rmqkit.drivers import message_id_of
 from rmqkit.errors import RmqkitError, WaitTimeoutError, error_summary
 from rmqkit.history import (
-    COMMIT,
-    HALF,
-    ROLLBACK,
     History,
     OffsetRecord,
     Outcome,
@@ -229,38 +225,6 @@ class CommittedOffsets(Sampler):
                     sample_offsets(pool, address, group=self._group, topic=self._topic, history=self._history)
         except RmqkitError as error:
             self._last_error = error.what
-
-
-_DECISION_STEPS = {Decision.COMMIT: COMMIT, Decision.ROLLBACK: ROLLBACK}
-
-
-def record_transaction(
-    history: History,
-    message_id: str,
-    topic: str,
-    result: TransactionOutcome,
-    *,
-    start_ns: int,
-    end_ns: int,
-    sender: str = "",
-) -> None:
-    """Append the steps of one transactional send: its half message, and its commit or rollback if one was decided.
-
-    Both steps get the times of the whole call (monotonic clock). ``result.outcome`` of a rolled-back message is a
-    refusal, but a successful rollback is recorded as acknowledged. Transaction checks by the broker are recorded
-    separately.
-    """
-
-    def step(name: str, send: SendOutcome, attempts: int, **fields: Any) -> None:
-        # A receipt names a place in an internal topic.
-        fields |= {"message_id": message_id, "queue": -1, "offset": -1, "attempts": attempts, "transaction": name}
-        history.add_send(replace(send_record(send, topic, start_ns, end_ns, sender), **fields))
-
-    step(HALF, result.half, max(1, len(result.half.attempts)))
-    if result.decision in _DECISION_STEPS:
-        rolled_back = result.decision is Decision.ROLLBACK and isinstance(result.outcome, Refused)
-        fields = {"outcome": Outcome.ACKNOWLEDGED} if rolled_back else {}
-        step(_DECISION_STEPS[result.decision], result.outcome, 0, **fields)
 
 
 ANSWER_WITHIN_S: Final = 20.0

@@ -8,24 +8,26 @@ from __future__ import annotations
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack
+from dataclasses import replace
+from typing import Any
 
 import pytest
 from audits import held_by_every_replica
 
 from rmqkit.checks import Thresholds, VerdictStatus, judge
 from rmqkit.client.message import OutgoingMessage
-from rmqkit.client.outcomes import Acknowledged, OutcomeUnknown, Refused
+from rmqkit.client.outcomes import Acknowledged, OutcomeUnknown, Refused, SendOutcome
 from rmqkit.client.producer import Producer, send_once
 from rmqkit.client.pull import read_topic_from
-from rmqkit.client.transactions import CheckBack, Decision, TransactionProducer
+from rmqkit.client.transactions import CheckBack, Decision, TransactionOutcome, TransactionProducer
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.backends.docker import DockerBackend
 from rmqkit.cluster.ownership import reserve_block
 from rmqkit.cluster.topics import create_topic, wait_topic_everywhere
 from rmqkit.faults import kill_leader
-from rmqkit.history import History, Outcome, SendRecord
+from rmqkit.history import COMMIT, HALF, ROLLBACK, History, Outcome, SendRecord
 from rmqkit.load import read_back
-from rmqkit.load.recording import record_transaction
+from rmqkit.load.recording import send_record
 from rmqkit.protocol.messages import StoredMessage
 from rmqkit.scenario import replica_addresses
 from rmqkit.settings import Settings
@@ -48,6 +50,38 @@ def asking_cluster(rmq_settings: Settings, rmq_spec: ClusterSpec, rmq_backend: D
         with Cluster.start(spec, backend=rmq_backend, timeout_s=rmq_settings.timeout_s) as cluster:
             create_topic(cluster, "Orders", queues=4)
             yield cluster
+
+
+DECISION_STEPS = {Decision.COMMIT: COMMIT, Decision.ROLLBACK: ROLLBACK}
+
+
+def record_transaction(
+    history: History,
+    message_id: str,
+    topic: str,
+    result: TransactionOutcome,
+    *,
+    start_ns: int,
+    end_ns: int,
+    sender: str = "",
+) -> None:
+    """Append the steps of one transactional send: its half message, and its commit or rollback if one was decided.
+
+    Both steps get the times of the whole call (monotonic clock). ``result.outcome`` of a rolled-back message is a
+    refusal, but a successful rollback is recorded as acknowledged. Transaction checks by the broker are recorded
+    separately.
+    """
+
+    def step(name: str, send: SendOutcome, attempts: int, **fields: Any) -> None:
+        # A receipt names a place in an internal topic.
+        fields |= {"message_id": message_id, "queue": -1, "offset": -1, "attempts": attempts, "transaction": name}
+        history.add_send(replace(send_record(send, topic, start_ns, end_ns, sender), **fields))
+
+    step(HALF, result.half, max(1, len(result.half.attempts)))
+    if result.decision in DECISION_STEPS:
+        rolled_back = result.decision is Decision.ROLLBACK and isinstance(result.outcome, Refused)
+        fields = {"outcome": Outcome.ACKNOWLEDGED} if rolled_back else {}
+        step(DECISION_STEPS[result.decision], result.outcome, 0, **fields)
 
 
 def record_check_backs(history: History, checks: tuple[CheckBack, ...], until_ns: int) -> None:

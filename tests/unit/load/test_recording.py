@@ -1,4 +1,4 @@
-"""Recording sends, deliveries, committed offsets and the steps of transactions."""
+"""Recording sends, deliveries and committed offsets."""
 
 from __future__ import annotations
 
@@ -12,9 +12,7 @@ from scripted_pool import ScriptedPool
 from test_statistics import batch, receipt
 
 from rmqkit.checks import Thresholds, judge
-from rmqkit.client.outcomes import Acknowledged, OutcomeUnknown, Refused, SendOutcome
-from rmqkit.client.transactions import Decision, TransactionOutcome
-from rmqkit.history import COMMIT, HALF, ROLLBACK, History, OffsetRecord, Outcome, ReceiveRecord
+from rmqkit.history import History, OffsetRecord, Outcome, ReceiveRecord
 from rmqkit.load.plan import ReceivePlan, SendPlan
 from rmqkit.load.recording import (
     HIDDEN_ATTEMPTS,
@@ -22,7 +20,6 @@ from rmqkit.load.recording import (
     ReceivedRow,
     record_received,
     record_sends,
-    record_transaction,
     sample_offsets,
 )
 from rmqkit.protocol.codes import RequestCode
@@ -57,20 +54,6 @@ LEADER = "127.0.0.1:30911"
 NAMESERVER = "127.0.0.1:1"
 ANY = Thresholds(min_acked_before=0, min_acked_after=0, fault_required=False)
 ACKED, REFUSED, UNKNOWN = Outcome.ACKNOWLEDGED, Outcome.REFUSED, Outcome.UNKNOWN
-RECEIPT = Acknowledged(
-    message_id="m",
-    address=LEADER,
-    latency_ms=1.0,
-    attempts=(),
-    msg_id="0" * 32,
-    queue_id=1,
-    queue_offset=7,
-    broker_name="b",
-)
-LEFT = OutcomeUnknown(
-    message_id="m", address=LEADER, latency_ms=1.0, attempts=(), code=None, remark="", reason="not confirmed"
-)
-NEVER = Refused(message_id="m", address=LEADER, latency_ms=1.0, attempts=(), code=None, remark="", reason="rolled back")
 
 
 def test_committed_offsets_are_recorded() -> None:
@@ -85,32 +68,6 @@ def test_committed_offsets_are_recorded() -> None:
         OffsetRecord("g", "T", 1, 9, 0, 0),
     ]
     assert all(history.start_ns <= item.start_ns <= item.end_ns for item in records)
-
-
-@pytest.mark.parametrize(
-    ("half", "decision", "outcome", "steps"),
-    [
-        (RECEIPT, Decision.COMMIT, RECEIPT, [(HALF, ACKED), (COMMIT, ACKED)]),
-        (RECEIPT, Decision.COMMIT, LEFT, [(HALF, ACKED), (COMMIT, UNKNOWN)]),
-        (RECEIPT, Decision.ROLLBACK, NEVER, [(HALF, ACKED), (ROLLBACK, ACKED)]),
-        (RECEIPT, Decision.ROLLBACK, LEFT, [(HALF, ACKED), (ROLLBACK, UNKNOWN)]),
-        (RECEIPT, Decision.UNKNOWN, LEFT, [(HALF, ACKED)]),
-        (LEFT, None, LEFT, [(HALF, UNKNOWN)]),
-        (NEVER, None, NEVER, [(HALF, REFUSED)]),
-    ],
-)
-def test_each_step_of_a_transaction_is_a_record(
-    half: SendOutcome, decision: Decision | None, outcome: SendOutcome, steps: list[tuple[str, Outcome]]
-) -> None:
-    history = History()
-    result = TransactionOutcome(half=half, decision=decision, outcome=outcome)
-    record_transaction(history, "m", "T", result, start_ns=2, end_ns=3, sender="built-in/0")
-    records = list(history.sends())
-    assert [(item.transaction, item.outcome) for item in records] == steps
-    assert {(item.message_id, item.start_ns, item.end_ns, item.sender) for item in records} == {
-        ("m", 2, 3, "built-in/0")
-    }
-    assert [item.attempts for item in records] == [1, 0][: len(records)]
 
 
 # ---- sampling during a load

@@ -194,7 +194,7 @@ def _operations(history: History) -> Iterator[tuple[str, dict[str, Any]]]:
 
 def _read_lines(history: History, path: Path, *, incomplete_ok: bool = False) -> None:
     """Add the lines of a file to an empty history. With ``incomplete_ok`` its last line may be missing."""
-    loaders = _loaders(history, path.parent)
+    loaders = _loaders(history, path)
     count, has_end, is_truncated = 0, False, False
     with path.open(encoding="utf-8") as lines:
         for line in lines:
@@ -238,14 +238,19 @@ _RENAMED_STEPS = {
 """The names of steps in older saved runs, and their names now."""
 
 
-def _loaders(history: History, folder: Path) -> dict[str, Callable[..., None]]:
+def _loaders(history: History, path: Path) -> dict[str, Callable[..., None]]:
     """Return a function for each type of line. Values of a wrong type are noticed when the history is judged."""
 
-    def run(*, wall_start: float, start_ns: int, id_prefixes: list[str], incomplete: str = "", **fields: Any) -> None:
-        if fields != {"format": FORMAT}:
-            raise ValueError(f"it uses format {fields.get('format')}, but this version reads format {FORMAT}")
-        history.wall_start, history.start_ns, history.incomplete = wall_start, start_ns, incomplete
-        for prefix in id_prefixes:
+    def run(**record: Any) -> None:
+        if (number := record["format"]) != FORMAT:
+            age, advice = ("an older", "repeat the run") if number < FORMAT else ("a newer", "upgrade rmqkit")
+            raise UsageError(
+                f"{path} was written by {age} rmqkit: it uses format {number}, but this version reads format {FORMAT}",
+                hint=f"{advice}, or read the file with the version of rmqkit that wrote it",
+            )
+        history.wall_start, history.start_ns = record["wall_start"], record["start_ns"]
+        history.incomplete = record.get("incomplete", "")
+        for prefix in record["id_prefixes"]:
             history.add_run_prefix(prefix)
 
     def send(*, outcome: str, **record: Any) -> None:
@@ -265,5 +270,5 @@ def _loaders(history: History, folder: Path) -> dict[str, Callable[..., None]]:
         "peer": history.add_peer,
         "reader": history.add_read_end,
         "consumer": history.add_consumer_end,
-        "part": partial(_load_part, history, folder),
+        "part": partial(_load_part, history, path.parent),
     }

@@ -312,3 +312,19 @@ def test_an_id_that_is_not_utf8_is_escaped(tmp_path: Path) -> None:
     history = filled(SendRecord("\ud800", "T", 1, 2, Outcome.UNKNOWN, -1, -1, "", ""))
     save_history(history, tmp_path / "h")
     assert [send.message_id for send in load_history(tmp_path / "h").sends()] == ["\\ud800"]
+
+
+@pytest.mark.parametrize(
+    ("number", "text", "hint"),
+    [
+        ("3", "written by an older rmqkit: it uses format 3", "repeat the run"),
+        ("99", "written by a newer rmqkit: it uses format 99", "upgrade rmqkit"),
+        ('"x"', "line 1 is not a valid history line", "use a file that rmqkit wrote"),
+    ],
+)
+def test_another_format_is_refused_with_advice(tmp_path: Path, number: str, text: str, hint: str) -> None:
+    path = tmp_path / "history.jsonl"
+    path.write_text(f'{{"type": "run", "format": {number}}}\n')
+    with pytest.raises(UsageError, match=text) as caught:
+        load_history(path)
+    assert hint in caught.value.hint

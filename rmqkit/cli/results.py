@@ -22,8 +22,8 @@ from rmqkit.cluster.cluster import Cluster
 from rmqkit.errors import RmqkitError, plural
 from rmqkit.faults import Schedule
 from rmqkit.history import History, export_jsonl
-from rmqkit.history.history import CAUGHT_UP, FAULT_UNDONE
 from rmqkit.report import prepare_report, render_report, write_artifacts
+from rmqkit.report.overview import FAULT_COLUMNS, fault_row, reasons
 from rmqkit.scenario import RunPlan, RunResult
 
 T = TypeVar("T")
@@ -34,36 +34,12 @@ RUNS: Final = Path("rmqkit-runs")
 
 # ---- printing --------------------------------------------------------------------------------------------------------
 
-HEADER = ("Fault", "Target", "Outage", "Election", "Recovery")
-
 
 def result_lines(verdict: Verdict, timelines: Sequence[Timeline]) -> list[str]:
     """Summarize a run: the verdict and its reason, a row for each fault, and any further reasons."""
-    reasons = [finding.text for finding in verdict.violations or verdict.doubts]
-    if verdict.status is VerdictStatus.PASSED:
-        first = f"none of the {verdict.counts['acknowledged']} acknowledged messages was lost"
-    else:
-        first = reasons[0]
-    faults = ["", *columns([HEADER, *map(_row, timelines)])] if timelines else []
-    others = ["", *(f"also: {reason}" for reason in reasons[1:])] if reasons[1:] else []
-    return [f"{verdict.status}: {first}", *faults, *others]
-
-
-def _row(timeline: Timeline) -> Sequence[str]:
-    """Return the row of one fault.
-
-    Its times are the longest gap between acknowledgements, the time from the fault until a new leader was elected, and
-    the time from the end of the fault until every replica had caught up.
-    """
-    first = {event.step: timeline.since_s(event) for event in reversed(timeline.events)}
-    gaps = [event.took_ns / 1e9 for event in timeline.events if event.step == "first-ack"]
-    restored, healed = first.get(CAUGHT_UP), first.get(FAULT_UNDONE)
-    recovery = restored - (healed or 0.0) if restored is not None else None
-    return [timeline.fault, timeline.target, *map(_seconds, (max(gaps, default=None), first.get("elected"), recovery))]
-
-
-def _seconds(seconds: float | None) -> str:
-    return "-" if seconds is None else f"{seconds:.1f} s"
+    first, *others = reasons(verdict)
+    faults = ["", *columns([FAULT_COLUMNS, *map(fault_row, timelines)])] if timelines else []
+    return [f"{verdict.status}: {first}", *faults, *([""] if others else []), *(f"also: {text}" for text in others)]
 
 
 def detail_lines(

@@ -326,7 +326,7 @@ def phase_table(matrix: Matrix) -> TextTable | None:
             precision = format_milliseconds(None if precision_s is None else 1000 * precision_s)
             rows.append([*_cell_names(matrix, cell).values(), *times, precision])
     names = list(_cell_names(matrix, matrix.cells[0]))
-    return TextTable([*names, *PHASES.values(), "known to"], rows, text_columns=len(names)) if rows else None
+    return TextTable([*names, *PHASES.values(), "precision"], rows, text_columns=len(names)) if rows else None
 
 
 def throughput_table(matrix: Matrix) -> TextTable | None:

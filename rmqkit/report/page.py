@@ -32,6 +32,7 @@ from rmqkit.report.figures import (
     sanitize_text,
     save_figure,
 )
+from rmqkit.report.overview import FAULT_COLUMNS, fault_row, reasons
 
 
 def key_figures(run: Analysis) -> Iterator[tuple[str, str, str]]:
@@ -117,7 +118,7 @@ def phases_table(run: Analysis) -> TextTable | None:
         ]
         for step in run.events
     ]
-    names = ["what was seen", "since the fault", "step", "known to", "in the run"]
+    names = ["what was seen", "since the fault", "step", "precision", "in the run"]
     return TextTable(["", *(["fault"] if several else []), *names], rows, text_columns=3 if several else 2)
 
 
@@ -209,6 +210,8 @@ def render_files(saved: SavedRun, verdict: Verdict | None, remark: str) -> dict[
         style=Markup(style()),  # noqa: S704 - our own file
         saved=saved,
         verdict=verdict,
+        reason=reasons(verdict)[0] if verdict else "",
+        faults=TextTable(FAULT_COLUMNS, list(map(fault_row, run.timelines)), text_columns=2),
         remark=remark,
         tiles=list(key_figures(run)),
         facts=list(facts(saved, run)),

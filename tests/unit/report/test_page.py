@@ -14,7 +14,7 @@ from report_runs import big, empty, fault, small
 from rmqkit.artifacts.run_folder import build_saved_run
 from rmqkit.checks import Thresholds, judge
 from rmqkit.errors import UsageError
-from rmqkit.history import Event, History
+from rmqkit.history import Event, History, ReadRecord
 from rmqkit.load.statistics import ConsumerSummary
 from rmqkit.report import page
 from rmqkit.report.figures import COLOURS
@@ -155,6 +155,29 @@ def test_the_page_of_a_drill_has_all_figures(drill: dict[str, str]) -> None:
         assert words in timeline
     for section in drill["index.html"].split("<section")[3 : 3 + len(figures)]:
         assert section.count("<table") == 1
+
+
+@pytest.mark.usefixtures("undrawn")
+@pytest.mark.parametrize("lost", [False, True])
+def test_the_page_begins_with_the_verdict_and_a_row_for_each_fault(lost: bool) -> None:
+    history = small()
+    if lost:
+        history.add_read_end("n3", reached_end=True)
+    verdict = judge(history, Thresholds())
+    reason = verdict.violations[0].text if lost else "none of the 240 acknowledged messages was lost"
+    text = Parsed(rendered(history)["index.html"]).text
+    row = r"kill-leader n0 6\.1 s \d+\.\d s (-|\d+\.\d s)"
+    beginning = rf"A drill . {verdict.status} {re.escape(reason)} Fault Target Outage Election Recovery {row} "
+    assert re.search(beginning, text), text[:500]
+    assert "precision" in text
+
+
+@pytest.mark.usefixtures("undrawn")
+def test_a_finding_does_not_repeat_its_kind() -> None:
+    history = small()
+    for replica in ("n0", "n1", "n2"):
+        history.add_read(ReadRecord(replica, "run-100", "T", 0, 100))
+    assert "· (note) recovered: the brokers stored" in Parsed(rendered(history)["index.html"]).text
 
 
 def test_the_page_of_a_load_compares_drivers(load: dict[str, str]) -> None:

@@ -29,7 +29,7 @@ from rmqkit.cli.options import (
     broker_keys,
     read_settings,
 )
-from rmqkit.cli.output import EXIT_OK, say, show, show_json, show_text
+from rmqkit.cli.output import EXIT_OK, say, show, show_json, show_unwrapped
 from rmqkit.cli.status import announce, choose_cluster, confirm, docker_is_absent, started_here
 from rmqkit.client.access import access_of
 from rmqkit.cluster import topics
@@ -147,7 +147,7 @@ def build(
             info = selected_backend.build(request, on_line=on_line)
     # The note is read from the image, because a build from the cache prints nothing.
     note = [f"note: {info.note}"] if info.note else []
-    show_text([f"{artifact}: {info}", *note, f"built in {time.monotonic() - started:.1f} s"])
+    show([f"{artifact}: {info}", *note, f"built in {time.monotonic() - started:.1f} s"])
     return EXIT_OK
 
 
@@ -215,7 +215,7 @@ def up(
         return EXIT_OK
     times = cluster.start_times
     phases = f" (processes {times.up_s:.1f} s, first message {times.first_write_s:.1f} s)" if times else ""
-    show_text(
+    show(
         [
             *(group.summary for group in status.groups),
             build,
@@ -310,7 +310,7 @@ def kill_leader(
         }
         show_json(answer)
     else:
-        show_text([*timeline.lines(), f"timing: {describe_timing(timing, mode)}"])
+        show([*timeline.lines(), f"timing: {describe_timing(timing, mode)}"])
     return EXIT_OK
 
 
@@ -334,7 +334,7 @@ def logs(
             selected = [name for name in services if name != NET_SERVICE]
         for service in selected:
             lines = cluster.logs(service, tail=tail)
-            show([*([f"==> {service}"] if len(selected) > 1 else []), *lines])
+            show_unwrapped([*([f"==> {service}"] if len(selected) > 1 else []), *lines])
     return EXIT_OK
 
 
@@ -366,7 +366,7 @@ def down(
         plan = read_deployment(Path(cluster_name))
         with open_site(plan, engines=engine, security=access_of(read_settings())) as site:
             hosts = take_down(site, volumes=volumes, on_progress=say)
-        show_text([f"removed {site.project} from {', '.join(hosts)}" if hosts else f"{site.project} is not running"])
+        show([f"removed {site.project} from {', '.join(hosts)}" if hosts else f"{site.project} is not running"])
         return EXIT_OK
     if engine or volumes:
         raise UsageError("--engine and --volumes need a cluster.yaml", hint="rmqkit down cluster.yaml --volumes")
@@ -389,7 +389,7 @@ def _down(cluster_name: str | None, *, everything: bool, stale: bool, yes: bool)
             with signals_deferred():
                 removed = [name for backend in backends for name in backend.remove_stale(kept=True)]
             listing = f": {', '.join(removed)}" if removed else ""
-            show_text([f"removed the leftovers of {plural(len(removed), 'cluster')}{listing}"])
+            show([f"removed the leftovers of {plural(len(removed), 'cluster')}{listing}"])
             return EXIT_OK
         owned = {
             owned_cluster.name: (backend, owned_cluster)
@@ -401,7 +401,7 @@ def _down(cluster_name: str | None, *, everything: bool, stale: bool, yes: bool)
         with signals_deferred():
             for name in names:
                 owned[name][0].remove_cluster(name)
-        show_text([f"removed {', '.join(names)}" if names else "nothing to remove: no rmqkit cluster was found"])
+        show([f"removed {', '.join(names)}" if names else "nothing to remove: no rmqkit cluster was found"])
     return EXIT_OK
 
 

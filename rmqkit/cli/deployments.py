@@ -13,7 +13,7 @@ from typing import Annotated, Final
 import typer
 
 from rmqkit.cli.options import AsJson, ClientConfig, Engines, duration, read_settings
-from rmqkit.cli.output import EXIT_FAILED, EXIT_OK, EXIT_USAGE, say, show_json, show_text
+from rmqkit.cli.output import EXIT_FAILED, EXIT_OK, EXIT_USAGE, say, show, show_json
 from rmqkit.cli.status import show_overview
 from rmqkit.client.access import access_of
 from rmqkit.errors import StoppedError, UsageError, plural
@@ -58,11 +58,11 @@ def render(
     if target == "kubernetes":
         write_folder(output, kubernetes.kubernetes_files(plan), force=force)
         servers = f"NameServers, for clients: {kubernetes.namesrv_addr(plan)}"
-        show_text([servers, f"kubectl apply -f {output / kubernetes.FOLDER}"])
+        show([servers, f"kubectl apply -f {output / kubernetes.FOLDER}"])
     else:
         write_folder(output, deployment_files(plan), force=force)
         for host in plan.deployment.hosts:
-            show_text([f"{output / host.name}: {host.address}, {', '.join(plan.services_on(host)) or 'nothing'}"])
+            show([f"{output / host.name}: {host.address}, {', '.join(plan.services_on(host)) or 'nothing'}"])
     return EXIT_OK
 
 
@@ -104,7 +104,7 @@ def doctor(
         show_json(_diagnosis_as_dict(diagnosis))
     else:
         for check, places in by_check([*diagnosis.findings, *diagnosis.advice]).items():
-            show_text(_describe_check(check, places))
+            show(_describe_check(check, places))
         say(_summary(diagnosis))
     if diagnosis.has(Level.ERROR):
         return EXIT_FAILED
@@ -202,7 +202,7 @@ def _print_result(
     else:
         if result.status is not None:
             show_overview(state)
-        show_text(lines)
+        show(lines)
     return EXIT_OK if result.status is None or state.status.healthy else EXIT_FAILED
 
 

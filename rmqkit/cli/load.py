@@ -33,7 +33,7 @@ from rmqkit.cli.options import (
     duration,
     with_option_groups,
 )
-from rmqkit.cli.output import EXIT_FAILED, EXIT_INCONCLUSIVE, EXIT_INTERRUPTED, EXIT_OK, say, show_json, show_text
+from rmqkit.cli.output import EXIT_FAILED, EXIT_INCONCLUSIVE, EXIT_INTERRUPTED, EXIT_OK, say, show, show_json
 from rmqkit.cli.results import timestamped_name, write_run, write_with_fallback
 from rmqkit.client.access import access_of
 from rmqkit.cluster.cluster import Cluster
@@ -316,7 +316,7 @@ def _run(
         if output.as_json:
             show_json(record)
         else:
-            show_text([*summary_lines(summary, fault_timelines), *collector.problems])
+            show([*summary_lines(summary, fault_timelines), *collector.problems])
         output.keep(record, history, collector)
     if load.failure is not None:
         raise load.failure

@@ -30,7 +30,7 @@ from rmqkit.cli.options import (
     duration,
     read_settings,
 )
-from rmqkit.cli.output import columns, exit_code, live, say, show, show_json, show_text
+from rmqkit.cli.output import exit_code, live, say, show, show_json, table
 from rmqkit.cli.results import RunRecorder, timestamped_name, write_with_fallback
 from rmqkit.cli.runs import format_options, new_cluster
 from rmqkit.cluster.backends.backend import DOCKER, PROCESS
@@ -116,10 +116,10 @@ def matrix(
     if as_json:
         show_json(results.as_dict())
     else:
-        for table in matrix_report.tables(results):
-            show(["", *columns([table.columns, *table.rows], text_columns=table.text_columns)])
+        for part in matrix_report.tables(results):
+            show(["", *table([part.columns, *part.rows], text_columns=part.text_columns)])
         if remarks := list(matrix_report.remarks(results)):
-            show_text(["", *remarks])
+            show(["", *remarks])
     return results.exit_code(cells)
 
 

@@ -11,6 +11,7 @@ import textwrap
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
+from itertools import zip_longest
 
 from rmqkit.errors import MachineError, RmqkitError, StoppedError, UsageError, printable
 
@@ -64,7 +65,14 @@ def live(name: str) -> Iterator[Callable[[str], None]]:
 
 
 def show(lines: Sequence[str]) -> bool:
-    """Print lines on standard output without wrapping. Returns False if the reader has closed the pipe."""
+    """Print lines on standard output, wrapped if it is a terminal. Returns False if the reader has closed the pipe."""
+    if width := terminal_width():
+        lines = [part for text in lines for line in printable(text).split("\n") for part in wrap_line(line, width)]
+    return show_unwrapped(lines)
+
+
+def show_unwrapped(lines: Sequence[str]) -> bool:
+    """Like :func:`show`, for JSON and for the output of other programs."""
     try:
         print(printable("".join(f"{line}\n" for line in lines)), end="", flush=True)  # noqa: T201
     except OSError as error:
@@ -79,13 +87,7 @@ def show(lines: Sequence[str]) -> bool:
 
 def show_json(answer: object) -> None:
     """Print a value as JSON."""
-    show([json.dumps(answer, indent=2, default=str)])
-
-
-def show_text(lines: Sequence[str]) -> None:
-    """Print text, wrapped to the terminal's width. It is not wrapped for a pipe or a file."""
-    width = terminal_width()
-    show([part for line in lines for part in (wrap_line(line, width) if width else [line])])
+    show_unwrapped([json.dumps(answer, indent=2, default=str)])
 
 
 def terminal_width() -> int | None:
@@ -104,3 +106,26 @@ def columns(rows: Sequence[Sequence[str]], *, text_columns: int = 1000) -> list[
     widths = [max(map(len, cells)) for cells in zip(*rows, strict=True)]
     form = "  ".join(f"{{:{'<' if place < text_columns else '>'}{width}}}" for place, width in enumerate(widths))
     return [form.format(*row).rstrip() for row in rows]
+
+
+def table(rows: Sequence[Sequence[str]], *, text_columns: int = 1000) -> list[str]:
+    """Align a heading and rows like :func:`columns`, and fit them into the terminal without leaving anything out.
+
+    Cells are wrapped between words. If that is not enough, each row becomes a list of headings and values.
+    """
+    rows = [list(map(printable, row)) for row in rows]
+    widths = [max(map(len, cells)) for cells in zip(*rows, strict=True)]
+    excess = sum(widths) + 2 * (len(widths) - 1) - (terminal_width() or sys.maxsize)
+    if excess <= 0:
+        return columns(rows, text_columns=text_columns)
+    # A unit stays beside its number.
+    words = [re.findall(r"\S+(?: m?s\b)?", "\n".join(cells)) for cells in zip(*rows, strict=True)]
+    spare = [width - max(map(len, column), default=1) for width, column in zip(widths, words, strict=True)]
+    if sum(spare) < excess:
+        records = [columns([*zip(rows[0], row, strict=True)]) for row in rows[1:]]
+        return [line for record in records for line in ("", *record)][1:] or list(rows[0])
+    for _ in range(excess):
+        place = spare.index(max(spare))
+        widths[place], spare[place] = widths[place] - 1, spare[place] - 1
+    wrapped = [zip_longest(*map(textwrap.wrap, row, widths), fillvalue="") for row in rows]
+    return columns([line for row in wrapped for line in row], text_columns=text_columns)

@@ -17,7 +17,7 @@ from rmqkit import scenario
 from rmqkit.artifacts.collect import artifact_folder, collecting_artifacts
 from rmqkit.artifacts.locate import LocationReport
 from rmqkit.checks import Outage, Thresholds, Timeline, Verdict, VerdictStatus
-from rmqkit.cli.output import columns, say
+from rmqkit.cli.output import say, table
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.errors import RmqkitError, plural
 from rmqkit.faults import Schedule
@@ -38,7 +38,7 @@ RUNS: Final = Path("rmqkit-runs")
 def result_lines(verdict: Verdict, timelines: Sequence[Timeline]) -> list[str]:
     """Summarize a run: the verdict and its reason, a row for each fault, and any further reasons."""
     first, *others = reasons(verdict)
-    faults = ["", *columns([FAULT_COLUMNS, *map(fault_row, timelines)])] if timelines else []
+    faults = ["", *table([FAULT_COLUMNS, *map(fault_row, timelines)])] if timelines else []
     return [f"{verdict.status}: {first}", *faults, *([""] if others else []), *(f"also: {text}" for text in others)]
 
 

@@ -34,7 +34,7 @@ from rmqkit.cli.options import (
     duration,
     read_settings,
 )
-from rmqkit.cli.output import progress_printer, say, show_json, show_text
+from rmqkit.cli.output import progress_printer, say, show, show_json
 from rmqkit.cli.results import RunRecorder, detail_lines, export_history, result_lines
 from rmqkit.cluster.backends.backend import Feature
 from rmqkit.cluster.backends.choice import build_if_missing, connect_backend
@@ -507,5 +507,5 @@ def _print_result(options: RunOptions, cluster: Cluster, result: RunResult, prog
             lines += detail_lines(
                 result.verdict, result.timelines, result.outages, locations=result.locations, unread=result.unread
             )
-        show_text(lines)
+        show(lines)
     progress("taking the cluster down" if options.cluster is None else "done; the cluster is still running")

@@ -15,7 +15,7 @@ from rmqkit.artifacts.run_folder import HISTORY, SavedRun, render_markdown
 from rmqkit.checks import lost_ids
 from rmqkit.cli.clusters import connect
 from rmqkit.cli.options import AsJson, ClusterOptions, Group, MaxOutage, Timeout, Verbose, check_max_outage
-from rmqkit.cli.output import EXIT_FAILED, EXIT_INCONCLUSIVE, EXIT_OK, columns, say, show, show_json, show_text
+from rmqkit.cli.output import EXIT_FAILED, EXIT_INCONCLUSIVE, EXIT_OK, say, show, show_json, table
 from rmqkit.cli.results import detail_lines, result_lines
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.ownership import sigterm_as_exception
@@ -55,7 +55,7 @@ def check(
             locations = _recorded_locations(checked.saved)
             lines += ["", checked.saved.title, *checked.saved.notes]
             lines += detail_lines(checked.verdict, checked.timelines, checked.outages, locations=locations)
-        show_text(lines)
+        show(lines)
     for remark in checked.remarks:
         say(f"rmqkit: {remark}")
     if markdown is not None:
@@ -79,7 +79,7 @@ def sql(
     if as_json:
         show_json([dict(zip(names, row, strict=True)) for row in rows])
     else:
-        show(columns([names, *(["" if value is None else str(value) for value in row] for row in rows)]))
+        show(table([names, *(["" if value is None else str(value) for value in row] for row in rows)]))
     return EXIT_OK
 
 
@@ -97,7 +97,7 @@ def report(
     if as_json:
         show_json({"title": title, "verdict": verdict.as_dict() if verdict else None, "page": str(page)})
     else:
-        show_text([result_lines(verdict, ())[0] if verdict else "measured, without a verdict", f"report: {page}"])
+        show([result_lines(verdict, ())[0] if verdict else "measured, without a verdict", f"report: {page}"])
     return verdict.exit_code if verdict else EXIT_OK
 
 
@@ -166,7 +166,7 @@ def _show_locations(locations: LocationReport, *, as_json: bool) -> None:
     if as_json:
         show_json(locations.as_dict())
     else:
-        show_text(locations.lines() or ["no message of this history is lost"])
+        show(locations.lines() or ["no message of this history is lost"])
 
 
 def _check_store_names(cluster: Cluster, group: str | None, stores: Mapping[str, Path]) -> None:

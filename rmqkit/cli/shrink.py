@@ -13,7 +13,7 @@ import typer
 
 from rmqkit.checks import Finding
 from rmqkit.cli.options import AsJson, BackendName, duration
-from rmqkit.cli.output import EXIT_INCONCLUSIVE, EXIT_OK, live, progress_printer, show_json, show_text
+from rmqkit.cli.output import EXIT_INCONCLUSIVE, EXIT_OK, live, progress_printer, show, show_json
 from rmqkit.cli.runs import read_replay_plan
 from rmqkit.errors import MachineError, RmqkitError, UsageError, plural
 from rmqkit.faults import Schedule, Step
@@ -127,7 +127,7 @@ def _show(
     if folder is not None:
         lines += [f"to repeat it: rmqkit replay {folder}"]
         lines += [f"not finished; to continue: {again}"] if again else []
-    show_text(lines)
+    show(lines)
 
 
 # ---- the search ------------------------------------------------------------------------------------------------------

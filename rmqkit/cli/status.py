@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Annotated, TypeVar
 import typer
 
 from rmqkit.cli.options import AsJson, ClusterOptions, Engines, read_settings
-from rmqkit.cli.output import EXIT_FAILED, EXIT_OK, columns, say, show, show_json, show_text, terminal_width
+from rmqkit.cli.output import EXIT_FAILED, EXIT_OK, columns, say, show, show_json, table, terminal_width
 from rmqkit.client.access import access_of
 from rmqkit.client.broker import RuntimeInfo
 from rmqkit.cluster.backends.docker_command import LOCAL
@@ -113,10 +113,10 @@ def _cluster_status(options: ClusterOptions, *, watch: bool, wide: bool, as_json
     else:
         show_status(result, wide=wide)
         if build:
-            show_text([f"build: {build}"])
+            show([f"build: {build}"])
         if grpc_endpoint:
             state = f"does not answer gRPC clients: {proxy_error}" if proxy_error else "answers gRPC clients"
-            show_text([f"proxy {grpc_endpoint} {state}"])
+            show([f"proxy {grpc_endpoint} {state}"])
     return EXIT_OK if result.healthy and not proxy_error else EXIT_FAILED
 
 
@@ -304,8 +304,8 @@ WATCH_INTERVAL_S = 1.0
 
 def show_status(status: ClusterStatus, *, wide: bool = False) -> None:
     """Print the table and the views below it. ``wide`` adds columns, and keeps all of them on a narrow terminal."""
-    show([*table_lines(status, width=1000 if wide else terminal_width() or 1000, wide=wide), ""])
-    show_text(view_lines(status))
+    rows = _table_rows(status, width=1000 if wide else terminal_width() or 1000, wide=wide)
+    show([*table(rows), "", *view_lines(status)])
 
 
 def show_overview(overview: Overview, *, wide: bool = False) -> None:
@@ -317,24 +317,24 @@ def show_overview(overview: Overview, *, wide: bool = False) -> None:
         image = container.image_id.removeprefix("sha256:")[:12] if container else "-"
         change = "-" if process.change is None else f"{process.change.action} it"
         rows.append((process.host, process.service, process.state, since, image, change))
-    show([*columns(rows), ""])
+    show([*table(rows), ""])
     show_status(overview.status, wide=wide)
 
 
-def table_lines(status: ClusterStatus, *, width: int, wide: bool = False) -> list[str]:
-    """Return a table with a line for each peer, and as many columns as fit into ``width``."""
-    rows = [
+def _table_rows(status: ClusterStatus, *, width: int, wide: bool) -> list[list[str]]:
+    """Return the heading and a row for each peer, with as many columns as fit into ``width``."""
+    peers = [
         {"Cluster": status.cluster_of(group.name) or "-", **_cells(view, group.end)}
         for group in status.groups
         for view in group.peers
     ]
     names = [*COLUMNS, *(WIDE_COLUMNS if wide else ())]
     for dispensable in (*(WIDE_COLUMNS if wide else ()), *OPTIONAL_COLUMNS, None):
-        lines = columns([names, *([cells.get(name, "-") for name in names] for cells in rows)])
-        if dispensable is None or max(map(len, lines)) <= width:
+        rows = [names, *([cells.get(name, "-") for name in names] for cells in peers)]
+        if dispensable is None or max(map(len, columns(rows))) <= width:
             break
         names.remove(dispensable)
-    return lines
+    return rows
 
 
 def _rate_and_load(info: RuntimeInfo, rate: str, requests: str) -> str:
@@ -468,7 +468,8 @@ def _open_display(screen: Console | None, *, wide: bool) -> Iterator[Callable[[C
         def draw(status: ClusterStatus) -> bool:
             changes.update(status)
             clock = time.strftime("%H:%M:%SZ now; press Ctrl-C to stop", time.gmtime())
-            lines = [*table_lines(status, width=screen.width, wide=wide), "", *view_lines(status), "", clock]
+            rows = _table_rows(status, width=screen.width, wide=wide)
+            lines = [*columns(rows), "", *view_lines(status), "", clock]
             lines += reversed(changes.last)  # a short terminal cuts off the oldest changes
             display.update(text.Text(printable("\n".join(lines))), refresh=True)
             return True

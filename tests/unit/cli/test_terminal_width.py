@@ -1,0 +1,69 @@
+"""No line of a result is wider than the terminal, and nothing is left out."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+
+from rmqkit.cli import output, status
+
+RunRmqkit = Callable[..., tuple[int, str, str]]
+
+HISTORIES = Path(__file__).parents[2] / "histories"
+DRILL = HISTORIES / "passed-drill-4.5.1-leader-killed.jsonl"
+SENDS = "select * from sends order by start_ns, message_id limit 3"
+WIDTH = 40
+
+
+@pytest.fixture
+def terminal(monkeypatch: pytest.MonkeyPatch) -> None:
+    for module in (output, status):
+        monkeypatch.setattr(module, "terminal_width", lambda: WIDTH)
+
+
+def widest(text: str) -> int:
+    return max(map(len, text.splitlines()))
+
+
+def test_a_wide_query_is_complete_in_a_pipe_and_in_a_terminal(
+    run_rmqkit: RunRmqkit, request: pytest.FixtureRequest
+) -> None:
+    piped = run_rmqkit("sql", DRILL, SENDS)[1]
+    assert len(piped.splitlines()) == 4
+    assert widest(piped) > WIDTH
+    request.getfixturevalue("terminal")
+    shown = run_rmqkit("sql", DRILL, SENDS)[1]
+    assert widest(shown) <= WIDTH
+    assert shown.count("message_id") == 3
+    assert all(word in "".join(shown.split()) for word in piped.split())
+
+
+@pytest.mark.usefixtures("terminal")
+def test_json_is_never_wrapped(run_rmqkit: RunRmqkit) -> None:
+    assert json.loads(run_rmqkit("sql", DRILL, "select repeat('a ', 99) as a", "--json")[1]) == [{"a": "a " * 99}]
+
+
+@pytest.mark.usefixtures("terminal")
+def test_cells_are_wrapped_if_that_is_enough() -> None:
+    rows = [("scenario", "without service", "all back after", "lost"), ("kill-leader", "16.37 s", "9.10 s", "0")]
+    assert output.table(rows, text_columns=1) == [
+        "scenario     without  all back  lost",
+        "             service     after",
+        "kill-leader  16.37 s    9.10 s     0",
+    ]
+
+
+@pytest.mark.usefixtures("terminal")
+def test_escaped_control_characters_count_towards_the_width(capsys: pytest.CaptureFixture[str]) -> None:
+    output.show(["\x1b" * WIDTH])
+    assert widest(capsys.readouterr().out) <= WIDTH
+
+
+@pytest.mark.usefixtures("terminal")
+def test_the_list_of_clusters_is_wrapped(run_rmqkit: RunRmqkit, monkeypatch: pytest.MonkeyPatch) -> None:
+    running = status.RunningCluster("rmqkit-1", "4.9.8", "", "me@host:" + "/folder" * 9, kept=True, read_build=str)
+    monkeypatch.setattr(status, "running_clusters", lambda: [running])
+    assert widest(run_rmqkit("status", "--list")[1]) <= WIDTH

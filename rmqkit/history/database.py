@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import tempfile
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
@@ -127,6 +128,8 @@ def query(history: History, sql: str) -> tuple[list[str], list[tuple[Any, ...]]]
     """
     import duckdb  # noqa: PLC0415 - slow to import
 
+    if re.fullmatch(r"\s*show\s+tables[\s;]*", sql, re.IGNORECASE):  # DuckDB would list internal tables, too
+        return ["name"], [(name,) for name in sorted(re.findall(r"CREATE TABLE (\w+)", _TABLES))]
     with open_database(history) as db:
         db.execute(_WITH_IDS)
         db.execute("SET search_path = 'with_ids,main'")

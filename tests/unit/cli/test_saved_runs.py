@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import shlex
 import socket
 from collections.abc import Callable
@@ -275,6 +276,13 @@ def test_a_history_can_be_queried(tmp_path: Path, run_rmqkit: RunRmqkit, saved: 
 def test_the_result_of_a_query_is_a_table(run_rmqkit: RunRmqkit) -> None:
     code, out, _ = run_rmqkit("sql", RECEIVED, "SELECT min(message_id) AS first FROM sends")
     assert (code, out.split()) == (EXIT_OK, ["first", "a0"])
+
+
+def test_show_tables_lists_the_documented_tables(run_rmqkit: RunRmqkit) -> None:
+    page = (Path(__file__).parents[3] / "docs" / "verdict.md").read_text(encoding="utf-8")
+    documented = re.findall(r"^\| `(\w+)`", page.partition("| Table | Columns |")[2].partition("\n\n")[0], re.MULTILINE)
+    assert "sends" in documented
+    assert run_rmqkit("sql", RECEIVED, "SHOW TABLES;")[1].split() == ["name", *sorted(documented)]
 
 
 def test_an_invalid_query_is_a_usage_error(run_rmqkit: RunRmqkit) -> None:

@@ -323,6 +323,8 @@ def logs(
     tail: Annotated[int, typer.Option(help="number of lines from the end of each log")] = 50,
 ) -> int:
     """Works for clusters that rmqkit started."""
+    if tail < 0:
+        raise UsageError(f"--tail {tail} is negative", hint="for example --tail 50")
     with attach_own_cluster(cluster_name, read_settings(), revert_faults=False) as cluster:
         services = cluster.services
         if target is not None:

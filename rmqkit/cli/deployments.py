@@ -12,7 +12,7 @@ from typing import Annotated, Final
 
 import typer
 
-from rmqkit.cli.options import AsJson, ClientConfig, Engines, duration, read_settings
+from rmqkit.cli.options import AsJson, ClientConfig, Engines, read_settings, timeout_option
 from rmqkit.cli.output import EXIT_FAILED, EXIT_OK, EXIT_USAGE, say, show, show_json
 from rmqkit.cli.status import show_overview
 from rmqkit.client.access import access_of
@@ -35,10 +35,8 @@ DryRun = Annotated[bool, typer.Option("--dry-run", help="only print what would c
 Pull = Annotated[
     bool, typer.Option("--pull", help="let each host pull the image from its registry, instead of copying it there")
 ]
-DeployTimeout = Annotated[
-    float | None,
-    typer.Option("--timeout", parser=duration, help=f"longest wait for each step (default {STEP_TIMEOUT_S:g} s)"),
-]
+Force = Annotated[bool, typer.Option("--force", help="overwrite output files that were changed by hand")]
+DeployTimeout = Annotated[float | None, timeout_option(STEP_TIMEOUT_S)]
 
 
 # ---- render ----------------------------------------------------------------------------------------------------------
@@ -49,7 +47,7 @@ def render(
     *,
     output: Annotated[Path, typer.Option("--output", "-o", help="folder to write to; it gets a folder for each host")],
     target: Annotated[str, typer.Option("--for", help="hosts or kubernetes")] = "hosts",
-    force: Annotated[bool, typer.Option("--force", help="overwrite files that were changed by hand")] = False,
+    force: Force = False,
 ) -> int:
     """Each host gets a Compose file, an .env and a broker.conf for each of its brokers."""
     if target not in ("hosts", "kubernetes"):
@@ -163,7 +161,7 @@ def deploy(
     output: Annotated[
         Path | None, typer.Option("--output", "-o", help="keep the files of each host in this folder")
     ] = None,
-    force: Annotated[bool, typer.Option("--force", help="overwrite output files that were changed by hand")] = False,
+    force: Force = False,
     dry_run: DryRun = False,
     pull: Pull = False,
     remove: Annotated[

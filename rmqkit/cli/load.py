@@ -77,6 +77,7 @@ Duration = Annotated[
 ]
 Count = Annotated[int | None, typer.Option("--count", help="stop after this many messages (default: at Ctrl-C)")]
 ConsumerGroup = Annotated[str, typer.Option("--group", help="consumer group")]
+Members = Annotated[int, typer.Option("--members", help="members of the consumer group, each with a thread")]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -186,14 +187,14 @@ def consume(
     group: ConsumerGroup = "test_consumer_group",
     topic: Topic = "TopicTest",
     expression: Annotated[str, typer.Option(help='tags to receive: "*", or "TagA || TagB"')] = "*",
-    threads: Annotated[int, typer.Option(help="members of the group, each with a thread")] = 1,
+    members: Members = 1,
     duration: Duration = None,
     count: Count = None,
     output: OutputOptions,
 ) -> int:
     """Receive messages as a consumer group until Ctrl-C."""
     plan = ReceivePlan(
-        topic=topic, group=group, expression=expression, threads=threads, duration_s=duration, count=count
+        topic=topic, group=group, expression=expression, threads=members, duration_s=duration, count=count
     )
     return _run("consume", cluster, output, receive=plan)
 
@@ -203,7 +204,7 @@ def run(
     cluster: ClusterOptions,
     send: SendOptions,
     group: ConsumerGroup = "test_consumer_group",
-    members: Annotated[int, typer.Option(help="members of the consumer group, each with a thread")] = 1,
+    members: Members = 1,
     driver: Annotated[
         list[str] | None,
         typer.Option(help="client to send with: built-in, native, java or grpc; repeat it to compare them"),

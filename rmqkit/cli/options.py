@@ -35,6 +35,11 @@ def duration(text: str | float) -> float:
         raise typer.BadParameter(f"{text!r} is not a duration: write 15, 15s, 1.5m or 2h") from None
 
 
+def timeout_option(default_s: float) -> Any:
+    """Declare ``--timeout``. Its default is longer for deployments."""
+    return typer.Option("--timeout", parser=duration, help=f"longest wait for each step (default {default_s:g} s)")
+
+
 # ---- single options --------------------------------------------------------------------------------------------------
 
 Version = Annotated[
@@ -89,9 +94,7 @@ Engines = Annotated[
 Group = Annotated[
     str | None, typer.Option("--group", "-g", help="broker group, such as RaftNode00, if there are several")
 ]
-Timeout = Annotated[
-    float | None, typer.Option("--timeout", parser=duration, help="longest wait for each step (default 90 s)")
-]
+Timeout = Annotated[float | None, timeout_option(Settings().timeout_s)]
 MaxOutage = Annotated[
     float | None,
     typer.Option(

@@ -203,7 +203,7 @@ class ReceivePlan:
             raise UsageError(
                 f"invalid --expression {self.expression!r}", hint='use "*", or tags such as "TagA || TagB"'
             )
-        _check_count("--threads", self.threads, maximum=MAX_THREADS)
+        _check_count("--members", self.threads, maximum=MAX_THREADS)
         _check_limits(self.duration_s, self.count)
 
 

@@ -104,6 +104,7 @@ def test_every_command_that_connects_takes_a_client_configuration_and_none_takes
         (["kill-leader", "--engine", "a=b"], "--engine needs a cluster.yaml"),
         (["down", "run-1", "--all"], "give one of NAME, --all and --stale"),
         (["down", "--volumes"], "--engine and --volumes need a cluster.yaml"),
+        (["logs", "--tail", "-1"], "--tail -1 is negative"),
         (["deploy"], "Missing argument 'SPEC'"),
         (["deploy", "/nonexistent.yaml"], "/nonexistent.yaml: No such file"),
         (["up", "--timeout", "soon"], "Invalid value for '--timeout'"),

@@ -79,6 +79,8 @@ def cluster() -> Iterator[LoopbackCluster]:
         (["produce", "--namesrv", "127.0.0.1:1", "--cluster", "r"], "--namesrv and --cluster name two clusters"),
         (["produce", "--history", __file__], "already exists"),
         (["produce", "--history", "/nonexistent/h"], "/nonexistent is not a folder that you can write to"),
+        (["consume", "--members", "0"], "--members 0 is"),
+        (["run", "--members", "0"], "--members 0 is"),
         (["consume", "--group", "a group"], "not a group name: 'a group'"),
         (["consume", "--expression", "A ||"], "invalid --expression 'A ||'"),
         (["run", "--driver", "fast"], "there is no driver fast"),

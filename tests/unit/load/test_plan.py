@@ -70,7 +70,7 @@ def test_invalid_plans_are_refused(changes: dict[str, object], text: str) -> Non
         ({"expression": ""}, "invalid --expression ''"),
         ({"expression": "A || "}, "invalid --expression 'A || '"),
         ({"topic": "a/b"}, "not a topic name"),
-        ({"threads": 0}, "--threads 0 is"),
+        ({"threads": 0}, "--members 0 is"),
         ({"duration_s": -1.0}, "--duration -1 is"),
         ({"count": -1}, "--count -1 is"),
     ],

@@ -43,7 +43,7 @@ if TYPE_CHECKING:
 
 _S = 1e9
 _ALL_BROKERS = "all brokers"
-UNNAMED = "(unnamed)"
+UNNAMED = "the client"
 """The client of sends that have no sender name."""
 
 
@@ -156,7 +156,7 @@ class AckGap:
     @property
     def subject(self) -> str:
         """A label for the client or group, such as "group RaftNode00"."""
-        return "the cluster" if self.name == _ALL_BROKERS else f"{self.kind} {self.name}"
+        return {_ALL_BROKERS: "the cluster", UNNAMED: UNNAMED}.get(self.name, f"{self.kind} {self.name}")
 
     def __str__(self) -> str:
         endings = {"": "", "start": ", before the first acknowledgement", "end": ", until the traffic ended"}

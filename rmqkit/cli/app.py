@@ -42,7 +42,7 @@ COMMANDS: Final[Mapping[str, Mapping[str, Subcommand]]] = {
         "logs": Subcommand("clusters", "logs", "Print the logs of a cluster."),
         "create-topic": Subcommand("clusters", "create_topic", "Create a topic, or change its number of queues."),
         "kill-leader": Subcommand("clusters", "kill_leader", "Kill the leader of a cluster and time the failover."),
-        "load": Subcommand("load", "app", "Send and receive messages, and count every outcome."),
+        "load": Subcommand("load", "app", "Generate load, and count acknowledged and failed sends."),
         "down": Subcommand("clusters", "down", "Stop and remove a cluster."),
         "build": Subcommand("clusters", "build", "Build a RocketMQ version."),
     },
@@ -58,7 +58,7 @@ COMMANDS: Final[Mapping[str, Mapping[str, Subcommand]]] = {
         "doctor": Subcommand("deployments", "doctor", "Check configuration files and suggest fixes."),
         "deploy": Subcommand("deployments", "deploy", "Deploy a cluster to several hosts."),
         "upgrade": Subcommand("deployments", "upgrade", "Upgrade a deployed cluster, one host at a time."),
-        "render": Subcommand("deployments", "render", "Write the files of each host, or Kubernetes manifests."),
+        "render": Subcommand("deployments", "render", "Generate Compose files or Kubernetes manifests."),
     },
 }
 """Each command under its heading in ``rmqkit --help``."""

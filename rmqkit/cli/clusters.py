@@ -53,6 +53,8 @@ from rmqkit.spec.spec import NET_SERVICE, AclSpec, ClusterSpec, TlsSpec, local_p
 from rmqkit.spec.timing import FAST, describe_timing
 from rmqkit.transport.connect import NO_SECURITY
 
+_DEFAULT_PEERS = ", ".join(f"{count} for {mode}" for mode, count in DEFAULT_PEER_COUNT.items())
+
 
 @contextmanager
 def attach_own_cluster(
@@ -156,7 +158,7 @@ def up(
     version: Version = None,
     mode: Mode = None,
     config: BrokerConfig = None,
-    peers: Annotated[int | None, typer.Option(help="brokers in each group (default: 3 if they elect a leader)")] = None,
+    peers: Annotated[int | None, typer.Option(help=f"brokers in each group (default: {_DEFAULT_PEERS})")] = None,
     groups: Annotated[int, typer.Option(help="broker groups (RaftNode00, RaftNode01, …)")] = 1,
     nameservers: Annotated[int, typer.Option(help="NameServers")] = 1,
     backend: BackendName = None,

@@ -57,12 +57,18 @@ _MAX_REASONS = 10
 
 app = typer.Typer(
     name="load",
-    help="Send and receive messages, and count every outcome. This command writes to the cluster, even to "
-    "one that you named with --namesrv.",
-    epilog="""Exit codes: 0 ended as requested, and every message was acknowledged; 1 a message was not acknowledged
-(except in a run with --kill-leader-at), an acknowledged message was not received, or nothing was received; 2 usage
-error, nothing was sent; 3 the consumer group did not receive everything in time; 4 something is missing on this
-machine; 5 the cluster has a problem; 130 interrupted before --duration or --count was reached.""",
+    help="Send and receive messages, and count acknowledged and failed sends.\n\n"
+    "Warning: this command writes to the cluster. Take care if --namesrv points to production.",
+    epilog="""\b
+Exit codes:
+  0    success
+  1    a send failed (allowed with --kill-leader-at), an acknowledged
+       message was not received, or nothing was received
+  2    usage error; nothing was sent
+  3    the consumer group did not receive everything in time
+  4    something is missing on this machine
+  5    the cluster has a problem
+  130  interrupted before --duration or --count was reached""",
     no_args_is_help=True,
     add_completion=False,
     rich_markup_mode=None,
@@ -177,7 +183,7 @@ def _recording(folder: Path) -> Iterator[History]:
 
 
 def produce(*, cluster: ClusterOptions, send: SendOptions, output: OutputOptions) -> int:
-    """Send messages until Ctrl-C, and count every outcome."""
+    """Send messages, and count acknowledged and failed sends."""
     return _run("produce", cluster, output, send=send.plan())
 
 

@@ -88,7 +88,7 @@ ClientConfig = Annotated[
 Engines = Annotated[
     list[str] | None,
     typer.Option(
-        "--engine", help="HOST=ENGINE: a host's Docker engine (ssh://…, unix://… or a Docker context); repeatable"
+        "--engine", metavar="HOST=ENGINE", help="a host's Docker engine (ssh://…, unix://… or a context); repeatable"
     ),
 ]
 Group = Annotated[

@@ -24,10 +24,17 @@ EXIT_CLUSTER = 5
 EXIT_BUG = 70  # EX_SOFTWARE of sysexits.h
 EXIT_INTERRUPTED = 130
 
-EXIT_CODES = """Exit codes: 0 success, healthy or PASSED; 1 unhealthy or FAILED; 2 usage error, or the doctor
-could not check something; 3 INCONCLUSIVE;
-4 something is missing on this machine (Docker, Compose, an image, a free port), or a build failed;
-5 the cluster has a problem (not ready, a broker stopped, no leader); 70 bug in rmqkit; 130 interrupted."""
+# click does not rewrap a paragraph that begins with \b.
+EXIT_CODES = """\b
+Exit codes:
+  0    success, healthy or PASSED
+  1    unhealthy or FAILED
+  2    usage error, or the doctor could not check something
+  3    INCONCLUSIVE
+  4    Docker, Compose, an image or a free port is missing, or a build failed
+  5    the cluster is not ready, a broker stopped, or there is no leader
+  70   bug in rmqkit
+  130  interrupted"""
 
 
 def exit_code(error: RmqkitError) -> int:

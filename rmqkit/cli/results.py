@@ -57,11 +57,11 @@ def detail_lines(
         *(line for timeline in timelines for line in ("", *timeline.lines())),
         "",
         (
-            f"{counts['sent']} sends: {counts['acknowledged']} acknowledged ({phases} the faults), "
+            f"{plural(counts['sent'], 'send')}: {counts['acknowledged']} acknowledged ({phases} the faults), "
             f"{counts['refused']} refused, {counts['unknown']} unknown"
         ),
         *map(_describe_outage, outages),
-        f"{counts['read']} messages read back from {plural(counts['replicas'], 'replica')}",
+        f"{plural(counts['read'], 'message')} read back from {plural(counts['replicas'], 'replica')}",
         *(f"{replica} was not read to its end: {reason}" for replica, reason in (unread or {}).items()),
         "",
         *str(verdict).splitlines(),
@@ -73,7 +73,7 @@ def _describe_outage(outage: Outage) -> str:
     fault = f"{outage.fault} of {outage.target}"
     if outage.upper_s is None:
         return f"{fault}: too few messages were sent, so the length of the outage is unknown"
-    sends = f"{outage.refused} sends refused in between, {outage.unknown} with unknown outcome"
+    sends = f"{plural(outage.refused, 'send')} refused in between, {outage.unknown} with unknown outcome"
     return f"{fault}: the service was unavailable for {outage.lower_s:.2f} to {outage.upper_s:.2f} s ({sends})"
 
 

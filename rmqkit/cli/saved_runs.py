@@ -114,7 +114,7 @@ def locate(
         Path | None, typer.Option(help="folder that a run or a failed test has written, or a history file")
     ] = None,
     store: Annotated[
-        list[str] | None, typer.Option(help="n0=FOLDER: read this copy of a broker's store; repeatable")
+        list[str] | None, typer.Option(metavar="n0=FOLDER", help="read this copy of a broker's store; repeatable")
     ] = None,
     topic: Annotated[str | None, typer.Option(help="topic of the ids, if the history does not contain them")] = None,
     group: Group = None,

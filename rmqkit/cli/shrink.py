@@ -29,7 +29,7 @@ class LimitReachedError(Exception):
 def shrink(
     directory: Annotated[Path, typer.Argument(metavar="DIR", help="folder of a chaos run that did not pass")],
     *,
-    repeat: Annotated[int, typer.Option(help="runs without the failure needed to rule out a schedule")] = 5,
+    repeat: Annotated[int, typer.Option(help="discard a schedule after this many passing runs")] = 5,
     max_runs: Annotated[int, typer.Option(help="start at most this many runs")] = 100,
     max_time: Annotated[
         float,

@@ -573,7 +573,7 @@ def try_leadership_transfer(
             break
         on_progress(f"{group.name}: {leader} transferred leadership to {successor} in {time.monotonic() - began:.1f} s")
         return
-    on_progress(f"{group.name}: {leader} leads and is stopped without a handover, so an election follows: {obstacle}")
+    on_progress(f"{group.name}: stopping {leader} without a leadership transfer, so an election follows: {obstacle}")
 
 
 def examine_hosts(
@@ -860,7 +860,7 @@ def _replace_leaders(monitor: HealthMonitor, batch: Batch, status: ClusterStatus
     one is elected at once, and not only when the leader has stopped.
 
     ``status`` is the one that passed the health check. In a new one, a late answer could hide the leader or its
-    successors, and the leader would be stopped without a handover.
+    successors, and the leader would be stopped without a leadership transfer.
     """
     replication, to_kill = monitor.members.replication, []
     for name in dict.fromkeys(change.group for change in batch.changes if change.group and change.interrupts):

@@ -42,7 +42,7 @@ REPUT_RECHECK_SINCE: Final = (5, 2, 0)
 5.5.0 still has it."""
 
 TRIED: Final[Mapping[frozenset[str], str]] = {
-    frozenset(("4.5.1", "4.9.8")): "tried; a leader is stopped without a handover, which 4.5.1 does not support",
+    frozenset(("4.5.1", "4.9.8")): "tried; 4.5.1 has no leadership transfer, so stopping a leader causes an election",
     frozenset(("4.8.0", "4.9.8")): "tried",
 }
 """Pairs of versions that were tested in one group under load. Each replica was upgraded and downgraded in turn, and led

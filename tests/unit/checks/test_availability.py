@@ -232,7 +232,7 @@ def test_a_run_fails_if_an_outage_exceeds_its_limit(at_most_s: float, status: st
     if status == "FAILED":
         texts = [finding.text for finding in verdict.violations]
         assert texts == [
-            "outage: nothing acknowledged to client (unnamed) for up to 5.00 s; 4 s are allowed",
+            "outage: nothing acknowledged to the client for up to 5.00 s; 4 s are allowed",
             "outage: nothing acknowledged by the cluster for up to 5.00 s; 4 s are allowed",
         ]
 

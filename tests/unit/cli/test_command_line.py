@@ -69,9 +69,24 @@ def test_every_command_has_help(run_rmqkit: Callable[..., Result], command: str)
 def test_the_help_lists_the_exit_codes(run_rmqkit: Callable[..., Result]) -> None:
     code, out, _ = run_rmqkit("--help")
     assert code == EXIT_OK
-    words = " ".join(out.split())
+    lines = [" ".join(line.split()) for line in out.splitlines()]
     for text in ("0 success", "1 unhealthy or FAILED", "2 usage error", "3 INCONCLUSIVE", "130 interrupted"):
-        assert text in words
+        assert any(line.startswith(text) for line in lines), text
+
+
+@pytest.mark.parametrize(
+    ("command", "text"),
+    [
+        ("load", "\n  Exit codes:\n    0    success\n"),
+        ("status", "--engine HOST=ENGINE"),
+        ("locate", "--store n0=FOLDER"),
+        ("up", "3 for dledger"),
+    ],
+)
+def test_the_help_shows_values_and_defaults(run_rmqkit: Callable[..., Result], command: str, text: str) -> None:
+    out = run_rmqkit(command, "--help")[1]
+    assert text in out or text in " ".join(out.split())
+    assert max(map(len, out.splitlines())) <= 80
 
 
 def test_every_command_that_connects_takes_a_client_configuration_and_none_takes_a_secret(

@@ -289,3 +289,9 @@ def test_an_invalid_query_is_a_usage_error(run_rmqkit: RunRmqkit) -> None:
     code, _, err = run_rmqkit("sql", RECEIVED, "SELECT nothing FROM sends")
     assert code == EXIT_USAGE
     assert '"nothing" not found' in err
+
+
+def test_details_name_a_client_without_a_name_and_count_in_the_singular(run_rmqkit: RunRmqkit) -> None:
+    out = run_rmqkit("check", "-v", SAVED / "passed-unknown-recovered.jsonl")[1]
+    assert "the client: last acknowledgement" in out
+    assert "(1 send refused" in out

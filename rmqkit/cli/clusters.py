@@ -217,18 +217,17 @@ def up(
         return EXIT_OK
     times = cluster.start_times
     phases = f" (processes {times.up_s:.1f} s, first message {times.first_write_s:.1f} s)" if times else ""
-    show(
-        [
-            *(group.summary for group in status.groups),
-            build,
-            f"timing: {describe_timing(spec.timing, spec.mode)}",
-            f"ready in {ready_s:.1f} s{phases}",
-            f"NameServer: {cluster.namesrv_addr}",
-            *([f"proxy for gRPC clients: {cluster.grpc_endpoint}"] if proxy else []),
-            f"to run tests on it: pytest --rmq-cluster {cluster.name}",
-            f"to stop it: rmqkit down {cluster.name}",
-        ]
-    )
+    lines = [
+        *(group.summary for group in status.groups),
+        build,
+        f"timing: {describe_timing(spec.timing, spec.mode)}",
+        f"ready in {ready_s:.1f} s{phases}",
+        f"NameServer: {cluster.namesrv_addr}",
+        *([f"proxy for gRPC clients: {cluster.grpc_endpoint}"] if proxy else []),
+        f"to run tests on it: pytest --rmq-cluster {cluster.name}",
+        f"to stop it: rmqkit down {cluster.name}",
+    ]
+    show(lines)
     return EXIT_OK
 
 

@@ -93,9 +93,7 @@ class SendOptions:
     topic: Topic = "TopicTest"
     tag: Annotated[str, typer.Option(help="tag of every message")] = "TagA"
     threads: Annotated[int, typer.Option(help="sending threads (for each driver)")] = 10
-    rate: Annotated[float | None, typer.Option(help="messages per second in total (default: as fast as possible)")] = (
-        None
-    )
+    rate: Annotated[float | None, typer.Option(help="messages per second in total (default: no limit)")] = None
     size: Annotated[int | None, typer.Option(help='body size in bytes (default: the 4-byte body "Test")')] = None
     batch: Annotated[int, typer.Option(help="messages in one request")] = 1
     window: Annotated[
@@ -438,9 +436,8 @@ def _production_lines(produced: ProducerSummary) -> list[str]:
         lines.append(f"service  {_format_times(traffic.service)}")
     lines.append(f"client   {produced.cpu_us_per_message:.0f} µs of CPU time per message")
     if produced.unsent:
-        lines.append(
-            f"{plural(produced.unsent, 'message')} due but not sent: the senders could not keep up with the rate"
-        )
+        unsent = plural(produced.unsent, "message")
+        lines.append(f"{unsent} due but not sent: the senders could not keep up with the rate")
     if traffic.flow_control:
         lines.append(f"flow control: {plural(traffic.flow_control, 'send')}, {produced.backed_off_s:.2f} s held back")
     if traffic.unknown_busy:
@@ -461,9 +458,8 @@ def _outage(driver: SendStats) -> str:
 
 
 def _consumption_lines(stats: ConsumerSummary) -> list[str]:
-    lines = [
-        f"received {stats.received} ({stats.received_per_s:.0f}/s) as {stats.group}, {plural(stats.members, 'member')}"
-    ]
+    members = plural(stats.members, "member")
+    lines = [f"received {stats.received} ({stats.received_per_s:.0f}/s) as {stats.group}, {members}"]
     if stats.missing is not None:
         lines.append(
             f"of this run: {stats.own} received, {stats.again} again, {stats.missing} acknowledged and not received"

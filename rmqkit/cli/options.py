@@ -49,8 +49,7 @@ Version = Annotated[
     ),
 ]
 BackendName = Annotated[
-    str | None,
-    typer.Option("--backend", help="docker, process or auto (default: Docker if it is running)"),
+    str | None, typer.Option("--backend", help="docker, process or auto (default: Docker if it is running)")
 ]
 Timing = Annotated[
     str | None,

@@ -23,6 +23,7 @@ from rmqkit.errors import EngineError, NotFoundError, RmqkitError, UsageError
 from rmqkit.history import load_history, query
 from rmqkit.report import load_report, recheck_run, render_report
 
+RunPath = Annotated[Path, typer.Argument(metavar="DIR", help="folder of a run or a failed test, or a history file")]
 _MAX_TOPICS_SHOWN = 3
 _FAILURES = (MessageState.DATA_LOSS, MessageState.LOST_ON, MessageState.NOT_DISPATCHED, MessageState.CONSUMER_MISSED)
 
@@ -31,9 +32,7 @@ _FAILURES = (MessageState.DATA_LOSS, MessageState.LOST_ON, MessageState.NOT_DISP
 
 
 def check(
-    path: Annotated[
-        Path, typer.Argument(metavar="DIR", help="folder that a run or a failed test has written, or a history file")
-    ],
+    path: RunPath,
     *,
     max_outage: MaxOutage = None,
     markdown: Annotated[
@@ -68,7 +67,7 @@ def check(
 
 
 def sql(
-    path: Annotated[Path, typer.Argument(metavar="DIR", help="folder of a run, or a history file")],
+    path: RunPath,
     statement: Annotated[str, typer.Argument(metavar="QUERY", help='such as "select * from sends limit 5"')],
     *,
     as_json: AsJson = False,
@@ -110,9 +109,7 @@ def locate(
         typer.Argument(metavar="[ID]...", help="message ids (default: all lost messages of --history)"),
     ] = None,
     *,
-    history: Annotated[
-        Path | None, typer.Option(help="folder that a run or a failed test has written, or a history file")
-    ] = None,
+    history: Annotated[Path | None, typer.Option(help="folder of a run, or a history file")] = None,
     store: Annotated[
         list[str] | None, typer.Option(metavar="n0=FOLDER", help="read this copy of a broker's store; repeatable")
     ] = None,

@@ -120,9 +120,8 @@ def export_jsonl(history: History, path: Path) -> None:
     except OSError as error:
         with suppress(OSError):
             path.unlink()  # an incomplete file is useless
-        raise UsageError(
-            f"{path} cannot be written: {error.strerror}", hint="name a file in an existing folder"
-        ) from error
+        hint = "name a file in an existing folder"
+        raise UsageError(f"{path} cannot be written: {error.strerror}", hint=hint) from error
 
 
 def _make_folder(folder: Path) -> None:
@@ -131,9 +130,8 @@ def _make_folder(folder: Path) -> None:
     except FileExistsError as error:
         raise UsageError(f"{folder} already exists", hint="name a folder that does not exist yet") from error
     except OSError as error:
-        raise UsageError(
-            f"{folder} cannot be created: {error.strerror}", hint="choose a new folder in an existing one"
-        ) from error
+        hint = "choose a new folder in an existing one"
+        raise UsageError(f"{folder} cannot be created: {error.strerror}", hint=hint) from error
 
 
 def _write_index(history: History, folder: Path, parts: Mapping[str, Sequence[Part]], *, complete: bool) -> None:

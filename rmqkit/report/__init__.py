@@ -248,7 +248,5 @@ def write_files(directory: Path, files: Mapping[str, bytes]) -> None:
             unfinished.write_bytes(content)
             unfinished.replace(path)
         except OSError as error:
-            raise MachineError(
-                f"{path} cannot be written: {error.strerror}",
-                hint="check the free disk space and the folder's permissions",
-            ) from error
+            hint = "check the free disk space and the folder's permissions"
+            raise MachineError(f"{path} cannot be written: {error.strerror}", hint=hint) from error

@@ -41,34 +41,21 @@ def key_figures(run: Analysis) -> Iterator[tuple[str, str, str]]:
     sent, acked = len(run.acked), len(latencies)
     if run.longest_gap is not None:
         at_s, gap_s = run.longest_gap
-        yield (
-            "without an acknowledgement",
-            format_seconds(gap_s),
-            f"the longest time, from {format_seconds(at_s, 1)} on",
-        )
+        note = f"the longest time, from {format_seconds(at_s, 1)} on"
+        yield "without an acknowledgement", format_seconds(gap_s), note
     if sent:
         failed = {"refused": 0, "unknown": 0}
         for outcome, _, times in run.errors:
             failed[outcome] += len(times)
         others = ", ".join(f"{format_count(number)} {name}" for name, number in failed.items())
-        # Rounded down, so that 100 % means every send.
-        yield (
-            "acknowledged",
-            format_count(acked),
-            f"{1000 * acked // sent / 10} % of {format_count(sent)} sends; {others}",
-        )
+        percent = 1000 * acked // sent / 10  # rounded down, so that 100 % means every send
+        yield "acknowledged", format_count(acked), f"{percent} % of {format_count(sent)} sends; {others}"
     if acked:
-        percentiles = distribution(latencies)
-        others = (
-            f"half within {format_milliseconds(percentiles['p50'])}, slowest {format_milliseconds(percentiles['max'])}"
-        )
-        yield "p99 latency", format_milliseconds(percentiles["p99"]), others
+        texts = {name: format_milliseconds(value) for name, value in distribution(latencies).items()}
+        yield "p99 latency", texts["p99"], f"half within {texts['p50']}, slowest {texts['max']}"
         lasted_s = float(run.ended_s.max())
-        yield (
-            "acknowledged per second",
-            format_rate(acked / lasted_s if lasted_s else None),
-            f"over {format_seconds(lasted_s, 1)}",
-        )
+        rate = format_rate(acked / lasted_s if lasted_s else None)
+        yield "acknowledged per second", rate, f"over {format_seconds(lasted_s, 1)}"
     if len(run.received_s):
         yield "received", format_count(len(run.received_s)), "deliveries, including redeliveries"
 

@@ -29,7 +29,7 @@ from rmqkit.cli.options import (
     broker_keys,
     read_settings,
 )
-from rmqkit.cli.output import EXIT_OK, say, show, show_json, show_text
+from rmqkit.cli.output import EXIT_OK, say, show, show_json, show_unwrapped
 from rmqkit.cli.status import announce, choose_cluster, confirm, docker_is_absent, started_here
 from rmqkit.client.access import access_of
 from rmqkit.cluster import topics
@@ -52,6 +52,8 @@ from rmqkit.spec.layout import DEFAULT_PEER_COUNT
 from rmqkit.spec.spec import NET_SERVICE, AclSpec, ClusterSpec, TlsSpec, local_ports_needed
 from rmqkit.spec.timing import FAST, describe_timing
 from rmqkit.transport.connect import NO_SECURITY
+
+_DEFAULT_PEERS = ", ".join(f"{count} for {mode}" for mode, count in DEFAULT_PEER_COUNT.items())
 
 
 @contextmanager
@@ -147,7 +149,7 @@ def build(
             info = selected_backend.build(request, on_line=on_line)
     # The note is read from the image, because a build from the cache prints nothing.
     note = [f"note: {info.note}"] if info.note else []
-    show_text([f"{artifact}: {info}", *note, f"built in {time.monotonic() - started:.1f} s"])
+    show([f"{artifact}: {info}", *note, f"built in {time.monotonic() - started:.1f} s"])
     return EXIT_OK
 
 
@@ -156,7 +158,7 @@ def up(
     version: Version = None,
     mode: Mode = None,
     config: BrokerConfig = None,
-    peers: Annotated[int | None, typer.Option(help="brokers in each group (default: 3 if they elect a leader)")] = None,
+    peers: Annotated[int | None, typer.Option(help=f"brokers in each group (default: {_DEFAULT_PEERS})")] = None,
     groups: Annotated[int, typer.Option(help="broker groups (RaftNode00, RaftNode01, …)")] = 1,
     nameservers: Annotated[int, typer.Option(help="NameServers")] = 1,
     backend: BackendName = None,
@@ -215,18 +217,17 @@ def up(
         return EXIT_OK
     times = cluster.start_times
     phases = f" (processes {times.up_s:.1f} s, first message {times.first_write_s:.1f} s)" if times else ""
-    show_text(
-        [
-            *(group.summary for group in status.groups),
-            build,
-            f"timing: {describe_timing(spec.timing, spec.mode)}",
-            f"ready in {ready_s:.1f} s{phases}",
-            f"NameServer: {cluster.namesrv_addr}",
-            *([f"proxy for gRPC clients: {cluster.grpc_endpoint}"] if proxy else []),
-            f"to run tests on it: pytest --rmq-cluster {cluster.name}",
-            f"to stop it: rmqkit down {cluster.name}",
-        ]
-    )
+    lines = [
+        *(group.summary for group in status.groups),
+        build,
+        f"timing: {describe_timing(spec.timing, spec.mode)}",
+        f"ready in {ready_s:.1f} s{phases}",
+        f"NameServer: {cluster.namesrv_addr}",
+        *([f"proxy for gRPC clients: {cluster.grpc_endpoint}"] if proxy else []),
+        f"to run tests on it: pytest --rmq-cluster {cluster.name}",
+        f"to stop it: rmqkit down {cluster.name}",
+    ]
+    show(lines)
     return EXIT_OK
 
 
@@ -310,7 +311,7 @@ def kill_leader(
         }
         show_json(answer)
     else:
-        show_text([*timeline.lines(), f"timing: {describe_timing(timing, mode)}"])
+        show([*timeline.lines(), f"timing: {describe_timing(timing, mode)}"])
     return EXIT_OK
 
 
@@ -323,6 +324,8 @@ def logs(
     tail: Annotated[int, typer.Option(help="number of lines from the end of each log")] = 50,
 ) -> int:
     """Works for clusters that rmqkit started."""
+    if tail < 0:
+        raise UsageError(f"--tail {tail} is negative", hint="for example --tail 50")
     with attach_own_cluster(cluster_name, read_settings(), revert_faults=False) as cluster:
         services = cluster.services
         if target is not None:
@@ -334,7 +337,7 @@ def logs(
             selected = [name for name in services if name != NET_SERVICE]
         for service in selected:
             lines = cluster.logs(service, tail=tail)
-            show([*([f"==> {service}"] if len(selected) > 1 else []), *lines])
+            show_unwrapped([*([f"==> {service}"] if len(selected) > 1 else []), *lines])
     return EXIT_OK
 
 
@@ -366,7 +369,7 @@ def down(
         plan = read_deployment(Path(cluster_name))
         with open_site(plan, engines=engine, security=access_of(read_settings())) as site:
             hosts = take_down(site, volumes=volumes, on_progress=say)
-        show_text([f"removed {site.project} from {', '.join(hosts)}" if hosts else f"{site.project} is not running"])
+        show([f"removed {site.project} from {', '.join(hosts)}" if hosts else f"{site.project} is not running"])
         return EXIT_OK
     if engine or volumes:
         raise UsageError("--engine and --volumes need a cluster.yaml", hint="rmqkit down cluster.yaml --volumes")
@@ -389,7 +392,7 @@ def _down(cluster_name: str | None, *, everything: bool, stale: bool, yes: bool)
             with signals_deferred():
                 removed = [name for backend in backends for name in backend.remove_stale(kept=True)]
             listing = f": {', '.join(removed)}" if removed else ""
-            show_text([f"removed the leftovers of {plural(len(removed), 'cluster')}{listing}"])
+            show([f"removed the leftovers of {plural(len(removed), 'cluster')}{listing}"])
             return EXIT_OK
         owned = {
             owned_cluster.name: (backend, owned_cluster)
@@ -401,7 +404,7 @@ def _down(cluster_name: str | None, *, everything: bool, stale: bool, yes: bool)
         with signals_deferred():
             for name in names:
                 owned[name][0].remove_cluster(name)
-        show_text([f"removed {', '.join(names)}" if names else "nothing to remove: no rmqkit cluster was found"])
+        show([f"removed {', '.join(names)}" if names else "nothing to remove: no rmqkit cluster was found"])
     return EXIT_OK
 
 

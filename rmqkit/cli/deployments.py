@@ -12,8 +12,8 @@ from typing import Annotated, Final
 
 import typer
 
-from rmqkit.cli.options import AsJson, ClientConfig, Engines, duration, read_settings
-from rmqkit.cli.output import EXIT_FAILED, EXIT_OK, EXIT_USAGE, say, show_json, show_text
+from rmqkit.cli.options import AsJson, ClientConfig, Engines, read_settings, timeout_option
+from rmqkit.cli.output import EXIT_FAILED, EXIT_OK, EXIT_USAGE, say, show, show_json
 from rmqkit.cli.status import show_overview
 from rmqkit.client.access import access_of
 from rmqkit.errors import StoppedError, UsageError, plural
@@ -35,10 +35,8 @@ DryRun = Annotated[bool, typer.Option("--dry-run", help="only print what would c
 Pull = Annotated[
     bool, typer.Option("--pull", help="let each host pull the image from its registry, instead of copying it there")
 ]
-DeployTimeout = Annotated[
-    float | None,
-    typer.Option("--timeout", parser=duration, help=f"longest wait for each step (default {STEP_TIMEOUT_S:g} s)"),
-]
+Force = Annotated[bool, typer.Option("--force", help="overwrite output files that were changed by hand")]
+DeployTimeout = Annotated[float | None, timeout_option(STEP_TIMEOUT_S)]
 
 
 # ---- render ----------------------------------------------------------------------------------------------------------
@@ -49,7 +47,7 @@ def render(
     *,
     output: Annotated[Path, typer.Option("--output", "-o", help="folder to write to; it gets a folder for each host")],
     target: Annotated[str, typer.Option("--for", help="hosts or kubernetes")] = "hosts",
-    force: Annotated[bool, typer.Option("--force", help="overwrite files that were changed by hand")] = False,
+    force: Force = False,
 ) -> int:
     """Each host gets a Compose file, an .env and a broker.conf for each of its brokers."""
     if target not in ("hosts", "kubernetes"):
@@ -58,11 +56,11 @@ def render(
     if target == "kubernetes":
         write_folder(output, kubernetes.kubernetes_files(plan), force=force)
         servers = f"NameServers, for clients: {kubernetes.namesrv_addr(plan)}"
-        show_text([servers, f"kubectl apply -f {output / kubernetes.FOLDER}"])
+        show([servers, f"kubectl apply -f {output / kubernetes.FOLDER}"])
     else:
         write_folder(output, deployment_files(plan), force=force)
         for host in plan.deployment.hosts:
-            show_text([f"{output / host.name}: {host.address}, {', '.join(plan.services_on(host)) or 'nothing'}"])
+            show([f"{output / host.name}: {host.address}, {', '.join(plan.services_on(host)) or 'nothing'}"])
     return EXIT_OK
 
 
@@ -104,7 +102,7 @@ def doctor(
         show_json(_diagnosis_as_dict(diagnosis))
     else:
         for check, places in by_check([*diagnosis.findings, *diagnosis.advice]).items():
-            show_text(_describe_check(check, places))
+            show(_describe_check(check, places))
         say(_summary(diagnosis))
     if diagnosis.has(Level.ERROR):
         return EXIT_FAILED
@@ -163,7 +161,7 @@ def deploy(
     output: Annotated[
         Path | None, typer.Option("--output", "-o", help="keep the files of each host in this folder")
     ] = None,
-    force: Annotated[bool, typer.Option("--force", help="overwrite output files that were changed by hand")] = False,
+    force: Force = False,
     dry_run: DryRun = False,
     pull: Pull = False,
     remove: Annotated[
@@ -202,7 +200,7 @@ def _print_result(
     else:
         if result.status is not None:
             show_overview(state)
-        show_text(lines)
+        show(lines)
     return EXIT_OK if result.status is None or state.status.healthy else EXIT_FAILED
 
 

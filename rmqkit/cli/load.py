@@ -33,7 +33,7 @@ from rmqkit.cli.options import (
     duration,
     with_option_groups,
 )
-from rmqkit.cli.output import EXIT_FAILED, EXIT_INCONCLUSIVE, EXIT_INTERRUPTED, EXIT_OK, say, show_json, show_text
+from rmqkit.cli.output import EXIT_FAILED, EXIT_INCONCLUSIVE, EXIT_INTERRUPTED, EXIT_OK, say, show, show_json
 from rmqkit.cli.results import timestamped_name, write_run, write_with_fallback
 from rmqkit.client.access import access_of
 from rmqkit.cluster.cluster import Cluster
@@ -57,12 +57,18 @@ _MAX_REASONS = 10
 
 app = typer.Typer(
     name="load",
-    help="Send and receive messages, and count every outcome. This command writes to the cluster, even to "
-    "one that you named with --namesrv.",
-    epilog="""Exit codes: 0 ended as requested, and every message was acknowledged; 1 a message was not acknowledged
-(except in a run with --kill-leader-at), an acknowledged message was not received, or nothing was received; 2 usage
-error, nothing was sent; 3 the consumer group did not receive everything in time; 4 something is missing on this
-machine; 5 the cluster has a problem; 130 interrupted before --duration or --count was reached.""",
+    help="Send and receive messages, and count acknowledged and failed sends.\n\n"
+    "Warning: this command writes to the cluster. Take care if --namesrv points to production.",
+    epilog="""\b
+Exit codes:
+  0    success
+  1    a send failed (allowed with --kill-leader-at), an acknowledged
+       message was not received, or nothing was received
+  2    usage error; nothing was sent
+  3    the consumer group did not receive everything in time
+  4    something is missing on this machine
+  5    the cluster has a problem
+  130  interrupted before --duration or --count was reached""",
     no_args_is_help=True,
     add_completion=False,
     rich_markup_mode=None,
@@ -77,6 +83,7 @@ Duration = Annotated[
 ]
 Count = Annotated[int | None, typer.Option("--count", help="stop after this many messages (default: at Ctrl-C)")]
 ConsumerGroup = Annotated[str, typer.Option("--group", help="consumer group")]
+Members = Annotated[int, typer.Option("--members", help="members of the consumer group, each with a thread")]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -86,9 +93,7 @@ class SendOptions:
     topic: Topic = "TopicTest"
     tag: Annotated[str, typer.Option(help="tag of every message")] = "TagA"
     threads: Annotated[int, typer.Option(help="sending threads (for each driver)")] = 10
-    rate: Annotated[float | None, typer.Option(help="messages per second in total (default: as fast as possible)")] = (
-        None
-    )
+    rate: Annotated[float | None, typer.Option(help="messages per second in total (default: no limit)")] = None
     size: Annotated[int | None, typer.Option(help='body size in bytes (default: the 4-byte body "Test")')] = None
     batch: Annotated[int, typer.Option(help="messages in one request")] = 1
     window: Annotated[
@@ -176,7 +181,7 @@ def _recording(folder: Path) -> Iterator[History]:
 
 
 def produce(*, cluster: ClusterOptions, send: SendOptions, output: OutputOptions) -> int:
-    """Send messages until Ctrl-C, and count every outcome."""
+    """Send messages, and count acknowledged and failed sends."""
     return _run("produce", cluster, output, send=send.plan())
 
 
@@ -186,14 +191,14 @@ def consume(
     group: ConsumerGroup = "test_consumer_group",
     topic: Topic = "TopicTest",
     expression: Annotated[str, typer.Option(help='tags to receive: "*", or "TagA || TagB"')] = "*",
-    threads: Annotated[int, typer.Option(help="members of the group, each with a thread")] = 1,
+    members: Members = 1,
     duration: Duration = None,
     count: Count = None,
     output: OutputOptions,
 ) -> int:
     """Receive messages as a consumer group until Ctrl-C."""
     plan = ReceivePlan(
-        topic=topic, group=group, expression=expression, threads=threads, duration_s=duration, count=count
+        topic=topic, group=group, expression=expression, threads=members, duration_s=duration, count=count
     )
     return _run("consume", cluster, output, receive=plan)
 
@@ -203,7 +208,7 @@ def run(
     cluster: ClusterOptions,
     send: SendOptions,
     group: ConsumerGroup = "test_consumer_group",
-    members: Annotated[int, typer.Option(help="members of the consumer group, each with a thread")] = 1,
+    members: Members = 1,
     driver: Annotated[
         list[str] | None,
         typer.Option(help="client to send with: built-in, native, java or grpc; repeat it to compare them"),
@@ -316,7 +321,7 @@ def _run(
         if output.as_json:
             show_json(record)
         else:
-            show_text([*summary_lines(summary, fault_timelines), *collector.problems])
+            show([*summary_lines(summary, fault_timelines), *collector.problems])
         output.keep(record, history, collector)
     if load.failure is not None:
         raise load.failure
@@ -431,9 +436,8 @@ def _production_lines(produced: ProducerSummary) -> list[str]:
         lines.append(f"service  {_format_times(traffic.service)}")
     lines.append(f"client   {produced.cpu_us_per_message:.0f} µs of CPU time per message")
     if produced.unsent:
-        lines.append(
-            f"{plural(produced.unsent, 'message')} due but not sent: the senders could not keep up with the rate"
-        )
+        unsent = plural(produced.unsent, "message")
+        lines.append(f"{unsent} due but not sent: the senders could not keep up with the rate")
     if traffic.flow_control:
         lines.append(f"flow control: {plural(traffic.flow_control, 'send')}, {produced.backed_off_s:.2f} s held back")
     if traffic.unknown_busy:
@@ -454,9 +458,8 @@ def _outage(driver: SendStats) -> str:
 
 
 def _consumption_lines(stats: ConsumerSummary) -> list[str]:
-    lines = [
-        f"received {stats.received} ({stats.received_per_s:.0f}/s) as {stats.group}, {plural(stats.members, 'member')}"
-    ]
+    members = plural(stats.members, "member")
+    lines = [f"received {stats.received} ({stats.received_per_s:.0f}/s) as {stats.group}, {members}"]
     if stats.missing is not None:
         lines.append(
             f"of this run: {stats.own} received, {stats.again} again, {stats.missing} acknowledged and not received"

@@ -35,6 +35,11 @@ def duration(text: str | float) -> float:
         raise typer.BadParameter(f"{text!r} is not a duration: write 15, 15s, 1.5m or 2h") from None
 
 
+def timeout_option(default_s: float) -> Any:
+    """Declare ``--timeout``. Its default is longer for deployments."""
+    return typer.Option("--timeout", parser=duration, help=f"longest wait for each step (default {default_s:g} s)")
+
+
 # ---- single options --------------------------------------------------------------------------------------------------
 
 Version = Annotated[
@@ -44,8 +49,7 @@ Version = Annotated[
     ),
 ]
 BackendName = Annotated[
-    str | None,
-    typer.Option("--backend", help="docker, process or auto (default: Docker if it is running)"),
+    str | None, typer.Option("--backend", help="docker, process or auto (default: Docker if it is running)")
 ]
 Timing = Annotated[
     str | None,
@@ -83,15 +87,13 @@ ClientConfig = Annotated[
 Engines = Annotated[
     list[str] | None,
     typer.Option(
-        "--engine", help="HOST=ENGINE: a host's Docker engine (ssh://…, unix://… or a Docker context); repeatable"
+        "--engine", metavar="HOST=ENGINE", help="a host's Docker engine (ssh://…, unix://… or a context); repeatable"
     ),
 ]
 Group = Annotated[
     str | None, typer.Option("--group", "-g", help="broker group, such as RaftNode00, if there are several")
 ]
-Timeout = Annotated[
-    float | None, typer.Option("--timeout", parser=duration, help="longest wait for each step (default 90 s)")
-]
+Timeout = Annotated[float | None, timeout_option(Settings().timeout_s)]
 MaxOutage = Annotated[
     float | None,
     typer.Option(

@@ -17,13 +17,13 @@ from rmqkit import scenario
 from rmqkit.artifacts.collect import artifact_folder, collecting_artifacts
 from rmqkit.artifacts.locate import LocationReport
 from rmqkit.checks import Outage, Thresholds, Timeline, Verdict, VerdictStatus
-from rmqkit.cli.output import columns, say
+from rmqkit.cli.output import say, table
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.errors import RmqkitError, plural
 from rmqkit.faults import Schedule
 from rmqkit.history import History, export_jsonl
-from rmqkit.history.history import CAUGHT_UP, FAULT_UNDONE
 from rmqkit.report import prepare_report, render_report, write_artifacts
+from rmqkit.report.overview import FAULT_COLUMNS, fault_row, reasons
 from rmqkit.scenario import RunPlan, RunResult
 
 T = TypeVar("T")
@@ -34,36 +34,12 @@ RUNS: Final = Path("rmqkit-runs")
 
 # ---- printing --------------------------------------------------------------------------------------------------------
 
-HEADER = ("Fault", "Target", "Outage", "Election", "Recovery")
-
 
 def result_lines(verdict: Verdict, timelines: Sequence[Timeline]) -> list[str]:
     """Summarize a run: the verdict and its reason, a row for each fault, and any further reasons."""
-    reasons = [finding.text for finding in verdict.violations or verdict.doubts]
-    if verdict.status is VerdictStatus.PASSED:
-        first = f"none of the {verdict.counts['acknowledged']} acknowledged messages was lost"
-    else:
-        first = reasons[0]
-    faults = ["", *columns([HEADER, *map(_row, timelines)])] if timelines else []
-    others = ["", *(f"also: {reason}" for reason in reasons[1:])] if reasons[1:] else []
-    return [f"{verdict.status}: {first}", *faults, *others]
-
-
-def _row(timeline: Timeline) -> Sequence[str]:
-    """Return the row of one fault.
-
-    Its times are the longest gap between acknowledgements, the time from the fault until a new leader was elected, and
-    the time from the end of the fault until every replica had caught up.
-    """
-    first = {event.step: timeline.since_s(event) for event in reversed(timeline.events)}
-    gaps = [event.took_ns / 1e9 for event in timeline.events if event.step == "first-ack"]
-    restored, healed = first.get(CAUGHT_UP), first.get(FAULT_UNDONE)
-    recovery = restored - (healed or 0.0) if restored is not None else None
-    return [timeline.fault, timeline.target, *map(_seconds, (max(gaps, default=None), first.get("elected"), recovery))]
-
-
-def _seconds(seconds: float | None) -> str:
-    return "-" if seconds is None else f"{seconds:.1f} s"
+    first, *others = reasons(verdict)
+    faults = ["", *table([FAULT_COLUMNS, *map(fault_row, timelines)])] if timelines else []
+    return [f"{verdict.status}: {first}", *faults, *([""] if others else []), *(f"also: {text}" for text in others)]
 
 
 def detail_lines(
@@ -81,11 +57,11 @@ def detail_lines(
         *(line for timeline in timelines for line in ("", *timeline.lines())),
         "",
         (
-            f"{counts['sent']} sends: {counts['acknowledged']} acknowledged ({phases} the faults), "
+            f"{plural(counts['sent'], 'send')}: {counts['acknowledged']} acknowledged ({phases} the faults), "
             f"{counts['refused']} refused, {counts['unknown']} unknown"
         ),
         *map(_describe_outage, outages),
-        f"{counts['read']} messages read back from {plural(counts['replicas'], 'replica')}",
+        f"{plural(counts['read'], 'message')} read back from {plural(counts['replicas'], 'replica')}",
         *(f"{replica} was not read to its end: {reason}" for replica, reason in (unread or {}).items()),
         "",
         *str(verdict).splitlines(),
@@ -97,7 +73,7 @@ def _describe_outage(outage: Outage) -> str:
     fault = f"{outage.fault} of {outage.target}"
     if outage.upper_s is None:
         return f"{fault}: too few messages were sent, so the length of the outage is unknown"
-    sends = f"{outage.refused} sends refused in between, {outage.unknown} with unknown outcome"
+    sends = f"{plural(outage.refused, 'send')} refused in between, {outage.unknown} with unknown outcome"
     return f"{fault}: the service was unavailable for {outage.lower_s:.2f} to {outage.upper_s:.2f} s ({sends})"
 
 

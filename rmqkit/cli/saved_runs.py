@@ -15,7 +15,7 @@ from rmqkit.artifacts.run_folder import HISTORY, SavedRun, render_markdown
 from rmqkit.checks import lost_ids
 from rmqkit.cli.clusters import connect
 from rmqkit.cli.options import AsJson, ClusterOptions, Group, MaxOutage, Timeout, Verbose, check_max_outage
-from rmqkit.cli.output import EXIT_FAILED, EXIT_INCONCLUSIVE, EXIT_OK, columns, say, show, show_json, show_text
+from rmqkit.cli.output import EXIT_FAILED, EXIT_INCONCLUSIVE, EXIT_OK, say, show, show_json, table
 from rmqkit.cli.results import detail_lines, result_lines
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.ownership import sigterm_as_exception
@@ -23,6 +23,7 @@ from rmqkit.errors import EngineError, NotFoundError, RmqkitError, UsageError
 from rmqkit.history import load_history, query
 from rmqkit.report import load_report, recheck_run, render_report
 
+RunPath = Annotated[Path, typer.Argument(metavar="DIR", help="folder of a run or a failed test, or a history file")]
 _MAX_TOPICS_SHOWN = 3
 _FAILURES = (MessageState.DATA_LOSS, MessageState.LOST_ON, MessageState.NOT_DISPATCHED, MessageState.CONSUMER_MISSED)
 
@@ -31,9 +32,7 @@ _FAILURES = (MessageState.DATA_LOSS, MessageState.LOST_ON, MessageState.NOT_DISP
 
 
 def check(
-    path: Annotated[
-        Path, typer.Argument(metavar="DIR", help="folder that a run or a failed test has written, or a history file")
-    ],
+    path: RunPath,
     *,
     max_outage: MaxOutage = None,
     markdown: Annotated[
@@ -55,7 +54,7 @@ def check(
             locations = _recorded_locations(checked.saved)
             lines += ["", checked.saved.title, *checked.saved.notes]
             lines += detail_lines(checked.verdict, checked.timelines, checked.outages, locations=locations)
-        show_text(lines)
+        show(lines)
     for remark in checked.remarks:
         say(f"rmqkit: {remark}")
     if markdown is not None:
@@ -68,7 +67,7 @@ def check(
 
 
 def sql(
-    path: Annotated[Path, typer.Argument(metavar="DIR", help="folder of a run, or a history file")],
+    path: RunPath,
     statement: Annotated[str, typer.Argument(metavar="QUERY", help='such as "select * from sends limit 5"')],
     *,
     as_json: AsJson = False,
@@ -79,7 +78,7 @@ def sql(
     if as_json:
         show_json([dict(zip(names, row, strict=True)) for row in rows])
     else:
-        show(columns([names, *(["" if value is None else str(value) for value in row] for row in rows)]))
+        show(table([names, *(["" if value is None else str(value) for value in row] for row in rows)]))
     return EXIT_OK
 
 
@@ -97,7 +96,7 @@ def report(
     if as_json:
         show_json({"title": title, "verdict": verdict.as_dict() if verdict else None, "page": str(page)})
     else:
-        show_text([result_lines(verdict, ())[0] if verdict else "measured, without a verdict", f"report: {page}"])
+        show([result_lines(verdict, ())[0] if verdict else "measured, without a verdict", f"report: {page}"])
     return verdict.exit_code if verdict else EXIT_OK
 
 
@@ -110,11 +109,9 @@ def locate(
         typer.Argument(metavar="[ID]...", help="message ids (default: all lost messages of --history)"),
     ] = None,
     *,
-    history: Annotated[
-        Path | None, typer.Option(help="folder that a run or a failed test has written, or a history file")
-    ] = None,
+    history: Annotated[Path | None, typer.Option(help="folder of a run, or a history file")] = None,
     store: Annotated[
-        list[str] | None, typer.Option(help="n0=FOLDER: read this copy of a broker's store; repeatable")
+        list[str] | None, typer.Option(metavar="n0=FOLDER", help="read this copy of a broker's store; repeatable")
     ] = None,
     topic: Annotated[str | None, typer.Option(help="topic of the ids, if the history does not contain them")] = None,
     group: Group = None,
@@ -166,7 +163,7 @@ def _show_locations(locations: LocationReport, *, as_json: bool) -> None:
     if as_json:
         show_json(locations.as_dict())
     else:
-        show_text(locations.lines() or ["no message of this history is lost"])
+        show(locations.lines() or ["no message of this history is lost"])
 
 
 def _check_store_names(cluster: Cluster, group: str | None, stores: Mapping[str, Path]) -> None:

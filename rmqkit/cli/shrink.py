@@ -13,7 +13,7 @@ import typer
 
 from rmqkit.checks import Finding
 from rmqkit.cli.options import AsJson, BackendName, duration
-from rmqkit.cli.output import EXIT_INCONCLUSIVE, EXIT_OK, live, progress_printer, show_json, show_text
+from rmqkit.cli.output import EXIT_INCONCLUSIVE, EXIT_OK, live, progress_printer, show, show_json
 from rmqkit.cli.runs import read_replay_plan
 from rmqkit.errors import MachineError, RmqkitError, UsageError, plural
 from rmqkit.faults import Schedule, Step
@@ -29,7 +29,7 @@ class LimitReachedError(Exception):
 def shrink(
     directory: Annotated[Path, typer.Argument(metavar="DIR", help="folder of a chaos run that did not pass")],
     *,
-    repeat: Annotated[int, typer.Option(help="runs without the failure needed to rule out a schedule")] = 5,
+    repeat: Annotated[int, typer.Option(help="discard a schedule after this many passing runs")] = 5,
     max_runs: Annotated[int, typer.Option(help="start at most this many runs")] = 100,
     max_time: Annotated[
         float,
@@ -127,7 +127,7 @@ def _show(
     if folder is not None:
         lines += [f"to repeat it: rmqkit replay {folder}"]
         lines += [f"not finished; to continue: {again}"] if again else []
-    show_text(lines)
+    show(lines)
 
 
 # ---- the search ------------------------------------------------------------------------------------------------------

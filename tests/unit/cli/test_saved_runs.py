@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import shlex
 import socket
 from collections.abc import Callable
@@ -277,7 +278,20 @@ def test_the_result_of_a_query_is_a_table(run_rmqkit: RunRmqkit) -> None:
     assert (code, out.split()) == (EXIT_OK, ["first", "a0"])
 
 
+def test_show_tables_lists_the_documented_tables(run_rmqkit: RunRmqkit) -> None:
+    page = (Path(__file__).parents[3] / "docs" / "verdict.md").read_text(encoding="utf-8")
+    documented = re.findall(r"^\| `(\w+)`", page.partition("| Table | Columns |")[2].partition("\n\n")[0], re.MULTILINE)
+    assert "sends" in documented
+    assert run_rmqkit("sql", RECEIVED, "SHOW TABLES;")[1].split() == ["name", *sorted(documented)]
+
+
 def test_an_invalid_query_is_a_usage_error(run_rmqkit: RunRmqkit) -> None:
     code, _, err = run_rmqkit("sql", RECEIVED, "SELECT nothing FROM sends")
     assert code == EXIT_USAGE
     assert '"nothing" not found' in err
+
+
+def test_details_name_a_client_without_a_name_and_count_in_the_singular(run_rmqkit: RunRmqkit) -> None:
+    out = run_rmqkit("check", "-v", SAVED / "passed-unknown-recovered.jsonl")[1]
+    assert "the client: last acknowledgement" in out
+    assert "(1 send refused" in out

@@ -15,7 +15,7 @@ from rmqkit.client.broker import BrokerClient
 from rmqkit.client.pull import read_queue
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.peers import Peer
-from rmqkit.cluster.replication import DLEDGER
+from rmqkit.cluster.replication import DLEDGER, Replication
 from rmqkit.cluster.sidecar import copy_store
 from rmqkit.cluster.status import PeerStatus
 from rmqkit.errors import RmqkitError, plural
@@ -32,8 +32,8 @@ IdOf = Callable[[StoredMessage], str]
 class MessageState(StrEnum):
     """The state of a message, from most to least severe.
 
-    * DATA_LOSS: no majority of the replicas has the message as committed. The group broke its promise.
-    * LOST_ON: a majority has the message, but some peers do not.
+    * DATA_LOSS: too few replicas have the message as committed. The group broke its promise.
+    * LOST_ON: as many replicas have the message as an acknowledgement needs, but some peers do not.
     * NOT_DISPATCHED: the message is in the log, but not in the consume queue, so consumers never receive it.
     * CONSUMER_MISSED: the brokers would deliver the message, but no consumer in the history received it.
     * TRIMMED: the broker deleted the message because of its retention settings or a full disk.
@@ -147,11 +147,16 @@ _Ruling = tuple[MessageState, tuple[str, ...], str]
 
 
 def classify(
-    message_id: str, views: Sequence[ReplicaView], *, send: SendInfo | None = None, was_received: bool | None = None
+    message_id: str,
+    views: Sequence[ReplicaView],
+    *,
+    send: SendInfo | None = None,
+    was_received: bool | None = None,
+    mode: Replication = DLEDGER,
 ) -> MessageLocation:
     """Classify a message. ``was_received`` says whether a consumer received it; None if no consumers were recorded."""
     kind, peers, why = (
-        _check_missing(views)
+        _check_missing(views, mode)
         or _check_committed(views)
         or _check_deliverable(views)
         or (MessageState.PRESENT, (), "every replica that could be checked has it and would deliver it")
@@ -165,26 +170,28 @@ def classify(
     return MessageLocation(message_id, kind, peers, why, send, tuple(views))
 
 
-def _check_missing(views: Sequence[ReplicaView]) -> _Ruling | None:
+def _check_missing(views: Sequence[ReplicaView], mode: Replication) -> _Ruling | None:
     holders = [view.peer for view in views if view.holds]
     non_holders = [view for view in views if view.holds is False]
     unknown = [view.peer for view in views if view.holds is None]
     peers = tuple(view.peer for view in non_holders)
-    majority = DLEDGER.acknowledged_copies(len(views))
+    leaders = [view.peer for view in non_holders if view.leads]
+    # Followers remove what their leader lacks, so a minority cannot keep a message without the leader.
+    needed = len(views) // 2 + 1 if leaders else mode.acknowledged_copies(len(views))
     if non_holders and all(view.trimmed for view in non_holders):
         text = "the queue starts after it: it was deleted by retention or because the disk was full"
         return (MessageState.TRIMMED, peers, text)
-    if len(holders) + len(unknown) < majority:
+    if len(holders) + len(unknown) < needed:
         where = f"only {', '.join(holders)} still has it" if holders else "no replica's log has it"
         if unknown:
             where = f"{where}; {', '.join(unknown)} could not be read, and cannot make a majority"
         return (MessageState.DATA_LOSS, (), f"{where}: no majority of {len(views)} replicas keeps it")
-    if len(holders) < majority:
+    if len(holders) < needed:
         text = f"{', '.join(unknown)} neither answered nor could be read, and may have it"
         return (MessageState.UNDECIDED, tuple(unknown), text)
     if non_holders:
         text = f"{', '.join(holders)} {'has' if len(holders) == 1 else 'have'} it, but not {', '.join(peers)}"
-        if leaders := [view.peer for view in non_holders if view.leads]:
+        if leaders:
             text = f"{text}; {leaders[0]} is the leader, so consumers do not get it"
         return (MessageState.LOST_ON, peers, text)
     return None
@@ -629,7 +636,7 @@ def locate(
         ReplicaQuery(cluster.pool, view, files[view.peer.id], id_of=id_of, leads=view.peer == status.raft_leader)
         for view in status.peers
     ]
-    places = []
+    places, mode = [], cluster.members.replication
     for number, message_id in enumerate(searched):
         if number == limit:
             for replica in replicas:
@@ -639,7 +646,7 @@ def locate(
             where = _place_to_ask(message_id, send, delivery, files.values(), topic)
             views = [replica.view(message_id, where) for replica in replicas]
             was_received = None if received is None else delivery is not None
-            places.append(classify(message_id, views, send=send, was_received=was_received))
+            places.append(classify(message_id, views, send=send, was_received=was_received, mode=mode))
     return LocationReport(tuple(places), len(distinct) - len(searched))
 
 

@@ -20,6 +20,7 @@ from rmqkit.artifacts.locate import (
     find_sends,
 )
 from rmqkit.checks import judge, lost_ids
+from rmqkit.cluster.replication import CONTROLLER
 from rmqkit.history import History, Outcome, RangeRecord, ReadRecord, ReceiveRecord, SendRecord
 
 ENTRY = LogEntryLocation(index=7, term=2, position=900, queue=1, offset=3, committed=True, dispatched=True)
@@ -107,6 +108,11 @@ def test_each_pattern_of_evidence_has_its_kind(
     place = classify("m", named(views))
     assert (place.kind, place.peers) == (kind, peers), place.why
     assert why in place.why
+
+
+def test_a_minority_without_the_leader_keeps_no_message() -> None:
+    assert classify("m", named([has(leads=True), lacks()]), mode=CONTROLLER).kind is MessageState.LOST_ON
+    assert classify("m", named([has(), lacks(leads=True)]), mode=CONTROLLER).kind is MessageState.DATA_LOSS
 
 
 def test_a_deliverable_message_not_received_was_missed_by_the_consumer() -> None:

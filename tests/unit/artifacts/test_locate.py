@@ -10,6 +10,7 @@ from store_builder import StoreBuilder
 from rmqkit.artifacts.locate import LocationReport, MessageState, ReplicaQuery, SendInfo, locate
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.peers import Members, Peer
+from rmqkit.cluster.replication import CONTROLLER, DLEDGER, FixedMaster, Replication
 from rmqkit.cluster.status import ClusterStatus, GroupStatus, PeerStatus
 from rmqkit.history import History, Outcome, ReceiveRecord, SendRecord
 from rmqkit.transport.pool import ChannelPool
@@ -64,6 +65,24 @@ def test_a_message_on_a_single_replica_is_lost_and_its_replica_named(silent_clus
         MessageState.DATA_LOSS,
         "only n1 still has it: no majority of 3 replicas keeps it",
     )
+
+
+@pytest.mark.parametrize(
+    ("replication", "counts", "expected"),
+    [
+        (DLEDGER, (5, 5, 3, 3), MessageState.DATA_LOSS),
+        (FixedMaster(), (5, 5, 3, 3), MessageState.LOST_ON),
+        (CONTROLLER, (5, 3), MessageState.LOST_ON),
+        (CONTROLLER, (5, 3, 3), MessageState.DATA_LOSS),
+    ],
+)
+def test_the_replication_mode_decides_how_many_copies_are_enough(
+    replication: Replication, counts: tuple[int, ...], expected: MessageState, tmp_path: Path
+) -> None:
+    peers = tuple(Peer("g", f"n{number}", NOBODY, NOBODY) for number in range(len(counts)))
+    cluster = Cluster(members=Members(peers, replication), nameservers=[NOBODY], pool=ChannelPool())
+    (place,) = locate(cluster, ["m4"], history(9), stores=stores(tmp_path, *map(build_store, counts))).places
+    assert place.kind is expected
 
 
 def test_a_committed_message_without_a_consume_queue_entry_was_not_dispatched(

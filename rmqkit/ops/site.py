@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import subprocess
 import tempfile
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -19,11 +18,13 @@ from rmqkit.client.leadership import RaftClient
 from rmqkit.cluster.backends.backend import Backend, Feature, ProcessState, ProjectContainer
 from rmqkit.cluster.backends.docker_command import (
     LOCAL,
+    SHIP_TIMEOUT_S,
     Container,
     DockerCommand,
     EngineFacts,
     Image,
     compose_error,
+    copy_image,
     docker_environment,
     last_lines,
 )
@@ -43,10 +44,7 @@ from rmqkit.transport.pool import ChannelPool, Requester
 
 T = TypeVar("T")
 
-COMPOSE_TIMEOUT_S: Final = 300.0
 CONFIG_TIMEOUT_S: Final = 60.0
-SHIP_TIMEOUT_S: Final = 1800.0
-"""Enough for a few hundred megabytes over a slow connection."""
 
 
 def parse_engines(options: Sequence[str] | None) -> dict[str, str]:
@@ -238,7 +236,7 @@ class Site:
 
     def _compose(self, host: str, *arguments: str, doing: str) -> None:
         engine, quiet = self.engines[host], ("compose", "--ansi", "never", "--progress", "plain")
-        result = engine.try_run(*quiet, *_files(self.folder / host), *arguments, timeout_s=COMPOSE_TIMEOUT_S)
+        result = engine.try_run(*quiet, *_files(self.folder / host), *arguments)
         if result.returncode != 0:
             raise compose_error(engine, f"could not {doing}", result.stderr)
 
@@ -569,7 +567,7 @@ def transfer_image(transfer: ImageTransfer, *, on_progress: Callable[[str], None
     image, source = transfer.image, transfer.source
     for target in transfer.targets:
         began = time.monotonic()
-        _copy(image, source, target)
+        copy_image(image, source, target)
         arrived = target.image(image)
         if arrived is None or arrived.content != transfer.original.content:
             raise ImageError(
@@ -578,35 +576,6 @@ def transfer_image(transfer: ImageTransfer, *, on_progress: Callable[[str], None
                 hint="does another process use that image name there? Deploy again, or use a registry (--pull)",
             )
         on_progress(f"{target.host}: image {image} copied from {source.host} in {time.monotonic() - began:.1f} s")
-
-
-def _copy(image: str, source: DockerCommand, target: DockerCommand) -> None:
-    """Pipe ``docker save`` of one engine to ``docker load`` of another one."""
-    with subprocess.Popen(
-        source.command("save", image),
-        stdin=subprocess.DEVNULL,
-        stdout=subprocess.PIPE,
-        stderr=subprocess.PIPE,
-        env=source.environment(),
-        start_new_session=True,
-    ) as saving:
-        assert saving.stdout is not None
-        assert saving.stderr is not None
-        try:
-            load = target.try_run("load", stdin=saving.stdout, timeout_s=SHIP_TIMEOUT_S)
-        except BaseException:
-            saving.kill()
-            raise
-        saving.stdout.close()  # if `load` failed, this ends `save`
-        errors = saving.stderr.read().decode("utf-8", "replace")
-    if load.returncode != 0 or saving.returncode != 0:
-        outputs = (("save", errors), ("load", load.stdout + load.stderr))
-        raise ImageError(
-            f"{target}: image {image} could not be copied from {source.host}",
-            details=[f"{name}: {line}" for name, output in outputs for line in last_lines(output, most=6)],
-            hint="is there room on that host (`docker system df`)? By hand: "
-            f"`docker save {image} | {' '.join(target.command('load'))}`",
-        )
 
 
 def pull(image: str, engines: Sequence[DockerCommand], *, on_progress: Callable[[str], None]) -> dict[str, str]:

@@ -1,4 +1,4 @@
-"""The Docker backend: clusters in containers, through docker-py and Compose."""
+"""The Docker backend: clusters in containers, through docker-py. ``docker_command`` runs Compose."""
 
 from __future__ import annotations
 
@@ -9,7 +9,6 @@ import re
 import secrets
 import shutil
 import socket
-import subprocess
 import sys
 import tarfile
 import tempfile
@@ -21,7 +20,7 @@ from pathlib import Path, PurePosixPath
 from typing import IO, TYPE_CHECKING, Any, ClassVar, Final
 
 from rmqkit.cluster.backends.backend import DOCKER, Backend, HelperSpec, ProcessState, ProjectContainer
-from rmqkit.cluster.backends.docker_command import LABEL_PROJECT, LOCAL, compose_error, environment_of, missing_command
+from rmqkit.cluster.backends.docker_command import LABEL_PROJECT, LOCAL, compose_up, environment_of, missing_command
 from rmqkit.cluster.build import (
     BUILD_INFO_PATH,
     BuildInfo,
@@ -820,33 +819,6 @@ def _is_local(address: str) -> bool:
         except OSError:
             return False
     return True
-
-
-def compose_up(text: str, *, fill: Callable[[], None] | None = None, only: Sequence[str] = ()) -> None:
-    """Run ``docker compose up --detach`` with a rendered file. Raises ComposeError with the last lines of its output.
-
-    With ``fill``, the containers are created first, and ``fill`` is called before any of them starts. With
-    ``only``, all containers are created, but only those of these services start.
-    """
-    from testcontainers.compose import DockerCompose  # noqa: PLC0415 - costs 0.25 s, so import it lazily
-
-    with tempfile.TemporaryDirectory(prefix=temp_prefix()) as folder:
-        (Path(folder) / "compose.yml").write_text(text, encoding="utf-8")
-        compose = DockerCompose(folder, compose_file_name="compose.yml", wait=False)
-        try:
-            if fill is not None or only:
-                command = [*compose.docker_compose_command(), "create"]
-                subprocess.run(command, cwd=folder, capture_output=True, check=True)
-            if fill is not None:
-                fill()
-            compose.services = list(only)
-            compose.start()
-        except FileNotFoundError as error:
-            raise missing_command() from error
-        except subprocess.CalledProcessError as error:
-            output = b"".join(filter(None, (error.stdout, error.stderr))).decode("utf-8", "replace")
-            what = f"docker compose up ended with exit code {error.returncode}"
-            raise compose_error(LOCAL, what, output) from error
 
 
 def _archive(files: Iterable[SecretFile]) -> bytes:

@@ -5,8 +5,9 @@ from __future__ import annotations
 import json
 import os
 import subprocess
+import tempfile
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import datetime
@@ -15,6 +16,7 @@ from pathlib import Path
 from typing import IO, Any, Final
 
 from rmqkit.errors import ComposeError, EngineError, ImageError
+from rmqkit.resources import temp_prefix
 from rmqkit.spec.broker_conf import CONF, DATA_DIR
 from rmqkit.spec.layout import LABEL_GROUP, LABEL_PEER, LABEL_SERVICE
 
@@ -24,7 +26,8 @@ LABEL_HASH: Final = "com.docker.compose.config-hash"
 FIRST_ANSWER_TIMEOUT_S: Final = 30.0
 """Time limit for the first answer of an engine. Over ssh, this includes the login."""
 COMMAND_TIMEOUT_S: Final = 300.0
-_LAST_LINES: Final = 12
+SHIP_TIMEOUT_S: Final = 1800.0
+"""Enough for a few hundred megabytes over a slow connection."""
 
 
 def docker_environment() -> dict[str, str]:
@@ -252,6 +255,62 @@ LOCAL: Final = DockerCommand("this machine")
 """The engine that ``docker`` uses by default."""
 
 
+def compose_up(text: str, *, fill: Callable[[], None] | None = None, only: Sequence[str] = ()) -> None:
+    """Run ``docker compose up --detach`` with a rendered file. Raises ComposeError with the last lines of its output.
+
+    With ``fill``, the containers are created first, and ``fill`` is called before any of them starts. With
+    ``only``, all containers are created, but only those of these services start.
+    """
+    from testcontainers.compose import DockerCompose  # noqa: PLC0415 - costs 0.25 s, so import it lazily
+
+    with tempfile.TemporaryDirectory(prefix=temp_prefix()) as folder:
+        (Path(folder) / "compose.yml").write_text(text, encoding="utf-8")
+        compose = DockerCompose(folder, compose_file_name="compose.yml", wait=False)
+        try:
+            if fill is not None or only:
+                command = [*compose.docker_compose_command(), "create"]
+                subprocess.run(command, cwd=folder, capture_output=True, check=True)
+            if fill is not None:
+                fill()
+            compose.services = list(only)
+            compose.start()
+        except FileNotFoundError as error:
+            raise missing_command() from error
+        except subprocess.CalledProcessError as error:
+            output = b"".join(filter(None, (error.stdout, error.stderr))).decode("utf-8", "replace")
+            what = f"docker compose up ended with exit code {error.returncode}"
+            raise compose_error(LOCAL, what, output) from error
+
+
+def copy_image(image: str, source: DockerCommand, target: DockerCommand) -> None:
+    """Pipe ``docker save`` of one engine to ``docker load`` of another one."""
+    with subprocess.Popen(
+        source.command("save", image),
+        stdin=subprocess.DEVNULL,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.PIPE,
+        env=source.environment(),
+        start_new_session=True,
+    ) as saving:
+        assert saving.stdout is not None
+        assert saving.stderr is not None
+        try:
+            load = target.try_run("load", stdin=saving.stdout, timeout_s=SHIP_TIMEOUT_S)
+        except BaseException:
+            saving.kill()
+            raise
+        saving.stdout.close()  # if `load` failed, this ends `save`
+        errors = saving.stderr.read().decode("utf-8", "replace")
+    if load.returncode != 0 or saving.returncode != 0:
+        outputs = (("save", errors), ("load", load.stdout + load.stderr))
+        raise ImageError(
+            f"{target}: image {image} could not be copied from {source.host}",
+            details=[f"{name}: {line}" for name, output in outputs for line in last_lines(output, most=6)],
+            hint="is there room on that host (`docker system df`)? By hand: "
+            f"`docker save {image} | {' '.join(target.command('load'))}`",
+        )
+
+
 def missing_command() -> EngineError:
     return EngineError(
         "there is no `docker` in the PATH", hint="install Docker's command line (Debian: docker.io or docker-cli)"
@@ -271,7 +330,7 @@ def compose_error(engine: DockerCommand, what: str, output: str) -> ComposeError
     return ComposeError(f"{engine}: {what}", details=last_lines(output), hint=hint)
 
 
-def last_lines(text: str, *, most: int = _LAST_LINES) -> list[str]:
+def last_lines(text: str, *, most: int = 12) -> list[str]:
     return [line.rstrip() for line in text.splitlines() if line.strip()][-most:]
 
 

@@ -48,7 +48,7 @@ from rmqkit.history import History
 from rmqkit.ops.deployment import read_deployment
 from rmqkit.ops.site import attach_deployment, open_site, parse_engines, take_down
 from rmqkit.settings import DEFAULT_VERSION, Settings
-from rmqkit.spec.layout import DEFAULT_PEER_COUNT
+from rmqkit.spec.layout import mode_of
 from rmqkit.spec.spec import NET_SERVICE, AclSpec, ClusterSpec, TlsSpec, local_ports_needed
 from rmqkit.spec.timing import FAST, describe_timing
 from rmqkit.transport.connect import NO_SECURITY
@@ -171,7 +171,7 @@ def up(
 ) -> int:
     """The cluster uses free ports, by default on 127.0.0.1, and runs until `rmqkit down`."""
     settings = read_settings(version=version, backend=backend, mode=mode, timing=timing, timeout_s=timeout)
-    peers = DEFAULT_PEER_COUNT.get(settings.mode, 1) if peers is None else peers
+    peers = mode_of(settings.mode).peers if peers is None else peers
     with ExitStack() as stack:
 
         def spec_at(base_port: int) -> ClusterSpec:

@@ -1,7 +1,8 @@
 """Replication modes: who leads a group, when a replica has caught up, and what an acknowledgement means.
 
-The ``broker.conf`` keys of each mode are in ``rmqkit.spec.broker_conf``.
+The ports and ``broker.conf`` keys of each mode are in ``rmqkit.spec``: see ``MODES`` and ``MODE_CONFIG``.
 """
+# ruff: noqa: ARG002 - not every mode needs every argument
 
 from __future__ import annotations
 
@@ -63,7 +64,7 @@ class LeaderView:
 
 
 class Replication(abc.ABC):
-    """A replication mode. To add one, implement this class and add it to ``REPLICATIONS``."""
+    """A replication mode in a running cluster. ``name`` is its key in ``rmqkit.spec.layout.MODES``."""
 
     name: ClassVar[str]
     authority: ClassVar[str] = "Raft"
@@ -82,22 +83,17 @@ class Replication(abc.ABC):
     It does in Controller mode from 5.4.0 on (docs/known-bugs.md, test_unreported_lost_by_a_late_acknowledgement.py).
     """
 
-    # ---- membership -------------------------------------------------------------------------------------
-
     @abc.abstractmethod
     def membership(self, config: Mapping[str, str]) -> Membership | None:
         """Read the group from a broker's live configuration; None if the broker is not in this mode."""
 
-    def registered(self, pool: Requester, replica: Peer, *, timeout_s: float) -> Set[str]:  # noqa: ARG002
+    def registered(self, pool: Requester, replica: Peer, *, timeout_s: float) -> Set[str]:
         """Return the client addresses of all replicas of the group; empty in modes that keep no such list."""
         return frozenset()
 
     def timing(self, config: Mapping[str, str]) -> str:
         """Return the timing profile with which a broker was started. Only DLedger has more than one."""
-        del config
         return STOCK
-
-    # ---- leadership -------------------------------------------------------------------------------------
 
     def voters(self, group: Sequence[Peer]) -> Mapping[str, Peer]:
         """Map the name of each voter in an election to the replica whose :meth:`view` shows its opinion."""
@@ -108,7 +104,6 @@ class Replication(abc.ABC):
 
         A controller that does not answer names none. The result is empty in modes without controllers.
         """
-        del pool, group, timeout_s
         return {}
 
     @abc.abstractmethod
@@ -119,7 +114,6 @@ class Replication(abc.ABC):
 
     def transfer_unsupported_reason(self, known: Capabilities, replicas: Iterable[Peer]) -> str:
         """Return why leadership cannot be transferred between ``replicas``; "" if it can, or if no replica answers."""
-        del known, replicas
         return self.no_election_reason
 
     def transfer_leadership(
@@ -139,10 +133,7 @@ class Replication(abc.ABC):
 
     def try_transfer(self, pool: Requester, leader: Peer, target: Peer) -> bool | Pending:
         """Ask for the transfer, unless ``target`` leads already."""
-        del pool, leader
         raise NotSupportedError(f"{target} cannot become the master: {self.no_election_reason}")
-
-    # ---- stored messages --------------------------------------------------------------------------------
 
     @abc.abstractmethod
     def acknowledged_copies(self, replicas: int) -> int:
@@ -336,7 +327,6 @@ class FixedMaster(Replication):
     def view(
         self, pool: Requester, replica: Peer, group: Sequence[Peer], *, term: bool = False, timeout_s: float
     ) -> LeaderView:
-        del replica, term
         BrokerClient(pool, group[0].raft_address, timeout_s=timeout_s).config()
         return LeaderView(group[0].id)
 

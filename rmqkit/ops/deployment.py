@@ -15,7 +15,7 @@ import yaml
 from rmqkit.errors import SpecError, UsageError, plural
 from rmqkit.spec import layout, rules
 from rmqkit.spec.broker_conf import broker_config
-from rmqkit.spec.layout import CONTROLLER, DLEDGER
+from rmqkit.spec.layout import CONTROLLER, DLEDGER, MODES
 from rmqkit.spec.rules import Config, validate_config
 from rmqkit.spec.security import AclSpec, TlsSpec
 from rmqkit.spec.spec import (
@@ -277,7 +277,7 @@ class Deployment:
         if self.mode not in (DLEDGER, CONTROLLER):
             raise SpecError(f"mode={self.mode!r} does not work on hosts", hint=f"write {DLEDGER} or {CONTROLLER}")
         rules.check_mode(self.mode, version=self.version)
-        if self.mode != DLEDGER and self.brokers.timing != STOCK:
+        if not MODES[self.mode].raft and self.brokers.timing != STOCK:
             raise SpecError(
                 f"brokers.timing={self.brokers.timing} with mode={self.mode}",
                 hint="leave it out: controllers notice at once that a master is dead",
@@ -375,7 +375,7 @@ def place_processes(deployment: Deployment) -> DeploymentPlan:
     too few hosts or a host is unknown.
     """
     nameserver_hosts = _nameserver_hosts(deployment)
-    controllers = layout.controllers(len(nameserver_hosts)) if deployment.mode == CONTROLLER else 0
+    controllers = layout.controllers(len(nameserver_hosts)) if MODES[deployment.mode].controllers else 0
     load = {host.name: 0 for host in deployment.hosts if Role.BROKER in host.runs}
     broker_hosts = [_hosts_of(deployment, group, load) for group in deployment.groups]
     servers = tuple(
@@ -394,7 +394,7 @@ def place_processes(deployment: Deployment) -> DeploymentPlan:
             PeerSpec(
                 id=f"n{number - first}",
                 listen_port=deployment.listen_port + LISTEN_PORT_GAP * number,
-                raft_port=deployment.raft_port + number if deployment.mode == DLEDGER else None,
+                raft_port=deployment.raft_port + number if MODES[deployment.mode].raft else None,
                 host=host.address,
                 uid=layout.BROKER_UID + number,
                 config=group.config,

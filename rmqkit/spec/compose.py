@@ -408,7 +408,7 @@ class _Renderer:
             "RMQ_JAVA_OPTS": self._java_opts("RMQ_BROKER_JAVA_OPTS", broker=True),
             **self._timers(),
         }
-        if self.spec.mode == layout.DLEDGER:
+        if layout.MODES[self.spec.mode].raft:
             environment["RMQ_TIMING"] = self.value("RMQ_TIMING", self.spec.timing, TIMING)
         for key, value in broker_config(self.spec, group, first).items():
             if key not in _PER_PEER_KEYS:
@@ -419,7 +419,8 @@ class _Renderer:
     def _broker_value(self, group: GroupSpec, peer: PeerSpec, key: str, value: str) -> str:
         """Return the value of a broker.conf key as text for the file, with its variable if it has one."""
         if key == "namesrvAddr":
-            return self._namesrv_addr()
+            addresses = (f"{self._host_of(server)}:{self._port_of(server)}" for server in self.spec.nameservers)
+            return self.value("RMQ_NAMESRV_ADDR", ";".join(addresses), NAMESRV_ADDR, nested=True)
         if key == "controllerAddr":
             return self.value("RMQ_CONTROLLER_ADDR", self._controllers(), CONTROLLER_ADDR, nested=True)
         if key == "dLegerPeers":
@@ -441,10 +442,6 @@ class _Renderer:
             variable, meaning = variables[key]
             return self.value(variable, value, meaning)
         return escape_dollars(value)
-
-    def _namesrv_addr(self) -> str:
-        addresses = (f"{self._host_of(server)}:{self._port_of(server)}" for server in self.spec.nameservers)
-        return self.value("RMQ_NAMESRV_ADDR", ";".join(addresses), NAMESRV_ADDR, nested=True)
 
     def _nameserver_value(self, server: NameServerSpec, key: str, value: str) -> str:
         """Return the value of a namesrv.conf key as text for the file, with its variable if it has one."""
@@ -515,12 +512,6 @@ Note
   - Linux only: host network. Ports are open on every interface, without a password: set a firewall.
   - A broker's host is where clients AND other brokers reach it.
   - A store belongs to its peer and to its uid: keep both when you move it."""
-_MODE_TEXT: Final[Mapping[str, str]] = {
-    layout.DLEDGER: "with DLedger (Raft)",
-    layout.CONTROLLER: "in Controller mode",
-    layout.MASTER_SLAVE: "with a fixed master",
-    layout.SINGLE: "with single brokers",
-}
 
 
 def _header(spec: ClusterSpec, variables: Mapping[str, Variable]) -> str:
@@ -528,7 +519,7 @@ def _header(spec: ClusterSpec, variables: Mapping[str, Variable]) -> str:
     servers = ", ".join(server.name for server in spec.nameservers)
     groups = "; ".join(f"{group.name} of {', '.join(peer.id for peer in group.peers)}" for group in spec.groups)
     lines = [
-        f"Apache RocketMQ {_MODE_TEXT[spec.mode]}: NameServer {servers}; {groups}.",
+        f"Apache RocketMQ {layout.MODES[spec.mode].title}: NameServer {servers}; {groups}.",
         "Rendered by rmqkit.spec from a specification; `rmqkit render` writes it again.",
         "",
         *_USAGE.splitlines(),

@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from rmqkit.errors import NotFoundError, SpecError
 from rmqkit.spec import layout, rules
-from rmqkit.spec.layout import CONTROLLER, DEFAULT_PEER_COUNT, DLEDGER, HA_OFFSET, LOOPBACK, SINGLE, VIP_OFFSET
+from rmqkit.spec.layout import DLEDGER, HA_OFFSET, LOOPBACK, SINGLE, VIP_OFFSET, mode_of
 from rmqkit.spec.rules import Config, validate_config
 from rmqkit.spec.security import AclSpec, TlsSpec, check_enforcing
 from rmqkit.spec.timing import STOCK, heartbeat_ms, timing_of
@@ -199,7 +199,7 @@ class ClusterSpec:
     """A whole cluster. Create one with :meth:`stock` or :meth:`local`, and change it with :meth:`replace`.
 
     ``name``: the Compose project of the rendered file. A cluster that rmqkit starts gets a unique name instead.
-    ``mode``: how the brokers of a group replicate messages (``DEFAULT_PEER_COUNT``).
+    ``mode``: how the brokers of a group replicate messages (``layout.MODES``).
     ``config``, ``nameserver_config``: extra keys of broker.conf and namesrv.conf for every process. A peer's own
     ``config`` overrides the cluster's.
     ``java_opts``: additional JVM options of every process, separated by spaces.
@@ -221,7 +221,7 @@ class ClusterSpec:
     groups: tuple[GroupSpec, ...]
     cluster_name: str = "RaftCluster"
     version: str = "store_with_dledger"
-    mode: str = "dledger"
+    mode: str = DLEDGER
     image: str | None = None
     advertise: str = LOOPBACK
     config: Mapping[str, str] = field(default_factory=Config)
@@ -257,7 +257,7 @@ class ClusterSpec:
         rules.check_timer_slack("timer_slack_ms", self.timer_slack_ms)
         rules.check_store("store", self.store)
         # Other modes keep RocketMQ's own timers: controllers see at once that a broker is dead.
-        object.__setattr__(self, "timing", timing_of(heartbeat_ms(self.timing)) if self.mode == DLEDGER else STOCK)
+        object.__setattr__(self, "timing", timing_of(heartbeat_ms(self.timing)) if mode_of(self.mode).raft else STOCK)
         for name, owned in (("config", BROKER_OWNED_KEYS), ("nameserver_config", NAMESERVER_OWNED_KEYS)):
             object.__setattr__(self, name, validate_config(name, getattr(self, name), owned=owned))
         check_enforcing(self.tls, version=self.version)
@@ -283,9 +283,9 @@ class ClusterSpec:
     def _check_parts(self) -> None:
         if not self.nameservers:
             raise SpecError("nameservers is empty", hint="brokers register at a NameServer: give at least one")
-        if (self.mode == CONTROLLER) != any(server.controller_port for server in self.nameservers):
+        if mode_of(self.mode).controllers != any(server.controller_port for server in self.nameservers):
             raise SpecError(
-                f"mode={self.mode!r} {'without' if self.mode == CONTROLLER else 'with'} a controller",
+                f"mode={self.mode!r} {'without' if mode_of(self.mode).controllers else 'with'} a controller",
                 hint="NameServers have a controller_port in Controller mode, and in no other mode",
             )
         if self.mode == SINGLE and any(len(group.peers) > 1 for group in self.groups):
@@ -360,12 +360,12 @@ class ClusterSpec:
             PeerSpec(
                 id=f"n{i}",
                 listen_port=30911 + LISTEN_PORT_GAP * i,
-                raft_port=40911 + i if mode == DLEDGER else None,
+                raft_port=40911 + i if mode_of(mode).raft else None,
                 uid=layout.BROKER_UID + i,
             )
             for i in range(3)
         )
-        controller_port = layout.CONTROLLER_PORT if mode == CONTROLLER else None
+        controller_port = layout.CONTROLLER_PORT if mode_of(mode).controllers else None
         fields: dict[str, Any] = {
             "name": f"rocketmq-{mode}",
             "mode": mode,
@@ -399,8 +399,8 @@ class ClusterSpec:
         because the defaults are made for quick starts and idle clusters. ``proxy`` adds RocketMQ's proxy for gRPC
         clients.
         """
-        peers = DEFAULT_PEER_COUNT.get(mode, 1) if peers is None else peers
-        controllers = layout.controllers(nameservers) if mode == CONTROLLER else 0
+        peers = mode_of(mode).peers if peers is None else peers
+        controllers = layout.controllers(nameservers) if mode_of(mode).controllers else 0
         if nameservers + controllers > LISTEN_PORT_GAP:
             raise SpecError(
                 f"nameservers={nameservers} in a local cluster",
@@ -425,7 +425,7 @@ class ClusterSpec:
             return PeerSpec(
                 id=f"n{index}",
                 listen_port=first + VIP_OFFSET,
-                raft_port=first + 5 if mode == DLEDGER else None,
+                raft_port=first + 5 if mode_of(mode).raft else None,
                 host=advertise,
                 raft_host=LOOPBACK,  # Raft traffic stays inside the cluster's network
                 uid=layout.BROKER_UID + number,

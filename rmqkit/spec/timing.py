@@ -10,6 +10,7 @@ import re
 from typing import Final
 
 from rmqkit.errors import SpecError
+from rmqkit.spec.layout import DLEDGER, MODES
 
 STOCK: Final = "stock"
 """RocketMQ's own timers: a heartbeat every 2 s, so that a dead leader is noticed after 4 to 6 s."""
@@ -44,17 +45,10 @@ def timing_of(heartbeat_ms: int) -> str:
     return names.get(heartbeat_ms, f"{heartbeat_ms}ms")
 
 
-_OTHER_MODES: Final = {
-    "controller": "a dead master is replaced at once, a frozen one after 10 to 15 s",
-    "master-slave": "a dead master is not replaced",
-    "single": "a dead broker is not replaced",
-}
-
-
-def describe_timing(timing: str, mode: str = "dledger") -> str:
+def describe_timing(timing: str, mode: str = DLEDGER) -> str:
     """Explain a profile for output, so that nobody expects the same failover time in production."""
-    if mode != "dledger":
-        return f"{STOCK} (RocketMQ's own: {_OTHER_MODES[mode]})"
+    if not MODES[mode].raft:
+        return f"{STOCK} (RocketMQ's own: {MODES[mode].failover})"
     if timing == STOCK:
         return "stock (RocketMQ's own: a dead leader is detected after 4 to 6 s)"
     if timing not in HEARTBEATS_MS and not _INTERVAL.fullmatch(timing):

@@ -15,6 +15,7 @@ from rmqkit.cluster.status import fetch_status
 from rmqkit.errors import WaitTimeoutError
 from rmqkit.protocol.codes import RequestCode
 from rmqkit.protocol.frames import Command
+from rmqkit.spec.layout import MASTER_SLAVE, MODES, SINGLE
 from rmqkit.spec.spec import ClusterSpec
 
 
@@ -111,3 +112,9 @@ def test_a_broker_without_an_id_keeps_its_name_when_it_becomes_the_master() -> N
     assert slave is not None
     assert slave == master
     assert slave.id == "10.0.0.1:10911"
+
+
+@pytest.mark.parametrize("mode", MODES)
+def test_every_mode_is_recognized_by_its_broker_conf(mode: str) -> None:
+    members = from_spec(ClusterSpec.local(base_port=20000, mode=mode, version="5.5.0"))
+    assert members.replication.name == (MASTER_SLAVE if mode == SINGLE else mode), "add its class to REPLICATIONS"

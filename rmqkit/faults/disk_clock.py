@@ -7,18 +7,18 @@ import shlex
 from collections.abc import Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any, ClassVar, Final
 
 from rmqkit.cluster.backends.backend import Feature
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.peers import Peer
-from rmqkit.cluster.replication import DLEDGER
 from rmqkit.cluster.sidecar import Sidecar, SidecarTask, sidecar_unsupported_reason, store_of
 from rmqkit.errors import UsageError
 from rmqkit.faults.fault import USE_DOCKER, PeerFault, Revert, SidecarFault, apply_to_all, reverted_on_error
 from rmqkit.faults.network import missing_tool_reason, spec_of
 from rmqkit.faults.process import ProcessFault
+from rmqkit.spec.layout import MODES
 from rmqkit.spec.rules import store_limit
 
 OWN_DISKS: Final[Mapping[str, Any]] = {"store": "limited:1g"}
@@ -76,13 +76,19 @@ STORE: Final = "/store"
 
 @dataclass(frozen=True, slots=True)
 class StoreFault(SidecarFault):
-    """A fault that a sidecar injects into the store of each peer."""
+    """A fault that a sidecar injects into the store of each peer. Override :meth:`change`, or else :meth:`task`."""
 
     docker_requirement: ClassVar[str] = "a sidecar that mounts the broker's store"
+    needs_root: ClassVar[bool] = False
+
+    def change(self, peer: Peer) -> SidecarTask:
+        """Return the shell commands of the fault. They find the peer's data folder in :data:`STORE`."""
+        raise NotImplementedError
 
     def task(self, cluster: Cluster, peer: Peer) -> SidecarTask:
-        """Return the task of the sidecar."""
-        raise NotImplementedError
+        """Return the change with the data folder mounted. It runs as the broker's user, unless it ``needs_root``."""
+        uid = 0 if self.needs_root else spec_of(cluster).group(peer.group).peer(peer.id).uid
+        return replace(self.change(peer), user=f"{uid}:{uid}", volumes={store_of(cluster, peer): STORE})
 
     def apply(self, cluster: Cluster, targets: Sequence[Peer]) -> Revert:
         stops = ExitStack()
@@ -90,12 +96,6 @@ class StoreFault(SidecarFault):
             for peer in targets:
                 stops.callback(Sidecar.start(cluster, self.task(cluster, peer), auto_revert_s=self.auto_revert_s).stop)
         return stops.close
-
-
-def broker_user(cluster: Cluster, peer: Peer) -> str:
-    """Return the user that runs a broker and owns its store."""
-    uid = spec_of(cluster).group(peer.group).peer(peer.id).uid
-    return f"{uid}:{uid}"
 
 
 FILLER: Final = "rmqkit-filler"
@@ -115,6 +115,7 @@ class DiskFull(StoreFault):
 
     kind: ClassVar[str] = "disk-full"
     verb: ClassVar[str] = "fill the disk of"
+    needs_root: ClassVar[bool] = True
     targets_keep_running: ClassVar[bool] = True
     spec_overrides: ClassVar[Mapping[str, Any]] = OWN_DISKS
     ratio: float = 0.96  # brokers reject messages; at 1, a JVM would crash
@@ -129,14 +130,13 @@ class DiskFull(StoreFault):
     def unsupported_reason(self, cluster: Cluster) -> str:
         return PeerFault.unsupported_reason(self, cluster) or disk_unsupported_reason(cluster, self.kind)
 
-    def task(self, cluster: Cluster, peer: Peer) -> SidecarTask:
+    def change(self, peer: Peer) -> SidecarTask:
         path = f"{STORE}/{FILLER}.{secrets.token_hex(4)}"
         return SidecarTask(
             what=f"fill the store of {peer} to {self.ratio:.0%}",
             do=fill_script(path, self.ratio),
             undo=f"rm -f {path}\n",
             gone=f"! ls {path} >&2",
-            volumes={store_of(cluster, peer): STORE},
         )
 
     def describe(self) -> str:
@@ -264,7 +264,7 @@ class ClockSkew(StoreFault):
             return "the brokers share the machine's clock; start a cluster with ClusterSpec(own_clocks=True)"
         return missing_tool_reason(cluster, "faketime", "separate clocks")
 
-    def task(self, cluster: Cluster, peer: Peer) -> SidecarTask:
+    def change(self, peer: Peer) -> SidecarTask:
         path = f"{STORE}/{FAKETIME}"
 
         def write_script(text: str) -> str:
@@ -277,8 +277,6 @@ class ClockSkew(StoreFault):
             do=f"{check_faketime}{write_script(f'{self.by_s:+.3f}')}",
             undo=write_script("+0"),
             gone=f"grep -qx '+0' {path}",
-            user=broker_user(cluster, peer),
-            volumes={store_of(cluster, peer): STORE},
         )
 
     def describe(self) -> str:
@@ -413,7 +411,7 @@ class Damage(StoreFault):
     def unsupported_reason(self, cluster: Cluster) -> str:
         if reason := PeerFault.unsupported_reason(self, cluster):
             return reason
-        if self.part in ONLY_DLEDGER and cluster.members.replication is not DLEDGER:
+        if self.part in ONLY_DLEDGER and not MODES[cluster.members.replication.name].raft:
             return f"the brokers do not use DLedger, so their stores have no {self.part}"
         return ""
 
@@ -431,7 +429,7 @@ class Damage(StoreFault):
         undo.callback(repair)
         return undo.close
 
-    def task(self, cluster: Cluster, peer: Peer) -> SidecarTask:
+    def change(self, peer: Peer) -> SidecarTask:
         # Each fault has its own record file. With a shared file, reverting another fault would also undo this one.
         record = f"{STORE}/rmqkit-damage.{secrets.token_hex(4)}"
         damage = ["perl", "-e", DAMAGE, f"{STORE}/store", self.part, self.topic, record]
@@ -440,8 +438,6 @@ class Damage(StoreFault):
             do=shlex.join(damage),
             undo=shlex.join(["perl", "-e", REPAIR, record]),
             gone=f"! ls {record} >&2",
-            user=broker_user(cluster, peer),
-            volumes={store_of(cluster, peer): STORE},
         )
 
     def describe(self) -> str:

@@ -59,9 +59,10 @@ class Fault(abc.ABC):
     """Whether ``apply`` takes a few seconds at most. If so, signals wait until it returns. A fault that takes longer
     counts as injected from its start, and has to revert its changes itself if it fails."""
     targets_stay_available: ClassVar[bool] = False
-    """Whether the targets stay in service."""
+    """Whether the targets still count towards a majority, as with ``Latency``. Then the fault may hit all peers."""
     targets_keep_running: ClassVar[bool] = False
-    """Whether the targets keep running while they are out of service."""
+    """Whether the targets look alive although they do not count, as with ``Isolate``. Later faults then treat them as
+    down. Set neither variable if the processes are dead or frozen, as with ``Kill``."""
     own_clusters_only: ClassVar[bool] = False
     """Whether the fault needs a cluster that rmqkit started."""
     docker_requirement: ClassVar[str] = ""

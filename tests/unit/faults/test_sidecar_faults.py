@@ -255,3 +255,12 @@ def test_a_disk_is_filled_up_to_the_ratio(store: Store) -> None:
 def test_a_disk_that_was_not_filled_is_noticed(store: Store) -> None:
     store.fakes = fake_disk(used_after=500_000)
     assert store.run(store.task("disk-full").do) == (1, "only 500000 of 1000000 bytes are used\n")
+
+
+@pytest.mark.parametrize(
+    ("kind", "uid"), [("disk-full", 0), ("slow-disk", 0), ("clock-skew", 21101), ("damage", 21101)]
+)
+def test_a_store_fault_mounts_the_store_and_runs_as_its_owner_or_root(store: Store, kind: str, uid: int) -> None:
+    task = store.task(kind)
+    assert task.user == f"{uid}:{uid}"
+    assert str(store.folder) in task.volumes.values()

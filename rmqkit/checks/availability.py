@@ -4,7 +4,8 @@ A gap lies between two consecutive acknowledgements to the same client or by the
 last one and the beginning or end of the traffic. It begins at the earlier acknowledgement or, if that is later, at the
 first send that ended in the gap or ended it. So an idle client has no outage, but a client that waits for an answer
 does. A pause before the send that ended the gap does not count either: a client that was refused once and tried again
-much later was not without service all that time.
+much later was not without service all that time. A send that fails at the same time as an acknowledgement arrives
+counts as having failed first, whichever was recorded first.
 
 A client is a sender as the history names it: a thread of a driver with its own connection and route, which can be cut
 off while all others are served. If gaps of one driver's clients overlap, only the longest is reported, with its
@@ -255,7 +256,7 @@ SELECT name, since_ns, end_ns, (since_ns - (SELECT min(start_ns) FROM sends)) / 
     WHEN start_ns IS NULL THEN 'end' ELSE '' END,
   0, idle_from_ns, idle_until_ns
 FROM measured WHERE lasted_ns >= $min_ns
-QUALIFY row_number() OVER (PARTITION BY name ORDER BY lasted_ns DESC) <= 1000
+QUALIFY row_number() OVER (PARTITION BY name ORDER BY lasted_ns DESC, since_ns) <= 1000
 ORDER BY name, since_ns
 """
 """The columns are the fields of :class:`AckGap` after ``kind``."""
@@ -268,14 +269,15 @@ def _ack_gaps(db: DuckDBPyConnection, kind: str, sends: str, *, min_s: float) ->
 
 
 def _drop_overlapping(candidates: Iterable[AckGap]) -> list[AckGap]:
-    """Drop gaps that overlap a longer one, and count their clients in its ``others``."""
+    """Drop gaps that overlap a longer one, and count their clients in the ``others`` of each such gap."""
     longest: list[tuple[AckGap, set[str]]] = []
     for gap in sorted(candidates, key=lambda item: (-item.lasted_s, item.start_ns)):
-        others = next((names for longer, names in longest if any(longer.overlaps(*span) for span in gap.spans)), None)
-        if others is None:
-            longest.append((gap, set()))
-        else:
+        spans = gap.spans
+        overlapped = [others for longer, others in longest if any(longer.overlaps(*span) for span in spans)]
+        for others in overlapped:
             others.add(gap.name)
+        if not overlapped:
+            longest.append((gap, set()))
     return [replace(gap, others=len(others - {gap.name})) for gap, others in longest]
 
 

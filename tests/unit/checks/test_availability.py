@@ -140,6 +140,19 @@ def test_an_outage_of_many_clients_is_reported_in_one_line() -> None:
     assert str(clients[0]).endswith("(0 refused, 0 unknown); 99 other clients of this driver waited no longer")
 
 
+def test_a_client_counts_for_every_longer_gap_that_it_overlaps() -> None:
+    sends = [sent("java/0", 0, 4), sent("java/1", 3, 6), sent("java/2", 5, 10)]
+    clients = [item for item in ack_gaps(Run(sends).history()) if item.kind == "client"]
+    assert [(item.name, item.others) for item in clients] == [("java/0", 1), ("java/2", 1)]
+
+
+@pytest.mark.parametrize("step", [1, -1], ids=["acknowledgement first", "failure first"])
+def test_a_send_that_fails_with_an_acknowledgement_belongs_to_the_gap_before_it(step: int) -> None:
+    together = [sent("java/0", 4.5, 5), sent("java/1", 2, 5, UNKNOWN)][::step]
+    result = windows_of(sent("java/0", 0, 0.5), *together, sent("java/0", 6, 8))
+    assert [item[2:] for item in result if item[0] == "group"] == [(2.0, 3.0, 0, 1, ""), (6.0, 2.0, 0, 0, "")]
+
+
 def test_rare_sends_do_not_extend_an_outage() -> None:
     """A client that was refused once and served much later may not have had an outage all that time."""
     others = [sent("java/0", at / 2, at / 2 + 0.1) for at in range(120)]

@@ -893,7 +893,7 @@ RULES = (
         DOUBT,
         """
         -- A topic was read from more replicas than its group of brokers has, so some belong to another group that also
-        -- has the topic.
+        -- has the topic. Topics that the previous rule reports are left out.
         WITH sizes AS (SELECT broker_group, count(*) AS size FROM brokers GROUP BY broker_group),
         most AS (SELECT topic, sum(size) AS most FROM groups_of_topics JOIN sizes USING (broker_group) GROUP BY topic)
         SELECT format('{} was read from {} replicas, but its group has {}', topic, count(*), replicas_of_group) AS about
@@ -901,6 +901,7 @@ RULES = (
           FROM read_times JOIN replicas USING (replica) LEFT JOIN most USING (topic)
           WHERE began_ns IS NOT NULL AND at_ns <> 0)
         WHERE (SELECT count(*) FROM sizes) > 1 AND topic IN (SELECT topic FROM sent WHERE stored)
+          AND topic NOT IN (SELECT topic FROM shared_topics WHERE EXISTS (FROM readers))
         GROUP BY topic, replicas_of_group HAVING count(*) > replicas_of_group
         """,
         text="{about}; replicas of another group cannot confirm its messages",

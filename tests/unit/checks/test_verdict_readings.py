@@ -107,6 +107,14 @@ def test_a_topic_on_two_broker_groups_is_inconclusive() -> None:
     assert "not counted: divergent" in str(result)
 
 
+def test_a_topic_on_two_broker_groups_is_reported_once() -> None:
+    """It was also read from more replicas than the two groups have."""
+    history = of_two_groups(TOPIC)
+    history.add_read_end("third", reached_end=True)
+    (doubt,) = judge(asked(history, TOPIC, by=("third",)), replace(ENOUGH, min_replicas=0)).doubts
+    assert doubt.text.startswith("T is on 2 groups of brokers")
+
+
 @pytest.mark.parametrize("address", ["127.0.0.1:1", ""], ids=["", "whom the client asked is not known"])
 def test_a_broker_group_without_the_messages_lost_nothing(address: str) -> None:
     """Both groups have the topic, but all messages were sent to one of them."""

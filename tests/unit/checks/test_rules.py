@@ -49,6 +49,22 @@ CASES = [
         examples=["T queue 0 offset 9: b9 on n0, n1 / unknown on n2"],
         besides=["acknowledged-lost"],
     ),
+    Case(  # the group also received a3 from offset 99, where only the replica that was read last has another message
+        "misplaced",
+        VIOLATION,
+        also(also(CONSUMED, "a3", on=("n0", "n1")), "unknown", on=("n2",))
+        .with_send("a3", attempts=2)
+        .plus(ReceiveRecord("g/0", "a3", TOPIC, 0, 99, 50 * SECOND)),
+        examples=["a3: T queue 0 offset 99 holds unknown"],
+        besides=["divergent"],
+    ),
+    Case(  # n0 shows two messages at the offset of a3, and the other one first
+        "misplaced",
+        VIOLATION,
+        RUN.with_reads([ReadRecord("n0", "unknown", TOPIC, 0, 3), *RUN.reads]),
+        0,
+        besides=["divergent"],
+    ),
     Case("consumer-lost", VIOLATION, replace(CONSUMED, receives=handed(RUN)[1:]), 1, ["a0"]),
     Case("consumer-lost", VIOLATION, replace(CONSUMED, receives=[]), 10, [read.message_id for read in RUN.reads[:10]]),
     Case(

@@ -98,11 +98,14 @@ class Rule:
     """Whether the rule compares the replicas of a group, which requires a history of one group."""
 
 
-TABLES = """
+SHORTHANDS = """
 CREATE MACRO never() AS 9223372036854775807;
 -- Longer delays are capped at this value, because times are 64-bit nanoseconds.
 CREATE MACRO century_ms() AS 3155760000000;
 CREATE MACRO readable_id(message) AS if(message = 0, 'a message without an id', message_id(message));
+CREATE MACRO deleted(queue_offset, first_offset) AS coalesce(queue_offset < nullif(first_offset, 0), false);
+CREATE MACRO has(replicas, number) AS coalesce((replicas >> number) & 1 = 1, false);
+CREATE MACRO found(replicas) AS coalesce(replicas <> 0, false);
 
 -- Each send with its possible effect: ``stored`` a message that consumers see, perhaps stored it (``maybe``), or
 -- certainly not (``refused``). A half message is seen once it is committed, for which the broker may also ask the
@@ -119,221 +122,219 @@ CREATE VIEW sent AS
 CREATE VIEW receipts AS
   SELECT message, topic, queue, queue_offset, end_ns AS at_ns FROM sends
   WHERE outcome = 'ACKNOWLEDGED' AND queue_offset >= 0 AND delay_ms = 0 AND transaction = '';
-
--- The offsets of each queue on each replica: ``first_offset`` is the first that it has not deleted, ``end_offset``
--- the end when it was last asked. If it ``shrank``, the replica cut its log after it had been read.
-CREATE TABLE queue_ranges AS
-  SELECT replica, topic, queue, max(first_offset) AS first_offset,
-    arg_max(first_offset, (at_ns, seq)) AS last_first_offset,
-    arg_max(end_offset, (at_ns, seq)) AS end_offset, max(at_ns) AS asked_ns,
-    max(end_offset) > arg_max(end_offset, (at_ns, seq)) AS shrank
-  FROM ranges GROUP BY replica, topic, queue;
-CREATE MACRO deleted(queue_offset, first_offset) AS coalesce(queue_offset < nullif(first_offset, 0), false);
-
--- Every replica that was read. ``complete``: it was read to its end; NULL if that was not recorded. ``began_ns``:
--- when it was first asked for a topic. A set of replicas is a number in which each replica has its ``bit``.
-CREATE TABLE replicas AS
-  SELECT replica, reached_end AS complete, reason, began_ns, row_number() OVER (ORDER BY replica) - 1 AS number,
-    1::HUGEINT << number AS bit
-  FROM (SELECT DISTINCT replica FROM reads UNION SELECT replica FROM readers UNION SELECT replica FROM ranges)
-  LEFT JOIN readers USING (replica)
-  LEFT JOIN (SELECT replica, min(asked_ns) AS began_ns
-    FROM (SELECT replica, topic, max(asked_ns) AS asked_ns FROM queue_ranges GROUP BY ALL) GROUP BY ALL)
-    USING (replica);
-CREATE MACRO has(replicas, number) AS coalesce((replicas >> number) & 1 = 1, false);
-CREATE MACRO found(replicas) AS coalesce(replicas <> 0, false);
-
--- Each message at each place, and the replicas that have it there; none if it was cut off after it had been read.
-CREATE TABLE locations AS
-  SELECT topic, queue, queue_offset, message,
-    bit_or(if(queue_offset >= end_offset, 0, bit)) AS replicas
-  FROM reads JOIN replicas USING (replica)
-  LEFT JOIN (SELECT replica, topic, queue, end_offset FROM queue_ranges WHERE shrank) USING (replica, topic, queue)
-  GROUP BY ALL;
-
--- What each consumer group received, and how often.
-CREATE TABLE received AS
-  SELECT consumer_group, message, count(*) AS times, min(at_ns) AS first_ns FROM receives GROUP BY ALL;
-
--- Each message of this run: whether it must exist (``acknowledged``) or may exist (``possible``), how often
--- (``attempts``), since when, and on which replicas. The INSERT adds unsent messages that have an id of this run.
-CREATE TABLE messages AS
-  WITH expected AS (
-    SELECT message, true AS sent, bool_or(stored) AS acknowledged,
-      count(*) FILTER (transaction = 'commit' AND outcome <> 'REFUSED') AS commits,
-      commits = 0 AND bool_or(transaction = 'rollback' AND outcome = 'ACKNOWLEDGED') AS rolled_back,
-      bool_or(maybe) AND NOT rolled_back AS possible,
-      coalesce(sum(attempts) FILTER ((stored OR maybe) AND transaction IN ('', 'half')), 0)
-        + greatest(commits - 1, 0) AS attempts,
-      bool_or(NOT refused AND delay_ms <> 0) AS delayed,
-      min(end_ns) FILTER (stored) AS acked_ns, min(due_ns) FILTER (stored) AS due_ns,
-      max(due_ns) FILTER (NOT refused) AS last_due_ns,
-      -- The earliest allowed delivery. A thousandth of the delay and 10 ms are tolerated (see delayed-early).
-      min(start_ns + least(greatest(delay_ms, 0), century_ms()) * 999000 - 10000000) FILTER (NOT refused) AS soonest_ns
-    FROM sent GROUP BY message),
-  found AS (
-    SELECT message, bit_or(replicas) AS replicas, count(*) AS places FROM locations
-    WHERE message <> 0 AND found(replicas) GROUP BY message)
-  FROM expected LEFT JOIN found USING (message);
-INSERT INTO messages BY NAME
-  SELECT message, false AS sent, false AS acknowledged, false AS possible,
-    false AS rolled_back, 0 AS attempts, false AS delayed,
-    bit_or(replicas) AS replicas, count(replicas) AS places
-  FROM (SELECT message, replicas FROM locations WHERE found(replicas) UNION ALL SELECT message, NULL FROM received)
-  ANTI JOIN messages USING (message)
-  WHERE message <> 0 AND message < ids()
-    AND EXISTS (FROM id_prefixes WHERE starts_with(message_id(message), prefix)) GROUP BY message;
-
--- When each replica was last asked for each topic that was sent to: 0 if it was not, never() if that is unknown.
-CREATE TABLE read_times AS
-  SELECT replica, topic, complete, CASE
-      WHEN began_ns IS NULL OR asked_ns = 0 THEN never()
-      WHEN asked_ns IS NOT NULL THEN asked_ns
-      WHEN has(shown_by, number) THEN never()
-      ELSE 0 END AS at_ns
-  FROM replicas CROSS JOIN (SELECT DISTINCT topic FROM sends)
-  LEFT JOIN (SELECT replica, topic, max(asked_ns) AS asked_ns FROM queue_ranges GROUP BY ALL) USING (replica, topic)
-  LEFT JOIN (SELECT topic, bit_or(replicas) AS shown_by FROM locations GROUP BY topic) USING (topic);
-
--- Each acknowledged message that a replica does not have.
-CREATE TABLE not_on_replica AS
-  SELECT replica, complete, began_ns, m.*
-  FROM (FROM messages WHERE acknowledged AND replicas IS DISTINCT FROM (SELECT bit_or(bit) FROM replicas)) m
-  CROSS JOIN replicas r WHERE NOT has(m.replicas, r.number);
-
--- The same messages, with the reason in ``why``. ``place`` is "missing on" and the replica. ``trimmed`` is
--- true if the replica has deleted the message, or may have.
-CREATE TABLE missing AS
-  WITH in_time AS (  -- had it been acknowledged when the replica was asked for its topic?
-    SELECT replica, message, bool_or(end_ns <= at_ns) AS in_time, bool_or(at_ns = 0) AS not_asked
-    FROM not_on_replica JOIN sent USING (message) JOIN read_times USING (replica, topic) WHERE stored GROUP BY ALL),
-  known_places AS (
-    SELECT message, topic, queue, queue_offset, true AS receipt FROM receipts
-    UNION ALL SELECT message, topic, queue, queue_offset, false FROM locations),
-  deletions AS (  -- receipts tell whether it was deleted; without any, the places where other replicas have it
-    SELECT replica, message, coalesce(bool_and(deleted(queue_offset, first_offset)) FILTER (receipt),
-      bool_and(deleted(queue_offset, first_offset)) FILTER (NOT receipt)) AS deleted
-    FROM not_on_replica JOIN known_places USING (message) LEFT JOIN queue_ranges USING (replica, topic, queue)
-    GROUP BY ALL),
-  perhaps_deleted AS (SELECT DISTINCT replica, message FROM not_on_replica JOIN sends USING (message)
-    JOIN (FROM queue_ranges WHERE first_offset > 0) USING (replica, topic) WHERE outcome = 'ACKNOWLEDGED')
-  SELECT 'missing on ' || replica AS place, replica AS owner, message, CASE
-      WHEN complete AND NOT in_time THEN if(not_asked, 'not-asked', 'read-too-early')
-      WHEN deleted THEN 'trimmed'
-      WHEN complete IS NOT TRUE THEN 'not-read'
-      WHEN deleted IS NULL AND p.message IS NOT NULL THEN 'possibly-trimmed'
-      WHEN NOT delayed THEN 'acknowledged-lost'
-      WHEN due_ns > coalesce(nullif(began_ns, 0) - $delay_grace_ns, -1) THEN 'delayed-pending'
-      ELSE 'delayed-lost' END AS why,
-    why NOT IN ('not-asked', 'read-too-early') AND coalesce(deleted, p.message IS NOT NULL) AS trimmed
-  FROM not_on_replica LEFT JOIN in_time USING (replica, message) LEFT JOIN deletions USING (replica, message)
-  LEFT JOIN perhaps_deleted p USING (replica, message);
-
--- The messages that some replica has deleted, or may have.
-CREATE TABLE trimmed AS SELECT DISTINCT message FROM missing WHERE trimmed;
-
--- Add the messages that a drained consumer group never received. ``place`` is "never received by" and the group.
-INSERT INTO missing
-  SELECT 'never received by ' || consumer_group, consumer_group, message, CASE
-      WHEN message IN (FROM trimmed) THEN 'trimmed-before-delivery'
-      WHEN e.at_ns > 0 AND acked_ns > e.at_ns THEN 'group-ended-early'
-      WHEN NOT delayed THEN 'consumer-lost'
-      WHEN due_ns > coalesce(nullif(e.at_ns, 0) - $delay_grace_ns, -1) THEN 'delayed-pending'
-      ELSE 'delayed-lost' END, false
-  FROM (FROM consumer_ends WHERE drained) e CROSS JOIN (FROM messages WHERE acknowledged) m
-  ANTI JOIN received USING (consumer_group, message)
-  WHERE len(e.topics) = 0 OR EXISTS (FROM sent s WHERE s.message = m.message AND stored AND s.topic IN e.topics);
-
--- Messages that some replica does not have at the place that a receipt names (``receipt``), or from which a consumer
--- group received them. ``there``: the replicas that have it there.
-CREATE TABLE displaced AS
-  SELECT known.*, p.replicas AS there
-  FROM (SELECT *, true AS receipt FROM receipts UNION ALL
-    SELECT message, topic, queue, queue_offset, at_ns, false FROM receives WHERE queue_offset >= 0) known
-  LEFT JOIN locations p USING (message, topic, queue, queue_offset)
-  WHERE p.replicas IS DISTINCT FROM (SELECT bit_or(bit) FROM replicas);
-
--- Places with several ``messages``, or where one replica that was read to its end has a message and another has none.
--- ``there``: the replicas that have a message there.
-CREATE TABLE divergent_offsets AS
-  SELECT topic, queue, queue_offset, any_value(message) AS message, count(*) AS messages,
-    bit_or(replicas) & complete AS there
-  FROM locations, (SELECT bit_or(bit) AS complete FROM replicas WHERE complete)
-  GROUP BY topic, queue, queue_offset, complete
-  HAVING count(*) > 1 OR found(bit_or(replicas) & complete) AND bit_or(replicas) & complete <> complete;
-
--- Messages that a consumer group received before they could have existed (``early``), or more often than they were
--- sent; and whether several of its members received them.
-CREATE TABLE unexpected_deliveries AS
-  WITH unexpected AS (
-    SELECT consumer_group, message, delayed, coalesce(first_ns < soonest_ns, false) AS early,
-      message <> 0 AND times > greatest(1, attempts) AS again
-    FROM received JOIN messages USING (message) WHERE early OR again)
-  SELECT unexpected.*, min(consumer) <> max(consumer) AS by_several
-  FROM unexpected JOIN receives USING (consumer_group, message) GROUP BY ALL;
-
--- Messages of unknown outcome that a consumer group received, and that no replica has.
-CREATE TABLE received_not_stored AS
-  SELECT DISTINCT message FROM messages JOIN received USING (message)
-  WHERE possible AND NOT acknowledged AND NOT found(replicas);
-
--- Acknowledged messages with a sharding key that were sent once. A delay or a transaction may change their order.
-CREATE TABLE keyed_messages AS
-  SELECT message, any_value(topic) AS topic, any_value(sharding_key) AS sharding_key,
-    any_value(start_ns) AS start_ns, any_value(end_ns) AS end_ns
-  FROM sends WHERE sharding_key <> '' AND delay_ms = 0 AND transaction = ''
-  GROUP BY message HAVING count(*) = 1 AND bool_and(outcome = 'ACKNOWLEDGED');
-
--- Stored half messages with no known outcome: no commit or rollback was acknowledged, no rollback was decided, and the
--- message was never seen. ``overdue``: the broker should have asked the producer long before the read-back.
-CREATE TABLE unsettled_halves AS
-  WITH halves AS (
-    SELECT message, min(end_ns) FILTER (transaction = 'half' AND outcome = 'ACKNOWLEDGED') AS half_ns,
-      bool_or(transaction = 'rollback' OR transaction = 'commit' AND outcome = 'ACKNOWLEDGED') AS settled,
-      bool_or(transaction = 'commit') AS decided
-    FROM sends WHERE transaction <> '' GROUP BY message)
-  SELECT message, decided AND NOT EXISTS (FROM ranges WHERE first_offset > 0)
-      AND half_ns + $settle_ns <= (SELECT coalesce(min(began_ns), 0) FROM replicas) AS overdue
-  FROM halves JOIN messages USING (message) ANTI JOIN received USING (message)
-  WHERE half_ns IS NOT NULL AND NOT settled AND NOT found(replicas);
-
--- The groups of brokers that acknowledged messages of each topic. Each group has its own queue 0.
-CREATE TABLE groups_of_topics AS
-  SELECT DISTINCT topic, broker_group FROM sends JOIN brokers USING (address) WHERE outcome = 'ACKNOWLEDGED';
-
--- The topics that are on several groups of brokers.
-CREATE TABLE shared_topics AS
-  SELECT topic, list(broker_group ORDER BY broker_group) AS broker_groups FROM groups_of_topics
-  GROUP BY topic HAVING count(*) > 1;
-
--- The faults during which nothing was sent.
-CREATE TABLE faults_without_sends AS
-  SELECT kind || ' of ' || target AS fault FROM faults f WHERE NOT EXISTS (
-    FROM sends s WHERE s.start_ns <= coalesce(f.end_ns, never()) AND s.end_ns >= f.start_ns);
-
--- The faults that matched no packet. ``all_faults`` is true if this applies to every fault.
-CREATE TABLE faults_without_effect AS
-  SELECT kind || ' of ' || target AS fault, count(*) OVER () = (
-    SELECT count(*) FROM fault_events WHERE step = 'injected') AS all_faults
-  FROM fault_events WHERE step = 'no-effect';
-
--- How many messages were acknowledged before the first fault and after the last one, and how many of these some
--- replica has deleted. One row.
-CREATE TABLE evidence AS
-  SELECT count(*) AS acknowledged, count(*) FILTER (before) AS before, count(*) FILTER (after) AS after,
-    count(*) FILTER (before AND trimmed) AS trimmed_before, count(*) FILTER (after AND trimmed) AS trimmed_after
-  FROM (SELECT message IN (FROM trimmed) AS trimmed, coalesce(acked_ns < first_ns, true) AS before,
-      coalesce(acked_ns >= last_ns, false) AS after
-    FROM messages CROSS JOIN (
-      SELECT min(start_ns) AS first_ns, if(bool_or(end_ns IS NULL), NULL, max(end_ns)) AS last_ns FROM faults)
-    WHERE acknowledged);
-
--- The same counts as one row for "before" and one for "after", each with the number that is ``needed``.
-CREATE TABLE evidence_by_side AS
-  SELECT 'before' AS side, before AS acked, trimmed_before AS trimmed, $min_acked_before AS needed FROM evidence
-  UNION ALL SELECT 'after', after, trimmed_after, $min_acked_after FROM evidence WHERE $fault_required;
 """
-"""The tables that several rules read, made from those of the history."""
+"""The macros and views that tables and rules use."""
+
+TABLES = {
+    "queue_ranges": """
+        -- The offsets of each queue on each replica. ``first_offset``: the first that it has not deleted.
+        -- ``end_offset``: the end when it was last asked. ``shrank``: the replica cut its log after it had been read.
+        SELECT replica, topic, queue, max(first_offset) AS first_offset,
+          arg_max(first_offset, (at_ns, seq)) AS last_first_offset,
+          arg_max(end_offset, (at_ns, seq)) AS end_offset, max(at_ns) AS asked_ns,
+          max(end_offset) > arg_max(end_offset, (at_ns, seq)) AS shrank
+        FROM ranges GROUP BY replica, topic, queue
+        """,
+    "replicas": """
+        -- Every replica that was read. ``complete``: it was read to its end; NULL if that was not recorded.
+        -- ``began_ns``: when it was first asked for a topic. A set of replicas is the sum of their ``bit`` values.
+        SELECT replica, reached_end AS complete, reason, began_ns, row_number() OVER (ORDER BY replica) - 1 AS number,
+          1::HUGEINT << number AS bit
+        FROM (SELECT DISTINCT replica FROM reads UNION SELECT replica FROM readers UNION SELECT replica FROM ranges)
+        LEFT JOIN readers USING (replica)
+        LEFT JOIN (SELECT replica, min(asked_ns) AS began_ns
+          FROM (SELECT replica, topic, max(asked_ns) AS asked_ns FROM queue_ranges GROUP BY ALL) GROUP BY ALL)
+          USING (replica)
+        """,
+    "locations": """
+        -- Each message at each place, and the replicas that have it there; none if it was cut off after it was read.
+        SELECT topic, queue, queue_offset, message, bit_or(if(queue_offset >= end_offset, 0, bit)) AS replicas
+        FROM reads JOIN replicas USING (replica)
+        LEFT JOIN (SELECT replica, topic, queue, end_offset FROM queue_ranges WHERE shrank)
+          USING (replica, topic, queue) GROUP BY ALL
+        """,
+    "received": """
+        -- What each consumer group received, and how often.
+        SELECT consumer_group, message, count(*) AS times, min(at_ns) AS first_ns FROM receives GROUP BY ALL
+        """,
+    "messages": """
+        -- Each message of this run, with its times and the replicas that have it. ``acknowledged``: it must exist.
+        -- ``possible``: it may exist. ``attempts``: how many copies of it may exist.
+        WITH expected AS (
+          SELECT message, true AS sent, bool_or(stored) AS acknowledged,
+            count(*) FILTER (transaction = 'commit' AND outcome <> 'REFUSED') AS commits,
+            commits = 0 AND bool_or(transaction = 'rollback' AND outcome = 'ACKNOWLEDGED') AS rolled_back,
+            bool_or(maybe) AND NOT rolled_back AS possible,
+            coalesce(sum(attempts) FILTER ((stored OR maybe) AND transaction IN ('', 'half')), 0)
+              + greatest(commits - 1, 0) AS attempts,
+            bool_or(NOT refused AND delay_ms <> 0) AS delayed,
+            min(end_ns) FILTER (stored) AS acked_ns, min(due_ns) FILTER (stored) AS due_ns,
+            max(due_ns) FILTER (NOT refused) AS last_due_ns,
+            -- The earliest allowed delivery. A thousandth of the delay and 10 ms are tolerated (see delayed-early).
+            min(start_ns + least(greatest(delay_ms, 0), century_ms()) * 999000 - 10000000)
+              FILTER (NOT refused) AS soonest_ns
+          FROM sent GROUP BY message),
+        found AS (
+          SELECT message, bit_or(replicas) AS replicas, count(*) AS places FROM locations
+          WHERE message <> 0 AND found(replicas) GROUP BY message)
+        FROM expected LEFT JOIN found USING (message);
+        INSERT INTO messages BY NAME  -- those that were never sent, but have an id of this run
+        SELECT message, false AS sent, false AS acknowledged, false AS possible,
+          false AS rolled_back, 0 AS attempts, false AS delayed,
+          bit_or(replicas) AS replicas, count(replicas) AS places
+        FROM (SELECT message, replicas FROM locations WHERE found(replicas)
+          UNION ALL SELECT message, NULL FROM received) ANTI JOIN messages USING (message)
+        WHERE message <> 0 AND message < ids()
+          AND EXISTS (FROM id_prefixes WHERE starts_with(message_id(message), prefix)) GROUP BY message
+        """,
+    "read_times": """
+        -- When each replica was last asked for each topic that was sent to: 0 if it was not, never() if unknown.
+        SELECT replica, topic, complete, CASE
+            WHEN began_ns IS NULL OR asked_ns = 0 THEN never()
+            WHEN asked_ns IS NOT NULL THEN asked_ns
+            WHEN has(shown_by, number) THEN never()
+            ELSE 0 END AS at_ns
+        FROM replicas CROSS JOIN (SELECT DISTINCT topic FROM sends)
+        LEFT JOIN (SELECT replica, topic, max(asked_ns) AS asked_ns FROM queue_ranges GROUP BY ALL)
+          USING (replica, topic)
+        LEFT JOIN (SELECT topic, bit_or(replicas) AS shown_by FROM locations GROUP BY topic) USING (topic)
+        """,
+    "not_on_replica": """
+        -- Each acknowledged message that a replica does not have.
+        SELECT replica, complete, began_ns, m.*
+        FROM (FROM messages WHERE acknowledged AND replicas IS DISTINCT FROM (SELECT bit_or(bit) FROM replicas)) m
+        CROSS JOIN replicas r WHERE NOT has(m.replicas, r.number)
+        """,
+    "missing": """
+        -- Each acknowledged message that a replica or consumer group (``owner``) lacks, with the reason in ``why``.
+        -- ``place`` names the owner in a finding. ``trimmed``: the replica has deleted the message, or may have.
+        WITH in_time AS (  -- had it been acknowledged when the replica was asked for its topic?
+          SELECT replica, message, bool_or(end_ns <= at_ns) AS in_time, bool_or(at_ns = 0) AS not_asked
+          FROM not_on_replica JOIN sent USING (message) JOIN read_times USING (replica, topic)
+          WHERE stored GROUP BY ALL),
+        known_places AS (
+          SELECT message, topic, queue, queue_offset, true AS receipt FROM receipts
+          UNION ALL SELECT message, topic, queue, queue_offset, false FROM locations),
+        deletions AS (  -- receipts tell whether it was deleted; without any, the places where other replicas have it
+          SELECT replica, message, coalesce(bool_and(deleted(queue_offset, first_offset)) FILTER (receipt),
+            bool_and(deleted(queue_offset, first_offset)) FILTER (NOT receipt)) AS deleted
+          FROM not_on_replica JOIN known_places USING (message) LEFT JOIN queue_ranges USING (replica, topic, queue)
+          GROUP BY ALL),
+        perhaps_deleted AS (SELECT DISTINCT replica, message FROM not_on_replica JOIN sends USING (message)
+          JOIN (FROM queue_ranges WHERE first_offset > 0) USING (replica, topic) WHERE outcome = 'ACKNOWLEDGED')
+        SELECT 'missing on ' || replica AS place, replica AS owner, message, CASE
+            WHEN complete AND NOT in_time THEN if(not_asked, 'not-asked', 'read-too-early')
+            WHEN deleted THEN 'trimmed'
+            WHEN complete IS NOT TRUE THEN 'not-read'
+            WHEN deleted IS NULL AND p.message IS NOT NULL THEN 'possibly-trimmed'
+            WHEN NOT delayed THEN 'acknowledged-lost'
+            WHEN due_ns > coalesce(nullif(began_ns, 0) - $delay_grace_ns, -1) THEN 'delayed-pending'
+            ELSE 'delayed-lost' END AS why,
+          why NOT IN ('not-asked', 'read-too-early') AND coalesce(deleted, p.message IS NOT NULL) AS trimmed
+        FROM not_on_replica LEFT JOIN in_time USING (replica, message) LEFT JOIN deletions USING (replica, message)
+        LEFT JOIN perhaps_deleted p USING (replica, message);
+        INSERT INTO missing  -- those that a drained consumer group never received
+        SELECT 'never received by ' || consumer_group, consumer_group, message, CASE
+            WHEN message IN (SELECT message FROM missing WHERE trimmed) THEN 'trimmed-before-delivery'
+            WHEN e.at_ns > 0 AND acked_ns > e.at_ns THEN 'group-ended-early'
+            WHEN NOT delayed THEN 'consumer-lost'
+            WHEN due_ns > coalesce(nullif(e.at_ns, 0) - $delay_grace_ns, -1) THEN 'delayed-pending'
+            ELSE 'delayed-lost' END, false
+        FROM (FROM consumer_ends WHERE drained) e CROSS JOIN (FROM messages WHERE acknowledged) m
+        ANTI JOIN received USING (consumer_group, message)
+        WHERE len(e.topics) = 0 OR EXISTS (FROM sent s WHERE s.message = m.message AND stored AND s.topic IN e.topics)
+        """,
+    "displaced": """
+        -- Messages that some replica does not have at the place that a receipt names (``receipt``), or from which a
+        -- consumer group received them. ``there``: the replicas that have it there.
+        SELECT known.*, p.replicas AS there
+        FROM (SELECT *, true AS receipt FROM receipts UNION ALL
+          SELECT message, topic, queue, queue_offset, at_ns, false FROM receives WHERE queue_offset >= 0) known
+        LEFT JOIN locations p USING (message, topic, queue, queue_offset)
+        WHERE p.replicas IS DISTINCT FROM (SELECT bit_or(bit) FROM replicas)
+        """,
+    "divergent_offsets": """
+        -- Places with several ``messages``, or where one replica that was read to its end has a message and another has
+        -- none. ``there``: the replicas that have a message there.
+        SELECT topic, queue, queue_offset, any_value(message) AS message, count(*) AS messages,
+          bit_or(replicas) & complete AS there
+        FROM locations, (SELECT bit_or(bit) AS complete FROM replicas WHERE complete)
+        GROUP BY topic, queue, queue_offset, complete
+        HAVING count(*) > 1 OR found(bit_or(replicas) & complete) AND bit_or(replicas) & complete <> complete
+        """,
+    "unexpected_deliveries": """
+        -- Messages that a consumer group received before they could have existed (``early``), or more often than they
+        -- were sent; and whether several of its members received them.
+        WITH unexpected AS (
+          SELECT consumer_group, message, delayed, coalesce(first_ns < soonest_ns, false) AS early,
+            message <> 0 AND times > greatest(1, attempts) AS again
+          FROM received JOIN messages USING (message) WHERE early OR again)
+        SELECT unexpected.*, min(consumer) <> max(consumer) AS by_several
+        FROM unexpected JOIN receives USING (consumer_group, message) GROUP BY ALL
+        """,
+    "received_not_stored": """
+        -- Messages of unknown outcome that a consumer group received, and that no replica has.
+        SELECT DISTINCT message FROM messages JOIN received USING (message)
+        WHERE possible AND NOT acknowledged AND NOT found(replicas)
+        """,
+    "keyed_messages": """
+        -- Acknowledged messages with a sharding key, sent once and with no delay or transaction to reorder them.
+        SELECT message, any_value(topic) AS topic, any_value(sharding_key) AS sharding_key,
+          any_value(start_ns) AS start_ns, any_value(end_ns) AS end_ns
+        FROM sends WHERE sharding_key <> '' AND delay_ms = 0 AND transaction = ''
+        GROUP BY message HAVING count(*) = 1 AND bool_and(outcome = 'ACKNOWLEDGED')
+        """,
+    "unsettled_halves": """
+        -- Stored half messages that were never seen, with no acknowledged commit and no decided rollback.
+        -- ``overdue``: the broker should have asked the producer long before the read-back.
+        WITH halves AS (
+          SELECT message, min(end_ns) FILTER (transaction = 'half' AND outcome = 'ACKNOWLEDGED') AS half_ns,
+            bool_or(transaction = 'rollback' OR transaction = 'commit' AND outcome = 'ACKNOWLEDGED') AS settled,
+            bool_or(transaction = 'commit') AS decided
+          FROM sends WHERE transaction <> '' GROUP BY message)
+        SELECT message, decided AND NOT EXISTS (FROM ranges WHERE first_offset > 0)
+            AND half_ns + $settle_ns <= (SELECT coalesce(min(began_ns), 0) FROM replicas) AS overdue
+        FROM halves JOIN messages USING (message) ANTI JOIN received USING (message)
+        WHERE half_ns IS NOT NULL AND NOT settled AND NOT found(replicas)
+        """,
+    "groups_of_topics": """
+        -- The groups of brokers that acknowledged messages of each topic. Each group has its own queue 0.
+        SELECT DISTINCT topic, broker_group FROM sends JOIN brokers USING (address) WHERE outcome = 'ACKNOWLEDGED'
+        """,
+    "shared_topics": """
+        -- The topics that are on several groups of brokers.
+        SELECT topic, list(broker_group ORDER BY broker_group) AS broker_groups FROM groups_of_topics
+        GROUP BY topic HAVING count(*) > 1
+        """,
+    "faults_without_sends": """
+        -- The faults during which nothing was sent.
+        SELECT kind || ' of ' || target AS fault FROM faults f WHERE NOT EXISTS (
+          FROM sends s WHERE s.start_ns <= coalesce(f.end_ns, never()) AND s.end_ns >= f.start_ns)
+        """,
+    "faults_without_effect": """
+        -- The faults that matched no packet. ``all_faults`` is true if this applies to every fault.
+        SELECT kind || ' of ' || target AS fault, count(*) OVER () = (
+          SELECT count(*) FROM fault_events WHERE step = 'injected') AS all_faults
+        FROM fault_events WHERE step = 'no-effect'
+        """,
+    "evidence": """
+        -- How many messages were acknowledged before the first fault and after the last one, and how many of these some
+        -- replica has deleted. One row.
+        SELECT count(*) AS acknowledged, count(*) FILTER (before) AS before, count(*) FILTER (after) AS after,
+          count(*) FILTER (before AND trimmed) AS trimmed_before, count(*) FILTER (after AND trimmed) AS trimmed_after
+        FROM (SELECT message IN (SELECT message FROM missing WHERE trimmed) AS trimmed,
+            coalesce(acked_ns < first_ns, true) AS before, coalesce(acked_ns >= last_ns, false) AS after
+          FROM messages CROSS JOIN (
+            SELECT min(start_ns) AS first_ns, if(bool_or(end_ns IS NULL), NULL, max(end_ns)) AS last_ns FROM faults)
+          WHERE acknowledged)
+        """,
+    "evidence_by_side": """
+        -- The same counts as one row for "before" and one for "after", each with the number that is ``needed``.
+        SELECT 'before' AS side, before AS acked, trimmed_before AS trimmed, $min_acked_before AS needed FROM evidence
+        UNION ALL SELECT 'after', after, trimmed_after, $min_acked_after FROM evidence WHERE $fault_required
+        """,
+}
+"""The query for each table that the rules read. It may read earlier tables, and be followed by an INSERT."""
 
 RULES = (
     # ---- Messages on replicas

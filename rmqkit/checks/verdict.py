@@ -15,7 +15,7 @@ from string import Formatter
 from typing import TYPE_CHECKING, Any
 
 from rmqkit.checks.availability import AckGap, insert_faults, query_ack_gaps
-from rmqkit.checks.rules import DOUBT, NOTE, RULES, TABLES, VIOLATION, Finding, Rule, Severity, Thresholds
+from rmqkit.checks.rules import DOUBT, NOTE, RULES, SHORTHANDS, TABLES, VIOLATION, Finding, Rule, Severity, Thresholds
 from rmqkit.errors import plural, printable
 from rmqkit.history import History, driver_of, open_database
 
@@ -130,8 +130,10 @@ def _open_tables(history: History, thresholds: Thresholds) -> Iterator[DuckDBPyC
     with open_database(history) as db:
         insert_faults(db, history.fault_events)
         db.execute("SET SESSION preserve_insertion_order = false")  # takes less memory
-        for statement in TABLES.strip().removesuffix(";").split(";\n"):
-            _execute(db, statement, thresholds)
+        db.execute(SHORTHANDS)
+        for name, sql in TABLES.items():
+            for statement in f"CREATE TABLE {name} AS {sql}".split(";\n"):
+                _execute(db, statement, thresholds)
         yield db
 
 

@@ -96,6 +96,8 @@ class Rule:
     """Whether the examples are ids of lost messages, which a run then looks for in the stores."""
     compares_replicas: bool = False
     """Whether the rule compares the replicas of a group, which requires a history of one group."""
+    needs_rows_in: str = ""
+    """One of :data:`TABLES`. If it is empty, the query is skipped: a long one takes much time just to plan."""
 
 
 SHORTHANDS = """
@@ -384,6 +386,7 @@ RULES = (
         text="misplaced: {about} does not have {count:message} at the queue and offset reported to the client",
         advice="the log was rewritten; check whether the broker reported the offset before a majority had the message",
         compares_replicas=True,
+        needs_rows_in="displaced",
     ),
     Rule(
         "phantom",
@@ -456,6 +459,7 @@ RULES = (
         text="divergent: the replicas differ at {count:offset}",
         advice="compare the replicas' DLedger logs there, and do not let the replica that differs become the leader",
         compares_replicas=True,
+        needs_rows_in="divergent_offsets",
     ),
     Rule(
         "corrupt",
@@ -491,6 +495,7 @@ RULES = (
         text="vanished: a consumer group received {count:message} that no replica has any more",
         advice="check where the replicas' logs were truncated; undo by hand what the group did with these messages",
         finds_lost=True,
+        needs_rows_in="received_not_stored",
     ),
     Rule(
         "transaction-unresolved",
@@ -574,6 +579,7 @@ RULES = (
         text="out-of-order: {about} received {count:message} before an earlier one with the same sharding key",
         advice="check whether two members had the queue at the same time, or a retry overtook the message",
         only_note=lambda thresholds: not thresholds.ordered,
+        needs_rows_in="keyed_messages",
     ),
     Rule(
         "offset-moved-back",
@@ -820,6 +826,7 @@ RULES = (
         """,
         text="retention deleted every acknowledged message on {about}, so nothing is left to check",
         advice="read back sooner, raise fileReservedTime, or use a larger disk",
+        needs_rows_in="missing",
     ),
     Rule(
         "possibly-trimmed",
@@ -942,6 +949,7 @@ RULES = (
         FROM before WHERE EXISTS (FROM cuts)
         """,
         text="{count:lost message} had been acknowledged {about}",
+        needs_rows_in="missing",
     ),
     Rule(
         "exited",

@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from dataclasses import asdict, dataclass, replace
+from dataclasses import asdict, dataclass, fields, replace
 from enum import StrEnum
 from string import Formatter
 from typing import TYPE_CHECKING, Any
@@ -94,10 +94,10 @@ def judge(history: History, thresholds: Thresholds | None = None) -> Verdict:
     bound_s = thresholds.max_outage_s
     # Gaps above the limit are always listed, even if they are shorter than min_window_s.
     min_s = min(thresholds.min_window_s, bound_s) if bound_s > 0 else thresholds.min_window_s
-    with _open_tables(history, thresholds) as db:
+    with _open_tables(history, thresholds) as (db, rules):
         ack_gaps = query_ack_gaps(db, min_s=min_s)
         counts = _counts(history, db)
-        findings = _evaluate_rules(db, thresholds, counts)
+        findings = _evaluate_rules(rules, db, thresholds, counts)
     violations = [*findings[VIOLATION], *_outage_violations(ack_gaps, bound_s)]
     doubts = [*findings[DOUBT], *_open_outage_doubts(ack_gaps, bound_s)]
     notes = findings[NOTE]
@@ -115,8 +115,8 @@ def lost_ids(history: History, thresholds: Thresholds | None = None) -> tuple[st
     This takes as long as ``judge``.
     """
     thresholds = thresholds or Thresholds()
-    with _open_tables(history, thresholds) as db:
-        findings = _evaluate_rules(db, thresholds, _counts(history, db), all_examples=True)
+    with _open_tables(history, thresholds) as (db, rules):
+        findings = _evaluate_rules(rules, db, thresholds, _counts(history, db), all_examples=True)
     return tuple(
         sorted(
             {message_id for finding in findings[VIOLATION] if finding.kind in LOST for message_id in finding.examples}
@@ -125,30 +125,36 @@ def lost_ids(history: History, thresholds: Thresholds | None = None) -> tuple[st
 
 
 @contextmanager
-def _open_tables(history: History, thresholds: Thresholds) -> Iterator[DuckDBPyConnection]:
-    """Open a database with the tables that the rules read."""
+def _open_tables(history: History, thresholds: Thresholds) -> Iterator[tuple[DuckDBPyConnection, list[Rule]]]:
+    """Open a database with the tables that the rules read. Also yields the rules that may find something in it."""
     with open_database(history) as db:
         insert_faults(db, history.fault_events)
         db.execute("SET SESSION preserve_insertion_order = false")  # takes less memory
         db.execute(SHORTHANDS)
+        rows = dict.fromkeys(TABLES, 0)
         for name, sql in TABLES.items():
             for statement in f"CREATE TABLE {name} AS {sql}".split(";\n"):
-                _execute(db, statement, thresholds)
-        yield db
+                rows[name] += _execute(db, statement, thresholds).fetchall()[0][0]
+        yield db, [rule for rule in RULES if not rule.needs_rows_in or rows[rule.needs_rows_in]]
 
 
 def _execute(db: DuckDBPyConnection, sql: str, thresholds: Thresholds) -> DuckDBPyConnection:
-    values = asdict(thresholds)
+    values = {field.name: getattr(thresholds, field.name) for field in fields(thresholds)}  # asdict is slow
     values["delay_grace_ns"] = int(thresholds.delay_grace_s * 1e9)
     values["settle_ns"] = int(thresholds.settle_s * 1e9)
     return db.execute(sql, {name: value for name, value in values.items() if f"${name}" in sql})
 
 
 def _evaluate_rules(
-    db: DuckDBPyConnection, thresholds: Thresholds, counts: Mapping[str, int], *, all_examples: bool = False
+    rules: Iterable[Rule],
+    db: DuckDBPyConnection,
+    thresholds: Thresholds,
+    counts: Mapping[str, int],
+    *,
+    all_examples: bool = False,
 ) -> dict[Severity, list[Finding]]:
     findings: dict[Severity, list[Finding]] = {severity: [] for severity in Severity}
-    for rule in RULES:
+    for rule in rules:
         severity = NOTE if rule.only_note(thresholds) else rule.severity
         findings[severity] += _evaluate_rule(rule, db, thresholds, counts, all_examples=all_examples)
     if any(finding.kind == "several-broker-groups" for finding in findings[DOUBT]):

@@ -104,6 +104,7 @@ def test_a_rule_finds_what_is_wrong(case: Case) -> None:
 def test_every_rule_has_a_definition_and_advice(rule: Rule) -> None:
     assert rule.sql.strip().startswith("-- ")
     assert rule.severity is NOTE or rule.kind in ADVICE
+    assert not rule.needs_rows_in or f"FROM {rule.needs_rows_in} " in rule.sql
 
 
 @pytest.mark.parametrize("run", [Run(), plain_run(before=1, replicas=("n0",))])

@@ -186,7 +186,8 @@ class HealthMonitor:
     def wait_before_removal(self, batch: Batch) -> None:
         """Wait until the remaining processes are healthy, if ``batch`` removes one that runs.
 
-        A group is left out if a removed broker has one of its ports or peer ids: only the removal can make it healthy.
+        A group is not checked if it shares a port or a peer id with a broker to be removed. Such a group cannot be
+        healthy before the removal.
         """
         running = [c.before for c in batch.changes if c.before is not None and c.before.status == "running"]
         held = {(container.host, port) for container in running if container.group for port in ports_of(container)}
@@ -195,7 +196,7 @@ class HealthMonitor:
         blocked |= {container.group for container in running if container.key not in self.removals}
         if running:
             checked = Batch(tuple(change for change in remaining if change.group not in blocked))
-            self._wait(checked, excused={change.key for change in batch.changes})
+            self._wait(checked, excused={change.key for change in batch.changes}, blocked=blocked)
 
     def wait_after(self, batch: Batch) -> None:
         """Wait until the groups of ``batch`` are healthy, except for peers that their leader cannot reach yet."""
@@ -319,13 +320,13 @@ class HealthMonitor:
 
         return replace(group, peers=tuple(view for view in group.peers if reached(view.peer)))
 
-    def _wait(self, batch: Batch, *, excused: Collection[Key]) -> ClusterStatus | None:
+    def _wait(self, batch: Batch, *, excused: Collection[Key], blocked: Collection[str] = ()) -> ClusterStatus | None:
         """Wait until all but the ``excused`` are healthy. Return the status of the groups of ``batch``, if any."""
         groups = dict.fromkeys(change.group for change in batch.changes if change.group)
         members, nameservers = self._current_members(groups or self.members.groups, self.removals & {*excused})
         if not groups:
             addresses = [address for address in nameservers if ("", self.nameservers[address]) not in excused]
-            self._wait_registered(members, addresses, excused=excused)
+            self._wait_registered(members, addresses, excused=excused, blocked=blocked)
             return None
         if not members.peers:
             return None
@@ -384,10 +385,13 @@ class HealthMonitor:
         lines += [line for peer, line in absent if not _is_excused(group, peer, excused)]
         return [f"{group.name}: {line}" for line in lines]
 
-    def _wait_registered(self, members: Members, nameservers: Sequence[str], *, excused: Collection[Key]) -> None:
+    def _wait_registered(
+        self, members: Members, nameservers: Sequence[str], *, excused: Collection[Key], blocked: Collection[str]
+    ) -> None:
         """Wait until every NameServer knows the leader of each group that serves, and every controller knows its own.
 
-        Brokers register with a restarted NameServer within half a minute (registerNameServerPeriod).
+        Brokers register with a restarted NameServer within half a minute (registerNameServerPeriod). The ``blocked``
+        groups are not checked.
         """
 
         def find_problems() -> list[str]:
@@ -395,7 +399,8 @@ class HealthMonitor:
             silent = [f"{server.address}: {server.error}" for server in status.nameservers if server.error]
             # A group may be without a leader only if it had none before the first step.
             serving = [group for group in status.groups if group.raft_leader or group.name in self.served]
-            unknown = [group.summary for group in serving if group.disagreements and nameservers]
+            checked = [group for group in serving if group.name not in blocked]
+            unknown = [group.summary for group in checked if group.disagreements and nameservers]
             return [*self._stray_controllers(status, excused), *silent, *unknown]
 
         hint = "`rmqkit status` on the specification shows all views"

@@ -453,6 +453,7 @@ def test_a_removal_does_not_wait_for_brokers_in_vain(
 ) -> None:
     monitor, batch = removing(group, old)
     calls: list[str] = []
+    monitor.served = frozenset({"RaftNode00"})
     group.silent = {"n0", "n1", "n2"}
     apply_step(monitor, batch, calls, monkeypatch)
     assert calls == [f"stop {old.id}", f"rm {old.id}"]

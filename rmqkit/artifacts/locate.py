@@ -39,6 +39,9 @@ class MessageState(StrEnum):
     * TRIMMED: the broker deleted the message because of its retention settings or a full disk.
     * UNDECIDED: too few replicas could be read.
     * PRESENT: the message is there. It arrived late, or the reader made a mistake.
+
+    If the leader lacks the message, or no leader is known, LOST_ON needs a majority in every replication mode. Fewer
+    copies are DATA_LOSS.
     """
 
     DATA_LOSS = "data loss"
@@ -176,8 +179,9 @@ def _check_missing(views: Sequence[ReplicaView], mode: Replication) -> _Ruling |
     unknown = [view.peer for view in views if view.holds is None]
     peers = tuple(view.peer for view in non_holders)
     leaders = [view.peer for view in non_holders if view.leads]
-    # Followers remove what their leader lacks, so a minority cannot keep a message without the leader.
-    needed = len(views) // 2 + 1 if leaders else mode.acknowledged_copies(len(views))
+    # A minority is only enough with the leader: consumers ask the leader, and an election may remove the message.
+    with_leader = not leaders and any(view.leads for view in views)
+    needed = mode.acknowledged_copies(len(views)) if with_leader else len(views) // 2 + 1
     if non_holders and all(view.trimmed for view in non_holders):
         text = "the queue starts after it: it was deleted by retention or because the disk was full"
         return (MessageState.TRIMMED, peers, text)

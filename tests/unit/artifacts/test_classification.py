@@ -113,6 +113,7 @@ def test_each_pattern_of_evidence_has_its_kind(
 def test_a_minority_without_the_leader_keeps_no_message() -> None:
     assert classify("m", named([has(leads=True), lacks()]), mode=CONTROLLER).kind is MessageState.LOST_ON
     assert classify("m", named([has(), lacks(leads=True)]), mode=CONTROLLER).kind is MessageState.DATA_LOSS
+    assert classify("m", named([has(), lacks()]), mode=CONTROLLER).kind is MessageState.DATA_LOSS
 
 
 def test_a_deliverable_message_not_received_was_missed_by_the_consumer() -> None:

@@ -77,9 +77,15 @@ def test_a_message_on_a_single_replica_is_lost_and_its_replica_named(silent_clus
     ],
 )
 def test_the_replication_mode_decides_how_many_copies_are_enough(
-    replication: Replication, counts: tuple[int, ...], expected: MessageState, tmp_path: Path
+    replication: Replication,
+    counts: tuple[int, ...],
+    expected: MessageState,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     peers = tuple(Peer("g", f"n{number}", NOBODY, NOBODY) for number in range(len(counts)))
+    led_by_n0 = GroupStatus("g", tuple(map(PeerStatus, peers)), peers[0], (), {}, (), ())
+    monkeypatch.setattr(Cluster, "status", lambda *_, **__: ClusterStatus((led_by_n0,), ()))
     cluster = Cluster(members=Members(peers, replication), nameservers=[NOBODY], pool=ChannelPool())
     (place,) = locate(cluster, ["m4"], history(9), stores=stores(tmp_path, *map(build_store, counts))).places
     assert place.kind is expected

@@ -31,8 +31,8 @@ Exit codes:
   1    unhealthy or FAILED
   2    usage error, or the doctor could not check something
   3    INCONCLUSIVE
-  4    Docker, Compose, an image or a free port is missing, or a build failed
-  5    the cluster is not ready, a broker stopped, or there is no leader
+  4    a problem on this machine, such as missing Docker or a failed build
+  5    a problem in the cluster, such as a stopped broker or no leader
   70   bug in rmqkit
   130  interrupted"""
 
@@ -121,7 +121,7 @@ def table(rows: Sequence[Sequence[str]], *, text_columns: int = 1000) -> list[st
     Cells are wrapped between words. If that is not enough, each row becomes a list of headings and values.
     """
     rows = [list(map(printable, row)) for row in rows]
-    widths = [max(map(len, cells)) for cells in zip(*rows, strict=True)]
+    widths = [max(map(len, cells)) or 1 for cells in zip(*rows, strict=True)]  # textwrap refuses a width of 0
     excess = sum(widths) + 2 * (len(widths) - 1) - (terminal_width() or sys.maxsize)
     if excess <= 0:
         return columns(rows, text_columns=text_columns)

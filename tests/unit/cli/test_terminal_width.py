@@ -57,6 +57,13 @@ def test_cells_are_wrapped_if_that_is_enough() -> None:
 
 
 @pytest.mark.usefixtures("terminal")
+def test_a_table_with_an_empty_column_can_be_wrapped() -> None:
+    lines = output.table([("", "text"), ("", "word " * WIDTH)])
+    assert " ".join(lines).split() == ["text", *["word"] * WIDTH]
+    assert max(map(len, lines)) <= WIDTH
+
+
+@pytest.mark.usefixtures("terminal")
 def test_escaped_control_characters_count_towards_the_width(capsys: pytest.CaptureFixture[str]) -> None:
     output.show(["\x1b" * WIDTH])
     assert widest(capsys.readouterr().out) <= WIDTH

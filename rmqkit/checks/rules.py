@@ -97,7 +97,7 @@ class Rule:
     compares_replicas: bool = False
     """Whether the rule compares the replicas of a group, which requires a history of one group."""
     needs_rows_in: str = ""
-    """One of :data:`TABLES`. If it is empty, the query is skipped: a long one takes much time just to plan."""
+    """One of :data:`TABLES`. The query is skipped if that table has no rows, because long queries are slow to plan."""
 
 
 SHORTHANDS = """

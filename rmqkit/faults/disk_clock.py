@@ -76,7 +76,11 @@ STORE: Final = "/store"
 
 @dataclass(frozen=True, slots=True)
 class StoreFault(SidecarFault):
-    """A fault that a sidecar injects into the store of each peer. Override :meth:`change`, or else :meth:`task`."""
+    """A fault that a sidecar injects into the store of each peer.
+
+    Override :meth:`change` if the commands only need the peer's data folder. Override :meth:`task` if they need the
+    cluster or other mounts. Such a task must mount the data folder itself, and runs as root unless it sets ``user``.
+    """
 
     docker_requirement: ClassVar[str] = "a sidecar that mounts the broker's store"
     needs_root: ClassVar[bool] = False

@@ -31,9 +31,8 @@ import sun.misc.Unsafe;
  * and on RocketMQ 5 for a dead one too. On a busy machine, candidates that give up before the answer comes, or that all ask
  * at the same time, would never elect a leader. So both intervals grow with the time that answers take, up to DLedger's own.
  *
- * <p><b>A leader steps down only if no majority has answered for three heartbeats.</b> DLedger ignores answers that take longer
- * than one heartbeat, as those of a follower do while it catches up. It also ignores the votes, so a new leader steps down if
- * its first heartbeat is answered late.
+ * <p><b>Late answers keep a leader in office.</b> DLedger ignores answers that take longer than one heartbeat, as those of a
+ * busy follower do. It also ignores the votes, so a new leader steps down if its first heartbeat is answered late.
  *
  * <p><b>Requests have connections and threads of their own.</b> Otherwise they wait behind the thousands of entries that a
  * leader sends to a follower that catches up. Before DLedger 0.2, they also connect on the thread that counts heartbeats,
@@ -126,7 +125,10 @@ final class ElectorRequests extends DLedgerRpcNettyService {
         }));
     }
 
-    /** Tells the elector when a majority last accepted this broker. That only decides when a leader steps down. */
+    /**
+     * Tells the elector when a majority last accepted this broker, which only decides when a leader steps down. The elector
+     * writes the same field without a lock. If one of the writes is lost, the other has almost the same time.
+     */
     private synchronized void acceptedBy(String peer) {
         answeredAt.put(peer, System.currentTimeMillis());
         long majorityAt =

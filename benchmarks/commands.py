@@ -12,7 +12,7 @@ from pathlib import Path
 
 from _pairs import ratio, row
 
-MESSAGES = "20000"
+MESSAGES = "10000"
 
 
 def main() -> None:

@@ -174,22 +174,21 @@ def _evaluate_rule(
     all_examples: bool = False,
 ) -> list[Finding]:
     # Most rules find nothing. Check that first, because DuckDB needs longer to plan the lookup of ids than to run it.
-    probe = _execute(db, f"FROM ({rule.sql}) LIMIT 1", thresholds)
-    if not probe.fetchall():
+    if _execute(db, f"CREATE OR REPLACE TABLE problems AS {rule.sql}", thresholds).fetchall() == [(0,)]:
         return []
-    columns = {column[0] for column in probe.description or ()}
+    columns = set(db.table("problems").columns)
     examples = "NULL"
     if columns & {"message", "example"}:
         example = "message_id(message)" if "message" in columns else "example"
         examples = f"list({example})" if all_examples else f"min({example}, {_SHOWN})"
     counted = "sum(amount)" if "amount" in columns else "count(*)"
-    sql = f"SELECT about, {counted}, {examples} FROM ({rule.sql}) GROUP BY about ORDER BY about"
+    sql = f"SELECT about, {counted}, {examples} FROM problems GROUP BY about ORDER BY about"
     values = {**asdict(thresholds), **counts}
     return [
         Finding(
             rule.kind, count, _PluralFormatter().format(rule.text, about=about, count=count, **values), tuple(ids or ())
         )
-        for about, count, ids in _execute(db, sql, thresholds).fetchall()
+        for about, count, ids in db.execute(sql).fetchall()
     ]
 
 

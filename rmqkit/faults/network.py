@@ -630,7 +630,7 @@ class ShapedFault(GroupLinksFault):
         if Traffic.CLIENT in parse_traffic(self.traffic):  # it would have to be shaped at the clients, where it is sent
             raise UsageError(
                 f"traffic={self.traffic!r}: client requests cannot be slowed on the brokers' side",
-                hint="use raft, copy and nameserver; the loss fault slows clients too",
+                hint="use raft, copy and nameserver; the packet-loss fault slows clients too",
             )
 
     def unsupported_reason(self, cluster: Cluster) -> str:

@@ -41,6 +41,9 @@ def spec(three_hosts: tuple[Host, ...], tmp_path: Path, request: pytest.FixtureR
         assert json.loads(result.out)["healthy"]
         yield path
     finally:
+        for host in three_hosts:  # pytest shows these logs if the test has failed
+            for container in host.docker("ps", "--all", "--format", "{{.Names}}", check=False).split():
+                print(f"==> {host.name} {container}", host.docker("logs", "--tail", "150", container, check=False))
         gone = rmqkit("down", path, "--volumes")
     assert gone.code == 0, str(gone)
 

@@ -215,7 +215,7 @@ class Comparison:
     def table(self) -> str:
         """Format the medians, and list what was not measured."""
         lines = [
-            "| fault | inject, the calls alone | added by rmqkit | heal, the calls alone | added by rmqkit |",
+            "| fault | inject, direct calls | added by rmqkit | revert, direct calls | added by rmqkit |",
             "|---|---|---|---|---|",
         ]
         for name, pairs in self.pairs.items():

@@ -15,7 +15,7 @@ from _pairs import options, timed
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.topics import create_topic, wait_topic_everywhere
 from rmqkit.faults import kill_leader
-from rmqkit.spec.timing import FAST, STOCK
+from rmqkit.timing import FAST, STOCK
 
 
 def steps(cluster: Cluster) -> Iterator[tuple[str, float]]:

@@ -13,11 +13,11 @@ import time
 
 from _pairs import options, row
 
-from rmqkit.client.leadership import RaftClient
 from rmqkit.cluster import Cluster
 from rmqkit.errors import RmqkitError
 from rmqkit.faults import kill_leader
 from rmqkit.history import History
+from rmqkit.replication.dledger import RaftClient
 from rmqkit.transport.pool import ChannelPool
 
 

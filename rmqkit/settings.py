@@ -13,6 +13,8 @@ from rmqkit.errors import MachineError, UsageError
 DEFAULT_VERSION = "store_with_dledger"
 """RocketMQ's development branch of DLedger mode. If its Git repository cannot be reached, release 4.5.1 is built."""
 DEFAULT_MODE = "dledger"
+MODE_NAMES = "dledger (default), controller (RocketMQ 5), master-slave or single"
+"""The replication modes in help texts, which must not import them."""
 BACKENDS = ("auto", "docker", "process")
 DEFAULT_BACKEND = "auto"
 BUILD_MISSING = "missing"
@@ -44,7 +46,7 @@ class Settings:
     ``keep``: leave clusters running afterwards.
     ``proxy``: start clusters with RocketMQ's proxy for gRPC clients.
     ``timeout_s``: the limit of each wait for readiness or recovery.
-    ``timing``: the timing profile of new clusters (``rmqkit.spec.timing``); None for the command's own default.
+    ``timing``: the timing profile of new clusters (``rmqkit.timing``); None for the command's own default.
     ``mode``: the replication mode of new clusters (docs/replication-modes.md).
     ``artifacts``: the folder for artifacts of failed tests; "off" disables them.
     ``backend``: docker, process (plain Java processes) or auto.

@@ -22,7 +22,7 @@ from rmqkit.errors import BrokerExitedError, EngineError, RemoteError, Transport
 from rmqkit.settings import Settings
 from rmqkit.spec.broker_conf import CONF
 from rmqkit.spec.layout import LOOPBACK, TEST_CONFIG, TEST_JAVA_OPTS, TEST_TIMER_SLACK_MS
-from rmqkit.spec.timing import FAST
+from rmqkit.timing import FAST
 from rmqkit.transport.pool import ChannelPool
 from rmqkit.waiting import Pending, wait_until
 

@@ -24,9 +24,11 @@ DIRECT: Mapping[str, frozenset[str]] = {
         "settings": "errors",
         "history": "errors resources",
         "protocol": "errors",
-        "spec": "errors",
+        "timing": "errors",
         "transport": "errors waiting resources protocol",
         "client": "errors waiting settings history protocol transport",
+        "replication": "timing client",
+        "spec": "replication",
         "cluster": "errors waiting resources settings spec client",
         "ops": "spec cluster",
         "drivers": "spec cluster",
@@ -225,7 +227,7 @@ def test_the_table_has_no_cycle_and_nothing_imports_the_plugin_or_the_command_li
         assert package not in allowed_below(package), f"{package} is below itself"
     assert {package for package in DIRECT if {"fixtures", "cli"} & allowed_below(package)} == {"__main__"}
     assert allowed_below("checks") == {"errors", "history", "resources"}
-    assert allowed_below("spec") == allowed_below("protocol") == {"errors"}
+    assert allowed_below("protocol") == {"errors"}
     assert (
         allowed_below("fixtures")
         == allowed_below("cli")
@@ -265,8 +267,8 @@ BAD: list[tuple[str, str, str]] = [
     ("protocol/frame.py", "from rmqkit.transport.pool import ChannelPool", "protocol imports transport"),
     ("protocol/frame.py", "import rmqkit.client.admin as admin", "protocol imports client"),
     ("spec/spec.py", "from rmqkit import cluster", "spec imports cluster"),
-    ("spec/spec.py", "from rmqkit.waiting import until", "spec imports waiting"),
-    ("spec/spec.py", "def f():\n    from rmqkit.resources import images_dir", "spec imports resources"),
+    ("replication/raft.py", "from rmqkit.spec import spec", "replication imports spec"),
+    ("protocol/a.py", "def f():\n    from rmqkit.resources import images_dir", "protocol imports resources"),
     ("checks/lost.py", "from rmqkit.client.producer import Acknowledged", "checks imports client"),
     ("client/admin.py", "from rmqkit.cluster.cluster import Cluster", "client imports cluster"),
     ("load/worker.py", "from rmqkit.faults.injection import kill_leader", "load imports faults"),

@@ -15,13 +15,13 @@ from rmqkit.client.broker import BrokerClient
 from rmqkit.client.pull import read_queue
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.peers import Peer
-from rmqkit.cluster.replication import DLEDGER, Replication
 from rmqkit.cluster.sidecar import copy_store
 from rmqkit.cluster.status import PeerStatus
 from rmqkit.errors import RmqkitError, plural
 from rmqkit.history import History, Outcome
 from rmqkit.load.recording import unique_key
 from rmqkit.protocol.messages import StoredMessage
+from rmqkit.replication import DLEDGER, Replication
 from rmqkit.resources import temp_prefix
 from rmqkit.transport.pool import ChannelPool
 

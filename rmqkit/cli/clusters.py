@@ -47,13 +47,13 @@ from rmqkit.faults import kill_leader as kill_leader_of
 from rmqkit.history import History
 from rmqkit.ops.deployment import read_deployment
 from rmqkit.ops.site import attach_deployment, open_site, parse_engines, take_down
+from rmqkit.replication import MODES, mode_of
 from rmqkit.settings import DEFAULT_VERSION, Settings
-from rmqkit.spec.layout import MODES, mode_of
 from rmqkit.spec.spec import NET_SERVICE, AclSpec, ClusterSpec, TlsSpec, local_ports_needed
-from rmqkit.spec.timing import FAST, describe_timing
+from rmqkit.timing import FAST
 from rmqkit.transport.connect import NO_SECURITY
 
-_DEFAULT_PEERS = ", ".join(f"{mode.peers} for {name}" for name, mode in MODES.items())
+_DEFAULT_PEERS = ", ".join(f"{mode.default_peers} for {name}" for name, mode in MODES.items())
 
 
 @contextmanager
@@ -173,7 +173,7 @@ def up(
 ) -> int:
     """The cluster uses free ports, by default on 127.0.0.1, and runs until `rmqkit down`."""
     settings = read_settings(version=version, backend=backend, mode=mode, timing=timing, timeout_s=timeout)
-    peers = mode_of(settings.mode).peers if peers is None else peers
+    peers = mode_of(settings.mode).default_peers if peers is None else peers
     with ExitStack() as stack:
 
         def spec_at(base_port: int) -> ClusterSpec:
@@ -220,7 +220,7 @@ def up(
     lines = [
         *(group.summary for group in status.groups),
         build,
-        f"timing: {describe_timing(spec.timing, spec.mode)}",
+        f"timing: {mode_of(spec.mode).describe_timing(spec.timing)}",
         f"ready in {ready_s:.1f} s{phases}",
         f"NameServer: {cluster.namesrv_addr}",
         *([f"proxy for gRPC clients: {cluster.grpc_endpoint}"] if proxy else []),
@@ -298,7 +298,7 @@ def kill_leader(
         history = History()
         with kill_leader_of(target, group=group, history=history) as failover:
             say(f"{failover.victim} is dead, {failover.successor} leads; starting {failover.victim} again")
-        timing, mode = target.timing, target.members.replication.name
+        timing, mode = target.timing, target.members.replication
     (timeline,) = timelines(history)
     if as_json:
         answer = {
@@ -311,7 +311,7 @@ def kill_leader(
         }
         show_json(answer)
     else:
-        show([*timeline.lines(), f"timing: {describe_timing(timing, mode)}"])
+        show([*timeline.lines(), f"timing: {mode.describe_timing(timing)}"])
     return EXIT_OK
 
 

@@ -45,9 +45,9 @@ from rmqkit.report import matrix as matrix_report
 from rmqkit.report.matrix import ERROR, FAILED, IMPOSSIBLE, PASSED, Cell, Matrix, Run
 from rmqkit.resources import Closing
 from rmqkit.scenario import RunPlan, measure_throughput
-from rmqkit.settings import DEFAULT_HOLD_S, DEFAULT_MODE, DEFAULT_RATE, DEFAULT_THREADS, Settings
+from rmqkit.settings import DEFAULT_HOLD_S, DEFAULT_MODE, DEFAULT_RATE, DEFAULT_THREADS, MODE_NAMES, Settings
 from rmqkit.spec.rules import check_mode
-from rmqkit.spec.timing import STOCK
+from rmqkit.timing import STOCK
 
 SPEED_THREADS: Final = 10
 GAP_S: Final = 1.0
@@ -76,7 +76,7 @@ def matrix(
     max_outage: MaxOutage = None,
     mode: Annotated[
         str | None,
-        typer.Option(help="replication modes to compare: dledger (default), controller, master-slave, single"),
+        typer.Option(help=f"replication modes to compare, with commas: {MODE_NAMES}"),
     ] = None,
     config: BrokerConfig = None,
     timing: Timing = None,

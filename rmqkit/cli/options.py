@@ -19,8 +19,8 @@ from typing import Annotated, Any, Final, get_type_hints
 import typer
 
 from rmqkit.errors import UsageError
-from rmqkit.settings import DEFAULT_RATE, DEFAULT_THREADS, Settings
-from rmqkit.spec.timing import heartbeat_ms
+from rmqkit.settings import DEFAULT_RATE, DEFAULT_THREADS, MODE_NAMES, Settings
+from rmqkit.timing import heartbeat_ms
 
 _UNITS: Final = {"s": 1, "m": 60, "h": 3600, "d": 86400}
 _DURATION: Final = re.compile(r"([0-9]+(?:\.[0-9]*)?|\.[0-9]+)\s*([smhd])")
@@ -61,10 +61,7 @@ Timing = Annotated[
 ]
 Mode = Annotated[
     str | None,
-    typer.Option(
-        "--mode",
-        help="replication mode of a new cluster: dledger (default), controller (RocketMQ 5), master-slave or single",
-    ),
+    typer.Option("--mode", help=f"replication mode of a new cluster: {MODE_NAMES}"),
 ]
 BrokerConfig = Annotated[
     list[str] | None,

@@ -46,12 +46,12 @@ from rmqkit.faults.disk_clock import MESSAGES_KEPT, DiskFull
 from rmqkit.faults.fault import PeerFault
 from rmqkit.faults.schedule import parse_kinds, split_supported
 from rmqkit.history import History
+from rmqkit.replication import mode_of
 from rmqkit.scenario import RunPlan, RunResult
 from rmqkit.settings import DEFAULT_ACKED, DEFAULT_MODE, DEFAULT_VERSION, Settings
-from rmqkit.spec.layout import MASTER_SLAVE, SINGLE
 from rmqkit.spec.rules import check_mode
 from rmqkit.spec.spec import ClusterSpec
-from rmqkit.spec.timing import FAST, STOCK, describe_timing
+from rmqkit.timing import FAST, STOCK
 
 OnProgress = Callable[[str], None]
 DEFAULT_DURATION_S: Final = 60.0
@@ -73,7 +73,7 @@ def drill(
     """
     if acked < 1:
         raise UsageError("--acked must be positive", hint="for example --acked 200")
-    if options.cluster is None and (mode := read_settings(mode=options.mode).mode) in {MASTER_SLAVE, SINGLE}:
+    if options.cluster is None and mode_of(mode := read_settings(mode=options.mode).mode).no_election_reason:
         raise UsageError(
             f"a drill needs an election, and there is none in the mode {mode}",
             hint=f"break such a cluster with `rmqkit chaos --mode {mode}`",
@@ -501,7 +501,11 @@ def _print_result(options: RunOptions, cluster: Cluster, result: RunResult, prog
     if options.as_json:
         show_json({"build": str(cluster.build_info()), "timing": timing, **result.as_dict()})
     else:
-        lines = [*result_lines(result.verdict, result.timelines), "", f"timing: {describe_timing(timing, mode)}"]
+        lines = [
+            *result_lines(result.verdict, result.timelines),
+            "",
+            f"timing: {mode_of(mode).describe_timing(timing)}",
+        ]
         if options.verbose:
             lines.append(f"build: {cluster.build_info()}")
             lines += detail_lines(

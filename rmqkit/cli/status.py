@@ -29,10 +29,10 @@ from rmqkit.cluster.peers import discover, from_spec
 from rmqkit.cluster.security import security_for
 from rmqkit.cluster.status import ClusterStatus, LagTracker, PeerStatus, fetch_and_compare, fetch_status, refill_hint
 from rmqkit.errors import EngineError, NotFoundError, StoppedError, UsageError, printable
+from rmqkit.replication import mode_of
 from rmqkit.settings import Settings
 from rmqkit.spec.layout import LABEL_CLUSTER, LABEL_KEPT, LABEL_SPEC, LABEL_STARTED_FROM, LABEL_VERSION
 from rmqkit.spec.spec import ClusterSpec
-from rmqkit.spec.timing import describe_timing
 from rmqkit.transport.connect import NO_SECURITY, split_addresses
 from rmqkit.transport.pool import ChannelPool
 
@@ -388,7 +388,7 @@ def view_lines(status: ClusterStatus) -> list[str]:
             lines.append(f"NameServer {nameserver.address}: nothing is registered")
     lines += status.stray_controllers.values()
     if status.timing:
-        lines.append(f"timing: {describe_timing(status.timing, status.mode)}")
+        lines.append(f"timing: {mode_of(status.mode).describe_timing(status.timing)}")
     addresses = [nameserver.address for nameserver in status.nameservers]
     for group in status.groups:
         if group.in_sync:

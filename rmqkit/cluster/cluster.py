@@ -13,7 +13,6 @@ from types import MappingProxyType
 from typing import Any
 
 from rmqkit.client.broker import BrokerClient
-from rmqkit.client.leadership import RaftClient
 from rmqkit.client.nameserver import NameServerClient
 from rmqkit.cluster.backends.backend import Backend, Feature, ProcessState
 from rmqkit.cluster.backends.docker import DockerBackend
@@ -32,6 +31,7 @@ from rmqkit.errors import (
     UsageError,
     WaitTimeoutError,
 )
+from rmqkit.replication.dledger import RaftClient
 from rmqkit.settings import DEFAULT_VERSION
 from rmqkit.spec.spec import NET_SERVICE, PROXY_SERVICE, ClusterSpec, Topology, local_ports_needed
 from rmqkit.transport.connect import NO_SECURITY, ClientSecurity, split_addresses

@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING
 
 from rmqkit.client.broker import BrokerClient
 from rmqkit.client.nameserver import NameServerClient
-from rmqkit.cluster.replication import DLEDGER, Peer, Replication, detect_replication
 from rmqkit.errors import ClusterError, NotFoundError, RemoteError, RmqkitError, UsageError, error_summary
+from rmqkit.replication import DLEDGER, Peer, Replication, detect_replication
 from rmqkit.spec.broker_conf import broker_config
 from rmqkit.spec.layout import LABEL_GROUP, LABEL_PEER, LABEL_ROLE, LABEL_SERVICE, ROLE_NAMESERVER
 from rmqkit.spec.spec import ClusterSpec

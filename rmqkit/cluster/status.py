@@ -23,7 +23,7 @@ from rmqkit.client.broker import MASTER_ROLES, BrokerClient, RuntimeInfo
 from rmqkit.client.nameserver import NameServerClient
 from rmqkit.cluster.peers import Members, Peer
 from rmqkit.errors import RemoteError, RmqkitError, error_summary
-from rmqkit.spec.layout import DLEDGER
+from rmqkit.replication import DLEDGER
 from rmqkit.transport.pool import ChannelPool, Requester
 
 BEHIND_AFTER_S: Final = 3.0
@@ -136,7 +136,7 @@ class ClusterStatus:
     groups: tuple[GroupStatus, ...]
     nameservers: tuple[NameServerStatus, ...]
     controllers: Mapping[str, str] = field(default_factory=dict)
-    mode: str = DLEDGER
+    mode: str = DLEDGER.name
 
     @property
     def stray_controllers(self) -> Mapping[str, str]:

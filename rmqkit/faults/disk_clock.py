@@ -18,7 +18,6 @@ from rmqkit.errors import UsageError
 from rmqkit.faults.fault import USE_DOCKER, PeerFault, Revert, SidecarFault, apply_to_all, reverted_on_error
 from rmqkit.faults.network import missing_tool_reason, spec_of
 from rmqkit.faults.process import ProcessFault
-from rmqkit.spec.layout import MODES
 from rmqkit.spec.rules import store_limit
 
 OWN_DISKS: Final[Mapping[str, Any]] = {"store": "limited:1g"}
@@ -415,7 +414,7 @@ class Damage(StoreFault):
     def unsupported_reason(self, cluster: Cluster) -> str:
         if reason := PeerFault.unsupported_reason(self, cluster):
             return reason
-        if self.part in ONLY_DLEDGER and not MODES[cluster.members.replication.name].raft:
+        if self.part in ONLY_DLEDGER and not cluster.members.replication.has_raft:
             return f"the brokers do not use DLedger, so their stores have no {self.part}"
         return ""
 

@@ -11,9 +11,9 @@ from typing import ClassVar, Self
 from rmqkit.client.broker import Capabilities
 from rmqkit.cluster.cluster import Cluster, start_after_terminate, wait_exited
 from rmqkit.cluster.peers import Peer
-from rmqkit.cluster.replication import TRANSFER_WITHIN_S
 from rmqkit.errors import EngineError, FaultError, NotFoundError, UsageError, WaitTimeoutError
 from rmqkit.faults.fault import Fault, PeerFault, Revert, apply_to_all, ensure_reverted
+from rmqkit.replication.mode import TRANSFER_WITHIN_S
 from rmqkit.waiting import Pending, wait_until
 
 FREEZE_WITHIN_S = 10.0

@@ -12,8 +12,9 @@ from typing import Final
 from rmqkit.cluster.backends.docker_command import Container, Process
 from rmqkit.cluster.peers import detect_replication
 from rmqkit.errors import plural
+from rmqkit.replication import CONTROLLER
 from rmqkit.spec.broker_conf import CONF
-from rmqkit.spec.layout import CONTROLLER, LABEL_VERSION
+from rmqkit.spec.layout import LABEL_VERSION
 from rmqkit.spec.security import SECRET_NAME
 from rmqkit.spec.versions import BATCH_PUSH, VersionCompatibility, supports_transfer, version_compatibility
 
@@ -202,7 +203,7 @@ def _move_refusals(desired: DesiredProcess, before: Container, *, remove: bool) 
         )
     elif not remove:
         yield f"{desired.service} runs on {before.host} but should run on {desired.host} (use --remove)"
-    elif _mode(before) == CONTROLLER:
+    elif _mode(before) == CONTROLLER.name:
         yield f"{desired.service} would leave {before.host}, and the controllers would still list it there"
 
 

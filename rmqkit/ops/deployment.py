@@ -13,9 +13,9 @@ from typing import Any, Final, TypeVar
 import yaml
 
 from rmqkit.errors import SpecError, UsageError, plural
+from rmqkit.replication import DLEDGER, MODES
 from rmqkit.spec import layout, rules
 from rmqkit.spec.broker_conf import broker_config
-from rmqkit.spec.layout import CONTROLLER, DLEDGER, MODES
 from rmqkit.spec.rules import Config, validate_config
 from rmqkit.spec.security import AclSpec, TlsSpec
 from rmqkit.spec.spec import (
@@ -29,9 +29,9 @@ from rmqkit.spec.spec import (
     Topology,
     check_unique,
 )
-from rmqkit.spec.timing import STOCK, heartbeat_ms, timing_of
 from rmqkit.spec.versions import check_version
 from rmqkit.spec.yaml_text import YAML_LOADER, bounded_yaml
+from rmqkit.timing import STOCK, heartbeat_ms, timing_of
 
 T = TypeVar("T")
 
@@ -152,7 +152,7 @@ class Brokers:
 
     With ``auto``, ``heap`` and ``direct`` (direct memory) are derived from the host's memory, and ``threads`` from its
     cores. ``memory_limit`` is Docker's limit for each broker, page cache included; empty for none. ``java_opts`` are
-    additional JVM options. ``timing`` is the timing profile (``rmqkit.spec.timing``).
+    additional JVM options. ``timing`` is the timing profile (``rmqkit.timing``).
     """
 
     heap: str = AUTO
@@ -259,7 +259,7 @@ class Deployment:
     environment: Environment
     hosts: tuple[HostSpec, ...]
     groups: tuple[Group, ...]
-    mode: str = DLEDGER
+    mode: str = DLEDGER.name
     nameservers: NameServers = field(default_factory=NameServers)
     brokers: Brokers = field(default_factory=Brokers)
     cluster_name: str = "RaftCluster"
@@ -274,10 +274,11 @@ class Deployment:
     def __post_init__(self) -> None:
         rules.check_project_name("name", self.name)
         check_version("version", self.version)
-        if self.mode not in (DLEDGER, CONTROLLER):
-            raise SpecError(f"mode={self.mode!r} does not work on hosts", hint=f"write {DLEDGER} or {CONTROLLER}")
+        with_failover = [name for name, mode in MODES.items() if not mode.no_election_reason]
+        if self.mode not in with_failover:
+            raise SpecError(f"mode={self.mode!r} does not work on hosts", hint=f"write {' or '.join(with_failover)}")
         rules.check_mode(self.mode, version=self.version)
-        if not MODES[self.mode].raft and self.brokers.timing != STOCK:
+        if not MODES[self.mode].has_raft and self.brokers.timing != STOCK:
             raise SpecError(
                 f"brokers.timing={self.brokers.timing} with mode={self.mode}",
                 hint="leave it out: controllers notice at once that a master is dead",
@@ -375,7 +376,7 @@ def place_processes(deployment: Deployment) -> DeploymentPlan:
     too few hosts or a host is unknown.
     """
     nameserver_hosts = _nameserver_hosts(deployment)
-    controllers = layout.controllers(len(nameserver_hosts)) if MODES[deployment.mode].controllers else 0
+    controllers = layout.controllers(len(nameserver_hosts)) if MODES[deployment.mode].has_controllers else 0
     load = {host.name: 0 for host in deployment.hosts if Role.BROKER in host.runs}
     broker_hosts = [_hosts_of(deployment, group, load) for group in deployment.groups]
     servers = tuple(
@@ -394,7 +395,7 @@ def place_processes(deployment: Deployment) -> DeploymentPlan:
             PeerSpec(
                 id=f"n{number - first}",
                 listen_port=deployment.listen_port + LISTEN_PORT_GAP * number,
-                raft_port=deployment.raft_port + number if MODES[deployment.mode].raft else None,
+                raft_port=deployment.raft_port + number if MODES[deployment.mode].has_raft else None,
                 host=host.address,
                 uid=layout.BROKER_UID + number,
                 config=group.config,

@@ -16,7 +16,7 @@ from rmqkit.ops.deployment import DeploymentPlan, HostSpec
 from rmqkit.spec.broker_conf import DATA_DIR, nameserver_config
 from rmqkit.spec.compose import Variable, compose_file, group_by_section, variable_prefix, with_tls
 from rmqkit.spec.spec import GroupSpec, NameServerSpec, PeerSpec
-from rmqkit.spec.timing import STOCK
+from rmqkit.timing import STOCK
 
 COMPOSE_NAME: Final = "docker-compose.yml"
 ENV_NAME: Final = ".env"

@@ -9,13 +9,14 @@ from typing import Final
 
 from rmqkit.errors import SpecError
 from rmqkit.ops.deployment import DeploymentPlan, HostSpec, PodNetwork, megabytes
+from rmqkit.replication import DLEDGER
 from rmqkit.spec import layout
 from rmqkit.spec.broker_conf import DATA_DIR, nameserver_config
 from rmqkit.spec.compose import escape_dollars, with_tls
 from rmqkit.spec.security import ACL_PATH
 from rmqkit.spec.spec import GroupSpec, NameServerSpec, PeerSpec, check_unique
-from rmqkit.spec.timing import STOCK
 from rmqkit.spec.yaml_text import Commented, Node, yaml_text
+from rmqkit.timing import STOCK
 
 NODE_LABEL: Final = layout.LABEL_HOST
 """The label that assigns a node to a host of the specification. Node names are not used."""
@@ -174,7 +175,7 @@ def namesrv_addr(plan: DeploymentPlan) -> str:
 
 def _check(plan: DeploymentPlan) -> None:
     deployment = plan.deployment
-    if plan.spec.mode != layout.DLEDGER:
+    if plan.spec.mode != DLEDGER.name:
         raise SpecError(
             f"mode={plan.spec.mode} on Kubernetes", hint="only DLedger groups are rendered: deploy to hosts instead"
         )

@@ -14,7 +14,6 @@ from rmqkit.cluster.backends.docker_command import Container, DockerCommand, Pro
 from rmqkit.cluster.ownership import signals_deferred
 from rmqkit.cluster.peers import Members, Peer, from_spec
 from rmqkit.cluster.readiness import METRICS_TIMEOUT_S, start_copying, wait_ready
-from rmqkit.cluster.replication import Replication
 from rmqkit.cluster.security import redact
 from rmqkit.cluster.status import (
     ClusterStatus,
@@ -56,6 +55,7 @@ from rmqkit.ops.site import (
     raft_addresses,
     transfer_image,
 )
+from rmqkit.replication import Replication
 from rmqkit.spec.layout import HA_OFFSET, VIP_OFFSET
 from rmqkit.transport.pool import ChannelPool, Requester
 from rmqkit.waiting import Pending, wait_until

@@ -14,7 +14,6 @@ from pathlib import Path
 from posixpath import normpath
 from typing import Any, ClassVar, Final, TypeVar
 
-from rmqkit.client.leadership import RaftClient
 from rmqkit.cluster.backends.backend import Backend, Feature, ProcessState, ProjectContainer
 from rmqkit.cluster.backends.docker_command import (
     LOCAL,
@@ -36,6 +35,7 @@ from rmqkit.errors import EngineError, ImageError, RequestTimeoutError, RmqkitEr
 from rmqkit.ops.changes import Action, Change, DesiredProcess, compare
 from rmqkit.ops.deployment import Deployment, DeploymentPlan, Environment
 from rmqkit.ops.host_files import COMPOSE_NAME, ENV_NAME, deployment_files, write_folder
+from rmqkit.replication.dledger import RaftClient
 from rmqkit.resources import temp_prefix
 from rmqkit.spec.broker_conf import DATA_DIR
 from rmqkit.spec.spec import ClusterSpec

@@ -23,11 +23,11 @@ from rmqkit.checks import LOST, AckGap, Outage, Timeline, Verdict, lost_ids, out
 from rmqkit.errors import MachineError, UsageError
 from rmqkit.history import Event, History
 from rmqkit.history.history import CAUGHT_UP, FAULT_UNDONE, LEADER_LOST, SERVING
+from rmqkit.replication import DLEDGER
 from rmqkit.report import write_files
 from rmqkit.report.analysis import NONE, TextTable, format_count, format_milliseconds, format_rate
 from rmqkit.report.figures import colour, fixed_settings, legend, row_panel, save_figure, series_colour
 from rmqkit.report.page import templates
-from rmqkit.spec.layout import DLEDGER
 
 FORMAT: Final = 2
 FAILED, ERROR, INCONCLUSIVE, PASSED, IMPOSSIBLE = "FAILED", "ERROR", "INCONCLUSIVE", "PASSED", "NOT POSSIBLE"
@@ -127,7 +127,7 @@ class Cell:
     scenario: str
     version: str
     backend: str
-    mode: str = DLEDGER
+    mode: str = DLEDGER.name
     config: tuple[str, ...] = ()
 
     def __str__(self) -> str:
@@ -382,7 +382,7 @@ def _cell_names(matrix: Matrix, cell: Cell) -> dict[str, str]:
     names = {"scenario": cell.scenario, "version": next(labels, cell.version)}
     if len({other.backend for other in matrix.cells}) > 1:
         names["backend"] = cell.backend
-    if {other.replication for other in matrix.cells} != {DLEDGER}:
+    if {other.replication for other in matrix.cells} != {DLEDGER.name}:
         names["mode"] = cell.replication
     return names
 

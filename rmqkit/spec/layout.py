@@ -1,11 +1,9 @@
-"""Replication modes, and the default ports, users, labels and configuration of clusters."""
+"""The default ports, users, labels and configuration of clusters."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Final, NamedTuple
-
-from rmqkit.errors import SpecError
+from typing import Final
 
 LABEL_CLUSTER: Final = "rmqkit.run"
 """The cluster that created the object. Faults also add it to the comments of their firewall rules."""
@@ -34,30 +32,6 @@ ROLE_NET: Final = "net"
 ROLE_NAMESERVER: Final = "nameserver"
 ROLE_BROKER: Final = "broker"
 ROLE_PROXY: Final = "proxy"
-
-
-class Mode(NamedTuple):
-    """What a specification needs to know about a replication mode (docs/replication-modes.md)."""
-
-    peers: int  # the usual number of brokers in a group
-    title: str  # follows "Apache RocketMQ" in Compose files
-    failover: str = ""  # describes the timing of a mode without profiles
-    raft: bool = False  # brokers run DLedger, with Raft ports and timing profiles
-    controllers: bool = False  # NameServers have controllers inside
-
-
-DLEDGER: Final = "dledger"
-CONTROLLER: Final = "controller"
-MASTER_SLAVE: Final = "master-slave"
-SINGLE: Final = "single"
-MODES: Final[Mapping[str, Mode]] = {
-    DLEDGER: Mode(3, "with DLedger (Raft)", raft=True),
-    CONTROLLER: Mode(
-        3, "in Controller mode", "a dead master is replaced at once, a frozen one after 10 to 15 s", controllers=True
-    ),
-    MASTER_SLAVE: Mode(2, "with a fixed master", "a dead master is not replaced"),
-    SINGLE: Mode(1, "with single brokers", "a dead broker is not replaced"),
-}
 
 CONTROLLER_PORT: Final = 9877
 """The controller's port in RocketMQ's conf/controller."""
@@ -127,13 +101,6 @@ TEST_TIMER_SLACK_MS: Final = 5
 A broker has a dozen loops that look for work every millisecond (ReputMessageService, DLedgerEntryPusher), which takes a
 third of a core when idle. With this value it takes less than a fifth, and sends are not slower. A higher value would
 save little more, and delay the delivery of messages."""
-
-
-def mode_of(name: str) -> Mode:
-    """Return the replication mode with this name. Raises :class:`SpecError`."""
-    if name not in MODES:
-        raise SpecError(f"mode={name!r} is not a replication mode", hint=f"use one of {', '.join(MODES)}")
-    return MODES[name]
 
 
 def controllers(nameservers: int) -> int:

@@ -7,7 +7,7 @@ import re
 from collections.abc import Callable, Mapping
 
 from rmqkit.errors import SpecError
-from rmqkit.spec.layout import mode_of
+from rmqkit.replication import mode_of
 from rmqkit.spec.versions import release
 
 _KEY = re.compile(r"[A-Za-z][A-Za-z0-9]*")
@@ -180,7 +180,7 @@ def check_since_5(version: str, feature: str) -> None:
 
 def check_mode(value: str, *, version: str) -> None:
     """Check that ``value`` is a replication mode that ``version`` has."""
-    if mode_of(value).controllers:
+    if mode_of(value).has_controllers:
         check_since_5(version, "Controller mode")
 
 

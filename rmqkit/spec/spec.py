@@ -10,12 +10,13 @@ from enum import StrEnum
 from typing import Any, Final
 
 from rmqkit.errors import NotFoundError, SpecError
+from rmqkit.replication import DLEDGER, mode_of
 from rmqkit.spec import layout, rules
-from rmqkit.spec.layout import DLEDGER, HA_OFFSET, LOOPBACK, SINGLE, VIP_OFFSET, mode_of
+from rmqkit.spec.layout import HA_OFFSET, LOOPBACK, VIP_OFFSET
 from rmqkit.spec.rules import Config, validate_config
 from rmqkit.spec.security import AclSpec, TlsSpec, check_enforcing
-from rmqkit.spec.timing import STOCK, heartbeat_ms, timing_of
 from rmqkit.spec.versions import check_version
+from rmqkit.timing import STOCK, heartbeat_ms, timing_of
 
 __all__ = ["AclSpec", "ClusterSpec", "GroupSpec", "NameServerSpec", "PeerSpec", "TlsSpec", "Topology"]
 
@@ -113,11 +114,6 @@ class PeerSpec:
         return (*self.listening_ports(), *(() if self.raft_port is None else (self.listen_port + HA_OFFSET,)))
 
 
-def follower_broker_id(peer_id: str) -> int:
-    """Return the brokerId of a peer while it is a follower (BrokerController.changeToSlave). A leader's is 0."""
-    return int(peer_id[1:]) + 1
-
-
 @dataclass(frozen=True, slots=True, kw_only=True)
 class GroupSpec:
     """One broker group. Its peers share the group's name as their brokerName."""
@@ -133,11 +129,6 @@ class GroupSpec:
         # Only the number counts: n1 and m1 would register the same brokerId and overwrite each other.
         check_unique(f"group {self.name}: the number in a peer's id", (int(p.id[1:]) for p in self.peers))
         check_unique(f"group {self.name}: raft_address", (peer.raft_address for peer in self.peers))
-
-    @property
-    def dledger_peers(self) -> str:
-        """The value of dLegerPeers, the same for every member: ``n0-127.0.0.1:40911;n1-…``."""
-        return ";".join(f"{peer.id}-{peer.raft_address}" for peer in self.peers)
 
     def peer(self, peer_id: str) -> PeerSpec:
         """Return the peer with this id. Raises :class:`NotFoundError`."""
@@ -199,12 +190,12 @@ class ClusterSpec:
     """A whole cluster. Create one with :meth:`stock` or :meth:`local`, and change it with :meth:`replace`.
 
     ``name``: the Compose project of the rendered file. A cluster that rmqkit starts gets a unique name instead.
-    ``mode``: how the brokers of a group replicate messages (``layout.MODES``).
+    ``mode``: how the brokers of a group replicate messages (``rmqkit.replication.MODES``).
     ``config``, ``nameserver_config``: extra keys of broker.conf and namesrv.conf for every process. A peer's own
     ``config`` overrides the cluster's.
     ``java_opts``: additional JVM options of every process, separated by spaces.
     ``timer_slack_ms``: how much later than requested the kernel may wake sleeping threads; 0 for the kernel's default.
-    ``timing``: how soon a dead leader is replaced in DLedger mode (``rmqkit.spec.timing``).
+    ``timing``: how soon a dead leader is replaced in DLedger mode (``rmqkit.timing``).
     ``store``: ``volume``, a directory, or in a local cluster ``limited:256m``: a disk of that size for each broker. Use
     it to test full disks and power failures.
     ``own_clocks``: give each broker a clock that can differ from the machine's.
@@ -221,7 +212,7 @@ class ClusterSpec:
     groups: tuple[GroupSpec, ...]
     cluster_name: str = "RaftCluster"
     version: str = "store_with_dledger"
-    mode: str = DLEDGER
+    mode: str = DLEDGER.name
     image: str | None = None
     advertise: str = LOOPBACK
     config: Mapping[str, str] = field(default_factory=Config)
@@ -257,7 +248,9 @@ class ClusterSpec:
         rules.check_timer_slack("timer_slack_ms", self.timer_slack_ms)
         rules.check_store("store", self.store)
         # Other modes keep RocketMQ's own timers: controllers see at once that a broker is dead.
-        object.__setattr__(self, "timing", timing_of(heartbeat_ms(self.timing)) if mode_of(self.mode).raft else STOCK)
+        object.__setattr__(
+            self, "timing", timing_of(heartbeat_ms(self.timing)) if mode_of(self.mode).has_raft else STOCK
+        )
         for name, owned in (("config", BROKER_OWNED_KEYS), ("nameserver_config", NAMESERVER_OWNED_KEYS)):
             object.__setattr__(self, name, validate_config(name, getattr(self, name), owned=owned))
         check_enforcing(self.tls, version=self.version)
@@ -283,13 +276,13 @@ class ClusterSpec:
     def _check_parts(self) -> None:
         if not self.nameservers:
             raise SpecError("nameservers is empty", hint="brokers register at a NameServer: give at least one")
-        if mode_of(self.mode).controllers != any(server.controller_port for server in self.nameservers):
+        if mode_of(self.mode).has_controllers != any(server.controller_port for server in self.nameservers):
             raise SpecError(
-                f"mode={self.mode!r} {'without' if mode_of(self.mode).controllers else 'with'} a controller",
+                f"mode={self.mode!r} {'without' if mode_of(self.mode).has_controllers else 'with'} a controller",
                 hint="NameServers have a controller_port in Controller mode, and in no other mode",
             )
-        if self.mode == SINGLE and any(len(group.peers) > 1 for group in self.groups):
-            raise SpecError("mode='single' with several peers in a group", hint="use one peer, or another mode")
+        if mode_of(self.mode).default_peers == 1 and any(len(group.peers) > 1 for group in self.groups):
+            raise SpecError(f"mode={self.mode!r} with several peers in a group", hint="use one peer, or another mode")
         if not self.groups:
             raise SpecError("groups is empty", hint="give at least one group of peers")
         check_unique("NameServerSpec.name", (server.name for server in self.nameservers))
@@ -350,7 +343,7 @@ class ClusterSpec:
                 )
 
     @classmethod
-    def stock(cls, *, mode: str = DLEDGER, **changes: Any) -> ClusterSpec:
+    def stock(cls, *, mode: str = DLEDGER.name, **changes: Any) -> ClusterSpec:
         """Return the tutorial's cluster for production: one NameServer and the group RaftNode00 of n0, n1 and n2.
 
         It uses the ports 9876, 30911/30921/30931 and 40911-40913, like conf/dledger of every release. In Controller
@@ -360,12 +353,12 @@ class ClusterSpec:
             PeerSpec(
                 id=f"n{i}",
                 listen_port=30911 + LISTEN_PORT_GAP * i,
-                raft_port=40911 + i if mode_of(mode).raft else None,
+                raft_port=40911 + i if mode_of(mode).has_raft else None,
                 uid=layout.BROKER_UID + i,
             )
             for i in range(3)
         )
-        controller_port = layout.CONTROLLER_PORT if mode_of(mode).controllers else None
+        controller_port = layout.CONTROLLER_PORT if mode_of(mode).has_controllers else None
         fields: dict[str, Any] = {
             "name": f"rocketmq-{mode}",
             "mode": mode,
@@ -383,7 +376,7 @@ class ClusterSpec:
         *,
         base_port: int,
         name: str = "rmqkit",
-        mode: str = DLEDGER,
+        mode: str = DLEDGER.name,
         peers: int | None = None,
         groups: int = 1,
         nameservers: int = 1,
@@ -399,8 +392,8 @@ class ClusterSpec:
         because the defaults are made for quick starts and idle clusters. ``proxy`` adds RocketMQ's proxy for gRPC
         clients.
         """
-        peers = mode_of(mode).peers if peers is None else peers
-        controllers = layout.controllers(nameservers) if mode_of(mode).controllers else 0
+        peers = mode_of(mode).default_peers if peers is None else peers
+        controllers = layout.controllers(nameservers) if mode_of(mode).has_controllers else 0
         if nameservers + controllers > LISTEN_PORT_GAP:
             raise SpecError(
                 f"nameservers={nameservers} in a local cluster",
@@ -425,7 +418,7 @@ class ClusterSpec:
             return PeerSpec(
                 id=f"n{index}",
                 listen_port=first + VIP_OFFSET,
-                raft_port=first + 5 if mode_of(mode).raft else None,
+                raft_port=first + 5 if mode_of(mode).has_raft else None,
                 host=advertise,
                 raft_host=LOOPBACK,  # Raft traffic stays inside the cluster's network
                 uid=layout.BROKER_UID + number,

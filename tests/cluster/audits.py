@@ -9,13 +9,13 @@ from rmqkit.checks import Thresholds, VerdictStatus, judge
 from rmqkit.client.pull import read_topic_from
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.peers import Peer
-from rmqkit.cluster.replication import DLEDGER
 from rmqkit.cluster.status import fetch_peer_status
 from rmqkit.history import History
 from rmqkit.load import read_back
 from rmqkit.protocol.messages import StoredMessage
+from rmqkit.replication import DLEDGER
 from rmqkit.scenario import replica_addresses
-from rmqkit.spec.timing import heartbeat_ms
+from rmqkit.timing import heartbeat_ms
 
 
 def term_of(cluster: Cluster, peer: Peer) -> int:

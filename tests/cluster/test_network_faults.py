@@ -24,7 +24,6 @@ from rmqkit.cluster import Cluster
 from rmqkit.cluster.backends.docker import ROLE_SIDECAR
 from rmqkit.cluster.backends.process import ProcessBackend
 from rmqkit.cluster.peers import Peer
-from rmqkit.cluster.replication import DLEDGER
 from rmqkit.cluster.sidecar import SidecarTask, run_sidecar
 from rmqkit.errors import FaultError, RequestTimeoutError
 from rmqkit.faults import (
@@ -47,6 +46,7 @@ from rmqkit.faults.network import CHAIN_PREFIX
 from rmqkit.fixtures.helpers import RmqAdmin, RmqProducer
 from rmqkit.history import History
 from rmqkit.load import SteadyTraffic
+from rmqkit.replication import DLEDGER
 from rmqkit.settings import Settings
 from rmqkit.spec.layout import LABEL_CLUSTER, LABEL_ROLE
 from rmqkit.waiting import Pending, wait_until

@@ -12,8 +12,8 @@ from rmqkit.cluster import Cluster
 from rmqkit.cluster.backends.docker import DockerBackend
 from rmqkit.cluster.build import BuildRequest, image_name
 from rmqkit.cluster.ownership import reserve_block
+from rmqkit.replication import DLEDGER
 from rmqkit.settings import Settings
-from rmqkit.spec.layout import DLEDGER
 from rmqkit.spec.spec import ClusterSpec, local_ports_needed
 
 FINDING = "known bug"
@@ -72,7 +72,7 @@ def cluster(
     """A private cluster of the release under test, so that a bug cannot affect other tests."""
     build_version(version)
     with reserve_block(local_ports_needed()) as block:
-        if spec_overrides.get("mode", DLEDGER) == DLEDGER:
+        if spec_overrides.get("mode", DLEDGER.name) == DLEDGER.name:
             # RocketMQ's default. rmqkit's brokers use SLAVE, which prevents some of the bugs.
             config = {"brokerRole": "ASYNC_MASTER", **config}
         spec = ClusterSpec.local(

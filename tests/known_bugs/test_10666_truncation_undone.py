@@ -21,12 +21,12 @@ from by_verdict import acknowledged, found, judge_topic, senders, store_unacknow
 from known_bug import BugFinding, Seen
 
 from rmqkit.checks import Thresholds
-from rmqkit.client.leadership import ControllerClient
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.peers import Peer
 from rmqkit.cluster.topics import create_topic, wait_topic_everywhere
 from rmqkit.faults.process import freeze, thaw
 from rmqkit.history import History
+from rmqkit.replication.controller import ControllerClient
 from rmqkit.scenario import find_lost
 from rmqkit.waiting import Pending, wait_until
 

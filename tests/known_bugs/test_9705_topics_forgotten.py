@@ -27,7 +27,6 @@ from rmqkit.cluster.topics import create_topic
 from rmqkit.faults import PowerCut
 from rmqkit.history import History
 from rmqkit.spec.broker_conf import STORE_DIR
-from rmqkit.spec.layout import SINGLE
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
@@ -37,7 +36,7 @@ QUEUES = 4
 @pytest.fixture
 def spec_overrides() -> Mapping[str, Any]:
     """One broker with its own disk."""
-    return {"mode": SINGLE, **PowerCut.spec_overrides}
+    return {"mode": "single", **PowerCut.spec_overrides}
 
 
 @pytest.fixture

@@ -29,7 +29,6 @@ from rmqkit.errors import DriverError
 from rmqkit.faults import Damage
 from rmqkit.fixtures.helpers import RmqConsumer
 from rmqkit.history import History
-from rmqkit.spec.layout import MASTER_SLAVE
 from rmqkit.waiting import wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
@@ -40,7 +39,7 @@ BODY = b"Test"
 @pytest.fixture
 def spec_overrides() -> Mapping[str, str]:
     """A master, from which consumers read, and a slave."""
-    return {"mode": MASTER_SLAVE}
+    return {"mode": "master-slave"}
 
 
 def java_consumer(cluster: Cluster, topic: str) -> RmqConsumer:

@@ -25,9 +25,9 @@ from known_bug import BugFinding, Seen, raw_fault
 
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.readiness import RESTART_AFTER_S
-from rmqkit.cluster.replication import CONTROLLER
 from rmqkit.errors import NotReadyError
 from rmqkit.faults import CutNameServer, kill_leader
+from rmqkit.replication import CONTROLLER
 from rmqkit.waiting import Pending, wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]

@@ -29,9 +29,9 @@ from known_bug import BugFinding, red_and_green
 
 from rmqkit.checks import Thresholds
 from rmqkit.cluster import Cluster
-from rmqkit.cluster.replication import CONTROLLER
 from rmqkit.cluster.topics import create_topic, wait_topic_everywhere
 from rmqkit.history import History
+from rmqkit.replication import CONTROLLER
 from rmqkit.waiting import Pending, wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]

@@ -24,11 +24,11 @@ from by_verdict import acknowledged, found, judge_topic, senders
 from known_bug import BugFinding, raw_fault, red_and_green
 
 from rmqkit.checks import Thresholds
-from rmqkit.client.leadership import ControllerClient
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.topics import create_topic, wait_topic_everywhere
 from rmqkit.faults import Isolate
 from rmqkit.history import History
+from rmqkit.replication.controller import ControllerClient
 from rmqkit.scenario import find_lost
 from rmqkit.waiting import Pending, wait_until
 

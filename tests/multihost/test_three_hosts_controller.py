@@ -13,7 +13,7 @@ from hosts import Host
 from loads import under_load
 
 from rmqkit.cluster import Cluster
-from rmqkit.cluster.replication import CONTROLLER
+from rmqkit.replication import CONTROLLER
 from rmqkit.waiting import Pending, wait_until
 
 pytestmark = pytest.mark.cluster

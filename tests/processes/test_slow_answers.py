@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 
 import pytest
@@ -16,10 +17,11 @@ from rmqkit.cluster.backends.choice import build_if_missing
 from rmqkit.cluster.topics import create_topic
 from rmqkit.history import History
 from rmqkit.load import SteadyTraffic
+from rmqkit.replication import MODES, Membership
+from rmqkit.replication.dledger import DLedger
 from rmqkit.settings import Settings
-from rmqkit.spec import broker_conf
-from rmqkit.spec.layout import DLEDGER, LOOPBACK
-from rmqkit.spec.spec import ClusterSpec, GroupSpec, PeerSpec
+from rmqkit.spec.layout import LOOPBACK
+from rmqkit.transport.connect import parse_address
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
@@ -73,12 +75,13 @@ def slow_port() -> Iterator[Callable[[int], int]]:
 def test_a_leader_stays_in_office_if_every_answer_takes_longer_than_a_heartbeat(
     release: str, machine: process.ProcessBackend, slow_port: Callable[[int], int], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def through_slow_ports(spec: ClusterSpec, group: GroupSpec, own: PeerSpec) -> dict[str, str]:
-        ports = {peer.id: slow_port(peer.replication_port) for peer in group.peers} | {own.id: own.replication_port}
-        peers = ";".join(f"{name}-{LOOPBACK}:{port}" for name, port in ports.items())
-        return broker_conf.dledger_config(spec, group, own) | {"dLegerPeers": peers}
+    class ThroughSlowPorts(DLedger):
+        def broker_config(self, own: Membership, *, host: str, controllers: Sequence[str]) -> dict[str, str]:
+            slow = {name: f"{LOOPBACK}:{slow_port(parse_address(raft)[1])}" for name, raft in own.peers.items()}
+            peers = slow | {own.id: own.peers[own.id]}
+            return super().broker_config(replace(own, peers=peers), host=host, controllers=controllers)
 
-    monkeypatch.setitem(broker_conf.MODE_CONFIG, DLEDGER, through_slow_ports)
+    monkeypatch.setitem(MODES, DLedger.name, ThroughSlowPorts())
     monkeypatch.setattr(process, "isolation_unsupported_reason", lambda _advertise: "the slow ports are out here")
     build_if_missing(Settings(version=release), backend=machine, say=print)
     with Cluster.start(version=release, backend=machine, timeout_s=60, spec_overrides={"timing": "fast"}) as cluster:

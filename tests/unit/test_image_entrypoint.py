@@ -13,7 +13,7 @@ import pytest
 from script_machine import run
 
 from rmqkit.cluster.backends import java
-from rmqkit.spec.timing import heartbeat_ms
+from rmqkit.timing import heartbeat_ms
 
 RUNTIME = Path(__file__).resolve().parents[2] / "images" / "rocketmq" / "runtime"
 

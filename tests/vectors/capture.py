@@ -19,7 +19,6 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from rmqkit.client.broker import BrokerClient
-from rmqkit.client.leadership import RaftClient
 from rmqkit.client.message import OutgoingMessage
 from rmqkit.client.nameserver import NameServerClient
 from rmqkit.client.producer import send_once
@@ -28,6 +27,7 @@ from rmqkit.errors import NotFoundError, RemoteError, TransportError
 from rmqkit.protocol.codes import RequestCode
 from rmqkit.protocol.frames import CLIENT_VERSION, Command, FrameDecoder, Request
 from rmqkit.protocol.messages import encode_properties
+from rmqkit.replication.dledger import RaftClient
 from rmqkit.waiting import Pending, wait_until
 
 NAMESERVER, BINARY_NAMESERVER = "127.0.0.1:21076", "127.0.0.1:21077"

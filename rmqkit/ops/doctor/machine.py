@@ -24,7 +24,7 @@ from rmqkit.ops.doctor.model import (
 )
 from rmqkit.spec.layout import HA_OFFSET, VIP_OFFSET
 from rmqkit.spec.security import raft_connects_with_tls
-from rmqkit.spec.timing import STOCK, heartbeat_ms
+from rmqkit.timing import STOCK, heartbeat_ms
 
 checks: Final = Checks()
 _VOLATILE = ("/dev/shm", "/run", "/var/run")  # noqa: S108 - looked for, not used

@@ -10,9 +10,10 @@ from store_builder import StoreBuilder
 from rmqkit.artifacts.locate import LocationReport, MessageState, ReplicaQuery, SendInfo, locate
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.peers import Members, Peer
-from rmqkit.cluster.replication import CONTROLLER, DLEDGER, FixedMaster, Replication
 from rmqkit.cluster.status import ClusterStatus, GroupStatus, PeerStatus
 from rmqkit.history import History, Outcome, ReceiveRecord, SendRecord
+from rmqkit.replication import CONTROLLER, DLEDGER, Replication
+from rmqkit.replication.fixed_master import FixedMaster
 from rmqkit.transport.pool import ChannelPool
 
 NOBODY = "127.0.0.1:1"

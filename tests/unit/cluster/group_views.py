@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from rmqkit.cluster.peers import Members, Peer
 from rmqkit.cluster.status import GroupStatus, NameServerStatus, PeerStatus, join_views
-from rmqkit.spec.spec import follower_broker_id
+from rmqkit.replication.dledger import follower_broker_id
 
 GROUP = "RaftNode00"
 N0, N1, N2 = PEERS = tuple(

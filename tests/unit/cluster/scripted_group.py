@@ -9,12 +9,12 @@ from dataclasses import replace
 from scripted_pool import Handler, ScriptedPool
 
 from rmqkit.cluster.peers import Members, Peer
-from rmqkit.cluster.replication import CONTROLLER
 from rmqkit.cluster.status import GroupStatus, fetch_status
 from rmqkit.errors import RequestTimeoutError
 from rmqkit.protocol.codes import DLedgerCode, RequestCode
 from rmqkit.protocol.frames import Command
-from rmqkit.spec.spec import follower_broker_id
+from rmqkit.replication import CONTROLLER
+from rmqkit.replication.dledger import follower_broker_id
 
 GROUP, NAMESRV = "RaftNode00", "127.0.0.1:9876"
 FIVE = tuple(Peer(GROUP, f"n{i}", f"127.0.0.1:{30911 + 10 * i}", f"127.0.0.1:{40911 + i}", f"n{i}") for i in range(5))

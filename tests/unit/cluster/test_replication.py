@@ -10,12 +10,11 @@ from scripted_group import GROUP, LEADING, MEMBERS, N1, N2, NAMESRV, ControlledG
 from rmqkit.cluster import peers, readiness
 from rmqkit.cluster.peers import from_spec
 from rmqkit.cluster.readiness import SlaveRestarter, wait_caught_up
-from rmqkit.cluster.replication import CONTROLLER
 from rmqkit.cluster.status import fetch_status
 from rmqkit.errors import WaitTimeoutError
 from rmqkit.protocol.codes import RequestCode
 from rmqkit.protocol.frames import Command
-from rmqkit.spec.layout import MASTER_SLAVE, MODES, SINGLE
+from rmqkit.replication import CONTROLLER, MODES
 from rmqkit.spec.spec import ClusterSpec
 
 
@@ -117,4 +116,4 @@ def test_a_broker_without_an_id_keeps_its_name_when_it_becomes_the_master() -> N
 @pytest.mark.parametrize("mode", MODES)
 def test_every_mode_is_recognized_by_its_broker_conf(mode: str) -> None:
     members = from_spec(ClusterSpec.local(base_port=20000, mode=mode, version="5.5.0"))
-    assert members.replication.name == (MASTER_SLAVE if mode == SINGLE else mode), "add its class to REPLICATIONS"
+    assert members.replication.name == ("master-slave" if mode == "single" else mode), "move it up in MODES"

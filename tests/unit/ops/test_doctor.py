@@ -189,7 +189,6 @@ def test_an_env_file_is_read_as_compose_does() -> None:
 
 def test_the_doctor_reads_the_compose_file_as_the_specification_says(rendered: Path) -> None:
     """Parsing a rendered Compose file gives the configuration that was rendered."""
-    plan = load_deployment(SPEC, source="cluster.yaml")
     text = (rendered / "a" / "docker-compose.yml").read_text(encoding="utf-8")
     env = read_env((rendered / "a" / ".env").read_text(encoding="utf-8"), ".env")
     services = read_compose(text, source="f", env=env, host="a")
@@ -197,7 +196,7 @@ def test_the_doctor_reads_the_compose_file_as_the_specification_says(rendered: P
     assert len(services.members) == 2
     member = services.members[1]
     assert set(member.settings) == {key.removeprefix("RMQ_CONF_") for key in environment if "RMQ_CONF_" in key}
-    assert member.get("dLegerPeers") == plan.spec.groups[1].dledger_peers
+    assert member.get("dLegerPeers") == "n0-10.0.0.1:40914;n1-10.0.0.2:40915;n2-10.0.0.3:40916"
     assert (member.process["@heap"].value, member.process["@store"].value) == (
         "4096m",
         "/srv/rocketmq/raftnode01-n0",

@@ -15,7 +15,6 @@ from transferring import Transferring
 
 from rmqkit.cluster.backends.docker_command import Container, DockerCommand
 from rmqkit.cluster.peers import Members
-from rmqkit.cluster.replication import CONTROLLER, DLEDGER
 from rmqkit.cluster.status import GroupStatus, fetch_status
 from rmqkit.errors import ClusterError, NotReadyError, UsageError
 from rmqkit.ops import rollout
@@ -23,6 +22,7 @@ from rmqkit.ops.changes import Batch
 from rmqkit.ops.deployment import load_deployment
 from rmqkit.ops.rollout import DeployOptions, deploy, transfer_targets, try_leadership_transfer
 from rmqkit.ops.site import HostInventory, HostView, Site
+from rmqkit.replication import CONTROLLER, DLEDGER
 
 BROKERS = tuple(broker(host, f"n{number}") for number, host in enumerate(HOSTS))
 BACK = "`rmqkit upgrade cluster.yaml --version 4.8.0`"

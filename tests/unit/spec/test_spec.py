@@ -62,7 +62,7 @@ def test_the_stock_cluster_matches_the_tutorial() -> None:
     assert spec.cluster_name == "RaftCluster"
     assert spec.namesrv_addr == "127.0.0.1:9876"
     assert [p.address for p in group.peers] == ["127.0.0.1:30911", "127.0.0.1:30921", "127.0.0.1:30931"]
-    assert group.dledger_peers == "n0-127.0.0.1:40911;n1-127.0.0.1:40912;n2-127.0.0.1:40913"
+    assert [p.raft_address for p in group.peers] == ["127.0.0.1:40911", "127.0.0.1:40912", "127.0.0.1:40913"]
     assert (spec.topology, spec.restart) == (Topology.HOST, True)
     assert spec.image_ref == "rmqkit/rocketmq:store_with_dledger"
 

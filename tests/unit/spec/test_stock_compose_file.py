@@ -11,7 +11,6 @@ import pytest
 import yaml
 
 from rmqkit.spec.compose import compose_file
-from rmqkit.spec.layout import CONTROLLER, DLEDGER
 from rmqkit.spec.spec import ClusterSpec
 
 ROOT = Path(__file__).resolve().parents[3]
@@ -49,7 +48,7 @@ def environment(tree: Mapping[str, Any], service: str) -> dict[str, str]:
     return variables
 
 
-@pytest.mark.parametrize(("mode", "version"), [(DLEDGER, "store_with_dledger"), (CONTROLLER, "5.5.0")])
+@pytest.mark.parametrize(("mode", "version"), [("dledger", "store_with_dledger"), ("controller", "5.5.0")])
 def test_without_variables_it_is_the_stock_specification(mode: str, version: str) -> None:
     tree = with_variables(FILE.with_name(f"docker-compose.{mode}.yml").read_text(encoding="utf-8"))
     spec = ClusterSpec.stock(mode=mode, version=version)

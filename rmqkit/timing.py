@@ -10,7 +10,6 @@ import re
 from typing import Final
 
 from rmqkit.errors import SpecError
-from rmqkit.spec.layout import DLEDGER, MODES
 
 STOCK: Final = "stock"
 """RocketMQ's own timers: a heartbeat every 2 s, so that a dead leader is noticed after 4 to 6 s."""
@@ -45,12 +44,8 @@ def timing_of(heartbeat_ms: int) -> str:
     return names.get(heartbeat_ms, f"{heartbeat_ms}ms")
 
 
-def describe_timing(timing: str, mode: str = DLEDGER) -> str:
-    """Explain a profile for output, so that nobody expects the same failover time in production."""
-    if not MODES[mode].raft:
-        return f"{STOCK} (RocketMQ's own: {MODES[mode].failover})"
-    if timing == STOCK:
-        return "stock (RocketMQ's own: a dead leader is detected after 4 to 6 s)"
+def describe_profile(timing: str) -> str:
+    """Compare a profile with RocketMQ's own timers. Other text, such as a mix of profiles, is returned as it is."""
     if timing not in HEARTBEATS_MS and not _INTERVAL.fullmatch(timing):
         return timing
     interval = heartbeat_ms(timing)

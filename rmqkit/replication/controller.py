@@ -1,0 +1,211 @@
+"""Controller mode: controllers inside the NameServers choose the master of each group.
+
+Sources: ControllerRequestProcessor and ReplicasInfoManager of 5.3.2.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping, Sequence, Set
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Final
+
+from rmqkit.client.broker import BrokerClient
+from rmqkit.client.request import send_request
+from rmqkit.errors import RemoteError, RmqkitError
+from rmqkit.protocol.bodies import parse_json
+from rmqkit.protocol.codes import RequestCode
+from rmqkit.protocol.frames import Command
+from rmqkit.replication.mode import LeaderView, Membership, Peer, Replication
+from rmqkit.transport.pool import Requester
+from rmqkit.waiting import Pending
+
+NOT_LEADING: Final = 2007
+"""The answer of a controller that is not the leader (CONTROLLER_NOT_LEADER)."""
+NO_CANDIDATE: Final = frozenset({2004, 2012})
+"""The controller cannot elect this broker now, because it is not in the SyncStateSet yet."""
+
+
+class Controller(Replication):
+    """The ``raft_address`` of a replica lists the controllers. They report the master and the SyncStateSet."""
+
+    name = "controller"
+    title = "in Controller mode"
+    failover = "a dead master is replaced at once, a frozen one after 10 to 15 s"
+    has_controllers = True
+    transfer_loses = True
+    authority = "the controller"
+    no_leader = "the controller names no master"
+    extra_failover_s = 30.0
+    """On 5.3.2, a slave that has more messages than the new master may need 90 s to remove them (rocketmq #9811)."""
+    visible_after_s = 1.0
+    """A slave learns with the master's next transfer or heartbeat that the last messages are confirmed. In rmqkit's
+    clusters, heartbeats come every 0.5 s."""
+
+    def broker_config(self, own: Membership, *, host: str, controllers: Sequence[str]) -> dict[str, str]:
+        """Return the keys that let the controllers choose the master of a group, and protect acknowledged messages.
+
+        The controllers assign roles and broker ids. With RocketMQ's own values, ``allAckInSyncStateSet=false`` and
+        ``minInSyncReplicas=1``, the master acknowledges messages that no other broker has. They are lost if it dies.
+        """
+        return {
+            "enableControllerMode": "true",
+            "controllerAddr": ";".join(controllers),
+            # RocketMQ does not use this key without DLedger. It lets rmqkit recognize a peer by its configuration.
+            "dLegerSelfId": own.id,
+            # Replicas copy the log from this address. Its default is the first network interface, as for brokerIP1.
+            "brokerIP2": host,
+            "allAckInSyncStateSet": "true",
+            # Two copies, so that a new master does not acknowledge a message that only it has. A group of two would
+            # accept no message while one of them is down.
+            "minInSyncReplicas": "2" if len(own.peers) > 2 else "1",
+            # How soon a restarted replica is in sync again, and sees the last messages. The default is 5000.
+            "haSendHeartbeatInterval": "500",
+            # How long a frozen replica holds up all messages. The default is 20000.
+            "haHousekeepingInterval": "3000",
+        }
+
+    def nameserver_config(self, controller: str, controllers: Sequence[str]) -> dict[str, str]:
+        return {
+            "enableControllerInNamesrv": "true",
+            "controllerDLegerGroup": "controllers",
+            "controllerDLegerPeers": ";".join(f"n{number}-{address}" for number, address in enumerate(controllers)),
+            "controllerDLegerSelfId": f"n{controllers.index(controller)}",
+            "mappedFileSize": "16777216",
+        }
+
+    def membership(self, config: Mapping[str, str]) -> Membership | None:
+        """Read ``brokerName`` and ``controllerAddr``.
+
+        rmqkit's own brokers have their id in ``dLegerSelfId``. The others are named after their address, because the
+        ``brokerId`` of a broker changes when it becomes the master.
+        """
+        if config.get("enableControllerMode") != "true":
+            return None
+        peer_id = config.get("dLegerSelfId") or f"{config.get('brokerIP1')}:{config.get('listenPort')}"
+        return Membership(config.get("brokerName", ""), peer_id, {peer_id: config.get("controllerAddr", "")})
+
+    def registered(self, pool: Requester, replica: Peer, *, timeout_s: float) -> Set[str]:
+        """Return the addresses of the replicas that have ever registered with the controllers."""
+        state = _controllers(pool, replica, timeout_s=timeout_s).state(replica.group)
+        return {replica.address for replica in state.replicas}
+
+    def voters(self, group: Sequence[Peer]) -> Mapping[str, Peer]:
+        """Return the controllers as one voter: only their leader answers."""
+        return {"controller": group[0]}
+
+    def controllers(self, pool: Requester, group: Sequence[Peer], *, timeout_s: float) -> Mapping[str, str]:
+        leaders = {address: "" for replica in group for address in replica.raft_address.split(";")}
+        for address in leaders:
+            with suppress(RmqkitError):
+                leaders[address] = ControllerClient(pool, [address], timeout_s=timeout_s).leader()
+        return leaders
+
+    def view(
+        self, pool: Requester, replica: Peer, group: Sequence[Peer], *, term: bool = False, timeout_s: float
+    ) -> LeaderView:
+        state = _controllers(pool, replica, timeout_s=timeout_s).state(replica.group)
+        member = state.replica(replica.address)
+        master_id = next((peer.id for peer in group if state.master and peer.address == state.master), None)
+        return LeaderView(master_id, state.epoch if term else None, member is not None and member.in_sync)
+
+    def try_transfer(self, pool: Requester, leader: Peer, target: Peer) -> bool | Pending:
+        assert leader.address is not None
+        controllers = _controllers(pool, target)
+        try:
+            state = controllers.state(target.group)
+            member = state.replica(target.address)
+            if state.master == target.address:
+                return True
+            if member is None:
+                return Pending(f"{target} has not registered with the controller")
+            cluster = BrokerClient(pool, leader.address).config().get("brokerClusterName", "")
+            controllers.elect(target.group, member.number, cluster=cluster)
+        except RemoteError as error:
+            if error.code not in (*NO_CANDIDATE, NOT_LEADING):
+                raise
+            return Pending(error.what)
+        return Pending(f"{target} was elected, but the controller does not report it yet")
+
+    def acknowledged_copies(self, replicas: int) -> int:
+        """Return ``minInSyncReplicas`` of rmqkit's clusters: each member of the SyncStateSet has the message."""
+        return 2 if replicas > 2 else 1
+
+
+def _controllers(pool: Requester, replica: Peer, *, timeout_s: float = 2.0) -> ControllerClient:
+    return ControllerClient(pool, replica.raft_address.split(";"), timeout_s=timeout_s)
+
+
+@dataclass(frozen=True, slots=True)
+class BrokerReplica:
+    """A broker that has registered with the controllers. ``number`` is its broker id there, which never changes."""
+
+    address: str
+    number: int
+    in_sync: bool
+
+
+@dataclass(frozen=True, slots=True)
+class SyncState:
+    """A group according to the controllers. ``master`` is the address of its master, or None."""
+
+    master: str | None = None
+    epoch: int | None = None
+    replicas: tuple[BrokerReplica, ...] = ()
+
+    def replica(self, address: str | None) -> BrokerReplica | None:
+        """Return the broker at ``address``, or None if it has not registered."""
+        return next((replica for replica in self.replicas if replica.address == address), None)
+
+
+class ControllerClient:
+    """The controllers of a cluster. They are asked in turn, because most requests need their leader."""
+
+    def __init__(self, pool: Requester, addresses: Sequence[str], *, timeout_s: float = 2.0) -> None:
+        self._pool = pool
+        self._addresses = addresses
+        self._timeout_s = timeout_s
+
+    def state(self, group: str) -> SyncState:
+        """Return the master of ``group`` and its replicas. Both are empty if none of its brokers has registered."""
+        answer = self._request(RequestCode.CONTROLLER_GET_SYNC_STATE_DATA, body=json.dumps([group]).encode())
+        body = parse_json(answer.body)
+        info = body.get("replicasInfoTable", {}).get(group)
+        if info is None:
+            return SyncState()
+        replicas = [
+            # Before 5.1.1, the address was called "address".
+            BrokerReplica(item.get("brokerAddress") or item["address"], int(item["brokerId"]), in_sync)
+            for in_sync, key in ((True, "inSyncReplicas"), (False, "notInSyncReplicas"))
+            for item in info.get(key) or ()
+        ]
+        return SyncState(info.get("masterAddress") or None, info.get("masterEpoch"), tuple(replicas))
+
+    def leader(self) -> str:
+        """Return the address of the leading controller, or "" if the responding controller knows no leader."""
+        return self._request(RequestCode.CONTROLLER_GET_METADATA_INFO).ext.get("controllerLeaderAddress") or ""
+
+    def elect(self, group: str, number: int, *, cluster: str) -> None:
+        """Make the broker with this number the master of its group (request 1002, as ``mqadmin electMaster`` does).
+
+        Raises RemoteError if the broker is not in the SyncStateSet.
+        """
+        self._request(
+            RequestCode.CONTROLLER_ELECT_MASTER,
+            clusterName=cluster,
+            brokerName=group,
+            brokerId=number,
+            designateElect="true",
+        )
+
+    def _request(self, code: RequestCode, *, body: bytes = b"", **ext: object) -> Command:
+        errors: list[RmqkitError] = []
+        for address in self._addresses:
+            try:
+                return send_request(self._pool, address, code, ext=ext, body=body, timeout_s=self._timeout_s)
+            except RmqkitError as error:
+                if isinstance(error, RemoteError) and error.code != NOT_LEADING:
+                    raise
+                errors.append(error)
+        raise errors[-1]

@@ -1,0 +1,65 @@
+"""The modes without elections: a master with slaves, and single brokers."""
+# ruff: noqa: ARG002 - a mode does not need every argument of the interface
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+
+from rmqkit.client.broker import BrokerClient
+from rmqkit.replication.mode import LeaderView, Membership, Peer, Replication
+from rmqkit.transport.pool import Requester
+
+
+class FixedMaster(Replication):
+    """The first replica of a group is its master. The ``raft_address`` of a replica is its address for clients."""
+
+    name = "master-slave"
+    title = "with a fixed master"
+    failover = "a dead master is not replaced"
+    default_peers = 2
+    authority = "the configuration"
+    no_leader = "the master does not answer"
+    no_election_reason = "its replication mode has no elections, so no other broker becomes the master"
+
+    def broker_config(self, own: Membership, *, host: str, controllers: Sequence[str]) -> dict[str, str]:
+        """Return the keys of a group whose first peer is always the master. The others copy its log."""
+        number, is_alone = list(own.peers).index(own.id), len(own.peers) == 1
+        return {
+            # Before 5.0, a SYNC_MASTER without slaves reports an error for each message.
+            "brokerRole": "ASYNC_MASTER" if is_alone else "SLAVE" if number else "SYNC_MASTER",
+            "brokerId": str(number),
+            "brokerIP2": host,
+            # Since 5.0, the default is 1: a SYNC_MASTER then waits for no slave.
+            "inSyncReplicas": "1" if is_alone else "2",
+            "haSendHeartbeatInterval": "500",
+        }
+
+    def membership(self, config: Mapping[str, str]) -> Membership | None:
+        """Read ``brokerName`` and ``brokerId``. This mode applies if no other replication mode does."""
+        if "brokerRole" not in config:
+            return None
+        peer_id = f"n{config.get('brokerId', '0')}"
+        address = f"{config.get('brokerIP1')}:{config.get('listenPort')}"
+        return Membership(config.get("brokerName", ""), peer_id, {peer_id: address})
+
+    def voters(self, group: Sequence[Peer]) -> Mapping[str, Peer]:
+        return {group[0].id: group[0]}
+
+    def view(
+        self, pool: Requester, replica: Peer, group: Sequence[Peer], *, term: bool = False, timeout_s: float
+    ) -> LeaderView:
+        BrokerClient(pool, group[0].raft_address, timeout_s=timeout_s).config()
+        return LeaderView(group[0].id)
+
+    def acknowledged_copies(self, replicas: int) -> int:
+        """Return ``inSyncReplicas`` of rmqkit's clusters: the master and one slave."""
+        return min(replicas, 2)
+
+
+class Single(FixedMaster):
+    """A master without slaves. A running broker in this mode is detected as :class:`FixedMaster`."""
+
+    name = "single"
+    title = "with single brokers"
+    failover = "a dead broker is not replaced"
+    default_peers = 1

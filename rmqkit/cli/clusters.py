@@ -91,10 +91,12 @@ def connect(cluster_name: str | None, settings: Settings) -> AbstractContextMana
 def build(
     version: Annotated[
         str | None,
-        typer.Argument(help="4.9.8, 5.5.0, …, image:NAME, or any name for --checkout (default store_with_dledger)"),
+        typer.Argument(help="release, git ref, image:NAME, or a name for --checkout (default store_with_dledger)"),
     ] = None,
     *,
-    source: Annotated[str | None, typer.Option(help="where the code comes from: git, release, path or auto")] = None,
+    source: Annotated[
+        str | None, typer.Option(help="git, release, path or auto (default: chosen by the version)")
+    ] = None,
     checkout: Annotated[Path | None, typer.Option(help="build this checkout of RocketMQ")] = None,
     rocketmq_url: Annotated[str | None, typer.Option(help="git repository of RocketMQ")] = None,
     rocketmq_ref: Annotated[str | None, typer.Option(help="branch, tag or commit in that repository")] = None,
@@ -111,8 +113,8 @@ def build(
     backend: BackendName = None,
     verbose: Annotated[bool, typer.Option("--verbose", "-v", help="print the whole output of the build")] = False,
 ) -> int:
-    """Builds a Docker image or, with --backend process, a distribution for plain Java processes. Other commands build a
-    missing version automatically.
+    """Builds a Docker image. With --backend process, builds a distribution for plain Java processes instead. The
+    commands drill, chaos, matrix and up build a missing version automatically.
     """
     settings = read_settings(
         version=version,
@@ -159,8 +161,8 @@ def up(
     mode: Mode = None,
     config: BrokerConfig = None,
     peers: Annotated[int | None, typer.Option(help=f"brokers in each group (default: {_DEFAULT_PEERS})")] = None,
-    groups: Annotated[int, typer.Option(help="broker groups (RaftNode00, RaftNode01, …)")] = 1,
-    nameservers: Annotated[int, typer.Option(help="NameServers")] = 1,
+    groups: Annotated[int, typer.Option(help="number of broker groups (RaftNode00, RaftNode01, …)")] = 1,
+    nameservers: Annotated[int, typer.Option(help="number of NameServers")] = 1,
     backend: BackendName = None,
     acl: Annotated[Path | None, typer.Option(help="plain_acl.yml with accounts; turns access control on")] = None,
     tls: Annotated[bool, typer.Option("--tls", help="turn TLS on, with self-signed certificates")] = False,
@@ -236,16 +238,14 @@ def create_topic(
     *,
     cluster: ClusterOptions,
     queues: Annotated[
-        int | None, typer.Option(help="queues in each broker group (default: as many as the topic has, or 8)")
+        int | None, typer.Option(help="queues in each broker group (default: 8 for a new topic, otherwise unchanged)")
     ] = None,
     message_type: Annotated[
         str, typer.Option("--type", help="message type for gRPC clients: NORMAL (default), DELAY, FIFO, TRANSACTION")
     ] = "",
     timeout: Timeout = None,
 ) -> int:
-    """The topic is created in every broker group. If it exists, --queues changes its number of queues. The command ends
-    when every NameServer knows the topic.
-    """
+    """Creates the topic in every broker group, and waits until every NameServer knows it."""
     with connect(cluster.cluster_name, cluster.settings(timeout_s=timeout)) as target:
         queues = topics.create_topic(target, name, queues=queues, message_type=message_type)
         say(f"topic {name}: {plural(queues, 'queue')} in {' and '.join(target.members.groups)}")
@@ -266,8 +266,8 @@ def kill_leader(
     yes: Yes = False,
     as_json: AsJson = False,
 ) -> int:
-    """Sends SIGKILL to the leading broker, waits until a new leader accepts messages, and restarts the killed
-    broker. For a cluster that rmqkit did not start, you must pass its --project.
+    """Sends SIGKILL to the leader, waits until a new leader accepts messages, and restarts the killed broker. With
+    --namesrv, you must also pass --project.
     """
     if spec is not None and (cluster.namesrv, cluster.cluster_name, project) != (None, None, None):
         raise UsageError(
@@ -354,15 +354,15 @@ def down(
         bool, typer.Option("--all", help="remove all rmqkit clusters, including other users'")
     ] = False,
     stale: Annotated[
-        bool, typer.Option("--stale", help="only remove leftovers of tests and drills that were killed")
+        bool, typer.Option("--stale", help="remove only the leftovers of killed tests and drills")
     ] = False,
     yes: Yes = False,
     engine: Engines = None,
     volumes: Annotated[
-        bool, typer.Option("--volumes", help="also delete all messages (only with a cluster.yaml for staging)")
+        bool, typer.Option("--volumes", help="also delete the volumes of a staging deployment, with its messages")
     ] = False,
 ) -> int:
-    """Removes containers, networks and messages. A deployment (cluster.yaml) keeps its messages."""
+    """A test cluster loses its messages. A deployment (cluster.yaml) keeps them."""
     if sum((everything, stale, cluster_name is not None)) > 1:
         raise UsageError("give one of NAME, --all and --stale", hint="rmqkit down --help")
     if cluster_name is not None and Path(cluster_name).suffix in (".yaml", ".yml"):

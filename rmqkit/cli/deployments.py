@@ -45,11 +45,11 @@ DeployTimeout = Annotated[float | None, timeout_option(STEP_TIMEOUT_S)]
 def render(
     spec: Spec,
     *,
-    output: Annotated[Path, typer.Option("--output", "-o", help="folder to write to; it gets a folder for each host")],
-    target: Annotated[str, typer.Option("--for", help="hosts or kubernetes")] = "hosts",
+    output: Annotated[Path, typer.Option("--output", "-o", help="output folder, with a subfolder for each host")],
+    target: Annotated[str, typer.Option("--for", help="hosts (Compose files) or kubernetes")] = "hosts",
     force: Force = False,
 ) -> int:
-    """Each host gets a Compose file, an .env and a broker.conf for each of its brokers."""
+    """Each host gets a Compose file, a .env file, and one broker.conf per broker."""
     if target not in ("hosts", "kubernetes"):
         raise UsageError(f"--for {target} is unknown", hint="give one of hosts, kubernetes")
     plan = read_deployment(spec)
@@ -89,7 +89,7 @@ def doctor(
     client_config: ClientConfig = None,
     as_json: AsJson = False,
 ) -> int:
-    """Exit code: 0 if there is no error, 1 if there is one, 2 if something could not be checked."""
+    """Exit code: 0 if there are no errors, 1 if there are errors, 2 if something could not be checked."""
     security = access_of(read_settings(client_config=client_config)) if network else NO_SECURITY
     diagnosis = examine_paths(
         paths,
@@ -159,13 +159,13 @@ def deploy(
     engine: Engines = None,
     client_config: ClientConfig = None,
     output: Annotated[
-        Path | None, typer.Option("--output", "-o", help="keep the files of each host in this folder")
+        Path | None, typer.Option("--output", "-o", help="keep the generated files in this folder")
     ] = None,
     force: Force = False,
     dry_run: DryRun = False,
     pull: Pull = False,
     remove: Annotated[
-        bool, typer.Option("--remove", help="stop brokers and NameServers that are no longer in the cluster.yaml")
+        bool, typer.Option("--remove", help="remove brokers and NameServers that are no longer in the cluster.yaml")
     ] = False,
     timeout: DeployTimeout = None,
     as_json: AsJson = False,
@@ -224,21 +224,19 @@ def upgrade(
     *,
     version: Annotated[
         str | None,
-        typer.Option(
-            "--version", help="RocketMQ version to upgrade to; it is written into the cluster.yaml at the end"
-        ),
+        typer.Option("--version", help="new RocketMQ version; it is saved in the cluster.yaml after the upgrade"),
     ] = None,
     engine: Engines = None,
     client_config: ClientConfig = None,
     dry_run: DryRun = False,
     pull: Pull = False,
     untried: Annotated[
-        bool, typer.Option("--untried", help="in production, allow two versions that were not tested together")
+        bool, typer.Option("--untried", help="allow an untested pair of old and new versions in production")
     ] = False,
     timeout: DeployTimeout = None,
     as_json: AsJson = False,
 ) -> int:
-    """Followers first, leaders last. Prints the plan, and the command that reverts the upgrade."""
+    """Upgrades the NameServers, then the followers, then the leaders. Prints the plan and a command to roll back."""
     options = DeployOptions(pull=pull, dry_run=dry_run, timeout_s=timeout or STEP_TIMEOUT_S)
     upgrade = _Upgrade(spec, version, untried=untried, engines=tuple(engine or ()))
     with open_site(

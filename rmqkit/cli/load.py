@@ -62,7 +62,7 @@ app = typer.Typer(
     epilog="""\b
 Exit codes:
   0    success
-  1    a send failed (allowed with --kill-leader-at), an acknowledged
+  1    a send failed (except with --kill-leader-at), an acknowledged
        message was not received, or nothing was received
   2    usage error; nothing was sent
   3    the consumer group did not receive everything in time
@@ -77,13 +77,14 @@ Exit codes:
 
 # ---- options ---------------------------------------------------------------------------------------------------------
 
-Topic = Annotated[str, typer.Option("--topic", help="topic (created if brokers create topics automatically)")]
+Topic = Annotated[str, typer.Option("--topic", help="topic; it must exist unless brokers create it automatically")]
 Duration = Annotated[
-    float | None, typer.Option("--duration", parser=duration, help="stop after 60, 60s or 2h (default: at Ctrl-C)")
+    float | None,
+    typer.Option("--duration", parser=duration, help="stop after this time, such as 60s (default: at Ctrl-C)"),
 ]
 Count = Annotated[int | None, typer.Option("--count", help="stop after this many messages (default: at Ctrl-C)")]
 ConsumerGroup = Annotated[str, typer.Option("--group", help="consumer group")]
-Members = Annotated[int, typer.Option("--members", help="members of the consumer group, each with a thread")]
+Members = Annotated[int, typer.Option("--members", help="number of consumers in the group")]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -92,16 +93,16 @@ class SendOptions:
 
     topic: Topic = "TopicTest"
     tag: Annotated[str, typer.Option(help="tag of every message")] = "TagA"
-    threads: Annotated[int, typer.Option(help="sending threads (for each driver)")] = 10
+    threads: Annotated[int, typer.Option(help="number of sending threads for each driver")] = 10
     rate: Annotated[float | None, typer.Option(help="messages per second in total (default: no limit)")] = None
     size: Annotated[int | None, typer.Option(help='body size in bytes (default: the 4-byte body "Test")')] = None
     batch: Annotated[int, typer.Option(help="messages in one request")] = 1
     window: Annotated[
-        int, typer.Option(help="requests that each thread sends without waiting for an answer (0: it always waits)")
+        int, typer.Option(help="requests that each thread may have in flight; 0 waits for each answer")
     ] = 0
     duration: Duration = None
     count: Count = None
-    seed: Annotated[int | None, typer.Option(help="seed of all random choices (default: a new one, printed)")] = None
+    seed: Annotated[int | None, typer.Option(help="seed for random choices (default: a new one)")] = None
 
     def plan(self, drivers: Sequence[str] = (BUILT_IN,)) -> SendPlan:
         """Return the plan of the load. Raises UsageError for conflicting values."""
@@ -196,7 +197,7 @@ def consume(
     count: Count = None,
     output: OutputOptions,
 ) -> int:
-    """Receive messages as a consumer group until Ctrl-C."""
+    """Receive messages as a consumer group."""
     plan = ReceivePlan(
         topic=topic, group=group, expression=expression, threads=members, duration_s=duration, count=count
     )
@@ -218,7 +219,7 @@ def run(
         typer.Option(parser=duration, help="kill the leader after this time (only clusters that rmqkit started)"),
     ] = None,
     kill_leader_of: Annotated[
-        str | None, typer.Option(help="broker group of that leader, if there are several")
+        str | None, typer.Option(help="broker group for --kill-leader-at, if there are several")
     ] = None,
     timeout: Timeout = None,
     yes: Yes = False,

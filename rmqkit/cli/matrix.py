@@ -62,12 +62,14 @@ def matrix(
         str, typer.Option("--versions", help="RocketMQ versions to compare; missing ones are built")
     ] = "4.5.1,4.9.8,5.3.2",
     scenario: Annotated[
-        str, typer.Option(help="faults to compare, such as pause or follower-kill, or all")
+        str, typer.Option(help="comma-separated faults, or all; see docs/faults.md")
     ] = "leader-kill,pause,partition",
     backend: Annotated[
-        str | None, typer.Option(help="docker or process, or docker,process to compare them (default auto)")
+        str | None, typer.Option(help="auto (default), docker, process, or docker,process to compare both")
     ] = None,
-    repeat: Annotated[int, typer.Option(help="runs of each combination; several give medians and ranges")] = 1,
+    repeat: Annotated[
+        int, typer.Option(help="number of runs for each combination; the page shows medians and ranges")
+    ] = 1,
     hold: Annotated[
         float, typer.Option(parser=duration, show_default=False, help="duration of each fault (default 20s)")
     ] = DEFAULT_HOLD_S,

@@ -49,14 +49,15 @@ Version = Annotated[
     ),
 ]
 BackendName = Annotated[
-    str | None, typer.Option("--backend", help="docker, process or auto (default: Docker if it is running)")
+    str | None,
+    typer.Option("--backend", help="docker, process (plain Java), or auto (default): Docker if it is running"),
 ]
 Timing = Annotated[
     str | None,
     typer.Option(
         "--timing",
-        help="how soon a new cluster replaces a dead leader: stock (RocketMQ's own timers, 6 s or more), fast (about "
-        "1 s), or a heartbeat interval such as 500ms (default: stock for drill, chaos and matrix; fast for up)",
+        help="failover speed of a new cluster: stock (RocketMQ's default, 6 s or more), fast (about 1 s), or a "
+        "heartbeat interval such as 500ms (default: fast for up, otherwise stock)",
     ),
 ]
 Mode = Annotated[
@@ -68,7 +69,7 @@ Mode = Annotated[
 ]
 BrokerConfig = Annotated[
     list[str] | None,
-    typer.Option("--config", metavar="KEY=VALUE", help="a key of broker.conf for a new cluster; repeatable"),
+    typer.Option("--config", metavar="KEY=VALUE", help="set a key of broker.conf in a new cluster; repeatable"),
 ]
 Namesrv = Annotated[
     str | None, typer.Option("--namesrv", "-n", help="NameServers of a running cluster: host:port;host:port")
@@ -99,11 +100,11 @@ MaxOutage = Annotated[
     typer.Option(
         "--max-outage",
         parser=duration,
-        help="report FAILED if no message is accepted for longer than this, such as 15s",
+        help="fail if an outage lasts longer than this, such as 15s",
     ),
 ]
 Rate = Annotated[float, typer.Option("--rate", help="messages per second")]
-Threads = Annotated[int, typer.Option("--threads", help="sending threads")]
+Threads = Annotated[int, typer.Option("--threads", help="number of sending threads")]
 HistoryFile = Annotated[Path | None, typer.Option("--history", help="write every operation to this file (JSON lines)")]
 ReportFolder = Annotated[
     Path | None, typer.Option("--report", help="write an HTML report and all data to this new folder")
@@ -149,7 +150,7 @@ class RunOptions:
     threads: Threads = DEFAULT_THREADS
     no_consume: Annotated[
         bool,
-        typer.Option("--no-consume", help="run without a consumer group (by default, one must receive every message)"),
+        typer.Option("--no-consume", help="do not check that a consumer receives every message"),
     ] = False
     max_outage: MaxOutage = None
     timeout: Timeout = None

@@ -65,11 +65,11 @@ def drill(
     *,
     options: RunOptions,
     acked: Annotated[
-        int, typer.Option(help="messages that must be acknowledged before the leader is killed, and again afterwards")
+        int, typer.Option(help="number of acknowledged messages to wait for, both before and after the kill")
     ] = DEFAULT_ACKED,
 ) -> int:
-    """Sends messages while the leader is killed, then reads every replica. With --cluster it uses a cluster that is
-    already running. Exit code: 0 PASSED, 1 FAILED, 3 INCONCLUSIVE.
+    """Sends messages, kills the leader, restarts it, and reads every replica.
+    Exit code: 0 PASSED, 1 FAILED, 3 INCONCLUSIVE.
     """
     if acked < 1:
         raise UsageError("--acked must be positive", hint="for example --acked 200")
@@ -86,20 +86,22 @@ def drill(
 
 def chaos(
     *,
-    seed: Annotated[int | None, typer.Option(help="repeat the faults of this seed (default: a new seed)")] = None,
+    seed: Annotated[int | None, typer.Option(help="seed for the random faults (default: a new one)")] = None,
     duration: Annotated[
         float | None,
-        typer.Option(parser=duration, help="time for faults and the pauses between them, such as 10m (default 60s)"),
+        typer.Option(parser=duration, help="total time of the faults and the gaps between them (default 60s)"),
     ] = None,
     faults: Annotated[
         str | None,
-        typer.Option(help=f"faults to choose from, or all (default {DEFAULT_FAULTS}); see docs/faults.md"),
+        typer.Option(help=f"comma-separated faults, or all (default {DEFAULT_FAULTS}); see docs/faults.md"),
     ] = None,
-    schedule: Annotated[Path | None, typer.Option(help="inject the faults of this JSON file instead")] = None,
+    schedule: Annotated[
+        Path | None, typer.Option(help="JSON file with faults to inject instead of random ones")
+    ] = None,
     options: RunOptions,
 ) -> int:
-    """Sends messages while it injects random faults one at a time, then reads every
-    replica. The same --seed gives the same faults. Exit code: 0 PASSED, 1 FAILED, 3 INCONCLUSIVE.
+    """Starts a cluster, sends messages, injects one fault at a time, and reads every replica. The same --seed gives the
+    same faults. Exit code: 0 PASSED, 1 FAILED, 3 INCONCLUSIVE.
     """
     if schedule is not None:
         if (seed, duration, faults) != (None, None, None):
@@ -274,7 +276,7 @@ def format_options(options: Mapping[str, object]) -> Iterator[str]:
 
 
 def replay(
-    directory: Annotated[Path, typer.Argument(metavar="DIR", help="folder that a drill or chaos run has written")],
+    directory: Annotated[Path, typer.Argument(metavar="DIR", help="folder of a saved drill or chaos run")],
     *,
     backend: BackendName = None,
     max_outage: MaxOutage = None,

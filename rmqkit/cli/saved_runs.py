@@ -68,11 +68,11 @@ def check(
 
 def sql(
     path: RunPath,
-    statement: Annotated[str, typer.Argument(metavar="QUERY", help='such as "select * from sends limit 5"')],
+    statement: Annotated[str, typer.Argument(metavar="QUERY", help='SQL, such as "select * from sends limit 5"')],
     *,
     as_json: AsJson = False,
 ) -> int:
-    """docs/verdict.md lists the tables."""
+    """Runs an SQL query with DuckDB. See docs/verdict.md for the tables."""
     history = load_history(path / HISTORY if (path / HISTORY).is_dir() else path, incomplete_ok=True)
     names, rows = query(history, statement)
     if as_json:
@@ -83,11 +83,11 @@ def sql(
 
 
 def report(
-    directory: Annotated[Path, typer.Argument(metavar="DIR", help="folder that a run or a failed test has written")],
+    directory: Annotated[Path, typer.Argument(metavar="DIR", help="folder of a run or a failed test")],
     *,
     as_json: AsJson = False,
 ) -> int:
-    """Writes index.html and the figures into the folder. The verdict decides the exit code."""
+    """Writes index.html and its charts into the folder. Exit code: 0 PASSED, 1 FAILED, 3 INCONCLUSIVE."""
     saved_report = load_report(directory)
     if saved_report.verdict_remark:
         say(f"rmqkit: {saved_report.verdict_remark}")
@@ -113,15 +113,15 @@ def locate(
     store: Annotated[
         list[str] | None, typer.Option(metavar="n0=FOLDER", help="read this copy of a broker's store; repeatable")
     ] = None,
-    topic: Annotated[str | None, typer.Option(help="topic of the ids, if the history does not contain them")] = None,
+    topic: Annotated[str | None, typer.Option(help="topic of the messages, if they are not in --history")] = None,
     group: Group = None,
     cluster: ClusterOptions,
-    limit: Annotated[int, typer.Option(help="look for at most this many messages on the brokers")] = 100,
+    limit: Annotated[int, typer.Option(help="ask the brokers about at most this many messages")] = 100,
     timeout: Timeout = None,
     as_json: AsJson = False,
 ) -> int:
-    """Looks in the files, the queues and the key index of every replica; brokers may be down. Exit code: 0 if every
-    message is where it belongs, 1 if not, 3 if this cannot be determined.
+    """Searches the log, the queues and the key index of every replica, even if its broker is down. Exit code: 0 if all
+    messages are present or were deleted by retention, 1 if one is missing, 3 if the result is incomplete.
     """
     if limit < 1:
         raise UsageError(f"--limit {limit} is not positive", hint="for example --limit 100")

@@ -29,18 +29,18 @@ class LimitReachedError(Exception):
 def shrink(
     directory: Annotated[Path, typer.Argument(metavar="DIR", help="folder of a chaos run that did not pass")],
     *,
-    repeat: Annotated[int, typer.Option(help="discard a schedule after this many passing runs")] = 5,
+    repeat: Annotated[int, typer.Option(help="try each set of faults up to this many times")] = 5,
     max_runs: Annotated[int, typer.Option(help="start at most this many runs")] = 100,
     max_time: Annotated[
         float,
-        typer.Option(parser=duration, show_default=False, help="start no further run after this time (default 2h)"),
+        typer.Option(parser=duration, show_default=False, help="do not start new runs after this time (default 2h)"),
     ] = 7200.0,
     backend: BackendName = None,
     as_json: AsJson = False,
 ) -> int:
     """Repeats the run with fewer faults, then with shorter ones, each time on a new cluster. Prints the smallest
-    schedule that still fails in the same way, and how often it does. Exit code: 0 if the failure occurred again, 3 if
-    not.
+    set of faults that causes the same failure, and how often that set failed. Exit code: 0 if the failure occurred
+    again, 3 if not.
     """
     if repeat < 1 or max_runs < 1:
         raise UsageError("--repeat and --max-runs must be positive", hint="for example --repeat 5 --max-runs 100")

@@ -57,8 +57,8 @@ def status(
     list_clusters: Annotated[bool, typer.Option("--list", help="list the running rmqkit clusters")] = False,
     as_json: AsJson = False,
 ) -> int:
-    """Shows the leader according to the brokers, Raft and the NameServers. The exit code is 0 only if they agree,
-    and every broker is up and has all messages.
+    """Asks Raft, the brokers and the NameServers who the leader is. The exit code is 0 if they agree and every broker
+    is running and has caught up.
     """
     if as_json and watch:
         raise UsageError("--json and --watch cannot be used together", hint="run `rmqkit status --json` repeatedly")

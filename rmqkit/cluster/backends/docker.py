@@ -20,7 +20,14 @@ from pathlib import Path, PurePosixPath
 from typing import IO, TYPE_CHECKING, Any, ClassVar, Final
 
 from rmqkit.cluster.backends.backend import DOCKER, Backend, HelperSpec, ProcessState, ProjectContainer
-from rmqkit.cluster.backends.docker_command import LABEL_PROJECT, LOCAL, compose_up, environment_of, missing_command
+from rmqkit.cluster.backends.docker_command import (
+    LABEL_PROJECT,
+    LOCAL,
+    compose_down,
+    compose_up,
+    environment_of,
+    missing_command,
+)
 from rmqkit.cluster.build import (
     BUILD_INFO_PATH,
     BuildInfo,
@@ -323,13 +330,20 @@ class DockerBackend(Backend):
 
     # ---- removal ----------------------------------------------------------------------------------------
 
-    def remove_cluster(self, cluster_name: str, *, interrupted: bool = False, timeout_s: float = 60.0) -> None:
-        """Remove every container, volume and network with the label of a cluster, including sidecars and clients.
+    def remove_cluster(self, cluster_name: str) -> None:
+        """Take the cluster's Compose project down, then remove its sidecars and clients. Raises EngineError."""
+        labels = [f"{LABEL_CLUSTER}={cluster_name}", f"{LABEL_PROJECT}={cluster_name}"]
+        with suppress(EngineError), engine_errors("list containers"):
+            if self.client.api.containers(all=True, filters={"label": labels}):
+                compose_down(cluster_name)
+        self.reap(cluster_name)
 
-        Unlike ``docker compose down``, this does not wait seven seconds for a graceful shutdown. Objects that are still
-        in use, or that another process is removing, are tried again until nothing is left, and so is an engine that
-        restarts. After an interrupted start, Compose may still create containers. The removal then ends when none has
-        appeared for a second. Raises EngineError if objects remain.
+    def reap(self, cluster_name: str, *, interrupted: bool = False, timeout_s: float = 60.0) -> None:
+        """Remove every container, volume and network with the label of a cluster, as testcontainers' Ryuk does.
+
+        Objects that are still in use, or that another process is removing, are tried again until nothing is left, and
+        so is an engine that restarts. After an interrupted start, Compose may still create containers. The removal then
+        ends when none has appeared for a second. Raises EngineError if objects remain.
         """
         import docker.errors  # noqa: PLC0415 - costs 0.25 s
         import requests  # noqa: PLC0415
@@ -463,7 +477,8 @@ class DockerBackend(Backend):
 
         def up(*publish: str) -> None:
             disks = self._make_disks(spec, cluster_name=cluster_name, kept=keep) if store_limit(spec.store) else {}
-            compose_up(local_compose_file(spec, labels=labels, publish=publish, disks=disks), fill=fill, only=only)
+            text = local_compose_file(spec, labels=labels, publish=publish, disks=disks)
+            compose_up(spec.name, text, fill=fill, only=only)
 
         try:
             try:
@@ -472,15 +487,17 @@ class DockerBackend(Backend):
                 if self.address == LOOPBACK or "cannot assign requested address" not in "\n".join(error.details):
                     raise
                 # That machine is behind NAT or a tunnel: the address at which we reach it is not its own.
-                self.remove_cluster(cluster_name)
+                self.reap(cluster_name)
                 up("0.0.0.0")  # noqa: S104
             started = True
             yield self._services(cluster_name)
             kept = keep
         finally:
-            if not kept:
-                with signals_deferred():
-                    self.remove_cluster(cluster_name, interrupted=not started)
+            with signals_deferred():
+                if not started:
+                    self.reap(cluster_name, interrupted=True)
+                elif not kept:
+                    self.remove_cluster(cluster_name)
 
     def _make_disks(self, spec: ClusterSpec, *, cluster_name: str, kept: bool) -> dict[str, str]:
         """Start the container that creates and holds the brokers' disks; return the device of each service."""
@@ -598,7 +615,7 @@ class DockerBackend(Backend):
         """Remove the containers, networks, volumes and temporary files of dead owners; return the clusters' names."""
         stale = [owned.name for owned in self.owned_clusters() if owned.stale]
         for cluster_name in stale:
-            self.remove_cluster(cluster_name)
+            self.reap(cluster_name)
         remove_stale_files()
         return stale
 

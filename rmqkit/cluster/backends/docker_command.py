@@ -13,12 +13,15 @@ from dataclasses import dataclass, field
 from datetime import datetime
 from operator import attrgetter
 from pathlib import Path
-from typing import IO, Any, Final
+from typing import IO, TYPE_CHECKING, Any, Final
 
 from rmqkit.errors import ComposeError, EngineError, ImageError
 from rmqkit.resources import temp_prefix
 from rmqkit.spec.broker_conf import CONF, DATA_DIR
 from rmqkit.spec.layout import LABEL_GROUP, LABEL_PEER, LABEL_SERVICE
+
+if TYPE_CHECKING:
+    from testcontainers.compose import DockerCompose
 
 LABEL_PROJECT: Final = "com.docker.compose.project"
 LABEL_HASH: Final = "com.docker.compose.config-hash"
@@ -255,17 +258,25 @@ LOCAL: Final = DockerCommand("this machine")
 """The engine that ``docker`` uses by default."""
 
 
-def compose_up(text: str, *, fill: Callable[[], None] | None = None, only: Sequence[str] = ()) -> None:
+def _compose(project: str, folder: str, file_name: str | None = None) -> DockerCompose:
+    """Return a Compose project of this machine's engine."""
+    from testcontainers.compose import DockerCompose  # noqa: PLC0415 - costs 0.25 s, so import it lazily
+
+    compose = DockerCompose(folder, compose_file_name=file_name, wait=False)
+    # Otherwise, COMPOSE_PROJECT_NAME would select one of the user's projects. CI jobs often set that variable.
+    compose.compose_command_property = [*compose.docker_compose_command(), "--project-name", project]
+    return compose
+
+
+def compose_up(project: str, text: str, *, fill: Callable[[], None] | None = None, only: Sequence[str] = ()) -> None:
     """Run ``docker compose up --detach`` with a rendered file. Raises ComposeError with the last lines of its output.
 
     With ``fill``, the containers are created first, and ``fill`` is called before any of them starts. With
     ``only``, all containers are created, but only those of these services start.
     """
-    from testcontainers.compose import DockerCompose  # noqa: PLC0415 - costs 0.25 s, so import it lazily
-
     with tempfile.TemporaryDirectory(prefix=temp_prefix()) as folder:
         (Path(folder) / "compose.yml").write_text(text, encoding="utf-8")
-        compose = DockerCompose(folder, compose_file_name="compose.yml", wait=False)
+        compose = _compose(project, folder, "compose.yml")
         try:
             if fill is not None or only:
                 command = [*compose.docker_compose_command(), "create"]
@@ -280,6 +291,12 @@ def compose_up(text: str, *, fill: Callable[[], None] | None = None, only: Seque
             output = b"".join(filter(None, (error.stdout, error.stderr))).decode("utf-8", "replace")
             what = f"docker compose up ended with exit code {error.returncode}"
             raise compose_error(LOCAL, what, output) from error
+
+
+def compose_down(project: str) -> None:
+    """Run ``docker compose down --volumes``. Errors are ignored: the caller must look for objects that remain."""
+    with suppress(OSError, subprocess.CalledProcessError):
+        _compose(project, "/").stop()
 
 
 def copy_image(image: str, source: DockerCommand, target: DockerCommand) -> None:

@@ -79,7 +79,7 @@ class StillCreating:
 def test_after_an_interrupted_start_late_containers_are_removed_too() -> None:
     """A killed Compose may already have requested another container, which appears after the first listing."""
     api = StillCreating(3, 0, 1)
-    DockerBackend(cast("Any", SimpleNamespace(api=api))).remove_cluster("r", interrupted=True)
+    DockerBackend(cast("Any", SimpleNamespace(api=api))).reap("r", interrupted=True)
     assert api.asked == 3 + 4
 
 

@@ -284,10 +284,6 @@ class Deployment:
             )
         rules.check_rocketmq_name("cluster", self.cluster_name)
         object.__setattr__(self, "environment", Environment(self.environment))
-        if not self.hosts:
-            raise SpecError("hosts is empty", hint="give at least one host")
-        if not self.groups:
-            raise SpecError("groups is empty", hint="give at least one group")
         check_unique("hosts: name", (host.name for host in self.hosts))
         check_unique("hosts: address", (host.address for host in self.hosts))
         check_unique("groups: name (services are named in lower case)", (group.name.lower() for group in self.groups))
@@ -722,5 +718,6 @@ class _Table:
         except SpecError as error:
             name, lines = re.split("[=: ]", error.what)[0], self.file.lines
             path = next((path for path in (self.path_of(name), name) if path in lines), self.path)
-            self.file.problems.append(SpecProblem(lines.get(path, self.line), path, error.what, error.hint))
+            what = error.what.removeprefix(f"{path}: ")
+            self.file.problems.append(SpecProblem(lines.get(path, self.line), path, what, error.hint))
             return None

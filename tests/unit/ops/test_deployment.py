@@ -118,6 +118,8 @@ def test_errors_in_accounts_and_certificates_name_the_line(old: str, new: str, l
     assert any(at == line and said in text for at, text in found), found
 
 
+HOSTS = SPEC[SPEC.index("hosts:") : SPEC.index("groups:")]
+ONE_HOST = "hosts: [{name: a, address: 10.0.0.1, cores: 4, memory: 8g, runs: [%s]}]\nshare_hosts: true\n"
 MISTAKES: list[tuple[str, str, int, str, str]] = [
     ("environment:", "enviroment:", 3, "enviroment: unknown key", "did you mean 'environment'"),
     ("environment: production", "environment: prod", 3, "environment: is 'prod'", "staging or production"),
@@ -127,7 +129,7 @@ MISTAKES: list[tuple[str, str, int, str, str]] = [
     ("10.0.0.2", "10.0.0.2:9876", 6, "hosts[1].address: address='10.0.0.2:9876'", "no port"),
     ("10.0.0.2", "10.0.0.256", 6, "hosts[1].address: address='10.0.0.256'", "only the host"),
     ("    address: 10.0.0.3\n", "", 7, "hosts[2].address: is missing", "add `address:`"),
-    ("10.0.0.3", "10.0.0.1", 4, "10.0.0.1 occurs more than once", "use a different value for each"),
+    ("10.0.0.3", "10.0.0.1", 4, "4: hosts: address: 10.0.0.1 occurs more than once", "use a different value for each"),
     ("name: orders", "name: Orders", 1, "name: name='Orders'", "lower-case"),
     ("groups: 2", "groups: many", 11, "groups: is 'many'", "digits"),
     ("groups: 2", "groups: 100", 11, "groups: is 100", "1 to 99 groups"),
@@ -153,6 +155,18 @@ MISTAKES: list[tuple[str, str, int, str, str]] = [
         "leave it out",
     ),
     ("store: /srv/rocketmq", "store: srv", 5, "hosts[0].store: store='srv'", "absolute"),
+    ("name: b,", "name: B/1,", 6, "name='B/1' is not a valid host name", "lower-case"),
+    ("cores: 8", "cores: 0", 6, "hosts[1].cores: cores=0 is too low", "1 or more"),
+    ("memory: 16g", "memory: 512m", 6, "hosts[1].memory: memory=512m is too little", "1g or more"),
+    ("name: b,", "name: b, runs: [proxy],", 6, "runs=[proxy]", "nameserver, broker, or both"),
+    ("groups: 2", "groups: 2\nbrokers: {threads: 0}", 12, "threads='0' is not a number of threads", "auto"),
+    ("groups: 2", "groups: 2\nbrokers: {nofile: 100}", 12, "nofile=100 is not a valid open-file limit", "655350"),
+    ("groups: 2", "groups:\n  - {name: A, replicas: 10}", 12, "replicas=10 is not between 1 and 9", "three"),
+    ("groups: 2", "groups: []", 11, "groups: is not a list of entries", "after a dash"),
+    (HOSTS, "hosts: []\n", 4, "hosts: is not a list of entries", "after a dash"),
+    (HOSTS, ONE_HOST % "broker", 1, "no host may run a NameServer", "put nameserver into `runs`"),
+    (HOSTS, ONE_HOST % "nameserver", 1, "no host may run a broker", "put broker into `runs`"),
+    (HOSTS, ONE_HOST % "broker" + "nameservers: {on: [a]}\n", 6, "6: nameservers.on: host a does not", "its `runs`"),
     ("hosts:", "hosts: [", 5, "not YAML", "indentation"),
 ]
 

@@ -8,7 +8,7 @@ from scripted_pool import ScriptedPool
 from stored_bytes import encode_stored, host_bytes
 
 from rmqkit.client.broker import BrokerClient
-from rmqkit.errors import RemoteError, WaitTimeoutError
+from rmqkit.errors import RemoteError, UsageError, WaitTimeoutError, WireError
 from rmqkit.protocol.codes import RequestCode
 from rmqkit.protocol.frames import encode
 from rmqkit.protocol.messages import StoredMessage, encode_properties
@@ -105,6 +105,15 @@ def test_a_message_is_viewed_by_its_position(pool: ScriptedPool, version: str) -
     pool.on(ADDRESS, RequestCode.VIEW_MESSAGE_BY_ID, play(version, "view_message_none"))
     with pytest.raises(RemoteError, match="can not find message"):
         BrokerClient(pool, ADDRESS).view_message(10**12)
+    pool.on(ADDRESS, RequestCode.VIEW_MESSAGE_BY_ID, say())
+    with pytest.raises(WireError, match="returned 0 messages for position 48"):
+        BrokerClient(pool, ADDRESS).view_message(48)
+
+
+def test_an_unknown_message_type_is_refused_without_a_request(pool: ScriptedPool) -> None:
+    with pytest.raises(UsageError, match="unknown message_type 'ORDERED'"):
+        BrokerClient(pool, ADDRESS).create_topic(TOPIC, message_type="ORDERED")
+    assert pool.asked == []
 
 
 def message_with(key: str, *, unique: str, topic: str = TOPIC, store_ms: int = 1) -> bytes:

@@ -30,7 +30,7 @@ from rmqkit.errors import (
     UsageError,
     WireError,
 )
-from rmqkit.protocol.codes import RequestCode
+from rmqkit.protocol.codes import RequestCode, ResponseCode
 from rmqkit.protocol.frames import FLAG_ONEWAY, Command
 from rmqkit.protocol.messages import StoredMessage
 
@@ -151,6 +151,42 @@ def test_a_reset_request_moves_the_assigned_queues(peer: LoopbackGroup) -> None:
         assert [m.queue_offset for m in take(member, 3)] == [2, 3, 4]
 
 
+def test_seek_continues_at_any_offset_of_an_assigned_queue(peer: LoopbackGroup) -> None:
+    peer.queues[0] = 5
+    with consumer(peer) as member:
+        take(member, 5)
+        member.seek(MessageQueue("T", "b", 0), 3)
+        assert [m.queue_offset for m in take(member, 2)] == [3, 4]
+        with pytest.raises(UsageError, match="T b/7 is not held by this member") as caught:
+            member.seek(MessageQueue("T", "b", 7), 0)
+    assert caught.value.hint == "assigned queues: T b/0, T b/1"
+
+
+def test_only_a_message_of_the_last_poll_can_be_sent_back(peer: LoopbackGroup) -> None:
+    peer.queues[0], peer.committed["T", 0] = 3, 2
+    with consumer(peer, max_reconsume_times=5) as member:
+        (message,) = take(member, 1)
+        member.send_back(message, delay_level=4)
+        member.poll(0)
+        with pytest.raises(UsageError, match="was not returned by the last poll"):
+            member.send_back(message)
+    (request,) = peer.codes(RequestCode.CONSUMER_SEND_MSG_BACK)
+    assert [request.ext[key] for key in ("group", "offset", "delayLevel", "maxReconsumeTimes")] == [
+        "g",
+        "400",
+        "4",
+        "5",
+    ]
+
+
+def test_a_filter_that_the_broker_cannot_parse_ends_the_consumer(peer: LoopbackGroup) -> None:
+    """The error is raised at the end of the block if no call has raised it."""
+    code = ResponseCode.SUBSCRIPTION_PARSE_FAILED
+    peer.override[RequestCode.PULL_MESSAGE] = lambda command: Command.answer(command, code=code, remark="bad filter")
+    with pytest.raises(RemoteError, match="bad filter"), consumer(peer):
+        until(lambda: not any(thread.name == "rmqkit-g-pull" for thread in threading.enumerate()))
+
+
 def moved(command: Command, to: int, *, remark: str) -> Command:
     return Command.answer(command, code=21, remark=remark, ext={"nextBeginOffset": to, "minOffset": to, "maxOffset": 9})
 
@@ -168,6 +204,18 @@ def test_messages_deleted_by_retention_are_skipped_with_a_warning(peer: Loopback
         (jump,) = member.jumps
         assert (jump.start, jump.to, jump.reason) == (0, 4, "OFFSET_TOO_SMALL")
         assert "from offset 0 to 4" in str(jump)
+
+
+def test_an_offset_reset_on_the_broker_is_followed_at_once(peer: LoopbackGroup) -> None:
+    def reset(command: Command) -> Command:
+        del peer.override[RequestCode.PULL_MESSAGE]
+        return moved(command, 1, remark="OFFSET_RESET")
+
+    peer.queues, peer.committed["T", 0] = {0: 3}, 3
+    peer.override[RequestCode.PULL_MESSAGE] = reset
+    with consumer(peer) as member:
+        assert [m.queue_offset for m in take(member, 2)] == [1, 2]
+        assert [(jump.start, jump.to, jump.reason) for jump in member.jumps] == [(3, 1, "OFFSET_RESET")]
 
 
 def test_an_empty_answer_of_a_follower_skips_no_message(peer: LoopbackGroup) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 
 import pytest
-from captured_answers import VERSIONS, answer, play, request
+from captured_answers import VERSIONS, answer, play, request, say
 from scripted_pool import ScriptedPool
 
 from rmqkit.client.leadership import RaftClient
@@ -59,7 +59,7 @@ def test_no_heartbeat_is_sent_in_the_name_of_the_peer(pool: ScriptedPool, versio
     assert pool.asked == []
 
 
-def test_a_wrong_group_and_a_wrong_peer_are_different_errors(pool: ScriptedPool, version: str) -> None:
+def test_a_wrong_group_peer_and_port_are_different_errors(pool: ScriptedPool, version: str) -> None:
     pool.on(
         ADDRESS,
         DLedgerCode.METADATA,
@@ -76,3 +76,6 @@ def test_a_wrong_group_and_a_wrong_peer_are_different_errors(pool: ScriptedPool,
     with pytest.raises(RemoteError, match="401 UNKNOWN_MEMBER") as caught:
         client(pool).term(other_peer_id="n9")
     assert "'n9' is not in the peer's dLegerPeers" in str(caught.value)
+    pool.on(ADDRESS, DLedgerCode.METADATA, say(code=3))
+    with pytest.raises(RemoteError, match="is this the DLedger port of the peer, not its listenPort"):
+        client(pool).metadata()

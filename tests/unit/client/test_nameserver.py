@@ -9,7 +9,7 @@ from captured_answers import VERSIONS, fail, play, request, say
 from scripted_pool import Handler, ScriptedPool
 
 from rmqkit.client.nameserver import NameServerClient, Routes
-from rmqkit.errors import ConnectFailedError
+from rmqkit.errors import ConnectFailedError, UsageError
 from rmqkit.protocol.codes import RequestCode
 from rmqkit.protocol.frames import encode
 
@@ -106,3 +106,9 @@ def test_an_unreachable_nameserver_costs_little_time(pool: ScriptedPool) -> None
     pool.on(TWO, ROUTE, fail(ConnectFailedError("down", address=TWO, request_sent=False)))
     assert Routes(pool, [ONE, TWO], timeout_s=3).get("T").queues
     assert waited == [(ONE, 3), (TWO, 0.3)]
+
+
+@pytest.mark.parametrize("nameservers", [ONE, []])
+def test_routes_need_a_sequence_of_nameservers(pool: ScriptedPool, nameservers: Any) -> None:
+    with pytest.raises(UsageError, match="give a sequence of addresses"):
+        Routes(pool, nameservers)

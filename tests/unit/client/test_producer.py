@@ -159,10 +159,12 @@ def test_without_a_route_the_send_is_refused(
     pool: ScriptedPool, producer: Producer, handler: Handler, reason: str
 ) -> None:
     pool.on(NAMESERVER, ROUTE, handler)
-    outcome = producer.send("T", b"x")
-    assert isinstance(outcome, Refused)
-    assert reason in outcome.reason
-    assert outcome.code is None
+    batch = producer.send_batch([OutgoingMessage("T", b"x", message_id=name) for name in "ab"])
+    assert [outcome.message_id for outcome in batch] == ["a", "b"]
+    for outcome in (producer.send("T", b"x"), producer.send("T", b"x", sharding_key="k"), *batch):
+        assert isinstance(outcome, Refused)
+        assert reason in outcome.reason.replace(" b, to which the sharding key belongs,", "")
+        assert outcome.code is None
     assert {asked.command.code for asked in pool.asked} == {ROUTE}
 
 

@@ -208,3 +208,12 @@ def test_wrong_use_of_transactions_is_refused(broker: LoopbackBroker) -> None:
         other.send(OutgoingMessage("T", b"x"), lambda _message: "yes")  # type: ignore[arg-type, return-value]
     with pytest.raises(UsageError, match="not a group name"):
         TransactionProducer([broker.address], group="a b", check=never)
+
+
+def test_without_a_master_the_local_transaction_does_not_run(broker: LoopbackBroker) -> None:
+    broker.master = False
+    with open_producer(broker) as producer:
+        result = producer.send(OutgoingMessage("T", b"x"), lambda _message: pytest.fail("it ran"))
+    assert isinstance(result.outcome, Refused)
+    assert "no broker has a master" in result.outcome.reason
+    assert (result.decision, broker.sends) == (None, [])

@@ -180,6 +180,7 @@ def test_missing_rows_are_noticed(whole: History, tmp_path: Path) -> None:
         ('{"type": "part", "table": "sents", "file": "x", "rows": 1}', "names an invalid part"),
         ('{"type": "part", "table": "sends", "file": "../x", "rows": 1}', "names an invalid part"),
         ("garbage", "line 2 is not a valid history line"),
+        ('{"type": "end", "lines": 1}', "it follows the end line"),
     ],
 )
 def test_an_invalid_line_of_the_index_is_refused(tmp_path: Path, line: str, why: str) -> None:

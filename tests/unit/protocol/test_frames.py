@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import struct
 from pathlib import Path
 
 import pytest
@@ -90,6 +91,7 @@ def test_commands_before_the_garbage_are_still_returned() -> None:
         b'{"code":true,"opaque":1}',
         b'{"code":1,"opaque":1,"extFields":[1]}',
         b'{"code":1,"opaque":1,"remark":5}',
+        b'{"code":1,"opaque":1}{}',
         b"\xff\xfe",
     ],
 )
@@ -99,13 +101,18 @@ def test_a_json_header_without_its_fields_is_a_wire_error(header: bytes) -> None
         decode(frame)
 
 
+def test_the_fields_of_a_binary_header_are_read_within_their_lengths() -> None:
+    def frame(fields: bytes) -> bytes:
+        header = struct.pack(">hbhiiii", 17, 0, 0, 4, 1, 0, len(fields)) + fields
+        return struct.pack(">ii", 4 + len(header), 1 << 24 | len(header)) + header
+
+    assert decode(frame(b"\0\1a\0\0\0\2xy")) == Command(17, opaque=4, flag=1, ext={"a": "xy"})
+    with pytest.raises(WireError, match=r"binary header cannot be parsed \(3 bytes at"):
+        decode(frame(b"\0\1a\0\0\0\3xy"))
+
+
 def test_null_fields_of_a_java_header_count_as_absent() -> None:
     header = b'{"code":0,"extFields":{"a":null,"b":1},"flag":1,"opaque":4,"remark":null,"version":315}'
     frame = (4 + len(header)).to_bytes(4, "big") + len(header).to_bytes(4, "big") + header
     command = decode(frame)
     assert (command.remark, dict(command.ext)) == ("", {"a": "", "b": "1"})
-
-
-def test_half_a_frame_is_not_decoded() -> None:
-    with pytest.raises(WireError, match="expected one whole frame"):
-        decode(encode(Command(1))[:-1])

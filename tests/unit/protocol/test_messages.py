@@ -215,3 +215,9 @@ def test_a_wrong_size_is_a_wire_error() -> None:
     record[:4] = len(record).to_bytes(4, "big")
     with pytest.raises(WireError, match="its parts total"):
         decode_messages(bytes(record))
+
+
+def test_an_unknown_magic_number_is_a_wire_error() -> None:
+    record = encode_stored(MESSAGE)
+    with pytest.raises(WireError, match="its magic is 0x00000000"):
+        decode_messages(record[:4] + bytes(4) + record[8:])

@@ -67,3 +67,9 @@ def test_secrets_are_never_shown() -> None:
     with pytest.raises(UsageError) as error:
         Credentials("name", Secret(" s3crét"))
     assert "s3cr" not in str(error.value)
+
+
+def test_keys_may_be_plain_strings_but_not_empty() -> None:
+    assert Credentials("RocketMQ", "12345678").secret_key.reveal() == "12345678"
+    with pytest.raises(UsageError, match="the secret key is empty"):
+        Credentials("RocketMQ", "")

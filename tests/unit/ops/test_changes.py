@@ -153,6 +153,13 @@ def test_a_new_address_of_a_member_is_accepted() -> None:
     assert refusals(compared(wanted, [running(each) for each in ALL[3:]]), remove=False) == []
 
 
+def test_other_raft_ports_are_refused_while_the_group_runs() -> None:
+    wanted = [broker(host, f"n{n}", peers=PEERS.replace(":409", ":419")) for n, host in enumerate(HOSTS)]
+    (refusal,) = refusals(compared(wanted, [running(each) for each in ALL[3:]]), remove=False)
+    assert refusal.startswith("RaftNode00 would get other Raft ports")
+    assert refusals(compared(wanted, [running(each, status="exited") for each in ALL[3:]]), remove=False) == []
+
+
 def test_renaming_a_service_with_a_volume_is_refused() -> None:
     short = replace(ALL[3], service="n0")
     against = refusals(compared([ALL[3]], [running(short)]), remove=True)

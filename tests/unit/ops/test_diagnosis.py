@@ -3,16 +3,22 @@
 from __future__ import annotations
 
 import errno
+import json
 import socket
+import time
 from collections.abc import Iterator
 from pathlib import Path
+from typing import Any
 
 import pytest
+from scripted_pool import ScriptedPool
 
 from rmqkit.errors import MachineError
-from rmqkit.ops.diagnosis import local_facts, members_of_this_machine, network_facts
+from rmqkit.ops.diagnosis import clock_offset, local_facts, members_of_this_machine, network_facts
 from rmqkit.ops.doctor import diagnose
 from rmqkit.ops.doctor.model import CONF_VIEW, ConfigSnapshot, Member, Setting
+from rmqkit.protocol.codes import RequestCode
+from rmqkit.protocol.frames import Command
 
 PEERS = "n0-127.0.0.1:{raft};n1-10.255.0.2:40912;n2-10.255.0.3:40913"
 
@@ -77,6 +83,14 @@ def test_unreachable_addresses_are_reported_with_the_reason(listener: socket.soc
     found = names(ConfigSnapshot((asked,), network=facts))
     assert "peer-unreachable" in found
     assert "namesrv-unreachable" not in found
+
+
+@pytest.mark.parametrize(("runtime", "ahead_s"), [("[ 1 days, 2 hours, 3 minutes, 4 seconds ]", 93_784), ("", None)])
+def test_the_clock_of_a_broker_is_its_start_plus_its_runtime(runtime: str, ahead_s: int | None) -> None:
+    pool: Any = ScriptedPool()
+    body = json.dumps({"table": {"bootTimestamp": str(int(time.time() * 1000)), "runtime": runtime}}).encode()
+    pool.on("b:1", RequestCode.GET_BROKER_RUNTIME_INFO, lambda command: Command.answer(command, body=body))
+    assert clock_offset(pool, "b:1", timeout_s=1) == (ahead_s and pytest.approx((ahead_s, ahead_s), abs=30))
 
 
 def test_the_brokers_of_this_machine_are_selected() -> None:

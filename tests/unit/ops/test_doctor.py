@@ -16,6 +16,7 @@ from rmqkit.errors import UsageError
 from rmqkit.ops.deployment import load_deployment
 from rmqkit.ops.diagnosis import Diagnosis, examine_paths
 from rmqkit.ops.doctor import CHECKS
+from rmqkit.ops.doctor.model import MachineFacts
 from rmqkit.ops.doctor.parsers import read_compose, read_env, read_properties, substitute
 from rmqkit.ops.host_files import deployment_files, write_folder
 
@@ -100,6 +101,23 @@ def test_a_rendered_folder_with_accounts_and_certificates_has_no_finding_either(
     for file in folder.glob("*/docker-compose.yml"):
         file.write_text(file.read_text().replace("/opt/rocketmq/conf/plain_acl.yml", "/elsewhere"))
     assert {line.split()[0] for line in shown(examine_paths([folder]))} == {"acl-file-missing"}
+
+
+def test_a_secret_in_an_env_file_is_reported_only_if_everyone_can_read_it(rendered: Path) -> None:
+    env = rendered / "a" / ".env"
+    env.write_text("SECRET_KEY=s3cret\n" + env.read_text(encoding="utf-8"), encoding="utf-8")
+    assert shown(examine_paths([env])) == []
+    env.chmod(0o644)
+    assert shown(examine_paths([env])) == [f"secret-readable {env}:1 SECRET_KEY, in a file readable by everyone"]
+
+
+def test_the_brokers_of_a_host_are_compared_with_this_machine(rendered: Path) -> None:
+    small = MachineFacts("a", frozenset({"10.0.0.1"}), 2048, 1024, None, (1, 2), frozenset(), frozenset(), {}, True)
+    details = {each.check.name: each.detail for each in examine_paths([rendered], machine=lambda _: small).findings}
+    assert details["heap-over-memory"] == "this machine: 8192 MB of 2048 MB"
+    assert "1024 is the limit of this shell" in details["few-open-files"]
+    with pytest.raises(UsageError, match="no broker is on host 'x'"):
+        examine_paths([rendered], machine=lambda _: small, host="x")
 
 
 def test_a_manual_edit_on_one_host_is_found_by_comparing_hosts(rendered: Path) -> None:

@@ -69,6 +69,23 @@ def test_mistakes_in_a_container_are_found(command: str, finding: str, tmp_path:
     assert not seen.healthy
 
 
+@pytest.mark.parametrize("source", ["file: ./b.txt", "content: brokerIP1=10.0.0.256"])
+def test_a_broker_conf_is_read_from_the_configs_of_a_compose_file(source: str, tmp_path: Path) -> None:
+    command = "command: sh mqbroker -n namesrv:9876 -c /b.conf\n    configs: [{source: b, target: /b.conf}]"
+    compose = COMPOSE.format(command=command) + f"configs: {{b: {{{source}}}}}\n"
+    assert found(examined(tmp_path, compose__yaml=compose, b__txt="brokerIP1=10.0.0.256\n")) == {"broker-ip-malformed"}
+
+
+def test_a_broker_in_the_network_of_its_nameserver_finds_it_at_localhost(tmp_path: Path) -> None:
+    command = "command: sh mqbroker -n localhost:9876\n    network_mode: service:namesrv"
+    assert found(examined(tmp_path, compose__yaml=COMPOSE.format(command=command))) == set()
+
+
+def test_a_broker_of_the_operator_is_reported_as_not_read(tmp_path: Path) -> None:
+    seen = examined(tmp_path, rocketmq__yaml="apiVersion: rocketmq.apache.org/v1alpha1\nkind: Broker\n")
+    assert {(each.check.name, each.where) for each in seen.findings} == {("broker-not-read", f"{seen.files[0]}:2")}
+
+
 def test_mounted_files_that_are_no_configuration_are_skipped(tmp_path: Path) -> None:
     (tmp_path / "broker.conf").write_text("brokerName=a\nbrokerIP1=10.0.0.256\nnamesrvAddr=a:9876\n", encoding="utf-8")
     (tmp_path / "acl.jar").write_bytes(bytes(MAX_FILE_BYTES + 1))
@@ -149,7 +166,7 @@ def test_clients_find_a_broker_at_its_listen_port(conf: str, finding: set[str], 
     compose = COMPOSE.format(command="command: sh mqbroker -n namesrv:9876 -c ../conf/broker.conf")
     (tmp_path / "conf").mkdir()
     (tmp_path / "conf" / "broker.conf").write_text(f"brokerName=a\n{conf}", encoding="utf-8")
-    ports = "    ports: ['10931:10931', '10941:10911']\n"
+    ports = "    ports: ['10931:10931', {published: 10941, target: 10911}]\n"
     assert found(examined(tmp_path, compose__yaml=compose + ports)) == finding
 
 
@@ -207,6 +224,7 @@ def test_files_in_other_encodings_are_judged_as_java_and_docker_read_them(tmp_pa
     assert found(examine_paths([tmp_path / "compose.yaml"])) == {"unreadable"}
 
 
+RUNS = "command: sh mqbroker -n namesrv:9876"
 NESTED = "".join(f"a{n}: &a{n} [{','.join([f'*a{n - 1}'] * 10)}]\n" for n in range(1, 10))
 
 
@@ -214,6 +232,7 @@ NESTED = "".join(f"a{n}: &a{n} [{','.join([f'*a{n - 1}'] * 10)}]\n" for n in ran
     ("name", "content"),
     [
         ("compose__yaml", "services: &a {broker: *a}"),
+        ("compose__yaml", COMPOSE.format(command=RUNS) + "".join(f"  s{n}: 1\n" for n in range(1000))),
         ("compose__yaml", f"services: {'[' * 100_000}"),
         ("cluster__yaml", f"a0: &a0 [x]\n{NESTED}hosts: *a9"),
         ("manifest__yaml", f"apiVersion: v1\nkind: List\na0: &a0 [x]\n{NESTED}items: *a9"),
@@ -253,6 +272,7 @@ controllerDLegerSelfId = {own}
         (("SelfId = n0", "SelfId = n1"), {"duplicate-self-id"}),
         (("SelfId = n0", "SelfId ="), {"peers-missing"}),
         (("10.0.0.2:9878;", "10.0.0.2;"), {"peers-differ", "malformed-peers"}),
+        (("10.0.0.2:9878;", "10.0.0.2:98780;"), {"peers-differ", "malformed-peers"}),
         (("Group = controllers", "Group = others"), {"group-names-differ"}),
     ],
 )

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
@@ -11,7 +12,11 @@ from typing import Any
 
 import pytest
 from deploy_cases import HOSTS, broker, nameserver, running, three_hosts
+from scripted_group import MEMBERS, NAMESRV, ScriptedGroup
 
+from rmqkit.cli import main
+from rmqkit.cli.output import EXIT_MACHINE, EXIT_OK, EXIT_USAGE
+from rmqkit.cli.status import show_overview
 from rmqkit.cluster.backends.docker_command import (
     LOCAL,
     Container,
@@ -20,6 +25,7 @@ from rmqkit.cluster.backends.docker_command import (
     Image,
     docker_environment,
 )
+from rmqkit.cluster.status import fetch_status
 from rmqkit.errors import EngineError, ImageError, MachineError, SpecError, UsageError
 from rmqkit.ops import site
 from rmqkit.ops.deployment import DeploymentPlan, HostSpec, load_deployment
@@ -34,6 +40,7 @@ from rmqkit.ops.site import (
     nameservers_of,
     read_desired_processes,
 )
+from rmqkit.transport.connect import NO_SECURITY
 
 SPEC = """\
 name: orders
@@ -478,3 +485,84 @@ esac
             "logs --tail 40 gone",
         )
     ]
+
+
+# ---- status and down
+
+
+HERE = [f"{host}={host}" for host in HOSTS]
+
+
+def hosts_with(docker: Docker, **scripts: str) -> Path:
+    """Fake hosts that each should run n0, and do. ``scripts`` has other branches of the shell's ``case`` by host."""
+    mount = {"Type": "volume", "Name": "orders_n0-data", "Destination": "/var/lib/rocketmq"}
+    other = "\n".join(f'*"--context {host} "*) case $all in {script};; esac;;' for host, script in scripts.items())
+    return docker(
+        f"""found='{json.dumps(INSPECTED | {"Mounts": [mount]})}'
+case $all in {other} esac
+case $all in *--hash*) echo n0 h;; *" config "*) echo '{json.dumps(CONFIGURED)}';;
+*" info "*) echo '{json.dumps(INFO)}';; *inspect*) echo "[$found]";; *" ps "*) echo 1;; esac"""
+    )
+
+
+UNREACHABLE, EMPTY = "*) exit 1", '*" ps "*) exit 0'
+KILLED = """*) found=$(echo "$found" | sed 's/running/exited/; s/"ExitCode": 0/"ExitCode": 137/')"""
+
+
+@pytest.mark.parametrize(
+    ("script", "row", "healthy"),
+    [
+        ("*) :", "b n0 running 2026-01-01 00:00:00 1 keep it", True),
+        (KILLED, "b n0 exited, exit code 137 2026-01-01 00:00:00 1 start it", False),
+        (EMPTY, "b n0 not there - - create it", False),
+        (UNREACHABLE, "b n0 b: cannot reach its Docker engine", False),
+    ],
+    ids=["running", "killed", "empty", "unreachable"],
+)
+def test_the_overview_shows_each_process_and_what_a_deploy_would_do(
+    docker: Docker, capsys: pytest.CaptureFixture[str], script: str, row: str, healthy: bool
+) -> None:
+    hosts_with(docker, b=script)
+    with site.open_site(load_deployment(SPEC, source="f"), engines=HERE, security=NO_SECURITY) as hosts:
+        overview = site.overview(hosts, status=fetch_status(ScriptedGroup().pool, MEMBERS, [NAMESRV]))
+    show_overview(overview)
+    assert row in " ".join(capsys.readouterr().out.split())
+    assert overview.healthy is healthy
+
+
+@pytest.mark.parametrize(
+    ("environment", "options", "scripts", "code", "removed", "text"),
+    [
+        ("staging", [], {"b": EMPTY}, EXIT_OK, "ac", "a: 1 container removed, stores kept"),
+        ("staging", ["--volumes"], {"b": EMPTY}, EXIT_OK, "abc", "b: 0 containers removed, volumes removed"),
+        ("production", ["--volumes"], {}, EXIT_USAGE, "", "is a production deployment: its volumes are not removed"),
+        (
+            "staging",
+            [],
+            {"a": UNREACHABLE, "b": '*" down "*) exit 1'},
+            EXIT_MACHINE,
+            "bc",
+            "could not take the project",
+        ),
+    ],
+    ids=["stores kept", "volumes", "production", "failing hosts"],
+)
+def test_down_reaches_every_host_that_answers_and_keeps_the_stores(
+    docker: Docker,
+    tmp_path: Path,
+    capsys: pytest.CaptureFixture[str],
+    *,
+    environment: str,
+    options: list[str],
+    scripts: dict[str, str],
+    code: int,
+    removed: str,
+    text: str,
+) -> None:
+    log, spec = hosts_with(docker, **scripts), tmp_path / "cluster.yaml"
+    log.touch()
+    spec.write_text(three_hosts(environment), encoding="utf-8")
+    assert main(["down", str(spec), *options, *(f"--engine={engine}" for engine in HERE)]) == code
+    assert text in " ".join("".join(capsys.readouterr()).split())
+    calls = sorted(re.findall(r"--context (\w) .* down --remove-orphans ?(.*)", log.read_text()))
+    assert calls == [(host, "".join(options)) for host in removed]

@@ -99,6 +99,7 @@ def named(views: list[ReplicaView]) -> list[ReplicaView]:
         ([ONLY_ASKED_HAS] * 3, MessageState.PRESENT, (), "would deliver it"),
         ([ONLY_ASKED_LACKS] * 3, MessageState.UNDECIDED, ("n0", "n1", "n2"), "may have it"),
         ([has()], MessageState.PRESENT, (), ""),
+        ([has(), replace(has(), found_by_key=False)], MessageState.PRESENT, (), "not found by its key on n1"),
         ([lacks()], MessageState.DATA_LOSS, (), "no majority of 1 replicas"),
     ],
 )

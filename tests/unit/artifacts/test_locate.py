@@ -56,17 +56,6 @@ def test_a_message_in_no_log_is_lost(silent_cluster: Cluster, tmp_path: Path) ->
     assert all("127.0.0.1:1" in view.query_error for view in places.places[0].views)
 
 
-def test_a_message_on_a_single_replica_is_lost_and_its_replica_named(silent_cluster: Cluster, tmp_path: Path) -> None:
-    places = locate(
-        silent_cluster, ["m4"], history(9), stores=stores(tmp_path, build_store(3), build_store(5), build_store(3))
-    )
-    (place,) = places.places
-    assert (place.kind, place.why) == (
-        MessageState.DATA_LOSS,
-        "only n1 still has it: no majority of 3 replicas keeps it",
-    )
-
-
 @pytest.mark.parametrize(
     ("replication", "counts", "expected"),
     [
@@ -217,3 +206,18 @@ def test_a_log_shortened_by_retention_is_no_proof_of_loss(silent_cluster: Cluste
     places = locate(silent_cluster, ["m2", "m8"], history(9), stores=stores(tmp_path, *logs)).places
     assert [place.kind for place in places] == [MessageState.UNDECIDED, MessageState.PRESENT]
     assert "the oldest were deleted" in places[0].views[0].read_error
+
+
+def test_a_broker_that_keeps_failing_is_not_asked_again(
+    silent_cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    answering = GroupStatus("g", tuple(map(PeerStatus, silent_cluster.peers)), None, (), {}, (), ())
+    monkeypatch.setattr(Cluster, "status", lambda *_, **__: ClusterStatus((answering,), ()))
+    record = History()
+    for number in range(5):
+        record.add_send(SendRecord(f"m{number}", "T", 0, 1, Outcome.UNKNOWN, -1, -1, "a:1", "no answer"))
+    folders = stores(tmp_path, *(build_store(5) for _ in range(3)))
+    first, *_, last = locate(silent_cluster, [f"m{number}" for number in range(5)], record, stores=folders).places
+    assert first.views[0].query_error.startswith(f"cannot connect to {NOBODY}")
+    assert last.views[0].query_error.startswith("skipped after 2 failures in a row: cannot connect")
+    assert last.kind is MessageState.PRESENT

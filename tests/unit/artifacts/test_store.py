@@ -125,6 +125,7 @@ def test_a_log_without_dledger_contains_only_messages(tmp_path: Path) -> None:
     with read_store(tmp_path) as reading:
         assert (reading.end_index, reading.damage, reading.is_trimmed) == (number, [], False)
         assert reading.ended == f"nothing is written at {256 + len(second)}"
+        assert str(reading) == f"{number + 1} messages; {reading.ended}"
         matches = reading.find(["m0", f"m{number}"])
         assert [(places[0].entry.position, places[0].dispatched) for places in matches.values()] == [
             (0, True),
@@ -199,6 +200,17 @@ def test_a_missing_file_is_reported(tmp_path: Path) -> None:
     with read_store(store.write(tmp_path)) as reading:
         assert reading.ended == "the data file that begins at 2048 is missing"
         assert any("the log ends before 00000000000000004096" in line for line in reading.damage)
+
+
+@pytest.mark.parametrize(("data", "ended"), [({0: bytearray()}, "nothing is written at 0"), ({}, "there are no data")])
+def test_a_log_whose_files_were_emptied_or_deleted_is_empty(
+    data: dict[int, bytearray], ended: str, tmp_path: Path
+) -> None:
+    store = build_store()
+    store.data = data
+    with read_store(store.write(tmp_path)) as reading:
+        assert str(reading).startswith(f"an empty log ({ended}")
+        assert reading.find(["m0"]) == {}
 
 
 def test_an_index_behind_the_data_is_no_damage(tmp_path: Path) -> None:

@@ -17,6 +17,7 @@ from rmqkit.cli import main, output
 from rmqkit.cli.app import COMMANDS
 from rmqkit.cli.options import duration
 from rmqkit.cli.output import EXIT_BUG, EXIT_CLUSTER, EXIT_INTERRUPTED, EXIT_MACHINE, EXIT_OK, EXIT_USAGE, exit_code
+from rmqkit.cli.status import RunningCluster, choose_cluster
 from rmqkit.errors import (
     BrokerExitedError,
     ComposeError,
@@ -311,3 +312,35 @@ def test_no_lines_print_nothing(capsys: pytest.CaptureFixture[str]) -> None:
     assert capsys.readouterr().out == ""
     output.show([""])
     assert capsys.readouterr().out == "\n"
+
+
+@pytest.mark.parametrize(
+    ("argv", "said"),
+    [
+        ("status --engine a=b", "--engine needs a cluster.yaml"),
+        ("status --list --json", "--list takes no other option"),
+        ("drill --acked 100000 --rate 10 --timeout 60", "take 10000 s, but the timeout is 60 s"),
+        ("drill --cluster r --timing fast", "--timing is for a new cluster"),
+        ("shrink run --repeat 0", "--repeat and --max-runs must be positive"),
+        ("build 4.4.0", "RocketMQ 4.4.0 has no DLedger mode"),
+        ("build 4.9.8 --source svn", "source 'svn' is unknown"),
+        ("build 4.9.8 --source path", "source path needs a checkout"),
+        ("up --version 5.5.0 --proxy --tls", "a proxy for gRPC clients cannot be combined with tls"),
+        ("up --version 5.5.0 --mode single --peers 2", "mode='single' with several peers"),
+    ],
+)
+def test_impossible_requests_are_refused_before_an_engine_is_needed(
+    run_rmqkit: Callable[..., Result], argv: str, said: str
+) -> None:
+    code, out, err = run_rmqkit(*argv.split())
+    assert (code, out) == (EXIT_USAGE, "")
+    assert said in err
+
+
+def test_a_cluster_is_chosen_by_its_exact_name(monkeypatch: pytest.MonkeyPatch) -> None:
+    clusters = [RunningCluster(name, "4.9.8", "", "", True, str) for name in ("ab", "a")]
+    monkeypatch.setattr("rmqkit.cli.status.running_clusters", lambda: clusters)
+    assert choose_cluster("a") is clusters[1]
+    with pytest.raises(NotFoundError, match="there is no running cluster 'b'") as caught:
+        choose_cluster("b")
+    assert caught.value.hint == "running clusters: ab, a"

@@ -201,3 +201,18 @@ def test_the_table_of_three_brokers_has_100_columns_and_wide_adds_the_rest(
     assert max(map(len, capsys.readouterr().out.splitlines())) <= 100
     show_status(status, wide=True)
     assert re.search(r"Behind .*Cluster .*InTPS\(LOAD\) .*SPACE .*Committed", capsys.readouterr().out)
+
+
+def test_a_silent_nameserver_is_shown_and_watched(
+    scripted: Callable[..., Script], capsys: pytest.CaptureFixture[str]
+) -> None:
+    script = scripted(lambda group: group.silent.add("namesrv"), all_are_back)
+    assert main(["status", "--watch"]) == EXIT_OK
+    error = f"NameServer {NAMESRV}: namesrv is silent"
+    assert re.findall(STAMP + "(NameServer .*)", capsys.readouterr().out) == [
+        error,
+        f"NameServer {NAMESRV} answers again",
+    ]
+    script.group.silent.add("namesrv")
+    assert main(["status"]) == EXIT_FAILED
+    assert error in capsys.readouterr().out.splitlines()

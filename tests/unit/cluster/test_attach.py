@@ -11,8 +11,10 @@ from contextlib import contextmanager
 import pytest
 
 from rmqkit.cluster import Cluster
-from rmqkit.cluster.peers import discover
-from rmqkit.errors import ClusterError, UsageError
+from rmqkit.cluster.backends.backend import Feature
+from rmqkit.cluster.peers import Members, Peer, discover
+from rmqkit.cluster.readiness import proxy_error
+from rmqkit.errors import ClusterError, NotFoundError, UsageError
 from rmqkit.transport.pool import ChannelPool
 
 
@@ -73,6 +75,26 @@ def test_attach_explains_why_an_address_is_not_a_nameserver(answer: Callable[[so
         assert time.monotonic() - started < 5
     assert said in str(caught.value)
     assert len(str(caught.value).splitlines()) <= 5
+
+
+SETTINGS, HEADERS = b"\0\0\1\4\0\0\0\0\0x", b"\0\0\0\1\4\0\0\0\1"
+"""HTTP/2 frames: the first is about the connection, and the second begins the answer to a request."""
+
+
+@pytest.mark.parametrize(("frames", "error"), [(SETTINGS + HEADERS, ""), (SETTINGS, "the proxy closed the connection")])
+def test_a_proxy_works_only_if_it_answers_a_request(frames: bytes, error: str) -> None:
+    with listener(lambda stream: stream.sendall(stream.recv(4096) and frames)) as address:
+        assert proxy_error(address, timeout_s=10) == error
+
+
+def test_an_attached_cluster_says_what_it_does_not_know() -> None:
+    members = Members((Peer("g", "n0", None, "127.0.0.1:1"),))
+    cluster = Cluster(members=members, nameservers=["127.0.0.1:1"], pool=ChannelPool())
+    assert "attached by NameServer address only" in cluster.unsupported_reason(Feature.CONTAINERS)
+    with pytest.raises(NotFoundError, match="the address of g/n0 is unknown"):
+        cluster.broker("n0")
+    with pytest.raises(NotFoundError, match="no proxy for gRPC clients"):
+        _ = cluster.grpc_endpoint
 
 
 def test_an_invalid_address_is_refused_without_a_request() -> None:

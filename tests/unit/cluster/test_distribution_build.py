@@ -5,10 +5,12 @@ These tests use a fake Maven. The cluster tests cover the result of a real build
 
 from __future__ import annotations
 
+import hashlib
 import os
 import subprocess
 import sys
 import threading
+import zipfile
 from collections.abc import Callable
 from pathlib import Path
 
@@ -75,8 +77,6 @@ else:
 @pytest.fixture
 def machine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Callable[..., tuple[Java, Cache]]:
     """A machine with the fake Maven, a JDK with a working ``jar``, and a cache whose path contains spaces."""
-    import zipfile
-
     sources, tools = tmp_path / "sources.zip", tmp_path / "tools"
     with zipfile.ZipFile(sources, "w") as packed:
         packed.writestr("rocketmq-all-4.9.8/pom.xml", "<project><version>4.9.8</version></project>")
@@ -232,6 +232,43 @@ def test_concurrent_builds_run_one_after_the_other(machine: Machine) -> None:
     assert {find_distribution(cache, version).version for version in said} == {"4.9.8", "other"}
 
 
+@pytest.mark.parametrize(
+    ("version", "compiler", "note"),
+    [
+        ("4.9.7", 'until [ "$1" = -d ]; do shift; done; : >"$2/Launcher.class"', ""),
+        ("store_with_dledger", "echo '1. ERROR in Launcher.java' >&2; exit 1", "published jars of release 4.5.1"),
+    ],
+    ids=["no sources", "no JDK, and the launcher does not compile"],
+)
+def test_a_distribution_is_made_of_published_jars_without_a_jdk(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, version: str, compiler: str, note: str
+) -> None:
+    """All files are in the cache already, so nothing is downloaded."""
+    cache, listed = Cache(tmp_path / "cache"), []
+    for name in ("rocketmq-broker/4.9.7/rocketmq-broker.jar", "dledger/0.3/dledger.jar", "x/4.9.7/rocketmq-all.zip"):
+        file = cache.downloads / "org" / name
+        file.parent.mkdir(parents=True)
+        with zipfile.ZipFile(file, "w") as packed:
+            packed.writestr("x/distribution/conf/logback_tools.xml" if name.endswith(".zip") else "A.class", "%d{x}\n")
+        listed.append((hashlib.sha256(file.read_bytes()).hexdigest(), f"org/{name}"))
+    (tmp_path / "list").write_text("".join(f"{digest} {path}\n" for digest, path in listed))
+    monkeypatch.setenv("HOME", str(tmp_path))
+    monkeypatch.setattr(distribution, "jar_list", lambda _release: tmp_path / "list")
+    monkeypatch.setattr(distribution, "COMPILER", listed[1])
+    java = fake_java(tmp_path / "jre", "1.8.0", program=f"#!/bin/sh\n{compiler}\n", jdk=False)
+    made = build_distribution(BuildRequest(version=version), cache=cache, javas=[java])
+    assert sorted(file.name for file in (made.home / "lib").iterdir()) == ["dledger.jar", "rocketmq-broker.jar"]
+    assert "UTC" in (made.home / "conf" / "logback_tools.xml").read_text()
+    assert str(made.info).startswith(f"{version}: RocketMQ 4.9.7 from its published jars, DLedger 0.3")
+    if note:
+        assert note in made.info.note
+        with pytest.raises(DistributionError, match=r"launcher: no: 1\. ERROR in Launcher\.java"):
+            _ = made.launcher
+    else:
+        with zipfile.ZipFile(made.launcher) as packed:
+            assert packed.namelist() == ["Launcher.class"]
+
+
 # ---- bad input ---------------------------------------------------------------------------------------------------
 
 
@@ -240,6 +277,8 @@ def test_options_for_images_are_refused(machine: Machine) -> None:
     for name in ("build_image", "runtime_image", "network", "tag"):
         with pytest.raises(UsageError, match=f"--{name.replace('_', '-')} only applies to Docker images"):
             build_distribution(BuildRequest(version="4.9.8", **{name: "x"}), cache=cache, javas=[java])
+    with pytest.raises(UsageError, match="needs Docker"):
+        build_distribution(BuildRequest(version="image:apache/rocketmq:5.5.0"), cache=cache, javas=[java])
 
 
 def test_a_missing_maven_git_or_jdk_is_reported_before_the_build(

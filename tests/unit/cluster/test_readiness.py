@@ -122,6 +122,13 @@ def test_a_leader_that_acknowledges_nothing_is_not_ready(group: ScriptedGroup) -
         ready(group)
 
 
+def test_the_probe_topic_is_created_if_the_brokers_do_not_create_topics(group: ScriptedGroup) -> None:
+    group.refusal = 17, "topic[x] not exist, apply first please!"
+    group.pool.on(N0.address, RequestCode.UPDATE_AND_CREATE_TOPIC, lambda c: Command.answer(c, code=1, remark="denied"))
+    with pytest.raises(NotReadyError, match=r"probe topic not created on .*denied"):
+        ready(group)
+
+
 def test_a_failure_shows_every_view_and_the_logs(group: ScriptedGroup) -> None:
     group.votes["n1"] = group.votes["n2"] = None
     with pytest.raises(NotReadyError) as caught:

@@ -2,12 +2,31 @@
 
 from __future__ import annotations
 
+import json
 from types import SimpleNamespace
 from typing import Any
 from unittest.mock import Mock
 
-from rmqkit.cluster.topics import create_topic
-from rmqkit.errors import NoLeaderError
+import pytest
+from scripted_group import GROUP, MEMBERS, N0, NAMESRV, PEERS, ScriptedGroup
+from scripted_pool import Handler
+
+from rmqkit.cluster.cluster import Cluster
+from rmqkit.cluster.topics import create_topic, delete_consumer_group, delete_topic
+from rmqkit.errors import NoLeaderError, WaitTimeoutError
+from rmqkit.protocol.codes import RequestCode
+from rmqkit.protocol.frames import Command
+
+QUEUES = {"readQueueNums": 16, "writeQueueNums": 16, "perm": 6}
+
+
+def answer(**body: object) -> Handler:
+    return lambda command: Command.answer(command, body=json.dumps(body).encode())
+
+
+@pytest.fixture
+def cluster() -> Any:
+    return Cluster(members=MEMBERS, nameservers=[NAMESRV], pool=ScriptedGroup().pool, timeout_s=0.1)
 
 
 def test_a_topic_that_is_created_during_an_election_is_created_on_the_next_leader() -> None:
@@ -21,3 +40,23 @@ def test_a_topic_that_is_created_during_an_election_is_created_on_the_next_leade
     )
     create_topic(cluster, "orders")
     brokers["n2"].create_topic.assert_called_once_with("orders", queues=8, message_type="")
+
+
+def test_an_existing_topic_keeps_its_queues_and_must_be_routed_to_the_group(cluster: Any) -> None:
+    cluster.pool.on(N0.address, RequestCode.GET_ALL_TOPIC_CONFIG, answer(topicConfigTable={"orders": QUEUES}))
+    cluster.pool.on(N0.address, RequestCode.UPDATE_AND_CREATE_TOPIC, answer())
+    routes = [answer(brokerDatas=[], queueDatas=[{"brokerName": name, **QUEUES}]) for name in ("Other", GROUP)]
+    cluster.pool.on(NAMESRV, RequestCode.GET_ROUTEINTO_BY_TOPIC, routes[0])
+    with pytest.raises(WaitTimeoutError, match=f"NameServer {NAMESRV} routes only to Other"):
+        create_topic(cluster, "orders", queues=None)
+    cluster.pool.on(NAMESRV, RequestCode.GET_ROUTEINTO_BY_TOPIC, routes[1])
+    assert create_topic(cluster, "orders", queues=None) == 16
+
+
+def test_deleting_continues_if_a_process_does_not_answer(cluster: Any) -> None:
+    """The scripted group has no answer to these requests."""
+    delete_topic(cluster, "orders")
+    delete_consumer_group(cluster, "billing")
+    asked = [(each.address, each.command.ext) for each in cluster.pool.asked]
+    assert {address for address, ext in asked if ext.get("topic") == "orders"} == {N0.address, NAMESRV}
+    assert {address for address, ext in asked if ext.get("groupName") == "billing"} == {peer.address for peer in PEERS}

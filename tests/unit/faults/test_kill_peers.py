@@ -4,14 +4,16 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager
+from dataclasses import replace
 from typing import Any
 
 import pytest
 from fake_engine import FakeEngine, fake_cluster
 
 from rmqkit.cluster.cluster import Cluster
-from rmqkit.cluster.peers import from_spec
-from rmqkit.errors import ReadOnlyClusterError
+from rmqkit.cluster.peers import Members, from_spec
+from rmqkit.cluster.replication import FixedMaster
+from rmqkit.errors import FaultError, ReadOnlyClusterError, UsageError
 from rmqkit.faults import kill_leader, kill_peers, stop_leader
 from rmqkit.spec.spec import ClusterSpec
 from rmqkit.transport.pool import ChannelPool
@@ -33,6 +35,16 @@ def test_only_the_named_peers_are_killed_and_restarted(cluster: Cluster, engine:
         assert injection.targets == (n1, n2)
         assert engine.down == {"n1", "n2"}
     assert engine.down == set()
+
+
+def test_impossible_kills_are_refused_before_anything_happens(cluster: Cluster, engine: FakeEngine) -> None:
+    n0, n1, _ = cluster.peers
+    with pytest.raises(UsageError, match="the peers to kill belong to 2 groups"):
+        kill_peers(cluster, [n0, replace(n1, group="RaftNode01")])
+    cluster.members = Members(cluster.peers, FixedMaster())
+    with pytest.raises(FaultError, match="cannot kill the leader and wait for the next leader"), kill_leader(cluster):
+        pytest.fail("it was killed")
+    assert engine.did == []
 
 
 def test_the_next_fault_waits_until_the_cluster_has_recovered(

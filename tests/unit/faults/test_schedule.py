@@ -262,6 +262,7 @@ def test_a_scenario_name_is_a_fault_with_a_role(name: str, step: Step) -> None:
 def test_common_names_of_faults_are_accepted() -> None:
     assert parse_kinds("kill,pause,partition") == [Kill, Pause, Isolate]
     assert parse_kinds("partition,isolate") == [Isolate], "the same fault, once"
+    assert parse_kinds("kill,all") == [Kill, *(kind for kind in FAULTS.values() if kind is not Kill)]
     assert Schedule.parse('{"steps": [{"fault": "partition"}]}').steps == (Step(Isolate()),)
     with pytest.raises(UsageError, match="no fault 'explode'") as refused:
         parse_kinds("explode")

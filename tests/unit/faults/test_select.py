@@ -80,6 +80,8 @@ def test_with_several_groups_exactly_one_must_be_named() -> None:
         select(cluster, "RaftNode01/n0", group="RaftNode00")
 
 
-def test_a_group_of_one_has_no_follower() -> None:
+def test_a_small_group_has_no_follower_or_no_minority() -> None:
+    with pytest.raises(UsageError, match="no minority that could fail: it has only 2 peers"):
+        select(of(2), "minority")
     with pytest.raises(NotFoundError, match="no follower"):
         select(of(1), "follower")

@@ -95,6 +95,18 @@ def test_a_peer_can_be_isolated_in_one_direction(direction: str, senders: set[in
     assert {flow.uid for flow in flows} == senders
 
 
+@pytest.mark.parametrize("traffic", ["raft", "copy", "nameserver", "client"])
+def test_isolation_cuts_only_the_named_traffic(traffic: str) -> None:
+    cluster, peers = cluster_of(), SPEC.groups[0].peers
+    ports = {
+        "raft": {peer.raft_port for peer in peers},
+        "copy": {port for peer in peers for port in (peer.listen_port, peer.vip_port)},
+        "nameserver": {SPEC.nameservers[0].port},
+        "client": {peers[0].listen_port, peers[0].vip_port},
+    }
+    assert {flow.port for flow in Isolate(traffic=traffic).flows(cluster, cluster.members.peers[:1])} == ports[traffic]
+
+
 def test_a_peer_is_isolated_from_its_controllers_in_both_directions() -> None:
     spec = ClusterSpec.local(base_port=20000, mode="controller", version="5.5.0")
     cluster = cluster_of(spec)
@@ -155,6 +167,7 @@ def test_only_faults_on_raft_traffic_count_for_the_quorum() -> None:
         ("disk-full", {"ratio": 1.1}),
         ("slow-disk", {"kib_per_s": 0}),
         ("clock-skew", {"by_s": 0}),
+        ("damage", {"part": "everything"}),
     ],
 )
 def test_invalid_values_are_refused(kind: str, values: dict[str, object]) -> None:

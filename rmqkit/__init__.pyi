@@ -4,10 +4,11 @@ from rmqkit.artifacts.store import read_store
 from rmqkit.checks import Thresholds, Verdict, VerdictStatus, judge, lost_ids
 from rmqkit.client.access import read_client_config
 from rmqkit.client.consumer import GroupConsumer
+from rmqkit.client.group import Sql92
 from rmqkit.client.message import OutgoingMessage
 from rmqkit.client.outcomes import Acknowledged, OutcomeUnknown, Refused
 from rmqkit.client.producer import PipelinedProducer, Producer
-from rmqkit.client.pull import read_queue, read_topic_from
+from rmqkit.client.pull import FIRST, LAST, StartPosition, read_queue, read_topic_from
 from rmqkit.client.transactions import Decision, TransactionProducer
 from rmqkit.cluster.backends.docker import DockerBackend
 from rmqkit.cluster.cluster import Cluster
@@ -23,6 +24,8 @@ from rmqkit.transport.connect import ClientSecurity
 from rmqkit.transport.pool import ChannelPool
 
 __all__ = [
+    "FIRST",
+    "LAST",
     "Acknowledged",
     "AclSpec",
     "ChannelPool",
@@ -44,6 +47,8 @@ __all__ = [
     "RmqProducer",
     "RunPlan",
     "RunResult",
+    "Sql92",
+    "StartPosition",
     "SteadyTraffic",
     "Thresholds",
     "TlsSpec",

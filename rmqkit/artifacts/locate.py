@@ -188,8 +188,8 @@ def _check_missing(views: Sequence[ReplicaView], mode: Replication) -> _Ruling |
     if len(holders) + len(unknown) < needed:
         where = f"only {', '.join(holders)} still has it" if holders else "no replica's log has it"
         if unknown:
-            where = f"{where}; {', '.join(unknown)} could not be read, and cannot make a majority"
-        return (MessageState.DATA_LOSS, (), f"{where}: no majority of {len(views)} replicas keeps it")
+            where = f"{where}; {', '.join(unknown)} could not be read"
+        return (MessageState.DATA_LOSS, (), f"{where}; it needs {needed} of {len(views)} replicas to survive")
     if len(holders) < needed:
         text = f"{', '.join(unknown)} neither answered nor could be read, and may have it"
         return (MessageState.UNDECIDED, tuple(unknown), text)

@@ -25,7 +25,6 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import asdict, astuple, dataclass, replace
 from typing import TYPE_CHECKING, Any
 
-from rmqkit.errors import plural
 from rmqkit.history import Event, History, driver_of, insert, open_database
 from rmqkit.history.history import (
     CAUGHT_UP,
@@ -162,7 +161,7 @@ class AckGap:
     def __str__(self) -> str:
         endings = {"": "", "start": ", before the first acknowledgement", "end": ", until the traffic ended"}
         ending = endings.get(self.open, ", and none before or after")
-        others = f"; {plural(self.others, 'other client')} of this driver waited no longer" if self.others else ""
+        others = f"; the longest gap among {self.others + 1} clients of this driver" if self.others else ""
         return (
             f"{self.subject}: nothing acknowledged for {self.lasted_s:.2f} s from {self.at_s:.2f} s on"
             f" ({self.refused} refused, {self.unknown} unknown){ending}{others}"

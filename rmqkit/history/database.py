@@ -47,18 +47,11 @@ CREATE TABLE id_prefixes (prefix VARCHAR);
 -- The parts that ids share (see table.py). Each has ``width`` numbers for its messages, from ``number * width`` on.
 -- Further ranges of the same size follow, for messages that share an id but have different topics.
 CREATE MACRO width() AS {width}::{number};
-CREATE MACRO ids() AS width() * {stems};
+CREATE MACRO ids() AS internal.width() * {stems};
 CREATE MACRO message_id(message) AS (
   SELECT {joined_id} FROM (
-    SELECT id_stem, (message % width() + lowest)::BIGINT AS id_number
-    FROM stems WHERE number = message % ids() // width()));
-"""
-
-_WITH_IDS = """
-CREATE SCHEMA with_ids;
-CREATE VIEW with_ids.sends AS SELECT message_id(message) AS message_id, * EXCLUDE (message) FROM main.sends;
-CREATE VIEW with_ids.reads AS SELECT message_id(message) AS message_id, * EXCLUDE (message) FROM main.reads;
-CREATE VIEW with_ids.receives AS SELECT message_id(message) AS message_id, * EXCLUDE (message) FROM main.receives;
+    SELECT id_stem, (message % internal.width() + lowest)::BIGINT AS id_number
+    FROM internal.stems WHERE number = message % internal.ids() // internal.width()));
 """
 
 _CHECK = """
@@ -111,7 +104,7 @@ def open_database(history: History) -> Iterator[DuckDBPyConnection]:
                     Path(stack.enter_context(tempfile.TemporaryDirectory(prefix=temp_prefix()))) / "history.duckdb"
                 )
             name = f"history_{next(_names)}"
-            db.execute(f"ATTACH '{path}' AS {name}; USE {name}")
+            db.execute(f"ATTACH '{path}' AS {name}; CREATE SCHEMA {name}.internal; USE {name}.internal")
             stack.callback(db.execute, f"USE memory; DETACH {name}")
             with reading_files():
                 _load(history, db)
@@ -128,16 +121,25 @@ def query(history: History, sql: str) -> tuple[list[str], list[tuple[Any, ...]]]
     """
     import duckdb  # noqa: PLC0415 - slow to import
 
-    if re.fullmatch(r"\s*show\s+tables[\s;]*", sql, re.IGNORECASE):  # DuckDB would list internal tables, too
-        return ["name"], [(name,) for name in sorted(re.findall(r"CREATE TABLE (\w+)", _TABLES))]
     with open_database(history) as db:
-        db.execute(_WITH_IDS)
-        db.execute("SET search_path = 'with_ids,main'")
+        _publish(history, db)
         try:
             rows = db.execute(sql).fetchall()
         except duckdb.Error as error:
             raise UsageError(str(error), hint="docs/verdict.md lists the tables and their columns") from error
         return [column[0] for column in db.description or ()], rows
+
+
+def _publish(history: History, db: DuckDBPyConnection) -> None:
+    """Show users only the documented tables, with the ids of messages instead of their numbers."""
+    db.execute("USE main")
+    for name in re.findall(r"CREATE TABLE (\w+)", _TABLES):
+        has_ids = name in ("sends", "reads", "receives")
+        columns = "internal.message_id(message) AS message_id, * EXCLUDE (message)" if has_ids else "*"
+        db.execute(f"CREATE VIEW {name} AS SELECT {columns} FROM internal.{name}")
+    db.unregister("new_rows")  # see Table.select
+    for table in history.tables:
+        db.execute(f"DROP TABLE IF EXISTS temp.new_{table.name}")
 
 
 def _load(history: History, db: DuckDBPyConnection) -> None:

@@ -58,7 +58,7 @@ def named(views: list[ReplicaView]) -> list[ReplicaView]:
         ([lacks(), lacks(), lacks()], MessageState.DATA_LOSS, (), "no replica's log has it"),
         ([has(), lacks(), lacks()], MessageState.DATA_LOSS, (), "only n0 still has it"),
         ([DOWN_WITH, lacks(), lacks()], MessageState.DATA_LOSS, (), "only n0 still has it"),
-        ([lacks(), lacks(), GONE], MessageState.DATA_LOSS, (), "n2 could not be read, and cannot make a majority"),
+        ([lacks(), lacks(), GONE], MessageState.DATA_LOSS, (), "n2 could not be read; it needs 2 of 3"),
         ([has(UNCOMMITTED), has(UNCOMMITTED), lacks()], MessageState.LOST_ON, ("n2",), "n0, n1 have it"),
         ([has(UNCOMMITTED, served=False)] * 3, MessageState.DATA_LOSS, (), "not committed"),
         ([has(), has(), lacks()], MessageState.LOST_ON, ("n2",), "n0, n1 have it, but not n2"),
@@ -100,7 +100,7 @@ def named(views: list[ReplicaView]) -> list[ReplicaView]:
         ([ONLY_ASKED_LACKS] * 3, MessageState.UNDECIDED, ("n0", "n1", "n2"), "may have it"),
         ([has()], MessageState.PRESENT, (), ""),
         ([has(), replace(has(), found_by_key=False)], MessageState.PRESENT, (), "not found by its key on n1"),
-        ([lacks()], MessageState.DATA_LOSS, (), "no majority of 1 replicas"),
+        ([lacks()], MessageState.DATA_LOSS, (), "it needs 1 of 1 replicas"),
     ],
 )
 def test_each_pattern_of_evidence_has_its_kind(
@@ -137,10 +137,7 @@ def test_the_text_explains_location_and_advice() -> None:
     everything = f"entry 7 of term 2 at byte 900, committed, {queued}; a pull returns it; found by its key"
     assert str(places()).splitlines() == [
         "data loss: 1 of 2 messages searched for",
-        (
-            "  m1: data loss: only n1 still has it; n2 could not be read, and cannot make a majority: "
-            "no majority of 5 replicas keeps it"
-        ),
+        ("  m1: data loss: only n1 still has it; n2 could not be read; it needs 3 of 5 replicas to survive"),
         "    result of the send: acknowledged by 127.0.0.1:10911, T queue 1 offset 3",
         "    n0 (leads): not in its log (entries 0 to 4 of term 2); a pull does not return it; not found by its key",
         "    n1: entry 7 of term 2 at byte 900, not known to be committed, not in its consume queue 1 at offset 3",

@@ -137,7 +137,7 @@ def test_an_outage_of_many_clients_is_reported_in_one_line() -> None:
         history.add_send(record)
     clients = [item for item in ack_gaps(history) if item.kind == "client"]
     assert [(item.name, item.lasted_s, item.others) for item in clients] == [("java/49", 9.9, 99), ("java/7", 3.0, 0)]
-    assert str(clients[0]).endswith("(0 refused, 0 unknown); 99 other clients of this driver waited no longer")
+    assert str(clients[0]).endswith("(0 refused, 0 unknown); the longest gap among 100 clients of this driver")
 
 
 def test_a_client_counts_for_every_longer_gap_that_it_overlaps() -> None:

@@ -30,19 +30,22 @@ from rmqkit.cli.options import (
     read_settings,
 )
 from rmqkit.cli.output import EXIT_OK, say, show, show_json, show_unwrapped
-from rmqkit.cli.status import announce, choose_cluster, confirm, docker_is_absent, started_here
+from rmqkit.cli.status import announce, choose_cluster, confirm, started_here
 from rmqkit.client.access import access_of
 from rmqkit.cluster import topics
-from rmqkit.cluster.backends.backend import DOCKER, PROCESS, Backend, Feature
-from rmqkit.cluster.backends.choice import backend_of_cluster, build_if_missing, connect_backend
-from rmqkit.cluster.backends.distribution import Cache
-from rmqkit.cluster.backends.docker import DockerBackend
-from rmqkit.cluster.backends.process import ProcessBackend
+from rmqkit.cluster.backends.backend import Feature
+from rmqkit.cluster.backends.choice import (
+    backend_of_cluster,
+    build_if_missing,
+    connect_backend,
+    docker_backend,
+    open_backends,
+)
 from rmqkit.cluster.build import BuildRequest, build_progress, image_name
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.ownership import FIRST_PORT, OwnedCluster, reserve_block, signals_deferred, sigterm_as_exception
 from rmqkit.cluster.sidecar import revert_orphaned
-from rmqkit.errors import EngineError, NotFoundError, UsageError, plural
+from rmqkit.errors import NotFoundError, UsageError, plural
 from rmqkit.faults import kill_leader as kill_leader_of
 from rmqkit.history import History
 from rmqkit.ops.deployment import read_deployment
@@ -287,7 +290,7 @@ def kill_leader(
         elif settings.namesrv is not None:
             context = Cluster.attach(
                 settings.namesrv,
-                backend=stack.enter_context(DockerBackend.connect()) if project is not None else None,
+                backend=stack.enter_context(docker_backend(settings)) if project is not None else None,
                 project=project or "",
                 timeout_s=settings.timeout_s,
                 security=access_of(settings),
@@ -373,38 +376,21 @@ def down(
         return EXIT_OK
     if engine or volumes:
         raise UsageError("--engine and --volumes need a cluster.yaml", hint="rmqkit down cluster.yaml --volumes")
-    return _down(cluster_name, everything=everything, stale=stale, yes=yes)
-
-
-def _down(cluster_name: str | None, *, everything: bool, stale: bool, yes: bool) -> int:
-    settings = read_settings()
-    cache = Cache.at(settings.cache)
-    backends: list[Backend] = [] if settings.backend == DOCKER else [ProcessBackend(cache=cache, javas=())]
-    with ExitStack() as stack:
-        if settings.backend != PROCESS:
-            try:
-                backends.append(stack.enter_context(DockerBackend.connect()))
-            except EngineError:
-                # Without a Docker engine, all clusters run as plain processes.
-                if not cache.clusters.is_dir() and not docker_is_absent(settings):
-                    raise
+    with open_backends(read_settings()) as backends:
         if stale:
             with signals_deferred():
                 removed = [name for backend in backends for name in backend.remove_stale(kept=True)]
             listing = f": {', '.join(removed)}" if removed else ""
             show([f"removed the leftovers of {plural(len(removed), 'cluster')}{listing}"])
             return EXIT_OK
-        owned = {
-            owned_cluster.name: (backend, owned_cluster)
-            for backend in backends
-            for owned_cluster in backend.owned_clusters()
-        }
-        clusters = {name: owned_cluster for name, (_, owned_cluster) in owned.items()}
+        found = [(cluster, backend) for backend in backends for cluster in backend.owned_clusters()]
+        clusters = {cluster.name: cluster for cluster, _ in found}
+        backend_of = {cluster.name: backend for cluster, backend in found}
         names = _choose_for_removal(cluster_name, clusters, everything=everything, yes=yes)
         with signals_deferred():
             for name in names:
-                owned[name][0].remove_cluster(name)
-        show([f"removed {', '.join(names)}" if names else "nothing to remove: no rmqkit cluster was found"])
+                backend_of[name].remove_cluster(name)
+    show([f"removed {', '.join(names)}" if names else "nothing to remove: no rmqkit cluster was found"])
     return EXIT_OK
 
 

@@ -33,7 +33,7 @@ from rmqkit.cli.options import (
 from rmqkit.cli.output import exit_code, live, say, show, show_json, table
 from rmqkit.cli.results import RunRecorder, timestamped_name, write_with_fallback
 from rmqkit.cli.runs import format_options, new_cluster
-from rmqkit.cluster.backends.backend import DOCKER, PROCESS
+from rmqkit.cluster.backends.backend import AUTO, PROCESS
 from rmqkit.cluster.backends.choice import build_if_missing, connect_backend
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.ownership import sigterm_as_exception
@@ -166,7 +166,7 @@ def _backends(option: str | None, version: str) -> tuple[str, ...]:
     backends = []
     for name in _split_option("--backend", option) if option is not None else (None,):
         settings = read_settings(backend=name)
-        if settings.backend not in (DOCKER, PROCESS):
+        if settings.backend == AUTO:
             with connect_backend(settings, version) as connected:
                 backends.append(connected.name)
         else:

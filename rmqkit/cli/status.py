@@ -2,17 +2,12 @@
 
 from __future__ import annotations
 
-import io
-import shutil
 import sys
-import tarfile
 import time
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
-from dataclasses import dataclass
-from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, TypeVar
 
@@ -22,16 +17,12 @@ from rmqkit.cli.options import AsJson, ClusterOptions, Engines, read_settings
 from rmqkit.cli.output import EXIT_FAILED, EXIT_OK, columns, say, show, show_json, table, terminal_width
 from rmqkit.client.access import access_of
 from rmqkit.client.broker import RuntimeInfo
-from rmqkit.cluster.backends.docker_command import LOCAL
-from rmqkit.cluster.build import BUILD_INFO_PATH, BuildInfo
 from rmqkit.cluster.ownership import started_from
 from rmqkit.cluster.peers import discover, from_spec
 from rmqkit.cluster.security import security_for
 from rmqkit.cluster.status import ClusterStatus, LagTracker, PeerStatus, fetch_and_compare, fetch_status, refill_hint
-from rmqkit.errors import EngineError, NotFoundError, StoppedError, UsageError, printable
+from rmqkit.errors import NotFoundError, StoppedError, UsageError, printable
 from rmqkit.replication import mode_of
-from rmqkit.settings import Settings
-from rmqkit.spec.layout import LABEL_CLUSTER, LABEL_KEPT, LABEL_SPEC, LABEL_STARTED_FROM, LABEL_VERSION
 from rmqkit.spec.spec import ClusterSpec
 from rmqkit.transport.connect import NO_SECURITY, split_addresses
 from rmqkit.transport.pool import ChannelPool
@@ -39,6 +30,7 @@ from rmqkit.transport.pool import ChannelPool
 if TYPE_CHECKING:
     from rich.console import Console
 
+    from rmqkit.cluster.backends.backend import RunningCluster
     from rmqkit.ops.site import Overview
 
 T = TypeVar("T")
@@ -138,98 +130,11 @@ def _deployment_status(
 # ---- running clusters ------------------------------------------------------------------------------------------------
 
 
-@dataclass(frozen=True, slots=True)
-class RunningCluster:
-    """A running cluster that rmqkit started.
-
-    ``started_from`` is ``user@host:/folder``. A ``kept`` cluster stays until it is taken down; others end with the
-    process that owns them. ``read_build`` returns what the cluster was built from, or "" if that is unknown.
-    """
-
-    name: str
-    version: str
-    spec_json: str
-    started_from: str
-    kept: bool
-    read_build: Callable[[], str]
-
-    def __str__(self) -> str:
-        return f"{self.name}  {self.version}  {self.started_from}".rstrip()
-
-
-def docker_is_absent(settings: Settings) -> bool:
-    """Return whether there is no `docker` command, and the settings do not ask for one."""
-    return settings.backend != "docker" and shutil.which("docker") is None
-
-
 def running_clusters() -> list[RunningCluster]:
-    """Return all rmqkit clusters on this machine. Process clusters are found even if Docker does not answer."""
-    settings = read_settings()
-    clusters = {} if settings.backend == "docker" else _process_clusters(settings)
-    if settings.backend != "process":
-        try:
-            clusters |= _docker_clusters()
-        except EngineError:
-            if not clusters and not docker_is_absent(settings):
-                raise
-    return [clusters[cluster_name] for cluster_name in sorted(clusters)]
+    """Return rmqkit's running clusters, ordered by name."""
+    from rmqkit.cluster.backends.choice import list_running  # noqa: PLC0415 - not needed with --namesrv
 
-
-def _process_clusters(settings: Settings) -> dict[str, RunningCluster]:
-    from rmqkit.cluster.backends import distribution, process  # noqa: PLC0415 - not needed with --namesrv
-
-    def read_build(record: process.ClusterRecord) -> str:
-        try:
-            return str(process.record_build_info(record))
-        except FileNotFoundError:  # the cluster has just ended, and its distribution was replaced
-            return ""
-
-    cache = distribution.Cache.at(settings.cache)
-    return {
-        record.name: RunningCluster(
-            record.name,
-            record.version,
-            record.spec_json,
-            record.owner.started_from,
-            record.kept,
-            partial(read_build, record),
-        )
-        for folder, record in process.cluster_records(cache)
-        if process.supervisor_answers(folder)
-    }
-
-
-def _container_build(container: str) -> str:
-    try:
-        result = LOCAL.try_run("cp", f"{container}:{BUILD_INFO_PATH}", "-", timeout_s=10)
-    except EngineError:
-        return ""
-    if result.returncode != 0:
-        return ""
-    with tarfile.open(fileobj=io.BytesIO(result.stdout.encode())) as tar:
-        file = tar.extractfile(tar.getmembers()[0])
-        return str(BuildInfo.parse(file.read())) if file else ""
-
-
-def _docker_clusters() -> dict[str, RunningCluster]:
-    """Return the clusters in containers by name. Uses the docker command, because importing docker-py takes 0.3 s."""
-    labels = (LABEL_CLUSTER, LABEL_VERSION, LABEL_SPEC, LABEL_STARTED_FROM, LABEL_KEPT)
-    template = "\t".join(["{{.ID}}", *(f'{{{{.Label "{name}"}}}}' for name in labels)])
-    hint = "is Docker Engine installed and running? Or name a cluster with --namesrv host:port"
-    try:
-        result = LOCAL.try_run(
-            "ps", "--no-trunc", "--filter", f"label={LABEL_SPEC}", "--format", template, timeout_s=30
-        )
-    except EngineError as error:
-        raise EngineError(f"cannot ask the Docker engine for clusters: {error.what}", hint=hint) from error
-    if result.returncode != 0:
-        raise EngineError(f"the Docker engine refused: list containers: {result.stderr.strip()}", hint=hint)
-    clusters: dict[str, RunningCluster] = {}
-    for line in result.stdout.splitlines():
-        container, cluster_name, version, spec, origin, kept = line.split("\t")
-        build = partial(_container_build, container)
-        clusters.setdefault(cluster_name, RunningCluster(cluster_name, version, spec, origin, kept == "yes", build))
-    return clusters
+    return list_running(read_settings())
 
 
 def choose_cluster(cluster_name: str | None, *, question: str = "") -> RunningCluster:

@@ -10,7 +10,7 @@ import pytest
 
 from rmqkit.cli import main
 from rmqkit.cli.output import EXIT_MACHINE
-from rmqkit.cluster.backends import choice
+from rmqkit.cluster.backends import choice, docker
 from rmqkit.errors import EngineError
 from rmqkit.resources import start_time
 from rmqkit.settings import Settings
@@ -40,7 +40,7 @@ def test_without_docker_macos_is_told_to_start_docker_desktop(monkeypatch: pytes
     def connect() -> None:
         raise EngineError("no Docker engine answers", hint="start it")
 
-    monkeypatch.setattr(choice.DockerBackend, "connect", connect)
+    monkeypatch.setattr(docker.DockerBackend, "connect", connect)
     with (
         pytest.raises(EngineError, match="no Docker engine answers"),
         choice.connect_backend(Settings(), "4.9.8"),

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import abc
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
 from enum import StrEnum
@@ -15,6 +15,7 @@ from rmqkit.errors import NotSupportedError
 from rmqkit.resources import Closing
 from rmqkit.spec.spec import ClusterSpec
 
+AUTO: Final = "auto"
 DOCKER: Final = "docker"
 PROCESS: Final = "process"
 
@@ -55,6 +56,25 @@ class ProcessState:
             labels=attributes["Config"]["Labels"] or {},
             finished_at=str(state.get("FinishedAt", "")),
         )
+
+
+@dataclass(frozen=True, slots=True)
+class RunningCluster:
+    """A running cluster that rmqkit started.
+
+    ``started_from`` is ``user@host:/folder``. A ``kept`` cluster stays until it is taken down; others end with the
+    process that owns them. ``read_build`` returns what the cluster was built from, or "" if that is unknown.
+    """
+
+    name: str
+    version: str
+    spec_json: str
+    started_from: str
+    kept: bool
+    read_build: Callable[[], str]
+
+    def __str__(self) -> str:
+        return f"{self.name}  {self.version}  {self.started_from}".rstrip()
 
 
 @dataclass(frozen=True, slots=True)

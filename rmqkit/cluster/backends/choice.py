@@ -1,24 +1,158 @@
-"""Choose the backend of a new cluster: Docker, or plain processes."""
+"""Choose the backend of a new cluster, and find existing clusters in all backends."""
+
+# ruff: noqa: PLC0415 - each backend is imported when it is used, so that `rmqkit status` starts quickly
 
 from __future__ import annotations
 
+import io
 import os
 import shutil
 import sys
+import tarfile
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import ExitStack, contextmanager
 from dataclasses import replace
+from functools import partial
+from typing import TYPE_CHECKING, Final, NamedTuple
 
-from rmqkit.cluster.backends.backend import DOCKER, PROCESS, Backend, Feature
-from rmqkit.cluster.backends.distribution import Cache
-from rmqkit.cluster.backends.docker import DockerBackend
-from rmqkit.cluster.backends.docker_command import missing_command
-from rmqkit.cluster.backends.java import OR_DOCKER, find_javas, pick_java, required_java
-from rmqkit.cluster.backends.process import ProcessBackend, check_linux, cluster_records
-from rmqkit.cluster.build import BuildRequest, build_progress
+from rmqkit.cluster.backends.backend import AUTO, DOCKER, PROCESS, Backend, Feature, RunningCluster
+from rmqkit.cluster.backends.docker_command import LOCAL, missing_command
+from rmqkit.cluster.build import BUILD_INFO_PATH, BuildInfo, BuildRequest, build_progress
 from rmqkit.cluster.ownership import sigterm_as_exception
 from rmqkit.errors import BackendError, EngineError, MachineError
 from rmqkit.settings import BUILD_NEVER, Settings
+from rmqkit.spec.layout import LABEL_CLUSTER, LABEL_KEPT, LABEL_SPEC, LABEL_STARTED_FROM, LABEL_VERSION
+
+if TYPE_CHECKING:
+    from rmqkit.cluster.backends.process import ProcessBackend
+
+
+def docker_backend(_settings: Settings) -> Backend:
+    """Connect to the Docker engine. Raises EngineError."""
+    from rmqkit.cluster.backends.docker import DockerBackend
+
+    return DockerBackend.connect()
+
+
+def _running_containers(_settings: Settings) -> Iterator[RunningCluster]:
+    """Yield the cluster of each container. Uses the docker command, because importing docker-py takes 0.3 s."""
+    labels = (LABEL_CLUSTER, LABEL_VERSION, LABEL_SPEC, LABEL_STARTED_FROM, LABEL_KEPT)
+    template = "\t".join(["{{.ID}}", *(f'{{{{.Label "{name}"}}}}' for name in labels)])
+    hint = "is Docker Engine installed and running? Or name a cluster with --namesrv host:port"
+    try:
+        result = LOCAL.try_run(
+            "ps", "--no-trunc", "--filter", f"label={LABEL_SPEC}", "--format", template, timeout_s=30
+        )
+    except EngineError as error:
+        raise EngineError(f"cannot ask the Docker engine for clusters: {error.what}", hint=hint) from error
+    if result.returncode != 0:
+        raise EngineError(f"the Docker engine refused: list containers: {result.stderr.strip()}", hint=hint)
+    for line in reversed(result.stdout.splitlines()):  # the newest container of a cluster comes last, and counts
+        container, name, version, spec, origin, kept = line.split("\t")
+        yield RunningCluster(name, version, spec, origin, kept == "yes", partial(_container_build, container))
+
+
+def _container_build(container: str) -> str:
+    try:
+        result = LOCAL.try_run("cp", f"{container}:{BUILD_INFO_PATH}", "-", timeout_s=10)
+    except EngineError:
+        return ""
+    if result.returncode != 0:
+        return ""
+    with tarfile.open(fileobj=io.BytesIO(result.stdout.encode())) as tar:
+        file = tar.extractfile(tar.getmembers()[0])
+        return str(BuildInfo.parse(file.read())) if file else ""
+
+
+def process_backend(settings: Settings, *, with_java: bool = True) -> ProcessBackend:
+    """Return the backend for plain processes, even if no Java is suitable. Raises JavaError for a wrong RMQKIT_JAVA."""
+    from rmqkit.cluster.backends import distribution, java, process
+
+    javas = java.find_javas(settings.java) if with_java else ()
+    return process.ProcessBackend(cache=distribution.Cache.at(settings.cache), javas=javas)
+
+
+_processes_without_java = partial(process_backend, with_java=False)
+
+
+def _running_processes(settings: Settings) -> Iterator[RunningCluster]:
+    from rmqkit.cluster.backends import distribution, process
+
+    def read_build(record: process.ClusterRecord) -> str:
+        try:
+            return str(process.record_build_info(record))
+        except FileNotFoundError:  # the cluster has just ended, and its distribution was replaced
+            return ""
+
+    for folder, record in process.cluster_records(distribution.Cache.at(settings.cache)):
+        if process.supervisor_answers(folder):
+            origin, build = record.owner.started_from, partial(read_build, record)
+            yield RunningCluster(record.name, record.version, record.spec_json, origin, record.kept, build)
+
+
+class _Kind(NamedTuple):
+    """How to reach a backend. ``connect_to_search`` may return one that can only find and remove clusters."""
+
+    connect: Callable[[Settings], Backend]
+    connect_to_search: Callable[[Settings], Backend]
+    running: Callable[[Settings], Iterable[RunningCluster]]
+
+
+_KINDS: Final[Mapping[str, _Kind]] = {
+    PROCESS: _Kind(process_backend, _processes_without_java, _running_processes),
+    DOCKER: _Kind(docker_backend, docker_backend, _running_containers),
+}
+"""The backends in the order in which they are searched. Docker is last, because its engine may not answer."""
+
+
+def _kinds(settings: Settings) -> list[_Kind]:
+    return [kind for name, kind in _KINDS.items() if settings.backend in (name, AUTO)]
+
+
+# ---- existing clusters -----------------------------------------------------------------------------------------------
+
+
+def list_running(settings: Settings) -> list[RunningCluster]:
+    """Return the running clusters of all backends that the settings allow, ordered by name. Raises EngineError."""
+    clusters: dict[str, RunningCluster] = {}
+    for kind in _kinds(settings):
+        try:
+            clusters |= {cluster.name: cluster for cluster in kind.running(settings)}
+        except EngineError:
+            if not clusters and (settings.backend != AUTO or shutil.which("docker")):
+                raise
+    return [clusters[name] for name in sorted(clusters)]
+
+
+@contextmanager
+def open_backends(settings: Settings) -> Iterator[list[Backend]]:
+    """Open all available backends that the settings allow, to find and remove clusters. Raises EngineError."""
+    with ExitStack() as stack:
+        backends = []
+        for kind in _kinds(settings):
+            try:
+                backends.append(stack.enter_context(kind.connect_to_search(settings)))
+            except EngineError:
+                # `auto` needs no engine on a machine that has no Docker, or that has run plain processes.
+                if settings.backend != AUTO or (
+                    shutil.which("docker") and not _processes_without_java(settings).cache.clusters.is_dir()
+                ):
+                    raise
+        yield backends
+
+
+def backend_of_cluster(settings: Settings, cluster_name: str) -> Backend:
+    """Return the backend that has rmqkit's cluster of this name, or else the last one. Close it with ``with``."""
+    *others, last = _kinds(settings)
+    for kind in others:
+        with kind.connect_to_search(settings) as backend:
+            if any(cluster.name == cluster_name for cluster in backend.owned_clusters()):
+                return kind.connect(settings)
+    return last.connect(settings)
+
+
+# ---- new clusters ----------------------------------------------------------------------------------------------------
 
 
 def connect_backend(settings: Settings, version: str) -> Backend:
@@ -29,12 +163,13 @@ def connect_backend(settings: Settings, version: str) -> Backend:
     """
     if settings.backend == PROCESS:
         return _processes_for(settings, version)
+    if settings.backend != AUTO:
+        return _KINDS[settings.backend].connect(settings)
     # Do not fall back to processes if the user chose an engine, or if this system cannot run them.
-    engine_chosen = os.environ.get("DOCKER_HOST") or os.environ.get("DOCKER_CONTEXT")
-    if settings.backend == DOCKER or engine_chosen or sys.platform != "linux":
-        return DockerBackend.connect()
+    if os.environ.get("DOCKER_HOST") or os.environ.get("DOCKER_CONTEXT") or sys.platform != "linux":
+        return docker_backend(settings)
     try:
-        docker = DockerBackend.connect()
+        docker = docker_backend(settings)
     except EngineError as error:
         return _fall_back(settings, version, error)
     if shutil.which("docker"):  # Compose and builds need the command, too
@@ -43,27 +178,18 @@ def connect_backend(settings: Settings, version: str) -> Backend:
     return _fall_back(settings, version, missing_command())
 
 
-def backend_of_cluster(settings: Settings, cluster_name: str) -> Backend:
-    """Return the backend of rmqkit's cluster of this name: plain processes, or else Docker. Close it with ``with``."""
-    processes = {record.name for _, record in cluster_records(Cache.at(settings.cache))}
-    if settings.backend == PROCESS or (settings.backend != DOCKER and cluster_name in processes):
-        return process_backend(settings)
-    return DockerBackend.connect()
-
-
-def process_backend(settings: Settings) -> ProcessBackend:
-    """Return the backend for plain processes, even if no Java is suitable. Raises JavaError for a wrong RMQKIT_JAVA."""
-    return ProcessBackend(cache=Cache.at(settings.cache), javas=find_javas(settings.java))
-
-
 def _processes_for(settings: Settings, version: str) -> ProcessBackend:
-    check_linux()
+    from rmqkit.cluster.backends import java, process
+
+    process.check_linux()
     processes = process_backend(settings)
-    pick_java(processes.javas, required_java(version))
+    java.pick_java(processes.javas, java.required_java(version))
     return processes
 
 
 def _fall_back(settings: Settings, version: str, no_engine: EngineError) -> ProcessBackend:
+    from rmqkit.cluster.backends.java import OR_DOCKER
+
     try:
         return _processes_for(settings, version)
     except MachineError as no_java:

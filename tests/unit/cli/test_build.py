@@ -59,7 +59,7 @@ def built(monkeypatch: pytest.MonkeyPatch) -> Callable[[list[str], str], None]:
             return BuildInfo("store_with_dledger", "release", "4.5.1", "0.1", facts)
 
         monkeypatch.setattr(AnyEngine, "build", build)
-        monkeypatch.setattr("rmqkit.cluster.backends.choice.DockerBackend", AnyEngine)
+        monkeypatch.setattr("rmqkit.cluster.backends.docker.DockerBackend", AnyEngine)
 
     return prepare
 
@@ -123,7 +123,7 @@ def test_a_terminated_build_leaves_nothing_behind(
     monkeypatch.setenv("PATH", f"{programs}:{os.environ['PATH']}")
     monkeypatch.setenv("BUILDING", str(building))
     monkeypatch.setattr("tempfile.tempdir", str(temp))
-    monkeypatch.setattr("rmqkit.cluster.backends.choice.DockerBackend", AnyEngine)
+    monkeypatch.setattr("rmqkit.cluster.backends.docker.DockerBackend", AnyEngine)
     unheard: list[int] = []
     before = signal.signal(signal.SIGTERM, lambda number, _frame: unheard.append(number))
     try:

@@ -17,7 +17,8 @@ from rmqkit.cli import main, output
 from rmqkit.cli.app import COMMANDS
 from rmqkit.cli.options import duration
 from rmqkit.cli.output import EXIT_BUG, EXIT_CLUSTER, EXIT_INTERRUPTED, EXIT_MACHINE, EXIT_OK, EXIT_USAGE, exit_code
-from rmqkit.cli.status import RunningCluster, choose_cluster
+from rmqkit.cli.status import choose_cluster
+from rmqkit.cluster.backends.backend import RunningCluster
 from rmqkit.errors import (
     BrokerExitedError,
     ComposeError,
@@ -206,7 +207,7 @@ def test_kill_leader_uses_the_given_credentials(
         asked.append((namesrv, backend, project, timeout_s))
         raise NotFoundError("nobody")
 
-    monkeypatch.setattr("rmqkit.cli.clusters.DockerBackend.connect", lambda: nullcontext("the engine"))
+    monkeypatch.setattr("rmqkit.cluster.backends.docker.DockerBackend.connect", lambda: nullcontext("the engine"))
     monkeypatch.setattr("rmqkit.cli.clusters.Cluster.attach", attach)
     assert run_rmqkit("kill-leader", "--namesrv", "h:1", "--timeout", "7", *options)[0] == EXIT_USAGE
     assert asked == [("h:1", *security, 7.0)]

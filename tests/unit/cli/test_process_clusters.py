@@ -140,6 +140,23 @@ def test_a_machine_without_docker_gets_no_hint_to_start_it(
     assert run_rmqkit("status")[0] == EXIT_MACHINE
 
 
+def test_down_needs_no_java(machine: ProcessBackend, run_rmqkit: RunRmqkit, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("RMQKIT_JAVA", "/nowhere")
+    assert run_rmqkit("down", "rmqkit-1-abc")[0] == EXIT_OK
+
+
+def test_down_reports_a_dead_engine_if_docker_was_chosen(
+    tmp_path: Path, run_rmqkit: RunRmqkit, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Even on a machine that has run plain processes."""
+    Cache(tmp_path).clusters.mkdir(parents=True)
+    monkeypatch.setenv("RMQKIT_CACHE", str(tmp_path))
+    monkeypatch.setenv("DOCKER_HOST", "unix:///nowhere.sock")
+    assert run_rmqkit("down", "--all")[0] == EXIT_OK
+    monkeypatch.setenv("RMQKIT_BACKEND", "docker")
+    assert run_rmqkit("down", "--all")[0] == EXIT_MACHINE
+
+
 def test_a_running_cluster_is_not_stale(machine: ProcessBackend, run_rmqkit: RunRmqkit) -> None:
     code, out, _ = run_rmqkit("down", "--stale")
     assert (code, out) == (EXIT_OK, "removed the leftovers of 0 clusters\n")

@@ -152,7 +152,7 @@ def fake_run(monkeypatch: pytest.MonkeyPatch) -> FakeRun:
     def connected() -> Any:
         yield SimpleNamespace(artifact="image", build_info=found.build_info)
 
-    monkeypatch.setattr("rmqkit.cluster.backends.choice.DockerBackend", SimpleNamespace(connect=connected))
+    monkeypatch.setattr("rmqkit.cluster.backends.docker.DockerBackend", SimpleNamespace(connect=connected))
     monkeypatch.setattr(runs, "_run", found)
     return found
 

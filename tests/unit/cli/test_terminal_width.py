@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from rmqkit.cli import output, status
+from rmqkit.cluster.backends.backend import RunningCluster
 
 RunRmqkit = Callable[..., tuple[int, str, str]]
 
@@ -71,6 +72,6 @@ def test_escaped_control_characters_count_towards_the_width(capsys: pytest.Captu
 
 @pytest.mark.usefixtures("terminal")
 def test_the_list_of_clusters_is_wrapped(run_rmqkit: RunRmqkit, monkeypatch: pytest.MonkeyPatch) -> None:
-    running = status.RunningCluster("rmqkit-1", "4.9.8", "", "me@host:" + "/folder" * 9, kept=True, read_build=str)
+    running = RunningCluster("rmqkit-1", "4.9.8", "", "me@host:" + "/folder" * 9, kept=True, read_build=str)
     monkeypatch.setattr(status, "running_clusters", lambda: [running])
     assert widest(run_rmqkit("status", "--list")[1]) <= WIDTH

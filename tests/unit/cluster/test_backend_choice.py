@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 from process_parts import fake_java
 
-from rmqkit.cluster.backends import choice
+from rmqkit.cluster.backends import docker
 from rmqkit.cluster.backends.choice import connect_backend
 from rmqkit.cluster.backends.distribution import Cache
 from rmqkit.cluster.backends.process import ProcessBackend
@@ -31,7 +31,7 @@ class AnEngine:
 
 @pytest.fixture(autouse=True)
 def machine(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(choice, "DockerBackend", NoEngine)
+    monkeypatch.setattr(docker, "DockerBackend", NoEngine)
     monkeypatch.delenv("DOCKER_HOST", raising=False)
 
 
@@ -41,7 +41,7 @@ def java_17(tmp_path: Path) -> Path:
 
 
 def test_auto_uses_docker_when_the_engine_answers(monkeypatch: pytest.MonkeyPatch, java_17: Path) -> None:
-    monkeypatch.setattr(choice, "DockerBackend", AnEngine)
+    monkeypatch.setattr(docker, "DockerBackend", AnEngine)
     with connect_backend(Settings(java=java_17), "4.9.8") as ground:
         assert ground == "the engine"
 

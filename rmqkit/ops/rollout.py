@@ -105,15 +105,13 @@ class HealthMonitor:
         can be stopped at once. Groups with mostly unhealthy brokers get the same time to answer, and may be changed
         after that.
         """
-        running = [
-            container for container in self.inventory.present if container.group and container.status == "running"
-        ]
+        present = self.inventory.present
+        running = [container for container in present if container.group and container.status == "running"]
         if not running:
             return {}
-        members, nameservers = members_of(self.inventory.present), nameservers_of(running)
-        affected = {change.group for change in self.changes if change.interrupts}
-        groups = [name for name in members.groups if name in affected or "" in affected]
-        running_groups = [name for name in groups if self._is_majority(name, running)]
+        members, nameservers = members_of(present), nameservers_of(running)
+        affected = {change.group for change in self.changes if change.interrupts}  # "" is a NameServer, and affects all
+        expected = [name for name in members.groups if affected & {name, ""} and self._is_majority(name, running)]
         leader_ids: dict[str, str] = {}
         views: list[str] = []
 
@@ -121,16 +119,15 @@ class HealthMonitor:
             nonlocal leader_ids, views
             status = fetch_status(self.pool, members, nameservers, metrics=False)
             views = status.lines()
-            leaders = {group.name: group.raft_leader for group in status.groups if group.raft_leader in group.serving}
-            leader_ids = {name: leader.id for name, leader in leaders.items() if leader is not None}
-            silent = [status.group(name).summary for name in running_groups if name not in leader_ids]
+            leader_ids = {group.name: leader.id for group in status.groups if (leader := _serving_leader(group))}
+            silent = [status.group(name).summary for name in expected if name not in leader_ids]
             return Pending("; ".join(silent)) if silent else True
 
         try:
             wait_until(probe, label="every group has a leader", timeout_s=LEADER_TIMEOUT_S, every_s=0.5)
         except WaitTimeoutError as error:
             healthy = [container for container in running if container.up]
-            if any(self._is_majority(name, healthy) for name in running_groups if name not in leader_ids):
+            if any(self._is_majority(name, healthy) for name in expected if name not in leader_ids):
                 raise ClusterError(
                     f"Docker reports running brokers, but no leader is visible from here: {error.last_seen}",
                     details=views,
@@ -157,10 +154,9 @@ class HealthMonitor:
         """
         stopped = {change.key for change in self.changes if change.interrupts}
         members, nameservers = members_of(self.inventory.present), nameservers_of(self.inventory.present)
-        keys: set[Key] = set()
         if not stopped or not members.peers:
             return frozenset()
-        lag_tracker = LagTracker()
+        lag_tracker, keys = LagTracker(), set[Key]()
 
         def probe() -> bool | Pending:
             nonlocal keys
@@ -181,26 +177,24 @@ class HealthMonitor:
 
         A leader must be healthy even if the batch stops it.
         """
-        return self._wait(batch, excused={change.key for change in batch.changes})
+        return self._wait(batch.changes, excused={change.key for change in batch.changes})
 
     def wait_before_removal(self, batch: Batch) -> None:
         """Wait until the remaining processes are healthy, if ``batch`` removes one that runs.
 
-        A group is not checked if it shares a port or a peer id with a broker to be removed. Such a group cannot be
-        healthy before the removal.
+        Groups that a removed process keeps from being healthy are not checked: see :func:`_obstructs`.
         """
         running = [c.before for c in batch.changes if c.before is not None and c.before.status == "running"]
-        held = {(container.host, port) for container in running if container.group for port in ports_of(container)}
+        if not running:
+            return
         remaining = [change for change in self.changes if change.action is not Action.REMOVE]
-        blocked = {c.group for c in remaining if any((c.host, port) in held for port in ports_of(c.process))}
-        blocked |= {container.group for container in running if container.key not in self.removals}
-        if running:
-            checked = Batch(tuple(change for change in remaining if change.group not in blocked))
-            self._wait(checked, excused={change.key for change in batch.changes}, blocked=blocked)
+        obstructed = {c.group for c in remaining if any(_obstructs(old, c.process) for old in running)}
+        checked = [change for change in remaining if change.group not in obstructed]
+        self._wait(checked, excused={change.key for change in batch.changes}, skipped_groups=obstructed)
 
     def wait_after(self, batch: Batch) -> None:
         """Wait until the groups of ``batch`` are healthy, except for peers that their leader cannot reach yet."""
-        self._wait(batch, excused=())
+        self._wait(batch.changes)
 
     def wait_for_leaders(self, batch: Batch) -> None:
         """Wait until the groups of ``batch`` have a leader that the joining brokers can follow."""
@@ -261,7 +255,7 @@ class HealthMonitor:
                     "on the hosts. Fix the problem and deploy again; a slow machine needs a longer --timeout"
                 )
                 raise
-        status = self._wait(Batch(tuple(self.changes)), excused=())
+        status = self._wait(self.changes)
         assert status is not None, "a deployment has brokers"
         return status  # not asked again: on a busy host, a healthy broker may be late once
 
@@ -307,47 +301,52 @@ class HealthMonitor:
         if group.raft_leader is None:
             return group
         leader = (group.name, group.raft_leader.id)
-        addresses = {(peer.group, peer.id): peer.raft_address for peer in self.members.peers}
         if leader in self.todo:
-            addresses = raft_addresses([container for container in self.inventory.present if container.key == leader])
-        # If only the leader is left, an earlier deploy may have moved the others.
-        last = {leader} == {key for key in self.todo if key[0] == group.name}
-        moved = {change.key for change in self.changes if last or change.action in (Action.CREATE, Action.MOVE)}
+            known = raft_addresses([container for container in self.inventory.present if container.key == leader])
+        else:
+            known = {(peer.group, peer.id): peer.raft_address for peer in self.members.peers}
+        # If only the leader is left, an earlier deploy may have moved any of the others.
+        only_leader_left = {key for key in self.todo if key[0] == group.name} == {leader}
+        maybe_moved = {c.key for c in self.changes if only_leader_left or c.action in (Action.CREATE, Action.MOVE)}
 
-        def reached(peer: Peer) -> bool:
+        def is_reachable(peer: Peer) -> bool:
             key = (peer.group, peer.id)
-            return key not in moved or addresses.get(key, peer.raft_address) == peer.raft_address
+            return key not in maybe_moved or key not in known or known[key] == peer.raft_address
 
-        return replace(group, peers=tuple(view for view in group.peers if reached(view.peer)))
+        return replace(group, peers=tuple(view for view in group.peers if is_reachable(view.peer)))
 
-    def _wait(self, batch: Batch, *, excused: Collection[Key], blocked: Collection[str] = ()) -> ClusterStatus | None:
-        """Wait until all but the ``excused`` are healthy. Return the status of the groups of ``batch``, if any."""
-        groups = dict.fromkeys(change.group for change in batch.changes if change.group)
+    def _wait(
+        self, changes: Sequence[Change], *, excused: Collection[Key] = (), skipped_groups: Collection[str] = ()
+    ) -> ClusterStatus | None:
+        """Wait until the groups of ``changes`` are healthy, except for the ``excused``, and return their status.
+
+        Without such groups, wait until the NameServers know the leaders of all but the ``skipped_groups``.
+        """
+        groups = dict.fromkeys(change.group for change in changes if change.group)
         members, nameservers = self._current_members(groups or self.members.groups, self.removals & {*excused})
         if not groups:
-            addresses = [address for address in nameservers if ("", self.nameservers[address]) not in excused]
-            self._wait_registered(members, addresses, excused=excused, blocked=blocked)
+            self._wait_registered(members, nameservers, excused=excused, skipped_groups=skipped_groups)
             return None
         if not members.peers:
             return None
         lag_tracker, hints, views = LagTracker(), dict[str, str](), list[str]()
 
+        def describe_lag(group: GroupStatus) -> list[str]:
+            """Describe the replicas that are behind. If they stay behind, the group needs one new message."""
+            behind = {p: gap for p, gap in lag_tracker.behind(group).items() if not _is_excused(group, p, excused)}
+            if behind and lag_tracker.late(group.name) and group.name not in hints:
+                hint = f"{group.name}: {refill_hint(group, behind, list(self.nameservers))}"
+                if not self.may_write:
+                    self.on_progress(hint)
+                if not self.may_write or start_copying(self.pool, group):  # a new leader may refuse it for a moment
+                    hints[group.name] = hint
+            return [f"{group.name}: {line}" for line in describe_behind(behind)]
+
         def probe() -> ClusterStatus | Pending:
             nonlocal views
             status, problems = self._check(members, nameservers, excused)
             views = status.lines()
-            if not problems:
-                for group in status.groups:
-                    lagging = lag_tracker.behind(group)
-                    behind = {peer: gap for peer, gap in lagging.items() if not _is_excused(group, peer, excused)}
-                    problems += [f"{group.name}: {line}" for line in describe_behind(behind)]
-                    if not behind or not lag_tracker.late(group.name) or group.name in hints:
-                        continue
-                    if self.may_write and not start_copying(self.pool, group):
-                        continue  # a new leader may refuse messages for a moment
-                    hints[group.name] = f"{group.name}: {refill_hint(group, behind, list(self.nameservers))}"
-                    if not self.may_write:
-                        self.on_progress(hints[group.name])
+            problems = problems or [line for group in status.groups for line in describe_lag(group)]
             return Pending("; ".join(problems)) if problems else status
 
         try:
@@ -380,26 +379,25 @@ class HealthMonitor:
     def _problems(group: GroupStatus, status: ClusterStatus, excused: Collection[Key]) -> list[str]:
         absent = find_group_problems(group.name, group.peers, status.nameservers)
         # If all NameServers get new addresses, there is none to ask until the last broker was changed.
-        has_leader = group.raft_leader is not None and group.raft_leader in group.serving
-        lines = [] if has_leader and not status.nameservers else list(group.disagreements)
+        lines = [] if _serving_leader(group) and not status.nameservers else list(group.disagreements)
         lines += [line for peer, line in absent if not _is_excused(group, peer, excused)]
         return [f"{group.name}: {line}" for line in lines]
 
     def _wait_registered(
-        self, members: Members, nameservers: Sequence[str], *, excused: Collection[Key], blocked: Collection[str]
+        self, members: Members, nameservers: Sequence[str], *, excused: Collection[Key], skipped_groups: Collection[str]
     ) -> None:
         """Wait until every NameServer knows the leader of each group that serves, and every controller knows its own.
 
-        Brokers register with a restarted NameServer within half a minute (registerNameServerPeriod). The ``blocked``
-        groups are not checked.
+        Brokers register with a restarted NameServer within half a minute (registerNameServerPeriod).
         """
+        nameservers = [address for address in nameservers if ("", self.nameservers[address]) not in excused]
 
         def find_problems() -> list[str]:
             status = fetch_status(self.pool, members, nameservers, timeout_s=2.0, metrics=False)
             silent = [f"{server.address}: {server.error}" for server in status.nameservers if server.error]
             # A group may be without a leader only if it had none before the first step.
             serving = [group for group in status.groups if group.raft_leader or group.name in self.served]
-            checked = [group for group in serving if group.name not in blocked]
+            checked = [group for group in serving if group.name not in skipped_groups]
             unknown = [group.summary for group in checked if group.disagreements and nameservers]
             return [*self._stray_controllers(status, excused), *silent, *unknown]
 
@@ -416,6 +414,15 @@ class HealthMonitor:
         leaders = {address: leader for address, leader in status.controllers.items() if address in self.controllers}
         strays = replace(status, controllers=leaders).stray_controllers.items()
         return [text for address, text in strays if ("", self.controllers[address]) not in excused]
+
+
+def _serving_leader(group: GroupStatus) -> Peer | None:
+    return group.raft_leader if group.raft_leader in group.serving else None
+
+
+def _obstructs(old: Container, new: Process) -> bool:
+    """Return whether ``old`` has the peer id of ``new``, or is a broker that holds one of its ports."""
+    return old.key == new.key or bool(old.group and old.host == new.host and ports_of(old) & ports_of(new))
 
 
 def _is_excused(group: GroupStatus, peer: str, excused: Collection[Key]) -> bool:
@@ -528,10 +535,11 @@ def split_for_empty_stores(
     result = []
     for batch in order:
         late: list[Change] = []
-        for group, members in replicas.items() if not batch.careful else ():
+        for group, members in replicas.items():
             starting = [change for change in batch.changes if change.group == group and change.key in empty]
-            if len(starting) < members:
-                late += starting[max(0, members // 2 + 1 - (members - len(starting))) :]
+            majority, with_store = members // 2 + 1, members - len(starting)
+            if with_store > 0 and not batch.careful:
+                late += starting[max(0, majority - with_store) :]
         result.append(replace(batch, changes=tuple(change for change in batch.changes if change not in late)))
         result.append(Batch(tuple(late), needs_leader=True))
     return tuple(batch for batch in result if batch.changes)
@@ -624,10 +632,9 @@ def ports_of(process: Process) -> set[int]:
     for raft in ("dLeger", "controllerDLeger"):
         peers = parse_peers(config.get(f"{raft}Peers", "")) or ()
         ports |= {peer.port for peer in peers if peer.id == config.get(f"{raft}SelfId")}
-    if process.group:
-        # Without Raft, followers copy messages from their master's HA port.
-        ports |= {listen - VIP_OFFSET, *(() if len(ports) > 1 else (listen + HA_OFFSET,))}
-    return ports
+    if process.group and ports == {listen}:
+        ports.add(listen + HA_OFFSET)  # without Raft, followers copy messages from their master's HA port
+    return ports | {listen - VIP_OFFSET} if process.group else ports
 
 
 def _check_ports(machines: Mapping[str, MachineFacts], changes: Sequence[Change]) -> None:
@@ -726,9 +733,7 @@ def deploy(
     for line in _warnings(diagnose(snapshot), where=str(spec)):
         on_progress(line)
     hosts = fetch_inventory(site).require_all()
-    on_progress(
-        f"connected to {plural(len(hosts.views), 'engine')}: " + ", ".join(view.engine.host for view in hosts.views)
-    )
+    on_progress(f"connected to {plural(len(site.engines), 'engine')}: {', '.join(site.engines)}")
     image, engines = site.plan.spec.image_ref, list(site.engines.values())
     transfer = None
     images: Mapping[str, str] = {}
@@ -742,10 +747,8 @@ def deploy(
     changes = tuple(change for change in all_changes if change not in left)
     shipped = tuple(engine.host for engine in transfer.targets) if transfer is not None else ()
     with ChannelPool(security=site.security) as pool:
-        reasons = refusals(all_changes, remove=options.remove) + find_orphaned_brokers(
-            pool, site.plan.spec, all_changes
-        )
-        if reasons:
+        orphans = find_orphaned_brokers(pool, site.plan.spec, all_changes)
+        if reasons := refusals(all_changes, remove=options.remove) + orphans:
             raise UsageError(
                 "the running deployment cannot be changed to this specification; nothing was changed",
                 details=reasons,
@@ -768,10 +771,8 @@ def deploy(
 def _check_nothing_started(site: Site, *, since: HostInventory) -> None:
     """Raise ClusterError if a process has started since the inventory. The plan would stop it without precautions."""
     running = {container.id for container in since.present if container.status == "running"}
-    healthy = (
-        c for c in fetch_inventory(site).require_all().present if c.status == "running" and c.health == "healthy"
-    )
-    if started := [f"{c.service} on {c.host}" for c in healthy if c.id not in running]:
+    new = [c for c in fetch_inventory(site).require_all().present if c.id not in running]
+    if started := [f"{c.service} on {c.host}" for c in new if c.status == "running" and c.health == "healthy"]:
         raise ClusterError(
             f"{', '.join(started)} started while the image was copied; no process was changed",
             hint="run the same command again, unless somebody else is deploying",
@@ -782,14 +783,10 @@ def plan_rollout(monitor: HealthMonitor) -> RolloutPlan:
     """Find leaders and unhealthy processes, and order the changes accordingly. Changes nothing."""
     leaders = monitor.leaders()
     unhealthy = monitor.unhealthy() if leaders else frozenset()
-    controller = ("", monitor.leading_controller())
-    order = order_changes(
-        monitor.changes,
-        serving=set(leaders),
-        leaders=leaders if controller in unhealthy else dict([*leaders.items(), controller]),
-        hosts=list(monitor.site.engines),
-        unhealthy=unhealthy,
-    )
+    controller, hosts = monitor.leading_controller(), list(monitor.site.engines)
+    # The NameServer of the leading controller is changed last, like a leader, unless it is unhealthy.
+    last = leaders if ("", controller) in unhealthy else {**leaders, "": controller}
+    order = order_changes(monitor.changes, serving=set(leaders), leaders=last, hosts=hosts, unhealthy=unhealthy)
     return RolloutPlan(tuple(monitor.changes), tuple(order), leaders, unhealthy)
 
 
@@ -874,11 +871,13 @@ def _replace_leaders(monitor: HealthMonitor, batch: Batch, status: ClusterStatus
         stopping = {change.key[1]: change.before for change in batch.changes if change.group == name}
         changed = {view.peer.id for view in group.peers if (name, view.peer.id) not in monitor.todo}
         successors = transfer_targets(group, stopping=stopping, changed=changed)
-        if successors and not replication.transfer_loses:
+        if not successors or group.raft_leader is None:
+            continue
+        if not replication.transfer_loses:
             try_leadership_transfer(
                 monitor.pool, group, successors, replication=replication, on_progress=monitor.on_progress
             )
             status = monitor.wait_before(batch)  # also if it failed: the reason may be that the successor has died
-        elif successors and group.raft_leader is not None and (master := stopping[group.raft_leader.id]) is not None:
+        elif master := stopping[group.raft_leader.id]:
             to_kill.append(master)
     return to_kill

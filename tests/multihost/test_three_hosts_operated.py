@@ -229,3 +229,25 @@ def test_a_group_is_restored_from_a_backup(doc_runner: DocRunner, cluster: Clust
     assert stored(cluster, "backed_up") == 50
     with RmqProducer(cluster.nameservers) as producer:
         producer.send_acked("backed_up", b"and on", retries=3)
+
+
+def test_a_group_is_only_removed_on_request_and_keeps_its_stores(doc_runner: DocRunner) -> None:
+    def containers() -> set[str]:
+        listing = ("ps", "--all", "--format", "{{.Names}} {{.ID}} {{.State}}")
+        return {line for host in doc_runner.hosts for line in host.docker(*listing).splitlines()}
+
+    if "groups: 1\n" in doc_runner.spec.read_text(encoding="utf-8"):  # the test that adds a group has not run
+        doc_runner.edit("groups: 1\n", "groups: 2\n")
+        doc_runner.check_output("rmqkit deploy cluster.yaml")
+    before = containers()
+    second_group = {line for line in before if line.startswith("orders-raftnode01-")}
+    assert len(second_group) == 3, before
+
+    doc_runner.edit("groups: 2\n", "groups: 1\n")
+    assert doc_runner.check_output("rmqkit deploy cluster.yaml").count("(--remove stops it)") == 3
+    assert containers() == before
+
+    assert "3 of 9 processes changed" in doc_runner.check_output("rmqkit deploy cluster.yaml --remove")
+    assert containers() == before - second_group
+    assert all((doc_runner.stores / f"raftnode01-n{number}" / "store").is_dir() for number in range(3))
+    doc_runner.retry_until_ok(LOOK)

@@ -15,6 +15,8 @@ from itertools import zip_longest
 
 from rmqkit.errors import MachineError, RmqkitError, StoppedError, UsageError, printable
 
+_WORD = re.compile(r"\S+(?: m?s\b)?")  # a unit stays beside its number
+
 EXIT_OK = 0
 EXIT_FAILED = 1
 EXIT_USAGE = 2
@@ -121,18 +123,14 @@ def table(rows: Sequence[Sequence[str]], *, text_columns: int = 1000) -> list[st
     Cells are wrapped between words. If that is not enough, each row becomes a list of headings and values.
     """
     rows = [list(map(printable, row)) for row in rows]
-    widths = [max(map(len, cells)) or 1 for cells in zip(*rows, strict=True)]  # textwrap refuses a width of 0
-    excess = sum(widths) + 2 * (len(widths) - 1) - (terminal_width() or sys.maxsize)
-    if excess <= 0:
-        return columns(rows, text_columns=text_columns)
-    # A unit stays beside its number.
-    words = [re.findall(r"\S+(?: m?s\b)?", "\n".join(cells)) for cells in zip(*rows, strict=True)]
-    spare = [width - max(map(len, column), default=1) for width, column in zip(widths, words, strict=True)]
-    if sum(spare) < excess:
-        records = [columns([*zip(rows[0], row, strict=True)]) for row in rows[1:]]
-        return [line for record in records for line in ("", *record)][1:] or list(rows[0])
-    for _ in range(excess):
-        place = spare.index(max(spare))
-        widths[place], spare[place] = widths[place] - 1, spare[place] - 1
-    wrapped = [zip_longest(*map(textwrap.wrap, row, widths), fillvalue="") for row in rows]
-    return columns([line for row in wrapped for line in row], text_columns=text_columns)
+    widths = [max(1, *map(len, cells)) for cells in zip(*rows, strict=True)]  # textwrap refuses a width of 0
+    room = (terminal_width() or sys.maxsize) - len("  ") * (len(widths) - 1)
+    if sum(widths) > room:
+        longest_word = [max(map(len, _WORD.findall("\n".join(cells))), default=1) for cells in zip(*rows, strict=True)]
+        if sum(longest_word) > room:
+            records = (columns([*zip(rows[0], row, strict=True)]) for row in rows[1:])
+            return [line for record in records for line in ("", *record)][1:] or list(rows[0])
+        while sum(widths) > room:
+            widths[max(range(len(widths)), key=lambda place: widths[place] - longest_word[place])] -= 1
+        rows = [line for row in rows for line in zip_longest(*map(textwrap.wrap, row, widths), fillvalue="")]
+    return columns(rows, text_columns=text_columns)

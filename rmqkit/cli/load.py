@@ -83,7 +83,7 @@ Duration = Annotated[
     typer.Option("--duration", parser=duration, help="stop after this time, such as 60s (default: at Ctrl-C)"),
 ]
 Count = Annotated[int | None, typer.Option("--count", help="stop after this many messages (default: at Ctrl-C)")]
-ConsumerGroup = Annotated[str, typer.Option("--group", help="consumer group")]
+ConsumerGroup = Annotated[str, typer.Option("--group", help="consumer group to receive as; not a broker group")]
 Members = Annotated[int, typer.Option("--members", help="number of consumers in the group")]
 
 
@@ -126,7 +126,7 @@ class OutputOptions:
     """The outputs of a load. They are checked first, because a load may run for an hour."""
 
     report: ReportFolder = None
-    history: Annotated[Path | None, typer.Option(help="write every operation to this new folder")] = None
+    history: Annotated[Path | None, typer.Option(help="write the history to this new folder (Parquet files)")] = None
     as_json: AsJson = False
 
     def check(self) -> None:

@@ -89,7 +89,8 @@ Engines = Annotated[
     ),
 ]
 Group = Annotated[
-    str | None, typer.Option("--group", "-g", help="broker group, such as RaftNode00, if there are several")
+    str | None,
+    typer.Option("--group", "-g", help="broker group (brokerName), such as RaftNode00, if there are several"),
 ]
 Timeout = Annotated[float | None, timeout_option(Settings().timeout_s)]
 MaxOutage = Annotated[
@@ -102,7 +103,7 @@ MaxOutage = Annotated[
 ]
 Rate = Annotated[float, typer.Option("--rate", help="messages per second")]
 Threads = Annotated[int, typer.Option("--threads", help="number of sending threads")]
-HistoryFile = Annotated[Path | None, typer.Option("--history", help="write every operation to this file (JSON lines)")]
+HistoryFile = Annotated[Path | None, typer.Option("--history", help="write the history to this new file (JSON lines)")]
 ReportFolder = Annotated[
     Path | None, typer.Option("--report", help="write an HTML report and all data to this new folder")
 ]

@@ -109,7 +109,7 @@ def locate(
         typer.Argument(metavar="[ID]...", help="message ids (default: all lost messages of --history)"),
     ] = None,
     *,
-    history: Annotated[Path | None, typer.Option(help="folder of a run, or a history file")] = None,
+    history: Annotated[Path | None, typer.Option(help="read the messages from this run folder or history file")] = None,
     store: Annotated[
         list[str] | None, typer.Option(metavar="n0=FOLDER", help="read this copy of a broker's store; repeatable")
     ] = None,

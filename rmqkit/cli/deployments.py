@@ -174,7 +174,7 @@ def deploy(
     options = DeployOptions(pull=pull, remove=remove, dry_run=dry_run, timeout_s=timeout or STEP_TIMEOUT_S)
     plan = read_deployment(spec)
     folder = None if dry_run else output
-    security = access_of(read_settings(client_config=client_config))
+    security = access_of(read_settings(client_config=client_config, timeout_s=timeout))  # also checks --timeout
     with open_site(plan, engines=engine, security=security, folder=folder, force=force) as site:
         try:
             result = roll_out(site, spec, options=options, on_progress=say)
@@ -239,9 +239,8 @@ def upgrade(
     """Upgrades the NameServers, then the followers, then the leaders. Prints the plan and a command to roll back."""
     options = DeployOptions(pull=pull, dry_run=dry_run, timeout_s=timeout or STEP_TIMEOUT_S)
     upgrade = _Upgrade(spec, version, untried=untried, engines=tuple(engine or ()))
-    with open_site(
-        upgrade.plan, engines=engine, security=access_of(read_settings(client_config=client_config))
-    ) as site:
+    security = access_of(read_settings(client_config=client_config, timeout_s=timeout))  # also checks --timeout
+    with open_site(upgrade.plan, engines=engine, security=security) as site:
         try:
             review = partial(upgrade.review, dry_run=dry_run)
             result = roll_out(site, spec, options=options, on_progress=say, text=upgrade.text, review=review)
@@ -277,10 +276,11 @@ class _Upgrade:
             )
         unchanged = self.version == self.original_version
         self.text = self.original_text if unchanged else with_version(self.original_text, self.version)
-        if self.text != self.original_text and not os.access(spec, os.W_OK):
+        self.file = spec.resolve()  # a link must stay a link
+        if not unchanged and not all(os.access(path, os.W_OK) for path in (self.file, self.file.parent)):
             raise UsageError(
                 f"{spec} cannot be written, but the upgrade must save the new version in it",
-                hint="make it writable, or change `version` there yourself and leave --version out",
+                hint="make it and its folder writable, or change `version` there yourself and leave --version out",
             )
         self.plan: DeploymentPlan = load_deployment(self.text, source=str(spec))
         self.rollback = ""
@@ -316,11 +316,11 @@ class _Upgrade:
         # Read the file again: it may have changed in the meantime.
         text = with_version(read_text(self.spec), self.version, before=self.original_version)
         # Write a new file and rename it, so that a full disk does not truncate the old one.
-        temporary = self.spec.with_name(f".{self.spec.name}.new")
+        temporary = self.file.with_name(f".{self.file.name}.new")
         try:
             temporary.write_text(text, encoding="utf-8")
-            shutil.copymode(self.spec, temporary)
-            temporary.replace(self.spec)
+            shutil.copymode(self.file, temporary)
+            temporary.replace(self.file)
         finally:
             temporary.unlink(missing_ok=True)
         return True

@@ -44,14 +44,36 @@ def test_concurrent_changes_of_the_file_are_kept(spec: Path) -> None:
     assert spec.read_text(encoding="utf-8").endswith("share_hosts: false\n")
 
 
+def test_the_new_version_is_written_through_a_link(spec: Path) -> None:
+    link = spec.with_name("current.yaml")
+    link.symlink_to(spec)
+    _Upgrade(link, "4.9.8", untried=False, engines=()).write()
+    assert link.is_symlink()
+    assert "version: 4.9.8" in spec.read_text(encoding="utf-8")
+
+
+@pytest.mark.parametrize("command", ["deploy", "upgrade"])
+@pytest.mark.parametrize("timeout", ["-1", "nan"])
+def test_an_invalid_timeout_is_refused_before_any_change(
+    spec: Path, run_rmqkit: Callable[..., tuple[int, str, str]], command: str, timeout: str
+) -> None:
+    engines = [f"--engine={host}=unix:///nonexistent/docker.sock" for host in "abc"]
+    code, _, err = run_rmqkit(command, spec, f"--timeout={timeout}", *engines)
+    assert code == 2, err
+    assert "is not a number of seconds" in err
+
+
 def test_a_custom_image_is_not_changed_by_a_version(spec: Path) -> None:
     spec.write_text(SPEC + "image: ours/rocketmq:7\n", encoding="utf-8")
     with pytest.raises(UsageError, match=r"names an image, ours/rocketmq:7"):
         _Upgrade(spec, "4.9.8", untried=False, engines=())
 
 
-def test_a_read_only_file_is_reported_before_the_upgrade(spec: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("os.access", lambda *_: False)
+@pytest.mark.parametrize("read_only", [Path.is_file, Path.is_dir], ids=["file", "folder"])
+def test_a_read_only_file_is_reported_before_the_upgrade(
+    spec: Path, monkeypatch: pytest.MonkeyPatch, read_only: Callable[[Path], bool]
+) -> None:
+    monkeypatch.setattr("os.access", lambda path, _mode: not read_only(path))
     with pytest.raises(UsageError, match="cannot be written, but the upgrade must save the new version in it"):
         _Upgrade(spec, "4.9.8", untried=False, engines=())
 

@@ -34,7 +34,7 @@ from rmqkit.cli.options import (
     with_option_groups,
 )
 from rmqkit.cli.output import EXIT_FAILED, EXIT_INCONCLUSIVE, EXIT_INTERRUPTED, EXIT_OK, say, show, show_json
-from rmqkit.cli.results import timestamped_name, write_run, write_with_fallback
+from rmqkit.cli.results import timestamped_name, write_history, write_run
 from rmqkit.client.access import access_of
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.ownership import sigterm_as_exception
@@ -170,12 +170,7 @@ def _recording(folder: Path) -> Iterator[History]:
             say(f"history saved to {folder}")
         except MachineError as error:
             say(f"rmqkit: {error.what}")
-
-            def save(to: Path) -> None:
-                save_history(history, to)
-                say(f"history saved to {to}")
-
-            write_with_fallback(save, None, name=timestamped_name("history", time.time()))
+            write_history(history, None, write=save_history, name="history")
 
 
 # ---- commands --------------------------------------------------------------------------------------------------------

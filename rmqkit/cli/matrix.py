@@ -25,7 +25,6 @@ from rmqkit.cli.options import (
     Timeout,
     Timing,
     broker_keys,
-    check_max_outage,
     check_traffic,
     duration,
     read_settings,
@@ -89,7 +88,6 @@ def matrix(
     as_json: AsJson = False,
 ) -> int:
     """Writes one page with the outage of every combination. To resume after an interruption, repeat the command."""
-    check_max_outage(max_outage)
     options = MatrixOptions(
         hold_s=hold,
         rate=rate,

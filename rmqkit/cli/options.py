@@ -35,6 +35,12 @@ def duration(text: str | float) -> float:
         raise typer.BadParameter(f"{text!r} is not a duration: write 15, 15s, 1.5m or 2h") from None
 
 
+def _max_outage(text: str) -> float:
+    if not 0 < (seconds := duration(text)) < 1e6:
+        raise UsageError(f"--max-outage {seconds:g} is not between 0 and 1000000 seconds", hint="for example 15s or 2m")
+    return seconds
+
+
 def timeout_option(default_s: float) -> Any:
     """Declare ``--timeout``. Its default is longer for deployments."""
     return typer.Option("--timeout", parser=duration, help=f"longest wait for each step (default {default_s:g} s)")
@@ -97,7 +103,8 @@ MaxOutage = Annotated[
     float | None,
     typer.Option(
         "--max-outage",
-        parser=duration,
+        parser=_max_outage,
+        metavar="<duration>",
         help="fail if an outage lasts longer than this, such as 15s",
     ),
 ]
@@ -210,12 +217,6 @@ def check_traffic(rate: float, threads: int) -> None:
     """Raise UsageError unless ``--rate`` and ``--threads`` are positive."""
     if not 0 < rate < math.inf or threads < 1:
         raise UsageError("--rate and --threads must be positive", hint="for example --rate 200 --threads 4")
-
-
-def check_max_outage(seconds: float | None) -> None:
-    """Raise UsageError if ``--max-outage`` is out of range."""
-    if seconds is not None and not 0 < seconds < 1e6:
-        raise UsageError(f"--max-outage {seconds:g} is not between 0 and 1000000 seconds", hint="for example 15s or 2m")
 
 
 def check_new(path: Path) -> None:

@@ -21,7 +21,7 @@ from rmqkit.cli.output import say, table
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.errors import RmqkitError, plural
 from rmqkit.faults import Schedule
-from rmqkit.history import History, export_jsonl
+from rmqkit.history import History
 from rmqkit.report import prepare_report, render_report, write_artifacts
 from rmqkit.report.overview import FAULT_COLUMNS, fault_row, reasons
 from rmqkit.scenario import RunPlan, RunResult
@@ -149,15 +149,14 @@ def _unused_folder(folder: Path) -> Path:
     return next(path for path in chain([folder], numbered) if not path.exists() or not any(path.iterdir()))
 
 
-def export_history(history: History, path: Path) -> None:
-    """Write every operation as JSON lines to ``path``, or elsewhere if that fails. Skips an empty run."""
+def write_history(history: History, path: Path | None, *, write: Callable[[History, Path], None], name: str) -> None:
+    """Save a history to ``path`` with ``write``, or elsewhere as ``name`` if that fails."""
 
-    def export(to: Path) -> None:
-        export_jsonl(history, to)
+    def save(to: Path) -> None:
+        write(history, to)
         say(f"history saved to {to}")
 
-    if history.send_count:
-        write_with_fallback(export, path, name=timestamped_name("history.jsonl", time.time()))
+    write_with_fallback(save, path, name=timestamped_name(name, time.time()))
 
 
 @dataclass(kw_only=True)

@@ -28,14 +28,13 @@ from rmqkit.cli.options import (
     Timeout,
     Verbose,
     broker_keys,
-    check_max_outage,
     check_new,
     check_traffic,
     duration,
     read_settings,
 )
 from rmqkit.cli.output import progress_printer, say, show, show_json
-from rmqkit.cli.results import RunRecorder, detail_lines, export_history, result_lines
+from rmqkit.cli.results import RunRecorder, detail_lines, result_lines, write_history
 from rmqkit.cluster.backends.backend import Feature
 from rmqkit.cluster.backends.choice import build_if_missing, connect_backend
 from rmqkit.cluster.cluster import Cluster
@@ -45,7 +44,7 @@ from rmqkit.faults import Fault, Schedule, Step
 from rmqkit.faults.disk_clock import MESSAGES_KEPT, DiskFull
 from rmqkit.faults.fault import PeerFault
 from rmqkit.faults.schedule import parse_kinds, split_supported
-from rmqkit.history import History
+from rmqkit.history import History, export_jsonl
 from rmqkit.replication import mode_of
 from rmqkit.scenario import RunPlan, RunResult
 from rmqkit.settings import DEFAULT_ACKED, DEFAULT_MODE, DEFAULT_VERSION, Settings
@@ -382,7 +381,6 @@ def _warn_if_build_differs(saved: SavedRun, spec: ClusterSpec, backend: str | No
 def _check_options(options: RunOptions) -> Settings:
     """Check the options before anything starts, and return the settings. Raises UsageError."""
     check_traffic(options.rate, options.threads)
-    check_max_outage(options.max_outage)
     broker_keys(options.config)
     for name, value in (("timing", options.timing), ("mode", options.mode), ("config", options.config)):
         if value is not None and options.cluster is not None:
@@ -431,8 +429,8 @@ def _record_run(
         try:
             yield report
         finally:
-            if options.history is not None:
-                export_history(report.history, options.history)
+            if options.history is not None and report.history.send_count:
+                write_history(report.history, options.history, write=export_jsonl, name="history.jsonl")
 
 
 @contextmanager

@@ -14,7 +14,7 @@ from rmqkit.artifacts.locate import locate as locate_messages
 from rmqkit.artifacts.run_folder import HISTORY, SavedRun, render_markdown
 from rmqkit.checks import lost_ids
 from rmqkit.cli.clusters import connect
-from rmqkit.cli.options import AsJson, ClusterOptions, Group, MaxOutage, Timeout, Verbose, check_max_outage
+from rmqkit.cli.options import AsJson, ClusterOptions, Group, MaxOutage, Timeout, Verbose
 from rmqkit.cli.output import EXIT_FAILED, EXIT_INCONCLUSIVE, EXIT_OK, say, show, show_json, table
 from rmqkit.cli.results import detail_lines, result_lines
 from rmqkit.cluster.cluster import Cluster
@@ -42,7 +42,6 @@ def check(
     as_json: AsJson = False,
 ) -> int:
     """Needs no cluster. Exit code: 0 PASSED, 1 FAILED, 3 INCONCLUSIVE."""
-    check_max_outage(max_outage)
     if markdown is not None and (markdown.is_dir() or not markdown.parent.is_dir()):
         raise UsageError(f"--markdown {markdown} is not a file in a folder that exists", hint="name a file")
     checked = recheck_run(path, max_outage_s=max_outage)

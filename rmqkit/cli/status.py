@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, TypeVar
+from typing import TYPE_CHECKING, Annotated
 
 import typer
 
@@ -32,8 +32,6 @@ if TYPE_CHECKING:
 
     from rmqkit.cluster.backends.backend import RunningCluster
     from rmqkit.ops.site import Overview
-
-T = TypeVar("T")
 
 
 def status(
@@ -143,18 +141,17 @@ def choose_cluster(cluster_name: str | None, *, question: str = "") -> RunningCl
     A cluster that was not named is announced, with ``question`` on a terminal. Raises NotFoundError, which lists the
     running clusters.
     """
-    clusters = running_clusters()
-    names = ", ".join(cluster.name for cluster in clusters)
+    clusters = {cluster.name: cluster for cluster in running_clusters()}
+    if cluster_name in clusters:
+        return clusters[cluster_name]
     if cluster_name is not None:
-        for cluster in clusters:
-            if cluster.name == cluster_name:
-                return cluster
+        names = ", ".join(clusters)
         hint = f"running clusters: {names}" if names else "no cluster is running: start one with `rmqkit up`"
         raise NotFoundError(f"there is no running cluster {cluster_name!r}", hint=hint)
-    candidates = started_here((cluster, cluster.started_from, cluster.kept) for cluster in clusters)
+    candidates = started_here((name, cluster.started_from, cluster.kept) for name, cluster in clusters.items())
     if len(candidates) == 1:
-        announce(candidates[0].name, question=question)
-        return candidates[0]
+        announce(candidates[0], question=question)
+        return clusters[candidates[0]]
     if not clusters:
         raise NotFoundError(
             "no rmqkit cluster is running",
@@ -164,13 +161,13 @@ def choose_cluster(cluster_name: str | None, *, question: str = "") -> RunningCl
     count = f"{len(candidates)} running clusters were" if candidates else "none of the running clusters was"
     raise NotFoundError(
         f"{count} started by you from this folder",
-        details=[str(cluster) for cluster in candidates or clusters],
+        details=[str(clusters[name]) for name in candidates or clusters],
         hint="name one: --cluster NAME, or rmqkit down NAME",
     )
 
 
-def started_here(clusters: Iterable[tuple[T, str, bool]]) -> list[T]:
-    """Return the clusters that this user started from this folder. Each comes with its ``started_from`` and ``kept``.
+def started_here(clusters: Iterable[tuple[str, str, bool]]) -> list[str]:
+    """Return the names of the clusters (name, started from, kept) that this user started from this folder.
 
     If some of them are kept, only those are returned: the others belong to running tests or drills.
     """

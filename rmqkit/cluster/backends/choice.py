@@ -11,7 +11,7 @@ import sys
 import tarfile
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
@@ -54,15 +54,13 @@ def _running_containers(_settings: Settings) -> Iterator[RunningCluster]:
 
 
 def _container_build(container: str) -> str:
-    try:
+    with suppress(EngineError):
         result = LOCAL.try_run("cp", f"{container}:{BUILD_INFO_PATH}", "-", timeout_s=10)
-    except EngineError:
-        return ""
-    if result.returncode != 0:
-        return ""
-    with tarfile.open(fileobj=io.BytesIO(result.stdout.encode())) as tar:
-        file = tar.extractfile(tar.getmembers()[0])
-        return str(BuildInfo.parse(file.read())) if file else ""
+        if result.returncode == 0:
+            with tarfile.open(fileobj=io.BytesIO(result.stdout.encode())) as tar:
+                if file := tar.extractfile(tar.getmembers()[0]):
+                    return str(BuildInfo.parse(file.read()))
+    return ""
 
 
 def process_backend(settings: Settings, *, with_java: bool = True) -> ProcessBackend:
@@ -110,9 +108,6 @@ def _kinds(settings: Settings) -> list[_Kind]:
     return [kind for name, kind in _KINDS.items() if settings.backend in (name, AUTO)]
 
 
-# ---- existing clusters -----------------------------------------------------------------------------------------------
-
-
 def list_running(settings: Settings) -> list[RunningCluster]:
     """Return the running clusters of all backends that the settings allow, ordered by name. Raises EngineError."""
     clusters: dict[str, RunningCluster] = {}
@@ -134,10 +129,8 @@ def open_backends(settings: Settings) -> Iterator[list[Backend]]:
             try:
                 backends.append(stack.enter_context(kind.connect_to_search(settings)))
             except EngineError:
-                # `auto` needs no engine on a machine that has no Docker, or that has run plain processes.
-                if settings.backend != AUTO or (
-                    shutil.which("docker") and not _processes_without_java(settings).cache.clusters.is_dir()
-                ):
+                has_run_processes = _processes_without_java(settings).cache.clusters.is_dir()
+                if settings.backend != AUTO or (shutil.which("docker") and not has_run_processes):
                     raise
         yield backends
 
@@ -150,9 +143,6 @@ def backend_of_cluster(settings: Settings, cluster_name: str) -> Backend:
             if any(cluster.name == cluster_name for cluster in backend.owned_clusters()):
                 return kind.connect(settings)
     return last.connect(settings)
-
-
-# ---- new clusters ----------------------------------------------------------------------------------------------------
 
 
 def connect_backend(settings: Settings, version: str) -> Backend:

@@ -308,7 +308,7 @@ def _heap_over_memory(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
 def _no_page_cache(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     for item in snapshot.members:
         limit, requested = _bytes_of(item.process, "@memory"), requested_bytes(item.process)
-        if limit * (1 - PAGE_CACHE_SHARE) < requested and _bytes_of(item.process, "@heap") < limit:
+        if limit * (1 - PAGE_CACHE_SHARE) < requested and 0 < _bytes_of(item.process, "@heap") < limit:
             yield item.process["@heap"].where, f"{item.name}: {_mb(requested)} of {_mb(limit)}"
     for name, memory_mb, where, heap, requested in _memory_by_host(snapshot):
         total = memory_mb * 2**20

@@ -352,3 +352,8 @@ def test_a_mounted_script_shows_what_its_container_runs(script: str, finding: se
     (tmp_path / "start.sh").write_text(script, encoding="utf-8")
     (tmp_path / "compose.yaml").write_text(compose, encoding="utf-8")
     assert found(examine_paths([tmp_path / "compose.yaml"])) - {"no-brokers"} == finding
+
+
+def test_direct_memory_without_a_heap_does_not_crash_the_doctor(tmp_path: Path) -> None:
+    compose = "services:\n  n0: {image: ours, command: broker, mem_limit: 1g, environment: {RMQ_DIRECT: 1g}}\n"
+    assert examined(tmp_path, compose__yml=compose).brokers == 1

@@ -24,7 +24,7 @@ from rmqkit.ops.diagnosis import Diagnosis, examine_paths, local_facts, network_
 from rmqkit.ops.doctor import by_check
 from rmqkit.ops.doctor.model import Check, Level, Problem
 from rmqkit.ops.host_files import deployment_files, write_folder
-from rmqkit.ops.rollout import STEP_TIMEOUT_S, DeployOptions, DeployResult
+from rmqkit.ops.rollout import STEP_TIMEOUT_S, DeployResult
 from rmqkit.ops.rollout import deploy as roll_out
 from rmqkit.ops.site import Overview, open_site, overview
 from rmqkit.spec.versions import with_version
@@ -36,7 +36,7 @@ Pull = Annotated[
     bool, typer.Option("--pull", help="let each host pull the image from its registry, instead of copying it there")
 ]
 Force = Annotated[bool, typer.Option("--force", help="overwrite output files that were changed by hand")]
-DeployTimeout = Annotated[float | None, timeout_option(STEP_TIMEOUT_S)]
+DeployTimeout = Annotated[float, timeout_option(STEP_TIMEOUT_S)]
 
 
 # ---- render ----------------------------------------------------------------------------------------------------------
@@ -165,19 +165,18 @@ def deploy(
     dry_run: DryRun = False,
     pull: Pull = False,
     remove: Annotated[
-        bool, typer.Option("--remove", help="remove brokers and NameServers that are no longer in the cluster.yaml")
+        bool, typer.Option("--remove", help="remove processes that are no longer in the cluster.yaml; allow moves")
     ] = False,
-    timeout: DeployTimeout = None,
+    timeout: DeployTimeout = STEP_TIMEOUT_S,
     as_json: AsJson = False,
 ) -> int:
     """Copies the image to each host, starts what is missing or has changed, and waits until the cluster is healthy."""
-    options = DeployOptions(pull=pull, remove=remove, dry_run=dry_run, timeout_s=timeout or STEP_TIMEOUT_S)
     plan = read_deployment(spec)
     folder = None if dry_run else output
     security = access_of(read_settings(client_config=client_config, timeout_s=timeout))  # also checks --timeout
     with open_site(plan, engines=engine, security=security, folder=folder, force=force) as site:
         try:
-            result = roll_out(site, spec, options=options, on_progress=say)
+            result = roll_out(site, spec, on_progress=say, pull=pull, remove=remove, dry_run=dry_run, timeout_s=timeout)
         except KeyboardInterrupt as error:
             raise StoppedError(
                 "interrupted; processes already started on the hosts are still running",
@@ -233,17 +232,25 @@ def upgrade(
     untried: Annotated[
         bool, typer.Option("--untried", help="allow an untested pair of old and new versions in production")
     ] = False,
-    timeout: DeployTimeout = None,
+    timeout: DeployTimeout = STEP_TIMEOUT_S,
     as_json: AsJson = False,
 ) -> int:
     """Upgrades the NameServers, then the followers, then the leaders. Prints the plan and a command to roll back."""
-    options = DeployOptions(pull=pull, dry_run=dry_run, timeout_s=timeout or STEP_TIMEOUT_S)
     upgrade = _Upgrade(spec, version, untried=untried, engines=tuple(engine or ()))
     security = access_of(read_settings(client_config=client_config, timeout_s=timeout))  # also checks --timeout
     with open_site(upgrade.plan, engines=engine, security=security) as site:
         try:
             review = partial(upgrade.review, dry_run=dry_run)
-            result = roll_out(site, spec, options=options, on_progress=say, text=upgrade.text, review=review)
+            result = roll_out(
+                site,
+                spec,
+                on_progress=say,
+                pull=pull,
+                dry_run=dry_run,
+                timeout_s=timeout,
+                text=upgrade.text,
+                review=review,
+            )
         except KeyboardInterrupt as error:
             raise StoppedError(
                 "interrupted; every broker keeps running its current version",

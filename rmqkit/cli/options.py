@@ -43,7 +43,8 @@ def _max_outage(text: str) -> float:
 
 def timeout_option(default_s: float) -> Any:
     """Declare ``--timeout``. Its default is longer for deployments."""
-    return typer.Option("--timeout", parser=duration, help=f"longest wait for each step (default {default_s:g} s)")
+    text = f"longest wait for each step (default {default_s:g} s)"
+    return typer.Option("--timeout", parser=duration, show_default=False, help=text)
 
 
 # ---- single options --------------------------------------------------------------------------------------------------

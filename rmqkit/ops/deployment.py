@@ -291,9 +291,9 @@ class Deployment:
         rules.check_port("ports.listen", self.listen_port, lowest=3)
         rules.check_port("ports.raft", self.raft_port)
 
-    def host(self, name: str) -> HostSpec | None:
-        """Return the host with that name, or None."""
-        return next((host for host in self.hosts if host.name == name), None)
+    def host(self, name: str) -> HostSpec:
+        """Return the host with that name, which must exist."""
+        return next(host for host in self.hosts if host.name == name)
 
 
 DEFAULT_NAMESERVERS = 3
@@ -461,10 +461,9 @@ def _hosts_of(deployment: Deployment, group: Group, load: dict[str, int]) -> lis
 
 
 def _find_host(deployment: Deployment, name: str, role: Role, where: str) -> HostSpec:
+    if name not in (names := [host.name for host in deployment.hosts]):
+        raise SpecError(f"{where}: there is no host {name!r}", hint=f"the hosts are {', '.join(names)}")
     host = deployment.host(name)
-    if host is None:
-        names = ", ".join(other.name for other in deployment.hosts)
-        raise SpecError(f"{where}: there is no host {name!r}", hint=f"the hosts are {names}")
     if role not in host.runs:
         raise SpecError(f"{where}: host {name} does not run a {role}", hint=f"put {role} into its `runs`")
     return host

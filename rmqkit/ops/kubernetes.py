@@ -50,7 +50,7 @@ class Workload:
 
 
 def _nameserver(plan: DeploymentPlan, server: NameServerSpec) -> Workload:
-    host = _host(plan, server.name)
+    host = plan.deployment.host(plan.host_of[server.name])
     heap = plan.nameserver_heap_mb(host)
     needed = heap + NAMESERVER_OVERHEAD_MB
     return Workload(
@@ -73,7 +73,7 @@ def _nameserver(plan: DeploymentPlan, server: NameServerSpec) -> Workload:
 
 def _broker(plan: DeploymentPlan, group: GroupSpec, peer: PeerSpec) -> Workload:
     service = plan.spec.service_of(group, peer)
-    host = _host(plan, service)
+    host = plan.deployment.host(plan.host_of[service])
     heap, direct = plan.broker_heap_mb(host), plan.broker_direct_mb(host)
     needed = heap + direct + BROKER_OVERHEAD_MB
     return Workload(
@@ -97,10 +97,6 @@ def _broker(plan: DeploymentPlan, group: GroupSpec, peer: PeerSpec) -> Workload:
         group=group.name,
         peer=peer.id,
     )
-
-
-def _host(plan: DeploymentPlan, service: str) -> HostSpec:
-    return next(host for host in plan.deployment.hosts if host.name == plan.host_of[service])
 
 
 def _java_opts(plan: DeploymentPlan, *, broker: bool) -> dict[str, str]:

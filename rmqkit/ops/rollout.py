@@ -51,7 +51,7 @@ from rmqkit.ops.site import (
     members_of,
     nameservers_of,
     plan_image_transfer,
-    pull,
+    pull_image,
     raft_addresses,
     transfer_image,
 )
@@ -679,20 +679,6 @@ STEP_TIMEOUT_S: Final = 180.0
 
 
 @dataclass(frozen=True, slots=True)
-class DeployOptions:
-    """Options of a deploy.
-
-    ``pull``: take the image from a registry. ``remove``: remove containers that are no longer in the specification.
-    ``dry_run``: change nothing. ``timeout_s`` bounds each wait.
-    """
-
-    pull: bool = False
-    remove: bool = False
-    dry_run: bool = False
-    timeout_s: float = STEP_TIMEOUT_S
-
-
-@dataclass(frozen=True, slots=True)
 class DeployResult:
     """The actual or planned changes of a deploy. ``status`` is the cluster's final status, None for a dry run."""
 
@@ -712,8 +698,11 @@ def deploy(
     site: Site,
     spec: Path,
     *,
-    options: DeployOptions,
     on_progress: Callable[[str], None],
+    pull: bool = False,
+    remove: bool = False,
+    dry_run: bool = False,
+    timeout_s: float = STEP_TIMEOUT_S,
     text: str | None = None,
     review: Callable[[RolloutPlan], str] | None = None,
 ) -> DeployResult:
@@ -722,9 +711,9 @@ def deploy(
     Nothing starts before every engine answers and the doctor finds no error. A group that serves keeps its quorum: see
     :func:`~rmqkit.ops.changes.order_changes`.
 
-    ``text``, if given, replaces the content of the file ``spec``. ``review`` is called with the planned changes before
-    any process is changed, in a dry run, too. It returns rollback instructions for error messages, or raises to
-    stop the deploy.
+    ``pull`` takes the image from a registry, and ``timeout_s`` bounds each wait. ``text``, if given, replaces the
+    content of the file ``spec``. ``review`` is called with the planned changes before any process is changed, in a dry
+    run, too. It returns rollback instructions for error messages, or raises to stop the deploy.
 
     Raises UsageError (errors of the doctor, refused changes), EngineError, ImageError, PortInUseError or ComposeError,
     all naming the host, or NotReadyError with the view of each peer.
@@ -737,31 +726,31 @@ def deploy(
     image, engines = site.plan.spec.image_ref, list(site.engines.values())
     transfer = None
     images: Mapping[str, str] = {}
-    if not options.pull:
+    if not pull:
         transfer = plan_image_transfer(image, engines)
         images = transfer.ids
-    elif not options.dry_run:
-        images = pull(image, engines, on_progress=on_progress)
+    elif not dry_run:
+        images = pull_image(image, engines, on_progress=on_progress)
     all_changes = compare(hosts.desired, hosts.present, images)
-    left = tuple(change for change in all_changes if change.action is Action.REMOVE and not options.remove)
+    left = tuple(change for change in all_changes if change.action is Action.REMOVE and not remove)
     changes = tuple(change for change in all_changes if change not in left)
     shipped = tuple(engine.host for engine in transfer.targets) if transfer is not None else ()
     with ChannelPool(security=site.security) as pool:
         orphans = find_orphaned_brokers(pool, site.plan.spec, all_changes)
-        if reasons := refusals(all_changes, remove=options.remove) + orphans:
+        if reasons := refusals(all_changes, remove=remove) + orphans:
             raise UsageError(
                 "the running deployment cannot be changed to this specification; nothing was changed",
                 details=reasons,
                 hint="a broker stays where it is if `on` of its group names that host, and moves with --remove; for "
                 "a different number of members, create a new group and let clients drain the old one",
             )
-        monitor = HealthMonitor(site, pool, hosts, changes, timeout_s=options.timeout_s, on_progress=on_progress)
+        monitor = HealthMonitor(site, pool, hosts, changes, timeout_s=timeout_s, on_progress=on_progress)
         rollback = "deploy the specification as it was before" if review is None else review(plan_rollout(monitor))
-        if options.dry_run:
+        if dry_run:
             return DeployResult(changes, shipped, None, left)
         if transfer is not None:
             transfer_image(transfer, on_progress=on_progress)
-        if shipped or options.pull:
+        if shipped or pull:
             _check_nothing_started(site, since=hosts)
         for line in examine_hosts(site, snapshot, hosts.views, changes, where=str(spec)):
             on_progress(line)

@@ -578,7 +578,7 @@ def transfer_image(transfer: ImageTransfer, *, on_progress: Callable[[str], None
         on_progress(f"{target.host}: image {image} copied from {source.host} in {time.monotonic() - began:.1f} s")
 
 
-def pull(image: str, engines: Sequence[DockerCommand], *, on_progress: Callable[[str], None]) -> dict[str, str]:
+def pull_image(image: str, engines: Sequence[DockerCommand], *, on_progress: Callable[[str], None]) -> dict[str, str]:
     """Pull the image on every host. Return host -> image id.
 
     Raises ImageError that names the host that failed, or all ids if the hosts got different images.

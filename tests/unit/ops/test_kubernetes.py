@@ -147,7 +147,6 @@ def test_on_hosts_each_process_has_its_nodes_address_and_stays_there() -> None:
     for group, peer in made.spec.all_peers():
         each = of_kind(found, "StatefulSet")[f"{group.name.lower()}{peer.id}"]
         host = made.deployment.host(made.host_of[made.spec.service_of(group, peer)])
-        assert host is not None
         expected = broker_config(made.spec, group, peer) | {"sendMessageThreadPoolNums": str(host.cores)}
         given = {key[9:]: value for key, value in environment(each).items() if key.startswith("RMQ_CONF_")}
         assert given == expected

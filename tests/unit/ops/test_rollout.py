@@ -20,7 +20,7 @@ from rmqkit.errors import ClusterError, NotReadyError, UsageError
 from rmqkit.ops import rollout
 from rmqkit.ops.changes import Batch
 from rmqkit.ops.deployment import load_deployment
-from rmqkit.ops.rollout import DeployOptions, deploy, transfer_targets, try_leadership_transfer
+from rmqkit.ops.rollout import deploy, transfer_targets, try_leadership_transfer
 from rmqkit.ops.site import HostInventory, HostView, Site
 from rmqkit.replication import CONTROLLER, DLEDGER
 
@@ -91,19 +91,13 @@ def started(monkeypatch: pytest.MonkeyPatch) -> list[str]:
     return found
 
 
-def upgrade(options: DeployOptions | None = None) -> Any:
+def upgrade(**options: Any) -> Any:
     site = Site(
         load_deployment(three_hosts(), source="cluster.yaml"),
         Path("nowhere"),
         {host: DockerCommand(host) for host in HOSTS},
     )
-    return deploy(
-        site,
-        Path("cluster.yaml"),
-        options=options or DeployOptions(),
-        on_progress=lambda _line: None,
-        review=lambda _: BACK,
-    )
+    return deploy(site, Path("cluster.yaml"), on_progress=lambda _line: None, review=lambda _: BACK, **options)
 
 
 def test_followers_come_first_and_the_leader_last(started: list[str]) -> None:
@@ -118,10 +112,10 @@ def test_the_image_is_pulled_before_the_plan_but_not_in_a_dry_run(
         started.append("pulled")
         return dict.fromkeys(HOSTS, "sha256:of 4.9.8")
 
-    monkeypatch.setattr(rollout, "pull", pull)
-    upgrade(DeployOptions(pull=True, dry_run=True))
+    monkeypatch.setattr(rollout, "pull_image", pull)
+    upgrade(pull=True, dry_run=True)
     assert started == []
-    upgrade(DeployOptions(pull=True))
+    upgrade(pull=True)
     assert started == ["pulled", "raftnode00-n0", "raftnode00-n2", "raftnode00-n1"]
 
 

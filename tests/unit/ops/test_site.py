@@ -164,7 +164,7 @@ def test_the_same_image_with_another_id_is_not_copied(docker: Docker) -> None:
     said: list[str] = []
     site.transfer_image(plan, on_progress=said.append)
     assert "c: image i:1 copied from this machine" in said[0]
-    assert site.pull("i:1", ENGINES, on_progress=said.append) == {"a": "id9", "b": "id9", "c": "id9"}
+    assert site.pull_image("i:1", ENGINES, on_progress=said.append) == {"a": "id9", "b": "id9", "c": "id9"}
 
 
 def test_missing_and_different_images_are_reported_by_host(docker: Docker) -> None:
@@ -197,10 +197,10 @@ def test_a_copied_image_must_be_the_expected_one(docker: Docker) -> None:
 def test_failed_and_different_pulls_are_reported_by_host(docker: Docker) -> None:
     docker("echo 'pull access denied' >&2; exit 1")
     with pytest.raises(ImageError, match=r"a \(a\): could not pull image i:1"):
-        site.pull("i:1", ENGINES, on_progress=lambda _text: None)
+        site.pull_image("i:1", ENGINES, on_progress=lambda _text: None)
     docker("""case $all in *"--context c image"*) echo id2 others;; *inspect*) echo id1 layers;; esac""")
     with pytest.raises(ImageError) as caught:
-        site.pull("i:1", ENGINES, on_progress=lambda _text: None)
+        site.pull_image("i:1", ENGINES, on_progress=lambda _text: None)
     assert caught.value.details == ("a: id1", "b: id1", "c: id2")
 
 

@@ -331,13 +331,10 @@ def logs(
         raise UsageError(f"--tail {tail} is negative", hint="for example --tail 50")
     with attach_own_cluster(cluster_name, read_settings(), revert_faults=False) as cluster:
         services = cluster.services
-        if target is not None:
-            peers = [peer for peer in cluster.peers if target in (peer.id, f"{peer.group}/{peer.id}")]
-            selected = [peer.service for peer in peers] or [name for name in services if name == target]
-            if not selected:
-                raise NotFoundError(f"there is no process {target!r}", hint=f"processes: {', '.join(services)}")
-        else:
-            selected = [name for name in services if name != NET_SERVICE]
+        peers = [peer.service for peer in cluster.peers if target in (peer.id, f"{peer.group}/{peer.id}")]
+        selected = peers or [name for name in services if name == target or (target is None and name != NET_SERVICE)]
+        if target is not None and not selected:
+            raise NotFoundError(f"there is no process {target!r}", hint=f"processes: {', '.join(services)}")
         for service in selected:
             lines = cluster.logs(service, tail=tail)
             show_unwrapped([*([f"==> {service}"] if len(selected) > 1 else []), *lines])

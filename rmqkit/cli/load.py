@@ -272,8 +272,13 @@ def _run(
             if settings.namesrv is None:
                 cluster = stack.enter_context(attach_own_cluster(options.cluster_name, settings, question=question))
                 nameservers, security = tuple(cluster.nameservers), cluster.security
+            elif kill is not None or JAVA in drivers:
+                option = "--kill-leader-at" if kill else "--driver java"
+                raise ReadOnlyClusterError(
+                    f"{option} needs a cluster that rmqkit started, but --namesrv names another one",
+                    hint="start one with `rmqkit up`, and name it with --cluster",
+                )
             else:
-                _refuse_for_foreign_cluster(drivers, kill)
                 nameservers, security = tuple(split_addresses(settings.namesrv)), access_of(settings)
             with ChannelPool(security=security) as pool:
                 facts = inspect_cluster(pool, nameservers, topic=topic, plan=send)
@@ -322,15 +327,6 @@ def _run(
     if load.failure is not None:
         raise load.failure
     return exit_code(summary, faulty=kill is not None)
-
-
-def _refuse_for_foreign_cluster(drivers: Sequence[str], kill: PlannedKill | None) -> None:
-    if kill is not None or JAVA in drivers:
-        raise ReadOnlyClusterError(
-            f"{'--kill-leader-at' if kill else '--driver java'} needs a cluster that rmqkit started,"
-            " but --namesrv names another one",
-            hint="start one with `rmqkit up`, and name it with --cluster",
-        )
 
 
 def _collect_artifacts(stack: ExitStack, target: Target, collector: ArtifactCollector) -> None:

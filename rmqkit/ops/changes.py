@@ -335,10 +335,8 @@ class UpgradePlan:
     @property
     def version_pairs(self) -> tuple[VersionCompatibility, ...]:
         """Every pair of versions that run in one group during the upgrade."""
-        old = dict.fromkeys(_version_of(c) for c in self.rollout.changes if c.before and c.group)
-        return tuple(
-            version_compatibility(version, self.version) for version in old if version and version != self.version
-        )
+        brokers = dict.fromkeys(_version_of(change) for change in self.rollout.changes if change.group)
+        return tuple(version_compatibility(version, self.version) for version in brokers if version in self.before)
 
     def lines(self) -> list[str]:
         """Return the plan for output: the steps, and what is known about mixing the versions."""

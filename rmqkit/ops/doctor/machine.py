@@ -109,10 +109,9 @@ def _store_shared(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
         machine = member.host if "@store" in member.process else member.machine
         if member.store and machine is not None:
             path = member.store.value.rstrip("/")
-            key = (member.view, machine, path)
-            if owners.get(key, member.name) != member.name:  # the same name in another file: an alternative
-                yield member.store.where, f"{owners[key]} and {member.name}: {path}"
-            owners.setdefault(key, member.name)
+            owner = owners.setdefault((member.view, machine, path), member.name)
+            if owner != member.name:  # the same name in another file: an alternative
+                yield member.store.where, f"{owner} and {member.name}: {path}"
 
 
 @checks.warning(

@@ -209,7 +209,7 @@ def _deploy_summary(result: DeployResult) -> list[str]:
         lines += [f"would change {change}" for change in result.updates]
         lines += [f"would leave {change}" for change in result.left]
         return lines or ["nothing would change: everything matches the cluster.yaml"]
-    lines = [f"still running: {change} (--remove stops it)" for change in result.left]
+    lines = [f"still running: {change} (use --remove)" for change in result.left]
     if result.updates or result.shipped:
         return [*lines, f"{len(result.updates)} of {len(result.changes)} processes changed"]
     return [*lines, f"nothing changed: all {len(result.changes)} processes match the cluster.yaml"]

@@ -244,7 +244,7 @@ def test_a_group_is_only_removed_on_request_and_keeps_its_stores(doc_runner: Doc
     assert len(second_group) == 3, before
 
     doc_runner.edit("groups: 2\n", "groups: 1\n")
-    assert doc_runner.check_output("rmqkit deploy cluster.yaml").count("(--remove stops it)") == 3
+    assert doc_runner.check_output("rmqkit deploy cluster.yaml").count("(use --remove)") == 3
     assert containers() == before
 
     assert "3 of 9 processes changed" in doc_runner.check_output("rmqkit deploy cluster.yaml --remove")

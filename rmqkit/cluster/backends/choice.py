@@ -1,92 +1,40 @@
 """Choose the backend of a new cluster, and find existing clusters in all backends."""
 
-# ruff: noqa: PLC0415 - each backend is imported when it is used, so that `rmqkit status` starts quickly
-
 from __future__ import annotations
 
-import io
 import os
 import shutil
 import sys
-import tarfile
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, contextmanager
 from dataclasses import replace
-from functools import partial
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
+from rmqkit.cluster.backends import docker_command, java, process
 from rmqkit.cluster.backends.backend import AUTO, DOCKER, PROCESS, Backend, Feature, RunningCluster
-from rmqkit.cluster.backends.docker_command import LOCAL, missing_command
-from rmqkit.cluster.build import BUILD_INFO_PATH, BuildInfo, BuildRequest, build_progress
+from rmqkit.cluster.backends.distribution import Cache
+from rmqkit.cluster.backends.process import ProcessBackend
+from rmqkit.cluster.build import BuildRequest, build_progress
 from rmqkit.cluster.ownership import sigterm_as_exception
 from rmqkit.errors import BackendError, EngineError, MachineError
 from rmqkit.settings import BUILD_NEVER, Settings
-from rmqkit.spec.layout import LABEL_CLUSTER, LABEL_KEPT, LABEL_SPEC, LABEL_STARTED_FROM, LABEL_VERSION
-
-if TYPE_CHECKING:
-    from rmqkit.cluster.backends.process import ProcessBackend
 
 
 def docker_backend(_settings: Settings) -> Backend:
     """Connect to the Docker engine. Raises EngineError."""
-    from rmqkit.cluster.backends.docker import DockerBackend
+    from rmqkit.cluster.backends.docker import DockerBackend  # noqa: PLC0415 - `rmqkit status` does not need it
 
     return DockerBackend.connect()
 
 
-def _running_containers(_settings: Settings) -> Iterator[RunningCluster]:
-    """Yield the cluster of each container. Uses the docker command, because importing docker-py takes 0.3 s."""
-    labels = (LABEL_CLUSTER, LABEL_VERSION, LABEL_SPEC, LABEL_STARTED_FROM, LABEL_KEPT)
-    template = "\t".join(["{{.ID}}", *(f'{{{{.Label "{name}"}}}}' for name in labels)])
-    hint = "is Docker Engine installed and running? Or name a cluster with --namesrv host:port"
-    try:
-        result = LOCAL.try_run(
-            "ps", "--no-trunc", "--filter", f"label={LABEL_SPEC}", "--format", template, timeout_s=30
-        )
-    except EngineError as error:
-        raise EngineError(f"cannot ask the Docker engine for clusters: {error.what}", hint=hint) from error
-    if result.returncode != 0:
-        raise EngineError(f"the Docker engine refused: list containers: {result.stderr.strip()}", hint=hint)
-    for line in reversed(result.stdout.splitlines()):  # the newest container of a cluster comes last, and counts
-        container, name, version, spec, origin, kept = line.split("\t")
-        yield RunningCluster(name, version, spec, origin, kept == "yes", partial(_container_build, container))
-
-
-def _container_build(container: str) -> str:
-    with suppress(EngineError):
-        result = LOCAL.try_run("cp", f"{container}:{BUILD_INFO_PATH}", "-", timeout_s=10)
-        if result.returncode == 0:
-            with tarfile.open(fileobj=io.BytesIO(result.stdout.encode())) as tar:
-                if file := tar.extractfile(tar.getmembers()[0]):
-                    return str(BuildInfo.parse(file.read()))
-    return ""
-
-
-def process_backend(settings: Settings, *, with_java: bool = True) -> ProcessBackend:
+def process_backend(settings: Settings) -> ProcessBackend:
     """Return the backend for plain processes, even if no Java is suitable. Raises JavaError for a wrong RMQKIT_JAVA."""
-    from rmqkit.cluster.backends import distribution, java, process
-
-    javas = java.find_javas(settings.java) if with_java else ()
-    return process.ProcessBackend(cache=distribution.Cache.at(settings.cache), javas=javas)
+    return ProcessBackend(cache=Cache.at(settings.cache), javas=java.find_javas(settings.java))
 
 
-_processes_without_java = partial(process_backend, with_java=False)
-
-
-def _running_processes(settings: Settings) -> Iterator[RunningCluster]:
-    from rmqkit.cluster.backends import distribution, process
-
-    def read_build(record: process.ClusterRecord) -> str:
-        try:
-            return str(process.record_build_info(record))
-        except FileNotFoundError:  # the cluster has just ended, and its distribution was replaced
-            return ""
-
-    for folder, record in process.cluster_records(distribution.Cache.at(settings.cache)):
-        if process.supervisor_answers(folder):
-            origin, build = record.owner.started_from, partial(read_build, record)
-            yield RunningCluster(record.name, record.version, record.spec_json, origin, record.kept, build)
+def _processes_without_java(settings: Settings) -> ProcessBackend:
+    return ProcessBackend(cache=Cache.at(settings.cache), javas=())
 
 
 class _Kind(NamedTuple):
@@ -98,8 +46,8 @@ class _Kind(NamedTuple):
 
 
 _KINDS: Final[Mapping[str, _Kind]] = {
-    PROCESS: _Kind(process_backend, _processes_without_java, _running_processes),
-    DOCKER: _Kind(docker_backend, docker_backend, _running_containers),
+    PROCESS: _Kind(process_backend, _processes_without_java, process.running_clusters),
+    DOCKER: _Kind(docker_backend, docker_backend, docker_command.running_clusters),
 }
 """The backends in the order in which they are searched. Docker is last, because its engine may not answer."""
 
@@ -129,7 +77,7 @@ def open_backends(settings: Settings) -> Iterator[list[Backend]]:
             try:
                 backends.append(stack.enter_context(kind.connect_to_search(settings)))
             except EngineError:
-                has_run_processes = _processes_without_java(settings).cache.clusters.is_dir()
+                has_run_processes = Cache.at(settings.cache).clusters.is_dir()
                 if settings.backend != AUTO or (shutil.which("docker") and not has_run_processes):
                     raise
         yield backends
@@ -165,12 +113,10 @@ def connect_backend(settings: Settings, version: str) -> Backend:
     if shutil.which("docker"):  # Compose and builds need the command, too
         return docker
     docker.close()
-    return _fall_back(settings, version, missing_command())
+    return _fall_back(settings, version, docker_command.missing_command())
 
 
 def _processes_for(settings: Settings, version: str) -> ProcessBackend:
-    from rmqkit.cluster.backends import java, process
-
     process.check_linux()
     processes = process_backend(settings)
     java.pick_java(processes.javas, java.required_java(version))
@@ -178,17 +124,15 @@ def _processes_for(settings: Settings, version: str) -> ProcessBackend:
 
 
 def _fall_back(settings: Settings, version: str, no_engine: EngineError) -> ProcessBackend:
-    from rmqkit.cluster.backends.java import OR_DOCKER
-
     try:
         return _processes_for(settings, version)
     except MachineError as no_java:
-        java = no_java.hint.removesuffix(OR_DOCKER)
+        install = no_java.hint.removesuffix(java.OR_DOCKER)
         maven = "" if shutil.which("mvn") else "; most versions also need Maven (apt-get install maven)"
         raise BackendError(
             f"this machine cannot run a cluster of version {version}: it has neither Docker nor a suitable Java",
             details=[f"Docker: {no_engine.what}", f"processes: {no_java.what}", *no_java.details],
-            hint=f"install one of these\n  Docker: {no_engine.hint}\n  processes: {java}{maven}",
+            hint=f"install one of these\n  Docker: {no_engine.hint}\n  processes: {install}{maven}",
         ) from no_engine
 
 

@@ -2,23 +2,38 @@
 
 from __future__ import annotations
 
+import io
 import json
 import os
 import subprocess
+import tarfile
 import tempfile
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import datetime
+from functools import partial
 from operator import attrgetter
 from pathlib import Path
 from typing import IO, TYPE_CHECKING, Any, Final
 
+from rmqkit.cluster.backends.backend import RunningCluster
+from rmqkit.cluster.build import BUILD_INFO_PATH, BuildInfo
 from rmqkit.errors import ComposeError, EngineError, ImageError
 from rmqkit.resources import temp_prefix
+from rmqkit.settings import Settings
 from rmqkit.spec.broker_conf import CONF, DATA_DIR
-from rmqkit.spec.layout import LABEL_GROUP, LABEL_PEER, LABEL_SERVICE
+from rmqkit.spec.layout import (
+    LABEL_CLUSTER,
+    LABEL_GROUP,
+    LABEL_KEPT,
+    LABEL_PEER,
+    LABEL_SERVICE,
+    LABEL_SPEC,
+    LABEL_STARTED_FROM,
+    LABEL_VERSION,
+)
 
 if TYPE_CHECKING:
     from testcontainers.compose import DockerCompose
@@ -256,6 +271,34 @@ class DockerCommand:
 
 LOCAL: Final = DockerCommand("this machine")
 """The engine that ``docker`` uses by default."""
+
+
+def running_clusters(_settings: Settings) -> Iterator[RunningCluster]:
+    """Yield the cluster of each container. Uses the docker command, because importing docker-py takes 0.3 s."""
+    labels = (LABEL_CLUSTER, LABEL_VERSION, LABEL_SPEC, LABEL_STARTED_FROM, LABEL_KEPT)
+    template = "\t".join(["{{.ID}}", *(f'{{{{.Label "{name}"}}}}' for name in labels)])
+    hint = "is Docker Engine installed and running? Or name a cluster with --namesrv host:port"
+    try:
+        result = LOCAL.try_run(
+            "ps", "--no-trunc", "--filter", f"label={LABEL_SPEC}", "--format", template, timeout_s=30
+        )
+    except EngineError as error:
+        raise EngineError(f"cannot ask the Docker engine for clusters: {error.what}", hint=hint) from error
+    if result.returncode != 0:
+        raise EngineError(f"the Docker engine refused: list containers: {result.stderr.strip()}", hint=hint)
+    for line in reversed(result.stdout.splitlines()):  # the newest container of a cluster comes last, and counts
+        container, name, version, spec, origin, kept = line.split("\t")
+        yield RunningCluster(name, version, spec, origin, kept == "yes", partial(_container_build, container))
+
+
+def _container_build(container: str) -> str:
+    with suppress(EngineError):
+        result = LOCAL.try_run("cp", f"{container}:{BUILD_INFO_PATH}", "-", timeout_s=10)
+        if result.returncode == 0:
+            with tarfile.open(fileobj=io.BytesIO(result.stdout.encode())) as tar:
+                if file := tar.extractfile(tar.getmembers()[0]):
+                    return str(BuildInfo.parse(file.read()))
+    return ""
 
 
 def _compose(project: str, folder: str, file_name: str | None = None) -> DockerCompose:

@@ -14,11 +14,12 @@ from collections import deque
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import asdict, dataclass, replace
+from functools import partial
 from pathlib import Path
 from typing import IO, Any, ClassVar, Final
 
 from rmqkit.cluster.backends import supervisor
-from rmqkit.cluster.backends.backend import PROCESS, Backend, Feature, HelperSpec, ProcessState
+from rmqkit.cluster.backends.backend import PROCESS, Backend, Feature, HelperSpec, ProcessState, RunningCluster
 from rmqkit.cluster.backends.distribution import (
     IN_USE,
     INFO,
@@ -42,6 +43,7 @@ from rmqkit.cluster.build import BuildInfo, BuildRequest, OnLine, ignore, image_
 from rmqkit.cluster.ownership import OwnedCluster, Owner, check_ports, machine_id, signals_deferred
 from rmqkit.errors import EngineError, MachineError, NotFoundError, NotSupportedError, UsageError
 from rmqkit.resources import remove_stale_files
+from rmqkit.settings import Settings
 from rmqkit.spec import rules
 from rmqkit.spec.broker_conf import broker_config, nameserver_config, proxy_config
 from rmqkit.spec.layout import LOOPBACK, PROXY_UID
@@ -626,6 +628,21 @@ class ProcessBackend(Backend):
         built_by = str(distribution.info.facts.get("build_jdk", ""))
         needed = required_java(distribution.version, distribution.info.rocketmq_version, built_by=built_by)
         return pick_java(self.javas, needed)
+
+
+def running_clusters(settings: Settings) -> Iterator[RunningCluster]:
+    """Yield the clusters whose supervisor answers."""
+
+    def read_build(record: ClusterRecord) -> str:
+        try:
+            return str(record_build_info(record))
+        except FileNotFoundError:  # the cluster has just ended, and its distribution was replaced
+            return ""
+
+    for folder, record in cluster_records(Cache.at(settings.cache)):
+        if supervisor_answers(folder):
+            origin, build = record.owner.started_from, partial(read_build, record)
+            yield RunningCluster(record.name, record.version, record.spec_json, origin, record.kept, build)
 
 
 def record_build_info(record: ClusterRecord) -> BuildInfo:

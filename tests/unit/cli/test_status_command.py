@@ -19,7 +19,7 @@ from rmqkit.cli import main
 from rmqkit.cli import status as command
 from rmqkit.cli.output import EXIT_FAILED, EXIT_OK
 from rmqkit.cli.status import show_status, watch_status
-from rmqkit.cluster.backends import choice, process
+from rmqkit.cluster.backends import docker_command, process
 from rmqkit.cluster.backends.backend import RunningCluster
 from rmqkit.cluster.build import BUILD_INFO_PATH
 from rmqkit.cluster.status import ClusterStatus, fetch_status
@@ -38,7 +38,7 @@ def running_cluster(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     """A healthy group, and a fake `docker` that copies the build information out of one broker."""
     group = ScriptedGroup()
     spec_json = ClusterSpec.local(base_port=20000, name="t").to_json()
-    run = RunningCluster("t", "4.9.8", spec_json, "", True, lambda: choice._container_build("the-broker"))
+    run = RunningCluster("t", "4.9.8", spec_json, "", True, lambda: docker_command._container_build("the-broker"))
     monkeypatch.setattr(command, "choose_cluster", lambda _name: run)
     monkeypatch.setattr(command, "from_spec", lambda _spec: MEMBERS)
     monkeypatch.setattr(command, "discover", lambda *_: MEMBERS)

@@ -290,7 +290,7 @@ def kill_leader(
         elif settings.namesrv is not None:
             context = Cluster.attach(
                 settings.namesrv,
-                backend=stack.enter_context(docker_backend(settings)) if project is not None else None,
+                backend=stack.enter_context(docker_backend()) if project is not None else None,
                 project=project or "",
                 timeout_s=settings.timeout_s,
                 security=access_of(settings),

@@ -15,7 +15,7 @@ from typing import Any
 from rmqkit.client.broker import BrokerClient
 from rmqkit.client.nameserver import NameServerClient
 from rmqkit.cluster.backends.backend import Backend, Feature, ProcessState
-from rmqkit.cluster.backends.docker import DockerBackend
+from rmqkit.cluster.backends.choice import docker_backend
 from rmqkit.cluster.build import BuildInfo, image_name
 from rmqkit.cluster.ownership import reserve_block, signals_deferred, sigterm_as_exception
 from rmqkit.cluster.peers import Members, Peer, Project, discover, find_project, from_spec
@@ -127,7 +127,7 @@ class Cluster:
         with ExitStack() as stack:
             stack.enter_context(sigterm_as_exception())
             if backend is None:
-                backend = stack.enter_context(DockerBackend.connect())
+                backend = stack.enter_context(docker_backend())
             name = new_cluster_name()
             if spec is None:
                 size = {key: spec_overrides[key] for key in ("peers", "groups") if spec_overrides.get(key)}

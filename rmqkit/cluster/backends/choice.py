@@ -9,7 +9,7 @@ import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager
 from dataclasses import replace
-from typing import Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from rmqkit.cluster.backends import docker_command, java, process
 from rmqkit.cluster.backends.backend import AUTO, DOCKER, PROCESS, Backend, Feature, RunningCluster
@@ -20,10 +20,13 @@ from rmqkit.cluster.ownership import sigterm_as_exception
 from rmqkit.errors import BackendError, EngineError, MachineError
 from rmqkit.settings import BUILD_NEVER, Settings
 
+if TYPE_CHECKING:
+    from rmqkit.cluster.backends.docker import DockerBackend
 
-def docker_backend(_settings: Settings) -> Backend:
+
+def docker_backend(_settings: Settings | None = None) -> DockerBackend:
     """Connect to the Docker engine. Raises EngineError."""
-    from rmqkit.cluster.backends.docker import DockerBackend  # noqa: PLC0415 - `rmqkit status` does not need it
+    from rmqkit.cluster.backends.docker import DockerBackend  # noqa: PLC0415 - costs 0.25 s
 
     return DockerBackend.connect()
 
@@ -105,9 +108,9 @@ def connect_backend(settings: Settings, version: str) -> Backend:
         return _KINDS[settings.backend].connect(settings)
     # Do not fall back to processes if the user chose an engine, or if this system cannot run them.
     if os.environ.get("DOCKER_HOST") or os.environ.get("DOCKER_CONTEXT") or sys.platform != "linux":
-        return docker_backend(settings)
+        return docker_backend()
     try:
-        docker = docker_backend(settings)
+        docker = docker_backend()
     except EngineError as error:
         return _fall_back(settings, version, error)
     if shutil.which("docker"):  # Compose and builds need the command, too

@@ -1,4 +1,7 @@
-"""The Docker backend: clusters in containers, through docker-py. ``docker_command`` runs Compose."""
+"""The Docker backend: clusters in containers, through docker-py. ``docker_command`` runs Compose.
+
+Importing docker-py takes 0.25 s, so other modules get this backend from ``choice.docker_backend``.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +20,16 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
 from functools import cached_property, partial
 from pathlib import Path, PurePosixPath
-from typing import IO, TYPE_CHECKING, Any, ClassVar, Final
+from typing import IO, Any, ClassVar, Final
+
+import docker.errors
+import requests
+from docker import DockerClient
+from docker.models.containers import Container
+from docker.types import LogConfig
+from testcontainers.core import docker_client
+from testcontainers.core.config import testcontainers_config
+from testcontainers.core.utils import inside_container
 
 from rmqkit.cluster.backends.backend import DOCKER, Backend, HelperSpec, ProcessState, ProjectContainer
 from rmqkit.cluster.backends.docker_command import (
@@ -75,10 +87,6 @@ from rmqkit.spec.layout import (
 from rmqkit.spec.rules import store_limit
 from rmqkit.spec.spec import NET_SERVICE, ClusterSpec, Topology
 from rmqkit.waiting import Pending, wait_until
-
-if TYPE_CHECKING:
-    from docker import DockerClient
-    from docker.models.containers import Container
 
 _INSTALL = "Engine (Debian: `apt-get install docker.io`)" if sys.platform == "linux" else "Desktop"
 _HINT = (
@@ -178,9 +186,6 @@ exit 1
 @contextmanager
 def engine_errors(doing: str) -> Iterator[None]:
     """Turn the errors of docker-py into an EngineError that says what was attempted (``doing``)."""
-    import docker.errors  # noqa: PLC0415 - costs 0.25 s, so import it lazily
-    import requests  # noqa: PLC0415
-
     try:
         yield
     except (docker.errors.DockerException, requests.exceptions.RequestException) as error:
@@ -207,8 +212,6 @@ class DockerBackend(Backend):
         That is ``tc.host`` in ``~/.testcontainers.properties``, DOCKER_CONTEXT, DOCKER_HOST, the current context or the
         default socket. Raises EngineError.
         """
-        from testcontainers.core import docker_client  # noqa: PLC0415 - costs 0.25 s, so import it lazily
-
         if os.environ.get("DOCKER_CONTEXT"):
             # testcontainers ignores this variable, but the docker CLI prefers it to DOCKER_HOST.
             address = ("context", "inspect", "--format", "{{.Endpoints.docker.Host}}")
@@ -286,8 +289,6 @@ class DockerBackend(Backend):
 
     def image_id(self, image: str) -> str | None:
         """Return the id of a local image, or None if there is no such image."""
-        import docker.errors  # noqa: PLC0415
-
         with engine_errors(f"look for image {image}"):
             try:
                 return str(self.client.images.get(image).id)
@@ -345,9 +346,6 @@ class DockerBackend(Backend):
         so is an engine that restarts. After an interrupted start, Compose may still create containers. The removal then
         ends when none has appeared for a second. Raises EngineError if objects remain.
         """
-        import docker.errors  # noqa: PLC0415 - costs 0.25 s
-        import requests  # noqa: PLC0415
-
         filters = {"label": [f"{LABEL_CLUSTER}={cluster_name}"]}
         checks = 4 if interrupted else 1
         empty = 0
@@ -375,8 +373,6 @@ class DockerBackend(Backend):
 
     def _remove_once(self, filters: dict[str, list[str]]) -> tuple[list[str], list[str]]:
         """Try once to remove everything that matches the filters; return what was listed, and the engine's errors."""
-        import docker.errors  # noqa: PLC0415
-
         api = self.client.api
         errors: list[str] = []
 
@@ -405,9 +401,6 @@ class DockerBackend(Backend):
 
         This is 127.0.0.1 if the engine shares our network. Raises EngineError if the engine's name is unknown here.
         """
-        from testcontainers.core.config import testcontainers_config  # noqa: PLC0415
-        from testcontainers.core.utils import inside_container  # noqa: PLC0415
-
         host = self.host
         if host == "localhost" and inside_container():
             with engine_errors("read its host name"):
@@ -636,8 +629,6 @@ class DockerBackend(Backend):
         return self.build_info(request.version, image=request.image)
 
     def _build(self, request: BuildRequest, on_line: OnLine) -> None:
-        from testcontainers.core.config import testcontainers_config  # noqa: PLC0415 - costs 0.25 s, so import it lazily
-
         with engine_errors("ask for its version"):
             parts = self.client.version().get("Components") or ()
         if any("Podman" in str(part.get("Name")) for part in parts):
@@ -752,8 +743,6 @@ class DockerBackend(Backend):
         return code, bytes(output).decode("utf-8", "replace").splitlines()
 
     def remove_helper(self, container_id: str) -> None:
-        import docker.errors  # noqa: PLC0415
-
         with signals_deferred(), engine_errors(f"remove {container_id[:12]}"), suppress(docker.errors.NotFound):
             self.client.api.remove_container(container_id, force=True, v=True)
 
@@ -784,8 +773,6 @@ class DockerBackend(Backend):
     def run_beside(
         self, container_id: str, command: Sequence[str], *, output: IO[bytes] | None = None, writable: bool = False
     ) -> list[str] | None:
-        from docker.types import LogConfig  # noqa: PLC0415 - costs 0.25 s, so import it lazily
-
         api = self.client.api
         errors = bytearray()
         with engine_errors(f"run a container beside {container_id[:12]}"), ExitStack() as undo:

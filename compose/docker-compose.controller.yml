@@ -180,6 +180,8 @@ x-broker-environment: &broker-environment
   RMQ_CONF_minInSyncReplicas: "2"
   RMQ_CONF_haSendHeartbeatInterval: "500"
   RMQ_CONF_haHousekeepingInterval: "3000"
+  # Slaves copy all topics at once. With pages, they may miss one (rocketmq #11041).
+  RMQ_CONF_enableSplitMetadata: "false"
   RMQ_CONF_sendMessageThreadPoolNums: ${RMQ_SEND_THREADS:-auto}
 
 services:

@@ -102,8 +102,10 @@ class Rule:
 
 SHORTHANDS = """
 CREATE MACRO never() AS 9223372036854775807;
--- Longer delays are capped at this value, because times are 64-bit nanoseconds.
-CREATE MACRO century_ms() AS 3155760000000;
+-- Delays are capped at a century, because times are 64-bit nanoseconds.
+CREATE MACRO to_ns(ms) AS least(ms, 3155760000000) * 1000000;
+-- How much too early a delayed message may arrive (see delayed-early).
+CREATE MACRO tolerance_ns(delay_ns) AS to_ns(10) + delay_ns // 1000;
 CREATE MACRO readable_id(message) AS if(message = 0, 'a message without an id', message_id(message));
 CREATE MACRO deleted(queue_offset, first_offset) AS coalesce(queue_offset < nullif(first_offset, 0), false);
 CREATE MACRO has(replicas, number) AS coalesce((replicas >> number) & 1 = 1, false);
@@ -117,7 +119,7 @@ CREATE VIEW sent AS
     outcome = 'UNKNOWN' AND transaction NOT IN ('commit', 'rollback')
       OR outcome = 'ACKNOWLEDGED' AND transaction = 'half' AS maybe,
     outcome = 'REFUSED' AND transaction NOT IN ('commit', 'rollback') AS refused,
-    if(delay_ms < 0, never(), end_ns + least(delay_ms, century_ms()) * 1000000) AS due_ns
+    to_ns(greatest(delay_ms, 0)) AS delay_ns, if(delay_ms < 0, never(), end_ns + delay_ns) AS due_ns
   FROM sends;
 
 -- The places that receipts name. Receipts of delayed and half messages name an internal queue of the broker.
@@ -172,9 +174,7 @@ TABLES = {
             bool_or(NOT refused AND delay_ms <> 0) AS delayed,
             min(end_ns) FILTER (stored) AS acked_ns, min(due_ns) FILTER (stored) AS due_ns,
             max(due_ns) FILTER (NOT refused) AS last_due_ns,
-            -- The earliest allowed delivery. A thousandth of the delay and 10 ms are tolerated (see delayed-early).
-            min(start_ns + least(greatest(delay_ms, 0), century_ms()) * 999000 - 10000000)
-              FILTER (NOT refused) AS soonest_ns
+            min(start_ns + delay_ns - tolerance_ns(delay_ns)) FILTER (NOT refused) AS soonest_ns
           FROM sent GROUP BY message),
         found AS (
           SELECT message, bit_or(replicas) AS replicas, count(*) AS places FROM locations

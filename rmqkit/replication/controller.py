@@ -64,6 +64,8 @@ class Controller(Replication):
             "haSendHeartbeatInterval": "500",
             # How long a frozen replica holds up all messages. The default is 20000.
             "haHousekeepingInterval": "3000",
+            # Since 5.4.0, slaves copy topics in pages by default, and may miss the newest one (rocketmq #11041).
+            "enableSplitMetadata": "false",
         }
 
     def nameserver_config(self, controller: str, controllers: Sequence[str]) -> dict[str, str]:

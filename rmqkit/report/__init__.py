@@ -102,8 +102,8 @@ class RecheckResult:
 def recheck_run(path: Path, *, max_outage_s: float | None = None) -> RecheckResult:
     """Judge a saved run again. ``path`` is the folder of a run, or only its history (a file or a folder).
 
-    Uses the saved thresholds; ``max_outage_s`` overrides the one for outages. If the test failed or if the run was
-    killed, the verdict is INCONCLUSIVE instead of PASSED. Lost messages still make it FAILED.
+    Uses the saved thresholds; ``max_outage_s`` overrides the one for outages. The run of a failed test is never
+    PASSED. A run that was killed is always INCONCLUSIVE, even if messages are missing.
 
     Raises UsageError if ``path`` is not a saved run, has an unsupported format or cannot be read.
     """

@@ -79,6 +79,8 @@ TEST_CONFIG: Final[Mapping[str, str]] = {
     # Brokers of 5.x keep a core busy for this long after their start, because TransactionMetricsFlushService waits for
     # its first flush in an empty loop. The default is 3000.
     "transactionMetricFlushInterval": "200",
+    # Since 5.4.0, followers copy topics in pages by default, and may miss the newest one (rocketmq #11041).
+    "enableSplitMetadata": "false",
 }
 
 TEST_JAVA_OPTS: Final = (

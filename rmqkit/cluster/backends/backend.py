@@ -1,4 +1,5 @@
 """The interface of backends, which run clusters: Docker, plain processes, and the hosts of a deployment."""
+# ruff: noqa: ARG002 - the defaults of the interface ignore their arguments
 
 from __future__ import annotations
 
@@ -120,7 +121,7 @@ class Backend(Closing):
     def close(self) -> None:
         """Close the connection, if there is one. Processes keep running."""
 
-    def unsupported_reason(self, feature: Feature, cluster_name: str = "") -> str:  # noqa: ARG002
+    def unsupported_reason(self, feature: Feature, cluster_name: str = "") -> str:
         """Return why clusters here, or the cluster ``cluster_name``, do not support ``feature``; "" if they do."""
         return ""
 
@@ -150,7 +151,7 @@ class Backend(Closing):
     def logs(self, container_id: str, *, tail: int | None = 40) -> list[str]:
         """Return the last ``tail`` lines that a process printed, or all of them (None)."""
 
-    def log_files(self, container_id: str) -> Iterator[tuple[str, IO[bytes]]]:  # noqa: ARG002
+    def log_files(self, container_id: str) -> Iterator[tuple[str, IO[bytes]]]:
         """Yield the name and content of each log file of a process. Read each one before asking for the next."""
         return iter(())
 
@@ -168,11 +169,11 @@ class Backend(Closing):
         The proxy is not started yet, because it exits if no master is registered.
         ``keep`` leaves them running, but only if the block ends without an error.
         """
-        raise NotImplementedError
+        raise self._unsupported("starting a cluster")
 
     def find(self, cluster_name: str) -> tuple[ClusterSpec, Mapping[str, str]]:
         """Return the specification of a running cluster of rmqkit, and the id of each service. Raises NotFoundError."""
-        raise NotImplementedError
+        raise self._unsupported("finding a cluster")
 
     def owned_clusters(self) -> list[OwnedCluster]:
         """Return rmqkit's clusters here, of all owners."""
@@ -180,9 +181,9 @@ class Backend(Closing):
 
     def remove_cluster(self, cluster_name: str) -> None:
         """Remove a cluster of rmqkit and everything that belongs to it."""
-        raise NotImplementedError
+        raise self._unsupported("removing a cluster")
 
-    def remove_stale(self, *, kept: bool = False) -> list[str]:  # noqa: ARG002
+    def remove_stale(self, *, kept: bool = False) -> list[str]:
         """Remove clusters whose owner is dead, and with ``kept`` also exited kept clusters; return their names."""
         return []
 
@@ -190,7 +191,7 @@ class Backend(Closing):
         """Return the containers of a Compose project, running or not."""
         raise self._unsupported(f"looking for Compose project {project}")
 
-    def exposure_warning(self, cluster_name: str) -> str:  # noqa: ARG002
+    def exposure_warning(self, cluster_name: str) -> str:
         """Return a warning if other machines can reach a cluster, else ""."""
         return ""
 
@@ -202,20 +203,20 @@ class Backend(Closing):
 
     def is_built(self, version: str) -> bool:
         """Return whether a cluster of ``version`` can be started without a build."""
-        raise NotImplementedError
+        raise self._unsupported("building a version")
 
     def build(self, request: BuildRequest, *, on_line: OnLine = ignore, only_if_missing: bool = False) -> BuildInfo:
         """Build RocketMQ from source. ``on_line`` is called with each line of output.
 
         Waits if another process is building the same version. ``only_if_missing`` then uses that build.
         """
-        raise NotImplementedError
+        raise self._unsupported("building a version")
 
     def build_info(self, version: str, *, image: str | None = None, cluster_name: str = "") -> BuildInfo:
         """Return what the cluster ``cluster_name`` was built from, or a new cluster of ``version`` would be."""
-        raise NotImplementedError
+        raise self._unsupported("reading what a version was built from")
 
-    def missing_tool(self, tool: str, info: BuildInfo | None) -> tuple[str, str]:  # noqa: ARG002
+    def missing_tool(self, tool: str, info: BuildInfo | None) -> tuple[str, str]:
         """Return why helpers have no command ``tool``, and how to get it; two empty strings if they have it."""
         return "", ""
 
@@ -228,21 +229,21 @@ class Backend(Closing):
         ``network_mode``, "none" for no network. Call this with signals deferred: an interruption before the id is known
         would leave the helper behind.
         """
-        raise NotImplementedError
+        raise self._unsupported("starting a helper")
 
     def remove_helper(self, container_id: str) -> None:
         """Remove a helper, running or not. Does nothing if it does not exist."""
-        raise NotImplementedError
+        raise self._unsupported("removing a helper")
 
-    def orphaned_helpers(self, cluster_name: str) -> dict[str, str]:  # noqa: ARG002
+    def orphaned_helpers(self, cluster_name: str) -> dict[str, str]:
         """Return the purpose of each helper of a cluster whose creator was killed."""
         return {}
 
-    def network_is_up(self, cluster_name: str, network: str) -> bool:  # noqa: ARG002
+    def network_is_up(self, cluster_name: str, network: str) -> bool:
         """Return whether a helper of the cluster can still join ``network``."""
         return True
 
-    def stop_disks(self, container_ids: Sequence[str], *, flush_config: bool) -> None:  # noqa: ARG002
+    def stop_disks(self, container_ids: Sequence[str], *, flush_config: bool) -> None:
         """Freeze brokers, all within a few ms, and stop their disks. Unflushed data is lost.
 
         Kill the brokers afterwards. Their next start mounts the disks again. ``flush_config`` flushes the
@@ -258,9 +259,9 @@ class Backend(Closing):
         self, container_id: str, command: Sequence[str], *, output: IO[bytes] | None = None, writable: bool = False
     ) -> list[str] | None:
         """Run a command with a broker's volumes and user, and without a network. If it fails, return its last lines."""
-        raise NotImplementedError
+        raise self._unsupported("running a command beside a broker")
 
-    def pack_store(self, container_id: str, script: str, *, output: IO[bytes]) -> list[str] | None:  # noqa: ARG002
+    def pack_store(self, container_id: str, script: str, *, output: IO[bytes]) -> list[str] | None:
         """Run a ``script`` that packs a broker's store, the folder ``{store}``. If it fails, return its last lines."""
         raise self._unsupported("copying a store")
 

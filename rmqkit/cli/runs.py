@@ -99,7 +99,7 @@ def chaos(
     ] = None,
     options: RunOptions,
 ) -> int:
-    """Starts a cluster, sends messages, injects one fault at a time, and reads every replica. The same --seed gives the
+    """Sends messages, injects one fault at a time, and then reads every replica. The same --seed always gives the
     same faults. Exit code: 0 PASSED, 1 FAILED, 3 INCONCLUSIVE.
     """
     if schedule is not None:

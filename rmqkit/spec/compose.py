@@ -128,7 +128,7 @@ def local_compose_file(
         "pull_policy": "never",
         "cap_drop": ["ALL"],
         "security_opt": ["no-new-privileges:true"],
-        "stop_signal": "SIGKILL",  # a graceful shutdown takes seconds, and the stores are deleted anyway
+        "stop_signal": "SIGKILL",  # a graceful shutdown would add seconds to each test run
         # Readiness is checked over the protocol. Probes every few seconds would take the test's processor time.
         "healthcheck": {"disable": True},
     }

@@ -1,6 +1,6 @@
 """The Docker backend: clusters in containers, through docker-py. ``docker_command`` runs Compose.
 
-Importing docker-py takes 0.25 s, so other modules get this backend from ``choice.docker_backend``.
+Importing docker-py takes 0.25 s, so ``choice.docker_backend`` imports this module only when it is needed.
 """
 
 from __future__ import annotations

@@ -336,10 +336,13 @@ def compose_up(project: str, text: str, *, fill: Callable[[], None] | None = Non
             raise compose_error(LOCAL, what, output) from error
 
 
-def compose_down(project: str) -> None:
+def compose_down(project: str, *, timeout_s: float = 60.0) -> None:
     """Run ``docker compose down --volumes``. Errors are ignored: the caller must look for objects that remain."""
-    with suppress(OSError, subprocess.CalledProcessError):
-        _compose(project, "/").stop()
+    compose = _compose(project, "/")
+    # testcontainers would wait without a time limit, and log every error.
+    vars(compose)["_run_command"] = lambda cmd: LOCAL.try_run(*cmd[1:], timeout_s=timeout_s)
+    with suppress(EngineError):
+        compose.stop()
 
 
 def copy_image(image: str, source: DockerCommand, target: DockerCommand) -> None:

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+import os
+from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, cast
 
 import pytest
 
 from rmqkit.cluster.backends.docker import DockerBackend
-from rmqkit.cluster.backends.docker_command import LOCAL, compose_error
+from rmqkit.cluster.backends.docker_command import LOCAL, compose_down, compose_error
 from rmqkit.errors import ComposeError
 from rmqkit.spec.layout import LABEL_CLUSTER, LABEL_SPEC
 from rmqkit.spec.spec import ClusterSpec
@@ -51,6 +53,19 @@ def test_a_failure_shows_the_last_lines_of_compose() -> None:
 )
 def test_a_port_conflict_is_recognised(line: str) -> None:
     assert "a port was taken" in failed(line).hint
+
+
+@pytest.mark.parametrize("ending", ["exit 1", "exec sleep 3600"])
+def test_compose_down_gives_up_silently_if_compose_fails_or_hangs(
+    ending: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    docker = tmp_path / "docker"
+    docker.write_text(f'#!/bin/sh\necho "$@" >"$0.arguments"\n{ending}\n', encoding="utf-8")
+    docker.chmod(0o755)
+    monkeypatch.setenv("PATH", f"{tmp_path}:{os.environ['PATH']}")
+    compose_down("orders", timeout_s=2)
+    assert docker.with_suffix(".arguments").read_text() == "compose --project-name orders down --volumes\n"
+    assert not caplog.records
 
 
 class StillCreating:

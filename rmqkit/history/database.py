@@ -22,6 +22,7 @@ if TYPE_CHECKING:
 _TABLES = """
 -- ``message`` is a number that stands for the same message in all tables; 0 is a message without an id. message_id()
 -- gives the id. An id that was sent stands for a separate message in each topic in which it was seen.
+-- docs/verdict.md explains the other columns. ``attempts`` is an upper bound if the client hides its retries.
 -- Strings that occur often are of the type ``names``, an ENUM, which takes less time and memory.
 CREATE TABLE sends (
   message {number}, topic names, start_ns BIGINT, end_ns BIGINT, outcome VARCHAR, queue BIGINT, queue_offset BIGINT,

@@ -29,8 +29,12 @@ SMALL: Mapping[str, Any] = {
         "direct": "256m",
         "nofile": 16384,
         "java_opts": TEST_JAVA_OPTS,
-        # Register with the NameServers every 10 s instead of 30 s, because tests wait for it.
-        "config": {"registerNameServerPeriod": "10000"},
+        "config": {
+            # Register with the NameServers every 10 s instead of 30 s, because tests wait for it.
+            "registerNameServerPeriod": "10000",
+            # Six cold brokers on two cores need more than the default of 200 ms, after which they refuse a send.
+            "waitTimeMillsInSendQueue": "2500",
+        },
     },
 }
 """Specification keys for hosts that share one small machine."""

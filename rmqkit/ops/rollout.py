@@ -14,7 +14,7 @@ from rmqkit.cluster.backends.docker_command import Container, DockerCommand, Pro
 from rmqkit.cluster.ownership import signals_deferred
 from rmqkit.cluster.peers import Members, Peer, from_spec
 from rmqkit.cluster.readiness import METRICS_TIMEOUT_S, start_copying, wait_ready
-from rmqkit.cluster.security import redact
+from rmqkit.cluster.security import redact, secret_keys
 from rmqkit.cluster.status import (
     ClusterStatus,
     GroupStatus,
@@ -260,8 +260,10 @@ class HealthMonitor:
         return status  # not asked again: on a busy host, a healthy broker may be late once
 
     def describe_failures(self) -> list[str]:
-        """Describe each process that is not healthy, with the last lines of its log."""
-        lines = []
+        """Describe each process that is not healthy, with the last lines of its log, without secret keys."""
+        # The ACL file may exist only on the hosts. The key of our own account is then the only one that is known.
+        own = self.site.security.credentials
+        secrets, lines = (*secret_keys(self.site.plan.spec), *([own.secret_key.reveal()] if own else [])), []
         for view in fetch_inventory(self.site).views:
             if view.error is not None:
                 lines.append(view.error.what)
@@ -270,7 +272,8 @@ class HealthMonitor:
                     continue
                 where = f"{view.engine.host}: {container.service}"
                 lines.append(f"{where} is {container.status} {container.health}, exit code {container.exit_code}")
-                lines += [f"{where} last logged: {redact((), line)}" for line in view.engine.logs(container.id, tail=2)]
+                log = view.engine.logs(container.id, tail=2)
+                lines += [f"{where} last logged: {redact(secrets, line)}" for line in log]
         return lines
 
     def _current_members(self, groups: Collection[str], removed: Collection[Key] = ()) -> tuple[Members, list[str]]:

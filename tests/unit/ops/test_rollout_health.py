@@ -20,8 +20,10 @@ from rmqkit.ops import rollout
 from rmqkit.ops.changes import Batch, Change, DesiredProcess, compare, order_changes
 from rmqkit.ops.deployment import DeploymentPlan, load_deployment
 from rmqkit.ops.rollout import HealthMonitor
-from rmqkit.ops.site import HostInventory, Site
+from rmqkit.ops.site import HostInventory, HostView, Site
+from rmqkit.protocol.frames import Credentials, Secret
 from rmqkit.spec.broker_conf import CONF, broker_config, nameserver_config
+from rmqkit.transport.connect import ClientSecurity
 
 SPEC = """\
 name: orders
@@ -240,6 +242,24 @@ def test_a_refused_probe_message_is_sent_again(group: ScriptedGroup, monkeypatch
     with pytest.raises(NotReadyError, match="n2 is 990 bytes behind"):
         watched.wait_after(step("raftnode00-n2"))
     assert len(group.sends) > 1
+
+
+@pytest.mark.parametrize("known_from", ["acl file", "client config"])
+def test_secret_keys_are_redacted_in_the_log_of_a_failed_broker(
+    group: ScriptedGroup, monkeypatch: pytest.MonkeyPatch, tmp_path: Path, known_from: str
+) -> None:
+    """``acl.file`` is a path on the hosts, so the machine that deploys may know only the key of its own account."""
+    acl_file = tmp_path / "plain_acl.yml"
+    monitor = watch(group, spec=f"{SPEC}acl: {{file: {acl_file}}}\n")
+    if known_from == "acl file":
+        acl_file.write_text("accounts:\n  - {accessKey: operator, secretKey: top-secret}\n", encoding="utf-8")
+    else:
+        security = ClientSecurity(credentials=Credentials("operator", Secret("top-secret")))
+        monitor.site = replace(monitor.site, security=security)
+    host = HostView(DockerCommand("a"), containers=(running(wanted("n0"), status="exited"),))
+    monkeypatch.setattr(rollout, "fetch_inventory", lambda _site: HostInventory((host,)))
+    monkeypatch.setattr(DockerCommand, "logs", lambda *_, **__: ["cannot load secretKey=top-secret"])
+    assert monitor.describe_failures()[-1] == "a: raftnode00-n0 last logged: cannot load secretKey=***"
 
 
 CONTROLLED = three_hosts().replace("version: 4.9.8", "version: 5.5.0\nmode: controller")

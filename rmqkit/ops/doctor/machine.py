@@ -31,18 +31,15 @@ _VOLATILE = ("/dev/shm", "/run", "/var/run")  # noqa: S108 - looked for, not use
 _TEMPORARY = ("/tmp", "/var/tmp")  # noqa: S108 - looked for, not used
 
 
-def claimed_ports(process: Member) -> dict[int, str]:
-    """Return the ports that a broker, a NameServer or a controller uses, each with its purpose."""
+def claimed_ports(process: Member) -> dict[int, list[str]]:
+    """Return the ports that a broker, a NameServer or a controller uses, each with its purposes."""
     listen, peer = process.listen_port, process.own_peer
     claims = [(peer.port, "the Raft port")] if peer is not None else []
     if process.raft == BROKER:
         claims += [(listen - VIP_OFFSET, f"listenPort-{VIP_OFFSET}"), (listen + HA_OFFSET, f"listenPort+{HA_OFFSET}")]
     if listen and (process.raft != CONTROLLER or process.flag("enableControllerInNamesrv")):
         claims.insert(0, (listen, "listenPort"))
-    ports: dict[int, str] = {}
-    for port, purpose in claims:
-        ports[port] = f"{ports[port]} and {purpose}" if port in ports else purpose
-    return ports
+    return {port: [purpose for other, purpose in claims if other == port] for port, _ in claims}
 
 
 @checks.error(
@@ -56,14 +53,14 @@ def _port_clash(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     claims: dict[tuple[str, str, int], str] = {}
     for member in (*snapshot.servers, *snapshot.members, *snapshot.controllers):
         where = member.where(f"{CONTROLLER}Peers" if member.raft == CONTROLLER else "listenPort")
-        for port, purpose in claimed_ports(member).items():
-            if " and " in purpose:
-                yield where, f"port {port} is {purpose}"
+        for port, purposes in claimed_ports(member).items():
+            if len(purposes) > 1:
+                yield where, f"port {port} is {' and '.join(purposes)}"
             elif member.machine is not None:
-                claim = f"{member.name} ({purpose})"
+                claim = f"{member.name} ({purposes[0]})"
                 first = claims.setdefault((member.view, member.machine, port), claim)
                 if first != claim:
-                    yield where, f"port {port} ({purpose}) is also used by {first}"
+                    yield where, f"port {port} ({purposes[0]}) is also used by {first}"
 
 
 @checks.unchecked(
@@ -600,7 +597,7 @@ def _port_in_use(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
         claims.pop(member.listen_port + HA_OFFSET, None)
         open_ports = [port for port in claims if port in machine.listening]
         if open_ports and len(open_ports) < len(claims):
-            ports = ", ".join(f"{port} ({claims[port]})" for port in open_ports)
+            ports = ", ".join(f"{port} ({' and '.join(claims[port])})" for port in open_ports)
             yield member.where("listenPort"), f"in use: {ports}"
 
 

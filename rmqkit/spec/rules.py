@@ -8,7 +8,7 @@ from collections.abc import Callable, Mapping
 
 from rmqkit.errors import SpecError
 from rmqkit.replication import mode_of
-from rmqkit.spec.versions import release
+from rmqkit.spec.versions import DLEDGER_BRANCH, release
 
 _KEY = re.compile(r"[A-Za-z][A-Za-z0-9]*")
 _VALUE = re.compile(r"[ -~\t]*")
@@ -171,7 +171,7 @@ def store_limit(value: str) -> str:
 
 def check_since_5(version: str, feature: str) -> None:
     """Check that ``version`` has a feature that came with RocketMQ 5."""
-    if version == "store_with_dledger" or (release(version) or (5,)) < (5,):
+    if version == DLEDGER_BRANCH or (release(version) or (5,)) < (5,):
         raise SpecError(
             f"RocketMQ {version} has no {feature}; 5.0.0 is the first release with it",
             hint="choose a later version (--version 5.3.2)",

@@ -15,7 +15,7 @@ from rmqkit.spec import layout, rules
 from rmqkit.spec.layout import HA_OFFSET, LOOPBACK, VIP_OFFSET
 from rmqkit.spec.rules import Config, validate_config
 from rmqkit.spec.security import AclSpec, TlsSpec, check_enforcing
-from rmqkit.spec.versions import check_version
+from rmqkit.spec.versions import DLEDGER_BRANCH, check_version
 from rmqkit.timing import STOCK, heartbeat_ms, timing_of
 
 __all__ = ["AclSpec", "ClusterSpec", "GroupSpec", "NameServerSpec", "PeerSpec", "TlsSpec", "Topology"]
@@ -211,7 +211,7 @@ class ClusterSpec:
     nameservers: tuple[NameServerSpec, ...]
     groups: tuple[GroupSpec, ...]
     cluster_name: str = "RaftCluster"
-    version: str = "store_with_dledger"
+    version: str = DLEDGER_BRANCH
     mode: str = DLEDGER.name
     image: str | None = None
     advertise: str = LOOPBACK

@@ -14,6 +14,8 @@ _TAG: Final = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.-]{0,127}")
 _LINE: Final = re.compile(r"^(?P<key>version[ \t]*:[ \t]*)(?P<value>\"[^\"\n]*\"|'[^'\n]*'|[^\s#]+)(?P<rest>.*)$", re.M)
 _BEFORE_COMMENT: Final = re.compile(r"[ \t]*# before: \S+[ \t]*")
 
+DLEDGER_BRANCH: Final = "store_with_dledger"
+"""The branch in which RocketMQ developed DLedger mode. It behaves like release 4.5.1."""
 LAST_PATCH: Final[Mapping[tuple[int, int], int]] = {
     (4, 5): 2,
     (4, 6): 1,

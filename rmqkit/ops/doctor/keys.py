@@ -11,7 +11,7 @@ from typing import Final
 
 from rmqkit.ops.doctor.model import TRIMS_SINCE, Checks, ConfigSnapshot, Member, Occurrence, entries, wrong_value
 from rmqkit.resources import broker_keys
-from rmqkit.spec.versions import needs_reput_recheck
+from rmqkit.spec.versions import DLEDGER_BRANCH, needs_reput_recheck
 
 RELEASES: Final[tuple[str, ...]] = ("4.5.1", "4.9.8", "5.3.2", "5.5.0")
 
@@ -36,10 +36,9 @@ class Key:
 def nearest_release(version: str) -> str | None:
     """Return the release in :data:`RELEASES` that has the same keys as ``version``; None if it is unknown.
 
-    Major and minor version must be equal, because keys are added in minor versions. The default branch,
-    store_with_dledger, has the keys of 4.5.1.
+    Major and minor version must be equal, because keys are added in minor versions.
     """
-    if version == "store_with_dledger":
+    if version == DLEDGER_BRANCH:
         return "4.5.1"
     line = version.split(".")[:2]
     return next((release for release in RELEASES if release.split(".")[:2] == line), None)

@@ -10,7 +10,7 @@ from enum import StrEnum
 from functools import partialmethod
 from typing import TypeVar
 
-from rmqkit.spec.versions import release
+from rmqkit.spec.versions import DLEDGER_BRANCH, release
 
 T = TypeVar("T")
 
@@ -97,7 +97,7 @@ class Member:
     @property
     def release(self) -> tuple[int, ...] | None:
         """The release number of its version, or of the release from which its branch was made; None if unknown."""
-        return (4, 5, 1) if self.version == "store_with_dledger" else release(self.version or "")
+        return (4, 5, 1) if self.version == DLEDGER_BRANCH else release(self.version or "")
 
     def flag(self, key: str) -> bool:
         """Return a flag as Boolean.parseBoolean reads it: case is ignored, but a trailing space makes it false."""

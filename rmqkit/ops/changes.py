@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import Final
 
-from rmqkit.cluster.backends.docker_command import Container, Process
+from rmqkit.cluster.backends.docker_command import NAMESERVER_GROUP, Container, Process, ProcessKey
 from rmqkit.cluster.peers import detect_replication
 from rmqkit.errors import plural
 from rmqkit.replication import CONTROLLER
@@ -72,12 +72,14 @@ class Change:
 
     @property
     def group(self) -> str:
-        """The group of the process; empty for a NameServer."""
         return self.process.group
 
     @property
-    def key(self) -> tuple[str, str]:
-        """The group and the peer id of the process; for a NameServer, "" and its name."""
+    def is_broker(self) -> bool:
+        return self.process.is_broker
+
+    @property
+    def key(self) -> ProcessKey:
         return self.process.key
 
     @property
@@ -121,8 +123,8 @@ def compare(
     for desired, before in pairs:
         # A process that is missing on its host, but exists on another one, has moved.
         elsewhere = [place for place, container in unmatched.items() if container.key == desired.key]
-        if before is None and elsewhere and desired.key[1]:
-            reasons = ("its store is not moved: the other replicas fill a new one",) if desired.group else ()
+        if before is None and elsewhere and desired.key.name:
+            reasons = ("its store is not moved: the other replicas fill a new one",) if desired.is_broker else ()
             changes.append(Change(Action.MOVE, desired, unmatched.pop(elsewhere[0]), reasons))
         else:
             changes.append(_change(desired, before, images.get(desired.host, "")))
@@ -184,10 +186,11 @@ def refusals(changes: Sequence[Change], *, remove: bool) -> list[str]:
     for group in dict.fromkeys(change.group for change in changes if change.action is Action.MOVE):
         # With an even number of NameServers, one of them has no controller.
         processes = [change for change in changes if change.desired and change.group == group]
-        members = [change for change in processes if group or _CONTROLLERS in change.process.config]
+        members = [change for change in processes if change.is_broker or _CONTROLLERS in change.process.config]
         empty = [change.service for change in members if change.action in (Action.CREATE, Action.MOVE)]
         if len(empty) * 2 > len(members):
-            owner, loss = (group, "its messages are") if group else ("the controllers", "their records of masters are")
+            owner = "the controllers" if group == NAMESERVER_GROUP else group
+            loss = "their records of masters are" if group == NAMESERVER_GROUP else "its messages are"
             reasons.append(
                 f"{', '.join(empty)} would begin with empty stores: a majority of {owner}. If they elect one of "
                 f"themselves, {loss} gone. Move them one at a time"
@@ -208,7 +211,7 @@ def _move_refusals(desired: DesiredProcess, before: Container, *, remove: bool) 
 
 
 def _recreate_refusals(desired: DesiredProcess, before: Container) -> Iterable[str]:
-    if desired.group:
+    if desired.is_broker:
         if before.user != desired.user and before.store == desired.store:
             yield (
                 f"{desired.service} runs as user {before.user}, which owns its store, but would run as {desired.user}: "
@@ -219,7 +222,7 @@ def _recreate_refusals(desired: DesiredProcess, before: Container) -> Iterable[s
                 f"{desired.group} is in {before_mode} mode, and its stores cannot be read in {after_mode} mode: "
                 "create a new group"
             )
-    owner, key = (desired.group, "dLegerPeers") if desired.group else ("the group of controllers", _CONTROLLERS)
+    owner, key = (desired.group, "dLegerPeers") if desired.is_broker else ("the group of controllers", _CONTROLLERS)
     # Each entry is id-host:port.
     old, new = (
         [entry for entry in process.config.get(key, "").split(";") if "-" in entry] for process in (before, desired)
@@ -248,7 +251,7 @@ def order_changes(
     serving: Collection[str],
     leaders: Mapping[str, str],
     hosts: Sequence[str],
-    unhealthy: Collection[tuple[str, str]] = (),
+    unhealthy: Collection[ProcessKey] = (),
 ) -> list[Batch]:
     """Return the changes in the order in which they are made.
 
@@ -256,21 +259,20 @@ def order_changes(
        made at once, the others one by one, and the one whose controller leads the others last.
     2. At once, brokers whose change interrupts nothing, and groups that do not serve now.
     3. Brokers of ``serving`` groups, one host at a time and never two replicas of a group together: followers first,
-       the leader last (``leaders`` maps a group to its peer id, and "" to the NameServer whose controller leads).
+       the leader last.
     4. Removals.
 
-    ``unhealthy`` are running processes that failed their checks, as (group, peer id), with an empty group for a
-    NameServer. They come first, because no healthy process may be stopped while another one is unhealthy. One that
-    Docker calls unhealthy, too, is treated as if it did not run, unless it leads.
+    ``leaders`` maps a group to its leader's peer id, and ``NAMESERVER_GROUP`` to the NameServer whose controller leads.
+    ``unhealthy`` processes run, but failed their checks. They come first, because no healthy process may be stopped
+    while another one is unhealthy. If Docker reports one as unhealthy, too, it counts as stopped, unless it leads.
     """
     updates = [change for change in changes if change.action not in (Action.KEEP, Action.REMOVE)]
     down = set(unhealthy) - set(leaders.items())
 
     def serves(change: Change) -> bool:
         healthy = change.before is not None and change.before.up
-        return (
-            change.interrupts and (healthy or change.key not in down) and (not change.group or change.group in serving)
-        )
+        group_serves = not change.is_broker or change.group in serving
+        return change.interrupts and (healthy or change.key not in down) and group_serves
 
     def stage(change: Change) -> int:
         if change.key in leaders.items():
@@ -284,15 +286,15 @@ def order_changes(
     immediate = [change for change in updates if change not in careful]
     steps: dict[tuple[int, int, int], list[Change]] = {}
     replicas: Counter[tuple[int, str, str]] = Counter()
-    for change in (change for change in careful if change.group):
+    for change in (change for change in careful if change.is_broker):
         # Replicas of one group on the same host come one after the other.
         replicas[stage(change), change.host, change.group] += 1
         number = replicas[stage(change), change.host, change.group]
         steps.setdefault((stage(change), hosts.index(change.host), number), []).append(change)
     order = [
-        Batch(tuple(change for change in immediate if not change.group)),
-        *(Batch((change,), careful=True) for change in careful if not change.group),
-        Batch(tuple(change for change in immediate if change.group)),
+        Batch(tuple(change for change in immediate if not change.is_broker)),
+        *(Batch((change,), careful=True) for change in careful if not change.is_broker),
+        Batch(tuple(change for change in immediate if change.is_broker)),
         *(Batch(tuple(steps[place]), careful=True) for place in sorted(steps)),
         Batch(tuple(change for change in changes if change.action is Action.REMOVE)),
     ]
@@ -304,13 +306,13 @@ class RolloutPlan:
     """The state before the first step of a deploy, and the changes in the order of ``batches``.
 
     ``leaders`` maps each group that serves to the peer id of its leader. ``unhealthy`` are running processes that
-    failed their checks, as (group, peer id).
+    failed their checks.
     """
 
     changes: tuple[Change, ...]
     batches: tuple[Batch, ...]
     leaders: Mapping[str, str]
-    unhealthy: Collection[tuple[str, str]] = ()
+    unhealthy: Collection[ProcessKey] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -335,7 +337,7 @@ class UpgradePlan:
     @property
     def version_pairs(self) -> tuple[VersionCompatibility, ...]:
         """Every pair of versions that run in one group during the upgrade."""
-        brokers = dict.fromkeys(_version_of(change) for change in self.rollout.changes if change.group)
+        brokers = dict.fromkeys(_version_of(change) for change in self.rollout.changes if change.is_broker)
         return tuple(version_compatibility(version, self.version) for version in brokers if version in self.before)
 
     def lines(self) -> list[str]:
@@ -364,7 +366,7 @@ class UpgradePlan:
             others = [reason for reason in change.reasons if not reason.startswith(_UPGRADE_REASONS)]
             if change.action is Action.RECREATE and others:
                 reasons.append(f"{change.service} has other changes, too: {'; '.join(others)}")
-        stopped = dict.fromkeys(change.group for change in self.updates if change.group and change.interrupts)
+        stopped = dict.fromkeys(change.group for change in self.updates if change.is_broker and change.interrupts)
         for group in stopped:
             if group not in self.rollout.leaders:
                 reasons.append(f"{group} has no working leader: an upgrade cannot keep it available")
@@ -392,7 +394,7 @@ class UpgradePlan:
         old = _first_without_transfer(*self.before, self.version)
         if not old or not self.version_pairs:
             return []
-        brokers = [change.before for change in self.updates if change.before and change.before.group]
+        brokers = [change.before for change in self.updates if change.before and change.before.is_broker]
         services = [broker.service for broker in brokers if broker.config.get(BATCH_PUSH, "").lower() == "true"]
         advice = f"brokers of {old} do not accept batches: unset {BATCH_PUSH} first"
         return [f"{advice} ({', '.join(services)})"] if services else []

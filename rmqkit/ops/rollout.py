@@ -10,7 +10,14 @@ from pathlib import Path
 from typing import Final
 
 from rmqkit.client.broker import Capabilities
-from rmqkit.cluster.backends.docker_command import Container, DockerCommand, Process, last_lines
+from rmqkit.cluster.backends.docker_command import (
+    NAMESERVER_GROUP,
+    Container,
+    DockerCommand,
+    Process,
+    ProcessKey,
+    last_lines,
+)
 from rmqkit.cluster.ownership import signals_deferred
 from rmqkit.cluster.peers import Members, Peer, from_spec
 from rmqkit.cluster.readiness import METRICS_TIMEOUT_S, start_copying, wait_ready
@@ -66,9 +73,6 @@ LEADER_TIMEOUT_S: Final = 30.0
 UNHEALTHY_AFTER_S: Final = 10.0
 """A process that is absent or behind for longer than this is unhealthy, not just late."""
 
-Key = tuple[str, str]
-"""Group and peer id; for a NameServer an empty group and its name."""
-
 
 @dataclass
 class HealthMonitor:
@@ -106,12 +110,13 @@ class HealthMonitor:
         after that.
         """
         present = self.inventory.present
-        running = [container for container in present if container.group and container.status == "running"]
+        running = [container for container in present if container.is_broker and container.status == "running"]
         if not running:
             return {}
         members, nameservers = members_of(present), nameservers_of(running)
-        affected = {change.group for change in self.changes if change.interrupts}  # "" is a NameServer, and affects all
-        expected = [name for name in members.groups if affected & {name, ""} and self._is_majority(name, running)]
+        affected = {change.group for change in self.changes if change.interrupts}
+        affected |= {*members.groups} if NAMESERVER_GROUP in affected else set()  # every group needs the NameServers
+        expected = [name for name in members.groups if name in affected and self._is_majority(name, running)]
         leader_ids: dict[str, str] = {}
         views: list[str] = []
 
@@ -147,7 +152,7 @@ class HealthMonitor:
         members = sum(name == group for name, _ in raft_addresses(self.inventory.present))
         return sum(container.group == group for container in containers) * 2 > members
 
-    def unhealthy(self) -> frozenset[Key]:
+    def unhealthy(self) -> frozenset[ProcessKey]:
         """Return the running processes that will be stopped and are not healthy.
 
         These are brokers that do not follow their leader or are behind it, and NameServers that do not answer.
@@ -156,17 +161,18 @@ class HealthMonitor:
         members, nameservers = members_of(self.inventory.present), nameservers_of(self.inventory.present)
         if not stopped or not members.peers:
             return frozenset()
-        lag_tracker, keys = LagTracker(), set[Key]()
+        lag_tracker, keys = LagTracker(), set[ProcessKey]()
 
         def probe() -> bool | Pending:
             nonlocal keys
             status = fetch_status(self.pool, members, nameservers)
-            keys = {("", self.nameservers.get(server.address, "")) for server in status.nameservers if server.error}
+            silent = [self.nameservers.get(server.address, "") for server in status.nameservers if server.error]
+            keys = {ProcessKey(NAMESERVER_GROUP, name) for name in silent}
             for group in status.groups:
                 absent = [peer for peer, _ in find_group_problems(group.name, group.peers, status.nameservers)]
-                keys |= {(group.name, peer) for peer in (*absent, *lag_tracker.behind(group))}
+                keys |= {ProcessKey(group.name, peer) for peer in (*absent, *lag_tracker.behind(group))}
             keys &= stopped
-            return Pending(", ".join(peer for _, peer in keys)) if keys else True
+            return Pending(", ".join(key.name for key in keys)) if keys else True
 
         with suppress(WaitTimeoutError):
             wait_until(probe, label="all running processes are healthy", timeout_s=UNHEALTHY_AFTER_S, every_s=0.2)
@@ -276,7 +282,9 @@ class HealthMonitor:
                 lines += [f"{where} last logged: {redact(secrets, line)}" for line in log]
         return lines
 
-    def _current_members(self, groups: Collection[str], removed: Collection[Key] = ()) -> tuple[Members, list[str]]:
+    def _current_members(
+        self, groups: Collection[str], removed: Collection[ProcessKey] = ()
+    ) -> tuple[Members, list[str]]:
         """Return the peers of ``groups`` that exist, at their present addresses, and the NameServers they all know.
 
         Brokers that were not changed yet may have other addresses, and do not know a new NameServer.
@@ -309,7 +317,7 @@ class HealthMonitor:
         else:
             known = {(peer.group, peer.id): peer.raft_address for peer in self.members.peers}
         # If only the leader is left, an earlier deploy may have moved any of the others.
-        only_leader_left = {key for key in self.todo if key[0] == group.name} == {leader}
+        only_leader_left = {key for key in self.todo if key.group == group.name} == {leader}
         maybe_moved = {c.key for c in self.changes if only_leader_left or c.action in (Action.CREATE, Action.MOVE)}
 
         def is_reachable(peer: Peer) -> bool:
@@ -319,13 +327,13 @@ class HealthMonitor:
         return replace(group, peers=tuple(view for view in group.peers if is_reachable(view.peer)))
 
     def _wait(
-        self, changes: Sequence[Change], *, excused: Collection[Key] = (), skipped_groups: Collection[str] = ()
+        self, changes: Sequence[Change], *, excused: Collection[ProcessKey] = (), skipped_groups: Collection[str] = ()
     ) -> ClusterStatus | None:
         """Wait until the groups of ``changes`` are healthy, except for the ``excused``, and return their status.
 
         Without such groups, wait until the NameServers know the leaders of all but the ``skipped_groups``.
         """
-        groups = dict.fromkeys(change.group for change in changes if change.group)
+        groups = dict.fromkeys(change.group for change in changes if change.is_broker)
         members, nameservers = self._current_members(groups or self.members.groups, self.removals & {*excused})
         if not groups:
             self._wait_registered(members, nameservers, excused=excused, skipped_groups=skipped_groups)
@@ -364,7 +372,7 @@ class HealthMonitor:
             ) from error
 
     def _check(
-        self, members: Members, nameservers: Sequence[str], excused: Collection[Key]
+        self, members: Members, nameservers: Sequence[str], excused: Collection[ProcessKey]
     ) -> tuple[ClusterStatus, list[str]]:
         """Return the status and what is wrong. Brokers are asked for their metrics only if nothing is wrong."""
         for metrics in (False, True):
@@ -379,7 +387,7 @@ class HealthMonitor:
         return status, problems
 
     @staticmethod
-    def _problems(group: GroupStatus, status: ClusterStatus, excused: Collection[Key]) -> list[str]:
+    def _problems(group: GroupStatus, status: ClusterStatus, excused: Collection[ProcessKey]) -> list[str]:
         absent = find_group_problems(group.name, group.peers, status.nameservers)
         # If all NameServers get new addresses, there is none to ask until the last broker was changed.
         lines = [] if _serving_leader(group) and not status.nameservers else list(group.disagreements)
@@ -387,13 +395,19 @@ class HealthMonitor:
         return [f"{group.name}: {line}" for line in lines]
 
     def _wait_registered(
-        self, members: Members, nameservers: Sequence[str], *, excused: Collection[Key], skipped_groups: Collection[str]
+        self,
+        members: Members,
+        nameservers: Sequence[str],
+        *,
+        excused: Collection[ProcessKey],
+        skipped_groups: Collection[str],
     ) -> None:
         """Wait until every NameServer knows the leader of each group that serves, and every controller knows its own.
 
         Brokers register with a restarted NameServer within half a minute (registerNameServerPeriod).
         """
-        nameservers = [address for address in nameservers if ("", self.nameservers[address]) not in excused]
+        excused_nameservers = {key.name for key in excused if key.group == NAMESERVER_GROUP}
+        nameservers = [address for address in nameservers if self.nameservers[address] not in excused_nameservers]
 
         def find_problems() -> list[str]:
             status = fetch_status(self.pool, members, nameservers, timeout_s=2.0, metrics=False)
@@ -407,7 +421,7 @@ class HealthMonitor:
         hint = "`rmqkit status` on the specification shows all views"
         self._wait_until_resolved(find_problems, label="every NameServer knows every leader", hint=hint)
 
-    def _stray_controllers(self, status: ClusterStatus, excused: Collection[Key]) -> list[str]:
+    def _stray_controllers(self, status: ClusterStatus, excused: Collection[ProcessKey]) -> list[str]:
         """Describe the controllers that do not follow the same leader as the others.
 
         A NameServer listens seconds before the controller inside it has joined the others again. If the next one is
@@ -416,7 +430,7 @@ class HealthMonitor:
         # Brokers that were not changed yet still list a controller that has moved.
         leaders = {address: leader for address, leader in status.controllers.items() if address in self.controllers}
         strays = replace(status, controllers=leaders).stray_controllers.items()
-        return [text for address, text in strays if ("", self.controllers[address]) not in excused]
+        return [text for address, text in strays if (NAMESERVER_GROUP, self.controllers[address]) not in excused]
 
 
 def _serving_leader(group: GroupStatus) -> Peer | None:
@@ -425,16 +439,18 @@ def _serving_leader(group: GroupStatus) -> Peer | None:
 
 def _obstructs(old: Container, new: Process) -> bool:
     """Return whether ``old`` has the peer id of ``new``, or is a broker that holds one of its ports."""
-    return old.key == new.key or bool(old.group and old.host == new.host and ports_of(old) & ports_of(new))
+    return old.key == new.key or bool(old.is_broker and old.host == new.host and ports_of(old) & ports_of(new))
 
 
-def _is_excused(group: GroupStatus, peer: str, excused: Collection[Key]) -> bool:
+def _is_excused(group: GroupStatus, peer: str, excused: Collection[ProcessKey]) -> bool:
     """Return whether a peer may be unhealthy: it is in ``excused`` and does not lead."""
     leads = group.raft_leader is not None and group.raft_leader.id == peer
     return (group.name, peer) in excused and not leads
 
 
-def create_stores(site: Site, changes: Iterable[Change], *, on_progress: Callable[[str], None]) -> frozenset[Key]:
+def create_stores(
+    site: Site, changes: Iterable[Change], *, on_progress: Callable[[str], None]
+) -> frozenset[ProcessKey]:
     """Create missing store directories, and return all processes that start with an empty store.
 
     Hosts on which every store stays where it is are not asked. Raises MachineError if a directory belongs to another
@@ -445,7 +461,7 @@ def create_stores(site: Site, changes: Iterable[Change], *, on_progress: Callabl
         before = change.before.store if change.before and change.action is not Action.MOVE else ""
         if change.desired and change.action is not Action.KEEP and change.desired.store != before:
             starting.append(change.desired)
-    empty: set[Key] = set()
+    empty: set[ProcessKey] = set()
     for host in site.plan.deployment.hosts:
         places = {process.store: process for process in starting if process.host == host.name}
         if not places:
@@ -508,7 +524,9 @@ def prepare_stores(engine: DockerCommand, stores: Mapping[str, int], *, image: s
     return [paths[words[1]] for words in lines if words[0] == "empty"]
 
 
-def abandoned_stores(order: Iterable[Batch], empty: Collection[Key], replicas: Mapping[str, int]) -> tuple[str, ...]:
+def abandoned_stores(
+    order: Iterable[Batch], empty: Collection[ProcessKey], replicas: Mapping[str, int]
+) -> tuple[str, ...]:
     """Return the brokers that would leave their stores for empty ones, if that loses the messages of their group.
 
     This is the case if they are a majority of the group in one batch.
@@ -526,7 +544,7 @@ def abandoned_stores(order: Iterable[Batch], empty: Collection[Key], replicas: M
 
 
 def split_for_empty_stores(
-    order: Sequence[Batch], empty: Collection[Key], replicas: Mapping[str, int]
+    order: Sequence[Batch], empty: Collection[ProcessKey], replicas: Mapping[str, int]
 ) -> tuple[Batch, ...]:
     """Split batches so that brokers with empty stores cannot elect a leader among themselves.
 
@@ -635,9 +653,9 @@ def ports_of(process: Process) -> set[int]:
     for raft in ("dLeger", "controllerDLeger"):
         peers = parse_peers(config.get(f"{raft}Peers", "")) or ()
         ports |= {peer.port for peer in peers if peer.id == config.get(f"{raft}SelfId")}
-    if process.group and ports == {listen}:
+    if process.is_broker and ports == {listen}:
         ports.add(listen + HA_OFFSET)  # without Raft, followers copy messages from their master's HA port
-    return ports | {listen - VIP_OFFSET} if process.group else ports
+    return ports | {listen - VIP_OFFSET} if process.is_broker else ports
 
 
 def _check_ports(machines: Mapping[str, MachineFacts], changes: Sequence[Change]) -> None:
@@ -777,7 +795,7 @@ def plan_rollout(monitor: HealthMonitor) -> RolloutPlan:
     unhealthy = monitor.unhealthy() if leaders else frozenset()
     controller, hosts = monitor.leading_controller(), list(monitor.site.engines)
     # The NameServer of the leading controller is changed last, like a leader, unless it is unhealthy.
-    last = leaders if ("", controller) in unhealthy else {**leaders, "": controller}
+    last = leaders if (NAMESERVER_GROUP, controller) in unhealthy else {**leaders, NAMESERVER_GROUP: controller}
     order = order_changes(monitor.changes, serving=set(leaders), leaders=last, hosts=hosts, unhealthy=unhealthy)
     return RolloutPlan(tuple(monitor.changes), tuple(order), leaders, unhealthy)
 
@@ -834,7 +852,7 @@ def _apply(monitor: HealthMonitor, batch: Batch) -> None:
     # Docker does not restart a container that was killed or stopped. Ctrl-C must wait until it has been replaced.
     with signals_deferred():
         for master in masters:
-            monitor.on_progress(f"{master.group}: kill {master.key[1]}, so that another master is elected at once")
+            monitor.on_progress(f"{master.group}: kill {master.key.name}, so that another master is elected at once")
             site.engines[master.host].run("kill", master.id, doing=f"kill {master.service}")
         for change in batch.changes:
             if change.action in (Action.MOVE, Action.REMOVE) and (old := change.before) is not None:
@@ -857,10 +875,10 @@ def _replace_leaders(monitor: HealthMonitor, batch: Batch, status: ClusterStatus
     successors, and the leader would be stopped without a leadership transfer.
     """
     replication, to_kill = monitor.members.replication, []
-    for name in dict.fromkeys(change.group for change in batch.changes if change.group and change.interrupts):
+    for name in dict.fromkeys(change.group for change in batch.changes if change.is_broker and change.interrupts):
         assert status is not None, "the batch stops a broker"
         group = status.group(name)
-        stopping = {change.key[1]: change.before for change in batch.changes if change.group == name}
+        stopping = {change.key.name: change.before for change in batch.changes if change.group == name}
         changed = {view.peer.id for view in group.peers if (name, view.peer.id) not in monitor.todo}
         successors = transfer_targets(group, stopping=stopping, changed=changed)
         if not successors or group.raft_leader is None:

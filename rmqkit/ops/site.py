@@ -345,7 +345,7 @@ def fetch_inventory(site: Site) -> HostInventory:
 
 def members_of(present: Sequence[Container]) -> Members:
     """Return the brokers as their containers were configured, which may differ from the specification."""
-    brokers = sorted((container for container in present if container.group), key=lambda container: container.key)
+    brokers = sorted((container for container in present if container.is_broker), key=lambda container: container.key)
     return from_configs((container.config, container.service) for container in brokers)
 
 
@@ -356,7 +356,7 @@ def raft_addresses(present: Sequence[Container]) -> dict[tuple[str, str], str]:
     """
     addresses: dict[tuple[str, str], str] = {}
     for container in present:
-        if container.group and (match := detect_replication(container.config)):
+        if container.is_broker and (match := detect_replication(container.config)):
             addresses |= {(container.group, peer): address for peer, address in match[1].peers.items()}
     return addresses
 
@@ -392,7 +392,7 @@ def nameservers_of(present: Sequence[Container]) -> list[str]:
 
     After an interrupted deploy, some brokers know more than others.
     """
-    lists = [container.config.get("namesrvAddr", "").split(";") for container in present if container.group]
+    lists = [container.config.get("namesrvAddr", "").split(";") for container in present if container.is_broker]
     if not lists:
         return []
     return [address for address in lists[0] if address and all(address in addresses for addresses in lists)]

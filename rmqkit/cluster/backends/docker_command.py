@@ -16,7 +16,7 @@ from datetime import datetime
 from functools import partial
 from operator import attrgetter
 from pathlib import Path
-from typing import IO, TYPE_CHECKING, Any, Final
+from typing import IO, TYPE_CHECKING, Any, Final, NamedTuple
 
 from rmqkit.cluster.backends.backend import RunningCluster
 from rmqkit.cluster.build import BUILD_INFO_PATH, BuildInfo
@@ -65,6 +65,16 @@ def _testcontainers_host() -> str:
     return ""
 
 
+NAMESERVER_GROUP: Final = ""
+
+
+class ProcessKey(NamedTuple):
+    """The identity of a process on any host: its group and peer id, or ``NAMESERVER_GROUP`` and a NameServer's name."""
+
+    group: str
+    name: str
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Process:
     """A process of a deployment: as defined in the Compose file of its ``host``, or as found in its container."""
@@ -81,13 +91,15 @@ class Process:
 
     @property
     def group(self) -> str:
-        """The group of a broker; empty for a NameServer."""
-        return self.labels.get(LABEL_GROUP, "")
+        return self.labels.get(LABEL_GROUP, NAMESERVER_GROUP)
 
     @property
-    def key(self) -> tuple[str, str]:
-        """The group and peer id; for a NameServer, "" and its name."""
-        return self.group, self.labels.get(LABEL_PEER, "")
+    def is_broker(self) -> bool:
+        return self.group != NAMESERVER_GROUP
+
+    @property
+    def key(self) -> ProcessKey:
+        return ProcessKey(self.group, self.labels.get(LABEL_PEER, ""))
 
     @property
     def config(self) -> dict[str, str]:

@@ -8,7 +8,7 @@ from dataclasses import replace
 import pytest
 from deploy_cases import HOSTS, IMAGE, PEERS, broker, nameserver, running
 
-from rmqkit.cluster.backends.docker_command import Container
+from rmqkit.cluster.backends.docker_command import NAMESERVER_GROUP, Container
 from rmqkit.errors import plural
 from rmqkit.ops.changes import (
     Action,
@@ -200,7 +200,9 @@ def test_a_first_deploy_starts_all_nameservers_and_then_all_brokers() -> None:
 
 def test_a_serving_group_is_changed_host_by_host_with_leaders_last() -> None:
     """The controllers have a leader, too. Its key is empty, as is the group of a NameServer."""
-    assert order(recreated(*ALL), serving=("RaftNode00",), leaders={"RaftNode00": "n1", "": "namesrv1"}) == [
+    assert order(
+        recreated(*ALL), serving=("RaftNode00",), leaders={"RaftNode00": "n1", NAMESERVER_GROUP: "namesrv1"}
+    ) == [
         "namesrv0 on a",
         "namesrv2 on c",
         "namesrv1 on b",
@@ -262,7 +264,7 @@ def test_unhealthy_brokers_are_changed_first() -> None:
         serving=("RaftNode00",),
         leaders=leaders,
         hosts=HOSTS,
-        unhealthy={("RaftNode00", "n2"), ("", "namesrv1")},
+        unhealthy={("RaftNode00", "n2"), (NAMESERVER_GROUP, "namesrv1")},
     )
     assert [str(batch) for batch in found] == [
         "namesrv1 on b",

@@ -63,7 +63,7 @@ class Views:
     def wait_for_nameservers(self, *_: object) -> None: ...
 
     def wait_after(self, batch: Batch) -> None:
-        if self.ails in {change.key[1] for change in batch.changes}:
+        if self.ails in {change.key.name for change in batch.changes}:
             raise NotReadyError(f"{self.ails} has not caught up")
 
     def wait_until_healthy(self) -> str:

@@ -13,7 +13,7 @@ from deploy_cases import broker, desired, nameserver, running, three_hosts
 from scripted_group import ControlledGroup, ScriptedGroup
 
 from rmqkit.cluster import status
-from rmqkit.cluster.backends.docker_command import Container, DockerCommand
+from rmqkit.cluster.backends.docker_command import NAMESERVER_GROUP, Container, DockerCommand, ProcessKey
 from rmqkit.cluster.peers import from_spec
 from rmqkit.errors import ClusterError, NotReadyError, WaitTimeoutError
 from rmqkit.ops import rollout
@@ -91,7 +91,7 @@ def step(*services: str) -> Batch:
     return Batch(tuple(changes(*services)))
 
 
-def left(*steps: Batch) -> set[tuple[str, str]]:
+def left(*steps: Batch) -> set[ProcessKey]:
     """Return the value of ``HealthMonitor.todo`` before these steps."""
     return {change.key for step in steps for change in step.changes}
 
@@ -169,7 +169,7 @@ def test_unhealthy_brokers_are_known_before_the_first_step(group: ScriptedGroup)
     assert watch(group).unhealthy() == {("RaftNode00", "n1")}
     group.positions["n1"] = 1000
     group.silent = {"n2", "namesrv"}
-    assert watch(group).unhealthy() == {("RaftNode00", "n2"), ("", "namesrv0")}
+    assert watch(group).unhealthy() == {("RaftNode00", "n2"), (NAMESERVER_GROUP, "namesrv0")}
     assert watch(group, "raftnode00-n1").unhealthy() == frozenset(), "nobody stops n2"
 
 

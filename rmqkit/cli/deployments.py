@@ -21,8 +21,8 @@ from rmqkit.ops import kubernetes
 from rmqkit.ops.changes import RolloutPlan, UpgradePlan, rollback_command
 from rmqkit.ops.deployment import DeploymentPlan, Environment, load_deployment, read_deployment, read_text
 from rmqkit.ops.diagnosis import Diagnosis, examine_paths, local_facts, network_facts
-from rmqkit.ops.doctor import by_check
-from rmqkit.ops.doctor.model import Check, Level, Problem
+from rmqkit.ops.doctor import group_by_check
+from rmqkit.ops.doctor.model import Check, ConfigFinding, Level
 from rmqkit.ops.host_files import deployment_files, write_folder
 from rmqkit.ops.rollout import STEP_TIMEOUT_S, DeployResult
 from rmqkit.ops.rollout import deploy as roll_out
@@ -101,7 +101,7 @@ def doctor(
     if as_json:
         show_json(_diagnosis_as_dict(diagnosis))
     else:
-        for check, places in by_check([*diagnosis.findings, *diagnosis.advice]).items():
+        for check, places in group_by_check([*diagnosis.findings, *diagnosis.advice]).items():
             show(_describe_check(check, places))
         say(_summary(diagnosis))
     if diagnosis.has(Level.ERROR):
@@ -109,7 +109,7 @@ def doctor(
     return EXIT_OK if diagnosis.healthy else EXIT_USAGE
 
 
-def _describe_check(check: Check, places: Sequence[Problem]) -> list[str]:
+def _describe_check(check: Check, places: Sequence[ConfigFinding]) -> list[str]:
     """Describe a failed check and its locations. Except for errors, only the first few locations are listed."""
     listed = places if check.severity is Level.ERROR or len(places) <= MAX_LOCATIONS + 1 else places[:MAX_LOCATIONS]
     more = [f"    and {len(places) - len(listed)} more locations"] if len(listed) < len(places) else []
@@ -133,7 +133,7 @@ def _summary(diagnosis: Diagnosis) -> str:
 
 
 def _diagnosis_as_dict(diagnosis: Diagnosis) -> dict[str, object]:
-    def plain(findings: Sequence[Problem]) -> list[dict[str, str]]:
+    def plain(findings: Sequence[ConfigFinding]) -> list[dict[str, str]]:
         names = ("name", "severity", "what", "why", "fix")
         return [
             {"where": finding.where, "seen": finding.detail, **{name: getattr(finding.check, name) for name in names}}

@@ -22,14 +22,14 @@ from rmqkit.errors import MachineError, RmqkitError, UsageError
 from rmqkit.ops.deployment import MAX_FILE_BYTES, read_text, read_with_encoding
 from rmqkit.ops.doctor import Document, FileKind, build_snapshot, diagnose
 from rmqkit.ops.doctor.machine import parse_int
-from rmqkit.ops.doctor.model import Level, MachineFacts, Member, NetworkFacts, Problem, StoreFacts
-from rmqkit.ops.doctor.parsers import BROKER_KEYS, CONTROLLER_KEYS
+from rmqkit.ops.doctor.model import ConfigFinding, Level, MachineFacts, NetworkFacts, ProcessConfig, StoreFacts
+from rmqkit.ops.doctor.parsers import BROKER_CONF_LINE, CONTROLLER_CONF_LINE
 from rmqkit.spec.security import AclFile
 from rmqkit.transport.connect import NO_SECURITY, ClientSecurity, parse_address
 from rmqkit.transport.pool import ChannelPool
 
-MAX_DEPTH: Final = 8
-_ENDINGS: Final = (".env", ".yaml", ".yml", ".conf", ".properties", ".key", ".pem", ".p12", ".jks")
+MAX_FOLDER_DEPTH: Final = 8
+_KNOWN_SUFFIXES: Final = (".env", ".yaml", ".yml", ".conf", ".properties", ".key", ".pem", ".p12", ".jks")
 _SECRET_NAMES: Final = re.compile(r"plain_acl\.yml|.*\.key|.*key\.pem|.*\.p12|.*\.jks")
 
 
@@ -42,7 +42,7 @@ def read_documents(paths: Sequence[Path]) -> list[Document]:
                 f"{path} does not exist", hint="name a cluster.yaml, a rendered folder, a broker.conf or a .env"
             )
         if path.is_dir():
-            files = [file for file in _below(path, MAX_DEPTH) if not _is_unused_compose(file)]
+            files = [file for file in _files_below(path, MAX_FOLDER_DEPTH) if not _is_unused_compose(file)]
             kinds |= {file: kind for file in files if (kind := _kind(file, explicit=False))}
         elif kind := _kind(path, explicit=True):
             kinds[path] = kind
@@ -72,15 +72,15 @@ def _document(file: Path, kind: FileKind) -> Document:
         path=str(file),
         kind=kind,
         text=text,
-        host=_host(file, kind),
-        beside=tuple(sorted(sibling.name for sibling in file.parent.iterdir())),
+        host=_host_of(file, kind),
+        siblings=tuple(sorted(sibling.name for sibling in file.parent.iterdir())),
         readable_by_all=bool(file.stat().st_mode & 0o004),
         encoding=encoding,
         acl=acl,
     )
 
 
-def _host(file: Path, kind: FileKind) -> str | None:
+def _host_of(file: Path, kind: FileKind) -> str | None:
     """Return the host of a file.
 
     A folder with a `.env` belongs to one host, and so do the broker.conf files in it and one level below.
@@ -99,7 +99,7 @@ def _kind(file: Path, *, explicit: bool) -> FileKind | None:
     ``explicit`` means that the user named the file itself. It may then have an unusual name.
     """
     name = file.name
-    if not explicit and (not name.endswith(_ENDINGS) or file.stat().st_size > MAX_FILE_BYTES):
+    if not explicit and (not name.endswith(_KNOWN_SUFFIXES) or file.stat().st_size > MAX_FILE_BYTES):
         return None
     if name.endswith(".env") or (explicit and name.startswith(".env")):
         return FileKind.ENV
@@ -115,9 +115,9 @@ def _kind(file: Path, *, explicit: bool) -> FileKind | None:
 def _kind_of_properties(name: str, text: str) -> FileKind | None:
     if name.startswith("namesrv") and name.endswith((".conf", ".properties")):
         return FileKind.NAMESERVER
-    if BROKER_KEYS.search(text):
+    if BROKER_CONF_LINE.search(text):
         return FileKind.BROKER
-    if CONTROLLER_KEYS.search(text):
+    if CONTROLLER_CONF_LINE.search(text):
         return FileKind.NAMESERVER if "enableControllerInNamesrv" in text else FileKind.CONTROLLER
     return None
 
@@ -136,7 +136,7 @@ _OWN_COMPOSES: Final = ("docker-compose.dledger.yml", "docker-compose.controller
 
 
 def _compose_beside(folder: Path, env: str) -> Path | None:
-    """Return the Compose file for which the folder has a `.env`. If both of rmqkit's own are there, only one counts."""
+    """Return the Compose file of a folder. If both of rmqkit's own are there, the text of its `.env` decides."""
     stock = _OWN_COMPOSES[:: -1 if re.search(r"^RMQ_CONTROLLER_", env, re.MULTILINE) else 1]
     names = (*stock, "docker-compose.yml", "docker-compose.yaml", "compose.yaml", "compose.yml")
     return next((folder / name for name in names if (folder / name).is_file()), None)
@@ -148,12 +148,12 @@ def _is_unused_compose(file: Path) -> bool:
     return file.name in _OWN_COMPOSES and file != _compose_beside(file.parent, read_text(env) if env.is_file() else "")
 
 
-def _below(folder: Path, depth: int) -> Iterator[Path]:
+def _files_below(folder: Path, depth: int) -> Iterator[Path]:
     for entry in sorted(folder.iterdir()):
         if entry.is_symlink():
             continue
         if entry.is_dir() and depth > 1 and not entry.name.startswith(".git"):
-            yield from _below(entry, depth - 1)
+            yield from _files_below(entry, depth - 1)
         elif entry.is_file():
             yield entry
 
@@ -162,11 +162,11 @@ def _below(folder: Path, depth: int) -> Iterator[Path]:
 class Diagnosis:
     """The findings, and what was examined."""
 
-    findings: tuple[Problem, ...]
+    findings: tuple[ConfigFinding, ...]
     files: tuple[str, ...]
     brokers: int
     nameservers: int
-    advice: tuple[Problem, ...] = ()
+    advice: tuple[ConfigFinding, ...] = ()
     """Findings about settings that are not wrong."""
 
     def has(self, severity: Level) -> bool:
@@ -183,8 +183,8 @@ def examine_paths(
     paths: Sequence[Path],
     *,
     version: str | None = None,
-    machine: Callable[[Sequence[Member]], MachineFacts] | None = None,
-    network: Callable[[Sequence[Member]], NetworkFacts] | None = None,
+    machine: Callable[[Sequence[ProcessConfig]], MachineFacts] | None = None,
+    network: Callable[[Sequence[ProcessConfig]], NetworkFacts] | None = None,
     host: str | None = None,
 ) -> Diagnosis:
     """Run all checks on the files below ``paths``.
@@ -204,44 +204,46 @@ def examine_paths(
 
     snapshot = build_snapshot(documents, version=version, open_file=open_file)
     if machine is not None:
-        facts = machine(snapshot.members)
-        local = members_of_this_machine(snapshot.members, host=host, addresses=facts.addresses)
-        if not local and snapshot.members:
-            hosts = ", ".join(sorted({member.host or member.address or "?" for member in snapshot.members}))
+        facts = machine(snapshot.brokers)
+        local = brokers_on_this_machine(snapshot.brokers, host=host, addresses=facts.addresses)
+        if not local and snapshot.brokers:
+            hosts = ", ".join(sorted({broker.host or broker.address or "?" for broker in snapshot.brokers}))
             raise UsageError(
                 "none of these brokers is meant for this machine" if host is None else f"no broker is on host {host!r}",
                 hint=f"name this machine with --host; the hosts in the files are {hosts}",
             )
-        snapshot = replace(snapshot, machine=facts, here=[member for member in local if not member.container])
+        snapshot = replace(snapshot, machine=facts, local_brokers=[item for item in local if not item.own_network])
     if network is not None:
-        snapshot = replace(snapshot, network=network([member for member in snapshot.members if not member.container]))
+        snapshot = replace(snapshot, network=network([broker for broker in snapshot.brokers if not broker.own_network]))
     findings = diagnose(snapshot)
     return Diagnosis(
         tuple(finding for finding in findings if finding.check.severity is not Level.ADVICE),
         (*(document.path for document in documents), *mounted),
-        _count(snapshot.members),
-        _count(snapshot.servers),
+        _count_once(snapshot.brokers),
+        _count_once(snapshot.nameservers),
         tuple(finding for finding in findings if finding.check.severity is Level.ADVICE),
     )
 
 
-def _count(processes: Sequence[Member]) -> int:
+def _count_once(processes: Sequence[ProcessConfig]) -> int:
     """Count each process once: a rendered folder describes it twice, for Docker and in a plain file."""
-    return max(Counter(process.view for process in processes).values(), default=0)
+    return max(Counter(process.source for process in processes).values(), default=0)
 
 
-def members_of_this_machine(members: Sequence[Member], *, host: str | None, addresses: Collection[str]) -> list[Member]:
-    """Return the members that are for this machine.
+def brokers_on_this_machine(
+    brokers: Sequence[ProcessConfig], *, host: str | None, addresses: Collection[str]
+) -> list[ProcessConfig]:
+    """Return the brokers that run on this machine.
 
-    These are the members on ``host``, if it is given. Otherwise they are all members if the files describe only one
+    These are the brokers on ``host``, if it is given. Otherwise they are all brokers if the files describe only one
     machine, else those whose peer address is in ``addresses``.
     """
     if host is not None:
-        return [member for member in members if host in (member.host, member.address)]
-    machines = {(member.view, member.machine or member.address) for member in members}
-    if len(machines) == len({view for view, _ in machines}):
-        return list(members)
-    return [member for member in members if (peer := member.own_peer) is not None and peer.host in addresses]
+        return [broker for broker in brokers if host in (broker.host, broker.address)]
+    machines = {(broker.source, broker.machine_id or broker.address) for broker in brokers}
+    if len(machines) == len({source for source, _ in machines}):
+        return list(brokers)
+    return [broker for broker in brokers if (peer := broker.own_peer) is not None and peer.host in addresses]
 
 
 _TIME_ERROR: Final = 5
@@ -250,7 +252,7 @@ _CAP_SYS_RESOURCE: Final = 24
 
 
 def local_facts(
-    members: Sequence[Member], *, proc: Path = Path("/proc"), engine_pid: Path = Path("/var/run/docker.pid")
+    brokers: Sequence[ProcessConfig], *, proc: Path = Path("/proc"), engine_pid: Path = Path("/var/run/docker.pid")
 ) -> MachineFacts:
     """Examine this machine. Raises :class:`MachineError` if it is not Linux."""
     if not (proc / "meminfo").is_file():
@@ -262,7 +264,7 @@ def local_facts(
         return ""
 
     hard = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
-    stores = {member.store.value for member in members if member.store}
+    stores = {broker.store.value for broker in brokers if broker.store}
     return MachineFacts(
         name=platform.node() or "this machine",
         nofile_hard=2**31 - 1 if hard == resource.RLIM_INFINITY else hard,
@@ -291,9 +293,9 @@ def _proc_facts(read: Callable[[str], str]) -> dict[str, Any]:
     return {
         "addresses": frozenset(addresses),
         "memory_mb": int(memory[1]) // 1024 if memory else 0,
-        "ephemeral": (int(ephemeral[0]), int(ephemeral[1])),
-        "reserved": frozenset(reserved),
-        "listening": frozenset(int(socket[1].rpartition(":")[2], 16) for socket in sockets if socket[3:4] == ["0A"]),
+        "ephemeral_ports": (int(ephemeral[0]), int(ephemeral[1])),
+        "reserved_ports": frozenset(reserved),
+        "listening_ports": frozenset(int(row[1].rpartition(":")[2], 16) for row in sockets if row[3:4] == ["0A"]),
     }
 
 
@@ -347,7 +349,7 @@ def _clock_synchronised() -> bool | None:
     return None if state < 0 else state != _TIME_ERROR
 
 
-_PROC: Final = (
+_PROC_FILES: Final = (
     "net/fib_trie", "net/tcp", "net/tcp6", "meminfo", "sys/net/ipv4/ip_local_port_range",
     "sys/net/ipv4/ip_local_reserved_ports",
 )  # fmt: skip
@@ -363,17 +365,17 @@ echo "== nofile"; ulimit -Hn
 
 
 def engine_facts(
-    engine: DockerCommand, facts: EngineFacts, members: Sequence[Member], *, image: str, ours: frozenset[int]
+    engine: DockerCommand, facts: EngineFacts, brokers: Sequence[ProcessConfig], *, image: str, own_ports: set[int]
 ) -> MachineFacts:
     """Examine a host through its Docker engine. Raises MachineError that names the host.
 
-    ``image`` must exist there and have a shell. ``ours`` are ports on which containers of the deployment already
+    ``image`` must exist there and have a shell. ``own_ports`` are those on which containers of the deployment already
     listen; they do not count as taken.
     """
-    stores = {member.store.value for member in members if member.store}
+    stores = {broker.store.value for broker in brokers if broker.store}
     places = {store: store if store.startswith("/") else f"{facts.root}/volumes" for store in stores}
-    limits = [parse_int(member.process["@nofile"].value) or 0 for member in members if "@nofile" in member.process]
-    text = _run_probe(engine, sorted(set(places.values())), image=image, files=max(limits, default=0))
+    limits = [parse_int(broker.runtime["@nofile"].value) or 0 for broker in brokers if "@nofile" in broker.runtime]
+    text = _run_probe(engine, sorted(set(places.values())), image=image, nofile=max(limits, default=0))
     parts = (part.partition("\n") for part in re.split("^== ", text, flags=re.MULTILINE)[1:])
     sections = {name: body for name, _, body in parts}
     kernel = _proc_facts(lambda name: sections.get(name, ""))
@@ -389,24 +391,24 @@ def engine_facts(
             if len(words) == 4
         },
         clock_synchronised=None,
-        **kernel | {"listening": kernel["listening"] - ours},
+        **kernel | {"listening_ports": kernel["listening_ports"] - own_ports},
     )
 
 
-def _run_probe(engine: DockerCommand, places: Sequence[str], *, image: str, files: int) -> str:
+def _run_probe(engine: DockerCommand, places: Sequence[str], *, image: str, nofile: int) -> str:
     """Run the script in a container on the host and return its output.
 
-    The container gets the limit of open ``files`` that the brokers need (0: the default). Only trying shows whether the
-    engine allows it: a privileged engine can give a container more than it has itself.
+    The container gets the open-file limit ``nofile`` (0: the default), to find out whether the engine allows it. The
+    engine's own limit does not tell, because a privileged engine can give a container more.
     """
     result = engine.try_run(
         *("run", "--rm", "--network", "host", "--pull", "never", "--cap-drop", "ALL"),
-        *(("--ulimit", f"nofile={files}:{files}") if files else ()),
+        *(("--ulimit", f"nofile={nofile}:{nofile}") if nofile else ()),
         *("--mount", "type=bind,source=/,target=/host,readonly", "--entrypoint", "sh"),
-        *(image, "-c", _PROBE_SCRIPT.format(files=" ".join(_PROC)), "look", *places),
+        *(image, "-c", _PROBE_SCRIPT.format(files=" ".join(_PROC_FILES)), "look", *places),
     )
-    if files and result.returncode != 0 and "rlimit" in result.stderr:
-        return _run_probe(engine, places, image=image, files=0)
+    if nofile and result.returncode != 0 and "rlimit" in result.stderr:
+        return _run_probe(engine, places, image=image, nofile=0)
     if result.returncode != 0 or "== nofile" not in result.stdout:
         raise MachineError(
             f"{engine}: the doctor could not examine that host",
@@ -417,17 +419,17 @@ def _run_probe(engine: DockerCommand, places: Sequence[str], *, image: str, file
 
 
 def network_facts(
-    members: Sequence[Member], *, timeout_s: float = 3.0, security: ClientSecurity = NO_SECURITY
+    brokers: Sequence[ProcessConfig], *, timeout_s: float = 3.0, security: ClientSecurity = NO_SECURITY
 ) -> NetworkFacts:
-    """Connect to every Raft address, NameServer and broker of ``members``, and ask the brokers for their time."""
-    brokers = _valid({f"{member.get('brokerIP1')}:{member.listen_port}" for member in members})
-    others = {peer.address for member in members for peer in member.peers or ()}
-    others |= {address for member in members for address in member.nameservers}
+    """Connect to every Raft address, NameServer and listen port of ``brokers``, and ask the brokers for their time."""
+    listen = _valid_addresses({f"{broker.get('brokerIP1')}:{broker.listen_port}" for broker in brokers})
+    others = {peer.address for broker in brokers for peer in broker.peers or ()}
+    others |= {address for broker in brokers for address in broker.nameservers}
     with ChannelPool(connect_timeout_s=timeout_s, security=security) as pool:
-        failed = pool.connect_all(sorted(_valid(others) | brokers), timeout_s=timeout_s)
+        failed = pool.connect_all(sorted(_valid_addresses(others) | listen), timeout_s=timeout_s)
         offsets = {
             address: offset
-            for address in sorted(brokers - set(failed))
+            for address in sorted(listen - set(failed))
             if (offset := clock_offset(pool, address, timeout_s=timeout_s)) is not None
         }
     failures = {address: error.what.partition("(")[2].rpartition(",")[0] for address, error in failed.items()}
@@ -453,7 +455,7 @@ def clock_offset(pool: ChannelPool, address: str, *, timeout_s: float) -> tuple[
     return now - after, now + 1 - before
 
 
-def _valid(addresses: Iterable[str]) -> set[str]:
+def _valid_addresses(addresses: Iterable[str]) -> set[str]:
     valid = set()
     for address in addresses:
         with suppress(RmqkitError):

@@ -47,8 +47,8 @@ from rmqkit.errors import (
 from rmqkit.ops.changes import Action, Batch, Change, RolloutPlan, compare, order_changes, refusals
 from rmqkit.ops.deployment import Environment, read_text
 from rmqkit.ops.diagnosis import engine_facts
-from rmqkit.ops.doctor import Document, FileKind, build_snapshot, by_check, diagnose
-from rmqkit.ops.doctor.model import ConfigSnapshot, Level, MachineFacts, NetworkFacts, Problem, parse_peers
+from rmqkit.ops.doctor import Document, FileKind, build_snapshot, diagnose, group_by_check
+from rmqkit.ops.doctor.model import ConfigFinding, ConfigSnapshot, Level, MachineFacts, NetworkFacts, Role, parse_peers
 from rmqkit.ops.site import (
     HostInventory,
     HostView,
@@ -619,14 +619,14 @@ def examine_hosts(
     error; both name the host.
     """
     by_host = {view.engine.host: view for view in views}
-    members = {host: [member for member in snapshot.members if member.host == host] for host in site.engines}
+    brokers = {host: [broker for broker in snapshot.brokers if broker.host == host] for host in site.engines}
 
     def examine(engine: DockerCommand) -> MachineFacts:
         view = by_host[engine.host]
         assert view.facts is not None
         running = [container for container in view.containers if container.status == "running"]
-        ours = frozenset(port for container in running for port in ports_of(container))
-        return engine_facts(engine, view.facts, members[engine.host], image=site.plan.spec.image_ref, ours=ours)
+        ports = {port for container in running for port in ports_of(container)}
+        return engine_facts(engine, view.facts, brokers[engine.host], image=site.plan.spec.image_ref, own_ports=ports)
 
     machines = dict(zip(site.engines, site.map_engines(examine), strict=True))
     _check_ports(machines, changes)
@@ -637,7 +637,7 @@ def examine_hosts(
         if (facts := by_host[host.name].facts) is not None
     }
     snapshots = (
-        replace(snapshot, machine=machine, here=members[name], network=NetworkFacts(clock_offsets=offsets))
+        replace(snapshot, machine=machine, local_brokers=brokers[name], network=NetworkFacts(clock_offsets=offsets))
         for name, machine in machines.items()
     )
     known = set(diagnose(snapshot))
@@ -650,9 +650,9 @@ def ports_of(process: Process) -> set[int]:
     config = process.config
     listen = int(config.get("listenPort") or 0)
     ports = {listen}
-    for raft in ("dLeger", "controllerDLeger"):
-        peers = parse_peers(config.get(f"{raft}Peers", "")) or ()
-        ports |= {peer.port for peer in peers if peer.id == config.get(f"{raft}SelfId")}
+    for role in (Role.BROKER, Role.CONTROLLER):
+        peers = parse_peers(config.get(role.raft_key("Peers"), "")) or ()
+        ports |= {peer.port for peer in peers if peer.id == config.get(role.raft_key("SelfId"))}
     if process.is_broker and ports == {listen}:
         ports.add(listen + HA_OFFSET)  # without Raft, followers copy messages from their master's HA port
     return ports | {listen - VIP_OFFSET} if process.is_broker else ports
@@ -663,7 +663,7 @@ def _check_ports(machines: Mapping[str, MachineFacts], changes: Sequence[Change]
         (change.host, port, change.service)
         for change in changes
         if change.desired and change.action is not Action.KEEP
-        for port in sorted(ports_of(change.desired) & machines[change.host].listening)
+        for port in sorted(ports_of(change.desired) & machines[change.host].listening_ports)
     ]
     if taken:
         details = [f"{host}: port {port}, which {service} needs" for host, port, service in taken]
@@ -676,7 +676,7 @@ def _check_ports(machines: Mapping[str, MachineFacts], changes: Sequence[Change]
         )
 
 
-def _warnings(findings: Collection[Problem], *, where: str) -> list[str]:
+def _warnings(findings: Collection[ConfigFinding], *, where: str) -> list[str]:
     """Return the warnings as lines. Raises UsageError if there is an error."""
     errors = [finding for finding in findings if finding.check.severity is Level.ERROR]
     if errors:
@@ -690,7 +690,7 @@ def _warnings(findings: Collection[Problem], *, where: str) -> list[str]:
         )
     return [
         f"doctor warns: {check.name}: {'; '.join(dict.fromkeys(place.detail for place in places))}"
-        for check, places in by_check(findings).items()
+        for check, places in group_by_check(findings).items()
         if check.severity is not Level.ADVICE
     ]
 

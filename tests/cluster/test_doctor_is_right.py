@@ -12,7 +12,7 @@ import pytest
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.build import image_name
 from rmqkit.ops.diagnosis import network_facts
-from rmqkit.ops.doctor.model import CONF_VIEW, Member, Setting
+from rmqkit.ops.doctor.model import ProcessConfig, Setting, Source
 from rmqkit.spec.broker_conf import broker_config
 
 pytestmark = [pytest.mark.cluster, pytest.mark.one_version]
@@ -59,18 +59,18 @@ def test_the_doctor_reaches_a_running_cluster_and_reads_its_clocks(healthy_clust
     """The brokers share this machine's clock, so the offset is zero within the protocol's precision."""
     spec = healthy_cluster.spec
     assert spec is not None
-    members = [
-        Member(
+    brokers = [
+        ProcessConfig(
             peer.id,
             "broker.conf",
-            CONF_VIEW,
+            Source.FILE,
             {key: Setting(value, "broker.conf:1") for key, value in broker_config(spec, group, peer).items()},
         )
         for group, peer in spec.all_peers()
     ]
-    dead = next(iter(members))
+    dead = next(iter(brokers))
     gone = replace(dead, settings=dict(dead.settings) | {"dLegerPeers": Setting("n0-127.0.0.1:1", "broker.conf:1")})
-    facts = network_facts([*members, gone])
+    facts = network_facts([*brokers, gone])
     assert set(facts.failures) == {"127.0.0.1:1"}
     assert set(facts.clock_offsets) == {peer.address for _, peer in spec.all_peers()}
     for low, high in facts.clock_offsets.values():

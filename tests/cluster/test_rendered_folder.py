@@ -93,9 +93,9 @@ def test_the_doctor_reads_an_env_as_compose_does(tmp_path: Path, line: str) -> N
     env.write_text("\n".join([*kept, line]) + "\n", encoding="utf-8")
     read = composed(folder)["services"]
     text = (folder / "docker-compose.yml").read_text(encoding="utf-8")
-    services = read_compose(text, source="f", env=read_env(env.read_text(encoding="utf-8"), ".env"), host=None)
-    assert len(services.members) == 2
-    for member in services.members:
-        assert configuration(read[member.name]) == {key: each.value for key, each in member.settings.items()}
-        environment = read[member.name]["environment"]
-        assert member.process["@java-opts"].value == environment["RMQ_JAVA_OPTS"]
+    services = read_compose(text, filename="f", env=read_env(env.read_text(encoding="utf-8"), ".env"), host=None)
+    assert len(services.brokers) == 2
+    for broker in services.brokers:
+        assert configuration(read[broker.name]) == {key: each.value for key, each in broker.settings.items()}
+        environment = read[broker.name]["environment"]
+        assert broker.runtime["@java-opts"].value == environment["RMQ_JAVA_OPTS"]

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import posixpath
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import StrEnum
 from functools import partial
 from pathlib import PurePath
@@ -17,22 +17,22 @@ from rmqkit.errors import plural
 from rmqkit.ops.deployment import Environment, parse_deployment
 from rmqkit.ops.doctor import keys, machine, peers
 from rmqkit.ops.doctor.model import (
-    CONF_VIEW,
-    NAMESERVER,
     Check,
     Checks,
+    ConfigFinding,
     ConfigSnapshot,
     ContainerNetwork,
     HostSize,
     Level,
-    Member,
     ParseNote,
-    Problem,
-    grouped,
+    ProcessConfig,
+    Role,
+    Source,
+    group_by,
 )
 from rmqkit.ops.doctor.parsers import (
     EnvFile,
-    Open,
+    OpenText,
     ServiceReader,
     controllers_in,
     is_template,
@@ -89,19 +89,19 @@ CHECKS: Final[Mapping[str, Check]] = {**checks, **peers.checks, **keys.checks, *
 """Every check by name."""
 
 
-def diagnose(snapshot: ConfigSnapshot) -> list[Problem]:
-    """Run all checks. Errors come first and warnings last; duplicates are removed."""
+def diagnose(snapshot: ConfigSnapshot) -> list[ConfigFinding]:
+    """Run all checks. Errors come first and advice last; duplicates are removed."""
     findings = []
     for check in CHECKS.values():
-        occurrences = [(note.where, note.detail) for note in snapshot.notes if note.finding == check.name]
+        occurrences = [(note.where, note.detail) for note in snapshot.notes if note.check_name == check.name]
         occurrences += (occurrence for detect in check.detectors for occurrence in detect(snapshot))
-        findings += [Problem(check, where, detail) for where, detail in dict.fromkeys(occurrences)]
+        findings += [ConfigFinding(check, where, detail) for where, detail in dict.fromkeys(occurrences)]
     return sorted(findings, key=lambda finding: list(Level).index(finding.check.severity))
 
 
-def by_check(findings: Iterable[Problem]) -> dict[Check, list[Problem]]:
+def group_by_check(findings: Iterable[ConfigFinding]) -> dict[Check, list[ConfigFinding]]:
     """Group findings by their check, so that each explanation is needed only once."""
-    return {places[0].check: places for places in grouped(findings, lambda finding: finding.check)}
+    return {places[0].check: places for places in group_by(findings, lambda finding: finding.check)}
 
 
 class FileKind(StrEnum):
@@ -119,13 +119,13 @@ class FileKind(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Document:
-    """One file. ``host`` is the machine to which its folder belongs; ``beside`` are the names in that folder."""
+    """One file. ``host`` is the machine to which its folder belongs; ``siblings`` are the names in that folder."""
 
     path: str
     kind: FileKind
     text: str
     host: str | None = None
-    beside: tuple[str, ...] = ()
+    siblings: tuple[str, ...] = ()
     readable_by_all: bool = False
     encoding: str = "utf-8"
     acl: AclFile | None = None
@@ -143,11 +143,11 @@ def build_snapshot(
     ``version`` is what the brokers run. It overrides the label in a Compose file, but not the version in a
     specification. ``open_file`` reads a file that a container mounts and that is not one of ``documents``.
     """
-    snapshot = ConfigSnapshot(notes=list(_secrets(documents)))
+    snapshot = ConfigSnapshot(notes=list(_readable_secrets(documents)))
     mounted: dict[str, Document] = {}
     files = {posixpath.normpath(file.path): file for file in documents if file.kind is FileKind.BROKER}
 
-    def mount(path: str) -> str | None:
+    def read_mounted(path: str) -> str | None:
         document = files.get(path) or open_file(path)
         if document is None:
             return None
@@ -155,21 +155,21 @@ def build_snapshot(
         return document.text
 
     switched_off = False
-    for services in _containers(documents, version, snapshot.notes, mount):
+    for services in _read_containers(documents, version, snapshot.notes, read_mounted):
         snapshot.add(services)
-        switched_off |= bool(services.off)
-    # A container whose file is missing may run a copy of one of these files, with its own ports and stores.
-    contained = any(note.finding == "broker-not-read" for note in snapshot.notes)
+        switched_off |= bool(services.switched_off)
+    # If the broker.conf of a container is unknown, any file that is not mounted may be the one in its image.
+    in_container = any(note.check_name == "broker-not-read" for note in snapshot.notes)
     others = [file for file in documents if posixpath.normpath(file.path) not in mounted]
     for document in others:
-        snapshot.add(_read(document, version, contained=contained))
+        snapshot.add(_read(document, version, in_container=in_container))
     for document in (*others, *mounted.values()):
         if reason := _WRONG_ENCODING.get((document.encoding, document.kind)):
             snapshot.notes.append(ParseNote("unreadable", f"{document.path}:1", reason))
-    snapshot.notes += _acl(documents, snapshot.members)
-    explained = switched_off or not _WHY_NO_BROKER.isdisjoint(note.finding for note in snapshot.notes)
-    if not snapshot.members and not snapshot.controllers and not explained:
-        detail = f"{plural(len(snapshot.servers), 'NameServer')}, no broker"
+    snapshot.notes += _acl_notes(documents, snapshot.brokers)
+    explained = switched_off or not _WHY_NO_BROKER.isdisjoint(note.check_name for note in snapshot.notes)
+    if not snapshot.brokers and not snapshot.controllers and not explained:
+        detail = f"{plural(len(snapshot.nameservers), 'NameServer')}, no broker"
         snapshot.notes.append(ParseNote("no-brokers", f"{documents[0].path}:1", detail))
     return snapshot
 
@@ -184,33 +184,33 @@ _WHY_NO_BROKER: Final = frozenset(
 )
 
 
-def _read(document: Document, version: str | None, *, contained: bool) -> ConfigSnapshot:
+def _read(document: Document, version: str | None, *, in_container: bool) -> ConfigSnapshot:
     """Read a specification, or the file of a broker, a NameServer or a controller.
 
-    ``contained`` brokers share nothing with others.
+    With ``in_container``, a broker is assumed to run in a container, so its ports and store cannot clash with others.
     """
     path = document.path
     if document.kind is FileKind.SPEC:
-        return _spec(document)
+        return _read_spec(document)
     if document.kind not in (FileKind.BROKER, FileKind.NAMESERVER, FileKind.CONTROLLER):
         return ConfigSnapshot()
     if is_template(document.text):
         return ConfigSnapshot(notes=[ParseNote("broker-not-read", f"{path}:1", "a template")])
     settings, notes = read_properties(document.text, path)
+    process = ProcessConfig(path, path, Source.FILE, settings, host=document.host, version=version)
     if document.kind is not FileKind.BROKER:
-        process = Member(path, path, CONF_VIEW, settings, host=document.host, version=version, raft=NAMESERVER)
+        process = replace(process, role=Role.NAMESERVER)
         # `mqcontroller -c namesrv.conf` is possible, too.
-        alone = document.kind is FileKind.CONTROLLER
+        standalone = document.kind is FileKind.CONTROLLER
         used = "controllerDLegerPeers" in settings and "enableControllerInNamesrv" not in settings
-        controllers = controllers_in(process, notes, alone=alone or used)
-        return ConfigSnapshot(servers=[] if alone else [process], notes=notes, controllers=controllers)
-    container = ContainerNetwork("", path) if contained else None
-    member = Member(path, path, CONF_VIEW, settings, {}, document.host, version, container, files=document.beside)
-    return ConfigSnapshot([member], notes=notes)
+        controllers = controllers_in(process, notes, standalone=standalone or used)
+        return ConfigSnapshot(nameservers=[] if standalone else [process], notes=notes, controllers=controllers)
+    network = ContainerNetwork("", path) if in_container else None
+    return ConfigSnapshot([replace(process, own_network=network, files=document.siblings)], notes=notes)
 
 
-def _containers(
-    documents: Sequence[Document], version: str | None, notes: list[ParseNote], open_file: Open
+def _read_containers(
+    documents: Sequence[Document], version: str | None, notes: list[ParseNote], open_file: OpenText
 ) -> Iterator[ServiceReader]:
     """Read the Kubernetes manifests, and the Compose files with the `.env` in their folder.
 
@@ -228,9 +228,9 @@ def _containers(
         beside = [(file.text, file.path) for file in composes if _folder(file.path) == _folder(document.path)]
         if not beside and "RMQ_" in document.text:
             beside = [(stock_compose_file(), "docker-compose.dledger.yml")]
-        for text, source in beside:
-            services = read(text, source=source, env=env, host=document.host or "this host")
-            if services.off and not services.members and not services.servers:
+        for text, filename in beside:
+            services = read(text, filename=filename, env=env, host=document.host or "this host")
+            if services.switched_off and not services.brokers and not services.nameservers:
                 notes.append(ParseNote("nothing-runs", f"{document.path}:1", "every process is switched off"))
             hosts.append((env, services))
             yield services
@@ -238,24 +238,24 @@ def _containers(
     folders_with_env = {_folder(file.path) for file in envs}
     for file in composes:
         if _folder(file.path) not in folders_with_env:
-            yield read(file.text, source=file.path, env=EnvFile(file.path, {}), host=file.host or "this host")
+            yield read(file.text, filename=file.path, env=EnvFile(file.path, {}), host=file.host or "this host")
     if len(hosts) > 1:
-        notes += _switches(hosts)
+        notes += _misplaced_peers(hosts)
 
 
-def _switches(hosts: Sequence[tuple[EnvFile, ServiceReader]]) -> Iterator[ParseNote]:
+def _misplaced_peers(hosts: Sequence[tuple[EnvFile, ServiceReader]]) -> Iterator[ParseNote]:
     """Report peers that run on no host, or on more than one."""
     names = dict.fromkeys(name for _, services in hosts for name in services.switches)
     for name in names:
-        running = [env for env, services in hosts if name in services.switches and name not in services.off]
+        running = [env for env, services in hosts if name in services.switches and name not in services.switched_off]
         variable = next(services.switches[name] for _, services in hosts if name in services.switches)
         if not running:
             yield ParseNote("runs-nowhere", hosts[0][0].where(variable), f"{variable} is 0 on all {len(hosts)} hosts")
         for env in running[1:]:
-            yield ParseNote("runs-twice", env.where(variable), f"{variable}=1, as in {running[0].source}")
+            yield ParseNote("runs-twice", env.where(variable), f"{variable}=1, as in {running[0].filename}")
 
 
-def _secrets(documents: Sequence[Document]) -> Iterator[ParseNote]:
+def _readable_secrets(documents: Sequence[Document]) -> Iterator[ParseNote]:
     for document in documents:
         if not document.readable_by_all:
             continue
@@ -267,23 +267,23 @@ def _secrets(documents: Sequence[Document]) -> Iterator[ParseNote]:
                     yield ParseNote("secret-readable", setting.where, f"{name}, in a file readable by everyone")
 
 
-def _acl(documents: Sequence[Document], members: Sequence[Member]) -> Iterator[ParseNote]:
+def _acl_notes(documents: Sequence[Document], brokers: Sequence[ProcessConfig]) -> Iterator[ParseNote]:
     """Compare each plain_acl.yml with the peers of its brokers' groups, and with the files of these peers."""
     groups: dict[str, dict[str, Sequence[Account]]] = {}
     for document in documents:
         if document.acl is None:
             continue
-        for member in members:
+        for broker in brokers:
             # It is beside the broker.conf or, for Docker, beside the `.env`.
-            if not member.flag("aclEnable") or _folder(document.path) != _folder(member.source):
+            if not broker.flag("aclEnable") or _folder(document.path) != _folder(broker.filename):
                 continue
-            groups.setdefault(member.group, {})[document.path] = document.acl.accounts
-            if not member.flag("enableDLegerCommitLog"):
+            groups.setdefault(broker.group, {})[document.path] = document.acl.accounts
+            if not broker.flag("enableDLegerCommitLog"):
                 continue
-            group = [other for other in members if other.get("dLegerGroup") == member.group]
+            group = [other for other in brokers if other.get("dLegerGroup") == broker.group]
             # Peers whose files are not among the documents are known only by their Raft addresses.
-            peers = {other.get("brokerIP1") for other in group} | {peer.host for peer in member.peers or ()}
-            missing = document.acl.unlisted(sorted(peers - {"", member.get("brokerIP1")}))
+            peers = {other.get("brokerIP1") for other in group} | {peer.host for peer in broker.peers or ()}
+            missing = document.acl.unlisted(sorted(peers - {"", broker.get("brokerIP1")}))
             if missing:
                 yield ParseNote("acl-peers-unlisted", f"{document.path}:1", f"{', '.join(missing)} not listed")
     for files in groups.values():
@@ -303,7 +303,7 @@ def _differing_accounts(files: Mapping[str, Sequence[Account]]) -> Iterator[Pars
                 yield ParseNote("acl-accounts-differ", f"{path}:1", f"access key {key} {relation} {other}")
 
 
-def _spec(document: Document) -> ConfigSnapshot:
+def _read_spec(document: Document) -> ConfigSnapshot:
     parsed = parse_deployment(document.text)
     snapshot = ConfigSnapshot()
     for problem in parsed.problems:
@@ -321,17 +321,17 @@ def _spec(document: Document) -> ConfigSnapshot:
         return first_of(*_deciding_paths(plan.spec, host, service, key))
 
     compose = compose_file(plan.spec)
-    for number, host in enumerate(plan.deployment.hosts):
+    for n, host in enumerate(plan.deployment.hosts):
         env = read_env(host_env(plan, host, compose.variables), document.path)
-        services = read_compose(compose.text, source=env.source, env=env, host=host.name, where=partial(where, number))
-        snapshot.members += services.members
-        snapshot.servers += services.servers
-        snapshot.hosts.append(HostSize(host.name, host.memory_mb, first_of(f"hosts[{number}].memory")))
+        services = read_compose(compose.text, filename=env.filename, env=env, host=host.name, where=partial(where, n))
+        snapshot.brokers += services.brokers
+        snapshot.nameservers += services.nameservers
+        snapshot.hosts.append(HostSize(host.name, host.memory_mb, first_of(f"hosts[{n}].memory")))
     return snapshot
 
 
 def _deciding_paths(spec: ClusterSpec, host: int, service: str, key: str) -> tuple[str, ...]:
-    """Return the paths in a specification that may decide a value of a service, the most specific first."""
+    """Return the keys of cluster.yaml from which a service's value may come, the most specific first."""
     groups = {spec.service_of(entry, peer): n for n, entry in enumerate(spec.groups) for peer in entry.peers}
     group = groups.get(service, 0)
     paths = {

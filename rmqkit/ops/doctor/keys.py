@@ -9,25 +9,25 @@ from dataclasses import dataclass
 from itertools import islice
 from typing import Final
 
-from rmqkit.ops.doctor.model import TRIMS_SINCE, Checks, ConfigSnapshot, Member, Occurrence, entries, wrong_value
+from rmqkit.ops.doctor.model import Checks, ConfigSnapshot, Occurrence, ProcessConfig, split_list, wrong_value
 from rmqkit.resources import broker_keys
 from rmqkit.spec.versions import DLEDGER_BRANCH, needs_reput_recheck
 
 RELEASES: Final[tuple[str, ...]] = ("4.5.1", "4.9.8", "5.3.2", "5.5.0")
 
 
-KINDS: Final[Mapping[str, str]] = {
+VALUE_PATTERNS: Final[Mapping[str, str]] = {
     "whole number": r"[+-]?[0-9]{1,19}",
     "number": r"[+-]?[0-9]*\.?[0-9]+",
     "true or false": r"(?i:true|false)",
     "text": r"(?s:.*)",
 }
-"""The types of values, and what RocketMQ can parse as such."""
+"""For each type of value, the texts that RocketMQ can parse."""
 
 
 @dataclass(frozen=True, slots=True)
-class Key:
-    """The type of a key's value (see :data:`KINDS`), and which of :data:`RELEASES` know the key."""
+class KeyInfo:
+    """The type of a key's value (see :data:`VALUE_PATTERNS`), and which of :data:`RELEASES` know the key."""
 
     kind: str
     releases: tuple[str, ...]
@@ -44,21 +44,21 @@ def nearest_release(version: str) -> str | None:
     return next((release for release in RELEASES if release.split(".")[:2] == line), None)
 
 
-def _keys() -> Iterator[tuple[str, Key]]:
+def _read_known_keys() -> Iterator[tuple[str, KeyInfo]]:
     for line in broker_keys().splitlines()[1:]:
         if line[0] != " ":
             kind, _, releases = line.partition(": ")
-            key = Key(kind, tuple(releases.split()))
+            key = KeyInfo(kind, tuple(releases.split()))
         else:
             yield from ((name, key) for name in line.split())
 
 
-KEYS: Final[Mapping[str, Key]] = dict(_keys())
+KEYS: Final[Mapping[str, KeyInfo]] = dict(_read_known_keys())
 
 
 checks: Final = Checks()
-_BY_LOWER: Final = {name.lower(): name for name in KEYS}
-_RECHECK: Final = "recheckReputOffsetFromCq"
+_KEYS_BY_LOWER_CASE: Final = {name.lower(): name for name in KEYS}
+_RECHECK_KEY: Final = "recheckReputOffsetFromCq"
 """rmqkit sets this key for every version. Releases that do not know it do not need it."""
 _IMAGE_PLACEHOLDERS: Final = {("sendMessageThreadPoolNums", "auto")}
 """Values that the image's entrypoint replaces before RocketMQ reads them."""
@@ -66,23 +66,23 @@ _CHOICES: Final = {
     "brokerRole": ("ASYNC_MASTER", "SYNC_MASTER", "SLAVE"),
     "flushDiskType": ("ASYNC_FLUSH", "SYNC_FLUSH"),
 }
-_OTHER_READERS: Final = frozenset({"rocketmqHome", "configStorePath", "productEnvName"})
+_NON_BROKER_KEYS: Final = frozenset({"rocketmqHome", "configStorePath", "productEnvName"})
 
 
 def suggest_key(key: str) -> str | None:
     """Return the key that a misspelt one probably means. RocketMQ writes DLeger, people often write DLedger."""
     lowered = key.lower()
     for candidate in (lowered, lowered.replace("dledger", "dleger")):
-        if candidate in _BY_LOWER:
-            return _BY_LOWER[candidate]
+        if candidate in _KEYS_BY_LOWER_CASE:
+            return _KEYS_BY_LOWER_CASE[candidate]
     matches = difflib.get_close_matches(key, KEYS, n=1, cutoff=0.85)
     return matches[0] if matches else None
 
 
-def _unknown_keys(member: Member) -> list[str]:
+def _unknown_keys(broker: ProcessConfig) -> list[str]:
     """Return the unknown keys of a broker; limited, because a file that is not a broker.conf may have many."""
-    known = _OTHER_READERS | KEYS.keys()
-    unknown = (key for key in member.settings if key not in known and not key.startswith("tls."))
+    known = _NON_BROKER_KEYS | KEYS.keys()
+    unknown = (key for key in broker.settings if key not in known and not key.startswith("tls."))
     return list(islice(unknown, 100))
 
 
@@ -93,12 +93,12 @@ def _unknown_keys(member: Member) -> list[str]:
     fix="write the key as RocketMQ spells it; DLeger has one d",
 )
 def _misspelt_key(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
-    for member in snapshot.members:
-        for key in _unknown_keys(member):
+    for broker in snapshot.brokers:
+        for key in _unknown_keys(broker):
             suggestion = suggest_key(key)
             if suggestion:
                 # ascii() makes a byte order mark visible, which some editors write.
-                yield member.where(key), f"{key if key.isprintable() else ascii(key)}: did you mean {suggestion}?"
+                yield broker.where(key), f"{key if key.isprintable() else ascii(key)}: did you mean {suggestion}?"
 
 
 @checks.warning(
@@ -108,9 +108,9 @@ def _misspelt_key(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     fix="remove them, or look up the right names in BrokerConfig and MessageStoreConfig of your release",
 )
 def _unknown_key(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
-    for member in snapshot.members:
-        if unknown := [key for key in _unknown_keys(member) if not suggest_key(key)]:
-            yield member.where(unknown[0]), ", ".join(key or "a line without a key" for key in unknown)
+    for broker in snapshot.brokers:
+        if unknown := [key for key in _unknown_keys(broker) if not suggest_key(key)]:
+            yield broker.where(unknown[0]), ", ".join(key or "a line without a key" for key in unknown)
 
 
 @checks.warning(
@@ -121,12 +121,12 @@ def _unknown_key(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     fix="use the name that this version knows, or a version that has the key",
 )
 def _key_of_another_release(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
-    for member in snapshot.members:
-        release = nearest_release(member.version) if member.version else None
-        for key in member.settings:
-            if release and key in KEYS and release not in KEYS[key].releases and key != _RECHECK:
+    for broker in snapshot.brokers:
+        release = nearest_release(broker.version) if broker.version else None
+        for key in broker.settings:
+            if release and key in KEYS and release not in KEYS[key].releases and key != _RECHECK_KEY:
                 releases = ", ".join(KEYS[key].releases)
-                yield member.where(key), f"{key} exists in {releases}, but not in {member.version}"
+                yield broker.where(key), f"{key} exists in {releases}, but not in {broker.version}"
 
 
 checks.warning(
@@ -151,9 +151,9 @@ checks.warning(
     fix="write nothing after the value; a comment needs a line of its own",
 )
 def _value_unreadable(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
-    for member in snapshot.members:
-        for key, setting in member.settings.items():
-            parsed = key not in KEYS or re.fullmatch(KINDS[KEYS[key].kind], setting.value)
+    for broker in snapshot.brokers:
+        for key, setting in broker.settings.items():
+            parsed = key not in KEYS or re.fullmatch(VALUE_PATTERNS[KEYS[key].kind], setting.value)
             if not parsed and (key, setting.value) not in _IMAGE_PLACEHOLDERS:
                 yield setting.where, f"{key}={setting.value!r} is not a {KEYS[key].kind}"
             elif key in _CHOICES and setting.value.strip() not in _CHOICES[key]:
@@ -167,9 +167,9 @@ def _value_unreadable(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     fix="remove the space",
 )
 def _trailing_blank(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
-    for member in snapshot.members:
-        for key, setting in member.settings.items():
-            text = key in KEYS and KEYS[key].kind == "text" and (member.release or (0,)) < TRIMS_SINCE
+    for broker in snapshot.brokers:
+        for key, setting in broker.settings.items():
+            text = key in KEYS and KEYS[key].kind == "text" and not broker.trims_values
             if text and setting.value != setting.value.rstrip():
                 yield setting.where, f"{key}={setting.value!r}"
 
@@ -181,8 +181,8 @@ def _trailing_blank(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     fix="remove the quotation marks",
 )
 def _quoted_value(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
-    for member in snapshot.members:
-        for key, setting in member.settings.items():
+    for broker in snapshot.brokers:
+        for key, setting in broker.settings.items():
             text = key not in KEYS or KEYS[key].kind == "text"
             if text and re.fullmatch(r"""(["']).*\1\s*""", setting.value, re.DOTALL):
                 yield setting.where, f"{key}={setting.value}"
@@ -195,9 +195,9 @@ def _quoted_value(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     fix="write 04, or several hours, such as 04;16",
 )
 @wrong_value("deleteWhen")
-def _delete_when(member: Member) -> bool:
-    text = member.get("deleteWhen")
-    return bool(text) and not all(hour.strip().isdecimal() for hour in entries(text))
+def _delete_when(broker: ProcessConfig) -> bool:
+    text = broker.get("deleteWhen")
+    return bool(text) and not all(hour.strip().isdecimal() for hour in split_list(text))
 
 
 @checks.warning(
@@ -208,8 +208,8 @@ def _delete_when(member: Member) -> bool:
     fix="remove the key, and run the replicas on hosts with separate power supplies",
 )
 @wrong_value("flushDiskType")
-def _sync_flush_ignored(member: Member) -> bool:
-    return member.get("flushDiskType") == "SYNC_FLUSH" and member.flag("enableDLegerCommitLog")
+def _sync_flush_ignored(broker: ProcessConfig) -> bool:
+    return broker.get("flushDiskType") == "SYNC_FLUSH" and broker.flag("enableDLegerCommitLog")
 
 
 @checks.error(
@@ -219,9 +219,9 @@ def _sync_flush_ignored(member: Member) -> bool:
     fix="remove the key",
 )
 @wrong_value("transientStorePoolEnable")
-def _transient_store_pool(member: Member) -> bool:
-    slave = member.get("brokerRole") == "SLAVE" and member.get("flushDiskType") != "SYNC_FLUSH"
-    return slave and member.flag("transientStorePoolEnable") and member.flag("enableDLegerCommitLog")
+def _transient_store_pool(broker: ProcessConfig) -> bool:
+    slave = broker.get("brokerRole") == "SLAVE" and broker.get("flushDiskType") != "SYNC_FLUSH"
+    return slave and broker.flag("transientStorePoolEnable") and broker.flag("enableDLegerCommitLog")
 
 
 @checks.error(
@@ -231,9 +231,9 @@ def _transient_store_pool(member: Member) -> bool:
     fix="remove one of them",
 )
 @wrong_value("enableControllerMode")
-def _controller_and_dledger(member: Member) -> bool:
-    both = member.flag("enableControllerMode") and member.flag("enableDLegerCommitLog")
-    return both and not (member.release and member.release < (5, 1, 1))
+def _controller_and_dledger(broker: ProcessConfig) -> bool:
+    both = broker.flag("enableControllerMode") and broker.flag("enableDLegerCommitLog")
+    return both and not (broker.release and broker.release < (5, 1, 1))
 
 
 @checks.warning(
@@ -245,21 +245,21 @@ def _controller_and_dledger(member: Member) -> bool:
     "SYNC_MASTER with a slave, set inSyncReplicas=2",
 )
 def _acknowledged_by_one(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
-    for member in snapshot.members:
-        if member.flag("enableDLegerCommitLog") or _waits_for_others(member):
+    for broker in snapshot.brokers:
+        if broker.flag("enableDLegerCommitLog") or _waits_for_others(broker):
             continue
-        if member.flag("enableControllerMode"):
-            yield member.where("enableControllerMode"), "Controller mode without allAckInSyncStateSet=true"
-        elif member.get("brokerRole") == "SYNC_MASTER":
-            yield member.where("brokerRole"), "SYNC_MASTER without inSyncReplicas=2"
+        if broker.flag("enableControllerMode"):
+            yield broker.where("enableControllerMode"), "Controller mode without allAckInSyncStateSet=true"
+        elif broker.get("brokerRole") == "SYNC_MASTER":
+            yield broker.where("brokerRole"), "SYNC_MASTER without inSyncReplicas=2"
 
 
-def _waits_for_others(member: Member) -> bool:
+def _waits_for_others(broker: ProcessConfig) -> bool:
     """Return whether a master without DLedger acknowledges a message only when another broker has it."""
-    if member.flag("enableControllerMode"):
-        return member.flag("allAckInSyncStateSet")
-    before_5 = (member.release or (0,)) < (5,)
-    return member.get("brokerRole") == "SYNC_MASTER" and (before_5 or member.number("inSyncReplicas", 1) > 1)
+    if broker.flag("enableControllerMode"):
+        return broker.flag("allAckInSyncStateSet")
+    before_5 = (broker.release or (0,)) < (5,)
+    return broker.get("brokerRole") == "SYNC_MASTER" and (before_5 or broker.number("inSyncReplicas", 1) > 1)
 
 
 @checks.advice(
@@ -270,10 +270,10 @@ def _waits_for_others(member: Member) -> bool:
     fix="to prevent this, set flushDiskType=SYNC_FLUSH; see docs/replication-modes.md",
 )
 @wrong_value("flushDiskType")
-def _lost_at_power_failure(member: Member) -> bool:
-    slave = member.get("brokerRole") == "SLAVE" and not member.flag("enableControllerMode")
-    flushes = member.flag("enableDLegerCommitLog") or member.get("flushDiskType") == "SYNC_FLUSH"
-    return not slave and not flushes and not _waits_for_others(member)
+def _lost_at_power_failure(broker: ProcessConfig) -> bool:
+    slave = broker.get("brokerRole") == "SLAVE" and not broker.flag("enableControllerMode")
+    flushes = broker.flag("enableDLegerCommitLog") or broker.get("flushDiskType") == "SYNC_FLUSH"
+    return not slave and not flushes and not _waits_for_others(broker)
 
 
 @checks.error(
@@ -284,11 +284,11 @@ def _lost_at_power_failure(member: Member) -> bool:
     fix="remove the key: the default is the file epochFileCheckpoint in storePathRootDir",
 )
 @wrong_value("storePathEpochFile")
-def _epoch_file_is_folder(member: Member) -> bool:
-    path = member.get("storePathEpochFile").rstrip("/")
-    others = [member.get(key) for key in member.settings if key.startswith("storePath") and key != "storePathEpochFile"]
+def _epoch_file_is_folder(broker: ProcessConfig) -> bool:
+    path = broker.get("storePathEpochFile").rstrip("/")
+    others = [broker.get(key) for key in broker.settings if key.startswith("storePath") and key != "storePathEpochFile"]
     inside = any(f"{other}/".startswith(f"{path}/") for other in others)
-    return bool(path) and inside and member.flag("enableControllerMode")
+    return bool(path) and inside and broker.flag("enableControllerMode")
 
 
 @checks.warning(
@@ -311,8 +311,8 @@ def _unclean_election(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     fix="remove the key, unless one host must lead",
 )
 @wrong_value("preferredLeaderId")
-def _preferred_leader(member: Member) -> bool:
-    return bool(member.get("preferredLeaderId"))
+def _preferred_leader(broker: ProcessConfig) -> bool:
+    return bool(broker.get("preferredLeaderId"))
 
 
 @checks.error(
@@ -323,9 +323,9 @@ def _preferred_leader(member: Member) -> bool:
     fix="remove the key: the default is true",
 )
 @wrong_value("forceRegister")
-def _role_not_registered(member: Member) -> bool:
-    ignored = member.release is not None and (4, 9, 3) <= member.release < (5,)
-    return member.get("forceRegister").lower() == "false" and member.flag("enableDLegerCommitLog") and not ignored
+def _role_not_registered(broker: ProcessConfig) -> bool:
+    ignored = broker.release is not None and (4, 9, 3) <= broker.release < (5,)
+    return broker.get("forceRegister").lower() == "false" and broker.flag("enableDLegerCommitLog") and not ignored
 
 
 @checks.warning(
@@ -336,9 +336,9 @@ def _role_not_registered(member: Member) -> bool:
     fix="set recheckReputOffsetFromCq=true",
 )
 @wrong_value("enableDLegerCommitLog")
-def _queue_ends_cut(member: Member) -> bool:
-    affected = member.flag("enableDLegerCommitLog") and needs_reput_recheck(member.version or "")
-    return affected and not member.flag(_RECHECK)
+def _queue_ends_cut(broker: ProcessConfig) -> bool:
+    affected = broker.flag("enableDLegerCommitLog") and needs_reput_recheck(broker.version or "")
+    return affected and not broker.flag(_RECHECK_KEY)
 
 
 @checks.warning(
@@ -351,8 +351,8 @@ def _queue_ends_cut(member: Member) -> bool:
     "master",
 )
 @wrong_value("brokerRole")
-def _master_at_start(member: Member) -> bool:
-    return member.flag("enableDLegerCommitLog") and member.get("brokerRole") != "SLAVE"
+def _master_at_start(broker: ProcessConfig) -> bool:
+    return broker.flag("enableDLegerCommitLog") and broker.get("brokerRole") != "SLAVE"
 
 
 @checks.error(
@@ -362,9 +362,9 @@ def _master_at_start(member: Member) -> bool:
     fix="set brokerId to 1 or more; with DLedger, to the number of dLegerSelfId plus one",
 )
 @wrong_value("brokerRole")
-def _slave_without_id(member: Member) -> bool:
-    slave = member.get("brokerRole") == "SLAVE" and not member.flag("enableControllerMode")
-    return slave and member.number("brokerId", 0) < 1
+def _slave_without_id(broker: ProcessConfig) -> bool:
+    slave = broker.get("brokerRole") == "SLAVE" and not broker.flag("enableControllerMode")
+    return slave and broker.number("brokerId", 0) < 1
 
 
 @checks.warning(
@@ -374,8 +374,8 @@ def _slave_without_id(member: Member) -> bool:
     fix="put them into a file and name it with -Dtls.config.file=… in RMQ_BROKER_JAVA_OPTS or JAVA_OPT_EXT",
 )
 def _tls_in_broker_conf(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
-    for member in snapshot.members:
-        yield from (member.found(key) for key in member.settings if key.startswith("tls."))
+    for broker in snapshot.brokers:
+        yield from (broker.occurrence(key) for key in broker.settings if key.startswith("tls."))
 
 
 @checks.warning(
@@ -386,5 +386,5 @@ def _tls_in_broker_conf(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     fix="set it to the number of cores",
 )
 @wrong_value("sendMessageThreadPoolNums")
-def _few_send_threads(member: Member) -> bool:
-    return member.get("sendMessageThreadPoolNums") in ("", "1", "0") and member.flag("enableDLegerCommitLog")
+def _few_send_threads(broker: ProcessConfig) -> bool:
+    return broker.get("sendMessageThreadPoolNums") in ("", "1", "0") and broker.flag("enableDLegerCommitLog")

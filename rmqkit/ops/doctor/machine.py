@@ -8,17 +8,17 @@ from typing import Final
 
 from rmqkit.errors import SpecError
 from rmqkit.ops.doctor.model import (
-    BROKER,
-    COMPOSE_VIEW,
-    CONF_VIEW,
-    CONTROLLER,
     Checks,
     ConfigSnapshot,
+    HostSize,
     MachineFacts,
-    Member,
     Occurrence,
+    ProcessConfig,
+    Role,
     Setting,
+    Source,
     StoreFacts,
+    group_by,
     is_loopback,
     wrong_value,
 )
@@ -27,17 +27,17 @@ from rmqkit.spec.security import raft_connects_with_tls
 from rmqkit.timing import STOCK, heartbeat_ms
 
 checks: Final = Checks()
-_VOLATILE = ("/dev/shm", "/run", "/var/run")  # noqa: S108 - looked for, not used
-_TEMPORARY = ("/tmp", "/var/tmp")  # noqa: S108 - looked for, not used
+_VOLATILE_FOLDERS = ("/dev/shm", "/run", "/var/run")  # noqa: S108 - looked for, not used
+_TEMPORARY_FOLDERS = ("/tmp", "/var/tmp")  # noqa: S108 - looked for, not used
 
 
-def claimed_ports(process: Member) -> dict[int, list[str]]:
+def claimed_ports(process: ProcessConfig) -> dict[int, list[str]]:
     """Return the ports that a broker, a NameServer or a controller uses, each with its purposes."""
     listen, peer = process.listen_port, process.own_peer
     claims = [(peer.port, "the Raft port")] if peer is not None else []
-    if process.raft == BROKER:
+    if process.role is Role.BROKER:
         claims += [(listen - VIP_OFFSET, f"listenPort-{VIP_OFFSET}"), (listen + HA_OFFSET, f"listenPort+{HA_OFFSET}")]
-    if listen and (process.raft != CONTROLLER or process.flag("enableControllerInNamesrv")):
+    if listen and (process.role is not Role.CONTROLLER or process.flag("enableControllerInNamesrv")):
         claims.insert(0, (listen, "listenPort"))
     return {port: [purpose for other, purpose in claims if other == port] for port, _ in claims}
 
@@ -51,14 +51,14 @@ def claimed_ports(process: Member) -> dict[int, list[str]]:
 )
 def _port_clash(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     claims: dict[tuple[str, str, int], str] = {}
-    for member in (*snapshot.servers, *snapshot.members, *snapshot.controllers):
-        where = member.where(f"{CONTROLLER}Peers" if member.raft == CONTROLLER else "listenPort")
-        for port, purposes in claimed_ports(member).items():
+    for process in (*snapshot.nameservers, *snapshot.brokers, *snapshot.controllers):
+        where = process.where("controllerDLegerPeers" if process.role is Role.CONTROLLER else "listenPort")
+        for port, purposes in claimed_ports(process).items():
             if len(purposes) > 1:
                 yield where, f"port {port} is {' and '.join(purposes)}"
-            elif member.machine is not None:
-                claim = f"{member.name} ({purposes[0]})"
-                first = claims.setdefault((member.view, member.machine, port), claim)
+            elif process.machine_id is not None:
+                claim = f"{process.name} ({purposes[0]})"
+                first = claims.setdefault((process.source, process.machine_id, port), claim)
                 if first != claim:
                     yield where, f"port {port} ({purposes[0]}) is also used by {first}"
 
@@ -71,16 +71,16 @@ def _port_clash(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     fix="give each broker its own ports and storePathRootDir, or also pass the Compose file that runs them",
 )
 def _same_address(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
-    first: dict[tuple[str, str], Member] = {}
-    for member in snapshot.members:
-        if member.machine is None and member.address:
-            ports = claimed_ports(member)
-            shared = [f"port {port}" for port in ports] + [f"store {member.store.value}" if member.store else ""]
-            others = [first.setdefault((member.address, resource), member) for resource in shared if resource]
-            common = [resource for resource, other in zip(shared, others, strict=False) if other is not member]
+    first: dict[tuple[str, str], ProcessConfig] = {}
+    for broker in snapshot.brokers:
+        if broker.machine_id is None and broker.address:
+            ports = claimed_ports(broker)
+            shared = [f"port {port}" for port in ports] + [f"store {broker.store.value}" if broker.store else ""]
+            others = [first.setdefault((broker.address, resource), broker) for resource in shared if resource]
+            common = [resource for resource, other in zip(shared, others, strict=False) if other is not broker]
             if common:
-                other = next(other for other in others if other is not member)
-                yield member.where("listenPort"), f"{', '.join(common)}: as in {other.source}"
+                other = next(other for other in others if other is not broker)
+                yield broker.where("listenPort"), f"{', '.join(common)}: as in {other.filename}"
 
 
 @checks.error(
@@ -90,8 +90,8 @@ def _same_address(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     fix="use 3 to 65534, such as 30911",
 )
 @wrong_value("listenPort")
-def _port_invalid(member: Member) -> bool:
-    return not VIP_OFFSET < member.listen_port < 65535
+def _port_invalid(broker: ProcessConfig) -> bool:
+    return not VIP_OFFSET < broker.listen_port < 65535
 
 
 @checks.error(
@@ -102,13 +102,13 @@ def _port_invalid(member: Member) -> bool:
 )
 def _store_shared(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     owners: dict[tuple[str, str, str], str] = {}
-    for member in snapshot.members:
-        machine = member.host if "@store" in member.process else member.machine
-        if member.store and machine is not None:
-            path = member.store.value.rstrip("/")
-            owner = owners.setdefault((member.view, machine, path), member.name)
-            if owner != member.name:  # the same name in another file: an alternative
-                yield member.store.where, f"{owner} and {member.name}: {path}"
+    for broker in snapshot.brokers:
+        machine = broker.host if "@store" in broker.runtime else broker.machine_id
+        if broker.store and machine is not None:
+            path = broker.store.value.rstrip("/")
+            owner = owners.setdefault((broker.source, machine, path), broker.name)
+            if owner != broker.name:  # the same name in another file: an alternative
+                yield broker.store.where, f"{owner} and {broker.name}: {path}"
 
 
 @checks.warning(
@@ -118,8 +118,8 @@ def _store_shared(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     fix="set storePathRootDir to a directory that only this broker uses",
 )
 @wrong_value("storePathRootDir")
-def _store_default(member: Member) -> bool:
-    return not member.get("storePathRootDir") and member.view == CONF_VIEW and not member.container
+def _store_default(broker: ProcessConfig) -> bool:
+    return not broker.get("storePathRootDir") and broker.source is Source.FILE and not broker.own_network
 
 
 @checks.warning(
@@ -129,8 +129,8 @@ def _store_default(member: Member) -> bool:
     fix="use an absolute path, such as /srv/rocketmq/n0/store",
 )
 @wrong_value("storePathRootDir")
-def _store_relative(member: Member) -> bool:
-    path = member.get("storePathRootDir")
+def _store_relative(broker: ProcessConfig) -> bool:
+    path = broker.get("storePathRootDir")
     # A path in quotation marks is the finding quoted-value.
     return re.match(r"""$|/|["']|[A-Za-z]:|\\\\""", path) is None
 
@@ -143,9 +143,9 @@ def _store_relative(member: Member) -> bool:
     fix="move it to a disk",
 )
 def _store_volatile(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
-    yield from _below(snapshot, _VOLATILE)
-    for store, disk in _stores(snapshot):
-        if disk.fstype in _IN_MEMORY:
+    yield from _stores_below(snapshot, _VOLATILE_FOLDERS)
+    for store, disk in _local_stores(snapshot):
+        if disk.fstype in _MEMORY_FILE_SYSTEMS:
             yield store.where, f"{store.value} is on {disk.fstype}"
 
 
@@ -156,7 +156,7 @@ def _store_volatile(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     fix="use a directory such as /srv/rocketmq/n0",
 )
 def _store_in_tmp(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
-    yield from _below(snapshot, _TEMPORARY)
+    yield from _stores_below(snapshot, _TEMPORARY_FOLDERS)
 
 
 @checks.error(
@@ -167,17 +167,17 @@ def _store_in_tmp(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     "controllerDLegerPeers in the file of a NameServer, enableControllerInNamesrv=true",
 )
 def _replication_off(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
-    for member in snapshot.members:
-        keys = {key.lower().replace("dledger", "dleger") for key in member.settings}
+    for broker in snapshot.brokers:
+        keys = {key.lower().replace("dledger", "dleger") for key in broker.settings}
         for key, switch in (("dlegerpeers", "enableDLegerCommitLog"), ("controlleraddr", "enableControllerMode")):
-            value = member.get(switch) or "not set"
-            if key in keys and not member.flag(switch) and value.lower() != "false":
-                yield member.where(switch), f"{switch}: {value}"
+            value = broker.get(switch) or "not set"
+            if key in keys and not broker.flag(switch) and value.lower() != "false":
+                yield broker.where(switch), f"{switch}: {value}"
 
 
-def _below(snapshot: ConfigSnapshot, folders: tuple[str, ...]) -> Iterator[Occurrence]:
-    for member in snapshot.members:
-        store = member.store
+def _stores_below(snapshot: ConfigSnapshot, folders: tuple[str, ...]) -> Iterator[Occurrence]:
+    for broker in snapshot.brokers:
+        store = broker.store
         if store and any(f"{store.value}/".startswith(f"{folder}/") for folder in folders):
             yield store.where, store.value
 
@@ -195,16 +195,16 @@ MIN_OPEN_FILES: Final = 16384
 MIN_HEARTBEAT_MS: Final = 500
 """For production; docs/timing.md has the measurements."""
 PAGE_CACHE_SHARE: Final = 0.25
-_OWN_FILES: Final = r"tls\.config\.file|tls\.server\.(?:certPath|keyPath|trustCertPath)"
+_TLS_FILE_OPTIONS: Final = r"tls\.config\.file|tls\.server\.(?:certPath|keyPath|trustCertPath)"
 
 
-def size_bytes(text: str) -> int | None:
+def parse_bytes(text: str) -> int | None:
     """Convert a size such as ``512m``, ``1.5GiB`` or ``1024`` to bytes, as Docker does; None if it is invalid."""
     match = _SIZE.fullmatch(text.strip())
     return int(float(match[1]) * _UNITS[match[2].lower()]) if match else None
 
 
-def seconds(text: str) -> float | None:
+def parse_seconds(text: str) -> float | None:
     """Convert a duration such as ``30s`` or ``1m30s`` to seconds; None if it is invalid."""
     parts = _DURATION.findall(text)
     if not parts or "".join(number + unit for number, unit in parts) != text:
@@ -217,19 +217,19 @@ def parse_int(text: str) -> int | None:
     return int(text) if text.isascii() and text.isdigit() else None
 
 
-def requested_bytes(process: Mapping[str, Setting]) -> int:
+def requested_bytes(runtime: Mapping[str, Setting]) -> int:
     """Return the heap and direct memory of a process. Direct memory defaults to the heap size."""
-    heap = _bytes_of(process, "@heap")
-    return heap + (_bytes_of(process, "@direct") or heap)
+    heap = _bytes_of(runtime, "@heap")
+    return heap + (_bytes_of(runtime, "@direct") or heap)
 
 
-def _bytes_of(process: Mapping[str, Setting], key: str) -> int:
-    return (size_bytes(process[key].value) or 0) if key in process else 0
+def _bytes_of(runtime: Mapping[str, Setting], key: str) -> int:
+    return (parse_bytes(runtime[key].value) or 0) if key in runtime else 0
 
 
-def _settings(snapshot: ConfigSnapshot, key: str) -> Iterator[tuple[str, Setting]]:
+def _runtime_values(snapshot: ConfigSnapshot, key: str) -> Iterator[tuple[str, Setting]]:
     """Return one setting of every container that has it, with the name of its process."""
-    return ((item.name, item.process[key]) for item in snapshot.processes if key in item.process)
+    return ((item.name, item.runtime[key]) for item in snapshot.brokers_and_nameservers if key in item.runtime)
 
 
 @checks.error(
@@ -239,8 +239,8 @@ def _settings(snapshot: ConfigSnapshot, key: str) -> Iterator[tuple[str, Setting
     fix="write it as 512m or 8g",
 )
 def _heap_unreadable(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
-    for name, setting in (*_settings(snapshot, "@heap"), *_settings(snapshot, "@direct")):
-        valid = _JVM_SIZE.fullmatch(setting.value) and (size_bytes(setting.value) or 0) >= MIN_HEAP_BYTES
+    for name, setting in (*_runtime_values(snapshot, "@heap"), *_runtime_values(snapshot, "@direct")):
+        valid = _JVM_SIZE.fullmatch(setting.value) and (parse_bytes(setting.value) or 0) >= MIN_HEAP_BYTES
         if setting.value and not valid:
             yield setting.where, f"{name}: {setting.value}"
 
@@ -255,12 +255,12 @@ def _heap_unreadable(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
 def _compose_refuses(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     readers: dict[str, Callable[[str], object]] = {
         "@nofile": re.compile("-?[0-9]+").fullmatch,
-        "@grace": seconds,
-        "@memory": size_bytes,
+        "@grace": parse_seconds,
+        "@memory": parse_bytes,
         "@restart": _RESTART.fullmatch,
     }
     for key, read in readers.items():
-        for name, setting in _settings(snapshot, key):
+        for name, setting in _runtime_values(snapshot, key):
             if read(setting.value) is None:
                 yield setting.where, f"{name}: {setting.value}"
 
@@ -272,10 +272,10 @@ def _compose_refuses(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     fix="raise the memory limit, or lower the heap",
 )
 def _heap_over_limit(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
-    for item in snapshot.processes:
-        limit, heap = _bytes_of(item.process, "@memory"), _bytes_of(item.process, "@heap")
+    for process in snapshot.brokers_and_nameservers:
+        limit, heap = _bytes_of(process.runtime, "@memory"), _bytes_of(process.runtime, "@heap")
         if limit and heap >= limit:
-            yield item.process["@heap"].where, f"{item.name}: {_mb(heap)} of heap in {_mb(limit)}"
+            yield process.runtime["@heap"].where, f"{process.name}: {_mb(heap)} of heap in {_mb(limit)}"
 
 
 @checks.error(
@@ -285,13 +285,13 @@ def _heap_over_limit(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     fix="reduce the heaps, or put fewer brokers on the host",
 )
 def _heap_over_memory(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
-    for name, memory_mb, where, heap, _ in _memory_by_host(snapshot):
-        if heap >= memory_mb * 2**20:
-            yield where, f"host {name}: {_mb(heap)} of {memory_mb} MB"
-    local = [member for member in snapshot.here if "@heap" in member.process]
-    heap = sum(_bytes_of(member.process, "@heap") for member in local)
+    for host, heap, _ in _memory_by_host(snapshot):
+        if heap >= host.memory_mb * 2**20:
+            yield host.where, f"host {host.name}: {_mb(heap)} of {host.memory_mb} MB"
+    local = [broker for broker in snapshot.local_brokers if "@heap" in broker.runtime]
+    heap = sum(_bytes_of(broker.runtime, "@heap") for broker in local)
     if snapshot.machine and local and heap >= snapshot.machine.memory_mb * 2**20:
-        yield local[0].process["@heap"].where, f"this machine: {_mb(heap)} of {snapshot.machine.memory_mb} MB"
+        yield local[0].runtime["@heap"].where, f"this machine: {_mb(heap)} of {snapshot.machine.memory_mb} MB"
 
 
 @checks.warning(
@@ -302,24 +302,23 @@ def _heap_over_memory(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     fix="reduce the heap: 8g is enough for any broker",
 )
 def _no_page_cache(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
-    for item in snapshot.members:
-        limit, requested = _bytes_of(item.process, "@memory"), requested_bytes(item.process)
-        if limit * (1 - PAGE_CACHE_SHARE) < requested and 0 < _bytes_of(item.process, "@heap") < limit:
-            yield item.process["@heap"].where, f"{item.name}: {_mb(requested)} of {_mb(limit)}"
-    for name, memory_mb, where, heap, requested in _memory_by_host(snapshot):
-        total = memory_mb * 2**20
+    for process in snapshot.brokers:
+        limit, requested = _bytes_of(process.runtime, "@memory"), requested_bytes(process.runtime)
+        if limit * (1 - PAGE_CACHE_SHARE) < requested and 0 < _bytes_of(process.runtime, "@heap") < limit:
+            yield process.runtime["@heap"].where, f"{process.name}: {_mb(requested)} of {_mb(limit)}"
+    for host, heap, requested in _memory_by_host(snapshot):
+        total = host.memory_mb * 2**20
         if total * (1 - PAGE_CACHE_SHARE) < requested and heap < total:
-            yield where, f"host {name}: {_mb(requested)} of {memory_mb} MB"
+            yield host.where, f"host {host.name}: {_mb(requested)} of {host.memory_mb} MB"
 
 
-def _memory_by_host(snapshot: ConfigSnapshot) -> Iterator[tuple[str, int, str, int, int]]:
-    """Return each host of known size with the heaps, and all the memory, of its processes, for each view."""
+def _memory_by_host(snapshot: ConfigSnapshot) -> Iterator[tuple[HostSize, int, int]]:
+    """Yield each host of known size with the total heap and the total requested memory of its processes, in bytes."""
     for host in snapshot.hosts:
-        for view in dict.fromkeys(item.view for item in snapshot.processes):
-            local = [item for item in snapshot.processes if item.view == view and item.host == host.name]
-            heap = sum(_bytes_of(item.process, "@heap") for item in local)
-            if heap:
-                yield host.name, host.memory_mb, host.where, heap, sum(requested_bytes(item.process) for item in local)
+        on_host = [process for process in snapshot.brokers_and_nameservers if process.host == host.name]
+        for processes in group_by(on_host, lambda process: process.source):
+            if heap := sum(_bytes_of(process.runtime, "@heap") for process in processes):
+                yield host, heap, sum(requested_bytes(process.runtime) for process in processes)
 
 
 @checks.warning(
@@ -329,13 +328,13 @@ def _memory_by_host(snapshot: ConfigSnapshot) -> Iterator[tuple[str, int, str, i
     fix="set RMQ_NOFILE=655350, or for a broker without Docker, nofile in /etc/security/limits.conf",
 )
 def _few_open_files(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
-    for name, setting in _settings(snapshot, "@nofile"):
+    for name, setting in _runtime_values(snapshot, "@nofile"):
         limit = parse_int(setting.value)
         if limit is not None and limit < MIN_OPEN_FILES:
             yield setting.where, f"{name}: {setting.value}"
-    for member, machine in _local_members(snapshot):
-        if "@nofile" not in member.process and machine.nofile_hard < MIN_OPEN_FILES:
-            yield f"{member.source}:1", f"{machine.nofile_hard} is the limit of this shell"
+    for broker, machine in _local_brokers(snapshot):
+        if "@nofile" not in broker.runtime and machine.nofile_hard < MIN_OPEN_FILES:
+            yield f"{broker.filename}:1", f"{machine.nofile_hard} is the limit of this shell"
 
 
 @checks.warning(
@@ -346,11 +345,11 @@ def _few_open_files(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     fix="set RMQ_STOP_GRACE=30s",
 )
 def _short_stop(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
-    for member in snapshot.members:
-        setting = member.process.get("@grace")
-        grace_s = seconds(setting.value) if setting else None
+    for broker in snapshot.brokers:
+        setting = broker.runtime.get("@grace")
+        grace_s = parse_seconds(setting.value) if setting else None
         if setting and grace_s is not None and grace_s < MIN_STOP_GRACE_S:
-            yield setting.where, f"{member.name}: {setting.value}"
+            yield setting.where, f"{broker.name}: {setting.value}"
 
 
 @checks.error(
@@ -360,12 +359,12 @@ def _short_stop(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     fix="use stock, fast, or an interval from 100ms to 10000ms; leave it out for a broker without DLedger",
 )
 def _timing_refused(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
-    for member in snapshot.members:
-        timing = _timing_of(member)
-        if _heartbeat_ms(member) is None:
-            yield member.process["@timing"].where, f"{member.name}: {timing}"
-        elif timing != STOCK and member.get("enableDLegerCommitLog") != "true":
-            yield member.process["@timing"].where, f"{member.name}: {timing}, without enableDLegerCommitLog=true"
+    for broker in snapshot.brokers:
+        timing = _timing_of(broker)
+        if _heartbeat_ms(broker) is None:
+            yield broker.runtime["@timing"].where, f"{broker.name}: {timing}"
+        elif timing != STOCK and broker.get("enableDLegerCommitLog") != "true":
+            yield broker.runtime["@timing"].where, f"{broker.name}: {timing}, without enableDLegerCommitLog=true"
 
 
 @checks.warning(
@@ -376,12 +375,12 @@ def _timing_refused(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     fix="set the same RMQ_TIMING on every host (`brokers.timing` in cluster.yaml)",
 )
 def _timing_differs(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
-    for members in snapshot.groups():
-        valid = [member for member in members if _heartbeat_ms(member) is not None]
-        for member in valid[1:]:
-            if _heartbeat_ms(member) != _heartbeat_ms(valid[0]):
-                where = member.process["@timing"].where if "@timing" in member.process else f"{member.source}:1"
-                yield where, f"{member.name}: {_timing_of(member)}; {valid[0].name}: {_timing_of(valid[0])}"
+    for brokers in snapshot.groups():
+        valid = [broker for broker in brokers if _heartbeat_ms(broker) is not None]
+        for broker in valid[1:]:
+            if _heartbeat_ms(broker) != _heartbeat_ms(valid[0]):
+                where = broker.runtime["@timing"].where if "@timing" in broker.runtime else f"{broker.filename}:1"
+                yield where, f"{broker.name}: {_timing_of(broker)}; {valid[0].name}: {_timing_of(valid[0])}"
 
 
 @checks.warning(
@@ -391,22 +390,22 @@ def _timing_differs(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     fix="use 500ms or more; docs/timing.md compares the intervals",
 )
 def _short_heartbeats(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
-    for member in snapshot.members if not snapshot.staging else ():
-        interval = _heartbeat_ms(member)
-        if interval is not None and interval < MIN_HEARTBEAT_MS and member.spans_hosts:
-            yield member.process["@timing"].where, f"{_timing_of(member)}: a heartbeat every {interval} ms"
+    for broker in snapshot.brokers if not snapshot.staging else ():
+        interval = _heartbeat_ms(broker)
+        if interval is not None and interval < MIN_HEARTBEAT_MS and broker.spans_hosts:
+            yield broker.runtime["@timing"].where, f"{_timing_of(broker)}: a heartbeat every {interval} ms"
 
 
-def _timing_of(member: Member) -> str:
+def _timing_of(broker: ProcessConfig) -> str:
     """Return the timing profile of a broker, as the image reads it."""
-    setting = member.process.get("@timing")
+    setting = broker.runtime.get("@timing")
     return (setting.value if setting else "") or STOCK
 
 
-def _heartbeat_ms(member: Member) -> int | None:
+def _heartbeat_ms(broker: ProcessConfig) -> int | None:
     """Return the heartbeat interval of a broker; None if its timing profile does not exist."""
     try:
-        return heartbeat_ms(_timing_of(member))
+        return heartbeat_ms(_timing_of(broker))
     except SpecError:
         return None
 
@@ -418,11 +417,11 @@ def _heartbeat_ms(member: Member) -> int | None:
     fix="set the same RMQ_VERSION on every host",
 )
 def _versions_differ(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
-    for members in snapshot.groups():
-        first = members[0]
-        for member in members[1:]:
-            if first.version and member.version and member.version != first.version:
-                yield f"{member.source}:1", f"{member.name}: {member.version}; {first.name}: {first.version}"
+    for brokers in snapshot.groups():
+        first = brokers[0]
+        for broker in brokers[1:]:
+            if first.version and broker.version and broker.version != first.version:
+                yield f"{broker.filename}:1", f"{broker.name}: {broker.version}; {first.name}: {first.version}"
 
 
 @checks.warning(
@@ -432,7 +431,7 @@ def _versions_differ(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     fix="set RMQ_RESTART=unless-stopped; `no` is for failover drills",
 )
 def _no_restart(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
-    for name, setting in _settings(snapshot, "@restart"):
+    for name, setting in _runtime_values(snapshot, "@restart"):
         if setting.value in ("no", "false", "") and not snapshot.staging:
             yield setting.where, f"{name}: restart {setting.value or 'not set'}"
 
@@ -488,23 +487,23 @@ checks.warning(
     fix="put plain_acl.yml beside broker.conf, or mount it at /opt/rocketmq/conf/plain_acl.yml",
 )
 def _acl_file_missing(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
-    for member in snapshot.members:
-        has_file = any(path.endswith("plain_acl.yml") for path in member.files)
-        if member.flag("aclEnable") and not has_file and not _compose_mounts_acl(snapshot, member):
-            yield member.where("aclEnable"), "aclEnable=true"
+    for broker in snapshot.brokers:
+        has_file = any(path.endswith("plain_acl.yml") for path in broker.files)
+        if broker.flag("aclEnable") and not has_file and not _compose_mounts_acl(snapshot, broker):
+            yield broker.where("aclEnable"), "aclEnable=true"
 
 
-def _compose_mounts_acl(snapshot: ConfigSnapshot, member: Member) -> bool:
+def _compose_mounts_acl(snapshot: ConfigSnapshot, broker: ProcessConfig) -> bool:
     """Return whether the Compose file of a broker's host mounts a plain_acl.yml.
 
-    The rendered broker.conf beside that Compose file is then not the one that runs.
+    In that case the broker runs in Docker, and the broker.conf that was rendered beside that file is unused.
     """
-    return member.view == CONF_VIEW and any(
-        other.view == COMPOSE_VIEW
+    return broker.source is Source.FILE and any(
+        other.source is Source.CONTAINER
         and (other.host, other.get("dLegerGroup"), other.get("dLegerSelfId"))
-        == (member.host, member.get("dLegerGroup"), member.get("dLegerSelfId"))
+        == (broker.host, broker.get("dLegerGroup"), broker.get("dLegerSelfId"))
         and any("plain_acl.yml" in path for path in other.files)
-        for other in snapshot.members
+        for other in snapshot.brokers
     )
 
 
@@ -515,10 +514,10 @@ def _compose_mounts_acl(snapshot: ConfigSnapshot, member: Member) -> bool:
     fix="mount the file at the path in the option",
 )
 def _tls_file_missing(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
-    for item in snapshot.processes:
-        options = item.process.get("@java-opts", Setting("", ""))
-        for name, path in re.findall(rf"-D({_OWN_FILES})=(\S+)", options.value):
-            if not any(f"{path}/".startswith(f"{mount}/") for mount in item.files):
+    for process in snapshot.brokers_and_nameservers:
+        options = process.runtime.get("@java-opts", Setting("", ""))
+        for name, path in re.findall(rf"-D({_TLS_FILE_OPTIONS})=(\S+)", options.value):
+            if not any(f"{path}/".startswith(f"{mount}/") for mount in process.files):
                 yield options.where, f"-D{name}={path}"
 
 
@@ -546,11 +545,11 @@ checks.error(
     fix="use permissive for brokers, with -Dtls.enable=true; enforce TLS on NameServers, or use 5.3.2",
 )
 def _tls_enforcing_raft(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
-    for member in snapshot.members:
-        options = member.process.get("@java-opts")
+    for broker in snapshot.brokers:
+        options = broker.runtime.get("@java-opts")
         if options is None or "-Dtls.server.mode=enforcing" not in options.value.split():
             continue
-        if member.flag("enableDLegerCommitLog") and not raft_connects_with_tls(member.version or ""):
+        if broker.flag("enableDLegerCommitLog") and not raft_connects_with_tls(broker.version or ""):
             yield options.where, "-Dtls.server.mode=enforcing"
 
 
@@ -558,17 +557,17 @@ def _mb(size: int) -> str:
     return f"{size // 2**20} MB"
 
 
-def _local_members(snapshot: ConfigSnapshot) -> Iterator[tuple[Member, MachineFacts]]:
-    """Return each member on the examined machine, with the facts about it."""
+def _local_brokers(snapshot: ConfigSnapshot) -> Iterator[tuple[ProcessConfig, MachineFacts]]:
+    """Return each broker on the examined machine, with the facts about it."""
     if snapshot.machine is not None:
-        yield from ((member, snapshot.machine) for member in snapshot.here)
+        yield from ((broker, snapshot.machine) for broker in snapshot.local_brokers)
 
 
-_IN_MEMORY: Final = ("tmpfs", "ramfs", "devtmpfs", "hugetlbfs")
+_MEMORY_FILE_SYSTEMS: Final = ("tmpfs", "ramfs", "devtmpfs", "hugetlbfs")
 MIN_STORE_BYTES: Final = 4 * 2**30
 """Room for two log files of 1 GiB, two index files of 160 MB, the message index, consume queues and offsets."""
-CLEAN_RATIO: Final = 0.85
-SKEW_S: Final = 2.0
+DISK_CLEANUP_RATIO: Final = 0.85
+MAX_CLOCK_OFFSET_S: Final = 2.0
 
 
 @checks.warning(
@@ -578,11 +577,11 @@ SKEW_S: Final = 2.0
     fix="set brokerIP1 to an address that `ip addr` shows here",
 )
 def _broker_ip_not_here(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
-    for member, machine in _local_members(snapshot):
-        address = member.get("brokerIP1")
+    for broker, machine in _local_brokers(snapshot):
+        address = broker.get("brokerIP1")
         numeric = address.replace(".", "").isdigit()
         if numeric and address not in machine.addresses and not is_loopback(address):
-            yield member.where("brokerIP1"), f"{address}; this machine has {', '.join(sorted(machine.addresses))}"
+            yield broker.where("brokerIP1"), f"{address}; this machine has {', '.join(sorted(machine.addresses))}"
 
 
 @checks.error(
@@ -592,13 +591,13 @@ def _broker_ip_not_here(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     fix="find the process with `ss -tlnp`, and stop it or move the broker",
 )
 def _port_in_use(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
-    for member, machine in _local_members(snapshot):
-        claims = claimed_ports(member)
-        claims.pop(member.listen_port + HA_OFFSET, None)
-        open_ports = [port for port in claims if port in machine.listening]
+    for broker, machine in _local_brokers(snapshot):
+        claims = claimed_ports(broker)
+        claims.pop(broker.listen_port + HA_OFFSET, None)
+        open_ports = [port for port in claims if port in machine.listening_ports]
         if open_ports and len(open_ports) < len(claims):
             ports = ", ".join(f"{port} ({' and '.join(claims[port])})" for port in open_ports)
-            yield member.where("listenPort"), f"in use: {ports}"
+            yield broker.where("listenPort"), f"in use: {ports}"
 
 
 @checks.warning(
@@ -609,11 +608,11 @@ def _port_in_use(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     fix="run sysctl -w net.ipv4.ip_local_reserved_ports=40911-40913 (and add it to /etc/sysctl.d), or use other ports",
 )
 def _ephemeral_port(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
-    for member, machine in _local_members(snapshot):
-        low, high = machine.ephemeral
-        ports = [p for p in claimed_ports(member) if low <= p <= high and p not in machine.reserved]
+    for broker, machine in _local_brokers(snapshot):
+        low, high = machine.ephemeral_ports
+        ports = [p for p in claimed_ports(broker) if low <= p <= high and p not in machine.reserved_ports]
         if ports:
-            yield member.where("dLegerPeers"), f"{', '.join(map(str, ports))} in {low}-{high}"
+            yield broker.where("dLegerPeers"), f"{', '.join(map(str, ports))} in {low}-{high}"
 
 
 @checks.error(
@@ -624,8 +623,8 @@ def _ephemeral_port(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     fix="free some space, or move the store; docs/scaling.md explains how much disk it needs",
 )
 def _store_full(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
-    for store, disk in _stores(snapshot):
-        if disk.total and (used := 1 - disk.free / disk.total) > CLEAN_RATIO:
+    for store, disk in _local_stores(snapshot):
+        if disk.total_bytes and (used := 1 - disk.free_bytes / disk.total_bytes) > DISK_CLEANUP_RATIO:
             yield store.where, f"{store.value}: {100 * used:.0f} % used"
 
 
@@ -636,15 +635,15 @@ def _store_full(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     fix="use a separate disk; docs/scaling.md explains how much it needs",
 )
 def _store_small(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
-    for store, disk in _stores(snapshot):
-        if disk.free < MIN_STORE_BYTES:
-            yield store.where, f"{store.value}: {_mb(disk.free)} free"
+    for store, disk in _local_stores(snapshot):
+        if disk.free_bytes < MIN_STORE_BYTES:
+            yield store.where, f"{store.value}: {_mb(disk.free_bytes)} free"
 
 
-def _stores(snapshot: ConfigSnapshot) -> Iterator[tuple[Setting, StoreFacts]]:
-    for member, machine in _local_members(snapshot):
-        if member.store and (disk := machine.stores.get(member.store.value)):
-            yield member.store, disk
+def _local_stores(snapshot: ConfigSnapshot) -> Iterator[tuple[Setting, StoreFacts]]:
+    for broker, machine in _local_brokers(snapshot):
+        if broker.store and (disk := machine.stores.get(broker.store.value)):
+            yield broker.store, disk
 
 
 @checks.error(
@@ -654,8 +653,8 @@ def _stores(snapshot: ConfigSnapshot) -> Iterator[tuple[Setting, StoreFacts]]:
     fix="raise LimitNOFILE of docker.service, or lower RMQ_NOFILE",
 )
 def _file_limit(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
-    for member, machine in _local_members(snapshot):
-        setting, limit = member.process.get("@nofile"), machine.engine_nofile
+    for broker, machine in _local_brokers(snapshot):
+        setting, limit = broker.runtime.get("@nofile"), machine.engine_nofile
         requested = parse_int(setting.value) if setting else None
         if setting and requested and limit is not None and limit < requested:
             yield setting.where, f"{requested} requested, but the engine's limit is {limit}"
@@ -679,11 +678,11 @@ def _clock_free_running(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     fix="try `nc -vz HOST PORT`; open the Raft port between the hosts, and start the peer",
 )
 def _peer_unreachable(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
-    for member in snapshot.members:
-        for peer in member.peers or ():
+    for broker in snapshot.brokers:
+        for peer in broker.peers or ():
             if peer.address in snapshot.network.failures:
                 reason = snapshot.network.failures[peer.address]
-                yield member.where("dLegerPeers"), f"{peer.id} at {peer.address}: {reason}"
+                yield broker.where("dLegerPeers"), f"{peer.id} at {peer.address}: {reason}"
 
 
 @checks.error(
@@ -693,10 +692,10 @@ def _peer_unreachable(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     fix="try `nc -vz HOST 9876`; open the port, and start the NameServer",
 )
 def _namesrv_unreachable(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
-    for member in snapshot.members:
-        for address in member.nameservers:
+    for broker in snapshot.brokers:
+        for address in broker.nameservers:
             if address in snapshot.network.failures:
-                yield member.where("namesrvAddr"), f"{address}: {snapshot.network.failures[address]}"
+                yield broker.where("namesrvAddr"), f"{address}: {snapshot.network.failures[address]}"
 
 
 @checks.warning(
@@ -708,8 +707,8 @@ def _namesrv_unreachable(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
 def _clock_offset(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     # The offsets are relative to our clock, which may itself be wrong. So compare the brokers with each other.
     offsets = snapshot.network.clock_offsets
-    last = min(offsets, key=lambda address: offsets[address][1], default="")
-    for member in snapshot.members:
-        address = f"{member.get('brokerIP1')}:{member.listen_port}"
-        if address in offsets and (ahead := offsets[address][0] - offsets[last][1]) > SKEW_S:
-            yield member.where("brokerIP1"), f"{address} is at least {ahead:.1f} s ahead of {last}"
+    slowest = min(offsets, key=lambda address: offsets[address][1], default="")
+    for broker in snapshot.brokers:
+        address = f"{broker.get('brokerIP1')}:{broker.listen_port}"
+        if address in offsets and (ahead := offsets[address][0] - offsets[slowest][1]) > MAX_CLOCK_OFFSET_S:
+            yield broker.where("brokerIP1"), f"{address} is at least {ahead:.1f} s ahead of {slowest}"

@@ -1,4 +1,4 @@
-"""The doctor's input, its checks, and the problems that they find."""
+"""The doctor's input, its checks, and their findings."""
 
 from __future__ import annotations
 
@@ -14,18 +14,24 @@ from rmqkit.spec.versions import DLEDGER_BRANCH, release
 
 T = TypeVar("T")
 
-CONF_VIEW = "plain"
-"""Brokers as configuration files describe them."""
-COMPOSE_VIEW = "docker"
-"""Brokers as a Compose file and its `.env`, or a Kubernetes manifest, describe them."""
-BROKER = "dLeger"
-"""The prefix of the keys of a broker's Raft group."""
-CONTROLLER = "controllerDLeger"
-"""The prefix of the keys of a controller's Raft group."""
-NAMESERVER = ""
-"""A NameServer has no Raft group."""
-TRIMS_SINCE = (5, 3, 0)
-"""MixAll.properties2Object of 5.3.2 trims spaces around a text value; 4.9.8 does not."""
+
+class Role(StrEnum):
+    """The kind of a process."""
+
+    BROKER = "broker"
+    NAMESERVER = "nameserver"
+    CONTROLLER = "controller"
+
+    def raft_key(self, suffix: str) -> str:
+        """Return the name of a Raft key: for "Peers", dLegerPeers or controllerDLegerPeers. A NameServer has none."""
+        return {Role.BROKER: "dLeger", Role.CONTROLLER: "controllerDLeger"}.get(self, "") + suffix
+
+
+class Source(StrEnum):
+    """Where a process is defined. A rendered folder defines each process in both ways."""
+
+    FILE = "broker.conf, namesrv.conf or controller.conf"
+    CONTAINER = "Compose file or Kubernetes manifest"
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,47 +58,46 @@ class RaftPeer:
 
 @dataclass(frozen=True, slots=True)
 class ContainerNetwork:
-    """The network of a container or pod that ``file`` runs.
-
-    ``names`` are the host names and addresses at which the other containers of a Compose file reach it. ``hosts`` maps
-    names to the addresses that only this container has for them (``extra_hosts``).
-    """
+    """The network of a container or pod. The other containers in ``file`` reach it under its ``hostnames``."""
 
     file: str
     name: str
-    names: frozenset[str] = frozenset()
-    hosts: Mapping[str, str] = field(default_factory=dict)
+    hostnames: frozenset[str] = frozenset()
+    extra_hosts: Mapping[str, str] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True)
-class Member:
+class ProcessConfig:
     """The configuration of one broker, controller or NameServer.
 
-    ``settings`` are keys of its file; ``process`` are settings of its container. ``source`` is the file from which
-    it was read, and ``view`` separates two descriptions of the same broker. ``host`` is the machine to which the file
-    belongs, and ``version`` is what the broker runs; both are None if they are unknown. ``container`` is None if the
-    broker uses the network of its host. ``line`` is where its description begins. ``raft`` is the prefix of its Raft
-    keys, which also tells its role. ``files`` are those beside its file, or mounted into its container.
+    ``settings`` are its RocketMQ keys, and ``runtime`` has the settings of its container, such as ``@heap``. ``host``
+    and ``version`` are None if unknown. ``own_network`` is None if the process uses the network of its host.
     """
 
     name: str
-    source: str
-    view: str
+    filename: str
+    source: Source
     settings: Mapping[str, Setting]
-    process: Mapping[str, Setting] = field(default_factory=dict)
+    runtime: Mapping[str, Setting] = field(default_factory=dict)
     host: str | None = None
     version: str | None = None
-    container: ContainerNetwork | None = None
+    own_network: ContainerNetwork | None = None
     line: int = 1
-    raft: str = BROKER
+    role: Role = Role.BROKER
     files: tuple[str, ...] = ()
+    """The other files that it can read: those beside its configuration file, or those mounted into its container."""
 
     def get(self, key: str, default: str = "") -> str:
         """Return a text value as RocketMQ reads it: releases before 5.3 keep trailing spaces."""
         setting = self.settings.get(key)
         if setting is None:
             return default
-        return setting.value.strip() if (self.release or (0,)) >= TRIMS_SINCE else setting.value
+        return setting.value.strip() if self.trims_values else setting.value
+
+    @property
+    def trims_values(self) -> bool:
+        """MixAll.properties2Object of 5.3.2 trims spaces around a text value; 4.9.8 does not."""
+        return (self.release or (0,)) >= (5, 3, 0)
 
     @property
     def release(self) -> tuple[int, ...] | None:
@@ -107,10 +112,10 @@ class Member:
     def where(self, key: str) -> str:
         """Return the location of a key, or the beginning of the broker's description if the key is not set."""
         setting = self.settings.get(key)
-        return setting.where if setting is not None else f"{self.source}:{self.line}"
+        return setting.where if setting is not None else f"{self.filename}:{self.line}"
 
-    def found(self, key: str) -> Occurrence:
-        """Return the location of a key, and its value or "not set"."""
+    def occurrence(self, key: str) -> Occurrence:
+        """Return the location of a key, and ``key=value`` or ``key is not set``."""
         return self.where(key), f"{key}={self.get(key)}" if key in self.settings else f"{key} is not set"
 
     def number(self, key: str, default: int) -> int:
@@ -121,42 +126,42 @@ class Member:
     @property
     def listen_port(self) -> int:
         """The value of listenPort; 0 if the file of a NameServer is missing."""
-        return self.number("listenPort", 10911 if self.raft == BROKER else 9876)
+        return self.number("listenPort", 10911 if self.role is Role.BROKER else 9876)
 
     @property
     def peers(self) -> tuple[RaftPeer, ...] | None:
         """The entries of dLegerPeers; None if it is missing or malformed."""
-        return parse_peers(self.get(f"{self.raft}Peers"))
+        return parse_peers(self.get(self.role.raft_key("Peers")))
 
     @property
     def nameservers(self) -> tuple[str, ...]:
         """The addresses in namesrvAddr."""
         text = self.get("namesrvAddr")
-        return entries(text) if text else ()
+        return split_list(text) if text else ()
 
     @property
     def own_peer(self) -> RaftPeer | None:
-        """The member's own entry in dLegerPeers."""
-        return next((peer for peer in self.peers or () if peer.id == self.get(f"{self.raft}SelfId")), None)
+        """The entry of this process in dLegerPeers."""
+        return next((peer for peer in self.peers or () if peer.id == self.get(self.role.raft_key("SelfId"))), None)
 
     @property
-    def machine(self) -> str | None:
-        """The identity of the machine or container in which the member runs; None if the files do not say.
+    def machine_id(self) -> str | None:
+        """The identity of the machine or container in which the process runs; None if the files do not say.
 
-        Two broker.conf files with one address may still be for two containers, unless their peers use loopback.
-        Controllers in different folders that use loopback addresses are alternatives, as in RocketMQ's examples.
+        An address identifies a machine only if it is a loopback address, because containers may share any other one.
+        Controllers with loopback addresses get one identity per folder, because RocketMQ's examples are alternatives.
         """
-        if self.container:
-            return f"{self.host}/{self.container.file}/{self.container.name}"
+        if self.own_network:
+            return f"{self.host}/{self.own_network.file}/{self.own_network.name}"
         own = self.own_peer.host if self.own_peer else ""
         if self.host is not None or not is_loopback(own):
             return self.host
-        return own if self.raft == BROKER else f"localhost of {posixpath.dirname(self.source)}"
+        return own if self.role is Role.BROKER else f"localhost of {posixpath.dirname(self.filename)}"
 
     @property
-    def compose_file(self) -> str | None:
-        """The Compose file or manifest that runs its container; None if it uses the network of its host."""
-        return self.container.file if self.container else None
+    def network_file(self) -> str | None:
+        """The Compose file or manifest that defines its own network; None if it uses the network of its host."""
+        return self.own_network.file if self.own_network else None
 
     @property
     def group(self) -> str:
@@ -165,14 +170,14 @@ class Member:
 
     @property
     def address(self) -> str:
-        """The member's address in dLegerPeers, or else brokerIP1."""
+        """The host of its entry in dLegerPeers, or else brokerIP1."""
         return self.own_peer.host if self.own_peer else self.get("brokerIP1")
 
     @property
     def store(self) -> Setting | None:
         """The directory or volume of its store; None if it is unknown, or inside a container."""
-        inside = self.view == COMPOSE_VIEW or self.container
-        return self.process.get("@store") or (None if inside else self.settings.get("storePathRootDir"))
+        inside = self.source is Source.CONTAINER or self.own_network
+        return self.runtime.get("@store") or (None if inside else self.settings.get("storePathRootDir"))
 
     @property
     def spans_hosts(self) -> bool:
@@ -182,16 +187,16 @@ class Member:
 
 @dataclass(frozen=True, slots=True)
 class ParseNote:
-    """A problem that is detected while a file is read."""
+    """A failed check that a parser detects while it reads a file."""
 
-    finding: str
+    check_name: str
     where: str
     detail: str
 
 
 @dataclass(frozen=True, slots=True)
 class HostSize:
-    """The size of a machine in a specification; memory in MiB."""
+    """The memory of a host in a specification."""
 
     name: str
     memory_mb: int
@@ -200,11 +205,11 @@ class HostSize:
 
 @dataclass(frozen=True, slots=True)
 class StoreFacts:
-    """The file system of a store; sizes in bytes."""
+    """The file system of a store."""
 
     fstype: str
-    total: int
-    free: int
+    total_bytes: int
+    free_bytes: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -216,9 +221,9 @@ class MachineFacts:
     memory_mb: int
     nofile_hard: int
     engine_nofile: int | None
-    ephemeral: tuple[int, int]
-    reserved: frozenset[int]
-    listening: frozenset[int]
+    ephemeral_ports: tuple[int, int]
+    reserved_ports: frozenset[int]
+    listening_ports: frozenset[int]
     stores: Mapping[str, StoreFacts]
     clock_synchronised: bool | None
 
@@ -237,63 +242,58 @@ class NetworkFacts:
 
 @dataclass(slots=True)
 class ConfigSnapshot:
-    """All input of the checks: brokers (``members``), NameServers, controllers, and notes from the parsers.
+    """All input of the checks. ``local_brokers`` run on the examined ``machine`` and use its network."""
 
-    ``here`` are the brokers on ``machine`` that use its network.
-    """
-
-    members: list[Member] = field(default_factory=list)
-    servers: list[Member] = field(default_factory=list)
-    controllers: list[Member] = field(default_factory=list)
+    brokers: list[ProcessConfig] = field(default_factory=list)
+    nameservers: list[ProcessConfig] = field(default_factory=list)
+    controllers: list[ProcessConfig] = field(default_factory=list)
     hosts: list[HostSize] = field(default_factory=list)
     notes: list[ParseNote] = field(default_factory=list)
     staging: bool = False
     machine: MachineFacts | None = None
-    here: Sequence[Member] = ()
+    local_brokers: Sequence[ProcessConfig] = ()
     network: NetworkFacts = field(default_factory=NetworkFacts)
 
     @property
-    def processes(self) -> list[Member]:
-        """The brokers and NameServers."""
-        return [*self.members, *self.servers]
+    def brokers_and_nameservers(self) -> list[ProcessConfig]:
+        return [*self.brokers, *self.nameservers]
 
     @property
-    def raft_members(self) -> list[Member]:
-        """The brokers and controllers."""
-        return [*self.members, *self.controllers]
+    def brokers_and_controllers(self) -> list[ProcessConfig]:
+        return [*self.brokers, *self.controllers]
 
     def add(self, other: ConfigSnapshot) -> None:
         """Add the processes, hosts and notes of another snapshot."""
-        for name in ("members", "servers", "controllers", "hosts", "notes"):
+        for name in ("brokers", "nameservers", "controllers", "hosts", "notes"):
             getattr(self, name).extend(getattr(other, name))
         self.staging |= other.staging
 
-    def clusters(self) -> list[list[Member]]:
-        """Return the members that run together, as far as the files tell.
+    def clusters(self) -> list[list[ProcessConfig]]:
+        """Return the brokers that run together, as far as the files tell.
 
         Compose files and manifests in one folder may be alternatives. So containers of two files are not one cluster.
         """
-        return grouped(self.members, lambda member: (member.view, member.compose_file or ""))
+        return group_by(self.brokers, lambda broker: (broker.source, broker.network_file or ""))
 
-    def groups(self) -> list[list[Member]]:
-        """Return the members of each cluster by their group."""
-        return [group for members in self.clusters() for group in grouped(members, lambda member: member.group)]
+    def groups(self) -> list[list[ProcessConfig]]:
+        """Return the brokers of each cluster by their group."""
+        return [group for brokers in self.clusters() for group in group_by(brokers, lambda broker: broker.group)]
 
-    def raft_groups(self) -> list[list[Member]]:
+    def raft_groups(self) -> list[list[ProcessConfig]]:
         """Return the groups of brokers, and those of controllers.
 
         Controllers in different folders that use loopback addresses are alternatives, as in RocketMQ's examples.
         """
 
-        def group_of(controller: Member) -> Hashable:
+        def group_of(controller: ProcessConfig) -> Hashable:
             example = any(is_loopback(peer.host) for peer in controller.peers or ())
-            folder = posixpath.dirname(controller.source) if example else ""
-            return controller.view, controller.compose_file or folder, controller.get("controllerDLegerGroup")
+            folder = posixpath.dirname(controller.filename) if example else ""
+            return controller.source, controller.network_file or folder, controller.get("controllerDLegerGroup")
 
-        return [*self.groups(), *grouped(self.controllers, group_of)]
+        return [*self.groups(), *group_by(self.controllers, group_of)]
 
 
-def grouped(items: Iterable[T], key: Callable[[T], Hashable]) -> list[list[T]]:
+def group_by(items: Iterable[T], key: Callable[[T], Hashable]) -> list[list[T]]:
     """Return a list for each value of ``key``, in the order of their first occurrence."""
     groups: dict[Hashable, list[T]] = {}
     for item in items:
@@ -301,7 +301,7 @@ def grouped(items: Iterable[T], key: Callable[[T], Hashable]) -> list[list[T]]:
     return list(groups.values())
 
 
-def entries(text: str) -> tuple[str, ...]:
+def split_list(text: str) -> tuple[str, ...]:
     """Split a list at each ';' as Java's ``String.split`` does: separators at the end add no entries."""
     return tuple(text.rstrip(";").split(";"))
 
@@ -309,7 +309,7 @@ def entries(text: str) -> tuple[str, ...]:
 def parse_peers(text: str) -> tuple[RaftPeer, ...] | None:
     """Parse dLegerPeers as DLedger's MemberState does; None if that would fail or give wrong addresses."""
     peers = []
-    for entry in entries(text):
+    for entry in split_list(text):
         peer_id, dash, address = entry.partition("-")
         host, colon, port = address.rpartition(":")
         if not (peer_id and dash and host and colon and port.isascii() and port.isdigit()):
@@ -328,7 +328,7 @@ def is_loopback(host: str) -> bool:
         return False
 
 
-def is_bridge(host: str) -> bool:
+def is_docker_internal(host: str) -> bool:
     """Return whether a host is on Docker's default bridge, is 0.0.0.0, or is a name that Docker gives its host."""
     if host in ("host.docker.internal", "gateway.docker.internal") or host.startswith("docker.for."):
         return True
@@ -357,11 +357,11 @@ Occurrence = tuple[str, str]
 Detector = Callable[[ConfigSnapshot], Iterable[Occurrence]]
 
 
-def wrong_value(key: str) -> Callable[[Callable[[Member], bool]], Detector]:
-    """Return a decorator for a function that says whether ``key`` is wrong, or missing, in the file of a broker."""
+def wrong_value(key: str) -> Callable[[Callable[[ProcessConfig], bool]], Detector]:
+    """Return a decorator that turns a test of one broker into a detector, which reports the broker's ``key``."""
 
-    def decorate(is_wrong: Callable[[Member], bool]) -> Detector:
-        return lambda snapshot: (member.found(key) for member in snapshot.members if is_wrong(member))
+    def decorate(is_wrong: Callable[[ProcessConfig], bool]) -> Detector:
+        return lambda snapshot: (broker.occurrence(key) for broker in snapshot.brokers if is_wrong(broker))
 
     return decorate
 
@@ -376,11 +376,11 @@ class Check:
     why: str
     fix: str
     detectors: list[Detector] = field(default_factory=list)
-    """Empty if the problem is only noted while files are read."""
+    """Empty if only the parsers detect the problem (see :class:`ParseNote`)."""
 
 
 @dataclass(frozen=True, slots=True)
-class Problem:
+class ConfigFinding:
     """A place where a check failed, and what was found there."""
 
     check: Check

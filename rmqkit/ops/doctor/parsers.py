@@ -15,23 +15,22 @@ import yaml
 from rmqkit.errors import SpecError
 from rmqkit.ops.deployment import describe_yaml_error
 from rmqkit.ops.doctor.model import (
-    COMPOSE_VIEW,
-    CONTROLLER,
-    NAMESERVER,
     ConfigSnapshot,
     ContainerNetwork,
-    Member,
     ParseNote,
+    ProcessConfig,
+    Role,
     Setting,
+    Source,
 )
 from rmqkit.spec.broker_conf import CONF, DATA_DIR
 from rmqkit.spec.yaml_text import YAML_LOADER, bounded_yaml
 
 # ---- broker.conf and .env --------------------------------------------------------------------------------------------
 
-_NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
-_LINE = re.compile(r"\s*(?:export\s+)?([A-Za-z_][A-Za-z0-9_.]*)\s*=\s*(.*)$")
-_REFERENCE = re.compile(rf"\$([${{]|{_NAME.pattern})")
+_VARIABLE_NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
+_ENV_LINE = re.compile(r"\s*(?:export\s+)?([A-Za-z_][A-Za-z0-9_.]*)\s*=\s*(.*)$")
+_REFERENCE = re.compile(rf"\$([${{]|{_VARIABLE_NAME.pattern})")
 _OPERATORS: Final = (":-", ":+", ":?", "-", "+", "?")
 MAX_VALUE_LENGTH: Final = 128 * 1024
 """Linux starts no process with a longer argument or variable (MAX_ARG_STRLEN)."""
@@ -50,7 +49,7 @@ def is_template(text: str) -> bool:
     return _PLACEHOLDER.search(text) is not None
 
 
-def read_properties(text: str, source: str, *, first_line: int = 1) -> tuple[dict[str, Setting], list[ParseNote]]:
+def read_properties(text: str, filename: str, *, first_line: int = 1) -> tuple[dict[str, Setting], list[ParseNote]]:
     """Read a file as java.util.Properties.load does, which keeps trailing spaces in a value.
 
     Also return notes about keys that are set twice, and about backslashes. ``first_line`` is the number of the first
@@ -71,7 +70,7 @@ def read_properties(text: str, source: str, *, first_line: int = 1) -> tuple[dic
         match = re.match(r"((?:\\.|[^\\=: \t\f])*)[ \t\f]*[=:]?[ \t\f]*(.*)$", line, re.DOTALL)
         assert match is not None
         key, value = _unescape(match[1]), _unescape(match[2])
-        where = f"{source}:{number}"
+        where = f"{filename}:{number}"
         if key in settings:
             notes.append(ParseNote("key-twice", where, f"{key}, also at {settings[key].where}"))
         settings[key] = Setting(value, where)
@@ -95,26 +94,26 @@ def _unescape(text: str) -> str:
 class EnvFile:
     """The variables of a `.env`, and notes about its lines."""
 
-    source: str
+    filename: str
     variables: Mapping[str, Setting]
     notes: tuple[ParseNote, ...] = ()
 
     def where(self, name: str) -> str:
         """Return the location of a variable, or the beginning of the file if it is not set."""
-        return self.variables[name].where if name in self.variables else f"{self.source}:1"
+        return self.variables[name].where if name in self.variables else f"{self.filename}:1"
 
 
-def read_env(text: str, source: str) -> EnvFile:
+def read_env(text: str, filename: str) -> EnvFile:
     """Read a `.env` as Compose does: quotes, comments after a space, references to earlier variables."""
     variables: dict[str, Setting] = {}
     values: dict[str, str] = {}
     notes: list[ParseNote] = []
     budget = MAX_TOTAL_LENGTH
     for number, line in enumerate(text.splitlines(), 1):
-        where = f"{source}:{number}"
+        where = f"{filename}:{number}"
         if not line.strip() or line.lstrip().startswith("#"):
             continue
-        match = _LINE.match(line)
+        match = _ENV_LINE.match(line)
         if match is None:
             notes.append(ParseNote("unreadable", where, f"not NAME=value: {line.strip()[:60]}"))
             continue
@@ -132,7 +131,7 @@ def read_env(text: str, source: str) -> EnvFile:
             notes.append(ParseNote("key-twice", where, f"{name}, also at {variables[name].where}"))
         variables[name] = Setting(value, where)
         values[name] = value
-    return EnvFile(source, variables, tuple(notes))
+    return EnvFile(filename, variables, tuple(notes))
 
 
 def _env_value(text: str, variables: Mapping[str, str]) -> str:
@@ -178,7 +177,7 @@ def _find_closing_brace(text: str, index: int) -> int:
 
 
 def _expand(inner: str, variables: Mapping[str, str], depth: int) -> tuple[str, list[str]]:
-    match = _NAME.match(inner)
+    match = _VARIABLE_NAME.match(inner)
     if match is None:
         return "", []
     name, rest = match[0], inner[match.end() :]
@@ -195,19 +194,19 @@ def _expand(inner: str, variables: Mapping[str, str], depth: int) -> tuple[str, 
 
 # ---- Compose files and Kubernetes manifests --------------------------------------------------------------------------
 
-BROKER_KEYS: Final = re.compile(
+BROKER_CONF_LINE: Final = re.compile(
     r"^[ \t]*(broker(Name|ClusterName|Id|Role|IP[12])|enable(DL\w+|ControllerMode)|dL\w*(Group|Peers|SelfId))\s*[=:]",
     re.IGNORECASE | re.MULTILINE,
 )
 """A line that only a broker.conf has."""
-CONTROLLER_KEYS: Final = re.compile(r"^[ \t]*(controllerDLeger|jRaft)\w+\s*[=:]", re.MULTILINE)
+CONTROLLER_CONF_LINE: Final = re.compile(r"^[ \t]*(controllerDLeger|jRaft)\w+\s*[=:]", re.MULTILINE)
 """A line that only the configuration of a controller has."""
 
 MAX_SERVICES: Final = 1000
 MAX_PATH_LENGTH: Final = 4096
 
 
-class Text(str):
+class YamlText(str):
     """A scalar of a YAML file. ``line`` is the line on which its content begins."""
 
     __slots__ = ("line",)
@@ -234,18 +233,18 @@ class _Loader(YAML_LOADER):  # type: ignore[misc]
         return super().construct_mapping(node, deep=deep)
 
 
-def _text(_: Any, node: yaml.ScalarNode) -> Text:
-    return Text.at(node.value, node.start_mark.line + (2 if node.style in ("|", ">") else 1))
+def _construct_yaml_text(_: Any, node: yaml.ScalarNode) -> YamlText:
+    return YamlText.at(node.value, node.start_mark.line + (2 if node.style in ("|", ">") else 1))
 
 
 for _tag in ("str", "int", "float", "bool", "timestamp", "binary"):
-    _Loader.add_constructor(f"tag:yaml.org,2002:{_tag}", _text)
+    _Loader.add_constructor(f"tag:yaml.org,2002:{_tag}", _construct_yaml_text)
 
 
-def controllers_in(process: Member, notes: list[ParseNote], *, alone: bool) -> list[Member]:
-    """Return the controller of a process: one that runs ``alone``, or one inside a NameServer if that enables it."""
+def controllers_in(process: ProcessConfig, notes: list[ParseNote], *, standalone: bool) -> list[ProcessConfig]:
+    """Return the controller that a process runs, if any. Unless it is ``standalone``, the process is a NameServer."""
     switch = "enableControllerInNamesrv"
-    if not alone and not process.flag(switch):
+    if not standalone and not process.flag(switch):
         value = process.get(switch) or "not set"
         if "controllerDLegerPeers" in process.settings and value.lower() != "false":
             notes.append(ParseNote("replication-off", process.where(switch), f"{switch}: {value}"))
@@ -253,37 +252,37 @@ def controllers_in(process: Member, notes: list[ParseNote], *, alone: bool) -> l
     if process.get("controllerType").lower() == "jraft":
         notes.append(ParseNote("controller-not-read", process.where("controllerType"), "a JRaft controller"))
         return []
-    return [replace(process, raft=CONTROLLER)]
+    return [replace(process, role=Role.CONTROLLER)]
 
 
-Where = Callable[[str, str], str]
-"""Service and key -> location of the value."""
-Open = Callable[[str], str | None]
-"""The path of a mounted file -> its text; None if it is not there."""
+Locate = Callable[[str, str], str]
+"""Returns the location of a value, given its service and its key."""
+OpenText = Callable[[str], str | None]
+"""Returns the text of a mounted file, given its path; None if the file does not exist."""
 
 
 def read_compose(
     text: str,
     *,
-    source: str,
+    filename: str,
     env: EnvFile,
     host: str | None,
-    where: Where | None = None,
+    where: Locate | None = None,
     version: str | None = None,
-    open_file: Open = lambda _: None,
+    open_file: OpenText = lambda _: None,
 ) -> ServiceReader:
     """Read the services of a Compose file with the variables of ``env``. ``host`` is the machine of both files."""
-    reader = ServiceReader(source=source, env=env, host=host, where=where, version=version, open_file=open_file)
+    reader = ServiceReader(filename=filename, env=env, host=host, where=where, version=version, open_file=open_file)
     try:
         tree = yaml.load(bounded_yaml(text), Loader=_Loader)  # noqa: S506 - derived from the safe loader
     except yaml.YAMLError as error:
-        reader.notes.append(_not_yaml(error, source))
+        reader.notes.append(_not_yaml(error, filename))
         return reader
     services = tree.get("services") if isinstance(tree, dict) else None
     if not isinstance(services, dict):
-        reader.notes.append(ParseNote("unreadable", f"{source}:1", "a Compose file without services"))
+        reader.notes.append(ParseNote("unreadable", f"{filename}:1", "a Compose file without services"))
         return reader
-    reader.volumes, reader.configs = _table(tree.get("volumes")), _table(tree.get("configs"))
+    reader.volumes, reader.configs = _as_dict(tree.get("volumes")), _as_dict(tree.get("configs"))
     referenced = set(re.findall(r"\$\{?(RMQ_\w+)", text))
     reader.notes += [
         ParseNote("unknown-variable", setting.where, name)
@@ -299,76 +298,76 @@ def read_manifests(texts: Mapping[str, str], *, version: str | None = None) -> S
 
     ``texts`` maps the path of each file to its text, which may have several documents.
     """
-    reader = ServiceReader(source="", env=EnvFile("", {}), version=version)
+    reader = ServiceReader(filename="", env=EnvFile("", {}), version=version)
     objects: list[tuple[str, Mapping[str, Any]]] = []
-    for source, text in texts.items():
+    for filename, text in texts.items():
         try:
             loaded = list(yaml.load_all(bounded_yaml(text), Loader=_Loader))
         except yaml.YAMLError as error:
-            template = ParseNote("broker-not-read", f"{source}:1", "a template")
-            reader.notes.append(template if "{{" in text else _not_yaml(error, source))
+            template = ParseNote("broker-not-read", f"{filename}:1", "a template")
+            reader.notes.append(template if "{{" in text else _not_yaml(error, filename))
             continue
         objects += [
-            (source, _table(item))
+            (filename, _as_dict(item))
             for manifest in loaded
-            for item in (_items(_table(manifest).get("items")) or [manifest])
+            for item in (_as_list(_as_dict(manifest).get("items")) or [manifest])
         ]
     files = [
-        (source, _name(manifest), str(key), _File(source, content, content.line))
-        for source, manifest in objects
+        (filename, _name(manifest), str(key), _File(filename, content, content.line))
+        for filename, manifest in objects
         if manifest.get("kind") == "ConfigMap"
-        for key, content in _table(manifest.get("data")).items()
-        if isinstance(content, Text)
+        for key, content in _as_dict(manifest.get("data")).items()
+        if isinstance(content, YamlText)
     ]
     for path in texts:
         # If two files have a ConfigMap of one name, each uses its own.
         configs: dict[str, dict[str, _File]] = {}
         for _, config, key, file in sorted(files, key=lambda entry: entry[0] == path):
             configs.setdefault(config, {})[key] = file
-        reader.source = path
-        manifests = [manifest for source, manifest in objects if source == path]
-        reader.read(_pods(manifests, configs))
+        reader.filename = path
+        manifests = [manifest for filename, manifest in objects if filename == path]
+        reader.read(_pod_services(manifests, configs))
         for kind in (manifest["kind"] for manifest in manifests if manifest.get("kind") == "Broker"):
             reader.notes.append(
                 ParseNote("broker-not-read", f"{path}:{kind.line}", "a Broker of the RocketMQ operator")
             )
-    for source, config, key, file in files:
-        if file not in reader.files and BROKER_KEYS.search(file.text):
+    for filename, config, key, file in files:
+        if file not in reader.inline_files_read and BROKER_CONF_LINE.search(file.text):
             # No container here mounts it, or a script copies it. The command that starts the broker is unknown.
             mount = _Mount(f"/{key}", Setting("", ""), file)
             service = {"command": ["mqbroker", "-c", mount.target], "env_file": "?", "@mounts": [mount]}
-            reader.source = source
-            reader.read({Text.at(f"{config}-{key}", file.line): service})
+            reader.filename = filename
+            reader.read({YamlText.at(f"{config}-{key}", file.line): service})
     return reader
 
 
-def _pods(objects: Sequence[Mapping[str, Any]], configs: Mapping[str, Mapping[str, _File]]) -> dict[str, Any]:
+def _pod_services(objects: Sequence[Mapping[str, Any]], configs: Mapping[str, Mapping[str, _File]]) -> dict[str, Any]:
     """Translate every container of the pods in ``objects`` to a service of a Compose file."""
     services: dict[str, Any] = {}
     for manifest in objects:
-        spec = _table(manifest.get("spec"))
-        spec = _table(_table(spec.get("template")).get("spec")) or spec
-        volumes = {volume.get("name"): volume for volume in map(_table, _items(spec.get("volumes")))}
-        for container in map(_table, _items(spec.get("containers"))):
-            name = Text.at(f"{_name(manifest)}/{container.get('name')}", getattr(container.get("name"), "line", 1))
-            services[name] = _as_service(container) | {"@mounts": list(_config_maps(container, volumes, configs))}
+        spec = _as_dict(manifest.get("spec"))
+        spec = _as_dict(_as_dict(spec.get("template")).get("spec")) or spec
+        volumes = {volume.get("name"): volume for volume in map(_as_dict, _as_list(spec.get("volumes")))}
+        for container in map(_as_dict, _as_list(spec.get("containers"))):
+            name = YamlText.at(f"{_name(manifest)}/{container.get('name')}", getattr(container.get("name"), "line", 1))
+            services[name] = _as_service(container) | {"@mounts": list(_config_map_mounts(container, volumes, configs))}
             if spec.get("hostNetwork") == "true":
                 services[name]["network_mode"] = "host"
     return services
 
 
-def _not_yaml(error: yaml.YAMLError, source: str) -> ParseNote:
+def _not_yaml(error: yaml.YAMLError, filename: str) -> ParseNote:
     line, what = describe_yaml_error(error)
-    return ParseNote("unreadable", f"{source}:{line}", what)
+    return ParseNote("unreadable", f"{filename}:{line}", what)
 
 
 def _name(manifest: Mapping[str, Any]) -> str:
-    return str(_table(manifest.get("metadata")).get("name", "?"))
+    return str(_as_dict(manifest.get("metadata")).get("name", "?"))
 
 
 def _as_service(container: Mapping[str, Any]) -> dict[str, Any]:
     """Translate a container of a pod to a service of a Compose file."""
-    variables = [variable for variable in map(_table, _items(container.get("env"))) if "name" in variable]
+    variables = [variable for variable in map(_as_dict, _as_list(container.get("env"))) if "name" in variable]
     elsewhere = "envFrom" in container or any(
         variable["name"] == "NAMESRV_ADDR" and "value" not in variable for variable in variables
     )
@@ -382,12 +381,12 @@ def _as_service(container: Mapping[str, Any]) -> dict[str, Any]:
     }
 
 
-def _config_maps(
+def _config_map_mounts(
     container: Mapping[str, Any], volumes: Mapping[Any, Mapping[str, Any]], configs: Mapping[str, Mapping[str, _File]]
 ) -> Iterator[_Mount]:
-    for mount in map(_table, _items(container.get("volumeMounts"))):
-        volume = _table(volumes.get(mount.get("name"), {}).get("configMap"))
-        paths = {item.get("key"): item.get("path") for item in map(_table, _items(volume.get("items")))}
+    for mount in map(_as_dict, _as_list(container.get("volumeMounts"))):
+        volume = _as_dict(volumes.get(mount.get("name"), {}).get("configMap"))
+        paths = {item.get("key"): item.get("path") for item in map(_as_dict, _as_list(volume.get("items")))}
         for key, file in configs.get(str(volume.get("name")), {}).items():
             path, target = str(paths.get(key, key)), str(mount.get("mountPath", ""))
             if (not paths or key in paths) and mount.get("subPath", path) == path:
@@ -396,25 +395,25 @@ def _config_maps(
 
 @dataclass(frozen=True, slots=True)
 class _File:
-    """A text, the file that contains it, and its first line there."""
+    """The text of a configuration file. It begins at ``line`` of ``filename``, which may be a YAML file."""
 
-    source: str
+    filename: str
     text: str
     line: int = 1
 
 
 @dataclass(frozen=True, slots=True)
 class _Mount:
-    """A file or folder in a container: the path of its source, or the file itself."""
+    """A file or folder in a container. ``file`` is set if its text is part of the Compose file or manifest."""
 
     target: str
     source: Setting
     file: _File | None = None
 
 
-_OFFICIAL: Final = re.compile(r"(?:.*/)?(?:apache|apacherocketmq|rocketmqinc|foxiswho)/rocketmq(?:[:@].*)?$")
-_NAMESERVER: Final = re.compile(r"name[-_]?serve?r?|namesrv|:server", re.IGNORECASE)
-_PROGRAMS: Final = {
+_OFFICIAL_IMAGE: Final = re.compile(r"(?:.*/)?(?:apache|apacherocketmq|rocketmqinc|foxiswho)/rocketmq(?:[:@].*)?$")
+_NAMESERVER_NAME: Final = re.compile(r"name[-_]?serve?r?|namesrv|:server", re.IGNORECASE)
+_PROGRAM_ROLES: Final = {
     "mqbroker": "broker",
     "org.apache.rocketmq.broker.BrokerStartup": "broker",
     "mqbrokercontainer": "unknown",
@@ -439,7 +438,7 @@ _SHELLS: Final = ("sh", "bash", "ash")
 
 @dataclass(frozen=True, slots=True)
 class _Command:
-    """A container's program: the first broker in its command, else the first other program of RocketMQ."""
+    """A container's command. ``role`` and ``options`` are those of its broker, else of its first RocketMQ program."""
 
     role: str = ""
     options: Mapping[str, str] = field(default_factory=dict)
@@ -458,10 +457,10 @@ class _Command:
         programs: list[tuple[str, dict[str, str]]] = []
         words = [_ENTRYPOINT.get(word, word) for word in words[:1]] + list(words[1:])
         for _, group in groupby(words, lambda word: bool(_SEPARATOR.fullmatch(word))):
-            command = list(dropwhile(lambda word: posixpath.basename(word) not in _PROGRAMS, group))
+            command = list(dropwhile(lambda word: posixpath.basename(word) not in _PROGRAM_ROLES, group))
             if not command:
                 continue
-            role = _PROGRAMS[posixpath.basename(command[0])]
+            role = _PROGRAM_ROLES[posixpath.basename(command[0])]
             pairs = list(zip(command, [*command[1:], ""], strict=True))
             options = {_FLAGS[word]: value for word, value in pairs if word in _FLAGS}
             # A proxy in local mode has a broker in its process.
@@ -479,7 +478,7 @@ class _Command:
 def _words(command: Any) -> list[str]:
     """Return the words of a command. Compose splits a string at spaces, and ignores what follows an unquoted ``;``."""
     if not isinstance(command, str):
-        return [str(word) for word in _items(command)]
+        return [str(word) for word in _as_list(command)]
     return list(takewhile(lambda word: not _SEPARATOR.fullmatch(word), _split(command)))
 
 
@@ -496,45 +495,42 @@ def _split(text: str) -> list[str]:
 
 @dataclass(slots=True, kw_only=True)
 class ServiceReader(ConfigSnapshot):
-    """Reads the services of one file. ``volumes`` and ``configs`` are those that it declares."""
+    """A snapshot that fills itself from the services of a Compose file, or from containers translated to services."""
 
-    source: str
+    filename: str
     env: EnvFile
     host: str | None = None
-    where: Where | None = None
+    where: Locate | None = None
     version: str | None = None
-    open_file: Open = lambda _: None
+    open_file: OpenText = lambda _: None
     volumes: Mapping[str, Any] = field(default_factory=dict)
     configs: Mapping[str, Any] = field(default_factory=dict)
-    off: list[str] = field(default_factory=list)
-    """The services that are switched off."""
+    switched_off: list[str] = field(default_factory=list)
     switches: dict[str, str] = field(default_factory=dict)
-    """Broker service -> the variable that switches it on or off."""
-    files: set[_File] = field(default_factory=set)
-    """The files of ConfigMaps and configs that were read."""
+    """Maps each broker service to the variable that switches it on or off."""
+    inline_files_read: set[_File] = field(default_factory=set)
     variables: Mapping[str, str] = field(init=False)
-    ids: dict[tuple[str, str, str, str], str] = field(default_factory=dict)
-    names: set[str] = field(default_factory=set)
-    """The host names of all containers."""
-    budget: int = MAX_TOTAL_LENGTH
+    broker_ids: dict[tuple[str, str, str, str], str] = field(default_factory=dict)
+    hostnames: set[str] = field(default_factory=set)
+    characters_left: int = MAX_TOTAL_LENGTH
     line: int = 1
 
     def __post_init__(self) -> None:
         self.variables = {name: setting.value for name, setting in self.env.variables.items()}
 
     @property
-    def place(self) -> str:
+    def location(self) -> str:
         """The location of the service that is being read."""
-        return f"{self.source}:{self.line}"
+        return f"{self.filename}:{self.line}"
 
-    def note(self, finding: str, detail: str, where: str = "") -> None:
+    def note(self, check_name: str, detail: str, where: str = "") -> None:
         """Note a problem, by default at the service that is being read."""
-        self.notes.append(ParseNote(finding, where or self.place, detail))
+        self.notes.append(ParseNote(check_name, where or self.location, detail))
 
     def read(self, services: Mapping[Any, Any]) -> None:
         """Add the processes of these services."""
         if len(services) > MAX_SERVICES:
-            self.note("unreadable", f"more than {MAX_SERVICES} services", f"{self.source}:1")
+            self.note("unreadable", f"more than {MAX_SERVICES} services", f"{self.filename}:1")
             services = {}
         for name, service in services.items():
             self.line = getattr(name, "line", 1)
@@ -544,74 +540,72 @@ class ServiceReader(ConfigSnapshot):
             except SpecError as error:
                 self.note("unreadable", f"{name}: {error.what}")
                 break
-        for member in self.members if self.servers else ():
-            hosts = {address.rpartition(":")[0] for address in member.nameservers}
-            known = {"localhost", *self.names, *(member.container.hosts if member.container else hosts)}
-            if self.names and hosts and hosts.isdisjoint(known) and not re.search("[.:]", "".join(hosts)):
+        for broker in self.brokers if self.nameservers else ():
+            hosts = {address.rpartition(":")[0] for address in broker.nameservers}
+            known = {"localhost", *self.hostnames, *(broker.own_network.extra_hosts if broker.own_network else hosts)}
+            if self.hostnames and hosts and hosts.isdisjoint(known) and not re.search("[.:]", "".join(hosts)):
                 detail = f"no container here has the name {' or '.join(sorted(hosts))}"
-                self.note("namesrv-not-run", detail, member.where("namesrvAddr"))
+                self.note("namesrv-not-run", detail, broker.where("namesrvAddr"))
 
-    def value(self, service: str, key: str, raw: Any) -> Setting:
+    def resolve(self, service: str, key: str, raw: Any) -> Setting:
         """Return one value with its variables substituted, and its location.
 
-        That is the `.env` line that decides the value, or else the line in this file.
+        The location is the `.env` line that sets the value, or else the line in this file.
         """
         text, used = substitute("" if raw is None else str(raw), self.variables)
-        self.budget -= len(text)
-        if self.budget < 0:
+        self.characters_left -= len(text)
+        if self.characters_left < 0:
             raise SpecError(f"values of more than {MAX_TOTAL_LENGTH} characters", hint="shorten them")
         if self.where is not None:
             return Setting(text, self.where(service, key))
         from_env = next((self.env.variables[name].where for name in used if name in self.env.variables), None)
-        return Setting(text, from_env or f"{self.source}:{getattr(raw, 'line', self.line)}")
+        return Setting(text, from_env or f"{self.filename}:{getattr(raw, 'line', self.line)}")
 
     def add_service(self, name: str, service: Mapping[str, Any]) -> None:
         """Add one service as broker, NameServer or switched off. Services of other images are ignored."""
-        if reachable := self.container(name, service):
-            self.names |= reachable.names
+        if reachable := self.network_of(name, service):
+            self.hostnames |= reachable.hostnames
         words = [*_words(service.get("entrypoint")), *_words(service.get("command"))]
-        if words not in (["broker"], ["namesrv"]) or _OFFICIAL.match(str(service.get("image"))):
-            self.add_official(name, service, words)
+        if words not in (["broker"], ["namesrv"]) or _OFFICIAL_IMAGE.match(str(service.get("image"))):
+            self.add_from_command(name, service, words)
             return
         role = words[0]
-        raw = _table(service.get("deploy")).get("replicas", service.get("scale", "1"))
+        raw = _as_dict(service.get("deploy")).get("replicas", service.get("scale", "1"))
         replicas, used = substitute(str(raw), self.variables)
         if role == "broker" and used:
             self.switches[name] = used[0]
         if replicas not in ("0", "1"):
             detail = f"{used[0] if used else name}: {replicas}"
-            self.note("not-a-switch", detail, self.value(name, "@replicas", raw).where)
+            self.note("not-a-switch", detail, self.resolve(name, "@replicas", raw).where)
         if replicas == "0":
-            self.off.append(name)
+            self.switched_off.append(name)
             return
-        environment = _mapping(service.get("environment"))
+        environment = _key_values(service.get("environment"))
         conf = {
-            key.removeprefix(CONF): self.value(name, key.removeprefix(CONF), raw)
+            key.removeprefix(CONF): self.resolve(name, key.removeprefix(CONF), raw)
             for key, raw in environment.items()
             if key.startswith(CONF)
         }
         mounts = self.mounts(name, service)
-        process = self.process(name, service, environment, mounts)
-        label = str(_mapping(service.get("labels")).get("rmqkit.version", ""))
+        runtime = self.runtime_settings(name, service, environment, mounts)
+        label = str(_key_values(service.get("labels")).get("rmqkit.version", ""))
         version = self.version or substitute(label, self.variables)[0] or None
-        source = self.env.source if self.env.variables else self.source
-        display_name = f"{name} on {self.host}" if self.host else name
-        pod = ContainerNetwork(self.source, name) if "@mounts" in service else None
+        filename = self.env.filename if self.env.variables else self.filename
+        title = f"{name} on {self.host}" if self.host else name
+        pod = ContainerNetwork(self.filename, name) if "@mounts" in service else None
         files = tuple(mount.target for mount in mounts)
-        member = Member(
-            display_name, source, COMPOSE_VIEW, conf, process, self.host, version, container=pod, files=files
-        )
+        process = ProcessConfig(title, filename, Source.CONTAINER, conf, runtime, self.host, version, pod, files=files)
         if role == "broker":
-            self.members.append(member)
+            self.brokers.append(process)
         else:
-            self.servers.append(replace(member, raft=NAMESERVER))
-            self.controllers += controllers_in(member, self.notes, alone=False)
+            self.nameservers.append(replace(process, role=Role.NAMESERVER))
+            self.controllers += controllers_in(process, self.notes, standalone=False)
 
-    def process(
+    def runtime_settings(
         self, name: str, service: Mapping[str, Any], environment: Mapping[str, Any], mounts: Sequence[_Mount]
     ) -> dict[str, Setting]:
         """Return the settings of a container that the checks need, under keys that begin with ``@``."""
-        nofile = _table(service.get("ulimits")).get("nofile")
+        nofile = _as_dict(service.get("ulimits")).get("nofile")
         raws = {
             "@heap": environment.get("RMQ_HEAP"),
             "@direct": environment.get("RMQ_DIRECT"),
@@ -622,7 +616,7 @@ class ServiceReader(ConfigSnapshot):
             "@grace": service.get("stop_grace_period"),
             "@restart": service.get("restart", "no"),
         }
-        settings = {key: self.value(name, key, raw) for key, raw in raws.items() if raw is not None}
+        settings = {key: self.resolve(name, key, raw) for key, raw in raws.items() if raw is not None}
         for mount in mounts:
             if mount.target == DATA_DIR:
                 origin = mount.source.value
@@ -635,179 +629,185 @@ class ServiceReader(ConfigSnapshot):
     def mounts(self, name: str, service: Mapping[str, Any]) -> list[_Mount]:
         """Return the volumes and configs of a service."""
         mounts = list(service.get("@mounts", ()))
-        for volume in _items(service.get("volumes")):
+        for volume in _as_list(service.get("volumes")):
             if isinstance(volume, dict):
-                source = self.value(name, "@store", volume.get("source"))
+                source = self.resolve(name, "@store", volume.get("source"))
                 mounts.append(_Mount(str(volume.get("target", "")), source))
             else:
-                setting = self.value(name, "@store", volume)
+                setting = self.resolve(name, "@store", volume)
                 match = re.match(r"((?:[A-Za-z]:[\\/])?[^:]*):?([^:]*)", setting.value)
                 assert match is not None
                 mounts.append(_Mount(match[2], Setting(match[1], setting.where)))
-        for config in _items(service.get("configs")):
+        for config in _as_list(service.get("configs")):
             config_name = str(config.get("source") if isinstance(config, dict) else config)
-            origin = _table(self.configs.get(config_name))
-            target, text = str(_table(config).get("target", f"/{config_name}")), origin.get("content")
-            file = self.value(name, "@config", origin.get("file"))
-            mounts.append(_Mount(target, file, _File(self.source, text, text.line) if isinstance(text, Text) else None))
+            origin = _as_dict(self.configs.get(config_name))
+            target, text = str(_as_dict(config).get("target", f"/{config_name}")), origin.get("content")
+            file = self.resolve(name, "@config", origin.get("file"))
+            inline = _File(self.filename, text, text.line) if isinstance(text, YamlText) else None
+            mounts.append(_Mount(target, file, inline))
         return mounts
 
-    def add_official(self, name: str, service: Mapping[str, Any], words: Sequence[str]) -> None:
+    def add_from_command(self, name: str, service: Mapping[str, Any], words: Sequence[str]) -> None:
         """Add the broker or NameServer of a container that runs RocketMQ's own scripts, as in the official images."""
-        image = self.value(name, "@image", service.get("image")).value
+        image = self.resolve(name, "@image", service.get("image")).value
         mounts = self.mounts(name, service)
-        command = _Command.parse([self.value(name, "@command", word).value for word in words])
-        script = next((self.file(word, mounts) for word in words if word.endswith(".sh")), None)
+        command = _Command.parse([self.resolve(name, "@command", word).value for word in words])
+        script = next((self.mounted_file(word, mounts) for word in words if word.endswith(".sh")), None)
         if script and not command.role:
             lines = (line for line in script.text.splitlines() if not line.lstrip().startswith("#"))
             command = _Command.parse(_split(" ; ".join(lines)))
-        role, conf = command.role, self.file(command.options.get("conf", ""), mounts)
+        role, conf = command.role, self.mounted_file(command.options.get("conf", ""), mounts)
         if not role and _hides_its_program(image, words):
             # The file that it mounts may show what it runs.
-            files = (self.file(mount.target, [mount]) for mount in mounts)
-            conf = next((file for file in files if file and BROKER_KEYS.search(file.text)), None)
-            is_nameserver = _NAMESERVER.search(" ".join(words) or f"{name} {image}")
+            files = (self.mounted_file(mount.target, [mount]) for mount in mounts)
+            conf = next((file for file in files if file and BROKER_CONF_LINE.search(file.text)), None)
+            is_nameserver = _NAMESERVER_NAME.search(" ".join(words) or f"{name} {image}")
             role = "broker" if conf else "namesrv" if is_nameserver else "unknown"
-        base = Member(name, self.source, COMPOSE_VIEW, {}, host=self.host, line=self.line)
-        base = replace(base, container=self.container(name, service), files=tuple(mount.target for mount in mounts))
+        base = ProcessConfig(name, self.filename, Source.CONTAINER, {}, host=self.host, line=self.line)
+        base = replace(base, own_network=self.network_of(name, service), files=tuple(mount.target for mount in mounts))
         for program in ("namesrv", "controller"):
             if program in (role, *command.programs):
                 path = command.programs.get(program, {"conf": ""}).get("conf")
-                self.add_server(base, program, path, self.file(path, mounts) if path else None)
+                self.add_non_broker(base, program, path, self.mounted_file(path, mounts) if path else None)
         if role not in ("broker", "unknown"):
             return
         if "print" in command.options:
             self.note("prints-and-exits", f"{name}: {' '.join(words)}")
         elif reason := _unreadable_reason(role, image, command, conf, mounts):
-            self.note("broker-not-read", f"{name} {reason}", f"{conf.source}:{conf.line}" if conf else "")
+            self.note("broker-not-read", f"{name} {reason}", f"{conf.filename}:{conf.line}" if conf else "")
         else:
             self.add_broker(base, service, command, conf, mounts)
 
-    def add_server(self, base: Member, program: str, path: str | None, conf: _File | None) -> None:
+    def add_non_broker(self, base: ProcessConfig, program: str, path: str | None, conf: _File | None) -> None:
         """Add a NameServer or a controller. ``path`` is its configuration file; None if it uses the defaults."""
         if program == "controller" and path and conf is None:
             self.note("controller-not-read", f"{base.name} reads {path}, which is not here")
             return
-        unknown = path is not None and conf is None
-        process = replace(base, settings={"listenPort": Setting("0", self.place)} if unknown else {}, raft=NAMESERVER)
+        settings = {"listenPort": Setting("0", self.location)} if path is not None and conf is None else {}
+        process = replace(base, settings=settings, role=Role.NAMESERVER)
         if conf:
-            settings, _ = read_properties(conf.text, conf.source, first_line=conf.line)
-            process = replace(process, source=conf.source, line=conf.line, settings=settings)
+            settings, _ = read_properties(conf.text, conf.filename, first_line=conf.line)
+            process = replace(process, filename=conf.filename, line=conf.line, settings=settings)
         if program == "namesrv":
-            self.servers.append(process)
-        self.controllers += controllers_in(process, self.notes, alone=program == "controller")
+            self.nameservers.append(process)
+        self.controllers += controllers_in(process, self.notes, standalone=program == "controller")
 
     def add_broker(
-        self, base: Member, service: Mapping[str, Any], command: _Command, conf: _File | None, mounts: Sequence[_Mount]
+        self,
+        base: ProcessConfig,
+        service: Mapping[str, Any],
+        command: _Command,
+        conf: _File | None,
+        mounts: list[_Mount],
     ) -> None:
         """Add a broker with the settings of ``conf``, its command and its environment."""
         settings: dict[str, Setting] = {}
         unused = next((mount for mount in mounts if mount.target.endswith("/broker.conf")), None)
         if conf:
-            settings, notes = read_properties(conf.text, conf.source, first_line=conf.line)
+            settings, notes = read_properties(conf.text, conf.filename, first_line=conf.line)
             self.notes += notes
         elif "conf" in command.options:
-            settings["brokerName"] = Setting("broker-a", self.place)  # the image's own broker.conf
+            settings["brokerName"] = Setting("broker-a", self.location)  # the image's own broker.conf
         if unused and not conf:
-            self.file(unused.target, [unused])  # so that it is not mistaken for another broker's file
+            self.mounted_file(unused.target, [unused])  # so that it is not mistaken for another broker's file
             self.note("mounted-file-unused", f"{base.name} mounts {unused.target}")
-        process = {"@env-file": Setting("", self.place)} if service.get("env_file") else {}
-        address = self.nameservers(base.name, service, command)
+        runtime = {"@env-file": Setting("", self.location)} if service.get("env_file") else {}
+        address = self.namesrv_addr(base.name, service, command)
         if address and ("namesrv" in command.options or "namesrvAddr" not in settings):
             settings["namesrvAddr"] = address
         store = settings["storePathRootDir"].value if "storePathRootDir" in settings else "/store"
         for mount in mounts:
             if mount.source.value and (f"{store}/".startswith(f"{mount.target}/") or mount.target.endswith(store)):
                 rest = store.removeprefix(mount.target) if store.startswith(mount.target) else ""
-                process["@store"] = Setting(mount.source.value + rest, mount.source.where)
-        tag = re.search(r"\d+\.\d+\.\d+", self.value(base.name, "@image", service.get("image")).value)
-        member = replace(base, settings=settings, process=process, version=self.version or (tag[0] if tag else None))
+                runtime["@store"] = Setting(mount.source.value + rest, mount.source.where)
+        tag = re.search(r"\d+\.\d+\.\d+", self.resolve(base.name, "@image", service.get("image")).value)
+        broker = replace(base, settings=settings, runtime=runtime, version=self.version or (tag[0] if tag else None))
         if conf:
-            member = replace(member, source=conf.source, line=conf.line)
-        if port := self.published_port(base.name, service, member):
-            process["@published"] = port
-        self.members.append(member)
-        self.compare_id(member)
+            broker = replace(broker, filename=conf.filename, line=conf.line)
+        if port := self.published_port(base.name, service, broker):
+            runtime["@published"] = port
+        self.brokers.append(broker)
+        self.check_unique_id(broker)
 
-    def compare_id(self, member: Member) -> None:
-        """Report another broker of this file with the same name and id, unless a mode chooses their ids."""
-        number = member.get("brokerId") if member.get("brokerRole") == "SLAVE" else "0"
-        name = member.get("brokerName")
-        if name and not member.flag("enableDLegerCommitLog") and not member.flag("enableControllerMode"):
-            first = self.ids.setdefault((self.source, member.get("brokerClusterName"), name, number), member.name)
-            if first != member.name:
-                self.note("same-broker-id", f"{member.name} and {first}: {name}, {number}")
+    def check_unique_id(self, broker: ProcessConfig) -> None:
+        """Report a second broker with the same brokerName and brokerId. DLedger and controllers assign ids anyway."""
+        number = broker.get("brokerId") if broker.get("brokerRole") == "SLAVE" else "0"
+        cluster, name = broker.get("brokerClusterName"), broker.get("brokerName")
+        if name and not broker.flag("enableDLegerCommitLog") and not broker.flag("enableControllerMode"):
+            first = self.broker_ids.setdefault((self.filename, cluster, name, number), broker.name)
+            if first != broker.name:
+                self.note("same-broker-id", f"{broker.name} and {first}: {name}, {number}")
 
-    def container(self, name: str, service: Mapping[str, Any]) -> ContainerNetwork | None:
+    def network_of(self, name: str, service: Mapping[str, Any]) -> ContainerNetwork | None:
         """Return the network of a service; None if it is that of the host."""
-        mode = self.value(name, "@network", service.get("network_mode")).value
+        mode = self.resolve(name, "@network", service.get("network_mode")).value
         if mode == "host":
             return None
         if "@mounts" in service:
-            return ContainerNetwork(self.source, name.partition("/")[0])
+            return ContainerNetwork(self.filename, name.partition("/")[0])
         if ":" in mode:
             name = mode.partition(":")[2]
-        networks = [_table(item) for item in _table(service.get("networks")).values()]
+        networks = [_as_dict(item) for item in _as_dict(service.get("networks")).values()]
         names = {name, str(service.get("container_name")), str(service.get("hostname"))}
         names |= {str(item.get("ipv4_address")) for item in networks}
-        names |= {str(alias) for item in networks for alias in _items(item.get("aliases"))}
+        names |= {str(alias) for item in networks for alias in _as_list(item.get("aliases"))}
         hosts = service.get("extra_hosts")
-        pairs = _mapping([str(item).replace(":", "=", 1) for item in _items(hosts)] or hosts)
+        pairs = _key_values([str(item).replace(":", "=", 1) for item in _as_list(hosts)] or hosts)
         addresses = {key: str(pairs[key]) for key in pairs}
-        for link in map(str, _items(service.get("links"))):
+        for link in map(str, _as_list(service.get("links"))):
             addresses[link.rpartition(":")[2]] = link.partition(":")[0]
-        return ContainerNetwork(self.source, name, frozenset(names) - {"None"}, addresses)
+        return ContainerNetwork(self.filename, name, frozenset(names) - {"None"}, addresses)
 
-    def nameservers(self, name: str, service: Mapping[str, Any], command: _Command) -> Setting | None:
+    def namesrv_addr(self, name: str, service: Mapping[str, Any], command: _Command) -> Setting | None:
         """Return the NameServers in the command or the environment of a broker."""
-        environment = _mapping(service.get("environment"))
+        environment = _key_values(service.get("environment"))
         java = " ".join(str(value) for key, value in environment.items() if key.startswith("JAVA_"))
         option = re.search(r"-Drocketmq\.namesrv\.addr=(\S+)", java)
         address = command.options.get("namesrv") or (option[1] if option else environment.get("NAMESRV_ADDR"))
-        return self.value(name, "namesrvAddr", address) if address else None
+        return self.resolve(name, "namesrvAddr", address) if address else None
 
-    def published_port(self, name: str, service: Mapping[str, Any], member: Member) -> Setting | None:
-        """Return the port of the host at which clients find listenPort; None if they do not need it.
+    def published_port(self, name: str, service: Mapping[str, Any], broker: ProcessConfig) -> Setting | None:
+        """Return the host port under which listenPort is published; None if there is none, or clients need none.
 
-        It is empty if only 10911 is published, at which this broker does not listen.
+        The value is empty if the service publishes the default port 10911 instead of the broker's listenPort.
         """
-        container, listen = member.container, member.listen_port
-        if "@mounts" in service or container is None or "network_mode" in service:
+        network, listen = broker.own_network, broker.listen_port
+        if "@mounts" in service or network is None or "network_mode" in service:
             return None
-        if member.get("brokerIP1") in container.names:
+        if broker.get("brokerIP1") in network.hostnames:
             return None
-        ports = _items(service.get("ports"))
-        settings = [setting for port in ports if (setting := self.published(name, port, listen))]
+        ports = _as_list(service.get("ports"))
+        settings = [setting for port in ports if (setting := self.host_port(name, port, listen))]
         settings = settings or [
-            Setting("", setting.where) for port in ports if (setting := self.published(name, port, 10911))
+            Setting("", setting.where) for port in ports if (setting := self.host_port(name, port, 10911))
         ]
         return next((port for port in settings if port.value == str(listen)), settings[0] if settings else None)
 
-    def published(self, name: str, port: Any, listen: int) -> Setting | None:
+    def host_port(self, name: str, port: Any, listen: int) -> Setting | None:
         """Return the port of the host under which an entry of ``ports`` publishes ``listen``."""
         if isinstance(port, dict):
-            port = Text.at(f"{port.get('published')}:{port.get('target')}", getattr(port.get("target"), "line", 1))
-        setting = self.value(name, "@ports", port)
+            port = YamlText.at(f"{port.get('published')}:{port.get('target')}", getattr(port.get("target"), "line", 1))
+        setting = self.resolve(name, "@ports", port)
         match = re.search(r"(?:^|:)(\d{1,5})(?:-\d+)?:(\d{1,5})(?:-(\d{1,5}))?(?:/tcp)?$", setting.value)
         if match is None or not int(match[2]) <= listen <= int(match[3] or match[2]):
             return None
         return Setting(str(int(match[1]) + listen - int(match[2])), setting.where)
 
-    def file(self, path: str, mounts: Sequence[_Mount]) -> _File | None:
+    def mounted_file(self, path: str, mounts: Sequence[_Mount]) -> _File | None:
         """Return a mounted file; None if it is not here."""
-        for mount, rest in _mounted(path, mounts):
+        for mount, rest in _mounts_of(path, mounts):
             if mount.file is not None and not rest:
-                self.files.add(mount.file)
+                self.inline_files_read.add(mount.file)
                 return mount.file
-            source = posixpath.join(posixpath.dirname(self.source), mount.source.value, rest).rstrip("/")
-            source = posixpath.normpath(source)
-            text = self.open_file(source) if mount.source.value else None
+            filename = posixpath.join(posixpath.dirname(self.filename), mount.source.value, rest).rstrip("/")
+            filename = posixpath.normpath(filename)
+            text = self.open_file(filename) if mount.source.value else None
             if text is not None:
-                return _File(source, text)
+                return _File(filename, text)
         return None
 
 
-def _mounted(path: str, mounts: Sequence[_Mount]) -> Iterator[tuple[_Mount, str]]:
+def _mounts_of(path: str, mounts: Sequence[_Mount]) -> Iterator[tuple[_Mount, str]]:
     """Return the mounts that contain a path, the longest first, and the rest of the path.
 
     A relative path, or one that begins with a variable, is compared by its end.
@@ -823,7 +823,7 @@ def _mounted(path: str, mounts: Sequence[_Mount]) -> Iterator[tuple[_Mount, str]
 
 
 def _hides_its_program(image: str, words: Sequence[str]) -> bool:
-    """Return whether the entrypoint of a RocketMQ image, or a script, decides what runs."""
+    """Return whether a RocketMQ image starts its default entrypoint or a script, so that the program is unknown."""
     program = image.partition("@")[0].rpartition("/")[2].partition(":")[0]
     shell = len(words) > 1 and posixpath.basename(words[0]) in _SHELLS and not words[1].startswith("-")
     hidden = not words or shell or any(word.endswith(".sh") for word in words)
@@ -839,21 +839,21 @@ def _unreadable_reason(role: str, image: str, command: _Command, conf: _File | N
         return f"has a command that changes {path}"
     if conf:
         return "reads a template" if is_template(conf.text) else ""
-    is_stock_conf = path.endswith("conf/broker.conf") and _OFFICIAL.match(image) and not any(_mounted(path, mounts))
-    return f"reads {path}, which is not here" if path and not is_stock_conf else ""
+    in_image = path.endswith("conf/broker.conf") and _OFFICIAL_IMAGE.match(image) and not any(_mounts_of(path, mounts))
+    return f"reads {path}, which is not here" if path and not in_image else ""
 
 
-def _table(value: Any) -> Mapping[str, Any]:
+def _as_dict(value: Any) -> Mapping[str, Any]:
     return value if isinstance(value, dict) else {}
 
 
-def _items(value: Any) -> list[Any]:
+def _as_list(value: Any) -> list[Any]:
     return value if isinstance(value, list) else []
 
 
-def _mapping(value: Any) -> dict[str, Any]:
+def _key_values(value: Any) -> dict[str, Any]:
     """Read an ``environment`` or ``labels`` section in either of Compose's two forms."""
     if isinstance(value, dict):
         return {str(key): item for key, item in value.items()}
-    pairs = ((item, *str(item).partition("=")) for item in _items(value))
-    return {key: Text.at(value, getattr(item, "line", 1)) for item, key, _, value in pairs}
+    pairs = ((item, *str(item).partition("=")) for item in _as_list(value))
+    return {key: YamlText.at(value, getattr(item, "line", 1)) for item, key, _, value in pairs}

@@ -8,17 +8,17 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Final
 
 from rmqkit.ops.doctor.model import (
-    COMPOSE_VIEW,
-    CONTROLLER,
     Checks,
     ConfigSnapshot,
     Level,
-    Member,
     Occurrence,
-    entries,
-    grouped,
-    is_bridge,
+    ProcessConfig,
+    Role,
+    Source,
+    group_by,
+    is_docker_internal,
     is_loopback,
+    split_list,
     wrong_value,
 )
 from rmqkit.spec.rules import DASH_SAFE_SINCE, HIGHEST_PORT, is_host
@@ -34,11 +34,11 @@ checks: Final = Checks()
     fix="set dLegerGroup, dLegerPeers and dLegerSelfId",
 )
 def _peers_missing(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
-    for member in snapshot.raft_members:
-        if member.flag("enableDLegerCommitLog") or member.raft == CONTROLLER:
-            for key in (f"{member.raft}Group", f"{member.raft}Peers", f"{member.raft}SelfId"):
-                if not member.get(key):
-                    yield member.where(key), f"{key} is not set"
+    for process in snapshot.brokers_and_controllers:
+        if process.flag("enableDLegerCommitLog") or process.role is Role.CONTROLLER:
+            for key in map(process.role.raft_key, ("Group", "Peers", "SelfId")):
+                if not process.get(key):
+                    yield process.where(key), f"{key} is not set"
 
 
 @checks.error(
@@ -49,9 +49,9 @@ def _peers_missing(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     fix="write n0-10.0.0.1:40911;n1-10.0.0.2:40912;n2-10.0.0.3:40913, without spaces",
 )
 def _malformed_peers(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
-    for member in snapshot.raft_members:
-        if member.get(f"{member.raft}Peers") and member.peers is None:
-            yield member.found(f"{member.raft}Peers")
+    for process in snapshot.brokers_and_controllers:
+        if process.get(process.role.raft_key("Peers")) and process.peers is None:
+            yield process.occurrence(process.role.raft_key("Peers"))
 
 
 @checks.error(
@@ -62,11 +62,11 @@ def _malformed_peers(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     fix="give each peer its own id (n0, n1, n2), and its own address and port",
 )
 def _duplicate_peer(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
-    for member in snapshot.raft_members:
-        peers = member.peers or ()
+    for process in snapshot.brokers_and_controllers:
+        peers = process.peers or ()
         for value, times in Counter([peer.id for peer in peers] + [peer.address for peer in peers]).items():
             if times > 1:
-                yield member.where(f"{member.raft}Peers"), f"{value} appears {times} times"
+                yield process.where(process.role.raft_key("Peers")), f"{value} appears {times} times"
 
 
 @checks.error(
@@ -76,8 +76,8 @@ def _duplicate_peer(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     fix="use n0, n1, n2, …",
 )
 @wrong_value("dLegerSelfId")
-def _self_id_malformed(member: Member) -> bool:
-    text = member.get("dLegerSelfId")
+def _self_id_malformed(broker: ProcessConfig) -> bool:
+    text = broker.get("dLegerSelfId")
     return bool(text) and not re.fullmatch("[A-Za-z](0|[1-9][0-9]*)", text)
 
 
@@ -89,63 +89,63 @@ def _self_id_malformed(member: Member) -> bool:
     fix="set dLegerSelfId to the id that this broker's address has in dLegerPeers",
 )
 def _self_id_not_a_peer(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
-    for member in snapshot.raft_members:
-        key = f"{member.raft}SelfId"
-        if member.get(key) and member.peers and member.own_peer is None:
-            ids = ", ".join(peer.id for peer in member.peers)
-            yield member.where(key), f"{key}={member.get(key)}, the peers are {ids}"
+    for process in snapshot.brokers_and_controllers:
+        key = process.role.raft_key("SelfId")
+        if process.get(key) and process.peers and process.own_peer is None:
+            ids = ", ".join(peer.id for peer in process.peers)
+            yield process.where(key), f"{key}={process.get(key)}, the peers are {ids}"
 
 
 @checks.error(
     "duplicate-self-id",
-    what="two members of a group have the same dLegerSelfId",
+    what="two peers of a group have the same dLegerSelfId",
     why="both vote and store under one id, but their peers reach only the one with its address (DLedgerServer)",
-    fix="give each member its own id, especially in copied files",
+    fix="give each peer its own id, especially in copied files",
 )
 def _duplicate_self_id(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
-    for members in snapshot.raft_groups():
+    for group in snapshot.raft_groups():
         first: dict[str, str] = {}
-        for member in members:
-            key = f"{member.raft}SelfId"
-            self_id = member.get(key)
+        for process in group:
+            key = process.role.raft_key("SelfId")
+            self_id = process.get(key)
             if self_id and self_id in first:
-                yield member.where(key), f"{key}={self_id}, as in {first[self_id]}"
-            first.setdefault(self_id, member.where(key))
+                yield process.where(key), f"{key}={self_id}, as in {first[self_id]}"
+            first.setdefault(self_id, process.where(key))
 
 
 @checks.error(
     "peers-differ",
-    what="members of one group have different dLegerPeers",
-    why="each member calculates its own majority: the group can elect two leaders, or none (DLedgerLeaderElector)",
-    fix="use the same value in every member's file",
+    what="peers of one group have different dLegerPeers",
+    why="each peer calculates its own majority: the group can elect two leaders, or none (DLedgerLeaderElector)",
+    fix="use the same value in every peer's file",
 )
 def _peers_differ(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
-    for members in snapshot.raft_groups():
-        key = f"{members[0].raft}Peers"
-        for member in members[1:]:
-            own, first = (set(entries(broker.get(key))) for broker in (member, members[0]))
+    for group in snapshot.raft_groups():
+        key = group[0].role.raft_key("Peers")
+        for process in group[1:]:
+            own, first = (set(split_list(item.get(key))) for item in (process, group[0]))
             if own != first:
                 here, there = (";".join(sorted(only)) or "none" for only in (own - first, first - own))
-                yield member.where(key), f"only here: {here}; only at {members[0].where(key)}: {there}"
+                yield process.where(key), f"only here: {here}; only at {group[0].where(key)}: {there}"
 
 
 @checks.error(
     "group-names-differ",
-    what="members with the same dLegerPeers have different dLegerGroup",
-    why="peers refuse requests with another group name: this member cannot vote and gets no messages (DLedgerServer, "
+    what="peers with the same dLegerPeers have different dLegerGroup",
+    why="peers refuse requests with another group name: this peer cannot vote and gets no messages (DLedgerServer, "
     "UNKNOWN_GROUP)",
-    fix="use the same dLegerGroup for all members of the group",
+    fix="use the same dLegerGroup for all peers of the group",
 )
 def _group_names_differ(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
-    members = [member for member in snapshot.raft_members if member.peers and member.get(f"{member.raft}Group")]
-    for first, *others in grouped(members, lambda member: (member.view, member.get(f"{member.raft}Peers"))):
-        key, id_key = f"{first.raft}Group", f"{first.raft}SelfId"
+    named = [item for item in snapshot.brokers_and_controllers if item.peers and item.get(item.role.raft_key("Group"))]
+    for first, *others in group_by(named, lambda item: (item.source, item.get(item.role.raft_key("Peers")))):
+        key, id_key = first.role.raft_key("Group"), first.role.raft_key("SelfId")
         name = first.get(key)
-        ids = {broker.get(id_key) for broker in (first, *others) if broker.get(key) == name}
-        for member in others:
+        ids = {item.get(id_key) for item in (first, *others) if item.get(key) == name}
+        for process in others:
             # If both groups have this id, dLegerPeers was copied to another group. That is the finding port-clash.
-            if member.get(key) != name and member.get(id_key) not in ids:
-                yield member.where(key), f"{key}={member.get(key)}, {first.where(key)} has {name}"
+            if process.get(key) != name and process.get(id_key) not in ids:
+                yield process.where(key), f"{key}={process.get(key)}, {first.where(key)} has {name}"
 
 
 @checks.warning(
@@ -156,7 +156,7 @@ def _group_names_differ(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
 )
 def _replica_count(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     for first, *_ in snapshot.raft_groups():
-        count, key = len(first.peers or ()), f"{first.raft}Peers"
+        count, key = len(first.peers or ()), first.role.raft_key("Peers")
         if count == 1 or (count and count % 2 == 0):
             yield first.where(key), f"{count} in {key}"
 
@@ -168,19 +168,19 @@ def _replica_count(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     fix="put each replica on its own host (`share_hosts` in a specification is for staging)",
 )
 def _replicas_share_a_host(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
-    for members in snapshot.groups():
-        first = members[0]
+    for brokers in snapshot.groups():
+        first = brokers[0]
         # If all peers are loopback addresses and share one brokerIP1, the whole group is on one machine.
-        one_machine = not first.spans_hosts and len(_advertised(members)) == 1
+        one_machine = not first.spans_hosts and len(_advertised_ips(brokers)) == 1
         counts = Counter(peer.host for peer in first.peers or () if one_machine or not is_loopback(peer.host))
         for host, times in counts.items():
             if times > 1:
                 yield first.where("dLegerPeers"), f"{times} replicas on {host}"
 
 
-def _advertised(members: Sequence[Member]) -> set[str]:
+def _advertised_ips(brokers: Sequence[ProcessConfig]) -> set[str]:
     """Return the addresses under which other machines reach these brokers."""
-    return {address for member in members if (address := member.get("brokerIP1")) and not is_loopback(address)}
+    return {address for broker in brokers if (address := broker.get("brokerIP1")) and not is_loopback(address)}
 
 
 @checks.error(
@@ -191,45 +191,45 @@ def _advertised(members: Sequence[Member]) -> set[str]:
     fix="in each host's .env, set the variables of its own replicas to 1, and the others to 0",
 )
 def _runs_for_others(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
-    for members in snapshot.groups():
-        hosts = (broker.host for broker in members if broker.view == COMPOSE_VIEW and not broker.container)
+    for brokers in snapshot.groups():
+        hosts = (broker.host for broker in brokers if broker.source is Source.CONTAINER and not broker.own_network)
         for host in dict.fromkeys(hosts):
-            local = [member for member in members if member.host == host]
-            if len(_advertised(local)) > 1:
-                replicas = ", ".join(f"{member.get('dLegerSelfId')} at {member.get('brokerIP1')}" for member in local)
+            local = [broker for broker in brokers if broker.host == host]
+            if len(_advertised_ips(local)) > 1:
+                replicas = ", ".join(f"{broker.get('dLegerSelfId')} at {broker.get('brokerIP1')}" for broker in local)
                 yield local[0].where("brokerIP1"), f"{host} runs {replicas}"
 
 
 @checks.error(
     "peers-loopback",
     what="dLegerPeers has loopback addresses, but the group is on several hosts",
-    why="each member connects to itself there, so the group has no leader or too few votes. RocketMQ's examples in "
+    why="each peer connects to itself there, so the group has no leader or too few votes. RocketMQ's examples in "
     "conf/dledger have such addresses",
     fix="use the real address of each peer",
 )
 def _peers_loopback(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
-    for members in snapshot.raft_groups():
-        for member in members:
-            local = [peer for peer in member.peers or () if is_loopback(peer.host)]
-            if local and (member.spans_hosts or len(_advertised(members)) > 1):
-                yield member.where(f"{member.raft}Peers"), ";".join(f"{peer.id}-{peer.address}" for peer in local)
+    for group in snapshot.raft_groups():
+        for process in group:
+            local = [f"{peer.id}-{peer.address}" for peer in process.peers or () if is_loopback(peer.host)]
+            if local and (process.spans_hosts or len(_advertised_ips(group)) > 1):
+                yield process.where(process.role.raft_key("Peers")), ";".join(local)
 
 
 @checks.error(
     "peer-in-another-container",
     what="a broker's own address in dLegerPeers is another broker's container",
-    why="the other members connect to that container, and do not find this broker: it gets no votes and no messages",
+    why="the other peers connect to that container, and do not find this broker: it gets no votes and no messages",
     fix="use the service name or container_name of this broker's own container",
 )
 def _peer_in_another_container(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
-    for member in snapshot.members:
-        own_peer, container = member.own_peer, member.container
-        if own_peer is None or container is None or own_peer.host in container.names:
+    for broker in snapshot.brokers:
+        own_peer, network = broker.own_peer, broker.own_network
+        if own_peer is None or network is None or own_peer.host in network.hostnames:
             continue
-        for other in snapshot.members:
-            if other.container and other.container.file == container.file and own_peer.host in other.container.names:
-                detail = f"{own_peer.id} runs in {member.name}, but {own_peer.host} is {other.name}"
-                yield member.where("dLegerPeers"), detail
+        for other in snapshot.brokers:
+            if (theirs := other.own_network) and theirs.file == network.file and own_peer.host in theirs.hostnames:
+                detail = f"{own_peer.id} runs in {broker.name}, but {own_peer.host} is {other.name}"
+                yield broker.where("dLegerPeers"), detail
 
 
 checks.unchecked(
@@ -247,43 +247,43 @@ checks.unchecked(
     fix="list every controller with its port in controllerDLegerPeers: a:9878;b:9878;c:9878",
 )
 def _controller_nowhere(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
-    unread = any(note.finding == "controller-not-read" for note in snapshot.notes)
-    for member in snapshot.members:
-        if not member.flag("enableControllerMode") or member.flag("enableDLegerCommitLog"):
+    unread = any(note.check_name == "controller-not-read" for note in snapshot.notes)
+    for broker in snapshot.brokers:
+        if not broker.flag("enableControllerMode") or broker.flag("enableDLegerCommitLog"):
             continue
-        addresses = entries(member.get("controllerAddr"))
-        absent = _without_controller(snapshot, member)
-        if not member.get("controllerAddr"):
-            yield member.where("controllerAddr"), f"{member.name}: no controllerAddr"
+        addresses = split_list(broker.get("controllerAddr"))
+        absent = _without_controller(snapshot, broker)
+        if not broker.get("controllerAddr"):
+            yield broker.where("controllerAddr"), f"{broker.name}: no controllerAddr"
         # Other files may have the controllers of a broker that runs in no container.
-        elif member.container and not unread and len(absent) == len(set(addresses)):
-            yield member.where("controllerAddr"), "; ".join(absent.values())
+        elif broker.own_network and not unread and len(absent) == len(set(addresses)):
+            yield broker.where("controllerAddr"), "; ".join(absent.values())
 
 
-def _without_controller(snapshot: ConfigSnapshot, member: Member) -> dict[str, str]:
-    """Map each address in controllerAddr at which there is no controller to what is there instead."""
-    ports: dict[str, set[int]] = {name: set() for name in _nameserver_containers(snapshot, member)}
+def _without_controller(snapshot: ConfigSnapshot, broker: ProcessConfig) -> dict[str, str]:
+    """Map each address in controllerAddr that has no controller to a description of the problem."""
+    ports: dict[str, set[int]] = {name: set() for name in _nameserver_container_ports(snapshot, broker)}
     for controller in snapshot.controllers:
-        if controller.compose_file == member.compose_file and controller.own_peer:
+        if controller.network_file == broker.network_file and controller.own_peer:
             own_peer = controller.own_peer
-            for name in controller.container.names if controller.container else (own_peer.host,):
+            for name in controller.own_network.hostnames if controller.own_network else (own_peer.host,):
                 ports.setdefault(name, set()).add(own_peer.port)
-    return _wrong_addresses(entries(member.get("controllerAddr")), ports)
+    return _wrong_addresses(split_list(broker.get("controllerAddr")), ports)
 
 
-def _nameserver_containers(snapshot: ConfigSnapshot, member: Member) -> dict[str, set[int]]:
+def _nameserver_container_ports(snapshot: ConfigSnapshot, broker: ProcessConfig) -> dict[str, set[int]]:
     """Map the host names of the NameServers in a broker's Compose file to their ports."""
     return {
         name: {server.listen_port}
-        for server in snapshot.servers
+        for server in snapshot.nameservers
         # Port 0 means that the file of the NameServer is not here. It may have a controller inside.
-        if server.container and server.listen_port and server.compose_file == member.compose_file
-        for name in server.container.names
+        if server.own_network and server.listen_port and server.network_file == broker.network_file
+        for name in server.own_network.hostnames
     }
 
 
 def _wrong_addresses(addresses: Iterable[str], ports: Mapping[str, Collection[int]]) -> dict[str, str]:
-    """Map each address with a wrong port to what is there. ``ports`` are the right ones of all hosts that are known."""
+    """Map each address with a wrong port to a description. ``ports`` maps each known host to its open ports."""
     problems = {}
     for address in addresses:
         host, _, port = address.rpartition(":")
@@ -302,20 +302,21 @@ def _wrong_addresses(addresses: Iterable[str], ports: Mapping[str, Collection[in
 )
 def _controller_at_loopback(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     for controller in snapshot.controllers:
-        own_peer, container = controller.own_peer, controller.container
+        own_peer, network = controller.own_peer, controller.own_network
         if own_peer is None or not is_loopback(own_peer.host):
             continue
-        for member in snapshot.members:
-            listed = entries(member.get("controllerAddr"))
+        for broker in snapshot.brokers:
+            listed = split_list(broker.get("controllerAddr"))
             addresses = [address for address in listed if address.endswith(f":{own_peer.port}")]
-            hosts = {address.rpartition(":")[0] for address in addresses if member.flag("enableControllerMode")}
-            if container:
-                elsewhere = member.machine != controller.machine and not hosts.isdisjoint(container.names)
+            hosts = {address.rpartition(":")[0] for address in addresses if broker.flag("enableControllerMode")}
+            if network:
+                elsewhere = broker.machine_id != controller.machine_id and not hosts.isdisjoint(network.hostnames)
             else:
-                known = bool(hosts) and not member.container and not any(map(is_loopback, hosts))
-                elsewhere = known and member.get("brokerIP1") not in ("", *hosts)
+                known = bool(hosts) and not broker.own_network and not any(map(is_loopback, hosts))
+                elsewhere = known and broker.get("brokerIP1") not in ("", *hosts)
             if elsewhere:
-                yield controller.where(f"{CONTROLLER}Peers"), f"{own_peer.address}; {member.name} uses {addresses[0]}"
+                detail = f"{own_peer.address}; {broker.name} uses {addresses[0]}"
+                yield controller.where("controllerDLegerPeers"), detail
                 break
 
 
@@ -326,19 +327,19 @@ def _controller_at_loopback(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     fix="list every controller, separated by ';'",
 )
 def _controller_one_of_several(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
-    for member in snapshot.members:
-        if not member.flag("enableControllerMode") or not member.get("controllerAddr"):
+    for broker in snapshot.brokers:
+        if not broker.flag("enableControllerMode") or not broker.get("controllerAddr"):
             continue
-        where, listed = member.where("controllerAddr"), set(entries(member.get("controllerAddr")))
+        where, listed = broker.where("controllerAddr"), set(split_list(broker.get("controllerAddr")))
         yield from ((where, f"{address} is not host:port") for address in sorted(listed) if not _is_address(address))
-        if not member.container:
-            yield from ((where, detail) for detail in _without_controller(snapshot, member).values())
+        if not broker.own_network:
+            yield from ((where, detail) for detail in _without_controller(snapshot, broker).values())
         groups = [
             {peer.address for peer in controller.peers or ()}
             for controller in snapshot.controllers
-            if controller.compose_file == member.compose_file
+            if controller.network_file == broker.network_file
         ]
-        known = [peers for peers in groups if member.container or peers & listed]
+        known = [peers for peers in groups if broker.own_network or peers & listed]
         if known and all(len(listed) < len(peers) for peers in known):
             yield where, f"{';'.join(sorted(listed))}, but {len(known[0])} controllers run"
 
@@ -350,11 +351,11 @@ def _controller_one_of_several(snapshot: ConfigSnapshot) -> Iterator[Occurrence]
     fix="use the IP address",
 )
 def _dashed_host(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
-    for member in snapshot.members:
-        cuts = member.release is not None and member.release < DASH_SAFE_SINCE
-        for peer in member.peers or ():
-            if cuts and "-" in peer.host:
-                yield member.where("dLegerPeers"), f"{peer.host} ({member.version})"
+    for broker in snapshot.brokers:
+        truncates = broker.release is not None and broker.release < DASH_SAFE_SINCE
+        for peer in broker.peers or ():
+            if truncates and "-" in peer.host:
+                yield broker.where("dLegerPeers"), f"{peer.host} ({broker.version})"
 
 
 _PORT = re.compile(r"[0-9]{1,5}")
@@ -366,9 +367,9 @@ def _is_address(text: str) -> bool:
     return is_host(host) and _PORT.fullmatch(port) is not None and 0 < int(port) <= HIGHEST_PORT
 
 
-def _has_remote_nameserver(member: Member) -> bool:
+def _has_remote_nameserver(broker: ProcessConfig) -> bool:
     """Return whether a broker registers with a NameServer that other machines can reach."""
-    return any(not is_loopback(address.rpartition(":")[0]) for address in member.nameservers if _is_address(address))
+    return any(not is_loopback(address.rpartition(":")[0]) for address in broker.nameservers if _is_address(address))
 
 
 @checks.warning(
@@ -381,12 +382,12 @@ def _has_remote_nameserver(member: Member) -> bool:
     "the same number",
 )
 @wrong_value("brokerIP1")
-def _broker_ip_missing(member: Member) -> bool:
-    others = [peer.host for peer in member.peers or ()]
-    others += [address.rpartition(":")[0] for address in member.nameservers]
+def _broker_ip_missing(broker: ProcessConfig) -> bool:
+    others = [peer.host for peer in broker.peers or ()]
+    others += [address.rpartition(":")[0] for address in broker.nameservers]
     one_machine = bool(others) and all(map(is_loopback, others))
-    reached = "@published" in member.process if member.container else not one_machine
-    return reached and not member.get("brokerIP1")
+    reached = "@published" in broker.runtime if broker.own_network else not one_machine
+    return reached and not broker.get("brokerIP1")
 
 
 @checks.error(
@@ -397,8 +398,8 @@ def _broker_ip_missing(member: Member) -> bool:
     fix="write one address without a port, such as 10.0.0.1, and comments on a line of their own",
 )
 @wrong_value("brokerIP1")
-def _broker_ip_malformed(member: Member) -> bool:
-    address = member.get("brokerIP1")
+def _broker_ip_malformed(broker: ProcessConfig) -> bool:
+    address = broker.get("brokerIP1")
     return bool(address) and not is_host(address)
 
 
@@ -410,8 +411,8 @@ def _broker_ip_malformed(member: Member) -> bool:
     fix="set brokerIP1 to the host's address in dLegerPeers",
 )
 @wrong_value("brokerIP1")
-def _broker_ip_unreachable(member: Member) -> bool:
-    return _local_only_ip_level(member) is Level.ERROR
+def _broker_ip_unreachable(broker: ProcessConfig) -> bool:
+    return _local_only_ip_level(broker) is Level.ERROR
 
 
 @checks.warning(
@@ -421,18 +422,19 @@ def _broker_ip_unreachable(member: Member) -> bool:
     fix="set brokerIP1 to the address of the host's own network interface, unless all clients reach this address",
 )
 @wrong_value("brokerIP1")
-def _broker_ip_local(member: Member) -> bool:
-    return _local_only_ip_level(member) is Level.WARNING
+def _broker_ip_local(broker: ProcessConfig) -> bool:
+    return _local_only_ip_level(broker) is Level.WARNING
 
 
-def _local_only_ip_level(member: Member) -> Level | None:
+def _local_only_ip_level(broker: ProcessConfig) -> Level | None:
     """Return the level if other machines cannot reach brokerIP1: an error for a multi-host group, else a warning."""
-    address = member.get("brokerIP1")
+    address = broker.get("brokerIP1")
     # Containers of one host reach each other through docker0 and published ports.
-    reached = bool(member.container or (member.own_peer and member.own_peer.host == address))
-    if member.spans_hosts and (is_loopback(address) or (is_bridge(address) and not reached)):
+    reached = bool(broker.own_network or (broker.own_peer and broker.own_peer.host == address))
+    if broker.spans_hosts and (is_loopback(address) or (is_docker_internal(address) and not reached)):
         return Level.ERROR
-    return Level.WARNING if is_bridge(address) or (is_loopback(address) and _has_remote_nameserver(member)) else None
+    local_only = is_docker_internal(address) or (is_loopback(address) and _has_remote_nameserver(broker))
+    return Level.WARNING if local_only else None
 
 
 @checks.error(
@@ -442,12 +444,12 @@ def _local_only_ip_level(member: Member) -> Level | None:
     fix="set listenPort to the published port, and publish it as 10931:10931, not as 10931:10911",
 )
 def _listen_port_not_published(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
-    for member in snapshot.members:
-        port = member.process.get("@published")
+    for broker in snapshot.brokers:
+        port = broker.runtime.get("@published")
         # Without brokerIP1 nobody uses the published port. That is the finding broker-ip-missing.
-        if port and port.value != str(member.listen_port) and member.get("brokerIP1"):
+        if port and port.value != str(broker.listen_port) and broker.get("brokerIP1"):
             published = f"published as {port.value}" if port.value else "not published, but 10911 is"
-            yield port.where, f"{member.name}: listenPort {member.listen_port} is {published}"
+            yield port.where, f"{broker.name}: listenPort {broker.listen_port} is {published}"
 
 
 @checks.warning(
@@ -458,16 +460,16 @@ def _listen_port_not_published(snapshot: ConfigSnapshot) -> Iterator[Occurrence]
     fix="set brokerIP2 to the same address as brokerIP1, and publish listenPort+1",
 )
 def _broker_ip2_missing(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
-    for member in snapshot.members:
-        source = member.get("brokerRole") != "SLAVE" and not member.flag("enableDLegerCommitLog")
-        names = member.container.names if member.container else frozenset()
-        if not source or not names or member.get("brokerIP1") in ("", *names) or member.get("brokerIP2"):
+    for broker in snapshot.brokers:
+        is_master = broker.get("brokerRole") != "SLAVE" and not broker.flag("enableDLegerCommitLog")
+        names = broker.own_network.hostnames if broker.own_network else frozenset()
+        if not is_master or not names or broker.get("brokerIP1") in ("", *names) or broker.get("brokerIP2"):
             continue
-        for other in snapshot.members:
+        for other in snapshot.brokers:
             replica = other.get("brokerRole") == "SLAVE" or other.flag("enableControllerMode")
-            same = all(member.get(key) == other.get(key) for key in ("brokerClusterName", "brokerName"))
-            if same and replica and other.get("brokerIP1") not in ("", member.get("brokerIP1")):
-                yield member.where("brokerIP1"), f"{member.name}: {other.name} is at {other.get('brokerIP1')}"
+            same = all(broker.get(key) == other.get(key) for key in ("brokerClusterName", "brokerName"))
+            if same and replica and other.get("brokerIP1") not in ("", broker.get("brokerIP1")):
+                yield broker.where("brokerIP1"), f"{broker.name}: {other.name} is at {other.get('brokerIP1')}"
                 break
 
 
@@ -476,15 +478,15 @@ def _broker_ip2_missing(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     what="brokerIP1 is another peer's address",
     why="the NameServer keeps only one of two brokers with the same address: this works until the first failover "
     "(RouteInfoManager.registerBroker)",
-    fix="set brokerIP1 to this member's own address in dLegerPeers",
+    fix="set brokerIP1 to this peer's own address in dLegerPeers",
 )
 def _broker_ip_of_another_peer(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
-    for member in snapshot.members:
-        address, own_peer = member.get("brokerIP1"), member.own_peer
+    for broker in snapshot.brokers:
+        address, own_peer = broker.get("brokerIP1"), broker.own_peer
         if own_peer is None or address == own_peer.host:
             continue
-        if other := next((peer.id for peer in member.peers or () if peer.host == address), None):
-            yield member.where("brokerIP1"), f"brokerIP1={address} is {other}'s; {own_peer.id} is at {own_peer.host}"
+        if other := next((peer.id for peer in broker.peers or () if peer.host == address), None):
+            yield broker.where("brokerIP1"), f"brokerIP1={address} is {other}'s; {own_peer.id} is at {own_peer.host}"
 
 
 @checks.error(
@@ -494,10 +496,10 @@ def _broker_ip_of_another_peer(snapshot: ConfigSnapshot) -> Iterator[Occurrence]
     fix="set namesrvAddr to all NameServers: a:9876;b:9876;c:9876",
 )
 @wrong_value("namesrvAddr")
-def _namesrv_missing(member: Member) -> bool:
+def _namesrv_missing(broker: ProcessConfig) -> bool:
     # A plain broker.conf does not show the broker's command line.
-    known = member.view == COMPOSE_VIEW and "@env-file" not in member.process
-    return known and not member.get("namesrvAddr")
+    known = broker.source is Source.CONTAINER and "@env-file" not in broker.runtime
+    return known and not broker.get("namesrvAddr")
 
 
 @checks.error(
@@ -508,8 +510,8 @@ def _namesrv_missing(member: Member) -> bool:
     fix="write 10.0.0.1:9876;10.0.0.2:9876;10.0.0.3:9876",
 )
 @wrong_value("namesrvAddr")
-def _namesrv_malformed(member: Member) -> bool:
-    return not all(map(_is_address, member.nameservers))
+def _namesrv_malformed(broker: ProcessConfig) -> bool:
+    return not all(map(_is_address, broker.nameservers))
 
 
 @checks.error(
@@ -520,10 +522,10 @@ def _namesrv_malformed(member: Member) -> bool:
     fix="list every NameServer with an address that all brokers reach",
 )
 def _namesrv_nowhere(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
-    for member in snapshot.members:
-        absent = _without_nameserver(snapshot, member)
-        if member.nameservers and len(absent) == len(set(member.nameservers)):
-            yield member.where("namesrvAddr"), "; ".join(absent.values())
+    for broker in snapshot.brokers:
+        absent = _without_nameserver(snapshot, broker)
+        if broker.nameservers and len(absent) == len(set(broker.nameservers)):
+            yield broker.where("namesrvAddr"), "; ".join(absent.values())
 
 
 @checks.warning(
@@ -533,40 +535,40 @@ def _namesrv_nowhere(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     fix="correct the address, or start the NameServer. Containers reach each other at 9876, not at the published port",
 )
 def _namesrv_not_run(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
-    for member in snapshot.members:
-        absent = _without_nameserver(snapshot, member)
-        for detail in absent.values() if len(absent) < len(set(member.nameservers)) else ():
-            yield member.where("namesrvAddr"), detail
+    for broker in snapshot.brokers:
+        absent = _without_nameserver(snapshot, broker)
+        for detail in absent.values() if len(absent) < len(set(broker.nameservers)) else ():
+            yield broker.where("namesrvAddr"), detail
 
 
-def _without_nameserver(snapshot: ConfigSnapshot, member: Member) -> dict[str, str]:
-    """Map each address in namesrvAddr at which there is no NameServer to what is there instead."""
-    ports = _nameservers_at(snapshot, member.view) | _nameserver_containers(snapshot, member)
-    problems, container = _wrong_addresses(member.nameservers, ports), member.container
-    alone = container is not None and member.view == COMPOSE_VIEW
-    alone = alone and member.machine not in {server.machine for server in snapshot.servers}
-    hosts = {address: address.rpartition(":")[0] for address in member.nameservers}
-    if alone or (member.spans_hosts and all(map(is_loopback, hosts.values()))):
-        where = "this container itself" if alone else "a different one on each host"
-        targets = {address: container.hosts.get(host, host) if container else host for address, host in hosts.items()}
+def _without_nameserver(snapshot: ConfigSnapshot, broker: ProcessConfig) -> dict[str, str]:
+    """Map each address in namesrvAddr that has no NameServer to a description of the problem."""
+    ports = _nameserver_ports(snapshot, broker.source) | _nameserver_container_ports(snapshot, broker)
+    problems, network = _wrong_addresses(broker.nameservers, ports), broker.own_network
+    isolated = network is not None and broker.source is Source.CONTAINER
+    isolated = isolated and broker.machine_id not in {server.machine_id for server in snapshot.nameservers}
+    hosts = {address: address.rpartition(":")[0] for address in broker.nameservers}
+    if isolated or (broker.spans_hosts and all(map(is_loopback, hosts.values()))):
+        where = "this container itself" if isolated else "a different one on each host"
+        targets = {address: network.extra_hosts.get(host, host) if network else host for address, host in hosts.items()}
         problems |= {address: f"{address} is {where}" for address, host in targets.items() if is_loopback(host)}
     return problems
 
 
 @checks.error(
     "namesrv-differ",
-    what="members of one group know different NameServers",
+    what="peers of one group know different NameServers",
     why="after a failover, clients of a NameServer that the new leader does not know find no leader "
     "(BrokerOuterAPI.registerBrokerAll)",
     fix="use the same complete list for every broker",
 )
 def _namesrv_differ(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     for group in snapshot.groups():
-        members = [member for member in group if member.peers and member.get("namesrvAddr")]
-        everywhere = {address for member in members for address in member.nameservers}
-        for member in members:
-            if missing := everywhere - set(member.nameservers):
-                yield member.where("namesrvAddr"), f"missing: {', '.join(sorted(missing))}"
+        brokers = [broker for broker in group if broker.peers and broker.get("namesrvAddr")]
+        everywhere = {address for broker in brokers for address in broker.nameservers}
+        for broker in brokers:
+            if missing := everywhere - set(broker.nameservers):
+                yield broker.where("namesrvAddr"), f"missing: {', '.join(sorted(missing))}"
 
 
 @checks.warning(
@@ -578,27 +580,27 @@ def _namesrv_differ(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
 )
 def _namesrv_one_of_several(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     # Plain files, and Compose files with containers of their own, may be alternatives that never run together.
-    servers = Counter(server.compose_file for server in snapshot.servers if server.view == COMPOSE_VIEW)
-    for member in snapshot.members:
-        running = servers[member.compose_file] if member.view == COMPOSE_VIEW else 0
-        if 0 < len(member.nameservers) < running:
-            yield member.where("namesrvAddr"), f"{';'.join(member.nameservers)}, but {running} NameServers run"
+    servers = Counter(server.network_file for server in snapshot.nameservers if server.source is Source.CONTAINER)
+    for broker in snapshot.brokers:
+        running = servers[broker.network_file] if broker.source is Source.CONTAINER else 0
+        if 0 < len(broker.nameservers) < running:
+            yield broker.where("namesrvAddr"), f"{';'.join(broker.nameservers)}, but {running} NameServers run"
 
 
-def _nameservers_at(snapshot: ConfigSnapshot, view: str) -> dict[str, set[int]]:
+def _nameserver_ports(snapshot: ConfigSnapshot, source: str) -> dict[str, set[int]]:
     """Map the address of each host to the ports of its NameServers.
 
     The address of a host is that of its brokers. The result is empty if the files contain no NameServer, or one on a
     host of unknown address: other files may then define it.
     """
     names: dict[str | None, set[str]] = {}
-    for member in snapshot.members:
-        if member.view == view and member.host is not None:
-            names.setdefault(member.host, set()).add(member.get("brokerIP1"))
+    for broker in snapshot.brokers:
+        if broker.source == source and broker.host is not None:
+            names.setdefault(broker.host, set()).add(broker.get("brokerIP1"))
     ports: dict[str, set[int]] = {address: set() for addresses in names.values() for address in addresses}
-    servers = [server for server in snapshot.servers if server.view == view]
+    servers = [server for server in snapshot.nameservers if server.source == source]
     for server in servers:
-        if server.container or len(names.get(server.host, ())) != 1:
+        if server.own_network or len(names.get(server.host, ())) != 1:
             return {}
         ports[next(iter(names[server.host]))].add(server.listen_port)
     return ports if servers else {}
@@ -612,7 +614,7 @@ def _nameservers_at(snapshot: ConfigSnapshot, view: str) -> dict[str, set[int]]:
 )
 def _namesrv_single(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     for first, *_ in snapshot.groups():
-        if first.spans_hosts and first.container is None and len(first.nameservers) == 1:
+        if first.spans_hosts and first.own_network is None and len(first.nameservers) == 1:
             yield first.where("namesrvAddr"), f"namesrvAddr={first.nameservers[0]}"
 
 
@@ -623,8 +625,8 @@ def _namesrv_single(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     fix="set both to the same value, such as RaftNode00",
 )
 @wrong_value("dLegerGroup")
-def _group_is_not_broker_name(member: Member) -> bool:
-    group, name = member.get("dLegerGroup"), member.get("brokerName")
+def _group_is_not_broker_name(broker: ProcessConfig) -> bool:
+    group, name = broker.get("dLegerGroup"), broker.get("brokerName")
     return bool(group) and bool(name) and group != name
 
 
@@ -639,22 +641,22 @@ checks.error(
 
 @checks.error(
     "broker-names-differ",
-    what="members of one group have different values of brokerName",
+    what="peers of one group have different values of brokerName",
     why="after a failover the queues have another name: consumers start from the beginning, and producers do not find "
     "them (RouteInfoManager)",
-    fix="use the same brokerName for all members of the group",
+    fix="use the same brokerName for all peers of the group",
 )
 def _broker_names_differ(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
-    for members in snapshot.groups():
-        yield from _differing(members, "brokerName")
+    for brokers in snapshot.groups():
+        yield from _differing(brokers, "brokerName")
 
 
-def _differing(members: Sequence[Member], key: str, default: str = "") -> Iterator[Occurrence]:
-    """Return the members whose value of ``key`` is not that of the first one."""
-    first = members[0].get(key, default)
-    for member in members:
-        if (value := member.get(key, default)) != first:
-            yield member.where(key), f"{key}={value}, {members[0].where(key)} has {first}"
+def _differing(brokers: Sequence[ProcessConfig], key: str, default: str = "") -> Iterator[Occurrence]:
+    """Return the brokers whose value of ``key`` is not that of the first one."""
+    first = brokers[0].get(key, default)
+    for broker in brokers:
+        if (value := broker.get(key, default)) != first:
+            yield broker.where(key), f"{key}={value}, {brokers[0].where(key)} has {first}"
 
 
 @checks.warning(
@@ -664,9 +666,9 @@ def _differing(members: Sequence[Member], key: str, default: str = "") -> Iterat
     fix="set brokerName to the same value for all replicas of a group",
 )
 @wrong_value("brokerName")
-def _broker_name_missing(member: Member) -> bool:
-    replicated = member.flag("enableControllerMode") or member.flag("enableDLegerCommitLog")
-    return (replicated or member.get("brokerRole") == "SLAVE") and not member.get("brokerName")
+def _broker_name_missing(broker: ProcessConfig) -> bool:
+    replicated = broker.flag("enableControllerMode") or broker.flag("enableDLegerCommitLog")
+    return (replicated or broker.get("brokerRole") == "SLAVE") and not broker.get("brokerName")
 
 
 @checks.warning(
@@ -676,5 +678,5 @@ def _broker_name_missing(member: Member) -> bool:
     fix="use the same brokerClusterName for all brokers of the cluster",
 )
 def _cluster_names_differ(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
-    for members in snapshot.clusters():
-        yield from _differing(members, "brokerClusterName", "DefaultCluster")
+    for brokers in snapshot.clusters():
+        yield from _differing(brokers, "brokerClusterName", "DefaultCluster")

@@ -22,9 +22,9 @@ NAMES = sorted(path.name for path in FILES.iterdir() if path.is_dir())
 
 def seen_machine(said: dict[str, Any]) -> MachineFacts:
     """A machine as a case describes it."""
-    sets = {key: frozenset(said[key]) for key in ("addresses", "reserved", "listening")}
+    sets = {key: frozenset(said[key]) for key in ("addresses", "reserved_ports", "listening_ports")}
     stores = {path: StoreFacts(**facts) for path, facts in said["stores"].items()}
-    return MachineFacts(**said | sets | {"ephemeral": tuple(said["ephemeral"]), "stores": stores})
+    return MachineFacts(**said | sets | {"ephemeral_ports": tuple(said["ephemeral_ports"]), "stores": stores})
 
 
 def seen_network(said: dict[str, Any]) -> NetworkFacts:

@@ -14,19 +14,19 @@ import pytest
 from scripted_pool import ScriptedPool
 
 from rmqkit.errors import MachineError
-from rmqkit.ops.diagnosis import clock_offset, local_facts, members_of_this_machine, network_facts
+from rmqkit.ops.diagnosis import brokers_on_this_machine, clock_offset, local_facts, network_facts
 from rmqkit.ops.doctor import diagnose
-from rmqkit.ops.doctor.model import CONF_VIEW, ConfigSnapshot, Member, Setting
+from rmqkit.ops.doctor.model import ConfigSnapshot, ProcessConfig, Setting, Source
 from rmqkit.protocol.codes import RequestCode
 from rmqkit.protocol.frames import Command
 
 PEERS = "n0-127.0.0.1:{raft};n1-10.255.0.2:40912;n2-10.255.0.3:40913"
 
 
-def member(store: str = "/srv/none", **settings: str) -> Member:
+def broker(store: str = "/srv/none", **settings: str) -> ProcessConfig:
     base = {"dLegerGroup": "g", "dLegerSelfId": "n0", "brokerIP1": "127.0.0.1", "storePathRootDir": store}
     values = {key: Setting(value, f"broker.conf:{n}") for n, (key, value) in enumerate((base | settings).items(), 1)}
-    return Member("broker.conf", "broker.conf", CONF_VIEW, values)
+    return ProcessConfig("broker.conf", "broker.conf", Source.FILE, values)
 
 
 @pytest.fixture
@@ -53,20 +53,20 @@ def test_the_addresses_of_this_machine_can_be_bound() -> None:
 
 def test_the_file_system_of_a_store_is_found_even_before_it_exists(tmp_path: Path) -> None:
     shm, here = "/dev/shm/rmqkit-not-there/store", str(tmp_path / "not" / "there")
-    stores = local_facts([member(shm), member(here)]).stores
+    stores = local_facts([broker(shm), broker(here)]).stores
     assert stores[shm].fstype == "tmpfs"
     assert stores[here].fstype not in ("tmpfs", "unknown")
-    assert 0 < stores[here].free <= stores[here].total
+    assert 0 < stores[here].free_bytes <= stores[here].total_bytes
 
 
 def test_facts_of_this_machine_lead_to_findings(listener: socket.socket, tmp_path: Path) -> None:
     """A broker with a store in /dev/shm, an address of another machine, and its Raft port taken."""
     raft = listener.getsockname()[1]
-    bad = member("/dev/shm/rocketmq", brokerIP1="192.0.2.200", dLegerPeers=PEERS.format(raft=raft), listenPort="30911")
-    good = member(str(tmp_path), dLegerPeers=PEERS.format(raft=1))
+    bad = broker("/dev/shm/rocketmq", brokerIP1="192.0.2.200", dLegerPeers=PEERS.format(raft=raft), listenPort="30911")
+    good = broker(str(tmp_path), dLegerPeers=PEERS.format(raft=1))
     wrong = {"store-volatile", "broker-ip-not-here", "port-in-use"}
-    assert names(ConfigSnapshot((bad,), machine=local_facts([bad]), here=[bad])) >= wrong
-    assert not names(ConfigSnapshot((good,), machine=local_facts([good]), here=[good])) & wrong
+    assert names(ConfigSnapshot((bad,), machine=local_facts([bad]), local_brokers=[bad])) >= wrong
+    assert not names(ConfigSnapshot((good,), machine=local_facts([good]), local_brokers=[good])) & wrong
 
 
 def test_unreachable_addresses_are_reported_with_the_reason(listener: socket.socket) -> None:
@@ -76,7 +76,7 @@ def test_unreachable_addresses_are_reported_with_the_reason(listener: socket.soc
         refused = f"127.0.0.1:{closed.getsockname()[1]}"
         peers = f"n0-127.0.0.1:{port};n1-{refused}"
         settings = {"dLegerPeers": peers, "namesrvAddr": f"127.0.0.1:{port};nonsense"}
-        asked = member(**settings, listenPort=refused.rpartition(":")[2])
+        asked = broker(**settings, listenPort=refused.rpartition(":")[2])
         facts = network_facts([asked], timeout_s=2)
     assert set(facts.failures) == {refused}
     assert "refused" in facts.failures[refused]
@@ -94,13 +94,13 @@ def test_the_clock_of_a_broker_is_its_start_plus_its_runtime(runtime: str, ahead
 
 
 def test_the_brokers_of_this_machine_are_selected() -> None:
-    here = member(dLegerPeers="n0-127.0.0.1:1;n1-10.255.0.2:2")
-    there = member(dLegerPeers="n0-127.0.0.1:1;n1-10.255.0.2:2", dLegerSelfId="n1")
+    here = broker(dLegerPeers="n0-127.0.0.1:1;n1-10.255.0.2:2")
+    there = broker(dLegerPeers="n0-127.0.0.1:1;n1-10.255.0.2:2", dLegerSelfId="n1")
     both = [here, there]
-    assert members_of_this_machine(both, host=None, addresses={"127.0.0.1"}) == [here]
-    assert members_of_this_machine(both, host="10.255.0.2", addresses={"127.0.0.1"}) == [there]
-    assert members_of_this_machine([there], host=None, addresses={"127.0.0.1"}) == [there]
-    assert members_of_this_machine(both, host="x", addresses={"127.0.0.1"}) == []
+    assert brokers_on_this_machine(both, host=None, addresses={"127.0.0.1"}) == [here]
+    assert brokers_on_this_machine(both, host="10.255.0.2", addresses={"127.0.0.1"}) == [there]
+    assert brokers_on_this_machine([there], host=None, addresses={"127.0.0.1"}) == [there]
+    assert brokers_on_this_machine(both, host="x", addresses={"127.0.0.1"}) == []
 
 
 def test_facts_are_read_from_proc_and_a_missing_proc_is_reported(tmp_path: Path) -> None:
@@ -125,8 +125,8 @@ def test_facts_are_read_from_proc_and_a_missing_proc_is_reported(tmp_path: Path)
     (tmp_path / "meminfo").write_text("MemTotal:  8388608 kB\n")
     facts = local_facts([], proc=tmp_path, engine_pid=tmp_path / "docker.pid")
     assert (facts.addresses, facts.memory_mb, facts.engine_nofile) == ({"10.0.0.7"}, 8192, 524288)
-    assert (facts.listening, facts.ephemeral) == ({8080}, (32768, 60999))
-    assert facts.reserved == {40911, 40912, 40913, 50000}
+    assert (facts.listening_ports, facts.ephemeral_ports) == ({8080}, (32768, 60999))
+    assert facts.reserved_ports == {40911, 40912, 40913, 50000}
     assert local_facts([], proc=tmp_path, engine_pid=tmp_path / "none").engine_nofile is None
 
 

@@ -202,20 +202,20 @@ def test_an_env_file_is_read_as_compose_does() -> None:
     env = read_env("export A=1\nB='x # $A'\nC=\"y $A\"\nD=z # said\nE=\n\n# F=1\nwhat is this\nA=2\n", ".env")
     values = {name: setting.value for name, setting in env.variables.items()}
     assert values == {"A": "2", "B": "x # $A", "C": "y 1", "D": "z", "E": ""}
-    assert [(note.finding, note.where) for note in env.notes] == [("unreadable", ".env:8"), ("key-twice", ".env:9")]
+    assert [(note.check_name, note.where) for note in env.notes] == [("unreadable", ".env:8"), ("key-twice", ".env:9")]
 
 
 def test_the_doctor_reads_the_compose_file_as_the_specification_says(rendered: Path) -> None:
     """Parsing a rendered Compose file gives the configuration that was rendered."""
     text = (rendered / "a" / "docker-compose.yml").read_text(encoding="utf-8")
     env = read_env((rendered / "a" / ".env").read_text(encoding="utf-8"), ".env")
-    services = read_compose(text, source="f", env=env, host="a")
+    services = read_compose(text, filename="f", env=env, host="a")
     environment = yaml.safe_load(text)["services"]["raftnode01-n0"]["environment"]
-    assert len(services.members) == 2
-    member = services.members[1]
-    assert set(member.settings) == {key.removeprefix("RMQ_CONF_") for key in environment if "RMQ_CONF_" in key}
-    assert member.get("dLegerPeers") == "n0-10.0.0.1:40914;n1-10.0.0.2:40915;n2-10.0.0.3:40916"
-    assert (member.process["@heap"].value, member.process["@store"].value) == (
+    assert len(services.brokers) == 2
+    broker = services.brokers[1]
+    assert set(broker.settings) == {key.removeprefix("RMQ_CONF_") for key in environment if "RMQ_CONF_" in key}
+    assert broker.get("dLegerPeers") == "n0-10.0.0.1:40914;n1-10.0.0.2:40915;n2-10.0.0.3:40916"
+    assert (broker.runtime["@heap"].value, broker.runtime["@store"].value) == (
         "4096m",
         "/srv/rocketmq/raftnode01-n0",
     )

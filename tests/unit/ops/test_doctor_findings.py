@@ -166,7 +166,7 @@ service = st.fixed_dictionaries(
 
 
 def judged(kind: FileKind, content: str) -> None:
-    for finding in diagnose(build_snapshot([Document("f", kind, content, beside=("x",), readable_by_all=True)])):
+    for finding in diagnose(build_snapshot([Document("f", kind, content, siblings=("x",), readable_by_all=True)])):
         assert finding.where
         assert finding.detail
 

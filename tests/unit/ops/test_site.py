@@ -30,7 +30,7 @@ from rmqkit.errors import EngineError, ImageError, MachineError, SpecError, Usag
 from rmqkit.ops import site
 from rmqkit.ops.deployment import DeploymentPlan, HostSpec, load_deployment
 from rmqkit.ops.diagnosis import engine_facts
-from rmqkit.ops.doctor.model import COMPOSE_VIEW, Member, Setting
+from rmqkit.ops.doctor.model import ProcessConfig, Setting, Source
 from rmqkit.ops.rollout import ports_of, prepare_stores
 from rmqkit.ops.site import (
     RemoteBackend,
@@ -229,11 +229,11 @@ MemTotal:  8388608 kB
 
 def test_ports_of_the_deployment_itself_are_no_conflict(docker: Docker) -> None:
     log = docker(f"cat <<'X'\n{LOOKED}X\n")
-    facts = engine_facts(DockerCommand("a", "a"), FACTS, (), image="i:1", ours=frozenset({9876}))
+    facts = engine_facts(DockerCommand("a", "a"), FACTS, (), image="i:1", own_ports=frozenset({9876}))
     assert facts.addresses == {"10.0.0.1"}
     assert (facts.memory_mb, facts.engine_nofile) == (8192, 1048576)
-    assert facts.listening == {80}
-    assert facts.reserved == {40911, 40912, 40913}
+    assert facts.listening_ports == {80}
+    assert facts.reserved_ports == {40911, 40912, 40913}
     assert "readonly" in log.read_text(encoding="utf-8")
 
 
@@ -246,15 +246,15 @@ def test_the_limit_of_open_files_is_tested_in_a_container(docker: Docker, refuse
         f"""case $all in *--ulimit*655350:655350*) [ -z '{refused}' ] || {{ echo '{refused}' >&2; exit 125; }}
 cat <<'X'\n{given}X\n;; *) cat <<'X'\n{LOOKED}X\n;; esac"""
     )
-    asks = Member("n0", ".env", COMPOSE_VIEW, {}, {"@nofile": Setting("655350", ".env:1")})
-    facts = engine_facts(DockerCommand("a", "a"), FACTS, [asks], image="i:1", ours=frozenset())
+    asks = ProcessConfig("n0", ".env", Source.CONTAINER, {}, {"@nofile": Setting("655350", ".env:1")})
+    facts = engine_facts(DockerCommand("a", "a"), FACTS, [asks], image="i:1", own_ports=frozenset())
     assert facts.engine_nofile == limit
 
 
 def test_a_host_that_cannot_be_inspected_is_named(docker: Docker) -> None:
     docker("echo 'sh: not found' >&2; exit 127")
     with pytest.raises(MachineError, match=r"rmq-b .*could not examine that host"):
-        engine_facts(DockerCommand("rmq-b", "b"), FACTS, (), image="i:1", ours=frozenset())
+        engine_facts(DockerCommand("rmq-b", "b"), FACTS, (), image="i:1", own_ports=frozenset())
 
 
 def test_the_owner_of_an_existing_store_is_not_changed(docker: Docker) -> None:

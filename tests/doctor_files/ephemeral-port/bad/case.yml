@@ -6,13 +6,13 @@ machine:
   - 10.0.0.1
   clock_synchronised: true
   engine_nofile: 1048576
-  ephemeral:
+  ephemeral_ports:
   - 32768
   - 60999
-  listening:
+  listening_ports:
   - 22
   memory_mb: 32000
   name: host-a
   nofile_hard: 1048576
-  reserved: []
+  reserved_ports: []
   stores: {}

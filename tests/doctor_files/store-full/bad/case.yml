@@ -6,20 +6,20 @@ machine:
   - 10.0.0.1
   clock_synchronised: true
   engine_nofile: 1048576
-  ephemeral:
+  ephemeral_ports:
   - 32768
   - 60999
-  listening:
+  listening_ports:
   - 22
   memory_mb: 32000
   name: host-a
   nofile_hard: 1048576
-  reserved:
+  reserved_ports:
   - 40911
   - 40912
   - 40913
   stores:
     /srv/rocketmq/n0/store:
-      free: 53687091200
+      free_bytes: 53687091200
       fstype: ext4
-      total: 536870912000
+      total_bytes: 536870912000

@@ -24,9 +24,8 @@ from rmqkit.ops.diagnosis import Diagnosis, examine_paths, local_facts, network_
 from rmqkit.ops.doctor import group_by_check
 from rmqkit.ops.doctor.model import Check, ConfigFinding, Level
 from rmqkit.ops.host_files import deployment_files, write_folder
-from rmqkit.ops.rollout import STEP_TIMEOUT_S, DeployResult
-from rmqkit.ops.rollout import deploy as roll_out
-from rmqkit.ops.site import Overview, open_site, overview
+from rmqkit.ops.rollout import STEP_TIMEOUT_S, DeployResult, roll_out
+from rmqkit.ops.site import Overview, fetch_overview, open_site
 from rmqkit.spec.versions import with_version
 from rmqkit.transport.connect import NO_SECURITY
 
@@ -182,11 +181,11 @@ def deploy(
                 "interrupted; processes already started on the hosts are still running",
                 hint=f"`rmqkit status {spec}` shows their state; `rmqkit deploy {spec}` continues",
             ) from error
-        state = overview(site, status=result.status)
+        state = fetch_overview(site, status=result.status)
     changes = [
         {"act": c.action.value, "host": c.host, "service": c.service, "why": list(c.reasons)} for c in result.updates
     ]
-    left = [{"host": c.host, "service": c.service} for c in result.left]
+    left = [{"host": c.host, "service": c.service} for c in result.not_removed]
     return _print_result(result, state, _deploy_summary(result), {"changes": changes, "left": left}, as_json=as_json)
 
 
@@ -195,7 +194,7 @@ def _print_result(
 ) -> int:
     """Print the result of a deploy or an upgrade, and return the exit code."""
     if as_json:
-        show_json({"dry_run": result.status is None, "shipped": list(result.shipped), **facts, **state.as_dict()})
+        show_json({"dry_run": result.status is None, "shipped": list(result.image_targets), **facts, **state.as_dict()})
     else:
         if result.status is not None:
             show_overview(state)
@@ -205,12 +204,12 @@ def _print_result(
 
 def _deploy_summary(result: DeployResult) -> list[str]:
     if result.status is None:
-        lines = [f"would copy the image to {host}" for host in result.shipped]
+        lines = [f"would copy the image to {host}" for host in result.image_targets]
         lines += [f"would change {change}" for change in result.updates]
-        lines += [f"would leave {change}" for change in result.left]
+        lines += [f"would leave {change}" for change in result.not_removed]
         return lines or ["nothing would change: everything matches the cluster.yaml"]
-    lines = [f"still running: {change} (use --remove)" for change in result.left]
-    if result.updates or result.shipped:
+    lines = [f"still running: {change} (use --remove)" for change in result.not_removed]
+    if result.updates or result.image_targets:
         return [*lines, f"{len(result.updates)} of {len(result.changes)} processes changed"]
     return [*lines, f"nothing changed: all {len(result.changes)} processes match the cluster.yaml"]
 
@@ -238,7 +237,7 @@ def upgrade(
     """Upgrades the NameServers, then the followers, then the leaders. Prints the plan and a command to roll back."""
     upgrade = _Upgrade(spec, version, untried=untried, engines=tuple(engine or ()))
     security = access_of(read_settings(client_config=client_config, timeout_s=timeout))  # also checks --timeout
-    with open_site(upgrade.plan, engines=engine, security=security) as site:
+    with open_site(upgrade.deployment_plan, engines=engine, security=security) as site:
         try:
             review = partial(upgrade.review, dry_run=dry_run)
             result = roll_out(
@@ -248,7 +247,7 @@ def upgrade(
                 pull=pull,
                 dry_run=dry_run,
                 timeout_s=timeout,
-                text=upgrade.text,
+                spec_text=upgrade.text,
                 review=review,
             )
         except KeyboardInterrupt as error:
@@ -257,8 +256,8 @@ def upgrade(
                 hint=f"`rmqkit status {spec}` shows the state; the same command continues"
                 + (f", `{upgrade.rollback}` rolls back" if upgrade.rollback else ""),
             ) from error
-        written = upgrade.write() if result.status is not None else False
-        state = overview(site, status=result.status)
+        written = upgrade.save_version() if result.status is not None else False
+        state = fetch_overview(site, status=result.status)
     return _print_result(result, state, upgrade.lines(result, written=written), upgrade.as_dict(), as_json=as_json)
 
 
@@ -289,18 +288,18 @@ class _Upgrade:
                 f"{spec} cannot be written, but the upgrade must save the new version in it",
                 hint="make it and its folder writable, or change `version` there yourself and leave --version out",
             )
-        self.plan: DeploymentPlan = load_deployment(self.text, source=str(spec))
+        self.deployment_plan: DeploymentPlan = load_deployment(self.text, source=str(spec))
         self.rollback = ""
 
     def review(self, rollout: RolloutPlan, *, dry_run: bool) -> str:
         """Print the plan, and return rollback instructions. Raises UsageError if the upgrade is refused."""
-        deployment = self.plan.deployment
+        deployment = self.deployment_plan.deployment
         plan = self.upgrade_plan = UpgradePlan(deployment.name, self.version, rollout)
-        self.rollback = rollback_command(plan, str(self.spec), known=(self.original_version,), engines=self.engines)
+        self.rollback = rollback_command(plan, str(self.spec), preferred=(self.original_version,), engines=self.engines)
         for line in plan.lines() if not dry_run else ():
             say(line)
         objections = plan.objections(
-            replicas={group.name: len(group.peers) for group in self.plan.spec.groups},
+            group_sizes={group.name: len(group.peers) for group in self.deployment_plan.spec.groups},
             untried=self.untried,
             production=deployment.environment is Environment.PRODUCTION,
         )
@@ -316,7 +315,7 @@ class _Upgrade:
         say(f"to roll back at any time: {self.rollback}")
         return f"`{self.rollback}`"
 
-    def write(self) -> bool:
+    def save_version(self) -> bool:
         """Write the new version into the file. Returns False if the file already has that version."""
         if self.text == self.original_text:
             return False
@@ -337,7 +336,7 @@ class _Upgrade:
         plan = self.upgrade_plan
         return {
             "version": self.version,
-            "before": list(plan.before),
+            "before": list(plan.old_versions),
             "steps": [[f"{c.service} on {c.host}" for c in batch.changes] for batch in plan.rollout.batches],
             "leaders": dict(plan.rollout.leaders),
             "mixes": [{"before": m.before, "after": m.after, "tried": m.tried} for m in plan.version_pairs],
@@ -347,7 +346,7 @@ class _Upgrade:
     def lines(self, result: DeployResult, *, written: bool) -> list[str]:
         """Describe the result. ``written`` says whether the new version was written into the file."""
         if result.status is None:
-            return [f"would copy the image to {host}" for host in result.shipped] + self.upgrade_plan.lines()
+            return [f"would copy the image to {host}" for host in result.image_targets] + self.upgrade_plan.lines()
         first = "" if self.upgrade_plan.updates else "nothing changed: "
         back = f"; to roll back: {self.rollback}" if self.upgrade_plan.updates and self.rollback else ""
         file_note = [f"{self.spec} names {self.version} now (before: {self.original_version})"] if written else []

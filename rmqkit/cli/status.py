@@ -117,7 +117,7 @@ def _deployment_status(
 
     plan = deployment.read_deployment(spec)
     with site.open_site(plan, engines=engines, security=access_of(options.settings())) as hosts:
-        overview = site.overview(hosts)
+        overview = site.fetch_overview(hosts)
     if as_json:
         show_json(overview.as_dict())
     else:

@@ -18,14 +18,12 @@ from rmqkit.spec.layout import LABEL_VERSION
 from rmqkit.spec.security import SECRET_NAME
 from rmqkit.spec.versions import BATCH_PUSH, VersionCompatibility, supports_transfer, version_compatibility
 
-_CONTROLLERS: Final = "controllerDLegerPeers"
+_CONTROLLERS_KEY: Final = "controllerDLegerPeers"
 _UPGRADE_REASONS: Final = ("version ", "image ")
 """Prefixes of the change reasons that an upgrade allows. Any other reason means that something else changes, too."""
 
 
 class Action(StrEnum):
-    """The action that a deploy takes on a process."""
-
     CREATE = "create"
     RECREATE = "recreate"
     START = "start"
@@ -36,8 +34,6 @@ class Action(StrEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DesiredProcess(Process):
-    """A process that a host should run."""
-
     image: str
 
 
@@ -101,12 +97,12 @@ class Change:
 class Batch:
     """Changes that are made at the same time.
 
-    ``careful``: all other processes must be healthy before the batch, and all processes after it.
-    ``needs_leader``: its groups must have a leader before the batch.
+    A ``rolling`` batch stops processes that serve: all others must be healthy before it, and all processes after it.
+    With ``needs_leader``, its groups must have a leader before it starts.
     """
 
     changes: tuple[Change, ...]
-    careful: bool = False
+    rolling: bool = False
     needs_leader: bool = False
 
     def __str__(self) -> str:
@@ -173,7 +169,7 @@ def _changed_keys(desired: Mapping[str, str], actual: Mapping[str, str]) -> Iter
 def refusals(changes: Sequence[Change], *, remove: bool) -> list[str]:
     """Return the reasons why these changes cannot be made; empty if there are none.
 
-    DLedger cannot change the number of members of a running group, and stores are not copied to another host.
+    DLedger cannot change the number of peers of a running group, and stores are not copied to another host.
     """
     reasons: list[str] = []
     for change in changes:
@@ -186,9 +182,9 @@ def refusals(changes: Sequence[Change], *, remove: bool) -> list[str]:
     for group in dict.fromkeys(change.group for change in changes if change.action is Action.MOVE):
         # With an even number of NameServers, one of them has no controller.
         processes = [change for change in changes if change.desired and change.group == group]
-        members = [change for change in processes if change.is_broker or _CONTROLLERS in change.process.config]
-        empty = [change.service for change in members if change.action in (Action.CREATE, Action.MOVE)]
-        if len(empty) * 2 > len(members):
+        voters = [change for change in processes if change.is_broker or _CONTROLLERS_KEY in change.process.config]
+        empty = [change.service for change in voters if change.action in (Action.CREATE, Action.MOVE)]
+        if len(empty) * 2 > len(voters):
             owner = "the controllers" if group == NAMESERVER_GROUP else group
             loss = "their records of masters are" if group == NAMESERVER_GROUP else "its messages are"
             reasons.append(
@@ -222,20 +218,21 @@ def _recreate_refusals(desired: DesiredProcess, before: Container) -> Iterable[s
                 f"{desired.group} is in {before_mode} mode, and its stores cannot be read in {after_mode} mode: "
                 "create a new group"
             )
-    owner, key = (desired.group, "dLegerPeers") if desired.is_broker else ("the group of controllers", _CONTROLLERS)
+    owner = desired.group if desired.is_broker else "the group of controllers"
+    key = "dLegerPeers" if desired.is_broker else _CONTROLLERS_KEY
     # Each entry is id-host:port.
     old, new = (
         [entry for entry in process.config.get(key, "").split(";") if "-" in entry] for process in (before, desired)
     )
-    members, new_members = ({entry.partition("-")[0] for entry in entries} for entries in (old, new))
-    if old and members != new_members:
+    old_ids, new_ids = ({entry.partition("-")[0] for entry in entries} for entries in (old, new))
+    if old and old_ids != new_ids:
         yield (
-            f"{owner} has the members {', '.join(sorted(members))}, and would have {', '.join(sorted(new_members))}: "
-            "DLedger cannot change the members of a group"
+            f"{owner} has the peers {', '.join(sorted(old_ids))}, and would have {', '.join(sorted(new_ids))}: "
+            "DLedger cannot change the peers of a group"
         )
     elif before.status == "running" and [e.rpartition(":")[2] for e in old] != [e.rpartition(":")[2] for e in new]:
         yield (
-            f"{owner} would get other Raft ports, and its members could not reach each other meanwhile: run `rmqkit "
+            f"{owner} would get other Raft ports, and its peers could not reach each other meanwhile: run `rmqkit "
             "down` on the specification first"
         )
 
@@ -282,20 +279,20 @@ def order_changes(
         # Only updated brokers can reach a moved broker, so the other followers go first.
         return 2 if change.action is Action.MOVE else 1
 
-    careful = sorted(filter(serves, updates), key=stage) if serving else []
-    immediate = [change for change in updates if change not in careful]
+    rolling = sorted(filter(serves, updates), key=stage) if serving else []
+    immediate = [change for change in updates if change not in rolling]
     steps: dict[tuple[int, int, int], list[Change]] = {}
     replicas: Counter[tuple[int, str, str]] = Counter()
-    for change in (change for change in careful if change.is_broker):
+    for change in (change for change in rolling if change.is_broker):
         # Replicas of one group on the same host come one after the other.
         replicas[stage(change), change.host, change.group] += 1
         number = replicas[stage(change), change.host, change.group]
         steps.setdefault((stage(change), hosts.index(change.host), number), []).append(change)
     order = [
         Batch(tuple(change for change in immediate if not change.is_broker)),
-        *(Batch((change,), careful=True) for change in careful if not change.is_broker),
+        *(Batch((change,), rolling=True) for change in rolling if not change.is_broker),
         Batch(tuple(change for change in immediate if change.is_broker)),
-        *(Batch(tuple(steps[place]), careful=True) for place in sorted(steps)),
+        *(Batch(tuple(steps[place]), rolling=True) for place in sorted(steps)),
         Batch(tuple(change for change in changes if change.action is Action.REMOVE)),
     ]
     return [batch for batch in order if batch.changes]
@@ -324,39 +321,35 @@ class UpgradePlan:
     rollout: RolloutPlan
 
     @property
-    def before(self) -> tuple[str, ...]:
+    def old_versions(self) -> tuple[str, ...]:
         """The versions that run now, without the new one."""
         versions = dict.fromkeys(_version_of(change) for change in self.rollout.changes if change.before)
         return tuple(version for version in versions if version and version != self.version)
 
     @property
     def updates(self) -> tuple[Change, ...]:
-        """The processes that are changed."""
         return tuple(change for batch in self.rollout.batches for change in batch.changes)
 
     @property
     def version_pairs(self) -> tuple[VersionCompatibility, ...]:
         """Every pair of versions that run in one group during the upgrade."""
         brokers = dict.fromkeys(_version_of(change) for change in self.rollout.changes if change.is_broker)
-        return tuple(version_compatibility(version, self.version) for version in brokers if version in self.before)
+        return tuple(version_compatibility(old, self.version) for old in brokers if old in self.old_versions)
 
     def lines(self) -> list[str]:
         """Return the plan for output: the steps, and what is known about mixing the versions."""
         if not self.updates:
             return [f"{self.name}: all {len(self.rollout.changes)} processes run {self.version}"]
-        now = " and ".join(self.before) or "another image of the same version"
+        now = " and ".join(self.old_versions) or "another image of the same version"
         number = len(self.rollout.changes)
         lines = [f"{self.name}: {now} → {self.version}: {len(self.updates)} of {number} processes, one host at a time"]
         width = len(str(len(self.rollout.batches)))
         for place, batch in enumerate(self.rollout.batches, 1):
             lines.append(f"  {place:>{width}}  {batch}{''.join(self._remarks(batch))}")
-        return lines + [str(mix) for mix in self.version_pairs]
+        return lines + [str(pair) for pair in self.version_pairs]
 
-    def objections(self, *, replicas: Mapping[str, int], untried: bool, production: bool) -> list[str]:
-        """Return the reasons against the upgrade; empty if there are none.
-
-        ``replicas`` maps each group to its number of replicas.
-        """
+    def objections(self, *, group_sizes: Mapping[str, int], untried: bool, production: bool) -> list[str]:
+        """Return the reasons against the upgrade; empty if there are none."""
         reasons = []
         for change in self.rollout.changes:
             if change.action in (Action.CREATE, Action.MOVE):
@@ -370,11 +363,11 @@ class UpgradePlan:
         for group in stopped:
             if group not in self.rollout.leaders:
                 reasons.append(f"{group} has no working leader: an upgrade cannot keep it available")
-            elif (members := replicas[group]) < 3:
-                reasons.append(f"{group} has {plural(members, 'replica')}: stopping one would lose the quorum")
+            elif (size := group_sizes[group]) < 3:
+                reasons.append(f"{group} has {plural(size, 'replica')}: stopping one would lose the quorum")
         reasons += self._batch_push_objections()
         if production and not untried:
-            reasons += [f"{mix}; use --untried to upgrade anyway" for mix in self.version_pairs if not mix.tried]
+            reasons += [f"{pair}; use --untried to upgrade anyway" for pair in self.version_pairs if not pair.tried]
         return list(dict.fromkeys(reasons))
 
     def _remarks(self, batch: Batch) -> Iterable[str]:
@@ -391,7 +384,7 @@ class UpgradePlan:
 
     def _batch_push_objections(self) -> list[str]:
         """Object to batch pushes if a version has DLedger 0.1, which would never store the batches of DLedger 0.2."""
-        old = _first_without_transfer(*self.before, self.version)
+        old = _first_without_transfer(*self.old_versions, self.version)
         if not old or not self.version_pairs:
             return []
         brokers = [change.before for change in self.updates if change.before and change.before.is_broker]
@@ -409,15 +402,16 @@ def _version_of(change: Change) -> str:
     return change.before.labels.get(LABEL_VERSION, "") if change.before else ""
 
 
-def rollback_command(plan: UpgradePlan, spec: str, known: Sequence[str] = (), engines: Sequence[str] = ()) -> str:
+def rollback_command(plan: UpgradePlan, spec: str, preferred: Sequence[str] = (), engines: Sequence[str] = ()) -> str:
     """Return the command that restores the current version; empty if only the image changes.
 
-    It uses the same ``engines`` and allows the same mix of versions. If several versions run now, it restores the one
-    that the specification names (``known``).
+    It uses the same ``engines`` and allows the same mix of versions. If several versions run now, it restores one
+    that is ``preferred``.
     """
-    before = next((version for version in plan.before if version in known), plan.before[0] if plan.before else "")
+    old = plan.old_versions
+    before = next((version for version in old if version in preferred), old[0] if old else "")
     if not before:
         return ""
     words = ["rmqkit", "upgrade", spec, "--version", before]
     words += [word for engine in engines for word in ("--engine", engine)]
-    return shlex.join(words + (["--untried"] if any(not mix.tried for mix in plan.version_pairs) else []))
+    return shlex.join(words + (["--untried"] if any(not pair.tried for pair in plan.version_pairs) else []))

@@ -60,14 +60,12 @@ class Environment(StrEnum):
     PRODUCTION = "production"
 
 
-class Role(StrEnum):
-    """A kind of process that a host may run."""
-
+class HostRole(StrEnum):
     NAMESERVER = "nameserver"
     BROKER = "broker"
 
 
-def megabytes(field_name: str, text: str) -> int:
+def parse_size_mb(field_name: str, text: str) -> int:
     """Convert a size such as ``32g`` or ``512m`` to MiB. Raises :class:`SpecError`."""
     match = _SIZE.fullmatch(text)
     if match is None:
@@ -90,7 +88,7 @@ class HostSpec:
     cores: int
     memory: str
     store: str = "volume"
-    runs: tuple[str, ...] = tuple(Role)
+    runs: tuple[str, ...] = tuple(HostRole)
     engine: str = ""
 
     def __post_init__(self) -> None:
@@ -107,13 +105,12 @@ class HostSpec:
         rules.check_store("store", self.store)
         if self.engine:
             rules.check_engine("engine", self.engine)
-        if not self.runs or not set(self.runs) <= set(Role):
+        if not self.runs or not set(self.runs) <= set(HostRole):
             raise SpecError(f"runs=[{', '.join(self.runs)}]", hint="write nameserver, broker, or both")
 
     @property
     def memory_mb(self) -> int:
-        """The memory of the host in MiB."""
-        return megabytes("memory", self.memory)
+        return parse_size_mb("memory", self.memory)
 
     @property
     def engine_ref(self) -> str:
@@ -122,7 +119,7 @@ class HostSpec:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class NameServers:
+class NameServerSettings:
     """Settings of all NameServers.
 
     ``on`` lists their hosts; if it is empty, the first three that may run one are used. ``heap`` is a size, or ``auto``
@@ -147,7 +144,7 @@ class NameServers:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Brokers:
+class BrokerSettings:
     """Settings of all brokers.
 
     With ``auto``, ``heap`` and ``direct`` (direct memory) are derived from the host's memory, and ``threads`` from its
@@ -177,7 +174,7 @@ class Brokers:
         object.__setattr__(self, "config", validate_config("config", self.config, owned=DERIVED_KEYS))
 
 
-def _check_jvm(section: NameServers | Brokers, **sizes: str) -> None:
+def _check_jvm(section: NameServerSettings | BrokerSettings, **sizes: str) -> None:
     for name, size in sizes.items():
         if size != AUTO:
             rules.check_heap(name, size)
@@ -187,7 +184,7 @@ def _check_jvm(section: NameServers | Brokers, **sizes: str) -> None:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Group:
+class GroupSettings:
     """One group. ``on`` lists a host for each replica; if it is empty, rmqkit chooses the hosts."""
 
     name: str
@@ -217,7 +214,7 @@ class PodNetwork(StrEnum):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Kubernetes:
+class KubernetesSettings:
     """Settings for Kubernetes only.
 
     ``store_size`` is the size of each broker's volume claim, ``storage_class`` its storage class; empty for the default
@@ -232,7 +229,7 @@ class Kubernetes:
         if self.network not in tuple(PodNetwork):
             raise SpecError(f"network={self.network!r} is unknown", hint="write pod or host")
         object.__setattr__(self, "network", PodNetwork(self.network))
-        if megabytes("store_size", self.store_size) < MIN_STORE_MB:
+        if parse_size_mb("store_size", self.store_size) < MIN_STORE_MB:
             raise SpecError(
                 f"store_size={self.store_size!r} is too small for the files that an empty broker creates",
                 hint="give 4g or more; docs/scaling.md has the formula",
@@ -258,10 +255,10 @@ class Deployment:
     version: str
     environment: Environment
     hosts: tuple[HostSpec, ...]
-    groups: tuple[Group, ...]
+    groups: tuple[GroupSettings, ...]
     mode: str = DLEDGER.name
-    nameservers: NameServers = field(default_factory=NameServers)
-    brokers: Brokers = field(default_factory=Brokers)
+    nameservers: NameServerSettings = field(default_factory=NameServerSettings)
+    brokers: BrokerSettings = field(default_factory=BrokerSettings)
     cluster_name: str = "RaftCluster"
     image: str | None = None
     listen_port: int = 30911
@@ -269,7 +266,7 @@ class Deployment:
     share_hosts: bool = False
     acl: AclSpec | None = None
     tls: TlsSpec | None = None
-    kubernetes: Kubernetes = field(default_factory=Kubernetes)
+    kubernetes: KubernetesSettings = field(default_factory=KubernetesSettings)
 
     def __post_init__(self) -> None:
         rules.check_project_name("name", self.name)
@@ -296,7 +293,7 @@ class Deployment:
         return next(host for host in self.hosts if host.name == name)
 
 
-DEFAULT_NAMESERVERS = 3
+DEFAULT_NAMESERVER_COUNT = 3
 MAX_BROKER_HEAP_MB = 8192
 """The heap that bin/runbroker.sh sets. More memory helps a broker as page cache, not as heap."""
 MAX_NAMESERVER_HEAP_MB = 4096
@@ -312,7 +309,6 @@ class DeploymentPlan:
     host_of: Mapping[str, str]
 
     def services_on(self, host: HostSpec) -> list[str]:
-        """Return the services of a host."""
         return [service for service, name in self.host_of.items() if name == host.name]
 
     def brokers_on(self, host: HostSpec) -> tuple[tuple[GroupSpec, PeerSpec], ...]:
@@ -321,21 +317,20 @@ class DeploymentPlan:
         return tuple(broker for broker in self.spec.all_peers() if self.spec.service_of(*broker) in services)
 
     def nameservers_on(self, host: HostSpec) -> tuple[NameServerSpec, ...]:
-        """Return the NameServers of a host."""
         return tuple(server for server in self.spec.nameservers if self.host_of[server.name] == host.name)
 
     def broker_heap_mb(self, host: HostSpec) -> int:
         """Return the heap of each broker of a host in MiB. ``auto``: they share a quarter of its memory."""
         setting = self.deployment.brokers.heap
         if setting != AUTO:
-            return megabytes("brokers.heap", setting)
+            return parse_size_mb("brokers.heap", setting)
         share = host.memory_mb // 4 // max(1, len(self.brokers_on(host)))
         return max(MIN_HEAP_MB, min(MAX_BROKER_HEAP_MB, share))
 
     def broker_direct_mb(self, host: HostSpec) -> int:
         """Return the direct memory of each broker of a host in MiB. ``auto``: the same as its heap."""
         setting = self.deployment.brokers.direct
-        return self.broker_heap_mb(host) if setting == AUTO else megabytes("brokers.direct", setting)
+        return self.broker_heap_mb(host) if setting == AUTO else parse_size_mb("brokers.direct", setting)
 
     def nameserver_heap_mb(self, host: HostSpec) -> int:
         """Return the heap of a host's NameServer in MiB.
@@ -344,11 +339,11 @@ class DeploymentPlan:
         """
         setting = self.deployment.nameservers.heap
         if setting != AUTO:
-            return megabytes("nameservers.heap", setting)
+            return parse_size_mb("nameservers.heap", setting)
         part = 32 if self.brokers_on(host) else 4
         return max(MIN_HEAP_MB, min(MAX_NAMESERVER_HEAP_MB, host.memory_mb // part))
 
-    def threads(self, host: HostSpec) -> int:
+    def send_threads(self, host: HostSpec) -> int:
         """Return sendMessageThreadPoolNums for the brokers of a host. ``auto``: the number of its cores."""
         setting = self.deployment.brokers.threads
         return host.cores if setting == AUTO else int(setting)
@@ -360,7 +355,7 @@ class DeploymentPlan:
         """
         config = broker_config(self.spec, group, peer)
         if config.get("sendMessageThreadPoolNums") == AUTO:
-            config["sendMessageThreadPoolNums"] = str(self.threads(host))
+            config["sendMessageThreadPoolNums"] = str(self.send_threads(host))
         return config
 
 
@@ -373,8 +368,8 @@ def place_processes(deployment: Deployment) -> DeploymentPlan:
     """
     nameserver_hosts = _nameserver_hosts(deployment)
     controllers = layout.controllers(len(nameserver_hosts)) if MODES[deployment.mode].has_controllers else 0
-    load = {host.name: 0 for host in deployment.hosts if Role.BROKER in host.runs}
-    broker_hosts = [_hosts_of(deployment, group, load) for group in deployment.groups]
+    broker_counts = {host.name: 0 for host in deployment.hosts if HostRole.BROKER in host.runs}
+    broker_hosts = [_assign_hosts(deployment, group, broker_counts) for group in deployment.groups]
     servers = tuple(
         NameServerSpec(
             name=f"namesrv{i}",
@@ -426,17 +421,17 @@ def place_processes(deployment: Deployment) -> DeploymentPlan:
 def _nameserver_hosts(deployment: Deployment) -> list[HostSpec]:
     names = deployment.nameservers.on
     if names:
-        return [_find_host(deployment, name, Role.NAMESERVER, "nameservers.on") for name in names]
-    candidates = [host for host in deployment.hosts if Role.NAMESERVER in host.runs][:DEFAULT_NAMESERVERS]
+        return [_find_host(deployment, name, HostRole.NAMESERVER, "nameservers.on") for name in names]
+    candidates = [host for host in deployment.hosts if HostRole.NAMESERVER in host.runs][:DEFAULT_NAMESERVER_COUNT]
     if not candidates:
         raise SpecError("no host may run a NameServer", hint="put nameserver into `runs` of one host or more")
     return candidates
 
 
-def _hosts_of(deployment: Deployment, group: Group, load: dict[str, int]) -> list[HostSpec]:
-    """Choose a host for each replica, and count it in ``load``, the number of brokers on each host."""
+def _assign_hosts(deployment: Deployment, group: GroupSettings, broker_counts: dict[str, int]) -> list[HostSpec]:
+    """Choose a host for each replica, and add the replica to that host's entry in ``broker_counts``."""
     if group.on:
-        hosts = [_find_host(deployment, name, Role.BROKER, f"group {group.name}: on") for name in group.on]
+        hosts = [_find_host(deployment, name, HostRole.BROKER, f"group {group.name}: on") for name in group.on]
         if len(set(group.on)) < len(group.on) and not deployment.share_hosts:
             twice = next(name for name in group.on if group.on.count(name) > 1)
             raise SpecError(
@@ -444,23 +439,23 @@ def _hosts_of(deployment: Deployment, group: Group, load: dict[str, int]) -> lis
                 hint="name different hosts, or set share_hosts: true",
             )
     else:
-        if len(load) < group.replicas and not deployment.share_hosts:
+        if len(broker_counts) < group.replicas and not deployment.share_hosts:
             raise SpecError(
-                f"group {group.name}: {group.replicas} replicas on {plural(len(load), 'broker host')}",
+                f"group {group.name}: {group.replicas} replicas on {plural(len(broker_counts), 'broker host')}",
                 hint="add hosts, use fewer replicas, or set share_hosts: true (then several replicas fail with one "
                 "host)",
             )
-        if not load:
+        if not broker_counts:
             raise SpecError("no host may run a broker", hint="put broker into `runs` of one host or more")
-        order = [host for host in deployment.hosts if host.name in load]
-        ranked = sorted(order, key=lambda host: load[host.name])  # stable: ties keep the order of the file
+        order = [host for host in deployment.hosts if host.name in broker_counts]
+        ranked = sorted(order, key=lambda host: broker_counts[host.name])  # stable: ties keep the order of the file
         hosts = [ranked[place % len(ranked)] for place in range(group.replicas)]
     for host in hosts:
-        load[host.name] += 1
+        broker_counts[host.name] += 1
     return hosts
 
 
-def _find_host(deployment: Deployment, name: str, role: Role, where: str) -> HostSpec:
+def _find_host(deployment: Deployment, name: str, role: HostRole, where: str) -> HostSpec:
     if name not in (names := [host.name for host in deployment.hosts]):
         raise SpecError(f"{where}: there is no host {name!r}", hint=f"the hosts are {', '.join(names)}")
     host = deployment.host(name)
@@ -497,7 +492,6 @@ def read_text(path: Path) -> str:
 
 
 def read_with_encoding(path: Path) -> tuple[str, str]:
-    """Return the text of a file and its encoding."""
     try:
         if path.stat().st_size > MAX_FILE_BYTES:
             raise UsageError(f"{path} is larger than {MAX_FILE_BYTES} bytes", hint="name a configuration file")
@@ -544,7 +538,7 @@ def parse_deployment(text: str) -> ParsedDeployment:
     if not isinstance(node, yaml.MappingNode):
         fix = "begin with `name:`, `version:` and `hosts:`"
         return ParsedDeployment(problems=[SpecProblem(1, "", "not a mapping of keys", fix)])
-    top = _Table(node, "", _TOP, result)
+    top = _Table(node, "", _TOP_KEYS, result)
     if deployment := _deployment(top):
         result.plan = top.validate(lambda: place_processes(deployment))
     return result
@@ -556,24 +550,24 @@ def describe_yaml_error(error: yaml.YAMLError) -> tuple[int, str]:
     return mark.line + 1 if mark else 1, f"not YAML: {getattr(error, 'problem', None) or error}"
 
 
-_TOP: Final = (
+_TOP_KEYS: Final = (
     "name", "cluster", "version", "mode", "environment", "image", "hosts", "nameservers", "groups", "brokers", "ports",
     "share_hosts", "acl", "tls", "kubernetes",
 )  # fmt: skip
-_TLS: Final = ("certificate", "key", "ca", "mode", "nameserver_mode", "client_auth")
+_TLS_KEYS: Final = ("certificate", "key", "ca", "mode", "nameserver_mode", "client_auth")
 
 
 def _deployment(top: _Table) -> Deployment | None:
     values = top.values(Deployment, ("name", "version", "environment", "mode", "image", "share_hosts"))
     values |= {
-        "hosts": tuple(table.build(HostSpec) for table in top.tables("hosts", _keys(HostSpec))),
+        "hosts": tuple(table.build(HostSpec) for table in top.tables("hosts", _field_names(HostSpec))),
         "groups": _groups(top),
-        "nameservers": top.section("nameservers", NameServers),
-        "brokers": top.section("brokers", Brokers),
+        "nameservers": top.section("nameservers", NameServerSettings),
+        "brokers": top.section("brokers", BrokerSettings),
         "cluster_name": top.value("cluster"),
         "acl": top.section("acl", AclSpec, ("file",)),
-        "tls": top.section("tls", TlsSpec, _TLS, needed=("certificate", "key")),
-        "kubernetes": top.section("kubernetes", Kubernetes),
+        "tls": top.section("tls", TlsSpec, _TLS_KEYS, required=("certificate", "key")),
+        "kubernetes": top.section("kubernetes", KubernetesSettings),
     }
     if ports := top.table("ports", ("listen", "raft")):
         values |= {"listen_port": ports.value("listen", "int"), "raft_port": ports.value("raft", "int")}
@@ -581,30 +575,30 @@ def _deployment(top: _Table) -> Deployment | None:
     if environment is not None and environment not in tuple(Environment):
         top.report("environment", f"is {environment!r}", "write staging or production")
     arguments = {key: value for key, value in values.items() if value is not None}
-    return None if top.file.problems else top.validate(lambda: Deployment(**arguments))
+    return None if top.result.problems else top.validate(lambda: Deployment(**arguments))
 
 
-def _groups(top: _Table) -> tuple[Group | None, ...]:
+def _groups(top: _Table) -> tuple[GroupSettings | None, ...]:
     if not isinstance(top.entries.get("groups"), yaml.ScalarNode):
-        return tuple(table.build(Group) for table in top.tables("groups", _keys(Group)))
+        return tuple(table.build(GroupSettings) for table in top.tables("groups", _field_names(GroupSettings)))
     number = top.value("groups", "int")
     if number is not None and not 1 <= number <= 99:
         top.report("groups", f"is {number}", "give 1 to 99 groups, or list them by name")
         return ()
-    return tuple(Group(name=f"RaftNode{place:02d}") for place in range(number or 0))
+    return tuple(GroupSettings(name=f"RaftNode{place:02d}") for place in range(number or 0))
 
 
-def _keys(kind: type) -> tuple[str, ...]:
+def _field_names(kind: type) -> tuple[str, ...]:
     return tuple(attribute.name for attribute in fields(kind))
 
 
 class _Table:
-    """One YAML mapping. Records its problems and lines in ``file``. Without ``valid_keys``, any key is allowed."""
+    """One YAML mapping. Records its problems and lines in ``result``. Without ``valid_keys``, any key is allowed."""
 
-    def __init__(self, node: yaml.MappingNode, path: str, valid_keys: Sequence[str], file: ParsedDeployment) -> None:
+    def __init__(self, node: yaml.MappingNode, path: str, valid_keys: Sequence[str], result: ParsedDeployment) -> None:
         self.path = path
         self.valid_keys = valid_keys
-        self.file = file
+        self.result = result
         self.line = node.start_mark.line + 1
         self.entries: dict[str, yaml.Node] = {}
         for key_node, value in node.value:
@@ -618,7 +612,7 @@ class _Table:
                 self.report(key, "occurs twice; YAML would silently use the last one", "keep one of them", line=line)
             else:
                 self.entries[key] = value
-                file.lines[self.path_of(key)] = line
+                result.lines[self.path_of(key)] = line
 
     def path_of(self, key: str) -> str:
         """Return the path of a key of this table, such as ``hosts[1].address``."""
@@ -627,10 +621,10 @@ class _Table:
     def report(self, key: str, what: str, fix: str, *, line: int = 0) -> None:
         """Record a problem of a key, by default at the line of that key."""
         path = self.path_of(key)
-        self.file.problems.append(SpecProblem(line or self.file.lines.get(path, self.line), path, what, fix))
+        self.result.problems.append(SpecProblem(line or self.result.lines.get(path, self.line), path, what, fix))
 
     def value(self, key: str, kind: str = "str") -> Any:
-        """Return a value of the type ``kind``, as the classes above name it; None if it is missing or wrong."""
+        """Return a value of the type whose annotation is ``kind``; None if it is missing or wrong."""
         node = self.entries.get(key)
         if node is None:
             return None
@@ -670,7 +664,7 @@ class _Table:
         else:
             for place, item in enumerate(node.value):
                 if isinstance(item, yaml.MappingNode):
-                    yield _Table(item, self.path_of(f"{key}[{place}]"), valid_keys, self.file)
+                    yield _Table(item, self.path_of(f"{key}[{place}]"), valid_keys, self.result)
                 else:
                     fix = f"its keys are {', '.join(valid_keys)}"
                     self.report(f"{key}[{place}]", "is not a mapping of keys", fix, line=item.start_mark.line + 1)
@@ -679,45 +673,45 @@ class _Table:
         """Return the table below a key; None if it is missing or not a mapping."""
         node = self.entries.get(key)
         if isinstance(node, yaml.MappingNode):
-            return _Table(node, self.path_of(key), valid_keys, self.file)
+            return _Table(node, self.path_of(key), valid_keys, self.result)
         if node is not None:
             fix = f"its keys are {', '.join(valid_keys)}" if valid_keys else "write key: value"
             self.report(key, "is not a mapping", fix)
         return None
 
     def section(
-        self, key: str, kind: type[T], valid_keys: Sequence[str] = (), *, needed: Sequence[str] = ()
+        self, key: str, kind: type[T], valid_keys: Sequence[str] = (), *, required: Sequence[str] = ()
     ) -> T | None:
         """Build ``kind`` from the table below a key. Its keys are ``valid_keys``, or else all fields of ``kind``."""
-        table = self.table(key, valid_keys or _keys(kind))
-        return table.build(kind, needed=needed) if table else None
+        table = self.table(key, valid_keys or _field_names(kind))
+        return table.build(kind, required=required) if table else None
 
-    def build(self, kind: type[T], *, needed: Sequence[str] = ()) -> T | None:
+    def build(self, kind: type[T], *, required: Sequence[str] = ()) -> T | None:
         """Build ``kind`` from this table; None if it has problems."""
-        before = len(self.file.problems)
-        values = self.values(kind, self.valid_keys, needed=needed)
-        return self.validate(lambda: kind(**values)) if len(self.file.problems) == before else None
+        before = len(self.result.problems)
+        values = self.values(kind, self.valid_keys, required=required)
+        return self.validate(lambda: kind(**values)) if len(self.result.problems) == before else None
 
-    def values(self, kind: type, keys: Sequence[str], *, needed: Sequence[str] = ()) -> dict[str, Any]:
+    def values(self, kind: type, keys: Sequence[str], *, required: Sequence[str] = ()) -> dict[str, Any]:
         """Return the values of ``keys``, which are fields of ``kind``.
 
-        ``needed`` are keys that must be there although their fields have a default.
+        ``required`` are keys that must be there although their fields have a default.
         """
         values = {}
         for attribute in (attribute for attribute in fields(kind) if attribute.name in keys):
             if attribute.name in self.entries:
                 values[attribute.name] = self.value(attribute.name, str(attribute.type))
-            elif attribute.name in needed or (attribute.default is MISSING and attribute.default_factory is MISSING):
+            elif attribute.name in required or (attribute.default is MISSING and attribute.default_factory is MISSING):
                 self.report(attribute.name, "is missing", f"add `{attribute.name}:`")
         return values
 
     def validate(self, make: Callable[[], T]) -> T | None:
-        """Return the result of ``make``. A SpecError becomes a problem at the key with which its text begins."""
+        """Return the result of ``make``. A SpecError is recorded at the key that its message names first."""
         try:
             return make()
         except SpecError as error:
-            name, lines = re.split("[=: ]", error.what)[0], self.file.lines
+            name, lines = re.split("[=: ]", error.what)[0], self.result.lines
             path = next((path for path in (self.path_of(name), name) if path in lines), self.path)
             what = error.what.removeprefix(f"{path}: ")
-            self.file.problems.append(SpecProblem(lines.get(path, self.line), path, what, error.hint))
+            self.result.problems.append(SpecProblem(lines.get(path, self.line), path, what, error.hint))
             return None

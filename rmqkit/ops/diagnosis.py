@@ -170,7 +170,6 @@ class Diagnosis:
     """Findings about settings that are not wrong."""
 
     def has(self, severity: Level) -> bool:
-        """Return whether there is a finding of this severity."""
         return any(finding.check.severity is severity for finding in self.findings)
 
     @property

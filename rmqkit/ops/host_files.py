@@ -20,7 +20,7 @@ from rmqkit.timing import STOCK
 
 COMPOSE_NAME: Final = "docker-compose.yml"
 ENV_NAME: Final = ".env"
-_PLAIN = re.compile(r"[A-Za-z0-9_./:;,@-]*")
+_NEEDS_NO_QUOTES = re.compile(r"[A-Za-z0-9_./:;,@-]*")
 _PASSWORD = re.compile(r"(-D[^\s=]*(?:password|passwd|secret|token)[^\s=]*=)\S+", re.IGNORECASE)
 
 KEY_COMMENTS: Final[Mapping[str, str]] = {
@@ -113,7 +113,7 @@ def _host_values(plan: DeploymentPlan, host: HostSpec) -> dict[str, str]:
         "RMQ_NAMESRV_HEAP": f"{plan.nameserver_heap_mb(host)}m",
         "RMQ_BROKER_HEAP": f"{plan.broker_heap_mb(host)}m",
         "RMQ_BROKER_DIRECT": f"{plan.broker_direct_mb(host)}m",
-        "RMQ_SEND_THREADS": str(plan.threads(host)),
+        "RMQ_SEND_THREADS": str(plan.send_threads(host)),
         "RMQ_NOFILE": str(plan.deployment.brokers.nofile),
         "RMQ_BROKER_MEMORY": plan.deployment.brokers.memory_limit or "0",
         "RMQ_NAMESRV_MEMORY": plan.deployment.nameservers.memory_limit or "0",
@@ -189,12 +189,12 @@ def _jvm_options(plan: DeploymentPlan, sizes_mb: tuple[int, int], *, home: str, 
 
 def _quoted(value: str) -> str:
     """Quote a value for Compose's `.env`: in single quotes, $ and # have no special meaning."""
-    if _PLAIN.fullmatch(value):
+    if _NEEDS_NO_QUOTES.fullmatch(value):
         return value
     return "'" + value.replace("\\", "\\\\").replace("'", "\\'") + "'"
 
 
-RECORD: Final = "rendered.json"
+CHECKSUM_FILE: Final = "rendered.json"
 """Checksums of the rendered files. They distinguish hand-edited files from outdated ones."""
 
 
@@ -209,13 +209,13 @@ def write_folder(folder: Path, files: Mapping[str, str], *, force: bool = False)
     """
     sums = {path: _checksum(text.encode()) for path, text in sorted(files.items())}
     try:
-        record = _record(folder)
+        record = _read_checksums(folder)
         present = {
             path.relative_to(folder).as_posix(): "" if path.is_symlink() else _checksum(path.read_bytes())
             for path in folder.rglob("*")
             if path.is_symlink() or path.is_file()
         }
-        present.pop(RECORD, None)
+        present.pop(CHECKSUM_FILE, None)
         foreign = sorted(
             path for path, checksum in present.items() if checksum not in (record.get(path), sums.get(path))
         )
@@ -230,7 +230,7 @@ def write_folder(folder: Path, files: Mapping[str, str], *, force: bool = False)
             (folder / stale).unlink()
             with suppress(OSError):  # other files are left
                 (folder / stale).parent.rmdir()
-        for path, text in {**files, RECORD: json.dumps(sums, indent=1) + "\n"}.items():
+        for path, text in {**files, CHECKSUM_FILE: json.dumps(sums, indent=1) + "\n"}.items():
             _write(folder / path, text)
     except OSError as error:
         raise UsageError(
@@ -239,9 +239,9 @@ def write_folder(folder: Path, files: Mapping[str, str], *, force: bool = False)
         ) from error
 
 
-def _record(folder: Path) -> dict[str, str]:
+def _read_checksums(folder: Path) -> dict[str, str]:
     try:
-        checksums: dict[str, str] = json.loads((folder / RECORD).read_text(encoding="utf-8"))
+        checksums: dict[str, str] = json.loads((folder / CHECKSUM_FILE).read_text(encoding="utf-8"))
     except (FileNotFoundError, ValueError):
         return {}
     return checksums

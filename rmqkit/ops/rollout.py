@@ -51,12 +51,12 @@ from rmqkit.ops.doctor import Document, FileKind, build_snapshot, diagnose, grou
 from rmqkit.ops.doctor.model import ConfigFinding, ConfigSnapshot, Level, MachineFacts, NetworkFacts, Role, parse_peers
 from rmqkit.ops.site import (
     HostInventory,
-    HostView,
+    HostState,
     Site,
+    common_nameservers,
     fetch_inventory,
     find_orphaned_brokers,
     members_of,
-    nameservers_of,
     plan_image_transfer,
     pull_image,
     raft_addresses,
@@ -71,7 +71,9 @@ LEADER_TIMEOUT_S: Final = 30.0
 """Longer than an election takes."""
 
 UNHEALTHY_AFTER_S: Final = 10.0
-"""A process that is absent or behind for longer than this is unhealthy, not just late."""
+"""A process counts as unhealthy if it does not answer, or is behind its leader, for this long."""
+
+ProcessKeys = Collection[ProcessKey]
 
 
 @dataclass
@@ -84,36 +86,35 @@ class HealthMonitor:
     changes: Sequence[Change]
     timeout_s: float
     on_progress: Callable[[str], None]
-    served: Collection[str] = ()
+    serving_at_start: Collection[str] = ()
     """The groups that had a leader before the first step."""
 
     def __post_init__(self) -> None:
         plan = self.site.plan
-        self.may_write = plan.deployment.environment is Environment.STAGING
+        self.may_send = plan.deployment.environment is Environment.STAGING
         self.members = from_spec(plan.spec)
         self.nameservers = {server.address: server.name for server in plan.spec.nameservers}
         """The address of each NameServer, and its name."""
         with_controller = [server for server in plan.spec.nameservers if server.controller_port is not None]
         self.controllers = {f"{server.host}:{server.controller_port}": server.name for server in with_controller}
         """The address of each controller, and its NameServer."""
-        self.todo = {change.key for change in self.changes if change.action is not Action.KEEP}
-        """The processes that were not changed yet."""
-        self.removals = self.todo - {change.key for change in self.changes if change.desired}
+        self.pending = {change.key for change in self.changes if change.action is not Action.KEEP}
+        """The processes that the deploy has not changed yet."""
+        self.removals = self.pending - {change.key for change in self.changes if change.desired}
         """The processes that are no longer in the specification, on any host."""
 
-    def leaders(self) -> dict[str, str]:
-        """Return the leader of each group that serves now, whatever the NameServers report.
+    def find_leaders(self) -> dict[str, str]:
+        """Return the leader of each group that serves now, according to its brokers, not to the NameServers.
 
-        Raises ClusterError if a group that will be interrupted shows no leader, although most of its brokers are
-        healthy according to their engines. Otherwise one late answer would make a group that serves look like one that
-        can be stopped at once. Groups with mostly unhealthy brokers get the same time to answer, and may be changed
-        after that.
+        A group without a leader may be stopped at once, so a late answer must not hide a leader. This method therefore
+        waits for the leader of each group that the deploy interrupts. It raises ClusterError if none appears although
+        Docker reports most brokers of the group as healthy.
         """
         present = self.inventory.present
         running = [container for container in present if container.is_broker and container.status == "running"]
         if not running:
             return {}
-        members, nameservers = members_of(present), nameservers_of(running)
+        members, nameservers = members_of(present), common_nameservers(running)
         affected = {change.group for change in self.changes if change.interrupts}
         affected |= {*members.groups} if NAMESERVER_GROUP in affected else set()  # every group needs the NameServers
         expected = [name for name in members.groups if name in affected and self._is_majority(name, running)]
@@ -139,26 +140,26 @@ class HealthMonitor:
                     hint="deploy from a machine that reaches the hosts' listen and Raft ports. If a group cannot elect "
                     "a leader, run `docker stop` on its brokers there, then deploy",
                 ) from error
-        self.served = frozenset(leader_ids)
+        self.serving_at_start = frozenset(leader_ids)
         return leader_ids
 
     def leading_controller(self) -> str:
-        """Return the NameServer whose controller leads the others; "" if none says so, or in DLedger mode."""
+        """Return the NameServer whose controller leads the others; "" if it is unknown, or in DLedger mode."""
         leaders = self.members.replication.controllers(self.pool, self.members.peers, timeout_s=2.0)
         return next((self.controllers.get(leader, "") for leader in leaders.values() if leader), "")
 
     def _is_majority(self, group: str, containers: Sequence[Container]) -> bool:
-        """Return whether most members of a group are among ``containers``. Some members may have no container."""
-        members = sum(name == group for name, _ in raft_addresses(self.inventory.present))
-        return sum(container.group == group for container in containers) * 2 > members
+        """Return whether most peers of a group are among ``containers``. Peers without a container count, too."""
+        size = sum(name == group for name, _ in raft_addresses(self.inventory.present))
+        return sum(container.group == group for container in containers) * 2 > size
 
-    def unhealthy(self) -> frozenset[ProcessKey]:
+    def find_unhealthy(self) -> frozenset[ProcessKey]:
         """Return the running processes that will be stopped and are not healthy.
 
         These are brokers that do not follow their leader or are behind it, and NameServers that do not answer.
         """
         stopped = {change.key for change in self.changes if change.interrupts}
-        members, nameservers = members_of(self.inventory.present), nameservers_of(self.inventory.present)
+        members, nameservers = members_of(self.inventory.present), common_nameservers(self.inventory.present)
         if not stopped or not members.peers:
             return frozenset()
         lag_tracker, keys = LagTracker(), set[ProcessKey]()
@@ -183,24 +184,24 @@ class HealthMonitor:
 
         A leader must be healthy even if the batch stops it.
         """
-        return self._wait(batch.changes, excused={change.key for change in batch.changes})
+        return self._wait_healthy(batch.changes, excused={change.key for change in batch.changes})
 
     def wait_before_removal(self, batch: Batch) -> None:
         """Wait until the remaining processes are healthy, if ``batch`` removes one that runs.
 
-        Groups that a removed process keeps from being healthy are not checked: see :func:`_obstructs`.
+        A group is skipped if it cannot become healthy before the removal: see :func:`_conflicts_with`.
         """
         running = [c.before for c in batch.changes if c.before is not None and c.before.status == "running"]
         if not running:
             return
         remaining = [change for change in self.changes if change.action is not Action.REMOVE]
-        obstructed = {c.group for c in remaining if any(_obstructs(old, c.process) for old in running)}
-        checked = [change for change in remaining if change.group not in obstructed]
-        self._wait(checked, excused={change.key for change in batch.changes}, skipped_groups=obstructed)
+        blocked = {c.group for c in remaining if any(_conflicts_with(old, c.process) for old in running)}
+        checked = [change for change in remaining if change.group not in blocked]
+        self._wait_healthy(checked, excused={change.key for change in batch.changes}, skipped_groups=blocked)
 
     def wait_after(self, batch: Batch) -> None:
         """Wait until the groups of ``batch`` are healthy, except for peers that their leader cannot reach yet."""
-        self._wait(batch.changes)
+        self._wait_healthy(batch.changes)
 
     def wait_for_leaders(self, batch: Batch) -> None:
         """Wait until the groups of ``batch`` have a leader that the joining brokers can follow."""
@@ -245,7 +246,7 @@ class HealthMonitor:
 
         In staging, a test message must be acknowledged, too, if anything was changed.
         """
-        if self.may_write and any(change.action is not Action.KEEP for change in self.changes):
+        if self.may_send and any(change.action is not Action.KEEP for change in self.changes):
             try:
                 wait_ready(
                     self.pool,
@@ -261,7 +262,7 @@ class HealthMonitor:
                     "on the hosts. Fix the problem and deploy again; a slow machine needs a longer --timeout"
                 )
                 raise
-        status = self._wait(self.changes)
+        status = self._wait_healthy(self.changes)
         assert status is not None, "a deployment has brokers"
         return status  # not asked again: on a busy host, a healthy broker may be late once
 
@@ -270,21 +271,19 @@ class HealthMonitor:
         # The ACL file may exist only on the hosts. The key of our own account is then the only one that is known.
         own = self.site.security.credentials
         secrets, lines = (*secret_keys(self.site.plan.spec), *([own.secret_key.reveal()] if own else [])), []
-        for view in fetch_inventory(self.site).views:
-            if view.error is not None:
-                lines.append(view.error.what)
-            for container in view.containers:
+        for host in fetch_inventory(self.site).hosts:
+            if host.error is not None:
+                lines.append(host.error.what)
+            for container in host.containers:
                 if container.up and container.health in ("", "healthy"):
                     continue
-                where = f"{view.engine.host}: {container.service}"
+                where = f"{host.engine.host}: {container.service}"
                 lines.append(f"{where} is {container.status} {container.health}, exit code {container.exit_code}")
-                log = view.engine.logs(container.id, tail=2)
+                log = host.engine.logs(container.id, tail=2)
                 lines += [f"{where} last logged: {redact(secrets, line)}" for line in log]
         return lines
 
-    def _current_members(
-        self, groups: Collection[str], removed: Collection[ProcessKey] = ()
-    ) -> tuple[Members, list[str]]:
+    def _current_members(self, groups: Collection[str], removed: ProcessKeys = ()) -> tuple[Members, list[str]]:
         """Return the peers of ``groups`` that exist, at their present addresses, and the NameServers they all know.
 
         Brokers that were not changed yet may have other addresses, and do not know a new NameServer.
@@ -294,12 +293,12 @@ class HealthMonitor:
         """
         before = {(peer.group, peer.id): peer for peer in members_of(self.inventory.present).peers}
         peers = (
-            before.get((peer.group, peer.id)) if (peer.group, peer.id) in self.todo else peer
+            before.get((peer.group, peer.id)) if (peer.group, peer.id) in self.pending else peer
             for peer in self.members.peers
             if peer.group in groups
         )
         leaving = [peer for key, peer in before.items() if key in removed and peer.group in groups]
-        known = self.nameservers if self.todo <= self.removals else nameservers_of(self.inventory.present)
+        known = self.nameservers if self.pending <= self.removals else common_nameservers(self.inventory.present)
         nameservers = [address for address in self.nameservers if address in known]
         return replace(self.members, peers=(*filter(None, peers), *leaving)), nameservers
 
@@ -312,12 +311,12 @@ class HealthMonitor:
         if group.raft_leader is None:
             return group
         leader = (group.name, group.raft_leader.id)
-        if leader in self.todo:
+        if leader in self.pending:
             known = raft_addresses([container for container in self.inventory.present if container.key == leader])
         else:
             known = {(peer.group, peer.id): peer.raft_address for peer in self.members.peers}
         # If only the leader is left, an earlier deploy may have moved any of the others.
-        only_leader_left = {key for key in self.todo if key.group == group.name} == {leader}
+        only_leader_left = {key for key in self.pending if key.group == group.name} == {leader}
         maybe_moved = {c.key for c in self.changes if only_leader_left or c.action in (Action.CREATE, Action.MOVE)}
 
         def is_reachable(peer: Peer) -> bool:
@@ -326,12 +325,12 @@ class HealthMonitor:
 
         return replace(group, peers=tuple(view for view in group.peers if is_reachable(view.peer)))
 
-    def _wait(
-        self, changes: Sequence[Change], *, excused: Collection[ProcessKey] = (), skipped_groups: Collection[str] = ()
+    def _wait_healthy(
+        self, changes: Sequence[Change], *, excused: ProcessKeys = (), skipped_groups: Collection[str] = ()
     ) -> ClusterStatus | None:
         """Wait until the groups of ``changes`` are healthy, except for the ``excused``, and return their status.
 
-        Without such groups, wait until the NameServers know the leaders of all but the ``skipped_groups``.
+        If only NameServers change, wait until they know the leaders of all but the ``skipped_groups``.
         """
         groups = dict.fromkeys(change.group for change in changes if change.is_broker)
         members, nameservers = self._current_members(groups or self.members.groups, self.removals & {*excused})
@@ -343,19 +342,19 @@ class HealthMonitor:
         lag_tracker, hints, views = LagTracker(), dict[str, str](), list[str]()
 
         def describe_lag(group: GroupStatus) -> list[str]:
-            """Describe the replicas that are behind. If they stay behind, the group needs one new message."""
+            """Describe the replicas that are behind. If they stay behind, send a message to restart the copying."""
             behind = {p: gap for p, gap in lag_tracker.behind(group).items() if not _is_excused(group, p, excused)}
             if behind and lag_tracker.late(group.name) and group.name not in hints:
                 hint = f"{group.name}: {refill_hint(group, behind, list(self.nameservers))}"
-                if not self.may_write:
+                if not self.may_send:
                     self.on_progress(hint)
-                if not self.may_write or start_copying(self.pool, group):  # a new leader may refuse it for a moment
+                if not self.may_send or start_copying(self.pool, group):  # a new leader may refuse it for a moment
                     hints[group.name] = hint
             return [f"{group.name}: {line}" for line in describe_behind(behind)]
 
         def probe() -> ClusterStatus | Pending:
             nonlocal views
-            status, problems = self._check(members, nameservers, excused)
+            status, problems = self._fetch_problems(members, nameservers, excused)
             views = status.lines()
             problems = problems or [line for group in status.groups for line in describe_lag(group)]
             return Pending("; ".join(problems)) if problems else status
@@ -371,23 +370,23 @@ class HealthMonitor:
                 "a large store, needs a longer --timeout",
             ) from error
 
-    def _check(
-        self, members: Members, nameservers: Sequence[str], excused: Collection[ProcessKey]
+    def _fetch_problems(
+        self, members: Members, nameservers: Sequence[str], excused: ProcessKeys
     ) -> tuple[ClusterStatus, list[str]]:
-        """Return the status and what is wrong. Brokers are asked for their metrics only if nothing is wrong."""
+        """Return the status and its problems. Brokers are asked for their metrics only if there is no problem."""
         for metrics in (False, True):
             status = fetch_status(
                 self.pool, members, nameservers, timeout_s=METRICS_TIMEOUT_S if metrics else 2.0, metrics=metrics
             )
             status = replace(status, groups=tuple(self._without_unreachable(group) for group in status.groups))
-            problems = [line for group in status.groups for line in self._problems(group, status, excused)]
+            problems = [line for group in status.groups for line in self._describe_group(group, status, excused)]
             problems += self._stray_controllers(status, excused)
             if problems:
                 break
         return status, problems
 
     @staticmethod
-    def _problems(group: GroupStatus, status: ClusterStatus, excused: Collection[ProcessKey]) -> list[str]:
+    def _describe_group(group: GroupStatus, status: ClusterStatus, excused: ProcessKeys) -> list[str]:
         absent = find_group_problems(group.name, group.peers, status.nameservers)
         # If all NameServers get new addresses, there is none to ask until the last broker was changed.
         lines = [] if _serving_leader(group) and not status.nameservers else list(group.disagreements)
@@ -395,12 +394,7 @@ class HealthMonitor:
         return [f"{group.name}: {line}" for line in lines]
 
     def _wait_registered(
-        self,
-        members: Members,
-        nameservers: Sequence[str],
-        *,
-        excused: Collection[ProcessKey],
-        skipped_groups: Collection[str],
+        self, members: Members, nameservers: Sequence[str], *, excused: ProcessKeys, skipped_groups: Collection[str]
     ) -> None:
         """Wait until every NameServer knows the leader of each group that serves, and every controller knows its own.
 
@@ -413,7 +407,7 @@ class HealthMonitor:
             status = fetch_status(self.pool, members, nameservers, timeout_s=2.0, metrics=False)
             silent = [f"{server.address}: {server.error}" for server in status.nameservers if server.error]
             # A group may be without a leader only if it had none before the first step.
-            serving = [group for group in status.groups if group.raft_leader or group.name in self.served]
+            serving = [group for group in status.groups if group.raft_leader or group.name in self.serving_at_start]
             checked = [group for group in serving if group.name not in skipped_groups]
             unknown = [group.summary for group in checked if group.disagreements and nameservers]
             return [*self._stray_controllers(status, excused), *silent, *unknown]
@@ -421,7 +415,7 @@ class HealthMonitor:
         hint = "`rmqkit status` on the specification shows all views"
         self._wait_until_resolved(find_problems, label="every NameServer knows every leader", hint=hint)
 
-    def _stray_controllers(self, status: ClusterStatus, excused: Collection[ProcessKey]) -> list[str]:
+    def _stray_controllers(self, status: ClusterStatus, excused: ProcessKeys) -> list[str]:
         """Describe the controllers that do not follow the same leader as the others.
 
         A NameServer listens seconds before the controller inside it has joined the others again. If the next one is
@@ -437,12 +431,12 @@ def _serving_leader(group: GroupStatus) -> Peer | None:
     return group.raft_leader if group.raft_leader in group.serving else None
 
 
-def _obstructs(old: Container, new: Process) -> bool:
+def _conflicts_with(old: Container, new: Process) -> bool:
     """Return whether ``old`` has the peer id of ``new``, or is a broker that holds one of its ports."""
     return old.key == new.key or bool(old.is_broker and old.host == new.host and ports_of(old) & ports_of(new))
 
 
-def _is_excused(group: GroupStatus, peer: str, excused: Collection[ProcessKey]) -> bool:
+def _is_excused(group: GroupStatus, peer: str, excused: ProcessKeys) -> bool:
     """Return whether a peer may be unhealthy: it is in ``excused`` and does not lead."""
     leads = group.raft_leader is not None and group.raft_leader.id == peer
     return (group.name, peer) in excused and not leads
@@ -478,7 +472,7 @@ def create_stores(
     return frozenset(empty)
 
 
-_PREPARE: Final = """
+_PREPARE_STORES_SCRIPT: Final = """
 status=0
 while [ $# -gt 0 ]; do
     owner=$(stat -c %u "$1") || exit 1
@@ -505,7 +499,7 @@ def prepare_stores(engine: DockerCommand, stores: Mapping[str, int], *, image: s
     result = engine.try_run(
         *("run", "--rm", "--network", "none", "--pull", "never", "--user", "0:0"),
         *("--cap-drop", "ALL", "--cap-add", "CHOWN", "--cap-add", "DAC_READ_SEARCH", *mounts, "--entrypoint", "sh"),
-        *(image, "-c", _PREPARE, "prepare", *arguments),
+        *(image, "-c", _PREPARE_STORES_SCRIPT, "prepare", *arguments),
     )
     lines = [line.split() for line in result.stdout.splitlines()]
     if taken := [(paths[words[1]], words[2]) for words in lines if words[0] == "taken"]:
@@ -524,42 +518,37 @@ def prepare_stores(engine: DockerCommand, stores: Mapping[str, int], *, image: s
     return [paths[words[1]] for words in lines if words[0] == "empty"]
 
 
-def abandoned_stores(
-    order: Iterable[Batch], empty: Collection[ProcessKey], replicas: Mapping[str, int]
-) -> tuple[str, ...]:
-    """Return the brokers that would leave their stores for empty ones, if that loses the messages of their group.
-
-    This is the case if they are a majority of the group in one batch.
-    """
+def abandoned_stores(order: Iterable[Batch], empty: ProcessKeys, group_sizes: Mapping[str, int]) -> tuple[str, ...]:
+    """Describe the stores that are lost because one batch gives a majority of their group new, empty stores."""
     lines: list[str] = []
     for batch in order:
-        for group, members in replicas.items():
+        for group, size in group_sizes.items():
             leaving = [
                 f"{change.host}: {change.service} has its store in {change.before.store}"
                 for change in batch.changes
                 if change.group == group and change.key in empty and change.before is not None
             ]
-            lines += leaving if len(leaving) * 2 > members else ()
+            lines += leaving if len(leaving) * 2 > size else ()
     return tuple(lines)
 
 
 def split_for_empty_stores(
-    order: Sequence[Batch], empty: Collection[ProcessKey], replicas: Mapping[str, int]
+    order: Sequence[Batch], empty: ProcessKeys, group_sizes: Mapping[str, int]
 ) -> tuple[Batch, ...]:
     """Split batches so that brokers with empty stores cannot elect a leader among themselves.
 
     If two of three brokers have empty stores, they can elect one of themselves, whatever the third has stored. The
     third then truncates its log to theirs, which is empty (DLedgerLeaderElector.maintainAsCandidate counts only the
     votes that it receives). So only as many of them start as the brokers with stores need for a majority. The others
-    start when there is a leader. ``careful`` batches are not split, because their groups have a leader.
+    start when there is a leader. ``rolling`` batches are not split, because their groups have a leader.
     """
     result = []
     for batch in order:
         late: list[Change] = []
-        for group, members in replicas.items():
+        for group, size in group_sizes.items():
             starting = [change for change in batch.changes if change.group == group and change.key in empty]
-            majority, with_store = members // 2 + 1, members - len(starting)
-            if with_store > 0 and not batch.careful:
+            majority, with_store = size // 2 + 1, size - len(starting)
+            if with_store > 0 and not batch.rolling:
                 late += starting[max(0, majority - with_store) :]
         result.append(replace(batch, changes=tuple(change for change in batch.changes if change not in late)))
         result.append(Batch(tuple(late), needs_leader=True))
@@ -611,22 +600,22 @@ def try_leadership_transfer(
 
 
 def examine_hosts(
-    site: Site, snapshot: ConfigSnapshot, views: Sequence[HostView], changes: Sequence[Change], *, where: str
+    site: Site, snapshot: ConfigSnapshot, states: Sequence[HostState], changes: Sequence[Change], *, where: str
 ) -> list[str]:
     """Return the doctor's warnings about the hosts, without those that the specification alone causes.
 
     Raises PortInUseError if another program uses a port that a process needs, and UsageError if the doctor finds an
     error; both name the host.
     """
-    by_host = {view.engine.host: view for view in views}
+    by_host = {state.engine.host: state for state in states}
     brokers = {host: [broker for broker in snapshot.brokers if broker.host == host] for host in site.engines}
 
     def examine(engine: DockerCommand) -> MachineFacts:
-        view = by_host[engine.host]
-        assert view.facts is not None
-        running = [container for container in view.containers if container.status == "running"]
+        state = by_host[engine.host]
+        assert state.facts is not None
+        running = [container for container in state.containers if container.status == "running"]
         ports = {port for container in running for port in ports_of(container)}
-        return engine_facts(engine, view.facts, brokers[engine.host], image=site.plan.spec.image_ref, own_ports=ports)
+        return engine_facts(engine, state.facts, brokers[engine.host], image=site.plan.spec.image_ref, own_ports=ports)
 
     machines = dict(zip(site.engines, site.map_engines(examine), strict=True))
     _check_ports(machines, changes)
@@ -642,7 +631,7 @@ def examine_hosts(
     )
     known = set(diagnose(snapshot))
     findings = dict.fromkeys(finding for on_host in snapshots for finding in diagnose(on_host) if finding not in known)
-    return _warnings(findings, where=f"{where} on its hosts")
+    return _warnings_or_raise(findings, where=f"{where} on its hosts")
 
 
 def ports_of(process: Process) -> set[int]:
@@ -676,7 +665,7 @@ def _check_ports(machines: Mapping[str, MachineFacts], changes: Sequence[Change]
         )
 
 
-def _warnings(findings: Collection[ConfigFinding], *, where: str) -> list[str]:
+def _warnings_or_raise(findings: Collection[ConfigFinding], *, where: str) -> list[str]:
     """Return the warnings as lines. Raises UsageError if there is an error."""
     errors = [finding for finding in findings if finding.check.severity is Level.ERROR]
     if errors:
@@ -704,10 +693,10 @@ class DeployResult:
     """The actual or planned changes of a deploy. ``status`` is the cluster's final status, None for a dry run."""
 
     changes: tuple[Change, ...]
-    shipped: tuple[str, ...]
+    image_targets: tuple[str, ...]
     status: ClusterStatus | None
-    left: tuple[Change, ...] = ()
-    """Containers that are no longer in the specification and were kept."""
+    not_removed: tuple[Change, ...] = ()
+    """Containers that are no longer in the specification, but were kept because ``remove`` was not set."""
 
     @property
     def updates(self) -> tuple[Change, ...]:
@@ -715,16 +704,16 @@ class DeployResult:
         return tuple(change for change in self.changes if change.action is not Action.KEEP)
 
 
-def deploy(
+def roll_out(
     site: Site,
-    spec: Path,
+    spec_file: Path,
     *,
     on_progress: Callable[[str], None],
     pull: bool = False,
     remove: bool = False,
     dry_run: bool = False,
     timeout_s: float = STEP_TIMEOUT_S,
-    text: str | None = None,
+    spec_text: str | None = None,
     review: Callable[[RolloutPlan], str] | None = None,
 ) -> DeployResult:
     """Make every host run what the specification defines, and wait until all views agree.
@@ -732,30 +721,31 @@ def deploy(
     Nothing starts before every engine answers and the doctor finds no error. A group that serves keeps its quorum: see
     :func:`~rmqkit.ops.changes.order_changes`.
 
-    ``pull`` takes the image from a registry, and ``timeout_s`` bounds each wait. ``text``, if given, replaces the
-    content of the file ``spec``. ``review`` is called with the planned changes before any process is changed, in a dry
+    ``pull`` takes the image from a registry, and ``timeout_s`` bounds each wait. ``spec_text`` replaces the
+    content of ``spec_file``. ``review`` is called with the planned changes before any process is changed, in a dry
     run, too. It returns rollback instructions for error messages, or raises to stop the deploy.
 
     Raises UsageError (errors of the doctor, refused changes), EngineError, ImageError, PortInUseError or ComposeError,
     all naming the host, or NotReadyError with the view of each peer.
     """
-    snapshot = build_snapshot([Document(str(spec), FileKind.SPEC, read_text(spec) if text is None else text)])
-    for line in _warnings(diagnose(snapshot), where=str(spec)):
+    text = read_text(spec_file) if spec_text is None else spec_text
+    snapshot = build_snapshot([Document(str(spec_file), FileKind.SPEC, text)])
+    for line in _warnings_or_raise(diagnose(snapshot), where=str(spec_file)):
         on_progress(line)
-    hosts = fetch_inventory(site).require_all()
+    inventory = fetch_inventory(site).require_all()
     on_progress(f"connected to {plural(len(site.engines), 'engine')}: {', '.join(site.engines)}")
     image, engines = site.plan.spec.image_ref, list(site.engines.values())
     transfer = None
     images: Mapping[str, str] = {}
     if not pull:
         transfer = plan_image_transfer(image, engines)
-        images = transfer.ids
+        images = transfer.image_ids
     elif not dry_run:
         images = pull_image(image, engines, on_progress=on_progress)
-    all_changes = compare(hosts.desired, hosts.present, images)
-    left = tuple(change for change in all_changes if change.action is Action.REMOVE and not remove)
-    changes = tuple(change for change in all_changes if change not in left)
-    shipped = tuple(engine.host for engine in transfer.targets) if transfer is not None else ()
+    all_changes = compare(inventory.desired, inventory.present, images)
+    not_removed = tuple(change for change in all_changes if change.action is Action.REMOVE and not remove)
+    changes = tuple(change for change in all_changes if change not in not_removed)
+    image_targets = tuple(engine.host for engine in transfer.targets) if transfer is not None else ()
     with ChannelPool(security=site.security) as pool:
         orphans = find_orphaned_brokers(pool, site.plan.spec, all_changes)
         if reasons := refusals(all_changes, remove=remove) + orphans:
@@ -763,19 +753,19 @@ def deploy(
                 "the running deployment cannot be changed to this specification; nothing was changed",
                 details=reasons,
                 hint="a broker stays where it is if `on` of its group names that host, and moves with --remove; for "
-                "a different number of members, create a new group and let clients drain the old one",
+                "a different number of peers, create a new group and let clients drain the old one",
             )
-        monitor = HealthMonitor(site, pool, hosts, changes, timeout_s=timeout_s, on_progress=on_progress)
+        monitor = HealthMonitor(site, pool, inventory, changes, timeout_s=timeout_s, on_progress=on_progress)
         rollback = "deploy the specification as it was before" if review is None else review(plan_rollout(monitor))
         if dry_run:
-            return DeployResult(changes, shipped, None, left)
+            return DeployResult(changes, image_targets, None, not_removed)
         if transfer is not None:
             transfer_image(transfer, on_progress=on_progress)
-        if shipped or pull:
-            _check_nothing_started(site, since=hosts)
-        for line in examine_hosts(site, snapshot, hosts.views, changes, where=str(spec)):
+        if image_targets or pull:
+            _check_nothing_started(site, since=inventory)
+        for line in examine_hosts(site, snapshot, inventory.hosts, changes, where=str(spec_file)):
             on_progress(line)
-        return DeployResult(changes, shipped, _roll_out(monitor, rollback=rollback), left)
+        return DeployResult(changes, image_targets, _apply_batches(monitor, rollback=rollback), not_removed)
 
 
 def _check_nothing_started(site: Site, *, since: HostInventory) -> None:
@@ -791,8 +781,8 @@ def _check_nothing_started(site: Site, *, since: HostInventory) -> None:
 
 def plan_rollout(monitor: HealthMonitor) -> RolloutPlan:
     """Find leaders and unhealthy processes, and order the changes accordingly. Changes nothing."""
-    leaders = monitor.leaders()
-    unhealthy = monitor.unhealthy() if leaders else frozenset()
+    leaders = monitor.find_leaders()
+    unhealthy = monitor.find_unhealthy() if leaders else frozenset()
     controller, hosts = monitor.leading_controller(), list(monitor.site.engines)
     # The NameServer of the leading controller is changed last, like a leader, unless it is unhealthy.
     last = leaders if (NAMESERVER_GROUP, controller) in unhealthy else {**leaders, NAMESERVER_GROUP: controller}
@@ -800,15 +790,15 @@ def plan_rollout(monitor: HealthMonitor) -> RolloutPlan:
     return RolloutPlan(tuple(monitor.changes), tuple(order), leaders, unhealthy)
 
 
-def _roll_out(monitor: HealthMonitor, *, rollback: str) -> ClusterStatus:
+def _apply_batches(monitor: HealthMonitor, *, rollback: str) -> ClusterStatus:
     """Make the changes batch by batch, and wait until the cluster is healthy."""
     planned, on_progress = plan_rollout(monitor).batches, monitor.on_progress
     for change in monitor.changes:
         if change.action is not Action.KEEP:
             on_progress(str(change))
     empty = create_stores(monitor.site, monitor.changes, on_progress=on_progress)
-    replicas = {group.name: len(group.peers) for group in monitor.site.plan.spec.groups}
-    if abandoned := abandoned_stores(planned, empty, replicas):
+    group_sizes = {group.name: len(group.peers) for group in monitor.site.plan.spec.groups}
+    if abandoned := abandoned_stores(planned, empty, group_sizes):
         raise UsageError(
             "brokers would start with empty stores instead of their own, and no replica could "
             "fill them; no process was changed",
@@ -816,12 +806,12 @@ def _roll_out(monitor: HealthMonitor, *, rollback: str) -> ClusterStatus:
             hint="`rmqkit down` on the specification, copy those stores to their new places, and deploy; without a "
             "copy the brokers start empty. A serving group of three refills its stores automatically",
         )
-    order = split_for_empty_stores(planned, empty, replicas)
+    order = split_for_empty_stores(planned, empty, group_sizes)
     for number, batch in enumerate(order):
         if len(order) > 1:
             on_progress(f"step {number + 1} of {len(order)}: {batch}")
         try:
-            _apply(monitor, batch)
+            _apply_batch(monitor, batch)
         except RmqkitError as error:
             finished, rest = ("; ".join(map(str, part)) or "nothing" for part in (order[:number], order[number + 1 :]))
             error.add_note(f"Stopped in step {number + 1} of {len(order)} ({batch}). Done: {finished}. Left: {rest}.")
@@ -834,10 +824,10 @@ def _roll_out(monitor: HealthMonitor, *, rollback: str) -> ClusterStatus:
     return status
 
 
-def _apply(monitor: HealthMonitor, batch: Batch) -> None:
+def _apply_batch(monitor: HealthMonitor, batch: Batch) -> None:
     """Apply the changes of a batch. Hosts start their services in parallel."""
     site, masters = monitor.site, []
-    if batch.careful:
+    if batch.rolling:
         # Stop no process while another replica of its group, or another NameServer, is down.
         masters = _replace_leaders(monitor, batch, monitor.wait_before(batch))
     if any(change.action is Action.REMOVE for change in batch.changes):
@@ -859,17 +849,17 @@ def _apply(monitor: HealthMonitor, batch: Batch) -> None:
                 site.engines[old.host].run("stop", "--time", "30", old.id, doing=f"stop {old.service}")
                 site.engines[old.host].run("rm", old.id, doing=f"remove {old.service}")
         site.map_engines(start)
-    monitor.todo -= {change.key for change in batch.changes}
+    monitor.pending -= {change.key for change in batch.changes}
     monitor.wait_for_nameservers(batch)
-    if batch.careful:
+    if batch.rolling:
         monitor.wait_after(batch)
 
 
 def _replace_leaders(monitor: HealthMonitor, batch: Batch, status: ClusterStatus | None) -> list[Container]:
     """Move leadership away from the brokers that ``batch`` stops, preferably to brokers that no later batch stops.
 
-    Returns the leaders to kill instead, because a transfer of their leadership can lose messages. After a kill, another
-    one is elected at once, and not only when the leader has stopped.
+    Returns the leaders that must be killed instead, because a transfer can lose messages in their mode. A killed leader
+    is replaced at once, whereas one that stops cleanly is replaced only after it has exited.
 
     ``status`` is the one that passed the health check. In a new one, a late answer could hide the leader or its
     successors, and the leader would be stopped without a leadership transfer.
@@ -879,7 +869,7 @@ def _replace_leaders(monitor: HealthMonitor, batch: Batch, status: ClusterStatus
         assert status is not None, "the batch stops a broker"
         group = status.group(name)
         stopping = {change.key.name: change.before for change in batch.changes if change.group == name}
-        changed = {view.peer.id for view in group.peers if (name, view.peer.id) not in monitor.todo}
+        changed = {view.peer.id for view in group.peers if (name, view.peer.id) not in monitor.pending}
         successors = transfer_targets(group, stopping=stopping, changed=changed)
         if not successors or group.raft_leader is None:
             continue

@@ -84,7 +84,7 @@ def _in_parallel(function: Callable[[DockerCommand], T], engines: Iterable[Docke
 
 
 @dataclass(frozen=True, slots=True)
-class HostView:
+class HostState:
     """One host as its engine describes it; ``error`` is set if the engine did not answer."""
 
     engine: DockerCommand
@@ -93,7 +93,7 @@ class HostView:
     error: RmqkitError | None = None
 
     @classmethod
-    def of(cls, engine: DockerCommand, project: str) -> HostView:
+    def fetch(cls, engine: DockerCommand, project: str) -> HostState:
         """Ask an engine for the containers of a Compose project."""
         try:
             return cls(engine, engine.facts(), engine.containers(project))
@@ -174,30 +174,30 @@ def attach_deployment(
             "`environment: staging` in its specification"
         )
     commands = [] if read_only_reason else engines_of(deployment, engines).values()
-    views = _in_parallel(lambda engine: HostView.of(engine, deployment.name), commands)
-    hosts = None
-    if any(view.error is None for view in views):
+    states = _in_parallel(lambda engine: HostState.fetch(engine, deployment.name), commands)
+    backend = None
+    if any(state.error is None for state in states):
         addresses = {host.name: host.address for host in deployment.hosts}
-        hosts = RemoteBackend(
+        backend = RemoteBackend(
             [
                 ProjectContainer(c.id, c.labels, c.environment, addresses[c.host])
-                for c in HostInventory(tuple(views)).present
+                for c in HostInventory(tuple(states)).present
             ],
-            {container.id: view.engine for view in views for container in view.containers},
+            {container.id: state.engine for state in states for container in state.containers},
         )
     return Cluster.attach(
         [server.address for server in plan.spec.nameservers],
-        backend=hosts,
-        project=deployment.name if hosts is not None else "",
+        backend=backend,
+        project=deployment.name if backend is not None else "",
         timeout_s=timeout_s,
         security=security,
-        read_only_reason=read_only_reason or "; ".join(view.error.what for view in views if view.error is not None),
+        read_only_reason=read_only_reason or "; ".join(state.error.what for state in states if state.error is not None),
     )
 
 
 @dataclass(frozen=True)  # no slots: cached_property needs a __dict__
 class Site:
-    """A planned deployment: its rendered ``folder``, the engine of each host, and the access to its servers."""
+    """The hosts of a deployment: their Docker engines, and the ``folder`` with their rendered files."""
 
     plan: DeploymentPlan
     folder: Path
@@ -236,7 +236,7 @@ class Site:
 
     def _compose(self, host: str, *arguments: str, doing: str) -> None:
         engine, quiet = self.engines[host], ("compose", "--ansi", "never", "--progress", "plain")
-        result = engine.try_run(*quiet, *_files(self.folder / host), *arguments)
+        result = engine.try_run(*quiet, *_file_options(self.folder / host), *arguments)
         if result.returncode != 0:
             raise compose_error(engine, f"could not {doing}", result.stderr)
 
@@ -263,9 +263,9 @@ def open_site(
 def read_desired_processes(folder: Path, host: str) -> tuple[DesiredProcess, ...]:
     """Return the processes that the rendered folder of ``host`` defines. Asks no engine. Raises ComposeError."""
     docker = DockerCommand(host)
-    arguments = ("compose", *_files(folder), "config")
-    hashes = dict(line.split() for line in _output(docker, *arguments, "--hash", "*").splitlines() if line.strip())
-    config: Mapping[str, Any] = json.loads(_output(docker, *arguments, "--format", "json"))
+    arguments = ("compose", *_file_options(folder), "config")
+    hashes = dict(line.split() for line in _stdout_of(docker, *arguments, "--hash", "*").splitlines() if line.strip())
+    config: Mapping[str, Any] = json.loads(_stdout_of(docker, *arguments, "--format", "json"))
     return tuple(
         DesiredProcess(
             host=host,
@@ -276,28 +276,28 @@ def read_desired_processes(folder: Path, host: str) -> tuple[DesiredProcess, ...
             environment={key: str(value).replace("$$", "$") for key, value in service["environment"].items()},
             labels=service["labels"],
             user=service["user"],
-            store=_store(service, config.get("volumes") or {}),
+            store=_store_of(service, config.get("volumes") or {}),
         )
         for name, service in sorted(config["services"].items())
         if service["deploy"]["replicas"] == 1
     )
 
 
-def _store(service: Mapping[str, Any], volumes: Mapping[str, Any]) -> str:
+def _store_of(service: Mapping[str, Any], volumes: Mapping[str, Any]) -> str:
     source = str(next(volume["source"] for volume in service["volumes"] if volume["target"] == DATA_DIR))
     # The engine reports normalized paths.
     return str(volumes[source]["name"]) if source in volumes else normpath(source)
 
 
-def _files(folder: Path) -> tuple[str, ...]:
-    """Return options that name all files, so that the working directory and the environment do not matter."""
+def _file_options(folder: Path) -> tuple[str, ...]:
+    """Return Compose options that name all files, so that the working directory and the environment do not matter."""
     return (
         *("--project-directory", str(folder), "--file", str(folder / COMPOSE_NAME)),
         *("--env-file", str(folder / ENV_NAME)),
     )
 
 
-def _output(docker: DockerCommand, *arguments: str) -> str:
+def _stdout_of(docker: DockerCommand, *arguments: str) -> str:
     result = docker.try_run(*arguments, timeout_s=CONFIG_TIMEOUT_S, environment=docker_environment())
     if result.returncode != 0:
         raise compose_error(docker, "Compose rejects the rendered folder", result.stderr)
@@ -308,18 +308,18 @@ def _output(docker: DockerCommand, *arguments: str) -> str:
 class HostInventory:
     """The state of all hosts, in the order of the specification, and the processes that should run."""
 
-    views: tuple[HostView, ...]
+    hosts: tuple[HostState, ...]
     desired: tuple[DesiredProcess, ...] = ()
 
     @property
     def present(self) -> tuple[Container, ...]:
         """Every container of the deployment."""
-        return tuple(container for view in self.views for container in view.containers)
+        return tuple(container for state in self.hosts for container in state.containers)
 
     @property
     def error(self) -> RmqkitError | None:
         """One error for all engines that do not answer; None if all answer."""
-        failed = [(view.engine.host, view.error) for view in self.views if view.error is not None]
+        failed = [(state.engine.host, state.error) for state in self.hosts if state.error is not None]
         if len(failed) < 2:
             return failed[0][1] if failed else None
         details = [
@@ -340,7 +340,7 @@ class HostInventory:
 
 def fetch_inventory(site: Site) -> HostInventory:
     """Ask all engines in parallel. If one does not answer, its error is part of the result."""
-    return HostInventory(tuple(site.map_engines(lambda engine: HostView.of(engine, site.project))), site.desired)
+    return HostInventory(tuple(site.map_engines(lambda engine: HostState.fetch(engine, site.project))), site.desired)
 
 
 def members_of(present: Sequence[Container]) -> Members:
@@ -352,7 +352,7 @@ def members_of(present: Sequence[Container]) -> Members:
 def raft_addresses(present: Sequence[Container]) -> dict[tuple[str, str], str]:
     """Map (group, peer id) to the Raft address in the configuration of the existing brokers.
 
-    In Controller mode, a broker knows only itself, and this is the address of the controllers.
+    In Controller mode, a broker's configuration names no other peer, and the address is that of the controllers.
     """
     addresses: dict[tuple[str, str], str] = {}
     for container in present:
@@ -387,7 +387,7 @@ def find_orphaned_brokers(pool: Requester, spec: ClusterSpec, changes: Sequence[
     return reasons
 
 
-def nameservers_of(present: Sequence[Container]) -> list[str]:
+def common_nameservers(present: Sequence[Container]) -> list[str]:
     """Return the NameServers that all of these brokers know.
 
     After an interrupted deploy, some brokers know more than others.
@@ -400,7 +400,7 @@ def nameservers_of(present: Sequence[Container]) -> list[str]:
 
 @dataclass(frozen=True, slots=True)
 class ProcessRow:
-    """One process of a host, its container, and what a deploy would do. ``error``: its engine did not answer."""
+    """One process, its container, and what a deploy would do. ``error`` is set if its engine did not answer."""
 
     host: str
     service: str
@@ -459,20 +459,20 @@ class Overview:
         }
 
 
-def overview(site: Site, *, status: ClusterStatus | None = None) -> Overview:
+def fetch_overview(site: Site, *, status: ClusterStatus | None = None) -> Overview:
     """Ask every engine, peer and NameServer. Changes nothing; errors are part of the result."""
-    hosts = fetch_inventory(site)
+    inventory = fetch_inventory(site)
     if status is None:
         with ChannelPool(security=site.security) as pool:
             spec = site.plan.spec
             members, nameservers = from_spec(spec), [server.address for server in spec.nameservers]
             status = fetch_and_compare(lambda: fetch_status(pool, members, nameservers))
-    errors = {view.engine.host: view.error.what for view in hosts.views if view.error is not None}
-    containers = {(container.host, container.service): container for container in hosts.present}
-    unreachable = [process for process in hosts.desired if process.host in errors]
+    errors = {state.engine.host: state.error.what for state in inventory.hosts if state.error is not None}
+    containers = {(container.host, container.service): container for container in inventory.present}
+    unreachable = [process for process in inventory.desired if process.host in errors]
     rows = [ProcessRow(process.host, process.service, error=errors[process.host]) for process in unreachable]
     # Images are not compared: the table shows whether all processes run the same one.
-    changes = compare((process for process in hosts.desired if process.host not in errors), hosts.present, {})
+    changes = compare((process for process in inventory.desired if process.host not in errors), inventory.present, {})
     rows += [ProcessRow(c.host, c.service, containers.get((c.host, c.service)), c) for c in changes]
     order = list(site.engines)
     return Overview(tuple(sorted(rows, key=lambda row: order.index(row.host))), status)
@@ -490,9 +490,9 @@ def take_down(site: Site, *, volumes: bool, on_progress: Callable[[str], None]) 
             f"{site.project} is a production deployment: its volumes are not removed",
             hint="stop it without --volumes; to delete the volumes, run `docker volume rm` on each host",
         )
-    hosts = fetch_inventory(site)
-    errors = [hosts.error] if hosts.error is not None else []
-    containers = {view.engine.host: view.containers for view in hosts.views if view.error is None}
+    inventory = fetch_inventory(site)
+    errors = [inventory.error] if inventory.error is not None else []
+    containers = {state.engine.host: state.containers for state in inventory.hosts if state.error is None}
 
     def stop_host(engine: DockerCommand) -> None:
         host = engine.host
@@ -521,14 +521,14 @@ def take_down(site: Site, *, volumes: bool, on_progress: Callable[[str], None]) 
 class ImageTransfer:
     """An image, the engine to copy it from, and the engines that need it.
 
-    ``ids`` maps each host to the id of the image that its containers should run.
+    ``image_ids`` maps each host to the id of the image that its containers should run.
     """
 
     image: str
     original: Image
     source: DockerCommand
     targets: tuple[DockerCommand, ...]
-    ids: Mapping[str, str] = field(default_factory=dict)
+    image_ids: Mapping[str, str] = field(default_factory=dict)
 
 
 def plan_image_transfer(image: str, engines: Sequence[DockerCommand]) -> ImageTransfer:

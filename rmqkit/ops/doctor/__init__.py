@@ -105,8 +105,6 @@ def group_by_check(findings: Iterable[ConfigFinding]) -> dict[Check, list[Config
 
 
 class FileKind(StrEnum):
-    """The kind of a file."""
-
     BROKER = "broker.conf"
     NAMESERVER = "namesrv.conf"
     CONTROLLER = "controller.conf"

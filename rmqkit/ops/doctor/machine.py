@@ -213,7 +213,6 @@ def parse_seconds(text: str) -> float | None:
 
 
 def parse_int(text: str) -> int | None:
-    """Convert a whole number; None if it is not one."""
     return int(text) if text.isascii() and text.isdigit() else None
 
 
@@ -397,7 +396,6 @@ def _short_heartbeats(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
 
 
 def _timing_of(broker: ProcessConfig) -> str:
-    """Return the timing profile of a broker, as the image reads it."""
     setting = broker.runtime.get("@timing")
     return (setting.value if setting else "") or STOCK
 

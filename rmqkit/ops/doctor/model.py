@@ -16,8 +16,6 @@ T = TypeVar("T")
 
 
 class Role(StrEnum):
-    """The kind of a process."""
-
     BROKER = "broker"
     NAMESERVER = "nameserver"
     CONTROLLER = "controller"
@@ -52,7 +50,6 @@ class RaftPeer:
 
     @property
     def address(self) -> str:
-        """The address as ``host:port``."""
         return f"{self.host}:{self.port}"
 
 
@@ -135,7 +132,6 @@ class ProcessConfig:
 
     @property
     def nameservers(self) -> tuple[str, ...]:
-        """The addresses in namesrvAddr."""
         text = self.get("namesrvAddr")
         return split_list(text) if text else ()
 
@@ -196,8 +192,6 @@ class ParseNote:
 
 @dataclass(frozen=True, slots=True)
 class HostSize:
-    """The memory of a host in a specification."""
-
     name: str
     memory_mb: int
     where: str
@@ -205,8 +199,6 @@ class HostSize:
 
 @dataclass(frozen=True, slots=True)
 class StoreFacts:
-    """The file system of a store."""
-
     fstype: str
     total_bytes: int
     free_bytes: int
@@ -321,7 +313,6 @@ def parse_peers(text: str) -> tuple[RaftPeer, ...] | None:
 
 
 def is_loopback(host: str) -> bool:
-    """Return whether a host is localhost or a loopback address."""
     try:
         return host == "localhost" or ipaddress.ip_address(host).is_loopback
     except ValueError:

@@ -53,7 +53,7 @@ def read_properties(text: str, filename: str, *, first_line: int = 1) -> tuple[d
     """Read a file as java.util.Properties.load does, which keeps trailing spaces in a value.
 
     Also return notes about keys that are set twice, and about backslashes. ``first_line`` is the number of the first
-    line in ``source``.
+    line in ``filename``.
     """
     settings: dict[str, Setting] = {}
     notes: list[ParseNote] = []
@@ -221,7 +221,7 @@ class YamlText(str):
 
 
 class _Loader(YAML_LOADER):  # type: ignore[misc]
-    """Loads every scalar except null as :class:`Text`, and refuses duplicate keys, as Compose does."""
+    """Loads every scalar except null as :class:`YamlText`, and refuses duplicate keys, as Compose does."""
 
     def construct_mapping(self, node: Any, deep: bool = False) -> Any:  # noqa: FBT001, FBT002 - as in PyYAML
         """Return a mapping. Keys that ``<<`` merges may be repeated."""

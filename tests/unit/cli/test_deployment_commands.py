@@ -31,23 +31,23 @@ def spec(tmp_path: Path) -> Path:
 
 def test_the_file_names_the_new_version_only_at_the_end(spec: Path) -> None:
     upgrade = _Upgrade(spec, "4.9.8", untried=False, engines=())
-    assert upgrade.plan.spec.image_ref == "rmqkit/rocketmq:4.9.8"
+    assert upgrade.deployment_plan.spec.image_ref == "rmqkit/rocketmq:4.9.8"
     assert spec.read_text(encoding="utf-8") == SPEC
-    assert upgrade.write()
+    assert upgrade.save_version()
     assert spec.read_text(encoding="utf-8") == SPEC.replace("4.5.1", "4.9.8  # before: 4.5.1")
 
 
 def test_concurrent_changes_of_the_file_are_kept(spec: Path) -> None:
     upgrade = _Upgrade(spec, "4.9.8", untried=False, engines=())
     spec.write_text(SPEC + "share_hosts: false\n", encoding="utf-8")
-    upgrade.write()
+    upgrade.save_version()
     assert spec.read_text(encoding="utf-8").endswith("share_hosts: false\n")
 
 
 def test_the_new_version_is_written_through_a_link(spec: Path) -> None:
     link = spec.with_name("current.yaml")
     link.symlink_to(spec)
-    _Upgrade(link, "4.9.8", untried=False, engines=()).write()
+    _Upgrade(link, "4.9.8", untried=False, engines=()).save_version()
     assert link.is_symlink()
     assert "version: 4.9.8" in spec.read_text(encoding="utf-8")
 
@@ -90,8 +90,8 @@ def test_an_unreachable_engine_stops_the_upgrade_before_any_change(
 
 def test_without_an_option_the_version_of_the_file_is_used(spec: Path) -> None:
     upgrade = _Upgrade(spec, None, untried=False, engines=())
-    assert upgrade.plan.spec.image_ref == "rmqkit/rocketmq:4.5.1"
-    assert not upgrade.write()
+    assert upgrade.deployment_plan.spec.image_ref == "rmqkit/rocketmq:4.5.1"
+    assert not upgrade.save_version()
     assert spec.read_text(encoding="utf-8") == SPEC
 
 

@@ -110,8 +110,8 @@ def test_changing_the_size_of_a_group_is_refused() -> None:
     against = refusals(compared(wanted, [running(each) for each in ALL[3:]]), remove=True)
     assert against == [
         (
-            "RaftNode00 has the members n0, n1, n2, and would have n0, n1, n2, n3, n4: "
-            "DLedger cannot change the members of a group"
+            "RaftNode00 has the peers n0, n1, n2, and would have n0, n1, n2, n3, n4: "
+            "DLedger cannot change the peers of a group"
         )
     ]
 
@@ -128,7 +128,7 @@ def test_a_majority_of_controllers_keeps_its_stores() -> None:
     one, three = {"RMQ_CONF_controllerDLegerPeers": "n0-10.0.0.1:9877"}, {"RMQ_CONF_controllerDLegerPeers": PEERS}
     wanted = [nameserver(host, f"namesrv{n}", **three) for n, host in enumerate(HOSTS)]
     (told,) = refusals(compared(wanted, [running(nameserver("a", "namesrv0", **one))]), remove=False)
-    assert told.startswith("the group of controllers has the members n0, and would have n0, n1, n2")
+    assert told.startswith("the group of controllers has the peers n0, and would have n0, n1, n2")
     moved = [wanted[0], *(nameserver(host, f"namesrv{n}", **three) for n, host in enumerate(("d", "e"), 1))]
     (told,) = refusals(compared(moved, [running(each) for each in wanted]), remove=True)
     assert told.startswith("namesrv1, namesrv2 would begin with empty stores: a majority of the controllers")
@@ -147,7 +147,7 @@ def test_a_broker_in_controller_mode_stays_on_its_host() -> None:
     assert told.startswith("raftnode00-n2 would leave c, and the controllers would still list it there")
 
 
-def test_a_new_address_of_a_member_is_accepted() -> None:
+def test_a_new_address_of_a_peer_is_accepted() -> None:
     peers = PEERS.replace("10.0.0.3", "10.0.0.9")
     wanted = [broker(host, f"n{n}", peers=peers) for n, host in enumerate(HOSTS)]
     assert refusals(compared(wanted, [running(each) for each in ALL[3:]]), remove=False) == []
@@ -328,12 +328,12 @@ def plan(
 
 
 def objections(made: UpgradePlan, *, replicas: int = 3, untried: bool = True, production: bool = False) -> list[str]:
-    return made.objections(replicas={GROUP: replicas}, untried=untried, production=production)
+    return made.objections(group_sizes={GROUP: replicas}, untried=untried, production=production)
 
 
 def test_the_upgrade_plan_shows_steps_and_leader_changes() -> None:
     made = plan(processes("4.8.0"))
-    assert made.before == ("4.8.0",)
+    assert made.old_versions == ("4.8.0",)
     assert made.lines()[:7] == [
         "orders: 4.8.0 → 4.9.8: 6 of 6 processes, one host at a time",
         "  1  namesrv0 on a",
@@ -358,7 +358,7 @@ def test_an_interrupted_upgrade_can_be_continued_and_reverted() -> None:
     assert [c.service for c in plan(half).updates] == ["raftnode00-n2", "raftnode00-n1"]
     back = plan(half, "4.5.1")
     assert [c.service for c in back.updates] == ["namesrv0", "namesrv1", "namesrv2", "raftnode00-n0"]
-    assert rollback_command(plan(half), "c.yaml", known=("4.5.1",)) == "rmqkit upgrade c.yaml --version 4.5.1"
+    assert rollback_command(plan(half), "c.yaml", preferred=("4.5.1",)) == "rmqkit upgrade c.yaml --version 4.5.1"
     assert rollback_command(back, "c.yaml") == "rmqkit upgrade c.yaml --version 4.9.8"
 
 
@@ -410,4 +410,4 @@ def test_batch_replication_is_refused_between_incompatible_versions() -> None:
 def test_an_upgrade_to_the_running_version_does_nothing() -> None:
     made = plan(processes("4.9.8"))
     assert made.lines() == ["orders: all 6 processes run 4.9.8"]
-    assert (made.updates, made.before, objections(made), rollback_command(made, "s")) == ((), (), [], "")
+    assert (made.updates, made.old_versions, objections(made), rollback_command(made, "s")) == ((), (), [], "")

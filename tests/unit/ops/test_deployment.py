@@ -238,7 +238,7 @@ def test_the_heap_sizes_match_the_tutorial() -> None:
     made = plan(text.replace("groups: 2", "groups: [{name: A, replicas: 1, on: [c]}]"))
     a, _, c = made.deployment.hosts
     assert (made.nameserver_heap_mb(a), made.broker_heap_mb(c), made.broker_direct_mb(c)) == (4096, 8192, 8192)
-    assert made.threads(c) == 16
+    assert made.send_threads(c) == 16
 
 
 def test_each_host_gets_its_env_file_the_compose_file_and_its_broker_files() -> None:

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from rmqkit.errors import UsageError
-from rmqkit.ops.host_files import RECORD, write_folder
+from rmqkit.ops.host_files import CHECKSUM_FILE, write_folder
 
 FILES = {"a/.env": "A=1\n", "a/docker-compose.yml": "services: {}\n", "b/.env": "B=1\n"}
 
@@ -16,7 +16,7 @@ def content(folder: Path) -> dict[str, str]:
     return {
         path.relative_to(folder).as_posix(): path.read_text(encoding="utf-8")
         for path in folder.rglob("*")
-        if path.is_file() and path.name != RECORD
+        if path.is_file() and path.name != CHECKSUM_FILE
     }
 
 

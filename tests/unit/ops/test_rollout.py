@@ -20,8 +20,8 @@ from rmqkit.errors import ClusterError, NotReadyError, UsageError
 from rmqkit.ops import rollout
 from rmqkit.ops.changes import Batch
 from rmqkit.ops.deployment import load_deployment
-from rmqkit.ops.rollout import deploy, transfer_targets, try_leadership_transfer
-from rmqkit.ops.site import HostInventory, HostView, Site
+from rmqkit.ops.rollout import roll_out, transfer_targets, try_leadership_transfer
+from rmqkit.ops.site import HostInventory, HostState, Site
 from rmqkit.replication import CONTROLLER, DLEDGER
 
 BROKERS = tuple(broker(host, f"n{number}") for number, host in enumerate(HOSTS))
@@ -45,15 +45,15 @@ class Views:
 
     def __init__(self, site: Site, pool: Any, seen: Any, changes: Any, *, on_progress: Any, **_: object) -> None:
         self.site, self.pool, self.inventory, self.changes, self.on_progress = site, pool, seen, changes, on_progress
-        self.todo = {change.key for change in changes}
+        self.pending = {change.key for change in changes}
 
-    def leaders(self) -> Mapping[str, str]:
+    def find_leaders(self) -> Mapping[str, str]:
         return {"RaftNode00": "n1"}
 
     def leading_controller(self) -> str:
         return ""
 
-    def unhealthy(self) -> frozenset[tuple[str, str]]:
+    def find_unhealthy(self) -> frozenset[tuple[str, str]]:
         return frozenset()
 
     def wait_before(self, *_: object) -> SimpleNamespace:
@@ -74,7 +74,7 @@ class Views:
 def started(monkeypatch: pytest.MonkeyPatch) -> list[str]:
     """The services that were started, in their order."""
     found: list[str] = []
-    shipment = SimpleNamespace(ids=dict.fromkeys(HOSTS, "sha256:of 4.9.8"), targets=())
+    shipment = SimpleNamespace(image_ids=dict.fromkeys(HOSTS, "sha256:of 4.9.8"), targets=())
     for name, answer in {
         "read_text": "",
         "build_snapshot": None,
@@ -97,7 +97,7 @@ def upgrade(**options: Any) -> Any:
         Path("nowhere"),
         {host: DockerCommand(host) for host in HOSTS},
     )
-    return deploy(site, Path("cluster.yaml"), on_progress=lambda _line: None, review=lambda _: BACK, **options)
+    return roll_out(site, Path("cluster.yaml"), on_progress=lambda _line: None, review=lambda _: BACK, **options)
 
 
 def test_followers_come_first_and_the_leader_last(started: list[str]) -> None:
@@ -184,10 +184,10 @@ def test_brokers_that_came_up_while_the_image_was_copied_are_not_stopped_at_once
 ) -> None:
     def hosts(status: str) -> HostInventory:
         containers = tuple(running(each, image_id="sha256:of 4.8.0", status=status) for each in BROKERS)
-        return HostInventory((HostView(DockerCommand("a"), containers=containers),), BROKERS)
+        return HostInventory((HostState(DockerCommand("a"), containers=containers),), BROKERS)
 
     surveys = [hosts("exited"), hosts("running")]
-    shipment = SimpleNamespace(ids=dict.fromkeys(HOSTS, "sha256:of 4.9.8"), targets=(DockerCommand("a"),))
+    shipment = SimpleNamespace(image_ids=dict.fromkeys(HOSTS, "sha256:of 4.9.8"), targets=(DockerCommand("a"),))
     monkeypatch.setattr(rollout, "fetch_inventory", lambda _site: surveys.pop(0))
     monkeypatch.setattr(rollout, "plan_image_transfer", lambda *_: shipment)
     with pytest.raises(ClusterError, match=r"raftnode00-n0 on a, .* started while the image was copied"):
@@ -198,7 +198,7 @@ def test_brokers_that_came_up_while_the_image_was_copied_are_not_stopped_at_once
 def test_a_stopped_group_is_never_started_with_empty_stores(
     started: list[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(Views, "leaders", lambda _self: {})
+    monkeypatch.setattr(Views, "find_leaders", lambda _self: {})
     monkeypatch.setattr(rollout, "create_stores", lambda *_, **__: {("RaftNode00", f"n{n}") for n in range(3)})
     with pytest.raises(UsageError, match="no replica could fill them; no process was changed") as raised:
         upgrade()

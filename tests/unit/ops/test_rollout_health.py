@@ -20,7 +20,7 @@ from rmqkit.ops import rollout
 from rmqkit.ops.changes import Batch, Change, DesiredProcess, compare, order_changes
 from rmqkit.ops.deployment import DeploymentPlan, load_deployment
 from rmqkit.ops.rollout import HealthMonitor
-from rmqkit.ops.site import HostInventory, HostView, Site
+from rmqkit.ops.site import HostInventory, HostState, Site
 from rmqkit.protocol.frames import Credentials, Secret
 from rmqkit.spec.broker_conf import CONF, broker_config, nameserver_config
 from rmqkit.transport.connect import ClientSecurity
@@ -92,7 +92,7 @@ def step(*services: str) -> Batch:
 
 
 def left(*steps: Batch) -> set[ProcessKey]:
-    """Return the value of ``HealthMonitor.todo`` before these steps."""
+    """Return the value of ``HealthMonitor.pending`` before these steps."""
     return {change.key for step in steps for change in step.changes}
 
 
@@ -164,13 +164,13 @@ def test_a_silent_nameserver_is_only_waited_for_after_its_change(group: Scripted
 
 
 def test_unhealthy_brokers_are_known_before_the_first_step(group: ScriptedGroup) -> None:
-    assert watch(group).unhealthy() == frozenset()
+    assert watch(group).find_unhealthy() == frozenset()
     group.positions["n1"] = 10
-    assert watch(group).unhealthy() == {("RaftNode00", "n1")}
+    assert watch(group).find_unhealthy() == {("RaftNode00", "n1")}
     group.positions["n1"] = 1000
     group.silent = {"n2", "namesrv"}
-    assert watch(group).unhealthy() == {("RaftNode00", "n2"), (NAMESERVER_GROUP, "namesrv0")}
-    assert watch(group, "raftnode00-n1").unhealthy() == frozenset(), "nobody stops n2"
+    assert watch(group).find_unhealthy() == {("RaftNode00", "n2"), (NAMESERVER_GROUP, "namesrv0")}
+    assert watch(group, "raftnode00-n1").find_unhealthy() == frozenset(), "nobody stops n2"
 
 
 @pytest.mark.parametrize("health", ["healthy", "unhealthy"])
@@ -178,13 +178,13 @@ def test_the_leader_is_determined_by_the_brokers(
     group: ScriptedGroup, monkeypatch: pytest.MonkeyPatch, health: str
 ) -> None:
     monkeypatch.setattr(Hosts, "health", health)
-    assert watch(group).leaders() == {"RaftNode00": "n0"}
+    assert watch(group).find_leaders() == {"RaftNode00": "n0"}
     group.silent = {"n0", "n1", "n2"}
     if health == "healthy":
         with pytest.raises(ClusterError, match="no leader is visible from here"):
-            watch(group).leaders()
+            watch(group).find_leaders()
     else:  # no part of the group reports healthy, so it may be changed
-        assert watch(group).leaders() == {}
+        assert watch(group).find_leaders() == {}
 
 
 def test_the_last_brokers_with_empty_stores_wait_for_a_leader(group: ScriptedGroup) -> None:
@@ -204,7 +204,7 @@ def test_no_broker_is_stopped_before_a_recreated_one_has_caught_up(
     changed = compare(ALL, there, {"a": "sha256:2"})
     (batch,) = (Batch((change,)) for change in changed if change.service == "raftnode00-n1")
     seen = watch(group)
-    seen.changes, seen.todo = changed, left(batch)
+    seen.changes, seen.pending = changed, left(batch)
     group.positions["n2"] = 10
     with pytest.raises(NotReadyError, match="n2 is 990 bytes behind"):
         seen.wait_before(batch)
@@ -256,7 +256,7 @@ def test_secret_keys_are_redacted_in_the_log_of_a_failed_broker(
     else:
         security = ClientSecurity(credentials=Credentials("operator", Secret("top-secret")))
         monitor.site = replace(monitor.site, security=security)
-    host = HostView(DockerCommand("a"), containers=(running(wanted("n0"), status="exited"),))
+    host = HostState(DockerCommand("a"), containers=(running(wanted("n0"), status="exited"),))
     monkeypatch.setattr(rollout, "fetch_inventory", lambda _site: HostInventory((host,)))
     monkeypatch.setattr(DockerCommand, "logs", lambda *_, **__: ["cannot load secretKey=top-secret"])
     assert monitor.describe_failures()[-1] == "a: raftnode00-n0 last logged: cannot load secretKey=***"
@@ -304,7 +304,7 @@ def test_no_controller_is_stopped_before_the_others_follow_one_leader(
     three = Controlled(monkeypatch)
     first, second = three.step("namesrv0"), three.step("namesrv1")
     watch = three.watch()
-    assert (watch.leaders(), watch.leading_controller()) == ({"RaftNode00": "n0"}, "namesrv2")
+    assert (watch.find_leaders(), watch.leading_controller()) == ({"RaftNode00": "n0"}, "namesrv2")
     watch.wait_before(first)
     three.group.followed[three.controllers[0]] = ""
     watch.wait_before(first)
@@ -323,7 +323,7 @@ def test_no_broker_is_stopped_before_a_new_one_is_in_the_sync_state_set(
     three = Controlled(monkeypatch, absent="raftnode00-n2")
     batch = three.step("raftnode00-n1")
     watch = three.watch()
-    watch.todo = left(batch)
+    watch.pending = left(batch)
     watch.wait_before(batch)
     three.group.behind = {three.group.members.one("n2")}
     with pytest.raises(NotReadyError, match="n2 is not in the SyncStateSet"):
@@ -332,7 +332,7 @@ def test_no_broker_is_stopped_before_a_new_one_is_in_the_sync_state_set(
 
 def test_a_group_that_served_needs_a_leader_before_the_next_nameserver_is_stopped(group: ScriptedGroup) -> None:
     seen = watch(group)
-    assert seen.leaders() == {"RaftNode00": "n0"}
+    assert seen.find_leaders() == {"RaftNode00": "n0"}
     group.silent = {"n0", "n1", "n2"}
     with pytest.raises(WaitTimeoutError, match="no majority names a Raft leader"):
         seen.wait_after(step("namesrv0"))
@@ -370,11 +370,11 @@ def test_a_leader_that_moves_leads_until_its_own_step(group: ScriptedGroup, monk
     moving = Moving(monkeypatch, "n0")
     assert [str(step) for step in moving.steps] == ["raftnode00-n1 on b", "raftnode00-n2 on c", "raftnode00-n0 on d"]
     for number, step in enumerate(moving.steps):
-        moving.watch.todo = left(*moving.steps[number:])
+        moving.watch.pending = left(*moving.steps[number:])
         moving.watch.wait_before(step)
     moving.group.silent = {"n2"}
     moving.watch.timeout_s = 0.3
-    moving.watch.todo = left(*moving.steps)
+    moving.watch.pending = left(*moving.steps)
     with pytest.raises(NotReadyError, match="n2 does not answer"):
         moving.watch.wait_before(moving.steps[0])
 
@@ -386,7 +386,7 @@ def test_no_broker_is_stopped_before_a_moved_one_has_caught_up(
     moving = Moving(monkeypatch, "n1")
     assert [str(step) for step in moving.steps] == ["raftnode00-n2 on c", "raftnode00-n1 on d", "raftnode00-n0 on a"]
     last = moving.steps[-1]
-    moving.watch.todo = left(last)
+    moving.watch.pending = left(last)
     moved = ScriptedGroup(moving.new.peers)
     moving.watch.pool = moved.pool  # type: ignore[assignment]
     for server in moving.watch.site.plan.spec.nameservers:
@@ -414,7 +414,7 @@ def apply_step(monitor: HealthMonitor, batch: Batch, calls: list[str], monkeypat
     monkeypatch.setattr(DockerCommand, "run", lambda _self, *words, **_: calls.append(f"{words[0]} {words[-1]}"))
     monkeypatch.setattr(Site, "up", lambda _self, _host, services: calls.extend(f"up {name}" for name in services))
     monkeypatch.setattr(rollout, "try_leadership_transfer", lambda *_, **__: calls.append("transfer"))
-    rollout._apply(monitor, batch)
+    rollout._apply_batch(monitor, batch)
 
 
 @pytest.mark.parametrize("late_from", [1, 2, 3], ids="query {}".format)
@@ -430,7 +430,7 @@ def test_one_late_status_does_not_skip_the_handover(
     monkeypatch.setattr(rollout, "fetch_status", fetch_status)
     monitor, calls = watch(group), list[str]()
     monitor.timeout_s = 20
-    apply_step(monitor, replace(step("raftnode00-n0"), careful=True), calls, monkeypatch)
+    apply_step(monitor, replace(step("raftnode00-n0"), rolling=True), calls, monkeypatch)
     assert calls == ["transfer", "up raftnode00-n0"]
 
 
@@ -473,7 +473,7 @@ def test_a_removal_does_not_wait_for_brokers_in_vain(
 ) -> None:
     monitor, batch = removing(group, old)
     calls: list[str] = []
-    monitor.served = frozenset({"RaftNode00"})
+    monitor.serving_at_start = frozenset({"RaftNode00"})
     group.silent = {"n0", "n1", "n2"}
     apply_step(monitor, batch, calls, monkeypatch)
     assert calls == [f"stop {old.id}", f"rm {old.id}"]

@@ -35,9 +35,9 @@ from rmqkit.ops.rollout import ports_of, prepare_stores
 from rmqkit.ops.site import (
     RemoteBackend,
     attach_deployment,
+    common_nameservers,
     engines_of,
     members_of,
-    nameservers_of,
     read_desired_processes,
 )
 from rmqkit.transport.connect import NO_SECURITY
@@ -151,7 +151,7 @@ def test_the_local_image_is_copied_to_hosts_without_it(docker: Docker) -> None:
     plan = site.plan_image_transfer("i:1", ENGINES)
     assert (plan.original.id, plan.source.host) == ("id1", "this machine")
     assert [engine.host for engine in plan.targets] == ["b", "c"]
-    assert plan.ids == {"a": "id1", "b": "id1", "c": "id1"}
+    assert plan.image_ids == {"a": "id1", "b": "id1", "c": "id1"}
 
 
 def test_the_same_image_with_another_id_is_not_copied(docker: Docker) -> None:
@@ -159,7 +159,7 @@ def test_the_same_image_with_another_id_is_not_copied(docker: Docker) -> None:
     docker(ids(here="id1 layers", a="id1 layers", b="id9 layers"))
     plan = site.plan_image_transfer("i:1", ENGINES)
     assert [engine.host for engine in plan.targets] == ["c"]
-    assert plan.ids == {"a": "id1", "b": "id9", "c": "id1"}
+    assert plan.image_ids == {"a": "id1", "b": "id9", "c": "id1"}
     docker("""case $all in save*) echo bytes;; *load) cat > /dev/null;; *inspect*) echo id9 layers;; esac""")
     said: list[str] = []
     site.transfer_image(plan, on_progress=said.append)
@@ -284,7 +284,7 @@ def test_addresses_of_brokers_are_read_from_their_containers() -> None:
         "10.0.0.1:30911",
         "10.0.0.1:40911",
     )
-    assert nameservers_of(present) == ["10.0.0.1:9876", "10.0.0.2:9876"]
+    assert common_nameservers(present) == ["10.0.0.1:9876", "10.0.0.2:9876"]
     assert [ports_of(each) for each in present] == [{30909, 30911, 40911}, {9876}]
 
 
@@ -524,7 +524,7 @@ def test_the_overview_shows_each_process_and_what_a_deploy_would_do(
 ) -> None:
     hosts_with(docker, b=script)
     with site.open_site(load_deployment(SPEC, source="f"), engines=HERE, security=NO_SECURITY) as hosts:
-        overview = site.overview(hosts, status=fetch_status(ScriptedGroup().pool, MEMBERS, [NAMESRV]))
+        overview = site.fetch_overview(hosts, status=fetch_status(ScriptedGroup().pool, MEMBERS, [NAMESRV]))
     show_overview(overview)
     assert row in " ".join(capsys.readouterr().out.split())
     assert overview.healthy is healthy

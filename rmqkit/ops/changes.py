@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import Final
 
-from rmqkit.cluster.backends.docker_command import Container, Process
+from rmqkit.cluster.backends.docker_command import NAMESERVER_GROUP, Container, Process, ProcessKey
 from rmqkit.cluster.peers import detect_replication
 from rmqkit.errors import plural
 from rmqkit.replication import CONTROLLER
@@ -18,14 +18,12 @@ from rmqkit.spec.layout import LABEL_VERSION
 from rmqkit.spec.security import SECRET_NAME
 from rmqkit.spec.versions import BATCH_PUSH, VersionCompatibility, supports_transfer, version_compatibility
 
-_CONTROLLERS: Final = "controllerDLegerPeers"
+_CONTROLLERS_KEY: Final = "controllerDLegerPeers"
 _UPGRADE_REASONS: Final = ("version ", "image ")
 """Prefixes of the change reasons that an upgrade allows. Any other reason means that something else changes, too."""
 
 
 class Action(StrEnum):
-    """The action that a deploy takes on a process."""
-
     CREATE = "create"
     RECREATE = "recreate"
     START = "start"
@@ -36,8 +34,6 @@ class Action(StrEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DesiredProcess(Process):
-    """A process that a host should run."""
-
     image: str
 
 
@@ -72,12 +68,14 @@ class Change:
 
     @property
     def group(self) -> str:
-        """The group of the process; empty for a NameServer."""
         return self.process.group
 
     @property
-    def key(self) -> tuple[str, str]:
-        """The group and the peer id of the process; for a NameServer, "" and its name."""
+    def is_broker(self) -> bool:
+        return self.process.is_broker
+
+    @property
+    def key(self) -> ProcessKey:
         return self.process.key
 
     @property
@@ -99,12 +97,12 @@ class Change:
 class Batch:
     """Changes that are made at the same time.
 
-    ``careful``: all other processes must be healthy before the batch, and all processes after it.
-    ``needs_leader``: its groups must have a leader before the batch.
+    A ``rolling`` batch stops processes that serve: all others must be healthy before it, and all processes after it.
+    With ``needs_leader``, its groups must have a leader before it starts.
     """
 
     changes: tuple[Change, ...]
-    careful: bool = False
+    rolling: bool = False
     needs_leader: bool = False
 
     def __str__(self) -> str:
@@ -121,8 +119,8 @@ def compare(
     for desired, before in pairs:
         # A process that is missing on its host, but exists on another one, has moved.
         elsewhere = [place for place, container in unmatched.items() if container.key == desired.key]
-        if before is None and elsewhere and desired.key[1]:
-            reasons = ("its store is not moved: the other replicas fill a new one",) if desired.group else ()
+        if before is None and elsewhere and desired.key.name:
+            reasons = ("its store is not moved: the other replicas fill a new one",) if desired.is_broker else ()
             changes.append(Change(Action.MOVE, desired, unmatched.pop(elsewhere[0]), reasons))
         else:
             changes.append(_change(desired, before, images.get(desired.host, "")))
@@ -171,7 +169,7 @@ def _changed_keys(desired: Mapping[str, str], actual: Mapping[str, str]) -> Iter
 def refusals(changes: Sequence[Change], *, remove: bool) -> list[str]:
     """Return the reasons why these changes cannot be made; empty if there are none.
 
-    DLedger cannot change the number of members of a running group, and stores are not copied to another host.
+    DLedger cannot change the number of peers of a running group, and stores are not copied to another host.
     """
     reasons: list[str] = []
     for change in changes:
@@ -184,10 +182,11 @@ def refusals(changes: Sequence[Change], *, remove: bool) -> list[str]:
     for group in dict.fromkeys(change.group for change in changes if change.action is Action.MOVE):
         # With an even number of NameServers, one of them has no controller.
         processes = [change for change in changes if change.desired and change.group == group]
-        members = [change for change in processes if group or _CONTROLLERS in change.process.config]
-        empty = [change.service for change in members if change.action in (Action.CREATE, Action.MOVE)]
-        if len(empty) * 2 > len(members):
-            owner, loss = (group, "its messages are") if group else ("the controllers", "their records of masters are")
+        voters = [change for change in processes if change.is_broker or _CONTROLLERS_KEY in change.process.config]
+        empty = [change.service for change in voters if change.action in (Action.CREATE, Action.MOVE)]
+        if len(empty) * 2 > len(voters):
+            owner = "the controllers" if group == NAMESERVER_GROUP else group
+            loss = "their records of masters are" if group == NAMESERVER_GROUP else "its messages are"
             reasons.append(
                 f"{', '.join(empty)} would begin with empty stores: a majority of {owner}. If they elect one of "
                 f"themselves, {loss} gone. Move them one at a time"
@@ -208,7 +207,7 @@ def _move_refusals(desired: DesiredProcess, before: Container, *, remove: bool) 
 
 
 def _recreate_refusals(desired: DesiredProcess, before: Container) -> Iterable[str]:
-    if desired.group:
+    if desired.is_broker:
         if before.user != desired.user and before.store == desired.store:
             yield (
                 f"{desired.service} runs as user {before.user}, which owns its store, but would run as {desired.user}: "
@@ -219,20 +218,21 @@ def _recreate_refusals(desired: DesiredProcess, before: Container) -> Iterable[s
                 f"{desired.group} is in {before_mode} mode, and its stores cannot be read in {after_mode} mode: "
                 "create a new group"
             )
-    owner, key = (desired.group, "dLegerPeers") if desired.group else ("the group of controllers", _CONTROLLERS)
+    owner = desired.group if desired.is_broker else "the group of controllers"
+    key = "dLegerPeers" if desired.is_broker else _CONTROLLERS_KEY
     # Each entry is id-host:port.
     old, new = (
         [entry for entry in process.config.get(key, "").split(";") if "-" in entry] for process in (before, desired)
     )
-    members, new_members = ({entry.partition("-")[0] for entry in entries} for entries in (old, new))
-    if old and members != new_members:
+    old_ids, new_ids = ({entry.partition("-")[0] for entry in entries} for entries in (old, new))
+    if old and old_ids != new_ids:
         yield (
-            f"{owner} has the members {', '.join(sorted(members))}, and would have {', '.join(sorted(new_members))}: "
-            "DLedger cannot change the members of a group"
+            f"{owner} has the peers {', '.join(sorted(old_ids))}, and would have {', '.join(sorted(new_ids))}: "
+            "DLedger cannot change the peers of a group"
         )
     elif before.status == "running" and [e.rpartition(":")[2] for e in old] != [e.rpartition(":")[2] for e in new]:
         yield (
-            f"{owner} would get other Raft ports, and its members could not reach each other meanwhile: run `rmqkit "
+            f"{owner} would get other Raft ports, and its peers could not reach each other meanwhile: run `rmqkit "
             "down` on the specification first"
         )
 
@@ -248,7 +248,7 @@ def order_changes(
     serving: Collection[str],
     leaders: Mapping[str, str],
     hosts: Sequence[str],
-    unhealthy: Collection[tuple[str, str]] = (),
+    unhealthy: Collection[ProcessKey] = (),
 ) -> list[Batch]:
     """Return the changes in the order in which they are made.
 
@@ -256,21 +256,20 @@ def order_changes(
        made at once, the others one by one, and the one whose controller leads the others last.
     2. At once, brokers whose change interrupts nothing, and groups that do not serve now.
     3. Brokers of ``serving`` groups, one host at a time and never two replicas of a group together: followers first,
-       the leader last (``leaders`` maps a group to its peer id, and "" to the NameServer whose controller leads).
+       the leader last.
     4. Removals.
 
-    ``unhealthy`` are running processes that failed their checks, as (group, peer id), with an empty group for a
-    NameServer. They come first, because no healthy process may be stopped while another one is unhealthy. One that
-    Docker calls unhealthy, too, is treated as if it did not run, unless it leads.
+    ``leaders`` maps a group to its leader's peer id, and ``NAMESERVER_GROUP`` to the NameServer whose controller leads.
+    ``unhealthy`` processes run, but failed their checks. They come first, because no healthy process may be stopped
+    while another one is unhealthy. If Docker reports one as unhealthy, too, it counts as stopped, unless it leads.
     """
     updates = [change for change in changes if change.action not in (Action.KEEP, Action.REMOVE)]
     down = set(unhealthy) - set(leaders.items())
 
     def serves(change: Change) -> bool:
         healthy = change.before is not None and change.before.up
-        return (
-            change.interrupts and (healthy or change.key not in down) and (not change.group or change.group in serving)
-        )
+        group_serves = not change.is_broker or change.group in serving
+        return change.interrupts and (healthy or change.key not in down) and group_serves
 
     def stage(change: Change) -> int:
         if change.key in leaders.items():
@@ -280,20 +279,20 @@ def order_changes(
         # Only updated brokers can reach a moved broker, so the other followers go first.
         return 2 if change.action is Action.MOVE else 1
 
-    careful = sorted(filter(serves, updates), key=stage) if serving else []
-    immediate = [change for change in updates if change not in careful]
+    rolling = sorted(filter(serves, updates), key=stage) if serving else []
+    immediate = [change for change in updates if change not in rolling]
     steps: dict[tuple[int, int, int], list[Change]] = {}
     replicas: Counter[tuple[int, str, str]] = Counter()
-    for change in (change for change in careful if change.group):
+    for change in (change for change in rolling if change.is_broker):
         # Replicas of one group on the same host come one after the other.
         replicas[stage(change), change.host, change.group] += 1
         number = replicas[stage(change), change.host, change.group]
         steps.setdefault((stage(change), hosts.index(change.host), number), []).append(change)
     order = [
-        Batch(tuple(change for change in immediate if not change.group)),
-        *(Batch((change,), careful=True) for change in careful if not change.group),
-        Batch(tuple(change for change in immediate if change.group)),
-        *(Batch(tuple(steps[place]), careful=True) for place in sorted(steps)),
+        Batch(tuple(change for change in immediate if not change.is_broker)),
+        *(Batch((change,), rolling=True) for change in rolling if not change.is_broker),
+        Batch(tuple(change for change in immediate if change.is_broker)),
+        *(Batch(tuple(steps[place]), rolling=True) for place in sorted(steps)),
         Batch(tuple(change for change in changes if change.action is Action.REMOVE)),
     ]
     return [batch for batch in order if batch.changes]
@@ -304,13 +303,13 @@ class RolloutPlan:
     """The state before the first step of a deploy, and the changes in the order of ``batches``.
 
     ``leaders`` maps each group that serves to the peer id of its leader. ``unhealthy`` are running processes that
-    failed their checks, as (group, peer id).
+    failed their checks.
     """
 
     changes: tuple[Change, ...]
     batches: tuple[Batch, ...]
     leaders: Mapping[str, str]
-    unhealthy: Collection[tuple[str, str]] = ()
+    unhealthy: Collection[ProcessKey] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -322,39 +321,35 @@ class UpgradePlan:
     rollout: RolloutPlan
 
     @property
-    def before(self) -> tuple[str, ...]:
+    def old_versions(self) -> tuple[str, ...]:
         """The versions that run now, without the new one."""
         versions = dict.fromkeys(_version_of(change) for change in self.rollout.changes if change.before)
         return tuple(version for version in versions if version and version != self.version)
 
     @property
     def updates(self) -> tuple[Change, ...]:
-        """The processes that are changed."""
         return tuple(change for batch in self.rollout.batches for change in batch.changes)
 
     @property
     def version_pairs(self) -> tuple[VersionCompatibility, ...]:
         """Every pair of versions that run in one group during the upgrade."""
-        brokers = dict.fromkeys(_version_of(change) for change in self.rollout.changes if change.group)
-        return tuple(version_compatibility(version, self.version) for version in brokers if version in self.before)
+        brokers = dict.fromkeys(_version_of(change) for change in self.rollout.changes if change.is_broker)
+        return tuple(version_compatibility(old, self.version) for old in brokers if old in self.old_versions)
 
     def lines(self) -> list[str]:
         """Return the plan for output: the steps, and what is known about mixing the versions."""
         if not self.updates:
             return [f"{self.name}: all {len(self.rollout.changes)} processes run {self.version}"]
-        now = " and ".join(self.before) or "another image of the same version"
+        now = " and ".join(self.old_versions) or "another image of the same version"
         number = len(self.rollout.changes)
         lines = [f"{self.name}: {now} → {self.version}: {len(self.updates)} of {number} processes, one host at a time"]
         width = len(str(len(self.rollout.batches)))
         for place, batch in enumerate(self.rollout.batches, 1):
             lines.append(f"  {place:>{width}}  {batch}{''.join(self._remarks(batch))}")
-        return lines + [str(mix) for mix in self.version_pairs]
+        return lines + [str(pair) for pair in self.version_pairs]
 
-    def objections(self, *, replicas: Mapping[str, int], untried: bool, production: bool) -> list[str]:
-        """Return the reasons against the upgrade; empty if there are none.
-
-        ``replicas`` maps each group to its number of replicas.
-        """
+    def objections(self, *, group_sizes: Mapping[str, int], untried: bool, production: bool) -> list[str]:
+        """Return the reasons against the upgrade; empty if there are none."""
         reasons = []
         for change in self.rollout.changes:
             if change.action in (Action.CREATE, Action.MOVE):
@@ -364,15 +359,15 @@ class UpgradePlan:
             others = [reason for reason in change.reasons if not reason.startswith(_UPGRADE_REASONS)]
             if change.action is Action.RECREATE and others:
                 reasons.append(f"{change.service} has other changes, too: {'; '.join(others)}")
-        stopped = dict.fromkeys(change.group for change in self.updates if change.group and change.interrupts)
+        stopped = dict.fromkeys(change.group for change in self.updates if change.is_broker and change.interrupts)
         for group in stopped:
             if group not in self.rollout.leaders:
                 reasons.append(f"{group} has no working leader: an upgrade cannot keep it available")
-            elif (members := replicas[group]) < 3:
-                reasons.append(f"{group} has {plural(members, 'replica')}: stopping one would lose the quorum")
+            elif (size := group_sizes[group]) < 3:
+                reasons.append(f"{group} has {plural(size, 'replica')}: stopping one would lose the quorum")
         reasons += self._batch_push_objections()
         if production and not untried:
-            reasons += [f"{mix}; use --untried to upgrade anyway" for mix in self.version_pairs if not mix.tried]
+            reasons += [f"{pair}; use --untried to upgrade anyway" for pair in self.version_pairs if not pair.tried]
         return list(dict.fromkeys(reasons))
 
     def _remarks(self, batch: Batch) -> Iterable[str]:
@@ -389,10 +384,10 @@ class UpgradePlan:
 
     def _batch_push_objections(self) -> list[str]:
         """Object to batch pushes if a version has DLedger 0.1, which would never store the batches of DLedger 0.2."""
-        old = _first_without_transfer(*self.before, self.version)
+        old = _first_without_transfer(*self.old_versions, self.version)
         if not old or not self.version_pairs:
             return []
-        brokers = [change.before for change in self.updates if change.before and change.before.group]
+        brokers = [change.before for change in self.updates if change.before and change.before.is_broker]
         services = [broker.service for broker in brokers if broker.config.get(BATCH_PUSH, "").lower() == "true"]
         advice = f"brokers of {old} do not accept batches: unset {BATCH_PUSH} first"
         return [f"{advice} ({', '.join(services)})"] if services else []
@@ -407,15 +402,16 @@ def _version_of(change: Change) -> str:
     return change.before.labels.get(LABEL_VERSION, "") if change.before else ""
 
 
-def rollback_command(plan: UpgradePlan, spec: str, known: Sequence[str] = (), engines: Sequence[str] = ()) -> str:
+def rollback_command(plan: UpgradePlan, spec: str, preferred: Sequence[str] = (), engines: Sequence[str] = ()) -> str:
     """Return the command that restores the current version; empty if only the image changes.
 
-    It uses the same ``engines`` and allows the same mix of versions. If several versions run now, it restores the one
-    that the specification names (``known``).
+    It uses the same ``engines`` and allows the same mix of versions. If several versions run now, it restores one
+    that is ``preferred``.
     """
-    before = next((version for version in plan.before if version in known), plan.before[0] if plan.before else "")
+    old = plan.old_versions
+    before = next((version for version in old if version in preferred), old[0] if old else "")
     if not before:
         return ""
     words = ["rmqkit", "upgrade", spec, "--version", before]
     words += [word for engine in engines for word in ("--engine", engine)]
-    return shlex.join(words + (["--untried"] if any(not mix.tried for mix in plan.version_pairs) else []))
+    return shlex.join(words + (["--untried"] if any(not pair.tried for pair in plan.version_pairs) else []))

@@ -30,14 +30,14 @@ from rmqkit.errors import EngineError, ImageError, MachineError, SpecError, Usag
 from rmqkit.ops import site
 from rmqkit.ops.deployment import DeploymentPlan, HostSpec, load_deployment
 from rmqkit.ops.diagnosis import engine_facts
-from rmqkit.ops.doctor.model import COMPOSE_VIEW, Member, Setting
+from rmqkit.ops.doctor.model import ProcessConfig, Setting, Source
 from rmqkit.ops.rollout import ports_of, prepare_stores
 from rmqkit.ops.site import (
     RemoteBackend,
     attach_deployment,
+    common_nameservers,
     engines_of,
     members_of,
-    nameservers_of,
     read_desired_processes,
 )
 from rmqkit.transport.connect import NO_SECURITY
@@ -151,7 +151,7 @@ def test_the_local_image_is_copied_to_hosts_without_it(docker: Docker) -> None:
     plan = site.plan_image_transfer("i:1", ENGINES)
     assert (plan.original.id, plan.source.host) == ("id1", "this machine")
     assert [engine.host for engine in plan.targets] == ["b", "c"]
-    assert plan.ids == {"a": "id1", "b": "id1", "c": "id1"}
+    assert plan.image_ids == {"a": "id1", "b": "id1", "c": "id1"}
 
 
 def test_the_same_image_with_another_id_is_not_copied(docker: Docker) -> None:
@@ -159,7 +159,7 @@ def test_the_same_image_with_another_id_is_not_copied(docker: Docker) -> None:
     docker(ids(here="id1 layers", a="id1 layers", b="id9 layers"))
     plan = site.plan_image_transfer("i:1", ENGINES)
     assert [engine.host for engine in plan.targets] == ["c"]
-    assert plan.ids == {"a": "id1", "b": "id9", "c": "id1"}
+    assert plan.image_ids == {"a": "id1", "b": "id9", "c": "id1"}
     docker("""case $all in save*) echo bytes;; *load) cat > /dev/null;; *inspect*) echo id9 layers;; esac""")
     said: list[str] = []
     site.transfer_image(plan, on_progress=said.append)
@@ -229,11 +229,11 @@ MemTotal:  8388608 kB
 
 def test_ports_of_the_deployment_itself_are_no_conflict(docker: Docker) -> None:
     log = docker(f"cat <<'X'\n{LOOKED}X\n")
-    facts = engine_facts(DockerCommand("a", "a"), FACTS, (), image="i:1", ours=frozenset({9876}))
+    facts = engine_facts(DockerCommand("a", "a"), FACTS, (), image="i:1", own_ports=frozenset({9876}))
     assert facts.addresses == {"10.0.0.1"}
     assert (facts.memory_mb, facts.engine_nofile) == (8192, 1048576)
-    assert facts.listening == {80}
-    assert facts.reserved == {40911, 40912, 40913}
+    assert facts.listening_ports == {80}
+    assert facts.reserved_ports == {40911, 40912, 40913}
     assert "readonly" in log.read_text(encoding="utf-8")
 
 
@@ -246,15 +246,15 @@ def test_the_limit_of_open_files_is_tested_in_a_container(docker: Docker, refuse
         f"""case $all in *--ulimit*655350:655350*) [ -z '{refused}' ] || {{ echo '{refused}' >&2; exit 125; }}
 cat <<'X'\n{given}X\n;; *) cat <<'X'\n{LOOKED}X\n;; esac"""
     )
-    asks = Member("n0", ".env", COMPOSE_VIEW, {}, {"@nofile": Setting("655350", ".env:1")})
-    facts = engine_facts(DockerCommand("a", "a"), FACTS, [asks], image="i:1", ours=frozenset())
+    asks = ProcessConfig("n0", ".env", Source.CONTAINER, {}, {"@nofile": Setting("655350", ".env:1")})
+    facts = engine_facts(DockerCommand("a", "a"), FACTS, [asks], image="i:1", own_ports=frozenset())
     assert facts.engine_nofile == limit
 
 
 def test_a_host_that_cannot_be_inspected_is_named(docker: Docker) -> None:
     docker("echo 'sh: not found' >&2; exit 127")
     with pytest.raises(MachineError, match=r"rmq-b .*could not examine that host"):
-        engine_facts(DockerCommand("rmq-b", "b"), FACTS, (), image="i:1", ours=frozenset())
+        engine_facts(DockerCommand("rmq-b", "b"), FACTS, (), image="i:1", own_ports=frozenset())
 
 
 def test_the_owner_of_an_existing_store_is_not_changed(docker: Docker) -> None:
@@ -284,7 +284,7 @@ def test_addresses_of_brokers_are_read_from_their_containers() -> None:
         "10.0.0.1:30911",
         "10.0.0.1:40911",
     )
-    assert nameservers_of(present) == ["10.0.0.1:9876", "10.0.0.2:9876"]
+    assert common_nameservers(present) == ["10.0.0.1:9876", "10.0.0.2:9876"]
     assert [ports_of(each) for each in present] == [{30909, 30911, 40911}, {9876}]
 
 
@@ -524,7 +524,7 @@ def test_the_overview_shows_each_process_and_what_a_deploy_would_do(
 ) -> None:
     hosts_with(docker, b=script)
     with site.open_site(load_deployment(SPEC, source="f"), engines=HERE, security=NO_SECURITY) as hosts:
-        overview = site.overview(hosts, status=fetch_status(ScriptedGroup().pool, MEMBERS, [NAMESRV]))
+        overview = site.fetch_overview(hosts, status=fetch_status(ScriptedGroup().pool, MEMBERS, [NAMESRV]))
     show_overview(overview)
     assert row in " ".join(capsys.readouterr().out.split())
     assert overview.healthy is healthy

@@ -125,7 +125,7 @@ class RunResult:
 
 def drill_schedule(cluster: Cluster, broker_group: str | None = None) -> Schedule:
     """Return the schedule of a drill: kill the leader, and restart it when a new one serves."""
-    broker_group = cluster.members.group_name(broker_group) if len(cluster.members.groups) > 1 else None
+    broker_group = cluster.peer_set.group_name(broker_group) if len(cluster.peer_set.groups) > 1 else None
     return Schedule((Step(Kill("leader", group=broker_group), gap_s=0, hold_s=0, failover=True),))
 
 
@@ -147,11 +147,11 @@ def chaos(
     exits by itself is restarted once; the verdict notes that.
     """
     history = history if history is not None else History()
-    members = cluster.members.of(broker_group)
-    name = members[0].group
+    peers = cluster.peer_set.of(broker_group)
+    name = peers[0].group
     schedule.check(cluster)
     schedule.check_affects(cluster, name)
-    for peer in members:  # so that outages can be counted for each group
+    for peer in peers:  # so that outages can be counted for each group
         if peer.address is not None:
             history.add_peer(peer.address, peer.group)
     injections: list[Injection] = []
@@ -188,12 +188,12 @@ def chaos(
                     on_progress(f"{injection}; {traffic.acknowledged} sends acknowledged so far")
                 traffic.wait_acknowledged(plan.acked, timeout_s=cluster.timeout_s)
             unread = _read_all_back(
-                cluster, members, topic=topic, history=history, consumer=consumer, on_progress=on_progress
+                cluster, peers, topic=topic, history=history, consumer=consumer, on_progress=on_progress
             )
         if not_recovered is not None and not unread:
             # Every replica is back after all, but a verdict would hide that faults are missing.
             raise not_recovered
-        verdict = judge(history, plan.thresholds(len(members)))
+        verdict = judge(history, plan.thresholds(len(peers)))
         # This must happen before the topic is deleted, because its consume queues are deleted with it.
         locations = find_lost(cluster, verdict, history, broker_group=name, on_progress=on_progress)
     return RunResult(name, schedule, tuple(injections), verdict, history, unread, locations)
@@ -226,7 +226,7 @@ def measure_throughput(
     The result is the median of all full seconds but the first, in which connections are opened. Raises
     KeyboardInterrupt after Ctrl-C.
     """
-    name = cluster.members.group_name(broker_group)
+    name = cluster.peer_set.group_name(broker_group)
     topic = f"rmqkit_speed_{secrets.token_hex(4)}"
     create_topic(cluster, topic, group=name)
     try:
@@ -294,7 +294,7 @@ def _consumer_group(
 
 def _read_all_back(
     cluster: Cluster,
-    members: tuple[Peer, ...],
+    peers: tuple[Peer, ...],
     *,
     topic: str,
     history: History,
@@ -306,13 +306,13 @@ def _read_all_back(
     A replica that has not caught up is not read, because its missing messages are not lost.
     """
     on_progress("traffic ended; waiting until every replica has caught up")
-    unread = _lagging_replicas(cluster, members[0].group)
+    unread = _lagging_replicas(cluster, peers[0].group)
     for replica, reason in unread.items():
         on_progress(f"{replica} has not caught up, and is not read: {reason}")
         history.add_read_end(replica, reached_end=False, reason=reason)
     if consumer is not None and not consumer.drain(timeout_s=cluster.timeout_s):
         on_progress(f"{consumer.group} did not receive everything in time")
-    replicas = replica_addresses(tuple(peer for peer in members if peer.id not in unread))
+    replicas = replica_addresses(tuple(peer for peer in peers if peer.id not in unread))
     on_progress(f"reading {plural(len(replicas), 'replica')} back")
     return {**unread, **read_back(cluster.pool, replicas, topic=topic, history=history)}
 
@@ -370,6 +370,6 @@ def kill_leader_during(
     return kill_at_time
 
 
-def replica_addresses(members: tuple[Peer, ...]) -> dict[str, str]:
+def replica_addresses(peers: tuple[Peer, ...]) -> dict[str, str]:
     """Return the address of each peer by its id, without peers whose address is unknown."""
-    return {peer.id: peer.address for peer in members if peer.address is not None}
+    return {peer.id: peer.address for peer in peers if peer.address is not None}

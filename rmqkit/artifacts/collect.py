@@ -115,7 +115,7 @@ class StatusSamples(Sampler):
         try:
             # Without positions: they cost a broker of 5.x 80 ms, because it counts all timers (TimerWheel.getAllNum).
             line = status_line(
-                fetch_status(pool, self._cluster.members, self._cluster.nameservers, metrics=False).as_dict()
+                fetch_status(pool, self._cluster.peer_set, self._cluster.nameservers, metrics=False).as_dict()
             )
         except Exception as error:  # noqa: BLE001 - a failed sample must not end a run
             line = status_line({"error": f"{type(error).__name__}: {error}"})

@@ -624,23 +624,23 @@ def locate(
     group.
     """
     # Read the files first: a request to a broker may create the folder of an empty queue.
-    members = cluster.members.of(group)
+    peers = cluster.peer_set.of(group)
     distinct = tuple(dict.fromkeys(ids))
     searched = distinct[: max(limit, MAX_IDS_IN_FILES)]
     files = {
         peer.id: read_files(cluster, peer, searched, store_folder=(stores or {}).get(peer.id), id_of=id_of, copy=copy)
-        for peer in members
+        for peer in peers
     }
     if all(store.read_error for store in files.values()):
         searched = searched[:limit]
     sends = find_sends(history, searched) if history is not None else {}
     received = find_deliveries(history, searched) if history is not None else None
-    status = cluster.status(timeout_s=_ANSWER_S, metrics=True).group(members[0].group)
+    status = cluster.status(timeout_s=_ANSWER_S, metrics=True).group(peers[0].group)
     replicas = [
         ReplicaQuery(cluster.pool, view, files[view.peer.id], id_of=id_of, leads=view.peer == status.raft_leader)
         for view in status.peers
     ]
-    places, mode = [], cluster.members.replication
+    places, mode = [], cluster.peer_set.replication
     for number, message_id in enumerate(searched):
         if number == limit:
             for replica in replicas:

@@ -251,7 +251,7 @@ def create_topic(
     """Creates the topic in every broker group, and waits until every NameServer knows it."""
     with connect(cluster.cluster_name, cluster.settings(timeout_s=timeout)) as target:
         queues = topics.create_topic(target, name, queues=queues, message_type=message_type)
-        say(f"topic {name}: {plural(queues, 'queue')} in {' and '.join(target.members.groups)}")
+        say(f"topic {name}: {plural(queues, 'queue')} in {' and '.join(target.peer_set.groups)}")
     return EXIT_OK
 
 
@@ -301,7 +301,7 @@ def kill_leader(
         history = History()
         with kill_leader_of(target, group=group, history=history) as failover:
             say(f"{failover.victim} is dead, {failover.successor} leads; starting {failover.victim} again")
-        timing, mode = target.timing, target.members.replication
+        timing, mode = target.timing, target.peer_set.replication
     (timeline,) = timelines(history)
     if as_json:
         answer = {

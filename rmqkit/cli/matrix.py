@@ -349,12 +349,12 @@ def _run_on_cluster(
     report = RunRecorder(directory=folder, history=history, options=recorded, command="chaos", fault=fault, page=False)
     with report:
         cluster = shared.start(cell, step, options, on_progress=on_progress)
-        group = cluster.members.groups[0]
+        group = cluster.peer_set.groups[0]
         if info := cluster.build_info():
             run = replace(run, build=str(info), label=info.short)
         if reason := step.fault.unsupported_reason(cluster):
             return replace(run, status=IMPOSSIBLE, why=reason)
-        if cluster.members.replication.no_election_reason:
+        if cluster.peer_set.replication.no_election_reason:
             step = replace(step, allow_quorum_loss=True)  # the point is to measure this outage
         plan = RunPlan(rate=options.rate, threads=options.threads, max_outage_s=options.max_outage_s)
         result = report.run(cluster, Schedule((step,)), group=group, plan=plan, on_progress=on_progress)

@@ -197,17 +197,17 @@ class RunRecorder:
     ) -> RunResult:
         """Inject the faults of ``schedule`` into a cluster under traffic, and judge the run."""
         info = cluster.build_info()
-        members = cluster.members.of(group)
+        peers = cluster.peer_set.of(group)
         self._cluster = {
             "version": info.version if info else "unknown",
             "build": str(info) if info else "",
             "timing": cluster.timing,
             "run": cluster.name or "",
             "group": group,
-            "peers": [f"{peer.id} {peer.address}" for peer in members],
+            "peers": [f"{peer.id} {peer.address}" for peer in peers],
             "nameservers": list(cluster.nameservers),
         }
-        self._thresholds = plan.thresholds(len(members))
+        self._thresholds = plan.thresholds(len(peers))
         self._title = f"{self.fault} on {info.short}" if info else self.fault
         with self.watching(cluster, schedule=schedule):
             result = scenario.chaos(

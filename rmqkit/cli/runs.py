@@ -211,16 +211,16 @@ def _draw_schedule(
             f"{DiskFull.kind} is left out: brokers delete old messages when a disk is full, and may keep only "
             f"the last {MESSAGES_KEPT} of about {message_count:.0f}; use a shorter --duration or a lower --rate"
         )
-    members = cluster.members
-    alone = len(members.of(group)) == 1
+    peer_set = cluster.peer_set
+    alone = len(peer_set.of(group)) == 1
 
     def draw(kinds: Sequence[type[Fault]], seconds: float) -> Schedule:
         schedule = Schedule.random(
-            source.seed, duration_s=seconds, kinds=kinds, group=group if len(members.groups) > 1 else None
+            source.seed, duration_s=seconds, kinds=kinds, group=group if len(peer_set.groups) > 1 else None
         )
-        return _without_elections(schedule, alone=alone) if members.replication.no_election_reason else schedule
+        return _without_elections(schedule, alone=alone) if peer_set.replication.no_election_reason else schedule
 
-    if members.replication.no_election_reason:
+    if peer_set.replication.no_election_reason:
         for kind in tuple(supported):  # some faults need two or three brokers
             if reason := draw([kind], 1).steps[0].unsupported_reason(cluster):
                 supported.remove(kind)
@@ -450,7 +450,7 @@ def _open_cluster(
             settings, progress, spec=spec, spec_overrides=spec_overrides, config=broker_keys(options.config)
         )
     with opening as cluster:
-        group = cluster.members.group_name(options.group)
+        group = cluster.peer_set.group_name(options.group)
         progress(f"{cluster.status().group(group).summary} ({cluster.build_info()})")
         yield cluster, group
 
@@ -497,7 +497,7 @@ def new_cluster(
 
 def _print_result(options: RunOptions, cluster: Cluster, result: RunResult, progress: OnProgress) -> None:
     """Print the result, before the cluster is taken down."""
-    timing, mode = cluster.timing, cluster.members.replication.name
+    timing, mode = cluster.timing, cluster.peer_set.replication.name
     if options.as_json:
         show_json({"build": str(cluster.build_info()), "timing": timing, **result.as_dict()})
     else:

@@ -76,21 +76,21 @@ def _cluster_status(options: ClusterOptions, *, watch: bool, wide: bool, as_json
         if settings.namesrv is not None:
             running, nameservers = None, split_addresses(settings.namesrv)
             pool = stack.enter_context(ChannelPool(security=security))
-            members = discover(pool, nameservers)
+            peer_set = discover(pool, nameservers)
         else:
             running = choose_cluster(options.cluster_name)
             spec = ClusterSpec.from_json(running.spec_json)
             pool = stack.enter_context(
                 ChannelPool(security=security_for(spec) if security == NO_SECURITY else security)
             )
-            members, grpc_endpoint = from_spec(spec), spec.grpc_endpoint
+            peer_set, grpc_endpoint = from_spec(spec), spec.grpc_endpoint
             nameservers = [nameserver.address for nameserver in spec.nameservers]
         if watch:
             lag_tracker = LagTracker()
-            return watch_status(lambda: lag_tracker.mark_behind(fetch_status(pool, members, nameservers)), wide=wide)
+            return watch_status(lambda: lag_tracker.mark_behind(fetch_status(pool, peer_set, nameservers)), wide=wide)
         # Read the build info in parallel: it takes as long as fetching the status.
         pending_build = stack.enter_context(ThreadPoolExecutor()).submit(running.read_build) if running else None
-        result = fetch_and_compare(lambda: fetch_status(pool, members, nameservers))
+        result = fetch_and_compare(lambda: fetch_status(pool, peer_set, nameservers))
         proxy_error = ""
         if grpc_endpoint:
             from rmqkit.cluster import readiness  # noqa: PLC0415 - most clusters have no proxy

@@ -18,7 +18,7 @@ from rmqkit.cluster.backends.backend import Backend, Feature, ProcessState
 from rmqkit.cluster.backends.choice import docker_backend
 from rmqkit.cluster.build import BuildInfo, image_name
 from rmqkit.cluster.ownership import reserve_block, signals_deferred, sigterm_as_exception
-from rmqkit.cluster.peers import Members, Peer, Project, discover, find_project, from_spec
+from rmqkit.cluster.peers import Peer, PeerSet, Project, discover, find_project, from_spec
 from rmqkit.cluster.readiness import wait_caught_up, wait_ready
 from rmqkit.cluster.security import redact, secret_keys, security_for
 from rmqkit.cluster.status import ClusterStatus, GroupStatus, fetch_status
@@ -67,7 +67,7 @@ class Cluster:
     def __init__(
         self,
         *,
-        members: Members,
+        peer_set: PeerSet,
         nameservers: Sequence[str],
         pool: ChannelPool,
         spec: ClusterSpec | None = None,
@@ -78,7 +78,7 @@ class Cluster:
         read_only_reason: str = "",
         unnamed_nameservers: Sequence[str] = (),
     ) -> None:
-        self.members = members
+        self.peer_set = peer_set
         self.nameservers = tuple(nameservers)
         self.pool = pool
         self.spec = spec
@@ -182,9 +182,9 @@ class Cluster:
         with ChannelPool(security=security) as pool:
             layout = Project(discover(pool, nameservers), {}, ())
             if backend is not None:
-                layout = find_project(backend.project_containers(project), project, layout.members, nameservers)
+                layout = find_project(backend.project_containers(project), project, layout.peer_set, nameservers)
             yield cls(
-                members=layout.members,
+                peer_set=layout.peer_set,
                 nameservers=nameservers,
                 pool=pool,
                 backend=backend,
@@ -210,7 +210,7 @@ class Cluster:
     @classmethod
     def _from_spec(cls, spec: ClusterSpec, pool: ChannelPool, **options: Any) -> Cluster:
         nameservers = [server.address for server in spec.nameservers]
-        return cls(members=from_spec(spec), nameservers=nameservers, pool=pool, spec=spec, **options)
+        return cls(peer_set=from_spec(spec), nameservers=nameservers, pool=pool, spec=spec, **options)
 
     # ---- acting on processes ------------------------------------------------------------------------------------
 
@@ -224,7 +224,7 @@ class Cluster:
         """The Compose services of the cluster's NameServers."""
         if self.spec is not None:
             return tuple(server.name for server in self.spec.nameservers)
-        brokers = {peer.service for peer in self.members.peers}
+        brokers = {peer.service for peer in self.peer_set.peers}
         return tuple(service for service in self.services if service not in brokers)
 
     def container_of(self, target: Peer | str) -> str:
@@ -342,11 +342,11 @@ class Cluster:
 
     @property
     def peers(self) -> tuple[Peer, ...]:
-        return self.members.peers
+        return self.peer_set.peers
 
     def peer(self, peer_id: str, *, group: str | None = None) -> Peer:
         """Return a peer by id. Raises NotFoundError with the ids that exist."""
-        return self.members.one(peer_id, group=group)
+        return self.peer_set.one(peer_id, group=group)
 
     def nameserver(self, index: int = 0) -> NameServerClient:
         return NameServerClient(self.pool, self.nameservers[index])
@@ -375,12 +375,12 @@ class Cluster:
         runtime metrics of its broker (version, positions, rates). This takes the brokers twice as long. A single
         answer does not tell whether a replica lacks messages: see :meth:`wait_caught_up`.
         """
-        return fetch_status(self.pool, self.members, self.nameservers, timeout_s=timeout_s, metrics=metrics)
+        return fetch_status(self.pool, self.peer_set, self.nameservers, timeout_s=timeout_s, metrics=metrics)
 
     def leader(self, group: str | None = None) -> Peer:
         """Return the leader on which all views agree. Raises NoLeaderError with the views that differ."""
-        name = self.members.group_name(group)
-        status = fetch_status(self.pool, self.members, self.nameservers, metrics=False).group(name)
+        name = self.peer_set.group_name(group)
+        status = fetch_status(self.pool, self.peer_set, self.nameservers, metrics=False).group(name)
         if status.leader is None:
             raise NoLeaderError(
                 f"group {name} has no agreed leader: {'; '.join(status.disagreements)}",
@@ -392,7 +392,7 @@ class Cluster:
     def followers(self, group: str | None = None) -> tuple[Peer, ...]:
         """Return every peer of the group except its leader. Raises NoLeaderError."""
         leader = self.leader(group)
-        return tuple(peer for peer in self.members.of(leader.group) if peer != leader)
+        return tuple(peer for peer in self.peer_set.of(leader.group) if peer != leader)
 
     @property
     def timing(self) -> str:
@@ -423,7 +423,7 @@ class Cluster:
         """
         return wait_ready(
             self.pool,
-            self.members,
+            self.peer_set,
             self.nameservers,
             timeout_s=timeout_s or self.timeout_s,
             write=self.spec is not None,
@@ -452,10 +452,10 @@ class Cluster:
         If nobody writes, DLedger never fills an emptied replica. So one message is written to the topic
         ``rmqkit_probe`` if a replica stays behind for some seconds, unless the cluster is read-only.
         """
-        name = self.members.group_name(group)
+        name = self.peer_set.group_name(group)
         status = wait_caught_up(
             self.pool,
-            self.members,
+            self.peer_set,
             self.nameservers,
             group=name,
             timeout_s=timeout_s or self.timeout_s,

@@ -21,11 +21,11 @@ from rmqkit.transport.pool import ChannelPool
 if TYPE_CHECKING:  # importing backends takes as long as a whole status query
     from rmqkit.cluster.backends.backend import ProjectContainer
 
-__all__ = ["Members", "Peer", "Project", "detect_replication", "discover", "find_project", "from_configs", "from_spec"]
+__all__ = ["Peer", "PeerSet", "Project", "detect_replication", "discover", "find_project", "from_configs", "from_spec"]
 
 
 @dataclass(frozen=True, slots=True)
-class Members:
+class PeerSet:
     """The peers of a cluster in a fixed order, and their replication mode."""
 
     peers: tuple[Peer, ...]
@@ -72,12 +72,12 @@ class Members:
         return next((peer for peer in self.peers if address is not None and peer.address == address), None)
 
 
-def from_spec(spec: ClusterSpec) -> Members:
+def from_spec(spec: ClusterSpec) -> PeerSet:
     """Return the peers of a cluster that rmqkit starts. All their addresses are known in advance."""
     return from_configs((broker_config(spec, group, peer), name) for name, (group, peer) in spec.brokers().items())
 
 
-def from_configs(configs: Iterable[tuple[Mapping[str, str], str]]) -> Members:
+def from_configs(configs: Iterable[tuple[Mapping[str, str], str]]) -> PeerSet:
     """Return the peers with these ``broker.conf`` keys and services, without those of an unknown replication mode."""
     replication: Replication = DLEDGER
     peers = []
@@ -88,7 +88,7 @@ def from_configs(configs: Iterable[tuple[Mapping[str, str], str]]) -> Members:
         replication, own = recognized
         address = f"{config.get('brokerIP1')}:{config.get('listenPort')}"
         peers.append(Peer(own.group, own.id, address, _seen_from(address, own.peers[own.id]), service))
-    return Members(tuple(peers), replication)
+    return PeerSet(tuple(peers), replication)
 
 
 def _seen_from(address: str, raft_addresses: str) -> str:
@@ -97,7 +97,7 @@ def _seen_from(address: str, raft_addresses: str) -> str:
     return ";".join(f"{host}:{raft.rpartition(':')[2]}" if raft.startswith("127.") else raft for raft in rafts)
 
 
-def discover(pool: ChannelPool, nameservers: Sequence[str], *, timeout_s: float = 3.0) -> Members:
+def discover(pool: ChannelPool, nameservers: Sequence[str], *, timeout_s: float = 3.0) -> PeerSet:
     """Find the peers of a running cluster from its NameServers and the configuration of its brokers.
 
     A peer that is down is still known from the ``dLegerPeers`` of the others, or from the controllers. Raises
@@ -133,7 +133,7 @@ def discover(pool: ChannelPool, nameservers: Sequence[str], *, timeout_s: float 
             details=errors,
             hint=refusal_hint or "check the NameServer's address, and that brokers run and register there",
         )
-    return Members(tuple(known[key] for key in sorted(known)), replication)
+    return PeerSet(tuple(known[key] for key in sorted(known)), replication)
 
 
 def _add_registered(
@@ -143,7 +143,7 @@ def _add_registered(
     for peer in {peer.group: peer for peer in known.values()}.values():
         with suppress(RmqkitError):  # the status will show that it does not answer
             registered = replication.registered(pool, peer, timeout_s=timeout_s)
-            for address in registered - {member.address for member in known.values()}:
+            for address in registered - {other.address for other in known.values()}:
                 known[peer.group, address] = Peer(peer.group, address, address, peer.raft_address)
 
 
@@ -186,17 +186,17 @@ def _broker_addresses(
 class Project:
     """The part of a cluster that runs in one Compose project.
 
-    In ``members``, peers that run in the project have their service. ``containers`` maps services to container ids.
+    In ``peer_set``, peers that run in the project have their service. ``containers`` maps services to container ids.
     ``unnamed_nameservers`` are the project's NameServers that the user did not name, although brokers use them too.
     """
 
-    members: Members
+    peer_set: PeerSet
     containers: Mapping[str, str]
     unnamed_nameservers: tuple[str, ...]
 
 
 def find_project(
-    containers: Sequence[ProjectContainer], project: str, members: Members, nameservers: Sequence[str]
+    containers: Sequence[ProjectContainer], project: str, peer_set: PeerSet, nameservers: Sequence[str]
 ) -> Project:
     """Find the processes of a cluster among the containers of a Compose project.
 
@@ -210,7 +210,7 @@ def find_project(
         if LABEL_GROUP in labels and LABEL_PEER in labels and LABEL_SERVICE in labels:
             key = (labels[LABEL_GROUP], labels[LABEL_PEER], _address(container))
             services[key] = (labels[LABEL_SERVICE], container.id)
-    wanted = {peer: (peer.group, peer.id, peer.address or "") for peer in members.peers}
+    wanted = {peer: (peer.group, peer.id, peer.address or "") for peer in peer_set.peers}
     local = {peer: services[key] for peer, key in wanted.items() if key in services}
     if not local:
         brokers = ", ".join(_describe_broker(*key) for key in sorted(services)) or "none"
@@ -223,12 +223,12 @@ def find_project(
             hint=f"`docker compose ls` lists projects; a broker has the labels {LABEL_GROUP} and {LABEL_PEER}, and its "
             "address as RMQ_CONF_brokerIP1 and RMQ_CONF_listenPort in its environment",
         )
-    peers = tuple(replace(peer, service=local[peer][0]) if peer in local else peer for peer in members.peers)
+    peers = tuple(replace(peer, service=local[peer][0]) if peer in local else peer for peer in peer_set.peers)
     with_service = (container for container in containers if LABEL_SERVICE in container.labels)
     servers = [server for server in with_service if server.labels.get(LABEL_ROLE) == ROLE_NAMESERVER]
     named = {server.labels[LABEL_SERVICE]: server.id for server in servers if _is_one_of(server, nameservers)}
     unnamed = {server.labels[LABEL_SERVICE] for server in servers} - named.keys()
-    return Project(replace(members, peers=peers), {**named, **dict(local.values())}, tuple(sorted(unnamed)))
+    return Project(replace(peer_set, peers=peers), {**named, **dict(local.values())}, tuple(sorted(unnamed)))
 
 
 def _is_one_of(container: ProjectContainer, nameservers: Sequence[str]) -> bool:

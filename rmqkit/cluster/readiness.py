@@ -13,7 +13,7 @@ from rmqkit.client.broker import BrokerClient
 from rmqkit.client.message import OutgoingMessage
 from rmqkit.client.outcomes import Acknowledged
 from rmqkit.client.producer import send_once
-from rmqkit.cluster.peers import Members, Peer
+from rmqkit.cluster.peers import Peer, PeerSet
 from rmqkit.cluster.status import ClusterStatus, GroupStatus, LagTracker, describe_behind, fetch_status, refill_hint
 from rmqkit.errors import NotReadyError, RmqkitError, WaitTimeoutError, error_summary
 from rmqkit.transport.pool import ChannelPool
@@ -128,7 +128,7 @@ def proxy_error(endpoint: str, *, timeout_s: float = 2.0) -> str:
 
 def wait_ready(
     pool: ChannelPool,
-    members: Members,
+    peer_set: PeerSet,
     nameservers: Sequence[str],
     *,
     timeout_s: float,
@@ -153,7 +153,7 @@ def wait_ready(
 
     def probe() -> ClusterStatus | Pending:
         check_alive()
-        status = fetch_status(pool, members, nameservers, timeout_s=1.0, metrics=False)
+        status = fetch_status(pool, peer_set, nameservers, timeout_s=1.0, metrics=False)
         last[:] = [status]
         for group in status.groups:
             out_of_sync.check(group)
@@ -196,7 +196,7 @@ def start_copying(pool: ChannelPool, group: GroupStatus) -> bool:
 
 def wait_caught_up(
     pool: ChannelPool,
-    members: Members,
+    peer_set: PeerSet,
     nameservers: Sequence[str],
     *,
     group: str,
@@ -221,13 +221,15 @@ def wait_caught_up(
         check_alive()
         # Ask for metrics last: they cost a 5.x broker 80 ms of CPU time, while others may still be starting.
         for metrics in (False, True):
-            status = fetch_status(pool, members, nameservers, timeout_s=METRICS_TIMEOUT_S, metrics=metrics).group(group)
+            status = fetch_status(pool, peer_set, nameservers, timeout_s=METRICS_TIMEOUT_S, metrics=metrics).group(
+                group
+            )
             out_of_sync.check(status)
             if not status.healthy:
                 return Pending(status.summary)
         behind = lag_tracker.behind(status)
         if not behind:
-            time.sleep(members.replication.visible_after_s)
+            time.sleep(peer_set.replication.visible_after_s)
             return status
         if lag_tracker.late(group):
             written = written or (write and start_copying(pool, status))

@@ -250,7 +250,7 @@ def store_of(cluster: Cluster, peer: Peer) -> str:
 
 def _backend_of(cluster: Cluster, what: str, feature: Feature) -> Backend:
     """Return the cluster's backend. Raises NotSupportedError if it lacks ``feature``."""
-    cluster.container_of(cluster.members.peers[0])  # raises an error if the cluster is read-only
+    cluster.container_of(cluster.peers[0])  # raises an error if the cluster is read-only
     assert cluster.backend is not None
     if reason := cluster.unsupported_reason(feature):
         raise NotSupportedError(f"{what}: {reason}", hint="use Docker (--backend docker, --rmq-backend docker)")
@@ -259,7 +259,7 @@ def _backend_of(cluster: Cluster, what: str, feature: Feature) -> Backend:
 
 def _start(cluster: Cluster, task: SidecarTask, script: str) -> str:
     """Start ``script`` with the permissions of ``task``; return the sidecar's id. Call this with signals deferred."""
-    backend, beside = _backend_of(cluster, "a sidecar", Feature.SIDECARS), cluster.members.peers[0]
+    backend, beside = _backend_of(cluster, "a sidecar", Feature.SIDECARS), cluster.peers[0]
     return backend.start_helper(task, script, beside=cluster.container_of(beside), network=_network_of(cluster, task))
 
 

@@ -21,7 +21,7 @@ from typing import Any, Final
 
 from rmqkit.client.broker import MASTER_ROLES, BrokerClient, RuntimeInfo
 from rmqkit.client.nameserver import NameServerClient
-from rmqkit.cluster.peers import Members, Peer
+from rmqkit.cluster.peers import Peer, PeerSet
 from rmqkit.errors import RemoteError, RmqkitError, error_summary
 from rmqkit.replication import DLEDGER
 from rmqkit.transport.pool import ChannelPool, Requester
@@ -259,26 +259,26 @@ def _peer_dict(view: PeerStatus) -> dict[str, Any]:
 
 
 def fetch_peer_status(
-    pool: ChannelPool, peer: Peer, members: Members, *, timeout_s: float, metrics: bool = True
+    pool: ChannelPool, peer: Peer, peer_set: PeerSet, *, timeout_s: float, metrics: bool = True
 ) -> PeerStatus:
     """Ask one peer for its view. Errors are part of the result, never raised."""
-    view = _fetch_leader_view(pool, peer, members, timeout_s=timeout_s, metrics=metrics)
-    return replace(_fetch_broker_status(pool, peer, members, timeout_s=timeout_s, metrics=metrics), **view)
+    view = _fetch_leader_view(pool, peer, peer_set, timeout_s=timeout_s, metrics=metrics)
+    return replace(_fetch_broker_status(pool, peer, peer_set, timeout_s=timeout_s, metrics=metrics), **view)
 
 
 def _fetch_leader_view(
-    pool: ChannelPool, peer: Peer, members: Members, *, timeout_s: float, metrics: bool
+    pool: ChannelPool, peer: Peer, peer_set: PeerSet, *, timeout_s: float, metrics: bool
 ) -> dict[str, Any]:
     """Return the fields of :class:`PeerStatus` that tell who leads according to a peer."""
     try:
-        view = members.replication.view(pool, peer, members.of(peer.group), term=metrics, timeout_s=timeout_s)
+        view = peer_set.replication.view(pool, peer, peer_set.of(peer.group), term=metrics, timeout_s=timeout_s)
     except RmqkitError as error:
         return {"raft_error": error_summary(error)}
     return {"raft_leader": view.leader_id, "term": view.term, "in_sync": view.in_sync}
 
 
 def _fetch_broker_status(
-    pool: ChannelPool, peer: Peer, members: Members, *, timeout_s: float, metrics: bool
+    pool: ChannelPool, peer: Peer, peer_set: PeerSet, *, timeout_s: float, metrics: bool
 ) -> PeerStatus:
     if peer.address is None:
         return PeerStatus(peer, broker_error="not registered at any NameServer")
@@ -290,7 +290,7 @@ def _fetch_broker_status(
             peer,
             broker_id=int(config.get("brokerId", "-1")),
             role=config.get("brokerRole", ""),
-            timing=members.replication.timing(config),
+            timing=peer_set.replication.timing(config),
         )
         if metrics:
             # Not needed for health. A 4.9 broker rejects this request for a moment after its start, because the
@@ -316,27 +316,27 @@ def fetch_nameserver_status(pool: Requester, address: str, *, timeout_s: float) 
 
 def fetch_status(
     pool: ChannelPool,
-    members: Members,
+    peer_set: PeerSet,
     nameservers: Sequence[str],
     *,
     timeout_s: float = 2.0,
     metrics: bool = True,
 ) -> ClusterStatus:
     """Ask all peers and NameServers at once, so several that do not answer cost one ``timeout_s`` together."""
-    options: dict[str, Any] = {"members": members, "timeout_s": timeout_s, "metrics": metrics}
-    with ThreadPoolExecutor(2 * len(members.peers) + len(nameservers) + 1, thread_name_prefix="rmqkit-ask") as threads:
-        controllers = threads.submit(members.replication.controllers, pool, members.peers, timeout_s=timeout_s)
-        leaders = threads.map(lambda peer: _fetch_leader_view(pool, peer, **options), members.peers)
-        brokers = threads.map(lambda peer: _fetch_broker_status(pool, peer, **options), members.peers)
+    options: dict[str, Any] = {"peer_set": peer_set, "timeout_s": timeout_s, "metrics": metrics}
+    with ThreadPoolExecutor(2 * len(peer_set.peers) + len(nameservers) + 1, thread_name_prefix="rmqkit-ask") as threads:
+        controllers = threads.submit(peer_set.replication.controllers, pool, peer_set.peers, timeout_s=timeout_s)
+        leaders = threads.map(lambda peer: _fetch_leader_view(pool, peer, **options), peer_set.peers)
+        brokers = threads.map(lambda peer: _fetch_broker_status(pool, peer, **options), peer_set.peers)
         tables = list(
             threads.map(lambda address: fetch_nameserver_status(pool, address, timeout_s=timeout_s), nameservers)
         )
         views = [replace(broker, **leader) for broker, leader in zip(brokers, leaders, strict=True)]
     groups = tuple(
-        join_views(name, tuple(view for view in views if view.peer.group == name), tables, members)
-        for name in members.groups
+        join_views(name, tuple(view for view in views if view.peer.group == name), tables, peer_set)
+        for name in peer_set.groups
     )
-    return ClusterStatus(groups, tuple(tables), controllers.result(), members.replication.name)
+    return ClusterStatus(groups, tuple(tables), controllers.result(), peer_set.replication.name)
 
 
 class LagTracker:
@@ -391,7 +391,7 @@ def fetch_and_compare(fetch: Callable[[], ClusterStatus]) -> ClusterStatus:
 
 
 def join_views(
-    name: str, views: tuple[PeerStatus, ...], nameservers: Sequence[NameServerStatus], members: Members
+    name: str, views: tuple[PeerStatus, ...], nameservers: Sequence[NameServerStatus], peer_set: PeerSet
 ) -> GroupStatus:
     """Compare the views of one group and list the differences."""
     raft_leader = majority_leader(views)
@@ -400,26 +400,26 @@ def join_views(
     problems: list[str] = []
     if raft_leader is None:
         leaders = ", ".join(f"{v.peer.id}→{v.raft_leader or ('?' if v.raft_error else 'none')}" for v in views)
-        problems.append(f"{members.replication.no_leader} ({leaders})")
+        problems.append(f"{peer_set.replication.no_leader} ({leaders})")
     if not serving:
         problems.append("no broker serves as master (SYNC_MASTER with brokerId 0)")
     elif len(serving) > 1:
         problems.append(f"{' and '.join(map(str, serving))} both serve as master")
     elif raft_leader is not None and serving[0] != raft_leader:
-        problems.append(f"{members.replication.authority} says {raft_leader} leads, but {serving[0]} serves as master")
-    problems += _wrong_masters(registered, raft_leader or (serving[0] if len(serving) == 1 else None), members)
+        problems.append(f"{peer_set.replication.authority} says {raft_leader} leads, but {serving[0]} serves as master")
+    problems += _wrong_masters(registered, raft_leader or (serving[0] if len(serving) == 1 else None), peer_set)
     absent = [text for _, text in find_group_problems(name, views, nameservers)]
     return GroupStatus(name, views, raft_leader, serving, registered, tuple(problems), tuple(absent))
 
 
-def _wrong_masters(registered: Mapping[str, str | None], leader: Peer | None, members: Members) -> list[str]:
+def _wrong_masters(registered: Mapping[str, str | None], leader: Peer | None, peer_set: PeerSet) -> list[str]:
     problems = [] if registered else ["no NameServer answers"]
     for address, master in registered.items():
         if master is None:
             problems.append(f"NameServer {address} has no broker 0")
         elif leader is not None and master != leader.address:
             problems.append(
-                f"NameServer {address} names {members.by_address(master) or master} as broker 0, not {leader}"
+                f"NameServer {address} names {peer_set.by_address(master) or master} as broker 0, not {leader}"
             )
     return problems
 

@@ -22,7 +22,7 @@ def create_topic(
     During an election, this waits for the next leader. ``message_type``: see ``BrokerClient.create_topic``. Returns the
     number of queues; if ``queues`` is None, an existing topic keeps its queues; a new topic gets 8.
     """
-    groups = cluster.members.groups if group is None else (group,)
+    groups = cluster.peer_set.groups if group is None else (group,)
     leaders = [
         wait_until(
             partial(cluster.leader, group_name),
@@ -62,7 +62,7 @@ def wait_topic_everywhere(
     has copied a topic, it rejects messages for it or creates it again with fewer queues. Messages in the other queues
     can then not be consumed.
     """
-    peers = cluster.peers if group is None else cluster.members.of(group)
+    peers = cluster.peers if group is None else cluster.peer_set.of(group)
 
     def everywhere() -> bool | Pending:
         shapes = {}
@@ -84,7 +84,7 @@ def wait_topic_everywhere(
 
 def delete_topic(cluster: Cluster, name: str, *, group: str | None = None) -> None:
     """Delete a topic from every leader and NameServer that answers; skip the others."""
-    for group_name in cluster.members.groups if group is None else (group,):
+    for group_name in cluster.peer_set.groups if group is None else (group,):
         with suppress(RmqkitError):
             cluster.broker(cluster.leader(group_name)).delete_topic(name)
     for index in range(len(cluster.nameservers)):
@@ -97,7 +97,7 @@ def delete_consumer_group(cluster: Cluster, name: str, *, group: str | None = No
 
     Brokers from 4.9 on also delete its committed offsets.
     """
-    for peer in cluster.members.peers if group is None else cluster.members.of(group):
+    for peer in cluster.peers if group is None else cluster.peer_set.of(group):
         with suppress(RmqkitError):
             cluster.broker(peer).delete_subscription_group(name)
 

@@ -190,7 +190,7 @@ class SlowDisk(StoreFault):
         """Check that stores are on a disk, and that sidecars can write to the engine's control groups."""
         if reason := PeerFault.unsupported_reason(self, cluster):
             return reason
-        peer = cluster.members.peers[0]
+        peer = cluster.peers[0]
         script = f"{find_limit_script(cluster.container_of(peer))}[ -w $limit ] || {{ echo 'no access'; exit 1; }}"
         purpose = f"limit writes to a store of type {spec_of(cluster).store}"
         reason = sidecar_unsupported_reason(cluster, self.task(cluster, peer), script, to=purpose)
@@ -414,7 +414,7 @@ class Damage(StoreFault):
     def unsupported_reason(self, cluster: Cluster) -> str:
         if reason := PeerFault.unsupported_reason(self, cluster):
             return reason
-        if self.part in ONLY_DLEDGER and not cluster.members.replication.has_raft:
+        if self.part in ONLY_DLEDGER and not cluster.peer_set.replication.has_raft:
             return f"the brokers do not use DLedger, so their stores have no {self.part}"
         return ""
 

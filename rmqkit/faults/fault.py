@@ -87,7 +87,7 @@ class Fault(abc.ABC):
 
     def groups(self, cluster: Cluster) -> tuple[str, ...]:
         """Return the groups that must be healthy before the fault and recover after it. By default all."""
-        return cluster.members.groups
+        return cluster.peer_set.groups
 
     @abc.abstractmethod
     def targets(self, cluster: Cluster) -> tuple[Peer, ...]:
@@ -174,7 +174,7 @@ def group_of(cluster: Cluster, target: str, *, group: str | None = None) -> str:
     prefix, slash, _ = target.partition("/")
     if slash and group is not None and prefix != group:
         raise UsageError(f"target {target!r} and group {group!r} name two groups", hint="name only one group")
-    return cluster.members.of(prefix if slash else group)[0].group
+    return cluster.peer_set.of(prefix if slash else group)[0].group
 
 
 def select(cluster: Cluster, target: str, *, group: str | None = None, rng: Random | None = None) -> tuple[Peer, ...]:
@@ -191,7 +191,7 @@ def select(cluster: Cluster, target: str, *, group: str | None = None, rng: Rand
     name.
     """
     name = group_of(cluster, target, group=group)
-    peers = cluster.members.of(name)
+    peers = cluster.peer_set.of(name)
     selector = target.rpartition("/")[2]
     if selector == "all":
         return peers

@@ -17,7 +17,7 @@ from rmqkit.client.nameserver import NameServerClient
 from rmqkit.client.outcomes import Acknowledged
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.ownership import signals_deferred
-from rmqkit.cluster.peers import Members, Peer
+from rmqkit.cluster.peers import Peer, PeerSet
 from rmqkit.cluster.readiness import POLL_S, probe_write
 from rmqkit.cluster.status import fetch_peer_status, fetch_status
 from rmqkit.errors import FaultError, NoLeaderError, RmqkitError, UsageError, WaitTimeoutError
@@ -37,9 +37,9 @@ _ANSWER_S = 0.5
 """Timeout of a poll. After a timeout, the process is polled again over a new connection."""
 
 
-def _event_target(members: Members, group: str, name: str) -> str:
+def _event_target(peer_set: PeerSet, group: str, name: str) -> str:
     """Return the name of a peer or controller in events: with its group if there are several groups."""
-    return f"{group}/{name}" if len(members.groups) > 1 else name
+    return f"{group}/{name}" if len(peer_set.groups) > 1 else name
 
 
 class ElectionWatcher:
@@ -51,15 +51,15 @@ class ElectionWatcher:
     """
 
     def __init__(self, cluster: Cluster, *, leader: Peer, on_event: Callable[..., None]) -> None:
-        self._members = cluster.members
+        self._peer_set = cluster.peer_set
         self._nameservers = cluster.nameservers
         self._group = leader.group
-        self._peers = {peer.id: peer for peer in cluster.members.of(leader.group)}
+        self._peers = {peer.id: peer for peer in cluster.peer_set.of(leader.group)}
         self._leader: Peer | None = leader
         self._missing: set[str] = set()
         """The steps that the leader has not completed."""
         # The last answers:
-        self._voters = cluster.members.replication.voters(list(self._peers.values()))
+        self._voters = cluster.peer_set.replication.voters(list(self._peers.values()))
         self._votes: dict[str, str | None] = dict.fromkeys(self._voters, leader.id)
         self._masters: dict[str, bool] = {}
         self._routes: dict[str, str | None] = {}
@@ -102,9 +102,9 @@ class ElectionWatcher:
         with self._lock:
             self._stopping.set()
 
-    def _vote(self, replica: Peer) -> str | None:
+    def _vote(self, peer: Peer) -> str | None:
         peers = tuple(self._peers.values())
-        return self._members.replication.view(self._pool, replica, peers, timeout_s=_ANSWER_S).leader_id
+        return self._peer_set.replication.view(self._pool, peer, peers, timeout_s=_ANSWER_S).leader_id
 
     def _broker_zero(self, nameserver: NameServerClient) -> str | None:
         broker = nameserver.cluster_info().brokers.get(self._group)
@@ -134,7 +134,7 @@ class ElectionWatcher:
                     self._routes.pop(name, None)
                 left = [(LEADER_LOST, name)] if vote is not None and self._votes[name] != vote else []
                 for step, subject in (*left, *self._steps()):
-                    target = _event_target(self._members, self._group, subject)
+                    target = _event_target(self._peer_set, self._group, subject)
                     self._on_event(step, target, at_ns=now_ns, within_s=(now_ns - answered_ns) / 1e9)
             answered_ns = asked_ns if answer else answered_ns
             self._stopping.wait(max(0.0, EVERY_S - (now_ns - asked_ns) / 1e9))
@@ -167,7 +167,7 @@ class Injection:
     targets: tuple[Peer, ...]
     target: str
     """The targets as they appear in the history: peers, or NameServers."""
-    members: Members = field(default_factory=lambda: Members(()))
+    peer_set: PeerSet = field(default_factory=lambda: PeerSet(()))
     history: History = field(default_factory=History)
     started_ns: int = field(default_factory=time.monotonic_ns)
     events: list[Event] = field(default_factory=list)
@@ -184,7 +184,7 @@ class Injection:
     def elected(self) -> tuple[Peer, ...]:
         """Every leader that was elected in place of a target, in order."""
         names = [event.target.rpartition("/") for event in self.events if event.step == ELECTED]
-        leaders = [self.members.one(peer, group=group or None) for group, _, peer in names]
+        leaders = [self.peer_set.one(peer, group=group or None) for group, _, peer in names]
         return tuple(leader for leader in leaders if leader not in self.targets)
 
     @property
@@ -284,7 +284,7 @@ def inject(
     targets, leaders = _check_injectable(cluster, fault, allow_quorum_loss=allow_quorum_loss, failover=failover)
     groups = [leader.group for leader in leaders]
     target = fault.target_text(cluster, targets)
-    injection = Injection(fault, targets, target, cluster.members, history if history is not None else History())
+    injection = Injection(fault, targets, target, cluster.peer_set, history if history is not None else History())
     with ExitStack() as stack:
         stack.enter_context(_out_of_service(cluster, fault, targets))
         watched = leaders if watch or failover else []
@@ -309,10 +309,10 @@ def _check_injectable(
 ) -> tuple[tuple[Peer, ...], list[Peer]]:
     """Return the targets of a fault and the leaders of its groups. Raises an error if the fault is not possible."""
     if not cluster.services:
-        cluster.container_of(cluster.members.peers[0])  # raises ReadOnlyClusterError
+        cluster.container_of(cluster.peers[0])  # raises ReadOnlyClusterError
     if reason := fault.unsupported_reason(cluster):
         raise FaultError(f"cannot {fault} here: {reason}")
-    if failover and (reason := cluster.members.replication.no_election_reason):
+    if failover and (reason := cluster.peer_set.replication.no_election_reason):
         hint = "test failovers with --mode dledger or controller (--rmq-mode)"
         raise FaultError(f"cannot {fault} and wait for the next leader: {reason}", hint=hint)
     leaders = [wait_healthy(cluster, group) for group in fault.groups(cluster)]
@@ -412,7 +412,7 @@ def _wait_failover(
         now_ns = time.monotonic_ns()  # later than every event that was seen
         injection.record(
             PROBE_ACKED,
-            _event_target(cluster.members, successor.group, successor.id),
+            _event_target(cluster.peer_set, successor.group, successor.id),
             at_ns=now_ns,
             within_s=(now_ns - began_ns) / 1e9,
         )
@@ -423,7 +423,7 @@ def _wait_failover(
         wait_until(
             probe,
             label="a new leader acknowledges a message",
-            timeout_s=timeout_s or cluster.timeout_s + cluster.members.replication.extra_failover_s,
+            timeout_s=timeout_s or cluster.timeout_s + cluster.peer_set.replication.extra_failover_s,
             every_s=POLL_S,
         )
     except WaitTimeoutError as error:
@@ -454,11 +454,11 @@ def check_quorum(cluster: Cluster, targets: Sequence[Peer], *, allow_quorum_loss
     """
     if allow_quorum_loss:
         return
-    group = cluster.members.of(targets[0].group)
+    group = cluster.peer_set.of(targets[0].group)
     running = {peer for peer in group if peer not in targets and _is_up(cluster, peer)}
     # If a link is cut, either end may be out of service. Assume the choice that leaves more peers.
     remaining = max(len(running.difference(*excluded)) for excluded in product(*cluster.excluded_by_faults))
-    if remaining < cluster.members.replication.acknowledged_copies(len(group)):
+    if remaining < cluster.peer_set.replication.acknowledged_copies(len(group)):
         raise FaultError(
             f"no majority without {', '.join(map(str, targets))}: {remaining} of {len(group)} peers of "
             f"{group[0].group} would be in service",
@@ -471,7 +471,7 @@ def _is_up(cluster: Cluster, peer: Peer) -> bool:
     if peer.service:
         state = cluster.state(peer)
         return state.running and not state.paused
-    view = fetch_peer_status(cluster.pool, peer, cluster.members, timeout_s=2.0, metrics=False)
+    view = fetch_peer_status(cluster.pool, peer, cluster.peer_set, timeout_s=2.0, metrics=False)
     return not view.raft_error and not view.broker_error
 
 
@@ -494,13 +494,13 @@ def wait_healthy(cluster: Cluster, group: str | None) -> Peer:
 
     A single answer may be late on a busy machine, so the group has ``HEALTHY_WITHIN_S`` seconds to be healthy.
     """
-    name = cluster.members.group_name(group)
+    name = cluster.peer_set.group_name(group)
     cluster.wait_recovered(name)
     status = None
 
     def probe() -> Peer | Pending:
         nonlocal status
-        status = fetch_status(cluster.pool, cluster.members, cluster.nameservers, timeout_s=2.0, metrics=False).group(
+        status = fetch_status(cluster.pool, cluster.peer_set, cluster.nameservers, timeout_s=2.0, metrics=False).group(
             name
         )
         return status.leader if status.leader is not None and status.healthy else Pending(status.summary)

@@ -524,7 +524,7 @@ class Ring(GroupLinksFault):
     def unsupported_reason(self, cluster: Cluster) -> str:
         if reason := NetworkFault.unsupported_reason(self, cluster):
             return reason
-        small_groups = [name for name in self.groups(cluster) if len(cluster.members.of(name)) < 3]
+        small_groups = [name for name in self.groups(cluster) if len(cluster.peer_set.of(name)) < 3]
         return f"group {small_groups[0]} has fewer than three peers, which cannot form a ring" if small_groups else ""
 
     def targets(self, cluster: Cluster) -> tuple[Peer, ...]:

@@ -107,12 +107,12 @@ class RollingRestart(Fault):
     group: str | None = None
 
     def groups(self, cluster: Cluster) -> tuple[str, ...]:
-        return (cluster.members.group_name(self.group),)
+        return (cluster.peer_set.group_name(self.group),)
 
     def targets(self, cluster: Cluster) -> tuple[Peer, ...]:
         """Return every peer, the leader last."""
         leader = cluster.leader(self.group)
-        return (*(peer for peer in cluster.members.of(leader.group) if peer != leader), leader)
+        return (*(peer for peer in cluster.peer_set.of(leader.group) if peer != leader), leader)
 
     def out_of_service(self, targets: Sequence[Peer]) -> Iterable[Sequence[Peer]]:
         """Return each peer by itself, because one is down at a time."""
@@ -148,8 +148,8 @@ class TransferLeadership(PeerFault):
             return reason
         capabilities = Capabilities(cluster.pool)
         for group in self.groups(cluster):
-            replication = cluster.members.replication
-            if reason := replication.transfer_unsupported_reason(capabilities, cluster.members.of(group)):
+            replication = cluster.peer_set.replication
+            if reason := replication.transfer_unsupported_reason(capabilities, cluster.peer_set.of(group)):
                 return reason if replication.no_election_reason else f"{reason}; use version 4.8.0 or later (4.9.8)"
         return ""
 
@@ -173,7 +173,7 @@ class TransferLeadership(PeerFault):
             raise UsageError(f"{target} already leads {target.group}", hint="name another peer, or follower")
 
         try:
-            cluster.members.replication.transfer_leadership(cluster.pool, leader, target, timeout_s=TRANSFER_WITHIN_S)
+            cluster.peer_set.replication.transfer_leadership(cluster.pool, leader, target, timeout_s=TRANSFER_WITHIN_S)
         except WaitTimeoutError as error:
             raise FaultError(
                 f"leadership of {target.group} did not move from {leader} to {target} within {error.waited_s:.0f} s: "

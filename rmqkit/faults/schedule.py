@@ -302,7 +302,7 @@ def split_supported(cluster: Cluster, kinds: Iterable[type[Fault]]) -> tuple[lis
     supported: list[type[Fault]] = []
     left_out: list[str] = []
     for kind in kinds:
-        reason = _with_group(kind.random(Random(0)), cluster.members.groups[0]).unsupported_reason(cluster)
+        reason = _with_group(kind.random(Random(0)), cluster.peer_set.groups[0]).unsupported_reason(cluster)
         if reason:
             left_out.append(f"{kind.kind} is left out: {reason}")
         else:

@@ -12,7 +12,7 @@ from typing import Final
 from rmqkit.client.broker import Capabilities
 from rmqkit.cluster.backends.docker_command import Container, DockerCommand, Process, last_lines
 from rmqkit.cluster.ownership import signals_deferred
-from rmqkit.cluster.peers import Members, Peer, from_spec
+from rmqkit.cluster.peers import Peer, PeerSet, from_spec
 from rmqkit.cluster.readiness import METRICS_TIMEOUT_S, start_copying, wait_ready
 from rmqkit.cluster.security import redact
 from rmqkit.cluster.status import (
@@ -273,7 +273,7 @@ class HealthMonitor:
                 lines += [f"{where} last logged: {redact((), line)}" for line in view.engine.logs(container.id, tail=2)]
         return lines
 
-    def _current_members(self, groups: Collection[str], removed: Collection[Key] = ()) -> tuple[Members, list[str]]:
+    def _current_members(self, groups: Collection[str], removed: Collection[Key] = ()) -> tuple[PeerSet, list[str]]:
         """Return the peers of ``groups`` that exist, at their present addresses, and the NameServers they all know.
 
         Brokers that were not changed yet may have other addresses, and do not know a new NameServer.
@@ -361,7 +361,7 @@ class HealthMonitor:
             ) from error
 
     def _check(
-        self, members: Members, nameservers: Sequence[str], excused: Collection[Key]
+        self, members: PeerSet, nameservers: Sequence[str], excused: Collection[Key]
     ) -> tuple[ClusterStatus, list[str]]:
         """Return the status and what is wrong. Brokers are asked for their metrics only if nothing is wrong."""
         for metrics in (False, True):
@@ -384,7 +384,7 @@ class HealthMonitor:
         return [f"{group.name}: {line}" for line in lines]
 
     def _wait_registered(
-        self, members: Members, nameservers: Sequence[str], *, excused: Collection[Key], skipped_groups: Collection[str]
+        self, members: PeerSet, nameservers: Sequence[str], *, excused: Collection[Key], skipped_groups: Collection[str]
     ) -> None:
         """Wait until every NameServer knows the leader of each group that serves, and every controller knows its own.
 

@@ -29,7 +29,7 @@ from rmqkit.cluster.backends.docker_command import (
 )
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.ownership import sigterm_as_exception
-from rmqkit.cluster.peers import Members, detect_replication, from_configs, from_spec
+from rmqkit.cluster.peers import PeerSet, detect_replication, from_configs, from_spec
 from rmqkit.cluster.status import ClusterStatus, fetch_and_compare, fetch_status
 from rmqkit.errors import EngineError, ImageError, RequestTimeoutError, RmqkitError, UsageError, plural
 from rmqkit.ops.changes import Action, Change, DesiredProcess, compare
@@ -343,7 +343,7 @@ def fetch_inventory(site: Site) -> HostInventory:
     return HostInventory(tuple(site.map_engines(lambda engine: HostView.of(engine, site.project))), site.desired)
 
 
-def members_of(present: Sequence[Container]) -> Members:
+def members_of(present: Sequence[Container]) -> PeerSet:
     """Return the brokers as their containers were configured, which may differ from the specification."""
     brokers = sorted((container for container in present if container.group), key=lambda container: container.key)
     return from_configs((container.config, container.service) for container in brokers)

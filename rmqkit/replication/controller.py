@@ -28,7 +28,7 @@ NO_CANDIDATE: Final = frozenset({2004, 2012})
 
 
 class Controller(Replication):
-    """The ``raft_address`` of a replica lists the controllers. They report the master and the SyncStateSet."""
+    """The ``raft_address`` of a peer lists the controllers. They report the master and the SyncStateSet."""
 
     name = "controller"
     title = "in Controller mode"
@@ -54,15 +54,15 @@ class Controller(Replication):
             "controllerAddr": ";".join(controllers),
             # RocketMQ does not use this key without DLedger. It lets rmqkit recognize a peer by its configuration.
             "dLegerSelfId": own.id,
-            # Replicas copy the log from this address. Its default is the first network interface, as for brokerIP1.
+            # Peers copy the log from this address. Its default is the first network interface, as for brokerIP1.
             "brokerIP2": host,
             "allAckInSyncStateSet": "true",
             # Two copies, so that a new master does not acknowledge a message that only it has. A group of two would
             # accept no message while one of them is down.
             "minInSyncReplicas": "2" if len(own.peers) > 2 else "1",
-            # How soon a restarted replica is in sync again, and sees the last messages. The default is 5000.
+            # How soon a restarted peer is in sync again, and sees the last messages. The default is 5000.
             "haSendHeartbeatInterval": "500",
-            # How long a frozen replica holds up all messages. The default is 20000.
+            # How long a frozen peer holds up all messages. The default is 20000.
             "haHousekeepingInterval": "3000",
         }
 
@@ -86,9 +86,9 @@ class Controller(Replication):
         peer_id = config.get("dLegerSelfId") or f"{config.get('brokerIP1')}:{config.get('listenPort')}"
         return Membership(config.get("brokerName", ""), peer_id, {peer_id: config.get("controllerAddr", "")})
 
-    def registered(self, pool: Requester, replica: Peer, *, timeout_s: float) -> Set[str]:
-        """Return the addresses of the replicas that have ever registered with the controllers."""
-        state = _controllers(pool, replica, timeout_s=timeout_s).state(replica.group)
+    def registered(self, pool: Requester, peer: Peer, *, timeout_s: float) -> Set[str]:
+        """Return the addresses of the peers that have ever registered with the controllers."""
+        state = _controllers(pool, peer, timeout_s=timeout_s).state(peer.group)
         return {replica.address for replica in state.replicas}
 
     def voters(self, group: Sequence[Peer]) -> Mapping[str, Peer]:
@@ -96,45 +96,45 @@ class Controller(Replication):
         return {"controller": group[0]}
 
     def controllers(self, pool: Requester, group: Sequence[Peer], *, timeout_s: float) -> Mapping[str, str]:
-        leaders = {address: "" for replica in group for address in replica.raft_address.split(";")}
+        leaders = {address: "" for peer in group for address in peer.raft_address.split(";")}
         for address in leaders:
             with suppress(RmqkitError):
                 leaders[address] = ControllerClient(pool, [address], timeout_s=timeout_s).leader()
         return leaders
 
     def view(
-        self, pool: Requester, replica: Peer, group: Sequence[Peer], *, term: bool = False, timeout_s: float
+        self, pool: Requester, peer: Peer, group: Sequence[Peer], *, term: bool = False, timeout_s: float
     ) -> LeaderView:
-        state = _controllers(pool, replica, timeout_s=timeout_s).state(replica.group)
-        member = state.replica(replica.address)
-        master_id = next((peer.id for peer in group if state.master and peer.address == state.master), None)
-        return LeaderView(master_id, state.epoch if term else None, member is not None and member.in_sync)
+        state = _controllers(pool, peer, timeout_s=timeout_s).state(peer.group)
+        replica = state.replica(peer.address)
+        master_id = next((each.id for each in group if state.master and each.address == state.master), None)
+        return LeaderView(master_id, state.epoch if term else None, replica is not None and replica.in_sync)
 
     def try_transfer(self, pool: Requester, leader: Peer, target: Peer) -> bool | Pending:
         assert leader.address is not None
         controllers = _controllers(pool, target)
         try:
             state = controllers.state(target.group)
-            member = state.replica(target.address)
+            replica = state.replica(target.address)
             if state.master == target.address:
                 return True
-            if member is None:
+            if replica is None:
                 return Pending(f"{target} has not registered with the controller")
             cluster = BrokerClient(pool, leader.address).config().get("brokerClusterName", "")
-            controllers.elect(target.group, member.number, cluster=cluster)
+            controllers.elect(target.group, replica.number, cluster=cluster)
         except RemoteError as error:
             if error.code not in (*NO_CANDIDATE, NOT_LEADING):
                 raise
             return Pending(error.what)
         return Pending(f"{target} was elected, but the controller does not report it yet")
 
-    def acknowledged_copies(self, replicas: int) -> int:
-        """Return ``minInSyncReplicas`` of rmqkit's clusters: each member of the SyncStateSet has the message."""
-        return 2 if replicas > 2 else 1
+    def acknowledged_copies(self, peers: int) -> int:
+        """Return ``minInSyncReplicas`` of rmqkit's clusters: each replica in the SyncStateSet has the message."""
+        return 2 if peers > 2 else 1
 
 
-def _controllers(pool: Requester, replica: Peer, *, timeout_s: float = 2.0) -> ControllerClient:
-    return ControllerClient(pool, replica.raft_address.split(";"), timeout_s=timeout_s)
+def _controllers(pool: Requester, peer: Peer, *, timeout_s: float = 2.0) -> ControllerClient:
+    return ControllerClient(pool, peer.raft_address.split(";"), timeout_s=timeout_s)
 
 
 @dataclass(frozen=True, slots=True)

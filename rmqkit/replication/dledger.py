@@ -90,30 +90,30 @@ class DLedger(Replication):
         return super().describe_timing(timing) if timing == STOCK else describe_profile(timing)
 
     def view(
-        self, pool: Requester, replica: Peer, group: Sequence[Peer], *, term: bool = False, timeout_s: float
+        self, pool: Requester, peer: Peer, group: Sequence[Peer], *, term: bool = False, timeout_s: float
     ) -> LeaderView:
-        """Return the leader that the replica names in its METADATA.
+        """Return the leader that the peer names in its METADATA.
 
-        A paused leader still names itself after it resumes. The term is the one with which the replica rejects an
-        outdated heartbeat, sent in the name of another replica.
+        A paused leader still names itself after it resumes. The term is the one with which the peer rejects an
+        outdated heartbeat, sent in the name of another peer.
         """
-        raft = _raft(pool, replica, timeout_s=timeout_s)
-        other = next((member.id for member in group if member.id != replica.id), None)
+        raft = _raft(pool, peer, timeout_s=timeout_s)
+        other = next((each.id for each in group if each.id != peer.id), None)
         leader_id = raft.metadata().leader_id
         return LeaderView(leader_id, raft.term(other_peer_id=other) if term and other is not None else None)
 
-    def transfer_unsupported_reason(self, known: Capabilities, replicas: Iterable[Peer]) -> str:
+    def transfer_unsupported_reason(self, known: Capabilities, peers: Iterable[Peer]) -> str:
         """Return why leadership cannot be transferred; "" if it can.
 
         RocketMQ supports it since 4.8.0 (DLedger 0.2), but has no tool for it. Never send the request to a follower
         that does not support it: dledger 0.1 answers "not supported", and the leader (0.3.1.2,
         handleLeadershipTransfer) then never leaves its transferring state and rejects every append.
         """
-        for replica in replicas:
-            facts = known.of(replica.address) if replica.address else None
+        for peer in peers:
+            facts = known.of(peer.address) if peer.address else None
             if facts is not None and facts.has_old_dledger:
                 version = ".".join(map(str, facts.version))
-                return f"{replica} runs RocketMQ {version}, whose DLedger has no leadership transfer"
+                return f"{peer} runs RocketMQ {version}, whose DLedger has no leadership transfer"
         return ""
 
     def try_transfer(self, pool: Requester, leader: Peer, target: Peer) -> bool | Pending:
@@ -131,12 +131,12 @@ class DLedger(Replication):
             return Pending(f"{leader}: {error.remark}")
         return Pending(f"{target} took leadership, but does not report it yet")
 
-    def acknowledged_copies(self, replicas: int) -> int:
-        return replicas // 2 + 1
+    def acknowledged_copies(self, peers: int) -> int:
+        return peers // 2 + 1
 
 
-def _raft(pool: Requester, replica: Peer, *, timeout_s: float = 2.0) -> RaftClient:
-    return RaftClient(pool, replica.raft_address, group=replica.group, peer_id=replica.id, timeout_s=timeout_s)
+def _raft(pool: Requester, peer: Peer, *, timeout_s: float = 2.0) -> RaftClient:
+    return RaftClient(pool, peer.raft_address, group=peer.group, peer_id=peer.id, timeout_s=timeout_s)
 
 
 def follower_broker_id(peer_id: str) -> int:

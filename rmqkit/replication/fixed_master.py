@@ -11,7 +11,7 @@ from rmqkit.transport.pool import Requester
 
 
 class FixedMaster(Replication):
-    """The first replica of a group is its master. The ``raft_address`` of a replica is its address for clients."""
+    """The first peer of a group is its master. The ``raft_address`` of a peer is its address for clients."""
 
     name = "master-slave"
     title = "with a fixed master"
@@ -46,14 +46,14 @@ class FixedMaster(Replication):
         return {group[0].id: group[0]}
 
     def view(
-        self, pool: Requester, replica: Peer, group: Sequence[Peer], *, term: bool = False, timeout_s: float
+        self, pool: Requester, peer: Peer, group: Sequence[Peer], *, term: bool = False, timeout_s: float
     ) -> LeaderView:
         BrokerClient(pool, group[0].raft_address, timeout_s=timeout_s).config()
         return LeaderView(group[0].id)
 
-    def acknowledged_copies(self, replicas: int) -> int:
+    def acknowledged_copies(self, peers: int) -> int:
         """Return ``inSyncReplicas`` of rmqkit's clusters: the master and one slave."""
-        return min(replicas, 2)
+        return min(peers, 2)
 
 
 class Single(FixedMaster):

@@ -46,9 +46,9 @@ class Membership:
 
 @dataclass(frozen=True, slots=True)
 class LeaderView:
-    """The state of a group as one replica sees it, or as its controller sees that replica.
+    """The state of a group as one peer sees it, or as its controller sees that peer.
 
-    ``leader_id`` is None if there is no leader. ``term`` is None if it was not requested or is unavailable. A replica
+    ``leader_id`` is None if there is no leader. ``term`` is None if it was not requested or is unavailable. A peer
     that is not ``in_sync`` may lack acknowledged messages, and is not elected; None if the mode has no in-sync set.
     """
 
@@ -75,13 +75,13 @@ class Replication(abc.ABC):
     authority: ClassVar[str]
     """The component that chooses the leader, as named in messages."""
     no_leader: ClassVar[str]
-    """The message for a group whose replicas name no leader."""
+    """The message for a group whose peers name no leader."""
     no_election_reason: ClassVar[str] = ""
     """Why a dead leader is not replaced; empty if it is."""
     extra_failover_s: ClassVar[float] = 0.0
     """How much longer than the usual time limit a failover may take."""
     visible_after_s: ClassVar[float] = 0.0
-    """How long a replica that has the whole log may still hide the last messages from consumers."""
+    """How long a peer that has the whole log may still hide the last messages from consumers."""
     transfer_loses: ClassVar[bool] = False
     """Whether a transfer of leadership can lose messages that are being sent.
 
@@ -103,8 +103,8 @@ class Replication(abc.ABC):
     def membership(self, config: Mapping[str, str]) -> Membership | None:
         """Read the group from a broker's live configuration; None if the broker is not in this mode."""
 
-    def registered(self, pool: Requester, replica: Peer, *, timeout_s: float) -> Set[str]:
-        """Return the client addresses of all replicas of the group; empty in modes that keep no such list."""
+    def registered(self, pool: Requester, peer: Peer, *, timeout_s: float) -> Set[str]:
+        """Return the client addresses of all peers of the group; empty in modes that keep no such list."""
         return frozenset()
 
     def timing(self, config: Mapping[str, str]) -> str:
@@ -116,8 +116,8 @@ class Replication(abc.ABC):
         return f"{STOCK} (RocketMQ's own: {self.failover})"
 
     def voters(self, group: Sequence[Peer]) -> Mapping[str, Peer]:
-        """Map the name of each voter in an election to the replica whose :meth:`view` shows its opinion."""
-        return {replica.id: replica for replica in group}
+        """Map the name of each voter in an election to the peer whose :meth:`view` shows its opinion."""
+        return {peer.id: peer for peer in group}
 
     def controllers(self, pool: Requester, group: Sequence[Peer], *, timeout_s: float) -> Mapping[str, str]:
         """Return the address of each controller, with the controller leader that it reports ("" for none).
@@ -128,12 +128,12 @@ class Replication(abc.ABC):
 
     @abc.abstractmethod
     def view(
-        self, pool: Requester, replica: Peer, group: Sequence[Peer], *, term: bool = False, timeout_s: float
+        self, pool: Requester, peer: Peer, group: Sequence[Peer], *, term: bool = False, timeout_s: float
     ) -> LeaderView:
-        """Return the leader according to ``replica`` and, with ``term``, the term or epoch. Never writes."""
+        """Return the leader according to ``peer`` and, with ``term``, the term or epoch. Never writes."""
 
-    def transfer_unsupported_reason(self, known: Capabilities, replicas: Iterable[Peer]) -> str:
-        """Return why leadership cannot be transferred between ``replicas``; "" if it can, or if no replica answers."""
+    def transfer_unsupported_reason(self, known: Capabilities, peers: Iterable[Peer]) -> str:
+        """Return why leadership cannot be transferred between ``peers``; "" if it can, or if no peer answers."""
         return self.no_election_reason
 
     def transfer_leadership(
@@ -156,5 +156,5 @@ class Replication(abc.ABC):
         raise NotSupportedError(f"{target} cannot become the master: {self.no_election_reason}")
 
     @abc.abstractmethod
-    def acknowledged_copies(self, replicas: int) -> int:
-        """Return how many of a group's replicas have stored a message when it is acknowledged."""
+    def acknowledged_copies(self, peers: int) -> int:
+        """Return how many of a group's peers have stored a message when it is acknowledged."""

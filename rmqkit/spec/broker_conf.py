@@ -27,7 +27,7 @@ def _internal_host(spec: ClusterSpec, host: str) -> str:
 
 def broker_config(spec: ClusterSpec, group: GroupSpec, peer: PeerSpec) -> dict[str, str]:
     """Return the broker.conf of one peer. The cluster's extra keys override these values, the peer's override both."""
-    own = Membership(group.name, peer.id, {member.id: member.raft_address for member in group.peers})
+    own = Membership(group.name, peer.id, {other.id: other.raft_address for other in group.peers})
     host = _internal_host(spec, peer.raft_host or peer.host)
     return {
         "brokerClusterName": spec.cluster_name,

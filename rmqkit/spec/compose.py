@@ -425,7 +425,7 @@ class _Renderer:
         if key == "controllerAddr":
             return self.value("RMQ_CONTROLLER_ADDR", self._controllers(), CONTROLLER_ADDR, nested=True)
         if key == "dLegerPeers":
-            return ";".join(self._raft_peer(group, member) for member in group.peers)
+            return ";".join(self._raft_peer(group, other) for other in group.peers)
         prefix = variable_prefix(self.spec.service_of(group, peer))
         if key == "brokerIP2" and value == peer.host:
             key = "brokerIP1"

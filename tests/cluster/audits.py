@@ -20,7 +20,7 @@ from rmqkit.timing import heartbeat_ms
 
 def term_of(cluster: Cluster, peer: Peer) -> int:
     """Return a peer's term, or its master's epoch."""
-    view = fetch_peer_status(cluster.pool, peer, cluster.members, timeout_s=10)
+    view = fetch_peer_status(cluster.pool, peer, cluster.peer_set, timeout_s=10)
     assert view.term is not None, view.raft_error
     return view.term
 
@@ -30,7 +30,7 @@ def shortest_outage_s(cluster: Cluster) -> float:
 
     A controller does not need heartbeats, because it sees the broker's connection close.
     """
-    if cluster.members.replication is not DLEDGER:
+    if cluster.peer_set.replication is not DLEDGER:
         return 0.0
     return 1.5 * heartbeat_ms(cluster.timing) / 1000
 

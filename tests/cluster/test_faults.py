@@ -81,7 +81,7 @@ def test_a_frozen_leader_is_replaced_later_than_a_killed_one_and_nothing_is_lost
     assert [step for step in steps if step[1] == before.id and step[0] != "leader-lost"] == [
         (step, before.id) for step in ("injected", "undone", "caught-up")
     ]
-    voters = healthy_cluster.members.replication.voters(healthy_cluster.members.of(before.group))
+    voters = healthy_cluster.peer_set.replication.voters(healthy_cluster.peer_set.of(before.group))
     assert voters.keys() - {before.id} <= {each.target for each in injection.events if each.step == "leader-lost"}
     for phase in ("elected", "serving", "registered"):
         seen = next(each for each in injection.events if (each.step, each.target) == (phase, successor.id))

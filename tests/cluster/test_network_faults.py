@@ -165,7 +165,7 @@ def test_a_leader_cut_off_from_the_nameservers_keeps_leading_but_cannot_register
 def test_a_broken_link_between_leader_and_follower_loses_nothing(
     healthy_cluster: Cluster, copied_topic: str, one_way: bool
 ) -> None:
-    if one_way and healthy_cluster.members.replication is not DLEDGER:
+    if one_way and healthy_cluster.peer_set.replication is not DLEDGER:
         fault = CutLink("follower", to="leader", one_way=True)  # in the other modes, a master opens no connections
     else:
         fault = CutLink(one_way=one_way)

@@ -41,7 +41,7 @@ def config() -> Mapping[str, str]:
 
 def transfer(cluster: Cluster, leader: Peer, successor: Peer) -> None:
     """Transfer the leadership, without waiting for a master."""
-    cluster.members.replication.transfer_leadership(cluster.pool, leader, successor, timeout_s=30)
+    cluster.peer_set.replication.transfer_leadership(cluster.pool, leader, successor, timeout_s=30)
 
 
 def transfer_there_and_back(cluster: Cluster, decision: Decision) -> BugFinding:

@@ -51,7 +51,7 @@ class Load:
 
 def prepare(cluster: Cluster, name: str) -> dict[str, str]:
     """Create the topics for :func:`under_load` early, to avoid waiting up to 10 s for followers to copy them."""
-    topics = {group: f"{name}_{group}" for group in cluster.members.groups}
+    topics = {group: f"{name}_{group}" for group in cluster.peer_set.groups}
     for group, topic in topics.items():
         create_topic(cluster, topic, queues=8, group=group)
     return topics
@@ -88,15 +88,15 @@ def under_load(
 
 
 def _judge(cluster: Cluster, load: GroupLoad, name: str) -> None:
-    members = cluster.members.of(load.group)
-    for peer in members:
+    peers = cluster.peer_set.of(load.group)
+    for peer in peers:
         assert peer.address is not None
         load.history.add_peer(peer.address, load.group)
     cluster.wait_caught_up(load.group)
     wait_topic_everywhere(cluster, load.topic, group=load.group)  # an empty host copies messages before topics
-    unread = read_back(cluster.pool, replica_addresses(members), topic=load.topic, history=load.history)
+    unread = read_back(cluster.pool, replica_addresses(peers), topic=load.topic, history=load.history)
     assert unread == {}, unread
-    verdict = judge(load.history, Thresholds(min_acked_before=50, min_acked_after=50, min_replicas=len(members)))
+    verdict = judge(load.history, Thresholds(min_acked_before=50, min_acked_after=50, min_replicas=len(peers)))
     numbers = verdict.counts
     print(
         f"{name}: {load.group}: nothing acknowledged for {longest_gap_s(load.history):.1f} s; {numbers['sent']} sends, "

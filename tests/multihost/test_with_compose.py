@@ -55,7 +55,7 @@ def test_three_rendered_folders_form_two_healthy_groups(running: Path, three_hos
     with seen(three_hosts) as cluster:
         status = cluster.status()
         assert status.healthy
-        assert cluster.members.groups == GROUPS
+        assert cluster.peer_set.groups == GROUPS
         for group in status.groups:
             addresses = {view.peer.address.partition(":")[0] for view in group.peers if view.peer.address}
             assert addresses == {host.address for host in three_hosts}

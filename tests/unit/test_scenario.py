@@ -14,7 +14,7 @@ from rmqkit import scenario
 from rmqkit.checks import judge, longest_gap_s
 from rmqkit.client.broker import RuntimeInfo
 from rmqkit.cluster.cluster import Cluster
-from rmqkit.cluster.peers import Members, Peer
+from rmqkit.cluster.peers import Peer, PeerSet
 from rmqkit.cluster.status import ClusterStatus, NameServerStatus, PeerStatus, join_views
 from rmqkit.errors import FaultError, NotReadyError
 from rmqkit.faults import Kill, Schedule, Step
@@ -91,8 +91,8 @@ def test_a_drill_checks_what_its_consumer_group_received(monkeypatch: pytest.Mon
 
     recorded = history((1.0, Outcome.ACKNOWLEDGED))
     peer = Peer("RaftNode00", "n0", "127.0.0.1:1", "127.0.0.1:2")
-    members = SimpleNamespace(of=lambda _group: (peer,), groups=("RaftNode00",))
-    cluster = MagicMock(members=members, timeout_s=1.0)
+    peer_set = SimpleNamespace(of=lambda _group: (peer,), groups=("RaftNode00",))
+    cluster = MagicMock(peer_set=peer_set, timeout_s=1.0)
     monkeypatch.setattr(Schedule, "check", lambda *_: None)
     monkeypatch.setattr(scenario, "_consumer_group", lambda *_, **__: nullcontext(Group()))
     monkeypatch.setattr(scenario, "_new_topic", lambda *_, **__: nullcontext("T"))
@@ -124,8 +124,8 @@ def run_without_n2(
         else PeerStatus(peers[2], None, 5, broker_id=3, role="SLAVE", runtime=shorter, position=500),
     )
     table = NameServerStatus("ns", {"g": {0: "127.0.0.1:0", 2: "127.0.0.1:1", 3: "127.0.0.1:2"}})
-    cluster = MagicMock(members=Members(peers), timeout_s=1.0)
-    cluster.status.return_value = ClusterStatus((join_views("g", views, (table,), cluster.members),), (table,))
+    cluster = MagicMock(peer_set=PeerSet(peers), timeout_s=1.0)
+    cluster.status.return_value = ClusterStatus((join_views("g", views, (table,), cluster.peer_set),), (table,))
     late = NotReadyError("g did not catch up")
     cluster.wait_caught_up.side_effect = None if back_at_last else late
 
@@ -205,7 +205,7 @@ def measured(monkeypatch: pytest.MonkeyPatch) -> dict[str, Any]:
     monkeypatch.setattr("rmqkit.scenario.create_topic", lambda _cluster, topic, **_: found["topics"].add(topic))
     monkeypatch.setattr("rmqkit.scenario.delete_topic", lambda _cluster, topic, **_: found["topics"].remove(topic))
     found["cluster"] = SimpleNamespace(
-        members=SimpleNamespace(group_name=lambda _group: "RaftNode00"),
+        peer_set=SimpleNamespace(group_name=lambda _group: "RaftNode00"),
         nameservers=["127.0.0.1:1"],
         security=NO_SECURITY,
     )

@@ -52,7 +52,7 @@ class Cluster:
     def __init__(self) -> None:
         self.asked = threading.Semaphore(0)
         self.error: Exception | None = None
-        self.members, self.nameservers = self, ("127.0.0.1:1",)
+        self.peer_set, self.nameservers = self, ("127.0.0.1:1",)
         self.security = NO_SECURITY
         self.spec: ClusterSpec | None = SPEC
         self.services = ("n0", "namesrv0", "net")
@@ -87,7 +87,7 @@ class Cluster:
 def cluster(monkeypatch: pytest.MonkeyPatch) -> Any:
     found = Cluster()
     monkeypatch.setattr(
-        "rmqkit.artifacts.collect.fetch_status", lambda _pool, members, _nameservers, metrics: members.status()
+        "rmqkit.artifacts.collect.fetch_status", lambda _pool, peer_set, _nameservers, metrics: peer_set.status()
     )
     return found
 

@@ -9,7 +9,7 @@ from store_builder import StoreBuilder
 
 from rmqkit.artifacts.locate import LocationReport, MessageState, ReplicaQuery, SendInfo, locate
 from rmqkit.cluster.cluster import Cluster
-from rmqkit.cluster.peers import Members, Peer
+from rmqkit.cluster.peers import Peer, PeerSet
 from rmqkit.cluster.status import ClusterStatus, GroupStatus, PeerStatus
 from rmqkit.history import History, Outcome, ReceiveRecord, SendRecord
 from rmqkit.replication import CONTROLLER, DLEDGER, Replication
@@ -33,7 +33,7 @@ def stores(folder: Path, *logs: StoreBuilder | None) -> dict[str, Path]:
 def silent_cluster() -> Cluster:
     """A cluster of three unreachable peers that rmqkit did not start."""
     peers = tuple(Peer("g", f"n{number}", NOBODY, NOBODY) for number in range(3))
-    return Cluster(members=Members(peers), nameservers=[NOBODY], pool=ChannelPool())
+    return Cluster(peer_set=PeerSet(peers), nameservers=[NOBODY], pool=ChannelPool())
 
 
 def history(count: int) -> History:
@@ -76,7 +76,7 @@ def test_the_replication_mode_decides_how_many_copies_are_enough(
     peers = tuple(Peer("g", f"n{number}", NOBODY, NOBODY) for number in range(len(counts)))
     led_by_n0 = GroupStatus("g", tuple(map(PeerStatus, peers)), peers[0], (), {}, (), ())
     monkeypatch.setattr(Cluster, "status", lambda *_, **__: ClusterStatus((led_by_n0,), ()))
-    cluster = Cluster(members=Members(peers, replication), nameservers=[NOBODY], pool=ChannelPool())
+    cluster = Cluster(peer_set=PeerSet(peers, replication), nameservers=[NOBODY], pool=ChannelPool())
     (place,) = locate(cluster, ["m4"], history(9), stores=stores(tmp_path, *map(build_store, counts))).places
     assert place.kind is expected
 

@@ -65,7 +65,7 @@ def chaos(monkeypatch: pytest.MonkeyPatch) -> Chaos:
     scenario = Chaos()
     spec = ClusterSpec.local(base_port=20000, name="t")
     cluster: Any = SimpleNamespace(
-        members=from_spec(spec),
+        peer_set=from_spec(spec),
         spec=spec,
         services=("n0", "n1", "n2"),
         build_info=lambda: None,

@@ -25,7 +25,7 @@ from rmqkit.scenario import RunPlan, RunResult
 from rmqkit.spec.spec import ClusterSpec
 
 ROOT = Path(__file__).parents[3]
-MEMBERS = from_spec(ClusterSpec.local(base_port=20000, name="t"))
+PEER_SET = from_spec(ClusterSpec.local(base_port=20000, name="t"))
 BUILD = BuildInfo.parse(
     b'{"version": "4.9.8", "source": "release", "rocketmq_version": "4.9.8", '
     b'"rocketmq_checksum": "sha1:55a2e03936a10f", "dledger_version": "0.3.1.2", '
@@ -72,7 +72,7 @@ class Drill:
                 "built-in/0",
             )
             history.add_send(send)
-            for peer in () if away else MEMBERS.peers:
+            for peer in () if away else PEER_SET.peers:
                 if f"r-{number}" not in self.lost or peer.id not in self.lost_at:
                     history.add_read(ReadRecord(peer.id, f"r-{number}", "T", 0, number))
             if not away:
@@ -91,10 +91,10 @@ class Drill:
             known = 0 if step in ("injected", "undone", "caught-up") else 20_000_000
             took = 200_000_000 if step == "injected" else 0
             history.fault_events.append(Event("kill", step, who, zero + int(at_s * SECOND), known, took))
-        for peer in MEMBERS.peers:
+        for peer in PEER_SET.peers:
             history.add_read_end(peer.id, reached_end=peer.id not in self.unread)
         history.add_consumer_end(GROUP, drained=True)
-        injection = Injection(Kill(), MEMBERS.peers[:1], "n0", MEMBERS)
+        injection = Injection(Kill(), PEER_SET.peers[:1], "n0", PEER_SET)
         schedule = Schedule((Step(Kill(), failover=True),))
         verdict = judge(history, plan.thresholds(3))
         return RunResult("RaftNode00", schedule, (injection,), verdict, history, self.unread)
@@ -104,7 +104,7 @@ class Drill:
 def drill(monkeypatch: pytest.MonkeyPatch) -> Drill:
     scenario = Drill()
     cluster: Any = SimpleNamespace(
-        members=MEMBERS,
+        peer_set=PEER_SET,
         build_info=lambda: BUILD,
         timing="stock",
         status=lambda: SimpleNamespace(group=lambda name: SimpleNamespace(summary=f"{name}: all agree")),

@@ -42,7 +42,7 @@ class Search:
         self.calls: list[tuple[list[str], History | None, dict[str, Any]]] = []
         self.views = "present"
         self.cluster = SimpleNamespace(
-            members=from_spec(ClusterSpec.local(base_port=20000, name="t")),
+            peer_set=from_spec(ClusterSpec.local(base_port=20000, name="t")),
             name="rmqkit-1-here",
             namesrv_addr="127.0.0.1:1",
             nameserver=lambda: SimpleNamespace(topics=self.topics),

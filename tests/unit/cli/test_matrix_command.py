@@ -51,7 +51,7 @@ class Runs:
         self.started.append((spec.version, spec.mode, dict(config)))
         try:
             yield SimpleNamespace(
-                members=from_spec(spec),
+                peer_set=from_spec(spec),
                 spec=spec,
                 build_info=lambda: None,
                 timing="stock",

@@ -79,7 +79,7 @@ def test_a_drill_that_fails_halfway_is_reported_with_its_error(tmp_path: Path) -
     assert str(report.verdict).startswith("verdict: INCONCLUSIVE")
 
 
-ATTACHED: Any = SimpleNamespace(spec=None, backend=None, members=None, nameservers=(), security=NO_SECURITY)
+ATTACHED: Any = SimpleNamespace(spec=None, backend=None, peer_set=None, nameservers=(), security=NO_SECURITY)
 """A cluster that is only attached to."""
 
 

@@ -122,7 +122,7 @@ def fake(monkeypatch: pytest.MonkeyPatch) -> Runs:
     @contextmanager
     def up(*_: object, spec: ClusterSpec, **__: object) -> Iterator[Any]:
         yield SimpleNamespace(
-            members=from_spec(spec),
+            peer_set=from_spec(spec),
             build_info=lambda: None,
             timing="stock",
             status=lambda: SimpleNamespace(group=lambda name: SimpleNamespace(summary=f"{name}: all agree")),

@@ -27,7 +27,7 @@ from rmqkit.spec.spec import ClusterSpec
 
 sys.path.append(str(Path(__file__).parents[1] / "cluster"))
 
-from scripted_group import MEMBERS, N0, N1, NAMESRV, ScriptedGroup
+from scripted_group import N0, N1, NAMESRV, PEER_SET, ScriptedGroup
 
 INFO = {"version": "4.9.8", "source": "release", "rocketmq_version": "4.9.8", "dledger_version": "0.3.1.2"}
 BUILD = "4.9.8: RocketMQ 4.9.8 from release"
@@ -40,9 +40,9 @@ def running_cluster(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     spec_json = ClusterSpec.local(base_port=20000, name="t").to_json()
     run = RunningCluster("t", "4.9.8", spec_json, "", True, lambda: docker_command._container_build("the-broker"))
     monkeypatch.setattr(command, "choose_cluster", lambda _name: run)
-    monkeypatch.setattr(command, "from_spec", lambda _spec: MEMBERS)
-    monkeypatch.setattr(command, "discover", lambda *_: MEMBERS)
-    monkeypatch.setattr(command, "fetch_status", lambda *_: fetch_status(group.pool, MEMBERS, [NAMESRV]))  # type: ignore[arg-type]
+    monkeypatch.setattr(command, "from_spec", lambda _spec: PEER_SET)
+    monkeypatch.setattr(command, "discover", lambda *_: PEER_SET)
+    monkeypatch.setattr(command, "fetch_status", lambda *_: fetch_status(group.pool, PEER_SET, [NAMESRV]))  # type: ignore[arg-type]
     raw = json.dumps(INFO).encode()
     with tarfile.open(tmp_path / "notes.tar", "w") as archive:
         entry = tarfile.TarInfo("BUILD-INFO.json")
@@ -109,7 +109,7 @@ class Script:
 
     def ask(self, *_: object) -> ClusterStatus:
         self.asked += 1
-        return fetch_status(self.group.pool, MEMBERS, [NAMESRV])  # type: ignore[arg-type]
+        return fetch_status(self.group.pool, PEER_SET, [NAMESRV])  # type: ignore[arg-type]
 
     def pause(self, seconds: float) -> None:
         assert seconds == 1.0
@@ -138,7 +138,7 @@ def scripted(monkeypatch: pytest.MonkeyPatch) -> Callable[..., Script]:
     def use(*steps: Step) -> Script:
         script = Script(*steps)
         monkeypatch.setenv("RMQKIT_NAMESRV", NAMESRV)
-        monkeypatch.setattr(command, "discover", lambda *_: MEMBERS)
+        monkeypatch.setattr(command, "discover", lambda *_: PEER_SET)
         monkeypatch.setattr(command, "fetch_status", script.ask)
         monkeypatch.setattr("rmqkit.cli.status.time.sleep", lambda _: None)
         monkeypatch.setattr(watch_status, "__kwdefaults__", {"pause": script.pause, "console": None})

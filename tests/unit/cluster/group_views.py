@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from rmqkit.cluster.peers import Members, Peer
+from rmqkit.cluster.peers import Peer, PeerSet
 from rmqkit.cluster.status import GroupStatus, NameServerStatus, PeerStatus, join_views
 from rmqkit.replication.dledger import follower_broker_id
 
@@ -10,7 +10,7 @@ GROUP = "RaftNode00"
 N0, N1, N2 = PEERS = tuple(
     Peer(GROUP, f"n{i}", f"127.0.0.1:{30911 + 10 * i}", f"127.0.0.1:{40911 + i}", f"n{i}") for i in range(3)
 )
-MEMBERS = Members(PEERS)
+PEER_SET = PeerSet(PEERS)
 NAMESRV, NAMESRV2 = "127.0.0.1:9876", "127.0.0.1:9877"
 
 
@@ -38,4 +38,4 @@ def table(master: Peer | None, *slaves: Peer, address: str = NAMESRV) -> NameSer
 
 def joined(views: tuple[PeerStatus, ...], *tables: NameServerStatus) -> GroupStatus:
     """Combine these views into the group's status."""
-    return join_views(GROUP, views, tables, MEMBERS)
+    return join_views(GROUP, views, tables, PEER_SET)

@@ -59,7 +59,7 @@ def fake_distribution(cache: Cache, version: str = "4.9.8", *, release: str = ""
 def cluster_of(machine: ProcessBackend, spec: ClusterSpec, up: Mapping[str, str], pool: ChannelPool) -> Cluster:
     """Return the running cluster of run ``r``. It has no real broker, so this does not wait until it is ready."""
     return Cluster(
-        members=from_spec(spec),
+        peer_set=from_spec(spec),
         nameservers=[spec.namesrv_addr],
         pool=pool,
         spec=spec,

@@ -8,7 +8,7 @@ from dataclasses import replace
 
 from scripted_pool import Handler, ScriptedPool
 
-from rmqkit.cluster.peers import Members, Peer
+from rmqkit.cluster.peers import Peer, PeerSet
 from rmqkit.cluster.status import GroupStatus, fetch_status
 from rmqkit.errors import RequestTimeoutError
 from rmqkit.protocol.codes import DLedgerCode, RequestCode
@@ -19,7 +19,7 @@ from rmqkit.replication.dledger import follower_broker_id
 GROUP, NAMESRV = "RaftNode00", "127.0.0.1:9876"
 FIVE = tuple(Peer(GROUP, f"n{i}", f"127.0.0.1:{30911 + 10 * i}", f"127.0.0.1:{40911 + i}", f"n{i}") for i in range(5))
 PEERS = N0, N1, N2 = FIVE[:3]
-MEMBERS = Members(PEERS)
+PEER_SET = PeerSet(PEERS)
 FOLLOWING, LEADING = "127.0.0.1:9877", "127.0.0.1:9878"
 """Two controllers."""
 
@@ -40,7 +40,7 @@ class ScriptedGroup:
 
     def __init__(self, peers: Sequence[Peer] = PEERS) -> None:
         self.pool = ScriptedPool()
-        self.members = Members(tuple(peers))
+        self.peer_set = PeerSet(tuple(peers))
         self.votes: dict[str, str | None] = dict.fromkeys((peer.id for peer in peers), "n0")
         self.masters = {"n0"}
         self.registered = {0: peers[0].address} | {follower_broker_id(peer.id): peer.address for peer in peers[1:]}
@@ -66,7 +66,7 @@ class ScriptedGroup:
         self.votes = dict.fromkeys(self.votes, peer.id)
         self.masters = {peer.id}
         self.registered = {0: peer.address} | {
-            follower_broker_id(p.id): p.address for p in self.members.peers if p != peer
+            follower_broker_id(p.id): p.address for p in self.peer_set.peers if p != peer
         }
 
     def _answer(self, name: str, say: object) -> Handler:
@@ -91,7 +91,7 @@ class ScriptedGroup:
 
     def _config(self, name: str, command: Command) -> Command:
         serves = name in self.masters
-        role, number = ("SYNC_MASTER", 0) if serves else ("SLAVE", follower_broker_id(self.members.one(name).id))
+        role, number = ("SYNC_MASTER", 0) if serves else ("SLAVE", follower_broker_id(self.peer_set.one(name).id))
         return Command.answer(command, body=f"brokerRole={role}\nbrokerId={number}\n".encode())
 
     def _runtime(self, name: str, command: Command) -> Command:
@@ -117,7 +117,7 @@ class ControlledGroup(ScriptedGroup):
         self.master = peers[0]
         self.behind: set[Peer] = set()
         self.followed = dict.fromkeys(controllers, controllers[-1])
-        self.controlled = Members(
+        self.controlled = PeerSet(
             tuple(replace(peer, raft_address=";".join(controllers)) for peer in peers), CONTROLLER
         )
         for address in controllers:
@@ -143,7 +143,7 @@ class ControlledGroup(ScriptedGroup):
 
     def _state(self, _address: str, command: Command) -> Command:
         assert json.loads(command.body) == [GROUP]
-        told = [{"brokerAddress": peer.address, "brokerId": int(peer.id[1:]) + 1} for peer in self.members.peers]
+        told = [{"brokerAddress": peer.address, "brokerId": int(peer.id[1:]) + 1} for peer in self.peer_set.peers]
         behind = {peer.address for peer in self.behind}
         group = {
             "masterAddress": self.master.address,
@@ -154,7 +154,7 @@ class ControlledGroup(ScriptedGroup):
         return Command.answer(command, body=json.dumps({"replicasInfoTable": {GROUP: group}}).encode())
 
     def _elect(self, _address: str, command: Command) -> Command:
-        chosen = next(peer for peer in self.members.peers if int(peer.id[1:]) + 1 == int(command.ext["brokerId"]))
+        chosen = next(peer for peer in self.peer_set.peers if int(peer.id[1:]) + 1 == int(command.ext["brokerId"]))
         if chosen in self.behind:
             return Command.answer(command, code=2012, remark="not in the set")
         self.master = chosen

@@ -12,7 +12,7 @@ import pytest
 
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.backends.backend import Feature
-from rmqkit.cluster.peers import Members, Peer, discover
+from rmqkit.cluster.peers import Peer, PeerSet, discover
 from rmqkit.cluster.readiness import proxy_error
 from rmqkit.errors import ClusterError, NotFoundError, UsageError
 from rmqkit.transport.pool import ChannelPool
@@ -88,8 +88,8 @@ def test_a_proxy_works_only_if_it_answers_a_request(frames: bytes, error: str) -
 
 
 def test_an_attached_cluster_says_what_it_does_not_know() -> None:
-    members = Members((Peer("g", "n0", None, "127.0.0.1:1"),))
-    cluster = Cluster(members=members, nameservers=["127.0.0.1:1"], pool=ChannelPool())
+    peer_set = PeerSet((Peer("g", "n0", None, "127.0.0.1:1"),))
+    cluster = Cluster(peer_set=peer_set, nameservers=["127.0.0.1:1"], pool=ChannelPool())
     assert "attached by NameServer address only" in cluster.unsupported_reason(Feature.CONTAINERS)
     with pytest.raises(NotFoundError, match="the address of g/n0 is unknown"):
         cluster.broker("n0")

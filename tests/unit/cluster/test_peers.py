@@ -8,7 +8,7 @@ from collections.abc import Mapping
 import pytest
 from scripted_pool import ScriptedPool
 
-from rmqkit.cluster.peers import Members, Peer, discover, from_spec
+from rmqkit.cluster.peers import Peer, PeerSet, discover, from_spec
 from rmqkit.errors import ClusterError, ConnectFailedError, NotFoundError
 from rmqkit.protocol.codes import RequestCode
 from rmqkit.protocol.frames import Command
@@ -56,18 +56,18 @@ def test_every_registered_broker_is_found_with_its_raft_address(pool: ScriptedPo
     nameserver(pool, {"RaftNode00": {0: BROKERS["n1"], 1: BROKERS["n0"], 3: BROKERS["n2"]}})
     for name in BROKERS:
         raft_broker(pool, name)
-    members = discover(pool, [NAMESRV])
-    assert members.peers == tuple(Peer("RaftNode00", name, BROKERS[name], RAFT[name]) for name in ("n0", "n1", "n2"))
-    assert members.groups == ("RaftNode00",)
+    peer_set = discover(pool, [NAMESRV])
+    assert peer_set.peers == tuple(Peer("RaftNode00", name, BROKERS[name], RAFT[name]) for name in ("n0", "n1", "n2"))
+    assert peer_set.groups == ("RaftNode00",)
 
 
 def test_a_dead_follower_is_known_by_the_configuration_of_the_others(pool: ScriptedPool) -> None:
     nameserver(pool, {"RaftNode00": {0: BROKERS["n0"], 2: BROKERS["n1"]}})
     raft_broker(pool, "n0")
     raft_broker(pool, "n1")
-    members = discover(pool, [NAMESRV])
-    assert members.one("n2") == Peer("RaftNode00", "n2", None, RAFT["n2"])
-    assert len(members.peers) == 3
+    peer_set = discover(pool, [NAMESRV])
+    assert peer_set.one("n2") == Peer("RaftNode00", "n2", None, RAFT["n2"])
+    assert len(peer_set.peers) == 3
 
 
 def test_a_registered_broker_that_does_not_answer_is_listed_without_a_raft_address(pool: ScriptedPool) -> None:
@@ -115,4 +115,4 @@ def test_with_several_groups_one_must_be_named() -> None:
     with pytest.raises(NotFoundError, match="this cluster has 2 groups: RaftNode00, RaftNode01"):
         two.one("n0")
     with pytest.raises(NotFoundError, match="this cluster has 0 groups: none"):
-        Members(()).of(None)
+        PeerSet(()).of(None)

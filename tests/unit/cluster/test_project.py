@@ -10,11 +10,11 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from scripted_group import GROUP, MEMBERS, NAMESRV, ScriptedGroup
+from scripted_group import GROUP, NAMESRV, PEER_SET, ScriptedGroup
 
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.backends.docker import DockerBackend
-from rmqkit.cluster.peers import Members
+from rmqkit.cluster.peers import PeerSet
 from rmqkit.drivers.java import JavaContainer
 from rmqkit.errors import NotFoundError, ReadOnlyClusterError
 from rmqkit.faults import Isolate, NameServerKill, NameServerPause, kill_leader
@@ -27,7 +27,7 @@ from fake_engine import FakeEngine
 
 from rmqkit.errors import UsageError
 
-FOUND = Members(tuple(replace(peer, service="") for peer in MEMBERS.peers))
+FOUND = PeerSet(tuple(replace(peer, service="") for peer in PEER_SET.peers))
 PROJECT = "rocketmq-dledger"
 
 
@@ -50,7 +50,7 @@ def container(
     return SimpleNamespace(id=f"id-{service}", labels=labels, attrs={"Config": {"Env": environment}})
 
 
-BROKERS = tuple(container(f"broker-{peer.id}", peer=peer.id) for peer in MEMBERS.peers)
+BROKERS = tuple(container(f"broker-{peer.id}", peer=peer.id) for peer in PEER_SET.peers)
 OTHERS = (
     container("namesrv0"),
     container("one-shot"),
@@ -108,7 +108,7 @@ def test_a_project_without_a_broker_of_the_cluster_is_refused() -> None:
     with pytest.raises(NotFoundError, match=f"no container of Compose project '{PROJECT}'") as caught:
         attached(Engine(*OTHERS)).__enter__()
     assert caught.value.details == (
-        "the cluster's brokers: " + ", ".join(f"{GROUP}/{peer.id} at {peer.address}" for peer in MEMBERS.peers),
+        "the cluster's brokers: " + ", ".join(f"{GROUP}/{peer.id} at {peer.address}" for peer in PEER_SET.peers),
         "the project has 3 containers; brokers among them: RaftNode07/n0 at 127.0.0.1:30911",
     )
 

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 import scripted_group
-from scripted_group import GROUP, MEMBERS, N0, N1, N2, NAMESRV, ScriptedGroup
+from scripted_group import GROUP, N0, N1, N2, NAMESRV, PEER_SET, ScriptedGroup
 
 from rmqkit.cluster import status
 from rmqkit.cluster.readiness import wait_caught_up, wait_ready
@@ -27,12 +27,12 @@ def group() -> ScriptedGroup:
 
 def asked(group: ScriptedGroup) -> ClusterStatus:
     pool: Any = group.pool
-    return status.fetch_status(pool, MEMBERS, [NAMESRV])
+    return status.fetch_status(pool, PEER_SET, [NAMESRV])
 
 
 def ready(group: ScriptedGroup, *, timeout_s: float = 0.0, **options: Any) -> ClusterStatus:
     pool: Any = group.pool
-    return wait_ready(pool, MEMBERS, [NAMESRV], timeout_s=timeout_s, **{"write": True, **options})
+    return wait_ready(pool, PEER_SET, [NAMESRV], timeout_s=timeout_s, **{"write": True, **options})
 
 
 # ---- status
@@ -82,7 +82,7 @@ def test_followers_slightly_behind_under_traffic_are_healthy(
 def test_the_status_of_many_busy_groups_takes_no_longer_than_that_of_the_slowest() -> None:
     """The groups take turns lagging, so no single status shows all of them caught up."""
     pool: Any = ScriptedGroup().pool
-    group = status.fetch_status(pool, MEMBERS, [NAMESRV]).groups[0]
+    group = status.fetch_status(pool, PEER_SET, [NAMESRV]).groups[0]
     answers = 0
 
     def ask() -> ClusterStatus:
@@ -154,7 +154,7 @@ def test_an_exited_process_is_reported_instead_of_a_timeout(group: ScriptedGroup
 
 def caught_up(group: ScriptedGroup, *, timeout_s: float = 0.0, write: bool = True) -> None:
     pool: Any = group.pool
-    wait_caught_up(pool, MEMBERS, [NAMESRV], group=GROUP, timeout_s=timeout_s, write=write)
+    wait_caught_up(pool, PEER_SET, [NAMESRV], group=GROUP, timeout_s=timeout_s, write=write)
 
 
 def test_a_probe_message_starts_the_recovery_of_an_emptied_replica(

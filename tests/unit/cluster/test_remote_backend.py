@@ -9,13 +9,13 @@ from subprocess import CompletedProcess
 from typing import Any
 
 import pytest
-from scripted_group import GROUP, MEMBERS
+from scripted_group import GROUP, PEER_SET
 
 from rmqkit.artifacts.collect import copy_logs
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.backends.backend import ProjectContainer
 from rmqkit.cluster.backends.docker_command import DockerCommand
-from rmqkit.cluster.peers import Members
+from rmqkit.cluster.peers import PeerSet
 from rmqkit.cluster.sidecar import run_beside
 from rmqkit.errors import NotFoundError, NotSupportedError
 from rmqkit.faults import Isolate, Kill, NameServerKill
@@ -42,13 +42,13 @@ ADDRESSES = ("10.0.0.1", "10.0.0.2", "10.0.0.3")
 NAMESERVERS = [f"{address}:9876" for address in ADDRESSES]
 PEERS = tuple(
     replace(peer, address=f"{address}:30911", service="")
-    for peer, address in zip(MEMBERS.peers, ADDRESSES, strict=True)
+    for peer, address in zip(PEER_SET.peers, ADDRESSES, strict=True)
 )
 
 
 @pytest.fixture(autouse=True)
 def _found(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("rmqkit.cluster.cluster.discover", lambda *_: Members(PEERS))
+    monkeypatch.setattr("rmqkit.cluster.cluster.discover", lambda *_: PeerSet(PEERS))
 
 
 def hosts(*which: int) -> tuple[RemoteBackend, list[Docker]]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 import pytest
-from scripted_group import GROUP, LEADING, MEMBERS, N1, N2, NAMESRV, ControlledGroup
+from scripted_group import GROUP, LEADING, N1, N2, NAMESRV, PEER_SET, ControlledGroup
 
 from rmqkit.cluster import peers, readiness
 from rmqkit.cluster.peers import from_spec
@@ -74,16 +74,16 @@ def test_the_controller_transfers_leadership_to_a_member_of_the_sync_state_set()
     assert group.master == N1
 
 
-def test_the_members_of_a_new_cluster_know_its_controllers() -> None:
+def test_the_peers_of_a_new_cluster_know_its_controllers() -> None:
     spec = ClusterSpec.local(base_port=20000, mode="controller", version="5.3.2", nameservers=3, advertise="10.0.0.7")
-    members = from_spec(spec)
-    assert members.replication is CONTROLLER
-    assert {peer.raft_address for peer in members.peers} == {"10.0.0.7:20009;10.0.0.7:20008;10.0.0.7:20007"}
+    peer_set = from_spec(spec)
+    assert peer_set.replication is CONTROLLER
+    assert {peer.raft_address for peer in peer_set.peers} == {"10.0.0.7:20009;10.0.0.7:20008;10.0.0.7:20007"}
 
 
 def test_the_mode_of_a_running_cluster_is_recognized_by_its_configuration() -> None:
     group = ControlledGroup()
-    for peer in MEMBERS.peers:
+    for peer in PEER_SET.peers:
         assert peer.address is not None
         config = f"enableControllerMode=true\ncontrollerAddr={LEADING}\nbrokerName={GROUP}\ndLegerSelfId={peer.id}\n"
         group.pool.on(
@@ -92,7 +92,7 @@ def test_the_mode_of_a_running_cluster_is_recognized_by_its_configuration() -> N
     del group.registered[3]  # it is down, and only the controller still knows it
     found = peers.discover(group.pool, [NAMESRV])
     assert found.replication is CONTROLLER
-    there, down = MEMBERS.peers[:2], MEMBERS.peers[2]
+    there, down = PEER_SET.peers[:2], PEER_SET.peers[2]
     expected = [replace(peer, raft_address=LEADING, service="") for peer in there]
     assert down.address is not None
     expected.append(replace(down, id=down.address, raft_address=LEADING, service=""))
@@ -115,5 +115,5 @@ def test_a_broker_without_an_id_keeps_its_name_when_it_becomes_the_master() -> N
 
 @pytest.mark.parametrize("mode", MODES)
 def test_every_mode_is_recognized_by_its_broker_conf(mode: str) -> None:
-    members = from_spec(ClusterSpec.local(base_port=20000, mode=mode, version="5.5.0"))
-    assert members.replication.name == ("master-slave" if mode == "single" else mode), "move it up in MODES"
+    peer_set = from_spec(ClusterSpec.local(base_port=20000, mode=mode, version="5.5.0"))
+    assert peer_set.replication.name == ("master-slave" if mode == "single" else mode), "move it up in MODES"

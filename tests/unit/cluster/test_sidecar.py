@@ -102,7 +102,7 @@ def cluster_with(engine: FakeEngine) -> Cluster:
         backend=engine,
         name="t",
         network_mode="none",
-        members=SimpleNamespace(peers=("n0",)),
+        peers=("n0",),
         container_of=lambda _peer: "broker",
         spec=SimpleNamespace(image_ref="image"),
         unsupported_reason=engine.unsupported_reason,

@@ -12,7 +12,7 @@ import pytest
 
 from rmqkit.cluster.backends.docker import DockerBackend
 from rmqkit.cluster.cluster import Cluster
-from rmqkit.cluster.peers import Members, Peer
+from rmqkit.cluster.peers import Peer, PeerSet
 from rmqkit.cluster.sidecar import run_beside
 from rmqkit.errors import EngineError
 from rmqkit.spec.layout import LABEL_CLUSTER, LABEL_HOST, LABEL_KEPT, LABEL_OWNER_PID, LABEL_SPEC, LABEL_STARTED_FROM
@@ -76,7 +76,7 @@ def cluster(api: ScriptedApi) -> tuple[Cluster, Peer]:
     peer = Peer("g", "n0", "127.0.0.1:1", "127.0.0.1:2", "n0")
     engine = DockerBackend(cast("Any", SimpleNamespace(api=api)))
     made = Cluster(
-        members=Members((peer,)),
+        peer_set=PeerSet((peer,)),
         nameservers=["127.0.0.1:3"],
         pool=ChannelPool(),
         backend=engine,

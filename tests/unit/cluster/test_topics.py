@@ -8,7 +8,7 @@ from typing import Any
 from unittest.mock import Mock
 
 import pytest
-from scripted_group import GROUP, MEMBERS, N0, NAMESRV, PEERS, ScriptedGroup
+from scripted_group import GROUP, N0, NAMESRV, PEER_SET, PEERS, ScriptedGroup
 from scripted_pool import Handler
 
 from rmqkit.cluster.cluster import Cluster
@@ -26,13 +26,13 @@ def answer(**body: object) -> Handler:
 
 @pytest.fixture
 def cluster() -> Any:
-    return Cluster(members=MEMBERS, nameservers=[NAMESRV], pool=ScriptedGroup().pool, timeout_s=0.1)
+    return Cluster(peer_set=PEER_SET, nameservers=[NAMESRV], pool=ScriptedGroup().pool, timeout_s=0.1)
 
 
 def test_a_topic_that_is_created_during_an_election_is_created_on_the_next_leader() -> None:
     brokers = {"n2": Mock()}
     cluster: Any = SimpleNamespace(
-        members=SimpleNamespace(groups=("RaftNode00",)),
+        peer_set=SimpleNamespace(groups=("RaftNode00",)),
         nameservers=(),
         timeout_s=10,
         leader=Mock(side_effect=[NoLeaderError("no majority names a Raft leader"), "n2"]),

@@ -6,7 +6,7 @@ import json
 from collections.abc import Mapping
 from typing import Any
 
-from scripted_group import MEMBERS, N0, ScriptedGroup
+from scripted_group import N0, PEER_SET, ScriptedGroup
 
 from rmqkit.protocol.codes import DLedgerCode
 from rmqkit.protocol.frames import Command
@@ -19,14 +19,14 @@ class Transferring(ScriptedGroup):
         super().__init__()
         self.codes = list(codes)
         self.asked: list[dict[str, Any]] = []
-        self.versions = {peer.id: version for peer in MEMBERS.peers} | dict(versions or {})
+        self.versions = {peer.id: version for peer in PEER_SET.peers} | dict(versions or {})
         self.pool.on(N0.raft_address, DLedgerCode.LEADERSHIP_TRANSFER, self._transfer)
 
     def _transfer(self, command: Command) -> Command:
         self.asked.append(json.loads(command.body))
         code = self.codes.pop(0)
         if code == 200:
-            self.lead(MEMBERS.one(self.asked[-1]["transfereeId"]))
+            self.lead(PEER_SET.one(self.asked[-1]["transfereeId"]))
         return Command.answer(command, body=json.dumps({"code": code, "term": 7}).encode())
 
     def _runtime(self, name: str, command: Command) -> Command:

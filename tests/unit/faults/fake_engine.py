@@ -87,9 +87,9 @@ def fake_cluster(
 ) -> Cluster:
     """Return a cluster of three peers led by n0. Containers are named after their services."""
     group = group or ScriptedGroup()
-    services = [*(peer.service for peer in group.members.peers), *(f"namesrv{i}" for i in range(nameservers)), "net"]
+    services = [*(peer.service for peer in group.peer_set.peers), *(f"namesrv{i}" for i in range(nameservers)), "net"]
     return Cluster(
-        members=group.members,
+        peer_set=group.peer_set,
         nameservers=(NAMESRV,),
         pool=cast("Any", group.pool),
         spec=ClusterSpec.local(base_port=20000, name="t", nameservers=nameservers, store="limited:1g", own_clocks=True),

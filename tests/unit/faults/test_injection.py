@@ -224,7 +224,7 @@ def test_an_unhealthy_cluster_gets_no_fault(engine: FakeEngine, monkeypatch: pyt
 
 @pytest.mark.parametrize("fault", [create_fault(kind) for kind in KINDS], ids=str)
 def test_an_attached_cluster_is_read_only(cluster: Cluster, fault: Fault) -> None:
-    attached = Cluster(members=cluster.members, nameservers=cluster.nameservers, pool=cluster.pool)
+    attached = Cluster(peer_set=cluster.peer_set, nameservers=cluster.nameservers, pool=cluster.pool)
     assert "read-only; start one with rmqkit" in fault.unsupported_reason(attached)
     with pytest.raises(ReadOnlyClusterError, match="read-only"), inject(attached, fault):
         pytest.fail("entered")
@@ -313,7 +313,7 @@ def test_peers_isolated_by_another_fault_count_for_the_quorum(cluster: Cluster, 
     with inject(cluster, Restart("n2")), inject(cluster, Kill("n1")):
         pass
     with inject(cluster, Kill("n2")):
-        cluster.start_peer(cluster.members.one("n2"))
+        cluster.start_peer(cluster.peer_set.one("n2"))
         with inject(cluster, Kill("n1")):
             pass
     assert cluster.excluded_by_faults == []

@@ -11,7 +11,7 @@ import pytest
 from fake_engine import FakeEngine, fake_cluster
 
 from rmqkit.cluster.cluster import Cluster
-from rmqkit.cluster.peers import Members, from_spec
+from rmqkit.cluster.peers import PeerSet, from_spec
 from rmqkit.errors import FaultError, ReadOnlyClusterError, UsageError
 from rmqkit.faults import kill_leader, kill_peers, stop_leader
 from rmqkit.replication.fixed_master import FixedMaster
@@ -41,7 +41,7 @@ def test_impossible_kills_are_refused_before_anything_happens(cluster: Cluster, 
     n0, n1, _ = cluster.peers
     with pytest.raises(UsageError, match="the peers to kill belong to 2 groups"):
         kill_peers(cluster, [n0, replace(n1, group="RaftNode01")])
-    cluster.members = Members(cluster.peers, FixedMaster())
+    cluster.peer_set = PeerSet(cluster.peers, FixedMaster())
     with pytest.raises(FaultError, match="cannot kill the leader and wait for the next leader"), kill_leader(cluster):
         pytest.fail("it was killed")
     assert engine.did == []
@@ -64,9 +64,9 @@ def test_the_next_fault_waits_until_the_cluster_has_recovered(
 
 @contextmanager
 def attached() -> Iterator[Cluster]:
-    members = from_spec(ClusterSpec.local(base_port=20000, name="t"))
+    peer_set = from_spec(ClusterSpec.local(base_port=20000, name="t"))
     with ChannelPool() as pool:
-        yield Cluster(members=members, nameservers=["127.0.0.1:20000"], pool=pool)
+        yield Cluster(peer_set=peer_set, nameservers=["127.0.0.1:20000"], pool=pool)
 
 
 @pytest.mark.parametrize("fault", [kill_leader, stop_leader], ids=lambda fault: fault.__name__)

@@ -202,7 +202,7 @@ def test_the_time_limit_of_a_fault_needs_seconds(kind: type[Any], value: float) 
 def test_unsupported_faults_are_skipped_with_a_message() -> None:
     cluster = fake_cluster()
     assert split_supported(cluster, [Kill, NameServerKill]) == ([Kill, NameServerKill], [])
-    attached = Cluster(members=cluster.members, nameservers=cluster.nameservers, pool=cluster.pool)
+    attached = Cluster(peer_set=cluster.peer_set, nameservers=cluster.nameservers, pool=cluster.pool)
     supported, left_out = split_supported(attached, [Kill, TransferLeadership])
     assert supported == []
     assert [line.split(":")[0] for line in left_out] == ["kill is left out", "transfer is left out"]
@@ -224,8 +224,8 @@ def test_every_fault_survives_json() -> None:
 
 
 def test_a_schedule_for_a_group_without_traffic_is_refused() -> None:
-    members = from_spec(ClusterSpec.local(base_port=20000, name="t", groups=2))
-    cluster = cast("Cluster", SimpleNamespace(members=members))
+    peer_set = from_spec(ClusterSpec.local(base_port=20000, name="t", groups=2))
+    cluster = cast("Cluster", SimpleNamespace(peer_set=peer_set))
     other = Step(Kill("RaftNode01/leader"))
     with pytest.raises(UsageError, match="no step of the schedule affects RaftNode00"):
         Schedule((other,)).check_affects(cluster, "RaftNode00")

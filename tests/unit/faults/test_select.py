@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from rmqkit.cluster.peers import Members, from_spec
+from rmqkit.cluster.peers import PeerSet, from_spec
 from rmqkit.errors import NotFoundError, UsageError
 from rmqkit.faults.fault import select
 from rmqkit.spec.spec import ClusterSpec
@@ -16,11 +16,11 @@ from rmqkit.spec.spec import ClusterSpec
 
 def of(peers: int, *, groups: int = 1) -> Any:
     """The part of a cluster that ``select`` uses. The first peer of each group leads."""
-    members: Members = from_spec(ClusterSpec.local(base_port=20000, name="t", peers=peers, groups=groups))
+    peer_set: PeerSet = from_spec(ClusterSpec.local(base_port=20000, name="t", peers=peers, groups=groups))
     return SimpleNamespace(
-        members=members,
-        leader=lambda group: members.of(group)[0],
-        followers=lambda group: members.of(group)[1:],
+        peer_set=peer_set,
+        leader=lambda group: peer_set.of(group)[0],
+        followers=lambda group: peer_set.of(group)[1:],
     )
 
 

@@ -43,7 +43,7 @@ NETWORK = [kind for kind in FAULTS.values() if issubclass(kind, NetworkFault)]
 
 def cluster_of(spec: ClusterSpec = SPEC, **facts: str) -> Cluster:
     """Return a fake cluster with the attributes that a fault checks before injection. n0 leads."""
-    members = from_spec(spec)
+    peer_set = from_spec(spec)
     return cast(
         "Cluster",
         SimpleNamespace(
@@ -51,10 +51,10 @@ def cluster_of(spec: ClusterSpec = SPEC, **facts: str) -> Cluster:
             name="t",
             backend=object.__new__(DockerBackend),
             unsupported_reason=lambda _feature: "",
-            members=members,
+            peer_set=peer_set,
             services=("net",),
-            leader=lambda _group=None: members.peers[0],
-            followers=lambda _group=None: members.peers[1:],
+            leader=lambda _group=None: peer_set.peers[0],
+            followers=lambda _group=None: peer_set.peers[1:],
             build_info=lambda: SimpleNamespace(facts={"iptables": "yes", "tc": "yes", "faketime": "yes"} | facts),
         ),
     )
@@ -104,13 +104,13 @@ def test_isolation_cuts_only_the_named_traffic(traffic: str) -> None:
         "nameserver": {SPEC.nameservers[0].port},
         "client": {peers[0].listen_port, peers[0].vip_port},
     }
-    assert {flow.port for flow in Isolate(traffic=traffic).flows(cluster, cluster.members.peers[:1])} == ports[traffic]
+    assert {flow.port for flow in Isolate(traffic=traffic).flows(cluster, cluster.peer_set.peers[:1])} == ports[traffic]
 
 
 def test_a_peer_is_isolated_from_its_controllers_in_both_directions() -> None:
     spec = ClusterSpec.local(base_port=20000, mode="controller", version="5.5.0")
     cluster = cluster_of(spec)
-    flows = Isolate().flows(cluster, cluster.members.peers[:1])
+    flows = Isolate().flows(cluster, cluster.peer_set.peers[:1])
     (server,), peer = spec.nameservers, spec.groups[0].peers[0]
     assert {(server.controller_port, peer.uid), (peer.listen_port, server.uid)} <= {(f.port, f.uid) for f in flows}
 

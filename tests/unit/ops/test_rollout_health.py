@@ -305,7 +305,7 @@ def test_no_broker_is_stopped_before_a_new_one_is_in_the_sync_state_set(
     watch = three.watch()
     watch.todo = left(batch)
     watch.wait_before(batch)
-    three.group.behind = {three.group.members.one("n2")}
+    three.group.behind = {three.group.peer_set.one("n2")}
     with pytest.raises(NotReadyError, match="n2 is not in the SyncStateSet"):
         watch.wait_before(batch)
 
@@ -470,7 +470,7 @@ def test_a_master_is_only_removed_if_the_remaining_brokers_are_in_sync(
     monitor = replace(monitor, changes=compare(wanted, present, {}))
     monitor.members = replace(monitor.members, peers=monitor.members.peers[1:])
     (batch,) = order_changes(monitor.changes, serving=(), leaders={}, hosts="abc")
-    three.group.behind = {three.group.members.one("n2")}
+    three.group.behind = {three.group.peer_set.one("n2")}
     with pytest.raises(NotReadyError, match="n2 is not in the SyncStateSet"):
         apply_step(monitor, batch, calls, monkeypatch)
     assert calls == []

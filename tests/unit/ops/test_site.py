@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 from deploy_cases import HOSTS, broker, nameserver, running, three_hosts
-from scripted_group import MEMBERS, NAMESRV, ScriptedGroup
+from scripted_group import NAMESRV, PEER_SET, ScriptedGroup
 
 from rmqkit.cli import main
 from rmqkit.cli.output import EXIT_MACHINE, EXIT_OK, EXIT_USAGE
@@ -524,7 +524,7 @@ def test_the_overview_shows_each_process_and_what_a_deploy_would_do(
 ) -> None:
     hosts_with(docker, b=script)
     with site.open_site(load_deployment(SPEC, source="f"), engines=HERE, security=NO_SECURITY) as hosts:
-        overview = site.overview(hosts, status=fetch_status(ScriptedGroup().pool, MEMBERS, [NAMESRV]))
+        overview = site.overview(hosts, status=fetch_status(ScriptedGroup().pool, PEER_SET, [NAMESRV]))
     show_overview(overview)
     assert row in " ".join(capsys.readouterr().out.split())
     assert overview.healthy is healthy

@@ -37,7 +37,7 @@ def drain(task: dict[str, object]) -> None:
     """Drain the topic in a child process. Prints the times of the first and last message, and the CPU time."""
     wanted, topic, group = int(str(task["count"])), str(task["topic"]), str(task["group"])
     servers = str(task["nameservers"]).split(";")
-    with GroupConsumer(servers, group=group, topics={topic: "*"}) as consumer:
+    with GroupConsumer(servers, consumer_group=group, topics={topic: "*"}) as consumer:
         _count(consumer.poll, wanted)
 
 
@@ -78,7 +78,7 @@ def java(site: Site, options: argparse.Namespace) -> tuple[Rate, float]:
         cpu, began = cpu_s(pid), time.monotonic_ns()  # System.nanoTime is the same clock
         # Its defaults: 20 threads, one message per callback, 32 per pull.
         with JavaConsumer(
-            target, topic=options.topic, group=group, process=process, count_only=True, threads=20
+            target, topic=options.topic, consumer_group=group, process=process, count_only=True, threads=20
         ) as consumer:
             wait_until(
                 lambda: consumer.counted()[0] >= options.count or Pending(f"{consumer.counted()[0]} have come"),

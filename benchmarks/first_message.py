@@ -26,7 +26,7 @@ def first_message_s(started: RocketMQContainer | DLedgerCluster) -> float:
         (group,) = NameServerClient(pool, nameserver).cluster_info().brokers.values()
         assert group.master is not None
         BrokerClient(pool, group.master).create_topic("Orders")
-        outcome = Producer(pool, [nameserver], group="benchmark").send("Orders", b"first")
+        outcome = Producer(pool, [nameserver], producer_group="benchmark").send("Orders", b"first")
         assert isinstance(outcome, Acknowledged), outcome
         return time.perf_counter() - began
 

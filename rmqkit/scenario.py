@@ -69,7 +69,7 @@ class RunPlan:
 class RunResult:
     """The result of a run: the faults that were injected under traffic, and the verdict."""
 
-    broker_group: str
+    group: str
     schedule: Schedule
     injections: tuple[Injection, ...]
     verdict: Verdict
@@ -114,7 +114,7 @@ class RunResult:
         """Return the result as plain values for ``--json``."""
         return {
             "verdict": self.verdict.as_dict(),
-            "group": self.broker_group,
+            "group": self.group,
             **self.faults_dict(),
             "timelines": [timeline.as_dict() for timeline in self.timelines],
             "longest_outage_s": round(self.longest_outage_s, 4),
@@ -123,17 +123,17 @@ class RunResult:
         }
 
 
-def drill_schedule(cluster: Cluster, broker_group: str | None = None) -> Schedule:
+def drill_schedule(cluster: Cluster, group: str | None = None) -> Schedule:
     """Return the schedule of a drill: kill the leader, and restart it when a new one serves."""
-    broker_group = cluster.peer_set.group_name(broker_group) if len(cluster.peer_set.groups) > 1 else None
-    return Schedule((Step(Kill("leader", group=broker_group), gap_s=0, hold_s=0, failover=True),))
+    group = cluster.peer_set.group_name(group) if len(cluster.peer_set.groups) > 1 else None
+    return Schedule((Step(Kill("leader", group=group), gap_s=0, hold_s=0, failover=True),))
 
 
 def chaos(
     cluster: Cluster,
     schedule: Schedule,
     *,
-    broker_group: str | None = None,
+    group: str | None = None,
     plan: RunPlan = RunPlan(),
     history: History | None = None,
     on_progress: Callable[[str], None] = lambda _text: None,
@@ -147,7 +147,7 @@ def chaos(
     exits by itself is restarted once; the verdict notes that.
     """
     history = history if history is not None else History()
-    peers = cluster.peer_set.of(broker_group)
+    peers = cluster.peer_set.of(group)
     name = peers[0].group
     schedule.check(cluster)
     schedule.check_affects(cluster, name)
@@ -161,8 +161,8 @@ def chaos(
         history.add_fault_event("exit", "exited", service)
         on_progress(text)
 
-    with cluster.auto_restart(exited), _new_topic(cluster, broker_group=name, on_progress=on_progress) as topic:
-        with _consumer_group(cluster, topic, broker_group=name, plan=plan, history=history) as consumer:
+    with cluster.auto_restart(exited), _new_topic(cluster, group=name, on_progress=on_progress) as topic:
+        with _consumer_group(cluster, topic, group=name, plan=plan, history=history) as consumer:
             with _traffic(cluster, topic, plan=plan, history=history, on_progress=on_progress) as traffic:
                 traffic.wait_acknowledged(plan.acked, timeout_s=cluster.timeout_s)
                 for number, step in enumerate(schedule.steps, 1):
@@ -195,7 +195,7 @@ def chaos(
             raise not_recovered
         verdict = judge(history, plan.thresholds(len(peers)))
         # This must happen before the topic is deleted, because its consume queues are deleted with it.
-        locations = find_lost(cluster, verdict, history, broker_group=name, on_progress=on_progress)
+        locations = find_lost(cluster, verdict, history, group=name, on_progress=on_progress)
     return RunResult(name, schedule, tuple(injections), verdict, history, unread, locations)
 
 
@@ -204,7 +204,7 @@ def find_lost(
     verdict: Verdict,
     history: History,
     *,
-    broker_group: str | None = None,
+    group: str | None = None,
     on_progress: Callable[[str], None] = lambda _text: None,
 ) -> LocationReport | None:
     """Search the replicas for lost messages. Returns None if the verdict found none.
@@ -215,18 +215,16 @@ def find_lost(
         return None
     lost = lost_ids(history)
     on_progress(f"{plural(len(lost), 'message')} missing; searching every replica and its files")
-    return locate(cluster, lost, history, group=broker_group)
+    return locate(cluster, lost, history, group=group)
 
 
-def measure_throughput(
-    cluster: Cluster, *, broker_group: str | None = None, threads: int = 10, seconds: float = 5.0
-) -> float:
+def measure_throughput(cluster: Cluster, *, group: str | None = None, threads: int = 10, seconds: float = 5.0) -> float:
     """Measure how many messages per second the cluster acknowledges to ``threads`` threads.
 
     The result is the median of all full seconds but the first, in which connections are opened. Raises
     KeyboardInterrupt after Ctrl-C.
     """
-    name = cluster.peer_set.group_name(broker_group)
+    name = cluster.peer_set.group_name(group)
     topic = f"rmqkit_speed_{secrets.token_hex(4)}"
     create_topic(cluster, topic, group=name)
     try:
@@ -244,16 +242,16 @@ def measure_throughput(
 
 
 @contextmanager
-def _new_topic(cluster: Cluster, *, broker_group: str, on_progress: Callable[[str], None]) -> Iterator[str]:
-    """Create a topic on every replica of ``broker_group``, and delete it after the block."""
+def _new_topic(cluster: Cluster, *, group: str, on_progress: Callable[[str], None]) -> Iterator[str]:
+    """Create a topic on every replica of ``group``, and delete it after the block."""
     topic = f"rmqkit_run_{secrets.token_hex(4)}"
-    create_topic(cluster, topic, queues=QUEUES, group=broker_group)
+    create_topic(cluster, topic, queues=QUEUES, group=group)
     try:
         on_progress(f"created topic {topic}; waiting until the followers have copied it")
-        wait_topic_everywhere(cluster, topic, group=broker_group)
+        wait_topic_everywhere(cluster, topic, group=group)
         yield topic
     finally:
-        delete_topic(cluster, topic, group=broker_group)
+        delete_topic(cluster, topic, group=group)
 
 
 @contextmanager
@@ -276,7 +274,7 @@ def _traffic(
 
 @contextmanager
 def _consumer_group(
-    cluster: Cluster, topic: str, *, broker_group: str, plan: RunPlan, history: History
+    cluster: Cluster, topic: str, *, group: str, plan: RunPlan, history: History
 ) -> Iterator[SteadyConsumer | None]:
     """Receive with a consumer group during the block and record its committed offsets, then delete the group."""
     if not plan.consume:
@@ -285,11 +283,11 @@ def _consumer_group(
     options: dict[str, Any] = {"topic": topic, "history": history, "security": cluster.security}
     consumer = SteadyConsumer(cluster.nameservers, queues=QUEUES, **options)
     try:
-        with CommittedOffsets(cluster.nameservers, group=consumer.group, **options), consumer:
+        with CommittedOffsets(cluster.nameservers, consumer.consumer_group, **options), consumer:
             yield consumer
     finally:
-        delete_topic(cluster, retry_topic(consumer.group), group=broker_group)
-        delete_consumer_group(cluster, consumer.group, group=broker_group)
+        delete_topic(cluster, retry_topic(consumer.consumer_group), group=group)
+        delete_consumer_group(cluster, consumer.consumer_group, group=group)
 
 
 def _read_all_back(
@@ -311,26 +309,26 @@ def _read_all_back(
         on_progress(f"{replica} has not caught up, and is not read: {reason}")
         history.add_read_end(replica, reached_end=False, reason=reason)
     if consumer is not None and not consumer.drain(timeout_s=cluster.timeout_s):
-        on_progress(f"{consumer.group} did not receive everything in time")
+        on_progress(f"{consumer.consumer_group} did not receive everything in time")
     replicas = replica_addresses(tuple(peer for peer in peers if peer.id not in unread))
     on_progress(f"reading {plural(len(replicas), 'replica')} back")
     return {**unread, **read_back(cluster.pool, replicas, topic=topic, history=history)}
 
 
-def _lagging_replicas(cluster: Cluster, broker_group: str) -> dict[str, str]:
+def _lagging_replicas(cluster: Cluster, group: str) -> dict[str, str]:
     """Wait until every replica has caught up with the leader. Returns those that did not in time, and why.
 
     Call this when nothing is sent any more. Raises NotReadyError if something else is wrong, such as a group without a
     leader.
     """
     try:
-        cluster.wait_caught_up(broker_group)
+        cluster.wait_caught_up(group)
     except NotReadyError:
         status = cluster.status(metrics=True)
-        group_status = status.group(broker_group)
+        group_status = status.group(group)
         if group_status.leader is None:
             raise
-        reasons = dict(reversed(find_group_problems(broker_group, group_status.peers, status.nameservers)))
+        reasons = dict(reversed(find_group_problems(group, group_status.peers, status.nameservers)))
         behind = {
             view.peer.id: reasons.get(view.peer.id, f"{view.peer.id} has not stored and dispatched everything")
             for view in group_status.peers
@@ -345,11 +343,7 @@ def _lagging_replicas(cluster: Cluster, broker_group: str) -> dict[str, str]:
 
 
 def kill_leader_during(
-    cluster: Cluster,
-    *,
-    at_s: float,
-    broker_group: str | None = None,
-    on_progress: Callable[[str], None] = lambda _text: None,
+    cluster: Cluster, *, at_s: float, group: str | None = None, on_progress: Callable[[str], None] = lambda _text: None
 ) -> Callable[[Load], None]:
     """Return a function that kills the leader ``at_s`` seconds after the start of a load, and restarts it.
 
@@ -361,7 +355,7 @@ def kill_leader_during(
         if not load.wait_for(at_s):
             raise FaultError(f"the traffic ended before {at_s:g} s: no leader was killed", hint="let it run for longer")
         on_progress("killing the leader")
-        with kill_leader(cluster, group=broker_group, history=load.history) as failover:
+        with kill_leader(cluster, group=group, history=load.history) as failover:
             on_progress(
                 f"{failover.successor} serves {failover.failover_s:.1f} s later; starting {failover.victim} again"
             )

@@ -521,8 +521,8 @@ def _first_consumed(db: DuckDBPyConnection, times: Iterable[int | None]) -> dict
     db.execute("CREATE TABLE since (since_ns BIGINT)")
     insert(db, "since", [(time_ns,) for time_ns in {*times} - {None}])
     deliveries: dict[int | None, list[tuple[str, int]]] = {}
-    for since_ns, group, at_ns in db.execute(_FIRST_CONSUMED).fetchall():
-        deliveries.setdefault(since_ns, []).append((group, at_ns))
+    for since_ns, consumer_group, at_ns in db.execute(_FIRST_CONSUMED).fetchall():
+        deliveries.setdefault(since_ns, []).append((consumer_group, at_ns))
     return deliveries
 
 

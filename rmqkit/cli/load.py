@@ -11,7 +11,7 @@ import sys
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Annotated, Any
 
@@ -184,7 +184,7 @@ def produce(*, cluster: ClusterOptions, send: SendOptions, output: OutputOptions
 def consume(
     *,
     cluster: ClusterOptions,
-    group: ConsumerGroup = "test_consumer_group",
+    consumer_group: ConsumerGroup = "test_consumer_group",
     topic: Topic = "TopicTest",
     expression: Annotated[str, typer.Option(help='tags to receive: "*", or "TagA || TagB"')] = "*",
     members: Members = 1,
@@ -193,17 +193,15 @@ def consume(
     output: OutputOptions,
 ) -> int:
     """Receive messages as a consumer group."""
-    plan = ReceivePlan(
-        topic=topic, group=group, expression=expression, threads=members, duration_s=duration, count=count
-    )
-    return _run("consume", cluster, output, receive=plan)
+    plan = ReceivePlan(topic=topic, consumer_group=consumer_group, expression=expression, threads=members)
+    return _run("consume", cluster, output, receive=replace(plan, duration_s=duration, count=count))
 
 
 def run(
     *,
     cluster: ClusterOptions,
     send: SendOptions,
-    group: ConsumerGroup = "test_consumer_group",
+    consumer_group: ConsumerGroup = "test_consumer_group",
     members: Members = 1,
     driver: Annotated[
         list[str] | None,
@@ -222,7 +220,7 @@ def run(
 ) -> int:
     """Send, receive, and check that every message arrives."""
     plan = send.plan(driver or (BUILT_IN,))
-    receive = ReceivePlan(topic=plan.topic, group=group, threads=members)
+    receive = ReceivePlan(topic=plan.topic, consumer_group=consumer_group, threads=members)
     if kill_leader_of is not None and kill_leader_at is None:
         raise UsageError(f"--kill-leader-of {kill_leader_of} needs --kill-leader-at", hint="for example 20s")
     if kill_leader_at is not None and not 0 < kill_leader_at < (plan.duration_s or LONGEST_S):
@@ -286,9 +284,7 @@ def _run(
             if cluster is not None and kill is not None:
                 say(f"waiting until every follower has copied {topic}")
                 wait_topic_everywhere(cluster, topic, group=kill.group)
-                background_action = kill_leader_during(
-                    cluster, at_s=kill.at_s, broker_group=kill.group, on_progress=say
-                )
+                background_action = kill_leader_during(cluster, at_s=kill.at_s, group=kill.group, on_progress=say)
             target = Target(nameservers=nameservers, cluster=cluster, security=security)
             # A missing client library is found here, before anything is sent.
             threads = max(send.threads if send is not None else 0, _MIN_CLIENT_THREADS)
@@ -424,8 +420,8 @@ def _production_lines(produced: ProducerSummary) -> list[str]:
         f"sent {traffic.sent}: {acknowledged}, {traffic.refused} refused, {traffic.unknown} unknown",
         f"latency  {_format_times(traffic.latency)}",
     ]
-    if traffic.service != traffic.latency:
-        lines.append(f"service  {_format_times(traffic.service)}")
+    if traffic.service_time != traffic.latency:
+        lines.append(f"service  {_format_times(traffic.service_time)}")
     lines.append(f"client   {produced.cpu_us_per_message:.0f} µs of CPU time per message")
     if produced.unsent:
         unsent = plural(produced.unsent, "message")
@@ -451,7 +447,7 @@ def _outage(driver: SendStats) -> str:
 
 def _consumption_lines(stats: ConsumerSummary) -> list[str]:
     members = plural(stats.members, "member")
-    lines = [f"received {stats.received} ({stats.received_per_s:.0f}/s) as {stats.group}, {members}"]
+    lines = [f"received {stats.received} ({stats.received_per_s:.0f}/s) as {stats.consumer_group}, {members}"]
     if stats.missing is not None:
         lines.append(
             f"of this run: {stats.own} received, {stats.again} again, {stats.missing} acknowledged and not received"

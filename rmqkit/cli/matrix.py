@@ -362,7 +362,7 @@ def _run_on_cluster(
             on_progress("measuring throughput")
             # After the fault, because brokers are slower just after their start.
             with suppress(RmqkitError):
-                run = replace(run, sends_per_s=measure_throughput(cluster, broker_group=group, threads=SPEED_THREADS))
+                run = replace(run, sends_per_s=measure_throughput(cluster, group=group, threads=SPEED_THREADS))
         return replace(
             run,
             status=str(result.verdict.status),

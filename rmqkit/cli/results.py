@@ -211,7 +211,7 @@ class RunRecorder:
         self._title = f"{self.fault} on {info.short}" if info else self.fault
         with self.watching(cluster, schedule=schedule):
             result = scenario.chaos(
-                cluster, schedule, broker_group=group, plan=plan, history=self.history, on_progress=on_progress
+                cluster, schedule, group=group, plan=plan, history=self.history, on_progress=on_progress
             )
             self.ended(
                 result.verdict,

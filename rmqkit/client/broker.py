@@ -205,15 +205,15 @@ class BrokerClient(ServerClient):
         self._request(RequestCode.DELETE_SUBSCRIPTIONGROUP, groupName=name, cleanOffset="true")
 
     def consumer_offsets(self) -> Mapping[tuple[str, str], Mapping[int, int]]:
-        """Return all committed offsets of this broker: (topic, group) to queue id to offset."""
+        """Return all committed offsets of this broker: (topic, consumer group) to queue id to offset."""
         return bodies.parse_consumer_offsets(self._request(RequestCode.GET_ALL_CONSUMER_OFFSET).body)
 
-    def query_consumer_offset(self, topic: str, queue_id: int, *, group: str) -> int | None:
+    def query_consumer_offset(self, topic: str, queue_id: int, *, consumer_group: str) -> int | None:
         """Return the committed offset, or None if there is none."""
         answer = self._request(
             RequestCode.QUERY_CONSUMER_OFFSET,
             accept=(ResponseCode.QUERY_NOT_FOUND,),
-            consumerGroup=group,
+            consumerGroup=consumer_group,
             topic=topic,
             queueId=queue_id,
         )
@@ -221,25 +221,25 @@ class BrokerClient(ServerClient):
             return None
         # If the queue was never trimmed, a broker returns 0 instead, so check the table of all offsets.
         offset = header_int(answer, "offset", address=self.address)
-        return offset or self.consumer_offsets().get((topic, group), {}).get(queue_id)
+        return offset or self.consumer_offsets().get((topic, consumer_group), {}).get(queue_id)
 
-    def update_consumer_offset(self, topic: str, queue_id: int, offset: int, *, group: str) -> None:
+    def update_consumer_offset(self, topic: str, queue_id: int, offset: int, *, consumer_group: str) -> None:
         """Commit an offset. A follower accepts it, too, but loses it when it next copies from its leader."""
         self._request(
             RequestCode.UPDATE_CONSUMER_OFFSET,
-            consumerGroup=group,
+            consumerGroup=consumer_group,
             topic=topic,
             queueId=queue_id,
             commitOffset=offset,
         )
 
-    def consumer_ids(self, group: str) -> tuple[str, ...]:
-        """Return the client ids of the online members of ``group``. Empty if there are none.
+    def consumer_ids(self, consumer_group: str) -> tuple[str, ...]:
+        """Return the client ids of the online members of ``consumer_group``. Empty if there are none.
 
         A client id occurs once for each of its connections.
         """
         answer = self._request(
-            RequestCode.GET_CONSUMER_LIST_BY_GROUP, accept=(ResponseCode.SYSTEM_ERROR,), consumerGroup=group
+            RequestCode.GET_CONSUMER_LIST_BY_GROUP, accept=(ResponseCode.SYSTEM_ERROR,), consumerGroup=consumer_group
         )
         if answer.code == ResponseCode.SUCCESS:
             return bodies.parse_consumer_ids(answer.body)
@@ -247,35 +247,33 @@ class BrokerClient(ServerClient):
             return ()
         raise refusal_error(self.address, RequestCode.GET_CONSUMER_LIST_BY_GROUP, answer)
 
-    def consumer_connections(self, group: str) -> ConsumerConnections | None:
-        """Return the members and subscriptions of ``group`` on this broker, or None if no member is online."""
-        answer = self._request(
-            RequestCode.GET_CONSUMER_CONNECTION_LIST, accept=(ResponseCode.CONSUMER_NOT_ONLINE,), consumerGroup=group
-        )
-        return (
-            None if answer.code == ResponseCode.CONSUMER_NOT_ONLINE else bodies.parse_consumer_connections(answer.body)
-        )
+    def consumer_connections(self, consumer_group: str) -> ConsumerConnections | None:
+        """Return the members and subscriptions of ``consumer_group`` on this broker, or None if no member is online."""
+        empty = ResponseCode.CONSUMER_NOT_ONLINE
+        answer = self._request(RequestCode.GET_CONSUMER_CONNECTION_LIST, accept=(empty,), consumerGroup=consumer_group)
+        return None if answer.code == empty else bodies.parse_consumer_connections(answer.body)
 
-    def consume_stats(self, group: str, *, topic: str = "") -> Mapping[tuple[str, str, int], tuple[int, int]]:
-        """Return how far ``group`` has consumed each queue on this broker, of ``topic`` or of all its topics.
+    def consume_stats(self, consumer_group: str, *, topic: str = "") -> Mapping[tuple[str, str, int], tuple[int, int]]:
+        """Return how far ``consumer_group`` has consumed each queue on this broker, of ``topic`` or of all its topics.
 
         The result maps (topic, broker name, queue id) to the queue's end and the committed offset, or 0. A broker
         leaves out topics that the online members do not subscribe to.
         """
-        return bodies.parse_consume_stats(
-            self._request(RequestCode.GET_CONSUME_STATS, consumerGroup=group, topic=topic).body
-        )
+        answer = self._request(RequestCode.GET_CONSUME_STATS, consumerGroup=consumer_group, topic=topic)
+        return bodies.parse_consume_stats(answer.body)
 
-    def check_subscription(self, client_id: str, group: str, subscription: Mapping[str, object]) -> None:
+    def check_subscription(self, client_id: str, consumer_group: str, subscription: Mapping[str, object]) -> None:
         """Check that the broker accepts a SubscriptionData (request 46).
 
         It refuses invalid SQL92 expressions, and all of them if SQL92 is disabled.
         """
-        body = {"clientId": client_id, "group": group, "subscriptionData": subscription}
+        body = {"clientId": client_id, "group": consumer_group, "subscriptionData": subscription}
         self._request(RequestCode.CHECK_CLIENT_CONFIG, body=json.dumps(body).encode())
 
-    def send_back(self, message: StoredMessage, *, group: str, delay_level: int = 0, max_times: int = 16) -> None:
-        """Return a message to ``group``, which receives it again, or to its dead letters after ``max_times`` attempts.
+    def send_back(
+        self, message: StoredMessage, *, consumer_group: str, delay_level: int = 0, max_times: int = 16
+    ) -> None:
+        """Return a message to ``consumer_group`` for redelivery, or to its dead letters after ``max_times`` attempts.
 
         ``delay_level`` 0 lets the broker choose (3, which is 10 s, plus the number of earlier attempts); -1 makes the
         message a dead letter immediately. The broker finds the message by its position in the log, which is the same on
@@ -284,7 +282,7 @@ class BrokerClient(ServerClient):
         self._request(
             RequestCode.CONSUMER_SEND_MSG_BACK,
             offset=message.physical_offset,
-            group=group,
+            group=consumer_group,
             delayLevel=delay_level,
             originMsgId=message.msg_id,
             originTopic=message.topic,

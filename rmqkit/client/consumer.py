@@ -204,7 +204,7 @@ class QueueLag:
 
 
 def query_lag(
-    brokers: Sequence[BrokerClient], group: str, topics: Sequence[str], own: Mapping[MessageQueue, int]
+    brokers: Sequence[BrokerClient], consumer_group: str, topics: Sequence[str], own: Mapping[MessageQueue, int]
 ) -> tuple[QueueLag, ...]:
     """Return the lag of every queue of ``topics`` on ``brokers``.
 
@@ -215,7 +215,7 @@ def query_lag(
     for broker in brokers:
         for topic in topics:
             try:
-                progress = broker.consume_stats(group, topic=topic)
+                progress = broker.consume_stats(consumer_group, topic=topic)
             except RemoteError as error:
                 if topic.startswith(RETRY_PREFIX) and error.code == ResponseCode.TOPIC_NOT_EXIST:
                     continue
@@ -230,7 +230,7 @@ def query_lag(
     ]
     if missing:  # an empty answer must not look like no lag
         raise ClusterError(
-            f"no master reported the progress of {group} in {', '.join(missing)}",
+            f"no master reported the progress of {consumer_group} in {', '.join(missing)}",
             hint="a new leader omits topics without an online subscriber until it has received a heartbeat",
         )
     return tuple(sorted(lags, key=lambda lag: lag.queue.order))
@@ -266,8 +266,8 @@ class GroupConsumer:
     def __init__(
         self,
         nameservers: Sequence[str],
+        consumer_group: str,
         *,
-        group: str,
         topics: Mapping[str, str | Sql92],
         begin: StartPosition = FIRST,
         auto_commit: bool = True,
@@ -278,8 +278,8 @@ class GroupConsumer:
         give_up_s: float = 30.0,
         security: ClientSecurity = NO_SECURITY,
     ) -> None:
-        check_group(group)
-        subscriptions = (*parse_subscriptions(topics), Subscription(retry_topic(group)))
+        check_group(consumer_group)
+        subscriptions = (*parse_subscriptions(topics), Subscription(retry_topic(consumer_group)))
         limits = {
             "max_reconsume_times": max_reconsume_times + 1,
             "buffer_messages": buffer_messages,
@@ -289,7 +289,7 @@ class GroupConsumer:
         }
         if invalid := [name for name, value in limits.items() if value <= 0]:
             raise UsageError(f"out of range: {', '.join(invalid)}", hint="sizes and times must be positive")
-        self.group = group
+        self.consumer_group = consumer_group
         self.client_id = new_client_id()
         self._subscriptions = {item.topic: item for item in subscriptions}
         self._begin = begin
@@ -360,7 +360,7 @@ class GroupConsumer:
         try:  # do not acknowledge messages that the failed block was processing
             self._leave()
         except Exception as second:  # noqa: BLE001 - the block's own error is raised
-            error.add_note(f"closing the consumer of {self.group} also failed: {second}")
+            error.add_note(f"closing the consumer of {self.consumer_group} also failed: {second}")
 
     def close(self) -> None:
         """Commit, leave the group and end all threads. With ``auto_commit``, all returned messages count as consumed.
@@ -381,7 +381,8 @@ class GroupConsumer:
                 self._run_soon(self._refresh_routes)  # the first heartbeat of a group creates its retry topic
                 return
             if deadline.passed:
-                self._problem.add_note(f"tried for {self._join_timeout_s:.3g} s to join the group {self.group}")
+                note = f"tried for {self._join_timeout_s:.3g} s to join the group {self.consumer_group}"
+                self._problem.add_note(note)
                 raise self._problem
             self._stopping.wait(_RETRY_S)
 
@@ -397,14 +398,14 @@ class GroupConsumer:
             if threads:
                 self._membership_thread.join(deadline.left_s)
             errors = self._commit(tuple(self._states.values()))
-            self._request_all(unregister_command(self.client_id, consumerGroup=self.group))
+            self._request_all(unregister_command(self.client_id, consumerGroup=self.consumer_group))
         finally:
             self._pool.close()
         for thread in threads:
             thread.join(max(deadline.left_s, 1.0))
         if running := [thread.name for thread in threads if thread.is_alive()]:
             raise WaitTimeoutError(
-                f"the consumer threads of {self.group} to end",
+                f"the consumer threads of {self.consumer_group} to end",
                 waited_s=_CLOSE_S,
                 last_seen=f"{', '.join(running)} still running",
             )
@@ -413,7 +414,7 @@ class GroupConsumer:
                 raise self._failure
         elif errors:
             raise ClusterError(
-                f"the last offsets of {self.group} could not be committed",
+                f"the last offsets of {self.consumer_group} could not be committed",
                 details=[f"{queue}: {error}" for queue, error in errors.items()],
                 hint="messages consumed since the last commit are delivered again to the next member",
             )
@@ -428,7 +429,7 @@ class GroupConsumer:
                 if not self._stopping.is_set():
                     self._end(error)
 
-        return threading.Thread(target=run, name=f"rmqkit-{self.group}-{name}", daemon=True)
+        return threading.Thread(target=run, name=f"rmqkit-{self.consumer_group}-{name}", daemon=True)
 
     def _end(self, error: BaseException | None = None) -> None:
         """Tell all threads to end. The next call of the consumer raises the first ``error``."""
@@ -528,7 +529,7 @@ class GroupConsumer:
                 "member receives them",
             )
         self._master_of(queues[0]).send_back(
-            message, group=self.group, delay_level=delay_level, max_times=self._max_times
+            message, consumer_group=self.consumer_group, delay_level=delay_level, max_times=self._max_times
         )
 
     # -- Positions
@@ -577,7 +578,7 @@ class GroupConsumer:
         with self._lock:
             own = {queue: state.acknowledged for queue, state in self._states.items()}
         brokers = [self._broker(address) for address in self._masters.values()]
-        return query_lag(brokers, self.group, tuple(self._subscriptions), own)
+        return query_lag(brokers, self.consumer_group, tuple(self._subscriptions), own)
 
     # -- The pull thread
 
@@ -618,7 +619,7 @@ class GroupConsumer:
             pull = state.pull = _Pull(now)
             offset = state.pull_offset
         subscription = self._subscriptions[state.queue.topic]
-        command = pull_command(self.group, subscription, state.queue.queue_id, offset, suspend_s=SUSPEND_S)
+        command = pull_command(self.consumer_group, subscription, state.queue.queue_id, offset, suspend_s=SUSPEND_S)
         try:
             (pull.ticket,) = self._pool.begin(
                 channel.address,
@@ -697,7 +698,7 @@ class GroupConsumer:
     def _deliverable(self, messages: Sequence[StoredMessage], subscription: Subscription) -> Sequence[StoredMessage]:
         """Return the messages that match the subscription. Messages that were sent back get their original topic."""
         messages = filter_by_tags(messages, subscription.tags)
-        if subscription.topic == retry_topic(self.group):
+        if subscription.topic == retry_topic(self.consumer_group):
             messages = tuple(replace(item, topic=item.properties.get(RETRY_TOPIC) or item.topic) for item in messages)
         return messages
 
@@ -769,10 +770,10 @@ class GroupConsumer:
 
     def _on_broker_request(self, _address: str, command: Command) -> Command | None:
         if command.code == RequestCode.NOTIFY_CONSUMER_IDS_CHANGED:
-            if command.ext.get("consumerGroup") == self.group:
+            if command.ext.get("consumerGroup") == self.consumer_group:
                 self._run_soon(self._check_subscriptions, self._rebalance)
         elif command.code == RequestCode.RESET_CONSUMER_CLIENT_OFFSET:  # by an operator
-            if command.ext.get("group") == self.group:
+            if command.ext.get("group") == self.consumer_group:
                 with self._lock:
                     for place, offset in parse_reset_offsets(command.body).items():
                         if (state := self._states.get(MessageQueue(*place))) is not None:
@@ -805,7 +806,7 @@ class GroupConsumer:
             try:
                 route = self._routes.refresh(topic, doubted=self._silent_masters)
             except RmqkitError as error:
-                if topic != retry_topic(self.group):
+                if topic != retry_topic(self.consumer_group):
                     problem = error
                 continue
             if (queues := readable_queues(topic, route)) != self._queues.get(topic):
@@ -835,7 +836,7 @@ class GroupConsumer:
 
     def _check_subscriptions(self) -> None:
         masters = [self._broker(address) for address in self._masters.values()]
-        check_subscriptions(masters, self.client_id, self.group, tuple(self._subscriptions.values()))
+        check_subscriptions(masters, self.client_id, self.consumer_group, tuple(self._subscriptions.values()))
 
     def _send_heartbeat(self) -> None:
         """Send a heartbeat to all brokers. Raises the error of a master that does not accept it.
@@ -844,7 +845,7 @@ class GroupConsumer:
         (MQClientInstance.sendHeartbeatToAllBroker).
         """
         command = heartbeat_command(
-            self.client_id, consumer_group=self.group, subscriptions=tuple(self._subscriptions.values())
+            self.client_id, consumer_group=self.consumer_group, subscriptions=tuple(self._subscriptions.values())
         )
         problem: RmqkitError | None = None
         for address, result in self._request_all(command).items():
@@ -866,7 +867,7 @@ class GroupConsumer:
         ids = self._members()
         if self.client_id not in ids:  # the broker was restarted
             self._due[self._send_heartbeat] = 0.0
-            raise ClusterError(f"a broker does not know this member of {self.group} yet")
+            raise ClusterError(f"a broker does not know this member of {self.consumer_group} yet")
         assigned = {
             queue for queues in self._queues.values() for queue in allocate_averagely(self.client_id, queues, ids)
         }
@@ -885,24 +886,24 @@ class GroupConsumer:
 
     def _members(self) -> tuple[str, ...]:
         """Return the client ids of the group, from the first broker that answers. Raises the last error otherwise."""
-        problem: RmqkitError = NoLeaderError(f"no known broker has the topics of {self.group}")
+        problem: RmqkitError = NoLeaderError(f"no known broker has the topics of {self.consumer_group}")
         for address in self._addresses:
             try:
-                return self._broker(address).consumer_ids(self.group)
+                return self._broker(address).consumer_ids(self.consumer_group)
             except RmqkitError as error:
                 problem = error
         raise problem
 
     def _take_over(self, queue: MessageQueue) -> None:
         master = self._master_of(queue)
-        offset = master.query_consumer_offset(queue.topic, queue.queue_id, group=self.group)
+        offset = master.query_consumer_offset(queue.topic, queue.queue_id, consumer_group=self.consumer_group)
         if offset is None:
             # Queues that appeared after this member joined and the retry topic are read from their start.
             is_new = bool(self._known_queues) and queue not in self._known_queues
-            begin = FIRST if is_new or queue.topic == retry_topic(self.group) else self._begin
+            begin = FIRST if is_new or queue.topic == retry_topic(self.consumer_group) else self._begin
             offset = first_offset(master, self._pool, queue, begin)
             # Commit it now, so that the next member with this queue starts at the same offset.
-            master.update_consumer_offset(queue.topic, queue.queue_id, offset, group=self.group)
+            master.update_consumer_offset(queue.topic, queue.queue_id, offset, consumer_group=self.consumer_group)
         state = QueueState(queue, offset)
         with self._lock:
             self._states[queue] = state
@@ -926,7 +927,7 @@ class GroupConsumer:
                     errors[queue] = _no_master(queue)
                     continue
                 ext = {
-                    "consumerGroup": self.group,
+                    "consumerGroup": self.consumer_group,
                     "topic": queue.topic,
                     "queueId": queue.queue_id,
                     "commitOffset": offset,

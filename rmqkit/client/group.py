@@ -30,14 +30,14 @@ _GROUP = re.compile(r"[%|a-zA-Z0-9_-]{1,255}")
 _numbers = itertools.count()
 
 
-def check_group(group: str) -> str:
-    """Return ``group``. Raises :class:`UsageError` for a name that Java's clients refuse, too."""
-    if not isinstance(group, str) or not _GROUP.fullmatch(group):
+def check_group(name: str) -> str:
+    """Return ``name``. Raises :class:`UsageError` for a name that Java's clients refuse, too."""
+    if not isinstance(name, str) or not _GROUP.fullmatch(name):
         raise UsageError(
-            f"not a group name: {group!r}",
+            f"not a group name: {name!r}",
             hint="use 1 to 255 characters from a-z A-Z 0-9 _ - % | (Validators.checkGroup)",
         )
-    return group
+    return name
 
 
 def new_client_id() -> str:
@@ -74,18 +74,18 @@ def heartbeat_command(
     }
     data = {
         "clientID": client_id,
-        "producerDataSet": [{"groupName": group} for group in producer_groups],
+        "producerDataSet": [{"groupName": name} for name in producer_groups],
         "consumerDataSet": [consumer] if consumer_group else [],
     }
     return Command.request(RequestCode.HEART_BEAT, body=json.dumps(data, separators=(",", ":")).encode())
 
 
-def unregister_command(client_id: str, **groups: str) -> Command:
+def unregister_command(client_id: str, **names: str) -> Command:
     """Return an UNREGISTER_CLIENT request: the client leaves its ``producerGroup`` or ``consumerGroup`` immediately.
 
     Without it, a broker forgets a client 120 s after its last heartbeat.
     """
-    return Command.request(RequestCode.UNREGISTER_CLIENT, ext={"clientID": client_id, **groups})
+    return Command.request(RequestCode.UNREGISTER_CLIENT, ext={"clientID": client_id, **names})
 
 
 @dataclass(frozen=True, slots=True)
@@ -198,9 +198,9 @@ def allocate_averagely(
 
 
 def check_subscriptions(
-    brokers: Iterable[BrokerClient], client_id: str, group: str, subscriptions: Sequence[Subscription]
+    brokers: Iterable[BrokerClient], client_id: str, consumer_group: str, subscriptions: Sequence[Subscription]
 ) -> None:
-    """Check whether ``client_id`` may join ``group`` with these subscriptions. Brokers that do not answer are skipped.
+    """Check whether ``client_id`` may join ``consumer_group`` with these subscriptions. Skips silent brokers.
 
     Raises :class:`UsageError` if a broker refuses an SQL92 expression, and :class:`OtherSubscriptionError` if online
     members have another subscription. Brokers keep one subscription for each group, taken from the latest heartbeat,
@@ -211,13 +211,13 @@ def check_subscriptions(
         with suppress(TransportError, RemoteError, WireError):
             for subscription in subscriptions:
                 if subscription.kind == SQL92:
-                    _check_expression(broker, client_id, group, subscription)
-            connections = broker.consumer_connections(group)
+                    _check_expression(broker, client_id, consumer_group, subscription)
+            connections = broker.consumer_connections(consumer_group)
             if connections is None or not set(connections.members) - {client_id}:
                 continue
-            if lines := compare_subscriptions(subscriptions, connections, retry_topic=retry_topic(group)):
+            if lines := compare_subscriptions(subscriptions, connections, retry_topic=retry_topic(consumer_group)):
                 raise OtherSubscriptionError(
-                    f"the consumer group {group} is online at {broker.address} with another subscription"
+                    f"the consumer group {consumer_group} is online at {broker.address} with another subscription"
                     f" ({plural(len(connections.members), 'member')})",
                     details=(*lines, f"members: {', '.join(sorted(connections.members))}"),
                     hint="all members of a group must subscribe to the same topics and tags: use another group,"
@@ -225,9 +225,9 @@ def check_subscriptions(
                 )
 
 
-def _check_expression(broker: BrokerClient, client_id: str, group: str, subscription: Subscription) -> None:
+def _check_expression(broker: BrokerClient, client_id: str, consumer_group: str, subscription: Subscription) -> None:
     try:
-        broker.check_subscription(client_id, group, subscription.data())
+        broker.check_subscription(client_id, consumer_group, subscription.data())
     except RemoteError as error:
         if error.code not in (ResponseCode.SYSTEM_ERROR, ResponseCode.SUBSCRIPTION_PARSE_FAILED):
             raise

@@ -42,9 +42,9 @@ RETRY_PREFIX = "%RETRY%"
 DLQ_PREFIX = "%DLQ%"
 
 
-def retry_topic(group: str) -> str:
-    """Return the topic from which ``group`` receives messages again (MixAll.getRetryTopic)."""
-    return RETRY_PREFIX + group
+def retry_topic(consumer_group: str) -> str:
+    """Return the topic from which ``consumer_group`` receives messages again (MixAll.getRetryTopic)."""
+    return RETRY_PREFIX + consumer_group
 
 
 def java_order(text: str) -> bytes:

@@ -47,9 +47,9 @@ class QueueTarget:
     header: SendHeader
 
     @classmethod
-    def of(cls, address: str, *, topic: str, queue_id: int, group: str, broker_name: str = "") -> QueueTarget:
+    def of(cls, address: str, producer_group: str, *, topic: str, queue_id: int, broker_name: str = "") -> QueueTarget:
         """Return the target for ``queue_id`` of ``topic`` at ``address``."""
-        header = SendHeader.of(group=group, topic=topic, queue_id=queue_id, broker_name=broker_name)
+        header = SendHeader.of(producer_group, topic=topic, queue_id=queue_id, broker_name=broker_name)
         return cls(address, broker_name, queue_id, header)
 
 
@@ -60,14 +60,14 @@ def send_once(
     *,
     queue_id: int,
     timeout_s: float = 3.0,
-    group: str = "rmqkit",
+    producer_group: str = "rmqkit",
     broker_name: str = "",
 ) -> SendOutcome:
     """Send ``message`` to queue ``queue_id`` of the broker at ``address``, with one request.
 
     Cluster and network problems are returned as outcomes. Raises :class:`UsageError` on misuse.
     """
-    target = QueueTarget.of(address, topic=message.topic, queue_id=queue_id, group=group, broker_name=broker_name)
+    target = QueueTarget.of(address, producer_group, topic=message.topic, queue_id=queue_id, broker_name=broker_name)
     return send_to(pool, target, message, timeout_s=timeout_s)
 
 
@@ -213,7 +213,7 @@ class TopicTargets:
     Source: MQClientInstance.topicRouteData2TopicPublishInfo.
     """
 
-    def __init__(self, topic: str, route: TopicRoute, *, group: str, before: TopicTargets | None = None) -> None:
+    def __init__(self, topic: str, route: TopicRoute, producer_group: str, before: TopicTargets | None = None) -> None:
         self.route = route
         writable = sorted(
             (queue for queue in route.queues if queue.is_writable and queue.write_queues > 0),
@@ -226,7 +226,7 @@ class TopicTargets:
         for name, number in self.places:
             broker = route.broker(name)
             if broker is not None and broker.master is not None:
-                target = QueueTarget.of(broker.master, topic=topic, queue_id=number, group=group, broker_name=name)
+                target = QueueTarget.of(broker.master, producer_group, topic=topic, queue_id=number, broker_name=name)
                 self._by_place[name, number] = target
         self._targets = tuple(self._by_place.values())
         self.turn: Iterator[int] = itertools.count(random_queue_index()) if before is None else before.turn
@@ -300,7 +300,7 @@ def check_batch(messages: Sequence[OutgoingMessage]) -> None:
 
 
 def send_batch_to(
-    pool: ChannelPool, target: QueueTarget, messages: Sequence[OutgoingMessage], *, group: str, timeout_s: float
+    pool: ChannelPool, target: QueueTarget, messages: Sequence[OutgoingMessage], producer_group: str, timeout_s: float
 ) -> list[SendOutcome]:
     """Send a valid batch to one queue with one request. Returns one outcome for each message, in their order.
 
@@ -312,7 +312,7 @@ def send_batch_to(
     body = encode_batch((message.body, message.encoded_properties) for message in messages)
     check_fits(len(body), what=f"a batch of {len(messages)} messages")
     header = SendHeader.of(
-        group=group, topic=messages[0].topic, queue_id=target.queue_id, broker_name=target.broker_name, batch=True
+        producer_group, topic=messages[0].topic, queue_id=target.queue_id, broker_name=target.broker_name, batch=True
     )
     request = SendRequest(header, properties="", body=body, sys_flag=0, born_ms=time.time_ns() // 1_000_000)
     answer, latency_ms = exchange(pool, target.address, request, timeout_s=timeout_s)
@@ -330,8 +330,8 @@ _MAX_REMEMBERED_FAILURES = 10_000
 class QueueSelector:
     """Chooses a queue for each message by the current route. Thread-safe."""
 
-    def __init__(self, pool: ChannelPool, nameservers: Sequence[str], *, group: str, timeout_s: float) -> None:
-        self.group = check_group(group)
+    def __init__(self, pool: ChannelPool, nameservers: Sequence[str], *, producer_group: str, timeout_s: float) -> None:
+        self.producer_group = check_group(producer_group)
         self.routes = Routes(pool, nameservers, timeout_s=timeout_s)
         self.capabilities = Capabilities(pool, timeout_s=timeout_s)
         self._targets: dict[str, TopicTargets] = {}
@@ -350,7 +350,7 @@ class QueueSelector:
             return Refused(message_id=message.message_id, reason=f"no route: {error.what}{tls_hint}")
         targets = self._targets.get(message.topic)
         if targets is None or targets.route is not route:
-            targets = TopicTargets(message.topic, route, group=self.group, before=targets)
+            targets = TopicTargets(message.topic, route, self.producer_group, before=targets)
             self._targets[message.topic] = targets
         target, reason = targets.choose(
             queue_id=queue_id,
@@ -406,14 +406,14 @@ class Producer:
         pool: ChannelPool,
         nameservers: Sequence[str],
         *,
-        group: str = "rmqkit_producer",
+        producer_group: str = "rmqkit_producer",
         timeout_s: float = 3.0,
         compress_over: int | None = COMPRESS_OVER_BYTES,
     ) -> None:
         self._pool = pool
         self._timeout_s = timeout_s
         self._compress_over = compress_over
-        self._selector = QueueSelector(pool, nameservers, group=group, timeout_s=timeout_s)
+        self._selector = QueueSelector(pool, nameservers, producer_group=producer_group, timeout_s=timeout_s)
 
     def send(
         self,
@@ -516,9 +516,7 @@ class Producer:
             facts = self._selector.capabilities.of(target.address)
             if facts is not None:
                 facts.check_batches()
-            outcomes = send_batch_to(
-                self._pool, target, messages, group=self._selector.group, timeout_s=self._timeout_s
-            )
+            outcomes = send_batch_to(self._pool, target, messages, self._selector.producer_group, self._timeout_s)
         return [self._selector.record_outcome(messages[0].topic, outcome) for outcome in outcomes]
 
 
@@ -582,7 +580,7 @@ class PipelinedProducer:
         *,
         window: int = 256,
         gather: int = REQUESTS_PER_WRITE,
-        group: str = "rmqkit_producer",
+        producer_group: str = "rmqkit_producer",
         timeout_s: float = 3.0,
         compress_over: int | None = COMPRESS_OVER_BYTES,
     ) -> None:
@@ -594,7 +592,7 @@ class PipelinedProducer:
         self._gather = min(gather, window)
         self._timeout_s = timeout_s
         self._compress_over = compress_over
-        self._selector = QueueSelector(pool, nameservers, group=group, timeout_s=timeout_s)
+        self._selector = QueueSelector(pool, nameservers, producer_group=producer_group, timeout_s=timeout_s)
         self._unwritten: dict[str, list[_Send]] = {}  # to be written, by address
         self._in_flight: dict[Ticket, _Send] = {}  # the oldest first
         self._channels: set[Channel] = set()

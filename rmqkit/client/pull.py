@@ -110,7 +110,7 @@ def _raise_gap(gap: OffsetGap) -> None:
 
 
 def pull_command(
-    group: str,
+    consumer_group: str,
     subscription: Subscription,
     queue_id: int,
     offset: int,
@@ -120,7 +120,7 @@ def pull_command(
 ) -> Command:
     """Return a request for messages from ``offset`` on. If there are none, the broker waits up to ``suspend_s``."""
     ext = {
-        "consumerGroup": group,
+        "consumerGroup": consumer_group,
         "topic": subscription.topic,
         "queueId": str(queue_id),
         "queueOffset": str(offset),
@@ -143,7 +143,7 @@ def pull_once(
     queue_id: int,
     offset: int,
     max_messages: int = MAX_MESSAGES,
-    group: str = "rmqkit_reader",
+    consumer_group: str = "rmqkit_reader",
     timeout_s: float = 5.0,
 ) -> PullResult:
     """Send one pull request to ``address`` for messages from ``offset`` on. The broker does not wait for new ones.
@@ -152,7 +152,7 @@ def pull_once(
     Raises :class:`~rmqkit.errors.RemoteError` for a code that is not a :class:`PullStatus`, and
     :class:`~rmqkit.errors.DamagedMessageError` if a message is damaged.
     """
-    command = pull_command(group, Subscription(topic), queue_id, offset, max_messages=max_messages)
+    command = pull_command(consumer_group, Subscription(topic), queue_id, offset, max_messages=max_messages)
     answer = pool.request(address, command, timeout_s=timeout_s)
     try:
         return parse_pull_result(address, answer)

@@ -86,13 +86,13 @@ class TransactionProducer:
         self,
         nameservers: Sequence[str],
         *,
-        group: str,
+        producer_group: str,
         check: Callable[[StoredMessage], Decision],
         topics: Sequence[str] = (),
         timeout_s: float = 3.0,
         security: ClientSecurity = NO_SECURITY,
     ) -> None:
-        self.group = group
+        self.producer_group = producer_group
         self.client_id = new_client_id()
         self._check = check
         self._timeout_s = timeout_s
@@ -100,7 +100,7 @@ class TransactionProducer:
         # Only for heartbeats and the checks that brokers send over the same connection, so that a send does not wake
         # the thread that waits for them.
         self._heartbeat_pool = ChannelPool(on_request=self._on_request, security=security)
-        self._selector = QueueSelector(self._pool, nameservers, group=group, timeout_s=timeout_s)
+        self._selector = QueueSelector(self._pool, nameservers, producer_group=producer_group, timeout_s=timeout_s)
         self._topics = dict.fromkeys(topics)
         self._requests: deque[tuple[str, Command]] = deque()
         self._checks: deque[CheckBack] = deque(maxlen=_KEPT_CHECKS)
@@ -108,7 +108,7 @@ class TransactionProducer:
         self._channels: dict[str, Channel] = {}  # the connection over which each broker got its heartbeat
         self._stopping = threading.Event()
         self._open = False
-        self._worker = threading.Thread(target=self._work, name=f"rmqkit-transactions-{group}", daemon=True)
+        self._worker = threading.Thread(target=self._work, name=f"rmqkit-transactions-{producer_group}", daemon=True)
 
     def __enter__(self) -> Self:
         if self._open or self._stopping.is_set():
@@ -165,7 +165,7 @@ class TransactionProducer:
             # When a 4.5 broker checks a compressed message, it stores it again, decompressed but still marked as
             # compressed, and nobody can read it after the commit (TransactionalMessageBridge.decodeMsgList).
             compress_over=None,
-            extra_properties=encode_properties({TRANSACTION_PREPARED: "true", PRODUCER_GROUP: self.group}),
+            extra_properties=encode_properties({TRANSACTION_PREPARED: "true", PRODUCER_GROUP: self.producer_group}),
             flags=_PREPARED,
         )
         if not isinstance(half, Acknowledged):
@@ -210,8 +210,8 @@ class TransactionProducer:
 
     def _send_decision(self, address: str, queue_id: int, decision: Decision, **ext: object) -> Attempt:
         """Send a decision and wait for the answer. Java's clients send it one-way and never learn the result."""
-        ext = {"producerGroup": self.group, "commitOrRollback": decision.value, "fromTransactionCheck": False, **ext}
-        command = Command.request(RequestCode.END_TRANSACTION, ext=ext)
+        own = {"producerGroup": self.producer_group, "commitOrRollback": decision.value, "fromTransactionCheck": False}
+        command = Command.request(RequestCode.END_TRANSACTION, ext=own | ext)
         answer, latency_ms = exchange(self._pool, address, command, timeout_s=self._timeout_s)
         return classify_attempt(address, queue_id, answer, latency_ms, RequestKind.END_TRANSACTION)
 
@@ -240,11 +240,11 @@ class TransactionProducer:
                 try:
                     self._answer(address, command)
                 except Exception as error:  # noqa: BLE001 - `check` is the user's; the broker asks again
-                    error.add_note(f"while {address} checked a transaction of group {self.group}")
+                    error.add_note(f"while {address} checked a transaction of group {self.producer_group}")
                     report_uncaught(error)
         for address in tuple(self._heartbeat_due):
             with suppress(TransportError, WireError):  # the broker may be gone
-                leave = unregister_command(self.client_id, producerGroup=self.group)
+                leave = unregister_command(self.client_id, producerGroup=self.producer_group)
                 self._heartbeat_pool.oneway(address, leave, timeout_s=_LISTEN_S)
 
     def _answer(self, address: str, command: Command) -> None:
@@ -274,7 +274,7 @@ class TransactionProducer:
     def _send_heartbeat(self, address: str) -> None:
         """Tell a broker that this producer can be asked about transactions of its group, over this connection."""
         self._heartbeat_due[address] = time.monotonic() + HEARTBEAT_EVERY_S
-        command = heartbeat_command(self.client_id, producer_groups=[self.group])
+        command = heartbeat_command(self.client_id, producer_groups=[self.producer_group])
         with suppress(TransportError, WireError):  # tried again in the next round
             (ticket,) = self._heartbeat_pool.begin(address, [command], timeout_s=self._timeout_s)
             ticket.answer()

@@ -67,10 +67,6 @@ class PeerSet:
             hint=f"peers of this group: {', '.join(peer.id for peer in peers)}",
         )
 
-    def by_address(self, address: str | None) -> Peer | None:
-        """Return the peer whose address for clients is ``address``, or None."""
-        return next((peer for peer in self.peers if address is not None and peer.address == address), None)
-
 
 def from_spec(spec: ClusterSpec) -> PeerSet:
     """Return the peers of a cluster that rmqkit starts. All their addresses are known in advance."""

@@ -221,9 +221,8 @@ def wait_caught_up(
         check_alive()
         # Ask for metrics last: they cost a 5.x broker 80 ms of CPU time, while others may still be starting.
         for metrics in (False, True):
-            status = fetch_status(pool, peer_set, nameservers, timeout_s=METRICS_TIMEOUT_S, metrics=metrics).group(
-                group
-            )
+            whole = fetch_status(pool, peer_set, nameservers, timeout_s=METRICS_TIMEOUT_S, metrics=metrics)
+            status = whole.group(group)
             out_of_sync.check(status)
             if not status.healthy:
                 return Pending(status.summary)

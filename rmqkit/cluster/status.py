@@ -315,12 +315,7 @@ def fetch_nameserver_status(pool: Requester, address: str, *, timeout_s: float) 
 
 
 def fetch_status(
-    pool: ChannelPool,
-    peer_set: PeerSet,
-    nameservers: Sequence[str],
-    *,
-    timeout_s: float = 2.0,
-    metrics: bool = True,
+    pool: ChannelPool, peer_set: PeerSet, nameservers: Sequence[str], *, timeout_s: float = 2.0, metrics: bool = True
 ) -> ClusterStatus:
     """Ask all peers and NameServers at once, so several that do not answer cost one ``timeout_s`` together."""
     options: dict[str, Any] = {"peer_set": peer_set, "timeout_s": timeout_s, "metrics": metrics}
@@ -418,9 +413,8 @@ def _wrong_masters(registered: Mapping[str, str | None], leader: Peer | None, pe
         if master is None:
             problems.append(f"NameServer {address} has no broker 0")
         elif leader is not None and master != leader.address:
-            problems.append(
-                f"NameServer {address} names {peer_set.by_address(master) or master} as broker 0, not {leader}"
-            )
+            name = next((peer.id for peer in peer_set.peers if peer.address == master), master)
+            problems.append(f"NameServer {address} names {name} as broker 0, not {leader}")
     return problems
 
 

@@ -197,8 +197,8 @@ class DriverConsumer(DriverClient, Protocol):
         """Have the messages delivered again (RECONSUME_LATER): after 10 s at first, with a longer delay each time."""
 
 
-def check_group_subscription(target: Target, *, topic: str, group: str, expression: str) -> None:
-    """Raise :class:`~rmqkit.errors.OtherSubscriptionError` if ``group`` is online with another subscription.
+def check_group_subscription(target: Target, *, topic: str, consumer_group: str, expression: str) -> None:
+    """Raise :class:`~rmqkit.errors.OtherSubscriptionError` if ``consumer_group`` is online with another subscription.
 
     If no broker answers, nothing is raised: the client that starts next reports the problem.
     """
@@ -208,20 +208,22 @@ def check_group_subscription(target: Target, *, topic: str, group: str, expressi
     ):
         route = Routes(pool, target.nameservers, timeout_s=_ANSWER_S).get(topic)
         masters = [BrokerClient(pool, broker.master, timeout_s=_ANSWER_S) for broker in route.brokers if broker.master]
-        check_subscriptions(masters, "", group, (Subscription(topic, expression),))
+        check_subscriptions(masters, "", consumer_group, (Subscription(topic, expression),))
 
 
-def open_producer(driver: str, target: Target, *, group: str = "rmqkit_producer", **options: Any) -> DriverProducer:
+def open_producer(
+    driver: str, target: Target, *, producer_group: str = "rmqkit_producer", **options: Any
+) -> DriverProducer:
     """Open a producer of the named driver. ``options`` are passed to the driver.
 
     Raises UsageError for an unknown driver and DriverMissingError if its client is not installed.
     """
-    producer: DriverProducer = _import_class(driver, "Producer")(target, group=group, **options)
+    producer: DriverProducer = _import_class(driver, "Producer")(target, producer_group=producer_group, **options)
     return producer
 
 
 def open_consumer(
-    driver: str, target: Target, *, topic: str, group: str, expression: str = "*", **options: Any
+    driver: str, target: Target, *, topic: str, consumer_group: str, expression: str = "*", **options: Any
 ) -> DriverConsumer:
     """Open a consumer of the named driver and subscribe it. ``options`` are passed to the driver.
 
@@ -229,10 +231,11 @@ def open_consumer(
     subscription.
     """
     consumer_class = _import_class(driver, "Consumer")
+    subscription = {"topic": topic, "consumer_group": consumer_group, "expression": expression}
     if driver != BUILT_IN:  # the built-in consumer checks this itself
         check_plain_text(target, driver=driver)
-        check_group_subscription(target, topic=topic, group=group, expression=expression)
-    consumer: DriverConsumer = consumer_class(target, topic=topic, group=group, expression=expression, **options)
+        check_group_subscription(target, **subscription)
+    consumer: DriverConsumer = consumer_class(target, **subscription, **options)
     return consumer
 
 

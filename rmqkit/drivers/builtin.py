@@ -25,9 +25,9 @@ class BuiltInProducer(Closing):
     client = "rmqkit"
     hidden_retries = False
 
-    def __init__(self, target: Target, *, group: str) -> None:
+    def __init__(self, target: Target, *, producer_group: str) -> None:
         self._pool = ChannelPool(security=target.security)
-        self._producer = Producer(self._pool, target.nameservers, group=group)
+        self._producer = Producer(self._pool, target.nameservers, producer_group=producer_group)
 
     def close(self) -> None:
         self._pool.close()
@@ -45,9 +45,9 @@ class BuiltInConsumer(Closing):
     name = BUILT_IN
     client = "rmqkit"
 
-    def __init__(self, target: Target, *, topic: str, group: str, expression: str = "*") -> None:
+    def __init__(self, target: Target, *, topic: str, consumer_group: str, expression: str = "*") -> None:
         consumer = GroupConsumer(
-            target.nameservers, group=group, topics={topic: expression}, auto_commit=False, security=target.security
+            target.nameservers, consumer_group, topics={topic: expression}, auto_commit=False, security=target.security
         )
         self._consumer = consumer.__enter__()  # joins the group; close() leaves it
         self._unacknowledged: dict[str, StoredMessage] = {}

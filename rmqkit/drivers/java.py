@@ -464,7 +464,7 @@ class JavaProducer(_Client):
         self,
         target: Target,
         *,
-        group: str = "rmqkit_producer",
+        producer_group: str = "rmqkit_producer",
         retries: int = DEFAULT_RETRIES,
         timeout_s: float = DEFAULT_TIMEOUT_S,
         compress_over: int = 4096,
@@ -478,7 +478,7 @@ class JavaProducer(_Client):
         self.check_backs: list[dict[str, Any]] = []
         """The brokers' transaction checks so far: ``messageId``, the client's ``answer``, ``known`` and ``nanos``."""
         fields = {
-            "group": group,
+            "group": producer_group,
             "retries": retries,
             "timeoutMs": _ms(timeout_s),
             "compressOver": compress_over,
@@ -571,7 +571,7 @@ class JavaConsumer(_Client):
         target: Target,
         *,
         topic: str,
-        group: str,
+        consumer_group: str,
         expression: str = "*",
         from_where: Literal["first", "last"] = "first",
         orderly: bool = False,
@@ -580,10 +580,10 @@ class JavaConsumer(_Client):
         heartbeat_s: float = HEARTBEAT_S,
         **options: Any,
     ) -> None:
-        self.topic, self.group = topic, group
+        self.topic, self.consumer_group = topic, consumer_group
         self._messages: queue.SimpleQueue[dict[str, Any]] = queue.SimpleQueue()
         fields = {
-            "group": group,
+            "group": consumer_group,
             "topics": [{"topic": topic, "expression": expression}],
             "from": from_where,
             "orderly": orderly,
@@ -606,7 +606,7 @@ class JavaConsumer(_Client):
             if deadline.passed:
                 return ()
             if not self.process.alive:
-                raise DriverError(f"the consumer of {self.topic} in {self.group} is gone: its process ended")
+                raise DriverError(f"the consumer of {self.topic} in {self.consumer_group} is gone: its process ended")
 
     def ack(self, messages: Sequence[Received]) -> None:
         """Mark the messages as consumed. The client commits offsets every 5 s and when it is closed."""

@@ -49,6 +49,8 @@ CLOSE_S = 5.0
 PING_S = 2.0
 _SHOWN_LINES = 8
 
+Job = Mapping[str, Any]
+
 
 class ProcessEndedError(DriverError):
     """The process ended before it answered, so it is unknown whether it carried out the request."""
@@ -61,7 +63,7 @@ class ClientProcess(LineProcess):
     DriverMissingError if one of them is not usable, and DriverError if the client does not start within ``START_S``.
     """
 
-    def __init__(self, job: Mapping[str, Any], *, hints: Mapping[str, str], python: str) -> None:
+    def __init__(self, job: Job, *, hints: Mapping[str, str], python: str) -> None:
         self.name = job["client"]
         self.messages: queue.SimpleQueue[dict[str, Any] | None] = queue.SimpleQueue()
         # The clients always write their logs below ~/logs, so give them a temporary home directory.
@@ -175,7 +177,7 @@ class _Client(Closing):
     hints: ClassVar[Mapping[str, str]]
     """Installation hints for the ``package`` and its ``library``."""
 
-    def __init__(self, job: Mapping[str, Any], *, python: str = sys.executable, path: Sequence[str] = ()) -> None:
+    def __init__(self, job: Job, *, python: str = sys.executable, path: Sequence[str] = ()) -> None:
         check_group(job["group"])
         self._job = {**job, "client": self.name, "path": list(path or job.get("path", ()))}
         self._python = python
@@ -231,17 +233,17 @@ class PythonProducer(_Client):
 
     def __init__(
         self,
-        job: Mapping[str, Any],
+        job: Job,
         *,
         default_timeout_s: float,
-        group: str = "rmqkit_producer",
+        producer_group: str = "rmqkit_producer",
         threads: int = 32,
         **options: Any,
     ) -> None:
         self._default_timeout_s = default_timeout_s
         self._late: list[tuple[Future[dict[str, Any]], float]] = []
         self._lock = threading.Lock()
-        super().__init__({**job, "role": "producer", "group": group, "threads": threads}, **options)
+        super().__init__({**job, "role": "producer", "group": producer_group, "threads": threads}, **options)
 
     def send(self, message: OutgoingMessage, *, timeout_s: float | None = None) -> SendOutcome:
         """Send one message, including the client's own attempts.
@@ -337,9 +339,9 @@ class PythonConsumer(_Client):
     """
 
     def __init__(
-        self, job: Mapping[str, Any], *, topic: str, group: str, expression: str = "*", threads: int = 8, **options: Any
+        self, job: Job, *, topic: str, consumer_group: str, expression: str = "*", threads: int = 8, **options: Any
     ) -> None:
-        subscription = {"group": group, "topic": topic, "expression": expression}
+        subscription = {"group": consumer_group, "topic": topic, "expression": expression}
         super().__init__({**job, **subscription, "role": "consumer", "threads": threads}, **options)
         self._end_reported = False
 

@@ -19,7 +19,7 @@ from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.ownership import signals_deferred
 from rmqkit.cluster.peers import Peer, PeerSet
 from rmqkit.cluster.readiness import POLL_S, probe_write
-from rmqkit.cluster.status import fetch_peer_status, fetch_status
+from rmqkit.cluster.status import fetch_peer_status
 from rmqkit.errors import FaultError, NoLeaderError, RmqkitError, UsageError, WaitTimeoutError
 from rmqkit.faults.fault import Fault, Revert, ensure_reverted
 from rmqkit.faults.process import Kill, Stop
@@ -500,9 +500,7 @@ def wait_healthy(cluster: Cluster, group: str | None) -> Peer:
 
     def probe() -> Peer | Pending:
         nonlocal status
-        status = fetch_status(cluster.pool, cluster.peer_set, cluster.nameservers, timeout_s=2.0, metrics=False).group(
-            name
-        )
+        status = cluster.status().group(name)
         return status.leader if status.leader is not None and status.healthy else Pending(status.summary)
 
     try:

@@ -157,7 +157,7 @@ def _load(history: History, db: DuckDBPyConnection) -> None:
     names = " UNION ".join(f"SELECT DISTINCT {name} FROM ({rows})" for rows in columns for name in columns[rows])
     other_names = {*history.readers, *history.peers}
     other_names |= {name for record in history.ranges for name in (record.replica, record.topic)}
-    other_names |= {name for record in history.consumers.values() for name in (record.group, *record.topics)}
+    other_names |= {name for record in history.consumers.values() for name in (record.consumer_group, *record.topics)}
     db.execute("CREATE TABLE other_names (name VARCHAR)")
     insert(db, "other_names", [(name,) for name in other_names])
     db.execute(f"CREATE TYPE names AS ENUM (SELECT name FROM (FROM other_names UNION {names}) ORDER BY name)")

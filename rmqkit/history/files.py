@@ -31,7 +31,7 @@ from rmqkit.history.history import (
     ReceiveRecord,
     SendRecord,
 )
-from rmqkit.history.table import Part, connect, write_parquet
+from rmqkit.history.table import SAVED_NAMES, Part, connect, write_parquet
 
 INDEX = "history.jsonl"
 
@@ -158,7 +158,7 @@ def _load_part(history: History, folder: Path, *, table: str, file: str, rows: i
 
 
 def _line(kind: str, record: Mapping[str, Any]) -> str:
-    return json.dumps({"type": kind, **record}) + "\n"
+    return json.dumps({"type": kind} | {SAVED_NAMES.get(name, name): value for name, value in record.items()}) + "\n"
 
 
 def _metadata(history: History) -> Iterator[tuple[str, dict[str, Any]]]:
@@ -263,10 +263,10 @@ def _loaders(history: History, path: Path) -> dict[str, Callable[..., None]]:
         "send": send,
         "read": lambda **record: history.add_read(ReadRecord(**record)),
         "receive": lambda **record: history.add_receive(ReceiveRecord(**record)),
-        "offset": lambda **record: history.add_offset(OffsetRecord(**record)),
+        "offset": lambda group, **record: history.add_offset(OffsetRecord(group, **record)),
         "range": lambda **record: history.add_range(RangeRecord(**record)),
         "peer": history.add_peer,
         "reader": history.add_read_end,
-        "consumer": history.add_consumer_end,
+        "consumer": lambda group, **record: history.add_consumer_end(consumer_group=group, **record),
         "part": partial(_load_part, history, path.parent),
     }

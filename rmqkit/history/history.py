@@ -79,7 +79,7 @@ class ReadRecord:
 class ReceiveRecord:
     """A message that a consumer received. ``queue`` and ``offset`` are -1 if the client does not report them.
 
-    ``consumer`` is the group, or the group and its member, such as "test_consumer_group/java-0".
+    ``consumer`` is the consumer group, or the group and its member, such as "test_consumer_group/java-0".
     """
 
     consumer: str
@@ -98,7 +98,7 @@ class OffsetRecord:
     must be taken before that. Such an offset may move back, and is not compared with answers from the same period.
     """
 
-    group: str
+    consumer_group: str
     topic: str
     queue: int
     offset: int
@@ -131,7 +131,7 @@ class ConsumerEnd:
     ``reason`` says why it was not drained. ``at_ns`` is the time of the end, or 0 if it is unknown.
     """
 
-    group: str
+    consumer_group: str
     drained: bool
     topics: tuple[str, ...] = ()
     reason: str = ""
@@ -267,7 +267,13 @@ class History:
         self._receives.append(record)
 
     def add_consumer_end(
-        self, group: str, *, drained: bool, topics: Sequence[str] = (), reason: str = "", at_ns: int | None = None
+        self,
+        consumer_group: str,
+        *,
+        drained: bool,
+        topics: Sequence[str] = (),
+        reason: str = "",
+        at_ns: int | None = None,
     ) -> None:
         """Record that a consumer group ended, and whether it had received all messages (``drained``).
 
@@ -276,16 +282,15 @@ class History:
         so. ``reason`` says why it was not drained, ``at_ns`` when it ended (default: now).
         """
         topics = (topics,) if isinstance(topics, str) else tuple(topics)
-        if "/" in group:
-            raise UsageError(f"{group!r} is a member, not a group", hint="use the part before the slash")
+        if "/" in consumer_group:
+            raise UsageError(f"{consumer_group!r} is a member, not a group", hint="use the part before the slash")
+        at_ns = time.monotonic_ns() if at_ns is None else at_ns
         with self.storage.lock:
-            end = ConsumerEnd(group, drained, topics, reason, time.monotonic_ns() if at_ns is None else at_ns)
-            previous = self.consumers.get(group)
-            if previous is not None:
-                all_topics = {*previous.topics, *end.topics} if previous.topics and end.topics else set[str]()
-                reason, at_ns = previous.reason or reason, min(previous.at_ns, end.at_ns)
-                end = ConsumerEnd(group, previous.drained and drained, tuple(sorted(all_topics)), reason, at_ns)
-            self.consumers = {**self.consumers, group: end}
+            if (before := self.consumers.get(consumer_group)) is not None:
+                topics = tuple(sorted({*before.topics, *topics})) if before.topics and topics else ()
+                drained, reason, at_ns = before.drained and drained, before.reason or reason, min(before.at_ns, at_ns)
+            end = ConsumerEnd(consumer_group, drained, topics, reason, at_ns)
+            self.consumers = {**self.consumers, consumer_group: end}
 
     # -- Recording what brokers contain
 
@@ -306,13 +311,13 @@ class History:
             self.ranges.append(record)
 
     def add_offset(self, record: OffsetRecord) -> None:
-        """Record the committed offset of a group, as reported by a broker."""
+        """Record the committed offset of a consumer group, as reported by a broker."""
         self._offsets.append(record)
 
     # -- Recording the cluster
 
     def add_peer(self, address: str, group: str) -> None:
-        """Record that the broker at ``address`` belongs to the group (broker name) ``group``.
+        """Record that the broker at ``address`` belongs to ``group``.
 
         Sends contain addresses; this makes it possible to report availability by group. Raises :class:`UsageError` if
         the address was recorded with another group.

@@ -142,7 +142,7 @@ class Consumers:
     ) -> None:
         self.plan = plan
         self._open_consumer = open_consumer or partial(
-            GroupConsumer, nameservers, group=plan.group, topics={plan.topic: plan.expression}, security=security
+            GroupConsumer, nameservers, plan.consumer_group, topics={plan.topic: plan.expression}, security=security
         )
         self._id_of = id_of
         self._received: list[ReceivedRow] = []
@@ -200,7 +200,8 @@ class Consumers:
             return count >= queues or Pending(f"{count} of {queues} queues {self.problem}".strip())
 
         hint = "does the group have other members? Choose another group with --group"
-        self._threads.wait_until(probe, label=f"{self.plan.group} has every queue", timeout_s=timeout_s, hint=hint)
+        label = f"{self.plan.consumer_group} has every queue"
+        self._threads.wait_until(probe, label=label, timeout_s=timeout_s, hint=hint)
 
     def _work(self, number: int, stop: threading.Event) -> None:
         while not stop.is_set():
@@ -678,10 +679,10 @@ class SteadyConsumer(Consumers):
         security: ClientSecurity = NO_SECURITY,
         open_consumer: OpenConsumer | None = None,
     ) -> None:
-        self.group = f"{topic}_group"
+        self.consumer_group = f"{topic}_group"
         self._queues = queues
         self._history = history
-        plan = ReceivePlan(topic=topic, group=self.group)
+        plan = ReceivePlan(topic=topic, consumer_group=self.consumer_group)
         record = partial(record_received, history, plan)
         super().__init__(plan, nameservers, security=security, record=record, open_consumer=open_consumer)
 
@@ -705,8 +706,8 @@ class SteadyConsumer(Consumers):
             return self.drained_since(since) or Pending(self.problem or f"{sum(self.lag.values())} behind")
 
         try:
-            self._threads.wait_until(probe, label=f"{self.group} has received everything", timeout_s=timeout_s)
+            self._threads.wait_until(probe, label=f"{self.consumer_group} has received everything", timeout_s=timeout_s)
         except WaitTimeoutError as error:
             reason = f"after {error.waited_s:.0f} s: {error.last_seen}"
-        self._history.add_consumer_end(self.group, drained=not reason, topics=(self.plan.topic,), reason=reason)
+        self._history.add_consumer_end(self.consumer_group, drained=not reason, topics=[self.plan.topic], reason=reason)
         return not reason

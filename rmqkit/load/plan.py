@@ -190,7 +190,7 @@ class ReceivePlan:
     """Settings of the receiving side: ``threads`` members of a group, until ``count`` messages or ``duration_s``."""
 
     topic: str = DEFAULT_TOPIC
-    group: str = DEFAULT_GROUP
+    consumer_group: str = DEFAULT_GROUP
     expression: str = "*"
     threads: int = 1
     duration_s: float | None = None
@@ -198,7 +198,7 @@ class ReceivePlan:
 
     def __post_init__(self) -> None:
         check_topic(self.topic)
-        check_group(self.group)
+        check_group(self.consumer_group)
         if not all(tag.strip() for tag in self.expression.split("||")):
             raise UsageError(
                 f"invalid --expression {self.expression!r}", hint='use "*", or tags such as "TagA || TagB"'

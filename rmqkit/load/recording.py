@@ -122,7 +122,7 @@ def record_received(history: History, plan: ReceivePlan, rows: Sequence[Received
     for row in rows:
         # A message redelivered from the retry topic is not at the place where it was first stored.
         queue, offset = (-1, -1) if row.retried else (row.queue, row.offset)
-        consumer = f"{plan.group}/{row.member}"
+        consumer = f"{plan.consumer_group}/{row.member}"
         history.add_receive(ReceiveRecord(consumer, row.message_id, plan.topic, queue, offset, row.at_ns))
 
 
@@ -130,17 +130,19 @@ EVERY_S = 1.0
 _ANSWER_S = 2.0
 
 
-def sample_offsets(pool: Requester, leader: str, *, group: str, topic: str, history: History) -> Mapping[int, int]:
-    """Ask the master at ``leader`` for the offsets that ``group`` has committed for ``topic``; record and return them.
+def sample_offsets(
+    pool: Requester, leader: str, consumer_group: str, *, topic: str, history: History
+) -> Mapping[int, int]:
+    """Record and return the offsets that ``consumer_group`` has committed for ``topic`` at the master ``leader``.
 
     Ask masters only: a follower's copy may be ten seconds old (SlaveSynchronize). Raises the same errors as
     BrokerClient.
     """
     asked_ns = time.monotonic_ns()
-    committed = BrokerClient(pool, leader).consumer_offsets().get((topic, group), {})
+    committed = BrokerClient(pool, leader).consumer_offsets().get((topic, consumer_group), {})
     answered_ns = time.monotonic_ns()
     for queue, offset in committed.items():
-        history.add_offset(OffsetRecord(group, topic, queue, offset, asked_ns, answered_ns))
+        history.add_offset(OffsetRecord(consumer_group, topic, queue, offset, asked_ns, answered_ns))
     return committed
 
 
@@ -193,8 +195,8 @@ class CommittedOffsets(Sampler):
     def __init__(
         self,
         nameservers: Sequence[str],
+        consumer_group: str,
         *,
-        group: str,
         topic: str,
         history: History,
         every_s: float = EVERY_S,
@@ -202,7 +204,7 @@ class CommittedOffsets(Sampler):
     ) -> None:
         super().__init__(security, every_s=every_s)
         self._nameservers = nameservers
-        self._group = group
+        self._consumer_group = consumer_group
         self._topic = topic
         self._history = history
         self._last_error = ""
@@ -222,7 +224,7 @@ class CommittedOffsets(Sampler):
                 )
             for address in filter(None, (broker.master for broker in brokers)):
                 if BrokerClient(pool, address, timeout_s=_ANSWER_S).leads():
-                    sample_offsets(pool, address, group=self._group, topic=self._topic, history=self._history)
+                    sample_offsets(pool, address, self._consumer_group, topic=self._topic, history=self._history)
         except RmqkitError as error:
             self._last_error = error.what
 

@@ -167,8 +167,11 @@ class Load:
         connection: dict[str, Any] = {"nameservers": config.nameservers, "security": config.security}
         if self._is_recording:
             # Entered before the consumers, so that it ends after their last commits.
-            committed = CommittedOffsets(**connection, group=plan.group, topic=plan.topic, history=self.history)
-            self._committed = stack.enter_context(committed)
+            self._committed = stack.enter_context(
+                CommittedOffsets(
+                    **connection, consumer_group=plan.consumer_group, topic=plan.topic, history=self.history
+                )
+            )
         # Other clients set UNIQ_KEY themselves and carry rmqkit's id in a property, where it takes longer to find.
         id_of = property_id if config.producers else unique_key
         self._consumers = stack.enter_context(
@@ -258,7 +261,7 @@ class Load:
     def _record_end(self, consumers: Consumers) -> None:
         reason = "" if self._drained else consumers.problem or f"{sum(consumers.lag.values())} messages behind"
         plan = consumers.plan
-        self.history.add_consumer_end(plan.group, drained=self._drained, topics=(plan.topic,), reason=reason)
+        self.history.add_consumer_end(plan.consumer_group, drained=self._drained, topics=(plan.topic,), reason=reason)
 
     # -- Collecting
 
@@ -350,7 +353,7 @@ class Load:
         lag, received = consumers.lag, self._statistics.received
         received_s = max(duration_s, self._statistics.received_until_s)
         return ConsumerSummary(
-            group=consumers.plan.group,
+            consumer_group=consumers.plan.consumer_group,
             members=consumers.plan.threads,
             received=received,
             own=self._tally.own,

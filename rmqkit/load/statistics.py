@@ -65,7 +65,7 @@ class SendStats:
     """Results of one driver's senders, or of all senders.
 
     ``latency`` is measured from the time at which a message was *due*: with a fixed rate, a slow answer delays the
-    messages behind it, and that delay counts (no coordinated omission). ``service`` is measured from the request.
+    messages behind it, and that delay counts (no coordinated omission). ``service_time`` counts from the request.
     Without a rate both are the same. Both cover acknowledged sends only. ``outage_s`` is the longest time between two
     acknowledgements; ``acked_per_s`` is the average over the summary's ``duration_s``.
 
@@ -84,7 +84,7 @@ class SendStats:
     acked_per_s: float
     outage_s: float
     latency: Percentiles
-    service: Percentiles
+    service_time: Percentiles
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -115,7 +115,7 @@ class ConsumerSummary:
     ``cpu_us_per_message`` is None if senders ran in the same process.
     """
 
-    group: str
+    consumer_group: str
     members: int
     received: int
     own: int
@@ -161,14 +161,15 @@ class Summary:
 def _to_json(value: Any) -> Any:
     """Convert to JSON types. Digits beyond a tenth of a microsecond are noise."""
     if is_dataclass(value):
-        return {item.name: _to_json(getattr(value, item.name)) for item in fields(value)}
+        value = {item.name: getattr(value, item.name) for item in fields(value)}
     if isinstance(value, Mapping):
-        return {str(key): _to_json(item) for key, item in value.items()}
+        return {_SAVED_NAMES.get(key, str(key)): _to_json(item) for key, item in value.items()}
     if isinstance(value, (list, tuple)):
         return [_to_json(item) for item in value]
     return round(value, 4) if isinstance(value, float) else value
 
 
+_SAVED_NAMES = {"consumer_group": "group", "service_time": "service"}  # the keys in summary.json
 SETTLE_S = 3
 SECOND_NS = 1_000_000_000
 MAX_REASONS = 200
@@ -258,7 +259,7 @@ class _Driver:
     statuses: Counter[int] = field(default_factory=Counter)
     outage: LongestOutage = field(default_factory=LongestOutage)
     latency: Latencies = field(default_factory=Counter)
-    service: Latencies = field(default_factory=Counter)
+    service_time: Latencies = field(default_factory=Counter)
 
 
 class Statistics:
@@ -295,7 +296,7 @@ class Statistics:
                 latency_us = round_latency((row.end_ns - row.due_ns) // 1000)
                 second.latency[latency_us] += 1
                 driver.latency[latency_us] += 1
-                driver.service[round_latency((row.end_ns - row.start_ns) // 1000)] += 1
+                driver.service_time[round_latency((row.end_ns - row.start_ns) // 1000)] += 1
                 acked_ns[place].append(row.end_ns)
             else:
                 self._add_error(status, row.outcome.reason)
@@ -367,7 +368,7 @@ class Statistics:
         for driver in self._drivers.values():
             total.statuses += driver.statuses
             total.latency += driver.latency
-            total.service += driver.service
+            total.service_time += driver.service_time
         return _traffic("all", total, threads=self._plan.senders, duration_s=duration_s)
 
     def by_driver(self, duration_s: float) -> tuple[SendStats, ...]:
@@ -412,7 +413,7 @@ def _traffic(name: str, driver: _Driver, *, threads: int, duration_s: float) -> 
         acked_per_s=statuses[SendStatus.ACKNOWLEDGED] / duration_s if duration_s > 0 else 0.0,
         outage_s=driver.outage.longest_s,
         latency=compute_percentiles(driver.latency),
-        service=compute_percentiles(driver.service),
+        service_time=compute_percentiles(driver.service_time),
     )
 
 

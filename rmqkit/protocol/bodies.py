@@ -274,9 +274,9 @@ def parse_consumer_offsets(value: Any) -> Mapping[tuple[str, str], Mapping[int, 
     """Parse the body of 43 GET_ALL_CONSUMER_OFFSET: (topic, group) to queue id to offset."""
     table: dict[tuple[str, str], Mapping[int, int]] = {}
     for name, offsets in sorted((value.get("offsetTable") or {}).items()):
-        topic, _, group = name.partition("@")
+        topic, _, consumer_group = name.partition("@")
         by_queue = {int(queue): int(offset) for queue, offset in offsets.items()}
-        table[topic, group] = dict(sorted(by_queue.items()))
+        table[topic, consumer_group] = dict(sorted(by_queue.items()))
     return table
 
 

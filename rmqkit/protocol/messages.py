@@ -286,11 +286,13 @@ class SendHeader:
     start: str
 
     @classmethod
-    def of(cls, *, group: str, topic: str, queue_id: int, broker_name: str = "", batch: bool = False) -> SendHeader:
-        """Return the header for single messages or for batches from the producer group ``group``."""
+    def of(
+        cls, producer_group: str, *, topic: str, queue_id: int, broker_name: str = "", batch: bool = False
+    ) -> SendHeader:
+        """Return the header for single messages or for batches from ``producer_group``."""
         code = int(RequestCode.SEND_BATCH_MESSAGE if batch else RequestCode.SEND_MESSAGE_V2)
         ext = {
-            "a": group,
+            "a": producer_group,
             "b": topic,
             "c": TEMPLATE_TOPIC,
             "d": str(_TEMPLATE_QUEUES),

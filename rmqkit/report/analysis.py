@@ -226,10 +226,10 @@ class Analysis:
             errors = db.execute(_ERRORS, {"origin": self.origin_ns}).fetchall()
             self.errors = [(outcome, reason, np.array(ended_s)) for outcome, reason, ended_s in errors]
             self.lag: dict[str, Curve] = {}
-            for group in _names(db, "SELECT DISTINCT consumer_group AS name FROM receives") if self.drivers else ():
-                acked_s, received_s = _arrays(db, _DELIVERIES, origin=self.origin_ns, consumers=group)
+            for name in _names(db, "SELECT DISTINCT consumer_group AS name FROM receives") if self.drivers else ():
+                acked_s, received_s = _arrays(db, _DELIVERIES, origin=self.origin_ns, consumers=name)
                 change = np.histogram(acked_s, self.edges_s)[0] - np.histogram(received_s, self.edges_s)[0]
-                self.lag[group or UNNAMED] = curve(self.edges_s, np.cumsum(change).astype(np.float64))
+                self.lag[name or UNNAMED] = curve(self.edges_s, np.cumsum(change).astype(np.float64))
         self.events = number_events(self.timelines, self.origin_ns)
         self.faults = [
             FaultSpan(

@@ -16,7 +16,7 @@ from rmqkit.client.consumer import GroupConsumer
 def main() -> None:
     nameservers, group, topic, file = sys.argv[1:]
     written: list[int] | None = None
-    with GroupConsumer(nameservers.split(";"), group=group, topics={topic: "*"}) as consumer:
+    with GroupConsumer(nameservers.split(";"), consumer_group=group, topics={topic: "*"}) as consumer:
         while os.getppid() != 1:  # do not outlive the test
             consumer.poll(0.05)
             held = [queue.queue_id for queue in consumer.assignment if queue.topic == topic]

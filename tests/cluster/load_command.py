@@ -82,8 +82,8 @@ class LoadCommand:
 def assert_on_every_replica(cluster: Cluster, topic: str, history: History) -> None:
     """Read back independently, and assert that every replica has each acknowledged message once, at its offset."""
     wait_topic_everywhere(cluster, topic)
-    members = cluster.wait_caught_up().peers
-    replicas = replica_addresses(tuple(view.peer for view in members))
+    views = cluster.wait_caught_up().peers
+    replicas = replica_addresses(tuple(view.peer for view in views))
     unread = read_back(cluster.pool, replicas, topic=topic, history=history)
     # After a leader kill, the new leader may have older committed offsets (#7790).
     wanted = Thresholds(min_acked_before=50, min_replicas=3, fault_required=False, offsets_may_move_back=True)

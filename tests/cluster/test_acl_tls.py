@@ -127,7 +127,7 @@ def test_the_right_key_can_send_and_receive(healthy_cluster: Cluster, rmq_topic:
     assert isinstance(outcome, Acknowledged)
     security = ClientSecurity(credentials=CONSUMER, tls=tls)
     with GroupConsumer(
-        healthy_cluster.nameservers, group=GROUP, topics={rmq_topic: "*"}, security=security
+        healthy_cluster.nameservers, consumer_group=GROUP, topics={rmq_topic: "*"}, security=security
     ) as consumer:
 
         def received() -> str | Pending:
@@ -179,7 +179,7 @@ def test_messages_topics_and_offsets_survive_a_failover(
     offsets_wanted = rmq_version != "5.5.0"  # 5.5.0 followers do not copy offsets (rocketmq #10284)
     security = ClientSecurity(credentials=CONSUMER, tls=tls)
     with GroupConsumer(
-        healthy_cluster.nameservers, group=GROUP, topics={copied_topic: "*"}, security=security
+        healthy_cluster.nameservers, consumer_group=GROUP, topics={copied_topic: "*"}, security=security
     ) as consumer:
         traffic = SteadyTraffic(
             healthy_cluster.nameservers,

@@ -72,7 +72,9 @@ def test_three_members_share_eight_queues_and_get_every_message_once(
 ) -> None:
     with ExitStack() as stack:
         members = [
-            stack.enter_context(GroupConsumer(healthy_cluster.nameservers, group=group, topics={rmq_topic: "*"}))
+            stack.enter_context(
+                GroupConsumer(healthy_cluster.nameservers, consumer_group=group, topics={rmq_topic: "*"})
+            )
             for _ in range(3)
         ]
         wait_shared(lambda: held_by(*members))
@@ -91,8 +93,8 @@ def test_three_members_share_eight_queues_and_get_every_message_once(
 def test_a_member_that_leaves_is_replaced_immediately_without_duplicates(
     healthy_cluster: Cluster, rmq_topic: str, rmq_producer: RmqProducer, group: str, bodies: list[bytes]
 ) -> None:
-    with GroupConsumer(healthy_cluster.nameservers, group=group, topics={rmq_topic: "*"}) as stays:
-        with GroupConsumer(healthy_cluster.nameservers, group=group, topics={rmq_topic: "*"}) as leaves:
+    with GroupConsumer(healthy_cluster.nameservers, consumer_group=group, topics={rmq_topic: "*"}) as stays:
+        with GroupConsumer(healthy_cluster.nameservers, consumer_group=group, topics={rmq_topic: "*"}) as leaves:
             wait_shared(lambda: held_by(stays, leaves))
             send_all(rmq_producer, rmq_topic, bodies[:200])
             first = gather([stays, leaves], 200)
@@ -110,8 +112,8 @@ def test_a_killed_member_is_replaced_by_the_others(
     child = subprocess.Popen([sys.executable, str(Path(__file__).with_name("group_member.py")), *arguments])
     try:
         with (
-            GroupConsumer(healthy_cluster.nameservers, group=group, topics={rmq_topic: "*"}) as one,
-            GroupConsumer(healthy_cluster.nameservers, group=group, topics={rmq_topic: "*"}) as two,
+            GroupConsumer(healthy_cluster.nameservers, consumer_group=group, topics={rmq_topic: "*"}) as one,
+            GroupConsumer(healthy_cluster.nameservers, consumer_group=group, topics={rmq_topic: "*"}) as two,
         ):
 
             def shares() -> list[set[int]]:
@@ -135,7 +137,7 @@ def test_only_subscribed_tags_are_delivered(
     # AaAa and BBBB have the same hash code, so the broker passes both and the client must filter.
     for tag in ("AaAa", "BBBB", "C", "D", ""):
         send_all(rmq_producer, rmq_topic, [f"{tag} {number}".encode() for number in range(20)], tags=tag)
-    with GroupConsumer(healthy_cluster.nameservers, group=group, topics={rmq_topic: "AaAa || C"}) as consumer:
+    with GroupConsumer(healthy_cluster.nameservers, consumer_group=group, topics={rmq_topic: "AaAa || C"}) as consumer:
         ((*got,),) = gather([consumer], 40)
         consumer.commit()
         wait_drained(consumer)  # filtered messages count as consumed
@@ -148,7 +150,7 @@ def test_a_message_sent_back_is_redelivered_and_ends_in_the_dead_letter_queue(
     seen: list[tuple[bytes, str, int]] = []
 
     with GroupConsumer(
-        healthy_cluster.nameservers, group=group, topics={rmq_topic: "*"}, max_reconsume_times=1
+        healthy_cluster.nameservers, consumer_group=group, topics={rmq_topic: "*"}, max_reconsume_times=1
     ) as consumer:
         send_all(rmq_producer, rmq_topic, [b"no good", b"good"])
 
@@ -175,7 +177,7 @@ def test_a_message_sent_back_is_redelivered_and_ends_in_the_dead_letter_queue(
 def test_a_polled_message_can_be_sent_back(
     healthy_cluster: Cluster, rmq_topic: str, rmq_producer: RmqProducer, group: str
 ) -> None:
-    with GroupConsumer(healthy_cluster.nameservers, group=group, topics={rmq_topic: "*"}) as consumer:
+    with GroupConsumer(healthy_cluster.nameservers, consumer_group=group, topics={rmq_topic: "*"}) as consumer:
         send_all(rmq_producer, rmq_topic, [b"again"])
         (first,) = gather([consumer], 1, settle_s=0)[0]
         assert consumer.poll(0) == ()
@@ -204,16 +206,18 @@ def test_a_new_member_resumes_at_the_committed_offset(
 ) -> None:
     send_all(rmq_producer, rmq_topic, bodies[:50])
     with GroupConsumer(
-        healthy_cluster.nameservers, group=group, topics={rmq_topic: "*"}, auto_commit=False
+        healthy_cluster.nameservers, consumer_group=group, topics={rmq_topic: "*"}, auto_commit=False
     ) as consumer:
         assert len(gather([consumer], 50)[0]) == 50
         consumer.commit()
         send_all(rmq_producer, rmq_topic, bodies[50:100])
         with pytest.raises(ZeroDivisionError):  # a block that raises does not commit its current messages
-            poll_and_fail(GroupConsumer(healthy_cluster.nameservers, group=f"{group}-x", topics={rmq_topic: "*"}))
-    with GroupConsumer(healthy_cluster.nameservers, group=group, topics={rmq_topic: "*"}) as consumer:
+            poll_and_fail(
+                GroupConsumer(healthy_cluster.nameservers, consumer_group=f"{group}-x", topics={rmq_topic: "*"})
+            )
+    with GroupConsumer(healthy_cluster.nameservers, consumer_group=group, topics={rmq_topic: "*"}) as consumer:
         assert Counter(m.body for m in gather([consumer], 50)[0]) == Counter(bodies[50:100])
-    with GroupConsumer(healthy_cluster.nameservers, group=f"{group}-x", topics={rmq_topic: "*"}) as consumer:
+    with GroupConsumer(healthy_cluster.nameservers, consumer_group=f"{group}-x", topics={rmq_topic: "*"}) as consumer:
         assert Counter(m.body for m in gather([consumer], 100)[0]) == Counter(bodies[:100])
 
 
@@ -227,7 +231,9 @@ def test_a_group_starts_at_the_first_or_last_offset_or_a_time_and_can_be_reset(
     with ExitStack() as stack:
         first, last, at = (
             stack.enter_context(
-                GroupConsumer(healthy_cluster.nameservers, group=f"{group}-{n}", topics={rmq_topic: "*"}, begin=begin)
+                GroupConsumer(
+                    healthy_cluster.nameservers, consumer_group=f"{group}-{n}", topics={rmq_topic: "*"}, begin=begin
+                )
             )
             for n, begin in enumerate((FIRST, LAST, StartPosition.at(border)))
         )
@@ -245,7 +251,7 @@ def test_an_operator_can_reset_an_online_group(
     healthy_cluster: Cluster, rmq_topic: str, rmq_producer: RmqProducer, group: str, leader: BrokerClient
 ) -> None:
     sent = [f"{number}".encode() for number in range(24)]
-    with GroupConsumer(healthy_cluster.nameservers, group=group, topics={rmq_topic: "*"}) as consumer:
+    with GroupConsumer(healthy_cluster.nameservers, consumer_group=group, topics={rmq_topic: "*"}) as consumer:
         send_all(rmq_producer, rmq_topic, sent)
         assert len(gather([consumer], 24)[0]) == 24
         consumer.commit()
@@ -260,18 +266,18 @@ def test_an_operator_can_reset_an_online_group(
 def test_a_conflicting_subscription_in_the_same_group_is_rejected(
     healthy_cluster: Cluster, rmq_topic: str, group: str
 ) -> None:
-    with GroupConsumer(healthy_cluster.nameservers, group=group, topics={rmq_topic: "A || B"}) as there:
-        with GroupConsumer(healthy_cluster.nameservers, group=group, topics={rmq_topic: "B||A"}):
+    with GroupConsumer(healthy_cluster.nameservers, consumer_group=group, topics={rmq_topic: "A || B"}) as there:
+        with GroupConsumer(healthy_cluster.nameservers, consumer_group=group, topics={rmq_topic: "B||A"}):
             pass  # an equivalent expression
         with pytest.raises(OtherSubscriptionError, match=r"online .* with another subscription") as caught:
-            GroupConsumer(healthy_cluster.nameservers, group=group, topics={rmq_topic: "A"}).__enter__()
+            GroupConsumer(healthy_cluster.nameservers, consumer_group=group, topics={rmq_topic: "A"}).__enter__()
         assert f"{rmq_topic}: they have A || B, this consumer A" in str(caught.value)
         assert there.client_id in str(caught.value)
 
 
 def test_invalid_consumption_raises_a_specific_error(healthy_cluster: Cluster, rmq_topic: str, group: str) -> None:
     def enter(*, topics: dict[str, str | Sql92], nameservers: Sequence[str] = healthy_cluster.nameservers) -> None:
-        GroupConsumer(nameservers, group=group, topics=topics, join_timeout_s=1.5, timeout_s=5).__enter__()
+        GroupConsumer(nameservers, consumer_group=group, topics=topics, join_timeout_s=1.5, timeout_s=5).__enter__()
 
     with pytest.raises(NotFoundError, match="no route for topic 'NoSuchTopic'"):
         enter(topics={rmq_topic: "*", "NoSuchTopic": "*"})

@@ -55,7 +55,7 @@ class Polling:
 @pytest.fixture
 def polled(healthy_cluster: Cluster, copied_topic: str, group: str) -> Iterator[tuple[GroupConsumer, Polling]]:
     with (
-        GroupConsumer(healthy_cluster.nameservers, group=group, topics={copied_topic: "*"}) as consumer,
+        GroupConsumer(healthy_cluster.nameservers, consumer_group=group, topics={copied_topic: "*"}) as consumer,
         Polling(consumer) as polling,
     ):
         yield consumer, polling
@@ -112,7 +112,7 @@ def test_a_consumer_reports_a_lost_quorum_and_resumes_when_it_returns(
 ) -> None:
     down = [healthy_cluster.leader(), healthy_cluster.followers()[0]]
     with GroupConsumer(
-        healthy_cluster.nameservers, group=group, topics={copied_topic: "*"}, give_up_s=1, timeout_s=1
+        healthy_cluster.nameservers, consumer_group=group, topics={copied_topic: "*"}, give_up_s=1, timeout_s=1
     ) as consumer:
         send_all(rmq_producer, copied_topic, [b"before"])
         assert len(gather([consumer], 1)[0]) == 1

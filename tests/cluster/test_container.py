@@ -41,12 +41,14 @@ def test_clients_on_this_machine_and_in_the_containers_network_use_the_same_brok
             outcome = producer.send(OutgoingMessage("Orders", b"from its network"))
         assert isinstance(outcome, Acknowledged), outcome
         here = Target(nameservers=[in_network.get_namesrv_address()])
-        with open_consumer("built-in", here, topic="Orders", group="g") as consumer:
+        with open_consumer("built-in", here, topic="Orders", consumer_group="g") as consumer:
             assert [message.body for message in consumer.poll(10)] == [b"from its network"]
 
         other.create_topic("Orders")
         with ChannelPool() as pool:
-            outcome = Producer(pool, [other.get_namesrv_address()], group="g").send("Orders", b"from this machine")
+            outcome = Producer(pool, [other.get_namesrv_address()], producer_group="g").send(
+                "Orders", b"from this machine"
+            )
             assert isinstance(outcome, Acknowledged), outcome
 
 
@@ -57,7 +59,9 @@ def test_grpc_clients_use_a_container_with_a_proxy(rmq_version: str) -> None:
         target = Target(nameservers=[mq.get_namesrv_address()])
         with (
             open_producer(GRPC, target, endpoint=mq.get_grpc_endpoint()) as producer,
-            open_consumer(GRPC, target, topic="Orders", group="g", endpoint=mq.get_grpc_endpoint()) as consumer,
+            open_consumer(
+                GRPC, target, topic="Orders", consumer_group="g", endpoint=mq.get_grpc_endpoint()
+            ) as consumer,
         ):
             outcome = producer.send(OutgoingMessage("Orders", b"in order", sharding_key="order-7"))
             assert isinstance(outcome, Acknowledged), outcome

@@ -74,12 +74,12 @@ def test_a_consumer_receives_everything_and_resumes_at_its_groups_offset(
     producer, group = rmq_make_producer(driver=BUILT_IN), f"goes-on-{rmq_driver}"
     first = producer.send_many(rmq_topic, 20)
     with RmqConsumer(
-        healthy_cluster.nameservers, topic=rmq_topic, group=group, driver=rmq_driver, cluster=healthy_cluster
+        healthy_cluster.nameservers, topic=rmq_topic, consumer_group=group, driver=rmq_driver, cluster=healthy_cluster
     ) as consumer:
         assert {message.message_id for message in consumer.drain()} == set(first.ids)
     second = producer.send_many(rmq_topic, 10)
     with RmqConsumer(
-        healthy_cluster.nameservers, topic=rmq_topic, group=group, driver=rmq_driver, cluster=healthy_cluster
+        healthy_cluster.nameservers, topic=rmq_topic, consumer_group=group, driver=rmq_driver, cluster=healthy_cluster
     ) as consumer:
         # The library's pull times out after 30 s, so a lost response delays its queue by that long.
         consumer.assert_received(second, timeout_s=75)
@@ -251,7 +251,7 @@ def test_unacknowledged_messages_of_a_killed_native_consumer_are_redelivered(
     healthy_cluster: Cluster, rmq_topic: str, rmq_make_producer: Make
 ) -> None:
     sent = set(rmq_make_producer(driver=BUILT_IN).send_many(rmq_topic, 5).ids)
-    with NativeConsumer(Target.of(healthy_cluster), topic=rmq_topic, group="killed") as consumer:
+    with NativeConsumer(Target.of(healthy_cluster), topic=rmq_topic, consumer_group="killed") as consumer:
         wait_until(lambda: bool(consumer.poll(1)) or Pending("nothing"), label="a message", timeout_s=30)
         os.kill(consumer.pid, signal.SIGKILL)
         with pytest.raises(DriverError, match="ended by signal 9"):
@@ -270,7 +270,7 @@ def test_unacknowledged_messages_of_a_killed_native_consumer_are_redelivered(
 @pytest.mark.long
 def test_native_later_redelivers_a_message(healthy_cluster: Cluster, rmq_topic: str, rmq_make_producer: Make) -> None:
     (message_id,) = rmq_make_producer(driver=BUILT_IN).send_many(rmq_topic, 1).ids
-    with NativeConsumer(Target.of(healthy_cluster), topic=rmq_topic, group="later") as consumer:
+    with NativeConsumer(Target.of(healthy_cluster), topic=rmq_topic, consumer_group="later") as consumer:
         times: list[int] = []
 
         def twice() -> bool | Pending:
@@ -309,9 +309,9 @@ def test_a_missing_message_is_reported_with_where_it_was_last_seen(
         def test_it(rmq_topic, rmq_admin, rmq_producer, rmq_make_consumer):
             rmq_admin.wait_topic_everywhere(rmq_topic)
             sent = rmq_producer.send_many(rmq_topic, 3)
-            one = rmq_make_consumer(group="g1")
+            one = rmq_make_consumer(consumer_group="g1")
             assert len(one.drain()) == 3
-            other = rmq_make_consumer(group="g1")
+            other = rmq_make_consumer(consumer_group="g1")
             other.assert_received([sent.ids[0], "NEVER-SENT"], timeout_s=1)
         """
     )

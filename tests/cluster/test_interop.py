@@ -37,14 +37,14 @@ def java_process(rmq_cluster: Cluster) -> Iterator[JavaProcess]:
 def java_producer(rmq_cluster: Cluster, java_process: JavaProcess) -> Iterator[JavaProducer]:
     """A transactional producer, also used for all other sends."""
     with JavaProducer(
-        Target.of(rmq_cluster), group="interop_java", retries=2, transactional=True, process=java_process
+        Target.of(rmq_cluster), producer_group="interop_java", retries=2, transactional=True, process=java_process
     ) as producer:
         yield producer
 
 
 @pytest.fixture
 def built_in(rmq_cluster: Cluster) -> Producer:
-    return Producer(rmq_cluster.pool, rmq_cluster.nameservers, group="interop_built_in")
+    return Producer(rmq_cluster.pool, rmq_cluster.nameservers, producer_group="interop_built_in")
 
 
 def acked(outcome: SendOutcome) -> Acknowledged:
@@ -81,7 +81,7 @@ def test_java_reads_what_the_built_in_client_wrote(
     long = OutgoingMessage(rmq_topic, LONG, tags="TagB")
     places = {each.message_id: acked(built_in.send_message(each, retries=2)) for each in (plain, long)}
     with JavaConsumer(
-        Target.of(rmq_cluster), topic=rmq_topic, group=f"j-{rmq_topic}", process=java_process
+        Target.of(rmq_cluster), topic=rmq_topic, consumer_group=f"j-{rmq_topic}", process=java_process
     ) as consumer:
         came = {message.message_id: message for message in java_reads(consumer, 2)}
     assert set(came) == set(places)
@@ -133,7 +133,11 @@ def test_java_filters_the_built_in_clients_tags(
         if tag != "A":
             wanted.add(message.message_id)
     with JavaConsumer(
-        Target.of(rmq_cluster), topic=rmq_topic, group=f"f-{rmq_topic}", expression="B || C", process=java_process
+        Target.of(rmq_cluster),
+        topic=rmq_topic,
+        consumer_group=f"f-{rmq_topic}",
+        expression="B || C",
+        process=java_process,
     ) as consumer:
         came = java_reads(consumer, 3)
         assert {message.message_id for message in came} == wanted

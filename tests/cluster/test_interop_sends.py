@@ -33,7 +33,7 @@ def java_process(rmq_cluster: Cluster) -> Iterator[JavaProcess]:
 
 @pytest.fixture
 def built_in(rmq_cluster: Cluster) -> Producer:
-    return Producer(rmq_cluster.pool, rmq_cluster.nameservers, group="interop_built_in")
+    return Producer(rmq_cluster.pool, rmq_cluster.nameservers, producer_group="interop_built_in")
 
 
 def acked(outcome: SendOutcome) -> Acknowledged:
@@ -44,7 +44,7 @@ def acked(outcome: SendOutcome) -> Acknowledged:
 def java_reads(cluster: Cluster, process: JavaProcess, topic: str, count: int) -> list[Received]:
     """Return the first ``count`` messages that a new Java consumer receives."""
     came: list[Received] = []
-    with JavaConsumer(Target.of(cluster), topic=topic, group=f"s-{topic}", process=process) as consumer:
+    with JavaConsumer(Target.of(cluster), topic=topic, consumer_group=f"s-{topic}", process=process) as consumer:
 
         def probe() -> bool | Pending:
             messages = consumer.poll(1.0)
@@ -100,7 +100,7 @@ def test_java_receives_only_the_built_in_clients_committed_transaction(
     rmq_cluster: Cluster, java_process: JavaProcess, built_in: Producer, rmq_topic: str
 ) -> None:
     with TransactionProducer(
-        rmq_cluster.nameservers, group=f"tx-{rmq_topic}"[:60], check=lambda _message: Decision.UNKNOWN
+        rmq_cluster.nameservers, producer_group=f"tx-{rmq_topic}"[:60], check=lambda _message: Decision.UNKNOWN
     ) as producer:
         ids = {}
         for decision in (Decision.ROLLBACK, Decision.COMMIT):

@@ -47,7 +47,9 @@ def receipt(outcome: object) -> Acknowledged:
 def message_at(cluster: Cluster, topic: str, place: Acknowledged):  # type: ignore[no-untyped-def]
     address = cluster.leader(place.broker_name).address
     assert address is not None
-    found = pull_once(cluster.pool, address, topic=topic, queue_id=place.queue_id, offset=place.queue_offset, group="r")
+    found = pull_once(
+        cluster.pool, address, topic=topic, queue_id=place.queue_id, offset=place.queue_offset, consumer_group="r"
+    )
     return found.messages[0]
 
 
@@ -114,7 +116,7 @@ def test_a_consumer_delivers_each_acknowledged_message_only_once(
     target = Target.of(rmq_cluster)
     sent = {producer.send(OutgoingMessage(rmq_topic, f"{n}".encode(), tags="AB"[n % 2])).message_id for n in range(10)}
     came: dict[str, str] = {}
-    with JavaConsumer(target, topic=rmq_topic, group=f"g-{rmq_topic}", process=java_process) as first:
+    with JavaConsumer(target, topic=rmq_topic, consumer_group=f"g-{rmq_topic}", process=java_process) as first:
 
         def all_of_them() -> bool | Pending:
             messages = first.poll(1.0)
@@ -125,7 +127,7 @@ def test_a_consumer_delivers_each_acknowledged_message_only_once(
         wait_until(all_of_them, label="every message has come", timeout_s=30)
         assert len(first.assignment()) == 8
     last = receipt(producer.send(OutgoingMessage(rmq_topic, b"after"))).message_id
-    with JavaConsumer(target, topic=rmq_topic, group=f"g-{rmq_topic}", process=java_process) as again:
+    with JavaConsumer(target, topic=rmq_topic, consumer_group=f"g-{rmq_topic}", process=java_process) as again:
         wait_until(
             lambda: [m.message_id for m in again.poll(1.0)] == [last] or Pending("nothing"), label="it", timeout_s=30
         )
@@ -137,9 +139,13 @@ def test_a_conflicting_subscription_is_rejected_before_java_joins_the_group(
     target = Target.of(rmq_cluster)
 
     def joined(expression: str) -> DriverConsumer:
-        return open_consumer("java", target, topic=rmq_topic, group=group, expression=expression, process=java_process)
+        return open_consumer(
+            "java", target, topic=rmq_topic, consumer_group=group, expression=expression, process=java_process
+        )
 
-    with JavaConsumer(target, topic=rmq_topic, group=group, expression="A || B", process=java_process) as there:
+    with JavaConsumer(
+        target, topic=rmq_topic, consumer_group=group, expression="A || B", process=java_process
+    ) as there:
         wait_until(lambda: len(there.assignment()) == 8 or Pending("no queues"), label="it is online", timeout_s=30)
         with pytest.raises(OtherSubscriptionError, match=f"{rmq_topic}: they have A \\|\\| B, this consumer A"):
             joined("A")
@@ -153,7 +159,10 @@ def test_a_killed_java_process_gives_an_outcome_and_then_an_error(healthy_cluste
     producer = open_producer("java", target, retries=0)
     assert isinstance(producer, JavaProducer)
     process = producer.process
-    with producer, open_consumer("java", target, topic=rmq_topic, group=f"g-{rmq_topic}", process=process) as consumer:
+    with (
+        producer,
+        open_consumer("java", target, topic=rmq_topic, consumer_group=f"g-{rmq_topic}", process=process) as consumer,
+    ):
         receipt(producer.send(OutgoingMessage(rmq_topic, b"alive")))
         subprocess.run(["docker", "kill", process.container], check=True, capture_output=True)
         wait_until(lambda: not process.alive or Pending("alive"), label="it is gone", timeout_s=20)
@@ -200,7 +209,7 @@ def test_a_postponed_message_is_redelivered_and_marked_as_such(
 ) -> None:
     sent = receipt(producer.send(OutgoingMessage(rmq_topic, b"not now")))
     group = f"g-{rmq_topic}"[:60]
-    with JavaConsumer(Target.of(rmq_cluster), topic=rmq_topic, group=group, process=java_process) as consumer:
+    with JavaConsumer(Target.of(rmq_cluster), topic=rmq_topic, consumer_group=group, process=java_process) as consumer:
 
         def given(times: int) -> bool | Pending:
             for message in consumer.poll(1.0):

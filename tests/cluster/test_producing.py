@@ -158,7 +158,7 @@ def test_a_delayed_message_arrives_after_its_delay_and_an_unknown_level_is_rejec
 
     # The fixtures recorded the send with its delay, and the time of delivery to the group.
     assert [send.delay_ms for send in rmq_history.sends()] == [1000]
-    rmq_history.add_consumer_end(rmq_consumer.group, drained=True, topics=[rmq_topic])
+    rmq_history.add_consumer_end(rmq_consumer.consumer_group, drained=True, topics=[rmq_topic])
     unread = read_back(healthy_cluster.pool, {"leader": leader}, topic=rmq_topic, history=rmq_history)
     verdict = judge(rmq_history, Thresholds(min_acked_before=1, min_consumers=1, fault_required=False))
     assert verdict.status is VerdictStatus.PASSED, f"{verdict}\n{unread}"
@@ -183,8 +183,8 @@ def test_a_batch_gets_consecutive_offsets_or_is_rejected_naming_the_version(
             producer.send_batch(batch)
         leader = healthy_cluster.leader().address
         assert leader is not None
-        target = QueueTarget.of(leader, topic=topic, queue_id=0, group="g")
-        outcomes = send_batch_to(healthy_cluster.pool, target, batch, group="g", timeout_s=5)
+        target = QueueTarget.of(leader, topic=topic, queue_id=0, producer_group="g")
+        outcomes = send_batch_to(healthy_cluster.pool, target, batch, producer_group="g", timeout_s=5)
         assert {(type(outcome), outcome.attempts[0].code) for outcome in outcomes} == {(Refused, 13)}
         assert not {message.message_id for message in batch} & held_by_every_replica(healthy_cluster, topic).keys()
         return

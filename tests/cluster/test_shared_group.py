@@ -28,7 +28,7 @@ import json, os, sys
 from rmqkit.client.consumer import GroupConsumer
 servers, group, topic = sys.argv[1:]
 parent, last = os.getppid(), None
-with GroupConsumer(servers.split(";"), group=group, topics={topic: "*"}) as member:
+with GroupConsumer(servers.split(";"), consumer_group=group, topics={topic: "*"}) as member:
     while os.getppid() == parent:
         came = [message.unique_key for message in member.poll(0.1)]
         held = sorted(queue.queue_id for queue in member.assignment if queue.topic == topic)
@@ -90,8 +90,8 @@ def test_java_and_built_in_members_share_eight_queues_also_after_one_is_killed(
 ) -> None:
     with (
         JavaProcess(JavaContainer.inside(healthy_cluster)) as process,
-        JavaConsumer(Target.of(healthy_cluster), topic=rmq_topic, group=group, process=process) as java,
-        GroupConsumer(healthy_cluster.nameservers, group=group, topics={rmq_topic: "*"}) as ours,
+        JavaConsumer(Target.of(healthy_cluster), topic=rmq_topic, consumer_group=group, process=process) as java,
+        GroupConsumer(healthy_cluster.nameservers, consumer_group=group, topics={rmq_topic: "*"}) as ours,
     ):
 
         def of_java() -> list[int]:

@@ -109,7 +109,7 @@ def test_a_committed_transaction_is_visible_and_a_rolled_back_one_is_not(asking_
     history = History()
     expected: set[str] = set()
     dropped: set[str] = set()
-    with TransactionProducer(asking_cluster.nameservers, group="payments", check=check) as producer:
+    with TransactionProducer(asking_cluster.nameservers, producer_group="payments", check=check) as producer:
         for now in Decision:
             for later in (Decision.COMMIT, Decision.ROLLBACK):
                 message = OutgoingMessage("Orders", f"{now.name} {later.name}".encode() * 500, tags="Pay", keys=["k"])
@@ -183,7 +183,9 @@ def test_a_transaction_interrupted_by_a_failover_is_committed_by_the_new_leaders
         return Decision.COMMIT if half.unique_key == message.message_id else Decision.UNKNOWN
 
     with (
-        TransactionProducer(asking_cluster.nameservers, group="payments-in-an-outage", check=check) as producer,
+        TransactionProducer(
+            asking_cluster.nameservers, producer_group="payments-in-an-outage", check=check
+        ) as producer,
         ExitStack() as fault,
     ):
 

@@ -81,7 +81,7 @@ def _send(
     cluster: Cluster, topic: str, to: Peer, history: History, *, client: str, oneway: bool = False
 ) -> SendOutcome:
     assert to.address is not None
-    target = QueueTarget.of(to.address, topic=topic, queue_id=0, group="known_bugs")
+    target = QueueTarget.of(to.address, topic=topic, queue_id=0, producer_group="known_bugs")
     message, since = OutgoingMessage(topic, b"Test"), time.monotonic_ns()
     outcome = send_to(cluster.pool, target, message, timeout_s=3, oneway=oneway)
     history.add_send(send_record(outcome, topic, since, time.monotonic_ns(), f"known/{client}"))

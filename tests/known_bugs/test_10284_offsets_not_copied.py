@@ -50,7 +50,7 @@ def change_the_master(cluster: Cluster) -> BugFinding:
     def committed(peer: Peer) -> int | None:
         return cluster.broker(peer).consumer_offsets().get((topic, GROUP), {}).get(0)
 
-    with open_consumer(BUILT_IN, Target.of(cluster), topic=topic, group=GROUP) as consumer:
+    with open_consumer(BUILT_IN, Target.of(cluster), topic=topic, consumer_group=GROUP) as consumer:
 
         def consumed() -> int | Pending:
             consumer.ack(consumer.poll(1))

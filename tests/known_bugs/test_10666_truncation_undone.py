@@ -55,16 +55,16 @@ def replace_the_master(cluster: Cluster, *, kill_again: bool) -> BugFinding:
     old, slaves = cluster.leader(), cluster.followers()
     controllers = ControllerClient(cluster.pool, old.raft_address.split(";"))
 
-    def master_with(members: int) -> Peer:
-        """Wait for a new master with this many members in its SyncStateSet. Unlike wait_ready, it sends nothing."""
+    def master_with(peers: int) -> Peer:
+        """Wait for a new master with this many peers in its SyncStateSet. Unlike wait_ready, it sends nothing."""
 
         def probe() -> Peer | Pending:
             state = controllers.state(old.group)
             master = next((peer for peer in slaves if peer.address == state.master), None)
             size = sum(replica.in_sync for replica in state.replicas)
-            return master if master is not None and size == members else Pending(f"{master} with a set of {size}")
+            return master if master is not None and size == peers else Pending(f"{master} with a set of {size}")
 
-        return wait_until(probe, label=f"a new master with {members} in sync", timeout_s=90, every_s=0.1)
+        return wait_until(probe, label=f"a new master with {peers} in sync", timeout_s=90, every_s=0.1)
 
     history.add_fault_event("kill", "injected", str(old))
     for slave in slaves:

@@ -50,7 +50,12 @@ def send_both_ways(cluster: Cluster, target: QueueTarget, topic: str, history: H
         since = time.monotonic_ns()
         record(SINGLY, [one], [send_to(cluster.pool, target, one, timeout_s=3)], since)
         since = time.monotonic_ns()
-        record(IN_BATCHES, three, send_batch_to(cluster.pool, target, three, group="known_bugs", timeout_s=3), since)
+        record(
+            IN_BATCHES,
+            three,
+            send_batch_to(cluster.pool, target, three, producer_group="known_bugs", timeout_s=3),
+            since,
+        )
         return end.passed or Pending(f"{history.send_count} messages sent")
 
     wait_until(both, label="both have sent for long enough", timeout_s=60, every_s=0.05)
@@ -61,7 +66,7 @@ def send_batches(cluster: Cluster) -> BugFinding:
     create_topic(cluster, topic, queues=1)
     leader = cluster.leader()
     assert leader.address is not None
-    target = QueueTarget.of(leader.address, topic=topic, queue_id=0, group="known_bugs")
+    target = QueueTarget.of(leader.address, topic=topic, queue_id=0, producer_group="known_bugs")
     send_both_ways(cluster, target, topic, history)
     came = Counter((send.sender, send.reason or "acknowledged") for send in history.sends())
     refusals = [what for _, what in came if what != "acknowledged"]

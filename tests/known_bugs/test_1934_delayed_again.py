@@ -65,7 +65,7 @@ def wait_copied_by_followers(cluster: Cluster, topic: str) -> None:
     leader = cluster.leader()
     assert leader.address is not None
     group = f"marker-{secrets.token_hex(4)}"
-    pull_once(cluster.pool, leader.address, topic=topic, queue_id=0, offset=0, group=group)
+    pull_once(cluster.pool, leader.address, topic=topic, queue_id=0, offset=0, consumer_group=group)
 
     def copied() -> bool | Pending:
         lacking = [peer.id for peer in cluster.peers if group not in cluster.broker(peer).subscription_groups()]

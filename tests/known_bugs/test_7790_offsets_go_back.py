@@ -38,7 +38,7 @@ CONSUMED = 10
 
 
 def commit(cluster: Cluster, topic: str, offset: int) -> None:
-    cluster.broker(cluster.leader()).update_consumer_offset(topic, 0, offset, group=GROUP)
+    cluster.broker(cluster.leader()).update_consumer_offset(topic, 0, offset, consumer_group=GROUP)
 
 
 def wait_copied(cluster: Cluster, topic: str, offset: int) -> None:
@@ -56,7 +56,7 @@ def wait_copied(cluster: Cluster, topic: str, offset: int) -> None:
 def committed(cluster: Cluster, topic: str, master: Peer, history: History) -> int:
     """Read the group's offset from the master, and record it in the history."""
     assert master.address is not None
-    return sample_offsets(cluster.pool, master.address, group=GROUP, topic=topic, history=history)[0]
+    return sample_offsets(cluster.pool, master.address, consumer_group=GROUP, topic=topic, history=history)[0]
 
 
 def change_the_leader(cluster: Cluster, *, wait: bool) -> BugFinding:

@@ -90,7 +90,7 @@ def close_a_connection(cluster: Cluster, *, answered: bool) -> BugFinding:
     create_topic(cluster, topic, queues=4)
     wait_topic_everywhere(cluster, topic)
     with RmqConsumer(
-        cluster.nameservers, cluster=cluster, driver="java", topic=topic, group=GROUP, history=history
+        cluster.nameservers, cluster=cluster, driver="java", topic=topic, consumer_group=GROUP, history=history
     ) as consumer:
         acknowledged(cluster, topic, history)
         consumer.drain(timeout_s=60)

@@ -48,7 +48,9 @@ def transfer_there_and_back(cluster: Cluster, decision: Decision) -> BugFinding:
     history = History()
     for topic in ("Orders", "Payments"):
         create_topic(cluster, topic, queues=1)
-    with TransactionProducer(cluster.nameservers, group="payments", check=lambda _message: decision) as producer:
+    with TransactionProducer(
+        cluster.nameservers, producer_group="payments", check=lambda _message: decision
+    ) as producer:
         producer.send(OutgoingMessage("Payments", b"pay"), lambda _message: decision)
     wait_topic_everywhere(cluster, "Orders")
     leader, follower = cluster.leader(), cluster.followers()[0]

@@ -169,7 +169,7 @@ class Service:
                 record = replace(record, queue=-1, offset=-1, attempts=attempts, sharding_key=message.sharding_key)
                 self.sent.append((record, outcome.broker_name if isinstance(outcome, Acknowledged) else ""))
 
-        with JavaProducer(self.target, group=self.topic, transactional=True, process=self.process) as producer:
+        with JavaProducer(self.target, producer_group=self.topic, transactional=True, process=self.process) as producer:
             with thread(work):
                 yield
             self.wait_consumed()  # brokers check back with the producer on open transactions
@@ -196,7 +196,7 @@ class Service:
             JavaConsumer(
                 self.target,
                 topic=self.topic,
-                group=f"{self.topic}_group",
+                consumer_group=f"{self.topic}_group",
                 from_where="last",
                 orderly=self.ordered,
                 heartbeat_s=30,

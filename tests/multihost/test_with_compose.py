@@ -71,7 +71,7 @@ def test_a_killed_leader_loses_nothing_and_does_not_affect_the_other_group(
         Cluster.attach(cluster.nameservers, backend=engine, project="orders", timeout_s=180) as there,
     ):
         result = chaos(
-            there, drill_schedule(there, GROUPS[0]), broker_group=GROUPS[0], plan=RunPlan(rate=100), on_progress=print
+            there, drill_schedule(there, GROUPS[0]), group=GROUPS[0], plan=RunPlan(rate=100), on_progress=print
         )
         print(f"leader killed: nothing acknowledged for {result.longest_outage_s:.1f} s; {result.verdict}")
         assert result.verdict.status is VerdictStatus.PASSED, str(result.verdict)

@@ -58,12 +58,14 @@ def test_a_chaos_run_records_its_groups_committed_offsets(monkeypatch: pytest.Mo
     asked: list[tuple[str, str]] = []
     deleted: list[str] = []
 
-    def committed(_nameservers: object, *, group: str, topic: str, **_: object) -> AbstractContextManager[None]:
-        asked.append((group, topic))
+    def committed(
+        _nameservers: object, consumer_group: str, *, topic: str, **_: object
+    ) -> AbstractContextManager[None]:
+        asked.append((consumer_group, topic))
         return nullcontext()
 
     def listeners(_nameservers: object, *, topic: str, **_: object) -> Any:
-        made = MagicMock(group=f"{topic}_group")
+        made = MagicMock(consumer_group=f"{topic}_group")
         made.__enter__.return_value = made
         return made
 
@@ -72,7 +74,7 @@ def test_a_chaos_run_records_its_groups_committed_offsets(monkeypatch: pytest.Mo
     monkeypatch.setattr(scenario, "delete_topic", lambda _cluster, topic, **_: deleted.append(topic))
     monkeypatch.setattr(scenario, "delete_consumer_group", lambda _cluster, name, **_: deleted.append(name))
     cluster: Any = SimpleNamespace(nameservers=["127.0.0.1:1"], security=NO_SECURITY)
-    with scenario._consumer_group(cluster, "T", broker_group="RaftNode00", plan=RunPlan(), history=History()) as group:
+    with scenario._consumer_group(cluster, "T", group="RaftNode00", plan=RunPlan(), history=History()) as group:
         assert group is not None
         assert asked == [("T_group", "T")]
         assert deleted == []
@@ -83,10 +85,10 @@ def test_a_drill_checks_what_its_consumer_group_received(monkeypatch: pytest.Mon
     class Group:
         """A consumer that receives nothing and reports that it is drained."""
 
-        group = "g"
+        consumer_group = "g"
 
         def drain(self, *, timeout_s: float) -> bool:
-            recorded.add_consumer_end(self.group, drained=True)
+            recorded.add_consumer_end(self.consumer_group, drained=True)
             return timeout_s > 0
 
     recorded = history((1.0, Outcome.ACKNOWLEDGED))

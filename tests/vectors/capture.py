@@ -303,11 +303,11 @@ def messages(pool: Recorder, leader: str, follower: str) -> None:
 def consumers(pool: Recorder, leader: str) -> None:
     broker = BrokerClient(pool, leader)
     with pool.named("query_consumer_offset_none"):
-        broker.query_consumer_offset("NoSuchTopic", 0, group="vector_group")
+        broker.query_consumer_offset("NoSuchTopic", 0, consumer_group="vector_group")
     with pool.named("update_consumer_offset"):
-        broker.update_consumer_offset(TOPIC, 0, 3, group="vector_group")
+        broker.update_consumer_offset(TOPIC, 0, 3, consumer_group="vector_group")
     with pool.named("query_consumer_offset"):
-        broker.query_consumer_offset(TOPIC, 0, group="vector_group")
+        broker.query_consumer_offset(TOPIC, 0, consumer_group="vector_group")
     with pool.named("consumer_offsets"):
         broker.consumer_offsets()
     with pool.named("subscription_groups"):

@@ -22,7 +22,7 @@ def a_drained_group_never_got_one(story: Story, random: Random) -> Story | None:
     if any(held.first for held in story.ranges):
         return None
     got = {(receive.consumer.partition("/")[0], receive.message_id) for receive in story.receives}
-    groups = [end.group for end in story.consumers if end.drained]
+    groups = [end.consumer_group for end in story.consumers if end.drained]
     choices = [(g, s) for g in groups for s in plain_acked(story) if (g, s.message_id) in got]
     if not (chosen := pick(choices, random)):
         return None
@@ -113,7 +113,7 @@ def two_messages_of_a_key_come_the_wrong_way_round(story: Story, random: Random)
 def a_committed_offset_moves_back(story: Story, random: Random) -> Story | None:
     latest: dict[tuple[str, int], OffsetRecord] = {}
     for each in sorted(story.offsets, key=lambda offset: (offset.end_ns, offset.offset)):
-        latest[each.group, each.queue] = each
+        latest[each.consumer_group, each.queue] = each
     choices = [each for each in latest.values() if each.offset > 0]
     if (chosen := pick(choices, random)) is None:
         return None
@@ -161,7 +161,7 @@ def a_drained_group_never_got_a_delayed_one(story: Story, random: Random) -> Sto
     if any(held.first for held in story.ranges):
         return None
     choices = [
-        (end.group, send)
+        (end.consumer_group, send)
         for end in story.consumers
         for send in delayed(story)
         if end.drained and send.outcome is ACKED and send.start_ns + (send.delay_ms + 11_000) * MS < end.at_ns

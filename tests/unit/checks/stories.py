@@ -72,7 +72,7 @@ class Story:
             history.add_read_end(replica, reached_end=whole, reason="" if whole else "it was silent")
         for end in self.consumers:
             history.add_consumer_end(
-                end.group, drained=end.drained, topics=end.topics, reason=end.reason, at_ns=end.at_ns
+                end.consumer_group, drained=end.drained, topics=end.topics, reason=end.reason, at_ns=end.at_ns
             )
         return history
 

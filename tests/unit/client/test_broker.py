@@ -42,12 +42,12 @@ def sent(pool: ScriptedPool) -> bytes:
         (
             "query_consumer_offset",
             14,
-            lambda broker: broker.query_consumer_offset(TOPIC, 0, group="vector_group"),
+            lambda broker: broker.query_consumer_offset(TOPIC, 0, consumer_group="vector_group"),
         ),
         (
             "update_consumer_offset",
             15,
-            lambda broker: broker.update_consumer_offset(TOPIC, 0, 3, group="vector_group"),
+            lambda broker: broker.update_consumer_offset(TOPIC, 0, 3, consumer_group="vector_group"),
         ),
     ],
 )

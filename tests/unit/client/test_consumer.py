@@ -44,7 +44,7 @@ def peer() -> Iterator[LoopbackGroup]:
 
 
 def consumer(peer: LoopbackGroup, **options: Any) -> GroupConsumer:
-    return GroupConsumer([peer.address], **{"group": "g", "topics": {"T": "*"}, "timeout_s": 1, **options})
+    return GroupConsumer([peer.address], **{"consumer_group": "g", "topics": {"T": "*"}, "timeout_s": 1, **options})
 
 
 def until(condition: Callable[[], object], *, timeout_s: float = 5.0) -> None:
@@ -91,7 +91,7 @@ def test_empty_answers_do_not_cause_a_busy_loop(peer: LoopbackGroup) -> None:
 @pytest.mark.parametrize(
     ("options", "words"),
     [
-        ({"group": "bad group"}, "not a group name"),
+        ({"consumer_group": "bad group"}, "not a group name"),
         ({"topics": {"bad topic": "*"}}, "not a topic name"),
         ({"topics": {}}, "give a mapping"),
         ({"topics": {"T": "A ||"}}, "has the tag ''"),
@@ -392,7 +392,9 @@ def test_the_new_leader_is_found_although_a_nameserver_names_the_dead_one(
     monkeypatch.setattr(rmqkit.client.consumer, "ROUTES_EVERY_S", 0.05)
     with closing(LoopbackGroup()) as peer, closing(LoopbackGroup()) as behind:
         behind.leader = "127.0.0.1:1"  # cut off from the brokers, it still lists the old leader
-        with GroupConsumer([behind.address, peer.address], group="g", topics={"T": "*"}, timeout_s=5) as member:
+        with GroupConsumer(
+            [behind.address, peer.address], consumer_group="g", topics={"T": "*"}, timeout_s=5
+        ) as member:
             for number in range(1, 6):
                 peer.queues[0] = number
                 assert [message.queue_offset for message in take(member, 1)] == [number - 1]

@@ -65,7 +65,7 @@ def test_messages_that_would_arrive_changed_are_refused(options: dict[str, Any],
 
 def test_the_largest_allowed_message_fits_into_a_frame() -> None:
     message = OutgoingMessage("T", bytes(15_728_640), properties={"p": "\U0001f600" * 8_100})
-    header = SendHeader.of(group="g" * 255, topic="T" * 127, queue_id=10**9, broker_name="b" * 255)
+    header = SendHeader.of(producer_group="g" * 255, topic="T" * 127, queue_id=10**9, broker_name="b" * 255)
     request = SendRequest(header, properties=message.encoded_properties, body=message.body, sys_flag=1, born_ms=10**13)
     assert len(request.frame(2**31 - 1)) <= MAX_FRAME_BYTES + 4
 
@@ -96,7 +96,7 @@ def targets(*groups: tuple[str, int, str | None]) -> TopicTargets:
         queues=tuple(QueueData(name, read_queues=n, write_queues=n, perm=6) for name, n, _ in groups),
         brokers=tuple(BrokerData(name, "c", {0: master} if master else {1: "x:1"}) for name, _, master in groups),
     )
-    return TopicTargets("T", route, group="g")
+    return TopicTargets("T", route, producer_group="g")
 
 
 @pytest.mark.parametrize(("key", "queue"), [("TagA", 7), ("hello world", 4), ("polygenelubricants", 0), ("订单", 3)])

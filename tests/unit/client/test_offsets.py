@@ -47,7 +47,7 @@ def test_a_missing_offset_differs_from_offset_zero(pool: ScriptedPool) -> None:
     pool.on(ADDRESS, RequestCode.QUERY_CONSUMER_OFFSET, say(ext={"offset": 7}), say(code=22), say(ext={"offset": 0}))
     tables = (b'{"offsetTable":{}}', b'{"offsetTable":{"T@g":{0:0}}}')
     pool.on(ADDRESS, RequestCode.GET_ALL_CONSUMER_OFFSET, *(say(body=body) for body in tables))
-    assert [broker.query_consumer_offset("T", 0, group="g") for _ in range(4)] == [7, None, None, 0]
+    assert [broker.query_consumer_offset("T", 0, consumer_group="g") for _ in range(4)] == [7, None, None, 0]
 
 
 def test_a_failed_request_does_not_prevent_others(pool: ScriptedPool) -> None:

@@ -41,7 +41,7 @@ def never(message: StoredMessage) -> Decision:
 
 
 def open_producer(broker: LoopbackBroker, check: object = never) -> TransactionProducer:
-    return TransactionProducer([broker.address], group="g", check=check, timeout_s=1.0)  # type: ignore[arg-type]
+    return TransactionProducer([broker.address], producer_group="g", check=check, timeout_s=1.0)  # type: ignore[arg-type]
 
 
 def taken(broker: LoopbackBroker, code: int) -> list[Command]:
@@ -168,7 +168,9 @@ def test_checks_by_the_broker_are_answered(broker: LoopbackBroker) -> None:
 
 
 def test_checks_are_answered_before_the_first_send(broker: LoopbackBroker) -> None:
-    with TransactionProducer([broker.address], group="g", check=lambda _m: Decision.COMMIT, topics=["T"]) as producer:
+    with TransactionProducer(
+        [broker.address], producer_group="g", check=lambda _m: Decision.COMMIT, topics=["T"]
+    ) as producer:
         until(lambda: bool(taken(broker, BEAT)))
         check_transaction(broker, "of one that died")
         until(lambda: bool(producer.checks))
@@ -207,7 +209,7 @@ def test_wrong_use_of_transactions_is_refused(broker: LoopbackBroker) -> None:
     with open_producer(broker) as other, pytest.raises(UsageError, match="returned 'yes'"):
         other.send(OutgoingMessage("T", b"x"), lambda _message: "yes")  # type: ignore[arg-type, return-value]
     with pytest.raises(UsageError, match="not a group name"):
-        TransactionProducer([broker.address], group="a b", check=never)
+        TransactionProducer([broker.address], producer_group="a b", check=never)
 
 
 def test_without_a_master_the_local_transaction_does_not_run(broker: LoopbackBroker) -> None:

@@ -29,4 +29,4 @@ class NativeV2:
         return NativeProducer(TARGET, path=self.path, **options)
 
     def consumer(self, topic: str = "T", **options: Any) -> NativeConsumer:
-        return NativeConsumer(TARGET, topic=topic, group="g", path=self.path, **options)
+        return NativeConsumer(TARGET, topic=topic, consumer_group="g", path=self.path, **options)

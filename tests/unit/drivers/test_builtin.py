@@ -18,8 +18,8 @@ TARGET = Target(nameservers=("127.0.0.1:1",))
 class Group:
     """A fake group consumer."""
 
-    def __init__(self, nameservers: tuple[str, ...], **options: Any) -> None:
-        self.nameservers, self.options = nameservers, options
+    def __init__(self, nameservers: tuple[str, ...], consumer_group: str, **options: Any) -> None:
+        self.nameservers, self.consumer_group, self.options = nameservers, consumer_group, options
         self.batches: list[tuple[StoredMessage, ...]] = [(stored(0, 0), stored(1, 0)), (stored(0, 1),)]
         self.did: list[str] = []
         self.fails = False
@@ -46,7 +46,7 @@ class Group:
 @pytest.fixture
 def consumer(monkeypatch: pytest.MonkeyPatch) -> BuiltInConsumer:
     monkeypatch.setattr(builtin, "GroupConsumer", Group)
-    return BuiltInConsumer(TARGET, topic="T", group="g", expression="TagA")
+    return BuiltInConsumer(TARGET, topic="T", consumer_group="g", expression="TagA")
 
 
 def did(consumer: BuiltInConsumer) -> list[str]:

@@ -28,7 +28,10 @@ def test_the_nameservers_of_a_target_are_a_sequence(nameservers: object) -> None
 
 def test_an_unknown_driver_is_an_error_that_lists_all_drivers() -> None:
     assert [check_driver(name) for name in DRIVERS] == list(DRIVERS)
-    for use in (lambda: open_producer("rust", TARGET), lambda: open_consumer("rust", TARGET, topic="T", group="g")):
+    for use in (
+        lambda: open_producer("rust", TARGET),
+        lambda: open_consumer("rust", TARGET, topic="T", consumer_group="g"),
+    ):
         with pytest.raises(
             UsageError, match="there is no driver 'rust'\nWhat to do: use one of built-in, native, java"
         ):
@@ -42,7 +45,7 @@ def test_a_driver_without_tls_is_refused_for_a_secured_cluster(driver: str) -> N
     with pytest.raises(UsageError, match=f"the {driver} driver uses plain text"):
         open_producer(driver, Target(nameservers=("h:1",), cluster=cluster))
     with pytest.raises(UsageError, match=f"the {driver} driver uses plain text"):
-        open_consumer(driver, Target(nameservers=("h:1",), cluster=cluster), topic="t", group="g")
+        open_consumer(driver, Target(nameservers=("h:1",), cluster=cluster), topic="t", consumer_group="g")
 
 
 def test_the_native_driver_refuses_credentials() -> None:
@@ -82,7 +85,7 @@ def driver(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> s
 
 
 def opened(driver: str, address: str, **options: Any) -> Any:
-    return open_consumer(driver, Target(nameservers=(address,)), **{"topic": "T", "group": "g", **options})
+    return open_consumer(driver, Target(nameservers=(address,)), **{"topic": "T", "consumer_group": "g", **options})
 
 
 def test_joining_a_group_with_a_different_subscription_is_refused(cluster: LoopbackGroup, driver: str) -> None:

@@ -239,7 +239,7 @@ if verb == "ack":
 
 def test_a_consumer_returns_messages_and_acknowledges_them(docker: Callable[[str], None]) -> None:
     docker(program(MESSAGE))
-    with JavaConsumer(TARGET, topic="T", group="g", image="i:1") as consumer:
+    with JavaConsumer(TARGET, topic="T", consumer_group="g", image="i:1") as consumer:
         assert isinstance(consumer, DriverConsumer)
         messages = list(consumer.poll(10))
         while len(messages) < 2:

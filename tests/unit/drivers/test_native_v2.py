@@ -13,7 +13,7 @@ from rmqkit.waiting import Pending, wait_until
 
 
 def test_messages_are_sent_with_all_properties(native_v2: NativeV2) -> None:
-    with native_v2.producer(group="mine", attempt_timeout_s=1.5) as producer:
+    with native_v2.producer(producer_group="mine", attempt_timeout_s=1.5) as producer:
         message = OutgoingMessage("T", b"a\0b", tags="TagA", keys=["k"], properties={"colour": "blue"})
         outcome = producer.send(message)
     assert isinstance(outcome, Acknowledged)

@@ -95,6 +95,12 @@ def test_parquet_files_contain_plain_text_columns(whole: History, tmp_path: Path
     assert rows == [("T", "ACKNOWLEDGED", "dm", 1)]
 
 
+def test_files_keep_the_name_that_older_runs_have_for_a_consumer_group(whole: History, tmp_path: Path) -> None:
+    save_history(whole, tmp_path / "h")
+    assert duckdb.sql(f"SELECT \"group\" FROM '{tmp_path}/h/offsets-*.parquet'").fetchall() == [("g",)]
+    assert '{"type": "consumer", "group": "g",' in (tmp_path / "h" / "history.jsonl").read_text()
+
+
 def test_a_large_history_is_written_while_it_is_recorded(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("rmqkit.history.table.PART_ROWS", 100)
     sends = [replace(SEND, message_id=f"m-{number}", start_ns=number) for number in range(1000)]

@@ -101,7 +101,7 @@ def test_a_group_is_drained_only_if_all_members_were() -> None:
     history.add_consumer_end("g", drained=False, topics=["U"], reason="it was stopped")
     history.add_consumer_end("g", drained=True, topics=["U"])
     (end,) = history.consumers.values()
-    assert (end.group, end.drained, end.topics, end.reason) == ("g", False, ("T", "U"), "it was stopped")
+    assert (end.consumer_group, end.drained, end.topics, end.reason) == ("g", False, ("T", "U"), "it was stopped")
     with pytest.raises(UsageError, match="'g/0' is a member, not a group"):
         history.add_consumer_end("g/0", drained=True)
 

@@ -19,7 +19,7 @@ def test_the_defaults_match_the_benchmark_of_the_tutorial() -> None:
     plan = SendPlan()
     assert (plan.topic, plan.tag, plan.body, plan.threads) == ("TopicTest", "TagA", b"Test", 10)
     assert (plan.rate, plan.duration_s, plan.count, plan.window, plan.batch) == (None, None, None, 0, 1)
-    assert (ReceivePlan().group, ReceivePlan().expression) == ("test_consumer_group", "*")
+    assert (ReceivePlan().consumer_group, ReceivePlan().expression) == ("test_consumer_group", "*")
 
 
 @pytest.mark.parametrize(
@@ -65,8 +65,8 @@ def test_invalid_plans_are_refused(changes: dict[str, object], text: str) -> Non
 @pytest.mark.parametrize(
     ("changes", "text"),
     [
-        ({"group": "a group"}, "not a group name: 'a group'"),
-        ({"group": ""}, "not a group name: ''"),
+        ({"consumer_group": "a group"}, "not a group name: 'a group'"),
+        ({"consumer_group": ""}, "not a group name: ''"),
         ({"expression": ""}, "invalid --expression ''"),
         ({"expression": "A || "}, "invalid --expression 'A || '"),
         ({"topic": "a/b"}, "not a topic name"),

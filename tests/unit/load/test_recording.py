@@ -41,7 +41,7 @@ def test_retries_by_the_client_are_recorded_as_attempts() -> None:
 
 def test_received_messages_are_recorded() -> None:
     history = History()
-    plan = ReceivePlan(group="g", topic="T")
+    plan = ReceivePlan(consumer_group="g", topic="T")
     record_received(history, plan, [])
     record_received(history, plan, [ReceivedRow("m1", 0, 3, 7, 10), ReceivedRow("m2", 1, 0, 2, 11, retried=True)])
     assert list(history.receives()) == [
@@ -61,7 +61,7 @@ def test_committed_offsets_are_recorded() -> None:
     table = {"T@g": {"0": 5, "1": 9}, "T@h": {"0": 3}, "U@g": {"0": 1}}
     body = json.dumps({"offsetTable": table}).encode()
     pool.on(LEADER, RequestCode.GET_ALL_CONSUMER_OFFSET, lambda command: Command.answer(command, body=body))
-    assert sample_offsets(pool, LEADER, group="g", topic="T", history=history) == {0: 5, 1: 9}
+    assert sample_offsets(pool, LEADER, consumer_group="g", topic="T", history=history) == {0: 5, 1: 9}
     records = list(history.offsets())
     assert [replace(item, start_ns=0, end_ns=0) for item in records] == [
         OffsetRecord("g", "T", 0, 5, 0, 0),
@@ -116,7 +116,7 @@ def topic(monkeypatch: pytest.MonkeyPatch) -> Topic:
 
 
 def sampled(history: History, *, every_s: float = 60.0) -> CommittedOffsets:
-    return CommittedOffsets([NAMESERVER], group="g", topic="T", history=history, every_s=every_s)
+    return CommittedOffsets([NAMESERVER], consumer_group="g", topic="T", history=history, every_s=every_s)
 
 
 def test_offsets_are_sampled_from_the_start_to_the_last_commit(topic: Topic) -> None:
@@ -160,6 +160,6 @@ def test_queues_of_several_groups_of_brokers_are_not_mixed_up(topic: Topic) -> N
 
 def test_an_unreachable_cluster_does_not_end_the_load(topic: Topic) -> None:
     history = History()
-    with CommittedOffsets(["127.0.0.1:9", "127.0.0.1:8"], group="g", topic="T", history=history) as offsets:
+    with CommittedOffsets(["127.0.0.1:9", "127.0.0.1:8"], consumer_group="g", topic="T", history=history) as offsets:
         pass
     assert "127.0.0.1:8" in offsets.problem

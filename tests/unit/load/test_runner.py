@@ -65,7 +65,7 @@ def test_a_given_number_of_messages_is_sent_and_recorded(loopback_cluster: Loopb
     traffic = summary.produced.traffic
     assert (traffic.sent, traffic.acknowledged, traffic.refused, traffic.unknown) == (200, 200, 0, 0)
     assert sum(window.acknowledged for window in summary.windows) == 200
-    assert traffic.latency.count == traffic.service.count == 200
+    assert traffic.latency.count == traffic.service_time.count == 200
     records = list(history.sends())
     assert sorted(record.message_id for record in records) == sorted(loopback_cluster.ids)
     assert {record.outcome for record in records} == {Outcome.ACKNOWLEDGED}

@@ -122,7 +122,7 @@ def test_latency_starts_at_the_due_time() -> None:
     statistics.add_sends(batch(*[(0, 0, 100, 101, receipt()) for _ in range(10)]))
     traffic = statistics.traffic(2.0)
     assert traffic.latency.p50_ms == pytest.approx(101, rel=0.001)
-    assert traffic.service.p50_ms == pytest.approx(1, rel=0.001)
+    assert traffic.service_time.p50_ms == pytest.approx(1, rel=0.001)
     assert traffic.acked_per_s == 5
 
 
@@ -211,7 +211,7 @@ TRAFFIC = SendStats(
     acked_per_s=2.0,
     outage_s=0.5,
     latency=LATENCY,
-    service=LATENCY,
+    service_time=LATENCY,
 )
 SUMMARY = Summary(
     command="run",
@@ -233,7 +233,7 @@ SUMMARY = Summary(
         cpu_us_per_message=60.0,
     ),
     consumed=ConsumerSummary(
-        group="g",
+        consumer_group="g",
         members=1,
         received=2,
         own=2,
@@ -256,6 +256,12 @@ def test_the_json_summary_has_the_field_names() -> None:
     assert plain["produced"]["errors"] == [{"kind": "flow control", "reason": "busy", "count": 1}]
     assert plain["consumed"]["lag"] == {"b/0": 0}
     assert plain["windows"][0]["latency"]["count"] == 2
+
+
+def test_the_json_summary_keeps_the_keys_of_older_runs() -> None:
+    plain = dataclasses.replace(SUMMARY, options={"consumer_group": "g"}).as_dict()
+    assert plain["consumed"]["group"] == plain["options"]["group"] == "g"
+    assert plain["produced"]["traffic"]["service"]["count"] == 2
 
 
 def test_missing_parts_are_null() -> None:

@@ -228,7 +228,7 @@ def test_a_drained_group_has_recorded_all_messages() -> None:
         assert listening.drain(timeout_s=30)
         assert {record.message_id for record in history.receives()} == {f"m-{number}" for number in range(50)}
     (end,) = history.consumers.values()
-    assert (end.group, end.drained, end.topics) == ("TopicTest_group", True, ("TopicTest",))
+    assert (end.consumer_group, end.drained, end.topics) == ("TopicTest_group", True, ("TopicTest",))
     assert not [thread for thread in threading.enumerate() if thread.name.startswith("rmqkit-load")]
 
 

@@ -200,7 +200,7 @@ def test_string_hashes_are_those_of_java(text: str, expected: int) -> None:
 def send_request(
     *, batch: bool = False, broker_name: str = "b", properties: str = "KEYS\x01k\x02", body: bytes = b"x"
 ) -> SendRequest:
-    header = SendHeader.of(group="g", topic="T", queue_id=3, broker_name=broker_name, batch=batch)
+    header = SendHeader.of(producer_group="g", topic="T", queue_id=3, broker_name=broker_name, batch=batch)
     return SendRequest(header, properties=properties, body=body, sys_flag=1, born_ms=17)
 
 

@@ -44,7 +44,7 @@ def test_requests_are_signed_as_in_the_java_client(name: str) -> None:
 
 
 def test_requests_with_their_own_encoder_are_signed_too() -> None:
-    header = SendHeader.of(group="producer", topic="topicB", queue_id=1)
+    header = SendHeader.of(producer_group="producer", topic="topicB", queue_id=1)
     send = SendRequest(header, properties="KEYS\x01订单-1\x02", body="Test 消息".encode(), sys_flag=0, born_ms=1)
     assert decode(SignedRequest(send, PLAIN).frame(5)) == signed(decode(send.frame(5)), PLAIN)
     assert SignedRequest(send, PLAIN).code == send.code

@@ -19,7 +19,7 @@ from rmqkit.cluster.backends.docker_command import (
     last_lines,
 )
 from rmqkit.cluster.ownership import signals_deferred
-from rmqkit.cluster.peers import Members, Peer, from_spec
+from rmqkit.cluster.peers import Peer, PeerSet, from_spec
 from rmqkit.cluster.readiness import METRICS_TIMEOUT_S, start_copying, wait_ready
 from rmqkit.cluster.security import redact, secret_keys
 from rmqkit.cluster.status import (
@@ -283,7 +283,7 @@ class HealthMonitor:
                 lines += [f"{where} last logged: {redact(secrets, line)}" for line in log]
         return lines
 
-    def _current_members(self, groups: Collection[str], removed: ProcessKeys = ()) -> tuple[Members, list[str]]:
+    def _current_members(self, groups: Collection[str], removed: ProcessKeys = ()) -> tuple[PeerSet, list[str]]:
         """Return the peers of ``groups`` that exist, at their present addresses, and the NameServers they all know.
 
         Brokers that were not changed yet may have other addresses, and do not know a new NameServer.
@@ -371,7 +371,7 @@ class HealthMonitor:
             ) from error
 
     def _fetch_problems(
-        self, members: Members, nameservers: Sequence[str], excused: ProcessKeys
+        self, members: PeerSet, nameservers: Sequence[str], excused: ProcessKeys
     ) -> tuple[ClusterStatus, list[str]]:
         """Return the status and its problems. Brokers are asked for their metrics only if there is no problem."""
         for metrics in (False, True):
@@ -394,7 +394,7 @@ class HealthMonitor:
         return [f"{group.name}: {line}" for line in lines]
 
     def _wait_registered(
-        self, members: Members, nameservers: Sequence[str], *, excused: ProcessKeys, skipped_groups: Collection[str]
+        self, members: PeerSet, nameservers: Sequence[str], *, excused: ProcessKeys, skipped_groups: Collection[str]
     ) -> None:
         """Wait until every NameServer knows the leader of each group that serves, and every controller knows its own.
 

@@ -55,7 +55,7 @@ def test_three_rendered_folders_form_two_healthy_groups(running: Path, three_hos
     with seen(three_hosts) as cluster:
         status = cluster.status()
         assert status.healthy
-        assert cluster.members.groups == GROUPS
+        assert cluster.peer_set.groups == GROUPS
         for group in status.groups:
             addresses = {view.peer.address.partition(":")[0] for view in group.peers if view.peer.address}
             assert addresses == {host.address for host in three_hosts}
@@ -71,7 +71,7 @@ def test_a_killed_leader_loses_nothing_and_does_not_affect_the_other_group(
         Cluster.attach(cluster.nameservers, backend=engine, project="orders", timeout_s=180) as there,
     ):
         result = chaos(
-            there, drill_schedule(there, GROUPS[0]), broker_group=GROUPS[0], plan=RunPlan(rate=100), on_progress=print
+            there, drill_schedule(there, GROUPS[0]), group=GROUPS[0], plan=RunPlan(rate=100), on_progress=print
         )
         print(f"leader killed: nothing acknowledged for {result.longest_outage_s:.1f} s; {result.verdict}")
         assert result.verdict.status is VerdictStatus.PASSED, str(result.verdict)

@@ -47,7 +47,7 @@ def copy_logs(cluster: Cluster, folder: Path) -> list[str]:
     problems: list[str] = []
     if cluster.backend is None:
         return problems
-    secrets = secret_keys(cluster.spec)
+    secrets = secret_keys(cluster.spec, cluster.security)
     for service in cluster.services:
         if service == NET_SERVICE:
             continue

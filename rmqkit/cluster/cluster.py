@@ -95,7 +95,7 @@ class Cluster:
         self._on_exit: Callable[[str, str], None] | None = None
         self._recovering: set[str] = set()
         self._build_info: BuildInfo | None = None
-        self._secrets = secret_keys(spec)
+        self._secrets = secret_keys(spec, pool.security)
 
     # ---- creation ----------------------------------------------------------------------------------------
 

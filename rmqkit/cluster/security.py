@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -54,18 +55,16 @@ def security_for(spec: ClusterSpec) -> ClientSecurity:
     )
 
 
-def secret_keys(spec: ClusterSpec | None) -> tuple[str, ...]:
-    """Return the secret keys of a cluster's accounts, longest first, to redact them from logs.
+def secret_keys(spec: ClusterSpec | None, security: ClientSecurity) -> tuple[str, ...]:
+    """Return the secret keys of a cluster's accounts and of ``security``, longest first, to redact them from logs.
 
     Brokers of 4.9.8 log the whole plain_acl.yml (PlainPermissionManager.load: "Broker plain acl conf data is").
     """
-    if spec is None or spec.acl is None:
-        return ()
-    try:
-        accounts = _acl_file(spec.acl.file).accounts
-    except SpecError:  # removed since the start; the brokers have their copies
-        return ()
-    return tuple(sorted({account.secret_key for account in accounts}, key=len, reverse=True))
+    keys = {security.credentials.secret_key.reveal()} if security.credentials else set()
+    if spec is not None and spec.acl is not None:
+        with suppress(SpecError):  # the file was removed, or exists only on the hosts
+            keys |= {account.secret_key for account in _acl_file(spec.acl.file).accounts}
+    return tuple(sorted(keys, key=len, reverse=True))
 
 
 def redact(secrets: Sequence[str], text: str) -> str:

@@ -56,7 +56,7 @@ from rmqkit.ops.site import (
     common_nameservers,
     fetch_inventory,
     find_orphaned_brokers,
-    members_of,
+    peer_set_of,
     plan_image_transfer,
     pull_image,
     raft_addresses,
@@ -92,7 +92,7 @@ class HealthMonitor:
     def __post_init__(self) -> None:
         plan = self.site.plan
         self.may_send = plan.deployment.environment is Environment.STAGING
-        self.members = from_spec(plan.spec)
+        self.peer_set = from_spec(plan.spec)
         self.nameservers = {server.address: server.name for server in plan.spec.nameservers}
         """The address of each NameServer, and its name."""
         with_controller = [server for server in plan.spec.nameservers if server.controller_port is not None]
@@ -114,16 +114,16 @@ class HealthMonitor:
         running = [container for container in present if container.is_broker and container.status == "running"]
         if not running:
             return {}
-        members, nameservers = members_of(present), common_nameservers(running)
+        peer_set, nameservers = peer_set_of(present), common_nameservers(running)
         affected = {change.group for change in self.changes if change.interrupts}
-        affected |= {*members.groups} if NAMESERVER_GROUP in affected else set()  # every group needs the NameServers
-        expected = [name for name in members.groups if name in affected and self._is_majority(name, running)]
+        affected |= {*peer_set.groups} if NAMESERVER_GROUP in affected else set()  # every group needs the NameServers
+        expected = [name for name in peer_set.groups if name in affected and self._is_majority(name, running)]
         leader_ids: dict[str, str] = {}
         views: list[str] = []
 
         def probe() -> bool | Pending:
             nonlocal leader_ids, views
-            status = fetch_status(self.pool, members, nameservers, metrics=False)
+            status = fetch_status(self.pool, peer_set, nameservers, metrics=False)
             views = status.lines()
             leader_ids = {group.name: leader.id for group in status.groups if (leader := _serving_leader(group))}
             silent = [status.group(name).summary for name in expected if name not in leader_ids]
@@ -145,7 +145,7 @@ class HealthMonitor:
 
     def leading_controller(self) -> str:
         """Return the NameServer whose controller leads the others; "" if it is unknown, or in DLedger mode."""
-        leaders = self.members.replication.controllers(self.pool, self.members.peers, timeout_s=2.0)
+        leaders = self.peer_set.replication.controllers(self.pool, self.peer_set.peers, timeout_s=2.0)
         return next((self.controllers.get(leader, "") for leader in leaders.values() if leader), "")
 
     def _is_majority(self, group: str, containers: Sequence[Container]) -> bool:
@@ -159,14 +159,14 @@ class HealthMonitor:
         These are brokers that do not follow their leader or are behind it, and NameServers that do not answer.
         """
         stopped = {change.key for change in self.changes if change.interrupts}
-        members, nameservers = members_of(self.inventory.present), common_nameservers(self.inventory.present)
-        if not stopped or not members.peers:
+        peer_set, nameservers = peer_set_of(self.inventory.present), common_nameservers(self.inventory.present)
+        if not stopped or not peer_set.peers:
             return frozenset()
         lag_tracker, keys = LagTracker(), set[ProcessKey]()
 
         def probe() -> bool | Pending:
             nonlocal keys
-            status = fetch_status(self.pool, members, nameservers)
+            status = fetch_status(self.pool, peer_set, nameservers)
             silent = [self.nameservers.get(server.address, "") for server in status.nameservers if server.error]
             keys = {ProcessKey(NAMESERVER_GROUP, name) for name in silent}
             for group in status.groups:
@@ -206,10 +206,10 @@ class HealthMonitor:
     def wait_for_leaders(self, batch: Batch) -> None:
         """Wait until the groups of ``batch`` have a leader that the joining brokers can follow."""
         groups = {change.group for change in batch.changes}
-        members, _ = self._current_members(groups)
+        peer_set, _ = self._current_peers(groups)
 
         def find_problems() -> list[str]:
-            status = fetch_status(self.pool, members, (), metrics=False)
+            status = fetch_status(self.pool, peer_set, (), metrics=False)
             return [group.disagreements[0] for group in status.groups if group.raft_leader is None]
 
         self._wait_until_resolved(
@@ -250,7 +250,7 @@ class HealthMonitor:
             try:
                 wait_ready(
                     self.pool,
-                    self.members,
+                    self.peer_set,
                     list(self.nameservers),
                     timeout_s=self.timeout_s,
                     write=True,
@@ -268,9 +268,7 @@ class HealthMonitor:
 
     def describe_failures(self) -> list[str]:
         """Describe each process that is not healthy, with the last lines of its log, without secret keys."""
-        # The ACL file may exist only on the hosts. The key of our own account is then the only one that is known.
-        own = self.site.security.credentials
-        secrets, lines = (*secret_keys(self.site.plan.spec), *([own.secret_key.reveal()] if own else [])), []
+        secrets, lines = secret_keys(self.site.plan.spec, self.site.security), []
         for host in fetch_inventory(self.site).hosts:
             if host.error is not None:
                 lines.append(host.error.what)
@@ -283,7 +281,7 @@ class HealthMonitor:
                 lines += [f"{where} last logged: {redact(secrets, line)}" for line in log]
         return lines
 
-    def _current_members(self, groups: Collection[str], removed: ProcessKeys = ()) -> tuple[PeerSet, list[str]]:
+    def _current_peers(self, groups: Collection[str], removed: ProcessKeys = ()) -> tuple[PeerSet, list[str]]:
         """Return the peers of ``groups`` that exist, at their present addresses, and the NameServers they all know.
 
         Brokers that were not changed yet may have other addresses, and do not know a new NameServer.
@@ -291,16 +289,16 @@ class HealthMonitor:
         ``removed`` are brokers to include although they are no longer in the specification. Without DLedger, a group
         can shrink, and one of them may be its master.
         """
-        before = {(peer.group, peer.id): peer for peer in members_of(self.inventory.present).peers}
+        before = {(peer.group, peer.id): peer for peer in peer_set_of(self.inventory.present).peers}
         peers = (
             before.get((peer.group, peer.id)) if (peer.group, peer.id) in self.pending else peer
-            for peer in self.members.peers
+            for peer in self.peer_set.peers
             if peer.group in groups
         )
         leaving = [peer for key, peer in before.items() if key in removed and peer.group in groups]
         known = self.nameservers if self.pending <= self.removals else common_nameservers(self.inventory.present)
         nameservers = [address for address in self.nameservers if address in known]
-        return replace(self.members, peers=(*filter(None, peers), *leaving)), nameservers
+        return replace(self.peer_set, peers=(*filter(None, peers), *leaving)), nameservers
 
     def _without_unreachable(self, group: GroupStatus) -> GroupStatus:
         """Leave out the peers that cannot be healthy, because their leader knows them by another address.
@@ -314,7 +312,7 @@ class HealthMonitor:
         if leader in self.pending:
             known = raft_addresses([container for container in self.inventory.present if container.key == leader])
         else:
-            known = {(peer.group, peer.id): peer.raft_address for peer in self.members.peers}
+            known = {(peer.group, peer.id): peer.raft_address for peer in self.peer_set.peers}
         # If only the leader is left, an earlier deploy may have moved any of the others.
         only_leader_left = {key for key in self.pending if key.group == group.name} == {leader}
         maybe_moved = {c.key for c in self.changes if only_leader_left or c.action in (Action.CREATE, Action.MOVE)}
@@ -333,11 +331,11 @@ class HealthMonitor:
         If only NameServers change, wait until they know the leaders of all but the ``skipped_groups``.
         """
         groups = dict.fromkeys(change.group for change in changes if change.is_broker)
-        members, nameservers = self._current_members(groups or self.members.groups, self.removals & {*excused})
+        peer_set, nameservers = self._current_peers(groups or self.peer_set.groups, self.removals & {*excused})
         if not groups:
-            self._wait_registered(members, nameservers, excused=excused, skipped_groups=skipped_groups)
+            self._wait_registered(peer_set, nameservers, excused=excused, skipped_groups=skipped_groups)
             return None
-        if not members.peers:
+        if not peer_set.peers:
             return None
         lag_tracker, hints, views = LagTracker(), dict[str, str](), list[str]()
 
@@ -354,7 +352,7 @@ class HealthMonitor:
 
         def probe() -> ClusterStatus | Pending:
             nonlocal views
-            status, problems = self._fetch_problems(members, nameservers, excused)
+            status, problems = self._fetch_problems(peer_set, nameservers, excused)
             views = status.lines()
             problems = problems or [line for group in status.groups for line in describe_lag(group)]
             return Pending("; ".join(problems)) if problems else status
@@ -371,12 +369,12 @@ class HealthMonitor:
             ) from error
 
     def _fetch_problems(
-        self, members: PeerSet, nameservers: Sequence[str], excused: ProcessKeys
+        self, peer_set: PeerSet, nameservers: Sequence[str], excused: ProcessKeys
     ) -> tuple[ClusterStatus, list[str]]:
         """Return the status and its problems. Brokers are asked for their metrics only if there is no problem."""
         for metrics in (False, True):
             status = fetch_status(
-                self.pool, members, nameservers, timeout_s=METRICS_TIMEOUT_S if metrics else 2.0, metrics=metrics
+                self.pool, peer_set, nameservers, timeout_s=METRICS_TIMEOUT_S if metrics else 2.0, metrics=metrics
             )
             status = replace(status, groups=tuple(self._without_unreachable(group) for group in status.groups))
             problems = [line for group in status.groups for line in self._describe_group(group, status, excused)]
@@ -394,7 +392,7 @@ class HealthMonitor:
         return [f"{group.name}: {line}" for line in lines]
 
     def _wait_registered(
-        self, members: PeerSet, nameservers: Sequence[str], *, excused: ProcessKeys, skipped_groups: Collection[str]
+        self, peer_set: PeerSet, nameservers: Sequence[str], *, excused: ProcessKeys, skipped_groups: Collection[str]
     ) -> None:
         """Wait until every NameServer knows the leader of each group that serves, and every controller knows its own.
 
@@ -404,7 +402,7 @@ class HealthMonitor:
         nameservers = [address for address in nameservers if self.nameservers[address] not in excused_nameservers]
 
         def find_problems() -> list[str]:
-            status = fetch_status(self.pool, members, nameservers, timeout_s=2.0, metrics=False)
+            status = fetch_status(self.pool, peer_set, nameservers, timeout_s=2.0, metrics=False)
             silent = [f"{server.address}: {server.error}" for server in status.nameservers if server.error]
             # A group may be without a leader only if it had none before the first step.
             serving = [group for group in status.groups if group.raft_leader or group.name in self.serving_at_start]
@@ -864,7 +862,7 @@ def _replace_leaders(monitor: HealthMonitor, batch: Batch, status: ClusterStatus
     ``status`` is the one that passed the health check. In a new one, a late answer could hide the leader or its
     successors, and the leader would be stopped without a leadership transfer.
     """
-    replication, to_kill = monitor.members.replication, []
+    replication, to_kill = monitor.peer_set.replication, []
     for name in dict.fromkeys(change.group for change in batch.changes if change.is_broker and change.interrupts):
         assert status is not None, "the batch stops a broker"
         group = status.group(name)

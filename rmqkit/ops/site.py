@@ -343,7 +343,7 @@ def fetch_inventory(site: Site) -> HostInventory:
     return HostInventory(tuple(site.map_engines(lambda engine: HostState.fetch(engine, site.project))), site.desired)
 
 
-def members_of(present: Sequence[Container]) -> PeerSet:
+def peer_set_of(present: Sequence[Container]) -> PeerSet:
     """Return the brokers as their containers were configured, which may differ from the specification."""
     brokers = sorted((container for container in present if container.is_broker), key=lambda container: container.key)
     return from_configs((container.config, container.service) for container in brokers)
@@ -465,8 +465,8 @@ def fetch_overview(site: Site, *, status: ClusterStatus | None = None) -> Overvi
     if status is None:
         with ChannelPool(security=site.security) as pool:
             spec = site.plan.spec
-            members, nameservers = from_spec(spec), [server.address for server in spec.nameservers]
-            status = fetch_and_compare(lambda: fetch_status(pool, members, nameservers))
+            peer_set, nameservers = from_spec(spec), [server.address for server in spec.nameservers]
+            status = fetch_and_compare(lambda: fetch_status(pool, peer_set, nameservers))
     errors = {state.engine.host: state.error.what for state in inventory.hosts if state.error is not None}
     containers = {(container.host, container.service): container for container in inventory.present}
     unreachable = [process for process in inventory.desired if process.host in errors]

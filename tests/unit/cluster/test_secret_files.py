@@ -16,7 +16,7 @@ from rmqkit.errors import SpecError
 from rmqkit.protocol.frames import Credentials, Secret
 from rmqkit.spec.layout import LABEL_SERVICE
 from rmqkit.spec.spec import AclSpec, ClusterSpec, TlsSpec
-from rmqkit.transport.connect import NO_SECURITY, Tls, TlsVerification
+from rmqkit.transport.connect import NO_SECURITY, ClientSecurity, Tls, TlsVerification
 
 PLAIN = ClusterSpec.local(base_port=20_000)
 ACCOUNTS = """\
@@ -107,16 +107,17 @@ def test_logs_contain_neither_current_nor_old_secrets(acl: Path) -> None:
         'INFO main - Broker plain acl conf data is : {"accounts":[{"secretKey":"older-secret"}]}\n'
         "INFO main - boot success\n"
     )
-    shown = redact(secret_keys(spec), said)
+    shown = redact(secret_keys(spec, NO_SECURITY), said)
     assert "hunter" not in shown
     assert "older-secret" not in shown
     assert shown.count("\n") == 3
     assert "boot success" in shown
+    own = ClientSecurity(credentials=Credentials("me", Secret("my-own-key")))
     acl.unlink()
-    assert secret_keys(spec) == ()
+    assert secret_keys(spec, own) == secret_keys(None, own) == ("my-own-key",)
 
 
 def test_a_cluster_without_acl_and_tls_has_no_secret_files() -> None:
     assert secret_files(PLAIN) == ()
     assert security_for(PLAIN) == NO_SECURITY
-    assert secret_keys(PLAIN) == secret_keys(None) == ()
+    assert secret_keys(PLAIN, NO_SECURITY) == ()

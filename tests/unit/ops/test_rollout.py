@@ -40,7 +40,7 @@ class Views:
     """A fake health monitor: n1 leads, and only the peer ``ails`` is unhealthy after its change."""
 
     ails = ""
-    members = PeerSet(())
+    peer_set = PeerSet(())
     peers = ("n0", "n1", "n2")
 
     def __init__(self, site: Site, pool: Any, seen: Any, changes: Any, *, on_progress: Any, **_: object) -> None:
@@ -122,7 +122,7 @@ def test_the_image_is_pulled_before_the_plan_but_not_in_a_dry_run(
 def test_a_master_in_controller_mode_is_killed_because_a_handover_could_lose_messages(
     started: list[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(Views, "members", PeerSet((), CONTROLLER))
+    monkeypatch.setattr(Views, "peer_set", PeerSet((), CONTROLLER))
     monkeypatch.setattr(DockerCommand, "run", lambda _self, *command, **_: started.append(" ".join(command)))
     upgrade()
     assert started == ["raftnode00-n0", "raftnode00-n2", "kill container of raftnode00-n1", "raftnode00-n1"]
@@ -131,7 +131,7 @@ def test_a_master_in_controller_mode_is_killed_because_a_handover_could_lose_mes
 def test_a_master_that_no_other_broker_can_replace_is_not_killed(
     started: list[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(Views, "members", PeerSet((), CONTROLLER))
+    monkeypatch.setattr(Views, "peer_set", PeerSet((), CONTROLLER))
     monkeypatch.setattr(Views, "peers", ("n1",))
     monkeypatch.setattr(DockerCommand, "run", lambda _self, *command, **_: started.append(" ".join(command)))
     upgrade()
@@ -168,7 +168,7 @@ def test_the_leader_is_not_stopped_if_its_successor_dies_during_the_handover(
 def test_a_master_that_was_killed_is_started_again_before_ctrl_c_ends_the_deploy(
     started: list[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(Views, "members", PeerSet((), CONTROLLER))
+    monkeypatch.setattr(Views, "peer_set", PeerSet((), CONTROLLER))
     monkeypatch.setattr(DockerCommand, "run", lambda *_, **__: signal.raise_signal(signal.SIGINT))
     before = signal.signal(signal.SIGINT, signal.default_int_handler)  # a background job ignores it
     try:

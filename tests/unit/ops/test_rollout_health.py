@@ -488,7 +488,7 @@ def test_a_master_is_only_removed_if_the_remaining_brokers_are_in_sync(
     present = monitor.inventory.present
     wanted = [change.desired for change in three.changes if change.desired and change.service != "raftnode00-n0"]
     monitor = replace(monitor, changes=compare(wanted, present, {}))
-    monitor.members = replace(monitor.members, peers=monitor.members.peers[1:])
+    monitor.peer_set = replace(monitor.peer_set, peers=monitor.peer_set.peers[1:])
     (batch,) = order_changes(monitor.changes, serving=(), leaders={}, hosts="abc")
     three.group.behind = {three.group.peer_set.one("n2")}
     with pytest.raises(NotReadyError, match="n2 is not in the SyncStateSet"):

@@ -37,7 +37,7 @@ from rmqkit.ops.site import (
     attach_deployment,
     common_nameservers,
     engines_of,
-    members_of,
+    peer_set_of,
     read_desired_processes,
 )
 from rmqkit.transport.connect import NO_SECURITY
@@ -277,7 +277,7 @@ def test_addresses_of_brokers_are_read_from_their_containers() -> None:
         "RMQ_CONF_namesrvAddr": "10.0.0.1:9876;10.0.0.2:9876",
     }
     present = [running(broker("a", "n0", **settings)), running(nameserver("a", "namesrv0", RMQ_CONF_listenPort="9876"))]
-    (peer,) = members_of(present).peers
+    (peer,) = peer_set_of(present).peers
     assert (peer.group, peer.id, peer.address, peer.raft_address) == (
         "RaftNode00",
         "n0",

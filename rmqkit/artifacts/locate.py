@@ -308,8 +308,8 @@ class LocationReport:
                     "kind": str(place.kind),
                     "peers": list(place.peers),
                     "why": place.why,
-                    "told": asdict(place.send) if place.send is not None else None,
-                    "replicas": [_rename_keys(asdict(view), _SAVED_KEYS) for view in place.views],
+                    "send": asdict(place.send) if place.send is not None else None,
+                    "replicas": [asdict(view) for view in place.views],
                 }
                 for place in self.places
             ],
@@ -321,20 +321,11 @@ class LocationReport:
         return cls(tuple(map(_parse_location, data["places"])), int(data["left_out"]))
 
 
-_SAVED_KEYS = {"read_error": "unread", "query_error": "unasked", "found_by_key": "keyed"}
-"""The fields of :class:`ReplicaView` that have another name in saved runs."""
-
-
-def _rename_keys(values: Mapping[str, Any], names: Mapping[str, str]) -> dict[str, Any]:
-    return {names.get(key, key): value for key, value in values.items()}
-
-
 def _parse_location(data: Mapping[str, Any]) -> MessageLocation:
-    send = SendInfo(**data["told"]) if data["told"] is not None else None
-    field_names = {key: name for name, key in _SAVED_KEYS.items()}
-    replicas = (_rename_keys(view, field_names) for view in data["replicas"])
+    send = SendInfo(**data["send"]) if data["send"] is not None else None
     views = (
-        ReplicaView(**{**view, "log": tuple(LogEntryLocation(**entry) for entry in view["log"])}) for view in replicas
+        ReplicaView(**{**view, "log": tuple(LogEntryLocation(**entry) for entry in view["log"])})
+        for view in data["replicas"]
     )
     return MessageLocation(
         data["id"], MessageState(data["kind"]), tuple(data["peers"]), data["why"], send, tuple(views)

@@ -50,7 +50,7 @@ NAMESERVER_OWNED_KEYS: Mapping[str, str] = {
 class Topology(StrEnum):
     """How a cluster's processes share a network."""
 
-    LOCAL = "pod"  # running clusters and saved runs have this value
+    LOCAL = "local"
     """One container owns the network and publishes all ports on loopback. For tests."""
     HOST = "host"
     """Each process uses the network of its host. For production; needs Linux."""
@@ -533,6 +533,8 @@ class ClusterSpec:
         """Read a specification that :meth:`to_json` wrote. Raises :class:`SpecError` for anything else."""
         try:
             data = json.loads(text)
+            if data["topology"] == "pod":  # in older saved runs, and in the labels of clusters that are still up
+                data["topology"] = Topology.LOCAL
             data["nameservers"] = tuple(NameServerSpec(**server) for server in data["nameservers"])
             data["groups"] = tuple(
                 GroupSpec(name=group["name"], peers=tuple(PeerSpec(**peer) for peer in group["peers"]))

@@ -174,7 +174,8 @@ def test_the_json_contains_all_details() -> None:
     assert plain["kinds"] == {"data loss": 1, "lost on": 1}
     assert (plain["unanswered"], plain["left_out"]) == (0, 3)
     assert plain["places"][0]["replicas"][1]["log"][0]["position"] == 900
-    assert plain["places"][0]["told"]["offset"] == 3
+    assert plain["places"][0]["send"]["offset"] == 3
+    assert {"read_error", "query_error", "found_by_key"} <= plain["places"][0]["replicas"][0].keys()
     assert LocationReport.from_dict(plain) == places()
 
 

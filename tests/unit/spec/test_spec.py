@@ -243,3 +243,9 @@ def test_an_unknown_peer_or_group_lists_the_existing_ones() -> None:
         spec.group("RaftNode00").peer("n9")
     with pytest.raises(NotFoundError, match=r"(?s)no group 'x'.*RaftNode00"):
         spec.group("x")
+
+
+def test_the_former_name_of_the_local_topology_is_still_read() -> None:
+    spec = ClusterSpec.local(base_port=20000, name="t")
+    assert '"topology":"local"' in spec.to_json()
+    assert ClusterSpec.from_json(spec.to_json().replace('"topology":"local"', '"topology":"pod"')) == spec

@@ -84,7 +84,7 @@ def java(site: Site, options: argparse.Namespace) -> tuple[Rate, float]:
                 lambda: consumer.counted()[0] >= options.count or Pending(f"{consumer.counted()[0]} have come"),
                 label="the Java consumer has drained the topic",
                 timeout_s=LIMIT_S,
-                every_s=0.2,
+                interval_s=0.2,
             )
             count, first, last = consumer.counted()
         spent_s = cpu_s(pid) - cpu

@@ -149,7 +149,7 @@ def _transfer_leadership(cluster: Cluster, leader: Peer, target: Peer) -> None:
         return True
 
     wait_until(
-        attempt, label=f"{target} leads", timeout_s=20, every_s=0.01, tolerate=(RemoteError, RequestTimeoutError)
+        attempt, label=f"{target} leads", timeout_s=20, interval_s=0.01, tolerate=(RemoteError, RequestTimeoutError)
     )
 
 

@@ -65,7 +65,9 @@ def collect(pid: int) -> None:
     request.touch()
     os.chown(request, owner.st_uid, owner.st_gid)
     os.kill(pid, signal.SIGQUIT)
-    wait_until(lambda: listener.exists() or Pending("no socket"), label="the JVM listens", timeout_s=10, every_s=0.05)
+    wait_until(
+        lambda: listener.exists() or Pending("no socket"), label="the JVM listens", timeout_s=10, interval_s=0.05
+    )
     with socket.socket(socket.AF_UNIX) as connection, chdir(folder):
         # The JVM only accepts connections from its own user.
         os.setegid(owner.st_gid)

@@ -54,20 +54,20 @@ def main() -> None:
             command += ["--history", str(folder / "history")]
         with (folder / "summary").open("w") as answer, (folder / "progress").open("w") as progress:
             load = subprocess.Popen(command, stdout=answer, stderr=progress)
-            samples = sampled(load, every_s=chosen.every)
+            samples = sampled(load, interval_s=chosen.every)
         text = (folder / "summary").read_text(encoding="utf-8")
         if not text:
             sys.exit((folder / "progress").read_text(encoding="utf-8"))
         print_slope(samples, json.loads(text))
 
 
-def sampled(load: subprocess.Popen[bytes], *, every_s: float) -> list[tuple[float, float]]:
+def sampled(load: subprocess.Popen[bytes], *, interval_s: float) -> list[tuple[float, float]]:
     """Sample seconds and MiB until the process exits."""
     began = time.monotonic()
     samples: list[tuple[float, float]] = []
     while True:
         try:
-            load.wait(timeout=every_s)
+            load.wait(timeout=interval_s)
         except subprocess.TimeoutExpired:
             samples.append((time.monotonic() - began, resident_mib(load.pid)))
             print(f"{samples[-1][0]:8.1f} s  {samples[-1][1]:8.2f} MiB", flush=True)

@@ -121,6 +121,6 @@ def remove_stale_files() -> None:
                 path.unlink()
 
 
-def kept_log(log: Path) -> Path:
+def keep_log(log: Path) -> Path:
     """Rename the log of a failed build, so that it is not removed as a temporary file. Returns the new path."""
     return log.rename(log.with_name(log.name.replace(TEMP_PREFIX, "rmqkit-build-", 1)))

@@ -148,7 +148,7 @@ def _check_access(values: dict[str, tuple[str, object]], *, by_option: bool) -> 
 _CHOICES = {"backend": BACKENDS, "build": (BUILD_MISSING, BUILD_NEVER)}
 _FLAGS = ("keep", "proxy", "tls")
 _FILES = ("client_config", "tls_ca", "tls_cert", "tls_key", "ca_bundle", "maven_settings")
-_WORDS = {"1": True, "true": True, "yes": True, "on": True, "0": False, "false": False, "no": False, "off": False}
+_BOOLEANS = {"1": True, "true": True, "yes": True, "on": True, "0": False, "false": False, "no": False, "off": False}
 
 
 def _converted(name: str, source: str, value: object) -> Any:
@@ -157,9 +157,9 @@ def _converted(name: str, source: str, value: object) -> Any:
     if name in _CHOICES and text not in _CHOICES[name]:
         raise UsageError(f"{source}: there is no {name} {value!r}", hint=f"one of {', '.join(_CHOICES[name])}")
     if name in _FLAGS:
-        if text.lower() not in _WORDS:
+        if text.lower() not in _BOOLEANS:
             raise UsageError(f"{source}: {value!r} is neither true nor false", hint="use true or false")
-        return _WORDS[text.lower()]
+        return _BOOLEANS[text.lower()]
     if name in _FILES:
         path = Path(text).expanduser()
         if not path.is_file():

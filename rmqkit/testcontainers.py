@@ -17,7 +17,7 @@ from rmqkit.cluster.backends.docker import DockerBackend
 from rmqkit.cluster.build import image_name
 from rmqkit.cluster.cluster import Cluster, new_cluster_name
 from rmqkit.cluster.ownership import Owner, reserve_block
-from rmqkit.cluster.readiness import START_POLL_S, proxy_error
+from rmqkit.cluster.readiness import START_POLL_INTERVAL_S, proxy_error
 from rmqkit.errors import BrokerExitedError, EngineError, RemoteError, TransportError, UsageError
 from rmqkit.settings import Settings
 from rmqkit.spec.broker_conf import CONF
@@ -126,7 +126,7 @@ class RocketMQContainer(DockerContainer):
                 probe,
                 label="the broker serves clients",
                 timeout_s=self._settings.timeout_s,
-                every_s=START_POLL_S,
+                interval_s=START_POLL_INTERVAL_S,
                 tolerate=(TransportError, RemoteError, OSError),  # OSError: the container exits, and has no ports
                 hint="see the last lines of its log above; on a busy machine, allow more time (RMQKIT_TIMEOUT)",
                 details=self._last_lines,

@@ -17,8 +17,8 @@ FAST: Final = "fast"
 """A heartbeat every 200 ms, for tests: a new leader serves about 1 s after the old one died."""
 
 HEARTBEATS_MS: Final = {STOCK: 2000, FAST: 200}
-SHORTEST_MS: Final = 100
-LONGEST_MS: Final = 10_000
+MIN_HEARTBEAT_MS: Final = 100
+MAX_HEARTBEAT_MS: Final = 10_000
 _INTERVAL = re.compile(r"([1-9][0-9]{2,4})ms")
 
 
@@ -30,10 +30,10 @@ def heartbeat_ms(timing: str) -> int:
     if timing in HEARTBEATS_MS:
         return HEARTBEATS_MS[timing]
     interval = _INTERVAL.fullmatch(timing)
-    if interval is None or not SHORTEST_MS <= int(interval[1]) <= LONGEST_MS:
+    if interval is None or not MIN_HEARTBEAT_MS <= int(interval[1]) <= MAX_HEARTBEAT_MS:
         raise SpecError(
             f"timing={timing!r} is not a timing profile",
-            hint=f"use stock, fast, or a heartbeat interval from {SHORTEST_MS}ms to {LONGEST_MS}ms",
+            hint=f"use stock, fast, or a heartbeat interval from {MIN_HEARTBEAT_MS}ms to {MAX_HEARTBEAT_MS}ms",
         )
     return int(interval[1])
 

@@ -42,13 +42,13 @@ class Deadline:
         return time.monotonic() >= self.at
 
 
-def throttled(action: Callable[[], None], *, every_s: float) -> Callable[[], None]:
-    """Return a function that calls ``action`` at most once every ``every_s`` seconds, skipping the first interval."""
+def throttled(action: Callable[[], None], *, interval_s: float) -> Callable[[], None]:
+    """Return a function that calls ``action`` at most once per ``interval_s`` seconds, skipping the first interval."""
     called_at = time.monotonic()
 
     def call() -> None:
         nonlocal called_at
-        if time.monotonic() - called_at >= every_s:
+        if time.monotonic() - called_at >= interval_s:
             action()
             called_at = time.monotonic()
 
@@ -60,12 +60,12 @@ def wait_until(
     *,
     label: str,
     timeout_s: float,
-    every_s: float = 0.05,
+    interval_s: float = 0.05,
     tolerate: tuple[type[BaseException], ...] = (),
     hint: str | Callable[[], str] = "",
     details: Callable[[], Sequence[str]] | None = None,
 ) -> T:
-    """Call ``probe`` every ``every_s`` seconds until it returns something other than :class:`Pending`, and return that.
+    """Call ``probe`` every ``interval_s`` seconds until its result is not :class:`Pending`, and return that result.
 
     An exception of a type in ``tolerate`` counts as :class:`Pending`. Raises :class:`~rmqkit.errors.WaitTimeoutError`
     after ``timeout_s`` seconds. ``hint`` and ``details`` may be functions; they are called only on a timeout.
@@ -87,7 +87,7 @@ def wait_until(
 
     retrying = tenacity.Retrying(
         stop=tenacity.stop_after_delay(timeout_s),
-        wait=tenacity.wait_fixed(every_s),
+        wait=tenacity.wait_fixed(interval_s),
         retry=tenacity.retry_if_result(lambda value: isinstance(value, Pending)),
         retry_error_callback=lambda state: state.outcome.result() if state.outcome else last,
     )

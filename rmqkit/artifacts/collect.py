@@ -95,9 +95,9 @@ class StatusSamples(Sampler):
     read. Samples are also appended to the file ``path``, if given. If that fails, ``problem`` says why.
     """
 
-    def __init__(self, cluster: Cluster, path: Path | None = None, *, every_s: float = 1.0) -> None:
+    def __init__(self, cluster: Cluster, path: Path | None = None, *, interval_s: float = 1.0) -> None:
         # The last sample is slow if peers are frozen. Wait for it only if it is written to a file.
-        super().__init__(cluster.security, every_s=every_s, stop_timeout_s=0.5 if path is None else 10.0)
+        super().__init__(cluster.security, interval_s=interval_s, stop_timeout_s=0.5 if path is None else 10.0)
         self._cluster = cluster
         self._path = path
         self._samples: deque[tuple[int, str]] = deque(maxlen=MAX_SAMPLES)

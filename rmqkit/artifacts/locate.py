@@ -145,7 +145,7 @@ class MessageLocation:
         return f"{self.kind} on {', '.join(self.peers)}" if self.peers else str(self.kind)
 
 
-_Ruling = tuple[MessageState, tuple[str, ...], str]
+_Classification = tuple[MessageState, tuple[str, ...], str]
 """The kind, its peers and the reason, as in :class:`MessageLocation`."""
 
 
@@ -173,7 +173,7 @@ def classify(
     return MessageLocation(message_id, kind, peers, why, send, tuple(views))
 
 
-def _check_missing(views: Sequence[ReplicaView], mode: Replication) -> _Ruling | None:
+def _check_missing(views: Sequence[ReplicaView], mode: Replication) -> _Classification | None:
     holders = [view.peer for view in views if view.holds]
     non_holders = [view for view in views if view.holds is False]
     unknown = [view.peer for view in views if view.holds is None]
@@ -201,7 +201,7 @@ def _check_missing(views: Sequence[ReplicaView], mode: Replication) -> _Ruling |
     return None
 
 
-def _check_committed(views: Sequence[ReplicaView]) -> _Ruling | None:
+def _check_committed(views: Sequence[ReplicaView]) -> _Classification | None:
     """Check whether every log entry of the message is uncommitted."""
     states = {place.committed for view in views for place in view.log}
     if True in states or any(view.served for view in views):
@@ -213,7 +213,7 @@ def _check_committed(views: Sequence[ReplicaView]) -> _Ruling | None:
     return (MessageState.DATA_LOSS, (), f"it is in the logs, but not committed: {text}")
 
 
-def _check_deliverable(views: Sequence[ReplicaView]) -> _Ruling | None:
+def _check_deliverable(views: Sequence[ReplicaView]) -> _Classification | None:
     """Check whether consume queues lack the message. Only the leader's queue affects consumers."""
     undeliverable = [view for view in views if view.holds and view.deliverable is False]
     if not undeliverable:
@@ -225,7 +225,7 @@ def _check_deliverable(views: Sequence[ReplicaView]) -> _Ruling | None:
     return (MessageState.NOT_DISPATCHED, peers, f"{text}: consumers only miss it if one of them becomes the leader")
 
 
-SHOWN: Final = 10
+MAX_SHOWN: Final = 10
 
 ADVICE: Final = {
     MessageState.DATA_LOSS: (
@@ -275,7 +275,7 @@ class LocationReport:
     def __str__(self) -> str:
         return "\n".join(self.lines())
 
-    def lines(self, *, shown: int = SHOWN) -> list[str]:
+    def lines(self, *, shown: int = MAX_SHOWN) -> list[str]:
         """Describe each kind with its number of messages, advice, and the first ``shown`` messages in detail."""
         text: list[str] = []
         for kind in MessageState:
@@ -460,7 +460,7 @@ def find_deliveries(history: History, ids: Sequence[str]) -> dict[str, ByTopic] 
     return received
 
 
-_ANSWER_S: Final = 10.0
+_QUERY_TIMEOUT_S: Final = 10.0
 _MAX_FAILURES: Final = 2
 """Stop querying a broker after this many consecutive failures, because each may take the whole timeout."""
 
@@ -488,7 +488,7 @@ class ReplicaQuery:
         self._failures = 0
         self._query_error = status.broker_error or ("" if status.peer.address else "it is not registered")
 
-    def stop_asking(self, why: str) -> None:
+    def stop_querying(self, why: str) -> None:
         """Use only the replica's files from now on."""
         self._query_error = self._query_error or why
 
@@ -513,7 +513,7 @@ class ReplicaQuery:
         """Return the broker's answers, as fields of :class:`ReplicaView`. If a request fails, earlier ones are kept."""
         address = self._status.peer.address
         assert address is not None
-        broker = BrokerClient(self._pool, address, timeout_s=_ANSWER_S)
+        broker = BrokerClient(self._pool, address, timeout_s=_QUERY_TIMEOUT_S)
         answers: dict[str, Any] = {}
         try:
             if where.offset >= 0:
@@ -537,7 +537,7 @@ class ReplicaQuery:
             queue_id=where.queue,
             start=where.offset,
             end=where.offset + 1,
-            timeout_s=_ANSWER_S,
+            timeout_s=_QUERY_TIMEOUT_S,
             on_gap=lambda _gap: None,
         )
         return any(self._id_of(message) == message_id for message in messages)
@@ -579,7 +579,7 @@ class ReplicaQuery:
         return False if runtime is not None and runtime.committed_position > 0 else None
 
 
-LIMIT: Final = 100
+DEFAULT_LIMIT: Final = 100
 """The default number of ids to ask brokers about. Each id takes several requests to every replica."""
 
 MAX_IDS_IN_FILES: Final = 10_000
@@ -594,7 +594,7 @@ def locate(
     group: str | None = None,
     topic: str = "",
     stores: Mapping[str, Path] | None = None,
-    limit: int = LIMIT,
+    limit: int = DEFAULT_LIMIT,
     id_of: IdOf = unique_key,
     copy: bool = True,
 ) -> LocationReport:
@@ -626,7 +626,7 @@ def locate(
         searched = searched[:limit]
     sends = find_sends(history, searched) if history is not None else {}
     received = find_deliveries(history, searched) if history is not None else None
-    status = cluster.status(timeout_s=_ANSWER_S, metrics=True).group(members[0].group)
+    status = cluster.status(timeout_s=_QUERY_TIMEOUT_S, metrics=True).group(members[0].group)
     replicas = [
         ReplicaQuery(cluster.pool, view, files[view.peer.id], id_of=id_of, leads=view.peer == status.raft_leader)
         for view in status.peers
@@ -635,17 +635,17 @@ def locate(
     for number, message_id in enumerate(searched):
         if number == limit:
             for replica in replicas:
-                replica.stop_asking(f"skipped: the limit is {plural(limit, 'message')}")
+                replica.stop_querying(f"skipped: the limit is {plural(limit, 'message')}")
         deliveries = (received or {}).get(message_id, {})
         for send, delivery in pair_by_topic(sends.get(message_id, {}), deliveries, topic=topic):
-            where = _place_to_ask(message_id, send, delivery, files.values(), topic)
+            where = _place_to_query(message_id, send, delivery, files.values(), topic)
             views = [replica.view(message_id, where) for replica in replicas]
             was_received = None if received is None else delivery is not None
             places.append(classify(message_id, views, send=send, was_received=was_received, mode=mode))
     return LocationReport(tuple(places), len(distinct) - len(searched))
 
 
-def _place_to_ask(
+def _place_to_query(
     message_id: str, send: SendInfo | None, received: SendInfo | None, files: Iterable[StoreFiles], topic: str
 ) -> SendInfo | None:
     """Return the queue and offset to ask for: from the receipt, else from a log entry, else from a consumer."""

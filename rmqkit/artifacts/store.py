@@ -38,8 +38,8 @@ candidate, it becomes the leader in this term, and the first entries have it."""
 PLAIN_LOG: Final = "commitlog"
 """The folder of the log in all modes but DLedger."""
 
-_NAME = re.compile(r"\d{20}")  # DLedgerUtils.offset2FileName, UtilAll.offset2FileName
-_STEP = 1 << 20
+_SEGMENT_NAME = re.compile(r"\d{20}")  # DLedgerUtils.offset2FileName, UtilAll.offset2FileName
+_SCAN_BYTES = 1 << 20
 
 
 @contextmanager
@@ -63,7 +63,7 @@ class SegmentFiles(Closing):
 
     def __init__(self, folder: Path) -> None:
         paths = sorted(folder.iterdir()) if folder.is_dir() else []
-        self.foreign_files = [path for path in paths if not _NAME.fullmatch(path.name)]
+        self.foreign_files = [path for path in paths if not _SEGMENT_NAME.fullmatch(path.name)]
         self.contents = {int(path.name): _map_file(path) for path in paths if path not in self.foreign_files}
         self._starts = list(self.contents)
 
@@ -89,9 +89,9 @@ def _map_file(path: Path) -> bytes | mmap.mmap:
 
 def _first_written(content: bytes | mmap.mmap) -> int | None:
     """Return the offset of the first byte that is not zero; None if there is none."""
-    for at in range(0, len(content), _STEP):
-        if rest := content[at : at + _STEP].lstrip(b"\0"):
-            return min(at + _STEP, len(content)) - len(rest)
+    for at in range(0, len(content), _SCAN_BYTES):
+        if rest := content[at : at + _SCAN_BYTES].lstrip(b"\0"):
+            return min(at + _SCAN_BYTES, len(content)) - len(rest)
     return None
 
 

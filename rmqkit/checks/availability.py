@@ -41,9 +41,9 @@ from rmqkit.history.history import (
 if TYPE_CHECKING:
     from duckdb import DuckDBPyConnection
 
-_S = 1e9
+_SECOND_NS = 1e9
 _ALL_BROKERS = "all brokers"
-UNNAMED = "the client"
+UNNAMED_CLIENT = "the client"
 """The client of sends that have no sender name."""
 
 
@@ -156,7 +156,7 @@ class AckGap:
     @property
     def subject(self) -> str:
         """A label for the client or group, such as "group RaftNode00"."""
-        return {_ALL_BROKERS: "the cluster", UNNAMED: UNNAMED}.get(self.name, f"{self.kind} {self.name}")
+        return {_ALL_BROKERS: "the cluster", UNNAMED_CLIENT: UNNAMED_CLIENT}.get(self.name, f"{self.kind} {self.name}")
 
     def __str__(self) -> str:
         endings = {"": "", "start": ", before the first acknowledgement", "end": ", until the traffic ended"}
@@ -197,7 +197,7 @@ def query_client_ack_gaps(db: DuckDBPyConnection, *, min_s: float = 1.0) -> dict
     """Return every gap of each driver's clients, including those that overlap a longer one."""
     drivers: dict[str, list[AckGap]] = {}
     for gap in _ack_gaps(
-        db, "client", f"(SELECT *, coalesce(nullif(sender, ''), '{UNNAMED}') AS name FROM sends)", min_s=min_s
+        db, "client", f"(SELECT *, coalesce(nullif(sender, ''), '{UNNAMED_CLIENT}') AS name FROM sends)", min_s=min_s
     ):
         drivers.setdefault(driver_of(gap.name), []).append(gap)
     return drivers
@@ -377,7 +377,7 @@ def longest_gap_s(history: History) -> float:
             SELECT max(gap) FROM (
               SELECT end_ns - lag(end_ns) OVER (ORDER BY end_ns) AS gap FROM sends WHERE outcome = 'ACKNOWLEDGED')
             """).fetchone() or (None,)
-    return (longest or 0) / _S
+    return (longest or 0) / _SECOND_NS
 
 
 # -- Timelines
@@ -400,7 +400,7 @@ class Timeline:
 
     def since_s(self, event: Event) -> float | None:
         """Return the seconds from the injection to an event, negative before it; None if no injection was recorded."""
-        return None if self.injected_ns is None else (event.at_ns - self.injected_ns) / _S
+        return None if self.injected_ns is None else (event.at_ns - self.injected_ns) / _SECOND_NS
 
     def lines(self) -> list[str]:
         """Return one line per event, with the seconds since the fault and since the previous event."""
@@ -408,7 +408,7 @@ class Timeline:
         for event in self.events:
             since_s = self.since_s(event)
             at = "       –  " if since_s is None else f"{since_s:8.3f} s"
-            step = " " * 9 if before_ns is None else f"(+{(event.at_ns - before_ns) / _S:6.3f})"
+            step = " " * 9 if before_ns is None else f"(+{(event.at_ns - before_ns) / _SECOND_NS:6.3f})"
             lines.append(f"{at}  {step}  {event}")
             before_ns = event.at_ns
         return lines
@@ -494,11 +494,12 @@ def _group_by_injection(all_outages: Iterable[Outage]) -> dict[tuple[int, str, s
 
 def _outage_events(outage: Outage) -> Iterator[Event]:
     """Yield the last acknowledgement before an outage and the first one after it."""
-    sender = outage.sender or UNNAMED
+    sender = outage.sender or UNNAMED_CLIENT
     if outage.last_ack_ns is not None:
-        yield Event(outage.fault, LAST_ACK, sender, outage.last_ack_ns, within_ns=round(outage.last_ack_took_s * _S))
+        within_ns = round(outage.last_ack_took_s * _SECOND_NS)
+        yield Event(outage.fault, LAST_ACK, sender, outage.last_ack_ns, within_ns=within_ns)
     if outage.first_ack_ns is not None:
-        within_ns, took_ns = round(outage.first_ack_took_s * _S), round(outage.gap_s * _S)
+        within_ns, took_ns = round(outage.first_ack_took_s * _SECOND_NS), round(outage.gap_s * _SECOND_NS)
         yield Event(outage.fault, FIRST_ACK, sender, outage.first_ack_ns, within_ns, took_ns)
 
 
@@ -509,11 +510,11 @@ def _slowest_events(
 
     A driver counts as served again when one of its clients is, but another client may wait much longer.
     """
-    served_ns = {item.sender or UNNAMED: item.first_ack_ns or 0 for item in outages}
+    served_ns = {item.sender or UNNAMED_CLIENT: item.first_ack_ns or 0 for item in outages}
     for longest_first in drivers:
         gap = next((item for item in longest_first if item.overlaps(fault.start_ns, fault.end_ns or math.inf)), None)
-        if gap is not None and gap.end_ns - served_ns.get(driver_of(gap.name), 0) >= _S:
-            yield Event(fault.kind, SLOWEST, gap.name, gap.end_ns, took_ns=round(gap.lasted_s * _S))
+        if gap is not None and gap.end_ns - served_ns.get(driver_of(gap.name), 0) >= _SECOND_NS:
+            yield Event(fault.kind, SLOWEST, gap.name, gap.end_ns, took_ns=round(gap.lasted_s * _SECOND_NS))
 
 
 def _first_consumed(db: DuckDBPyConnection, times: Iterable[int | None]) -> dict[int | None, list[tuple[str, int]]]:

@@ -100,7 +100,7 @@ class Rule:
     """One of :data:`TABLES`. The query is skipped if that table has no rows, because long queries are slow to plan."""
 
 
-SHORTHANDS = """
+MACROS = """
 CREATE MACRO never() AS 9223372036854775807;
 -- Longer delays are capped at this value, because times are 64-bit nanoseconds.
 CREATE MACRO century_ms() AS 3155760000000;

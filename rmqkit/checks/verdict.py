@@ -15,14 +15,14 @@ from string import Formatter
 from typing import TYPE_CHECKING, Any
 
 from rmqkit.checks.availability import AckGap, insert_faults, query_ack_gaps
-from rmqkit.checks.rules import DOUBT, NOTE, RULES, SHORTHANDS, TABLES, VIOLATION, Finding, Rule, Severity, Thresholds
+from rmqkit.checks.rules import DOUBT, MACROS, NOTE, RULES, TABLES, VIOLATION, Finding, Rule, Severity, Thresholds
 from rmqkit.errors import plural, printable
 from rmqkit.history import History, driver_of, open_database
 
 if TYPE_CHECKING:
     from duckdb import DuckDBPyConnection
 
-_SHOWN = 10
+_MAX_SHOWN = 10
 _COMPARES_REPLICAS = {rule.kind for rule in RULES if rule.compares_replicas}
 
 LOST = frozenset(rule.kind for rule in RULES if rule.finds_lost)
@@ -67,9 +67,9 @@ class Verdict:
                 lines.append(f"  {mark} {finding.text}")
                 lines += [f"      {message_id}" for message_id in finding.examples]
                 lines += [f"      → {ADVICE[finding.kind]}"] if mark != "·" and finding.kind in ADVICE else []
-        lines += [f"  · {gap}" for gap in self.ack_gaps[:_SHOWN]]
-        if len(self.ack_gaps) > _SHOWN:
-            lines.append(f"  · and {plural(len(self.ack_gaps) - _SHOWN, 'more period')} without an acknowledgement")
+        lines += [f"  · {gap}" for gap in self.ack_gaps[:_MAX_SHOWN]]
+        if len(self.ack_gaps) > _MAX_SHOWN:
+            lines.append(f"  · and {plural(len(self.ack_gaps) - _MAX_SHOWN, 'more period')} without an acknowledgement")
         return printable("\n".join(lines))
 
     def as_dict(self) -> dict[str, Any]:
@@ -130,7 +130,7 @@ def _open_tables(history: History, thresholds: Thresholds) -> Iterator[tuple[Duc
     with open_database(history) as db:
         insert_faults(db, history.fault_events)
         db.execute("SET SESSION preserve_insertion_order = false")  # takes less memory
-        db.execute(SHORTHANDS)
+        db.execute(MACROS)
         rows = dict.fromkeys(TABLES, 0)
         for name, sql in TABLES.items():
             for statement in f"CREATE TABLE {name} AS {sql}".split(";\n"):
@@ -180,7 +180,7 @@ def _evaluate_rule(
     examples = "NULL"
     if columns & {"message", "example"}:
         example = "message_id(message)" if "message" in columns else "example"
-        examples = f"list({example})" if all_examples else f"min({example}, {_SHOWN})"
+        examples = f"list({example})" if all_examples else f"min({example}, {_MAX_SHOWN})"
     counted = "sum(amount)" if "amount" in columns else "count(*)"
     sql = f"SELECT about, {counted}, {examples} FROM problems GROUP BY about ORDER BY about"
     values = {**asdict(thresholds), **counts}
@@ -215,7 +215,7 @@ def _outage_violations(ack_gaps: Iterable[AckGap], max_s: float) -> Iterator[Fin
     for group in by_party.values():
         longest = max(group, key=lambda gap: gap.lasted_s)
         duration = f"for up to {longest.lasted_s:.2f} s"
-        text = f"outage: nothing acknowledged {_party(longest)} {duration}; {max_s:g} s are allowed"
+        text = f"outage: nothing acknowledged {_subject_of(longest)} {duration}; {max_s:g} s are allowed"
         examples = tuple(f"{item.name}: {item.lasted_s:.2f} s from {item.at_s:.2f} s on" for item in group[:10])
         yield Finding("outage", len(group), text, examples)
 
@@ -224,11 +224,11 @@ def _open_outage_doubts(ack_gaps: Iterable[AckGap], max_s: float) -> Iterator[Fi
     """Yield a doubt for each gap that was still open when the traffic ended, but not above ``max_s``."""
     for gap in ack_gaps:
         if gap.is_ongoing and gap.lasted_s <= max_s:
-            text = f"nothing had been acknowledged {_party(gap)} for {gap.lasted_s:.2f} s when the traffic ended"
+            text = f"nothing had been acknowledged {_subject_of(gap)} for {gap.lasted_s:.2f} s when the traffic ended"
             yield Finding("outage-not-over", 1, f"{text}, so the outage may have exceeded {max_s:g} s")
 
 
-def _party(gap: AckGap) -> str:
+def _subject_of(gap: AckGap) -> str:
     return f"{'to' if gap.kind == 'client' else 'by'} {gap.subject}"
 
 

@@ -42,7 +42,7 @@ from rmqkit.cluster.topics import wait_topic_everywhere
 from rmqkit.drivers import BUILT_IN, JAVA, Target, open_producer
 from rmqkit.errors import MachineError, ReadOnlyClusterError, RmqkitError, UsageError, plural, printable
 from rmqkit.history import History, record_history, save_history
-from rmqkit.load.plan import LONGEST_S, ReceivePlan, SendPlan, inspect_cluster
+from rmqkit.load.plan import MAX_DURATION_S, ReceivePlan, SendPlan, inspect_cluster
 from rmqkit.load.runner import Load, LoadConfig, Progress
 from rmqkit.load.statistics import ConsumerSummary, Percentiles, ProducerSummary, SendStats, Summary
 from rmqkit.report import prepare_report
@@ -225,7 +225,7 @@ def run(
     receive = ReceivePlan(topic=plan.topic, group=group, threads=members)
     if kill_leader_of is not None and kill_leader_at is None:
         raise UsageError(f"--kill-leader-of {kill_leader_of} needs --kill-leader-at", hint="for example 20s")
-    if kill_leader_at is not None and not 0 < kill_leader_at < (plan.duration_s or LONGEST_S):
+    if kill_leader_at is not None and not 0 < kill_leader_at < (plan.duration_s or MAX_DURATION_S):
         raise UsageError(
             f"--kill-leader-at {kill_leader_at:g} is not within the load",
             hint="leave about 10 s for the failover, and some time for traffic after it",

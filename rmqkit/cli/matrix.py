@@ -49,7 +49,7 @@ from rmqkit.spec.rules import check_mode
 from rmqkit.timing import STOCK
 
 SPEED_THREADS: Final = 10
-GAP_S: Final = 1.0
+WARM_UP_S: Final = 1.0
 """Seconds of traffic between the first acknowledged messages and the fault."""
 _ESTIMATED_RUN_S: Final = 75.0
 """Estimated duration of a run, before the first one has ended."""
@@ -314,7 +314,7 @@ def _run(cell: Cell, number: int, options: MatrixOptions, *, directory: Path, sh
     except MachineError as error:
         return Run(cell=cell, number=number, status=ERROR, exit_code=exit_code(error), why=error.what, error=str(error))
     folder = matrix_report.artifacts_folder(directory, cell, number)
-    step = scenario_step(cell.scenario, gap_s=GAP_S, hold_s=options.hold_s)
+    step = scenario_step(cell.scenario, gap_s=WARM_UP_S, hold_s=options.hold_s)
     started = time.monotonic()
     run = Run(cell=cell, number=number, status=ERROR, exit_code=0, load=round(os.getloadavg()[0], 1))
     if cell.backend == PROCESS and (reason := step.fault.unsupported_by_processes()):

@@ -28,7 +28,7 @@ from rmqkit.scenario import RunPlan, RunResult
 
 T = TypeVar("T")
 
-RUNS: Final = Path("rmqkit-runs")
+RUNS_FOLDER: Final = Path("rmqkit-runs")
 """The default folder for results."""
 
 
@@ -81,15 +81,15 @@ def _describe_outage(outage: Outage) -> str:
 
 
 def write_with_fallback(write: Callable[[Path], T], preferred: Path | None, *, name: str) -> T | None:
-    """Call ``write`` with ``preferred``, or if that fails with ``name`` in :data:`RUNS`, or else in a temporary folder.
+    """Call ``write`` with ``preferred``, else with ``name`` in :data:`RUNS_FOLDER`, else in a temporary folder.
 
     Returns the result of the first call that succeeds, None if none does. Never raises: the exit code of a run is its
     verdict, even if the disk is full.
     """
 
     def in_runs() -> Path:
-        RUNS.mkdir(exist_ok=True)
-        return RUNS / name
+        RUNS_FOLDER.mkdir(exist_ok=True)
+        return RUNS_FOLDER / name
 
     def in_temporary_folder() -> Path:
         return Path(tempfile.mkdtemp(prefix="rmqkit-artifacts-")) / name
@@ -189,7 +189,7 @@ class RunRecorder:
             self.directory = prepare_report(self.directory)
         self._collector = self._stack.enter_context(artifact_folder())
         self._began = time.time()
-        self._clock = time.monotonic()
+        self._began_s = time.monotonic()
         return self
 
     def run(
@@ -284,7 +284,7 @@ class RunRecorder:
             "format": 1,
             "command": self.command,
             "started_at": datetime.fromtimestamp(int(self._began), tz=UTC).isoformat(),
-            "duration_s": round(time.monotonic() - self._clock, 3),
+            "duration_s": round(time.monotonic() - self._began_s, 3),
             "ended_by": "verdict" if error is None else type(error).__name__,
             "options": self.options,
             "cluster": self._cluster,

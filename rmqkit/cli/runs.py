@@ -41,7 +41,7 @@ from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.ownership import on_free_ports, sigterm_as_exception
 from rmqkit.errors import FaultError, SpecError, UsageError
 from rmqkit.faults import Fault, Schedule, Step
-from rmqkit.faults.disk_clock import MESSAGES_KEPT, DiskFull
+from rmqkit.faults.disk_clock import MAX_MESSAGES_KEPT, DiskFull
 from rmqkit.faults.fault import PeerFault
 from rmqkit.faults.schedule import parse_kinds, split_supported
 from rmqkit.history import History, export_jsonl
@@ -205,11 +205,11 @@ def _draw_schedule(
     if not source.kinds:
         return scenario.drill_schedule(cluster, group)
     supported, left_out = split_supported(cluster, source.kinds)
-    if DiskFull in supported and (message_count := rate * source.seconds) > MESSAGES_KEPT:
+    if DiskFull in supported and (message_count := rate * source.seconds) > MAX_MESSAGES_KEPT:
         supported.remove(DiskFull)
         left_out.append(
             f"{DiskFull.kind} is left out: brokers delete old messages when a disk is full, and may keep only "
-            f"the last {MESSAGES_KEPT} of about {message_count:.0f}; use a shorter --duration or a lower --rate"
+            f"the last {MAX_MESSAGES_KEPT} of about {message_count:.0f}; use a shorter --duration or a lower --rate"
         )
     members = cluster.members
     alone = len(members.of(group)) == 1

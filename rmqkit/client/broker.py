@@ -20,7 +20,7 @@ from rmqkit.waiting import Deadline, Pending, wait_until
 
 MASTER_ROLES: Final = ("SYNC_MASTER", "ASYNC_MASTER")
 _YEAR_2001_MS: Final = 10**12
-_DAY_S: Final = 86400
+_MAX_CLOCK_SKEW_S: Final = 86400
 """Tolerance for a broker whose clock is ahead."""
 
 
@@ -66,7 +66,7 @@ class RuntimeInfo:
         number that is not a time, because it reads the wrong bytes (DefaultMessageStore.getEarliestMessageTime).
         """
         value = int(self.number("earliestMessageTimeStamp"))
-        return value if _YEAR_2001_MS < value < (time.time() + _DAY_S) * 1000 else None
+        return value if _YEAR_2001_MS < value < (time.time() + _MAX_CLOCK_SKEW_S) * 1000 else None
 
     @property
     def disk_ratio(self) -> float | None:
@@ -163,7 +163,7 @@ class BrokerClient(ServerClient):
             probe,
             label=f"topic {name!r} with {queues} queues, perm {perm}, on {self.address}",
             timeout_s=max(deadline.left_s, 0.05),
-            every_s=0.02,
+            interval_s=0.02,
         )
 
     def delete_topic(self, name: str) -> None:

@@ -17,7 +17,7 @@ from typing import Self
 
 from rmqkit.client.broker import BrokerClient
 from rmqkit.client.group import (
-    HEARTBEAT_EVERY_S,
+    HEARTBEAT_INTERVAL_S,
     Sql92,
     allocate_averagely,
     check_group,
@@ -61,23 +61,23 @@ from rmqkit.transport.connect import NO_SECURITY, ClientSecurity
 from rmqkit.transport.pool import ChannelPool
 from rmqkit.waiting import Deadline
 
-ROUTES_EVERY_S = 5.0
+ROUTE_INTERVAL_S = 5.0
 """Java's clients use 30 s. If a leader steps down and its connection stays open, only this detects it."""
-REBALANCE_EVERY_S = 20.0
+REBALANCE_INTERVAL_S = 20.0
 """RebalanceService.waitInterval."""
-COMMIT_EVERY_S = 5.0
+COMMIT_INTERVAL_S = 5.0
 """ClientConfig.persistConsumerOffsetInterval."""
-SUSPEND_S = 15.0
+SUSPEND_TIMEOUT_S = 15.0
 """How long a broker may hold a pull that finds nothing (DefaultMQPushConsumerImpl.BROKER_SUSPEND_MAX_TIME_MILLIS)."""
 HELD_AFTER_S = 1.0
 """If a pull has no answer after this time, the broker is holding it, so it serves the queue."""
 
-_ANSWER_S = SUSPEND_S + 5.0
-_RETRY_S = 0.1
-_NO_PROGRESS_S = 0.2
-_BEHIND_RETRY_S = 1.0
-_BACK_AFTER_S = 10.0
-_CLOSE_S = 10.0
+_PULL_TIMEOUT_S = SUSPEND_TIMEOUT_S + 5.0
+_RETRY_DELAY_S = 0.1
+_EMPTY_PULL_DELAY_S = 0.2
+_BEHIND_RETRY_DELAY_S = 1.0
+_REWIND_AFTER_S = 10.0
+_CLOSE_TIMEOUT_S = 10.0
 _BUFFER_BYTES = 64 * 1024 * 1024  # of all queues together
 
 RETRY_TOPIC = "RETRY_TOPIC"
@@ -137,7 +137,7 @@ class QueueState:
         self.retry_at = 0.0
         self.problem: Exception | None = None  # why the queue cannot be pulled
         self.failing_since = 0.0
-        self.back_since: float | None = None  # when the broker first answered with an earlier offset
+        self.earlier_offset_since: float | None = None  # when the broker first answered with an earlier offset
 
     @property
     def acknowledged(self) -> int:
@@ -294,7 +294,7 @@ class GroupConsumer:
         self._subscriptions = {item.topic: item for item in subscriptions}
         self._begin = begin
         self._auto_commit = auto_commit
-        self._max_times = max_reconsume_times
+        self._max_reconsume_times = max_reconsume_times
         self._buffer_messages = buffer_messages
         self._timeout_s = timeout_s
         self._join_timeout_s = join_timeout_s
@@ -319,11 +319,11 @@ class GroupConsumer:
 
         # For the membership thread: its tasks, how often they are done, and when they are due.
         self._tasks: dict[Callable[[], None], float] = {
-            self._refresh_routes: ROUTES_EVERY_S,
-            self._check_subscriptions: REBALANCE_EVERY_S,  # first: a heartbeat overwrites the subscription
-            self._send_heartbeat: HEARTBEAT_EVERY_S,
-            self._rebalance: REBALANCE_EVERY_S,
-            self._commit_all: COMMIT_EVERY_S,
+            self._refresh_routes: ROUTE_INTERVAL_S,
+            self._check_subscriptions: REBALANCE_INTERVAL_S,  # first: a heartbeat overwrites the subscription
+            self._send_heartbeat: HEARTBEAT_INTERVAL_S,
+            self._rebalance: REBALANCE_INTERVAL_S,
+            self._commit_all: COMMIT_INTERVAL_S,
         }
         self._due = dict.fromkeys(self._tasks, 0.0)
         self._brokers: set[str] = set()  # brokers of the routes, among them followers
@@ -383,7 +383,7 @@ class GroupConsumer:
             if deadline.passed:
                 self._problem.add_note(f"tried for {self._join_timeout_s:.3g} s to join the group {self.group}")
                 raise self._problem
-            self._stopping.wait(_RETRY_S)
+            self._stopping.wait(_RETRY_DELAY_S)
 
     def _leave(self) -> None:
         """Commit acknowledged offsets, leave the group and end all threads. Raises the errors of :meth:`close`."""
@@ -391,7 +391,7 @@ class GroupConsumer:
         if not was_open:
             return
         self._end()
-        deadline = Deadline.after(_CLOSE_S)
+        deadline = Deadline.after(_CLOSE_TIMEOUT_S)
         threads = [thread for thread in (self._membership_thread, self._pull_thread) if thread.ident is not None]
         try:
             if threads:
@@ -405,7 +405,7 @@ class GroupConsumer:
         if running := [thread.name for thread in threads if thread.is_alive()]:
             raise WaitTimeoutError(
                 f"the consumer threads of {self.group} to end",
-                waited_s=_CLOSE_S,
+                waited_s=_CLOSE_TIMEOUT_S,
                 last_seen=f"{', '.join(running)} still running",
             )
         if self._failure is not None:
@@ -528,7 +528,7 @@ class GroupConsumer:
                 "member receives them",
             )
         self._master_of(queues[0]).send_back(
-            message, group=self.group, delay_level=delay_level, max_times=self._max_times
+            message, group=self.group, delay_level=delay_level, max_times=self._max_reconsume_times
         )
 
     # -- Positions
@@ -588,7 +588,7 @@ class GroupConsumer:
             for state in tuple(self._states.values()):
                 self._check_pull(state)
                 self._pull(state)
-            deadline = Deadline.after(_RETRY_S)
+            deadline = Deadline.after(_RETRY_DELAY_S)
             while not deadline.passed and not self._stopping.is_set():
                 read_any(tuple(self._registered.values()), timeout_s=deadline.left_s)
 
@@ -618,12 +618,12 @@ class GroupConsumer:
             pull = state.pull = _Pull(now)
             offset = state.pull_offset
         subscription = self._subscriptions[state.queue.topic]
-        command = pull_command(self.group, subscription, state.queue.queue_id, offset, suspend_s=SUSPEND_S)
+        command = pull_command(self.group, subscription, state.queue.queue_id, offset, suspend_s=SUSPEND_TIMEOUT_S)
         try:
             (pull.ticket,) = self._pool.begin(
                 channel.address,
                 [command],
-                timeout_s=_ANSWER_S,
+                timeout_s=_PULL_TIMEOUT_S,
                 done=lambda ticket: self._on_answer(state, pull, ticket),
             )
         except RmqkitError as error:
@@ -673,13 +673,13 @@ class GroupConsumer:
         """Continue a queue after an answer. The caller must hold the lock."""
         start, end, messages, reason = state.pull_offset, result.next_offset, result.messages, result.remark
         if result.status is PullStatus.OFFSET_MOVED and (end < start or reason == "OFFSET_RESET"):
-            self._go_back(state, result, address)
+            self._on_earlier_offset(state, result, address)
             return
-        state.pull = state.problem = state.back_since = None
+        state.pull = state.problem = state.earlier_offset_since = None
         if end <= start or (reason == "FOUND" and not messages):  # the latter: a follower that does not serve reads
-            if time.monotonic() - pull.began < _NO_PROGRESS_S:
+            if time.monotonic() - pull.began < _EMPTY_PULL_DELAY_S:
                 # The broker (a follower of 5.x, or one with a busy store) did not hold the pull: wait before the next.
-                state.retry_at = time.monotonic() + _NO_PROGRESS_S
+                state.retry_at = time.monotonic() + _EMPTY_PULL_DELAY_S
                 if result.status is PullStatus.RETRY:
                     self._run_soon(self._refresh_routes)
             return
@@ -701,18 +701,18 @@ class GroupConsumer:
             messages = tuple(replace(item, topic=item.properties.get(RETRY_TOPIC) or item.topic) for item in messages)
         return messages
 
-    def _go_back(self, state: QueueState, result: PullResult, address: str) -> None:
+    def _on_earlier_offset(self, state: QueueState, result: PullResult, address: str) -> None:
         """Handle an answer with an earlier offset.
 
         After a reset by an operator, continue there immediately. Otherwise, the broker may be starting and only claim
         to be the master, so wait until it has given this answer for ten seconds, as Java's clients do.
         """
         now = time.monotonic()
-        state.back_since = state.back_since or now
-        if result.remark == "OFFSET_RESET" or now - state.back_since > _BACK_AFTER_S:
+        state.earlier_offset_since = state.earlier_offset_since or now
+        if result.remark == "OFFSET_RESET" or now - state.earlier_offset_since > _REWIND_AFTER_S:
             self._jumps.append(OffsetJump(state.queue, state.pull_offset, result.next_offset, address, result.remark))
             state.move_to(result.next_offset)
-            state.back_since = None
+            state.earlier_offset_since = None
             return
         problem = RemoteError(
             f"{address} has {state.queue} only below offset {state.pull_offset} ({result.remark})",
@@ -721,14 +721,14 @@ class GroupConsumer:
             remark=result.remark,
             hint="a starting broker briefly claims to be the master; or the topic was deleted and created again",
         )
-        state.record_failure(problem, retry_s=_BEHIND_RETRY_S)
+        state.record_failure(problem, retry_s=_BEHIND_RETRY_DELAY_S)
         self._run_soon(self._refresh_routes)
 
     def _on_failure(self, state: QueueState, pull: _Pull, error: Exception) -> None:
         with self._lock:
             if state.pull is not pull or self._stopping.is_set():
                 return
-            state.record_failure(error, retry_s=_RETRY_S)
+            state.record_failure(error, retry_s=_RETRY_DELAY_S)
             self._run_soon(self._refresh_routes)
         if isinstance(error, RemoteError) and error.code == ResponseCode.SUBSCRIPTION_PARSE_FAILED:
             self._end(error)  # no broker will ever accept it
@@ -741,7 +741,7 @@ class GroupConsumer:
             if self._problem is None:
                 self._wake.wait(min(self._due.values()) - time.monotonic())
             self._wake.clear()
-            self._stopping.wait(_RETRY_S)
+            self._stopping.wait(_RETRY_DELAY_S)
 
     def _run_due_tasks(self) -> None:
         """Run the tasks that are due. A task that fails is repeated by the next call.
@@ -749,10 +749,10 @@ class GroupConsumer:
         Raises only usage errors, such as :class:`OtherSubscriptionError`.
         """
         problem: Exception | None = None
-        for task, every_s in self._tasks.items():
+        for task, interval_s in self._tasks.items():
             if self._due[task] > time.monotonic():
                 continue
-            self._due[task] = time.monotonic() + every_s
+            self._due[task] = time.monotonic() + interval_s
             try:
                 task()
             except RmqkitError as error:

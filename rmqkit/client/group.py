@@ -22,7 +22,7 @@ from rmqkit.protocol.bodies import SQL92, SUBSCRIBE_ALL, ConsumerConnections, Su
 from rmqkit.protocol.codes import RequestCode, ResponseCode
 from rmqkit.protocol.frames import Command
 
-HEARTBEAT_EVERY_S = 30.0
+HEARTBEAT_INTERVAL_S = 30.0
 """ClientConfig.heartbeatBrokerInterval. A broker forgets a client after 120 s without a heartbeat
 (CHANNEL_EXPIRED_TIMEOUT in ConsumerManager and ProducerManager), or when its connection closes."""
 
@@ -48,7 +48,7 @@ def new_client_id() -> str:
     return f"{socket.gethostname()}@{os.getpid()}#{time.time_ns()}#{next(_numbers)}"
 
 
-_SHARED = "CLUSTERING"
+_CLUSTERING = "CLUSTERING"
 """The MessageModel of groups whose members share the queues."""
 
 
@@ -67,7 +67,7 @@ def heartbeat_command(
     consumer = {
         "groupName": consumer_group,
         "consumeType": "CONSUME_PASSIVELY",
-        "messageModel": _SHARED,
+        "messageModel": _CLUSTERING,
         "consumeFromWhere": "CONSUME_FROM_LAST_OFFSET",  # clients apply this themselves; brokers only show it
         "subscriptionDataSet": [subscription.data() for subscription in subscriptions],
         "unitMode": False,
@@ -149,8 +149,8 @@ def compare_subscriptions(
     The order of tags does not matter. The retry topic is ignored, because every member has it.
     """
     lines: list[str] = []
-    if connections.message_model and connections.message_model != _SHARED:
-        lines.append(f"they consume {connections.message_model}, this consumer {_SHARED}")
+    if connections.message_model and connections.message_model != _CLUSTERING:
+        lines.append(f"they consume {connections.message_model}, this consumer {_CLUSTERING}")
     own = {item.topic: item.meaning for item in subscriptions if item.topic != retry_topic}
     online = {item.topic: item.meaning for item in connections.subscriptions if item.topic != retry_topic}
     lines += [

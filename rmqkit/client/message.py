@@ -91,7 +91,7 @@ _RESERVED_PROPERTIES = {
     "REAL_TOPIC": "topic",
     "REAL_QID": "queue_id",
 }
-_HEADER_ROOM = 1_048_576
+_MAX_HEADER_BYTES = 1_048_576
 _NO_PROPERTIES: Mapping[str, str] = MappingProxyType({})
 
 
@@ -106,7 +106,7 @@ def check_topic(topic: str) -> str:
 
 def check_fits(size: int, *, what: str) -> None:
     """Raise :class:`UsageError` if a body of ``size`` bytes leaves no room for a header in the largest frame."""
-    if size > MAX_FRAME_BYTES - _HEADER_ROOM:
+    if size > MAX_FRAME_BYTES - _MAX_HEADER_BYTES:
         raise UsageError(
             f"{what} of {size} bytes does not fit into a frame of {MAX_FRAME_BYTES} bytes",
             hint="brokers accept 4 MiB by default (maxMessageSize)",

@@ -47,7 +47,7 @@ class NameServerClient(ServerClient):
         self._request(RequestCode.DELETE_TOPIC_IN_NAMESRV, topic=topic)
 
 
-SECOND_OPINION_S: Final = 0.3
+FALLBACK_TIMEOUT_S: Final = 0.3
 """Timeout for the remaining NameServers after one has returned a route in which a group has no master."""
 
 
@@ -61,7 +61,7 @@ class Routes:
         self._nameservers = tuple(nameservers)
         self._timeout_s = timeout_s
         self._routes: dict[str, TopicRoute] = {}
-        self._doubted: dict[str, str] = {}
+        self._failed_address: dict[str, str] = {}
 
     def get(self, topic: str) -> TopicRoute:
         """Return the last known route, or a new one. Raises the errors of :meth:`refresh`."""
@@ -70,15 +70,15 @@ class Routes:
 
     def forget(self, topic: str, *, failed: str = "") -> None:
         """Drop a route after a failure. The next :meth:`refresh` does not count ``failed`` as a master."""
-        self._doubted[topic] = failed  # first, because another thread refreshes as soon as the route is gone
+        self._failed_address[topic] = failed  # first, because another thread refreshes as soon as the route is gone
         self._routes.pop(topic, None)
 
     def refresh(self, topic: str, *, doubted: Collection[str] = ()) -> TopicRoute:
         """Ask the NameServers for the route and return the first one with the most masters.
 
         Another NameServer is asked if one fails, has no route, or lists no master for a group: a NameServer that is cut
-        off from some brokers lists only the others. Once there is a route, the timeout is ``SECOND_OPINION_S``, so that
-        a group without a leader and a dead NameServer do not delay sends to the other groups.
+        off from some brokers lists only the others. Once there is a route, the timeout is ``FALLBACK_TIMEOUT_S``, so
+        that a group without a leader and a dead NameServer do not delay sends to the other groups.
 
         The masters in ``doubted`` and the one that has just failed do not count. A NameServer that is cut off continues
         to list the old leader for two minutes, while the others list the new one.
@@ -86,11 +86,11 @@ class Routes:
         If there is no route, raises :class:`NotFoundError` if a NameServer does not know the topic, else the last
         error.
         """
-        doubted = {*doubted, self._doubted.pop(topic, "")}
+        doubted = {*doubted, self._failed_address.pop(topic, "")}
         failures: list[RmqkitError] = []
         best_route: TopicRoute | None = None
         for address in self._nameservers:
-            timeout_s = self._timeout_s if best_route is None else min(self._timeout_s, SECOND_OPINION_S)
+            timeout_s = self._timeout_s if best_route is None else min(self._timeout_s, FALLBACK_TIMEOUT_S)
             try:
                 route = NameServerClient(self._pool, address, timeout_s=timeout_s).topic_route(topic)
             except (NotFoundError, TransportError, RemoteError, WireError) as error:

@@ -540,7 +540,7 @@ REQUESTS_PER_WRITE = 16
 """Number of requests to one broker that are written with one system call, which dominates the cost of a small
 request."""
 
-_POLL_S = 0.005
+_POLL_TIMEOUT_S = 0.005
 _BYTES_PER_WRITE = 65_536
 
 
@@ -619,7 +619,7 @@ class PipelinedProducer:
         """
         while self.in_flight >= self._window:
             self._write_all()
-            self._report(_POLL_S)
+            self._report(_POLL_TIMEOUT_S)
         target = self._selector.choose(message, queue_id)
         if isinstance(target, Refused):
             self._outcomes.append((message, on_done, self._selector.record_outcome(message.topic, target)))
@@ -641,7 +641,7 @@ class PipelinedProducer:
         before = self.in_flight
         self._write_all()
         while True:
-            self._report(max(min(end - time.monotonic(), _POLL_S * 10), 0.0))
+            self._report(max(min(end - time.monotonic(), _POLL_TIMEOUT_S * 10), 0.0))
             left = self.in_flight
             if left < before or not left or time.monotonic() >= end:
                 return left
@@ -650,7 +650,7 @@ class PipelinedProducer:
         """Write the collected requests and wait for all outcomes, up to ``timeout_s`` seconds for each message."""
         while self.in_flight:
             self._write_all()
-            self._report(_POLL_S)
+            self._report(_POLL_TIMEOUT_S)
 
     def _write_all(self) -> None:
         while self._unwritten:

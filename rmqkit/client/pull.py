@@ -37,10 +37,10 @@ from rmqkit.waiting import Deadline, Pending, wait_until
 
 T = TypeVar("T")
 
-COPYING_S = 3.0
+COPY_TIMEOUT_S = 3.0
 """How long :func:`retry_until_copied` repeats a request."""
 
-ANSWER_S = 5.0
+PULL_TIMEOUT_S = 5.0
 """If a pull is not answered in this time, the queue is checked for empty entries, which are skipped."""
 
 MAX_MESSAGES = 32
@@ -184,7 +184,7 @@ def retry_until_copied(fetch: Callable[[], T]) -> T:
     A follower of 5.3.2 to 5.4.0 has no topics for half a second whenever it copies them from its leader, every 10 s
     (SlaveSynchronize.syncTopicConfig, rocketmq #9984).
     """
-    deadline = Deadline.after(COPYING_S)
+    deadline = Deadline.after(COPY_TIMEOUT_S)
     while True:
         try:
             return fetch()
@@ -262,7 +262,7 @@ def _read(
     end = offsets.max_offset
     broker = BrokerClient(pool, address, timeout_s=timeout_s)
     sizes = partial(broker.message_sizes, topic, queue_id, count=MAX_MESSAGES)
-    pull = partial(pull_once, pool, address, topic=topic, queue_id=queue_id, timeout_s=min(timeout_s, ANSWER_S))
+    pull = partial(pull_once, pool, address, topic=topic, queue_id=queue_id, timeout_s=min(timeout_s, PULL_TIMEOUT_S))
 
     def report_gap(gap_end: int) -> None:
         if expected < gap_end:

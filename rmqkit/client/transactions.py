@@ -19,7 +19,7 @@ from enum import Enum
 from functools import partial
 from typing import Self
 
-from rmqkit.client.group import HEARTBEAT_EVERY_S, heartbeat_command, new_client_id, unregister_command
+from rmqkit.client.group import HEARTBEAT_INTERVAL_S, heartbeat_command, new_client_id, unregister_command
 from rmqkit.client.message import PRODUCER_GROUP, TRANSACTION_PREPARED, OutgoingMessage
 from rmqkit.client.outcomes import Acknowledged, Attempt, OutcomeUnknown, Refused, RequestKind, SendOutcome
 from rmqkit.client.producer import QueueSelector, QueueTarget, classify_attempt, exchange, send_to
@@ -34,9 +34,9 @@ from rmqkit.transport.connect import NO_SECURITY, ClientSecurity
 from rmqkit.transport.pool import ChannelPool
 
 _PREPARED = 4  # MessageSysFlag.TRANSACTION_PREPARED_TYPE
-_LISTEN_S = 0.1
-_FIND_EVERY_S = 5.0
-_KEPT_CHECKS = 10_000
+_POLL_TIMEOUT_S = 0.1
+_ROUTE_INTERVAL_S = 5.0
+_MAX_KEPT_CHECKS = 10_000
 
 
 class Decision(Enum):
@@ -103,7 +103,7 @@ class TransactionProducer:
         self._selector = QueueSelector(self._pool, nameservers, group=group, timeout_s=timeout_s)
         self._topics = dict.fromkeys(topics)
         self._requests: deque[tuple[str, Command]] = deque()
-        self._checks: deque[CheckBack] = deque(maxlen=_KEPT_CHECKS)
+        self._checks: deque[CheckBack] = deque(maxlen=_MAX_KEPT_CHECKS)
         self._heartbeat_due: dict[str, float] = {}  # when the next heartbeat of each broker is due
         self._channels: dict[str, Channel] = {}  # the connection over which each broker got its heartbeat
         self._stopping = threading.Event()
@@ -229,12 +229,12 @@ class TransactionProducer:
         while not self._stopping.is_set():
             if time.monotonic() >= find_at:
                 self._find_brokers()
-                find_at = time.monotonic() + _FIND_EVERY_S
+                find_at = time.monotonic() + _ROUTE_INTERVAL_S
             for address, due in tuple(self._heartbeat_due.items()):
                 channel = self._channels.get(address)
                 if channel is None or not channel.is_usable or time.monotonic() >= due:
                     self._send_heartbeat(address)
-            read_any(tuple(self._channels.values()), timeout_s=_LISTEN_S)
+            read_any(tuple(self._channels.values()), timeout_s=_POLL_TIMEOUT_S)
             while self._requests:
                 address, command = self._requests.popleft()
                 try:
@@ -245,7 +245,7 @@ class TransactionProducer:
         for address in tuple(self._heartbeat_due):
             with suppress(TransportError, WireError):  # the broker may be gone
                 leave = unregister_command(self.client_id, producerGroup=self.group)
-                self._heartbeat_pool.oneway(address, leave, timeout_s=_LISTEN_S)
+                self._heartbeat_pool.oneway(address, leave, timeout_s=_POLL_TIMEOUT_S)
 
     def _answer(self, address: str, command: Command) -> None:
         messages = decode_messages(command.body)
@@ -273,7 +273,7 @@ class TransactionProducer:
 
     def _send_heartbeat(self, address: str) -> None:
         """Tell a broker that this producer can be asked about transactions of its group, over this connection."""
-        self._heartbeat_due[address] = time.monotonic() + HEARTBEAT_EVERY_S
+        self._heartbeat_due[address] = time.monotonic() + HEARTBEAT_INTERVAL_S
         command = heartbeat_command(self.client_id, producer_groups=[self.group])
         with suppress(TransportError, WireError):  # tried again in the next round
             (ticket,) = self._heartbeat_pool.begin(address, [command], timeout_s=self._timeout_s)

@@ -20,7 +20,7 @@ from pathlib import Path
 from typing import Any, Final, TypeAlias, TypeVar
 
 from rmqkit.errors import ImageError, RmqkitError, UsageError
-from rmqkit.resources import Closing, images_dir, kept_log, temp_prefix
+from rmqkit.resources import Closing, images_dir, keep_log, temp_prefix
 from rmqkit.settings import DEFAULT_VERSION
 from rmqkit.spec.versions import release, unavailable_reason
 
@@ -314,7 +314,7 @@ class BuildLog(Closing):
     def keep(self) -> Path:
         """Close the file and keep it. Returns its path."""
         self._file.close()
-        return kept_log(self._path)
+        return keep_log(self._path)
 
     def close(self) -> None:
         try:
@@ -323,11 +323,11 @@ class BuildLog(Closing):
             self._path.unlink(missing_ok=True)
 
 
-QUIET_S: Final = 30.0
+PROGRESS_INTERVAL_S: Final = 30.0
 """Without a progress bar, the current Maven module is printed after this time without output."""
 
 # A line of `docker build --progress=plain`: the step's number, the time in seconds, and the output.
-_PRINTED = re.compile(r"#\d+ \d+\.\d+ \[rmqkit\] ")
+_SCRIPT_LINE = re.compile(r"#\d+ \d+\.\d+ \[rmqkit\] ")
 # Maven prints this for each module, with a counter unless the project has only one module. Downloads of jars do, too.
 _MODULE = re.compile(
     r"(?:^|^#\d+ \d+\.\d+ )\[INFO\] (?:Building|Downloaded) (?!\w+: )(\S.*?)(?:\s+\[(\d+)/(\d+)\])?\s*$"
@@ -341,7 +341,7 @@ def script_message(line: str) -> str:
     Errors are left out, because they are shown when the build has ended.
     """
     # BuildKit also prints each command before it runs. In real output, the mark directly follows the time.
-    text = line.partition("[rmqkit] ")[2] if line.startswith("[rmqkit] ") or _PRINTED.match(line) else ""
+    text = line.partition("[rmqkit] ")[2] if line.startswith("[rmqkit] ") or _SCRIPT_LINE.match(line) else ""
     return "" if text.startswith(("ERROR: ", " ")) else text.strip()
 
 
@@ -390,7 +390,7 @@ def _print_progress(say: Callable[[str], None]) -> OnLine:
     def on_line(line: str) -> None:
         nonlocal last
         message, module = script_message(line), module_of(line)
-        if not message and module and time.monotonic() - last > QUIET_S:
+        if not message and module and time.monotonic() - last > PROGRESS_INTERVAL_S:
             name, number, count = module
             kind = "file" if name.endswith((".jar", ".zip")) else "module"
             message = f"{kind} {number} of {count}: {name}"

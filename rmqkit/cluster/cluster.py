@@ -561,4 +561,4 @@ def _wait_stopped(cluster: Cluster, peer: Peer, *, after: str, timeout_s: float)
     def probe() -> bool | Pending:
         return Pending("it still runs") if cluster.state(peer).running else True
 
-    wait_until(probe, label=f"{peer} has ended after {after}", timeout_s=timeout_s, every_s=0.1)
+    wait_until(probe, label=f"{peer} has ended after {after}", timeout_s=timeout_s, interval_s=0.1)

@@ -87,7 +87,7 @@ def run_lines(command: Sequence[str], on_line: Callable[[str], None], **options:
         return process.wait()
 
 
-OWNERSHIP = (LABEL_CLUSTER, LABEL_OWNER_PID, LABEL_HOST, LABEL_STARTED_FROM, LABEL_KEPT)
+OWNER_LABELS = (LABEL_CLUSTER, LABEL_OWNER_PID, LABEL_HOST, LABEL_STARTED_FROM, LABEL_KEPT)
 """The labels of :meth:`Owner.labels`. Every container of a cluster has the same values."""
 
 
@@ -272,7 +272,7 @@ def _locked(name: str) -> socket.socket:
     return lock
 
 
-LOCK_WAIT_S: Final = 3600.0
+LOCK_TIMEOUT_S: Final = 3600.0
 
 
 @contextmanager
@@ -300,4 +300,4 @@ def take_lock(take: Callable[[], object], *, label: str, on_wait: Callable[[], N
             return Pending("another process holds it")
         return True
 
-    wait_until(attempt, label=f"the lock {label}", timeout_s=LOCK_WAIT_S, every_s=0.2)
+    wait_until(attempt, label=f"the lock {label}", timeout_s=LOCK_TIMEOUT_S, interval_s=0.2)

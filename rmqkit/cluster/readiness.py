@@ -21,11 +21,11 @@ from rmqkit.waiting import Pending, throttled, wait_until
 
 PROBE_TOPIC = "rmqkit_probe"
 
-POLL_S = 0.02
+POLL_INTERVAL_S = 0.02
 """How often a surviving peer is polled during a failover. Limits the precision of the measured times."""
-START_POLL_S = 0.2
+START_POLL_INTERVAL_S = 0.2
 """How often a cluster is polled while brokers start. Each poll takes CPU time from the brokers."""
-ALIVE_EVERY_S = 1.0
+LIVENESS_INTERVAL_S = 1.0
 """How often a wait checks that no process has exited. In Docker, this takes a request for each container."""
 
 RESTART_AFTER_S = 45.0
@@ -149,7 +149,7 @@ def wait_ready(
     out_of_sync = SlaveRestarter(restart)
     written: set[str] = set()
     last: list[ClusterStatus] = []
-    check_alive = throttled(alive, every_s=ALIVE_EVERY_S)
+    check_alive = throttled(alive, interval_s=LIVENESS_INTERVAL_S)
 
     def probe() -> ClusterStatus | Pending:
         check_alive()
@@ -174,7 +174,7 @@ def wait_ready(
         return Pending(f"the proxy at {proxy} does not answer gRPC clients: {error}") if error else status
 
     try:
-        return wait_until(probe, label="the cluster is ready", timeout_s=timeout_s, every_s=START_POLL_S)
+        return wait_until(probe, label="the cluster is ready", timeout_s=timeout_s, interval_s=START_POLL_INTERVAL_S)
     except WaitTimeoutError as error:
         alive()
         raise NotReadyError(
@@ -184,7 +184,7 @@ def wait_ready(
         ) from error
 
 
-def start_copying(pool: ChannelPool, group: GroupStatus) -> bool:
+def trigger_replication(pool: ChannelPool, group: GroupStatus) -> bool:
     """Write a message to a group whose follower stays behind, and return whether it was acknowledged.
 
     A leader compares its log with a follower's only in a new term, or after the follower has rejected an entry
@@ -208,13 +208,13 @@ def wait_caught_up(
     """Wait until every peer of a group has stored and dispatched what the leader had when the wait began.
 
     This works under traffic too: the position to reach is read once, when all views agree for the first time. With
-    ``write``, a replica that stays behind gets filled even if nobody else writes (:func:`start_copying`). ``restart``:
-    see :class:`SlaveRestarter`.
+    ``write``, a replica that stays behind gets filled even if nobody else writes (:func:`trigger_replication`).
+    ``restart``: see :class:`SlaveRestarter`.
     """
     lag_tracker, out_of_sync = LagTracker(), SlaveRestarter(restart)
     written = False
     hint = "see `rmqkit status` and `rmqkit logs PEER`"
-    check_alive = throttled(alive, every_s=ALIVE_EVERY_S)
+    check_alive = throttled(alive, interval_s=LIVENESS_INTERVAL_S)
 
     def probe() -> GroupStatus | Pending:
         nonlocal written, hint
@@ -229,14 +229,14 @@ def wait_caught_up(
         if not behind:
             time.sleep(members.replication.visible_after_s)
             return status
-        if lag_tracker.late(group):
-            written = written or (write and start_copying(pool, status))
+        if lag_tracker.is_overdue(group):
+            written = written or (write and trigger_replication(pool, status))
             hint = refill_hint(status, behind, nameservers)
         return Pending("; ".join(describe_behind(behind)))
 
     try:
         return wait_until(
-            probe, label=f"every peer of {group} has caught up", timeout_s=timeout_s, every_s=START_POLL_S
+            probe, label=f"every peer of {group} has caught up", timeout_s=timeout_s, interval_s=START_POLL_INTERVAL_S
         )
     except WaitTimeoutError as error:
         alive()

@@ -18,8 +18,8 @@ from rmqkit.spec.security import ACL_PATH, AclFile, AclSpec, TlsSpec
 from rmqkit.spec.spec import ClusterSpec, Topology
 from rmqkit.transport.connect import ClientSecurity, Tls, TlsVerification
 
-_HIDDEN = "***"
-_WHOLE_FILE = re.compile(r"(plain acl conf data is :).*")
+_REDACTED = "***"
+_LOGGED_ACL_FILE = re.compile(r"(plain acl conf data is :).*")
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,8 +74,8 @@ def redact(secrets: Sequence[str], text: str) -> str:
     The logged file may be an older one with other keys.
     """
     for secret in secrets:
-        text = text.replace(secret, _HIDDEN)
-    return _WHOLE_FILE.sub(rf"\1 {_HIDDEN}", text)
+        text = text.replace(secret, _REDACTED)
+    return _LOGGED_ACL_FILE.sub(rf"\1 {_REDACTED}", text)
 
 
 def _credentials(acl: AclSpec) -> Credentials:

@@ -27,26 +27,26 @@ if TYPE_CHECKING:
     from rmqkit.cluster.peers import Peer
 
 
-NOT_REVERTED = 3
+EXIT_NOT_REVERTED = 3
 """Exit code of a sidecar that could not revert its change."""
 CHANGE_TIMEOUT_S = 60.0
-CHANGED = "the change ended with exit code "
-_PACKETS = "packets taken: "
+CHANGED_PREFIX = "the change ended with exit code "
+_PACKETS_PREFIX = "packets taken: "
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SidecarTask(HelperSpec):
-    """A change to a running cluster, and how to revert it. ``do``, ``undo`` and ``gone`` are shell commands.
+    """A change to a running cluster, and how to revert it. ``do``, ``undo`` and ``verify_undo`` are shell commands.
 
-    ``undo`` must be harmless if nothing was done. ``gone`` succeeds if and only if nothing of the change is left.
-    ``taken``, if given, prints how many packets were dropped or delayed; it runs before ``undo``. With ``network`` the
-    sidecar joins the cluster's network.
+    ``undo`` must be harmless if nothing was done. ``verify_undo`` succeeds if and only if the change is fully undone.
+    ``count_packets``, if given, prints how many packets were dropped or delayed; it runs before ``undo``.
+    With ``network`` the sidecar joins the cluster's network.
     """
 
     do: str
     undo: str
-    gone: str
-    taken: str = ""
+    verify_undo: str
+    count_packets: str = ""
     network: bool = False
 
     def script(self, auto_revert_s: float) -> str:
@@ -55,9 +55,9 @@ class SidecarTask(HelperSpec):
             "over() {\n"
             "trap '' TERM INT\n"
             "kill $timer 2>/dev/null\n"
-            f"{self._count_packets()}{self.undo}\n"
-            f"if ( {self.gone}\n); then exit 0; fi\n"
-            f"exit {NOT_REVERTED}\n"
+            f"{self._echo_packet_count()}{self.undo}\n"
+            f"if ( {self.verify_undo}\n); then exit 0; fi\n"
+            f"exit {EXIT_NOT_REVERTED}\n"
             "}\n"
             "trap over TERM INT\n"
             # Short sleeps, because they outlive a killed shell, and keep its mounts in use.
@@ -65,7 +65,7 @@ class SidecarTask(HelperSpec):
             "while [ $left -gt 0 ] && kill -0 $$; do sleep 1; left=$((left - 1)); done ) &\n"
             "timer=$!\n"
             f"( set -e\n{self.do}\n)\n"
-            f'echo "{CHANGED}$?"\n'
+            f'echo "{CHANGED_PREFIX}$?"\n'
             "wait $timer\n"
             'echo "reverted by its timer"\n'
             "over\n"
@@ -73,10 +73,10 @@ class SidecarTask(HelperSpec):
 
     def revert_script(self) -> str:
         """Return the script of a second sidecar, which reverts the change if the first one was killed."""
-        return f"{self._count_packets()}{self.undo}\n{self.gone}\n"
+        return f"{self._echo_packet_count()}{self.undo}\n{self.verify_undo}\n"
 
-    def _count_packets(self) -> str:
-        return f'echo "{_PACKETS}$({self.taken})"\n' if self.taken else ""
+    def _echo_packet_count(self) -> str:
+        return f'echo "{_PACKETS_PREFIX}$({self.count_packets})"\n' if self.count_packets else ""
 
 
 class Sidecar:
@@ -110,12 +110,12 @@ class Sidecar:
         def probe() -> list[str] | Pending:
             running = self._running()
             lines = self.backend.logs(self.container, tail=None)
-            ended = not running or any(line.startswith(CHANGED) for line in lines)
+            ended = not running or any(line.startswith(CHANGED_PREFIX) for line in lines)
             return lines if ended else Pending("the command is still running")
 
-        lines = wait_until(probe, label=self.task.what, timeout_s=CHANGE_TIMEOUT_S, every_s=0.01)
-        if f"{CHANGED}0" not in lines:
-            raise FaultError(f"{self.task.what}: the sidecar's command failed", details=lines[-12:])
+        lines = wait_until(probe, label=self.task.purpose, timeout_s=CHANGE_TIMEOUT_S, interval_s=0.01)
+        if f"{CHANGED_PREFIX}0" not in lines:
+            raise FaultError(f"{self.task.purpose}: the sidecar's command failed", details=lines[-12:])
 
     def _stop_after_error(self, _type: object, error: BaseException | None, _trace: object) -> None:
         """Stop the sidecar after ``error``. If that fails too, the second error becomes a note on the first."""
@@ -134,7 +134,7 @@ class Sidecar:
         is left, or if the sidecar had already reverted the change: then the fault was shorter than the caller expects.
         """
         ended = not self._running()
-        code, lines = _stop_and_wait(self.backend, self.container, self.task.what, timeout_s=timeout_s)
+        code, lines = _stop_and_wait(self.backend, self.container, self.task.purpose, timeout_s=timeout_s)
         # A sidecar that was killed did not revert its change, so the change lasted until now.
         early = ended and code == 0
         # If the cluster's network is gone, the change is gone with it.
@@ -143,12 +143,12 @@ class Sidecar:
         self.backend.remove_helper(self.container)
         if early:
             raise FaultError(
-                f"{self.task.what}: reverted too early: the sidecar's timer expires after {self.auto_revert_s:g} s, "
+                f"{self.task.purpose}: reverted too early: the sidecar's timer expires after {self.auto_revert_s:g} s, "
                 f"and {time.monotonic() - self.since:.0f} s have passed",
                 details=lines,
                 hint="give the fault more time than the test takes",
             )
-        counts = [line.removeprefix(_PACKETS) for line in lines if line.startswith(_PACKETS)]
+        counts = [line.removeprefix(_PACKETS_PREFIX) for line in lines if line.startswith(_PACKETS_PREFIX)]
         return int(counts[-1]) if counts and counts[-1].isdecimal() else None
 
     def _running(self) -> bool:
@@ -165,13 +165,13 @@ class Sidecar:
         try:
             code, lines = run_sidecar(self.cluster, self.task, self.task.revert_script(), timeout_s=timeout_s)
         except RmqkitError as error:
-            code, lines = NOT_REVERTED, str(error).splitlines()
+            code, lines = EXIT_NOT_REVERTED, str(error).splitlines()
         if code == 0:
             return lines
         if not self._running():
             self.backend.remove_helper(self.container)
         raise FaultError(
-            f"{self.task.what}: could not be reverted (exit code {code})",
+            f"{self.task.purpose}: could not be reverted (exit code {code})",
             details=lines,
             hint=f"to clear the fault, remove the cluster: rmqkit down {self.cluster.name}",
         )
@@ -184,7 +184,7 @@ def _stop_and_wait(backend: Backend, sidecar: str, what: str, *, timeout_s: floa
             backend.kill(sidecar, signal="SIGTERM")
         return _exit_code(backend, sidecar, f"{what}: reverted", timeout_s=timeout_s), backend.logs(sidecar)
     except (EngineError, WaitTimeoutError) as error:
-        return NOT_REVERTED, str(error).splitlines()
+        return EXIT_NOT_REVERTED, str(error).splitlines()
 
 
 def _exit_code(backend: Backend, sidecar: str, label: str, *, timeout_s: float) -> int:
@@ -192,7 +192,7 @@ def _exit_code(backend: Backend, sidecar: str, label: str, *, timeout_s: float) 
         state = backend.state(sidecar)
         return Pending("it still runs") if state.running else state.exit_code
 
-    return wait_until(probe, label=label, timeout_s=timeout_s, every_s=0.01)
+    return wait_until(probe, label=label, timeout_s=timeout_s, interval_s=0.01)
 
 
 def run_sidecar(cluster: Cluster, task: SidecarTask, script: str, *, timeout_s: float = 10.0) -> tuple[int, list[str]]:
@@ -203,7 +203,7 @@ def run_sidecar(cluster: Cluster, task: SidecarTask, script: str, *, timeout_s: 
         with signals_deferred():
             container = _start(cluster, task, script)
             undo.callback(backend.remove_helper, container)
-        code = _exit_code(backend, container, f"{task.what}: the command has ended", timeout_s=timeout_s)
+        code = _exit_code(backend, container, f"{task.purpose}: the command has ended", timeout_s=timeout_s)
         return code, backend.logs(container, tail=None)
 
 

@@ -364,7 +364,7 @@ class LagTracker:
         self._marks[group.name] = mark, since
         return silent or {peer: mark - at for peer, at in positions.items() if at is not None and at < mark}
 
-    def late(self, group: str) -> bool:
+    def is_overdue(self, group: str) -> bool:
         """Return whether the group's mark was set at least :data:`BEHIND_AFTER_S` ago."""
         return group in self._marks and time.monotonic() - self._marks[group][1] >= BEHIND_AFTER_S
 
@@ -375,7 +375,7 @@ class LagTracker:
             behind = self.behind(group)
             if not behind:
                 self._marks.pop(group.name, None)
-            groups.append(replace(group, behind=behind) if self.late(group.name) else group)
+            groups.append(replace(group, behind=behind) if self.is_overdue(group.name) else group)
         return replace(status, groups=tuple(groups))
 
 
@@ -385,7 +385,7 @@ def fetch_and_compare(fetch: Callable[[], ClusterStatus]) -> ClusterStatus:
     while True:
         status = fetch()
         groups = [replace(group, behind=lag_tracker.behind(group)) for group in status.groups]
-        if all(lag_tracker.late(group.name) for group in groups if group.behind):
+        if all(lag_tracker.is_overdue(group.name) for group in groups if group.behind):
             return replace(status, groups=tuple(groups))
         time.sleep(0.1)
 

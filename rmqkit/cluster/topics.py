@@ -49,7 +49,7 @@ def create_topic(
                 return Pending(f"NameServer {address} routes only to {', '.join(sorted(routed_to))}")
         return True
 
-    wait_until(routed, label=f"topic {name} has a route", timeout_s=cluster.timeout_s, every_s=0.02)
+    wait_until(routed, label=f"topic {name} has a route", timeout_s=cluster.timeout_s, interval_s=0.02)
     return queues
 
 
@@ -77,7 +77,7 @@ def wait_topic_everywhere(
         everywhere,
         label=f"topic {name} is on every peer",
         timeout_s=timeout_s or cluster.timeout_s,
-        every_s=0.2,
+        interval_s=0.2,
         hint="followers copy topics from the address that their leader advertises (brokerIP1): can they reach it?",
     )
 
@@ -118,4 +118,4 @@ def wait_deleted(cluster: Cluster, names: Collection[str]) -> None:
             delete_topic(cluster, name)
         return Pending(f"topics {', '.join(sorted(left))}") if left else True
 
-    wait_until(probe, label="deleted topics are gone from every peer", timeout_s=60, every_s=1)
+    wait_until(probe, label="deleted topics are gone from every peer", timeout_s=60, interval_s=1)

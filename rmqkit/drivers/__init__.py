@@ -52,7 +52,7 @@ A module is imported only when its driver is used, so that one client does not r
 """
 DRIVERS = tuple(_CLASSES)
 
-_ANSWER_S = 2.0
+_TIMEOUT_S = 2.0
 
 RMQKIT_ID = "rmqkit-id"
 """The property that carries rmqkit's message id if the client sets UNIQ_KEY itself."""
@@ -204,10 +204,10 @@ def check_group_subscription(target: Target, *, topic: str, group: str, expressi
     """
     with (
         suppress(TransportError, RemoteError, WireError, ClusterError, NotFoundError),
-        ChannelPool(connect_timeout_s=_ANSWER_S, security=target.security) as pool,
+        ChannelPool(connect_timeout_s=_TIMEOUT_S, security=target.security) as pool,
     ):
-        route = Routes(pool, target.nameservers, timeout_s=_ANSWER_S).get(topic)
-        masters = [BrokerClient(pool, broker.master, timeout_s=_ANSWER_S) for broker in route.brokers if broker.master]
+        route = Routes(pool, target.nameservers, timeout_s=_TIMEOUT_S).get(topic)
+        masters = [BrokerClient(pool, broker.master, timeout_s=_TIMEOUT_S) for broker in route.brokers if broker.master]
         check_subscriptions(masters, "", group, (Subscription(topic, expression),))
 
 

@@ -37,7 +37,7 @@ from typing import Any, NoReturn
 Handler = Callable[[Callable[[], dict[str, Any]]], bool]
 """Called with a function that reads a message's fields; returns whether the message was consumed."""
 
-CALLBACKS_END_S = 2.0
+CALLBACK_TIMEOUT_S = 2.0
 CONSUME_SUCCESS, RECONSUME_LATER = 0, 1
 CONSUME_FROM_FIRST_OFFSET = 4
 SET_CONSUME_FROM_WHERE = "_ZN8rocketmq21DefaultMQPushConsumer19setConsumeFromWhereENS_16ConsumeFromWhereE"
@@ -391,7 +391,7 @@ class ConsumerRole:
             self._closing = True
             for answer in self._waiting.values():
                 answer.set_result(False)
-            self._changed.wait_for(lambda: not self._in_flight, timeout=CALLBACKS_END_S)
+            self._changed.wait_for(lambda: not self._in_flight, timeout=CALLBACK_TIMEOUT_S)
         self._client.close()
 
 

@@ -33,7 +33,7 @@ from rmqkit.client.outcomes import (
 )
 from rmqkit.cluster.backends.docker_command import LOCAL
 from rmqkit.cluster.cluster import Cluster
-from rmqkit.cluster.ownership import OWNERSHIP, Owner
+from rmqkit.cluster.ownership import OWNER_LABELS, Owner
 from rmqkit.drivers import JAVA, Received, Target, check_plain_text, message_id_of
 from rmqkit.drivers.line_process import LineProcess, NotWrittenError
 from rmqkit.errors import DriverError, DriverMissingError, EngineError, ReadOnlyClusterError, UsageError
@@ -212,7 +212,7 @@ class JavaContainer:
             )
         container_labels = cluster.backend.state(container).labels
         # Copy the owner, too: a cluster's owner is read from any of its containers.
-        labels = {name: container_labels[name] for name in OWNERSHIP if name in container_labels}
+        labels = {name: container_labels[name] for name in OWNER_LABELS if name in container_labels}
         return cls(
             image=cluster.spec.image_ref, network=network, labels={**labels, LABEL_ROLE: "client"}, name=cluster.name
         )
@@ -235,8 +235,7 @@ class JavaContainer:
 
 
 PROTOCOL = 1
-START_S = 60.0
-END_S = 12.0
+EXIT_TIMEOUT_S = 12.0
 """The program takes up to 8 s to unregister its clients, then ends itself."""
 
 QUICK_START = "-XX:TieredStopAtLevel=1"
@@ -258,7 +257,7 @@ class JavaProcess(LineProcess, Closing):
     """
 
     def __init__(
-        self, place: JavaContainer, *, heap: str = "128m", java_options: str = QUICK_START, start_s: float = START_S
+        self, place: JavaContainer, *, heap: str = "128m", java_options: str = QUICK_START, timeout_s: float = 60.0
     ) -> None:
         self.place = place
         self.container = f"{place.name}-java-{secrets.token_hex(3)}"
@@ -272,7 +271,7 @@ class JavaProcess(LineProcess, Closing):
                 hint="install Docker's command line (Debian: docker.io or docker-cli)",
             ) from error
         try:
-            hello = self._wait(self.hello, timeout_s=start_s, what="`docker run`")
+            hello = self._wait(self.hello, timeout_s=timeout_s, what="`docker run`")
             if hello.get("protocol") != PROTOCOL:
                 raise DriverMissingError(
                     f"the Java driver in {place.image} speaks protocol {hello.get('protocol')}, not {PROTOCOL}",
@@ -318,7 +317,7 @@ class JavaProcess(LineProcess, Closing):
         self._closing = True
         self.close_input()
         try:
-            self._process.wait(timeout=END_S)
+            self._process.wait(timeout=EXIT_TIMEOUT_S)
         except subprocess.TimeoutExpired:
             self.kill()
         self.release()
@@ -374,7 +373,7 @@ DEFAULT_RETRIES = 2
 """The default of DefaultMQProducer.retryTimesWhenSendFailed: up to three attempts per send."""
 QUEUE_MEGABYTES = 4
 """How much the consumer prefetches per queue. With its default of 100 MiB, eight queues overflow a small heap."""
-HEARTBEAT_S = 5.0
+HEARTBEAT_INTERVAL_S = 5.0
 """How often a consumer sends heartbeats to its brokers (the client's default: 30 s).
 
 When a consumer's queues change, it gives its subscription a new version and tells the brokers at once
@@ -382,12 +381,12 @@ When a consumer's queues change, it gives its subscription a new version and tel
 (MQClientInstance: "lock heartBeat, but failed"), and every pull is answered with 25 SUBSCRIPTION_NOT_LATEST until the
 next one. This happens at some starts, and would delay a test by 30 s.
 """
-OPEN_S = 30.0
-SLACK_S = 4.0
+CALL_TIMEOUT_S = 30.0
+TIMEOUT_MARGIN_S = 4.0
 """The client's timeout does not cover its requests to a NameServer (3 s each, MQClientAPIImpl)."""
 
-Local = Literal["commit", "rollback", "unknown", "throw"]
-Check = Literal["commit", "rollback", "unknown"]
+LocalDecision = Literal["commit", "rollback", "unknown", "throw"]
+CheckDecision = Literal["commit", "rollback", "unknown"]
 
 
 class _Client(Closing):
@@ -429,7 +428,9 @@ class _Client(Closing):
         self._open = True
         process.listeners[self.handle] = on_event
         try:
-            process.call(kind, timeout_s=OPEN_S, name=self.handle, namesrv=";".join(target.nameservers), **fields)
+            process.call(
+                kind, timeout_s=CALL_TIMEOUT_S, name=self.handle, namesrv=";".join(target.nameservers), **fields
+            )
         except BaseException:
             self._open = False  # there is nothing to close but the process
             self.close()
@@ -446,7 +447,7 @@ class _Client(Closing):
             self.process.close()
         elif was_open and self.process.alive:
             with suppress(DriverError):  # the process has ended in the meantime
-                self.process.call("close", timeout_s=OPEN_S, name=self.handle)
+                self.process.call("close", timeout_s=CALL_TIMEOUT_S, name=self.handle)
         self.process.listeners.pop(self.handle, None)
 
 
@@ -517,8 +518,8 @@ class JavaProducer(_Client):
         self,
         message: OutgoingMessage,
         *,
-        local: Local,
-        checks: Sequence[Check] = (),
+        local: LocalDecision,
+        checks: Sequence[CheckDecision] = (),
         timeout_s: float | None = None,
     ) -> SendOutcome:
         """Send a half message, then end its local transaction with ``local``. Returns the outcome of the half message.
@@ -537,7 +538,7 @@ class JavaProducer(_Client):
         if (key is None) == (unique_key is None):
             raise UsageError("search needs either key or unique_key")
         query = {"key": key} if key is not None else {"uniqueKey": unique_key}
-        answer = self.process.call("search", timeout_s=OPEN_S, producer=self.handle, topic=topic, **query)
+        answer = self.process.call("search", timeout_s=CALL_TIMEOUT_S, producer=self.handle, topic=topic, **query)
         return tuple(to_received(line) for line in answer["messages"])
 
     def _send(
@@ -550,7 +551,7 @@ class JavaProducer(_Client):
         began = time.perf_counter()
         try:
             fields = {"producer": self.handle, **fields, "timeoutMs": _ms(timeout)}
-            answer = self.process.request(verb, timeout_s=timeout + SLACK_S, **fields)
+            answer = self.process.request(verb, timeout_s=timeout + TIMEOUT_MARGIN_S, **fields)
         except DriverError as error:
             kind = Refused if isinstance(error, NotWrittenError) else OutcomeUnknown
             latency_ms = (time.perf_counter() - began) * 1000
@@ -577,7 +578,7 @@ class JavaConsumer(_Client):
         orderly: bool = False,
         count_only: bool = False,
         threads: int = 64,
-        heartbeat_s: float = HEARTBEAT_S,
+        heartbeat_s: float = HEARTBEAT_INTERVAL_S,
         **options: Any,
     ) -> None:
         self.topic, self.group = topic, group

@@ -16,9 +16,9 @@ from typing import Any
 from rmqkit.errors import DriverError, error_summary
 from rmqkit.waiting import Deadline
 
-WRITE_S = 5.0
+WRITE_TIMEOUT_S = 5.0
 """A process that reads nothing for this long is stuck."""
-_END_S = 5.0  # enough for a killed process and its threads to end
+_EXIT_TIMEOUT_S = 5.0  # enough for a killed process and its threads to end
 _LAST_LINES = 20
 
 
@@ -118,7 +118,7 @@ class LineProcess:
             except (OSError, ValueError) as error:
                 self.terminate()
                 with suppress(subprocess.TimeoutExpired):  # so that the next caller does not consider it alive
-                    self._process.wait(_END_S)
+                    self._process.wait(_EXIT_TIMEOUT_S)
                 raise NotWrittenError(f"process {self.pid} was killed: {error}") from error
 
     def close_input(self) -> None:
@@ -137,7 +137,7 @@ class LineProcess:
         self._process.wait()
         for thread in self._threads:
             if thread is not threading.current_thread():
-                thread.join(_END_S)
+                thread.join(_EXIT_TIMEOUT_S)
         self.close_input()
         for stream in (self._process.stdout, self._process.stderr):
             if stream is not None:
@@ -153,7 +153,7 @@ class LineProcess:
                 continue
             self._take(line)
         self._process.wait()
-        self._threads[0].join(_END_S)
+        self._threads[0].join(_EXIT_TIMEOUT_S)
         error = self.end_error()
         with self._lock:
             self._ended = True
@@ -181,16 +181,16 @@ class LineProcess:
 def write_all(stream: Any, data: bytes) -> None:
     """Write all of ``data`` to a non-blocking pipe (``os.set_blocking``), without Python's buffers.
 
-    Raises TimeoutError if the process reads nothing for :data:`WRITE_S`, and another OSError or a ValueError if the
-    pipe is closed. Part of the data may then have been written.
+    Raises TimeoutError if the process reads nothing for :data:`WRITE_TIMEOUT_S`, and another OSError or a ValueError
+    if the pipe is closed. Part of the data may then have been written.
     """
     waiter = select.poll()
     waiter.register(stream.fileno(), select.POLLOUT)
-    deadline = Deadline.after(WRITE_S)
+    deadline = Deadline.after(WRITE_TIMEOUT_S)
     while data:
         try:
             data = data[os.write(stream.fileno(), data) :]
-            deadline = Deadline.after(WRITE_S)
+            deadline = Deadline.after(WRITE_TIMEOUT_S)
         except BlockingIOError:
             if not waiter.poll(deadline.left_s * 1000) and deadline.passed:
-                raise TimeoutError(f"it read no input for {WRITE_S:g} s") from None
+                raise TimeoutError(f"it read no input for {WRITE_TIMEOUT_S:g} s") from None

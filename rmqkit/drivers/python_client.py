@@ -44,9 +44,9 @@ from rmqkit.waiting import Deadline
 
 PROGRAM = Path(__file__).with_name("child.py")
 
-START_S = 20.0
-CLOSE_S = 5.0
-PING_S = 2.0
+START_TIMEOUT_S = 20.0
+CLOSE_TIMEOUT_S = 5.0
+PING_TIMEOUT_S = 2.0
 _SHOWN_LINES = 8
 
 
@@ -58,7 +58,7 @@ class ClientProcess(LineProcess):
     """A running child process with its client.
 
     ``job`` is the child's configuration. ``hints`` say how to install the ``package`` and its ``library``. Raises
-    DriverMissingError if one of them is not usable, and DriverError if the client does not start within ``START_S``.
+    DriverMissingError if one of them is not usable, and DriverError if the client is not up within ``START_TIMEOUT_S``.
     """
 
     def __init__(self, job: Mapping[str, Any], *, hints: Mapping[str, str], python: str) -> None:
@@ -86,10 +86,10 @@ class ClientProcess(LineProcess):
 
     def _check_start(self, python: str, hints: Mapping[str, str]) -> None:
         try:
-            line = self.hello.result(START_S)
+            line = self.hello.result(START_TIMEOUT_S)
         except TimeoutError:
             raise DriverError(
-                f"the {self.name} client did not start within {START_S:g} s",
+                f"the {self.name} client did not start within {START_TIMEOUT_S:g} s",
                 hint="the process was killed; check that the cluster is reachable",
                 details=self.last_lines,
             ) from None
@@ -117,7 +117,7 @@ class ClientProcess(LineProcess):
     def close(self) -> None:
         """Ask the process to shut down its client, then kill it: librocketmq often hangs in its shutdown."""
         if not self._closing and self.alive:
-            self.answers("close", CLOSE_S)
+            self.answers("close", CLOSE_TIMEOUT_S)
         self.kill()
 
     def release(self) -> None:
@@ -161,7 +161,7 @@ STATUSES = {
 }
 """The statuses of a send other than OK (CSendStatus). The message may then be on one broker only."""
 
-_CONSUMER_PING_S = 5.0  # longer than for a producer, which has already waited for an answer
+_CONSUMER_PING_TIMEOUT_S = 5.0  # longer than for a producer, which has already waited for an answer
 
 
 class _Client(Closing):
@@ -196,7 +196,7 @@ class _Client(Closing):
         return self._process.pid
 
     def close(self) -> None:
-        """Shut down the client. Its process is killed if that takes longer than ``CLOSE_S``."""
+        """Shut down the client. Its process is killed if that takes longer than ``CLOSE_TIMEOUT_S``."""
         with self._starting:
             self._closed = True
             self._process.close()
@@ -239,7 +239,7 @@ class PythonProducer(_Client):
         **options: Any,
     ) -> None:
         self._default_timeout_s = default_timeout_s
-        self._late: list[tuple[Future[dict[str, Any]], float]] = []
+        self._overdue: list[tuple[Future[dict[str, Any]], float]] = []
         self._lock = threading.Lock()
         super().__init__({**job, "role": "producer", "group": group, "threads": threads}, **options)
 
@@ -299,20 +299,20 @@ class PythonProducer(_Client):
         }
 
     def _describe_timeout(self, process: ClientProcess, future: Future[dict[str, Any]]) -> str:
-        if not process.answers("ping", PING_S):
+        if not process.answers("ping", PING_TIMEOUT_S):
             process.kill()
             return (
                 f"the {self.name} client's process {process.pid} hung: no answer in time, nor to a ping; it was killed"
             )
         with self._lock:
-            self._late.append((future, time.monotonic()))
+            self._overdue.append((future, time.monotonic()))
         return f"no answer in time; the {self.name} client still works on it"
 
     def _replace_stuck(self, process: ClientProcess) -> None:
         """Replace a process with a stuck send, which would block one of its threads forever."""
         with self._lock:
-            self._late = [(future, since) for future, since in self._late if not future.done()]
-            is_stuck = any(time.monotonic() - since > STUCK_AFTER_S for _, since in self._late)
+            self._overdue = [(future, since) for future, since in self._overdue if not future.done()]
+            is_stuck = any(time.monotonic() - since > STUCK_AFTER_S for _, since in self._overdue)
         if is_stuck:
             process.kill()
 
@@ -366,7 +366,7 @@ class PythonConsumer(_Client):
                 self._end_reported = True
                 raise DriverError(process.end_error().what, hint="poll again: a new process takes its place")
             messages.append(_to_received(message, process.pid))
-        if not messages and not process.answers("ping", _CONSUMER_PING_S):
+        if not messages and not process.answers("ping", _CONSUMER_PING_TIMEOUT_S):
             process.kill()
             self._end_reported = True
             raise DriverError(

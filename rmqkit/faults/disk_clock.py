@@ -101,8 +101,8 @@ class StoreFault(SidecarFault):
         return stops.close
 
 
-FILLER: Final = "rmqkit-filler"
-MESSAGES_KEPT: Final = 150_000
+FILLER_FILE: Final = "rmqkit-filler"
+MAX_MESSAGES_KEPT: Final = 150_000
 """How many messages a run may send if it fills disks. When a disk is 85 % full, DLedger deletes all data files except
 the last one, which has room for twice as many small messages (64 MiB in rmqkit's clusters)."""
 
@@ -134,12 +134,12 @@ class DiskFull(StoreFault):
         return PeerFault.unsupported_reason(self, cluster) or disk_unsupported_reason(cluster, self.kind)
 
     def change(self, peer: Peer) -> SidecarTask:
-        path = f"{STORE}/{FILLER}.{secrets.token_hex(4)}"
+        path = f"{STORE}/{FILLER_FILE}.{secrets.token_hex(4)}"
         return SidecarTask(
-            what=f"fill the store of {peer} to {self.ratio:.0%}",
+            purpose=f"fill the store of {peer} to {self.ratio:.0%}",
             do=fill_script(path, self.ratio),
             undo=f"rm -f {path}\n",
-            gone=f"! ls {path} >&2",
+            verify_undo=f"! ls {path} >&2",
         )
 
     def describe(self) -> str:
@@ -201,11 +201,11 @@ class SlowDisk(StoreFault):
         locate_limit = find_limit_script(container)
         has_ended = f"[ -z \"$(find {CGROUPS} -type d -name '*{container}*' 2>/dev/null)\" ]"
         return SidecarTask(
-            what=f"slow the disk of {peer} to {self.kib_per_s} KiB/s",
+            purpose=f"slow the disk of {peer} to {self.kib_per_s} KiB/s",
             do=f'{locate_limit}echo "$disk ${{prefix}}{self.kib_per_s * 1024}" >$limit\ngrep "^$disk " $limit\n',
             # A container that has ended has no control group, and so no limit.
             undo=f'if ! {has_ended}; then\n{locate_limit}echo "$disk ${{prefix}}$none" >$limit\nfi\n',
-            gone=f'if {has_ended}; then exit 0; fi\n{locate_limit}! grep "^$disk .*" $limit >&2',
+            verify_undo=f'if {has_ended}; then exit 0; fi\n{locate_limit}! grep "^$disk .*" $limit >&2',
             volumes={store_of(cluster, peer): STORE, HOST_CGROUPS: CGROUPS},
         )
 
@@ -276,10 +276,10 @@ class ClockSkew(StoreFault):
 
         check_faketime = f"[ -s {path} ] || {{ echo 'no {FAKETIME} in the store: libfaketime is off' >&2; exit 1; }}\n"
         return SidecarTask(
-            what=f"set the clock of {peer} {self.by_s:+g} s",
+            purpose=f"set the clock of {peer} {self.by_s:+g} s",
             do=f"{check_faketime}{write_script(f'{self.by_s:+.3f}')}",
             undo=write_script("+0"),
-            gone=f"grep -qx '+0' {path}",
+            verify_undo=f"grep -qx '+0' {path}",
         )
 
     def describe(self) -> str:
@@ -437,10 +437,10 @@ class Damage(StoreFault):
         record = f"{STORE}/rmqkit-damage.{secrets.token_hex(4)}"
         damage = ["perl", "-e", DAMAGE, f"{STORE}/store", self.part, self.topic, record]
         return SidecarTask(
-            what=f"damage {PARTS[self.part]} of {peer}",
+            purpose=f"damage {PARTS[self.part]} of {peer}",
             do=shlex.join(damage),
             undo=shlex.join(["perl", "-e", REPAIR, record]),
-            gone=f"! ls {record} >&2",
+            verify_undo=f"! ls {record} >&2",
         )
 
     def describe(self) -> str:

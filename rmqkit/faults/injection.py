@@ -18,7 +18,7 @@ from rmqkit.client.outcomes import Acknowledged
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.ownership import signals_deferred
 from rmqkit.cluster.peers import Members, Peer
-from rmqkit.cluster.readiness import POLL_S, probe_write
+from rmqkit.cluster.readiness import POLL_INTERVAL_S, probe_write
 from rmqkit.cluster.status import fetch_peer_status, fetch_status
 from rmqkit.errors import FaultError, NoLeaderError, RmqkitError, UsageError, WaitTimeoutError
 from rmqkit.faults.fault import Fault, Revert, ensure_reverted
@@ -32,8 +32,8 @@ ELECTED: Final = "elected"
 """A majority of the voters names this peer as the leader."""
 REGISTERED: Final = "registered"
 """Every NameServer that answers lists the new leader as broker 0."""
-EVERY_S = 0.02
-_ANSWER_S = 0.5
+WATCH_INTERVAL_S = 0.02
+_POLL_TIMEOUT_S = 0.5
 """Timeout of a poll. After a timeout, the process is polled again over a new connection."""
 
 
@@ -43,7 +43,7 @@ def _event_target(members: Members, group: str, name: str) -> str:
 
 
 class ElectionWatcher:
-    """Polls every peer of a group, its broker and every NameServer every ``EVERY_S`` seconds during the ``with`` block.
+    """Polls a group's peers, their brokers and all NameServers every ``WATCH_INTERVAL_S`` during the ``with`` block.
 
     ``leader`` is the leader before the fault. ``on_event`` is called for each step, by the thread that saw it, with the
     parameters of :meth:`Injection.record`. Each process is polled by its own thread over its own connections, so a
@@ -77,13 +77,13 @@ class ElectionWatcher:
     def __enter__(self) -> Self:
         questions: list[tuple[dict[str, Any], str, Callable[[], object]]] = []
         for address in self._nameservers:
-            client = NameServerClient(self._pool, address, timeout_s=_ANSWER_S)
+            client = NameServerClient(self._pool, address, timeout_s=_POLL_TIMEOUT_S)
             questions.append((self._routes, address, partial(self._broker_zero, client)))
         for voter, replica in self._voters.items():
             questions.append((self._votes, voter, partial(self._vote, replica)))
         for peer in self._peers.values():
             if peer.address is not None:
-                broker = BrokerClient(self._pool, peer.address, timeout_s=_ANSWER_S)
+                broker = BrokerClient(self._pool, peer.address, timeout_s=_POLL_TIMEOUT_S)
                 questions.append((self._masters, peer.id, broker.leads))
         for number, question in enumerate(questions):
             name = f"rmqkit-watch-{number}"
@@ -104,7 +104,7 @@ class ElectionWatcher:
 
     def _vote(self, replica: Peer) -> str | None:
         peers = tuple(self._peers.values())
-        return self._members.replication.view(self._pool, replica, peers, timeout_s=_ANSWER_S).leader_id
+        return self._members.replication.view(self._pool, replica, peers, timeout_s=_POLL_TIMEOUT_S).leader_id
 
     def _broker_zero(self, nameserver: NameServerClient) -> str | None:
         broker = nameserver.cluster_info().brokers.get(self._group)
@@ -137,7 +137,7 @@ class ElectionWatcher:
                     target = _event_target(self._members, self._group, subject)
                     self._on_event(step, target, at_ns=now_ns, within_s=(now_ns - answered_ns) / 1e9)
             answered_ns = asked_ns if answer else answered_ns
-            self._stopping.wait(max(0.0, EVERY_S - (now_ns - asked_ns) / 1e9))
+            self._stopping.wait(max(0.0, WATCH_INTERVAL_S - (now_ns - asked_ns) / 1e9))
 
     def _steps(self) -> Iterator[tuple[str, str]]:
         """Yield the steps that are complete according to the answers, and the id of the leader."""
@@ -156,7 +156,7 @@ class ElectionWatcher:
                 yield step, leader.id
 
 
-HEALTHY_WITHIN_S = 5.0
+HEALTHY_TIMEOUT_S = 5.0
 
 
 @dataclass(slots=True, repr=False)
@@ -381,7 +381,7 @@ def _wait_failover(
 ) -> None:
     """Wait until a new leader serves, is registered and has acknowledged a message. Then stop watching."""
     reported = 0
-    check_alive = throttled(cluster.check_alive, every_s=1.0)  # more often would disturb the measured times
+    check_alive = throttled(cluster.check_alive, interval_s=1.0)  # more often would disturb the measured times
 
     def report() -> None:
         # Called here and not in the watcher threads, because they measure times.
@@ -424,7 +424,7 @@ def _wait_failover(
             probe,
             label="a new leader acknowledges a message",
             timeout_s=timeout_s or cluster.timeout_s + cluster.members.replication.extra_failover_s,
-            every_s=POLL_S,
+            interval_s=POLL_INTERVAL_S,
         )
     except WaitTimeoutError as error:
         raise FaultError(
@@ -492,7 +492,7 @@ def _out_of_service(cluster: Cluster, fault: Fault, targets: Sequence[Peer]) -> 
 def wait_healthy(cluster: Cluster, group: str | None) -> Peer:
     """Return the leader of a healthy group. Raises NoLeaderError or FaultError if it is not healthy.
 
-    A single answer may be late on a busy machine, so the group has ``HEALTHY_WITHIN_S`` seconds to be healthy.
+    A single answer may be late on a busy machine, so the group has ``HEALTHY_TIMEOUT_S`` seconds to be healthy.
     """
     name = cluster.members.group_name(group)
     cluster.wait_recovered(name)
@@ -506,7 +506,7 @@ def wait_healthy(cluster: Cluster, group: str | None) -> Peer:
         return status.leader if status.leader is not None and status.healthy else Pending(status.summary)
 
     try:
-        return wait_until(probe, label=f"{name} is healthy before the fault", timeout_s=HEALTHY_WITHIN_S)
+        return wait_until(probe, label=f"{name} is healthy before the fault", timeout_s=HEALTHY_TIMEOUT_S)
     except WaitTimeoutError as error:
         hint = "wait until every peer has joined (`Cluster.wait_ready`, `rmqkit status --watch`)"
         if status is None or status.leader is None:

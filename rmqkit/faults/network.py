@@ -37,7 +37,7 @@ class Traffic(StrEnum):
     """Requests to a broker's listen or fast port that do not come from a broker."""
 
 
-PEERS: Final = frozenset({Traffic.RAFT, Traffic.COPY})
+PEER_TRAFFIC: Final = frozenset({Traffic.RAFT, Traffic.COPY})
 """All traffic between the peers of a group."""
 
 
@@ -68,7 +68,7 @@ class Flow:
 # -- Flows
 
 
-def flows_between(initiator: PeerSpec, target: PeerSpec, kinds: frozenset[Traffic] = PEERS) -> tuple[Flow, ...]:
+def flows_between(initiator: PeerSpec, target: PeerSpec, kinds: frozenset[Traffic] = PEER_TRAFFIC) -> tuple[Flow, ...]:
     """Return the requests of ``initiator`` to ``target``, another peer of its group: one direction of a link."""
     ports: list[int] = []
     if Traffic.RAFT in kinds:
@@ -78,7 +78,7 @@ def flows_between(initiator: PeerSpec, target: PeerSpec, kinds: frozenset[Traffi
     return tuple(Flow(port, initiator.uid) for port in ports)
 
 
-def link_flows(first: PeerSpec, second: PeerSpec, kinds: frozenset[Traffic] = PEERS) -> tuple[Flow, ...]:
+def link_flows(first: PeerSpec, second: PeerSpec, kinds: frozenset[Traffic] = PEER_TRAFFIC) -> tuple[Flow, ...]:
     """Return both directions of a link."""
     return (*flows_between(first, second, kinds), *flows_between(second, first, kinds))
 
@@ -104,7 +104,7 @@ def client_flows(spec: ClusterSpec, peer: PeerSpec) -> tuple[Flow, ...]:
 
 
 def isolation_flows(
-    spec: ClusterSpec, group: GroupSpec, peers: Sequence[PeerSpec], kinds: frozenset[Traffic] = PEERS
+    spec: ClusterSpec, group: GroupSpec, peers: Sequence[PeerSpec], kinds: frozenset[Traffic] = PEER_TRAFFIC
 ) -> tuple[Flow, ...]:
     """Return the traffic between ``peers`` and the rest of their group, and other ``kinds`` of their traffic."""
     rest = [peer for peer in group.peers if peer not in peers]
@@ -121,7 +121,7 @@ def isolation_flows(
     return tuple(flows)
 
 
-def ring_flows(peers: Sequence[PeerSpec], kinds: frozenset[Traffic] = PEERS) -> tuple[Flow, ...]:
+def ring_flows(peers: Sequence[PeerSpec], kinds: frozenset[Traffic] = PEER_TRAFFIC) -> tuple[Flow, ...]:
     """Return all requests except those to the next peers in the ring, which give each peer a bare majority."""
     count, reach = len(peers), len(peers) // 2
     flows: list[Flow] = []
@@ -309,11 +309,11 @@ class NetworkFault(SidecarFault):
         """Start a sidecar in the cluster's network that sets the rules."""
         rules = self.rules(cluster, targets)
         task = SidecarTask(
-            what=self.describe(),
+            purpose=self.describe(),
             do=rules.apply_script(),
             undo=rules.revert_script(),
-            gone=rules.check_script(),
-            taken=rules.count_script(),
+            verify_undo=rules.check_script(),
+            count_packets=rules.count_script(),
             network=True,
             capabilities=NET_ADMIN,
         )
@@ -367,7 +367,7 @@ def parse_traffic(text: str) -> frozenset[Traffic]:
     if words == ["all"]:
         return frozenset(Traffic)
     if words == ["peers"]:
-        return PEERS
+        return PEER_TRAFFIC
     names = {kind.value for kind in Traffic}
     if not words or not set(words) <= names:
         raise UsageError(
@@ -468,7 +468,7 @@ class CutLink(NetworkFault):
 
     def __post_init__(self) -> None:
         NetworkFault.__post_init__(self)
-        if not parse_traffic(self.traffic) <= PEERS:
+        if not parse_traffic(self.traffic) <= PEER_TRAFFIC:
             raise UsageError(f"traffic={self.traffic!r} does not exist between peers", hint="use raft, copy or both")
 
     def targets(self, cluster: Cluster) -> tuple[Peer, ...]:
@@ -611,7 +611,7 @@ class PacketLoss(GroupLinksFault):
         return f"{PeerFault.describe(self)}: {self.probability:.0%} ({format_traffic(self.traffic)})"
 
 
-_TRIALS: Final = {
+_PROBE_SCRIPTS: Final = {
     "htb": "tc qdisc add dev lo root handle 1: htb && tc class add dev lo parent 1: classid 1:1 htb rate 8kbit",
     "netem": "tc qdisc add dev lo root netem delay 1ms",
 }
@@ -640,8 +640,8 @@ class ShapedFault(GroupLinksFault):
         ):
             return reason
         for name in self.disciplines:
-            task = SidecarTask(what=f"look for {name}", do=":", undo=":", gone=":", capabilities=NET_ADMIN)
-            if reason := sidecar_unsupported_reason(cluster, task, _TRIALS[name], to=f"shape by {name}"):
+            task = SidecarTask(purpose=f"look for {name}", do=":", undo=":", verify_undo=":", capabilities=NET_ADMIN)
+            if reason := sidecar_unsupported_reason(cluster, task, _PROBE_SCRIPTS[name], to=f"shape by {name}"):
                 return f"the engine's kernel has no {name} (module sch_{name}): {reason}"
         return ""
 

@@ -13,10 +13,10 @@ from rmqkit.cluster.cluster import Cluster, start_after_terminate, wait_exited
 from rmqkit.cluster.peers import Peer
 from rmqkit.errors import EngineError, FaultError, NotFoundError, UsageError, WaitTimeoutError
 from rmqkit.faults.fault import Fault, PeerFault, Revert, apply_to_all, ensure_reverted
-from rmqkit.replication.mode import TRANSFER_WITHIN_S
+from rmqkit.replication.mode import TRANSFER_TIMEOUT_S
 from rmqkit.waiting import Pending, wait_until
 
-FREEZE_WITHIN_S = 10.0
+FREEZE_TIMEOUT_S = 10.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -173,7 +173,7 @@ class TransferLeadership(PeerFault):
             raise UsageError(f"{target} already leads {target.group}", hint="name another peer, or follower")
 
         try:
-            cluster.members.replication.transfer_leadership(cluster.pool, leader, target, timeout_s=TRANSFER_WITHIN_S)
+            cluster.members.replication.transfer_leadership(cluster.pool, leader, target, timeout_s=TRANSFER_TIMEOUT_S)
         except WaitTimeoutError as error:
             raise FaultError(
                 f"leadership of {target.group} did not move from {leader} to {target} within {error.waited_s:.0f} s: "
@@ -283,7 +283,7 @@ def freeze(cluster: Cluster, target: Peer | str) -> None:
         return True
 
     try:
-        wait_until(attempt, label=f"{target} is frozen", timeout_s=FREEZE_WITHIN_S, every_s=0.1)
+        wait_until(attempt, label=f"{target} is frozen", timeout_s=FREEZE_TIMEOUT_S, interval_s=0.1)
     except WaitTimeoutError:
         raise errors[-1] from None
 

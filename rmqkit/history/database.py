@@ -54,7 +54,7 @@ CREATE MACRO message_id(message) AS (
     FROM internal.stems WHERE number = message % internal.ids() // internal.width()));
 """
 
-_CHECK = """
+_INSPECT_SQL = """
 WITH first AS (SELECT any_value(topic) AS topic FROM (SELECT topic FROM sends LIMIT 1))
 SELECT EXISTS (FROM sends, first WHERE sends.topic <> first.topic)
     OR EXISTS (FROM reads, first WHERE reads.topic <> first.topic)
@@ -183,7 +183,7 @@ def _load(history: History, db: DuckDBPyConnection) -> None:
     insert(db, "consumer_ends", [astuple(end) for end in history.consumers.values()])
     insert(db, "brokers", list(history.peers.items()))
     insert(db, "id_prefixes", [(prefix,) for prefix in history.run_prefixes])
-    several_topics, step = db.execute(_CHECK).fetchone() or (False, None)
+    several_topics, step = db.execute(_INSPECT_SQL).fetchone() or (False, None)
     if step is not None:
         hint = f"use {HALF}, {COMMIT} or {ROLLBACK}, or leave it empty"
         raise UsageError(f"a send has the unknown transaction step {step!r}", hint=hint)

@@ -18,7 +18,7 @@ from rmqkit.client.producer import OnDone, PipelinedProducer, Producer
 from rmqkit.drivers import BUILT_IN, DriverProducer
 from rmqkit.errors import NotFoundError, RmqkitError, UsageError, WaitTimeoutError, error_summary
 from rmqkit.history import History
-from rmqkit.load.plan import ROUNDING_S, Backoff, Pacer, ReceivePlan, SendPlan
+from rmqkit.load.plan import END_TOLERANCE_S, Backoff, Pacer, ReceivePlan, SendPlan
 from rmqkit.load.recording import (
     ReceivedRow,
     SendRow,
@@ -107,10 +107,10 @@ class ThreadGroup:
 # -- Receiving
 
 
-POLL_S = 0.2
-LAG_EVERY_S = 1.0
-_PAUSE_S = 0.2
-_JOIN_S = 30.0
+POLL_TIMEOUT_S = 0.2
+LAG_INTERVAL_S = 1.0
+_RETRY_DELAY_S = 0.2
+_JOIN_TIMEOUT_S = 30.0
 
 OpenConsumer = Callable[[], AbstractContextManager[GroupConsumer]]
 
@@ -174,7 +174,7 @@ class Consumers:
 
     def finish(self) -> None:
         """End all members; :meth:`take` then returns their last messages. Raises RmqkitError if one does not end."""
-        self._threads.join(_JOIN_S)
+        self._threads.join(_JOIN_TIMEOUT_S)
 
     @property
     def lag(self) -> dict[str, int]:
@@ -211,16 +211,16 @@ class Consumers:
             except RmqkitError as error:
                 # A load must survive a group without a leader, so a new member tries again.
                 self._record_problem(error)
-                stop.wait(_PAUSE_S)
+                stop.wait(_RETRY_DELAY_S)
 
     def _receive(self, consumer: GroupConsumer, number: int, stop: threading.Event) -> None:
         asked_s = 0.0
         while not stop.is_set():
-            messages = consumer.poll(POLL_S)
+            messages = consumer.poll(POLL_TIMEOUT_S)
             if messages:
                 now_ns = time.monotonic_ns()
                 self._record([self._row(message, number, now_ns) for message in messages])
-            if time.monotonic() - asked_s >= LAG_EVERY_S:
+            if time.monotonic() - asked_s >= LAG_INTERVAL_S:
                 asked_s = time.monotonic()
                 self._update_view(consumer, number, asked_s)
 
@@ -334,14 +334,14 @@ def open_new_client_sender(
         yield Sender(partial(map, first_send))
 
 
-PROBE_EVERY_S = 0.005
+MIN_RETRY_INTERVAL_S = 0.005
 """Minimum time between the starts of a failed send and of the next one in a closed loop.
 
 A port that nothing listens on refuses a connection within microseconds. Ten threads that retry at once would take
 processor time from the brokers whose election they measure, and 5 ms is shorter than any outage.
 """
 
-_SENDER_POLL_S = 0.05
+_SENDER_POLL_TIMEOUT_S = 0.05
 
 
 class Worker:
@@ -397,8 +397,8 @@ class Worker:
             now_s = time.monotonic()
             at_s = max(now_s + self._pace.left_s(now_s), self._backoff_until_s)
             if self._failed_s is not None:
-                at_s, self._failed_s = max(at_s, self._failed_s + PROBE_EVERY_S), None
-            has_next = _wait(sender, stop, min(at_s, self._end_s)) and at_s < self._end_s - ROUNDING_S
+                at_s, self._failed_s = max(at_s, self._failed_s + MIN_RETRY_INTERVAL_S), None
+            has_next = _wait(sender, stop, min(at_s, self._end_s)) and at_s < self._end_s - END_TOLERANCE_S
             if not has_next or at_s >= self._backoff_until_s:  # else flow control began meanwhile
                 break
         self.backed_off_s += max(0.0, min(time.monotonic(), self._backoff_until_s) - self._backoff_from_s)
@@ -434,7 +434,7 @@ def _wait(sender: Sender, stop: threading.Event, until_s: float) -> bool:
         left_s = until_s - time.monotonic()
         if left_s <= 0:
             return True
-        if not sender.poll(min(left_s, _SENDER_POLL_S)):
+        if not sender.poll(min(left_s, _SENDER_POLL_TIMEOUT_S)):
             return not stop.wait(max(0.0, until_s - time.monotonic()))
     return False
 
@@ -616,7 +616,7 @@ class SteadyTraffic:
             label=f"{count} more sends are acknowledged",
             timeout_s=timeout_s,
             hint="does the group have a leader? See `rmqkit status`",
-            every_s=0.02,
+            interval_s=0.02,
         )
 
     def wait_all_served(self, *, timeout_s: float) -> bool:
@@ -632,7 +632,7 @@ class SteadyTraffic:
             return not unserved or Pending(f"threads {unserved} are not served yet")
 
         try:
-            self._threads.wait_until(probe, label="every thread is served", timeout_s=timeout_s, every_s=0.02)
+            self._threads.wait_until(probe, label="every thread is served", timeout_s=timeout_s, interval_s=0.02)
         except WaitTimeoutError:
             return False
         return True

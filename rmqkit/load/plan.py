@@ -20,8 +20,8 @@ from rmqkit.transport.pool import Requester
 from rmqkit.waiting import Pending, wait_until
 
 FIRST_BACKOFF_S = 0.01
-LONGEST_BACKOFF_S = 1.0
-ROUNDING_S = 1e-6
+MAX_BACKOFF_S = 1.0
+END_TOLERANCE_S = 1e-6
 """Tolerance for the end of a run: a message due this close to the end counts as due at the end (rounding errors)."""
 
 
@@ -58,7 +58,7 @@ class Pacer:
         """Return how many messages were due before ``end_s`` but not sent; 0 without a fixed schedule."""
         if not self._catch_up:
             return 0
-        return max(0, math.ceil((end_s - self._due_s - ROUNDING_S) / self._interval_s))
+        return max(0, math.ceil((end_s - self._due_s - END_TOLERANCE_S) / self._interval_s))
 
 
 class Backoff:
@@ -74,7 +74,7 @@ class Backoff:
     def next_wait_s(self) -> float:
         """Return the seconds to wait after another refusal: between half of the current step and all of it."""
         wait_s = self._next_s * (0.5 + self._random.random() / 2)
-        self._next_s = min(self._next_s * 2, LONGEST_BACKOFF_S)
+        self._next_s = min(self._next_s * 2, MAX_BACKOFF_S)
         return wait_s
 
     def reset(self) -> None:
@@ -88,7 +88,7 @@ DEFAULT_BODY = b"Test"
 DEFAULT_GROUP = "test_consumer_group"
 
 MAX_THREADS = 1000
-LONGEST_S = 30 * 86_400.0
+MAX_DURATION_S = 30 * 86_400.0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -208,7 +208,7 @@ class ReceivePlan:
 
 
 def _check_limits(duration_s: float | None, count: int | None) -> None:
-    if duration_s is not None and not 0 < duration_s <= LONGEST_S:
+    if duration_s is not None and not 0 < duration_s <= MAX_DURATION_S:
         raise UsageError(
             f"--duration {duration_s:g} is out of range",
             hint="give seconds, for example 60, or leave it out and stop with Ctrl-C",
@@ -223,7 +223,7 @@ def _check_count(option: str, value: int, *, minimum: int = 1, maximum: int | No
         raise UsageError(f"{option} {value} is out of range", hint=f"give a whole number, {limits}")
 
 
-ROUTED_WITHIN_S = 30.0
+ROUTE_TIMEOUT_S = 30.0
 _STOCK_QUEUES = 8
 
 
@@ -338,4 +338,4 @@ def _wait_routed(pool: Requester, nameservers: Sequence[str], topic: str, master
                 return Pending(f"NameServer {address} routes to {', '.join(sorted(queues)) or 'nothing'}")
         return _queues(pool, nameservers, topic)
 
-    return wait_until(probe, label=f"topic {topic} has a route", timeout_s=ROUTED_WITHIN_S, every_s=0.02)
+    return wait_until(probe, label=f"topic {topic} has a route", timeout_s=ROUTE_TIMEOUT_S, interval_s=0.02)

@@ -126,8 +126,8 @@ def record_received(history: History, plan: ReceivePlan, rows: Sequence[Received
         history.add_receive(ReceiveRecord(consumer, row.message_id, plan.topic, queue, offset, row.at_ns))
 
 
-EVERY_S = 1.0
-_ANSWER_S = 2.0
+SAMPLE_INTERVAL_S = 1.0
+_SAMPLE_TIMEOUT_S = 2.0
 
 
 def sample_offsets(pool: Requester, leader: str, *, group: str, topic: str, history: History) -> Mapping[int, int]:
@@ -145,11 +145,11 @@ def sample_offsets(pool: Requester, leader: str, *, group: str, topic: str, hist
 
 
 class Sampler:
-    """Calls :meth:`sample` every ``every_s`` seconds in a thread during a ``with`` block, and once more at its end."""
+    """Calls :meth:`sample` every ``interval_s`` seconds in a thread during a ``with`` block, and once at its end."""
 
-    def __init__(self, security: ClientSecurity, *, every_s: float, stop_timeout_s: float = 10.0) -> None:
+    def __init__(self, security: ClientSecurity, *, interval_s: float, stop_timeout_s: float = 10.0) -> None:
         self._security = security
-        self._every_s = every_s
+        self._interval_s = interval_s
         self._stop_timeout_s = stop_timeout_s
         self._stopping = threading.Event()
         self._thread = threading.Thread(target=self._work, name=f"rmqkit-{type(self).__name__}", daemon=True)
@@ -177,7 +177,7 @@ class Sampler:
     def _work(self) -> None:
         with ChannelPool(security=self._security) as pool:
             self.sample(pool)
-            while not self._stopping.wait(self._every_s):
+            while not self._stopping.wait(self._interval_s):
                 self.sample(pool)
             self.sample(pool)
 
@@ -185,7 +185,7 @@ class Sampler:
 class CommittedOffsets(Sampler):
     """Records a group's committed offsets while the block runs, as reported by the masters of a topic.
 
-    They are asked every ``every_s`` seconds, and once more at the end. A broker must itself be configured as master: a
+    They are asked every ``interval_s`` seconds, and once at the end. A broker must itself be configured as master: a
     NameServer may name one that is not (rocketmq #1464), and a follower's offsets are outdated. Nothing is recorded
     while no master answers. If nothing was ever recorded, ``problem`` says why.
     """
@@ -197,10 +197,10 @@ class CommittedOffsets(Sampler):
         group: str,
         topic: str,
         history: History,
-        every_s: float = EVERY_S,
+        interval_s: float = SAMPLE_INTERVAL_S,
         security: ClientSecurity = NO_SECURITY,
     ) -> None:
-        super().__init__(security, every_s=every_s)
+        super().__init__(security, interval_s=interval_s)
         self._nameservers = nameservers
         self._group = group
         self._topic = topic
@@ -214,22 +214,22 @@ class CommittedOffsets(Sampler):
 
     def sample(self, pool: ChannelPool) -> None:
         try:
-            brokers = Routes(pool, self._nameservers, timeout_s=_ANSWER_S).refresh(self._topic).brokers
+            brokers = Routes(pool, self._nameservers, timeout_s=_SAMPLE_TIMEOUT_S).refresh(self._topic).brokers
             if len(brokers) > 1:
                 # Offset records name queues by number only, and every group of brokers has a queue 0.
                 raise RmqkitError(
                     f"{self._topic} is on {len(brokers)} groups of brokers, whose queues have the same numbers"
                 )
             for address in filter(None, (broker.master for broker in brokers)):
-                if BrokerClient(pool, address, timeout_s=_ANSWER_S).leads():
+                if BrokerClient(pool, address, timeout_s=_SAMPLE_TIMEOUT_S).leads():
                     sample_offsets(pool, address, group=self._group, topic=self._topic, history=self._history)
         except RmqkitError as error:
             self._last_error = error.what
 
 
-ANSWER_WITHIN_S: Final = 20.0
+READ_TIMEOUT_S: Final = 20.0
 """A broker that has just started on a busy machine took longer than five seconds. A timeout prevents a verdict."""
-LAG_S: Final = 3.0
+CATCH_UP_TIMEOUT_S: Final = 3.0
 """How long a replica may take to catch up with the others before it is read."""
 
 
@@ -270,11 +270,11 @@ def read_back(
     end_offsets: dict[int, int] = {}
     for name, address in replicas.items():
         try:
-            broker = BrokerClient(pool, address, timeout_s=ANSWER_WITHIN_S)
+            broker = BrokerClient(pool, address, timeout_s=READ_TIMEOUT_S)
             ranges = _record_ranges(name, broker, topic, history, end_offsets, deadline=deadline)
             gaps: list[OffsetGap] = []
             missing: list[OffsetGap] = []
-            read = partial(read_queue, pool, address, topic=topic, timeout_s=ANSWER_WITHIN_S)
+            read = partial(read_queue, pool, address, topic=topic, timeout_s=READ_TIMEOUT_S)
             queues = (read(queue_id=queue, on_gap=gaps.append) for queue in sorted(sent_to | ranges.keys()))
             # Gaps are read again afterwards: a message is only missing if it is not there the second time either.
             rereads = (read(queue_id=gap.queue_id, start=gap.start, end=gap.end, on_gap=missing.append) for gap in gaps)
@@ -311,8 +311,8 @@ def _record_ranges(
 ) -> dict[int, RangeRecord]:
     """Record and return the offsets that the replica still has, by queue. Messages that it deleted are not lost.
 
-    First wait up to :data:`LAG_S` for the replica to catch up with ``end_offsets``, the end offset of each queue on the
-    others. If no further message arrives, followers show the last one a second later than their leader
+    First wait up to :data:`CATCH_UP_TIMEOUT_S` for the replica to catch up with ``end_offsets``, the queues' ends on
+    the others. If no further message arrives, followers show the last one a second later than their leader
     (DLedgerEntryPusher.doCommit).
     """
     asked_ns, ranges = 0, dict[int, QueueRange]()
@@ -323,7 +323,7 @@ def _record_ranges(
         lagging = [queue for queue, end in end_offsets.items() if queue not in ranges or ranges[queue].max_offset < end]
         return Pending(f"queues {lagging}") if lagging else True
 
-    wait_s = LAG_S if deadline is None else min(LAG_S, deadline.left_s)
+    wait_s = CATCH_UP_TIMEOUT_S if deadline is None else min(CATCH_UP_TIMEOUT_S, deadline.left_s)
     with suppress(WaitTimeoutError):  # the verdict judges any missing messages
         wait_until(caught_up, label=f"{replica} has caught up with the other replicas", timeout_s=wait_s)
     records = {}

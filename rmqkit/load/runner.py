@@ -17,7 +17,7 @@ from rmqkit.drivers import DriverProducer
 from rmqkit.errors import RmqkitError, UsageError, error_summary
 from rmqkit.history import History
 from rmqkit.load.clients import Consumers, OpenConsumer, WorkerPool
-from rmqkit.load.plan import LONGEST_S, ReceivePlan, SendPlan
+from rmqkit.load.plan import MAX_DURATION_S, ReceivePlan, SendPlan
 from rmqkit.load.recording import CommittedOffsets, SendStatus, property_id, record_received, record_sends, unique_key
 from rmqkit.load.statistics import ConsumerSummary, DeliveryCounter, ProducerSummary, SecondStats, Statistics, Summary
 from rmqkit.transport.connect import NO_SECURITY, ClientSecurity
@@ -47,9 +47,9 @@ class LoadConfig:
 
 TICK_S = 0.1
 START_DELAY_NS = 20_000_000
-FLUSH_EVERY_S = 10.0
-ASSIGNED_WITHIN_S = 60.0
-QUIET_S = 30.0
+FLUSH_INTERVAL_S = 10.0
+ASSIGNMENT_TIMEOUT_S = 60.0
+IDLE_TIMEOUT_S = 30.0
 """The drain ends if no message arrives for this long. It exceeds a change of leader plus a route refresh."""
 
 
@@ -105,12 +105,12 @@ class Load:
         self._phase = "starting"
         self._ended_by = ""
         self._shown_s = 0.0
-        self._flush = throttled(self.history.flush, every_s=FLUSH_EVERY_S)
-        self._tally = DeliveryCounter(config.run)
+        self._flush = throttled(self.history.flush, interval_s=FLUSH_INTERVAL_S)
+        self._deliveries = DeliveryCounter(config.run)
         self._workers: WorkerPool | None = None
         self._consumers: Consumers | None = None
         self._committed: CommittedOffsets | None = None
-        self._stop_by: Deadline | None = None
+        self._stop_deadline: Deadline | None = None
         self._drained = False
         self.start_ns = 0
 
@@ -135,7 +135,7 @@ class Load:
             background_action = self._start_background_action(stack)
             stack.callback(self._ending.set)  # before the join, because the thread may be in wait_for()
             self._phase = "sending" if self._workers else "receiving"
-            wait_until(self._traffic_ended, label="the traffic ends", timeout_s=LONGEST_S, every_s=TICK_S)
+            wait_until(self._traffic_ended, label="the traffic ends", timeout_s=MAX_DURATION_S, interval_s=TICK_S)
             duration_s = max(0.0, self._elapsed_s())
             self._ending.set()
             if self._workers is not None:
@@ -181,7 +181,7 @@ class Load:
 
         if config.send is not None and config.queues:
             # A new member may begin at a queue's end and miss messages.
-            self._consumers.wait_assigned(config.queues, timeout_s=ASSIGNED_WITHIN_S, check=check)
+            self._consumers.wait_assigned(config.queues, timeout_s=ASSIGNMENT_TIMEOUT_S, check=check)
 
     def _start_background_action(self, stack: ExitStack) -> threading.Thread | None:
         action = self._background_action
@@ -207,10 +207,10 @@ class Load:
             self._ended_by = self._ended_by or ("interrupt" if self._stop_requests else "error")
             if self._workers is not None:
                 self._workers.stop()
-                self._stop_by = self._stop_by or Deadline.after(self._workers.longest_end_s)
+                self._stop_deadline = self._stop_deadline or Deadline.after(self._workers.longest_end_s)
         if self._workers is not None:
             # After the deadline, finish() reports what is still running.
-            is_overdue = self._stop_by is not None and self._stop_by.passed
+            is_overdue = self._stop_deadline is not None and self._stop_deadline.passed
             return is_overdue or not self._workers.running or Pending("senders are running")
         if plan is not None:
             if plan.count is not None and self._statistics.received >= plan.count:
@@ -229,20 +229,20 @@ class Load:
     def _drain(self, background_action: threading.Thread | None) -> None:
         """Continue receiving until every acknowledged message has arrived and ``background_action`` has returned."""
         self._phase = "draining"
-        began_s, received, quiet = time.monotonic(), -1, Deadline.after(QUIET_S)
+        began_s, received, quiet = time.monotonic(), -1, Deadline.after(IDLE_TIMEOUT_S)
         earlier_requests = min(self._stop_requests, 1)  # only the first one was for the traffic
 
         def probe() -> bool | Pending:
             nonlocal received, quiet
             self._collect()
             if background_action is not None and background_action.is_alive():
-                quiet = Deadline.after(QUIET_S)
+                quiet = Deadline.after(IDLE_TIMEOUT_S)
                 return Pending("the background action is still running")
             if self._statistics.received != received:
-                received, quiet = self._statistics.received, Deadline.after(QUIET_S)
+                received, quiet = self._statistics.received, Deadline.after(IDLE_TIMEOUT_S)
             if self._consumers is None:
                 return True
-            lag, missing = self._consumers.lag, self._tally.missing
+            lag, missing = self._consumers.lag, self._deliveries.missing
             # A lag from before the end of the traffic says nothing about the messages that are still missing.
             self._drained = self._consumers.drained_since(began_s) if missing else bool(lag) and not any(lag.values())
             return (
@@ -253,7 +253,7 @@ class Load:
                 or Pending(f"lag {sum(lag.values())}")
             )
 
-        wait_until(probe, label="every acknowledged message is received", timeout_s=LONGEST_S, every_s=TICK_S)
+        wait_until(probe, label="every acknowledged message is received", timeout_s=MAX_DURATION_S, interval_s=TICK_S)
 
     def _record_end(self, consumers: Consumers) -> None:
         reason = "" if self._drained else consumers.problem or f"{sum(consumers.lag.values())} messages behind"
@@ -270,14 +270,14 @@ class Load:
             sends = self._workers.take()
             self._statistics.add_sends(sends)
             if self._consumers is not None:
-                self._tally.add_sent(sends)
+                self._deliveries.add_sent(sends)
             if self._is_recording:
                 record_sends(self.history, self._workers.plan, sends, hidden_retries=self._hidden_retries)
             self.failure = self.failure or self._workers.failure
         if self._consumers is not None:
             rows = self._consumers.take()
             self._statistics.add_received(rows)
-            self._tally.add_received(row.message_id for row in rows)
+            self._deliveries.add_received(row.message_id for row in rows)
             if self._is_recording:
                 record_received(self.history, self._consumers.plan, rows)
             self.failure = self.failure or self._consumers.failure
@@ -353,9 +353,9 @@ class Load:
             group=consumers.plan.group,
             members=consumers.plan.threads,
             received=received,
-            own=self._tally.own,
-            again=self._tally.again,
-            missing=None if only_receives else self._tally.missing,
+            own=self._deliveries.own,
+            again=self._deliveries.again,
+            missing=None if only_receives else self._deliveries.missing,
             received_per_s=received / received_s if received_s > 0 else 0.0,
             drained=self._drained or (only_receives and bool(lag) and not any(lag.values())),
             lag=lag,

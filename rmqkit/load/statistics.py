@@ -169,7 +169,7 @@ def _to_json(value: Any) -> Any:
     return round(value, 4) if isinstance(value, float) else value
 
 
-SETTLE_S = 3
+REORDER_WINDOW_S = 3
 SECOND_NS = 1_000_000_000
 MAX_REASONS = 200
 _ERROR_KINDS = {
@@ -178,7 +178,7 @@ _ERROR_KINDS = {
     SendStatus.UNKNOWN_BUSY: "unknown",
     SendStatus.FLOW_CONTROL: "flow control",
 }
-_KEPT_BITS = 11
+_PRECISION_BITS = 11
 """Latencies are rounded down to this many bits, about three significant digits, to keep histograms small."""
 
 Latencies = Counter[int]
@@ -187,7 +187,7 @@ Latencies = Counter[int]
 
 def round_latency(latency_us: int) -> int:
     """Return a latency as it is counted in :data:`Latencies`."""
-    dropped_bits = latency_us.bit_length() - _KEPT_BITS
+    dropped_bits = latency_us.bit_length() - _PRECISION_BITS
     return latency_us >> dropped_bits << dropped_bits if dropped_bits > 0 else max(latency_us, 1)
 
 
@@ -217,7 +217,7 @@ def compute_percentiles(latencies: Latencies) -> Percentiles:
 class LongestOutage:
     """The longest time between two acknowledgements, although batches of several workers arrive out of order.
 
-    Acknowledgements are kept and sorted until they are ``SETTLE_S`` older than the newest one.
+    Acknowledgements are kept and sorted until they are ``REORDER_WINDOW_S`` older than the newest one.
     """
 
     def __init__(self) -> None:
@@ -231,7 +231,7 @@ class LongestOutage:
         if self._recent_ns:
             # An acknowledgement added after its time was settled must not count as a gap.
             del self._recent_ns[: bisect_left(self._recent_ns, self._settled_ns)]
-            settled = bisect_left(self._recent_ns, self._recent_ns[-1] - SETTLE_S * SECOND_NS)
+            settled = bisect_left(self._recent_ns, self._recent_ns[-1] - REORDER_WINDOW_S * SECOND_NS)
             self._longest_ns = self._longest_until(settled)
             self._settled_ns = self._recent_ns[settled] if settled else self._settled_ns
             del self._recent_ns[:settled]
@@ -264,8 +264,8 @@ class _Driver:
 class Statistics:
     """Counts everything so far, for use by one thread. Second 0 begins at ``start_ns``.
 
-    An operation counts in the second in which it ended. A second stays open for ``SETTLE_S`` after its end, because
-    batches arrive late. Then its percentiles are computed and its histogram is dropped.
+    An operation counts in the second in which it ended. A second stays open for ``REORDER_WINDOW_S`` after its end,
+    because batches arrive late. Then its percentiles are computed and its histogram is dropped.
     """
 
     def __init__(self, start_ns: int, plan: SendPlan | None = None) -> None:
@@ -313,7 +313,7 @@ class Statistics:
 
     def settle(self, now_ns: int) -> None:
         """Close past seconds. ``now_ns`` is on the same clock as the operations' times."""
-        last = self._number(now_ns) - SETTLE_S - 1
+        last = self._number(now_ns) - REORDER_WINDOW_S - 1
         while len(self._windows) <= last:
             number = len(self._windows)
             self._windows.append(self._window(number))

@@ -13,7 +13,7 @@ from rmqkit.client.broker import Capabilities
 from rmqkit.cluster.backends.docker_command import Container, DockerCommand, Process, last_lines
 from rmqkit.cluster.ownership import signals_deferred
 from rmqkit.cluster.peers import Members, Peer, from_spec
-from rmqkit.cluster.readiness import METRICS_TIMEOUT_S, start_copying, wait_ready
+from rmqkit.cluster.readiness import METRICS_TIMEOUT_S, trigger_replication, wait_ready
 from rmqkit.cluster.security import redact
 from rmqkit.cluster.status import (
     ClusterStatus,
@@ -124,7 +124,7 @@ class HealthMonitor:
             return Pending("; ".join(silent)) if silent else True
 
         try:
-            wait_until(probe, label="every group has a leader", timeout_s=LEADER_TIMEOUT_S, every_s=0.5)
+            wait_until(probe, label="every group has a leader", timeout_s=LEADER_TIMEOUT_S, interval_s=0.5)
         except WaitTimeoutError as error:
             healthy = [container for container in running if container.up]
             if any(self._is_majority(name, healthy) for name in expected if name not in leader_ids):
@@ -169,7 +169,7 @@ class HealthMonitor:
             return Pending(", ".join(peer for _, peer in keys)) if keys else True
 
         with suppress(WaitTimeoutError):
-            wait_until(probe, label="all running processes are healthy", timeout_s=UNHEALTHY_AFTER_S, every_s=0.2)
+            wait_until(probe, label="all running processes are healthy", timeout_s=UNHEALTHY_AFTER_S, interval_s=0.2)
         return frozenset(keys)
 
     def wait_before(self, batch: Batch) -> ClusterStatus | None:
@@ -217,7 +217,9 @@ class HealthMonitor:
         def probe() -> bool | Pending:
             return Pending("; ".join(problems)) if (problems := find_problems()) else True
 
-        wait_until(probe, label=label, timeout_s=self.timeout_s, every_s=0.2, hint=hint, details=self.describe_failures)
+        wait_until(
+            probe, label=label, timeout_s=self.timeout_s, interval_s=0.2, hint=hint, details=self.describe_failures
+        )
 
     def wait_for_nameservers(self, batch: Batch) -> None:
         """Wait until the NameServers that ``batch`` started answer.
@@ -334,11 +336,11 @@ class HealthMonitor:
         def describe_lag(group: GroupStatus) -> list[str]:
             """Describe the replicas that are behind. If they stay behind, the group needs one new message."""
             behind = {p: gap for p, gap in lag_tracker.behind(group).items() if not _is_excused(group, p, excused)}
-            if behind and lag_tracker.late(group.name) and group.name not in hints:
+            if behind and lag_tracker.is_overdue(group.name) and group.name not in hints:
                 hint = f"{group.name}: {refill_hint(group, behind, list(self.nameservers))}"
                 if not self.may_write:
                     self.on_progress(hint)
-                if not self.may_write or start_copying(self.pool, group):  # a new leader may refuse it for a moment
+                if not self.may_write or trigger_replication(self.pool, group):  # a new leader may refuse it at first
                     hints[group.name] = hint
             return [f"{group.name}: {line}" for line in describe_behind(behind)]
 
@@ -351,7 +353,7 @@ class HealthMonitor:
 
         try:
             # Not more often: on a busy host, the answers take processor time from the broker that is starting there.
-            return wait_until(probe, label="all processes are healthy", timeout_s=self.timeout_s, every_s=0.5)
+            return wait_until(probe, label="all processes are healthy", timeout_s=self.timeout_s, interval_s=0.5)
         except WaitTimeoutError as error:
             raise NotReadyError(
                 f"{', '.join(groups)} not healthy after {error.waited_s:.0f} s: {error.last_seen}",
@@ -862,7 +864,7 @@ def _replace_leaders(monitor: HealthMonitor, batch: Batch, status: ClusterStatus
         successors = transfer_targets(group, stopping=stopping, changed=changed)
         if not successors or group.raft_leader is None:
             continue
-        if not replication.transfer_loses:
+        if not replication.lossy_transfer:
             try_leadership_transfer(
                 monitor.pool, group, successors, replication=replication, on_progress=monitor.on_progress
             )

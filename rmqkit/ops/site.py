@@ -16,8 +16,8 @@ from typing import Any, ClassVar, Final, TypeVar
 
 from rmqkit.cluster.backends.backend import Backend, Feature, ProcessState, ProjectContainer
 from rmqkit.cluster.backends.docker_command import (
+    COPY_IMAGE_TIMEOUT_S,
     LOCAL,
-    SHIP_TIMEOUT_S,
     Container,
     DockerCommand,
     EngineFacts,
@@ -585,7 +585,7 @@ def pull_image(image: str, engines: Sequence[DockerCommand], *, on_progress: Cal
     """
     images: dict[str, Image] = {}
     for engine in engines:
-        result = engine.try_run("pull", "--quiet", image, timeout_s=SHIP_TIMEOUT_S)
+        result = engine.try_run("pull", "--quiet", image, timeout_s=COPY_IMAGE_TIMEOUT_S)
         pulled = engine.image(image) if result.returncode == 0 else None
         if pulled is None:
             raise ImageError(

@@ -21,7 +21,7 @@ from rmqkit.replication.mode import LeaderView, Membership, Peer, Replication
 from rmqkit.transport.pool import Requester
 from rmqkit.waiting import Pending
 
-NOT_LEADING: Final = 2007
+CONTROLLER_NOT_LEADER: Final = 2007
 """The answer of a controller that is not the leader (CONTROLLER_NOT_LEADER)."""
 NO_CANDIDATE: Final = frozenset({2004, 2012})
 """The controller cannot elect this broker now, because it is not in the SyncStateSet yet."""
@@ -34,7 +34,7 @@ class Controller(Replication):
     title = "in Controller mode"
     failover = "a dead master is replaced at once, a frozen one after 10 to 15 s"
     has_controllers = True
-    transfer_loses = True
+    lossy_transfer = True
     authority = "the controller"
     no_leader = "the controller names no master"
     extra_failover_s = 30.0
@@ -123,7 +123,7 @@ class Controller(Replication):
             cluster = BrokerClient(pool, leader.address).config().get("brokerClusterName", "")
             controllers.elect(target.group, member.number, cluster=cluster)
         except RemoteError as error:
-            if error.code not in (*NO_CANDIDATE, NOT_LEADING):
+            if error.code not in (*NO_CANDIDATE, CONTROLLER_NOT_LEADER):
                 raise
             return Pending(error.what)
         return Pending(f"{target} was elected, but the controller does not report it yet")
@@ -205,7 +205,7 @@ class ControllerClient:
             try:
                 return send_request(self._pool, address, code, ext=ext, body=body, timeout_s=self._timeout_s)
             except RmqkitError as error:
-                if isinstance(error, RemoteError) and error.code != NOT_LEADING:
+                if isinstance(error, RemoteError) and error.code != CONTROLLER_NOT_LEADER:
                     raise
                 errors.append(error)
         raise errors[-1]

@@ -14,7 +14,7 @@ from rmqkit.timing import STOCK
 from rmqkit.transport.pool import Requester
 from rmqkit.waiting import Pending, wait_until
 
-TRANSFER_WITHIN_S: Final = 20.0
+TRANSFER_TIMEOUT_S: Final = 20.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,7 +82,7 @@ class Replication(abc.ABC):
     """How much longer than the usual time limit a failover may take."""
     visible_after_s: ClassVar[float] = 0.0
     """How long a replica that has the whole log may still hide the last messages from consumers."""
-    transfer_loses: ClassVar[bool] = False
+    lossy_transfer: ClassVar[bool] = False
     """Whether a transfer of leadership can lose messages that are being sent.
 
     It does in Controller mode from 5.4.0 on (docs/known-bugs.md, test_unreported_lost_by_a_late_acknowledgement.py).
@@ -137,7 +137,7 @@ class Replication(abc.ABC):
         return self.no_election_reason
 
     def transfer_leadership(
-        self, pool: Requester, leader: Peer, target: Peer, *, timeout_s: float = TRANSFER_WITHIN_S
+        self, pool: Requester, leader: Peer, target: Peer, *, timeout_s: float = TRANSFER_TIMEOUT_S
     ) -> None:
         """Transfer leadership to ``target`` and wait until it leads.
 
@@ -147,7 +147,7 @@ class Replication(abc.ABC):
             lambda: self.try_transfer(pool, leader, target),
             label=f"{target} leads {target.group}",
             timeout_s=timeout_s,
-            every_s=0.2,
+            interval_s=0.2,
             tolerate=(TransportError,),
         )
 

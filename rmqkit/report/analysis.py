@@ -21,7 +21,7 @@ Bools = npt.NDArray[np.bool_]
 
 UNNAMED = "unnamed"
 """The name of drivers and consumer groups that have none in the history."""
-SHORT_S = 60
+SHORT_RUN_S = 60
 """Runs up to this length are divided into half seconds, longer ones into seconds."""
 MAX_POINTS = 900
 """The maximum number of points in a curve. More would only make files larger than a screen can show."""
@@ -33,7 +33,7 @@ KINDS_SHOWN = 5
 
 def steps_between(begin_s: float, end_s: float) -> Floats:
     """Return the edges of steps of half a second, or a second in long runs. The last step may be longer."""
-    width_s = 0.5 if end_s - begin_s <= SHORT_S else 1.0
+    width_s = 0.5 if end_s - begin_s <= SHORT_RUN_S else 1.0
     # A shorter step at the end would have a meaningless rate.
     count = max(1, int((end_s - begin_s) / width_s))
     return np.append(begin_s + width_s * np.arange(count), max(end_s, begin_s + 1e-9))
@@ -87,11 +87,11 @@ def distribution(values: Floats) -> dict[str, float]:
     return {"mean": float(values.mean()), **{name: float(quantile(values, share)) for name, share in shares.items()}}
 
 
-NONE = "–"
+NO_VALUE = "–"
 
 
 def _text(value: float | None, form: str) -> str:
-    return NONE if value is None or not math.isfinite(value) else form.format(value)
+    return NO_VALUE if value is None or not math.isfinite(value) else form.format(value)
 
 
 def format_count(value: float | None) -> str:

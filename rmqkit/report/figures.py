@@ -62,7 +62,7 @@ WIDTH = 8.0
 """The width of all figures in inches of 72 units."""
 _MIN_EVENT_SPACING = 4.0
 """The minimum average distance of fault events, in units of the drawing. If they are closer, only faults are shown."""
-_AFTERMATH = (FAULT_UNDONE, CAUGHT_UP)
+_LATE_STEPS = (FAULT_UNDONE, CAUGHT_UP)
 """Steps that come long after the service is back."""
 _CONTROL = re.compile(r"[\x00-\x1f\x7f-\x9f\u2028\u2029\ud800-\udfff\ufffe\uffff]")
 
@@ -247,7 +247,7 @@ def figures(run: Analysis) -> Iterator[FigureBlock]:
 def _phases(run: Analysis) -> Iterator[FigureBlock]:
     """Draw the phases of the first faults: when each was observed, and the time in which it may have begun."""
     for number, timeline in enumerate(run.timelines[:CLOSEUPS], start=1):
-        steps = [step for step in run.events if step.fault == number - 1 and step.event.step not in _AFTERMATH]
+        steps = [step for step in run.events if step.fault == number - 1 and step.event.step not in _LATE_STEPS]
         events = [(step.since_fault_s, step) for step in steps if step.since_fault_s is not None]
         if len(events) < 2:
             continue

@@ -22,10 +22,10 @@ from rmqkit.artifacts.run_folder import check_format, check_target, ensure_avail
 from rmqkit.checks import LOST, AckGap, Outage, Timeline, Verdict, lost_ids, outages, timelines
 from rmqkit.errors import MachineError, UsageError
 from rmqkit.history import Event, History
-from rmqkit.history.history import CAUGHT_UP, FAULT_UNDONE, LEADER_LOST, SERVING
+from rmqkit.history.history import CAUGHT_UP, FAULT_UNDONE, FIRST_ACK, LEADER_LOST, SERVING
 from rmqkit.replication import DLEDGER
 from rmqkit.report import write_files
-from rmqkit.report.analysis import NONE, TextTable, format_count, format_milliseconds, format_rate
+from rmqkit.report.analysis import NO_VALUE, TextTable, format_count, format_milliseconds, format_rate
 from rmqkit.report.figures import colour, fixed_settings, legend, row_panel, save_figure, series_colour
 from rmqkit.report.page import templates
 
@@ -36,13 +36,12 @@ STATUSES: Final = (FAILED, ERROR, INCONCLUSIVE, PASSED, IMPOSSIBLE)
 version or the backend does not support the fault."""
 JUDGED: Final = (FAILED, INCONCLUSIVE, PASSED)
 
-CLIENT: Final = "first-ack"
 PHASES: Final[Mapping[str, str]] = {
     LEADER_LOST: "leader missed",
     "elected": "successor elected",
     SERVING: "it serves",
     "registered": "NameServers name it",
-    CLIENT: "client served",
+    FIRST_ACK: "client served",
 }
 """The phases of a leader change, by their names in ``checks.timelines``."""
 
@@ -86,7 +85,8 @@ def compute_metrics(history: History, verdict: Verdict) -> RunMetrics:
         ),
         phases={name: round(fault.since_s(event) or 0.0, 3) for name, event in events.items()} if fault else {},
         # 0 means that the precision was not recorded.
-        precision_s=max((event.within_ns for name, event in events.items() if name != CLIENT), default=0) / 1e9 or None,
+        precision_s=max((event.within_ns for name, event in events.items() if name != FIRST_ACK), default=0) / 1e9
+        or None,
         recovery_s=_recovery_s(fault) if fault is not None else None,
         acknowledged=counts["acknowledged"],
         refused=counts["refused"],
@@ -275,7 +275,7 @@ def format_durations(values: Iterable[float | None]) -> str:
     """Format a time, for example as ``6.37 s``. Several runs give the median and the range: ``6.37 s (6.20–7.01)``."""
     times_s = drop_none(values)
     if not times_s:
-        return NONE
+        return NO_VALUE
     return f"{median(times_s):.2f} s" + (f" ({min(times_s):.2f}–{max(times_s):.2f})" if len(times_s) > 1 else "")
 
 
@@ -338,7 +338,7 @@ def throughput_table(matrix: Matrix) -> TextTable | None:
     for name, runs in _series(matrix).items():
         rates = drop_none(run.sends_per_s for run in runs)
         if rates or any(run.metrics is not None for run in runs):
-            spread = f"{format_rate(min(rates))}–{format_rate(max(rates))}" if len(rates) > 1 else NONE
+            spread = f"{format_rate(min(rates))}–{format_rate(max(rates))}" if len(rates) > 1 else NO_VALUE
             rows.append([name, format_rate(median(rates) if rates else None), spread, str(len(rates))])
     return TextTable(["version", "sends per second", "range", "runs"], rows) if rows else None
 
@@ -478,7 +478,7 @@ def page(matrix: Matrix, *, plots: Collection[str]) -> str:
     )
 
 
-VALUES: Final = "matrix.json"
+RESULTS_FILE: Final = "matrix.json"
 """All results. The page and the plots are created from this file."""
 ARTIFACTS: Final = "artifacts"
 """Contains a folder for each run. Git ignores them, because they are large."""
@@ -490,7 +490,7 @@ def open_matrix(directory: Path, *, cells: tuple[Cell, ...], repeat: int, option
     Raises UsageError if the folder contains something else, or runs with different options, which cannot be compared.
     """
     ensure_available()
-    path = directory / VALUES
+    path = directory / RESULTS_FILE
     if not path.exists():
         check_target(directory)
         return Matrix(cells=cells, repeat=repeat, options=options)
@@ -517,7 +517,7 @@ def open_matrix(directory: Path, *, cells: tuple[Cell, ...], repeat: int, option
 
 def save(matrix: Matrix, directory: Path) -> None:
     """Write ``matrix.json`` atomically."""
-    write_files(directory, {VALUES: (json.dumps(matrix.as_dict(), indent=1, ensure_ascii=False) + "\n").encode()})
+    write_files(directory, {RESULTS_FILE: (json.dumps(matrix.as_dict(), indent=1, ensure_ascii=False) + "\n").encode()})
 
 
 def draw(matrix: Matrix, directory: Path) -> Path:

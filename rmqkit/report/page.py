@@ -14,7 +14,7 @@ from markupsafe import Markup
 from rmqkit.artifacts.run_folder import SavedRun, reading_summary
 from rmqkit.checks import Verdict
 from rmqkit.report.analysis import (
-    NONE,
+    NO_VALUE,
     Analysis,
     TextTable,
     distribution,
@@ -78,13 +78,13 @@ def facts(saved: SavedRun, run: Analysis) -> Iterator[tuple[str, Mapping[str, st
 def _format_value(value: Any) -> str:
     """Format a JSON value for readers."""
     if value is None:
-        return NONE
+        return NO_VALUE
     if isinstance(value, bool):
         return "yes" if value else "no"
     if isinstance(value, list):
-        return ", ".join(map(_format_value, value)) or NONE
+        return ", ".join(map(_format_value, value)) or NO_VALUE
     if isinstance(value, dict):
-        return ", ".join(f"{name} {_format_value(item)}" for name, item in value.items()) or NONE
+        return ", ".join(f"{name} {_format_value(item)}" for name, item in value.items()) or NO_VALUE
     return f"{value:g}" if isinstance(value, float) else str(value)
 
 
@@ -99,8 +99,8 @@ def phases_table(run: Analysis) -> TextTable | None:
             *([step.event.kind] if several else []),
             step.event.meaning,
             format_seconds(step.since_fault_s, 3),
-            NONE if step.since_step_s is None else f"+{step.since_step_s:.3f} s",
-            step.event.precision.removeprefix("±") or NONE,
+            NO_VALUE if step.since_step_s is None else f"+{step.since_step_s:.3f} s",
+            step.event.precision.removeprefix("±") or NO_VALUE,
             format_seconds(step.at_s, 1),
         ]
         for step in run.events
@@ -176,7 +176,7 @@ def load_tables(summary: Mapping[str, Any]) -> Iterator[TextTable]:
         yield TextTable(["", ""], facts, caption="Consumers")
 
 
-HERE = Path(__file__).parent
+TEMPLATE_FOLDER = Path(__file__).parent
 
 
 def render_files(saved: SavedRun, verdict: Verdict | None, remark: str) -> dict[str, bytes]:
@@ -218,7 +218,7 @@ def render_files(saved: SavedRun, verdict: Verdict | None, remark: str) -> dict[
 def templates(*, finalize: Callable[[Any], Any] | None = None) -> Environment:
     """Return the templates of this package. HTML templates escape their values."""
     return Environment(
-        loader=FileSystemLoader(HERE),
+        loader=FileSystemLoader(TEMPLATE_FOLDER),
         autoescape=select_autoescape(["html.jinja"]),
         undefined=StrictUndefined,
         finalize=finalize,
@@ -231,7 +231,7 @@ def templates(*, finalize: Callable[[Any], Any] | None = None) -> Environment:
 def style() -> str:
     """Return the CSS of the page, with the colours for light and dark mode."""
     light, dark = ("".join(f"--{name}:{tones[theme]};" for name, tones in COLOURS.items()) for theme in (0, 1))
-    text = (HERE / "page.css").read_text(encoding="utf-8")
+    text = (TEMPLATE_FOLDER / "page.css").read_text(encoding="utf-8")
     return text.replace("/*light*/", light).replace("/*dark*/", dark)
 
 

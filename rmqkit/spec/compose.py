@@ -88,7 +88,7 @@ VERSION = VariableDoc(_BUILD, "release (e.g. 4.9.8) or branch; also the image ta
 IMAGE = VariableDoc(_BUILD, "image for all services")
 PULL = VariableDoc(_BUILD, "set to `missing` to pull from your own registry")
 
-_INNERMOST = re.compile(r"\$\{\w+:-([^${}]*)\}")
+_INNERMOST_VARIABLE = re.compile(r"\$\{\w+:-([^${}]*)\}")
 
 
 @dataclass(frozen=True, slots=True)
@@ -229,7 +229,7 @@ def variable_prefix(service: str) -> str:
 
 
 _PER_PEER_KEYS: Final = ("listenPort", "brokerIP1", "brokerIP2", "dLegerSelfId", "brokerId")
-_REASONS: Final = {
+_KEY_COMMENTS: Final = {
     "namesrvAddr": "All NameServers, separated by ';'. A broker registers with each one.",
     "dLegerPeers": "Must be the same on all brokers. Use IP addresses: before 4.8.0, a host name cannot contain '-'.",
     "allAckInSyncStateSet": "Acknowledge a message only when all brokers in the SyncStateSet (at least two) have it.\n"
@@ -250,7 +250,7 @@ class _Renderer:
         """Return ``${name:-default}``. A ``nested`` default contains variables itself, and is not escaped."""
         text = str(default) if nested else escape_dollars(str(default))
         resolved = text
-        while (inner := _INNERMOST.sub(r"\1", resolved)) != resolved:
+        while (inner := _INNERMOST_VARIABLE.sub(r"\1", resolved)) != resolved:
             resolved = inner
         self.variables.setdefault(name, Variable(name, resolved, meaning))
         return f"${{{name}:-{text}}}"
@@ -414,7 +414,7 @@ class _Renderer:
         for key, value in broker_config(self.spec, group, first).items():
             if key not in _PER_PEER_KEYS:
                 text = self._broker_value(group, first, key, value)
-                environment[f"RMQ_CONF_{key}"] = Commented(text, _REASONS[key]) if key in _REASONS else text
+                environment[f"RMQ_CONF_{key}"] = Commented(text, _KEY_COMMENTS[key]) if key in _KEY_COMMENTS else text
         return environment
 
     def _broker_value(self, group: GroupSpec, peer: PeerSpec, key: str, value: str) -> str:

@@ -157,7 +157,7 @@ def _check_path(field: str, value: str) -> None:
         )
 
 
-SHORTEST_KEY = 7
+MIN_KEY_LENGTH = 7
 """The minimum length of access and secret keys. Brokers do not start with shorter ones
 (PlainPermissionLoader.buildPlainAccessResource)."""
 
@@ -235,10 +235,10 @@ def _parse_account(entry: Any, where: str) -> Account:
         raise SpecError(f"{where} is not an account", hint="write accessKey: and secretKey: after the dash")
     for name in ("accessKey", "secretKey"):
         value = entry.get(name)
-        if value is None or len(str(value)) < SHORTEST_KEY:
+        if value is None or len(str(value)) < MIN_KEY_LENGTH:
             raise SpecError(
                 f"{where}: its {name} is {'missing' if value is None else 'too short'}",
-                hint=f"a broker does not start with a key of fewer than {SHORTEST_KEY} characters",
+                hint=f"a broker does not start with a key of fewer than {MIN_KEY_LENGTH} characters",
             )
     return Account(str(entry["accessKey"]), str(entry["secretKey"]), entry.get("admin") is True)
 

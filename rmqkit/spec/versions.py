@@ -41,7 +41,7 @@ REPUT_RECHECK_SINCE: Final = (5, 2, 0)
 """The first release with the bug of rocketmq #9084. PR #7599 added it (DLedgerCommitLog.dledgerRecoverAbnormally), and
 5.5.0 still has it."""
 
-TRIED: Final[Mapping[frozenset[str], str]] = {
+TRIED_PAIRS: Final[Mapping[frozenset[str], str]] = {
     frozenset(("4.5.1", "4.9.8")): "tried; 4.5.1 has no leadership transfer, so stopping a leader causes an election",
     frozenset(("4.8.0", "4.9.8")): "tried",
 }
@@ -69,7 +69,7 @@ def version_compatibility(before: str, after: str) -> VersionCompatibility:
     dledger 0.1 does not support batches (PushEntryRequest.batchEntry was added in 0.2). The files for entries and their
     index are the same in 0.1, 0.2.2 and 0.3.1.2 (DLedgerEntryCoder, DLedgerMmapFileStore.INDEX_UNIT_SIZE).
     """
-    if note := TRIED.get(frozenset((before, after))):
+    if note := TRIED_PAIRS.get(frozenset((before, after))):
         return VersionCompatibility(before, after, tried=True, note=note)
     unnamed = [version for version in (before, after) if release(version) is None]
     if unnamed:

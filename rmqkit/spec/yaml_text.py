@@ -85,7 +85,7 @@ def _escape(char: str) -> str:
 
 YAML_LOADER: Final[Any] = getattr(yaml, "CSafeLoader", yaml.SafeLoader)
 """The safe loader, in C if available."""
-DEEPEST_LEVEL: Final = 50
+MAX_DEPTH: Final = 50
 MAX_CHARACTERS: Final = 10_000_000
 
 
@@ -101,8 +101,8 @@ def bounded_yaml(text: str) -> str:
         if isinstance(event, yaml.CollectionStartEvent):
             nodes.append((event.anchor, 1))
             sizes.pop(event.anchor or "", None)
-            if len(nodes) > DEEPEST_LEVEL:
-                raise _problem(f"more than {DEEPEST_LEVEL} levels deep", event)
+            if len(nodes) > MAX_DEPTH:
+                raise _problem(f"more than {MAX_DEPTH} levels deep", event)
             continue
         if isinstance(event, yaml.CollectionEndEvent):
             anchor, size = nodes.pop()

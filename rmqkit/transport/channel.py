@@ -31,9 +31,9 @@ from rmqkit.transport.connect import TlsClient, describe_error, dial
 _READ_BYTES = 262_144
 _MAX_READS = 32  # more than a socket's receive buffer holds (Linux: 6 MB)
 _OPAQUE_LIMIT = 0x7FFF_FFFF
-_SLICE_S = 0.05  # the socket's receive timeout, and so the longest delay before a caller notices its deadline
-_TURN_S = 0.005
-_OWN_ANSWER_TIMEOUT_S = 3.0
+_RECV_TIMEOUT_S = 0.05  # the socket's receive timeout, and so the longest delay before a caller notices its deadline
+_READER_LOCK_TIMEOUT_S = 0.005
+_REPLY_TIMEOUT_S = 3.0
 
 LOST_HINT = "the process ended, or (behind Docker's port proxy) nothing listens there any more"
 PLAIN_HINT = (
@@ -45,7 +45,7 @@ PLAIN_HINT = (
 OnRequest = Callable[[str, Command], Command | None]
 """Called with the peer's address and its request. Returns the answer, or None for "not supported"."""
 
-Done = Callable[["Ticket"], None]
+OnDone = Callable[["Ticket"], None]
 """Called once, when a request was answered or its connection was lost.
 
 It runs in the thread that reads the connection, so it must be quick and must not raise.
@@ -76,7 +76,7 @@ class Channel(Closing):
         stream = dial(address, timeout_s=connect_timeout_s)
         self._tls = None if tls is None else tls.handshake(stream, address, timeout_s=end - time.monotonic())
         stream.settimeout(None)
-        stream.setsockopt(socket.SOL_SOCKET, socket.SO_RCVTIMEO, struct.pack("ll", 0, int(_SLICE_S * 1_000_000)))
+        stream.setsockopt(socket.SOL_SOCKET, socket.SO_RCVTIMEO, struct.pack("ll", 0, int(_RECV_TIMEOUT_S * 1e6)))
         self.address = address
         self._socket = stream
         self._has_received = False
@@ -115,7 +115,7 @@ class Channel(Closing):
         """Whether a request has no answer yet."""
         return bool(self._tickets)
 
-    def begin(self, commands: Sequence[Request], *, timeout_s: float, done: Done | None = None) -> list[Ticket]:
+    def begin(self, commands: Sequence[Request], *, timeout_s: float, done: OnDone | None = None) -> list[Ticket]:
         """Send one or more requests with one write, without waiting for the answers.
 
         Call :meth:`Ticket.answer` or :meth:`Ticket.abandon` on every ticket. With ``done``, call :func:`read_any` to
@@ -143,7 +143,7 @@ class Channel(Closing):
 
     def read(self) -> None:
         """Handle the data that has arrived. If another thread is reading, only wait briefly."""
-        if self._reader.acquire(timeout=_TURN_S):
+        if self._reader.acquire(timeout=_READER_LOCK_TIMEOUT_S):
             try:
                 if self._failure is None:
                     self._receive(socket.MSG_DONTWAIT)
@@ -313,7 +313,7 @@ class Channel(Closing):
                 return
 
     def _receive(self, flags: int = 0) -> None:
-        """Read once and handle the bytes. Needs the reader lock. Waits up to ``_SLICE_S``, unless MSG_DONTWAIT."""
+        """Read once and handle the bytes. Needs the reader lock. Waits ``_RECV_TIMEOUT_S`` unless MSG_DONTWAIT."""
         try:
             count = self._socket.recv_into(self._buffer, 0, flags)
             data: bytes | memoryview = self._view[:count]
@@ -365,7 +365,7 @@ class Channel(Closing):
             # If another thread holds the lock, it calls this method right after releasing it.
             try:
                 while self._outbox and self._failure is None:
-                    self._send_all(self._outbox.popleft(), 0, time.monotonic() + _OWN_ANSWER_TIMEOUT_S, 0.0)
+                    self._send_all(self._outbox.popleft(), 0, time.monotonic() + _REPLY_TIMEOUT_S, 0.0)
             except (TransportError, WireError):
                 self._fail(RmqkitError("the peer does not read the answer to its own request"))
             finally:
@@ -394,7 +394,7 @@ class Ticket:
 
     __slots__ = ("_done", "channel", "code", "deadline", "opaque", "response", "timeout_s", "wakeup")
 
-    def __init__(self, channel: Channel, opaque: int, code: int, timeout_s: float, done: Done | None) -> None:
+    def __init__(self, channel: Channel, opaque: int, code: int, timeout_s: float, done: OnDone | None) -> None:
         self.channel = channel
         self.opaque = opaque
         self.code = code

@@ -10,7 +10,7 @@ from typing import Protocol, TypeVar
 from rmqkit.errors import ConnectionLostError, RequestTimeoutError, TransportError, UsageError
 from rmqkit.protocol.frames import Command, Request, SignedRequest
 from rmqkit.resources import Closing
-from rmqkit.transport.channel import Channel, Done, OnRequest, Ticket
+from rmqkit.transport.channel import Channel, OnDone, OnRequest, Ticket
 from rmqkit.transport.connect import NO_SECURITY, ClientSecurity, TlsClient
 from rmqkit.waiting import Deadline
 
@@ -63,7 +63,7 @@ class ChannelPool(Closing):
         return self.begin(address, [command], timeout_s=timeout_s)[0].answer()
 
     def begin(
-        self, address: str, commands: Sequence[Request], *, timeout_s: float, done: Done | None = None
+        self, address: str, commands: Sequence[Request], *, timeout_s: float, done: OnDone | None = None
     ) -> list[Ticket]:
         """Send one or more requests with one write, without waiting for the answers. See :meth:`Channel.begin`."""
         requests = [self._sign(command) for command in commands]

@@ -37,7 +37,7 @@ def other_broker_zeros_during_restart(cluster: Cluster, victim: Peer) -> list[st
             settled = victim.address in ids.values() and ids.get(0) == leader.address
             return settled or Pending(f"the NameServer says {ids}")
 
-        wait_until(back_as_follower, label=f"{victim} is back under an id of its own", timeout_s=90, every_s=0.01)
+        wait_until(back_as_follower, label=f"{victim} is back under an id of its own", timeout_s=90, interval_s=0.01)
 
     assert cluster.leader() == leader, "the restart of a follower must not move the leadership"
     return [master for master in masters if master != leader.address]

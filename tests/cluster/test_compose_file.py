@@ -127,7 +127,7 @@ def exclusive_ports(ports: tuple[int, ...]) -> Iterator[None]:
             free,
             label="nothing else has the ports of the Compose file",
             timeout_s=90,
-            every_s=0.5,
+            interval_s=0.5,
             hint="`ss -tanp` shows who has them",
         )
         yield
@@ -183,7 +183,7 @@ def registered(pool: ChannelPool, namesrv: str) -> Mapping[int, str]:
         probe,
         label="three brokers registered, one of them as broker 0",
         timeout_s=90,
-        every_s=0.2,
+        interval_s=0.2,
         tolerate=(RmqkitError,),
     )
 
@@ -200,7 +200,7 @@ def acknowledged(pool: ChannelPool, namesrv: str, body: bytes) -> Acknowledged:
         BrokerClient(pool, registered(pool, namesrv)[0]).create_topic("TopicTest")
         return Pending(repr(outcome))
 
-    return wait_until(probe, label="an acknowledged send", timeout_s=60, every_s=0.2, tolerate=(RmqkitError,))
+    return wait_until(probe, label="an acknowledged send", timeout_s=60, interval_s=0.2, tolerate=(RmqkitError,))
 
 
 @pytest.mark.parametrize("here", [0, 1, 2])

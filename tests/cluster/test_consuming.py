@@ -64,7 +64,7 @@ def wait_shared(shares: object, *, timeout_s: float = 60.0) -> None:
         fair = all(8 // len(now) <= len(share) <= 8 // len(now) + 1 for share in now)
         return (fair and sorted(q for share in now for q in share) == sorted(QUEUES)) or Pending(str(now))
 
-    wait_until(shared, label="each queue has exactly one owner", timeout_s=timeout_s, every_s=0.02)
+    wait_until(shared, label="each queue has exactly one owner", timeout_s=timeout_s, interval_s=0.02)
 
 
 def test_three_members_share_eight_queues_and_get_every_message_once(

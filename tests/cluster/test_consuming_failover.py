@@ -94,7 +94,7 @@ def test_every_acknowledged_message_is_consumed_across_a_leader_kill(
         all_received,
         label=f"all {len(acknowledged)} acknowledged messages",
         timeout_s=60,
-        every_s=0.2,
+        interval_s=0.2,
         details=at_the_end,
     )
     again = len(polling.got) - len({m.unique_key for m in polling.got})

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 
 import pytest
 
-from rmqkit.artifacts.locate import LIMIT, LocationReport, MessageState, locate
+from rmqkit.artifacts.locate import DEFAULT_LIMIT, LocationReport, MessageState, locate
 from rmqkit.checks import Thresholds, Verdict, VerdictStatus, judge, lost_ids
 from rmqkit.cli import main
 from rmqkit.cli.output import EXIT_FAILED, EXIT_OK
@@ -106,7 +106,7 @@ def test_restoring_all_stores_from_a_snapshot_loses_later_messages(rmq_fresh_clu
     places = find_lost(cluster, verdict, history)  # a drill does the same
     assert places is not None
     assert_data_loss(places, lost)
-    for place in places.places[:LIMIT]:  # these are looked up on the brokers
+    for place in places.places[:DEFAULT_LIMIT]:  # these are looked up on the brokers
         assert place.send is not None
         assert place.send.outcome == "acknowledged"
         assert all(view.holds is False and not view.read_error for view in place.views), str(place)

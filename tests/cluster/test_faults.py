@@ -244,7 +244,7 @@ def test_ctrl_c_during_chaos_reverts_the_fault_and_restores_the_cluster(
             return healthy_cluster.state(follower).paused or Pending(f"{follower} runs")
 
         try:
-            wait_until(frozen, label=f"{follower} is frozen", timeout_s=90, every_s=0.1)
+            wait_until(frozen, label=f"{follower} is frozen", timeout_s=90, interval_s=0.1)
             running.send_signal(signal.SIGINT)
             out, err = running.communicate(timeout=60)
         finally:

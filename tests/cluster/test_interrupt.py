@@ -96,7 +96,7 @@ class Command:
                 pytest.fail(f"it ended before {label}: {self.read_output()}")
             return holds() or Pending(self.read_output()[-200:])
 
-        wait_until(probe, label=label, timeout_s=120, every_s=0.05)
+        wait_until(probe, label=label, timeout_s=120, interval_s=0.05)
 
 
 @pytest.fixture
@@ -218,7 +218,7 @@ def assert_nothing_appears(pid: int) -> None:
         looks += 1
         return looks > 4 or Pending("nothing yet")
 
-    wait_until(probe, label="a second has passed", timeout_s=30, every_s=0.2)
+    wait_until(probe, label="a second has passed", timeout_s=30, interval_s=0.2)
 
 
 def kill_during_start(drill: Command) -> None:

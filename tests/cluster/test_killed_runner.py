@@ -128,7 +128,7 @@ class Run:
                 pytest.fail(f"it ended by itself: {self.read_output()}")
             return (self.folder / "serves").exists() or Pending("it does not serve yet")
 
-        wait_until(probe, label="the run's cluster serves", timeout_s=180, every_s=0.05)
+        wait_until(probe, label="the run's cluster serves", timeout_s=180, interval_s=0.05)
 
     def stop(self) -> None:
         """Suspend the whole process group with SIGSTOP."""

@@ -123,7 +123,7 @@ def cluster(pods: Pods, monkeypatch: pytest.MonkeyPatch) -> Iterator[Cluster]:
             known = [peer.address for peer in found.peers]
             return (len(known) == 3 and None not in known) or Pending(f"{known}")
 
-    wait_until(attached, label="the brokers are registered", timeout_s=60, every_s=0.5, tolerate=(RmqkitError,))
+    wait_until(attached, label="the brokers are registered", timeout_s=60, interval_s=0.5, tolerate=(RmqkitError,))
     with Cluster.attach(namesrv) as found:
         found.wait_ready()
         yield found
@@ -136,7 +136,7 @@ def acknowledged(cluster: Cluster, topic: str) -> Acknowledged:
         outcome = producer.send(topic, b"order")
         return outcome if isinstance(outcome, Acknowledged) else Pending(repr(outcome))
 
-    return wait_until(probe, label="an acknowledged send", timeout_s=60, every_s=0.2, tolerate=(RmqkitError,))
+    return wait_until(probe, label="an acknowledged send", timeout_s=60, interval_s=0.2, tolerate=(RmqkitError,))
 
 
 def test_a_broker_resolves_its_own_name_before_it_starts(pods: Pods) -> None:
@@ -161,7 +161,7 @@ def test_topics_and_service_survive_a_failover_with_service_names(pods: Pods, cl
         now = cluster.leader()
         return now != leader or Pending(f"{now}")
 
-    wait_until(succeeded, label="a successor leads", timeout_s=60, every_s=0.2, tolerate=(RmqkitError,))
+    wait_until(succeeded, label="a successor leads", timeout_s=60, interval_s=0.2, tolerate=(RmqkitError,))
     acknowledged(cluster, "orders")
     pods.compose("start", name)
     cluster.wait_ready()

@@ -53,7 +53,9 @@ from rmqkit.waiting import Pending, wait_until
 
 pytestmark = pytest.mark.cluster
 
-LOOK = SidecarTask(what="look at the rules", do=":", undo=":", gone=":", network=True, capabilities=("NET_ADMIN",))
+LOOK = SidecarTask(
+    purpose="look at the rules", do=":", undo=":", verify_undo=":", network=True, capabilities=("NET_ADMIN",)
+)
 
 
 def in_the_network(cluster: Cluster, script: str) -> list[str]:
@@ -220,7 +222,7 @@ def test_rules_are_removed_when_rmqkit_is_killed(healthy_cluster: Cluster) -> No
         left = rules_of(healthy_cluster)
         return Pending(f"{len(left)} rules are there") if left else True
 
-    wait_until(gone, label="the sidecar's timer removes the rules", timeout_s=40, every_s=0.5)
+    wait_until(gone, label="the sidecar's timer removes the rules", timeout_s=40, interval_s=0.5)
 
 
 @pytest.mark.one_version
@@ -354,9 +356,9 @@ def test_a_slow_disk_loses_nothing(healthy_cluster: Cluster, copied_topic: str) 
         with inject(healthy_cluster, fault, history=history) as injection:
             (slowed,) = injection.targets
             task = fault.task(healthy_cluster, slowed)
-            assert run_sidecar(healthy_cluster, task, task.gone)[0] != 0, "there is no limit"
+            assert run_sidecar(healthy_cluster, task, task.verify_undo)[0] != 0, "there is no limit"
             traffic.wait_acknowledged(200, timeout_s=60)
-        assert run_sidecar(healthy_cluster, task, task.gone) == (0, [])
+        assert run_sidecar(healthy_cluster, task, task.verify_undo) == (0, [])
         traffic.wait_acknowledged(100, timeout_s=60)
     assert_nothing_lost(healthy_cluster, copied_topic, history)
 
@@ -379,7 +381,7 @@ def test_a_full_disk_and_a_skewed_clock(breakable_cluster: Cluster) -> None:
                 outcome = producer.send(topic, b"no room")
                 return not isinstance(outcome, Acknowledged) or Pending("it was acknowledged")
 
-            wait_until(refused, label=f"{injection.target} takes no more", timeout_s=60, every_s=0.5)
+            wait_until(refused, label=f"{injection.target} takes no more", timeout_s=60, interval_s=0.5)
         traffic.wait_acknowledged(100, timeout_s=60)
         skewed = breakable_cluster.followers()[0]
         breakable_cluster.kill(skewed)
@@ -392,7 +394,7 @@ def test_a_full_disk_and_a_skewed_clock(breakable_cluster: Cluster) -> None:
                 up = breakable_cluster.broker(skewed).runtime_info().table["runtime"]
                 return "0 days, 1 hours" in up or Pending(f"it is up for {up}")
 
-            wait_until(ahead, label=f"{skewed} is an hour ahead", timeout_s=30, every_s=0.5)
+            wait_until(ahead, label=f"{skewed} is an hour ahead", timeout_s=30, interval_s=0.5)
             traffic.wait_acknowledged(200, timeout_s=60)
         traffic.wait_acknowledged(100, timeout_s=60)
     assert_nothing_lost(breakable_cluster, topic, history)

@@ -65,7 +65,7 @@ def wait_for_message(cluster: Cluster, address: str, topic: str, message_id: str
         found = next((message for message in messages if message.unique_key == message_id), None)
         return found or Pending(f"{len(messages)} others")
 
-    return wait_until(arrived, label=f"{message_id} is in {topic}", timeout_s=30, every_s=0.1)
+    return wait_until(arrived, label=f"{message_id} is in {topic}", timeout_s=30, interval_s=0.1)
 
 
 def broker_can_batch(cluster: Cluster) -> bool:
@@ -230,7 +230,7 @@ def test_a_oneway_message_arrives_and_is_never_reported_as_acknowledged(
         stored = {each.unique_key: each.body for each in read_topic_from(healthy_cluster.pool, leader, topic)}
         return {key: body for key, body in stored.items() if key in ids} or Pending(f"{len(stored)} others")
 
-    found = wait_until(some, label=f"one of {len(ids)} one-way messages is in {topic}", timeout_s=30, every_s=0.1)
+    found = wait_until(some, label=f"one of {len(ids)} one-way messages is in {topic}", timeout_s=30, interval_s=0.1)
     assert found.items() <= ids.items()
 
 

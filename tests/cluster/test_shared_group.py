@@ -82,7 +82,7 @@ def wait_shared(*shares: Callable[[], list[int]], timeout_s: float) -> None:
         fair = all(8 // len(held) <= len(each) <= 8 // len(held) + 1 for each in held)
         return (fair and sorted(queue for each in held for queue in each) == QUEUES) or Pending(str(held))
 
-    wait_until(shared, label="each queue has exactly one owner", timeout_s=timeout_s, every_s=0.05)
+    wait_until(shared, label="each queue has exactly one owner", timeout_s=timeout_s, interval_s=0.05)
 
 
 def test_java_and_built_in_members_share_eight_queues_also_after_one_is_killed(

@@ -73,7 +73,11 @@ def store_unacknowledged(cluster: Cluster, topic: str, to: Peer, history: Histor
         return grown > count * SMALLEST_BYTES or Pending(f"{grown} bytes are stored")
 
     wait_until(
-        stored, label=f"{to} has stored {count} messages", timeout_s=30, every_s=0.02, tolerate=(RequestTimeoutError,)
+        stored,
+        label=f"{to} has stored {count} messages",
+        timeout_s=30,
+        interval_s=0.02,
+        tolerate=(RequestTimeoutError,),
     )
 
 

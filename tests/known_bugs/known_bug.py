@@ -71,7 +71,7 @@ def wait_registered_for(cluster: Cluster, leader: Peer, *, seconds: float) -> No
         # Slightly more than ten seconds, because they count from the end of startup.
         return (up_s > 12 and (up_s - 12) % 60 < 58 - seconds) or Pending(f"up for {up_s:.0f} s")
 
-    wait_until(far, label=f"{leader} has just registered", timeout_s=90, every_s=0.2)
+    wait_until(far, label=f"{leader} has just registered", timeout_s=90, interval_s=0.2)
 
 
 @dataclass(slots=True)

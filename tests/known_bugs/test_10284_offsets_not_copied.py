@@ -64,7 +64,7 @@ def change_the_master(cluster: Cluster) -> BugFinding:
         return set(offsets.values()) == {offset} or Pending(f"{offsets}")
 
     with suppress(WaitTimeoutError):  # with the bug, this wait times out
-        wait_until(copied, label=f"every broker knows offset {offset}", timeout_s=COPIED_WITHIN_S, every_s=1)
+        wait_until(copied, label=f"every broker knows offset {offset}", timeout_s=COPIED_WITHIN_S, interval_s=1)
     with kill_leader(cluster) as failover:
         now = committed(failover.successor)
     return BugFinding(

@@ -64,7 +64,7 @@ def replace_the_master(cluster: Cluster, *, kill_again: bool) -> BugFinding:
             size = sum(replica.in_sync for replica in state.replicas)
             return master if master is not None and size == members else Pending(f"{master} with a set of {size}")
 
-        return wait_until(probe, label=f"a new master with {members} in sync", timeout_s=90, every_s=0.1)
+        return wait_until(probe, label=f"a new master with {members} in sync", timeout_s=90, interval_s=0.1)
 
     history.add_fault_event("kill", "injected", str(old))
     for slave in slaves:

@@ -53,7 +53,7 @@ def send_both_ways(cluster: Cluster, target: QueueTarget, topic: str, history: H
         record(IN_BATCHES, three, send_batch_to(cluster.pool, target, three, group="known_bugs", timeout_s=3), since)
         return end.passed or Pending(f"{history.send_count} messages sent")
 
-    wait_until(both, label="both have sent for long enough", timeout_s=60, every_s=0.05)
+    wait_until(both, label="both have sent for long enough", timeout_s=60, interval_s=0.05)
 
 
 def send_batches(cluster: Cluster) -> BugFinding:

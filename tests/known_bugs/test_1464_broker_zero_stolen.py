@@ -61,7 +61,7 @@ def restart(cluster: Cluster, victim: Peer, history: History, watch: Watch) -> N
     wait_until(unregistered, label=f"{victim} is gone from the NameServer", timeout_s=20)
     cluster.start_peer(victim)
     history.add_fault_event("kill", "undone", str(victim))
-    wait_until(back, label=f"{victim} is back, and every view agrees", timeout_s=120, every_s=0.05)
+    wait_until(back, label=f"{victim} is back, and every view agrees", timeout_s=120, interval_s=0.05)
 
 
 def restart_a_follower(cluster: Cluster) -> BugFinding:

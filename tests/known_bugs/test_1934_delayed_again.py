@@ -56,7 +56,7 @@ def send_delayed(cluster: Cluster, topic: str, history: History) -> set[str]:
         there = {message.unique_key for message in read_topic_from(cluster.pool, address, topic)}
         return there >= ids or Pending(f"{len(there & ids)} of {len(ids)}")
 
-    wait_until(delivered, label="the delayed messages are delivered", timeout_s=30, every_s=0.1)
+    wait_until(delivered, label="the delayed messages are delivered", timeout_s=30, interval_s=0.1)
     return ids
 
 
@@ -71,7 +71,7 @@ def wait_copied_by_followers(cluster: Cluster, topic: str) -> None:
         lacking = [peer.id for peer in cluster.peers if group not in cluster.broker(peer).subscription_groups()]
         return not lacking or Pending(f"not by {', '.join(lacking)}")
 
-    wait_until(copied, label=f"group {group} is copied by every follower", timeout_s=60, every_s=0.2)
+    wait_until(copied, label=f"group {group} is copied by every follower", timeout_s=60, interval_s=0.2)
 
 
 def change_the_leader(cluster: Cluster) -> BugFinding:

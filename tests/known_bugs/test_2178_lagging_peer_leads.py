@@ -66,7 +66,7 @@ def wait_led(cluster: Cluster, peers: list[Peer], by: list[Peer]) -> Peer:
         found = [peer for peer in by if {peer.id} == named]
         return found[0] if found else Pending(f"{named}")
 
-    return wait_until(led, label="a leader is elected", timeout_s=90, every_s=0.1, tolerate=(RmqkitError,))
+    return wait_until(led, label="a leader is elected", timeout_s=90, interval_s=0.1, tolerate=(RmqkitError,))
 
 
 def kill_while_a_follower_copies(cluster: Cluster) -> BugFinding:
@@ -89,7 +89,7 @@ def kill_while_a_follower_copies(cluster: Cluster) -> BugFinding:
         def copies() -> bool | Pending:
             return position(cluster, lagging) > had or Pending("nothing yet")
 
-        wait_until(copies, label=f"{lagging} copies what it missed", timeout_s=60, every_s=0.02)
+        wait_until(copies, label=f"{lagging} copies what it missed", timeout_s=60, interval_s=0.02)
         victim = wait_led(cluster, [lagging], [first, complete])
         (witness,) = {first, complete} - {victim}
         slow.enter_context(raw_fault(cluster, CutLink(target=victim.id, to=lagging.id, one_way=True)))

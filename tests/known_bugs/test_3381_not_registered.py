@@ -48,7 +48,7 @@ def wait_registered_with_these_topics(cluster: Cluster, topic: str) -> None:
         passed = time.monotonic() - copied
         return passed > PERIOD_S + 2 or Pending(f"{passed:.0f} s since the last copy")
 
-    wait_until(registered, label="every peer's next periodic registration", timeout_s=30, every_s=0.2)
+    wait_until(registered, label="every peer's next periodic registration", timeout_s=30, interval_s=0.2)
 
 
 def wait_succeeded(cluster: Cluster, leader: Peer) -> Peer:
@@ -59,7 +59,7 @@ def wait_succeeded(cluster: Cluster, leader: Peer) -> Peer:
         served = [peer for peer in group.serving if peer != leader]
         return served[0] if served and group.raft_leader == served[0] else Pending(group.summary)
 
-    return wait_until(serves, label="a successor serves", timeout_s=60, every_s=0.05)
+    return wait_until(serves, label="a successor serves", timeout_s=60, interval_s=0.05)
 
 
 def wait_registered(successor: Peer, watch: Watch) -> None:
@@ -70,7 +70,7 @@ def wait_registered(successor: Peer, watch: Watch) -> None:
         return group.leader == successor or Pending(group.summary)
 
     with suppress(WaitTimeoutError):
-        wait_until(registered, label=f"{successor} is registered", timeout_s=MAX_OUTAGE_S, every_s=0.1)
+        wait_until(registered, label=f"{successor} is registered", timeout_s=MAX_OUTAGE_S, interval_s=0.1)
 
 
 def kill_the_leader(cluster: Cluster) -> BugFinding:

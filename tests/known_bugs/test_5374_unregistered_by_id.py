@@ -56,8 +56,8 @@ def wait_succeeded(cluster: Cluster, leader: Peer) -> Peer:
         group = cluster.status(timeout_s=1.0).groups[0]
         return Pending(group.summary) if group.leader in (None, leader) else group.leader
 
-    wait_until(ended, label=f"{leader} has ended", timeout_s=30, every_s=0.1)
-    return wait_until(succeeded, label="a successor is registered", timeout_s=60, every_s=0.05)
+    wait_until(ended, label=f"{leader} has ended", timeout_s=30, interval_s=0.1)
+    return wait_until(succeeded, label="a successor is registered", timeout_s=60, interval_s=0.05)
 
 
 def keep_watching(cluster: Cluster, ports: tuple[int, ...]) -> Watch:
@@ -68,14 +68,14 @@ def keep_watching(cluster: Cluster, ports: tuple[int, ...]) -> Watch:
         left = unsent_from(cluster, ports)
         return not left or Pending(f"{left} bytes are not delivered")
 
-    wait_until(delivered, label="the old leader's goodbye is delivered", timeout_s=90, every_s=0.1)
+    wait_until(delivered, label="the old leader's goodbye is delivered", timeout_s=90, interval_s=0.1)
     delivered_at = time.monotonic()
 
     def over() -> bool | Pending:
         watch.look()
         return time.monotonic() - delivered_at > 2 * MAX_OUTAGE_S or Pending("looking on")
 
-    wait_until(over, label="what the NameServer makes of it", timeout_s=4 * MAX_OUTAGE_S, every_s=0.1)
+    wait_until(over, label="what the NameServer makes of it", timeout_s=4 * MAX_OUTAGE_S, interval_s=0.1)
     return watch
 
 

@@ -62,13 +62,13 @@ def kill_all_brokers(cluster: Cluster) -> BugFinding:
         found = found_by_key(cluster, topic, ids)
         return found == everything or Pending(f"{found}")
 
-    wait_until(indexed, label="every peer finds the messages by their keys", timeout_s=30, every_s=0.2)
+    wait_until(indexed, label="every peer finds the messages by their keys", timeout_s=30, interval_s=0.2)
     with kill_peers(cluster, cluster.peers, allow_quorum_loss=True):
         pass
     cluster.wait_ready()
     assert found_by_position(cluster, ids) == everything, "the messages themselves are gone"
     try:
-        wait_until(indexed, label="every peer finds the messages again", timeout_s=10, every_s=0.5)
+        wait_until(indexed, label="every peer finds the messages again", timeout_s=10, interval_s=0.5)
     except WaitTimeoutError:
         seen = Seen.REPRODUCED
     else:

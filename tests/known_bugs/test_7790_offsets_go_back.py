@@ -50,7 +50,7 @@ def wait_copied(cluster: Cluster, topic: str, offset: int) -> None:
         }
         return set(offsets.values()) == {offset} or Pending(f"{offsets}")
 
-    wait_until(copied, label=f"every peer knows offset {offset}", timeout_s=90, every_s=0.1)
+    wait_until(copied, label=f"every peer knows offset {offset}", timeout_s=90, interval_s=0.1)
 
 
 def committed(cluster: Cluster, topic: str, master: Peer, history: History) -> int:

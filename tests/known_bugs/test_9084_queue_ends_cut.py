@@ -56,7 +56,7 @@ def wait_checkpoint(cluster: Cluster, peer: Peer) -> None:
         run_beside(cluster, peer, ["sh", "-ec", f'test "$(find {STORE_DIR}/dledger-*/checkpoint -newermt {since})"'])
         return True
 
-    wait_until(noted, label=f"{peer} writes a checkpoint", timeout_s=30, every_s=0.5, tolerate=(EngineError,))
+    wait_until(noted, label=f"{peer} writes a checkpoint", timeout_s=30, interval_s=0.5, tolerate=(EngineError,))
 
 
 def kill_all_while_idle(cluster: Cluster) -> BugFinding:

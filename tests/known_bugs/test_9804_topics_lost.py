@@ -47,7 +47,7 @@ def change_the_master(cluster: Cluster) -> BugFinding:
         return not any(missing().values()) or Pending(f"missing: {missing()}")
 
     with suppress(WaitTimeoutError):  # with the bug, this wait times out
-        wait_until(copied, label="the slaves have the topics", timeout_s=COPIED_WITHIN_S, every_s=1)
+        wait_until(copied, label="the slaves have the topics", timeout_s=COPIED_WITHIN_S, interval_s=1)
     old, new = cluster.leader(), cluster.followers()[0]
     CONTROLLER.transfer_leadership(cluster.pool, old, new)
     lost = names - cluster.broker(new).topic_configs().keys()

@@ -63,7 +63,7 @@ def wait_names(cluster: Cluster, peer: Peer, leader_id: str | None) -> None:
         return named == leader_id or Pending(f"it names {named}")
 
     wait_until(
-        names, label=f"{peer} names {leader_id or 'no leader'}", timeout_s=60, every_s=0.02, tolerate=(RmqkitError,)
+        names, label=f"{peer} names {leader_id or 'no leader'}", timeout_s=60, interval_s=0.02, tolerate=(RmqkitError,)
     )
 
 

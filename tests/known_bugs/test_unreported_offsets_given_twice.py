@@ -72,7 +72,7 @@ def restart_unnoticed(cluster: Cluster, leader: Peer, history: History) -> None:
         def elected() -> str | Pending:
             return cluster.raft(leader).metadata().leader_id or Pending("nobody")
 
-        wait_until(elected, label="somebody leads", timeout_s=60, every_s=0.1, tolerate=(RmqkitError,))
+        wait_until(elected, label="somebody leads", timeout_s=60, interval_s=0.1, tolerate=(RmqkitError,))
     finally:
         thaw(cluster, frozen)
     cluster.wait_ready()

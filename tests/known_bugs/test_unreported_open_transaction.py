@@ -64,7 +64,7 @@ def transfer_there_and_back(cluster: Cluster, decision: Decision) -> BugFinding:
             group = cluster.status().groups[0]
             return leader in group.serving or Pending(group.summary)
 
-        wait_until(serves, label=f"{leader} is the master again", timeout_s=120, every_s=0.2)
+        wait_until(serves, label=f"{leader} is the master again", timeout_s=120, interval_s=0.2)
         served_after_s = time.monotonic() - elected_at
         history.add_fault_event("transfer", "undone", str(follower))
         traffic.wait_acknowledged(ENOUGH, timeout_s=60)

@@ -94,9 +94,9 @@ def compose_up(at: Sequence[Host], deploy: Path, *options: str, brokers: int) ->
             known = [str(peer) for peer in cluster.peers if peer.address is not None]
         return True if len(known) == brokers else Pending(f"registered: {', '.join(known)}")
 
-    wait_until(listens, label="all processes listen", timeout_s=300, every_s=2)
+    wait_until(listens, label="all processes listen", timeout_s=300, interval_s=2)
     label = f"{brokers} brokers are registered"
-    wait_until(registered, label=label, timeout_s=180, every_s=0.5, tolerate=(RmqkitError,))
+    wait_until(registered, label=label, timeout_s=180, interval_s=0.5, tolerate=(RmqkitError,))
 
 
 def _compose(at: Sequence[Host], deploy: Path, *arguments: str) -> str:

@@ -145,4 +145,4 @@ class DocRunner:
             seen = self.run(block, on=on)
             return seen.out if seen.code == 0 else Pending(f"{seen.out[-600:]}{seen.err[-300:]}")
 
-        return wait_until(probe, label=f"{block.splitlines()[0]!r} exits with 0", timeout_s=300, every_s=2)
+        return wait_until(probe, label=f"{block.splitlines()[0]!r} exits with 0", timeout_s=300, interval_s=2)

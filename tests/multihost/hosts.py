@@ -94,7 +94,7 @@ class Host:
             self._answers,
             label=f"the engine of {self.name} answers",
             timeout_s=180,
-            every_s=0.1,
+            interval_s=0.1,
             tolerate=(subprocess.TimeoutExpired,),
         )
 
@@ -216,7 +216,7 @@ def _remove_all(mark: str) -> None:
         return Pending(", ".join(left)) if left else True
 
     with signals_deferred():
-        wait_until(probe, label=f"nothing of {PREFIX}{mark} is left", timeout_s=30, every_s=0.2)
+        wait_until(probe, label=f"nothing of {PREFIX}{mark} is left", timeout_s=30, interval_s=0.2)
 
 
 def _remove_once(mark: str) -> None:

@@ -218,7 +218,7 @@ class Service:
             missing = expected - self.received.keys()
             return not missing or Pending(f"{len(missing)} are not")
 
-        wait_until(probe, label=f"all messages of {self.topic} are consumed", timeout_s=240, every_s=1)
+        wait_until(probe, label=f"all messages of {self.topic} are consumed", timeout_s=240, interval_s=1)
 
     def __str__(self) -> str:
         acknowledged, failed = self.acknowledged(), [record.reason for record, broker in self.sent if not broker]
@@ -288,7 +288,7 @@ def test_migrating_from_dledger_to_controller_mode_loses_nothing(hosts: Hosts) -
                     held = [sum(name == group for name, _ in each.assignment()) for each in (first, second)]
                     return held == [QUEUES, QUEUES] or Pending(f"{held} queues")
 
-                wait_until(probe, label=f"both consumers have the queues of {group}", timeout_s=180, every_s=1)
+                wait_until(probe, label=f"both consumers have the queues of {group}", timeout_s=180, interval_s=1)
 
             wait_queues(OLD)
             with plain.sending():
@@ -307,7 +307,7 @@ def test_migrating_from_dledger_to_controller_mode_loses_nothing(hosts: Hosts) -
                     lambda: Pending(seen) if re.search(r"(?m)^Orders ", seen := hosts.type(look)) else True,
                     label="the ordered messages are consumed",
                     timeout_s=120,
-                    every_s=1,
+                    interval_s=1,
                 )
                 step("2. Make the new group writable")
                 hosts.type(*commands("2. Make the new group writable", of=GUIDE))
@@ -326,7 +326,7 @@ def test_migrating_from_dledger_to_controller_mode_loses_nothing(hosts: Hosts) -
                         none_left = "Diff Total: 0" in seen and all(done == stored for done, stored in delayed)
                         return (none_left and time.monotonic() > since + 120) or Pending(seen)
 
-                    wait_until(drained, label="the old group is drained", timeout_s=400, every_s=10)
+                    wait_until(drained, label="the old group is drained", timeout_s=400, interval_s=10)
                     print(seen)
                     old = [hosts.translate(f"10.0.0.{number}:") + "30911" for number in (1, 2, 3)]
                     check_nothing_lost(pool, services, OLD, old)

@@ -139,7 +139,7 @@ def test_acknowledged_messages_survive_the_loss_of_a_host(
             history.add_fault_event("host-off", "injected", victim.name)
             traffic.wait_acknowledged(100, timeout_s=120)
             successor = wait_until(
-                cluster.leader, label="all that are left agree", timeout_s=60, every_s=0.2, tolerate=(NoLeaderError,)
+                cluster.leader, label="all that are left agree", timeout_s=60, interval_s=0.2, tolerate=(NoLeaderError,)
             )
             assert successor != leader
             seen = rmqkit("status", spec)

@@ -70,7 +70,7 @@ def test_acknowledged_messages_survive_a_killed_master(spec: Path, three_hosts: 
         seen = rmqkit("status", spec)
         return True if seen.code == 0 else Pending(str(seen))
 
-    wait_until(healthy, label="`rmqkit status` exits with 0", timeout_s=60, every_s=2)
+    wait_until(healthy, label="`rmqkit status` exits with 0", timeout_s=60, interval_s=2)
 
 
 @pytest.mark.long

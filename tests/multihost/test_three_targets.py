@@ -106,7 +106,7 @@ def wait_until_unchanged(nameservers: str, *, brokers: int = 3) -> None:
             return Pending(f"topics {', '.join(sorted(left))}") if left else True
 
     wait_until(
-        probe, label="the cluster is as it was before the tests", timeout_s=180, every_s=1, tolerate=(RmqkitError,)
+        probe, label="the cluster is as it was before the tests", timeout_s=180, interval_s=1, tolerate=(RmqkitError,)
     )
 
 

@@ -94,7 +94,7 @@ def test_a_partitioned_host_loses_leadership_but_no_acknowledged_message(
         with under_load(cluster, "host_cut_off") as load:
             with victim.isolated_from([host for host in three_hosts if host is not victim]):
                 load.note("partition", "injected", victim.name)
-                wait_until(led_by_another, label="the others have a leader of their own", timeout_s=60, every_s=0.2)
+                wait_until(led_by_another, label="the others have a leader of their own", timeout_s=60, interval_s=0.2)
                 load.wait_acknowledged(200)
             load.note("partition", "undone", victim.name)
             cluster.wait_ready()

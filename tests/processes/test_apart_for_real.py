@@ -41,7 +41,7 @@ with socket.create_server(("0.0.0.0", int(words["listenPort"]))) as server:
         with peer:
             peer.sendall(b"%d " % os.getuid() + peer.recv(100))
 """
-LOOK = SidecarTask(what="look", do=":", undo=":", gone=":", network=True)
+LOOK = SidecarTask(purpose="look", do=":", undo=":", verify_undo=":", network=True)
 
 
 @pytest.fixture

@@ -7,12 +7,12 @@ from pathlib import Path
 
 import pytest
 
-from rmqkit.cluster.backends.java import MAIN, jvm_options, required_java
+from rmqkit.cluster.backends.java import MAIN_CLASSES, jvm_options, required_java
 from rmqkit.cluster.backends.process import ProcessBackend
 from rmqkit.spec.layout import TEST_JAVA_OPTS
 
 
-@pytest.mark.parametrize("role", MAIN)
+@pytest.mark.parametrize("role", MAIN_CLASSES)
 def test_every_suitable_java_accepts_its_options_without_warnings(
     machine: ProcessBackend, tmp_path: Path, role: str
 ) -> None:

@@ -17,7 +17,7 @@ import pytest
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.backends import distribution
 from rmqkit.cluster.backends.distribution import Cache
-from rmqkit.cluster.backends.process import EVERY_ADDRESS, ProcessBackend, cluster_records
+from rmqkit.cluster.backends.process import ANY_ADDRESS, ProcessBackend, cluster_records
 from rmqkit.cluster.ownership import ports_in_use, reserve_block
 from rmqkit.spec.spec import ClusterSpec, local_ports_needed
 from rmqkit.waiting import Pending, wait_until
@@ -92,7 +92,7 @@ class Owner:
             assert self.process.poll() is None, "it ended by itself"
             return any(self.machine.cache.clusters.glob(folders)) or Pending("it has no folder")
 
-        wait_until(probe, label="its run begins", timeout_s=120, every_s=0.002)
+        wait_until(probe, label="its run begins", timeout_s=120, interval_s=0.002)
 
     def serves_within(self, seconds: float) -> bool:
         """Return whether the process reports a ready cluster in time."""
@@ -121,7 +121,7 @@ def test_an_owner_killed_at_any_moment_leaves_nothing_and_the_next_start_is_clea
 
         def left() -> bool | Pending:
             listening = [
-                port for host in (spec.advertise, EVERY_ADDRESS) for port in ports_in_use(spec.ports(), host=host)
+                port for host in (spec.advertise, ANY_ADDRESS) for port in ports_in_use(spec.ports(), host=host)
             ]
             there = [*processes_of(private_cache.cache), *disks_of(private_cache.cache)]
             there += (f"port {port}" for port in sorted(set(listening)))
@@ -141,7 +141,7 @@ def test_an_owner_killed_at_any_moment_leaves_nothing_and_the_next_start_is_clea
             finally:
                 owner.killed()
             killed = time.monotonic()
-            wait_until(left, label=f"nothing is left of owner {number}", timeout_s=GONE_WITHIN_S, every_s=0.02)
+            wait_until(left, label=f"nothing is left of owner {number}", timeout_s=GONE_WITHIN_S, interval_s=0.02)
             when = f"{min(moment, span):.3f} of {span:.3f} s{' (it served)' if served else ''}"
             print(f"killed {when}: all gone after {time.monotonic() - killed:.3f} s")
 

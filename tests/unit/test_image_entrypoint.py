@@ -233,7 +233,7 @@ def test_the_image_and_rmqkit_agree_on_timing_profiles(rmq: Rmq, tmp_path: Path,
 @pytest.mark.parametrize("environment", [{}, {"RMQ_TIMING": ""}, {"RMQ_TIMING": "stock"}])
 def test_stock_timing_starts_a_broker_like_rocketmq_does(rmq: Rmq, environment: dict[str, str]) -> None:
     options = rmq("broker", RMQ_CONF_enableDLegerCommitLog="true", **environment).stdout.splitlines()
-    assert java.MAIN["broker"] in options
+    assert java.MAIN_CLASSES["broker"] in options
     assert not [option for option in options if "rmqkit" in option or "launcher" in option]
 
 

@@ -26,13 +26,13 @@ def in_turn(*answers: object) -> Callable[[], object]:
 
 def test_wait_until_returns_the_value_of_the_probe() -> None:
     probe = in_turn(Pending("no"), Pending("no"), "yes", "too late")
-    assert wait_until(probe, label="x", timeout_s=5, every_s=0.001) == "yes"
+    assert wait_until(probe, label="x", timeout_s=5, interval_s=0.001) == "yes"
 
 
 def test_a_timeout_names_label_duration_and_last_state() -> None:
     probe = in_turn(Pending("one peer"), Pending("two peers", ("n0 up", "n1 up")))
     with pytest.raises(WaitTimeoutError, match=r"^waited 0\.\d s for: three peers; last seen: two peers") as caught:
-        wait_until(probe, label="three peers", timeout_s=0.05, every_s=0.01)
+        wait_until(probe, label="three peers", timeout_s=0.05, interval_s=0.01)
     assert caught.value.label == "three peers"
     assert caught.value.last_seen == "two peers"
     assert caught.value.details == ("n0 up", "n1 up")
@@ -42,7 +42,7 @@ def test_a_timeout_names_label_duration_and_last_state() -> None:
 def test_a_wait_ends_near_its_deadline() -> None:
     started = time.monotonic()
     with pytest.raises(WaitTimeoutError):
-        wait_until(lambda: Pending("no"), label="x", timeout_s=0.2, every_s=0.01)
+        wait_until(lambda: Pending("no"), label="x", timeout_s=0.2, interval_s=0.01)
     assert 0.15 < time.monotonic() - started < 2.0
 
 
@@ -68,7 +68,9 @@ def test_details_are_only_collected_after_a_timeout() -> None:
 
 def test_a_tolerated_error_continues_the_wait() -> None:
     refused = ConnectFailedError("no door\nsecond line", address="127.0.0.1:1", request_sent=False)
-    assert wait_until(in_turn(refused, "open"), label="x", timeout_s=5, every_s=0.001, tolerate=(ConnectFailedError,))
+    assert wait_until(
+        in_turn(refused, "open"), label="x", timeout_s=5, interval_s=0.001, tolerate=(ConnectFailedError,)
+    )
     with pytest.raises(WaitTimeoutError) as caught:
         wait_until(in_turn(refused), label="x", timeout_s=0, tolerate=(ConnectFailedError,))
     assert caught.value.last_seen == "ConnectFailedError: no door"
@@ -77,4 +79,4 @@ def test_a_tolerated_error_continues_the_wait() -> None:
 def test_any_other_error_ends_the_wait_at_once() -> None:
     probe = in_turn(Pending("no"), ZeroDivisionError("a bug"))
     with pytest.raises(ZeroDivisionError, match="a bug"):
-        wait_until(probe, label="x", timeout_s=60, every_s=0.001, tolerate=(ConnectFailedError,))
+        wait_until(probe, label="x", timeout_s=60, interval_s=0.001, tolerate=(ConnectFailedError,))

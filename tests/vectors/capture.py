@@ -191,7 +191,7 @@ def election(pool: Recorder) -> str:
 
         return believed.pop() or Pending("none") if len(believed) == 1 else Pending(f"{believed}")
 
-    found = wait_until(leader, label="a leader", timeout_s=90, every_s=0.02, tolerate=(TransportError,))
+    found = wait_until(leader, label="a leader", timeout_s=90, interval_s=0.02, tolerate=(TransportError,))
     with pool.named("raft_metadata"):
         rafts["n0"].metadata()
     with pool.named("raft_term"):

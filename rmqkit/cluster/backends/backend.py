@@ -91,7 +91,7 @@ class ProjectContainer:
 class HelperSpec:
     """A sidecar's task and permissions. ``volumes`` maps names or paths to mount points."""
 
-    what: str
+    purpose: str
     user: str = "0:0"
     capabilities: tuple[str, ...] = ()
     volumes: Mapping[str, str] = field(default_factory=dict)

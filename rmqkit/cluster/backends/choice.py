@@ -130,7 +130,7 @@ def _fall_back(settings: Settings, version: str, no_engine: EngineError) -> Proc
     try:
         return _processes_for(settings, version)
     except MachineError as no_java:
-        install = no_java.hint.removesuffix(java.OR_DOCKER)
+        install = no_java.hint.removesuffix(java.DOCKER_HINT)
         maven = "" if shutil.which("mvn") else "; most versions also need Maven (apt-get install maven)"
         raise BackendError(
             f"this machine cannot run a cluster of version {version}: it has neither Docker nor a suitable Java",

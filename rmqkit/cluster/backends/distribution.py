@@ -126,8 +126,8 @@ def disk_errors(folder: Path) -> Iterator[None]:
         ) from error
 
 
-INFO: Final = "BUILD-INFO.json"
-IN_USE: Final = "in-use.lock"
+INFO_FILE: Final = "BUILD-INFO.json"
+IN_USE_LOCK: Final = "in-use.lock"
 """Clusters hold a shared lock on this file, so that a new build does not remove their distribution."""
 
 
@@ -166,7 +166,7 @@ def find_distribution(cache: Cache, version: str) -> Distribution:
             hint=f"build it from source: {_build_command(version)}",
         )
     try:
-        info = BuildInfo.parse((folders[-1] / INFO).read_bytes())
+        info = BuildInfo.parse((folders[-1] / INFO_FILE).read_bytes())
     except (OSError, ImageError) as error:
         raise DistributionError(f"{folders[-1]}: {error}", hint=f"build it again: {_build_command(version)}") from error
     return Distribution(version, folders[-1], info)
@@ -187,13 +187,13 @@ def publish(cache: Cache, version: str, folder: Path) -> Distribution:
     cache.distributions.mkdir(parents=True, exist_ok=True)
     folder.rename(cache.distributions / f"{tag_of(version)}@{now}")
     for older in folders_of(cache, version)[:-1]:
-        with suppress(OSError), (older / IN_USE).open("w", encoding="utf-8") as file:
+        with suppress(OSError), (older / IN_USE_LOCK).open("w", encoding="utf-8") as file:
             fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
             shutil.rmtree(older, ignore_errors=True)
     return find_distribution(cache, version)
 
 
-BUILT_FROM: Final = "BUILT-FROM"
+BUILT_FROM_FILE: Final = "BUILT-FROM"
 MIN_FREE_BYTES: Final = 32 << 20
 """If a build fails with less free space than this, the full disk is reported as the reason."""
 _IMAGE_OPTIONS = ("build_image", "runtime_image", "network", "tag")
@@ -248,7 +248,7 @@ def build_distribution(
                 folder = _from_jars(published, request, note=note, cache=cache, java=java, on_line=on_line)
             else:
                 folder = _from_source(request, arguments, cache=cache, java=java, maven=maven, on_line=on_line)
-            (folder / BUILT_FROM).write_text(f"{key}\n", encoding="ascii")
+            (folder / BUILT_FROM_FILE).write_text(f"{key}\n", encoding="ascii")
             return publish(cache, request.version, folder)
         finally:
             _remove(cache.staging)
@@ -280,7 +280,7 @@ def _from_jars(release: str, request: BuildRequest, *, note: str, cache: Cache, 
     _run_script("logs-utc-stdout.sh", home / "conf", environment={"PATH": path})
     notes = "; ".join(filter(None, (note, facts.get("note"))))
     info = {"version": request.version, **facts, "launcher": launcher, "note": notes}
-    (folder / INFO).write_text(json.dumps(info, indent=2), encoding="utf-8")
+    (folder / INFO_FILE).write_text(json.dumps(info, indent=2), encoding="utf-8")
     return folder
 
 
@@ -324,7 +324,7 @@ def _built_before(cache: Cache, request: BuildRequest, key: str) -> Distribution
         distribution = find_distribution(cache, request.version)
     except DistributionError:
         return None
-    built_from = distribution.folder / BUILT_FROM
+    built_from = distribution.folder / BUILT_FROM_FILE
     return distribution if built_from.is_file() and built_from.read_text(encoding="ascii").strip() == key else None
 
 
@@ -431,7 +431,7 @@ def _collect(staging: Path, version: str, *, environment: Mapping[str, str]) -> 
     notes = [staging / "meta" / "source.env", out / "build.env", out / "driver" / "driver.env", own]
     _run_script("logs-utc-stdout.sh", folder / "rocketmq" / "conf", environment=environment)
     text = _run_script("build-info.sh", *(note for note in notes if note.is_file()), environment=environment)
-    (folder / INFO).write_text(text, encoding="utf-8")
+    (folder / INFO_FILE).write_text(text, encoding="utf-8")
     return folder
 
 
@@ -445,7 +445,7 @@ COMPILER: Final = (
 """The checksum and path of Eclipse's compiler, which compiles the launcher where there is no javac. Later releases
 need Java 11."""
 _PARALLEL_DOWNLOADS: Final = 8
-_TRIES: Final = 3
+_DOWNLOAD_ATTEMPTS: Final = 3
 _DOWNLOAD_TIMEOUT_S: Final = 30.0
 
 
@@ -530,14 +530,14 @@ def _download(
 ) -> None:
     url = f"{repository.url.rstrip('/')}/{path}"
     request = urllib.request.Request(url, headers=dict(repository.headers))  # noqa: S310 - Maven's URLs may be files
-    for attempt in range(1, _TRIES + 1):
+    for attempt in range(1, _DOWNLOAD_ATTEMPTS + 1):
         try:
             with opener.open(request, timeout=_DOWNLOAD_TIMEOUT_S) as answer:
                 content = answer.read()
             break
         except (OSError, HTTPException) as error:
             refused = isinstance(error, urllib.error.HTTPError) and error.code < 500
-            if refused or attempt == _TRIES:
+            if refused or attempt == _DOWNLOAD_ATTEMPTS:
                 hint = failure_hint(str(error)) or NO_REPOSITORY
                 raise DistributionError(f"{url} cannot be downloaded: {error}", hint=hint) from error
     if (received := hashlib.sha256(content).hexdigest()) != digest:

@@ -56,7 +56,7 @@ from rmqkit.cluster.build import (
 from rmqkit.cluster.ownership import (
     FIRST_PORT,
     LAST_PORT,
-    OWNERSHIP,
+    OWNER_LABELS,
     OwnedCluster,
     Owner,
     check_ports,
@@ -361,7 +361,7 @@ class DockerBackend(Backend):
                 probe,
                 label=f"cluster {cluster_name} to be gone",
                 timeout_s=timeout_s,
-                every_s=0.25 if interrupted else 0.05,
+                interval_s=0.25 if interrupted else 0.05,
                 tolerate=(docker.errors.DockerException, requests.exceptions.RequestException),
             )
         except WaitTimeoutError as error:
@@ -524,7 +524,7 @@ class DockerBackend(Backend):
             )
 
         lines = wait_until(
-            probe, label=f"the disks of {cluster_name} are created", timeout_s=DISKS_TIMEOUT_S, every_s=0.05
+            probe, label=f"the disks of {cluster_name} are created", timeout_s=DISKS_TIMEOUT_S, interval_s=0.05
         )
         return dict(line.split()[1:] for line in lines if line.startswith("disk "))
 
@@ -677,11 +677,11 @@ class DockerBackend(Backend):
     # ---- helpers beside a cluster -----------------------------------------------------------------------
 
     def start_helper(self, task: HelperSpec, script: str, *, beside: str, network: str) -> str:
-        with engine_errors(f"start a sidecar to {task.what}"):
+        with engine_errors(f"start a sidecar to {task.purpose}"):
             attributes = self.client.api.inspect_container(beside)
             # With the labels of the cluster's owner, the helper is removed with the cluster.
-            labels = {key: attributes["Config"]["Labels"][key] for key in OWNERSHIP}
-            labels |= {LABEL_ROLE: ROLE_SIDECAR, LABEL_CREATOR: Owner.current().creator, LABEL_PURPOSE: task.what}
+            labels = {key: attributes["Config"]["Labels"][key] for key in OWNER_LABELS}
+            labels |= {LABEL_ROLE: ROLE_SIDECAR, LABEL_CREATOR: Owner.current().creator, LABEL_PURPOSE: task.purpose}
             return self._start(
                 attributes["Image"],
                 ["sh", "-c", script],
@@ -783,7 +783,7 @@ class DockerBackend(Backend):
                 command,
                 user=attributes["Config"]["User"],
                 # If this process is killed, the container is removed with the cluster.
-                labels={key: owned[key] for key in (*OWNERSHIP, LABEL_PEER) if key in owned},
+                labels={key: owned[key] for key in (*OWNER_LABELS, LABEL_PEER) if key in owned},
                 host={
                     "volumes_from": [f"{container_id}:{'rw' if writable else 'ro'}"],
                     # Otherwise, the engine would keep a second copy of the output as the container's log.

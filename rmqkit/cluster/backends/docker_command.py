@@ -41,10 +41,10 @@ if TYPE_CHECKING:
 LABEL_PROJECT: Final = "com.docker.compose.project"
 LABEL_HASH: Final = "com.docker.compose.config-hash"
 
-FIRST_ANSWER_TIMEOUT_S: Final = 30.0
+CONNECT_TIMEOUT_S: Final = 30.0
 """Time limit for the first answer of an engine. Over ssh, this includes the login."""
 COMMAND_TIMEOUT_S: Final = 300.0
-SHIP_TIMEOUT_S: Final = 1800.0
+COPY_IMAGE_TIMEOUT_S: Final = 1800.0
 """Enough for a few hundred megabytes over a slow connection."""
 
 
@@ -208,11 +208,11 @@ class DockerCommand:
         """
         before = time.time()
         try:
-            result = self.try_run("info", "--format", "{{json .}}", timeout_s=FIRST_ANSWER_TIMEOUT_S)
+            result = self.try_run("info", "--format", "{{json .}}", timeout_s=CONNECT_TIMEOUT_S)
         except EngineError as error:
             if "PATH" in error.what:
                 raise
-            raise self._unreachable([f"no answer within {FIRST_ANSWER_TIMEOUT_S:g} s"]) from error
+            raise self._unreachable([f"no answer within {CONNECT_TIMEOUT_S:g} s"]) from error
         after = time.time()
         try:
             info = json.loads(result.stdout)
@@ -263,7 +263,7 @@ class DockerCommand:
     def logs(self, container: str, *, tail: int) -> list[str]:
         """Return the last lines of a container's log, or one line with the error if the engine does not answer."""
         try:
-            result = self.try_run("logs", "--tail", str(tail), container, timeout_s=FIRST_ANSWER_TIMEOUT_S)
+            result = self.try_run("logs", "--tail", str(tail), container, timeout_s=CONNECT_TIMEOUT_S)
         except EngineError as error:
             return [error.what]
         return last_lines(result.stdout + result.stderr, most=tail)
@@ -355,7 +355,7 @@ def copy_image(image: str, source: DockerCommand, target: DockerCommand) -> None
         assert saving.stdout is not None
         assert saving.stderr is not None
         try:
-            load = target.try_run("load", stdin=saving.stdout, timeout_s=SHIP_TIMEOUT_S)
+            load = target.try_run("load", stdin=saving.stdout, timeout_s=COPY_IMAGE_TIMEOUT_S)
         except BaseException:
             saving.kill()
             raise

@@ -20,9 +20,9 @@ from rmqkit.resources import images_dir
 
 SYSTEM_FOLDERS = (Path("/usr/lib/jvm"), Path("/opt/java"), Path("/opt"))
 """Folders in which Linux distributions and vendors' packages install Java."""
-OLDEST = 8
+MIN_JAVA = 8
 """The oldest Java for any version with DLedger: RocketMQ compiles for Java 8 (maven.compiler.target in its poms)."""
-NEWEST = 21
+MAX_JAVA = 21
 """The newest Java for any version.
 
 4.5.1, 4.9.8 and 5.3.2 were built and run with Java 17. Users have run 4.9.8 (apache/rocketmq#9030) and started 5.3.1
@@ -30,7 +30,7 @@ NEWEST = 21
 opened; the table of JVM options handles both. The parts of 4.5.1 that access JDK internals (its store, Netty and
 DLedger) were each tested with Java 21.
 """
-OR_DOCKER = ", or use Docker (--backend docker)"
+DOCKER_HINT = ", or use Docker (--backend docker)"
 """The end of a hint. Callers remove it if Docker is not available either."""
 _VERSION = re.compile(r'^JAVA_VERSION="?([^"\n]+)"?', re.MULTILINE)
 
@@ -58,24 +58,26 @@ class Java:
 
 @dataclass(frozen=True, slots=True)
 class RequiredJava:
-    """The Java that a version of RocketMQ needs: from ``oldest`` to :data:`NEWEST`. ``what`` names that version."""
+    """The Java that a version of RocketMQ needs: from ``oldest`` to :data:`MAX_JAVA`. ``what`` names that version."""
 
     what: str
-    oldest: int = OLDEST
+    oldest: int = MIN_JAVA
     fix: str = ""
     """An alternative to installing a newer Java; "" if there is none."""
 
     def unsupported_reason(self, java: Java, *, build: bool = False) -> str:
         """Return why this Java cannot be used; "" if it can."""
-        if not self.oldest <= java.major <= NEWEST:
-            return f"{java} is too {'new' if java.major > NEWEST else 'old'} for {self.what}: it needs {self.versions}"
+        if not self.oldest <= java.major <= MAX_JAVA:
+            return (
+                f"{java} is too {'new' if java.major > MAX_JAVA else 'old'} for {self.what}: it needs {self.versions}"
+            )
         if build and not java.jdk:
             return f"{java} has no javac, which the build of {self.what} needs"
         return ""
 
     @property
     def versions(self) -> str:
-        return f"Java {self.oldest} to {NEWEST}"
+        return f"Java {self.oldest} to {MAX_JAVA}"
 
 
 def required_java(version: str, release: str = "", *, built_by: str = "") -> RequiredJava:
@@ -88,7 +90,7 @@ def required_java(version: str, release: str = "", *, built_by: str = "") -> Req
     """
     known = release or version
     what = f"RocketMQ {known}" if known[:1].isdigit() else f"version {known}"
-    if (major := major_of(built_by)) <= OLDEST:
+    if (major := major_of(built_by)) <= MIN_JAVA:
         return RequiredJava(what)
     fix = f"build it again with an older JDK (rmqkit build --backend process {version}); or "
     return RequiredJava(f"{what} built with JDK {major}", oldest=major, fix=fix)
@@ -194,18 +196,18 @@ def pick_java(javas: Sequence[Java], required: RequiredJava, *, build: bool = Fa
         details=[required.unsupported_reason(java, build=build) for java in javas],
         hint=f"{rebuild}install a JDK ({required.versions}; Debian and Ubuntu: apt-get install "
         f"openjdk-21-jdk-headless, Debian 12: openjdk-17-jdk-headless){other}, "
-        f"select one with RMQKIT_JAVA=/path/to/jdk{OR_DOCKER}",
+        f"select one with RMQKIT_JAVA=/path/to/jdk{DOCKER_HINT}",
     )
 
 
-MAIN: Final = {
+MAIN_CLASSES: Final = {
     "namesrv": "org.apache.rocketmq.namesrv.NamesrvStartup",
     "broker": "org.apache.rocketmq.broker.BrokerStartup",
     "proxy": "org.apache.rocketmq.proxy.ProxyStartup",
 }
 LAUNCHER: Final = "rmqkit.BrokerLauncher"
 """The main class that starts a broker with a different DLedger heartbeat interval (``images/rocketmq/launcher``)."""
-_LIMIT = re.compile(r"(-Xmx|-XX:MaxHeapSize=|-XX:MaxDirectMemorySize=)(\d+)([kKmMgGtT]?)$")
+_MEMORY_OPTION = re.compile(r"(-Xmx|-XX:MaxHeapSize=|-XX:MaxDirectMemorySize=)(\d+)([kKmMgGtT]?)$")
 _BYTES: Final = {"": 1, "k": 1 << 10, "m": 1 << 20, "g": 1 << 30, "t": 1 << 40}
 
 
@@ -217,13 +219,13 @@ def heap_mb(size: str) -> int:
 def limited_mb(argv: Sequence[str]) -> int:
     """Return the MiB of heap and direct memory that a command line allows. The last value of an option counts."""
     limits = {}
-    for limit in filter(None, map(_LIMIT.match, argv)):
+    for limit in filter(None, map(_MEMORY_OPTION.match, argv)):
         limits["direct" if "Direct" in limit[1] else "heap"] = int(limit[2]) * _BYTES[limit[3].lower()]
     return math.ceil(sum(limits.values()) / _BYTES["m"])
 
 
 def jvm_options(role: str, *, major: int, heap: int, data: Path, home: Path) -> list[str]:
-    """Return the options of ``jvm-options.table`` for a role (a key of ``MAIN``) and a major version of Java.
+    """Return the options of ``jvm-options.table`` for a role (a key of ``MAIN_CLASSES``) and a major version of Java.
 
     ``heap`` is in MiB. The young generation gets half of it. Direct memory may be as large, but at least 256 MiB.
     """
@@ -270,7 +272,7 @@ def jvm_command(
     heartbeat interval.
     """
     options = jvm_options(role, major=java.major, heap=heap, data=data, home=home)
-    paths, main = f"{home}/conf:{home}/lib/*", MAIN[role]
+    paths, main = f"{home}/conf:{home}/lib/*", MAIN_CLASSES[role]
     if launcher is not None:
         options.append(f"-Drmqkit.heartbeatMs={heartbeat_ms}")
         paths, main = f"{launcher}:{paths}", LAUNCHER

@@ -21,8 +21,8 @@ from typing import IO, Any, ClassVar, Final
 from rmqkit.cluster.backends import supervisor
 from rmqkit.cluster.backends.backend import PROCESS, Backend, Feature, HelperSpec, ProcessState, RunningCluster
 from rmqkit.cluster.backends.distribution import (
-    IN_USE,
-    INFO,
+    IN_USE_LOCK,
+    INFO_FILE,
     Cache,
     Distribution,
     build_distribution,
@@ -49,8 +49,8 @@ from rmqkit.spec.broker_conf import broker_config, nameserver_config, proxy_conf
 from rmqkit.spec.layout import LOOPBACK, PROXY_UID
 from rmqkit.spec.spec import PROXY_SERVICE, ClusterSpec, Topology
 
-RECORD: Final = "run.json"
-ANSWER_WITHIN_S: Final = 30.0
+RECORD_FILE: Final = "run.json"
+SUPERVISOR_TIMEOUT_S: Final = 30.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,15 +71,15 @@ class ClusterRecord:
 
     def write(self, folder: Path) -> None:
         """Write the file into the cluster's folder, atomically."""
-        temporary = folder / f"{RECORD}.new"
+        temporary = folder / f"{RECORD_FILE}.new"
         temporary.write_text(json.dumps(asdict(self)), encoding="utf-8")
-        temporary.replace(folder / RECORD)
+        temporary.replace(folder / RECORD_FILE)
 
     @classmethod
     def read(cls, folder: Path) -> ClusterRecord | None:
         """Read the file from a cluster's folder; None if it is missing or invalid."""
         try:
-            data = json.loads((folder / RECORD).read_text(encoding="utf-8"))
+            data = json.loads((folder / RECORD_FILE).read_text(encoding="utf-8"))
             return cls(**{**data, "owner": Owner(**data["owner"])})
         except (OSError, ValueError, TypeError, KeyError):
             return None
@@ -155,7 +155,7 @@ def _connect(folder: Path) -> Iterator[Any]:
     descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as peer:
-            peer.settimeout(ANSWER_WITHIN_S)
+            peer.settimeout(SUPERVISOR_TIMEOUT_S)
             peer.connect(f"/proc/self/fd/{descriptor}/{supervisor.SOCKET}")
             with peer.makefile("rwb") as stream:
                 yield stream
@@ -278,7 +278,7 @@ def plan_processes(
     if spec.proxy_port is not None:
         roles.append((PROXY_SERVICE, "proxy", spec.nameserver_heap, proxy_config(spec), PROXY_UID))
     services: dict[str, dict[str, Any]] = {}
-    locks = [{"path": str(distribution.folder / IN_USE), "shared": True, "what": "the distribution"}]
+    locks = [{"path": str(distribution.folder / IN_USE_LOCK), "shared": True, "what": "the distribution"}]
     for name, role, heap, values, uid in roles:
         data = Path(folders[name])
         for subfolder in ("conf", "logs", "store"):
@@ -347,9 +347,9 @@ def _environment(distribution: Distribution, java: Java, data: Path) -> dict[str
     return {**kept, "HOME": str(data), "JAVA_HOME": str(java.home), "ROCKETMQ_HOME": str(distribution.home)}
 
 
-HELPERS = "helpers"
-CREATOR = "creator"
-EVERY_ADDRESS = "0.0.0.0"  # noqa: S104 - checked, not listened on
+HELPERS_FOLDER = "helpers"
+CREATOR_FILE = "creator"
+ANY_ADDRESS = "0.0.0.0"  # noqa: S104 - checked, not listened on
 
 
 class ProcessBackend(Backend):
@@ -418,7 +418,7 @@ class ProcessBackend(Backend):
         record = ClusterRecord.read(folder)
         if record is not None and service in record.services:
             return Path(record.services[service])
-        if (helper := folder / HELPERS / service).is_dir():
+        if (helper := folder / HELPERS_FOLDER / service).is_dir():
             return helper
         raise EngineError(f"there is no process {container_id}", hint="`rmqkit status --list` lists clusters")
 
@@ -431,9 +431,9 @@ class ProcessBackend(Backend):
         """
         folder = self._locate(beside)[0]
         name = f"helper-{secrets.token_hex(4)}"
-        data = folder / HELPERS / name
+        data = folder / HELPERS_FOLDER / name
         data.mkdir(parents=True)
-        (data / CREATOR).write_text(f"{Owner.current().creator}\n{task.what}", encoding="utf-8")
+        (data / CREATOR_FILE).write_text(f"{Owner.current().creator}\n{task.purpose}", encoding="utf-8")
         plan = {
             "argv": [*(["unshare", "--net", "--"] if network == "none" else []), "sh", "-c", script],
             "env": {"PATH": os.environ.get("PATH", os.defpath)},
@@ -446,16 +446,16 @@ class ProcessBackend(Backend):
 
     def helpers(self, cluster_name: str) -> set[str]:
         """Return the helpers of a cluster that were not removed yet, including those that have exited."""
-        folder = self.cache.clusters / cluster_name / HELPERS
+        folder = self.cache.clusters / cluster_name / HELPERS_FOLDER
         return {f"{cluster_name}/{path.name}" for path in folder.iterdir()} if folder.is_dir() else set()
 
     def orphaned_helpers(self, cluster_name: str) -> dict[str, str]:
         orphans = {}
         for helper in self.helpers(cluster_name):
             with suppress(FileNotFoundError):  # its creator is just starting or removing it
-                text = (self.cache.clusters / cluster_name / HELPERS / Path(helper).name / CREATOR).read_text(
-                    encoding="utf-8"
-                )
+                text = (
+                    self.cache.clusters / cluster_name / HELPERS_FOLDER / Path(helper).name / CREATOR_FILE
+                ).read_text(encoding="utf-8")
                 creator, _, purpose = text.partition("\n")
                 if creator and not Owner.of_creator(creator).alive:
                     orphans[helper] = purpose
@@ -469,7 +469,7 @@ class ProcessBackend(Backend):
         with signals_deferred():
             with suppress(EngineError):
                 request_supervisor(folder, "remove", service=service)
-            shutil.rmtree(folder / HELPERS / service, ignore_errors=True)
+            shutil.rmtree(folder / HELPERS_FOLDER / service, ignore_errors=True)
 
     def stop_disks(self, container_ids: Sequence[str], *, flush_config: bool) -> None:
         folder, _ = self._locate(container_ids[0])
@@ -536,7 +536,7 @@ class ProcessBackend(Backend):
         distribution = find_distribution(self.cache, spec.version)
         java = self.java_for(distribution)
         self.remove_stale()
-        check_ports(spec.ports(), (spec.advertise, EVERY_ADDRESS))
+        check_ports(spec.ports(), (spec.advertise, ANY_ADDRESS))
         not_isolated = isolation_unsupported_reason(spec.advertise)
         if rules.store_limit(spec.store) and (no_disks := not_isolated or disks_unsupported_reason()):
             raise NotSupportedError(
@@ -647,7 +647,7 @@ def running_clusters(settings: Settings) -> Iterator[RunningCluster]:
 
 def record_build_info(record: ClusterRecord) -> BuildInfo:
     """Return what a cluster's distribution was built from, and the version of the Java that runs it."""
-    return _with_java(BuildInfo.parse((Path(record.distribution) / INFO).read_bytes()), record.java_version)
+    return _with_java(BuildInfo.parse((Path(record.distribution) / INFO_FILE).read_bytes()), record.java_version)
 
 
 def _with_java(info: BuildInfo, java_version: str) -> BuildInfo:

@@ -44,7 +44,7 @@ PYTHON = (sys.executable, "-I", "-S")
 """The command that runs this file. The options keep out the user's environment variables and site packages."""
 SOCKET = "supervisor.sock"
 PORT_PROXY = "port proxy"
-POLL_S = 0.25
+POLL_INTERVAL_S = 0.25
 """How often the supervisor checks whether the owner still runs."""
 REQUEST_TIMEOUT_S = 5.0
 """A client has to send its request within this time."""
@@ -91,7 +91,7 @@ def bound_to_parent(
 
     def prepare() -> None:
         if uid is not None:
-            _become(uid)
+            _switch_user(uid)
         # After changing the user, because the kernel then clears this setting.
         if _LIBC.prctl(_PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0) != 0:
             raise OSError(ctypes.get_errno(), "prctl(PR_SET_PDEATHSIG)")
@@ -109,7 +109,7 @@ def bound_to_parent(
     return prepare
 
 
-def _become(uid: int) -> None:
+def _switch_user(uid: int) -> None:
     """Change from root to another user, but keep CAP_DAC_READ_SEARCH.
 
     Without this capability, the user could not execute a program in a folder below root's home.
@@ -320,7 +320,7 @@ class Supervisor:
             while not self.finished:
                 if self.owner is not None and start_time(self.owner[0]) != self.owner[1]:
                     return
-                ready, _, _ = select.select([listener], [], [], POLL_S)
+                ready, _, _ = select.select([listener], [], [], POLL_INTERVAL_S)
                 for child in self.children.values():
                     _ = child.running  # reaps it and records the time
                 if PORT_PROXY in self.children:  # no client reaches the cluster without it, so it is restarted
@@ -503,7 +503,7 @@ def check_isolation() -> int:
     try:
         os.fchown(os.memfd_create("anybody's"), 1, 1)
         enter_own_network("", ())
-        _become(1)
+        _switch_user(1)
     except OSError as error:
         print(error, file=sys.stderr)  # noqa: T201
         return 1
@@ -513,15 +513,16 @@ def check_isolation() -> int:
 # ---- the port proxy: a separate process, because it has threads. A socket stays in the namespace in which it was
 # created. So the inherited sockets listen on the machine's network, and new ones connect to the cluster's.
 
-CHUNK = 1 << 18
-_SPARE = 16
+CHUNK_BYTES = 1 << 18
+_SPARE_FDS = 16
 """Descriptors that are not connections: the standard streams and those of Python itself."""
-_RESET = struct.pack("ii", 1, 0)
+_LINGER_ZERO = struct.pack("ii", 1, 0)
 
 
 def forward_ports(host: str, listeners: Sequence[str]) -> None:
     """Forward the connections of inherited sockets, each given as DESCRIPTOR:PORT."""
-    free = threading.Semaphore(max(1, (resource.getrlimit(resource.RLIMIT_NOFILE)[0] - len(listeners) - _SPARE) // 2))
+    max_fds, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
+    free = threading.Semaphore(max(1, (max_fds - len(listeners) - _SPARE_FDS) // 2))
     for descriptor, port in (listener.split(":") for listener in listeners):
         listener = socket.socket(fileno=int(descriptor))
         threading.Thread(target=accept, args=(listener, host, int(port), free)).start()
@@ -555,7 +556,7 @@ def forward(client: socket.socket, host: str, port: int, free: threading.Semapho
                 copy(client, server)
                 answers.join()
             else:
-                client.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _RESET)
+                client.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _LINGER_ZERO)
     finally:
         free.release()
 
@@ -563,13 +564,13 @@ def forward(client: socket.socket, host: str, port: int, free: threading.Semapho
 def copy(source: socket.socket, target: socket.socket) -> None:
     """Copy data until the source ends. An abnormal end is passed on as a reset, not as an orderly shutdown."""
     try:
-        while data := source.recv(CHUNK):
+        while data := source.recv(CHUNK_BYTES):
             target.sendall(data)
         target.shutdown(socket.SHUT_WR)
     except OSError:
         for connection in (source, target):
             with contextlib.suppress(OSError):
-                connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _RESET)
+                connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _LINGER_ZERO)
                 connection.shutdown(socket.SHUT_RD)  # ends the thread of the other direction
 
 

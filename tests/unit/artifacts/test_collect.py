@@ -145,7 +145,7 @@ def test_logs_are_kept_without_the_secrets_of_accounts(
 
 
 def test_status_samples_are_recorded_in_order(cluster: Any, tmp_path: Path) -> None:
-    with StatusSamples(cluster, tmp_path / "status.jsonl", every_s=0.01):
+    with StatusSamples(cluster, tmp_path / "status.jsonl", interval_s=0.01):
         for _ in range(4):
             assert cluster.asked.acquire(timeout=10)
     found = samples(tmp_path)
@@ -158,8 +158,8 @@ def test_samples_are_written_at_once(cluster: Any, tmp_path: Path) -> None:
         path = tmp_path / "status.jsonl"
         return (path.exists() and path.read_text().endswith("\n")) or Pending("not yet")
 
-    with StatusSamples(cluster, tmp_path / "status.jsonl", every_s=60):
-        wait_until(there, label="the first sample", timeout_s=10, every_s=0.01)
+    with StatusSamples(cluster, tmp_path / "status.jsonl", interval_s=60):
+        wait_until(there, label="the first sample", timeout_s=10, interval_s=0.01)
 
 
 def test_missing_artifacts_are_reported_and_hide_no_error(cluster: Any, collector: ArtifactCollector) -> None:

@@ -14,7 +14,7 @@ from rmqkit.cli import main, results
 def runs(tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.MonkeyPatch) -> Path:
     """Keep runs that do not pass in a temporary folder, not in the current one."""
     folder = tmp_path_factory.mktemp("kept") / "rmqkit-runs"
-    monkeypatch.setattr(results, "RUNS", folder)
+    monkeypatch.setattr(results, "RUNS_FOLDER", folder)
     return folder
 
 

@@ -151,7 +151,7 @@ def test_without_a_progress_bar_a_line_is_logged_regularly(monkeypatch: pytest.M
     with build_progress(said.append, bar=False) as see:
         for line in MAVEN:
             see(line)
-        monkeypatch.setattr(build, "QUIET_S", 0.0)
+        monkeypatch.setattr(build, "PROGRESS_INTERVAL_S", 0.0)
         for line in MAVEN[2:]:
             see(line)
     assert said == ["  RocketMQ: mvn clean install", "  module 13 of 19: rocketmq-broker 4.9.8"]

@@ -139,7 +139,7 @@ def fake(monkeypatch: pytest.MonkeyPatch) -> Runs:
 
 def kept(number: int) -> Path:
     """The folder of a run that did not pass."""
-    (folder,) = results.RUNS.glob(f"*-run-{number}")
+    (folder,) = results.RUNS_FOLDER.glob(f"*-run-{number}")
     return folder
 
 

@@ -389,7 +389,7 @@ def test_every_new_connection_starts_with_a_heartbeat(holding_peer: LoopbackGrou
 def test_the_new_leader_is_found_although_a_nameserver_names_the_dead_one(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(rmqkit.client.consumer, "ROUTES_EVERY_S", 0.05)
+    monkeypatch.setattr(rmqkit.client.consumer, "ROUTE_INTERVAL_S", 0.05)
     with closing(LoopbackGroup()) as peer, closing(LoopbackGroup()) as behind:
         behind.leader = "127.0.0.1:1"  # cut off from the brokers, it still lists the old leader
         with GroupConsumer([behind.address, peer.address], group="g", topics={"T": "*"}, timeout_s=5) as member:
@@ -445,7 +445,7 @@ def poll_interrupted(member: GroupConsumer, monkeypatch: pytest.MonkeyPatch) -> 
 @pytest.fixture
 def one_queue(monkeypatch: pytest.MonkeyPatch) -> Iterator[LoopbackGroup]:
     """A broker with five messages in its only queue. The consumer's threads are idle after their first round."""
-    monkeypatch.setattr(rmqkit.client.consumer, "_RETRY_S", 1.5)
+    monkeypatch.setattr(rmqkit.client.consumer, "_RETRY_DELAY_S", 1.5)
     with closing(LoopbackGroup(queues=1)) as peer:
         peer.queues[0] = 5
         yield peer

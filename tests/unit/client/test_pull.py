@@ -63,7 +63,7 @@ def test_an_empty_pull_has_a_reason(
 def test_a_topic_missing_on_a_follower_differs_from_an_unknown_topic(
     pool: ScriptedPool, version: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("rmqkit.client.pull.COPYING_S", 0.1)
+    monkeypatch.setattr("rmqkit.client.pull.COPY_TIMEOUT_S", 0.1)
     pool.on(ADDRESS, RequestCode.GET_TOPIC_STATS_INFO, play(version, "topic_stats_unknown"))
     with pytest.raises(RemoteError, match=r"topic\[NoSuchTopic\] not exist") as caught:
         read_topic_from(pool, ADDRESS, "NoSuchTopic")

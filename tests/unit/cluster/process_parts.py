@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from pathlib import Path
 
 from rmqkit.cluster import Cluster
-from rmqkit.cluster.backends.distribution import INFO, Cache, Distribution, publish
+from rmqkit.cluster.backends.distribution import INFO_FILE, Cache, Distribution, publish
 from rmqkit.cluster.backends.java import Java
 from rmqkit.cluster.backends.process import ProcessBackend
 from rmqkit.cluster.peers import from_spec
@@ -52,7 +52,7 @@ def fake_distribution(cache: Cache, version: str = "4.9.8", *, release: str = ""
         "dledger_version": "0.3.1.2",
         "build_jdk": "17.0.15",
     }
-    (made / INFO).write_text(json.dumps(info), encoding="utf-8")
+    (made / INFO_FILE).write_text(json.dumps(info), encoding="utf-8")
     return publish(cache, version, made)
 
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from process_parts import fake_distribution
 
-from rmqkit.cluster.backends.distribution import IN_USE, Cache, find_distribution
+from rmqkit.cluster.backends.distribution import IN_USE_LOCK, Cache, find_distribution
 from rmqkit.errors import DistributionError
 
 
@@ -24,7 +24,7 @@ def test_a_missing_distribution_names_the_build_command(cache: Cache) -> None:
 
 def test_a_new_build_replaces_the_old_one_unless_it_is_in_use(cache: Cache, tmp_path: Path) -> None:
     first = fake_distribution(cache)
-    with (first.folder / IN_USE).open("w") as file:
+    with (first.folder / IN_USE_LOCK).open("w") as file:
         fcntl.flock(file, fcntl.LOCK_SH)
         second = _again(cache)
         assert find_distribution(cache, "4.9.8").folder == second

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 from process_parts import fake_java
 
-from rmqkit.cluster.backends.java import MAIN, heap_mb, jvm_command, limited_mb, properties_text
+from rmqkit.cluster.backends.java import MAIN_CLASSES, heap_mb, jvm_command, limited_mb, properties_text
 from rmqkit.resources import images_dir
 
 RUNTIME = images_dir() / "rocketmq" / "runtime"
@@ -86,7 +86,7 @@ def test_paths_with_blanks_work(tmp_path: Path) -> None:
     assert words[-5:] == [
         "-cp",
         f"{tmp_path}/my home/conf:{tmp_path}/my home/lib/*",
-        MAIN["broker"],
+        MAIN_CLASSES["broker"],
         "-c",
         f"{data}/b.conf",
     ]

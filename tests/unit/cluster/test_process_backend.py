@@ -19,7 +19,7 @@ from process_parts import NOT_ROOT, cluster_of, fake_distribution, fake_java
 from rmqkit.artifacts.collect import copy_logs
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.backends.distribution import Cache
-from rmqkit.cluster.backends.process import HELPERS, ProcessBackend, cluster_records, supervisor_answers
+from rmqkit.cluster.backends.process import HELPERS_FOLDER, ProcessBackend, cluster_records, supervisor_answers
 from rmqkit.cluster.backends.supervisor import start_time
 from rmqkit.cluster.sidecar import copy_store, run_beside
 from rmqkit.errors import EngineError, NotSupportedError
@@ -42,7 +42,7 @@ def spoken(machine: ProcessBackend, process: str) -> list[str]:
 
 
 def gone(pid: int) -> None:
-    wait_until(lambda: not start_time(pid) or Pending("it runs"), label=f"{pid} is gone", timeout_s=60, every_s=0.02)
+    wait_until(lambda: not start_time(pid) or Pending("it runs"), label=f"{pid} is gone", timeout_s=60, interval_s=0.02)
 
 
 def test_each_process_has_its_own_folder_configuration_and_home(machine: ProcessBackend, spec: ClusterSpec) -> None:
@@ -246,5 +246,5 @@ def test_stores_are_copied_sparsely_and_logs_are_collected(
 
 
 def test_a_helper_that_is_being_started_is_not_orphaned(machine: ProcessBackend) -> None:
-    (machine.cache.clusters / "r" / HELPERS / "helper-1").mkdir(parents=True)
+    (machine.cache.clusters / "r" / HELPERS_FOLDER / "helper-1").mkdir(parents=True)
     assert machine.orphaned_helpers("r") == {}

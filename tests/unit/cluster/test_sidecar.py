@@ -14,10 +14,10 @@ import pytest
 from rmqkit.cluster.backends.backend import ProcessState
 from rmqkit.cluster.backends.docker import DockerBackend
 from rmqkit.cluster.cluster import Cluster
-from rmqkit.cluster.ownership import OWNERSHIP
+from rmqkit.cluster.ownership import OWNER_LABELS
 from rmqkit.cluster.sidecar import (
-    CHANGED,
-    NOT_REVERTED,
+    CHANGED_PREFIX,
+    EXIT_NOT_REVERTED,
     Sidecar,
     SidecarTask,
     revert_orphaned,
@@ -25,7 +25,7 @@ from rmqkit.cluster.sidecar import (
 )
 from rmqkit.errors import EngineError, FaultError
 
-TASK = SidecarTask(what="t", do="do", undo="undo", gone="gone")
+TASK = SidecarTask(purpose="t", do="do", undo="undo", verify_undo="gone")
 
 
 class FakeEngine(DockerBackend):
@@ -78,7 +78,7 @@ class FakeEngine(DockerBackend):
         self.there.remove(container)
 
     def inspect_container(self, _container: str) -> dict[str, Any]:
-        return {"Image": "image", "Config": {"Labels": dict.fromkeys(OWNERSHIP, "x")}}
+        return {"Image": "image", "Config": {"Labels": dict.fromkeys(OWNER_LABELS, "x")}}
 
     # ---- the backend's methods
 
@@ -94,7 +94,7 @@ class FakeEngine(DockerBackend):
     def logs(self, container: str, *, tail: int | None = 40) -> list[str]:
         del tail
         self._interrupt("log")
-        return [self.said, f"said by {container}", f"{CHANGED}{self.code_of_change}"]
+        return [self.said, f"said by {container}", f"{CHANGED_PREFIX}{self.code_of_change}"]
 
 
 def cluster_with(engine: FakeEngine) -> Cluster:
@@ -124,7 +124,7 @@ def test_a_sidecar_whose_command_fails_is_removed_and_its_output_is_shown() -> N
     engine.code_of_change = 7
     with pytest.raises(FaultError, match="t: the sidecar's command failed") as caught:
         Sidecar.start(cluster_with(engine), TASK, auto_revert_s=30)
-    assert caught.value.details == ("", "said by c1", f"{CHANGED}7")
+    assert caught.value.details == ("", "said by c1", f"{CHANGED_PREFIX}7")
     assert engine.there == []
 
 
@@ -134,7 +134,7 @@ def test_a_sidecar_whose_command_fails_is_removed_and_its_output_is_shown() -> N
 def test_a_sidecar_reports_its_packet_count_or_none(said: str, taken: int | None) -> None:
     engine = FakeEngine()
     engine.said = said
-    sidecar = Sidecar.start(cluster_with(engine), replace(TASK, taken="count"), auto_revert_s=30)
+    sidecar = Sidecar.start(cluster_with(engine), replace(TASK, count_packets="count"), auto_revert_s=30)
     assert sidecar.stop() == taken
 
 
@@ -148,7 +148,7 @@ def test_a_sidecar_that_hangs_is_removed_only_after_another_reverted_the_change(
 
 
 def test_a_sidecar_that_hangs_stays_if_no_other_could_revert_the_change() -> None:
-    for refuses, code in (("start c2", 0), ("", NOT_REVERTED)):
+    for refuses, code in (("start c2", 0), ("", EXIT_NOT_REVERTED)):
         engine = FakeEngine()
         sidecar = Sidecar.start(cluster_with(engine), TASK, auto_revert_s=30)
         engine.hangs.add("c1")
@@ -193,7 +193,7 @@ def test_a_sidecar_that_ended_without_undoing_its_change_is_removed() -> None:
     engine = FakeEngine()
     sidecar = Sidecar.start(cluster_with(engine), TASK, auto_revert_s=30)
     engine.over.add("c1")
-    engine.codes.update({"c1": NOT_REVERTED, "c2": NOT_REVERTED})
+    engine.codes.update({"c1": EXIT_NOT_REVERTED, "c2": EXIT_NOT_REVERTED})
     with pytest.raises(FaultError, match="could not be reverted"):
         sidecar.stop(timeout_s=0.1)
     assert engine.there == []

@@ -34,7 +34,7 @@ def gone(pid: int, *, timeout_s: float = 60.0) -> None:
         lambda: not start_time(pid) or Pending("it runs"),
         label=f"process {pid} is gone",
         timeout_s=timeout_s,
-        every_s=0.02,
+        interval_s=0.02,
     )
 
 
@@ -88,7 +88,7 @@ def test_a_kept_run_outlives_its_owner(folder: Path, owner: subprocess.Popen[byt
     owner.kill()
     pid = pid_of(folder)
     with pytest.raises(WaitTimeoutError, match="is gone"):
-        gone(pid, timeout_s=4 * supervisor.POLL_S)
+        gone(pid, timeout_s=4 * supervisor.POLL_INTERVAL_S)
     end_cluster(folder)
     gone(pid)
 

@@ -95,7 +95,7 @@ def test_a_process_that_exits_during_its_start_is_reported_at_once(
     monkeypatch.setattr(threading.Thread, "start", slowly)
     docker("import sys\nsys.exit(1)")
     with pytest.raises(DriverMissingError, match="did not start: exit code 1"):
-        JavaProcess(PLACE, start_s=5)
+        JavaProcess(PLACE, timeout_s=5)
 
 
 def test_a_process_with_another_protocol_or_no_output_is_refused(docker: Callable[[str], None]) -> None:
@@ -104,7 +104,7 @@ def test_a_process_with_another_protocol_or_no_output_is_refused(docker: Callabl
         JavaProcess(PLACE)
     docker("import sys\nif sys.argv[1] == 'run':\n    sys.stdin.read()")
     with pytest.raises(DriverError, match=r"no answer to `docker run` within 0\.3 s"):
-        JavaProcess(PLACE, start_s=0.3)
+        JavaProcess(PLACE, timeout_s=0.3)
 
 
 def test_the_process_is_killed_even_if_docker_does_not_answer(
@@ -196,7 +196,7 @@ def test_a_send_without_an_answer_ends_in_time_as_unknown(
             continue
         """)
     )
-    monkeypatch.setattr("rmqkit.drivers.java.SLACK_S", 0.1)
+    monkeypatch.setattr("rmqkit.drivers.java.TIMEOUT_MARGIN_S", 0.1)
     with JavaProducer(TARGET, image="i:1") as producer:
         began = time.monotonic()
         assert isinstance(producer.send(OutgoingMessage("T", b"x"), timeout_s=0.1), OutcomeUnknown)
@@ -213,8 +213,8 @@ def test_a_process_that_stops_reading_blocks_nothing(
             time.sleep(3600)
         """)
     )
-    monkeypatch.setattr("rmqkit.drivers.java.SLACK_S", 0.1)
-    monkeypatch.setattr("rmqkit.drivers.line_process.WRITE_S", 0.3)
+    monkeypatch.setattr("rmqkit.drivers.java.TIMEOUT_MARGIN_S", 0.1)
+    monkeypatch.setattr("rmqkit.drivers.line_process.WRITE_TIMEOUT_S", 0.3)
     began = time.monotonic()
     with JavaProducer(TARGET, image="i:1") as producer:
         outcomes = [producer.send(OutgoingMessage("T", b"x" * 200_000), timeout_s=0.1) for _ in range(2)]

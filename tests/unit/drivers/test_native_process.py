@@ -97,7 +97,7 @@ def test_a_message_not_read_by_a_stopped_process_is_refused(
     native_v2: NativeV2, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The message is larger than a pipe's buffer, so the write itself needs a timeout."""
-    monkeypatch.setattr("rmqkit.drivers.line_process.WRITE_S", 1.5)
+    monkeypatch.setattr("rmqkit.drivers.line_process.WRITE_TIMEOUT_S", 1.5)
     with native_v2.producer(max_body_bytes=4 << 20) as producer:
         pid = producer.pid
         os.kill(pid, signal.SIGSTOP)
@@ -113,7 +113,7 @@ def test_a_message_is_refused_if_no_new_process_starts(native_v2: NativeV2, monk
         os.kill(producer.pid, signal.SIGKILL)
         until(lambda: not producer._process.alive, "it is gone")
         with monkeypatch.context() as busy:  # a machine on which nothing starts in time
-            busy.setattr("rmqkit.drivers.python_client.START_S", 0.001)
+            busy.setattr("rmqkit.drivers.python_client.START_TIMEOUT_S", 0.001)
             outcome = producer.send(OutgoingMessage("T", b"x"))
         assert isinstance(outcome, Refused)
         assert "the native client did not start within 0.001 s" in outcome.reason
@@ -123,7 +123,7 @@ def test_a_message_is_refused_if_no_new_process_starts(native_v2: NativeV2, monk
 def test_a_consumer_reports_a_dead_process_once_and_starts_a_new_one(
     native_v2: NativeV2, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("rmqkit.drivers.python_client._CONSUMER_PING_S", 2.0)
+    monkeypatch.setattr("rmqkit.drivers.python_client._CONSUMER_PING_TIMEOUT_S", 2.0)
     with native_v2.consumer() as consumer:
         while len(consumer.poll(1)):
             pass

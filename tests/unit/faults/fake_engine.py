@@ -9,7 +9,7 @@ from scripted_group import NAMESRV, ScriptedGroup
 
 from rmqkit.cluster.backends.backend import Backend, ProcessState
 from rmqkit.cluster.cluster import Cluster
-from rmqkit.cluster.sidecar import CHANGED, SidecarTask
+from rmqkit.cluster.sidecar import CHANGED_PREFIX, SidecarTask
 from rmqkit.errors import EngineError
 from rmqkit.spec.spec import ClusterSpec
 
@@ -58,7 +58,7 @@ class FakeEngine(Backend):
         return container
 
     def start_helper(self, task: SidecarTask, script: str, *, beside: str, network: str) -> str:
-        return f"sidecar: {task.what}"
+        return f"sidecar: {task.purpose}"
 
     def remove_helper(self, container: str) -> None:
         self.down.remove(container)
@@ -74,7 +74,7 @@ class FakeEngine(Backend):
         if container.startswith("sidecar") and container not in self.changed:
             self.changed.add(container)
             self._act("run", container)
-        return [f"{CHANGED}0"]
+        return [f"{CHANGED_PREFIX}0"]
 
     def _act(self, verb: str, container: str) -> None:
         self.did.append(f"{verb} {container}")

@@ -45,14 +45,14 @@ class Store:
 
     @contextmanager
     def injected(self, kind: str, **values: object) -> Iterator[SidecarTask]:
-        """Run ``do`` before the block and ``undo`` after it. Check ``gone``, and that all files are as before."""
+        """Run ``do`` before the block and ``undo`` after it. Check ``verify_undo``, and that no file has changed."""
         task, before = self.task(kind, **values), self.files()
         code, output = self.run(task.do)
         assert code == 0, f"`do` failed: {output}"
-        assert self.run(task.gone)[0] != 0, "`gone` does not notice the fault"
+        assert self.run(task.verify_undo)[0] != 0, "`verify_undo` does not notice the fault"
         yield task
         for _ in range(2):  # a second sidecar repeats `undo` if the first one was killed
-            for name in ("undo", "gone"):
+            for name in ("undo", "verify_undo"):
                 code, output = self.run(getattr(task, name))
                 assert code == 0, f"`{name}` failed: {output}"
             assert self.files() == before, "`undo` did not restore the files"

@@ -204,7 +204,7 @@ def test_a_failed_rolling_restart_starts_the_stopped_peer_again(cluster: Cluster
 
 
 def test_an_unhealthy_cluster_gets_no_fault(engine: FakeEngine, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("rmqkit.faults.injection.HEALTHY_WITHIN_S", 0.1)
+    monkeypatch.setattr("rmqkit.faults.injection.HEALTHY_TIMEOUT_S", 0.1)
     group = ScriptedGroup()
     cluster = fake_cluster(group, engine=engine)
     group.silent = {"n2"}

@@ -17,7 +17,7 @@ from sidecar_store import Store
 from rmqkit.cluster.backends.docker import DockerBackend
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.peers import from_spec
-from rmqkit.cluster.sidecar import CHANGED, NOT_REVERTED, SidecarTask
+from rmqkit.cluster.sidecar import CHANGED_PREFIX, EXIT_NOT_REVERTED, SidecarTask
 from rmqkit.errors import NotFoundError, UsageError
 from rmqkit.faults import (
     FAULTS,
@@ -196,7 +196,7 @@ def test_only_stores_of_dledger_have_an_index_and_a_term(part: str) -> None:
 
 
 def task_of(folder: Path, *, undo: str = "rm -f done\n") -> SidecarTask:
-    return SidecarTask(what="t", do=": >done", undo=undo, gone="! ls done")
+    return SidecarTask(purpose="t", do=": >done", undo=undo, verify_undo="! ls done")
 
 
 def run_sidecar(task: SidecarTask, folder: Path, *, auto_revert_s: float) -> subprocess.Popen[str]:
@@ -223,16 +223,16 @@ def test_a_fault_is_undone_on_request(tmp_path: Path) -> None:
 
 
 def test_a_sidecar_stops_at_the_first_error(tmp_path: Path) -> None:
-    task = SidecarTask(what="t", do="(exit 7)\n: >done", undo=":", gone=":")
+    task = SidecarTask(purpose="t", do="(exit 7)\n: >done", undo=":", verify_undo=":")
     output, _ = run_sidecar(task, tmp_path, auto_revert_s=0.1).communicate(timeout=20)
-    assert f"{CHANGED}7" in output.splitlines()
+    assert f"{CHANGED_PREFIX}7" in output.splitlines()
     assert not (tmp_path / "done").exists()
 
 
 def test_an_incomplete_undo_has_its_own_exit_code(tmp_path: Path) -> None:
     sidecar = run_sidecar(task_of(tmp_path, undo="false\n"), tmp_path, auto_revert_s=0.1)
     sidecar.communicate(timeout=20)
-    assert sidecar.returncode == NOT_REVERTED
+    assert sidecar.returncode == EXIT_NOT_REVERTED
 
 
 # ---- commands of store faults ---------------------------------------------------------------------------------------

@@ -30,7 +30,7 @@ def test_a_temporary_refusal_is_retried() -> None:
 
 
 def test_a_transfer_without_effect_is_an_error(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("rmqkit.faults.process.TRANSFER_WITHIN_S", 0.3)
+    monkeypatch.setattr("rmqkit.faults.process.TRANSFER_TIMEOUT_S", 0.3)
     with (
         pytest.raises(FaultError, match=r"did not move from n0 to n1 within .* s: n0: 417 FALL_BEHIND_TOO_MUCH"),
         inject(fake_cluster(Transferring(*[417] * 99)), TransferLeadership("n1")),

@@ -64,7 +64,7 @@ def test_followers_may_catch_up_while_they_are_read(pool: ScriptedPool) -> None:
 
 
 def test_a_replica_that_stays_behind_is_read_as_it_is(pool: ScriptedPool, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("rmqkit.load.recording.LAG_S", 0.1)
+    monkeypatch.setattr("rmqkit.load.recording.CATCH_UP_TIMEOUT_S", 0.1)
     MemoryBroker(pool, REPLICAS["n0"], queues={0: [stored(0, 0), stored(0, 1)]})
     MemoryBroker(pool, REPLICAS["n1"], queues={0: [stored(0, 0)]})
     history = History()
@@ -203,7 +203,7 @@ def test_a_follower_without_topics_is_asked_again(pool: ScriptedPool, code: Requ
 def test_a_missing_topic_is_reported_with_the_message_of_the_broker(
     pool: ScriptedPool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("rmqkit.client.pull.COPYING_S", 0.1)
+    monkeypatch.setattr("rmqkit.client.pull.COPY_TIMEOUT_S", 0.1)
     pool.on(REPLICAS["n0"], RequestCode.GET_TOPIC_STATS_INFO, no_topic)
     failed = read_back(pool, {"n0": REPLICAS["n0"]}, topic="T", history=History())
     assert "topic[T] not exist" in failed["n0"]

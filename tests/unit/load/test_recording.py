@@ -115,13 +115,13 @@ def topic(monkeypatch: pytest.MonkeyPatch) -> Topic:
     return records
 
 
-def sampled(history: History, *, every_s: float = 60.0) -> CommittedOffsets:
-    return CommittedOffsets([NAMESERVER], group="g", topic="T", history=history, every_s=every_s)
+def sampled(history: History, *, interval_s: float = 60.0) -> CommittedOffsets:
+    return CommittedOffsets([NAMESERVER], group="g", topic="T", history=history, interval_s=interval_s)
 
 
 def test_offsets_are_sampled_from_the_start_to_the_last_commit(topic: Topic) -> None:
     history = History()
-    with sampled(history, every_s=0.01):
+    with sampled(history, interval_s=0.01):
         for _ in range(3):
             assert topic.asked.acquire(timeout=10)
         topic.committed = 9

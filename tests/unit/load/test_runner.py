@@ -28,8 +28,8 @@ from rmqkit.load.runner import Load, LoadConfig, Progress
 @pytest.fixture(autouse=True)
 def _quickly(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(rmqkit.load.runner, "TICK_S", 0.01)
-    monkeypatch.setattr(rmqkit.load.clients, "LAG_EVERY_S", 0.02)
-    monkeypatch.setattr(rmqkit.load.clients, "_PAUSE_S", 0.02)
+    monkeypatch.setattr(rmqkit.load.clients, "LAG_INTERVAL_S", 0.02)
+    monkeypatch.setattr(rmqkit.load.clients, "_RETRY_DELAY_S", 0.02)
 
 
 def parts(cluster: LoopbackCluster | None = None, **changes: Any) -> LoadConfig:
@@ -122,7 +122,7 @@ def test_the_load_ends_when_all_messages_were_received() -> None:
 
 
 def test_a_message_that_is_not_received_is_missing(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(rmqkit.load.runner, "QUIET_S", 0.2)
+    monkeypatch.setattr(rmqkit.load.runner, "IDLE_TIMEOUT_S", 0.2)
     group = FakeGroup()
     group.hold_back.add("ab12-0-3")
     history = History()
@@ -173,7 +173,7 @@ def test_a_missing_topic_ends_the_load() -> None:
 
 
 def test_sending_starts_after_all_queues_are_assigned(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(rmqkit.load.runner, "ASSIGNED_WITHIN_S", 0.2)
+    monkeypatch.setattr(rmqkit.load.runner, "ASSIGNMENT_TIMEOUT_S", 0.2)
     group = FakeGroup()
     sender = FakeProducer(group)
     options = parts(
@@ -282,7 +282,7 @@ def test_progress_is_reported_every_second(loopback_cluster: LoopbackCluster) ->
 
 def run_with_a_late_message(*, signals: int, monkeypatch: pytest.MonkeyPatch) -> History:
     """Press Ctrl-C during the only send. The message never arrives, and the member's lag predates it."""
-    monkeypatch.setattr(rmqkit.load.clients, "LAG_EVERY_S", 60)
+    monkeypatch.setattr(rmqkit.load.clients, "LAG_INTERVAL_S", 60)
     group, history = FakeGroup(), History()
     group.hold_back.add("ab12-0-0")
 
@@ -305,7 +305,7 @@ def run_with_a_late_message(*, signals: int, monkeypatch: pytest.MonkeyPatch) ->
 
 
 def test_two_quick_signals_skip_the_drain(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(rmqkit.load.runner, "QUIET_S", 8)
+    monkeypatch.setattr(rmqkit.load.runner, "IDLE_TIMEOUT_S", 8)
     began = time.monotonic()
     run_with_a_late_message(signals=2, monkeypatch=monkeypatch)
     assert time.monotonic() - began < 8
@@ -313,13 +313,13 @@ def test_two_quick_signals_skip_the_drain(monkeypatch: pytest.MonkeyPatch) -> No
 
 def test_an_outdated_lag_does_not_count_as_drained(monkeypatch: pytest.MonkeyPatch) -> None:
     """Otherwise the verdict would report the messages that are still in the queues as lost."""
-    monkeypatch.setattr(rmqkit.load.runner, "QUIET_S", 0.2)
+    monkeypatch.setattr(rmqkit.load.runner, "IDLE_TIMEOUT_S", 0.2)
     history = run_with_a_late_message(signals=0, monkeypatch=monkeypatch)
     assert not history.consumers["test_consumer_group"].drained
 
 
 def test_a_consumer_that_does_not_end_still_leaves_a_summary(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(rmqkit.load.clients, "_JOIN_S", 0.05)
+    monkeypatch.setattr(rmqkit.load.clients, "_JOIN_TIMEOUT_S", 0.05)
     group, released = FakeGroup(), threading.Event()
 
     @contextmanager

@@ -183,7 +183,9 @@ def test_without_a_cluster_every_send_is_refused() -> None:
         address = f"127.0.0.1:{listener.getsockname()[1]}"
     history = History()
     with SteadyTraffic([address], topic="T", history=history, rate=200):
-        wait_until(lambda: history.send_count > 0 or Pending("none"), label="a send ended", timeout_s=20, every_s=0.01)
+        wait_until(
+            lambda: history.send_count > 0 or Pending("none"), label="a send ended", timeout_s=20, interval_s=0.01
+        )
     assert {send.outcome for send in history.sends()} == {Outcome.REFUSED}
 
 
@@ -202,7 +204,7 @@ def test_new_clients_notice_a_missing_route(loopback_cluster: LoopbackCluster) -
             }
             return failed or Pending("every send is acknowledged")
 
-        wait_until(lost, label="a send failed", timeout_s=20, every_s=0.01)
+        wait_until(lost, label="a send failed", timeout_s=20, interval_s=0.01)
         settled.wait_acknowledged(20, timeout_s=20)
         assert lost() == {("newcomer/1-0", Outcome.REFUSED)}
         loopback_cluster.topics.add("TopicTest")

@@ -18,7 +18,7 @@ from test_statistics import BUSY_OR_STORED, receipt, refused, unknown
 from rmqkit.client.message import OutgoingMessage
 from rmqkit.client.outcomes import SendOutcome
 from rmqkit.client.producer import OnDone
-from rmqkit.load.clients import PROBE_EVERY_S, ThreadGroup, Worker, WorkerPool
+from rmqkit.load.clients import MIN_RETRY_INTERVAL_S, ThreadGroup, Worker, WorkerPool
 from rmqkit.load.plan import FIRST_BACKOFF_S, SendPlan
 from rmqkit.load.recording import SendRow
 from rmqkit.protocol.codes import RequestCode
@@ -123,7 +123,7 @@ def test_refused_connections_cause_no_busy_loop() -> None:
     """Ten threads in a busy loop would slow down the election that they measure."""
     _, rows = run_worker(FakeSender(lambda _number: refused(code=None)), SendPlan(threads=1, count=5))
     starts = [row.start_ns / 1e9 for row in rows]
-    assert all(later - earlier >= PROBE_EVERY_S * 0.99 for earlier, later in pairwise(starts))
+    assert all(later - earlier >= MIN_RETRY_INTERVAL_S * 0.99 for earlier, later in pairwise(starts))
 
 
 def test_with_a_rate_latency_includes_the_delay() -> None:
@@ -163,7 +163,7 @@ def take_until_done(pool: WorkerPool) -> list[SendRow]:
         batches.extend(pool.take())
         return not pool.running or Pending(f"{len(batches)} batches")
 
-    wait_until(ended, label="the senders end", timeout_s=60, every_s=0.02)
+    wait_until(ended, label="the senders end", timeout_s=60, interval_s=0.02)
     batches.extend(pool.take())
     return batches
 

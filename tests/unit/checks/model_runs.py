@@ -11,7 +11,7 @@ TOPIC = "T"
 REPLICAS = ("n0", "n1", "n2")
 SECOND = 1_000_000_000
 PREFIX = "run-"
-"""What the ids of these runs begin with, as the history says; the short ones below are told by having been sent."""
+"""The id prefix that the history records. The short ids below belong to the run because they were sent."""
 INJECTED, ACKED_AGAIN = 10 * SECOND, 15 * SECOND
 _FIELDS = {
     SendRecord: "sends",
@@ -98,7 +98,7 @@ def plain_run(*, before: int = 5, after: int = 5, replicas: tuple[str, ...] = RE
     return Run(sends, reads, dict.fromkeys(replicas, True), faults())
 
 
-def handed(run: Run, consumer: str = "g/0") -> list[ReceiveRecord]:
+def deliveries_of(run: Run, consumer: str = "g/0") -> list[ReceiveRecord]:
     """Return the messages of replica n0 as deliveries, one each second after the last send."""
     log = [read for read in run.reads if read.replica == "n0"]
     places = [(item.message_id, item.topic, item.queue, item.offset) for item in log]

@@ -29,15 +29,15 @@ NEVER_FOUND = {
 """These need records or limits that the compared histories do not have, so finding one is an error."""
 
 
-def some(texts: list[str]) -> tuple[str, ...]:
+def examples(texts: list[str]) -> tuple[str, ...]:
     return tuple(sorted(re.sub("\0.*?\0", "", text) for text in texts)[:10])
 
 
-def where(place: Place) -> str:
+def describe_place(place: Place) -> str:
     return "{} queue {} offset {}".format(*place)
 
 
-def who(message_id: str | None) -> str:
+def describe_id(message_id: str | None) -> str:
     return "nothing" if message_id is None else message_id or "a message without an id"
 
 
@@ -49,7 +49,7 @@ class Reference:
         self.topics: dict[str, list[str]] = {}
         for send in history.sends():
             self.topics.setdefault(send.message_id, []).append(send.topic)
-        self.sends = [self.of_its_topic(send) for send in history.sends()]
+        self.sends = [self.qualify_id(send) for send in history.sends()]
         self.acknowledged: dict[str, list[Place]] = {}
         self.possible: set[str] = set()
         self.sent: set[str] = set()
@@ -66,7 +66,7 @@ class Reference:
                 self.unknown += 1
             if send.outcome is not Outcome.REFUSED:
                 self.attempts[send.message_id] += send.attempts
-        self.handed = [each for each in map(self.of_its_topic, history.receives()) if each.offset >= 0]
+        self.deliveries = [each for each in map(self.qualify_id, history.receives()) if each.offset >= 0]
         self.first: dict[Place, str] = {}
         self.notes: list[Finding] = []
         self.violations = [*self.replicas()]
@@ -79,13 +79,13 @@ class Reference:
             late = [*self.out_of_order(group, received), *self.out_of_key_order(group, received)]
             (self.violations if ordered else self.notes).extend(late)
 
-    def of_its_topic(self, record: Record) -> Record:
+    def qualify_id(self, record: Record) -> Record:
         """Treat an id as a separate message in each topic, by appending the topic to it in all but the first."""
         if not record.message_id or record.topic == self.topics.get(record.message_id, [record.topic])[0]:
             return record
         return replace(record, message_id=f"{record.message_id}\0{record.topic}\0")
 
-    def ours(self, message_id: str) -> bool:
+    def owns(self, message_id: str) -> bool:
         """Return whether this run owns the id. Services copy properties, so an id in another topic does not count."""
         begins = "\0" not in message_id and message_id.startswith(self.history.run_prefixes)
         return bool(message_id) and (message_id in self.sent or begins)
@@ -94,19 +94,21 @@ class Reference:
 
     def replicas(self) -> Iterator[Finding]:
         self.at: dict[str, dict[Place, str]] = {name: {} for name in self.history.readers}
-        met: dict[str, set[tuple[Place, str]]] = {name: set() for name in self.history.readers}
+        entries: dict[str, set[tuple[Place, str]]] = {name: set() for name in self.history.readers}
         first = self.first
         differing: dict[Place, str] = {}
         corrupt: set[str] = set()
-        for read in map(self.of_its_topic, self.history.reads()):
+        for read in map(self.qualify_id, self.history.reads()):
             place = (read.topic, read.queue, read.offset)
             if first.setdefault(place, read.message_id) != read.message_id:
-                differing.setdefault(place, f"{where(place)}: {who(first[place])} / {who(read.message_id)}")
+                differing.setdefault(
+                    place, f"{describe_place(place)}: {describe_id(first[place])} / {describe_id(read.message_id)}"
+                )
             if not read.intact:
-                corrupt.add(f"{who(read.message_id)} at {where(place)} on {read.replica}")
+                corrupt.add(f"{describe_id(read.message_id)} at {describe_place(place)} on {read.replica}")
             self.at.setdefault(read.replica, {}).setdefault(place, read.message_id)
-            met.setdefault(read.replica, set()).add((place, read.message_id))
-        self.copies = {name: Counter(mid for _, mid in pairs if self.ours(mid)) for name, pairs in met.items()}
+            entries.setdefault(read.replica, set()).add((place, read.message_id))
+        self.copies = {name: Counter(mid for _, mid in pairs if self.owns(mid)) for name, pairs in entries.items()}
         for name in sorted(self.at):
             yield from self.on_replica(name)
         found = {mid for copies in self.copies.values() for mid in copies}
@@ -114,9 +116,9 @@ class Reference:
         for place, text in self.absent():
             differing.setdefault(place, text)
         if differing:
-            yield Finding("divergent", len(differing), "", some([*differing.values()]))
+            yield Finding("divergent", len(differing), "", examples([*differing.values()]))
         if corrupt:
-            yield Finding("corrupt", len(corrupt), "", some([*corrupt]))
+            yield Finding("corrupt", len(corrupt), "", examples([*corrupt]))
         if self.unknown:
             recovered = len([mid for mid in self.possible if mid in found and mid not in self.acknowledged])
             text = f"{recovered} of {self.unknown} send{'' if self.unknown == 1 else 's'}"
@@ -129,44 +131,44 @@ class Reference:
         if self.history.readers.get(name):
             lost = [mid for mid in self.acknowledged if mid not in copies]
             if lost:
-                yield Finding("acknowledged-lost", len(lost), "", some(lost))
-            told = {(mid, place) for mid, places in self.acknowledged.items() for place in places}
+                yield Finding("acknowledged-lost", len(lost), "", examples(lost))
+            expected = {(mid, place) for mid, places in self.acknowledged.items() for place in places}
             # A replica without any message there may not have caught up when the group received it.
-            handed = ((each.message_id, (each.topic, each.queue, each.offset)) for each in self.handed)
-            told |= {(mid, place) for mid, place in handed if place in at}
+            delivered = ((each.message_id, (each.topic, each.queue, each.offset)) for each in self.deliveries)
+            expected |= {(mid, place) for mid, place in delivered if place in at}
             elsewhere = [
-                f"{mid}: {where(place)} holds {who(at.get(place))}"
-                for mid, place in told
+                f"{mid}: {describe_place(place)} holds {describe_id(at.get(place))}"
+                for mid, place in expected
                 if mid in copies and at.get(place) != mid
             ]
             if elsewhere:
-                yield Finding("misplaced", len(elsewhere), "", some(elsewhere))
+                yield Finding("misplaced", len(elsewhere), "", examples(elsewhere))
         twice = [mid for mid, count in copies.items() if count > max(1, self.attempts[mid])]
         if twice:
-            yield Finding("duplicated", len(twice), "", some(twice))
+            yield Finding("duplicated", len(twice), "", examples(twice))
 
     def absent(self) -> Iterator[tuple[Place, str]]:
         complete = [name for name in sorted(self.at) if self.history.readers.get(name)]
-        shown: dict[Place, str] = {}
+        stored: dict[Place, str] = {}
         for name in complete:
-            shown |= self.at[name]
+            stored |= self.at[name]
         for name in complete:
-            for place, mid in shown.items():
+            for place, mid in stored.items():
                 lost = mid in self.acknowledged and mid not in self.copies[name]
                 if place not in self.at[name] and not lost:
-                    yield place, f"{where(place)}: {who(mid)} / nothing on {name}"
+                    yield place, f"{describe_place(place)}: {describe_id(mid)} / nothing on {name}"
 
-    def phantoms(self, found: set[str], how: str) -> Iterator[Finding]:
+    def phantoms(self, found: set[str], verb: str) -> Iterator[Finding]:
         possible = self.acknowledged.keys() | self.possible
-        phantom = [mid for mid in found if self.ours(mid) and mid not in possible]
+        phantom = [mid for mid in found if self.owns(mid) and mid not in possible]
         if phantom:
-            yield Finding("phantom", len(phantom), "", some(phantom))
+            yield Finding("phantom", len(phantom), "", examples(phantom))
 
     # ---- consumers
 
     def groups(self) -> Iterator[tuple[str, list[ReceiveRecord]]]:
         received: dict[str, list[ReceiveRecord]] = {group: [] for group in self.history.consumers}
-        for each in map(self.of_its_topic, self.history.receives()):
+        for each in map(self.qualify_id, self.history.receives()):
             received.setdefault(each.consumer.partition("/")[0], []).append(each)
         for group in sorted(received):
             yield group, sorted(received[group], key=lambda each: each.at_ns)
@@ -176,20 +178,20 @@ class Reference:
         wanted = {send.message_id for send in acknowledged if not topics or send.topic in topics}
         lost = [*(wanted - {each.message_id for each in received})]
         if lost:
-            yield Finding("consumer-lost", len(lost), "", some(lost))
+            yield Finding("consumer-lost", len(lost), "", examples(lost))
 
     def redelivered(self, group: str, received: list[ReceiveRecord]) -> Iterator[Finding]:
         counts = Counter(each.message_id for each in received)
-        again = [mid for mid, count in counts.items() if self.ours(mid) and count > max(1, self.attempts[mid])]
+        repeated = [mid for mid, count in counts.items() if self.owns(mid) and count > max(1, self.attempts[mid])]
         members: dict[str, set[str]] = {}
         for each in received:
             members.setdefault(each.message_id, set()).add(each.consumer)
-        alone = [mid for mid in again if len(members[mid]) == 1]
-        moved = [mid for mid in again if len(members[mid]) > 1]
+        alone = [mid for mid in repeated if len(members[mid]) == 1]
+        moved = [mid for mid in repeated if len(members[mid]) > 1]
         if alone:
-            yield Finding("redelivered", len(alone), "", some(alone))
+            yield Finding("redelivered", len(alone), "", examples(alone))
         if moved:
-            yield Finding("redelivered-elsewhere", len(moved), "", some(moved))
+            yield Finding("redelivered-elsewhere", len(moved), "", examples(moved))
 
     def out_of_order(self, group: str, received: list[ReceiveRecord]) -> Iterator[Finding]:
         highest: dict[tuple[str, int], int] = {}
@@ -202,30 +204,30 @@ class Reference:
             seen.add(place)
             before = highest.setdefault((each.topic, each.queue), each.offset)
             if each.offset < before:
-                late.append(f"{where(place)}: {who(each.message_id)} came after offset {before}")
+                late.append(f"{describe_place(place)}: {describe_id(each.message_id)} came after offset {before}")
             highest[(each.topic, each.queue)] = max(before, each.offset)
         if late:
-            yield Finding("out-of-order", len(late), "", some(late))
+            yield Finding("out-of-order", len(late), "", examples(late))
 
     def out_of_key_order(self, group: str, received: list[ReceiveRecord]) -> Iterator[Finding]:
-        came: dict[str, int] = {}
+        arrival: dict[str, int] = {}
         for number, each in enumerate(received):
-            came.setdefault(each.message_id, number)
+            arrival.setdefault(each.message_id, number)
         keyed = [send for send in self.sends if send.sharding_key]
         sent = Counter(send.message_id for send in keyed)
         judged = [
             send
             for send in keyed
-            if send.outcome is Outcome.ACKNOWLEDGED and sent[send.message_id] == 1 and send.message_id in came
+            if send.outcome is Outcome.ACKNOWLEDGED and sent[send.message_id] == 1 and send.message_id in arrival
         ]
         late: list[str] = []
         for send in judged:
-            last = max(self.earlier(send, judged), key=lambda other: came[other.message_id], default=send)
-            if came[last.message_id] > came[send.message_id]:
+            last = max(self.earlier(send, judged), key=lambda other: arrival[other.message_id], default=send)
+            if arrival[last.message_id] > arrival[send.message_id]:
                 key = send.sharding_key
                 late.append(f"{send.message_id}: came before {last.message_id}; both have the sharding key {key}")
         if late:
-            yield Finding("out-of-order", len(late), "", some(late))
+            yield Finding("out-of-order", len(late), "", examples(late))
 
     def earlier(self, send: SendRecord, judged: list[SendRecord]) -> Iterator[SendRecord]:
         for other in judged:
@@ -244,7 +246,7 @@ def as_set(found: Iterable[Finding]) -> set[tuple[str, int, tuple[str, ...]]]:
     }
 
 
-def assert_as_the_reference(verdict: Verdict, history: History, *, ordered: bool = False) -> None:
+def assert_matches_reference(verdict: Verdict, history: History, *, ordered: bool = False) -> None:
     """Compare only the kinds of finding that the reference implements, so new rules need not be added to it."""
     expected = Reference(history, ordered=ordered)
     for found, wanted in ((verdict.violations, expected.violations), (verdict.notes, expected.notes)):

@@ -38,7 +38,7 @@ def test_every_gap_without_acknowledgements_is_reported() -> None:
     sends += [sent("java/0", 8, 12, UNKNOWN), sent("java/0", 12, 12.5)]
     expected = [(3, 4.5, 1, 1, ""), (8, 4.5, 0, 1, "")]
     assert windows_of(*sends) == [
-        (*who, *item) for who in (("client", "java/0"), ("group", "all brokers")) for item in expected
+        (*subject, *item) for subject in (("client", "java/0"), ("group", "all brokers")) for item in expected
     ]
 
 

@@ -129,9 +129,9 @@ def late(outcome: Outcome = ACKED) -> SendRecord:
     return replace(send("late", outcome, at_s=10.0, queue=4, offset=0), delay_ms=5000)
 
 
-def with_late(*, read_ns: int, there: bool) -> History:
+def with_late(*, read_ns: int, is_stored: bool) -> History:
     run = plain_run()
-    reads = [ReadRecord(replica, "late", TOPIC, 0, 10) for replica in REPLICAS] if there else []
+    reads = [ReadRecord(replica, "late", TOPIC, 0, 10) for replica in REPLICAS] if is_stored else []
     return held(Run([*run.sends, late()], [*run.reads, *reads], run.readers, run.faults).history(), 0, at_ns=read_ns)
 
 
@@ -154,7 +154,7 @@ def test_a_message_with_an_unknown_delay_is_not_called_lost() -> None:
 
 @pytest.mark.parametrize(("after_s", "early"), [(4.9, True), (4.99, False), (5.0, False), (60.0, False)])
 def test_a_delayed_message_must_not_arrive_early(after_s: float, early: bool) -> None:
-    history = with_late(read_ns=LATE, there=True)
+    history = with_late(read_ns=LATE, is_stored=True)
     at_ns = late().start_ns + int(after_s * SECOND)
     history.add_receive(ReceiveRecord("g/0", "late", TOPIC, 0, 10, at_ns))
     history.add_consumer_end("g", drained=False)

@@ -6,8 +6,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
 import pytest
-from model_runs import SECOND, TOPIC, Run, faults, handed, plain_run, send
-from verdict_helpers import ENOUGH, FAILED, INCONCLUSIVE, PASSED, also, without
+from model_runs import SECOND, TOPIC, Run, deliveries_of, faults, plain_run, send
+from verdict_helpers import ENOUGH, FAILED, INCONCLUSIVE, PASSED, with_message, without_message
 
 from rmqkit.checks import Thresholds, judge
 from rmqkit.checks.rules import DOUBT, NOTE, RULES, VIOLATION, Rule, Severity
@@ -17,7 +17,7 @@ from rmqkit.history import Event, OffsetRecord, Outcome, ReadRecord, ReceiveReco
 RUN = plain_run()
 """Passes. a0 to a4 and b5 to b9 are at the offsets 0 to 9 of queue 0 on n0, n1 and n2. "unknown" and "refused" were
 sent during the fault, and are nowhere."""
-CONSUMED = replace(RUN, receives=handed(RUN), drained=("g",))
+CONSUMED = replace(RUN, receives=deliveries_of(RUN), drained=("g",))
 """The same, and the consumer g/0 received the ten messages, one each second from 30 s on."""
 
 
@@ -38,21 +38,21 @@ class Case:
 
 
 CASES = [
-    Case("acknowledged-lost", VIOLATION, without(RUN, "a3", on="n1"), 1, ["a3"], text="1 of 10"),
-    Case("duplicated", VIOLATION, also(RUN, "a3"), 3, ["a3"] * 3, text="n1 has more copies of 1 message "),
-    Case("duplicated", VIOLATION, also(RUN, "a3").with_send("a3", attempts=2), 0),
-    Case("phantom", VIOLATION, also(RUN, "refused"), 1, ["refused"]),
+    Case("acknowledged-lost", VIOLATION, without_message(RUN, "a3", on="n1"), 1, ["a3"], text="1 of 10"),
+    Case("duplicated", VIOLATION, with_message(RUN, "a3"), 3, ["a3"] * 3, text="n1 has more copies of 1 message "),
+    Case("duplicated", VIOLATION, with_message(RUN, "a3").with_send("a3", attempts=2), 0),
+    Case("phantom", VIOLATION, with_message(RUN, "refused"), 1, ["refused"]),
     Case(
         "divergent",
         VIOLATION,
-        without(RUN, "b9", on="n2").plus(ReadRecord("n2", "unknown", TOPIC, 0, 9)),
+        without_message(RUN, "b9", on="n2").plus(ReadRecord("n2", "unknown", TOPIC, 0, 9)),
         examples=["T queue 0 offset 9: b9 on n0, n1 / unknown on n2"],
         besides=["acknowledged-lost"],
     ),
     Case(  # the group also received a3 from offset 99, where only the replica that was read last has another message
         "misplaced",
         VIOLATION,
-        also(also(CONSUMED, "a3", on=("n0", "n1")), "unknown", on=("n2",))
+        with_message(with_message(CONSUMED, "a3", on=("n0", "n1")), "unknown", on=("n2",))
         .with_send("a3", attempts=2)
         .plus(ReceiveRecord("g/0", "a3", TOPIC, 0, 99, 50 * SECOND)),
         examples=["a3: T queue 0 offset 99 holds unknown"],
@@ -65,7 +65,7 @@ CASES = [
         0,
         besides=["divergent"],
     ),
-    Case("consumer-lost", VIOLATION, replace(CONSUMED, receives=handed(RUN)[1:]), 1, ["a0"]),
+    Case("consumer-lost", VIOLATION, replace(CONSUMED, receives=deliveries_of(RUN)[1:]), 1, ["a0"]),
     Case("consumer-lost", VIOLATION, replace(CONSUMED, receives=[]), 10, [read.message_id for read in RUN.reads[:10]]),
     Case(
         "offset-moved-back",
@@ -81,7 +81,7 @@ CASES = [
         "too-few-consumer-groups-drained", DOUBT, CONSUMED, text="only 1 ", thresholds=replace(ENOUGH, min_consumers=2)
     ),
     Case("too-few-consumer-groups-drained", DOUBT, RUN, text="; 2 needed", thresholds=replace(ENOUGH, min_consumers=2)),
-    Case("recovered", NOTE, also(RUN, "unknown"), text="stored 1 of 1 send "),
+    Case("recovered", NOTE, with_message(RUN, "unknown"), text="stored 1 of 1 send "),
     Case("redelivered", NOTE, CONSUMED.plus(ReceiveRecord("g/0", "a3", TOPIC, 0, 3, 50 * SECOND)), 1, ["a3"]),
 ]
 

@@ -10,7 +10,7 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from reference import assert_as_the_reference
+from reference import assert_matches_reference
 
 from rmqkit.checks import Thresholds, Verdict, judge
 from rmqkit.errors import UsageError
@@ -32,7 +32,7 @@ def judged(path: Path, thresholds: Thresholds = ENOUGH) -> Verdict:
     history = load_history(path)
     verdict = judge(history, thresholds)
     if not BEYOND.search(path.name):
-        assert_as_the_reference(verdict, history)
+        assert_matches_reference(verdict, history)
     return verdict
 
 

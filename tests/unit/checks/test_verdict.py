@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 from model_runs import REPLICAS, SECOND, TOPIC, plain_run, send
-from verdict_helpers import ENOUGH, INCONCLUSIVE, NOTHING_NEEDED, PASSED, also, kinds, verdict, without
+from verdict_helpers import ENOUGH, INCONCLUSIVE, NOTHING_NEEDED, PASSED, kinds, verdict, with_message, without_message
 
 from rmqkit.checks import judge, lost_ids
 from rmqkit.history import History, Outcome, RangeRecord, ReadRecord, ReceiveRecord
@@ -38,7 +38,7 @@ def test_a_good_run_with_enough_evidence_passes() -> None:
 def test_the_verdict_says_how_long_before_a_power_failure_lost_messages_were_acknowledged() -> None:
     run = plain_run()
     for lost in ("a2", "a4", "b6"):
-        run = without(run, lost, on="n1")
+        run = without_message(run, lost, on="n1")
     result = verdict(replace(run, faults=[replace(event, kind="power-cut") for event in run.faults]))
     assert [(note.text, note.examples) for note in result.notes if note.kind == "lost-at-power-cut"] == [
         ("1 lost message had been acknowledged after the last power failure", ("b6",)),
@@ -47,7 +47,7 @@ def test_the_verdict_says_how_long_before_a_power_failure_lost_messages_were_ack
 
 
 def test_nothing_is_lost_on_a_partly_read_replica() -> None:
-    run = without(plain_run(), "a3", on="n1")
+    run = without_message(plain_run(), "a3", on="n1")
     result = verdict(replace(run, readers={**run.readers, "n1": False}))
     assert kinds(result) == set()
     assert result.status is INCONCLUSIVE
@@ -83,14 +83,14 @@ def test_the_count_of_the_note_is_the_number_of_recovered_messages() -> None:
     run = plain_run()
     run = replace(run, sends=[*run.sends, send("another", Outcome.UNKNOWN, at_s=11.5)])
     assert [(note.kind, note.count) for note in verdict(run).notes] == [("recovered", 0)]
-    both = also(also(run, "unknown"), "another", offset=100)
+    both = with_message(with_message(run, "unknown"), "another", offset=100)
     assert [(note.kind, note.count) for note in verdict(both).notes] == [("recovered", 2)]
 
 
 @pytest.mark.parametrize("message_id", ["unknown", "other", ""])
 def test_a_message_missing_on_one_replica_is_divergence(message_id: str) -> None:
     """Two replicas of one log must not differ, whoever sent the message."""
-    result = verdict(also(plain_run(), message_id, on=("n0", "n1")))
+    result = verdict(with_message(plain_run(), message_id, on=("n0", "n1")))
     (divergent,) = result.violations
     assert divergent.kind == "divergent"
     assert divergent.examples[0].endswith(" / nothing on n2")
@@ -103,7 +103,7 @@ def test_a_message_missing_on_one_replica_is_divergence(message_id: str) -> None
 )
 def test_messages_stored_after_a_replica_was_read_are_no_divergence(end: int, read_s: int, result: set[str]) -> None:
     """An abandoned request reaches the broker when the network is repaired."""
-    history = also(plain_run(), "unknown", on=("n1", "n2"), offset=10).history()
+    history = with_message(plain_run(), "unknown", on=("n1", "n2"), offset=10).history()
     history.add_range(RangeRecord("n0", "T", 0, 0, end, read_s * SECOND))
     for replica in ("n1", "n2"):
         history.add_range(RangeRecord(replica, "T", 0, 0, 11, 95 * SECOND))
@@ -114,7 +114,7 @@ def test_a_late_copy_of_a_retried_message_is_no_divergence() -> None:
     """A request times out and its retry is acknowledged. Then the first request arrives, too."""
     run = plain_run()
     run = replace(run, sends=[*run.sends, send("a3", Outcome.UNKNOWN, at_s=0.5)])
-    history = also(run, "a3", on=("n1", "n2"), offset=10).history()
+    history = with_message(run, "a3", on=("n1", "n2"), offset=10).history()
     for replica, end, read_s in (("n0", 10, 90), ("n1", 11, 95), ("n2", 11, 95)):
         history.add_range(RangeRecord(replica, "T", 0, 0, end, read_s * SECOND))
     assert judge(history, ENOUGH).status is PASSED
@@ -124,7 +124,7 @@ def test_a_late_copy_of_a_retried_message_is_no_divergence() -> None:
 
 
 def test_the_text_shows_every_finding_with_examples() -> None:
-    text = str(verdict(replace(without(plain_run(), "a3", on="n1"), faults=[])))
+    text = str(verdict(replace(without_message(plain_run(), "a3", on="n1"), faults=[])))
     assert text.splitlines()[:3] == [
         "verdict: FAILED",
         "  ✗ acknowledged-lost: n1 lacks 1 of 10 acknowledged messages",
@@ -141,7 +141,7 @@ def test_at_most_ten_examples_are_shown() -> None:
 
 
 def test_the_json_has_the_same_findings() -> None:
-    result = verdict(without(plain_run(), "a3", on="n1"))
+    result = verdict(without_message(plain_run(), "a3", on="n1"))
     plain = result.as_dict()
     assert plain["status"] == "FAILED"
     assert plain["violations"] == [

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 import pytest
-from model_runs import TOPIC, Run, handed, plain_run
+from model_runs import TOPIC, Run, deliveries_of, plain_run
 from verdict_helpers import ENOUGH, INCONCLUSIVE, PASSED, kinds
 
 from rmqkit.checks import judge
@@ -26,14 +26,14 @@ def received(
 
 def test_a_group_that_received_everything_passes() -> None:
     run = plain_run()
-    result = judge(received(run, *handed(run)), replace(ENOUGH, min_consumers=1, ordered=True))
+    result = judge(received(run, *deliveries_of(run)), replace(ENOUGH, min_consumers=1, ordered=True))
     assert result.status is PASSED, result
     assert (result.counts["consumers"], result.counts["received"]) == (1, 10)
 
 
 def test_members_of_a_group_share_the_messages() -> None:
     run = plain_run()
-    both = [replace(item, consumer=f"g/{number % 2}") for number, item in enumerate(handed(run))]
+    both = [replace(item, consumer=f"g/{number % 2}") for number, item in enumerate(deliveries_of(run))]
     assert judge(received(run, *both), ENOUGH).status is PASSED
 
 
@@ -43,7 +43,7 @@ def test_members_of_a_group_share_the_messages() -> None:
 )
 def test_a_group_that_was_not_drained_proves_nothing(drained: bool | None, text: str) -> None:
     run = plain_run()
-    result = judge(received(run, *handed(run)[:3], drained=drained), ENOUGH)
+    result = judge(received(run, *deliveries_of(run)[:3], drained=drained), ENOUGH)
     assert result.status is INCONCLUSIVE
     assert [(doubt.kind, doubt.text) for doubt in result.doubts] == [("group-not-drained", text)]
 
@@ -57,7 +57,7 @@ def test_queues_of_different_broker_groups_have_no_common_order() -> None:
     """Both have a queue 0, and one of them had a thousand messages before."""
     run = plain_run()
     other = replace(run.sends[0], message_id="x", address="b:1", offset=1000)
-    deliveries = handed(run)
+    deliveries = deliveries_of(run)
     deliveries.insert(3, replace(deliveries[2], message_id="x", offset=1000))
     history = received(replace(run, sends=[*run.sends, other]), *deliveries)
     assert kinds(judge(history, replace(ENOUGH, ordered=True))) >= {"out-of-order"}

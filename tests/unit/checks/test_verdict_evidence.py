@@ -6,7 +6,17 @@ from dataclasses import replace
 
 import pytest
 from model_runs import INJECTED, REPLICAS, SECOND, TOPIC, faults, plain_run, send
-from verdict_helpers import ENOUGH, FAILED, INCONCLUSIVE, NOTHING_NEEDED, PASSED, also, doubts, verdict, without
+from verdict_helpers import (
+    ENOUGH,
+    FAILED,
+    INCONCLUSIVE,
+    NOTHING_NEEDED,
+    PASSED,
+    doubts,
+    verdict,
+    with_message,
+    without_message,
+)
 
 from rmqkit.checks import Thresholds, judge
 from rmqkit.history import Event, History, Outcome, RangeRecord, ReadRecord
@@ -23,7 +33,7 @@ def test_a_fault_without_a_failover_ends_when_it_is_undone() -> None:
 def test_sends_are_counted_by_when_they_ended() -> None:
     run = plain_run()
     run = replace(run, sends=[*run.sends, send("during", Outcome.ACKNOWLEDGED, at_s=12.0, queue=0, offset=99)])
-    run = also(run, "during")
+    run = with_message(run, "during")
     assert verdict(run).counts["acknowledged_during_fault"] == 1
 
 
@@ -47,13 +57,13 @@ def test_an_empty_run_never_passes() -> None:
 
 def test_a_violation_outweighs_missing_evidence() -> None:
     """A lost message fails the run, however little was tested."""
-    result = verdict(replace(without(plain_run(before=1), "a0", on="n0"), faults=[]))
+    result = verdict(replace(without_message(plain_run(before=1), "a0", on="n0"), faults=[]))
     assert {"no-fault", "too-little-traffic"} <= doubts(result)
     assert result.status is FAILED
 
 
 def test_an_incomplete_history_is_always_inconclusive() -> None:
-    history = without(plain_run(), "a3", on="n1").history()
+    history = without_message(plain_run(), "a3", on="n1").history()
     history.incomplete = "the run was killed"
     result = judge(history, ENOUGH)
     assert result.status is INCONCLUSIVE

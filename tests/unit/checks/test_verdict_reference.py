@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from hypothesis import HealthCheck, Phase, given, settings
 from hypothesis import strategies as st
-from reference import IMPLEMENTED, NEVER_FOUND, assert_as_the_reference
+from reference import IMPLEMENTED, NEVER_FOUND, assert_matches_reference
 
 from rmqkit.checks import Thresholds, VerdictStatus, judge
 from rmqkit.checks.rules import RULES
@@ -62,8 +62,8 @@ def histories(draw: st.DrawFn) -> History:
         history.add_read(read)
     for replica, whole in draw(st.dictionaries(st.sampled_from(["n0", "n1", "n2", "n3"]), st.booleans())).items():
         history.add_read_end(replica, reached_end=whole)
-    handed = [ReceiveRecord("g", s.message_id, s.topic, s.queue, s.offset, draw(times)) for s in sent]
-    for receive in draw(st.permutations(handed))[draw(st.integers(0, 2)) :] + draw(st.lists(receives, max_size=8)):
+    deliveries = [ReceiveRecord("g", s.message_id, s.topic, s.queue, s.offset, draw(times)) for s in sent]
+    for receive in draw(st.permutations(deliveries))[draw(st.integers(0, 2)) :] + draw(st.lists(receives, max_size=8)):
         history.add_receive(receive)
     for group in draw(st.sets(st.sampled_from(["g", "h", "i"]))):
         history.add_consumer_end(group, drained=draw(st.booleans()), topics=draw(st.sampled_from([(), ("T",), ("V",)])))
@@ -81,7 +81,7 @@ thorough = settings(
 @thorough
 @given(histories(), st.booleans())
 def test_any_history_is_judged_as_by_the_reference(history: History, ordered: bool) -> None:
-    assert_as_the_reference(judge(history, Thresholds(ordered=ordered)), history, ordered=ordered)
+    assert_matches_reference(judge(history, Thresholds(ordered=ordered)), history, ordered=ordered)
 
 
 def test_the_compared_kinds_exist() -> None:
@@ -95,7 +95,7 @@ def test_a_history_without_offsets_is_judged() -> None:
     history.add_receive(ReceiveRecord("g", "r-1", "T", 0, -1, 5))
     verdict = judge(history)
     assert verdict.status is VerdictStatus.INCONCLUSIVE
-    assert_as_the_reference(verdict, history)
+    assert_matches_reference(verdict, history)
 
 
 @pytest.mark.parametrize("more", [(), ("0" * 32, "7" + "F" * 31, "0" * 16 + "F" * 16)], ids=["near", "far apart"])

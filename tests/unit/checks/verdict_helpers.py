@@ -24,11 +24,11 @@ def doubts(result: Verdict) -> set[str]:
     return {finding.kind for finding in result.doubts}
 
 
-def without(run: Run, message_id: str, *, on: str) -> Run:
+def without_message(run: Run, message_id: str, *, on: str) -> Run:
     return run.with_reads([r for r in run.reads if (r.replica, r.message_id) != (on, message_id)])
 
 
-def also(
+def with_message(
     run: Run, message_id: str, *, on: tuple[str, ...] = REPLICAS, queue: int = 0, offset: int = 99, intact: bool = True
 ) -> Run:
     return run.with_reads(

@@ -42,9 +42,9 @@ class Certificates:
         self.ca = self._authority("ca")
         self.other_ca = self._authority("other")
         self.server, self.server_key = self._signed("server", by="ca", names="IP:127.0.0.1,DNS:localhost")
-        self.elsewhere, self.elsewhere_key = self._signed("elsewhere", by="ca", names="DNS:broker.example")
+        self.wrong_host, self.wrong_host_key = self._signed("wrong_host", by="ca", names="DNS:broker.example")
         self.client, self.client_key = self._signed("client", by="ca", names="DNS:client")
-        self.stranger, self.stranger_key = self._signed("stranger", by="other", names="DNS:client")
+        self.untrusted, self.untrusted_key = self._signed("untrusted", by="other", names="DNS:client")
 
     def locked(self, key: Path, *, password: str) -> Path:
         """Return a copy of ``key`` encrypted with ``password``."""

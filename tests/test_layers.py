@@ -301,8 +301,8 @@ BAD: list[tuple[str, str, str]] = [
 ]
 
 
-@pytest.mark.parametrize(("place", "source", "words"), BAD)
-def test_a_wrong_import_is_found_and_named(tmp_path: Path, place: str, source: str, words: str) -> None:
+@pytest.mark.parametrize(("place", "source", "expected"), BAD)
+def test_a_wrong_import_is_found_and_named(tmp_path: Path, place: str, source: str, expected: str) -> None:
     path = tmp_path / "rmqkit" / place
     path.parent.mkdir(parents=True)
     path.write_text(f"{source}\n", encoding="utf-8")
@@ -310,7 +310,7 @@ def test_a_wrong_import_is_found_and_named(tmp_path: Path, place: str, source: s
     assert len(found) == 1
     lines = source.splitlines()
     assert str(found[0]).startswith(f"{path}:{max(len(lines), 1)}: ")
-    assert words in str(found[0])
+    assert expected in str(found[0])
     assert (lines[-1].strip() if lines else "") in str(found[0])
 
 

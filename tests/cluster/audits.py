@@ -53,8 +53,8 @@ def held_by_every_replica(cluster: Cluster, topic: str) -> Mapping[str, StoredMe
     for name, address in addresses.items():
         messages = list(read_topic_from(cluster.pool, address, topic))
         by_replica[name] = {message.unique_key: message for message in messages}
-        twice = [each for each, count in Counter(message.unique_key for message in messages).items() if count > 1]
-        assert [by_replica[name][each].properties for each in twice] == [], f"{name} holds messages twice"
+        twice = [key for key, count in Counter(message.unique_key for message in messages).items() if count > 1]
+        assert [by_replica[name][key].properties for key in twice] == [], f"{name} holds messages twice"
         assert all(message.body_is_intact for message in messages)
     first, *others = by_replica.values()
     assert all(other == first for other in others), "the replicas differ"

@@ -15,16 +15,16 @@ def gather(
     members: Sequence[GroupConsumer], count: int, *, timeout_s: float = 60.0, settle_s: float = 0.3
 ) -> list[list[StoredMessage]]:
     """Return each member's messages: poll until there are ``count`` in total, then for another ``settle_s``."""
-    got: list[list[StoredMessage]] = [[] for _ in members]
+    received: list[list[StoredMessage]] = [[] for _ in members]
     deadline = Deadline.after(timeout_s)
-    while sum(map(len, got)) < count and not deadline.passed:
-        for mine, member in zip(got, members, strict=True):
-            mine.extend(member.poll(0.02))
+    while sum(map(len, received)) < count and not deadline.passed:
+        for messages, member in zip(received, members, strict=True):
+            messages.extend(member.poll(0.02))
     after = Deadline.after(settle_s)
     while not after.passed:
-        for mine, member in zip(got, members, strict=True):
-            mine.extend(member.poll(0.02))
-    return got
+        for messages, member in zip(received, members, strict=True):
+            messages.extend(member.poll(0.02))
+    return received
 
 
 def send_all(producer: RmqProducer, topic: str, bodies: Sequence[bytes], *, tags: str = "") -> list[Acknowledged]:

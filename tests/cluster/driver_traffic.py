@@ -16,10 +16,10 @@ from rmqkit.drivers import DRIVERS, GRPC, DriverProducer
 from rmqkit.history import History, Outcome, SendRecord
 from rmqkit.waiting import Pending, wait_until
 
-QUICK_S = 0.5
+NO_RETRY_LATENCY_S = 0.5
 """A send that is acknowledged within this time cannot have been retried by the client."""
 
-MOST_ATTEMPTS = 5
+MAX_ATTEMPTS = 5
 
 
 def drivers_of(cluster: Cluster) -> tuple[str, ...]:
@@ -88,8 +88,8 @@ class DriverTraffic:
             self.outcomes[kind] += 1
 
         # A client with internal retries may store a message more than once without reporting it.
-        quick = kind is Outcome.ACKNOWLEDGED and ended - started < QUICK_S * 1e9
-        attempts = 1 if quick or not self.producer.hidden_retries else MOST_ATTEMPTS
+        quick = kind is Outcome.ACKNOWLEDGED and ended - started < NO_RETRY_LATENCY_S * 1e9
+        attempts = 1 if quick or not self.producer.hidden_retries else MAX_ATTEMPTS
         self.history.add_send(
             SendRecord(
                 message.message_id,

@@ -138,7 +138,7 @@ def test_the_right_key_can_send_and_receive(healthy_cluster: Cluster, rmq_topic:
 
 
 @pytest.mark.parametrize(
-    ("credentials", "said"),
+    ("credentials", "expected"),
     [
         (None, "the broker requires a signature, and the request has none"),
         (Credentials("nobody-knows", Secret("this-one-either")), "the broker does not know this access key"),
@@ -148,11 +148,11 @@ def test_the_right_key_can_send_and_receive(healthy_cluster: Cluster, rmq_topic:
     ids=["no key", "unknown key", "wrong key", "no permission"],
 )
 def test_a_send_with_a_wrong_key_is_rejected_with_the_reason(
-    healthy_cluster: Cluster, rmq_topic: str, tls: Tls, credentials: Credentials | None, said: str
+    healthy_cluster: Cluster, rmq_topic: str, tls: Tls, credentials: Credentials | None, expected: str
 ) -> None:
     outcome = send(healthy_cluster, rmq_topic, ClientSecurity(credentials=credentials, tls=tls))
     assert isinstance(outcome, Refused)
-    assert said in outcome.reason
+    assert expected in outcome.reason
     leader = healthy_cluster.broker(healthy_cluster.leader())
     assert sum(held.max_offset for held in leader.topic_stats(rmq_topic).values()) == 0
 
@@ -195,8 +195,8 @@ def test_messages_topics_and_offsets_survive_a_failover(
                 consumer.poll(0.5)
                 consumer.commit()
                 held = [healthy_cluster.broker(peer).consumer_offsets() for peer in healthy_cluster.followers()]
-                there = [sum(each.get((copied_topic, GROUP), {}).values()) for each in held]
-                return all(there) or Pending(f"followers have offsets {there}")
+                totals = [sum(each.get((copied_topic, GROUP), {}).values()) for each in held]
+                return all(totals) or Pending(f"followers have offsets {totals}")
 
             if offsets_wanted:
                 wait_until(offsets_copied, label="every follower has copied the group's offsets", timeout_s=60)
@@ -220,7 +220,7 @@ def test_a_server_that_enforces_tls_rejects_plaintext_with_a_clear_error(healthy
 def test_a_client_without_a_certificate_is_rejected_with_a_clear_error(
     healthy_cluster: Cluster, certificates: Certificates
 ) -> None:
-    for own in ({}, {"certificate": certificates.stranger, "key": certificates.stranger_key}):
+    for own in ({}, {"certificate": certificates.untrusted, "key": certificates.untrusted_key}):
         security = ClientSecurity(tls=Tls(ca=certificates.ca, **own))
         with ChannelPool(security=security) as pool, pytest.raises(TransportError, match="certificate"):
             NameServerClient(pool, healthy_cluster.nameservers[0]).cluster_info()

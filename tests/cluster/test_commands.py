@@ -237,12 +237,12 @@ def test_a_matrix_reports_the_cost_of_each_fault_with_matching_artifacts(rmq_ver
     folder = tmp_path / "matrix"
     asked = ("--versions", rmq_version, "--backend", "docker", "--scenario", "leader-kill,transfer")
     found = json.loads(rmqkit("matrix", *asked, "--report", str(folder), "--json", timeout_s=500).stdout)
-    killed, handed = found["runs"]
+    killed, transferred = found["runs"]
     assert killed["status"] == "PASSED"
     assert killed["metrics"]["outage_s"] > 1.0, "nothing was interrupted: was the leader really killed?"
     assert set(killed["metrics"]["phases"]) == {"leader-lost", "elected", "serving", "registered", "first-ack"}
     assert killed["sends_per_s"] > 0
-    assert handed["status"] == "PASSED" or "4.8.0" in handed["why"]
+    assert transferred["status"] == "PASSED" or "4.8.0" in transferred["why"]
     checked = json.loads(rmqkit("check", str(folder / killed["artifacts"]), "--json").stdout)
     assert (checked["verdict"]["status"], checked["recorded"]) == ("PASSED", "PASSED")
     assert f"{killed['metrics']['outage_s']:.2f} s" in (folder / "README.md").read_text(encoding="utf-8")

@@ -79,9 +79,9 @@ def test_three_members_share_eight_queues_and_get_every_message_once(
         shares = held_by(*members)
         send_all(rmq_producer, rmq_topic, bodies)
         got = gather(members, len(bodies))
-        assert Counter(message.body for mine in got for message in mine) == Counter(bodies)
-        for share, mine in zip(shares, got, strict=True):
-            assert {message.queue_id for message in mine} == share
+        assert Counter(message.body for batch in got for message in batch) == Counter(bodies)
+        for share, batch in zip(shares, got, strict=True):
+            assert {message.queue_id for message in batch} == share
         for member in members:
             member.commit()
         wait_drained(members[0])
@@ -99,7 +99,7 @@ def test_a_member_that_leaves_is_replaced_immediately_without_duplicates(
         wait_shared(lambda: held_by(stays), timeout_s=15)  # without waiting 20 s for the next rebalance
         send_all(rmq_producer, rmq_topic, bodies[200:300])
         second = gather([stays], 100)
-    assert Counter(m.body for mine in (*first, *second) for m in mine) == Counter(bodies[:300])
+    assert Counter(m.body for batch in (*first, *second) for m in batch) == Counter(bodies[:300])
 
 
 def test_a_killed_member_is_replaced_by_the_others(
@@ -123,7 +123,7 @@ def test_a_killed_member_is_replaced_by_the_others(
             wait_shared(lambda: held_by(one, two))
             send_all(rmq_producer, rmq_topic, bodies[:80])
             got = gather([one, two], 80)
-            assert {m.body for mine in got for m in mine} == set(bodies[:80])
+            assert {m.body for batch in got for m in batch} == set(bodies[:80])
     finally:
         child.kill()
         child.wait(10)
@@ -232,7 +232,7 @@ def test_a_group_starts_at_the_first_or_last_offset_or_a_time_and_can_be_reset(
             for n, begin in enumerate((FIRST, LAST, StartPosition.at(border)))
         )
         send_all(rmq_producer, rmq_topic, bodies[80:90])
-        got = [{m.body for m in mine} for mine in gather([first, last, at], 90 + 10 + 50)]
+        got = [{m.body for m in batch} for batch in gather([first, last, at], 90 + 10 + 50)]
         assert got == [set(bodies[:90]), set(bodies[80:90]), set(bodies[40:90])]
         one = MessageQueue(rmq_topic, last.assignment[0].broker_name, early[0].queue_id)
         last.seek(one, early[0].queue_offset)
@@ -260,13 +260,13 @@ def test_an_operator_can_reset_an_online_group(
 def test_a_conflicting_subscription_in_the_same_group_is_rejected(
     healthy_cluster: Cluster, rmq_topic: str, group: str
 ) -> None:
-    with GroupConsumer(healthy_cluster.nameservers, group=group, topics={rmq_topic: "A || B"}) as there:
+    with GroupConsumer(healthy_cluster.nameservers, group=group, topics={rmq_topic: "A || B"}) as other_member:
         with GroupConsumer(healthy_cluster.nameservers, group=group, topics={rmq_topic: "B||A"}):
             pass  # an equivalent expression
         with pytest.raises(OtherSubscriptionError, match=r"online .* with another subscription") as caught:
             GroupConsumer(healthy_cluster.nameservers, group=group, topics={rmq_topic: "A"}).__enter__()
         assert f"{rmq_topic}: they have A || B, this consumer A" in str(caught.value)
-        assert there.client_id in str(caught.value)
+        assert other_member.client_id in str(caught.value)
 
 
 def test_invalid_consumption_raises_a_specific_error(healthy_cluster: Cluster, rmq_topic: str, group: str) -> None:

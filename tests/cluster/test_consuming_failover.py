@@ -22,11 +22,11 @@ from rmqkit.waiting import Pending, wait_until
 pytestmark = [pytest.mark.cluster, pytest.mark.failover]
 
 
-class Polling:
+class PollingThread:
     """A thread that polls until the block ends and collects all messages."""
 
     def __init__(self, consumer: GroupConsumer) -> None:
-        self.got: list[StoredMessage] = []
+        self.received: list[StoredMessage] = []
         self.failure: BaseException | None = None
         self.shares: set[tuple[MessageQueue, ...]] = set()
         """Which queues of the topic the consumer had, at each turn."""
@@ -34,7 +34,7 @@ class Polling:
         self._end = threading.Event()
         self._thread = threading.Thread(target=self._run, daemon=True)
 
-    def __enter__(self) -> Polling:
+    def __enter__(self) -> PollingThread:
         self._thread.start()
         return self
 
@@ -45,7 +45,7 @@ class Polling:
     def _run(self) -> None:
         try:
             while not self._end.is_set():
-                self.got += self._consumer.poll(0.1)
+                self.received += self._consumer.poll(0.1)
                 held = self._consumer.assignment
                 self.shares.add(tuple(queue for queue in held if not queue.topic.startswith("%RETRY%")))
         except BaseException as error:  # noqa: BLE001
@@ -53,16 +53,16 @@ class Polling:
 
 
 @pytest.fixture
-def polled(healthy_cluster: Cluster, copied_topic: str, group: str) -> Iterator[tuple[GroupConsumer, Polling]]:
+def polled(healthy_cluster: Cluster, copied_topic: str, group: str) -> Iterator[tuple[GroupConsumer, PollingThread]]:
     with (
         GroupConsumer(healthy_cluster.nameservers, group=group, topics={copied_topic: "*"}) as consumer,
-        Polling(consumer) as polling,
+        PollingThread(consumer) as polling,
     ):
         yield consumer, polling
 
 
 def test_every_acknowledged_message_is_consumed_across_a_leader_kill(
-    healthy_cluster: Cluster, copied_topic: str, polled: tuple[GroupConsumer, Polling]
+    healthy_cluster: Cluster, copied_topic: str, polled: tuple[GroupConsumer, PollingThread]
 ) -> None:
     consumer, polling = polled
     history = History()
@@ -80,7 +80,9 @@ def test_every_acknowledged_message_is_consumed_across_a_leader_kill(
     def all_received() -> bool | Pending:
         if polling.failure is not None:
             raise polling.failure
-        return acknowledged <= {m.unique_key for m in list(polling.got)} or Pending(f"{len(polling.got)} came")
+        return acknowledged <= {m.unique_key for m in list(polling.received)} or Pending(
+            f"{len(polling.received)} came"
+        )
 
     def at_the_end() -> list[str]:
         return [
@@ -97,8 +99,8 @@ def test_every_acknowledged_message_is_consumed_across_a_leader_kill(
         interval_s=0.2,
         details=at_the_end,
     )
-    again = len(polling.got) - len({m.unique_key for m in polling.got})
-    print(f"{len(acknowledged)} acknowledged, {len(polling.got)} came, {again} of them again; jumps: {consumer.jumps}")
+    again = len(polling.received) - len({m.unique_key for m in polling.received})
+    print(f"{len(acknowledged)} acknowledged, {len(polling.received)} received, {again} again; jumps: {consumer.jumps}")
     # A member that stays in the group keeps its own positions, so a failover alone causes no duplicates. It only
     # restarts from the committed offset if slow brokers made it release its queues, or a broker moved it back.
     kept_its_place = len(polling.shares) == 1 and not consumer.jumps

@@ -112,13 +112,13 @@ def test_restoring_all_stores_from_a_snapshot_loses_later_messages(rmq_fresh_clu
         assert all(view.holds is False and not view.read_error for view in place.views), str(place)
         assert any(view.served is False and view.found_by_key is False for view in place.views), str(place)
     # Repeat the lookup for surviving messages, which must be found on all replicas.
-    there = sorted(kept)[:10] + sorted(later)[:10]
-    assert locate(cluster, there, history).of(MessageState.PRESENT) == tuple(there)
+    present = sorted(kept)[:10] + sorted(later)[:10]
+    assert locate(cluster, present, history).of(MessageState.PRESENT) == tuple(present)
     # Repeat it with the files only, which is the method used for large numbers of messages.
-    by_files = locate(cluster, [*there, *sorted(lost)], history, limit=1)
-    assert by_files.of(MessageState.PRESENT) == tuple(there), str(by_files)
+    by_files = locate(cluster, [*present, *sorted(lost)], history, limit=1)
+    assert by_files.of(MessageState.PRESENT) == tuple(present), str(by_files)
     assert by_files.of(MessageState.DATA_LOSS) == tuple(sorted(lost)), str(by_files)
-    assert by_files.unanswered == len(there) + len(lost) - 1
+    assert by_files.unanswered == len(present) + len(lost) - 1
 
 
 def test_a_wiped_follower_is_refilled_even_without_new_writes(

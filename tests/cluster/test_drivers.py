@@ -256,13 +256,13 @@ def test_unacknowledged_messages_of_a_killed_native_consumer_are_redelivered(
         os.kill(consumer.pid, signal.SIGKILL)
         with pytest.raises(DriverError, match="ended by signal 9"):
             until_it_fails(lambda: consumer.poll(5))
-        came: set[str] = set()
+        received_ids: set[str] = set()
 
         def again() -> bool | Pending:
             messages = consumer.poll(1)
-            came.update(message.message_id for message in messages)
+            received_ids.update(message.message_id for message in messages)
             consumer.ack(messages)
-            return came == sent or Pending(f"{len(came)} of 5")
+            return received_ids == sent or Pending(f"{len(received_ids)} of 5")
 
         wait_until(again, label="all of them, again", timeout_s=60)
 

@@ -264,7 +264,7 @@ def test_an_unknown_run_lists_the_existing_ones(rmq_cluster: Cluster, argv: list
 
 
 @dataclass(frozen=True)
-class Broken:
+class BrokenCluster:
     """A cluster in which only the former leader runs. One follower crashed, and the other was killed on purpose."""
 
     cluster: Cluster
@@ -273,24 +273,24 @@ class Broken:
 
 
 @pytest.fixture(scope="module")
-def broken(pytestconfig: pytest.Config, rmq_backend: DockerBackend, rmq_settings: Settings) -> Iterator[Broken]:
+def broken(pytestconfig: pytest.Config, rmq_backend: DockerBackend, rmq_settings: Settings) -> Iterator[BrokenCluster]:
     version = versions(pytestconfig)[0]
     with Cluster.start(version=version, backend=rmq_backend, timeout_s=rmq_settings.timeout_s) as cluster:
         leader = agreed_leader(cluster)
         died, killed = (peer for peer in cluster.peers if peer != leader)
         rmq_backend.kill(cluster.container_of(died))
         cluster.kill(killed)
-        yield Broken(cluster, leader, died)
+        yield BrokenCluster(cluster, leader, died)
 
 
-def test_a_crashed_broker_is_distinguished_from_a_killed_one(broken: Broken) -> None:
+def test_a_crashed_broker_is_distinguished_from_a_killed_one(broken: BrokenCluster) -> None:
     with pytest.raises(BrokerExitedError) as caught:
         broken.cluster.check_alive()
     assert caught.value.what == f"{broken.died.service} exited by itself (exit code 137)"
     assert caught.value.details, "its last lines"
 
 
-def test_without_a_quorum_there_is_no_leader_to_kill(broken: Broken) -> None:
+def test_without_a_quorum_there_is_no_leader_to_kill(broken: BrokenCluster) -> None:
     cluster = broken.cluster
 
     def leaderless() -> ClusterStatus | Pending:

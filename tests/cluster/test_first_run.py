@@ -86,8 +86,8 @@ def test_concurrent_requests_for_a_version_build_it_once(
     first: list[str] = []
     second: list[str] = []
 
-    def build(said: list[str]) -> None:
-        build_if_missing(Settings(version=version), backend=rmq_backend, say=said.append, bar=False)
+    def build(lines: list[str]) -> None:
+        build_if_missing(Settings(version=version), backend=rmq_backend, say=lines.append, bar=False)
 
     with ThreadPoolExecutor(2) as both:
         builds = [both.submit(build, first)]

@@ -59,13 +59,17 @@ def refuses_batches(cluster: Cluster) -> bool:
 
 
 def java_reads(consumer: JavaConsumer, count: int, *, timeout_s: float = 30.0) -> list[Received]:
-    came: list[Received] = []
+    received: list[Received] = []
 
     def probe() -> list[Received] | Pending:
         messages = consumer.poll(1.0)
         consumer.ack(messages)
-        came.extend(messages)
-        return came if len(came) >= count else Pending(f"{len(came)} of {count}: {[m.body[:20] for m in came]}")
+        received.extend(messages)
+        return (
+            received
+            if len(received) >= count
+            else Pending(f"{len(received)} of {count}: {[m.body[:20] for m in received]}")
+        )
 
     return wait_until(probe, label=f"the Java client is given {count} messages", timeout_s=timeout_s)
 
@@ -83,14 +87,14 @@ def test_java_reads_what_the_built_in_client_wrote(
     with JavaConsumer(
         Target.of(rmq_cluster), topic=rmq_topic, group=f"j-{rmq_topic}", process=java_process
     ) as consumer:
-        came = {message.message_id: message for message in java_reads(consumer, 2)}
-    assert set(came) == set(places)
-    first = came[plain.message_id]
+        received = {message.message_id: message for message in java_reads(consumer, 2)}
+    assert set(received) == set(places)
+    first = received[plain.message_id]
     assert (first.body, first.tags, first.keys) == (plain.body, "TagA", (plain.message_id, "k1", "k2"))
     assert PROPERTIES.items() <= first.properties.items()
-    assert came[long.message_id].body == LONG
+    assert received[long.message_id].body == LONG
     for message_id, place in places.items():
-        message = came[message_id]
+        message = received[message_id]
         assert (message.queue_id, message.queue_offset) == (place.queue_id, place.queue_offset)
         assert (message.broker_name, message.reconsume_times) == ("RaftNode00", 0)
 
@@ -101,12 +105,12 @@ def test_the_built_in_client_reads_what_java_wrote(
     plain = OutgoingMessage(rmq_topic, bytes(range(256)), tags="TagA", keys=("k1", "k2"), properties=PROPERTIES)
     long = OutgoingMessage(rmq_topic, LONG, tags="TagB")
     places = {each.message_id: acked(java_producer.send(each)) for each in (plain, long)}
-    came = {message.unique_key: message for message in rmq_consumer.expect(2, timeout_s=60)}
-    assert set(came) == set(places)
-    first = came[plain.message_id]
+    received = {message.unique_key: message for message in rmq_consumer.expect(2, timeout_s=60)}
+    assert set(received) == set(places)
+    first = received[plain.message_id]
     assert (first.body, first.tags, first.keys) == (plain.body, "TagA", (plain.message_id, "k1", "k2"))
     assert PROPERTIES.items() <= first.properties.items()
-    assert came[long.message_id].body == LONG
+    assert received[long.message_id].body == LONG
     leader = rmq_cluster.leader().address
     assert leader is not None
     stored = by_id(list(read_topic_from(rmq_cluster.pool, leader, rmq_topic)))
@@ -135,9 +139,9 @@ def test_java_filters_the_built_in_clients_tags(
     with JavaConsumer(
         Target.of(rmq_cluster), topic=rmq_topic, group=f"f-{rmq_topic}", expression="B || C", process=java_process
     ) as consumer:
-        came = java_reads(consumer, 3)
-        assert {message.message_id for message in came} == wanted
-        assert {message.tags for message in came} == {"B", "C"}
+        received = java_reads(consumer, 3)
+        assert {message.message_id for message in received} == wanted
+        assert {message.tags for message in received} == {"B", "C"}
 
 
 def test_the_built_in_client_reads_javas_batch(
@@ -148,8 +152,8 @@ def test_the_built_in_client_reads_javas_batch(
     if refuses_batches(rmq_cluster):
         assert {getattr(outcome, "code", None) for outcome in outcomes} == {13}
         return
-    came = rmq_consumer.expect(4, timeout_s=60)
-    assert [(m.unique_key, m.body, m.tags, m.keys[1]) for m in came] == [
+    received = rmq_consumer.expect(4, timeout_s=60)
+    assert [(m.unique_key, m.body, m.tags, m.keys[1]) for m in received] == [
         (m.message_id, m.body, "T", m.keys[0]) for m in batch
     ]
 
@@ -162,10 +166,10 @@ def test_the_built_in_client_receives_javas_delayed_message_when_due(
     sent = time.monotonic()
     answer = java_process.call("send", timeout_s=10, producer=java_producer.handle, **fields)
     assert answer["status"] == "SEND_OK"
-    (came,) = rmq_consumer.expect(1, timeout_s=30)
+    (received,) = rmq_consumer.expect(1, timeout_s=30)
     assert time.monotonic() - sent > 4.0, "level 2 is 5 s: it came at once"
-    assert (came.unique_key, came.body) == (message.message_id, b"later")
-    assert came.properties["REAL_TOPIC"] == rmq_topic
+    assert (received.unique_key, received.body) == (message.message_id, b"later")
+    assert received.properties["REAL_TOPIC"] == rmq_topic
 
 
 @pytest.mark.usefixtures("transaction_topics")
@@ -177,9 +181,9 @@ def test_only_javas_committed_transaction_is_delivered(
         message = OutgoingMessage(rmq_topic, local.encode(), tags="Tx", properties={"p": "q"})
         outcomes[local] = acked(java_producer.send_transaction(message, local=local, checks=["unknown"])).message_id
     marker = acked(java_producer.send(OutgoingMessage(rmq_topic, b"marker"))).message_id
-    came = {message.unique_key: message for message in rmq_consumer.expect(2, timeout_s=60)}
-    assert set(came) == {outcomes["commit"], marker}
-    committed = came[outcomes["commit"]]
+    received = {message.unique_key: message for message in rmq_consumer.expect(2, timeout_s=60)}
+    assert set(received) == {outcomes["commit"], marker}
+    committed = received[outcomes["commit"]]
     assert (committed.body, committed.tags, committed.properties["p"]) == (b"commit", "Tx", "q")
     assert rmq_consumer.poll(timeout_s=1.0) == (), "the rolled back message was delivered"
 
@@ -192,8 +196,8 @@ def test_an_undecided_transaction_is_checked_back_and_then_delivered(
     # TransactionalMessageCheckService runs every 60 s and checks transactions older than 6 s.
     message = OutgoingMessage(rmq_topic, b"asked back")
     acked(java_producer.send_transaction(message, local="unknown", checks=["commit"]))
-    (came,) = rmq_consumer.expect(1, timeout_s=150)
-    assert came.unique_key == message.message_id
+    (received,) = rmq_consumer.expect(1, timeout_s=150)
+    assert received.unique_key == message.message_id
     asked = [check for check in java_producer.check_backs if check.get("messageId") == message.message_id]
     assert [(check["answer"], check["known"]) for check in asked] == [("commit", True)]
 
@@ -212,5 +216,5 @@ def test_javas_query_finds_the_built_in_clients_message_by_key_and_by_unique_key
         return messages[0] if len(messages) == 1 else Pending(f"{len(messages)} found")
 
     for wanted in ({"unique_key": message.message_id}, {"key": "order-7"}):
-        came = wait_until(lambda wanted=wanted: found(**wanted), label=f"Java finds {wanted}", timeout_s=20)
-        assert (came.message_id, came.body) == (message.message_id, b"find me")
+        received = wait_until(lambda wanted=wanted: found(**wanted), label=f"Java finds {wanted}", timeout_s=20)
+        assert (received.message_id, received.body) == (message.message_id, b"find me")

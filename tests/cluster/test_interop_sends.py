@@ -43,17 +43,17 @@ def acked(outcome: SendOutcome) -> Acknowledged:
 
 def java_reads(cluster: Cluster, process: JavaProcess, topic: str, count: int) -> list[Received]:
     """Return the first ``count`` messages that a new Java consumer receives."""
-    came: list[Received] = []
+    received: list[Received] = []
     with JavaConsumer(Target.of(cluster), topic=topic, group=f"s-{topic}", process=process) as consumer:
 
         def probe() -> bool | Pending:
             messages = consumer.poll(1.0)
             consumer.ack(messages)
-            came.extend(messages)
-            return len(came) >= count or Pending(f"{len(came)} of {count}")
+            received.extend(messages)
+            return len(received) >= count or Pending(f"{len(received)} of {count}")
 
         wait_until(probe, label=f"the Java client is given {count} messages", timeout_s=40)
-    return came
+    return received
 
 
 def test_java_decompresses_what_the_built_in_client_compressed(
@@ -63,8 +63,8 @@ def test_java_decompresses_what_the_built_in_client_compressed(
     leader = rmq_cluster.broker(rmq_cluster.leader())
     stored = leader.view_message(int(place.msg_id[16:], 16))
     assert (stored.queue_id, stored.sys_flag & FLAG_COMPRESSED) == (place.queue_id, FLAG_COMPRESSED)
-    (came,) = java_reads(rmq_cluster, java_process, rmq_topic, 1)
-    assert came.body == LONG
+    (received,) = java_reads(rmq_cluster, java_process, rmq_topic, 1)
+    assert received.body == LONG
 
 
 def test_java_reads_the_built_in_clients_batch(
@@ -78,8 +78,8 @@ def test_java_reads_the_built_in_clients_batch(
         return
     for outcome in built_in.send_batch(batch, retries=2):
         acked(outcome)
-    came = java_reads(rmq_cluster, java_process, rmq_topic, 4)
-    assert sorted((m.message_id, m.body, m.tags, m.keys) for m in came) == sorted(
+    received = java_reads(rmq_cluster, java_process, rmq_topic, 4)
+    assert sorted((m.message_id, m.body, m.tags, m.keys) for m in received) == sorted(
         (m.message_id, m.body, "T", (m.message_id, *m.keys)) for m in batch
     )
 
@@ -90,9 +90,9 @@ def test_java_receives_the_built_in_clients_delayed_message_when_due(
     message = OutgoingMessage(rmq_topic, b"later", delay_level=2)
     sent = time.monotonic()
     acked(built_in.send_message(message, retries=2))
-    (came,) = java_reads(rmq_cluster, java_process, rmq_topic, 1)
+    (received,) = java_reads(rmq_cluster, java_process, rmq_topic, 1)
     assert time.monotonic() - sent > 4.0, "level 2 is 5 s: it came at once"
-    assert (came.message_id, came.body) == (message.message_id, b"later")
+    assert (received.message_id, received.body) == (message.message_id, b"later")
 
 
 @pytest.mark.usefixtures("transaction_topics")
@@ -109,9 +109,9 @@ def test_java_receives_only_the_built_in_clients_committed_transaction(
             assert outcome.decision is decision
             ids[decision] = message.message_id
     marker = acked(built_in.send_message(OutgoingMessage(rmq_topic, b"marker"), retries=2)).message_id
-    came = {message.message_id: message for message in java_reads(rmq_cluster, java_process, rmq_topic, 2)}
-    assert set(came) == {ids[Decision.COMMIT], marker}
-    assert (came[ids[Decision.COMMIT]].body, came[ids[Decision.COMMIT]].tags) == (b"COMMIT", "Tx")
+    received = {message.message_id: message for message in java_reads(rmq_cluster, java_process, rmq_topic, 2)}
+    assert set(received) == {ids[Decision.COMMIT], marker}
+    assert (received[ids[Decision.COMMIT]].body, received[ids[Decision.COMMIT]].tags) == (b"COMMIT", "Tx")
 
 
 def test_both_clients_map_a_sharding_key_to_the_same_queue(

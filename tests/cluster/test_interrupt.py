@@ -210,13 +210,13 @@ def test_the_cluster_of_an_xdist_worker_killed_before_clean_up_is_removed(versio
 
 def assert_nothing_appears(pid: int) -> None:
     """Assert that no new resource appears for one second."""
-    looks = 0
+    polls = 0
 
     def probe() -> bool | Pending:
-        nonlocal looks
+        nonlocal polls
         assert resources_of(pid) == set()
-        looks += 1
-        return looks > 4 or Pending("nothing yet")
+        polls += 1
+        return polls > 4 or Pending("nothing yet")
 
     wait_until(probe, label="a second has passed", timeout_s=30, interval_s=0.2)
 

@@ -113,14 +113,14 @@ def test_a_consumer_delivers_each_acknowledged_message_only_once(
 ) -> None:
     target = Target.of(rmq_cluster)
     sent = {producer.send(OutgoingMessage(rmq_topic, f"{n}".encode(), tags="AB"[n % 2])).message_id for n in range(10)}
-    came: dict[str, str] = {}
+    received: dict[str, str] = {}
     with JavaConsumer(target, topic=rmq_topic, group=f"g-{rmq_topic}", process=java_process) as first:
 
         def all_of_them() -> bool | Pending:
             messages = first.poll(1.0)
             first.ack(messages)
-            came.update({message.message_id: message.tags for message in messages})
-            return set(came) == sent or Pending(f"{len(came)} of {len(sent)}")
+            received.update({message.message_id: message.tags for message in messages})
+            return set(received) == sent or Pending(f"{len(received)} of {len(sent)}")
 
         wait_until(all_of_them, label="every message has come", timeout_s=30)
         assert len(first.assignment()) == 8
@@ -139,8 +139,8 @@ def test_a_conflicting_subscription_is_rejected_before_java_joins_the_group(
     def joined(expression: str) -> DriverConsumer:
         return open_consumer("java", target, topic=rmq_topic, group=group, expression=expression, process=java_process)
 
-    with JavaConsumer(target, topic=rmq_topic, group=group, expression="A || B", process=java_process) as there:
-        wait_until(lambda: len(there.assignment()) == 8 or Pending("no queues"), label="it is online", timeout_s=30)
+    with JavaConsumer(target, topic=rmq_topic, group=group, expression="A || B", process=java_process) as client:
+        wait_until(lambda: len(client.assignment()) == 8 or Pending("no queues"), label="it is online", timeout_s=30)
         with pytest.raises(OtherSubscriptionError, match=f"{rmq_topic}: they have A \\|\\| B, this consumer A"):
             joined("A")
         with joined("B||A"):

@@ -78,14 +78,14 @@ def seed() -> int:
 
 
 @dataclass(frozen=True, slots=True)
-class Moment:
+class KillPoint:
     """When to kill a run: seconds after its start or, with a ``fault``, after its cluster became ready."""
 
     fault: str
     after_s: float
 
     @classmethod
-    def drawn(cls, seed: int, number: int) -> Moment:
+    def drawn(cls, seed: int, number: int) -> KillPoint:
         """Every fifth run is killed during startup, the others before, during or after their faults."""
         after = Random(f"{seed}/{number}")
         fault = ("", *FAULTS)[number % 5]
@@ -210,7 +210,7 @@ def inspected(names: Sequence[str]) -> list[dict[str, Any]]:
 def test_a_run_after_a_killed_run_starts_clean_and_removes_the_leftovers(
     number: int, seed: int, tmp_path: Path, pytestconfig: pytest.Config
 ) -> None:
-    moment = Moment.drawn(seed, number)
+    moment = KillPoint.drawn(seed, number)
     print(f"{SEED}={seed}: {moment}")
     version = versions(pytestconfig)[0]
     temporary = tmp_path / "tmp"

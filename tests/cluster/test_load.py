@@ -27,7 +27,7 @@ def test_the_summary_agrees_with_the_history_and_with_every_replica(
     command = load("run", *argv)
     command.assert_exit_code_matches_sends()
     summary = command.summary
-    traffic, came = summary["produced"]["traffic"], summary["consumed"]
+    traffic, consumed = summary["produced"]["traffic"], summary["consumed"]
     history = load_history(path)
     acked = {send.message_id for send in history.sends() if send.outcome is Outcome.ACKNOWLEDGED}
     assert traffic["sent"] == history.send_count
@@ -35,8 +35,8 @@ def test_the_summary_agrees_with_the_history_and_with_every_replica(
     assert sum(window["acknowledged"] for window in summary["windows"]) == len(acked)
     assert traffic["latency"]["count"] == len(acked)
     assert 10 <= summary["duration_s"] < 60
-    assert came["drained"]
-    assert (came["own"], came["missing"]) == (len(acked), 0)
+    assert consumed["drained"]
+    assert (consumed["own"], consumed["missing"]) == (len(acked), 0)
     assert {received.message_id for received in history.receives()} >= acked
     assert_on_every_replica(healthy_cluster, rmq_topic, history)
     leader = healthy_cluster.broker(healthy_cluster.leader())

@@ -25,8 +25,8 @@ def test_a_message_takes_the_documented_number_of_log_bytes(
     healthy_cluster.wait_caught_up()
     leader = healthy_cluster.leader().address
     assert leader is not None
-    there = read_topic_from(healthy_cluster.pool, leader, rmq_topic)
-    stored = sorted(there, key=lambda message: message.physical_offset)
+    on_leader = read_topic_from(healthy_cluster.pool, leader, rmq_topic)
+    stored = sorted(on_leader, key=lambda message: message.physical_offset)
     assert len(stored) == MESSAGES
     properties = {len(message.properties_bytes) for message in stored}
     assert len(properties) == 1, "messages that differ in nothing have properties of one length"

@@ -53,14 +53,14 @@ from rmqkit.waiting import Pending, wait_until
 
 pytestmark = pytest.mark.cluster
 
-LOOK = SidecarTask(
+INSPECT = SidecarTask(
     purpose="look at the rules", do=":", undo=":", verify_undo=":", network=True, capabilities=("NET_ADMIN",)
 )
 
 
 def in_the_network(cluster: Cluster, script: str) -> list[str]:
     """Run a command in the cluster's network, as a guard would. It must succeed."""
-    code, lines = run_sidecar(cluster, LOOK, script)
+    code, lines = run_sidecar(cluster, INSPECT, script)
     assert code == 0, lines
     return lines
 

@@ -55,8 +55,8 @@ def assert_receipts_match_replicas(outcomes: Sequence[SendOutcome], held: Mappin
     """Assert that each receipt gives the position of the message on every replica."""
     for receipt in receipts(outcomes):
         message = held[receipt.message_id]
-        told = (receipt.queue_id, receipt.queue_offset, receipt.msg_id)
-        assert told == (message.queue_id, message.queue_offset, message.msg_id)
+        expected = (receipt.queue_id, receipt.queue_offset, receipt.msg_id)
+        assert expected == (message.queue_id, message.queue_offset, message.msg_id)
 
 
 def wait_for_message(cluster: Cluster, address: str, topic: str, message_id: str) -> StoredMessage:
@@ -145,8 +145,8 @@ def test_a_delayed_message_arrives_after_its_delay_and_an_unknown_level_is_rejec
 ) -> None:
     # Use a separate topic, because a 4.5 broker that becomes leader redelivers delayed messages (#1934).
     receipt = receipts([rmq_producer.send(rmq_topic, b"later", delay_level=1, keys=["d"])])[0]
-    (came,) = rmq_consumer.expect(1)
-    assert came.message_id == receipt.message_id
+    (received,) = rmq_consumer.expect(1)
+    assert received.message_id == receipt.message_id
     leader = healthy_cluster.leader().address
     assert leader is not None
 
@@ -326,8 +326,8 @@ def test_acknowledged_pipelined_and_batched_messages_survive_a_killed_leader(
         ids = [message.message_id for message, _ in traffic.done]
         assert len(ids) == traffic.submitted == len(set(ids)), "exactly one outcome for each"
         assert_receipts_match_replicas(traffic.of(Acknowledged), held)  # each one is at the position in its receipt
-        there = [outcome for outcome in traffic.of(Refused) if outcome.message_id in held]
-        assert there == [], "called refused, but stored"
+        stored_refusals = [outcome for outcome in traffic.of(Refused) if outcome.message_id in held]
+        assert stored_refusals == [], "called refused, but stored"
     assert traffics[0].of(OutcomeUnknown), "nothing was under way when the leader died: was it killed?"
 
 

@@ -42,10 +42,10 @@ class Child:
     """A built-in consumer in its own process, so that it can be killed."""
 
     def __init__(self, cluster: Cluster, *, group: str, topic: str) -> None:
-        words = [";".join(cluster.nameservers), group, topic]
-        self.process = subprocess.Popen([sys.executable, "-c", MEMBER, *words], stdout=subprocess.PIPE, text=True)
-        self.held: list[int] = []
-        self.came: list[str] = []
+        argv = [";".join(cluster.nameservers), group, topic]
+        self.process = subprocess.Popen([sys.executable, "-c", MEMBER, *argv], stdout=subprocess.PIPE, text=True)
+        self.assigned: list[int] = []
+        self.received: list[str] = []
         self._thread = threading.Thread(target=self._read, daemon=True)
         self._thread.start()
 
@@ -53,8 +53,8 @@ class Child:
         assert self.process.stdout is not None
         for line in self.process.stdout:
             event = json.loads(line)
-            self.came += event["came"]
-            self.held = event["held"]
+            self.received += event["came"]
+            self.assigned = event["held"]
 
     def kill(self) -> None:
         self.process.kill()
@@ -100,25 +100,25 @@ def test_java_and_built_in_members_share_eight_queues_also_after_one_is_killed(
         def of_ours() -> list[int]:
             return [queue.queue_id for queue in ours.assignment if queue.topic == rmq_topic]
 
-        wait_shared(of_java, of_ours, lambda: child.held, timeout_s=60)
+        wait_shared(of_java, of_ours, lambda: child.assigned, timeout_s=60)
         places = {}
         for number in range(200):
             receipt = rmq_producer.send_acked(rmq_topic, f"{number}".encode(), retries=3)
             places[receipt.message_id] = receipt.queue_id
-        owners = {"java": of_java(), "ours": of_ours(), "child": child.held}
-        came: dict[str, list[str]] = {"java": [], "ours": [], "child": child.came}
+        owners = {"java": of_java(), "ours": of_ours(), "child": child.assigned}
+        received: dict[str, list[str]] = {"java": [], "ours": [], "child": child.received}
 
         def all_of_them() -> bool | Pending:
             messages = java.poll(0.1)
             java.ack(messages)
-            came["java"] += [message.message_id for message in messages]
-            came["ours"] += [message.unique_key for message in ours.poll(0.1)]
-            count = sum(map(len, came.values()))
+            received["java"] += [message.message_id for message in messages]
+            received["ours"] += [message.unique_key for message in ours.poll(0.1)]
+            count = sum(map(len, received.values()))
             return count >= 200 or Pending(f"{count} of 200")
 
         wait_until(all_of_them, label="every message has come", timeout_s=60)
-        assert Counter(key for each in came.values() for key in each) == Counter(places.keys())
-        for name, keys in came.items():
+        assert Counter(key for each in received.values() for key in each) == Counter(places.keys())
+        for name, keys in received.items():
             assert {places[key] for key in keys} == set(owners[name]), f"{name} was given other queues than its own"
 
         child.kill()

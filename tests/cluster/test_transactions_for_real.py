@@ -88,9 +88,9 @@ def record_check_backs(history: History, checks: tuple[CheckBack, ...], until_ns
     """Record the check-back answers that brokers confirmed, at some time before ``until_ns``."""
     for check in checks:
         if check.outcome is Outcome.ACKNOWLEDGED:
-            came = (history.start_ns, until_ns, Outcome.ACKNOWLEDGED, -1, -1, check.address, "")
+            fields = (history.start_ns, until_ns, Outcome.ACKNOWLEDGED, -1, -1, check.address, "")
             step = check.decision.name.lower()
-            history.add_send(SendRecord(check.message_id, "Orders", *came, transaction=step))
+            history.add_send(SendRecord(check.message_id, "Orders", *fields, transaction=step))
 
 
 def test_a_committed_transaction_is_visible_and_a_rolled_back_one_is_not(asking_cluster: Cluster) -> None:
@@ -199,9 +199,11 @@ def test_a_transaction_interrupted_by_a_failover_is_committed_by_the_new_leaders
         assert leader not in (None, result.half.address)
 
         def committed() -> StoredMessage | Pending:
-            there = [each for each in read_topic_from(asking_cluster.pool, str(leader), "Orders") if each.tags == "Pay"]
-            found = [each for each in there if each.unique_key == message.message_id]
-            return found[0] if found else Pending(f"{len(there)} others; asked about {asked}: {producer.checks}")
+            on_leader = [
+                each for each in read_topic_from(asking_cluster.pool, str(leader), "Orders") if each.tags == "Pay"
+            ]
+            found = [each for each in on_leader if each.unique_key == message.message_id]
+            return found[0] if found else Pending(f"{len(on_leader)} others; asked about {asked}: {producer.checks}")
 
         stored = wait_until(committed, label=f"{leader} asks back, and has the message in its topic", timeout_s=60)
         assert stored.body == message.body

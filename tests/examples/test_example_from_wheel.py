@@ -42,7 +42,7 @@ pytestmark = pytest.mark.cluster
 
 
 @dataclass(frozen=True, slots=True)
-class Outside:
+class WheelInstall:
     """A separate directory in which rmqkit is only available from its wheel."""
 
     folder: Path
@@ -112,10 +112,10 @@ def _leftovers() -> set[Path]:
 
 
 @pytest.fixture(scope="module")
-def outside() -> Iterator[Outside]:
+def outside() -> Iterator[WheelInstall]:
     """The wheel built from this checkout and installed elsewhere, with a copy of the example."""
     with tempfile.TemporaryDirectory(prefix="rmqkit-outside-") as name:
-        here = Outside(folder=Path(name), packed=_contents(ROOT / "images", ROOT / "compose"))
+        here = WheelInstall(folder=Path(name), packed=_contents(ROOT / "images", ROOT / "compose"))
         before = _leftovers()
         build = [sys.executable, "-m", "build", "--wheel", "--no-isolation", "--outdir", str(here.folder), str(ROOT)]
         _run(build, cwd=here.folder)
@@ -129,7 +129,7 @@ def outside() -> Iterator[Outside]:
         yield here
 
 
-def test_the_wheel_contains_the_package_and_the_image_sources(outside: Outside) -> None:
+def test_the_wheel_contains_the_package_and_the_image_sources(outside: WheelInstall) -> None:
     found = outside.places()
     for path in found.values():
         assert path.is_relative_to(outside.folder / "venv"), found
@@ -139,7 +139,7 @@ def test_the_wheel_contains_the_package_and_the_image_sources(outside: Outside) 
     assert any(executable for executable, _ in outside.packed.values())
 
 
-def test_both_ways_to_build_an_image_use_the_wheels_dockerfile(outside: Outside, tmp_path: Path) -> None:
+def test_both_ways_to_build_an_image_use_the_wheels_dockerfile(outside: WheelInstall, tmp_path: Path) -> None:
     found = outside.places()
     context = str(found["images"] / "rocketmq")
     # A docker stub that only prints its arguments. The image seems to exist, so rmqkit goes on to read its build info.
@@ -157,7 +157,7 @@ def test_both_ways_to_build_an_image_use_the_wheels_dockerfile(outside: Outside,
     assert contexts == {context}
 
 
-def test_the_failover_marker_is_registered_and_selects_tests(outside: Outside) -> None:
+def test_the_failover_marker_is_registered_and_selects_tests(outside: WheelInstall) -> None:
     def collected(expression: str) -> set[str]:
         lines = outside.pytest("--strict-markers", "--collect-only", "-q", "-m", expression).splitlines()
         return {line.partition("::")[2].partition("[")[0] for line in lines if "::" in line}
@@ -167,7 +167,7 @@ def test_the_failover_marker_is_registered_and_selects_tests(outside: Outside) -
     assert "@pytest.mark.failover(timing=None): the test breaks a real RocketMQ cluster" in outside.pytest("--markers")
 
 
-def test_the_examples_tests_pass_against_real_clusters(outside: Outside) -> None:
+def test_the_examples_tests_pass_against_real_clusters(outside: WheelInstall) -> None:
     report = outside.folder / "report.xml"
     outside.pytest("-q", f"--junitxml={report}")
     suite = next(ET.parse(report).getroot().iter("testsuite"))
@@ -178,7 +178,7 @@ def test_the_examples_tests_pass_against_real_clusters(outside: Outside) -> None
     assert sorted(executed) == sorted(FAILOVER | OTHERS)
 
 
-def test_python_alone_is_enough_for_a_drill(outside: Outside, tmp_path: Path) -> None:
+def test_python_alone_is_enough_for_a_drill(outside: WheelInstall, tmp_path: Path) -> None:
     """A user with an empty home, and with Python as the only program in the PATH."""
     wheel = next(outside.folder.glob("*.whl"))
     outside.run(outside.bin / "python", "-m", "pip", "install", "--quiet", f"{wheel}[embedded]")
@@ -199,7 +199,7 @@ def test_python_alone_is_enough_for_a_drill(outside: Outside, tmp_path: Path) ->
 
 
 @pytest.fixture
-def repository(outside: Outside) -> Outside:
+def repository(outside: WheelInstall) -> WheelInstall:
     """The example as a repository that a CI job has checked out, with the wheel in its requirements."""
     shutil.rmtree(outside.example)
     shutil.copytree(EXAMPLE, outside.example, ignore=shutil.ignore_patterns("__pycache__", ".*_cache", ".venv"))
@@ -214,7 +214,7 @@ def recipe(language: str, title: str) -> str:
     return section.partition(f"```{language}\n")[2].partition("```")[0]
 
 
-def test_the_recipe_for_github_actions_runs(repository: Outside) -> None:
+def test_the_recipe_for_github_actions_runs(repository: WheelInstall) -> None:
     job = yaml.safe_load(recipe("yaml", "GitHub Actions"))["jobs"]["failover"]
     summary = repository.example / "step-summary.md"
     environment = {key: str(value) for key, value in job["env"].items() if "${{" not in str(value)}
@@ -228,7 +228,7 @@ def test_the_recipe_for_github_actions_runs(repository: Outside) -> None:
 
 
 @pytest.mark.long
-def test_the_recipe_for_jenkins_runs(repository: Outside) -> None:
+def test_the_recipe_for_jenkins_runs(repository: WheelInstall) -> None:
     text = recipe("groovy", "Jenkins")
     version = re.findall(r"RMQKIT_VERSION = '(.+)'", text)
     for command in re.findall(r"sh '(.+)'", text):

@@ -14,10 +14,10 @@ MARKER_ROCKETMQ = "rmqkit-marker-rocketmq.properties"
 MARKER_DLEDGER = "rmqkit-marker-dledger.properties"
 
 
-def docker(*words: str, check: bool = True, timeout: float = 120) -> subprocess.CompletedProcess[str]:
+def docker(*argv: str, check: bool = True, timeout: float = 120) -> subprocess.CompletedProcess[str]:
     """Run docker and return its output."""
-    done = subprocess.run(["docker", *words], check=False, text=True, capture_output=True, timeout=timeout)
-    assert not check or done.returncode == 0, f"docker {' '.join(words)}\n{done.stdout}{done.stderr}"
+    done = subprocess.run(["docker", *argv], check=False, text=True, capture_output=True, timeout=timeout)
+    assert not check or done.returncode == 0, f"docker {' '.join(argv)}\n{done.stdout}{done.stderr}"
     return done
 
 
@@ -53,13 +53,13 @@ def build(
     tag: str, *, context: Path = CONTEXT, target: str | None = None, network: str | None = None, **args: str
 ) -> BuildResult:
     """Run ``docker build`` for the image."""
-    words = ["docker", "build", "--progress=plain", "-t", tag, *base_and_secrets()]
+    argv = ["docker", "build", "--progress=plain", "-t", tag, *base_and_secrets()]
     for key, value in args.items():
-        words += ["--build-arg", f"{key}={value}"]
-    words += ["--target", target] if target else []
-    words += ["--network", network] if network else []
+        argv += ["--build-arg", f"{key}={value}"]
+    argv += ["--target", target] if target else []
+    argv += ["--network", network] if network else []
     done = subprocess.run(
-        [*words, str(context)],
+        [*argv, str(context)],
         check=False,
         env={**os.environ, "DOCKER_BUILDKIT": "1"},
         text=True,

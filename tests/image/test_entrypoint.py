@@ -54,8 +54,8 @@ def broker(git_image: str) -> Iterator[str]:
     env = [word for key, value in settings.items() for word in ("-e", f"RMQ_CONF_{key}={value}")]
     started: list[str] = []
 
-    def run(*words: str) -> str:
-        started.append(docker("run", "-d", "-e", "TZ=Asia/Shanghai", "--user", UID, *words).stdout.strip())
+    def run(*argv: str) -> str:
+        started.append(docker("run", "-d", "-e", "TZ=Asia/Shanghai", "--user", UID, *argv).stdout.strip())
         return started[-1]
 
     try:
@@ -180,8 +180,8 @@ def test_a_mounted_file_is_the_base_configuration(git_image: str, tmp_path: Path
     mounted = tmp_path / "broker.conf"
     mounted.write_text("brokerName=fromFile\nfileReservedTime=48\n")
     mounted.chmod(0o644)
-    there = ("-v", f"{mounted}:/etc/rocketmq/broker.conf:ro")
-    text = docker("run", "--rm", *there, "-e", "RMQ_CONF_brokerName=fromEnv", git_image, "conf", "broker").stdout
+    mount = ("-v", f"{mounted}:/etc/rocketmq/broker.conf:ro")
+    text = docker("run", "--rm", *mount, "-e", "RMQ_CONF_brokerName=fromEnv", git_image, "conf", "broker").stdout
     assert "fileReservedTime=48" in text.splitlines()
     assert "brokerName=fromEnv" in text.splitlines()
     assert "fromFile" not in text
@@ -201,11 +201,11 @@ def test_a_volume_owned_by_another_uid_is_rejected_with_the_reason(git_image: st
 
 def test_no_layer_contains_build_secrets(git_image: str) -> None:
     """The bundle's certificates were trusted during the build, but must not end up in the image."""
-    look = (
+    script = (
         "find /run/rmqkit /run/secrets /rmqkit /tmp /root -type f 2>/dev/null; "
         "find / -xdev '(' -name truststore.jks -o -name ca.pem -o -name settings.xml -o -name .m2 ')'; true"
     )
-    found = docker("run", "--rm", "--user", "0", "--entrypoint", "sh", git_image, "-c", look).stdout.split()
+    found = docker("run", "--rm", "--user", "0", "--entrypoint", "sh", git_image, "-c", script).stdout.split()
     assert set(found) <= {"/root/.bashrc", "/root/.profile"}, "more than what Debian and Ubuntu come with"
     history = docker("history", "--no-trunc", "--format", "{{.CreatedBy}}", git_image).stdout
     assert "BEGIN CERTIFICATE" not in history

@@ -144,9 +144,9 @@ def test_a_secret_removed_by_a_later_layer_is_still_found(
         "RUN rm -r /root/.m2\n",
         encoding="utf-8",
     )
-    words = ["--secret", f"id=s,src={settings}", "--build-arg", f"RUN={uuid.uuid4().hex}", "-t", test_tag("leak")]
+    argv = ["--secret", f"id=s,src={settings}", "--build-arg", f"RUN={uuid.uuid4().hex}", "-t", test_tag("leak")]
     subprocess.run(
-        ["docker", "build", *words, str(tmp_path / "leak")],
+        ["docker", "build", *argv, str(tmp_path / "leak")],
         check=True,
         capture_output=True,
         env={**os.environ, "DOCKER_BUILDKIT": "1"},

@@ -65,13 +65,13 @@ def test_a_rebuild_of_the_same_sources_is_cached(git_image: str, repositories: R
     assert again.output.count("\n") > 10
 
 
-def assert_fails(built: BuildResult, *said: str) -> None:
+def assert_fails(built: BuildResult, *expected: str) -> None:
     """Assert that the build failed with this text, and did not fall back to a release."""
     assert not built.ok
     text = "\n".join(built.script_lines())
     assert "building the source release" not in text, text
     assert "source release" not in text, text
-    for each in said:
+    for each in expected:
         assert each in text, text
 
 
@@ -125,8 +125,8 @@ def test_a_release_without_sources_is_assembled_from_its_published_jars(test_tag
     built = build(test_tag("jars"), target="compile", ROCKETMQ_REF="4.9.7")
     assert built.ok, built.output[-3000:]
     command = "cat /out/build.env; cd /out/rocketmq; ls lib conf"
-    there = docker("run", "--rm", "--entrypoint", "sh", test_tag("jars"), "-c", command).stdout.splitlines()
-    assert {"rocketmq_version=4.9.7", "rocketmq-broker-4.9.7.jar", "logback_broker.xml"} <= set(there)
+    listing = docker("run", "--rm", "--entrypoint", "sh", test_tag("jars"), "-c", command).stdout.splitlines()
+    assert {"rocketmq_version=4.9.7", "rocketmq-broker-4.9.7.jar", "logback_broker.xml"} <= set(listing)
 
 
 def test_a_local_checkout_is_built_without_contacting_a_repository(

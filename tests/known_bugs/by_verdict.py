@@ -8,7 +8,7 @@ from collections.abc import Callable, Collection, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 
-from known_bug import BugFinding, Seen
+from known_bug import BugFinding, BugStatus
 
 from rmqkit.checks import Thresholds, Verdict, VerdictStatus, judge
 from rmqkit.client.message import OutgoingMessage
@@ -23,14 +23,16 @@ from rmqkit.load.recording import send_record
 from rmqkit.scenario import replica_addresses
 from rmqkit.waiting import Pending, wait_until
 
-ENOUGH = 20
+MIN_ACKED = 20
 """So many sends must be acknowledged before a fault, and after it: what the verdict asks for by itself."""
 SENDERS = 8
-SMALLEST_BYTES = 100
+MIN_MESSAGE_BYTES = 100
 """No stored message takes less."""
 
 
-def acknowledged(cluster: Cluster, topic: str, history: History, count: int = ENOUGH, *, body: bytes = b"Test") -> None:
+def send_acked(
+    cluster: Cluster, topic: str, history: History, count: int = MIN_ACKED, *, body: bytes = b"Test"
+) -> None:
     """Send until this many messages are acknowledged."""
     with SteadyTraffic(cluster.nameservers, topic=topic, history=history, rate=100, body=body) as traffic:
         traffic.wait_acknowledged(count, timeout_s=cluster.timeout_s)
@@ -70,7 +72,7 @@ def store_unacknowledged(cluster: Cluster, topic: str, to: Peer, history: Histor
 
     def stored() -> bool | Pending:
         grown = broker.runtime_info().committed_position - before
-        return grown > count * SMALLEST_BYTES or Pending(f"{grown} bytes are stored")
+        return grown > count * MIN_MESSAGE_BYTES or Pending(f"{grown} bytes are stored")
 
     wait_until(
         stored,
@@ -118,16 +120,16 @@ def _wait_dispatched(cluster: Cluster, peer: Peer) -> None:
     wait_until(dispatched, label=label, timeout_s=30, tolerate=(RequestTimeoutError,))
 
 
-def found(
-    issue: str, title: str, verdict: Verdict, kind: str, *evidence: str, also: Collection[str] = ()
+def finding_from(
+    issue: str, title: str, verdict: Verdict, kind: str, *evidence: str, allowed: Collection[str] = ()
 ) -> BugFinding:
     """Report the bug as reproduced if there is a violation of ``kind``. Otherwise the run must have PASSED.
 
-    A violation that is neither of ``kind`` nor in ``also`` is a different bug.
+    A violation that is neither of ``kind`` nor in ``allowed`` is a different bug.
     """
-    mine = [finding for finding in verdict.violations if finding.kind == kind]
-    others = [finding for finding in verdict.violations if finding.kind not in (kind, *also)]
+    matching = [finding for finding in verdict.violations if finding.kind == kind]
+    others = [finding for finding in verdict.violations if finding.kind not in (kind, *allowed)]
     assert not others, f"something else, too: {verdict}"
-    assert mine or verdict.status is VerdictStatus.PASSED, f"it says nothing of the bug: {verdict}"
-    seen = Seen.REPRODUCED if mine else Seen.NOT_SEEN
-    return BugFinding(issue, title, seen, (*evidence, f"verdict: {verdict.status}", *(each.text for each in mine)))
+    assert matching or verdict.status is VerdictStatus.PASSED, f"it says nothing of the bug: {verdict}"
+    seen = BugStatus.REPRODUCED if matching else BugStatus.NOT_SEEN
+    return BugFinding(issue, title, seen, (*evidence, f"verdict: {verdict.status}", *(each.text for each in matching)))

@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator, Mapping
 from typing import Any
 
 import pytest
-from known_bug import BugFinding, Seen
+from known_bug import BugFinding, BugStatus
 
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.backends.docker import DockerBackend
@@ -83,7 +83,9 @@ def cluster(
 
 
 @pytest.fixture
-def check(version: str, expected: Seen, record_property: Callable[[str, object], None]) -> Callable[[BugFinding], None]:
+def check(
+    version: str, expected: BugStatus, record_property: Callable[[str, object], None]
+) -> Callable[[BugFinding], None]:
     """Compare a finding with the expected result for this release, and print it at the end of the run."""
 
     def check_finding(finding: BugFinding) -> None:

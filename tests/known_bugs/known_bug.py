@@ -17,7 +17,7 @@ from rmqkit.faults import Fault
 from rmqkit.waiting import Pending, wait_until
 
 
-class Seen(StrEnum):
+class BugStatus(StrEnum):
     """The two possible results. A scenario that cannot be completed raises instead."""
 
     REPRODUCED = "REPRODUCED"
@@ -30,7 +30,7 @@ class BugFinding:
 
     issue: str
     title: str
-    seen: Seen
+    seen: BugStatus
     evidence: tuple[str, ...]
 
     def __str__(self) -> str:
@@ -42,8 +42,8 @@ def red_and_green(affected: str, fixed: str) -> pytest.MarkDecorator:
     return pytest.mark.parametrize(
         ("version", "expected"),
         [
-            pytest.param(affected, Seen.REPRODUCED, id=f"{affected}-red"),
-            pytest.param(fixed, Seen.NOT_SEEN, id=f"{fixed}-green"),
+            pytest.param(affected, BugStatus.REPRODUCED, id=f"{affected}-red"),
+            pytest.param(fixed, BugStatus.NOT_SEEN, id=f"{fixed}-green"),
         ],
     )
 
@@ -75,7 +75,7 @@ def wait_registered_for(cluster: Cluster, leader: Peer, *, seconds: float) -> No
 
 
 @dataclass(slots=True)
-class Watch:
+class StatusWatcher:
     """Polls the group's status, and records when each disagreement was first and last seen.
 
     The texts are ``GroupStatus.disagreements``, as shown by ``rmqkit status``.
@@ -85,18 +85,18 @@ class Watch:
     began: float = field(default_factory=time.monotonic)
     spans: dict[str, list[float]] = field(default_factory=dict)
 
-    def look(self) -> GroupStatus:
+    def poll(self) -> GroupStatus:
         """Poll the status once."""
         group = self.cluster.status(timeout_s=1.0).groups[0]
         at = time.monotonic() - self.began
-        for words in group.disagreements:
-            self.spans.setdefault(words, [at, at])[1] = at
+        for text in group.disagreements:
+            self.spans.setdefault(text, [at, at])[1] = at
         return group
 
-    def of(self, words: str) -> tuple[str, ...]:
-        """Return the disagreements that contain ``words``, with their times, as evidence."""
+    def of(self, fragment: str) -> tuple[str, ...]:
+        """Return the disagreements that contain ``fragment``, with their times, as evidence."""
         return tuple(
             f"{text} (first seen at {first:.1f} s, last at {last:.1f} s)"
             for text, (first, last) in self.spans.items()
-            if words in text
+            if fragment in text
         )

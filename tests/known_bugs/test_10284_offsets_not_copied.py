@@ -16,8 +16,8 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 
 import pytest
-from by_verdict import acknowledged
-from known_bug import BugFinding, Seen, red_and_green
+from by_verdict import send_acked
+from known_bug import BugFinding, BugStatus, red_and_green
 
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.peers import Peer
@@ -44,7 +44,7 @@ def change_the_master(cluster: Cluster) -> BugFinding:
     topic = f"offsets-{secrets.token_hex(4)}"
     create_topic(cluster, topic, queues=1)
     wait_topic_everywhere(cluster, topic)
-    acknowledged(cluster, topic, History())
+    send_acked(cluster, topic, History())
     master = cluster.leader()
 
     def committed(peer: Peer) -> int | None:
@@ -70,7 +70,7 @@ def change_the_master(cluster: Cluster) -> BugFinding:
     return BugFinding(
         "rocketmq #10284",
         "consumer groups begin again when another broker becomes the master",
-        Seen.NOT_SEEN if now == offset else Seen.REPRODUCED,
+        BugStatus.NOT_SEEN if now == offset else BugStatus.REPRODUCED,
         (f"offset {offset} was committed at {master}, which was killed; its successor has {now}",),
     )
 

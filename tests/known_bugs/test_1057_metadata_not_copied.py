@@ -20,9 +20,9 @@ from collections.abc import Callable, Mapping
 from contextlib import ExitStack
 
 import pytest
-from by_verdict import ENOUGH, found, judge_topic
+from by_verdict import MIN_ACKED, finding_from, judge_topic
 from firewall import dropped
-from known_bug import BugFinding, Seen
+from known_bug import BugFinding, BugStatus
 
 from rmqkit.checks import Thresholds
 from rmqkit.cluster import Cluster
@@ -72,18 +72,18 @@ def change_the_leader(cluster: Cluster, *, reachable: bool) -> BugFinding:
         create_topic(cluster, topic, queues=1)
         copied = copying(cluster, topic)
         with SteadyTraffic(cluster.nameservers, topic=topic, history=history, rate=20) as traffic:
-            traffic.wait_acknowledged(ENOUGH, timeout_s=60)
+            traffic.wait_acknowledged(MIN_ACKED, timeout_s=60)
             with kill_leader(cluster, history=history) as failover:
                 traffic.run_for(SERVED_WITHIN_S + 2)
         successor = cluster.broker(failover.successor)
         known, stored_count = topic in successor.topic_configs(), successor.max_offset(topic, 0)
-        assert stored_count >= ENOUGH, (
+        assert stored_count >= MIN_ACKED, (
             f"{failover.successor} has {stored_count} messages only: they were to be replicated"
         )
         bound_s = round(failover.failover_s) + SERVED_WITHIN_S
         # Followers without the topic cannot be read either, so the verdict has doubts as well as the outage.
         verdict = judge_topic(cluster, topic, history, Thresholds(min_replicas=3, max_outage_s=bound_s))
-    return found(
+    return finding_from(
         "rocketmq #1057, #4140",
         "topics are not copied when followers cannot reach the leader's brokerIP1",
         verdict,
@@ -97,8 +97,8 @@ def change_the_leader(cluster: Cluster, *, reachable: bool) -> BugFinding:
 @pytest.mark.parametrize(
     ("version", "reachable", "expected"),
     [
-        pytest.param("4.9.8", False, Seen.REPRODUCED, id="4.9.8-unreachable-red"),
-        pytest.param("4.9.8", True, Seen.NOT_SEEN, id="4.9.8-reachable-green"),
+        pytest.param("4.9.8", False, BugStatus.REPRODUCED, id="4.9.8-unreachable-red"),
+        pytest.param("4.9.8", True, BugStatus.NOT_SEEN, id="4.9.8-reachable-green"),
     ],
 )
 def test_topics_are_not_copied_when_followers_cannot_reach_the_leaders_address(

@@ -17,8 +17,8 @@ import secrets
 from collections.abc import Callable, Mapping
 
 import pytest
-from by_verdict import acknowledged, found, judge_topic, senders, store_unacknowledged
-from known_bug import BugFinding, Seen
+from by_verdict import finding_from, judge_topic, send_acked, senders, store_unacknowledged
+from known_bug import BugFinding, BugStatus
 
 from rmqkit.checks import Thresholds
 from rmqkit.cluster import Cluster
@@ -51,7 +51,7 @@ def replace_the_master(cluster: Cluster, *, kill_again: bool) -> BugFinding:
     topic, history = f"truncated-{secrets.token_hex(4)}", History()
     create_topic(cluster, topic, queues=1)
     wait_topic_everywhere(cluster, topic)
-    acknowledged(cluster, topic, history)
+    send_acked(cluster, topic, history)
     old, slaves = cluster.leader(), cluster.followers()
     controllers = ControllerClient(cluster.pool, old.raft_address.split(";"))
 
@@ -84,10 +84,10 @@ def replace_the_master(cluster: Cluster, *, kill_again: bool) -> BugFinding:
         cluster.start_peer(old)
     cluster.wait_ready()
     history.add_fault_event("kill", "undone", str(old))
-    acknowledged(cluster, topic, history)
+    send_acked(cluster, topic, history)
     verdict = judge_topic(cluster, topic, history, Thresholds(min_replicas=3))
     places = find_lost(cluster, verdict, history)
-    return found(
+    return finding_from(
         "rocketmq #10666",
         "a broker that truncated its log brings the removed messages back",
         verdict,
@@ -95,15 +95,15 @@ def replace_the_master(cluster: Cluster, *, kill_again: bool) -> BugFinding:
         f"{old} was killed with {REMOVED} messages that nobody else had, and followed {master}"
         + ("; then it was killed again" if kill_again else ""),
         *(places.lines(shown=0)[:1] if places is not None else ()),
-        also=["divergent"],
+        allowed=["divergent"],
     )
 
 
 @pytest.mark.parametrize(
     ("version", "kill_again", "expected"),
     [
-        pytest.param("5.5.0", True, Seen.REPRODUCED, id="5.5.0-killed-again-red"),
-        pytest.param("5.5.0", False, Seen.NOT_SEEN, id="5.5.0-killed-once-green"),
+        pytest.param("5.5.0", True, BugStatus.REPRODUCED, id="5.5.0-killed-again-red"),
+        pytest.param("5.5.0", False, BugStatus.NOT_SEEN, id="5.5.0-killed-once-green"),
     ],
 )
 def test_a_broker_that_truncated_its_log_brings_the_removed_messages_back(

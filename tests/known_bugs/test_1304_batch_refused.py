@@ -18,7 +18,7 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 
 import pytest
-from by_verdict import found, judge_topic
+from by_verdict import finding_from, judge_topic
 from known_bug import BugFinding, red_and_green
 
 from rmqkit.checks import Thresholds
@@ -63,15 +63,15 @@ def send_batches(cluster: Cluster) -> BugFinding:
     assert leader.address is not None
     target = QueueTarget.of(leader.address, topic=topic, queue_id=0, group="known_bugs")
     send_both_ways(cluster, target, topic, history)
-    came = Counter((send.sender, send.reason or "acknowledged") for send in history.sends())
-    refusals = [what for _, what in came if what != "acknowledged"]
+    counts = Counter((send.sender, send.reason or "acknowledged") for send in history.sends())
+    refusals = [what for _, what in counts if what != "acknowledged"]
     assert all(what.startswith("13 MESSAGE_ILLEGAL") for what in refusals), f"not for being a batch: {refusals}"
-    return found(
+    return finding_from(
         "rocketmq #690, #1304",
         "every batch is refused",
         judge_topic(cluster, topic, history, Thresholds(fault_required=False, max_outage_s=MAX_OUTAGE_S), on=[leader]),
         "outage",
-        *(f"{sender}: {count} messages {what}" for (sender, what), count in sorted(came.items())),
+        *(f"{sender}: {count} messages {what}" for (sender, what), count in sorted(counts.items())),
     )
 
 

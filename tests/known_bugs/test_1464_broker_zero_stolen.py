@@ -18,8 +18,8 @@ import secrets
 from collections.abc import Callable, Mapping
 
 import pytest
-from by_verdict import ENOUGH, found, judge_topic
-from known_bug import ONCE_A_MINUTE, BugFinding, Watch, red_and_green, wait_registered_for
+from by_verdict import MIN_ACKED, finding_from, judge_topic
+from known_bug import ONCE_A_MINUTE, BugFinding, StatusWatcher, red_and_green, wait_registered_for
 
 from rmqkit.checks import Thresholds, ack_gaps
 from rmqkit.cluster import Cluster
@@ -44,7 +44,7 @@ def config() -> Mapping[str, str]:
     return {**ONCE_A_MINUTE, "autoCreateTopicEnable": "false"}
 
 
-def restart(cluster: Cluster, victim: Peer, history: History, watch: Watch) -> None:
+def restart(cluster: Cluster, victim: Peer, history: History, watch: StatusWatcher) -> None:
     """Kill and restart a follower, and wait until all views agree on the leader."""
     nameserver = cluster.nameserver()
 
@@ -53,7 +53,7 @@ def restart(cluster: Cluster, victim: Peer, history: History, watch: Watch) -> N
         return victim.address not in ids.values() or Pending(f"{ids}")
 
     def back() -> bool | Pending:
-        group = watch.look()
+        group = watch.poll()
         return group.healthy or Pending(group.summary)
 
     history.add_fault_event("kill", "injected", str(victim))
@@ -68,17 +68,17 @@ def restart_a_follower(cluster: Cluster) -> BugFinding:
     topic, history = f"stolen-{secrets.token_hex(4)}", History()
     create_topic(cluster, topic, queues=1)
     leader, victim = cluster.leader(), cluster.followers()[0]
-    watch = Watch(cluster)
+    watch = StatusWatcher(cluster)
     with SteadyTraffic(cluster.nameservers, topic=topic, history=history, rate=20, always_new=True) as traffic:
-        traffic.wait_acknowledged(ENOUGH, timeout_s=60)
+        traffic.wait_acknowledged(MIN_ACKED, timeout_s=60)
         for _ in range(RESTARTS):
             wait_registered_for(cluster, leader, seconds=25)
             restart(cluster, victim, history, watch)
-            traffic.wait_acknowledged(ENOUGH, timeout_s=60)
+            traffic.wait_acknowledged(MIN_ACKED, timeout_s=60)
             if ack_gaps(history, min_s=MAX_OUTAGE_S):
                 break
     assert cluster.leader() == leader, "the leadership moved: this was no mere restart of a follower"
-    return found(
+    return finding_from(
         "rocketmq #1464",
         "a restarted follower takes broker 0 from the leader",
         judge_topic(cluster, topic, history, Thresholds(max_outage_s=MAX_OUTAGE_S), on=[leader]),

@@ -17,7 +17,7 @@ import secrets
 from collections.abc import Callable, Mapping
 
 import pytest
-from known_bug import BugFinding, Seen, red_and_green
+from known_bug import BugFinding, BugStatus, red_and_green
 
 from rmqkit.cli import main
 from rmqkit.cli.output import EXIT_FAILED, EXIT_OK
@@ -82,7 +82,7 @@ def delete_what_a_follower_lacks(cluster: Cluster, capsys: pytest.CaptureFixture
         cluster.wait_caught_up()
         evidence.append(f"{follower} caught up after {leader} was restarted")
     assert main(["status", "--cluster", cluster.name]) == EXIT_OK
-    seen = Seen.NOT_SEEN if stuck is None else Seen.REPRODUCED
+    seen = BugStatus.NOT_SEEN if stuck is None else BugStatus.REPRODUCED
     return BugFinding("rocketmq #1778", "a follower that lacks deleted messages stays behind", seen, tuple(evidence))
 
 

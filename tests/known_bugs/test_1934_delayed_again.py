@@ -16,7 +16,7 @@ from collections.abc import Callable
 from dataclasses import replace
 
 import pytest
-from by_verdict import found, judge_topic
+from by_verdict import finding_from, judge_topic
 from known_bug import BugFinding, red_and_green
 
 from rmqkit.checks import Thresholds
@@ -53,8 +53,8 @@ def send_delayed(cluster: Cluster, topic: str, history: History) -> set[str]:
     address = leader.address
 
     def delivered() -> bool | Pending:
-        there = {message.unique_key for message in read_topic_from(cluster.pool, address, topic)}
-        return there >= ids or Pending(f"{len(there & ids)} of {len(ids)}")
+        stored = {message.unique_key for message in read_topic_from(cluster.pool, address, topic)}
+        return stored >= ids or Pending(f"{len(stored & ids)} of {len(ids)}")
 
     wait_until(delivered, label="the delayed messages are delivered", timeout_s=30, interval_s=0.1)
     return ids
@@ -84,7 +84,7 @@ def change_the_leader(cluster: Cluster) -> BugFinding:
         # Delivery is in send order, so once these arrive, all redelivered messages have arrived too.
         send_delayed(cluster, topic, history)
     thresholds = Thresholds(min_acked_before=MESSAGES, min_acked_after=MESSAGES, min_replicas=3)
-    return found(
+    return finding_from(
         "rocketmq #1934, #2357",
         "delayed messages come again after a change of leader",
         judge_topic(cluster, topic, history, thresholds),

@@ -23,8 +23,8 @@ from collections.abc import Callable
 from contextlib import ExitStack
 
 import pytest
-from by_verdict import acknowledged
-from known_bug import BugFinding, Seen, raw_fault, red_and_green
+from by_verdict import send_acked
+from known_bug import BugFinding, BugStatus, raw_fault, red_and_green
 
 from rmqkit.checks import Thresholds, VerdictStatus, judge
 from rmqkit.cluster import Cluster
@@ -73,12 +73,12 @@ def kill_while_a_follower_copies(cluster: Cluster) -> BugFinding:
     topic, history = f"lagging-{secrets.token_hex(4)}", History()
     create_topic(cluster, topic, queues=1)
     wait_topic_everywhere(cluster, topic)
-    acknowledged(cluster, topic, history, 50, body=BODY)
+    send_acked(cluster, topic, history, 50, body=BODY)
     cluster.wait_caught_up()
     first, (lagging, complete) = cluster.leader(), cluster.followers()
     with ExitStack() as slow:
         with raw_fault(cluster, Isolate(target=lagging.id)):
-            acknowledged(cluster, topic, history, MISSED, body=BODY)
+            send_acked(cluster, topic, history, MISSED, body=BODY)
             wait_same(cluster, first, complete)
             with raw_fault(cluster, CutLink(target=first.id, to=complete.id, one_way=True)):
                 # It receives no heartbeats, but its vote requests get through. This starts a new term without entries.
@@ -102,7 +102,7 @@ def kill_while_a_follower_copies(cluster: Cluster) -> BugFinding:
     cluster.wait_ready()
     history.add_fault_event("kill", "undone", str(victim))
     # A peer whose log was truncated below its committed position only follows once the log has outgrown its old length.
-    acknowledged(cluster, topic, history, MISSED + 50, body=BODY)
+    send_acked(cluster, topic, history, MISSED + 50, body=BODY)
     cluster.wait_caught_up()
     unread = read_back(cluster.pool, replica_addresses(cluster.peers), topic=topic, history=history)
     verdict = judge(history, Thresholds(min_acked_before=50, min_acked_after=50, min_replicas=3))
@@ -112,7 +112,7 @@ def kill_while_a_follower_copies(cluster: Cluster) -> BugFinding:
     return BugFinding(
         "rocketmq #2178, dledger #52",
         "a peer that lacks acknowledged messages is elected",
-        Seen.REPRODUCED if lost else Seen.NOT_SEEN,
+        BugStatus.REPRODUCED if lost else BugStatus.NOT_SEEN,
         (
             f"{victim} was killed when {witness} had {all_of_it} bytes of log, and {lagging} {has}",
             f"{elected} was elected; the {str(verdict).splitlines()[0]}",

@@ -18,8 +18,8 @@ from collections.abc import Callable
 from contextlib import suppress
 
 import pytest
-from by_verdict import ENOUGH, found, judge_topic
-from known_bug import BugFinding, Watch, red_and_green
+from by_verdict import MIN_ACKED, finding_from, judge_topic
+from known_bug import BugFinding, StatusWatcher, red_and_green
 
 from rmqkit.checks import Thresholds
 from rmqkit.cluster import Cluster
@@ -62,11 +62,11 @@ def wait_succeeded(cluster: Cluster, leader: Peer) -> Peer:
     return wait_until(serves, label="a successor serves", timeout_s=60, interval_s=0.05)
 
 
-def wait_registered(successor: Peer, watch: Watch) -> None:
+def wait_registered(successor: Peer, watch: StatusWatcher) -> None:
     """Give the new leader time to register. It may never do so."""
 
     def registered() -> bool | Pending:
-        group = watch.look()
+        group = watch.poll()
         return group.leader == successor or Pending(group.summary)
 
     with suppress(WaitTimeoutError):
@@ -82,25 +82,25 @@ def kill_the_leader(cluster: Cluster) -> BugFinding:
         cluster.broker(peer).update_config({"forceRegister": "false"})
     assert cluster.leader() == leader
     with SteadyTraffic(cluster.nameservers, topic=topic, history=history, rate=20) as traffic:
-        traffic.wait_acknowledged(ENOUGH, timeout_s=60)
+        traffic.wait_acknowledged(MIN_ACKED, timeout_s=60)
         history.add_fault_event("kill", "injected", str(leader))
         cluster.kill(leader)
         successor = wait_succeeded(cluster, leader)
-        watch = Watch(cluster)
+        watch = StatusWatcher(cluster)
         wait_registered(successor, watch)
-        group, unregistered = watch.look(), watch.of("has no broker 0")
+        group, unregistered = watch.poll(), watch.of("has no broker 0")
         assert group.serving == (successor,), f"{successor} serves no more: {group.summary}"
         assert group.leader == successor or unregistered, f"not for want of a registration: {group.summary}"
         cluster.broker(successor).update_config({"forceRegister": "true"})
         traffic.wait_acknowledged(1, timeout_s=60)
         history.add_fault_event("kill", "probe-acked", str(successor))
-        traffic.wait_acknowledged(ENOUGH, timeout_s=60)
-    return found(
+        traffic.wait_acknowledged(MIN_ACKED, timeout_s=60)
+    return finding_from(
         "rocketmq #3381",
         "with forceRegister off a new leader never registers",
         judge_topic(cluster, topic, history, Thresholds(max_outage_s=MAX_OUTAGE_S), on=[successor]),
         "outage",
-        *(f"{successor} serves, but {words}" for words in unregistered),
+        *(f"{successor} serves, but {text}" for text in unregistered),
         f"afterwards: {group.summary}",
     )
 

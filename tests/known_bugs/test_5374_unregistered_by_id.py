@@ -22,9 +22,9 @@ from collections.abc import Callable, Mapping
 from contextlib import ExitStack
 
 import pytest
-from by_verdict import ENOUGH, found, judge_topic
+from by_verdict import MIN_ACKED, finding_from, judge_topic
 from firewall import dropped, ports_towards, unsent_from
-from known_bug import ONCE_A_MINUTE, BugFinding, Watch, red_and_green, wait_registered_for
+from known_bug import ONCE_A_MINUTE, BugFinding, StatusWatcher, red_and_green, wait_registered_for
 
 from rmqkit.checks import Thresholds
 from rmqkit.cluster import Cluster
@@ -60,9 +60,9 @@ def wait_succeeded(cluster: Cluster, leader: Peer) -> Peer:
     return wait_until(succeeded, label="a successor is registered", timeout_s=60, interval_s=0.05)
 
 
-def keep_watching(cluster: Cluster, ports: tuple[int, ...]) -> Watch:
+def keep_watching(cluster: Cluster, ports: tuple[int, ...]) -> StatusWatcher:
     """Watch the group until the unregistration is delivered, and then for twice the allowed outage."""
-    watch = Watch(cluster)
+    watch = StatusWatcher(cluster)
 
     def delivered() -> bool | Pending:
         left = unsent_from(cluster, ports)
@@ -72,7 +72,7 @@ def keep_watching(cluster: Cluster, ports: tuple[int, ...]) -> Watch:
     delivered_at = time.monotonic()
 
     def over() -> bool | Pending:
-        watch.look()
+        watch.poll()
         return time.monotonic() - delivered_at > 2 * MAX_OUTAGE_S or Pending("looking on")
 
     wait_until(over, label="what the NameServer makes of it", timeout_s=4 * MAX_OUTAGE_S, interval_s=0.1)
@@ -99,18 +99,18 @@ def stop_the_leader(cluster: Cluster) -> BugFinding:
             )
             traffic.wait_acknowledged(1, timeout_s=60)
             history.add_fault_event("stop", "probe-acked", str(successor))
-            traffic.wait_acknowledged(ENOUGH, timeout_s=60)
+            traffic.wait_acknowledged(MIN_ACKED, timeout_s=60)
             assert unsent_from(cluster, ports), "nothing was held back: the goodbye was delivered early"
         watch = keep_watching(cluster, ports)
-    group = watch.look()
+    group = watch.poll()
     assert group.serving == (successor,), f"{successor} does not serve any more: {group.summary}"
-    return found(
+    return finding_from(
         "rocketmq #5374",
         "the goodbye of a stopped leader unregisters its successor",
         judge_topic(cluster, topic, history, Thresholds(min_acked_before=0, max_outage_s=MAX_OUTAGE_S), on=[successor]),
         "outage",
         f"{leader} was stopped; {successor} was elected, and broker 0 of the NameServer, before its goodbye came",
-        *(f"{successor} serves, but {words}" for words in watch.of("has no broker 0")),
+        *(f"{successor} serves, but {text}" for text in watch.of("has no broker 0")),
         f"afterwards: {group.summary}",
     )
 

@@ -26,8 +26,8 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 import pytest
-from by_verdict import acknowledged, found, judge_topic
-from known_bug import BugFinding, Seen, raw_fault
+from by_verdict import finding_from, judge_topic, send_acked
+from known_bug import BugFinding, BugStatus, raw_fault
 
 from rmqkit.checks import Thresholds
 from rmqkit.cluster import Cluster
@@ -65,8 +65,8 @@ def cut_the_power_of_a_follower(cluster: Cluster, *, rebuild: bool) -> BugFindin
         wait_topic_everywhere(cluster, topic)
     follower = cluster.followers()[0]
     for _ in range(MOST_CUTS):
-        acknowledged(cluster, few, history, FEW)
-        acknowledged(cluster, many, History(), MANY)
+        send_acked(cluster, few, history, FEW)
+        send_acked(cluster, many, History(), MANY)
         with raw_fault(cluster, PowerCut(str(follower))):
             pass
         cluster.wait_caught_up()
@@ -80,24 +80,24 @@ def cut_the_power_of_a_follower(cluster: Cluster, *, rebuild: bool) -> BugFindin
     sent = history.send_count
     with inject(cluster, TransferLeadership(str(follower)), history=history):
         pass
-    acknowledged(cluster, few, history)
+    send_acked(cluster, few, history)
     verdict = judge_topic(cluster, few, history, Thresholds(min_replicas=3))
-    return found(
+    return finding_from(
         "rocketmq #7355",
         "a broker that lost its power assigns queue offsets again",
         verdict,
         "acknowledged-lost",
         f"after its power failure, {follower} had {kept} of {sent} messages in the queue",
-        also=("divergent",),
+        allowed=("divergent",),
     )
 
 
 @pytest.mark.parametrize(
     ("version", "rebuild", "expected"),
     [
-        pytest.param("4.9.8", False, Seen.REPRODUCED, id="4.9.8-red"),
-        pytest.param("4.9.8", True, Seen.NOT_SEEN, id="4.9.8-rebuilt-green"),
-        pytest.param("5.3.2", False, Seen.NOT_SEEN, id="5.3.2-green"),
+        pytest.param("4.9.8", False, BugStatus.REPRODUCED, id="4.9.8-red"),
+        pytest.param("4.9.8", True, BugStatus.NOT_SEEN, id="4.9.8-rebuilt-green"),
+        pytest.param("5.3.2", False, BugStatus.NOT_SEEN, id="5.3.2-green"),
     ],
 )
 def test_a_broker_that_lost_its_power_assigns_queue_offsets_again(

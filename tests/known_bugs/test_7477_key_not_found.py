@@ -16,7 +16,7 @@ import secrets
 from collections.abc import Callable, Mapping
 
 import pytest
-from known_bug import BugFinding, Seen, red_and_green
+from known_bug import BugFinding, BugStatus, red_and_green
 
 from rmqkit.client.outcomes import Acknowledged
 from rmqkit.client.producer import Producer
@@ -70,9 +70,9 @@ def kill_all_brokers(cluster: Cluster) -> BugFinding:
     try:
         wait_until(indexed, label="every peer finds the messages again", timeout_s=10, interval_s=0.5)
     except WaitTimeoutError:
-        seen = Seen.REPRODUCED
+        seen = BugStatus.REPRODUCED
     else:
-        seen = Seen.NOT_SEEN
+        seen = BugStatus.NOT_SEEN
     return BugFinding(
         "rocketmq #7477",
         "after all brokers were killed, messages are not found by their ids",

@@ -19,8 +19,8 @@ import secrets
 from collections.abc import Callable
 
 import pytest
-from by_verdict import acknowledged, found, judge_topic
-from known_bug import BugFinding, Seen
+from by_verdict import finding_from, judge_topic, send_acked
+from known_bug import BugFinding, BugStatus
 
 from rmqkit.checks import Thresholds
 from rmqkit.cluster import Cluster
@@ -63,7 +63,7 @@ def change_the_leader(cluster: Cluster, *, wait: bool) -> BugFinding:
     topic, history = f"offsets-{secrets.token_hex(4)}", History()
     create_topic(cluster, topic, queues=1)
     wait_topic_everywhere(cluster, topic)
-    acknowledged(cluster, topic, history)
+    send_acked(cluster, topic, history)
     leader = cluster.leader()
     commit(cluster, topic, 1)
     wait_copied(cluster, topic, 1)
@@ -73,9 +73,9 @@ def change_the_leader(cluster: Cluster, *, wait: bool) -> BugFinding:
     assert committed(cluster, topic, leader, history) == CONSUMED
     with kill_leader(cluster, history=history) as failover:
         now = committed(cluster, topic, failover.successor, history)
-    acknowledged(cluster, topic, history)
+    send_acked(cluster, topic, history)
     when = "when every follower had copied it" if wait else "a moment later"
-    return found(
+    return finding_from(
         "rocketmq #7790, #3210",
         "consumer offsets go back when the leader changes",
         judge_topic(cluster, topic, history, Thresholds(min_replicas=3)),
@@ -88,8 +88,8 @@ def change_the_leader(cluster: Cluster, *, wait: bool) -> BugFinding:
 @pytest.mark.parametrize(
     ("version", "wait", "expected"),
     [
-        pytest.param("4.9.8", False, Seen.REPRODUCED, id="4.9.8-at-once-red"),
-        pytest.param("4.9.8", True, Seen.NOT_SEEN, id="4.9.8-copied-green"),
+        pytest.param("4.9.8", False, BugStatus.REPRODUCED, id="4.9.8-at-once-red"),
+        pytest.param("4.9.8", True, BugStatus.NOT_SEEN, id="4.9.8-copied-green"),
     ],
 )
 def test_consumer_offsets_go_back_when_the_leader_changes(

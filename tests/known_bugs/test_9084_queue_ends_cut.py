@@ -22,8 +22,8 @@ import time
 from collections.abc import Callable, Mapping
 
 import pytest
-from by_verdict import acknowledged, found, judge_topic
-from known_bug import BugFinding, Seen
+from by_verdict import finding_from, judge_topic, send_acked
+from known_bug import BugFinding, BugStatus
 
 from rmqkit.checks import Thresholds
 from rmqkit.cluster import Cluster
@@ -63,16 +63,16 @@ def kill_all_while_idle(cluster: Cluster) -> BugFinding:
     topic, history = f"tail-{secrets.token_hex(4)}", History()
     create_topic(cluster, topic, queues=1)
     wait_topic_everywhere(cluster, topic)
-    acknowledged(cluster, topic, history, MESSAGES)
+    send_acked(cluster, topic, history, MESSAGES)
     cluster.wait_caught_up()
     for peer in cluster.peers:
         wait_checkpoint(cluster, peer)
     with kill_peers(cluster, cluster.peers, allow_quorum_loss=True, history=history):
         pass
-    acknowledged(cluster, topic, history)
+    send_acked(cluster, topic, history)
     verdict = judge_topic(cluster, topic, history, Thresholds(min_acked_before=MESSAGES, min_replicas=3))
     places = find_lost(cluster, verdict, history)
-    return found(
+    return finding_from(
         "rocketmq #9084",
         "brokers that were killed no longer deliver the last messages before",
         verdict,
@@ -84,8 +84,8 @@ def kill_all_while_idle(cluster: Cluster) -> BugFinding:
 @pytest.mark.parametrize(
     ("version", "recheck", "expected"),
     [
-        pytest.param("5.3.2", "false", Seen.REPRODUCED, id="5.3.2-by-default-red"),
-        pytest.param("5.3.2", "true", Seen.NOT_SEEN, id="5.3.2-rechecked-green"),
+        pytest.param("5.3.2", "false", BugStatus.REPRODUCED, id="5.3.2-by-default-red"),
+        pytest.param("5.3.2", "true", BugStatus.NOT_SEEN, id="5.3.2-rechecked-green"),
     ],
 )
 def test_killed_brokers_no_longer_deliver_their_last_messages(

@@ -17,8 +17,8 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 import pytest
-from by_verdict import acknowledged, judge_topic
-from known_bug import BugFinding, Seen, raw_fault, red_and_green
+from by_verdict import judge_topic, send_acked
+from known_bug import BugFinding, BugStatus, raw_fault, red_and_green
 
 from rmqkit.checks import Thresholds, VerdictStatus
 from rmqkit.cluster import Cluster
@@ -49,7 +49,7 @@ def cut_the_power(cluster: Cluster) -> BugFinding:
     topic, history = f"forgotten-{secrets.token_hex(4)}", History()
     (broker,) = cluster.peers
     create_topic(cluster, topic, queues=QUEUES)
-    acknowledged(cluster, topic, history)
+    send_acked(cluster, topic, history)
     # This puts the new file's name on disk, which would otherwise take up to five seconds.
     run_beside(cluster, broker, ["sync", f"{STORE_DIR}/config"])
     with raw_fault(cluster, PowerCut("all", flush_config=False)):
@@ -62,7 +62,7 @@ def cut_the_power(cluster: Cluster) -> BugFinding:
     return BugFinding(
         "rocketmq #9705",
         "a broker forgets its topics in a power failure",
-        Seen.REPRODUCED if forgotten else Seen.NOT_SEEN,
+        BugStatus.REPRODUCED if forgotten else BugStatus.NOT_SEEN,
         (
             f"after the power failure, {broker} {'does not know' if forgotten else 'knows'} the topic",
             f"verdict: {verdict.status}, after the topic was created {'again' if forgotten else 'a second time'}",

@@ -16,7 +16,7 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 
 import pytest
-from known_bug import BugFinding, Seen, red_and_green
+from known_bug import BugFinding, BugStatus, red_and_green
 
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.topics import create_topic
@@ -54,7 +54,7 @@ def change_the_master(cluster: Cluster) -> BugFinding:
     return BugFinding(
         "rocketmq #9804",
         "topics are lost when another broker becomes the master",
-        Seen.REPRODUCED if lost else Seen.NOT_SEEN,
+        BugStatus.REPRODUCED if lost else BugStatus.NOT_SEEN,
         (f"{new} replaced {old} as the master, and lacks {len(lost)} of {len(names)} topics",),
     )
 

@@ -16,7 +16,7 @@ import time
 from collections.abc import Callable
 
 import pytest
-from known_bug import BugFinding, Seen, red_and_green
+from known_bug import BugFinding, BugStatus, red_and_green
 
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.topics import create_topic, wait_topic_everywhere
@@ -36,19 +36,19 @@ def watch_topics(cluster: Cluster) -> BugFinding:
     for name in names:
         wait_topic_everywhere(cluster, name)
     followers = cluster.followers()
-    looks, fewest = dict.fromkeys(followers, 0), dict.fromkeys(followers, TOPICS)
+    polls, fewest = dict.fromkeys(followers, 0), dict.fromkeys(followers, TOPICS)
     began = time.monotonic()
     while time.monotonic() - began < ROUNDS_S:
         for peer in followers:
-            there = len(names & cluster.broker(peer).topic_configs().keys())
-            looks[peer] += there < TOPICS
-            fewest[peer] = min(fewest[peer], there)
+            topic_count = len(names & cluster.broker(peer).topic_configs().keys())
+            polls[peer] += topic_count < TOPICS
+            fewest[peer] = min(fewest[peer], topic_count)
     return BugFinding(
         "rocketmq #9984",
         "followers have no topics for a moment, every ten seconds",
-        Seen.REPRODUCED if any(looks.values()) else Seen.NOT_SEEN,
+        BugStatus.REPRODUCED if any(polls.values()) else BugStatus.NOT_SEEN,
         tuple(
-            f"{peer} lacked some of {TOPICS} topics at {looks[peer]} looks; it had {fewest[peer]} at the worst"
+            f"{peer} lacked some of {TOPICS} topics at {polls[peer]} looks; it had {fewest[peer]} at the worst"
             for peer in followers
         ),
     )

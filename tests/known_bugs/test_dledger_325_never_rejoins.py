@@ -29,7 +29,7 @@ from collections.abc import Callable
 from contextlib import ExitStack
 
 import pytest
-from known_bug import BugFinding, Seen, raw_fault
+from known_bug import BugFinding, BugStatus, raw_fault
 
 from rmqkit.checks import VerdictStatus
 from rmqkit.cluster import Cluster
@@ -97,7 +97,7 @@ def isolate_a_follower(cluster: Cluster, *, voted: bool) -> BugFinding:
     evidence = [f"verdict: {result.verdict.status}", *(doubt.text for doubt in result.verdict.doubts)]
     if not result.unread:
         assert result.verdict.status is VerdictStatus.PASSED, str(result.verdict)
-        return BugFinding(*BUG, Seen.NOT_SEEN, tuple(evidence))
+        return BugFinding(*BUG, BugStatus.NOT_SEEN, tuple(evidence))
     assert result.verdict.status is VerdictStatus.INCONCLUSIVE, str(result.verdict)
     assert f"cannot follow {leader}, the leader of term" in result.unread[follower.id]
 
@@ -112,14 +112,14 @@ def isolate_a_follower(cluster: Cluster, *, voted: bool) -> BugFinding:
     cluster.start_peer(leader)
     cluster.wait_caught_up(timeout_s=60)
     evidence.append(f"{follower} caught up after {other} was elected")
-    return BugFinding(*BUG, Seen.REPRODUCED, tuple(evidence))
+    return BugFinding(*BUG, BugStatus.REPRODUCED, tuple(evidence))
 
 
 @pytest.mark.parametrize(
     ("version", "voted", "expected"),
     [
-        pytest.param("4.9.8", True, Seen.REPRODUCED, id="4.9.8-after-a-vote-red"),
-        pytest.param("4.9.8", False, Seen.NOT_SEEN, id="4.9.8-without-a-vote-green"),
+        pytest.param("4.9.8", True, BugStatus.REPRODUCED, id="4.9.8-after-a-vote-red"),
+        pytest.param("4.9.8", False, BugStatus.NOT_SEEN, id="4.9.8-without-a-vote-green"),
     ],
 )
 def test_an_isolated_follower_never_follows_again(

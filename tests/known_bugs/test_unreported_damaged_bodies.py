@@ -19,8 +19,8 @@ from collections.abc import Callable, Mapping
 from functools import partial
 
 import pytest
-from by_verdict import acknowledged, found, judge_topic
-from known_bug import BugFinding, Seen, raw_fault
+from by_verdict import finding_from, judge_topic, send_acked
+from known_bug import BugFinding, BugStatus, raw_fault
 
 from rmqkit.checks import Thresholds
 from rmqkit.cluster import Cluster
@@ -51,13 +51,13 @@ def java_consumer(cluster: Cluster, topic: str) -> RmqConsumer:
 def flip_a_bit(cluster: Cluster, *, target: str) -> BugFinding:
     topic, history = f"damaged-{secrets.token_hex(4)}", History()
     create_topic(cluster, topic, queues=1)
-    acknowledged(cluster, topic, history, body=BODY)
+    send_acked(cluster, topic, history, body=BODY)
     cluster.wait_caught_up()
     with raw_fault(cluster, Damage(target, topic=topic)), java_consumer(cluster, topic) as consumer:
         received = consumer.drain(timeout_s=60)
         verdict = judge_topic(cluster, topic, history, Thresholds(fault_required=False), on=[cluster.leader()])
     wrong = [message.body for message in received if message.body != BODY]
-    finding = found(
+    finding = finding_from(
         "unreported",
         "consumers receive messages that were damaged on the broker's disk",
         verdict,
@@ -65,15 +65,15 @@ def flip_a_bit(cluster: Cluster, *, target: str) -> BugFinding:
         f"a bit was flipped in the log of the {target}",
         f"{len(wrong)} of {len(received)} messages that a Java consumer received had another body: {wrong}",
     )
-    assert bool(wrong) == (finding.seen is Seen.REPRODUCED), f"the verdict and the consumer disagree: {finding}"
+    assert bool(wrong) == (finding.seen is BugStatus.REPRODUCED), f"the verdict and the consumer disagree: {finding}"
     return finding
 
 
 @pytest.mark.parametrize(
     ("version", "target", "expected"),
     [
-        pytest.param("5.5.0", "leader", Seen.REPRODUCED, id="5.5.0-red"),
-        pytest.param("5.5.0", "follower", Seen.NOT_SEEN, id="5.5.0-other-replica-green"),
+        pytest.param("5.5.0", "leader", BugStatus.REPRODUCED, id="5.5.0-red"),
+        pytest.param("5.5.0", "follower", BugStatus.NOT_SEEN, id="5.5.0-other-replica-green"),
     ],
 )
 def test_consumers_receive_damaged_messages(

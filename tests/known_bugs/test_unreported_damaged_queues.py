@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 import pytest
-from known_bug import BugFinding, Seen, red_and_green
+from known_bug import BugFinding, BugStatus, red_and_green
 
 from rmqkit.checks import VerdictStatus
 from rmqkit.cluster import Cluster
@@ -27,14 +27,14 @@ MOST_KILLS = 3
 
 def kill_leaders(cluster: Cluster) -> BugFinding:
     evidence = []
-    seen = Seen.NOT_SEEN
+    seen = BugStatus.NOT_SEEN
     for _ in range(MOST_KILLS):
         result = chaos(cluster, drill_schedule(cluster))
         (failover,) = result.injections
         damaged = [finding for finding in result.verdict.violations if finding.kind == "corrupt"]
         assert damaged or result.verdict.status is VerdictStatus.PASSED, f"it says nothing of the bug: {result.verdict}"
         if damaged:
-            seen = Seen.REPRODUCED
+            seen = BugStatus.REPRODUCED
             evidence += [f"{failover.target} was killed", *(each.text for each in damaged), *damaged[0].examples]
             break
         evidence.append(f"{failover.target} was killed, and every replica could be read")

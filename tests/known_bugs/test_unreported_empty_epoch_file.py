@@ -16,7 +16,7 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 import pytest
-from known_bug import BugFinding, Seen, raw_fault
+from known_bug import BugFinding, BugStatus, raw_fault
 
 from rmqkit.cluster import Cluster
 from rmqkit.errors import BrokerExitedError
@@ -34,17 +34,17 @@ def cut_the_power(cluster: Cluster, *, flushed: bool) -> BugFinding:
     with raw_fault(cluster, PowerCut("all", flush_config=flushed)):
         pass
     try:
-        seen, evidence = Seen.NOT_SEEN, [cluster.wait_ready().groups[0].summary]
+        seen, evidence = BugStatus.NOT_SEEN, [cluster.wait_ready().groups[0].summary]
     except BrokerExitedError as error:
-        seen, evidence = Seen.REPRODUCED, [error.what]
+        seen, evidence = BugStatus.REPRODUCED, [error.what]
     return BugFinding("unreported", "new brokers do not start after a power failure", seen, tuple(evidence))
 
 
 @pytest.mark.parametrize(
     ("version", "flushed", "expected"),
     [
-        pytest.param("5.5.0", False, Seen.REPRODUCED, id="5.5.0-red"),
-        pytest.param("5.5.0", True, Seen.NOT_SEEN, id="5.5.0-flushed-green"),
+        pytest.param("5.5.0", False, BugStatus.REPRODUCED, id="5.5.0-red"),
+        pytest.param("5.5.0", True, BugStatus.NOT_SEEN, id="5.5.0-flushed-green"),
     ],
 )
 def test_brokers_do_not_start_after_a_power_failure(

@@ -21,7 +21,7 @@ from collections.abc import Callable, Mapping
 
 import pytest
 from firewall import ports_towards
-from known_bug import BugFinding, Seen, raw_fault
+from known_bug import BugFinding, BugStatus, raw_fault
 
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.readiness import RESTART_AFTER_S
@@ -74,7 +74,7 @@ def change_the_master(cluster: Cluster, *, old_master_runs: bool) -> BugFinding:
     return BugFinding(
         "not reported",
         "a slave goes on copying from the old master",
-        Seen.NOT_SEEN if len(status.in_sync) == len(cluster.peers) else Seen.REPRODUCED,
+        BugStatus.NOT_SEEN if len(status.in_sync) == len(cluster.peers) else BugStatus.REPRODUCED,
         (
             f"{new} replaced {old} as the master; {slave} is connected to {old} {len(copies_from_old())} times",
             f"afterwards: {status.summary}",
@@ -85,8 +85,8 @@ def change_the_master(cluster: Cluster, *, old_master_runs: bool) -> BugFinding:
 @pytest.mark.parametrize(
     ("version", "old_master_runs", "expected"),
     [
-        pytest.param("5.5.0", True, Seen.REPRODUCED, id="5.5.0-old-master-runs-red"),
-        pytest.param("5.5.0", False, Seen.NOT_SEEN, id="5.5.0-old-master-killed-green"),
+        pytest.param("5.5.0", True, BugStatus.REPRODUCED, id="5.5.0-old-master-runs-red"),
+        pytest.param("5.5.0", False, BugStatus.NOT_SEEN, id="5.5.0-old-master-killed-green"),
     ],
 )
 def test_a_slave_goes_on_copying_from_the_old_master(

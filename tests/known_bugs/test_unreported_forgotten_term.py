@@ -28,8 +28,8 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 import pytest
-from by_verdict import acknowledged
-from known_bug import BugFinding, Seen, raw_fault
+from by_verdict import send_acked
+from known_bug import BugFinding, BugStatus, raw_fault
 from test_2178_lagging_peer_leads import wait_led
 
 from rmqkit.checks import Thresholds, VerdictStatus, judge
@@ -76,7 +76,7 @@ def let_an_old_leader_return(cluster: Cluster, *, flush_term: bool) -> BugFindin
     topic, history = f"forgotten-{secrets.token_hex(4)}", History()
     create_topic(cluster, topic, queues=1)
     wait_topic_everywhere(cluster, topic)
-    acknowledged(cluster, topic, history)
+    send_acked(cluster, topic, history)
     cluster.wait_caught_up()
     old, followers = cluster.leader(), list(cluster.followers())
     term = cluster.raft(old).term(other_peer_id=followers[0].id)
@@ -101,7 +101,7 @@ def let_an_old_leader_return(cluster: Cluster, *, flush_term: bool) -> BugFindin
             pass
     evidence.append(f"{new} leads in term {new_term} after the power failure of {cut.target}")
     history.add_fault_event("power-cut", "undone", cut.target)
-    acknowledged(cluster, topic, history)
+    send_acked(cluster, topic, history)
 
     (other,) = {*followers} - {new}
     cluster.kill(new)
@@ -109,7 +109,7 @@ def let_an_old_leader_return(cluster: Cluster, *, flush_term: bool) -> BugFindin
     evidence.append(f"{wait_led(cluster, [old, other], [old, other])} leads after the return of {old}")
     cluster.start_peer(new)
     cluster.wait_ready()
-    acknowledged(cluster, topic, history)
+    send_acked(cluster, topic, history)
     cluster.wait_caught_up()
     read_back(cluster.pool, replica_addresses(cluster.peers), topic=topic, history=history)
     verdict = judge(history, Thresholds(min_replicas=3))
@@ -119,7 +119,7 @@ def let_an_old_leader_return(cluster: Cluster, *, flush_term: bool) -> BugFindin
     return BugFinding(
         "unreported",
         "after a power failure DLedger forgets its term, and then acknowledged messages",
-        Seen.REPRODUCED if lost else Seen.NOT_SEEN,
+        BugStatus.REPRODUCED if lost else BugStatus.NOT_SEEN,
         (*evidence, f"verdict: {verdict.status}", *(each.text for each in (*lost, *when))),
     )
 
@@ -127,8 +127,8 @@ def let_an_old_leader_return(cluster: Cluster, *, flush_term: bool) -> BugFindin
 @pytest.mark.parametrize(
     ("version", "flush_term", "expected"),
     [
-        pytest.param("4.9.8", False, Seen.REPRODUCED, id="4.9.8-red"),
-        pytest.param("4.9.8", True, Seen.NOT_SEEN, id="4.9.8-flushed-green"),
+        pytest.param("4.9.8", False, BugStatus.REPRODUCED, id="4.9.8-red"),
+        pytest.param("4.9.8", True, BugStatus.NOT_SEEN, id="4.9.8-flushed-green"),
     ],
 )
 def test_messages_acknowledged_after_a_power_failure_can_be_lost(

@@ -24,8 +24,8 @@ import time
 from collections.abc import Callable
 
 import pytest
-from by_verdict import acknowledged, judge_topic
-from known_bug import BugFinding, Seen
+from by_verdict import judge_topic, send_acked
+from known_bug import BugFinding, BugStatus
 
 from rmqkit.checks import Thresholds, VerdictStatus
 from rmqkit.client.group import heartbeat_command
@@ -92,7 +92,7 @@ def close_a_connection(cluster: Cluster, *, answered: bool) -> BugFinding:
     with RmqConsumer(
         cluster.nameservers, cluster=cluster, driver="java", topic=topic, group=GROUP, history=history
     ) as consumer:
-        acknowledged(cluster, topic, history)
+        send_acked(cluster, topic, history)
         consumer.drain(timeout_s=60)
         with SteadyTraffic(cluster.nameservers, topic=topic, history=history, rate=20) as traffic:
             closed_at, listed = second_connection(cluster, topic, traffic, answered=answered)
@@ -112,7 +112,7 @@ def close_a_connection(cluster: Cluster, *, answered: bool) -> BugFinding:
     return BugFinding(
         "rocketmq, no issue",
         "a member whose connection is gone keeps its share of the queues",
-        Seen.REPRODUCED if undrained else Seen.NOT_SEEN,
+        BugStatus.REPRODUCED if undrained else BugStatus.NOT_SEEN,
         (
             f"the group's one member has 1 connection; {HANDLED_WITHIN_S:.0f} s after the other was closed {lists}",
             f"it had received everything {received_s:.0f} s after the other was closed",
@@ -125,8 +125,8 @@ def close_a_connection(cluster: Cluster, *, answered: bool) -> BugFinding:
 @pytest.mark.parametrize(
     ("version", "answered", "expected"),
     [
-        pytest.param("4.9.8", False, Seen.REPRODUCED, id="4.9.8-at-once-red"),
-        pytest.param("4.9.8", True, Seen.NOT_SEEN, id="4.9.8-answered-green"),
+        pytest.param("4.9.8", False, BugStatus.REPRODUCED, id="4.9.8-at-once-red"),
+        pytest.param("4.9.8", True, BugStatus.NOT_SEEN, id="4.9.8-answered-green"),
     ],
 )
 def test_a_disconnected_member_keeps_its_share_of_the_queues(

@@ -23,7 +23,7 @@ import secrets
 from collections.abc import Callable, Mapping
 
 import pytest
-from by_verdict import found, judge_topic, senders
+from by_verdict import finding_from, judge_topic, senders
 from firewall import accepted_from, dropped, ports_towards
 from known_bug import BugFinding, red_and_green
 
@@ -70,7 +70,7 @@ def replace_the_master(cluster: Cluster) -> BugFinding:
             CONTROLLER.transfer_leadership(cluster.pool, old, new)
             wait_until(left, label=f"{new} leaves {old}", timeout_s=60)
         history.add_fault_event("isolate", "undone", str(old))
-    return found(
+    return finding_from(
         "not reported",
         "a master that has been replaced acknowledges messages that no other broker has",
         judge_topic(cluster, topic, history, Thresholds(min_replicas=1, min_acked_after=0), on=[new]),

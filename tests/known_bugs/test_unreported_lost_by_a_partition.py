@@ -20,7 +20,7 @@ import secrets
 from collections.abc import Callable, Mapping
 
 import pytest
-from by_verdict import acknowledged, found, judge_topic, senders
+from by_verdict import finding_from, judge_topic, send_acked, senders
 from known_bug import BugFinding, raw_fault, red_and_green
 
 from rmqkit.checks import Thresholds
@@ -59,10 +59,10 @@ def partition_the_master_and_a_slave(cluster: Cluster) -> BugFinding:
             wait_until(elected, label=f"the controllers elect {successor}", timeout_s=60)
         history.add_fault_event("isolate", "undone", f"{master},{companion}")
     cluster.wait_ready()
-    acknowledged(cluster, topic, history)
+    send_acked(cluster, topic, history)
     verdict = judge_topic(cluster, topic, history, Thresholds(min_replicas=3))
     places = find_lost(cluster, verdict, history)
-    return found(
+    return finding_from(
         "not reported",
         "a master in a network partition acknowledges messages that will be lost",
         verdict,

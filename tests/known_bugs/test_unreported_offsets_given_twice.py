@@ -24,8 +24,8 @@ import secrets
 from collections.abc import Callable, Mapping
 
 import pytest
-from by_verdict import acknowledged, found, judge_topic, senders
-from known_bug import BugFinding, Seen
+from by_verdict import finding_from, judge_topic, send_acked, senders
+from known_bug import BugFinding, BugStatus
 
 from rmqkit.checks import Thresholds
 from rmqkit.cluster import Cluster
@@ -96,10 +96,10 @@ def restart_the_leader_at_once(cluster: Cluster) -> BugFinding:
         pytest.fail(
             f"in {RESTARTS} restarts a leader was elected again in its term {again} times: too little was tried"
         )
-    acknowledged(cluster, topic, history)
+    send_acked(cluster, topic, history)
     verdict = judge_topic(cluster, topic, history, Thresholds(min_replicas=3))
     places = find_lost(cluster, verdict, history)
-    return found(
+    return finding_from(
         "not reported",
         "a leader that is back at once gives queue offsets twice",
         verdict,
@@ -112,10 +112,10 @@ def restart_the_leader_at_once(cluster: Cluster) -> BugFinding:
 @pytest.mark.parametrize(
     ("version", "role", "expected"),
     [
-        pytest.param("4.9.8", "ASYNC_MASTER", Seen.REPRODUCED, id="4.9.8-by-default-red"),
-        pytest.param("4.9.8", "SLAVE", Seen.NOT_SEEN, id="4.9.8-as-slave-green"),
-        pytest.param("5.3.2", "ASYNC_MASTER", Seen.REPRODUCED, id="5.3.2-by-default-red"),
-        pytest.param("5.3.2", "SLAVE", Seen.NOT_SEEN, id="5.3.2-as-slave-green"),
+        pytest.param("4.9.8", "ASYNC_MASTER", BugStatus.REPRODUCED, id="4.9.8-by-default-red"),
+        pytest.param("4.9.8", "SLAVE", BugStatus.NOT_SEEN, id="4.9.8-as-slave-green"),
+        pytest.param("5.3.2", "ASYNC_MASTER", BugStatus.REPRODUCED, id="5.3.2-by-default-red"),
+        pytest.param("5.3.2", "SLAVE", BugStatus.NOT_SEEN, id="5.3.2-as-slave-green"),
     ],
 )
 def test_a_quickly_restarted_leader_assigns_queue_offsets_twice(

@@ -15,8 +15,8 @@ import time
 from collections.abc import Callable, Mapping
 
 import pytest
-from by_verdict import ENOUGH, found, judge_topic
-from known_bug import BugFinding, Seen
+from by_verdict import MIN_ACKED, finding_from, judge_topic
+from known_bug import BugFinding, BugStatus
 
 from rmqkit.checks import Thresholds
 from rmqkit.client.message import OutgoingMessage
@@ -53,7 +53,7 @@ def transfer_there_and_back(cluster: Cluster, decision: Decision) -> BugFinding:
     wait_topic_everywhere(cluster, "Orders")
     leader, follower = cluster.leader(), cluster.followers()[0]
     with SteadyTraffic(cluster.nameservers, topic="Orders", history=history, rate=20) as traffic:
-        traffic.wait_acknowledged(ENOUGH, timeout_s=60)
+        traffic.wait_acknowledged(MIN_ACKED, timeout_s=60)
         traffic.run_for(5)  # the transaction is now due to be checked
         history.add_fault_event("transfer", "injected", str(follower))
         transfer(cluster, leader, follower)
@@ -67,9 +67,9 @@ def transfer_there_and_back(cluster: Cluster, decision: Decision) -> BugFinding:
         wait_until(serves, label=f"{leader} is the master again", timeout_s=120, interval_s=0.2)
         served_after_s = time.monotonic() - elected_at
         history.add_fault_event("transfer", "undone", str(follower))
-        traffic.wait_acknowledged(ENOUGH, timeout_s=60)
+        traffic.wait_acknowledged(MIN_ACKED, timeout_s=60)
         assert traffic.wait_all_served(timeout_s=60)
-    return found(
+    return finding_from(
         "not reported",
         "a leader with an open transaction needs a minute to step down",
         judge_topic(cluster, "Orders", history, Thresholds(max_outage_s=MAX_OUTAGE_S), on=[leader]),
@@ -82,8 +82,8 @@ def transfer_there_and_back(cluster: Cluster, decision: Decision) -> BugFinding:
 @pytest.mark.parametrize(
     ("decision", "expected"),
     [
-        pytest.param(Decision.UNKNOWN, Seen.REPRODUCED, id="open-red"),
-        pytest.param(Decision.COMMIT, Seen.NOT_SEEN, id="committed-green"),
+        pytest.param(Decision.UNKNOWN, BugStatus.REPRODUCED, id="open-red"),
+        pytest.param(Decision.COMMIT, BugStatus.NOT_SEEN, id="committed-green"),
     ],
 )
 def test_an_open_transaction_delays_the_next_change_of_role(

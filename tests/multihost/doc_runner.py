@@ -25,9 +25,9 @@ _BLOCK = re.compile(r"^```(\w+)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 
 def blocks(heading: str, language: str, *, of: str) -> list[str]:
     """Return the code blocks of one language under a heading, in order."""
-    _, there, rest = (DOCS / of).read_text(encoding="utf-8").partition(f"\n## {heading}\n")
+    _, separator, rest = (DOCS / of).read_text(encoding="utf-8").partition(f"\n## {heading}\n")
     found = [text for kind, text in _BLOCK.findall(rest.partition("\n## ")[0]) if kind == language]
-    assert there, f"{of} has no heading {heading!r}"
+    assert separator, f"{of} has no heading {heading!r}"
     assert found, f"{of} has no {language} below {heading!r}"
     return found
 

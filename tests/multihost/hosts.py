@@ -136,8 +136,8 @@ class Host:
     @contextmanager
     def isolated_from(self, others: Sequence[Host]) -> Iterator[None]:
         """Drop all packets between this host and the given hosts. Other traffic is unaffected."""
-        there = ",".join(other.address for other in others)
-        rules = [("INPUT", "--source", there), ("OUTPUT", "--destination", there)]
+        addresses = ",".join(other.address for other in others)
+        rules = [("INPUT", "--source", addresses), ("OUTPUT", "--destination", addresses)]
         with ExitStack() as undo:
             for rule in rules:
                 self._iptables("--insert", *rule)
@@ -145,8 +145,8 @@ class Host:
             yield
 
     def _iptables(self, *rule: str) -> None:
-        there = ("nsenter", f"--net=/run/netns/{self.namespace}")
-        subprocess.run([*there, "iptables", "-w", "5", *rule, "--jump", "DROP"], check=True, timeout=30)
+        nsenter = ("nsenter", f"--net=/run/netns/{self.namespace}")
+        subprocess.run([*nsenter, "iptables", "-w", "5", *rule, "--jump", "DROP"], check=True, timeout=30)
 
     def _empty(self) -> bool | Pending:
         left = _members(self.cgroup)
@@ -262,9 +262,9 @@ def _plug(switch: str, *, port: str, inside: str, namespace: str | None, address
     _ip("-n", switch, "link", "add", port, "type", "veth", "peer", "name", inside)
     _ip("-n", switch, "link", "set", inside, "netns", namespace if namespace is not None else str(os.getpid()))
     _ip("-n", switch, "link", "set", port, "master", "br0", "up")
-    there = ("-n", namespace) if namespace is not None else ()
-    _ip(*there, "address", "add", address, "dev", inside)
-    _ip(*there, "link", "set", inside, "up")
+    options = ("-n", namespace) if namespace is not None else ()
+    _ip(*options, "address", "add", address, "dev", inside)
+    _ip(*options, "link", "set", inside, "up")
 
 
 def _free_network() -> str:

@@ -36,17 +36,17 @@ class Load:
 
     def note(self, kind: str, step: str, target: str) -> None:
         """Record a phase of a fault: injected, undone or caught-up."""
-        for each in self.groups:
-            each.history.add_fault_event(kind, step, target)
+        for load in self.groups:
+            load.history.add_fault_event(kind, step, target)
 
     def wait_acknowledged(self, more: int, *, timeout_s: float = 120) -> None:
         """Wait until each group has acknowledged this many more messages."""
-        for each in self.groups:
-            each.traffic.wait_acknowledged(more, timeout_s=timeout_s)
+        for load in self.groups:
+            load.traffic.wait_acknowledged(more, timeout_s=timeout_s)
 
     def outage_s(self, group: str) -> float:
         """Return the longest time in which a group acknowledged nothing."""
-        return longest_gap_s(next(each.history for each in self.groups if each.group == group))
+        return longest_gap_s(next(load.history for load in self.groups if load.group == group))
 
 
 def prepare(cluster: Cluster, name: str) -> dict[str, str]:

@@ -302,9 +302,9 @@ def test_migrating_from_dledger_to_controller_mode_loses_nothing(hosts: Hosts) -
                     for service in services:
                         service.wait_consumed()
                 step("Ordered messages")
-                (look,) = commands("Ordered messages", of=GUIDE)
+                (inspect,) = commands("Ordered messages", of=GUIDE)
                 wait_until(
-                    lambda: Pending(seen) if re.search(r"(?m)^Orders ", seen := hosts.type(look)) else True,
+                    lambda: Pending(seen) if re.search(r"(?m)^Orders ", seen := hosts.type(inspect)) else True,
                     label="the ordered messages are consumed",
                     timeout_s=120,
                     interval_s=1,
@@ -315,12 +315,12 @@ def test_migrating_from_dledger_to_controller_mode_loses_nothing(hosts: Hosts) -
                 hosts.type(*commands("3. Make the old group read-only", of=GUIDE))
                 with ordered.sending():
                     step("4. Wait until the old group is drained")
-                    (look,) = commands("4. Wait until the old group is drained", of=GUIDE)
+                    (inspect,) = commands("4. Wait until the old group is drained", of=GUIDE)
                     seen, since = "", 0.0
 
                     def drained() -> bool | Pending:
                         nonlocal seen, since
-                        before, seen = seen, hosts.type(look)
+                        before, seen = seen, hosts.type(inspect)
                         since = since if seen == before else time.monotonic()
                         delayed = re.findall(r"scheduleMessageOffset_\d+ *: (\d+),(\d+)", seen)
                         none_left = "Diff Total: 0" in seen and all(done == stored for done, stored in delayed)

@@ -56,7 +56,7 @@ def output_pattern(text: str) -> str:
 
 def test_each_step_works_as_documented(doc_runner: DocRunner) -> None:
     steps = commands("Step by step", of=DOCUMENT)
-    check, reach, prepare, deploy, look, create_topic, use, change, break_it, down = steps
+    check, reach, prepare, deploy, inspect, create_topic, use, change, break_it, down = steps
     (example,) = blocks("Step by step", "text", of=DOCUMENT)
 
     assert " 0 errors" in doc_runner.run(check).err
@@ -70,7 +70,7 @@ def test_each_step_works_as_documented(doc_runner: DocRunner) -> None:
         f"the document shows\n{example}\nand this came:\n{runner.err}"
     )
 
-    brokers = re.findall(r"^(RaftNode\d\d) +n\d ", doc_runner.retry_until_ok(look), re.MULTILINE)
+    brokers = re.findall(r"^(RaftNode\d\d) +n\d ", doc_runner.retry_until_ok(inspect), re.MULTILINE)
     assert sorted(brokers) == ["RaftNode00"] * 3 + ["RaftNode01"] * 3
     created = doc_runner.run(create_topic)
     assert created.code == 0, str(created)
@@ -89,7 +89,7 @@ def test_each_step_works_as_documented(doc_runner: DocRunner) -> None:
 
 
 def test_the_rendered_folders_can_be_deployed_by_hand(doc_runner: DocRunner) -> None:
-    render, bring, stores, examine, start, look = commands("By hand", of=DOCUMENT)
+    render, bring, stores, examine, start, inspect = commands("By hand", of=DOCUMENT)
     (tree,) = blocks("By hand", "text", of=DOCUMENT)
 
     doc_runner.check_output(render)
@@ -104,4 +104,4 @@ def test_the_rendered_folders_can_be_deployed_by_hand(doc_runner: DocRunner) -> 
 
     with ThreadPoolExecutor(len(doc_runner.hosts)) as workers:
         list(workers.map(on_its_own, doc_runner.hosts))
-    doc_runner.retry_until_ok(look)
+    doc_runner.retry_until_ok(inspect)

@@ -74,18 +74,20 @@ def test_docker_restarts_a_crashed_container_but_not_one_it_killed(doc_runner: D
         host = next(each for each in doc_runner.hosts if str(leader.address).startswith(f"{each.address}:"))
         return leader.id, host, f"orders-{GROUP.lower()}-{leader.id}-1"
 
-    def told(host: Host, name: str, what: str) -> str:
+    def inspect(host: Host, name: str, what: str) -> str:
         return host.docker("inspect", "--format", what, name).strip()
 
     with under_load(cluster, "policies") as load:
         peer, host, name = found()
-        before = int(told(host, name, "{{.RestartCount}}"))
+        before = int(inspect(host, name, "{{.RestartCount}}"))
         load.note("kill", "injected", peer)
         # Kill it from the host's PID namespace, because PID 1 cannot be killed from inside its container.
         run_on_host = ("run", "--rm", "--network", "none", "--pid", "host", "--user", "0", "--entrypoint", "sh")
-        host.docker(*run_on_host, f"rmqkit/rocketmq:{VERSION}", "-c", f"kill -9 {told(host, name, '{{.State.Pid}}')}")
+        host.docker(
+            *run_on_host, f"rmqkit/rocketmq:{VERSION}", "-c", f"kill -9 {inspect(host, name, '{{.State.Pid}}')}"
+        )
         wait_until(
-            lambda: int(told(host, name, "{{.RestartCount}}")) > before or Pending("not yet"),
+            lambda: int(inspect(host, name, "{{.RestartCount}}")) > before or Pending("not yet"),
             label="Docker starts it again",
             timeout_s=60,
         )
@@ -103,7 +105,7 @@ def test_docker_restarts_a_crashed_container_but_not_one_it_killed(doc_runner: D
             timeout_s=60,
             tolerate=(NoLeaderError,),
         )
-        assert told(host, name, "{{.State.Status}}") == "exited"
+        assert inspect(host, name, "{{.State.Status}}") == "exited"
         host.docker("start", name)
         load.note("kill", "undone", peer)
         assert_healthy(doc_runner, cluster)

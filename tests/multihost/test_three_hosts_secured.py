@@ -55,7 +55,7 @@ def secured(three_hosts: tuple[Host, ...], tmp_path_factory: pytest.TempPathFact
     accounts, named = (doc_runner.localize(text) for text in blocks(HEADING, "yaml", of=DOCUMENT))
     (client_config,) = blocks(HEADING, "properties", of=DOCUMENT)
     certificate, files, last = commands(HEADING, of=DOCUMENT)
-    deploy, look = last.splitlines()
+    deploy, inspect = last.splitlines()
     (doc_runner.folder / "plain_acl.yml").write_text(accounts, encoding="utf-8")
     (doc_runner.folder / "client.properties").write_text(client_config, encoding="utf-8")
     write_spec(doc_runner.spec, three_hosts, **yaml.safe_load(named))
@@ -64,7 +64,7 @@ def secured(three_hosts: tuple[Host, ...], tmp_path_factory: pytest.TempPathFact
         doc_runner.check_output(files)
         result = doc_runner.run(deploy)
         assert result.code == 0, str(result)
-        seen = doc_runner.retry_until_ok(look)
+        seen = doc_runner.retry_until_ok(inspect)
         service = AclFile.parse(accounts, where="plain_acl.yml").account("orders-service")
         assert service is not None
         tls = Tls(ca=doc_runner.folder / "ca.pem")

@@ -71,9 +71,9 @@ def suite(tmp_path: Path) -> Path:
 
 def run(suite: Path, *options: object, environment: Mapping[str, str] | None = None) -> CommandResult:
     """Run pytest as a user would."""
-    words = ("--strict-markers", "-p", "no:cacheprovider", "--rmq-timeout", 180, "--rmq-artifacts", "off", *options)
+    argv = ("--strict-markers", "-p", "no:cacheprovider", "--rmq-timeout", 180, "--rmq-artifacts", "off", *options)
     done = subprocess.run(
-        [sys.executable, "-m", "pytest", suite.name, *map(str, words)],
+        [sys.executable, "-m", "pytest", suite.name, *map(str, argv)],
         cwd=suite.parent,
         env={**os.environ, **(environment or {})},
         capture_output=True,
@@ -95,13 +95,13 @@ def wait_until_unchanged(nameservers: str, *, brokers: int = 3) -> None:
 
     def probe() -> bool | Pending:
         with Cluster.attach(nameservers) as cluster:
-            there = [peer for peer in cluster.peers if peer.address is not None]
-            if len(there) < brokers:
-                return Pending(f"registered: {', '.join(map(str, there))}")
+            registered = [peer for peer in cluster.peers if peer.address is not None]
+            if len(registered) < brokers:
+                return Pending(f"registered: {', '.join(map(str, registered))}")
             status = cluster.status()
             if not status.healthy:
                 return Pending("; ".join(status.lines()))
-            left = {f"{name} on {peer}" for peer in there for name in cluster.broker(peer).topic_configs()}
+            left = {f"{name} on {peer}" for peer in registered for name in cluster.broker(peer).topic_configs()}
             left = {each for each in left if each.startswith("test_")}
             return Pending(f"topics {', '.join(sorted(left))}") if left else True
 

@@ -39,16 +39,16 @@ def seen(hosts: tuple[Host, ...]) -> Iterator[Cluster]:
 @pytest.fixture(scope="module")
 def running(three_hosts: tuple[Host, ...], tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
     """The output folder of `rmqkit render`, with `docker compose up` run on each host and undone afterwards."""
-    there = tmp_path_factory.mktemp("by-hand")
-    spec = write_spec(there / "cluster.yaml", three_hosts, groups=len(GROUPS))
-    rendered = rmqkit("render", spec, "-o", there / "deploy")
+    folder = tmp_path_factory.mktemp("by-hand")
+    spec = write_spec(folder / "cluster.yaml", three_hosts, groups=len(GROUPS))
+    rendered = rmqkit("render", spec, "-o", folder / "deploy")
     assert rendered.code == 0, str(rendered)
     ship(f"rmqkit/rocketmq:{VERSION}", three_hosts)
     try:
-        compose_up(three_hosts, there / "deploy", brokers=len(three_hosts) * len(GROUPS))
-        yield there / "deploy"
+        compose_up(three_hosts, folder / "deploy", brokers=len(three_hosts) * len(GROUPS))
+        yield folder / "deploy"
     finally:
-        compose(three_hosts, there / "deploy", "down", "--volumes")
+        compose(three_hosts, folder / "deploy", "down", "--volumes")
 
 
 def test_three_rendered_folders_form_two_healthy_groups(running: Path, three_hosts: tuple[Host, ...]) -> None:
@@ -68,14 +68,18 @@ def test_a_killed_leader_loses_nothing_and_does_not_affect_the_other_group(
         victim, other = host_of(cluster, three_hosts, GROUPS[0]), cluster.leader(GROUPS[1])
     with (
         victim.connect() as engine,
-        Cluster.attach(cluster.nameservers, backend=engine, project="orders", timeout_s=180) as there,
+        Cluster.attach(cluster.nameservers, backend=engine, project="orders", timeout_s=180) as attached,
     ):
         result = chaos(
-            there, drill_schedule(there, GROUPS[0]), broker_group=GROUPS[0], plan=RunPlan(rate=100), on_progress=print
+            attached,
+            drill_schedule(attached, GROUPS[0]),
+            broker_group=GROUPS[0],
+            plan=RunPlan(rate=100),
+            on_progress=print,
         )
         print(f"leader killed: nothing acknowledged for {result.longest_outage_s:.1f} s; {result.verdict}")
         assert result.verdict.status is VerdictStatus.PASSED, str(result.verdict)
-        assert there.leader(GROUPS[1]) == there.peer(other.id, group=GROUPS[1])
+        assert attached.leader(GROUPS[1]) == attached.peer(other.id, group=GROUPS[1])
 
 
 def test_a_partitioned_host_loses_leadership_but_no_acknowledged_message(

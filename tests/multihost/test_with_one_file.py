@@ -53,18 +53,18 @@ def for_host(number: int, hosts: tuple[Host, ...]) -> str:
 @pytest.fixture(scope="module")
 def running(three_hosts: tuple[Host, ...], tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
     """A folder per host, with `docker compose up` run in each and undone afterwards."""
-    there = tmp_path_factory.mktemp("one-file")
+    folder = tmp_path_factory.mktemp("one-file")
     for number, host in enumerate(three_hosts):
-        (there / host.name).mkdir()
-        shutil.copy(FILE, there / host.name)
-        (there / host.name / ".env").write_text(for_host(number, three_hosts), encoding="utf-8")
+        (folder / host.name).mkdir()
+        shutil.copy(FILE, folder / host.name)
+        (folder / host.name / ".env").write_text(for_host(number, three_hosts), encoding="utf-8")
     ship(f"rmqkit/rocketmq:{VERSION}", three_hosts)
     command = ("--file", FILE.name)
     try:
-        compose_up(three_hosts, there, *command, brokers=len(three_hosts))
-        yield there
+        compose_up(three_hosts, folder, *command, brokers=len(three_hosts))
+        yield folder
     finally:
-        compose(three_hosts, there, *command, "down", "--volumes")
+        compose(three_hosts, folder, *command, "down", "--volumes")
 
 
 def namesrv_addr(hosts: tuple[Host, ...]) -> str:

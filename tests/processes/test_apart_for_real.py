@@ -41,7 +41,7 @@ with socket.create_server(("0.0.0.0", int(words["listenPort"]))) as server:
         with peer:
             peer.sendall(b"%d " % os.getuid() + peer.recv(100))
 """
-LOOK = SidecarTask(purpose="look", do=":", undo=":", verify_undo=":", network=True)
+INSPECT = SidecarTask(purpose="look", do=":", undo=":", verify_undo=":", network=True)
 
 
 @pytest.fixture
@@ -80,7 +80,7 @@ def echo_reply(port: int) -> str:
 
 
 def rules(cluster: Cluster) -> list[str]:
-    code, lines = run_sidecar(cluster, LOOK, "iptables-save")
+    code, lines = run_sidecar(cluster, INSPECT, "iptables-save")
     assert code == 0, lines
     return [line for line in lines if CHAIN_PREFIX in line]
 
@@ -135,7 +135,7 @@ def test_rules_apply_only_to_the_clusters_network_and_are_reverted(cluster: Clus
 
 
 def test_a_failed_command_leaves_no_guard(cluster: Cluster, machine: ProcessBackend) -> None:
-    assert run_sidecar(cluster, LOOK, "echo why; exit 3") == (3, ["why"])
+    assert run_sidecar(cluster, INSPECT, "echo why; exit 3") == (3, ["why"])
     assert machine.helpers("r") == set()
 
 

@@ -36,7 +36,7 @@ OF_THE_MACHINE = ("RMQKIT_CA_BUNDLE", "RMQKIT_JAVA", "RMQKIT_MAVEN_SETTINGS")
 """How it reaches Maven's repositories, and the JDK that it is to take."""
 
 
-class Newcomer:
+class NewUser:
     """A user with an empty home, and rmqkit installed from its wheel."""
 
     def __init__(self, folder: Path) -> None:
@@ -76,7 +76,7 @@ class Newcomer:
 
 
 @pytest.fixture
-def newcomer(tmp_path: Path) -> Iterator[Newcomer]:
+def newcomer(tmp_path: Path) -> Iterator[NewUser]:
     """Install as root, because pip needs root's settings to reach the package index. Only the user runs rmqkit."""
     build = [sys.executable, "-m", "build", "--wheel", "--no-isolation", "--outdir", str(tmp_path), str(ROOT)]
     subprocess.run(build, check=True, capture_output=True, cwd=tmp_path)
@@ -84,7 +84,7 @@ def newcomer(tmp_path: Path) -> Iterator[Newcomer]:
     venv.create(tmp_path / "venv", with_pip=True)
     pip = [str(tmp_path / "venv" / "bin" / "python"), "-m", "pip", "install", "--quiet", str(wheel)]
     subprocess.run(pip, check=True, cwd=tmp_path, env={**os.environ, "PYTHONPATH": ""})
-    yield Newcomer(tmp_path)
+    yield NewUser(tmp_path)
     shutil.rmtree(tmp_path)  # half a gigabyte
 
 
@@ -96,7 +96,7 @@ def processes_of_user() -> list[str]:
     return [line for line in done.stdout.splitlines() if not line.startswith("Z")]
 
 
-def test_the_first_drill_builds_and_the_second_starts_immediately(newcomer: Newcomer) -> None:
+def test_the_first_drill_builds_and_the_second_starts_immediately(newcomer: NewUser) -> None:
     for built in (True, False):
         found, output = newcomer.drill()
         assert ("is not built yet" in output) is built
@@ -105,7 +105,9 @@ def test_the_first_drill_builds_and_the_second_starts_immediately(newcomer: Newc
         assert found["faults"][0]["target"] != found["faults"][0]["successor"]
         assert found["longest_outage_s"] > 1.0, "nothing was interrupted: was the leader really killed?"
     wait_until(
-        lambda: not (there := processes_of_user()) or Pending(f"{there}"), label="nothing of it runs", timeout_s=30
+        lambda: not (remaining := processes_of_user()) or Pending(f"{remaining}"),
+        label="nothing of it runs",
+        timeout_s=30,
     )
     assert list(Cache(newcomer.home / ".cache" / "rmqkit").clusters.iterdir()) == []
     assert list((newcomer.home / "tmp").iterdir()) == []

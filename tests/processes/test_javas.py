@@ -22,7 +22,7 @@ def test_every_suitable_java_accepts_its_options_without_warnings(
     assert javas, f"none of {machine.javas} runs {required.what}"
     for java in javas:
         chosen = jvm_options(role, major=java.major, heap=512, data=tmp_path, home=tmp_path)
-        words = [java.executable, *chosen, *TEST_JAVA_OPTS.split(), "-version"]
-        done = subprocess.run(words, capture_output=True, text=True, check=False)
+        argv = [java.executable, *chosen, *TEST_JAVA_OPTS.split(), "-version"]
+        done = subprocess.run(argv, capture_output=True, text=True, check=False)
         assert done.returncode == 0, f"{java}: {done.stderr}{done.stdout}"
         assert "warning" not in (done.stderr + done.stdout).lower(), java

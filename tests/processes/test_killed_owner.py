@@ -76,9 +76,9 @@ class Owner:
 
     def __init__(self, machine: ProcessBackend, spec: ClusterSpec, temporary: Path) -> None:
         self.machine = machine
-        words = [str(machine.cache.root), str(machine.javas[0].home), spec.to_json()]
+        argv = [str(machine.cache.root), str(machine.javas[0].home), spec.to_json()]
         self.process = subprocess.Popen(
-            [sys.executable, "-c", OWNER, *words],
+            [sys.executable, "-c", OWNER, *argv],
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             env={**os.environ, "TMPDIR": str(temporary)},
@@ -123,9 +123,9 @@ def test_an_owner_killed_at_any_moment_leaves_nothing_and_the_next_start_is_clea
             listening = [
                 port for host in (spec.advertise, ANY_ADDRESS) for port in ports_in_use(spec.ports(), host=host)
             ]
-            there = [*processes_of(private_cache.cache), *disks_of(private_cache.cache)]
-            there += (f"port {port}" for port in sorted(set(listening)))
-            return not there or Pending(", ".join(there))
+            remaining = [*processes_of(private_cache.cache), *disks_of(private_cache.cache)]
+            remaining += (f"port {port}" for port in sorted(set(listening)))
+            return not remaining or Pending(", ".join(remaining))
 
         span = 0.0
         for number in range(KILLS + 1):

@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
-BASES = ("rmqkit/base-build:jdk8", "rmqkit/base-runtime:jdk8")
+BASE_IMAGES = ("rmqkit/base-build:jdk8", "rmqkit/base-runtime:jdk8")
 
 ENGINE = """
 _engine_is_up() { [ -z "${NO_ENGINE:-}" ]; }
@@ -174,7 +174,7 @@ class Machine:
         return self
 
     def script(self, name: str, *arguments: str, **env: str) -> subprocess.CompletedProcess[str]:
-        return self.run(str(self.root / "scripts" / name), *arguments, **{"HAVE": " ".join(BASES)} | env)
+        return self.run(str(self.root / "scripts" / name), *arguments, **{"HAVE": " ".join(BASE_IMAGES)} | env)
 
     @property
     def notes(self) -> list[str]:

@@ -16,7 +16,7 @@ Handler = Callable[[Command], Command]
 
 
 @dataclass(frozen=True, slots=True)
-class Asked:
+class RecordedRequest:
     """One request that the scripted pool saw."""
 
     address: str
@@ -33,7 +33,7 @@ class ScriptedPool:
     def __init__(self) -> None:
         self.security = NO_SECURITY
         self._handlers: dict[tuple[str, int], list[Handler]] = {}
-        self.asked: list[Asked] = []
+        self.requests: list[RecordedRequest] = []
 
     def close(self) -> None:
         """There is nothing to close."""
@@ -47,7 +47,7 @@ class ScriptedPool:
         del timeout_s
         if not isinstance(command, Command):
             command = decode(command.frame(0))
-        self.asked.append(Asked(address, command))
+        self.requests.append(RecordedRequest(address, command))
         handlers = self._handlers.get((address, command.code))
         if not handlers:
             raise ConnectFailedError(
@@ -73,7 +73,7 @@ class ScriptedPool:
 
     def codes(self, address: str) -> tuple[int, ...]:
         """Return the request codes sent to ``address``, in order."""
-        return tuple(asked.command.code for asked in self.asked if asked.address == address)
+        return tuple(asked.command.code for asked in self.requests if asked.address == address)
 
 
 @dataclass(frozen=True, slots=True)

@@ -378,9 +378,9 @@ BAD: list[tuple[str, str]] = [
 ]
 
 
-@pytest.mark.parametrize(("text", "words"), BAD)
-def test_a_mistake_in_a_document_is_reported(text: str, words: str) -> None:
+@pytest.mark.parametrize(("text", "expected"), BAD)
+def test_a_mistake_in_a_document_is_reported(text: str, expected: str) -> None:
     found = [*wrong_commands(text), *wrong_scripts(text), *wrong_options(text), *wrong_names(text)]
     found += [*wrong_links(text, README), *private_names(text)]
     assert len(found) == 1, found
-    assert words in found[0]
+    assert expected in found[0]

@@ -26,14 +26,14 @@ BUILD, RUNTIME = IMAGE / "build", IMAGE / "runtime"
 COMPLAINTS = yaml.safe_load((Path(__file__).parent / "git_complaints.yaml").read_text())
 
 
-@pytest.mark.parametrize("said", COMPLAINTS["unreachable"].values(), ids=COMPLAINTS["unreachable"])
-def test_an_unreachable_host_is_recognized(said: str) -> None:
-    assert run("sh", str(BUILD / "git-unreachable.sh"), stdin=said).returncode == 0
+@pytest.mark.parametrize("output", COMPLAINTS["unreachable"].values(), ids=COMPLAINTS["unreachable"])
+def test_an_unreachable_host_is_recognized(output: str) -> None:
+    assert run("sh", str(BUILD / "git-unreachable.sh"), stdin=output).returncode == 0
 
 
-@pytest.mark.parametrize("said", COMPLAINTS["reached"].values(), ids=COMPLAINTS["reached"])
-def test_a_host_that_responded_is_not_treated_as_unreachable(said: str) -> None:
-    assert run("sh", str(BUILD / "git-unreachable.sh"), stdin=said).returncode == 1
+@pytest.mark.parametrize("output", COMPLAINTS["reached"].values(), ids=COMPLAINTS["reached"])
+def test_a_host_that_responded_is_not_treated_as_unreachable(output: str) -> None:
+    assert run("sh", str(BUILD / "git-unreachable.sh"), stdin=output).returncode == 1
 
 
 # ---- choosing the DLedger version ---------------------------------------------
@@ -131,9 +131,9 @@ def dledger_repository(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """A repository with four commits on master: 0.1-SNAPSHOT, 0.1, a fix tagged v0.1, and 0.2-SNAPSHOT."""
     where = tmp_path_factory.mktemp("dledger")
 
-    def git(*words: str) -> str:
+    def git(*argv: str) -> str:
         identity = ("-c", "user.name=t", "-c", "user.email=t@example.invalid")
-        done = run("git", *identity, *words, cwd=where, env={"HOME": str(where)})
+        done = run("git", *identity, *argv, cwd=where, env={"HOME": str(where)})
         assert done.returncode == 0, done.stderr
         return done.stdout.strip()
 

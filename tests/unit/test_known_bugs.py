@@ -15,7 +15,7 @@ FOLDER = ROOT / "tests" / "known_bugs"
 ENOUGH = Thresholds(min_acked_before=5, min_acked_after=5, min_replicas=3)
 
 SCENARIO = """
-from known_bug import BugFinding, Seen, red_and_green
+from known_bug import BugFinding, BugStatus, red_and_green
 
 @red_and_green("1.0.0", "2.0.0")
 def test_it(version, check):
@@ -32,32 +32,37 @@ def frame(pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch) -> pytest.
 
 
 @pytest.mark.parametrize(
-    ("answers", "evidence", "outcomes", "words"),
+    ("answers", "evidence", "outcomes", "expected"),
     [
-        ('{"1.0.0": Seen.REPRODUCED, "2.0.0": Seen.NOT_SEEN}', ("n0 said so",), {"passed": 2}, "*2.0.0: *: NOT SEEN"),
         (
-            '{"1.0.0": Seen.NOT_SEEN, "2.0.0": Seen.NOT_SEEN}',
+            '{"1.0.0": BugStatus.REPRODUCED, "2.0.0": BugStatus.NOT_SEEN}',
+            ("n0 said so",),
+            {"passed": 2},
+            "*2.0.0: *: NOT SEEN",
+        ),
+        (
+            '{"1.0.0": BugStatus.NOT_SEEN, "2.0.0": BugStatus.NOT_SEEN}',
             ("n0 said so",),
             {"passed": 1, "failed": 1},
             "*on 1.0.0, REPRODUCED was expected of rocketmq #0, it breaks: NOT SEEN*",
         ),
         (
-            '{"1.0.0": Seen.REPRODUCED, "2.0.0": Seen.REPRODUCED}',
+            '{"1.0.0": BugStatus.REPRODUCED, "2.0.0": BugStatus.REPRODUCED}',
             ("n0 said so",),
             {"passed": 1, "failed": 1},
             "*on 2.0.0, NOT SEEN was expected of rocketmq #0, it breaks: REPRODUCED*",
         ),
-        ('{"1.0.0": Seen.REPRODUCED, "2.0.0": Seen.NOT_SEEN}', (), {"failed": 2}, "*without evidence*"),
+        ('{"1.0.0": BugStatus.REPRODUCED, "2.0.0": BugStatus.NOT_SEEN}', (), {"failed": 2}, "*without evidence*"),
     ],
     ids=["as known", "not reproduced", "not fixed", "without evidence"],
 )
 def test_an_unexpected_result_fails(
-    frame: pytest.Pytester, answers: str, evidence: tuple[str, ...], outcomes: dict[str, int], words: str
+    frame: pytest.Pytester, answers: str, evidence: tuple[str, ...], outcomes: dict[str, int], expected: str
 ) -> None:
     frame.makepyfile(SCENARIO.format(answers=answers, evidence=evidence))
     result = frame.runpytest("-p", "no:cacheprovider")
     result.assert_outcomes(**outcomes)
-    result.stdout.fnmatch_lines([words])
+    result.stdout.fnmatch_lines([expected])
     if evidence:
         result.stdout.fnmatch_lines(["*known bugs*", "1.0.0: rocketmq #0, it breaks: *", "  n0 said so"])
 
@@ -65,10 +70,10 @@ def test_an_unexpected_result_fails(
 def found_in(saved: str, *, kind: str, monkeypatch: pytest.MonkeyPatch) -> str:
     """Return the known-bug harness's result for a saved history, where a violation of ``kind`` is the bug."""
     monkeypatch.syspath_prepend(str(FOLDER))
-    from by_verdict import found
+    from by_verdict import finding_from
 
     history = load_history(ROOT / "tests" / "histories" / f"{saved}.jsonl")
-    return str(found("rocketmq #0", "it breaks", judge(history, ENOUGH), kind, "n0 said so"))
+    return str(finding_from("rocketmq #0", "it breaks", judge(history, ENOUGH), kind, "n0 said so"))
 
 
 def test_a_violation_of_its_kind_reproduces_a_bug_and_a_passed_run_does_not(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -85,5 +90,7 @@ def test_the_page_lists_every_scenario_and_each_expects_both_results() -> None:
     for path in scenarios:
         text = path.read_text(encoding="utf-8")
         assert path.name in page, f"{path.name} is not in docs/known-bugs.md"
-        assert "red_and_green(" in text or {"Seen.REPRODUCED", "Seen.NOT_SEEN"} <= set(re.findall(r"Seen\.\w+", text))
+        assert "red_and_green(" in text or {"BugStatus.REPRODUCED", "BugStatus.NOT_SEEN"} <= set(
+            re.findall(r"BugStatus\.\w+", text)
+        )
         assert "pytest.mark.long" in text, f"{path.name} would run by default"

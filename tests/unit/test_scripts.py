@@ -13,7 +13,7 @@ import time
 from pathlib import Path
 
 import pytest
-from script_machine import BASES, LINGER, Machine
+from script_machine import BASE_IMAGES, LINGER, Machine
 
 
 @pytest.fixture
@@ -40,9 +40,9 @@ DEFAULTS = ("maven:3.9-eclipse-temurin-8", "eclipse-temurin:8-jre")
 @pytest.mark.parametrize(
     ("env", "pulled", "made"),
     [
-        ({"HAVE": " ".join(BASES)}, [], False),
+        ({"HAVE": " ".join(BASE_IMAGES)}, [], False),
         ({"HAVE": " ".join(DEFAULTS)}, [], False),
-        ({"HAVE": f"{BASES[0]} {DEFAULTS[1]}"}, [], False),
+        ({"HAVE": f"{BASE_IMAGES[0]} {DEFAULTS[1]}"}, [], False),
         ({}, [DEFAULTS[1], DEFAULTS[0]], False),
         ({"RMQKIT_BUILD_IMAGE": "mine"}, [DEFAULTS[1]], False),
         ({"RMQKIT_BUILD_IMAGE": "mine", "RMQKIT_RUNTIME_IMAGE": "mine too"}, [], False),
@@ -109,12 +109,12 @@ def test_a_drill_uses_docker_or_else_the_local_java(
     if not env.pop("java", ""):
         for name in ("java", "javac", "mvn"):
             (machine.stubs / name).unlink()
-    words = tmp_path / "words"
-    done = machine.ready().script("drill", *arguments, PATH=path, WORDS=str(words), **env)
+    argv_file = tmp_path / "words"
+    done = machine.ready().script("drill", *arguments, PATH=path, WORDS=str(argv_file), **env)
     assert done.returncode == 0, done.stderr
     assert ("engine" in machine.notes) is (backend == "docker")
     assert not [note for note in machine.notes if note.startswith("apt ")], "something was installed"
-    assert words.read_text().splitlines() == [
+    assert argv_file.read_text().splitlines() == [
         f"build --backend {backend} store_with_dledger",
         f"drill --backend {backend} --version store_with_dledger",
     ]
@@ -129,7 +129,7 @@ def signalled(
         command = ("sh", "-c", 'trap "" INT; exec "$@"', "sh", *command)
     with subprocess.Popen(
         command,
-        env=machine.environment(HAVE=" ".join(BASES), **{lingers: LINGER}),
+        env=machine.environment(HAVE=" ".join(BASE_IMAGES), **{lingers: LINGER}),
         text=True,
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,
@@ -195,13 +195,13 @@ def test_a_setup_that_fails_late_is_reported(machine: Machine) -> None:
 def test_the_default_run_includes_failover_tests_without_docker(
     machine: Machine, tmp_path: Path, option: str | None, stages: int
 ) -> None:
-    words = tmp_path / "words"
-    words.touch()
-    done = machine.ready().script("test", *filter(None, [option]), WORDS=str(words))
+    argv_file = tmp_path / "words"
+    argv_file.touch()
+    done = machine.ready().script("test", *filter(None, [option]), WORDS=str(argv_file))
     assert done.returncode == 0, done.stdout
     assert machine.notes.count("pytest --rmq-backend=process") == stages
     # The build runs once in parallel with the checks, and again so that a failure is reported in its own stage.
-    assert words.read_text().splitlines().count("build --backend process 4.9.8") == 2 * stages
+    assert argv_file.read_text().splitlines().count("build --backend process 4.9.8") == 2 * stages
 
 
 @pytest.mark.parametrize(
@@ -232,14 +232,14 @@ def test_without_a_jdk_the_failover_tests_use_docker(
 
 
 @pytest.mark.parametrize(
-    ("left", "there"),
+    ("left", "has_old_leftovers"),
     [("", "1"), ("ps", "1"), ("folder", "1"), ("engine", "")],
 )
-def test_leftovers_fail_the_run(machine: Machine, left: str, there: str) -> None:
-    if there:
+def test_leftovers_fail_the_run(machine: Machine, left: str, has_old_leftovers: str) -> None:
+    if has_old_leftovers:
         (machine.temp / "rmqkit-run-6@1-of-somebody").mkdir()
         (machine.temp / ".cache/rmqkit/v1/runs/of-somebody").mkdir(parents=True)
-    done = machine.ready().script("test", LEFT=left, THERE=there)
+    done = machine.ready().script("test", LEFT=left, THERE=has_old_leftovers)
     assert ("failed: nothing is left behind" in done.stdout) is bool(left), done.stdout
     assert "of somebody" not in done.stdout
     assert done.stdout.splitlines()[-1].endswith(f", {int(bool(left))} failed")

@@ -71,7 +71,7 @@ def test_python_is_installed_if_missing(debian: Callable[[Packages], Machine], a
 
 
 @pytest.mark.parametrize(
-    ("allowed", "installed", "said"),
+    ("allowed", "installed", "expected"),
     [
         ({}, [], "run again with --install-engine"),
         ({"CI": "true"}, ["installed python3", "installed python3-venv"], "Python 3.9.2"),
@@ -79,12 +79,12 @@ def test_python_is_installed_if_missing(debian: Callable[[Packages], Machine], a
     ids=["may install nothing", "its own is too old"],
 )
 def test_an_unsuitable_python_ends_the_setup(
-    debian: Callable[[Packages], Machine], allowed: dict[str, str], installed: list[str], said: str
+    debian: Callable[[Packages], Machine], allowed: dict[str, str], installed: list[str], expected: str
 ) -> None:
     machine = debian({"python3": {"python3": OLD_PYTHON}})
     path = machine.path_without(*PYTHONS)
     done = machine.with_setup("timed x venv_ensure || exit 9", PATH=path, RMQKIT_PYTHON="", **allowed)
     assert done.returncode == 4, done.stderr
     assert "no Python 3.11 or later in the PATH" in done.stderr
-    assert said in done.stderr
+    assert expected in done.stderr
     assert machine.notes == installed

@@ -49,12 +49,12 @@ def fetched(machine: Machine, **arguments: str) -> str:
 
 @pytest.mark.parametrize("source", ["git", "auto"])
 def test_a_token_in_a_repository_url_is_neither_shown_nor_stored(machine: Machine, source: str) -> None:
-    told = fetched(machine, SOURCE=source, ROCKETMQ_REF="store_with_dledger")
-    assert "http://127.0.0.1:1/rocketmq.git" in told
+    output = fetched(machine, SOURCE=source, ROCKETMQ_REF="store_with_dledger")
+    assert "http://127.0.0.1:1/rocketmq.git" in output
     # If git was requested explicitly, the build does not fall back to a release.
-    assert ("source release" in told) is ("https://mirror.invalid/x" in told) is (source == "auto")
-    assert "user" not in told
-    assert "ken" not in told
+    assert ("source release" in output) is ("https://mirror.invalid/x" in output) is (source == "auto")
+    assert "user" not in output
+    assert "ken" not in output
 
 
 @pytest.mark.parametrize(
@@ -64,17 +64,17 @@ def test_a_token_in_a_repository_url_is_neither_shown_nor_stored(machine: Machin
 def test_auto_downloads_numbered_releases_and_uses_git_for_the_default_branch(
     machine: Machine, ref: str, release: str
 ) -> None:
-    told = fetched(machine, SOURCE="auto", ROCKETMQ_REF=ref, RELEASE=release)
+    output = fetched(machine, SOURCE="auto", ROCKETMQ_REF=ref, RELEASE=release)
     expected = "4.5.1" if ref == "store_with_dledger" else ref
-    assert f"official source release of RocketMQ {expected}, by" in told
-    assert ("git hosting cannot be reached" in told) is (ref == "store_with_dledger")
+    assert f"official source release of RocketMQ {expected}, by" in output
+    assert ("git hosting cannot be reached" in output) is (ref == "store_with_dledger")
 
 
 @pytest.mark.parametrize("release", ["feature", "4.5.1"])
 def test_an_unavailable_branch_is_never_replaced_by_a_release(machine: Machine, release: str) -> None:
-    told = fetched(machine, SOURCE="auto", ROCKETMQ_REF="feature", RELEASE=release)
-    assert "and no release can replace feature" in told
-    assert "source release" not in told
+    output = fetched(machine, SOURCE="auto", ROCKETMQ_REF="feature", RELEASE=release)
+    assert "and no release can replace feature" in output
+    assert "source release" not in output
 
 
 @pytest.mark.parametrize(
@@ -87,6 +87,6 @@ def test_an_unavailable_branch_is_never_replaced_by_a_release(machine: Machine, 
     ids=["ROCKETMQ_URL", "DLEDGER_URL", "DLEDGER_REF"],
 )
 def test_explicit_sources_are_never_replaced_by_a_release(machine: Machine, ref: str, named: dict[str, str]) -> None:
-    told = fetched(machine, SOURCE="auto", ROCKETMQ_REF=ref, **named)
-    assert f"no release can replace {ref}, because a repository or a ref of DLedger was named" in told
-    assert "source release" not in told
+    output = fetched(machine, SOURCE="auto", ROCKETMQ_REF=ref, **named)
+    assert f"no release can replace {ref}, because a repository or a ref of DLedger was named" in output
+    assert "source release" not in output

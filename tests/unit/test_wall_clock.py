@@ -39,7 +39,7 @@ MAY = {
 }
 
 
-def looks(source: str) -> bool:
+def reads_wall_clock(source: str) -> bool:
     """Return whether the source calls, references or imports a function that reads the wall clock."""
     for node in ast.walk(ast.parse(source)):
         if isinstance(node, ast.Attribute) and isinstance(node.value, ast.Name):
@@ -55,5 +55,5 @@ def looks(source: str) -> bool:
 
 def test_the_wall_clock_is_only_used_for_timestamps() -> None:
     sources = {str(path.relative_to(PACKAGE)): path.read_text("utf-8") for path in PACKAGE.rglob("*.py")}
-    found = {name for name, text in sources.items() if "time" in text and looks(text)}
+    found = {name for name, text in sources.items() if "time" in text and reads_wall_clock(text)}
     assert found == set(MAY)

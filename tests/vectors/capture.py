@@ -102,10 +102,10 @@ def cluster(image: str) -> Iterator[Callable[[], None]]:
     ports += [address.rpartition(":")[2] for address in PEERS.values()]
     publish = [word for port in ports for word in ("-p", f"127.0.0.1:{port}:{port}")]
 
-    def start(name: str, *words: str, **environment: str) -> None:
+    def start(name: str, *argv: str, **environment: str) -> None:
         settings = [word for key, value in environment.items() for word in ("-e", f"{key}={value}")]
         joined = [] if name == "net" else ["--network", "container:wirelab-net"]
-        docker("run", "-d", "--name", f"wirelab-{name}", *joined, *settings, *words)
+        docker("run", "-d", "--name", f"wirelab-{name}", *joined, *settings, *argv)
 
     def brokers() -> None:
         for peer, address in BROKERS.items():
@@ -143,8 +143,8 @@ def cluster(image: str) -> Iterator[Callable[[], None]]:
             subprocess.run(["docker", "rm", "-fv", f"wirelab-{name}"], check=False, capture_output=True)
 
 
-def docker(*words: str) -> None:
-    subprocess.run(["docker", *words], check=True, stdout=subprocess.DEVNULL)
+def docker(*argv: str) -> None:
+    subprocess.run(["docker", *argv], check=True, stdout=subprocess.DEVNULL)
 
 
 def capture(image: str, directory: Path) -> None:

@@ -54,7 +54,7 @@ class StoreBuilder:
     index: bytearray = field(default_factory=bytearray)
     queue: bytearray = field(default_factory=bytearray)
     states: dict[str, str] = field(default_factory=dict)
-    at: int = 0
+    position: int = 0
     next: int = -1
     offset: int = 0
     positions: list[int] = field(default_factory=list)
@@ -62,22 +62,22 @@ class StoreBuilder:
     def append(self, count: int, *, term: int = 1, dispatched: bool = True) -> None:
         """Append ``count`` messages, named m0, m1, … by their index in the log."""
         if self.begin and not self.data:
-            self.at = self.segment  # retention deletes whole files
+            self.position = self.segment  # retention deletes whole files
         self.next = max(self.next, self.begin)
         for _ in range(count):
             size = ENTRY_HEADER.size + len(message(f"m{self.next}", offset=self.offset, position=0, topic=self.topic))
             file = self._file(size)
-            position = self.at + ENTRY_HEADER.size
+            position = self.position + ENTRY_HEADER.size
             body = message(f"m{self.next}", offset=self.offset, position=position, topic=self.topic)
             # DLedger does not fill in the checksums.
-            file += ENTRY_HEADER.pack(MAGIC, size, self.next, term, self.at, 0, 0, 0, len(body)) + body
-            unit = INDEX_UNIT.pack(MAGIC, self.at, size, self.next, term)
+            file += ENTRY_HEADER.pack(MAGIC, size, self.next, term, self.position, 0, 0, 0, len(body)) + body
+            unit = INDEX_UNIT.pack(MAGIC, self.position, size, self.next, term)
             self.index[self.next * INDEX_UNIT.size :] = b""
             self.index += bytes(self.next * INDEX_UNIT.size - len(self.index)) + unit
             if dispatched:
-                self.queue += QUEUE_UNIT.pack(self.at + ENTRY_HEADER.size, len(body), 0)
-            self.positions.append(self.at)
-            self.at += size
+                self.queue += QUEUE_UNIT.pack(self.position + ENTRY_HEADER.size, len(body), 0)
+            self.positions.append(self.position)
+            self.position += size
             self.next += 1
             self.offset += 1
         self.states["checkpoint"] = f"endIndex={self.next - 1}\ncommittedIndex={self.next - 1}\n"
@@ -85,12 +85,12 @@ class StoreBuilder:
 
     def _file(self, size: int) -> bytearray:
         """Return the data file for the next entry. A full file ends with a blank entry (MmapFileList.preAppend)."""
-        start = self.at // self.segment * self.segment
-        if self.at % self.segment + size + 8 > self.segment and self.at != start:
-            rest = start + self.segment - self.at
+        start = self.position // self.segment * self.segment
+        if self.position % self.segment + size + 8 > self.segment and self.position != start:
+            rest = start + self.segment - self.position
             blank = BLANK_MAGIC.to_bytes(4, "big", signed=True) + rest.to_bytes(4, "big")
             self.data[start] += blank + bytes(rest - 8)
-            self.at = start = start + self.segment
+            self.position = start = start + self.segment
         return self.data.setdefault(start, bytearray())
 
     def write(self, folder: Path, *, spare: int = 256) -> Path:

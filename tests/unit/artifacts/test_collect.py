@@ -50,7 +50,7 @@ class Cluster:
     """A fake cluster with the logs of two services. It counts the status requests."""
 
     def __init__(self) -> None:
-        self.asked = threading.Semaphore(0)
+        self.polled = threading.Semaphore(0)
         self.error: Exception | None = None
         self.members, self.nameservers = self, ("127.0.0.1:1",)
         self.security = NO_SECURITY
@@ -77,7 +77,7 @@ class Cluster:
         return iter(self.archives[container]), None
 
     def status(self) -> Any:
-        self.asked.release()
+        self.polled.release()
         if self.error is not None:
             raise self.error
         return SimpleNamespace(as_dict=lambda: {"healthy": True})
@@ -147,19 +147,19 @@ def test_logs_are_kept_without_the_secrets_of_accounts(
 def test_status_samples_are_recorded_in_order(cluster: Any, tmp_path: Path) -> None:
     with StatusSamples(cluster, tmp_path / "status.jsonl", interval_s=0.01):
         for _ in range(4):
-            assert cluster.asked.acquire(timeout=10)
+            assert cluster.polled.acquire(timeout=10)
     found = samples(tmp_path)
     assert len(found) >= 5
     assert [item["at_ns"] for item in found] == sorted(item["at_ns"] for item in found)
 
 
 def test_samples_are_written_at_once(cluster: Any, tmp_path: Path) -> None:
-    def there() -> bool | Pending:
+    def probe() -> bool | Pending:
         path = tmp_path / "status.jsonl"
         return (path.exists() and path.read_text().endswith("\n")) or Pending("not yet")
 
     with StatusSamples(cluster, tmp_path / "status.jsonl", interval_s=60):
-        wait_until(there, label="the first sample", timeout_s=10, interval_s=0.01)
+        wait_until(probe, label="the first sample", timeout_s=10, interval_s=0.01)
 
 
 def test_missing_artifacts_are_reported_and_hide_no_error(cluster: Any, collector: ArtifactCollector) -> None:

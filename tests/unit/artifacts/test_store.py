@@ -33,7 +33,7 @@ def test_an_intact_store_is_described(tmp_path: Path) -> None:
     store.append(2, term=4)
     with read_store(store.write(tmp_path)) as reading:
         entries = "entries 0 to 2 of term 1, 3 to 4 of term 4"
-        assert str(reading) == f"{entries}; committed up to 4 (checkpoint); nothing is written at {store.at}"
+        assert str(reading) == f"{entries}; committed up to 4 (checkpoint); nothing is written at {store.position}"
         assert (reading.damage, reading.is_truncated, reading.is_trimmed) == ([], False, False)
 
 
@@ -154,7 +154,7 @@ def test_the_remains_of_a_truncated_log_are_ignored(tmp_path: Path) -> None:
     old = build_store(6)
     store = build_store(3)
     store.append(1, term=3)
-    store.data[0] += old.data[0][store.at :]
+    store.data[0] += old.data[0][store.position :]
     store.index += old.index[len(store.index) :]
     with read_store(store.write(tmp_path)) as reading:
         assert (reading.end_index, reading.damage, reading.is_truncated) == (3, [], False)

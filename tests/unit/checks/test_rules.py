@@ -32,7 +32,7 @@ class Case:
     examples: Sequence[str] = ()
     text: str = ""
     """A part of the text of one of them."""
-    besides: Sequence[str] = ()
+    other_kinds: Sequence[str] = ()
     """The other kinds that are found in this run."""
     thresholds: Thresholds = ENOUGH
 
@@ -47,7 +47,7 @@ CASES = [
         VIOLATION,
         without_message(RUN, "b9", on="n2").plus(ReadRecord("n2", "unknown", TOPIC, 0, 9)),
         examples=["T queue 0 offset 9: b9 on n0, n1 / unknown on n2"],
-        besides=["acknowledged-lost"],
+        other_kinds=["acknowledged-lost"],
     ),
     Case(  # the group also received a3 from offset 99, where only the replica that was read last has another message
         "misplaced",
@@ -56,14 +56,14 @@ CASES = [
         .with_send("a3", attempts=2)
         .plus(ReceiveRecord("g/0", "a3", TOPIC, 0, 99, 50 * SECOND)),
         examples=["a3: T queue 0 offset 99 holds unknown"],
-        besides=["divergent"],
+        other_kinds=["divergent"],
     ),
     Case(  # n0 shows two messages at the offset of a3, and the other one first
         "misplaced",
         VIOLATION,
         RUN.with_reads([ReadRecord("n0", "unknown", TOPIC, 0, 3), *RUN.reads]),
         0,
-        besides=["divergent"],
+        other_kinds=["divergent"],
     ),
     Case("consumer-lost", VIOLATION, replace(CONSUMED, receives=deliveries_of(RUN)[1:]), 1, ["a0"]),
     Case("consumer-lost", VIOLATION, replace(CONSUMED, receives=[]), 10, [read.message_id for read in RUN.reads[:10]]),
@@ -73,7 +73,7 @@ CASES = [
         RUN.plus(OffsetRecord("g", TOPIC, 0, 7, 1, 2), OffsetRecord("g", TOPIC, 0, 6, 3, 4)),
         examples=["T queue 0: 6 after 7"],
     ),
-    Case("no-fault", DOUBT, replace(RUN, faults=faults()[1:]), besides=["too-little-traffic"]),
+    Case("no-fault", DOUBT, replace(RUN, faults=faults()[1:]), other_kinds=["too-little-traffic"]),
     Case("fault-without-effect", DOUBT, RUN.plus(Event("kill-leader", "no-effect", "n0", 20 * SECOND))),
     Case("negative-duration", DOUBT, RUN.plus(replace(send("x", Outcome.REFUSED, at_s=12), start_ns=13 * SECOND))),
     Case("too-few-replicas", DOUBT, plain_run(replicas=("n0", "n1")), text="only 2"),
@@ -95,7 +95,7 @@ def test_a_rule_finds_what_is_wrong(case: Case) -> None:
     assert [example for finding in found for example in finding.examples] == list(case.examples)
     assert case.text in "\n".join(finding.text for finding in found), verdict
     others = {finding.kind for findings in by_severity.values() for finding in findings if finding not in found}
-    assert others - {"recovered"} == set(case.besides), verdict  # that note is about the send "unknown"
+    assert others - {"recovered"} == set(case.other_kinds), verdict  # that note is about the send "unknown"
     expected = (FAILED, 1) if verdict.violations else (INCONCLUSIVE, 3) if verdict.doubts else (PASSED, 0)
     assert (verdict.status, verdict.exit_code) == expected
 

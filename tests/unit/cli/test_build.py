@@ -147,14 +147,14 @@ MAVEN = [
 
 
 def test_without_a_progress_bar_a_line_is_logged_regularly(monkeypatch: pytest.MonkeyPatch) -> None:
-    said: list[str] = []
-    with build_progress(said.append, bar=False) as see:
+    lines: list[str] = []
+    with build_progress(lines.append, bar=False) as see:
         for line in MAVEN:
             see(line)
         monkeypatch.setattr(build, "PROGRESS_INTERVAL_S", 0.0)
         for line in MAVEN[2:]:
             see(line)
-    assert said == ["  RocketMQ: mvn clean install", "  module 13 of 19: rocketmq-broker 4.9.8"]
+    assert lines == ["  RocketMQ: mvn clean install", "  module 13 of 19: rocketmq-broker 4.9.8"]
 
 
 def test_the_process_backend_only_builds_what_is_missing(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:

@@ -107,10 +107,10 @@ def test_without_a_seed_a_new_one_is_chosen_and_shown(chaos: Chaos, run_chaos: C
     for _ in range(2):
         code, out, err = run_chaos()
         assert code == EXIT_OK
-        told = re.findall(r"to repeat this run: rmqkit chaos (.*)", out + err)
-        assert len(told) == 2
-        assert told[0] == told[1], "once at the start, once with the result"
-        again.append(told[0])
+        commands = re.findall(r"to repeat this run: rmqkit chaos (.*)", out + err)
+        assert len(commands) == 2
+        assert commands[0] == commands[1], "once at the start, once with the result"
+        again.append(commands[0])
     assert again[0] != again[1]
     assert run_chaos(*again[0].split())[0] == EXIT_OK
     assert chaos.schedules[2] == chaos.schedules[0] != chaos.schedules[1]

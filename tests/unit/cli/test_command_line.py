@@ -107,7 +107,7 @@ def test_every_command_that_connects_takes_a_client_configuration_and_none_takes
 
 
 @pytest.mark.parametrize(
-    ("argv", "said"),
+    ("argv", "expected"),
     [
         (["no-such-command"], "No such command 'no-such-command'"),
         (["status", "--no-such-option"], "No such option: --no-such-option"),
@@ -153,11 +153,11 @@ def test_every_command_that_connects_takes_a_client_configuration_and_none_takes
     ids=lambda value: " ".join(value).replace(os.sep, "|") if isinstance(value, list) else "",
 )
 def test_usage_errors_are_short_and_exit_with_2(
-    run_rmqkit: Callable[..., Result], argv: Sequence[str], said: str
+    run_rmqkit: Callable[..., Result], argv: Sequence[str], expected: str
 ) -> None:
     code, out, err = run_rmqkit(*argv)
     assert code == EXIT_USAGE
-    assert said in err
+    assert expected in err
     assert out == "", "standard output is for answers"
     assert len(err.splitlines()) <= SCREEN
 
@@ -316,7 +316,7 @@ def test_no_lines_print_nothing(capsys: pytest.CaptureFixture[str]) -> None:
 
 
 @pytest.mark.parametrize(
-    ("argv", "said"),
+    ("argv", "expected"),
     [
         ("status --engine a=b", "--engine needs a cluster.yaml"),
         ("status --list --json", "--list takes no other option"),
@@ -331,11 +331,11 @@ def test_no_lines_print_nothing(capsys: pytest.CaptureFixture[str]) -> None:
     ],
 )
 def test_impossible_requests_are_refused_before_an_engine_is_needed(
-    run_rmqkit: Callable[..., Result], argv: str, said: str
+    run_rmqkit: Callable[..., Result], argv: str, expected: str
 ) -> None:
     code, out, err = run_rmqkit(*argv.split())
     assert (code, out) == (EXIT_USAGE, "")
-    assert said in err
+    assert expected in err
 
 
 def test_a_cluster_is_chosen_by_its_exact_name(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -109,20 +109,20 @@ groups: [{name: Orders, replicas: 1}]
 
 
 @pytest.mark.parametrize(
-    ("target", "file", "said"),
+    ("target", "file", "expected"),
     [
         ("hosts", "a/docker-compose.yml", "10.0.0.1, namesrv0, orders-n0"),
         ("kubernetes", "kubernetes/group-orders.yaml", "NameServers, for clients: namesrv0.orders.svc:9876"),
     ],
 )
 def test_render_writes_the_files_and_says_how_to_use_them(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str], target: str, file: str, said: str
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], target: str, file: str, expected: str
 ) -> None:
     spec = tmp_path / "cluster.yaml"
     spec.write_text(RENDERED_SPEC, encoding="utf-8")
     assert render(spec, output=tmp_path / "out", target=target, force=False) == 0
     assert (tmp_path / "out" / file).is_file()
-    assert said in capsys.readouterr().out
+    assert expected in capsys.readouterr().out
 
 
 def test_an_unknown_target_is_refused(tmp_path: Path) -> None:

@@ -46,12 +46,12 @@ class Drill:
         self.lost: set[str] = set()
         self.lost_at = ("n0", "n1", "n2")
         self.unread: dict[str, str] = {}
-        self.meanwhile: Callable[[], object] = lambda: None
+        self.during_run: Callable[[], object] = lambda: None
 
     def __call__(
         self, _cluster: object, _schedule: Schedule, *, plan: RunPlan, history: History, **_: object
     ) -> RunResult:
-        self.meanwhile()
+        self.during_run()
         history.add_run_prefix("r-")
         zero = history.start_ns
         killed, back = self.before_s, self.before_s + 6.0
@@ -77,7 +77,7 @@ class Drill:
                     history.add_read(ReadRecord(peer.id, f"r-{number}", "T", 0, number))
             if not away:
                 history.add_receive(ReceiveRecord(f"{GROUP}/0", f"r-{number}", "T", 0, number, at + 2000))
-        for step, at_s, who in (
+        for step, at_s, target in (
             ("injected", killed + 0.02, "n0"),
             ("leader-lost", back - 2, "n1"),
             ("leader-lost", back - 2, "n2"),
@@ -90,7 +90,7 @@ class Drill:
         ):
             known = 0 if step in ("injected", "undone", "caught-up") else 20_000_000
             took = 200_000_000 if step == "injected" else 0
-            history.fault_events.append(Event("kill", step, who, zero + int(at_s * SECOND), known, took))
+            history.fault_events.append(Event("kill", step, target, zero + int(at_s * SECOND), known, took))
         for peer in MEMBERS.peers:
             history.add_read_end(peer.id, reached_end=peer.id not in self.unread)
         history.add_consumer_end(GROUP, drained=True)
@@ -131,8 +131,8 @@ def verdict_of(run_drill: Callable[..., Result], *argv: str) -> tuple[int, str]:
     """Return the exit code and the verdict, and check that ``--json`` agrees."""
     code, out, _ = run_drill(*argv, "--acked", "50")
     status = out.partition(": ")[0]
-    again, said, _ = run_drill(*argv, "--acked", "50", "--json")
-    assert (again, json.loads(said)["verdict"]["status"]) == (code, status)
+    again, output, _ = run_drill(*argv, "--acked", "50", "--json")
+    assert (again, json.loads(output)["verdict"]["status"]) == (code, status)
     return code, status
 
 
@@ -218,7 +218,7 @@ def test_results_that_cannot_be_written_are_kept_in_a_temporary_folder(
             folder.touch()
         monkeypatch.setattr(tempfile, "tempdir", str(temporary if somewhere != "nowhere" else wanted))
 
-    drill.lost, drill.meanwhile = lost, a_file_is_in_the_way
+    drill.lost, drill.during_run = lost, a_file_is_in_the_way
     monkeypatch.setattr("rmqkit.report.page.render_files", lambda *_: {"index.html": b"a page"})
     options = ("--acked", "50", "--report", str(wanted / "report"), "--history", str(wanted / "history.jsonl"))
     ended, out, err = run_drill(*options)

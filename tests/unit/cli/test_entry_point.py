@@ -21,8 +21,8 @@ ESCAPES = HISTORIES / "failed-acknowledged-lost-id-with-control-characters.jsonl
 def test_the_command_and_the_module_are_equivalent() -> None:
     script = Path(sys.executable).with_name("rmqkit")
     assert script.exists(), "the package is not installed here"
-    ways: list[list[str]] = [[str(script)], [sys.executable, "-m", "rmqkit"]]
-    done = [subprocess.run([*way, "--version"], capture_output=True, text=True, check=True) for way in ways]
+    commands: list[list[str]] = [[str(script)], [sys.executable, "-m", "rmqkit"]]
+    done = [subprocess.run([*command, "--version"], capture_output=True, text=True, check=True) for command in commands]
     assert {each.stdout for each in done} == {f"rmqkit {__version__}\n"}
 
 
@@ -45,12 +45,12 @@ def test_a_verdict_is_printed_whatever_the_terminal_can_encode() -> None:
 
 
 @pytest.mark.parametrize(
-    "words", [["check", "-v"], ["sql", "select message_id, 'a\x9bb' from sends"]], ids=lambda w: w[0]
+    "argv", [["check", "-v"], ["sql", "select message_id, 'a\x9bb' from sends"]], ids=lambda w: w[0]
 )
 def test_control_characters_of_a_message_do_not_reach_the_terminal(
-    words: list[str], capsys: pytest.CaptureFixture[str]
+    argv: list[str], capsys: pytest.CaptureFixture[str]
 ) -> None:
-    main([words[0], str(ESCAPES), *words[1:]])
+    main([argv[0], str(ESCAPES), *argv[1:]])
     out, err = capsys.readouterr()
     assert r"run-\u001b[2J\u001b]0;pwned\u0007" in out
     assert (out + err).replace("\n", "").isprintable()
@@ -86,11 +86,11 @@ def test_a_closed_pipe_is_not_an_error() -> None:
 def test_shell_completion_offers_commands_and_options() -> None:
     """Completion is requested the way typer's script for bash does it."""
     for line, found in (("rmqkit dri", "drill"), ("rmqkit drill --max", "--max-outage")):
-        words = {"COMP_WORDS": line, "COMP_CWORD": str(line.count(" ")), "_RMQKIT_COMPLETE": "complete_bash"}
+        variables = {"COMP_WORDS": line, "COMP_CWORD": str(line.count(" ")), "_RMQKIT_COMPLETE": "complete_bash"}
         script = "import sys; from rmqkit.cli import main; sys.argv = ['rmqkit']; main()"
         done = subprocess.run(
             [sys.executable, "-c", script],
-            env=os.environ | words,
+            env=os.environ | variables,
             capture_output=True,
             text=True,
             timeout=60,

@@ -69,7 +69,7 @@ def cluster() -> Iterator[LoopbackCluster]:
 
 
 @pytest.mark.parametrize(
-    ("argv", "said"),
+    ("argv", "expected"),
     [
         (["produce", "--rate", "0"], "--rate 0 is out of range"),
         (["produce", "--duration", "0"], "--duration 0 is out of range"),
@@ -95,10 +95,12 @@ def cluster() -> Iterator[LoopbackCluster]:
         (["run", "--driver", "java", "--namesrv", "127.0.0.1:1"], "--driver java needs a cluster that rmqkit started"),
     ],
 )
-def test_usage_errors_are_reported_before_the_load(run_load: Callable[..., Result], argv: list[str], said: str) -> None:
+def test_usage_errors_are_reported_before_the_load(
+    run_load: Callable[..., Result], argv: list[str], expected: str
+) -> None:
     code, out, err = run_load(*argv)
     assert (code, out) == (EXIT_USAGE, "")
-    assert said in err
+    assert expected in err
     assert len(err.splitlines()) <= 12
 
 
@@ -123,11 +125,11 @@ def test_the_summary_goes_to_standard_output(run_load: Callable[..., Result], cl
 def test_json_output_is_only_the_summary(run_load: Callable[..., Result], cluster: LoopbackCluster) -> None:
     code, out, _ = run_load("produce", "--namesrv", cluster.address, "--count", "30", "--json", "--size", "100")
     assert code == EXIT_OK
-    told = json.loads(out)
-    assert told["produced"]["traffic"]["acknowledged"] == 30
-    assert told["produced"]["body_bytes"] == 100
-    assert told["options"]["count"] == 30
-    assert told["cluster"]["nameservers"] == [cluster.address]
+    printed = json.loads(out)
+    assert printed["produced"]["traffic"]["acknowledged"] == 30
+    assert printed["produced"]["body_bytes"] == 100
+    assert printed["options"]["count"] == 30
+    assert printed["cluster"]["nameservers"] == [cluster.address]
 
 
 def test_the_history_contains_every_operation(
@@ -179,8 +181,8 @@ def test_a_report_holds_the_summary_the_history_and_a_page(
         "produce", "--namesrv", cluster.address, "--count", "30", "--json", "--report", str(folder)
     )
     assert code == EXIT_OK, err
-    told, kept = json.loads(out), json.loads((folder / "summary.json").read_text(encoding="utf-8"))
-    assert kept["produced"] == told["produced"]
+    printed, kept = json.loads(out), json.loads((folder / "summary.json").read_text(encoding="utf-8"))
+    assert kept["produced"] == printed["produced"]
     assert (folder / "index.html").stat().st_size > 1000
     (note,) = kept["notes"]
     assert note.startswith("cannot attach to the cluster, so its status is not recorded: "), "it has no Raft"
@@ -271,10 +273,10 @@ def test_the_summary_text_explains_failures() -> None:
     history = History()
     history.fault_events.append(Event("kill-leader", "injected", "n0", 5))
     bad = changed(dataclasses.replace(SUMMARY, produced=produced, notes=("a note",)), drained=False)
-    said = "\n".join(
+    output = "\n".join(
         summary_lines(changed(bad, missing=1, unknown_busy=3, lag={"b/0": 4, "b/1": 0}), timelines(history))
     )
-    for words in (
+    for expected in (
         "2 acknowledged (2/s), 1 refused, 0 unknown",
         "5 messages due but not sent",
         "3 of the unknown sends: the broker reported busy, but may have stored them",
@@ -286,14 +288,14 @@ def test_the_summary_text_explains_failures() -> None:
         "kill-leader of n0\n   0.000 s             fault injected",
         "a note",
     ):
-        assert words in said
-    assert "reason 11" not in said
+        assert expected in output
+    assert "reason 11" not in output
 
 
 def test_the_progress_line_shows_sends_and_deliveries() -> None:
-    said = progress_line(PROGRESS, sends=True, receives=True)
-    for words in ("900", "10000", "60 refused", "40 unknown", "800", "9000", "190", "no leader", "p50 1.5"):
-        assert words in said
-    assert "flow control" not in said
+    output = progress_line(PROGRESS, sends=True, receives=True)
+    for expected in ("900", "10000", "60 refused", "40 unknown", "800", "9000", "190", "no leader", "p50 1.5"):
+        assert expected in output
+    assert "flow control" not in output
     assert "acked" not in progress_line(PROGRESS, sends=False, receives=True)
     assert "received" not in progress_line(PROGRESS, sends=True, receives=False)

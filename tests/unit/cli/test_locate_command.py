@@ -66,12 +66,12 @@ def search(monkeypatch: pytest.MonkeyPatch) -> Search:
     found = Search()
 
     @contextmanager
-    def there(*_: object, **__: object) -> Iterator[Any]:
+    def connect(*_: object, **__: object) -> Iterator[Any]:
         yield found.cluster
 
     monkeypatch.setattr(command, "locate_messages", found)
-    monkeypatch.setattr(clusters, "attach_own_cluster", there)
-    monkeypatch.setattr(command.Cluster, "attach", there)
+    monkeypatch.setattr(clusters, "attach_own_cluster", connect)
+    monkeypatch.setattr(command.Cluster, "attach", connect)
     monkeypatch.delenv("RMQKIT_NAMESRV", raising=False)
     return found
 
@@ -197,7 +197,7 @@ def test_for_a_removed_cluster_the_recorded_locations_are_shown(
 
 
 @pytest.mark.parametrize(
-    ("argv", "said"),
+    ("argv", "expected"),
     [
         ([], "there is nothing to look for"),
         (["a", "--cluster", "r", "--namesrv", "x:1"], "name two clusters"),
@@ -211,10 +211,10 @@ def test_for_a_removed_cluster_the_recorded_locations_are_shown(
     ],
 )
 def test_usage_errors_are_reported_without_a_request(
-    search: Search, run_locate: Result, argv: list[str], said: str
+    search: Search, run_locate: Result, argv: list[str], expected: str
 ) -> None:
     code, _, err = run_locate(*argv)
-    assert (code, said in err) == (EXIT_USAGE, True), err
+    assert (code, expected in err) == (EXIT_USAGE, True), err
     assert search.calls == []
 
 

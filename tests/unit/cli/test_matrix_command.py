@@ -29,16 +29,16 @@ VERDICTS: dict[bool, Verdict] = {}
 
 
 class Runs:
-    """Fake clusters and a fake scenario that record each run. ``ends`` decides how a run ends."""
+    """Fake clusters and a fake scenario that record each run. ``errors`` decides how a run ends."""
 
     def __init__(self) -> None:
         self.made: list[tuple[str, str]] = []
         self.up = 0
         self.started: list[tuple[str, str, dict[str, str]]] = []
-        self.ends: dict[tuple[str, str], BaseException] = {}
+        self.errors: dict[tuple[str, str], BaseException] = {}
         self.lost: set[tuple[str, str]] = set()
         self.unbuilt: set[str] = set()
-        self.meanwhile: Callable[[], object] = lambda: None
+        self.during_run: Callable[[], object] = lambda: None
 
     @contextmanager
     def cluster(
@@ -66,11 +66,11 @@ class Runs:
         (step,) = schedule.steps
         one = (cluster.version, step.fault.kind)
         self.made.append(one)
-        self.meanwhile()
+        self.during_run()
         history.add_run_prefix("m-")
         history.add_send(SendRecord("m-1", "T", 0, 1, Outcome.ACKNOWLEDGED, 0, 1, "", ""))
-        if one in self.ends:
-            raise self.ends[one]
+        if one in self.errors:
+            raise self.errors[one]
         for phase in ("injected", "undone", "caught-up"):
             history.add_fault_event(step.fault.kind, phase, "n1")
         if one not in self.lost:
@@ -128,14 +128,14 @@ def test_every_scenario_runs_on_every_version(runs: Runs, run_matrix: Callable[.
 
 
 def test_an_interrupted_matrix_is_continued(runs: Runs, run_matrix: Callable[..., Result]) -> None:
-    runs.ends[("4.9.8", "kill")] = KeyboardInterrupt()
+    runs.errors[("4.9.8", "kill")] = KeyboardInterrupt()
     code, _, err = run_matrix(*TWO)
     assert (code, runs.up) == (EXIT_INTERRUPTED, 0)
     assert "matrix has 2 runs; repeat the command to resume" in err
     artifacts = {path.name for path in Path("matrix/artifacts").iterdir() if path.is_dir()}
     assert artifacts == {"4.5.1-docker-dledger-leader-kill-1", "4.5.1-docker-dledger-partition-1"}
     assert "not run" in Path("matrix/README.md").read_text(encoding="utf-8")
-    runs.ends.clear()
+    runs.errors.clear()
     runs.made.clear()
     code, out, _ = run_matrix(*TWO)
     assert code == EXIT_OK
@@ -150,15 +150,15 @@ def test_an_interrupted_matrix_is_continued(runs: Runs, run_matrix: Callable[...
 def test_a_matrix_that_was_interrupted_in_its_first_run_is_continued(
     runs: Runs, run_matrix: Callable[..., Result]
 ) -> None:
-    runs.ends[("4.5.1", "kill")] = KeyboardInterrupt()
+    runs.errors[("4.5.1", "kill")] = KeyboardInterrupt()
     assert run_matrix(*TWO)[0] == EXIT_INTERRUPTED
-    runs.ends.clear()
+    runs.errors.clear()
     one = ("--versions", "4.5.1", "--scenario", "leader-kill", "--hold", "7")
     assert run_matrix(*one)[0] == EXIT_OK, "other options than those of no run"
 
 
 def test_an_error_only_ends_its_own_run(runs: Runs, run_matrix: Callable[..., Result]) -> None:
-    runs.ends[("4.5.1", "kill")] = NotReadyError("it did not come back", hint="look at its logs")
+    runs.errors[("4.5.1", "kill")] = NotReadyError("it did not come back", hint="look at its logs")
     runs.unbuilt.add("4.9.8")
     code, out, err = run_matrix(*TWO)
     assert runs.made == [("4.5.1", "kill"), ("4.5.1", "isolate")]
@@ -170,7 +170,7 @@ def test_an_error_only_ends_its_own_run(runs: Runs, run_matrix: Callable[..., Re
 
 def test_the_exit_code_follows_the_worst_verdict(runs: Runs, run_matrix: Callable[..., Result]) -> None:
     runs.lost.add(("4.9.8", "isolate"))
-    runs.ends[("4.5.1", "isolate")] = EngineError("the engine is gone")
+    runs.errors[("4.5.1", "isolate")] = EngineError("the engine is gone")
     code, out, _ = run_matrix("--versions", "4.5.1,4.9.8", "--scenario", "partition")
     assert code == EXIT_FAILED
     assert "partition 4.9.8: FAILED: " in out
@@ -193,7 +193,7 @@ def test_unsupported_combinations_are_skipped_with_a_message(
 
 
 @pytest.mark.parametrize(
-    ("argv", "words"),
+    ("argv", "expected"),
     [
         (["--scenario", "explode"], "no scenario 'explode'"),
         (["--versions", ","], "--versions is empty"),
@@ -207,11 +207,11 @@ def test_unsupported_combinations_are_skipped_with_a_message(
     ],
 )
 def test_invalid_options_are_refused_before_the_first_run(
-    runs: Runs, run_matrix: Callable[..., Result], argv: list[str], words: str
+    runs: Runs, run_matrix: Callable[..., Result], argv: list[str], expected: str
 ) -> None:
     code, _, err = run_matrix(*argv)
     assert (code, runs.made) == (EXIT_USAGE, [])
-    assert words in err
+    assert expected in err
     assert not Path("matrix").exists()
 
 
@@ -221,7 +221,7 @@ def test_a_matrix_continues_if_its_folder_becomes_unwritable(runs: Runs, run_mat
             shutil.rmtree("matrix")
             Path("matrix").touch()
 
-    runs.meanwhile = replaced_by_a_file
+    runs.during_run = replaced_by_a_file
     runs.lost = {("4.5.1", "isolate")}
     code, out, err = run_matrix(*TWO)
     assert code == EXIT_FAILED
@@ -269,7 +269,7 @@ def test_a_cluster_is_used_again_unless_a_run_ended_with_an_error(
     runs: Runs, run_matrix: Callable[..., Result]
 ) -> None:
     runs.lost.add(("4.5.1", "kill"))
-    runs.ends[("4.9.8", "kill")] = NotReadyError("it did not come back", hint="look at its logs")
+    runs.errors[("4.9.8", "kill")] = NotReadyError("it did not come back", hint="look at its logs")
     run_matrix(*TWO, "--repeat", "2")
     versions = [version for version, _, _ in runs.started]
     assert versions == ["4.5.1", "4.9.8", "4.9.8", "4.5.1", "4.9.8", "4.9.8"]

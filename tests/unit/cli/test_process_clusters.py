@@ -57,11 +57,11 @@ def test_logs_are_shown_by_service(machine: ProcessBackend, run_rmqkit: RunRmqki
     assert "n0, n1, n2, namesrv0" in err
 
 
-@pytest.mark.parametrize("words", [["rmqkit-1-abc"], [], ["--all"]])
+@pytest.mark.parametrize("argv", [["rmqkit-1-abc"], [], ["--all"]])
 def test_down_removes_a_cluster_by_name_or_all_of_them(
-    machine: ProcessBackend, run_rmqkit: RunRmqkit, words: list[str]
+    machine: ProcessBackend, run_rmqkit: RunRmqkit, argv: list[str]
 ) -> None:
-    code, out, _ = run_rmqkit("down", *words)
+    code, out, _ = run_rmqkit("down", *argv)
     assert (code, out) == (EXIT_OK, "removed rmqkit-1-abc\n")
     assert list(cluster_records(machine.cache)) == []
 
@@ -71,8 +71,8 @@ def test_a_cluster_started_in_another_folder_must_be_named(
 ) -> None:
     where = started_from()
     monkeypatch.chdir(tmp_path)
-    for words in (["kill-leader"], ["load", "run"], ["status"], ["logs"], ["down"]):
-        code, _, err = run_rmqkit(*words)
+    for argv in (["kill-leader"], ["load", "run"], ["status"], ["logs"], ["down"]):
+        code, _, err = run_rmqkit(*argv)
         assert code == EXIT_USAGE
         assert "none of the running clusters was started by you from this folder" in err
         assert f"rmqkit-1-abc  4.9.8  {where}" in err
@@ -91,7 +91,7 @@ def test_a_kept_cluster_is_preferred_to_clusters_of_running_tests(
 
 
 @pytest.mark.parametrize(
-    ("words", "answer", "expected", "left"),
+    ("argv", "answer", "expected", "left"),
     [
         (["down"], "n", EXIT_INTERRUPTED, 1),
         (["down"], "", EXIT_OK, 0),
@@ -108,7 +108,7 @@ def test_destructive_commands_ask_before_they_use_an_unnamed_cluster(
     machine: ProcessBackend,
     run_rmqkit: RunRmqkit,
     monkeypatch: pytest.MonkeyPatch,
-    words: list[str],
+    argv: list[str],
     answer: str | None,
     expected: int,
     left: int,
@@ -116,7 +116,7 @@ def test_destructive_commands_ask_before_they_use_an_unnamed_cluster(
     terminal = io.StringIO("" if answer is None else f"{answer}\n")
     monkeypatch.setattr(terminal, "isatty", lambda: True)
     monkeypatch.setattr(sys, "stdin", terminal)
-    code, out, err = run_rmqkit(*words)
+    code, out, err = run_rmqkit(*argv)
     assert code == expected
     assert terminal.read() == "", "the question was not asked"
     assert "rmqkit-1-abc" in out + err
@@ -130,8 +130,8 @@ def test_a_machine_without_docker_gets_no_hint_to_start_it(
     monkeypatch.setenv("RMQKIT_CACHE", str(tmp_path / "cache"))
     monkeypatch.setenv("DOCKER_HOST", "unix:///nowhere.sock")
     monkeypatch.setenv("PATH", "/nowhere")
-    for words in (["status"], ["logs"], ["down"], ["kill-leader"]):
-        code, _, err = run_rmqkit(*words)
+    for argv in (["status"], ["logs"], ["down"], ["kill-leader"]):
+        code, _, err = run_rmqkit(*argv)
         assert code == EXIT_USAGE
         assert "no rmqkit cluster is running" in err
         assert "start one with `rmqkit up`" in err

@@ -44,14 +44,14 @@ def history(sends: int = 3) -> History:
 
 
 @pytest.mark.parametrize(
-    ("thresholds", "code", "said"), [(None, 0, "measured, without a verdict"), (Thresholds(), 3, "INCONCLUSIVE: ")]
+    ("thresholds", "code", "expected"), [(None, 0, "measured, without a verdict"), (Thresholds(), 3, "INCONCLUSIVE: ")]
 )
 def test_the_exit_code_follows_the_verdict(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str], thresholds: Thresholds | None, code: int, said: str
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], thresholds: Thresholds | None, code: int, expected: str
 ) -> None:
     write_report(tmp_path, history=history(), summary=SUMMARY, thresholds=thresholds, title="A title")
     assert cli.main(["report", str(tmp_path)]) == code
-    assert said in capsys.readouterr().out
+    assert expected in capsys.readouterr().out
     (tmp_path / "index.html").unlink()
     assert cli.main(["report", str(tmp_path), "--json"]) == code
     answer = json.loads(capsys.readouterr().out)
@@ -90,8 +90,8 @@ def test_an_interrupted_run_is_saved_as_incomplete(tmp_path: Path, reported: boo
         pytest.raises(KeyboardInterrupt),
         RunRecorder(
             directory=tmp_path / "new" if reported else None, history=record, options={}, command="chaos"
-        ) as told,
-        told.watching(ATTACHED),
+        ) as recorder,
+        recorder.watching(ATTACHED),
     ):
         raise KeyboardInterrupt
     assert record.incomplete == "the chaos did not finish: interrupted"
@@ -108,8 +108,8 @@ def test_missing_artifacts_are_mentioned_in_the_notes(tmp_path: Path) -> None:
     gone: Any = SimpleNamespace(**{**vars(ATTACHED), "services": ("n0",), "container_of": str})
     gone.backend = SimpleNamespace(logs=_gone, log_files=_gone)
     record = history()
-    with RunRecorder(directory=tmp_path / "new", history=record, options={}) as told, told.watching(gone):
-        told.ended(judge(record))
+    with RunRecorder(directory=tmp_path / "new", history=record, options={}) as recorder, recorder.watching(gone):
+        recorder.ended(judge(record))
     assert recheck_run(tmp_path / "new").saved.summary["notes"] == [
         "The console of n0 could not be read: the engine is gone",
         "The log files of n0 could not be read: the engine is gone",
@@ -120,9 +120,9 @@ def test_no_artifacts_are_lost_if_the_folder_was_taken_meanwhile(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     record = history()
-    with RunRecorder(directory=tmp_path / "new", history=record, options={}) as told:
+    with RunRecorder(directory=tmp_path / "new", history=record, options={}) as recorder:
         write_report(tmp_path / "new", history=history(5), summary=SUMMARY)
-        told.ended(judge(record))
+        recorder.ended(judge(record))
     assert recheck_run(tmp_path / "new").verdict.counts["sent"] == 5
     assert recheck_run(tmp_path / "new-2").verdict.counts["sent"] == 3
     assert f"report: {tmp_path / 'new-2' / 'index.html'}" in capsys.readouterr().err
@@ -181,8 +181,8 @@ def lossy_result() -> RunResult:
 
 def test_a_drill_that_lost_messages_shows_their_locations(tmp_path: Path) -> None:
     result = lossy_result()
-    with RunRecorder(directory=tmp_path / "new", history=result.history, options={}) as told:
-        told.ended(result.verdict, lost=result.as_dict()["lost"])
+    with RunRecorder(directory=tmp_path / "new", history=result.history, options={}) as recorder:
+        recorder.ended(result.verdict, lost=result.as_dict()["lost"])
     summary = load_report(tmp_path / "new").saved.summary
     assert summary["lost"] == json.loads(json.dumps(result.as_dict()["lost"]))
     assert summary["lost"]["kinds"] == {"data loss": 1}
@@ -192,12 +192,12 @@ def test_a_drill_that_lost_messages_shows_their_locations(tmp_path: Path) -> Non
 def test_a_run_interrupted_after_its_verdict_is_complete(tmp_path: Path) -> None:
     record = history()
 
-    def judged_and_then(told: RunRecorder) -> None:
-        with told.watching(ATTACHED):
-            told.ended(judge(record))
+    def judged_and_then(recorder: RunRecorder) -> None:
+        with recorder.watching(ATTACHED):
+            recorder.ended(judge(record))
             raise ClusterError("it would not go down")
 
-    with pytest.raises(ClusterError), RunRecorder(directory=tmp_path / "new", history=record, options={}) as told:
-        judged_and_then(told)
+    with pytest.raises(ClusterError), RunRecorder(directory=tmp_path / "new", history=record, options={}) as recorder:
+        judged_and_then(recorder)
     assert record.incomplete == ""
     assert recheck_run(tmp_path / "new").saved.summary["notes"] == ["The drill did not finish: it would not go down"]

@@ -207,8 +207,8 @@ def test_a_schedule_is_repeated_with_its_seed(tmp_path: Path, fake_run: FakeRun,
     assert given["source"].schedule == SCHEDULE
     assert (given["max_outage"], given["timeout"], given["as_json"]) == (9.0, 44.0, True)
     assert shlex.split(given["again"]) == ["rmqkit", "replay", str(folder), "--max-outage", "9", "--timeout", "44"]
-    said = "rmqkit: the run was recorded with 4.9.8: as recorded; this image is 4.9.8: another commit"
-    assert said in err
+    expected = "rmqkit: the run was recorded with 4.9.8: as recorded; this image is 4.9.8: another commit"
+    assert expected in err
 
 
 def damaged(folder: Path) -> None:
@@ -224,7 +224,7 @@ def spec_of_nobody(folder: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("damage", "summary", "said"),
+    ("damage", "summary", "expected"),
     [
         (damaged, {}, "schedule.json"),
         (without_spec, {}, "has no spec.json"),
@@ -244,13 +244,13 @@ def test_a_run_without_its_options_cannot_be_repeated(
     run_rmqkit: RunRmqkit,
     damage: Any,
     summary: dict[str, Any],
-    said: str,
+    expected: str,
 ) -> None:
     folder = artifacts(tmp_path / "run", "passed-drill-4.5.1-leader-killed", **{**RECORDED, **summary})
     damage(folder)
     code, _, err = run_rmqkit("replay", folder)
     assert code == EXIT_USAGE
-    assert said in err
+    assert expected in err
     assert fake_run.calls == []
 
 

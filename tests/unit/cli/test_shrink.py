@@ -70,15 +70,15 @@ def test_a_failure_that_never_occurs_again_ends_the_search() -> None:
 
 
 class Runs:
-    """A fake scenario. ``does`` chooses a saved history for the steps of each run."""
+    """A fake scenario. ``history_for`` chooses a saved history for the steps of each run."""
 
     def __init__(self) -> None:
         self.done: list[Steps] = []
-        self.does: Callable[[Steps], str] = lambda steps: LOST if has(steps, 7) else PASSED
+        self.history_for: Callable[[Steps], str] = lambda steps: LOST if has(steps, 7) else PASSED
 
     def __call__(self, _cluster: object, schedule: Schedule, *, history: History, **_: object) -> RunResult:
         history.add_send(SendRecord("m", "T", 0, 1, Outcome.ACKNOWLEDGED, 0, 0, "", ""))
-        verdict = verdict_of(self.does(schedule.steps))
+        verdict = verdict_of(self.history_for(schedule.steps))
         self.done.append(schedule.steps)
         return RunResult("RaftNode00", schedule, (), verdict, history, {})
 
@@ -170,7 +170,7 @@ def test_a_run_that_fails_in_another_way_does_not_count(
             raise NotReadyError("no leader")
         return UNREAD
 
-    fake.does = does
+    fake.history_for = does
     assert cli.main(["shrink", saved_run(tmp_path / "red", LOST), "--repeat", "1"]) == EXIT_INCONCLUSIVE
     out, err = capsys.readouterr()
     assert out.startswith("acknowledged-lost in 0 of 1 run with 15 of 15 faults:\n")
@@ -187,7 +187,7 @@ def test_the_best_result_so_far_is_printed_if_it_ends_early(
             raise KeyboardInterrupt
         return LOST if has(steps, 7) else PASSED
 
-    fake.does = does
+    fake.history_for = does
     limit = {"--max-runs": ["--max-runs", "2"], "--max-time": ["--max-time", "0"]}.get(ended_by, [])
     code = cli.main(["shrink", saved_run(tmp_path / "red", LOST), "--repeat", "4", *limit])
     out, err = capsys.readouterr()

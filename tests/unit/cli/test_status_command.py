@@ -105,10 +105,10 @@ class Script:
     def __init__(self, *steps: Step) -> None:
         self.group = ScriptedGroup()
         self._steps = iter(steps)
-        self.asked = 0
+        self.status_calls = 0
 
     def ask(self, *_: object) -> ClusterStatus:
-        self.asked += 1
+        self.status_calls += 1
         return fetch_status(self.group.pool, MEMBERS, [NAMESRV])  # type: ignore[arg-type]
 
     def pause(self, seconds: float) -> None:
@@ -152,14 +152,14 @@ def test_watch_prints_only_changes(scripted: Callable[..., Script], capsys: pyte
     assert main(["status", "--watch"]) == EXIT_OK
     out, err = capsys.readouterr()
     lines = out.splitlines()
-    assert script.asked == 8
+    assert script.status_calls == 8
     assert err == "", "Ctrl-C is the end that was asked for: nothing was started, nothing is taken down"
     assert all(re.match(STAMP, line) for line in lines)
-    said = [re.sub(STAMP, "", line) for line in lines]
-    assert said[0] == HEALTHY
-    assert said[1].startswith("RaftNode00: DISAGREE: ")
-    assert said[2].startswith("RaftNode00: all agree, n1 leads; but n0 does not answer")
-    assert said[3:] == ["RaftNode00: all agree, n1 leads"]
+    messages = [re.sub(STAMP, "", line) for line in lines]
+    assert messages[0] == HEALTHY
+    assert messages[1].startswith("RaftNode00: DISAGREE: ")
+    assert messages[2].startswith("RaftNode00: all agree, n1 leads; but n0 does not answer")
+    assert messages[3:] == ["RaftNode00: all agree, n1 leads"]
 
 
 @pytest.mark.parametrize(

@@ -24,13 +24,13 @@ def answer(version: str, name: str) -> Command:
     return decode((VECTORS / version / f"{name}.answer.bin").read_bytes())
 
 
-def play(version: str, name: str) -> Handler:
+def replay(version: str, name: str) -> Handler:
     """Answer any request with the captured answer ``name``."""
     captured = answer(version, name)
     return lambda command: replace(captured, opaque=command.opaque)
 
 
-def say(**fields: object) -> Handler:
+def respond(**fields: object) -> Handler:
     """Answer with ``Command.answer(request, **fields)``."""
     return lambda command: Command.answer(command, **fields)  # type: ignore[arg-type]
 

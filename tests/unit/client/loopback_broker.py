@@ -37,7 +37,7 @@ class LoopbackBroker:
     def __init__(self, answer: Answer = stored, *, queues: int = 1) -> None:
         self.answer = answer
         self.sends: list[Command] = []
-        self.routes_asked = 0
+        self.route_requests = 0
         self.master = True
         self.master_address = ""
         self._queues = queues
@@ -61,7 +61,7 @@ class LoopbackBroker:
         for thread in self._threads:
             thread.join(timeout=5)
 
-    def ask(self, command: Command, *, after: int) -> None:
+    def send_request(self, command: Command, *, after: int) -> None:
         """Send a request to the client that last sent the code ``after``."""
         self._last_from[after].sendall(encode(command))
 
@@ -92,7 +92,7 @@ class LoopbackBroker:
 
     def _take(self, command: Command) -> Command | None:
         if command.code == RequestCode.GET_ROUTEINTO_BY_TOPIC:
-            self.routes_asked += 1
+            self.route_requests += 1
             return Command.answer(command, body=self._route())
         self.sends.append(command)
         return self.answer(command, len(self.sends) - 1)

@@ -27,7 +27,7 @@ class LoopbackGroup:
     def __init__(self, *, queues: int = 2) -> None:
         self.queues: dict[int, int] = dict.fromkeys(range(queues), 0)  # queue id to end offset
         self.committed: dict[tuple[str, int], int] = {}
-        self.asked: list[Command] = []
+        self.requests: list[Command] = []
         self.override: dict[int, Answer] = {}
         self.hold_s = 0.2
         self.master = True
@@ -50,14 +50,14 @@ class LoopbackGroup:
             with contextlib.suppress(OSError):
                 stream.shutdown(socket.SHUT_RDWR)
 
-    def tell(self, command: Command) -> None:
+    def send_request(self, command: Command) -> None:
         """Send a request to every member, as a broker does."""
         for stream, client_id in list(self._clients.items()):
             if client_id:
                 stream.sendall(encode(command))
 
     def codes(self, code: RequestCode) -> list[Command]:
-        return [command for command in list(self.asked) if command.code == code]
+        return [command for command in list(self.requests) if command.code == code]
 
     def _accept(self) -> None:
         while True:
@@ -71,7 +71,7 @@ class LoopbackGroup:
     def _serve(self, stream: socket.socket) -> None:
         with contextlib.suppress(OSError):
             for command in self._commands(stream):
-                self.asked.append(command)
+                self.requests.append(command)
                 answer = self.override.get(command.code, lambda c: self._answer(c, stream))(command)
                 if answer is not None:
                     self._send(stream, answer)

@@ -6,7 +6,7 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from captured_answers import fail, say
+from captured_answers import fail, respond
 from scripted_pool import ScriptedPool
 from test_producer import NAMESERVER, OLD, ROUTE, route
 
@@ -37,9 +37,9 @@ def pool() -> ScriptedPool:
 
 
 def runs(pool: ScriptedPool, version: str, *, dledger: bool = True) -> None:
-    pool.on(OLD, RUNTIME, say(body=f'{{"table":{{"brokerVersionDesc":"{version}"}}}}'.encode()))
+    pool.on(OLD, RUNTIME, respond(body=f'{{"table":{{"brokerVersionDesc":"{version}"}}}}'.encode()))
     config = f"enableDLegerCommitLog={str(dledger).lower()}\nmessageDelayLevel=1s 5s 10s\n"
-    pool.on(OLD, CONFIG, say(body=config.encode()))
+    pool.on(OLD, CONFIG, respond(body=config.encode()))
 
 
 def batch(count: int = 3, **fields: str) -> list[OutgoingMessage]:
@@ -51,7 +51,7 @@ def send(pool: ScriptedPool, messages: list[OutgoingMessage], *, retries: int = 
 
 
 def test_each_message_of_a_batch_gets_its_own_offset(pool: ScriptedPool) -> None:
-    pool.on(OLD, BATCH, say(ext={"msgId": ",".join(IDS), "queueId": 1, "queueOffset": 40}))
+    pool.on(OLD, BATCH, respond(ext={"msgId": ",".join(IDS), "queueId": 1, "queueOffset": 40}))
     outcomes = send(pool, batch())
     assert [(o.message_id, o.msg_id, o.queue_id, o.queue_offset) for o in outcomes if isinstance(o, Acknowledged)] == [
         ("m0", IDS[0], 1, 40),
@@ -63,7 +63,7 @@ def test_each_message_of_a_batch_gets_its_own_offset(pool: ScriptedPool) -> None
 
 @pytest.mark.parametrize("ids", ["", IDS[0], ",".join(IDS[:2])])
 def test_an_answer_with_the_wrong_number_of_ids_is_unknown(pool: ScriptedPool, ids: str) -> None:
-    pool.on(OLD, BATCH, say(ext={"msgId": ids, "queueId": 0, "queueOffset": 0}))
+    pool.on(OLD, BATCH, respond(ext={"msgId": ids, "queueId": 0, "queueOffset": 0}))
     outcomes = send(pool, batch())
     assert {type(outcome) for outcome in outcomes} == {OutcomeUnknown}
     assert "and 3 msgId" in outcomes[0].attempts[0].reason
@@ -95,9 +95,9 @@ def test_delay_levels_are_checked_against_the_broker_configuration(pool: Scripte
     producer = Producer(pool, [NAMESERVER])
     with pytest.raises(UsageError, match=r"delay level 4 is too high: 127\.0\.0\.1:30911 has 1s 5s 10s"):
         producer.send("T", b"x", delay_level=4)
-    pool.on(OLD, RequestCode.SEND_MESSAGE_V2, say(ext={"msgId": IDS[0], "queueId": 0, "queueOffset": 0}))
+    pool.on(OLD, RequestCode.SEND_MESSAGE_V2, respond(ext={"msgId": IDS[0], "queueId": 0, "queueOffset": 0}))
     assert isinstance(producer.send("T", b"x", delay_level=3), Acknowledged)
-    assert decode_properties(pool.asked[-1].command.ext["i"])["DELAY"] == "3"
+    assert decode_properties(pool.requests[-1].command.ext["i"])["DELAY"] == "3"
 
 
 @pytest.mark.parametrize(
@@ -128,5 +128,5 @@ def test_a_new_leader_without_batches_does_not_hide_an_unknown_attempt(pool: Scr
 
 def test_a_batch_is_tried_if_the_broker_version_is_unknown(pool: ScriptedPool) -> None:
     pool.on(OLD, RUNTIME, fail(RequestTimeoutError("silent", address=OLD, request_sent=True)))
-    pool.on(OLD, BATCH, say(code=13))
+    pool.on(OLD, BATCH, respond(code=13))
     assert {type(outcome) for outcome in send(pool, batch())} == {Refused}

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from captured_answers import VERSIONS, play, request, say
+from captured_answers import VERSIONS, replay, request, respond
 from scripted_pool import ScriptedPool
 from stored_bytes import encode_stored, host_bytes
 
@@ -23,7 +23,7 @@ def pool() -> ScriptedPool:
 
 
 def sent(pool: ScriptedPool) -> bytes:
-    return encode(pool.asked[-1].command, opaque=7)
+    return encode(pool.requests[-1].command, opaque=7)
 
 
 @pytest.mark.parametrize("version", VERSIONS)
@@ -54,7 +54,7 @@ def sent(pool: ScriptedPool) -> bytes:
 def test_requests_equal_those_captured_from_real_clients(
     pool: ScriptedPool, version: str, name: str, code: int, call: object
 ) -> None:
-    pool.on(ADDRESS, code, play(version, name))
+    pool.on(ADDRESS, code, replay(version, name))
     call(BrokerClient(pool, ADDRESS))  # type: ignore[operator]
     assert sent(pool) == request(version, name)
 
@@ -62,7 +62,7 @@ def test_requests_equal_those_captured_from_real_clients(
 @pytest.mark.parametrize("version", VERSIONS)
 def test_runtime_figures_have_names_types_and_units(version: str) -> None:
     pool = ScriptedPool()
-    pool.on(ADDRESS, RequestCode.GET_BROKER_RUNTIME_INFO, play(version, "runtime_info_leader"))
+    pool.on(ADDRESS, RequestCode.GET_BROKER_RUNTIME_INFO, replay(version, "runtime_info_leader"))
     info = BrokerClient(pool, ADDRESS).runtime_info()
     assert info.version == f"V{version.replace('.', '_')}"
     assert info.boot_ms > 1_700_000_000_000
@@ -73,39 +73,39 @@ def test_runtime_figures_have_names_types_and_units(version: str) -> None:
 
 
 def test_creating_a_topic_waits_until_the_broker_has_it(pool: ScriptedPool) -> None:
-    pool.on(ADDRESS, RequestCode.UPDATE_AND_CREATE_TOPIC, play("4.5.1", "create_topic"))
+    pool.on(ADDRESS, RequestCode.UPDATE_AND_CREATE_TOPIC, replay("4.5.1", "create_topic"))
     pool.on(
         ADDRESS,
         RequestCode.GET_ALL_TOPIC_CONFIG,
-        say(body=b'{"topicConfigTable":{}}'),
-        play("4.5.1", "topic_configs"),
+        respond(body=b'{"topicConfigTable":{}}'),
+        replay("4.5.1", "topic_configs"),
     )
     config = BrokerClient(pool, ADDRESS).create_topic(TOPIC, queues=2)
     assert (config.name, config.write_queues) == (TOPIC, 2)
     assert pool.codes(ADDRESS) == (17, 21, 21)
-    assert encode(pool.asked[0].command, opaque=7) == request("4.5.1", "create_topic")
+    assert encode(pool.requests[0].command, opaque=7) == request("4.5.1", "create_topic")
 
 
 @pytest.mark.parametrize(
     ("queues", "text"), [(2, "not in the broker's table"), (5, "write_queues=2")], ids=["absent", "different"]
 )
 def test_creating_a_topic_fails_if_its_settings_do_not_appear(pool: ScriptedPool, queues: int, text: str) -> None:
-    pool.on(ADDRESS, RequestCode.UPDATE_AND_CREATE_TOPIC, say())
-    absent = say(body=b'{"topicConfigTable":{}}')
-    pool.on(ADDRESS, RequestCode.GET_ALL_TOPIC_CONFIG, absent if queues == 2 else play("4.5.1", "topic_configs"))
+    pool.on(ADDRESS, RequestCode.UPDATE_AND_CREATE_TOPIC, respond())
+    absent = respond(body=b'{"topicConfigTable":{}}')
+    pool.on(ADDRESS, RequestCode.GET_ALL_TOPIC_CONFIG, absent if queues == 2 else replay("4.5.1", "topic_configs"))
     with pytest.raises(WaitTimeoutError, match=text):
         BrokerClient(pool, ADDRESS, timeout_s=0.2).create_topic(TOPIC, queues=queues)
 
 
 @pytest.mark.parametrize("version", VERSIONS)
 def test_a_message_is_viewed_by_its_position(pool: ScriptedPool, version: str) -> None:
-    pool.on(ADDRESS, RequestCode.VIEW_MESSAGE_BY_ID, play(version, "view_message"))
+    pool.on(ADDRESS, RequestCode.VIEW_MESSAGE_BY_ID, replay(version, "view_message"))
     assert BrokerClient(pool, ADDRESS).view_message(48).body.decode() == "body 0: 你好"
     assert sent(pool) == request(version, "view_message")
-    pool.on(ADDRESS, RequestCode.VIEW_MESSAGE_BY_ID, play(version, "view_message_none"))
+    pool.on(ADDRESS, RequestCode.VIEW_MESSAGE_BY_ID, replay(version, "view_message_none"))
     with pytest.raises(RemoteError, match="can not find message"):
         BrokerClient(pool, ADDRESS).view_message(10**12)
-    pool.on(ADDRESS, RequestCode.VIEW_MESSAGE_BY_ID, say())
+    pool.on(ADDRESS, RequestCode.VIEW_MESSAGE_BY_ID, respond())
     with pytest.raises(WireError, match="returned 0 messages for position 48"):
         BrokerClient(pool, ADDRESS).view_message(48)
 
@@ -113,7 +113,7 @@ def test_a_message_is_viewed_by_its_position(pool: ScriptedPool, version: str) -
 def test_an_unknown_message_type_is_refused_without_a_request(pool: ScriptedPool) -> None:
     with pytest.raises(UsageError, match="unknown message_type 'ORDERED'"):
         BrokerClient(pool, ADDRESS).create_topic(TOPIC, message_type="ORDERED")
-    assert pool.asked == []
+    assert pool.requests == []
 
 
 def message_with(key: str, *, unique: str, topic: str = TOPIC, store_ms: int = 1) -> bytes:
@@ -146,9 +146,9 @@ def test_a_query_ignores_messages_with_a_colliding_key_hash(pool: ScriptedPool) 
         message_with("other", unique="u3", store_ms=1),
         message_with("k", unique="u4", topic="Elsewhere", store_ms=7),
     )
-    pool.on(ADDRESS, RequestCode.QUERY_MESSAGE, say(body=b"".join(records)))
+    pool.on(ADDRESS, RequestCode.QUERY_MESSAGE, respond(body=b"".join(records)))
     broker = BrokerClient(pool, ADDRESS)
     assert [message.unique_key for message in broker.query_messages(TOPIC, "k")] == ["u1", "u2"]
-    assert "_UNIQUE_KEY_QUERY" not in pool.asked[-1].command.ext
+    assert "_UNIQUE_KEY_QUERY" not in pool.requests[-1].command.ext
     assert [message.unique_key for message in broker.query_messages(TOPIC, "u3", unique=True)] == ["u3"]
-    assert pool.asked[-1].command.ext["_UNIQUE_KEY_QUERY"] == "true"
+    assert pool.requests[-1].command.ext["_UNIQUE_KEY_QUERY"] == "true"

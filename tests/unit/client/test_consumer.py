@@ -89,7 +89,7 @@ def test_empty_answers_do_not_cause_a_busy_loop(peer: LoopbackGroup) -> None:
 
 
 @pytest.mark.parametrize(
-    ("options", "words"),
+    ("options", "expected"),
     [
         ({"group": "bad group"}, "not a group name"),
         ({"topics": {"bad topic": "*"}}, "not a topic name"),
@@ -101,11 +101,11 @@ def test_empty_answers_do_not_cause_a_busy_loop(peer: LoopbackGroup) -> None:
     ],
 )
 def test_invalid_options_are_refused_without_a_request(
-    peer: LoopbackGroup, options: dict[str, Any], words: str
+    peer: LoopbackGroup, options: dict[str, Any], expected: str
 ) -> None:
-    with pytest.raises(UsageError, match=words):
+    with pytest.raises(UsageError, match=expected):
         consumer(peer, **options)
-    assert peer.asked == []
+    assert peer.requests == []
 
 
 def test_joining_without_a_leader_times_out_with_the_reason(peer: LoopbackGroup) -> None:
@@ -134,10 +134,10 @@ def test_a_new_member_triggers_a_rebalance_at_once(peer: LoopbackGroup) -> None:
         assert len(member.assignment) == 2
         with consumer(peer) as second:
             notice = Command(code=RequestCode.NOTIFY_CONSUMER_IDS_CHANGED, flag=FLAG_ONEWAY, ext={"consumerGroup": "g"})
-            peer.tell(notice)
+            peer.send_request(notice)
             until(lambda: [len(member.assignment), len(second.assignment)] == [1, 1], timeout_s=3)
         until(lambda: len(peer._clients) == 1)
-        peer.tell(notice)
+        peer.send_request(notice)
         until(lambda: len(member.assignment) == 2, timeout_s=3)
 
 
@@ -147,7 +147,7 @@ def test_a_reset_request_moves_the_assigned_queues(peer: LoopbackGroup) -> None:
         take(member, 5)
         body = b'{"offsetTable":{{"brokerName":"b","queueId":0,"topic":"T"}:2}}'
         ext = {"topic": "T", "group": "g", "timestamp": "0"}
-        peer.tell(Command(code=RequestCode.RESET_CONSUMER_CLIENT_OFFSET, flag=FLAG_ONEWAY, ext=ext, body=body))
+        peer.send_request(Command(code=RequestCode.RESET_CONSUMER_CLIENT_OFFSET, flag=FLAG_ONEWAY, ext=ext, body=body))
         assert [m.queue_offset for m in take(member, 3)] == [2, 3, 4]
 
 
@@ -396,8 +396,8 @@ def test_the_new_leader_is_found_although_a_nameserver_names_the_dead_one(
             for number in range(1, 6):
                 peer.queues[0] = number
                 assert [message.queue_offset for message in take(member, 1)] == [number - 1]
-                asked = len(behind.asked)
-                until(lambda asked=asked: len(behind.asked) > asked + 2)  # queried again, but ignored
+                asked = len(behind.requests)
+                until(lambda asked=asked: len(behind.requests) > asked + 2)  # queried again, but ignored
                 assert member.problem is None
 
 

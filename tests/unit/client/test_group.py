@@ -6,7 +6,7 @@ from dataclasses import replace
 from itertools import product
 
 import pytest
-from captured_answers import say
+from captured_answers import respond
 from memory_broker import stored
 from scripted_pool import ScriptedPool
 
@@ -169,9 +169,9 @@ def test_a_group_without_members_is_no_error(pool: ScriptedPool, broker: BrokerC
     pool.on(
         ADDRESS,
         RequestCode.GET_CONSUMER_LIST_BY_GROUP,
-        say(body=b'{"consumerIdList":["a","a","b"]}'),
-        say(code=1, remark="no consumer for this group, g"),
-        say(code=1, remark="something else"),
+        respond(body=b'{"consumerIdList":["a","a","b"]}'),
+        respond(code=1, remark="no consumer for this group, g"),
+        respond(code=1, remark="something else"),
     )
     assert broker.consumer_ids("g") == ("a", "a", "b")
     assert broker.consumer_ids("g") == ()
@@ -180,7 +180,7 @@ def test_a_group_without_members_is_no_error(pool: ScriptedPool, broker: BrokerC
 
 
 def test_lag_combines_the_offsets_of_the_master_and_the_member(pool: ScriptedPool, broker: BrokerClient) -> None:
-    pool.on(ADDRESS, RequestCode.GET_CONSUME_STATS, say(body=STATS))
+    pool.on(ADDRESS, RequestCode.GET_CONSUME_STATS, respond(body=STATS))
     own = {MessageQueue("T", "b", 1): 8}
     rows = query_lag([broker], "g", ("T",), own)
     assert [(row.queue.queue_id, row.committed, row.acknowledged, row.behind) for row in rows] == [
@@ -191,10 +191,10 @@ def test_lag_combines_the_offsets_of_the_master_and_the_member(pool: ScriptedPoo
 
 
 def test_a_queue_missing_in_the_answer_does_not_count_as_no_lag(pool: ScriptedPool, broker: BrokerClient) -> None:
-    pool.on(ADDRESS, RequestCode.GET_CONSUME_STATS, say(body=b'{"offsetTable":{}}'))
+    pool.on(ADDRESS, RequestCode.GET_CONSUME_STATS, respond(body=b'{"offsetTable":{}}'))
     with pytest.raises(ClusterError, match="the progress of g in T"):
         query_lag([broker], "g", ("T",), {})
-    pool.on(ADDRESS, RequestCode.GET_CONSUME_STATS, say(body=STATS))
+    pool.on(ADDRESS, RequestCode.GET_CONSUME_STATS, respond(body=STATS))
     with pytest.raises(ClusterError, match="T b/2"):
         query_lag([broker], "g", ("T",), {MessageQueue("T", "b", 2): 0})
 
@@ -213,14 +213,14 @@ def test_offsets_to_reset_are_read_in_both_forms(body: bytes) -> None:
 
 def test_invalid_sql_is_a_usage_error_with_the_message_of_the_broker(pool: ScriptedPool, broker: BrokerClient) -> None:
     expected = "The broker does not support consumer to filter message by SQL92"
-    pool.on(ADDRESS, RequestCode.CHECK_CLIENT_CONFIG, say(code=1, remark=expected), say(code=23, remark="bad"))
+    pool.on(ADDRESS, RequestCode.CHECK_CLIENT_CONFIG, respond(code=1, remark=expected), respond(code=23, remark="bad"))
     for message in (expected, "bad"):
         with pytest.raises(UsageError, match=message):
             check_subscriptions([broker], "me", "g", [Subscription("T", "a > 1", kind="SQL92")])
 
 
 def test_another_subscription_of_the_group_is_refused(pool: ScriptedPool, broker: BrokerClient) -> None:
-    pool.on(ADDRESS, RequestCode.GET_CONSUMER_CONNECTION_LIST, say(body=ONLINE))
+    pool.on(ADDRESS, RequestCode.GET_CONSUMER_CONNECTION_LIST, respond(body=ONLINE))
     check_subscriptions([broker], "me", "g", [Subscription("T", "A"), Subscription("%RETRY%g")])
     check_subscriptions([broker], "c1", "g", [Subscription("T", "B")])  # only this member is online
     check_subscriptions([BrokerClient(pool, OTHER)], "me", "g", [Subscription("T", "B")])  # no answer
@@ -229,7 +229,7 @@ def test_another_subscription_of_the_group_is_refused(pool: ScriptedPool, broker
 
 
 def test_a_missing_retry_topic_counts_as_no_lag(pool: ScriptedPool, broker: BrokerClient) -> None:
-    pool.on(ADDRESS, RequestCode.GET_CONSUME_STATS, say(code=17, remark="no topic"))
+    pool.on(ADDRESS, RequestCode.GET_CONSUME_STATS, respond(code=17, remark="no topic"))
     assert query_lag([broker], "g", ("%RETRY%g",), {}) == ()
     with pytest.raises(RemoteError):
         query_lag([broker], "g", ("T",), {})

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from captured_answers import VERSIONS, fail, play, request, say
+from captured_answers import VERSIONS, fail, replay, request, respond
 from scripted_pool import Handler, ScriptedPool
 
 from rmqkit.client.nameserver import NameServerClient, Routes
@@ -27,15 +27,15 @@ def pool() -> ScriptedPool:
 
 
 def sent(pool: ScriptedPool) -> bytes:
-    return encode(pool.asked[-1].command, opaque=7)
+    return encode(pool.requests[-1].command, opaque=7)
 
 
 @pytest.mark.parametrize("version", VERSIONS)
 def test_requests_and_answers_match_captured_ones(pool: ScriptedPool, version: str) -> None:
     client = NameServerClient(pool, ONE)
-    pool.on(ONE, RequestCode.GET_BROKER_CLUSTER_INFO, play(version, "cluster_info"))
-    pool.on(ONE, ROUTE, play(version, "route"))
-    pool.on(ONE, RequestCode.GET_ALL_TOPIC_LIST_FROM_NAMESERVER, play(version, "topics"))
+    pool.on(ONE, RequestCode.GET_BROKER_CLUSTER_INFO, replay(version, "cluster_info"))
+    pool.on(ONE, ROUTE, replay(version, "route"))
+    pool.on(ONE, RequestCode.GET_ALL_TOPIC_LIST_FROM_NAMESERVER, replay(version, "topics"))
 
     group = client.cluster_info().brokers["RaftNode00"]
     assert group.master is not None
@@ -51,20 +51,20 @@ def test_requests_and_answers_match_captured_ones(pool: ScriptedPool, version: s
 
 def test_the_next_nameserver_is_asked_if_one_is_down_or_has_no_route(pool: ScriptedPool) -> None:
     routes = Routes(pool, [ONE, TWO])
-    pool.on(TWO, ROUTE, play("4.9.8", "route"))
+    pool.on(TWO, ROUTE, replay("4.9.8", "route"))
     assert routes.get("VectorTopic").queues
-    pool.on(ONE, ROUTE, play("4.9.8", "route_unknown"))
+    pool.on(ONE, ROUTE, replay("4.9.8", "route_unknown"))
     routes.forget("VectorTopic")
     assert routes.get("VectorTopic").queues
     assert pool.codes(ONE) == (ROUTE, ROUTE)
 
 
 def test_if_a_nameserver_knows_no_master_the_next_one_is_asked(pool: ScriptedPool) -> None:
-    pool.on(ONE, ROUTE, say(body=LEADERLESS))
-    pool.on(TWO, ROUTE, play("4.9.8", "route"))
+    pool.on(ONE, ROUTE, respond(body=LEADERLESS))
+    pool.on(TWO, ROUTE, replay("4.9.8", "route"))
     (led,) = Routes(pool, [ONE, TWO]).get("VectorTopic").brokers
     assert led.master is not None
-    pool.on(TWO, ROUTE, say(body=LEADERLESS))
+    pool.on(TWO, ROUTE, respond(body=LEADERLESS))
     (leaderless,) = Routes(pool, [ONE, TWO]).get("VectorTopic").brokers
     assert dict(leaderless.addresses) == {2: "10.0.0.2:30921"}, (
         "where nobody knows a master, what is known is the route"
@@ -76,7 +76,7 @@ def led_by(address: str) -> Handler:
         f'{{"brokerDatas":[{{"brokerAddrs":{{0:"{address}"}},"brokerName":"b","cluster":"c"}}],"queueDatas":'
         '[{"brokerName":"b","perm":6,"readQueueNums":4,"topicSynFlag":0,"writeQueueNums":4}]}'
     )
-    return say(body=body.encode())
+    return respond(body=body.encode())
 
 
 def test_a_nameserver_with_an_old_leader_does_not_win(pool: ScriptedPool) -> None:
@@ -102,7 +102,7 @@ def test_an_unreachable_nameserver_costs_little_time(pool: ScriptedPool) -> None
         return request(address, command, timeout_s=timeout_s)
 
     pool.request = noted  # type: ignore[method-assign]
-    pool.on(ONE, ROUTE, say(body=LEADERLESS))
+    pool.on(ONE, ROUTE, respond(body=LEADERLESS))
     pool.on(TWO, ROUTE, fail(ConnectFailedError("down", address=TWO, request_sent=False)))
     assert Routes(pool, [ONE, TWO], timeout_s=3).get("T").queues
     assert waited == [(ONE, 3), (TWO, 0.3)]

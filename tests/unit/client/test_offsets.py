@@ -6,7 +6,7 @@ from dataclasses import replace
 from datetime import UTC, datetime
 
 import pytest
-from captured_answers import say
+from captured_answers import respond
 from memory_broker import MemoryBroker, stored
 from scripted_pool import ScriptedPool
 
@@ -44,14 +44,20 @@ def test_the_first_offset_at_a_time_is_exact(pool: ScriptedPool, when: int, expe
 
 def test_a_missing_offset_differs_from_offset_zero(pool: ScriptedPool) -> None:
     broker = BrokerClient(pool, ADDRESS)
-    pool.on(ADDRESS, RequestCode.QUERY_CONSUMER_OFFSET, say(ext={"offset": 7}), say(code=22), say(ext={"offset": 0}))
+    pool.on(
+        ADDRESS,
+        RequestCode.QUERY_CONSUMER_OFFSET,
+        respond(ext={"offset": 7}),
+        respond(code=22),
+        respond(ext={"offset": 0}),
+    )
     tables = (b'{"offsetTable":{}}', b'{"offsetTable":{"T@g":{0:0}}}')
-    pool.on(ADDRESS, RequestCode.GET_ALL_CONSUMER_OFFSET, *(say(body=body) for body in tables))
+    pool.on(ADDRESS, RequestCode.GET_ALL_CONSUMER_OFFSET, *(respond(body=body) for body in tables))
     assert [broker.query_consumer_offset("T", 0, group="g") for _ in range(4)] == [7, None, None, 0]
 
 
 def test_a_failed_request_does_not_prevent_others(pool: ScriptedPool) -> None:
-    pool.on(ADDRESS, RequestCode.UPDATE_CONSUMER_OFFSET, say(), say(code=1, remark="no"))
+    pool.on(ADDRESS, RequestCode.UPDATE_CONSUMER_OFFSET, respond(), respond(code=1, remark="no"))
     command = Command.request(RequestCode.UPDATE_CONSUMER_OFFSET)
     results = request_all(pool, {1: (ADDRESS, command), 2: (DEAD, command), 3: (ADDRESS, command)}, timeout_s=1)  # type: ignore[arg-type]
     assert not isinstance(results[1], RmqkitError)

@@ -46,7 +46,7 @@ def test_every_message_gets_its_own_outcome(broker: LoopbackBroker, pool: Channe
         submit(pipeline, 100, done)
     assert [message_id for message_id, _ in done] == [f"m{number}" for number in range(100)]
     assert [outcome.queue_offset for _, outcome in done if isinstance(outcome, Acknowledged)] == list(range(100))
-    assert broker.routes_asked == 1
+    assert broker.route_requests == 1
     assert pipeline.in_flight == 0
 
 
@@ -76,7 +76,7 @@ def test_a_timeout_is_unknown_and_a_new_connection_is_used(broker: LoopbackBroke
         submit(pipeline, 1, done)
     assert kinds(done) == ["OutcomeUnknown", "Acknowledged"]
     assert "no answer came" in done[0][1].attempts[0].reason
-    assert broker.routes_asked == 2, "the route is asked for anew after a failure"
+    assert broker.route_requests == 2, "the route is asked for anew after a failure"
 
 
 def test_a_lost_connection_makes_all_messages_in_flight_unknown(broker: LoopbackBroker, pool: ChannelPool) -> None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from captured_answers import VERSIONS, fail, play, request, say
+from captured_answers import VERSIONS, fail, replay, request, respond
 from scripted_pool import Handler, ScriptedPool
 from single_frame import decode
 
@@ -35,7 +35,7 @@ def route(addresses: str, *, queues: int = 4, perm: int = 6) -> Handler:
         f'{{"brokerDatas":[{{"brokerAddrs":{{{addresses}}},"brokerName":"b","cluster":"c"}}],"queueDatas":'
         f'[{{"brokerName":"b","perm":{perm},"readQueueNums":{queues},"writeQueueNums":{queues}}}]}}'
     )
-    return say(body=body.encode())
+    return respond(body=body.encode())
 
 
 def two_groups(pool: ScriptedPool) -> None:
@@ -45,7 +45,7 @@ def two_groups(pool: ScriptedPool) -> None:
     )
     queues = (f'{{"brokerName":"{name}","perm":6,"readQueueNums":4,"writeQueueNums":4}}' for name in GROUPS)
     body = f'{{"brokerDatas":[{",".join(brokers)}],"queueDatas":[{",".join(queues)}]}}'
-    pool.on(NAMESERVER, ROUTE, say(body=body.encode()))
+    pool.on(NAMESERVER, ROUTE, respond(body=body.encode()))
     pool.on(OLD, SEND, fail(LOST))
     pool.on(NEW, SEND, stored)
 
@@ -87,8 +87,8 @@ def test_new_producers_start_with_a_random_queue(pool: ScriptedPool) -> None:
 @pytest.mark.parametrize(
     "former_leader",
     [
-        say(code=14, remark="service not available now"),
-        say(code=2, remark="[REJECTREQUEST]system busy, start flow control for a while"),
+        respond(code=14, remark="service not available now"),
+        respond(code=2, remark="[REJECTREQUEST]system busy, start flow control for a while"),
     ],
     ids=["4.x", "5.x"],
 )
@@ -112,13 +112,13 @@ def test_a_retry_uses_the_new_route_and_the_same_id(pool: ScriptedPool, producer
         (OLD, Outcome.UNKNOWN),
         (NEW, Outcome.ACKNOWLEDGED),
     ]
-    sends = [asked.command for asked in pool.asked if asked.command.code == SEND]
+    sends = [asked.command for asked in pool.requests if asked.command.code == SEND]
     assert {decode_properties(command.ext["i"])["UNIQ_KEY"] for command in sends} == {outcome.message_id}
 
 
 def test_one_unknown_attempt_makes_the_outcome_unknown(pool: ScriptedPool, producer: Producer) -> None:
     pool.on(NAMESERVER, ROUTE, route(f'0:"{OLD}"'))
-    pool.on(OLD, SEND, fail(LOST), say(code=14))
+    pool.on(OLD, SEND, fail(LOST), respond(code=14))
     outcome = producer.send("T", b"x", retries=2)
     assert isinstance(outcome, OutcomeUnknown)
     assert [attempt.outcome for attempt in outcome.attempts] == [
@@ -147,7 +147,7 @@ def test_a_retry_prefers_another_group(pool: ScriptedPool, producer: Producer) -
 @pytest.mark.parametrize(
     ("handler", "reason"),
     [
-        (play("4.9.8", "route_unknown"), "no route for topic 'T'"),
+        (replay("4.9.8", "route_unknown"), "no route for topic 'T'"),
         (route(f'2:"{OLD}"'), f"no broker has a master (broker id 0); registered: b {{2: '{OLD}'}}"),
         (route(f'0:"{OLD}"', perm=4), "no writable queue"),
         (route(f'0:"{OLD}"', queues=0), "no writable queue"),
@@ -165,7 +165,7 @@ def test_without_a_route_the_send_is_refused(
         assert isinstance(outcome, Refused)
         assert reason in outcome.reason.replace(" b, to which the sharding key belongs,", "")
         assert outcome.code is None
-    assert {asked.command.code for asked in pool.asked} == {ROUTE}
+    assert {asked.command.code for asked in pool.requests} == {ROUTE}
 
 
 def test_a_oneway_send_is_unknown_once_written(pool: ScriptedPool, producer: Producer) -> None:
@@ -174,7 +174,7 @@ def test_a_oneway_send_is_unknown_once_written(pool: ScriptedPool, producer: Pro
     written = producer.send_oneway(OutgoingMessage("T", b"x"))
     assert isinstance(written, OutcomeUnknown)
     assert "one-way" in written.reason
-    assert pool.asked[-1].command.is_oneway
+    assert pool.requests[-1].command.is_oneway
     assert pool.codes(NAMESERVER) == (ROUTE,)
     assert isinstance(producer.send_oneway(OutgoingMessage("T", b"x")), Refused)
     producer.send_oneway(OutgoingMessage("T", b"x"))
@@ -185,9 +185,9 @@ def test_long_bodies_are_compressed_unless_that_is_turned_off(pool: ScriptedPool
     pool.on(NAMESERVER, ROUTE, route(f'0:"{OLD}"'))
     pool.on(OLD, SEND, stored)
     Producer(pool, [NAMESERVER]).send("T", b"a" * 5000)
-    assert (pool.asked[-1].command.ext["f"], len(pool.asked[-1].command.body) < 200) == ("1", True)
+    assert (pool.requests[-1].command.ext["f"], len(pool.requests[-1].command.body) < 200) == ("1", True)
     Producer(pool, [NAMESERVER], compress_over=None).send("T", b"a" * 5000)
-    assert (pool.asked[-1].command.ext["f"], len(pool.asked[-1].command.body)) == ("0", 5000)
+    assert (pool.requests[-1].command.ext["f"], len(pool.requests[-1].command.body)) == ("0", 5000)
 
 
 @pytest.mark.parametrize(
@@ -203,7 +203,7 @@ def test_flow_control_does_not_refresh_the_route(
     pool: ScriptedPool, producer: Producer, code: int, remark: str, asked: int
 ) -> None:
     pool.on(NAMESERVER, ROUTE, route(f'0:"{OLD}"'))
-    pool.on(OLD, SEND, say(code=code, remark=remark))
+    pool.on(OLD, SEND, respond(code=code, remark=remark))
     for _ in range(2):
         producer.send("T", b"x")
     assert len(pool.codes(NAMESERVER)) == asked
@@ -228,9 +228,9 @@ def test_too_few_replicas_mean_refused_unless_dledger_appends_first(
     pool: ScriptedPool, producer: Producer, dledger: str, outcome: type
 ) -> None:
     pool.on(NAMESERVER, ROUTE, route(f'0:"{OLD}"'))
-    pool.on(OLD, SEND, say(code=1, remark="in-sync replicas not enough"))
-    pool.on(OLD, RequestCode.GET_BROKER_RUNTIME_INFO, say(body=b'{"table":{"brokerVersionDesc":"V5_3_2"}}'))
-    pool.on(OLD, RequestCode.GET_BROKER_CONFIG, say(body=f"enableDLegerCommitLog={dledger}".encode()))
+    pool.on(OLD, SEND, respond(code=1, remark="in-sync replicas not enough"))
+    pool.on(OLD, RequestCode.GET_BROKER_RUNTIME_INFO, respond(body=b'{"table":{"brokerVersionDesc":"V5_3_2"}}'))
+    pool.on(OLD, RequestCode.GET_BROKER_CONFIG, respond(body=f"enableDLegerCommitLog={dledger}".encode()))
     assert isinstance(producer.send("T", b"x"), outcome)
 
 
@@ -240,7 +240,7 @@ MESSAGE = OutgoingMessage("T", b"body", message_id="ID1")
 
 @pytest.mark.parametrize("version", VERSIONS)
 def test_the_send_request_matches_a_captured_one(pool: ScriptedPool, version: str) -> None:
-    pool.on(ADDRESS, SEND, play(version, "send"))
+    pool.on(ADDRESS, SEND, replay(version, "send"))
     message = OutgoingMessage(
         "VectorTopic",
         "body 0: 你好".encode(),
@@ -256,7 +256,7 @@ def test_the_send_request_matches_a_captured_one(pool: ScriptedPool, version: st
     assert (receipt.address, receipt.broker_name) == (ADDRESS, "RaftNode00")
     assert receipt.latency_ms >= 0
 
-    captured, sent = decode(request(version, "send")), pool.asked[0].command
+    captured, sent = decode(request(version, "send")), pool.requests[0].command
     assert sent.body == captured.body
     fields = dict(sent.ext)
     assert fields.pop("n") == "RaftNode00"
@@ -274,7 +274,7 @@ def test_the_send_request_matches_a_captured_one(pool: ScriptedPool, version: st
     ],
 )
 def test_error_codes_become_outcomes(pool: ScriptedPool, code: int, remark: str, kind: type) -> None:
-    pool.on(ADDRESS, SEND, say(code=code, remark=remark))
+    pool.on(ADDRESS, SEND, respond(code=code, remark=remark))
     outcome = send_once(pool, ADDRESS, MESSAGE, queue_id=1)
     assert type(outcome) is kind
     assert isinstance(outcome, Refused | OutcomeUnknown)

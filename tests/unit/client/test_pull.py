@@ -6,7 +6,7 @@ import json
 from dataclasses import replace
 
 import pytest
-from captured_answers import VERSIONS, play, request, say
+from captured_answers import VERSIONS, replay, request, respond
 from memory_broker import MemoryBroker, stored
 from scripted_pool import ScriptedPool
 from single_frame import decode
@@ -28,7 +28,7 @@ def pool() -> ScriptedPool:
 @pytest.mark.parametrize("version", VERSIONS)
 @pytest.mark.parametrize("peer", ["leader", "follower"])
 def test_messages_can_be_pulled_from_every_replica(pool: ScriptedPool, version: str, peer: str) -> None:
-    pool.on(ADDRESS, RequestCode.PULL_MESSAGE, play(version, f"pull_found_{peer}"))
+    pool.on(ADDRESS, RequestCode.PULL_MESSAGE, replay(version, f"pull_found_{peer}"))
     result = pull_once(pool, ADDRESS, topic="VectorTopic", queue_id=0, offset=0)
     assert (result.status, result.next_offset, result.min_offset, result.max_offset) == (
         PullStatus.FOUND,
@@ -37,7 +37,7 @@ def test_messages_can_be_pulled_from_every_replica(pool: ScriptedPool, version: 
         4,
     )
     assert [message.queue_offset for message in result.messages] == [0, 1, 2, 3]
-    assert replace(pool.asked[0].command, opaque=7) == decode(request(version, f"pull_found_{peer}"))
+    assert replace(pool.requests[0].command, opaque=7) == decode(request(version, f"pull_found_{peer}"))
 
 
 @pytest.mark.parametrize("version", VERSIONS)
@@ -53,7 +53,7 @@ def test_messages_can_be_pulled_from_every_replica(pool: ScriptedPool, version: 
 def test_an_empty_pull_has_a_reason(
     pool: ScriptedPool, version: str, name: str, status: PullStatus, remark: str
 ) -> None:
-    pool.on(ADDRESS, RequestCode.PULL_MESSAGE, play(version, name))
+    pool.on(ADDRESS, RequestCode.PULL_MESSAGE, replay(version, name))
     result = pull_once(pool, ADDRESS, topic="VectorTopic", queue_id=0, offset=4)
     assert (result.status, result.remark, result.messages) == (status, remark, ())
     assert result.max_offset == 4
@@ -64,7 +64,7 @@ def test_a_topic_missing_on_a_follower_differs_from_an_unknown_topic(
     pool: ScriptedPool, version: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("rmqkit.client.pull.COPY_TIMEOUT_S", 0.1)
-    pool.on(ADDRESS, RequestCode.GET_TOPIC_STATS_INFO, play(version, "topic_stats_unknown"))
+    pool.on(ADDRESS, RequestCode.GET_TOPIC_STATS_INFO, replay(version, "topic_stats_unknown"))
     with pytest.raises(RemoteError, match=r"topic\[NoSuchTopic\] not exist") as caught:
         read_topic_from(pool, ADDRESS, "NoSuchTopic")
     assert "a follower copies topics from its leader every 10 s" in str(caught.value)
@@ -89,7 +89,7 @@ def test_a_range_of_a_queue_is_read_with_any_batch_size(
     broker.batch = 3
     read = read_queue(pool, ADDRESS, topic="T", queue_id=0, start=start, end=end)
     assert [message.queue_offset for message in read] == expected
-    pulls = [asked.command for asked in pool.asked if asked.command.code == RequestCode.PULL_MESSAGE]
+    pulls = [asked.command for asked in pool.requests if asked.command.code == RequestCode.PULL_MESSAGE]
     for command in pulls:  # an out-of-range pull makes the leader write an event message
         assert 5 <= int(command.ext["queueOffset"]) < 12
 
@@ -103,7 +103,9 @@ def test_a_gap_within_an_answer_is_reported(pool: ScriptedPool) -> None:
 
 def test_a_gap_at_the_end_is_reported(pool: ScriptedPool) -> None:
     broker = MemoryBroker(pool, ADDRESS, queues={0: [stored(0, 0), stored(0, 1), stored(0, 2), stored(0, 3)]})
-    skipped = say(code=20, remark="MESSAGE_WAS_REMOVING", ext={"nextBeginOffset": 4, "minOffset": 0, "maxOffset": 4})
+    skipped = respond(
+        code=20, remark="MESSAGE_WAS_REMOVING", ext={"nextBeginOffset": 4, "minOffset": 0, "maxOffset": 4}
+    )
     pool.on(ADDRESS, RequestCode.PULL_MESSAGE, broker.pull, skipped)
     gaps: list[OffsetGap] = []
     read = read_queue(pool, ADDRESS, topic="T", queue_id=0, on_gap=gaps.append)
@@ -153,7 +155,7 @@ def test_empty_queue_entries_are_a_gap_if_the_broker_does_not_answer(pool: Scrip
     pool.on(ADDRESS, RequestCode.PULL_MESSAGE, _no_answer)
     with pytest.raises(WaitTimeoutError, match="no answer"):
         list(read_queue(pool, ADDRESS, topic="T", queue_id=0, timeout_s=0.1))
-    pool.on(ADDRESS, RequestCode.QUERY_CONSUME_QUEUE, say(code=1))
+    pool.on(ADDRESS, RequestCode.QUERY_CONSUME_QUEUE, respond(code=1))
     with pytest.raises(WaitTimeoutError, match="no answer"):  # not the error of the second request
         list(read_queue(pool, ADDRESS, topic="T", queue_id=0, timeout_s=0.1))
 
@@ -198,7 +200,7 @@ def test_messages_with_shifted_offsets_are_all_read(pool: ScriptedPool) -> None:
 @pytest.mark.parametrize("code", [19, 20, 21])
 def test_a_read_without_progress_ends_with_an_error(pool: ScriptedPool, code: int) -> None:
     MemoryBroker(pool, ADDRESS, queues={0: [stored(0, 0), stored(0, 1)]})
-    stuck = say(code=code, remark="OFFSET_FOUND_NULL", ext={"nextBeginOffset": 0, "minOffset": 0, "maxOffset": 2})
+    stuck = respond(code=code, remark="OFFSET_FOUND_NULL", ext={"nextBeginOffset": 0, "minOffset": 0, "maxOffset": 2})
     pool.on(ADDRESS, RequestCode.PULL_MESSAGE, stuck)
     with pytest.raises(WaitTimeoutError) as caught:
         list(read_queue(pool, ADDRESS, topic="T", queue_id=0, timeout_s=0.2))
@@ -208,7 +210,7 @@ def test_a_read_without_progress_ends_with_an_error(pool: ScriptedPool, code: in
 
 def test_a_suggested_offset_is_followed(pool: ScriptedPool) -> None:
     broker = MemoryBroker(pool, ADDRESS, queues={0: [stored(0, 3)]})
-    moved = say(code=21, ext={"nextBeginOffset": 3, "minOffset": 3, "maxOffset": 4})
-    pool.on(ADDRESS, RequestCode.GET_MIN_OFFSET, say(ext={"offset": 0}))
+    moved = respond(code=21, ext={"nextBeginOffset": 3, "minOffset": 3, "maxOffset": 4})
+    pool.on(ADDRESS, RequestCode.GET_MIN_OFFSET, respond(ext={"offset": 0}))
     pool.on(ADDRESS, RequestCode.PULL_MESSAGE, moved, broker.pull)
     assert [message.queue_offset for message in read_queue(pool, ADDRESS, topic="T", queue_id=0)] == [3]

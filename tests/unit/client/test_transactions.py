@@ -143,7 +143,7 @@ def check_transaction(broker: LoopbackBroker, message_id: str) -> None:
     )
     ext = {"tranStateTableOffset": 42, "commitLogOffset": POSITION, "msgId": message_id, "transactionId": message_id}
     request = Command.request(RequestCode.CHECK_TRANSACTION_STATE, ext=ext, body=encode_stored(message))
-    broker.ask(Command(request.code, flag=FLAG_ONEWAY, ext=request.ext, body=request.body), after=BEAT)
+    broker.send_request(Command(request.code, flag=FLAG_ONEWAY, ext=request.ext, body=request.body), after=BEAT)
 
 
 def test_checks_by_the_broker_are_answered(broker: LoopbackBroker) -> None:

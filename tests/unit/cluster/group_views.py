@@ -14,14 +14,14 @@ MEMBERS = Members(PEERS)
 NAMESRV, NAMESRV2 = "127.0.0.1:9876", "127.0.0.1:9877"
 
 
-def leader(peer: Peer, *, says: str | None = None) -> PeerStatus:
-    """A peer that serves as master. It reports itself as the leader unless ``says`` is given."""
-    return PeerStatus(peer, raft_leader=says or peer.id, broker_id=0, role="SYNC_MASTER")
+def leader(peer: Peer, *, reports: str | None = None) -> PeerStatus:
+    """A peer that serves as master. It reports itself as the leader unless ``reports`` is given."""
+    return PeerStatus(peer, raft_leader=reports or peer.id, broker_id=0, role="SYNC_MASTER")
 
 
-def follower(peer: Peer, *, says: str | None) -> PeerStatus:
+def follower(peer: Peer, *, reports: str | None) -> PeerStatus:
     """A peer that serves as slave."""
-    return PeerStatus(peer, raft_leader=says, broker_id=follower_broker_id(peer.id), role="SLAVE")
+    return PeerStatus(peer, raft_leader=reports, broker_id=follower_broker_id(peer.id), role="SLAVE")
 
 
 def silent(peer: Peer) -> PeerStatus:

@@ -18,7 +18,7 @@ from rmqkit.transport.pool import ChannelPool
 NOT_ROOT = "its owner is not root"
 
 # Prints its limits, environment and arguments, and then sleeps. Exits on SIGTERM like a JVM.
-STAYS = f"""#!{sys.executable} -IS
+SLEEPING_JAVA = f"""#!{sys.executable} -IS
 import os, resource, signal, sys, time
 signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
 print("limits", resource.getrlimit(resource.RLIMIT_NOFILE)[0], resource.getrlimit(resource.RLIMIT_DATA)[0])
@@ -29,7 +29,7 @@ while True:
 """
 
 
-def fake_java(home: Path, version: str = "17.0.15", *, program: str = STAYS, jdk: bool = True) -> Java:
+def fake_java(home: Path, version: str = "17.0.15", *, program: str = SLEEPING_JAVA, jdk: bool = True) -> Java:
     """Create a fake Java installation, laid out like JAVA_HOME."""
     (home / "bin").mkdir(parents=True)
     for name in ("java", *(["javac"] if jdk else [])):

@@ -17,16 +17,18 @@ from rmqkit.replication import CONTROLLER
 from rmqkit.replication.dledger import follower_broker_id
 
 GROUP, NAMESRV = "RaftNode00", "127.0.0.1:9876"
-FIVE = tuple(Peer(GROUP, f"n{i}", f"127.0.0.1:{30911 + 10 * i}", f"127.0.0.1:{40911 + i}", f"n{i}") for i in range(5))
-PEERS = N0, N1, N2 = FIVE[:3]
+FIVE_PEERS = tuple(
+    Peer(GROUP, f"n{i}", f"127.0.0.1:{30911 + 10 * i}", f"127.0.0.1:{40911 + i}", f"n{i}") for i in range(5)
+)
+PEERS = N0, N1, N2 = FIVE_PEERS[:3]
 MEMBERS = Members(PEERS)
 FOLLOWING, LEADING = "127.0.0.1:9877", "127.0.0.1:9878"
 """Two controllers."""
 
-IDLE = {"dispatchBehindBytes": "0", "putTps": "", "getTransferedTps": "", "pageCacheLockTimeMills": "0"} | {
+IDLE_RUNTIME = {"dispatchBehindBytes": "0", "putTps": "", "getTransferedTps": "", "pageCacheLockTimeMills": "0"} | {
     f"{kind}ThreadPoolQueue{what}": "0" for kind in ("send", "pull") for what in ("Size", "HeadWaitTimeMills")
 }
-IDLE |= {"earliestMessageTimeStamp": "-1", "commitLogDiskRatio": "0.18", "commitLogMinOffset": "0"}
+IDLE_RUNTIME |= {"earliestMessageTimeStamp": "-1", "commitLogDiskRatio": "0.18", "commitLogMinOffset": "0"}
 """What a broker without messages and traffic says of itself, as far as status asks."""
 
 
@@ -83,8 +85,8 @@ class ScriptedGroup:
         return Command.answer(command, body=json.dumps(body).encode())
 
     def _metadata(self, name: str, command: Command) -> Command:
-        said = {"code": 200, "group": GROUP, "leaderId": self.votes[name], "peers": {}}
-        return Command.answer(command, body=json.dumps(said).encode())
+        body = {"code": 200, "group": GROUP, "leaderId": self.votes[name], "peers": {}}
+        return Command.answer(command, body=json.dumps(body).encode())
 
     def _term(self, _name: str, command: Command) -> Command:
         return Command.answer(command, body=json.dumps({"code": 403, "group": GROUP, "term": 7}).encode())
@@ -95,7 +97,7 @@ class ScriptedGroup:
         return Command.answer(command, body=f"brokerRole={role}\nbrokerId={number}\n".encode())
 
     def _runtime(self, name: str, command: Command) -> Command:
-        table = {**IDLE, "commitLogMaxOffset": str(self.positions[name])}
+        table = {**IDLE_RUNTIME, "commitLogMaxOffset": str(self.positions[name])}
         return Command.answer(command, body=json.dumps({"table": table}).encode())
 
     def _send(self, name: str, command: Command) -> Command:
@@ -143,13 +145,13 @@ class ControlledGroup(ScriptedGroup):
 
     def _state(self, _address: str, command: Command) -> Command:
         assert json.loads(command.body) == [GROUP]
-        told = [{"brokerAddress": peer.address, "brokerId": int(peer.id[1:]) + 1} for peer in self.members.peers]
+        entries = [{"brokerAddress": peer.address, "brokerId": int(peer.id[1:]) + 1} for peer in self.members.peers]
         behind = {peer.address for peer in self.behind}
         group = {
             "masterAddress": self.master.address,
             "masterEpoch": 3,
-            "inSyncReplicas": [each for each in told if each["brokerAddress"] not in behind],
-            "notInSyncReplicas": [each for each in told if each["brokerAddress"] in behind],
+            "inSyncReplicas": [entry for entry in entries if entry["brokerAddress"] not in behind],
+            "notInSyncReplicas": [entry for entry in entries if entry["brokerAddress"] in behind],
         }
         return Command.answer(command, body=json.dumps({"replicasInfoTable": {GROUP: group}}).encode())
 

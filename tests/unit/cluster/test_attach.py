@@ -63,17 +63,19 @@ def oversized(stream: socket.socket) -> None:
 
 
 @pytest.mark.parametrize(
-    ("answer", "said"),
+    ("answer", "expected"),
     [(web_server, "HTTP"), (silence, "gave no answer"), (oversized, "2147483647")],
     ids=["a web server", "silence", "an oversized frame"],
 )
-def test_attach_explains_why_an_address_is_not_a_nameserver(answer: Callable[[socket.socket], None], said: str) -> None:
+def test_attach_explains_why_an_address_is_not_a_nameserver(
+    answer: Callable[[socket.socket], None], expected: str
+) -> None:
     with listener(answer) as address, ChannelPool() as pool:
         started = time.monotonic()
         with pytest.raises(ClusterError, match=f"no NameServer answers at {address}") as caught:
             discover(pool, [address], timeout_s=0.3 if answer is silence else 3.0)
         assert time.monotonic() - started < 5
-    assert said in str(caught.value)
+    assert expected in str(caught.value)
     assert len(str(caught.value).splitlines()) <= 5
 
 

@@ -76,7 +76,7 @@ def test_without_docker_and_java_the_error_explains_how_to_get_either(
     with pytest.raises(BackendError) as raised, connect_backend(Settings(java=new), "4.9.8"):
         pass
     text = str(raised.value)
-    for words in (
+    for expected in (
         "version 4.9.8",
         "Docker: no Docker engine answers",
         "install Docker Engine",
@@ -85,7 +85,7 @@ def test_without_docker_and_java_the_error_explains_how_to_get_either(
         "openjdk-21",
         "need Maven",
     ):
-        assert words in text
+        assert expected in text
     assert "--backend docker" not in text, "it was tried"
     assert len(text.splitlines()) < 20
 

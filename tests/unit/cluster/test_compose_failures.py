@@ -53,16 +53,16 @@ def test_a_port_conflict_is_recognised(line: str) -> None:
     assert "a port was taken" in failed(line).hint
 
 
-class StillCreating:
-    """A fake engine API. ``looks`` gives the number of containers that each successive listing returns."""
+class StillCreatingApi:
+    """A fake engine API. ``counts`` gives the number of containers that each successive listing returns."""
 
-    def __init__(self, *looks: int) -> None:
-        self.looks = list(looks)
-        self.asked = 0
+    def __init__(self, *counts: int) -> None:
+        self.counts = list(counts)
+        self.listings = 0
 
     def containers(self, **_: Any) -> list[dict[str, Any]]:
-        self.asked += 1
-        return [{"Id": "c"}] * (self.looks.pop(0) if self.looks else 0)
+        self.listings += 1
+        return [{"Id": "c"}] * (self.counts.pop(0) if self.counts else 0)
 
     def remove_container(self, *_: Any, **__: Any) -> None:
         pass
@@ -78,9 +78,9 @@ class StillCreating:
 
 def test_after_an_interrupted_start_late_containers_are_removed_too() -> None:
     """A killed Compose may already have requested another container, which appears after the first listing."""
-    api = StillCreating(3, 0, 1)
+    api = StillCreatingApi(3, 0, 1)
     DockerBackend(cast("Any", SimpleNamespace(api=api))).reap("r", interrupted=True)
-    assert api.asked == 3 + 4
+    assert api.listings == 3 + 4
 
 
 def test_containers_without_a_service_are_ignored() -> None:

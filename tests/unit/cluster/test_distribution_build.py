@@ -210,13 +210,13 @@ def test_a_killed_build_stops_maven_and_the_next_build_cleans_up(
 
 def test_concurrent_builds_run_one_after_the_other(machine: Machine) -> None:
     java, cache = machine()
-    said: dict[str, list[str]] = {"4.9.8": [], "other": []}
+    output: dict[str, list[str]] = {"4.9.8": [], "other": []}
     requests = [REQUEST, BuildRequest(version="other", source="release", release="4.9.8")]
     failures: list[BaseException] = []
 
     def build(request: BuildRequest) -> None:
         try:
-            build_distribution(request, cache=cache, javas=[java], on_line=said[request.version].append)
+            build_distribution(request, cache=cache, javas=[java], on_line=output[request.version].append)
         except BaseException as error:  # noqa: BLE001 - looked at below
             failures.append(error)
 
@@ -224,12 +224,12 @@ def test_concurrent_builds_run_one_after_the_other(machine: Machine) -> None:
         threads = [threading.Thread(target=build, args=(request,)) for request in requests]
         for thread in threads:
             thread.start()
-        wait_until(lambda: all(said.values()) or Pending("not yet"), label="both wait", timeout_s=60)
-        assert all(lines == ["[rmqkit] waiting for another process that is building"] for lines in said.values())
+        wait_until(lambda: all(output.values()) or Pending("not yet"), label="both wait", timeout_s=60)
+        assert all(lines == ["[rmqkit] waiting for another process that is building"] for lines in output.values())
     for thread in threads:
         thread.join(60)
     assert not failures
-    assert {find_distribution(cache, version).version for version in said} == {"4.9.8", "other"}
+    assert {find_distribution(cache, version).version for version in output} == {"4.9.8", "other"}
 
 
 @pytest.mark.parametrize(

@@ -33,21 +33,21 @@ class InterruptedWhileCreating:
     """A fake engine API. Ctrl-C arrives after a container is created, but before its id is returned."""
 
     def __init__(self) -> None:
-        self.there: set[str] = set()
+        self.existing: set[str] = set()
 
     def create_host_config(self, **_: Any) -> None: ...
 
     def create_container(self, image: str, **_: Any) -> dict[str, str]:
-        self.there.add("c1")
+        self.existing.add("c1")
         signal.raise_signal(signal.SIGINT)
         return {"Id": "c1"}
 
     def get_archive(self, container: str, path: str) -> tuple[Iterable[bytes], dict[str, Any]]:
-        assert container in self.there
+        assert container in self.existing
         return [archive("info.json", b"{}")], {}
 
     def remove_container(self, container: str, **_: Any) -> None:
-        self.there.remove(container)
+        self.existing.remove(container)
 
 
 def test_ctrl_c_while_reading_a_file_from_an_image_leaves_no_container() -> None:
@@ -55,7 +55,7 @@ def test_ctrl_c_while_reading_a_file_from_an_image_leaves_no_container() -> None
     engine = DockerBackend(cast("Any", SimpleNamespace(api=api)))
     with pytest.raises(KeyboardInterrupt):
         engine.file_from_image("image", "/info.json")
-    assert api.there == set()
+    assert api.existing == set()
 
 
 def test_an_unreachable_engine_is_reported_with_the_system_error(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -102,22 +102,22 @@ def test_the_docker_command_uses_the_engine_of_testcontainers(monkeypatch: pytes
     assert LOCAL.environment()["DOCKER_HOST"] == "tcp://lab:2375"
 
 
-class Restarting:
-    """A fake engine API that fails the first ``away`` requests, and then lists one container."""
+class RestartingApi:
+    """A fake engine API that fails the first ``failures_left`` requests, and then lists one container."""
 
-    def __init__(self, away: int, error: type[Exception] = requests.exceptions.ConnectionError) -> None:
-        self.away = away
+    def __init__(self, failures_left: int, error: type[Exception] = requests.exceptions.ConnectionError) -> None:
+        self.failures_left = failures_left
         self.error = error
-        self.there = [{"Id": "c1", "Labels": {}, "State": "running"}]
+        self.existing = [{"Id": "c1", "Labels": {}, "State": "running"}]
 
     def containers(self, **_: Any) -> list[dict[str, Any]]:
-        self.away -= 1
-        if self.away >= 0:
+        self.failures_left -= 1
+        if self.failures_left >= 0:
             raise self.error("Connection refused")
-        return self.there
+        return self.existing
 
     def remove_container(self, *_: Any, **__: Any) -> None:
-        self.there = []
+        self.existing = []
 
     def networks(self, **_: Any) -> list[Any]:
         return []
@@ -130,13 +130,13 @@ class Restarting:
 
 @pytest.mark.parametrize("error", [requests.exceptions.ConnectionError, requests.exceptions.ChunkedEncodingError])
 def test_a_cluster_is_removed_although_the_engine_restarts_meanwhile(error: type[Exception]) -> None:
-    api = Restarting(away=4, error=error)
+    api = RestartingApi(failures_left=4, error=error)
     DockerBackend(cast("Any", SimpleNamespace(api=api))).reap("rmqkit-1-abc")
-    assert api.there == []
+    assert api.existing == []
 
 
 def test_if_the_engine_stays_down_the_error_names_the_command_to_clean_up() -> None:
-    engine = DockerBackend(cast("Any", SimpleNamespace(api=Restarting(away=1000))))
+    engine = DockerBackend(cast("Any", SimpleNamespace(api=RestartingApi(failures_left=1000))))
     with pytest.raises(EngineError, match=r"cluster rmqkit-1-abc could not be removed within 0\.2 s") as raised:
         engine.reap("rmqkit-1-abc", timeout_s=0.2)
     assert raised.value.hint.endswith("rmqkit down rmqkit-1-abc")

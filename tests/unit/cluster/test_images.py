@@ -216,7 +216,7 @@ def context_seen(monkeypatch: pytest.MonkeyPatch) -> list[dict[str, str]]:
     """Record the context of `docker build`, mapping each path to its content or link target."""
     seen: list[dict[str, str]] = []
 
-    def look(command: list[str], *_: object, **__: object) -> int:
+    def record_context(command: list[str], *_: object, **__: object) -> int:
         folder = Path(command[-1])
         found = [each for each in folder.rglob("*") if each.is_symlink() or each.is_file()]
         seen.append(
@@ -227,7 +227,7 @@ def context_seen(monkeypatch: pytest.MonkeyPatch) -> list[dict[str, str]]:
         )
         return 0
 
-    monkeypatch.setattr(docker, "run_lines", look)
+    monkeypatch.setattr(docker, "run_lines", record_context)
     monkeypatch.setattr(NoImages, "build_info", lambda *_, **__: None)
     return seen
 

@@ -22,8 +22,8 @@ def test_the_search_order_is_java_home_then_path_then_newest_system_java(tmp_pat
 
 
 def test_a_java_without_a_release_file_is_run_to_get_its_version(tmp_path: Path) -> None:
-    says = "#!/bin/sh\necho 'openjdk version \"1.8.0_392\"' >&2\n"
-    java = fake_java(tmp_path / "old", program=says, jdk=False)
+    script = "#!/bin/sh\necho 'openjdk version \"1.8.0_392\"' >&2\n"
+    java = fake_java(tmp_path / "old", program=script, jdk=False)
     (java.home / "release").unlink()
     (found,) = find_javas(environ={"JAVA_HOME": str(java.home), "PATH": ""}, folders=[])
     assert (found.major, found.jdk) == (8, False)

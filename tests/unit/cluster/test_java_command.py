@@ -81,9 +81,9 @@ def test_a_process_gets_the_same_options_as_in_the_image(
 
 def test_paths_with_blanks_work(tmp_path: Path) -> None:
     java, data = fake_java(tmp_path / "j"), tmp_path / "my data"
-    words = jvm_command("broker", java=java, heap=512, data=data, home=tmp_path / "my home", conf=data / "b.conf")
-    assert f"-Duser.home={data}" in words
-    assert words[-5:] == [
+    argv = jvm_command("broker", java=java, heap=512, data=data, home=tmp_path / "my home", conf=data / "b.conf")
+    assert f"-Duser.home={data}" in argv
+    assert argv[-5:] == [
         "-cp",
         f"{tmp_path}/my home/conf:{tmp_path}/my home/lib/*",
         MAIN_CLASSES["broker"],

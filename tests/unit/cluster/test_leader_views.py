@@ -9,7 +9,7 @@ from group_views import GROUP, N0, N1, N2, NAMESRV, NAMESRV2, follower, joined, 
 
 from rmqkit.cluster.status import ClusterStatus, GroupStatus, NameServerStatus, PeerStatus, majority_leader
 
-FOLLOWERS = (follower(N1, says="n0"), follower(N2, says="n0"))
+FOLLOWERS = (follower(N1, reports="n0"), follower(N2, reports="n0"))
 VIEWS = (leader(N0), *FOLLOWERS)
 TABLE = table(N0, N1, N2)
 DEAF = NameServerStatus(NAMESRV, error="no answer")
@@ -24,22 +24,22 @@ def test_a_group_whose_views_agree_is_healthy() -> None:
 
 
 @pytest.mark.parametrize(
-    ("views", "tables", "said"),
+    ("views", "tables", "expected"),
     [
         pytest.param(
-            (leader(N0), follower(N1, says="n1"), follower(N2, says="n2")),
+            (leader(N0), follower(N1, reports="n1"), follower(N2, reports="n2")),
             (TABLE,),
             "no majority names a Raft leader (n0→n0, n1→n1, n2→n2)",
             id="three peers name three leaders",
         ),
         pytest.param(
-            (follower(N0, says=None), follower(N1, says=None), silent(N2)),
+            (follower(N0, reports=None), follower(N1, reports=None), silent(N2)),
             (TABLE,),
             "no majority names a Raft leader (n0→none, n1→none, n2→?)",
             id="nobody knows a leader",
         ),
         pytest.param(
-            (follower(N0, says="n0"), *FOLLOWERS),
+            (follower(N0, reports="n0"), *FOLLOWERS),
             (TABLE,),
             "no broker serves as master",
             id="elected, but its broker is no master yet",
@@ -51,13 +51,13 @@ def test_a_group_whose_views_agree_is_healthy() -> None:
             id="a master under another id than 0",
         ),
         pytest.param(
-            (leader(N0), leader(N1, says="n0"), follower(N2, says="n0")),
+            (leader(N0), leader(N1, reports="n0"), follower(N2, reports="n0")),
             (TABLE,),
             "n0 and n1 both serve as master",
             id="two masters",
         ),
         pytest.param(
-            (follower(N0, says="n0"), leader(N1, says="n0"), follower(N2, says="n0")),
+            (follower(N0, reports="n0"), leader(N1, reports="n0"), follower(N2, reports="n0")),
             (TABLE,),
             "Raft says n0 leads, but n1 serves as master",
             id="the master is not the one elected",
@@ -79,10 +79,10 @@ def test_a_group_whose_views_agree_is_healthy() -> None:
     ],
 )
 def test_each_disagreement_is_reported_and_leaves_no_leader(
-    views: tuple[PeerStatus, ...], tables: tuple[NameServerStatus, ...], said: str
+    views: tuple[PeerStatus, ...], tables: tuple[NameServerStatus, ...], expected: str
 ) -> None:
     status = joined(views, *tables)
-    assert any(line.startswith(said) for line in status.disagreements), status.disagreements
+    assert any(line.startswith(expected) for line in status.disagreements), status.disagreements
     assert status.leader is None
     assert not status.healthy
     assert status.summary.startswith(f"{GROUP}: DISAGREE: ")
@@ -109,7 +109,7 @@ def test_a_peer_that_answers_but_is_not_registered_is_absent() -> None:
 )
 def test_a_peer_that_does_not_follow_the_leader_is_absent(leader_id: str | None, shown: str) -> None:
     """The peer is cut off from its group only. NameServers and clients still reach it, but it is in no quorum."""
-    status = joined((leader(N0), follower(N1, says=leader_id), FOLLOWERS[1]), TABLE)
+    status = joined((leader(N0), follower(N1, reports=leader_id), FOLLOWERS[1]), TABLE)
     assert status.leader == N0
     assert not status.healthy
     assert status.summary == f"{GROUP}: all agree, n0 leads; but n1 follows {shown}"
@@ -117,7 +117,7 @@ def test_a_peer_that_does_not_follow_the_leader_is_absent(leader_id: str | None,
 
 def test_a_peer_with_a_higher_term_than_the_leader_is_reported_with_a_fix() -> None:
     """Only another election ends this state (dledger #325)."""
-    ahead = replace(follower(N1, says=None), term=5)
+    ahead = replace(follower(N1, reports=None), term=5)
     views = (replace(leader(N0), term=4), ahead, replace(FOLLOWERS[1], term=4))
     (line,) = joined(views, TABLE).absent
     assert line.startswith("n1 is in term 5 and cannot follow n0, the leader of term 4 (")
@@ -128,7 +128,7 @@ def test_a_peer_with_a_higher_term_than_the_leader_is_reported_with_a_fix() -> N
 
 
 def test_a_paused_leader_does_not_outvote_the_majority() -> None:
-    views = (leader(N0), leader(N1), follower(N2, says="n1"))
+    views = (leader(N0), leader(N1), follower(N2, reports="n1"))
     assert majority_leader(views) == N1
     assert "n0 and n1 both serve as master" in joined(views, TABLE).disagreements
 

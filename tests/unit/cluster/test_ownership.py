@@ -89,10 +89,10 @@ def test_only_leftovers_of_dead_owners_are_removed() -> None:
 
 def test_only_temporary_folders_of_dead_owners_are_removed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
-    mine = Path(tempfile.mkdtemp(prefix=temp_prefix())).name
-    dead = mine.replace(Owner.current().pid, a_dead_process().pid)
+    own_folder = Path(tempfile.mkdtemp(prefix=temp_prefix())).name
+    dead = own_folder.replace(Owner.current().pid, a_dead_process().pid)
     in_another_container = dead.replace(f"@{pid_namespace()}-", "@1234-")
-    stay = {mine, in_another_container, f"{TEMP_PREFIX}odd", "unrelated"}
+    stay = {own_folder, in_another_container, f"{TEMP_PREFIX}odd", "unrelated"}
     for name in {dead, *stay}:
         (tmp_path / name).mkdir(exist_ok=True)
         (tmp_path / name / "compose.yml").touch()

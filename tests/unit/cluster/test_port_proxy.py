@@ -61,13 +61,13 @@ def test_data_and_end_of_stream_are_forwarded_in_both_directions(inside: socket.
         served, _ = inside.accept()
         with served:
             served.settimeout(20)
-            said: list[bytes] = []
-            hears = threading.Thread(target=lambda: said.append(everything(served)))
+            received: list[bytes] = []
+            hears = threading.Thread(target=lambda: received.append(everything(served)))
             hears.start()
             client.sendall(asked)
             client.shutdown(socket.SHUT_WR)
             hears.join(timeout=20)
-            assert said == [asked], "the client has ended its half, and hears on"
+            assert received == [asked], "the client has ended its half, and hears on"
             speaks = threading.Thread(target=lambda: (served.sendall(answer), served.shutdown(socket.SHUT_WR)))
             speaks.start()
             assert everything(client) == answer

@@ -43,12 +43,12 @@ def spans(*blocks: PortBlock) -> set[int]:
 def test_two_processes_never_hold_the_same_ports_and_a_killed_owner_frees_its_own() -> None:
     """With the same seed, both processes try the same block first."""
     with other_process(40, seed=7) as (process, theirs):
-        with reserve_block(40, seed=7) as mine:
-            assert not spans(mine) & spans(PortBlock(theirs, 40))
+        with reserve_block(40, seed=7) as own_block:
+            assert not spans(own_block) & spans(PortBlock(theirs, 40))
         process.kill()
         process.wait()
-        with reserve_block(40, seed=7) as mine:
-            assert mine.base == theirs
+        with reserve_block(40, seed=7) as own_block:
+            assert own_block.base == theirs
 
 
 def test_a_block_with_a_busy_port_is_skipped() -> None:

@@ -32,7 +32,7 @@ from rmqkit.waiting import Pending, wait_until
 SERVICES = ["namesrv0", "n0", "n1", "n2"]
 
 
-def spoken(machine: ProcessBackend, process: str) -> list[str]:
+def wait_for_output(machine: ProcessBackend, process: str) -> list[str]:
     """Wait until the fake Java has printed its arguments, and return its output."""
     return wait_until(
         lambda: lines if "-c" in (lines := machine.logs(process, tail=None)) else Pending(f"{lines}"),
@@ -50,11 +50,11 @@ def test_each_process_has_its_own_folder_configuration_and_home(machine: Process
         assert list(up) == SERVICES
         for service, process in up.items():
             data = machine.data_of(process)
-            said = spoken(machine, process)
+            output = wait_for_output(machine, process)
             role = "namesrv" if service == "namesrv0" else "broker"
-            assert f"-Duser.home={data}" in said
-            assert said[1] == f"home {data} tool None"
-            conf = Path(said[said.index("-c") + 1])
+            assert f"-Duser.home={data}" in output
+            assert output[1] == f"home {data} tool None"
+            conf = Path(output[output.index("-c") + 1])
             assert conf == data / "conf" / f"{role}.conf"
             keys = dict(line.split("=", 1) for line in conf.read_text().splitlines())
             if role == "broker":
@@ -72,9 +72,9 @@ def test_java_tool_options_are_removed_and_limits_are_set(
 ) -> None:
     monkeypatch.setenv("JAVA_TOOL_OPTIONS", "-Xmx8g")
     with machine.running(spec.replace(broker_heap="1g"), cluster_name="r"):
-        said = spoken(machine, "r/n0")
-    assert "tool None" in said[1]
-    _, files, data = said[0].split()
+        output = wait_for_output(machine, "r/n0")
+    assert "tool None" in output[1]
+    _, files, data = output[0].split()
     assert int(files) >= 1024
     assert int(data) == (1024 + 1024 + 3072) << 20
 
@@ -94,7 +94,7 @@ def test_processes_bind_to_loopback_where_the_version_supports_it(
 
 def test_processes_can_be_killed_started_stopped_and_paused(machine: ProcessBackend, spec: ClusterSpec) -> None:
     with machine.running(spec, cluster_name="r"):
-        spoken(machine, "r/n0")
+        wait_for_output(machine, "r/n0")
         pid = machine.pid("r/n0")
         machine.kill("r/n0")
         assert not start_time(pid)
@@ -104,7 +104,7 @@ def test_processes_can_be_killed_started_stopped_and_paused(machine: ProcessBack
             machine.kill("r/n0")
         machine.start("r/n0")
         assert machine.state("r/n0").running
-        spoken(machine, "r/n1")
+        wait_for_output(machine, "r/n1")
         machine.kill("r/n1", signal="SIGTERM")
         wait_until(lambda: not machine.state("r/n1").running or Pending("runs"), label="n1 has ended", timeout_s=20)
         assert machine.state("r/n1").exit_code == 143
@@ -159,9 +159,9 @@ with machine.running(ClusterSpec.from_json(sys.argv[3]), cluster_name="r") as up
 
 
 def test_the_cluster_ends_when_its_owner_is_killed(machine: ProcessBackend, spec: ClusterSpec) -> None:
-    words = [str(machine.cache.root), str(machine.javas[0].home), spec.to_json()]
+    argv = [str(machine.cache.root), str(machine.javas[0].home), spec.to_json()]
     with subprocess.Popen(
-        [sys.executable, "-c", OWNER, *words], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
+        [sys.executable, "-c", OWNER, *argv], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
     ) as owner:
         assert owner.stdout is not None
         pids = json.loads(owner.stdout.readline())
@@ -239,7 +239,7 @@ def test_stores_are_copied_sparsely_and_logs_are_collected(
     (data / "logs" / "rocketmqlogs").mkdir()
     (data / "logs" / "rocketmqlogs" / "broker.log").write_text("said\n")
     (data / "logs" / "rocketmqlogs" / "watermark.log").write_text("not wanted\n")
-    spoken(machine, "r/n0")
+    wait_for_output(machine, "r/n0")
     assert copy_logs(cluster, tmp_path / "logs") == []
     assert {path.name for path in (tmp_path / "logs" / "n0").iterdir()} == {"console.log", "broker.log"}
     shutil.rmtree(tmp_path / "logs")

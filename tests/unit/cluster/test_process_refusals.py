@@ -21,8 +21,8 @@ from rmqkit.spec.security import AclSpec
 from rmqkit.spec.spec import ClusterSpec
 
 
-def refused(machine: ProcessBackend, spec: ClusterSpec, error: type[Exception], words: str) -> str:
-    with pytest.raises(error, match=words) as raised, machine.running(spec, cluster_name="r"):
+def refused(machine: ProcessBackend, spec: ClusterSpec, error: type[Exception], expected: str) -> str:
+    with pytest.raises(error, match=expected) as raised, machine.running(spec, cluster_name="r"):
         pass
     assert not machine.cache.clusters.is_dir() or not list(machine.cache.clusters.iterdir()), (
         "something was left behind"
@@ -54,12 +54,12 @@ def test_options_that_need_containers_are_refused(machine: ProcessBackend, spec:
 def test_a_store_directory_of_the_user_is_kept_and_never_shared(
     machine: ProcessBackend, spec: ClusterSpec, tmp_path: Path
 ) -> None:
-    mine = tmp_path / "my stores"
-    own = spec.replace(store=str(mine))
+    own_folder = tmp_path / "my stores"
+    own = spec.replace(store=str(own_folder))
     with machine.running(own, cluster_name="r") as up:
-        assert machine.data_of(up["n0"]) == mine / "n0"
+        assert machine.data_of(up["n0"]) == own_folder / "n0"
         with reserve_block(40) as block:
-            before = (mine / "n0" / "conf" / "broker.conf").read_text()
+            before = (own_folder / "n0" / "conf" / "broker.conf").read_text()
             moved = own.shifted(block.base - min(spec.ports()) // 10 * 10)
             with (
                 pytest.raises(EngineError, match=r"my stores/.* is locked by another cluster"),
@@ -67,8 +67,8 @@ def test_a_store_directory_of_the_user_is_kept_and_never_shared(
             ):
                 pass
         assert machine.state("r/n0").running
-        assert (mine / "n0" / "conf" / "broker.conf").read_text() == before, "it is the first run's still"
-    assert (mine / "n0" / "conf" / "broker.conf").is_file()
+        assert (own_folder / "n0" / "conf" / "broker.conf").read_text() == before, "it is the first run's still"
+    assert (own_folder / "n0" / "conf" / "broker.conf").is_file()
 
 
 def test_a_java_that_cannot_be_started_leaves_nothing(machine: ProcessBackend, spec: ClusterSpec) -> None:

@@ -92,7 +92,7 @@ def test_a_peer_is_matched_to_its_container_by_label() -> None:
         )
         cluster.kill(cluster.peer("n1"))
         cluster.start_peer(cluster.peer("n1"))
-    assert engine.did == ["kill id-broker-n1", "start id-broker-n1"]
+    assert engine.calls == ["kill id-broker-n1", "start id-broker-n1"]
 
 
 def test_a_peer_on_another_host_cannot_be_killed() -> None:
@@ -101,7 +101,7 @@ def test_a_peer_on_another_host_cannot_be_killed() -> None:
         assert cluster.peers[1:] == FOUND.peers[1:]
         with pytest.raises(NotFoundError, match="n2 has no container in the Compose project"):
             cluster.kill(cluster.peer("n2"))
-    assert engine.did == []
+    assert engine.calls == []
 
 
 def test_a_project_without_a_broker_of_the_cluster_is_refused() -> None:
@@ -128,7 +128,7 @@ def test_a_broker_of_another_cluster_with_the_same_name_is_not_used() -> None:
         assert cluster.services == ("broker-n1",)
         with pytest.raises(NotFoundError, match="n0 has no container"):
             cluster.kill(cluster.peer("n0"))
-    assert engine.did == []
+    assert engine.calls == []
 
 
 def test_a_leader_is_killed_though_its_peers_run_on_other_hosts(
@@ -142,7 +142,7 @@ def test_a_leader_is_killed_though_its_peers_run_on_other_hosts(
     monkeypatch.setattr("rmqkit.faults.injection.ChannelPool", lambda **_: group.pool)
     with attached(engine) as cluster, kill_leader(cluster, timeout_s=5) as failover:
         assert (failover.victim.id, failover.successor.id) == ("n1", "n0")
-    assert engine.did == ["kill id-broker-n1", "start id-broker-n1"]
+    assert engine.calls == ["kill id-broker-n1", "start id-broker-n1"]
 
 
 def _then(act: Any, more: Any) -> Any:

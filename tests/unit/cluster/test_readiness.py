@@ -40,7 +40,7 @@ def ready(group: ScriptedGroup, *, timeout_s: float = 0.0, **options: Any) -> Cl
 
 def test_asking_for_status_never_writes(group: ScriptedGroup) -> None:
     asked(group)
-    assert not WRITES & {asked.command.code for asked in group.pool.asked}
+    assert not WRITES & {asked.command.code for asked in group.pool.requests}
 
 
 def test_a_replica_that_stays_behind_makes_the_group_unhealthy(
@@ -176,7 +176,7 @@ def test_a_leader_that_deleted_what_a_follower_needs_is_reported(
     group: ScriptedGroup, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(status, "BEHIND_AFTER_S", 0.0)
-    monkeypatch.setitem(scripted_group.IDLE, "commitLogMinOffset", "500")
+    monkeypatch.setitem(scripted_group.IDLE_RUNTIME, "commitLogMinOffset", "500")
     group.positions["n1"] = 400
     with pytest.raises(NotReadyError) as caught:
         caught_up(group)

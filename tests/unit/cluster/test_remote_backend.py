@@ -27,10 +27,10 @@ class Docker(DockerCommand):
 
     def __init__(self, host: str) -> None:
         super().__init__(host)
-        object.__setattr__(self, "did", [])
+        object.__setattr__(self, "calls", [])
 
     def run(self, *arguments: str, **_: Any) -> str:
-        self.did.append(" ".join(arguments))
+        self.calls.append(" ".join(arguments))
         return json.dumps([{"Name": "/x", "Config": {"Labels": {}}, "State": STATE}])
 
     def try_run(self, *arguments: str, **_: Any) -> CompletedProcess[str]:
@@ -70,8 +70,8 @@ def hosts(*which: int) -> tuple[RemoteBackend, list[Docker]]:
 
 
 def test_each_command_goes_to_the_engine_of_its_host() -> None:
-    there, engines = hosts(0, 1, 2)
-    with Cluster.attach(NAMESERVERS, backend=there, project="orders") as cluster:
+    containers, engines = hosts(0, 1, 2)
+    with Cluster.attach(NAMESERVERS, backend=containers, project="orders") as cluster:
         cluster.kill(cluster.peer("n1"))
         assert cluster.state(cluster.peer("n0")).running
         cluster.start_peer(cluster.peer("n1"))
@@ -82,7 +82,7 @@ def test_each_command_goes_to_the_engine_of_its_host() -> None:
         assert cluster.nameserver_services == ("namesrv0", "namesrv1", "namesrv2")
         assert [fault.unsupported_reason(cluster) for fault in (Kill(), NameServerKill())] == ["", ""]
         assert "rmqkit did not start this cluster" in Isolate().unsupported_reason(cluster)
-    assert [engine.did for engine in engines] == [
+    assert [engine.calls for engine in engines] == [
         ["inspect --type container id-raftnode00-n0", "pause id-namesrv0", "unpause id-namesrv0"],
         ["kill --signal SIGKILL id-raftnode00-n1", "start id-raftnode00-n1"],
         ["kill --signal SIGTERM id-raftnode00-n2"],
@@ -90,15 +90,15 @@ def test_each_command_goes_to_the_engine_of_its_host() -> None:
 
 
 def test_commands_for_an_unreachable_host_are_refused() -> None:
-    there, engines = hosts(0, 2)
+    containers, engines = hosts(0, 2)
     why = "rmq-b: cannot reach its Docker engine at ssh://10.0.0.2"
-    with Cluster.attach(NAMESERVERS, backend=there, project="orders", read_only_reason=why) as cluster:
+    with Cluster.attach(NAMESERVERS, backend=containers, project="orders", read_only_reason=why) as cluster:
         assert Kill().unsupported_reason(cluster) == ""
         assert NameServerKill().unsupported_reason(cluster) == why
         with pytest.raises(NotFoundError, match="n1 has no container") as caught:
             cluster.kill(cluster.peer("n1"))
         assert caught.value.hint == why
-    assert not any(engine.did for engine in engines)
+    assert not any(engine.calls for engine in engines)
 
 
 def test_unsupported_commands_are_refused_and_console_logs_are_collected(tmp_path: Path) -> None:

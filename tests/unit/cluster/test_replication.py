@@ -92,8 +92,8 @@ def test_the_mode_of_a_running_cluster_is_recognized_by_its_configuration() -> N
     del group.registered[3]  # it is down, and only the controller still knows it
     found = peers.discover(group.pool, [NAMESRV])
     assert found.replication is CONTROLLER
-    there, down = MEMBERS.peers[:2], MEMBERS.peers[2]
-    expected = [replace(peer, raft_address=LEADING, service="") for peer in there]
+    up, down = MEMBERS.peers[:2], MEMBERS.peers[2]
+    expected = [replace(peer, raft_address=LEADING, service="") for peer in up]
     assert down.address is not None
     expected.append(replace(down, id=down.address, raft_address=LEADING, service=""))
     assert sorted(found.peers, key=str) == sorted(expected, key=str)

@@ -80,7 +80,7 @@ def test_certificates_are_verified_when_the_ca_is_known(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("text", "spec", "said"),
+    ("text", "spec", "expected"),
     [
         (None, {}, "cannot be read: No such file"),
         ("accounts:\n- {accessKey: service, secretKey: hunter2hunter2}\n", {}, "has no account with admin: true"),
@@ -89,25 +89,25 @@ def test_certificates_are_verified_when_the_ca_is_known(tmp_path: Path) -> None:
     ],
 )
 def test_an_unusable_secret_file_is_refused_before_the_start(
-    tmp_path: Path, text: str | None, spec: dict[str, str], said: str
+    tmp_path: Path, text: str | None, spec: dict[str, str], expected: str
 ) -> None:
     path = tmp_path / "plain_acl.yml"
     if text is not None:
         path.write_text(text)
     with pytest.raises(SpecError) as error:
         secret_files(PLAIN.replace(acl=AclSpec(file=str(path), **spec)))  # type: ignore[arg-type]
-    assert said in str(error.value)
+    assert expected in str(error.value)
     assert "hunter" not in str(error.value)
 
 
 def test_logs_contain_neither_current_nor_old_secrets(acl: Path) -> None:
     spec = PLAIN.replace(acl=AclSpec(file=str(acl)))
-    said = (
+    log_line = (
         "INFO main - a hunter2hunter2 b\n"
         'INFO main - Broker plain acl conf data is : {"accounts":[{"secretKey":"older-secret"}]}\n'
         "INFO main - boot success\n"
     )
-    shown = redact(secret_keys(spec), said)
+    shown = redact(secret_keys(spec), log_line)
     assert "hunter" not in shown
     assert "older-secret" not in shown
     assert shown.count("\n") == 3

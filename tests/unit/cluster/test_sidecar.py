@@ -29,28 +29,28 @@ TASK = SidecarTask(purpose="t", do="do", undo="undo", verify_undo="gone")
 
 
 class FakeEngine(DockerBackend):
-    """A fake engine. Containers in ``hangs`` ignore stop requests, and ``codes`` holds the exit codes.
+    """A fake engine. Containers in ``hanging`` ignore stop requests, and ``codes`` holds the exit codes.
 
     Ctrl-C arrives during the call named by ``interrupted``, after it has taken effect but before it returns an id.
     """
 
     def __init__(self, *, interrupted: str = "") -> None:
         self.interrupted = interrupted
-        self.refuses = ""
-        self.there: list[str] = []
-        self.did: list[str] = []
-        self.over: set[str] = set()
-        self.hangs: set[str] = set()
+        self.failing_call = ""
+        self.existing: list[str] = []
+        self.calls: list[str] = []
+        self.exited: set[str] = set()
+        self.hanging: set[str] = set()
         self.codes: dict[str, int] = {}
-        self.code_of_change = 0
-        self.said = ""
+        self.change_exit_code = 0
+        self.output = ""
         super().__init__(cast("Any", SimpleNamespace(api=self)))
 
     # ---- the engine's API
 
     def _act(self, act: str) -> None:
-        self.did.append(act)
-        if act == self.refuses:
+        self.calls.append(act)
+        if act == self.failing_call:
             raise EngineError(f"refused: {act}")
         self._interrupt(act)
 
@@ -63,19 +63,19 @@ class FakeEngine(DockerBackend):
         return {}
 
     def create_container(self, _image: str, **_: Any) -> dict[str, str]:
-        made = f"c{sum(act.startswith('create') for act in self.did) + 1}"
-        self.there.append(made)
+        made = f"c{sum(act.startswith('create') for act in self.calls) + 1}"
+        self.existing.append(made)
         self._act(f"create {made}")
         return {"Id": made}
 
     def start(self, container: str) -> None:
         self._act(f"start {container}")
         if container in self.codes:
-            self.over.add(container)
+            self.exited.add(container)
 
     def remove_container(self, container: str, **_: Any) -> None:
         self._act(f"remove {container}")
-        self.there.remove(container)
+        self.existing.remove(container)
 
     def inspect_container(self, _container: str) -> dict[str, Any]:
         return {"Image": "image", "Config": {"Labels": dict.fromkeys(OWNER_LABELS, "x")}}
@@ -83,18 +83,18 @@ class FakeEngine(DockerBackend):
     # ---- the backend's methods
 
     def state(self, container: str) -> ProcessState:
-        running = container not in self.over
+        running = container not in self.exited
         return ProcessState(running, False, self.codes.get(container, 0), False, "", {})
 
     def kill(self, container: str, *, signal: str) -> None:
         self._act(f"{signal} {container}")
-        if container not in self.hangs:
-            self.over.add(container)
+        if container not in self.hanging:
+            self.exited.add(container)
 
     def logs(self, container: str, *, tail: int | None = 40) -> list[str]:
         del tail
         self._interrupt("log")
-        return [self.said, f"said by {container}", f"{CHANGED_PREFIX}{self.code_of_change}"]
+        return [self.output, f"said by {container}", f"{CHANGED_PREFIX}{self.change_exit_code}"]
 
 
 def cluster_with(engine: FakeEngine) -> Cluster:
@@ -115,25 +115,25 @@ def test_a_ctrl_c_while_a_sidecar_starts_reverts_the_change_and_leaves_no_contai
     engine = FakeEngine(interrupted=act)
     with pytest.raises(KeyboardInterrupt):
         Sidecar.start(cluster_with(engine), TASK, auto_revert_s=30)
-    assert engine.did[-2:] == ["SIGTERM c1", "remove c1"]
-    assert engine.there == []
+    assert engine.calls[-2:] == ["SIGTERM c1", "remove c1"]
+    assert engine.existing == []
 
 
 def test_a_sidecar_whose_command_fails_is_removed_and_its_output_is_shown() -> None:
     engine = FakeEngine()
-    engine.code_of_change = 7
+    engine.change_exit_code = 7
     with pytest.raises(FaultError, match="t: the sidecar's command failed") as caught:
         Sidecar.start(cluster_with(engine), TASK, auto_revert_s=30)
     assert caught.value.details == ("", "said by c1", f"{CHANGED_PREFIX}7")
-    assert engine.there == []
+    assert engine.existing == []
 
 
 @pytest.mark.parametrize(
-    ("said", "taken"), [("packets taken: 12", 12), ("packets taken: 0", 0), ("packets taken: ", None)]
+    ("output", "taken"), [("packets taken: 12", 12), ("packets taken: 0", 0), ("packets taken: ", None)]
 )
-def test_a_sidecar_reports_its_packet_count_or_none(said: str, taken: int | None) -> None:
+def test_a_sidecar_reports_its_packet_count_or_none(output: str, taken: int | None) -> None:
     engine = FakeEngine()
-    engine.said = said
+    engine.output = output
     sidecar = Sidecar.start(cluster_with(engine), replace(TASK, count_packets="count"), auto_revert_s=30)
     assert sidecar.stop() == taken
 
@@ -141,38 +141,38 @@ def test_a_sidecar_reports_its_packet_count_or_none(said: str, taken: int | None
 def test_a_sidecar_that_hangs_is_removed_only_after_another_reverted_the_change() -> None:
     engine = FakeEngine()
     sidecar = Sidecar.start(cluster_with(engine), TASK, auto_revert_s=30)
-    engine.hangs.add("c1")
+    engine.hanging.add("c1")
     engine.codes["c2"] = 0
     sidecar.stop(timeout_s=0.1)
-    assert engine.did[-4:] == ["create c2", "start c2", "remove c2", "remove c1"]
+    assert engine.calls[-4:] == ["create c2", "start c2", "remove c2", "remove c1"]
 
 
 def test_a_sidecar_that_hangs_stays_if_no_other_could_revert_the_change() -> None:
     for refuses, code in (("start c2", 0), ("", EXIT_NOT_REVERTED)):
         engine = FakeEngine()
         sidecar = Sidecar.start(cluster_with(engine), TASK, auto_revert_s=30)
-        engine.hangs.add("c1")
-        engine.refuses, engine.codes["c2"] = refuses, code
+        engine.hanging.add("c1")
+        engine.failing_call, engine.codes["c2"] = refuses, code
         with pytest.raises(FaultError, match="could not be reverted"):
             sidecar.stop(timeout_s=0.1)
-        assert engine.there == ["c1"], "nothing would revert the change at the deadline"
+        assert engine.existing == ["c1"], "nothing would revert the change at the deadline"
 
 
 def test_two_processes_that_attach_at_the_same_time_revert_an_orphaned_change_once() -> None:
     class WithOrphan(FakeEngine):
         def orphaned_helpers(self, cluster_name: str) -> dict[str, str]:
             del cluster_name
-            found = dict.fromkeys(self.there, "cut n0")
+            found = dict.fromkeys(self.existing, "cut n0")
             time.sleep(0.1)
             return found
 
         def state(self, container: str) -> ProcessState:
-            if container not in self.there:
+            if container not in self.existing:
                 raise EngineError(f"no such container: {container}")
             return super().state(container)
 
     engine = WithOrphan()
-    engine.there = ["c1"]
+    engine.existing = ["c1"]
     with ThreadPoolExecutor(2) as workers:
         reverted = workers.map(revert_orphaned, [cluster_with(engine)] * 2)
     assert sorted(reverted) == [[], ["cut n0"]]
@@ -184,19 +184,19 @@ def test_supported_features_are_only_tested_once() -> None:
     cluster = cluster_with(engine)
     assert "said by c1" in sidecar_unsupported_reason(cluster, TASK, "true", to="shape")
     assert [sidecar_unsupported_reason(cluster, TASK, "true", to="shape") for _ in range(3)] == [""] * 3
-    assert engine.did[-1] == "remove c2"
+    assert engine.calls[-1] == "remove c2"
     assert sidecar_unsupported_reason(cluster, TASK, "true", to="limit") == ""
-    assert engine.did[-1] == "remove c3"
+    assert engine.calls[-1] == "remove c3"
 
 
 def test_a_sidecar_that_ended_without_undoing_its_change_is_removed() -> None:
     engine = FakeEngine()
     sidecar = Sidecar.start(cluster_with(engine), TASK, auto_revert_s=30)
-    engine.over.add("c1")
+    engine.exited.add("c1")
     engine.codes.update({"c1": EXIT_NOT_REVERTED, "c2": EXIT_NOT_REVERTED})
     with pytest.raises(FaultError, match="could not be reverted"):
         sidecar.stop(timeout_s=0.1)
-    assert engine.there == []
+    assert engine.existing == []
 
 
 @pytest.mark.parametrize("pod_died", [True, False])
@@ -205,9 +205,9 @@ def test_a_killed_sidecar_is_only_replaced_if_its_network_still_exists(pod_died:
     cluster: Any = cluster_with(engine)
     cluster.network_mode = "container:net"
     sidecar = Sidecar.start(cluster, replace(TASK, network=True), auto_revert_s=30)
-    engine.over = {"c1", "net"} if pod_died else {"c1"}
+    engine.exited = {"c1", "net"} if pod_died else {"c1"}
     engine.codes = {"c1": 137, "c2": 0}
-    engine.refuses = "start c2" if pod_died else ""  # an exited container's network cannot be joined
+    engine.failing_call = "start c2" if pod_died else ""  # an exited container's network cannot be joined
     assert sidecar.stop(timeout_s=0.1) is None
-    assert ("create c2" in engine.did) is not pod_died
-    assert engine.there == []
+    assert ("create c2" in engine.calls) is not pod_died
+    assert engine.existing == []

@@ -33,7 +33,7 @@ class ScriptedApi:
     def __init__(self, *, interrupted: str = "", code: int = 0) -> None:
         self.interrupted = interrupted
         self.code = code
-        self.there: set[str] = set()
+        self.existing: set[str] = set()
         self.labels: dict[str, str] = {}
         self.host: dict[str, Any] = {}
 
@@ -49,13 +49,13 @@ class ScriptedApi:
         return options
 
     def create_container(self, image: str, *, labels: dict[str, str], host_config: Any, **_: Any) -> dict[str, str]:
-        self.there.add("beside")
+        self.existing.add("beside")
         self.labels, self.host = labels, host_config
         self._maybe("create")
         return {"Id": "beside"}
 
     def attach(self, container: str, **_: Any) -> Iterator[tuple[bytes | None, bytes | None]]:
-        assert container in self.there
+        assert container in self.existing
         yield b"out", None
         self._maybe("attach")
         yield None, b"one\ntwo\n"
@@ -69,7 +69,7 @@ class ScriptedApi:
 
     def remove_container(self, container: str, **_: Any) -> None:
         self._maybe("remove")
-        self.there.remove(container)
+        self.existing.remove(container)
 
 
 def cluster(api: ScriptedApi) -> tuple[Cluster, Peer]:
@@ -91,14 +91,14 @@ def test_ctrl_c_leaves_no_sidecar(when: str) -> None:
     api = ScriptedApi(interrupted=when)
     with pytest.raises(KeyboardInterrupt):
         run_beside(*cluster(api), ["true"])
-    assert api.there == set()
+    assert api.existing == set()
 
 
 def test_a_sidecar_returns_its_full_output_and_has_the_runs_labels() -> None:
     api, output = ScriptedApi(), io.BytesIO()
     run_beside(*cluster(api), ["true"], output=output)
     assert output.getvalue() == b"output"
-    assert api.there == set()
+    assert api.existing == set()
     assert api.labels == OWNED, "a kept cluster must not look like a leftover because of it"
     assert (api.host["volumes_from"], api.host["network_mode"]) == (["c0:ro"], "none")
     run_beside(*cluster(api), ["true"], writable=True)

@@ -135,8 +135,8 @@ def test_a_killed_port_proxy_is_restarted_and_its_ports_are_freed_at_the_end(
 
 
 def guarded(owner: int, *command: str) -> subprocess.Popen[str]:
-    words = [*supervisor.PYTHON, supervisor.__file__, "guard", str(owner), start_time(owner), "--", *command]
-    return subprocess.Popen(words, stdout=subprocess.PIPE, text=True)
+    argv = [*supervisor.PYTHON, supervisor.__file__, "guard", str(owner), start_time(owner), "--", *command]
+    return subprocess.Popen(argv, stdout=subprocess.PIPE, text=True)
 
 
 @pytest.mark.parametrize("end", ["owner", "guard", "guard killed"])
@@ -159,9 +159,9 @@ def test_a_guarded_command_ends_with_its_owner_and_with_its_guard(end: str, owne
 
 def test_the_supervisor_only_imports_the_standard_library() -> None:
     """The supervisor runs as a standalone script, and rmqkit may not be on its import path."""
-    says = "import json,runpy,sys; runpy.run_path(sys.argv[1]); print(json.dumps(sorted(sys.modules)))"
+    script = "import json,runpy,sys; runpy.run_path(sys.argv[1]); print(json.dumps(sorted(sys.modules)))"
     done = subprocess.run(
-        [*supervisor.PYTHON, "-c", says, supervisor.__file__], capture_output=True, text=True, check=True
+        [*supervisor.PYTHON, "-c", script, supervisor.__file__], capture_output=True, text=True, check=True
     )
     assert {name.partition(".")[0] for name in json.loads(done.stdout)} <= {*sys.stdlib_module_names, "__main__"} | {
         name for name in json.loads(done.stdout) if name.startswith("_")

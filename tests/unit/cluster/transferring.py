@@ -18,15 +18,15 @@ class Transferring(ScriptedGroup):
     def __init__(self, *codes: int, version: str = "V4_9_8", versions: Mapping[str, str] | None = None) -> None:
         super().__init__()
         self.codes = list(codes)
-        self.asked: list[dict[str, Any]] = []
+        self.transfers: list[dict[str, Any]] = []
         self.versions = {peer.id: version for peer in MEMBERS.peers} | dict(versions or {})
         self.pool.on(N0.raft_address, DLedgerCode.LEADERSHIP_TRANSFER, self._transfer)
 
     def _transfer(self, command: Command) -> Command:
-        self.asked.append(json.loads(command.body))
+        self.transfers.append(json.loads(command.body))
         code = self.codes.pop(0)
         if code == 200:
-            self.lead(MEMBERS.one(self.asked[-1]["transfereeId"]))
+            self.lead(MEMBERS.one(self.transfers[-1]["transfereeId"]))
         return Command.answer(command, body=json.dumps({"code": code, "term": 7}).encode())
 
     def _runtime(self, name: str, command: Command) -> Command:

@@ -21,11 +21,11 @@ class Group:
     def __init__(self, nameservers: tuple[str, ...], **options: Any) -> None:
         self.nameservers, self.options = nameservers, options
         self.batches: list[tuple[StoredMessage, ...]] = [(stored(0, 0), stored(1, 0)), (stored(0, 1),)]
-        self.did: list[str] = []
+        self.calls: list[str] = []
         self.fails = False
 
     def __enter__(self) -> Self:
-        self.did.append("joined")
+        self.calls.append("joined")
         return self
 
     def poll(self, timeout_s: float) -> tuple[StoredMessage, ...]:
@@ -34,13 +34,13 @@ class Group:
     def commit(self) -> None:
         if self.fails:
             raise ConnectFailedError("no leader", address="a", request_sent=False)
-        self.did.append("committed")
+        self.calls.append("committed")
 
     def send_back(self, message: StoredMessage) -> None:
-        self.did.append(f"sent back {message.queue_id}/{message.queue_offset}")
+        self.calls.append(f"sent back {message.queue_id}/{message.queue_offset}")
 
     def close(self) -> None:
-        self.did.append("left")
+        self.calls.append("left")
 
 
 @pytest.fixture
@@ -49,9 +49,9 @@ def consumer(monkeypatch: pytest.MonkeyPatch) -> BuiltInConsumer:
     return BuiltInConsumer(TARGET, topic="T", group="g", expression="TagA")
 
 
-def did(consumer: BuiltInConsumer) -> list[str]:
+def calls_of(consumer: BuiltInConsumer) -> list[str]:
     group: Any = consumer._consumer
-    return list(group.did)
+    return list(group.calls)
 
 
 def test_received_messages_have_all_fields(consumer: BuiltInConsumer) -> None:
@@ -64,12 +64,12 @@ def test_received_messages_have_all_fields(consumer: BuiltInConsumer) -> None:
 def test_offsets_are_committed_after_all_messages_were_acknowledged(consumer: BuiltInConsumer) -> None:
     messages = consumer.poll(1)
     consumer.ack(messages[:1])
-    assert "committed" not in did(consumer)
+    assert "committed" not in calls_of(consumer)
     more = consumer.poll(1)
     consumer.ack(messages[1:])
-    assert "committed" not in did(consumer)
+    assert "committed" not in calls_of(consumer)
     consumer.ack(more)
-    assert did(consumer)[-1] == "committed"
+    assert calls_of(consumer)[-1] == "committed"
 
 
 def test_a_failed_commit_is_retried_with_the_next_poll(consumer: BuiltInConsumer) -> None:
@@ -77,15 +77,15 @@ def test_a_failed_commit_is_retried_with_the_next_poll(consumer: BuiltInConsumer
     group.fails = True
     consumer.ack(consumer.poll(1))
     group.fails = False
-    assert "committed" not in did(consumer)
+    assert "committed" not in calls_of(consumer)
     consumer.poll(1)
-    assert did(consumer)[-1] == "committed"
+    assert calls_of(consumer)[-1] == "committed"
 
 
 def test_later_returns_the_message_to_the_broker(consumer: BuiltInConsumer) -> None:
     messages = consumer.poll(1)
     consumer.later(messages[:1])
     consumer.ack(messages[1:])
-    assert did(consumer)[-2:] == ["sent back 0/0", "committed"]
+    assert calls_of(consumer)[-2:] == ["sent back 0/0", "committed"]
     with pytest.raises(UsageError, match="has already been acknowledged or returned"):
         consumer.later(messages[:1])

@@ -121,11 +121,11 @@ def test_the_container_is_unprivileged_labelled_and_never_pulled() -> None:
     place = JavaContainer(
         image="i:1", network="container:abc", labels={"rmqkit.run": "r", "rmqkit.owner-pid": "1@2"}, name="r"
     )
-    words = place.command("r-java-1", heap="128m", java_options="-Dx=y")
-    assert words[-2:] == ["i:1", "driver"]
-    assert {"--rm", "--interactive", "--pull=never", "rmqkit.run=r", "rmqkit.owner-pid=1@2"} <= set(words)
-    assert words[words.index("--network") + 1] == "container:abc"
-    assert words[words.index("--user") + 1].partition(":")[0] not in ("0", "")
+    argv = place.command("r-java-1", heap="128m", java_options="-Dx=y")
+    assert argv[-2:] == ["i:1", "driver"]
+    assert {"--rm", "--interactive", "--pull=never", "rmqkit.run=r", "rmqkit.owner-pid=1@2"} <= set(argv)
+    assert argv[argv.index("--network") + 1] == "container:abc"
+    assert argv[argv.index("--user") + 1].partition(":")[0] not in ("0", "")
 
 
 def test_answers_may_arrive_in_any_order(docker: Callable[[str], None]) -> None:

@@ -15,14 +15,14 @@ from rmqkit.spec.spec import ClusterSpec
 
 
 class FakeEngine(Backend):
-    """``did`` lists all calls in order. A call in ``fails`` is recorded and then raises an error."""
+    """``calls`` lists all calls in order. A call in ``failing_calls`` is recorded and then raises an error."""
 
     name = "fake"
 
     def __init__(self) -> None:
         super().__init__()
-        self.did: list[str] = []
-        self.fails: set[str] = set()
+        self.calls: list[str] = []
+        self.failing_calls: set[str] = set()
         self.down: set[str] = set()
         self.frozen: set[str] = set()
         self.changed: set[str] = set()
@@ -77,9 +77,9 @@ class FakeEngine(Backend):
         return [f"{CHANGED_PREFIX}0"]
 
     def _act(self, verb: str, container: str) -> None:
-        self.did.append(f"{verb} {container}")
-        if self.did[-1] in self.fails:
-            raise EngineError(f"the engine refused: {self.did[-1]}")
+        self.calls.append(f"{verb} {container}")
+        if self.calls[-1] in self.failing_calls:
+            raise EngineError(f"the engine refused: {self.calls[-1]}")
 
 
 def fake_cluster(

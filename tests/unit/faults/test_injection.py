@@ -95,9 +95,9 @@ def test_each_fault_is_injected_and_undone(
 ) -> None:
     history = History()
     with inject(cluster, fault, history=history) as injection:
-        assert engine.did == before
+        assert engine.calls == before
         assert [event.step for event in injection.events] == ["injected"]
-    assert engine.did == before + after
+    assert engine.calls == before + after
     assert (engine.down, engine.frozen) == (set(), set())
     assert [event.step for event in injection.events] == ["injected", "undone", "caught-up"]
     assert injection.events == history.fault_events
@@ -140,7 +140,7 @@ def test_a_fault_is_undone_when_the_block_fails(cluster: Cluster, engine: FakeEn
 def test_a_fault_that_would_break_the_quorum_is_refused(cluster: Cluster, engine: FakeEngine, fault: Fault) -> None:
     with pytest.raises(FaultError, match="no majority without"), inject(cluster, fault):
         pytest.fail("entered")
-    assert engine.did == []
+    assert engine.calls == []
     with inject(cluster, fault, allow_quorum_loss=True) as injection:
         assert len(injection.targets) >= 2
     assert (engine.down, engine.frozen) == (set(), set())
@@ -151,7 +151,7 @@ def test_stopped_peers_count_for_the_quorum(cluster: Cluster, engine: FakeEngine
     for fault in (Kill("n1"), RollingRestart()):
         with pytest.raises(FaultError, match="no majority without n1: 1 of 3 peers"), inject(cluster, fault):
             pytest.fail("entered")
-    assert engine.did == []
+    assert engine.calls == []
 
 
 @pytest.mark.parametrize(
@@ -170,23 +170,23 @@ def test_an_unknown_name_lists_the_existing_ones(
     with pytest.raises(NotFoundError) as caught, inject(cluster, fault):
         pytest.fail("entered")
     assert there_is in caught.value.hint
-    assert engine.did == []
+    assert engine.calls == []
 
 
 def test_an_injection_that_fails_half_way_is_undone(cluster: Cluster, engine: FakeEngine) -> None:
-    engine.fails = {"kill n1"}
+    engine.failing_calls = {"kill n1"}
     history = History()
     with (
         pytest.raises(EngineError, match="refused: kill n1"),
         inject(cluster, Kill("all"), allow_quorum_loss=True, history=history),
     ):
         pytest.fail("entered")
-    assert engine.did == ["kill n0", "kill n1", "start n1", "start n0"], "n1 may be dead: an answer can get lost"
+    assert engine.calls == ["kill n0", "kill n1", "start n1", "start n0"], "n1 may be dead: an answer can get lost"
     assert history.fault_events == [], "nothing was injected"
 
 
 def test_peers_whose_disks_could_not_be_stopped_run_again(cluster: Cluster, engine: FakeEngine) -> None:
-    engine.fails = {"stop disk of n0,n1,n2"}
+    engine.failing_calls = {"stop disk of n0,n1,n2"}
     fault = PowerCut("all", flush_config=False)
     with pytest.raises(EngineError, match="stop disk of"), inject(cluster, fault, allow_quorum_loss=True):
         pytest.fail("entered")
@@ -194,12 +194,12 @@ def test_peers_whose_disks_could_not_be_stopped_run_again(cluster: Cluster, engi
 
 
 def test_a_failed_rolling_restart_starts_the_stopped_peer_again(cluster: Cluster, engine: FakeEngine) -> None:
-    engine.fails = {"term n2"}
+    engine.failing_calls = {"term n2"}
     history = History()
     with pytest.raises(EngineError, match="term n2"), inject(cluster, RollingRestart(), history=history):
         pytest.fail("entered")
-    assert engine.did[:4] == ["term n1", "start n1", "term n2", "kill n2"]
-    assert engine.did[-1] == "start n2"
+    assert engine.calls[:4] == ["term n1", "start n1", "term n2", "kill n2"]
+    assert engine.calls[-1] == "start n2"
     assert [event.step for event in history.fault_events] == ["injected", "undone"]
 
 
@@ -219,7 +219,7 @@ def test_an_unhealthy_cluster_gets_no_fault(engine: FakeEngine, monkeypatch: pyt
     group.votes = dict.fromkeys(group.votes, None)
     with pytest.raises(NoLeaderError), inject(cluster, NameServerKill()):
         pytest.fail("entered")
-    assert engine.did == []
+    assert engine.calls == []
 
 
 @pytest.mark.parametrize("fault", [create_fault(kind) for kind in KINDS], ids=str)
@@ -243,7 +243,7 @@ def test_ctrl_c_during_an_injection_undoes_the_fault(
     monkeypatch.setattr(engine, "kill", interrupted)
     with pytest.raises(KeyboardInterrupt), inject(cluster, Kill()):
         pytest.fail("entered")
-    assert engine.did == ["kill n0", "start n0"]
+    assert engine.calls == ["kill n0", "start n0"]
 
 
 def test_a_peer_that_does_not_stop_is_killed_before_the_restart(
@@ -259,7 +259,7 @@ def test_a_peer_that_does_not_stop_is_killed_before_the_restart(
     monkeypatch.setattr(engine, "kill", deaf)
     with pytest.raises(ZeroDivisionError), inject(cluster, Stop("n1")):
         raise ZeroDivisionError
-    assert engine.did == ["term n1", "kill n1", "start n1"]
+    assert engine.calls == ["term n1", "kill n1", "start n1"]
 
 
 def test_freezing_is_retried_if_the_runtime_gives_up(
@@ -268,17 +268,17 @@ def test_freezing_is_retried_if_the_runtime_gives_up(
     act, refusals = engine.pause, iter([True, True, False])
 
     def pausing(container: str) -> None:
-        engine.fails = {f"pause {container}"} if next(refusals) else set()
+        engine.failing_calls = {f"pause {container}"} if next(refusals) else set()
         act(container)
 
     monkeypatch.setattr(engine, "pause", pausing)
     with inject(cluster, Pause("n1")):
-        assert engine.did == ["pause n1"] * 3
-    assert engine.did[3:] == ["unpause n1"]
+        assert engine.calls == ["pause n1"] * 3
+    assert engine.calls[3:] == ["unpause n1"]
 
 
 @dataclass(frozen=True, slots=True)
-class Counting(PeerFault):
+class CountingFault(PeerFault):
     """A fault that affected this many packets; None if it has no rules."""
 
     kind: ClassVar[str] = "counting"
@@ -294,7 +294,7 @@ def test_a_network_fault_without_effect_is_recorded_as_unfelt(
     cluster: Cluster, packets: int | None, lines: list[str]
 ) -> None:
     history = History()
-    with inject(cluster, Counting(packets=packets), history=history) as injection:
+    with inject(cluster, CountingFault(packets=packets), history=history) as injection:
         pass
     assert injection.packets == packets
     assert [event.step for event in history.fault_events] == ["injected", *lines, "undone", "caught-up"]
@@ -304,10 +304,10 @@ def test_a_network_fault_without_effect_is_recorded_as_unfelt(
 
 def test_peers_isolated_by_another_fault_count_for_the_quorum(cluster: Cluster, engine: FakeEngine) -> None:
     """An isolated peer still runs, and names its old leader for another six seconds."""
-    with inject(cluster, Counting("n2")):
+    with inject(cluster, CountingFault("n2")):
         with pytest.raises(FaultError, match="no majority without n1: 1 of 3 peers"), inject(cluster, Kill("n1")):
             pytest.fail("entered")
-        assert engine.did == []
+        assert engine.calls == []
         with inject(cluster, Kill("n2")):
             pass
     with inject(cluster, Restart("n2")), inject(cluster, Kill("n1")):
@@ -320,6 +320,6 @@ def test_peers_isolated_by_another_fault_count_for_the_quorum(cluster: Cluster, 
 
 
 def test_a_peer_that_cannot_be_resumed_is_an_error(cluster: Cluster, engine: FakeEngine) -> None:
-    engine.fails = {"unpause n1"}
+    engine.failing_calls = {"unpause n1"}
     with pytest.raises(EngineError, match="refused: unpause n1"), inject(cluster, Pause("n1")):
         pass

@@ -44,7 +44,7 @@ def test_impossible_kills_are_refused_before_anything_happens(cluster: Cluster, 
     cluster.members = Members(cluster.peers, FixedMaster())
     with pytest.raises(FaultError, match="cannot kill the leader and wait for the next leader"), kill_leader(cluster):
         pytest.fail("it was killed")
-    assert engine.did == []
+    assert engine.calls == []
 
 
 def test_the_next_fault_waits_until_the_cluster_has_recovered(

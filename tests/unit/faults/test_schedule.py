@@ -149,7 +149,7 @@ def test_impossible_steps_are_reported_before_the_run() -> None:
     Schedule((Step(Kill()), Step(Pause("majority"), allow_quorum_loss=True))).check(cluster)
     with pytest.raises(NotFoundError, match=r"^step \d of the schedule, .*: .*no peer 'n9'"):
         Schedule((Step(Kill()), Step(Kill("n9")))).check(cluster)
-    assert engine.did == []
+    assert engine.calls == []
 
 
 def every_tool_is_there(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -270,7 +270,7 @@ def test_common_names_of_faults_are_accepted() -> None:
 
 
 @pytest.mark.parametrize(
-    ("text", "words"),
+    ("text", "expected"),
     [
         ("explode", "no scenario 'explode'"),
         ("boss-kill", "no scenario 'boss-kill'"),
@@ -280,7 +280,7 @@ def test_common_names_of_faults_are_accepted() -> None:
         (" , ", "no scenario is named"),
     ],
 )
-def test_unknown_scenarios_are_refused(text: str, words: str) -> None:
-    with pytest.raises(UsageError, match=words) as refused:
+def test_unknown_scenarios_are_refused(text: str, expected: str) -> None:
+    with pytest.raises(UsageError, match=expected) as refused:
         parse_scenarios(text)
     assert refused.value.hint

@@ -15,17 +15,17 @@ def test_a_leadership_transfer_only_sends_one_request_to_the_leader() -> None:
     group, engine = Transferring(200), FakeEngine()
     with inject(fake_cluster(group, engine=engine), TransferLeadership("n1")) as injection:
         assert injection.targets == (N1,)
-    assert group.asked == [
+    assert group.transfers == [
         {"group": "RaftNode00", "remoteId": "n0", "transferId": "n0", "transfereeId": "n1", "term": 7}
     ]
-    assert engine.did == []
+    assert engine.calls == []
 
 
 def test_a_temporary_refusal_is_retried() -> None:
     """417 FALL_BEHIND_TOO_MUCH, 418 TAKE_LEADERSHIP_FAILED, 500 INTERNAL_ERROR, 506 LEADER_TRANSFERRING."""
     group = Transferring(417, 418, 500, 506, 200)
     with inject(fake_cluster(group), TransferLeadership()):
-        assert len(group.asked) == 5
+        assert len(group.transfers) == 5
         assert group.codes == []
 
 
@@ -45,7 +45,7 @@ def test_a_transfer_needs_exactly_one_target(target: str, text: str) -> None:
     group = Transferring(200)
     with pytest.raises(UsageError, match=text), inject(fake_cluster(group), TransferLeadership(target)):
         pytest.fail("entered")
-    assert group.asked == []
+    assert group.transfers == []
 
 
 @pytest.mark.parametrize("version", ["V4_5_1", "V4_7_1"])
@@ -56,4 +56,4 @@ def test_brokers_without_leadership_transfer_are_reported_with_their_version(ver
     number = version[1:].replace("_", ".")
     assert f"n0 runs RocketMQ {number}, whose DLedger has no leadership transfer" in caught.value.what
     assert "use version 4.8.0 or later" in caught.value.what
-    assert group.asked == []
+    assert group.transfers == []

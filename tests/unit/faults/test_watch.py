@@ -13,7 +13,7 @@ from unittest.mock import patch
 
 import pytest
 from fake_engine import FakeEngine, fake_cluster
-from scripted_group import FIVE, N0, N1, N2, PEERS, ScriptedGroup
+from scripted_group import FIVE_PEERS, N0, N1, N2, PEERS, ScriptedGroup
 from scripted_pool import Handler
 
 from rmqkit.cluster.peers import Peer
@@ -43,10 +43,12 @@ class Switching(ScriptedGroup):
     ) -> None:
         self._steps: Iterator[Callable[[ScriptedGroup], None]] = iter(steps)
         self._lock = threading.Lock()
-        self._asked: Counter[tuple[str, int]] = Counter()
+        self._polled: Counter[tuple[str, int]] = Counter()
         self._frozen = frozen
         self.started = False
-        self._everybody = {("namesrv", TABLE), *product((peer.id for peer in peers[1:]), (RAFT, BROKER))} - {*frozen}
+        self._all_addresses = {("namesrv", TABLE), *product((peer.id for peer in peers[1:]), (RAFT, BROKER))} - {
+            *frozen
+        }
         super().__init__(peers)
 
     def _answer(self, name: str, say: object) -> Handler:
@@ -59,7 +61,7 @@ class Switching(ScriptedGroup):
             if asked in self._frozen:
                 threading.Event().wait(0.25)
                 raise RequestTimeoutError(f"{name} is frozen", address=name, request_sent=True)
-            if asked in self._everybody:
+            if asked in self._all_addresses:
                 self._turn(asked)
             return answer(command)
 
@@ -67,9 +69,9 @@ class Switching(ScriptedGroup):
 
     def _turn(self, asked: tuple[str, int]) -> None:
         with self._lock:
-            self._asked[asked] += 1
-            if all(self._asked[item] > 1 for item in self._everybody):
-                self._asked.clear()
+            self._polled[asked] += 1
+            if all(self._polled[item] > 1 for item in self._all_addresses):
+                self._polled.clear()
                 next(self._steps, wait)(self)
 
 
@@ -190,7 +192,7 @@ def test_missing_answers_make_the_time_of_a_phase_less_precise() -> None:
 @pytest.mark.parametrize(
     ("peers", "frozen"),
     [
-        pytest.param(FIVE, {("n4", RAFT), ("n4", BROKER)}, id="one that is frozen"),
+        pytest.param(FIVE_PEERS, {("n4", RAFT), ("n4", BROKER)}, id="one that is frozen"),
         pytest.param(PEERS, {("n1", BROKER)}, id="one that only its clients cannot reach"),
     ],
 )

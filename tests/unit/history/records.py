@@ -55,7 +55,7 @@ receive_lists = st.lists(st.one_of(receives, offsets))
 """The deliveries to consumers and their committed offsets."""
 
 
-def filled(
+def history_with(
     *records: SendRecord | ReadRecord | ReceiveRecord | OffsetRecord | RangeRecord | Event,
     readers: dict[str, bool] | None = None,
     into: History | None = None,

@@ -15,7 +15,7 @@ import duckdb
 import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
-from records import OFFSET, RANGE, READ, RECEIVE, SEND, content, filled, read_lists, receive_lists, send_lists
+from records import OFFSET, RANGE, READ, RECEIVE, SEND, content, history_with, read_lists, receive_lists, send_lists
 
 from rmqkit.checks import VerdictStatus, judge
 from rmqkit.errors import MachineError, UsageError
@@ -44,7 +44,7 @@ def rewrite(part: Path, select: str, limit: str = "") -> None:
 
 @pytest.fixture
 def whole() -> History:
-    history = filled(SEND, READ, RECEIVE, Event("kill", "injected", "n0", 4), readers={"n0": True, "n1": False})
+    history = history_with(SEND, READ, RECEIVE, Event("kill", "injected", "n0", 4), readers={"n0": True, "n1": False})
     history.add_read_end("n1", reached_end=False, reason="it was silent")
     history.add_consumer_end("g", drained=False, topics=["T"], reason="it was stopped")
     history.add_run_prefix("m")
@@ -57,17 +57,17 @@ def whole() -> History:
 @settings(deadline=None, max_examples=20, suppress_health_check=[HealthCheck.too_slow])
 @given(send_lists, read_lists, receive_lists, st.booleans())
 def test_a_saved_history_is_loaded_unchanged(
-    tmp_path_factory: pytest.TempPathFactory, sent: list, found: list, handed: list, recorded: bool
+    tmp_path_factory: pytest.TempPathFactory, sent: list, found: list, received: list, recorded: bool
 ) -> None:
     folder = tmp_path_factory.mktemp("history") / "h"
-    history = filled(*sent, *found, *handed)
+    history = history_with(*sent, *found, *received)
     if recorded:
         with record_history(folder) as history:
             for send in sent:
                 history.add_send(send)
                 history.flush()
-            filled(*found, *handed, into=history)
-        assert content(history) == content(filled(*sent, *found, *handed), like=history)
+            history_with(*found, *received, into=history)
+        assert content(history) == content(history_with(*sent, *found, *received), like=history)
     else:
         save_history(history, folder)
     assert content(load_history(folder)) == content(history)
@@ -75,7 +75,7 @@ def test_a_saved_history_is_loaded_unchanged(
 
 def test_a_folder_may_be_named_after_a_test(whole: History, tmp_path: Path) -> None:
     """DuckDB would read the brackets as a glob that matches the other folder, and the version as a column."""
-    save_history(filled(SEND), tmp_path / "test_1=4.5.1")
+    save_history(history_with(SEND), tmp_path / "test_1=4.5.1")
     save_history(whole, tmp_path / "test_[12]=4.5.1")
     loaded = load_history(tmp_path / "test_[12]=4.5.1")
     assert content(loaded) == content(whole)
@@ -99,7 +99,7 @@ def test_a_large_history_is_written_while_it_is_recorded(tmp_path: Path, monkeyp
     monkeypatch.setattr("rmqkit.history.table.PART_ROWS", 100)
     sends = [replace(SEND, message_id=f"m-{number}", start_ns=number) for number in range(1000)]
     with record_history(tmp_path / "h") as history:
-        filled(*sends, into=history)
+        history_with(*sends, into=history)
         assert len(list((tmp_path / "h").glob("sends-*.parquet"))) == 10
         assert list(history.sends()) == sends
         assert list(history.sends({"m-7", "m-999"})) == [sends[7], sends[999]]
@@ -310,7 +310,7 @@ def test_a_killed_run_without_operations_is_recognised(tmp_path: Path) -> None:
 
 
 def test_an_id_that_is_not_utf8_is_escaped(tmp_path: Path) -> None:
-    history = filled(SendRecord("\ud800", "T", 1, 2, Outcome.UNKNOWN, -1, -1, "", ""))
+    history = history_with(SendRecord("\ud800", "T", 1, 2, Outcome.UNKNOWN, -1, -1, "", ""))
     save_history(history, tmp_path / "h")
     assert [send.message_id for send in load_history(tmp_path / "h").sends()] == ["\\ud800"]
 

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from records import RANGE, READ, RECEIVE, SEND, content, faults, filled, read_lists, receive_lists, send_lists
+from records import RANGE, READ, RECEIVE, SEND, content, faults, history_with, read_lists, receive_lists, send_lists
 
 from rmqkit.errors import UsageError
 from rmqkit.history import (
@@ -38,12 +38,12 @@ def test_an_exported_history_is_loaded_unchanged(
     tmp_path_factory: pytest.TempPathFactory,
     some: list[SendRecord],
     found: list[ReadRecord],
-    handed: list[ReceiveRecord],
+    received: list[ReceiveRecord],
     steps: list[Event],
     readers: dict[str, bool],
 ) -> None:
     path = tmp_path_factory.mktemp("history") / "h.jsonl"
-    history = filled(*some, *found, *handed, *steps, readers=readers)
+    history = history_with(*some, *found, *received, *steps, readers=readers)
     history.add_run_prefix("run-")
     history.add_read_end("n9", reached_end=False, reason="it was silent")
     history.add_consumer_end("g", drained=False, topics=["T"], reason="it was stopped")
@@ -75,7 +75,7 @@ def test_concurrent_writers_lose_nothing() -> None:
 
 
 def test_new_records_do_not_affect_a_running_read() -> None:
-    history = filled(readers={"n0": True})
+    history = history_with(readers={"n0": True})
     history.add_peer("a:1", "broker-a")
     history.add_consumer_end("g", drained=True)
     for replica in history.readers:
@@ -114,7 +114,7 @@ def test_a_single_topic_may_be_given_as_a_string() -> None:
 
 
 def test_many_records_are_added_at_once_and_keep_their_order() -> None:
-    history = filled(SEND)
+    history = history_with(SEND)
     one, other = (SendRecord(name, "T", at, 9, Outcome.UNKNOWN, -1, -1, "", "") for name, at in (("a", 1), ("b", 2)))
     history.add_sends([astuple(one), astuple(other)])
     history.add_send(SEND)
@@ -124,7 +124,7 @@ def test_many_records_are_added_at_once_and_keep_their_order() -> None:
 
 def test_the_topics_and_queues_that_were_sent_to_are_known() -> None:
     unknown = SendRecord("m", "U", 1, 2, Outcome.UNKNOWN, -1, -1, "", "")
-    assert filled(SEND, SEND, unknown).sent_to() == {"T": {3}, "U": set()}
+    assert history_with(SEND, SEND, unknown).sent_to() == {"T": {3}, "U": set()}
 
 
 def test_an_empty_id_prefix_is_refused() -> None:
@@ -199,7 +199,7 @@ def test_an_existing_file_is_never_overwritten(tmp_path: Path) -> None:
 
 def test_a_truncated_history_is_refused(tmp_path: Path) -> None:
     """Even if it ends after a whole line, a truncated history must not be judged as complete."""
-    lines = exported(filled(SEND, READ, RECEIVE, readers={"n0": True}), tmp_path)
+    lines = exported(history_with(SEND, READ, RECEIVE, readers={"n0": True}), tmp_path)
     whole = "".join(lines)
     boundaries = {len("".join(lines[:count])) for count in range(len(lines))}
     for end in sorted(boundaries | set(range(0, len(whole), 17))):
@@ -234,7 +234,7 @@ def test_a_truncated_history_is_refused(tmp_path: Path) -> None:
     ],
 )
 def test_an_invalid_line_is_reported_with_its_number(tmp_path: Path, line: str, why: str) -> None:
-    lines = exported(filled(SEND), tmp_path)
+    lines = exported(history_with(SEND), tmp_path)
     path = tmp_path / "bad.jsonl"
     path.write_text("".join([lines[0], line + "\n", *lines[1:]]), encoding="utf-8")
     with pytest.raises(UsageError, match=r"bad\.jsonl line 2 is not a valid history line") as caught:

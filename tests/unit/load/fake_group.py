@@ -25,8 +25,8 @@ class FakeGroup:
         self.members = members
         self.opened = self.closed = 0
         self.problem: list[RmqkitError] = []
-        self.handed: list[str] = []
-        self.hold_back: set[str] = set()
+        self.delivered: list[str] = []
+        self.withheld: set[str] = set()
         self._lock = threading.Lock()
         self._waiting: dict[int, list[StoredMessage]] = {queue: [] for queue in range(QUEUES)}
 
@@ -49,10 +49,10 @@ class FakeGroup:
         with self._lock:
             if self.problem:
                 raise self.problem.pop()
-            messages = [m for queue in queues for m in self._waiting[queue] if m.unique_key not in self.hold_back]
+            messages = [m for queue in queues for m in self._waiting[queue] if m.unique_key not in self.withheld]
             for queue in queues:
-                self._waiting[queue] = [m for m in self._waiting[queue] if m.unique_key in self.hold_back]
-            self.handed += [message.unique_key for message in messages]
+                self._waiting[queue] = [m for m in self._waiting[queue] if m.unique_key in self.withheld]
+            self.delivered += [message.unique_key for message in messages]
             return messages
 
     def lag(self) -> tuple[QueueLag, ...]:

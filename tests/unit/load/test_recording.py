@@ -91,7 +91,7 @@ class Topic:
         self.masters = {"b": LEADER}
         self.role = "SYNC_MASTER"
         self.committed = 5
-        self.asked = threading.Semaphore(0)
+        self.polled = threading.Semaphore(0)
         self.pool.on(NAMESERVER, RequestCode.GET_ROUTEINTO_BY_TOPIC, self._route)
         self.pool.on(LEADER, RequestCode.GET_BROKER_CONFIG, self._config)
         self.pool.on(LEADER, RequestCode.GET_ALL_CONSUMER_OFFSET, self._offsets)
@@ -101,7 +101,7 @@ class Topic:
         return Command.answer(command, body=json.dumps({"queueDatas": [], "brokerDatas": brokers}).encode())
 
     def _config(self, command: Command) -> Command:
-        self.asked.release()
+        self.polled.release()
         return Command.answer(command, body=f"brokerId=0\nbrokerRole={self.role}\n".encode())
 
     def _offsets(self, command: Command) -> Command:
@@ -123,7 +123,7 @@ def test_offsets_are_sampled_from_the_start_to_the_last_commit(topic: Topic) -> 
     history = History()
     with sampled(history, interval_s=0.01):
         for _ in range(3):
-            assert topic.asked.acquire(timeout=10)
+            assert topic.polled.acquire(timeout=10)
         topic.committed = 9
     offsets = [record.offset for record in history.offsets()]
     assert (offsets[0], offsets[-1]) == (5, 9)
@@ -134,7 +134,7 @@ def test_offsets_are_sampled_from_the_start_to_the_last_commit(topic: Topic) -> 
 def test_sampled_offsets_show_an_offset_that_moves_back(topic: Topic) -> None:
     history = History()
     with sampled(history):
-        assert topic.asked.acquire(timeout=10)
+        assert topic.polled.acquire(timeout=10)
         wait_until(lambda: history.offset_count > 0 or Pending("none yet"), label="the first one", timeout_s=10)
         topic.committed = 4
     assert [finding.kind for finding in judge(history, ANY).violations] == ["offset-moved-back"]
@@ -145,7 +145,7 @@ def test_only_brokers_that_call_themselves_master_are_asked(topic: Topic) -> Non
     topic.role = "SLAVE"
     history = History()
     with sampled(history) as offsets:
-        assert topic.asked.acquire(timeout=10)
+        assert topic.polled.acquire(timeout=10)
     assert (history.offset_count, offsets.problem) == (0, "")
 
 

@@ -124,7 +124,7 @@ def test_the_load_ends_when_all_messages_were_received() -> None:
 def test_a_message_that_is_not_received_is_missing(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(rmqkit.load.runner, "IDLE_TIMEOUT_S", 0.2)
     group = FakeGroup()
-    group.hold_back.add("ab12-0-3")
+    group.withheld.add("ab12-0-3")
     history = History()
     options = parts(
         send=SendPlan(threads=1, count=10),
@@ -284,7 +284,7 @@ def run_with_a_late_message(*, signals: int, monkeypatch: pytest.MonkeyPatch) ->
     """Press Ctrl-C during the only send. The message never arrives, and the member's lag predates it."""
     monkeypatch.setattr(rmqkit.load.clients, "LAG_INTERVAL_S", 60)
     group, history = FakeGroup(), History()
-    group.hold_back.add("ab12-0-0")
+    group.withheld.add("ab12-0-0")
 
     class Interrupted(FakeProducer):
         def send(self, message: OutgoingMessage) -> SendOutcome:

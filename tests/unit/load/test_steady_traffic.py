@@ -236,7 +236,7 @@ def test_a_drained_group_has_recorded_all_messages() -> None:
 
 def test_a_group_that_is_not_drained_in_time_is_reported() -> None:
     group, history = FakeGroup(), History()
-    group.hold_back = {"held"}
+    group.withheld = {"held"}
     with listeners(group, history) as listening:
         group.put("held")
         assert not listening.drain(timeout_s=1.5)

@@ -20,17 +20,17 @@ FILES = Path(__file__).resolve().parents[2] / "doctor_files"
 NAMES = sorted(path.name for path in FILES.iterdir() if path.is_dir())
 
 
-def seen_machine(said: dict[str, Any]) -> MachineFacts:
+def machine_facts(data: dict[str, Any]) -> MachineFacts:
     """A machine as a case describes it."""
-    sets = {key: frozenset(said[key]) for key in ("addresses", "reserved", "listening")}
-    stores = {path: StoreFacts(**facts) for path, facts in said["stores"].items()}
-    return MachineFacts(**said | sets | {"ephemeral": tuple(said["ephemeral"]), "stores": stores})
+    sets = {key: frozenset(data[key]) for key in ("addresses", "reserved", "listening")}
+    stores = {path: StoreFacts(**facts) for path, facts in data["stores"].items()}
+    return MachineFacts(**data | sets | {"ephemeral": tuple(data["ephemeral"]), "stores": stores})
 
 
-def seen_network(said: dict[str, Any]) -> NetworkFacts:
+def network_facts(data: dict[str, Any]) -> NetworkFacts:
     """The network as a case describes it."""
-    offsets = {address: tuple(pair) for address, pair in said.get("clock_offsets", {}).items()}
-    return NetworkFacts(failures=said.get("failures", {}), clock_offsets=offsets)
+    offsets = {address: tuple(pair) for address, pair in data.get("clock_offsets", {}).items()}
+    return NetworkFacts(failures=data.get("failures", {}), clock_offsets=offsets)
 
 
 @dataclass(frozen=True)
@@ -38,29 +38,29 @@ class DoctorCase:
     """One case folder, copied to a place where file modes can be set."""
 
     folder: Path
-    said: dict[str, Any]
+    data: dict[str, Any]
 
     @classmethod
-    def prepared(cls, name: str, kind: str, where: Path) -> DoctorCase:
+    def create(cls, name: str, kind: str, where: Path) -> DoctorCase:
         folder = where / "case"
         shutil.copytree(FILES / name / kind, folder)
         case = folder / "case.yml"
-        said = yaml.safe_load(case.read_text(encoding="utf-8")) if case.is_file() else {}
+        data = yaml.safe_load(case.read_text(encoding="utf-8")) if case.is_file() else {}
         case.unlink(missing_ok=True)
         for path in folder.rglob("*"):
             if path.is_file():
                 path.chmod(0o600)
-        for file, mode in said.get("modes", {}).items():
+        for file, mode in data.get("modes", {}).items():
             (folder / file).chmod(int(mode, 8))
-        return cls(folder, said)
+        return cls(folder, data)
 
     def examine(self) -> Diagnosis:
-        machine, network = self.said.get("machine"), self.said.get("network")
+        machine, network = self.data.get("machine"), self.data.get("network")
         return examine_paths(
             [self.folder],
-            version=self.said.get("version"),
-            machine=(lambda _: seen_machine(machine)) if machine is not None else None,
-            network=(lambda _: seen_network(network)) if network is not None else None,
+            version=self.data.get("version"),
+            machine=(lambda _: machine_facts(machine)) if machine is not None else None,
+            network=(lambda _: network_facts(network)) if network is not None else None,
         )
 
     def place(self, where: str) -> str:

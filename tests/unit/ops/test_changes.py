@@ -50,7 +50,7 @@ def test_a_changed_setting_only_recreates_its_brokers() -> None:
 
 
 @pytest.mark.parametrize(
-    ("before", "after", "said"),
+    ("before", "after", "expected"),
     [
         ({"RMQ_CONF_x": "1"}, {"RMQ_CONF_x": "2"}, "x: 1 → 2"),
         ({"RMQ_CONF_x": "1"}, {}, "x is no longer set"),
@@ -60,11 +60,11 @@ def test_a_changed_setting_only_recreates_its_brokers() -> None:
     ],
 )
 def test_the_plan_explains_why_a_container_is_recreated(
-    before: dict[str, str], after: dict[str, str], said: str
+    before: dict[str, str], after: dict[str, str], expected: str
 ) -> None:
     (change,) = compared([nameserver("a", "namesrv0", **after)], [running(nameserver("a", "namesrv0", **before))])
     assert change.action is Action.RECREATE
-    assert change.reasons == (said,)
+    assert change.reasons == (expected,)
 
 
 def test_a_moved_store_is_shown_with_both_places() -> None:
@@ -119,32 +119,32 @@ def test_changing_the_size_of_a_group_is_refused() -> None:
 def test_changing_the_replication_mode_of_a_group_is_refused() -> None:
     before = broker("a", "n0")
     after = broker("a", "n0", RMQ_CONF_enableDLegerCommitLog="false", RMQ_CONF_enableControllerMode="true")
-    (told,) = refusals(compared([after], [running(before)]), remove=False)
-    assert told.startswith("RaftNode00 is in dledger mode, and its stores cannot be read in controller mode")
+    (refusal,) = refusals(compared([after], [running(before)]), remove=False)
+    assert refusal.startswith("RaftNode00 is in dledger mode, and its stores cannot be read in controller mode")
 
 
 def test_a_majority_of_controllers_keeps_its_stores() -> None:
     """The number of controllers must stay, and a majority must keep their stores."""
     one, three = {"RMQ_CONF_controllerDLegerPeers": "n0-10.0.0.1:9877"}, {"RMQ_CONF_controllerDLegerPeers": PEERS}
     wanted = [nameserver(host, f"namesrv{n}", **three) for n, host in enumerate(HOSTS)]
-    (told,) = refusals(compared(wanted, [running(nameserver("a", "namesrv0", **one))]), remove=False)
-    assert told.startswith("the group of controllers has the members n0, and would have n0, n1, n2")
+    (refusal,) = refusals(compared(wanted, [running(nameserver("a", "namesrv0", **one))]), remove=False)
+    assert refusal.startswith("the group of controllers has the members n0, and would have n0, n1, n2")
     moved = [wanted[0], *(nameserver(host, f"namesrv{n}", **three) for n, host in enumerate(("d", "e"), 1))]
-    (told,) = refusals(compared(moved, [running(each) for each in wanted]), remove=True)
-    assert told.startswith("namesrv1, namesrv2 would begin with empty stores: a majority of the controllers")
+    (refusal,) = refusals(compared(moved, [running(each) for each in wanted]), remove=True)
+    assert refusal.startswith("namesrv1, namesrv2 would begin with empty stores: a majority of the controllers")
     # Of two NameServers, only the first one has a controller.
-    there = [running(nameserver("a", "namesrv0", **one)), running(nameserver("b", "namesrv1"))]
+    containers = [running(nameserver("a", "namesrv0", **one)), running(nameserver("b", "namesrv1"))]
     moved = [nameserver("d", "namesrv0", **one), nameserver("b", "namesrv1")]
-    (told,) = refusals(compared(moved, there), remove=True)
-    assert told.startswith("namesrv0 would begin with empty stores: a majority of the controllers")
+    (refusal,) = refusals(compared(moved, containers), remove=True)
+    assert refusal.startswith("namesrv0 would begin with empty stores: a majority of the controllers")
 
 
 def test_a_broker_in_controller_mode_stays_on_its_host() -> None:
     settings = {"RMQ_CONF_enableDLegerCommitLog": "false", "RMQ_CONF_enableControllerMode": "true"}
     wanted = [broker(host, f"n{n}", **settings) for n, host in enumerate(("a", "b", "d"))]
-    there = [running(broker(host, f"n{n}", **settings)) for n, host in enumerate(HOSTS)]
-    (told,) = refusals(compared(wanted, there), remove=True)
-    assert told.startswith("raftnode00-n2 would leave c, and the controllers would still list it there")
+    containers = [running(broker(host, f"n{n}", **settings)) for n, host in enumerate(HOSTS)]
+    (refusal,) = refusals(compared(wanted, containers), remove=True)
+    assert refusal.startswith("raftnode00-n2 would leave c, and the controllers would still list it there")
 
 
 def test_a_new_address_of_a_member_is_accepted() -> None:
@@ -169,8 +169,8 @@ def test_renaming_a_service_with_a_volume_is_refused() -> None:
 def test_a_broker_never_gets_the_store_of_another_one() -> None:
     """Users and ports are numbered across all groups, so removing the first group would shift them."""
     wanted = [replace(each, user=f"2110{n}", hash="another") for n, each in enumerate(ALL[3:], 1)]
-    there = [running(replace(each, user=f"2110{n}")) for n, each in enumerate(ALL[3:], 4)]
-    against = refusals(compared(wanted, there), remove=True)
+    containers = [running(replace(each, user=f"2110{n}")) for n, each in enumerate(ALL[3:], 4)]
+    against = refusals(compared(wanted, containers), remove=True)
     assert len(against) == 3
     assert against[0] == (
         "raftnode00-n0 runs as user 21104, which owns its store, but would run as 21101: add and remove groups "
@@ -362,9 +362,9 @@ def test_an_interrupted_upgrade_can_be_continued_and_reverted() -> None:
 
 def test_an_upgrade_changes_the_version_and_nothing_else() -> None:
     wanted = processes("4.9.8", RMQ_CONF_fileReservedTime="48")
-    said = objections(plan(processes("4.8.0"), wanted=wanted))
-    assert len(said) == 3
-    assert said[0] == "raftnode00-n0 has other changes, too: fileReservedTime: not set → 48"
+    objected = objections(plan(processes("4.8.0"), wanted=wanted))
+    assert len(objected) == 3
+    assert objected[0] == "raftnode00-n0 has other changes, too: fileReservedTime: not set → 48"
 
 
 def test_an_upgrade_needs_a_complete_deployment() -> None:
@@ -385,9 +385,9 @@ def test_an_unhealthy_or_too_small_group_is_not_upgraded() -> None:
 
 def test_production_only_accepts_tested_upgrade_paths() -> None:
     made = plan(processes("4.6.0"))
-    (said,) = objections(made, production=True, untried=False)
-    assert said.startswith("4.6.0 and 4.9.8 in one group: not tried: do so in staging")
-    assert said.endswith("; use --untried to upgrade anyway")
+    (objected,) = objections(made, production=True, untried=False)
+    assert objected.startswith("4.6.0 and 4.9.8 in one group: not tried: do so in staging")
+    assert objected.endswith("; use --untried to upgrade anyway")
     assert objections(made, production=True, untried=True) == []
     assert objections(made, production=False, untried=False) == []
 

@@ -46,8 +46,8 @@ def test_three_hosts_get_a_nameserver_and_a_replica_of_each_group() -> None:
 
 def test_the_first_group_has_the_tutorials_ports() -> None:
     stock = ClusterSpec.stock().groups[0]
-    mine = plan().spec.groups[0]
-    assert [(p.listen_port, p.raft_port, p.uid) for p in mine.peers] == [
+    own_group = plan().spec.groups[0]
+    assert [(p.listen_port, p.raft_port, p.uid) for p in own_group.peers] == [
         (p.listen_port, p.raft_port, p.uid) for p in stock.peers
     ]
 
@@ -101,7 +101,7 @@ def test_accounts_and_certificates_are_paths_of_each_host() -> None:
 
 
 @pytest.mark.parametrize(
-    ("old", "new", "line", "said"),
+    ("old", "new", "line", "expected"),
     [
         ("  file: /etc/rocketmq/plain_acl.yml", "  file: plain_acl.yml", 13, "acl.file='plain_acl.yml' is not the"),
         ("  file: /etc", "  path: /etc", 13, "acl.path: unknown key"),
@@ -112,11 +112,11 @@ def test_accounts_and_certificates_are_paths_of_each_host() -> None:
         ("  client_auth: true", "  client_cert: a", 19, "tls.client_cert: unknown key"),
     ],
 )
-def test_errors_in_accounts_and_certificates_name_the_line(old: str, new: str, line: int, said: str) -> None:
+def test_errors_in_accounts_and_certificates_name_the_line(old: str, new: str, line: int, expected: str) -> None:
     assert old in SECURED
     parsed = parse_deployment(SECURED.replace(old, new))
     found = [(p.line, p.what if p.what.startswith(p.path) else f"{p.path}: {p.what}") for p in parsed.problems]
-    assert any(at == line and said in text for at, text in found), found
+    assert any(at == line and expected in text for at, text in found), found
 
 
 HOSTS = SPEC[SPEC.index("hosts:") : SPEC.index("groups:")]
@@ -172,12 +172,12 @@ MISTAKES: list[tuple[str, str, int, str, str]] = [
 ]
 
 
-@pytest.mark.parametrize(("old", "new", "line", "words", "fix"), MISTAKES)
-def test_errors_name_file_line_path_and_fix(old: str, new: str, line: int, words: str, fix: str) -> None:
+@pytest.mark.parametrize(("old", "new", "line", "expected", "fix"), MISTAKES)
+def test_errors_name_file_line_path_and_fix(old: str, new: str, line: int, expected: str, fix: str) -> None:
     assert old in SPEC
     with pytest.raises(SpecError) as caught:
         plan(SPEC.replace(old, new, 1))
-    matching = [text for text in caught.value.details if words in text]
+    matching = [text for text in caught.value.details if expected in text]
     assert matching, caught.value
     assert matching[0].startswith(f"cluster.yaml:{line}: "), caught.value
     assert fix in matching[0]

@@ -95,11 +95,11 @@ def test_the_clock_of_a_broker_is_its_start_plus_its_runtime(runtime: str, ahead
 
 def test_the_brokers_of_this_machine_are_selected() -> None:
     here = member(dLegerPeers="n0-127.0.0.1:1;n1-10.255.0.2:2")
-    there = member(dLegerPeers="n0-127.0.0.1:1;n1-10.255.0.2:2", dLegerSelfId="n1")
-    both = [here, there]
+    remote = member(dLegerPeers="n0-127.0.0.1:1;n1-10.255.0.2:2", dLegerSelfId="n1")
+    both = [here, remote]
     assert members_of_this_machine(both, host=None, addresses={"127.0.0.1"}) == [here]
-    assert members_of_this_machine(both, host="10.255.0.2", addresses={"127.0.0.1"}) == [there]
-    assert members_of_this_machine([there], host=None, addresses={"127.0.0.1"}) == [there]
+    assert members_of_this_machine(both, host="10.255.0.2", addresses={"127.0.0.1"}) == [remote]
+    assert members_of_this_machine([remote], host=None, addresses={"127.0.0.1"}) == [remote]
     assert members_of_this_machine(both, host="x", addresses={"127.0.0.1"}) == []
 
 

@@ -235,19 +235,19 @@ def test_a_path_without_configuration_files_is_a_usage_error(tmp_path: Path, ran
 def test_render_and_doctor_on_the_command_line(tmp_path: Path, ran: Callable[..., Ran]) -> None:
     spec, out = tmp_path / "cluster.yaml", tmp_path / "deploy"
     spec.write_text(SPEC, encoding="utf-8")
-    code, said, err = ran("render", str(spec), "-o", str(out))
+    code, stdout, err = ran("render", str(spec), "-o", str(out))
     assert code == EXIT_OK
-    assert f"{out / 'a'}: 10.0.0.1, namesrv0, raftnode00-n0, raftnode01-n0" in said
+    assert f"{out / 'a'}: 10.0.0.1, namesrv0, raftnode00-n0, raftnode01-n0" in stdout
     assert ran("doctor", str(out))[0] == EXIT_OK
     conf = out / "a" / "raftnode00-n0" / "broker.conf"
     conf.write_text(conf.read_text(encoding="utf-8").replace("dLegerSelfId=n0", "dLegerSelfId=n9"), encoding="utf-8")
-    code, said, err = ran("doctor", str(out))
+    code, stdout, err = ran("doctor", str(out))
     assert code == EXIT_FAILED
-    assert "error: self-id-not-a-peer" in said
-    assert "MemberState" in said
+    assert "error: self-id-not-a-peer" in stdout
+    assert "MemberState" in stdout
     assert ": 1 error, 0 warnings" in err
-    code, said, _ = ran("doctor", str(out), "--json")
-    read = json.loads(said)
+    code, stdout, _ = ran("doctor", str(out), "--json")
+    read = json.loads(stdout)
     assert (code, read["healthy"], [each["name"] for each in read["findings"]]) == (
         EXIT_FAILED,
         False,
@@ -273,9 +273,9 @@ def test_processes_of_unknown_machines_do_not_clash(tmp_path: Path) -> None:
 def test_warnings_alone_leave_the_exit_code_0(tmp_path: Path, ran: Callable[..., Ran]) -> None:
     spec = tmp_path / "cluster.yaml"
     spec.write_text(SPEC + "nameservers: {on: [a]}\n", encoding="utf-8")
-    code, said, _ = ran("doctor", str(spec))
+    code, stdout, _ = ran("doctor", str(spec))
     assert code == EXIT_OK
-    assert "warning: namesrv-single" in said
+    assert "warning: namesrv-single" in stdout
 
 
 def test_all_mistakes_of_a_specification_are_reported_at_once(tmp_path: Path, ran: Callable[..., Ran]) -> None:

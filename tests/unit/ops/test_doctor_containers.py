@@ -283,7 +283,7 @@ def test_controllers_are_a_raft_group_like_brokers(change: tuple[str, str], find
 
 
 @pytest.mark.parametrize(
-    ("files", "said"),
+    ("files", "expected"),
     [
         ({"controller0.conf": CONTROLLER.format(own="n0"), "controller1.conf": CONTROLLER.format(own="n1")}, ""),
         (
@@ -297,13 +297,13 @@ def test_controllers_are_a_raft_group_like_brokers(change: tuple[str, str], find
     ],
 )
 def test_ports_of_controllers_clash_with_each_other_and_with_brokers(
-    files: dict[str, str], said: str, tmp_path: Path
+    files: dict[str, str], expected: str, tmp_path: Path
 ) -> None:
     for name, text in files.items():
         (tmp_path / name).write_text(text, encoding="utf-8")
     clashes = [each.detail for each in examine_paths([tmp_path]).findings if each.check.name == "port-clash"]
-    assert len(clashes) == bool(said), clashes
-    assert re.search(said, "".join(clashes)), clashes
+    assert len(clashes) == bool(expected), clashes
+    assert re.search(expected, "".join(clashes)), clashes
 
 
 @pytest.mark.parametrize(

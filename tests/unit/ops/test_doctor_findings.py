@@ -31,18 +31,18 @@ def test_every_finding_has_a_bad_and_a_good_set_of_files() -> None:
 
 @pytest.mark.parametrize("name", NAMES)
 def test_each_finding_is_reported_at_its_location(name: str, tmp_path: Path) -> None:
-    case = DoctorCase.prepared(name, "bad", tmp_path)
+    case = DoctorCase.create(name, "bad", tmp_path)
     seen = case.examine()
     found = seen.advice if CHECKS[name].severity is Level.ADVICE else seen.findings
-    assert {finding.check.name for finding in found} == {name, *case.said.get("also", [])}
+    assert {finding.check.name for finding in found} == {name, *case.data.get("also", [])}
     places = [case.place(finding.where) for finding in found if finding.check.name == name]
-    assert places == case.said["at"]
+    assert places == case.data["at"]
     assert seen.healthy == all(finding.check.severity is Level.WARNING for finding in seen.findings)
 
 
 @pytest.mark.parametrize("name", NAMES)
 def test_correct_files_have_no_findings(name: str, tmp_path: Path) -> None:
-    seen = DoctorCase.prepared(name, "good", tmp_path).examine()
+    seen = DoctorCase.create(name, "good", tmp_path).examine()
     advice = [finding for finding in seen.advice if finding.check.name == name]
     assert [f"{finding.check.name} {finding.where} {finding.detail}" for finding in (*seen.findings, *advice)] == []
     assert seen.files

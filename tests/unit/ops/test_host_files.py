@@ -66,15 +66,15 @@ def test_force_only_overwrites_rendered_files(tmp_path: Path) -> None:
 
 
 def test_a_link_is_not_followed(tmp_path: Path) -> None:
-    mine = tmp_path / "mine.txt"
-    mine.write_text("mine\n", encoding="utf-8")
+    own_file = tmp_path / "mine.txt"
+    own_file.write_text("mine\n", encoding="utf-8")
     out = tmp_path / "deploy"
     (out / "a").mkdir(parents=True)
-    (out / "a/.env").symlink_to(mine)
+    (out / "a/.env").symlink_to(own_file)
     with pytest.raises(UsageError):
         write_folder(out, FILES)
     write_folder(out, FILES, force=True)
-    assert mine.read_text(encoding="utf-8") == "mine\n"
+    assert own_file.read_text(encoding="utf-8") == "mine\n"
     assert not (out / "a/.env").is_symlink()
 
 

@@ -218,7 +218,7 @@ def test_rendering_is_reproducible_and_a_new_group_changes_no_other() -> None:
 
 
 @pytest.mark.parametrize(
-    ("text", "said", "fix"),
+    ("text", "expected", "fix"),
     [
         (ONE_GROUP + ACL, "without a signature", "network: host"),
         (
@@ -240,15 +240,15 @@ def test_rendering_is_reproducible_and_a_new_group_changes_no_other() -> None:
         (ONE_GROUP + "brokers: {heap: 4g, memory_limit: 8g}\n", "less than the 8704m", "raise it"),
     ],
 )
-def test_unsupported_settings_are_refused_with_the_reason(text: str, said: str, fix: str) -> None:
+def test_unsupported_settings_are_refused_with_the_reason(text: str, expected: str, fix: str) -> None:
     with pytest.raises(SpecError) as caught:
         kubernetes_files(plan(text))
-    assert said in caught.value.what
+    assert expected in caught.value.what
     assert fix in caught.value.hint
 
 
 @pytest.mark.parametrize(
-    ("section", "said"),
+    ("section", "expected"),
     [
         ("{network: both}", "network='both'"),
         ("{store_size: 1g}", "too small for the files that an empty broker creates"),
@@ -256,7 +256,7 @@ def test_unsupported_settings_are_refused_with_the_reason(text: str, said: str, 
         ("{storageclass: fast}", "unknown key"),
     ],
 )
-def test_errors_in_the_kubernetes_section_name_the_line(section: str, said: str) -> None:
+def test_errors_in_the_kubernetes_section_name_the_line(section: str, expected: str) -> None:
     with pytest.raises(SpecError) as caught:
         plan(f"{ONE_GROUP}kubernetes: {section}\n")
-    assert any(text.startswith("cluster.yaml:10: kubernetes") and said in text for text in caught.value.details)
+    assert any(text.startswith("cluster.yaml:10: kubernetes") and expected in text for text in caught.value.details)

@@ -216,12 +216,12 @@ def group_status(group: ScriptedGroup) -> GroupStatus:
 
 def transfer(group: Transferring, *, stopping: str = "n0", changed: tuple[str, ...] = ()) -> tuple[bool, list[str]]:
     pool: Any = group.pool
-    said: list[str] = []
+    messages: list[str] = []
     now = group_status(group)
     successors = transfer_targets(now, stopping={stopping}, changed=changed)
     if successors:
-        try_leadership_transfer(pool, now, successors, replication=DLEDGER, on_progress=said.append)
-    return any("transferred leadership" in line for line in said), said
+        try_leadership_transfer(pool, now, successors, replication=DLEDGER, on_progress=messages.append)
+    return any("transferred leadership" in line for line in messages), messages
 
 
 def test_the_new_leader_should_be_a_broker_that_is_already_changed() -> None:
@@ -232,10 +232,10 @@ def test_the_new_leader_should_be_a_broker_that_is_already_changed() -> None:
 
 def test_the_leader_hands_over_before_it_is_stopped() -> None:
     group = Transferring(417, 200)
-    done, said = transfer(group, changed=("n2",))
+    done, messages = transfer(group, changed=("n2",))
     assert done
-    assert [asked["transfereeId"] for asked in group.asked] == ["n2", "n2"]
-    assert said[0].startswith("RaftNode00: n0 transferred leadership to n2 in ")
+    assert [asked["transfereeId"] for asked in group.transfers] == ["n2", "n2"]
+    assert messages[0].startswith("RaftNode00: n0 transferred leadership to n2 in ")
     assert group_status(group).raft_leader == N2
 
 
@@ -244,23 +244,23 @@ def test_leadership_is_only_transferred_to_suitable_brokers() -> None:
     group = Transferring(200, versions={"n1": "V4_5_1"})
     done, _ = transfer(group, changed=("n1",))
     assert done
-    assert [asked["transfereeId"] for asked in group.asked] == ["n2"]
+    assert [asked["transfereeId"] for asked in group.transfers] == ["n2"]
     group = Transferring(200, versions={"n1": "V4_5_1", "n2": "V4_7_1"})
-    done, said = transfer(group)
+    done, messages = transfer(group)
     assert not done
-    assert said[0].endswith("n1 runs RocketMQ 4.5.1, whose DLedger has no leadership transfer")
-    assert group.asked == []
+    assert messages[0].endswith("n1 runs RocketMQ 4.5.1, whose DLedger has no leadership transfer")
+    assert group.transfers == []
 
 
 def test_stopping_a_follower_needs_no_transfer() -> None:
     assert transfer_targets(group_status(ScriptedGroup()), stopping={"n1"}, changed=()) == []
     group = Transferring(200)
     assert transfer(group, stopping="n1") == (False, [])
-    assert group.asked == []
+    assert group.transfers == []
 
 
 def test_a_refused_transfer_does_not_stop_the_rollout() -> None:
     group = Transferring(411)
-    done, said = transfer(group)
+    done, messages = transfer(group)
     assert not done
-    assert "411 UNEXPECTED_ARGUMENT" in said[0]
+    assert "411 UNEXPECTED_ARGUMENT" in messages[0]

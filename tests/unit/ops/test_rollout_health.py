@@ -197,9 +197,9 @@ def test_the_last_brokers_with_empty_stores_wait_for_a_leader(group: ScriptedGro
 def test_no_broker_is_stopped_before_a_recreated_one_has_caught_up(
     group: ScriptedGroup, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    there = tuple(running(each) for each in ALL[:3])
-    monkeypatch.setattr(Hosts, "present", there)
-    changed = compare(ALL, there, {"a": "sha256:2"})
+    containers = tuple(running(each) for each in ALL[:3])
+    monkeypatch.setattr(Hosts, "present", containers)
+    changed = compare(ALL, containers, {"a": "sha256:2"})
     (batch,) = (Batch((change,)) for change in changed if change.service == "raftnode00-n1")
     seen = watch(group)
     seen.changes, seen.todo = changed, left(batch)
@@ -210,7 +210,7 @@ def test_no_broker_is_stopped_before_a_recreated_one_has_caught_up(
     seen.wait_before(batch)
 
 
-def told(peer: str, nameservers: str) -> Container:
+def broker_with_nameservers(peer: str, nameservers: str) -> Container:
     """Return a running broker that is configured with these NameServers."""
     desired = wanted(peer)
     return running(replace(desired, environment={**desired.environment, "RMQ_CONF_namesrvAddr": nameservers}))
@@ -221,8 +221,11 @@ def test_brokers_need_not_be_registered_at_new_nameservers_yet(
     group: ScriptedGroup, monkeypatch: pytest.MonkeyPatch, first: str
 ) -> None:
     """They must still have caught up."""
-    there = (told("n0", first), *(told(peer, "127.0.0.1:9999") for peer in ("n1", "n2")))
-    monkeypatch.setattr(Hosts, "present", there)
+    containers = (
+        broker_with_nameservers("n0", first),
+        *(broker_with_nameservers(peer, "127.0.0.1:9999") for peer in ("n1", "n2")),
+    )
+    monkeypatch.setattr(Hosts, "present", containers)
     group.registered = {0: "127.0.0.1:30911"}
     batches = [step("raftnode00-n1"), step("raftnode00-n2")]
     watch(group).wait_before(batches[0])
@@ -254,9 +257,9 @@ class Controlled:
         configs = {server.name: nameserver_config(spec, server) for server in spec.nameservers}
         configs |= {spec.service_of(group, peer): broker_config(spec, group, peer) for group, peer in spec.all_peers()}
         all_wanted = [self._wanted(service, config) for service, config in configs.items()]
-        there = tuple(running(each) for each in all_wanted if each.service != absent)
-        self.changes = compare(all_wanted, there, dict.fromkeys("abc", "sha256:2"))
-        monkeypatch.setattr(Hosts, "present", there)
+        containers = tuple(running(each) for each in all_wanted if each.service != absent)
+        self.changes = compare(all_wanted, containers, dict.fromkeys("abc", "sha256:2"))
+        monkeypatch.setattr(Hosts, "present", containers)
         self.controllers = [f"10.0.0.{n}:9877" for n in (1, 2, 3)]
         self.group = ControlledGroup(from_spec(spec).peers, self.controllers)
         for server in spec.nameservers:
@@ -323,10 +326,10 @@ class Moving:
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch, peer: str) -> None:
         hosts = {"n0": "a", "n1": "b", "n2": "c"}
-        old, there = self._brokers(hosts)
+        old, containers = self._brokers(hosts)
         plan, wanted = self._brokers({**hosts, peer: "d"})
         self.old, self.new = from_spec(old.spec), from_spec(plan.spec)
-        present = tuple(map(running, there))
+        present = tuple(map(running, containers))
         monkeypatch.setattr(Hosts, "present", present)
         changes = compare(wanted, present, {})
         self.steps = order_changes(changes, serving=["RaftNode00"], leaders={"RaftNode00": "n0"}, hosts="dabc")
@@ -391,7 +394,7 @@ def test_no_broker_is_stopped_before_a_moved_one_has_caught_up(
 def apply_step(monitor: HealthMonitor, batch: Batch, calls: list[str], monkeypatch: pytest.MonkeyPatch) -> None:
     """Apply one step, and record its transfers of leadership and its Docker commands in ``calls``."""
     monitor.site = replace(monitor.site, engines={host: DockerCommand(host) for host in "abc"})
-    monkeypatch.setattr(DockerCommand, "run", lambda _self, *words, **_: calls.append(f"{words[0]} {words[-1]}"))
+    monkeypatch.setattr(DockerCommand, "run", lambda _self, *argv, **_: calls.append(f"{argv[0]} {argv[-1]}"))
     monkeypatch.setattr(Site, "up", lambda _self, _host, services: calls.extend(f"up {name}" for name in services))
     monkeypatch.setattr(rollout, "try_leadership_transfer", lambda *_, **__: calls.append("transfer"))
     rollout._apply(monitor, batch)

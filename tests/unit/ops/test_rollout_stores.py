@@ -49,8 +49,8 @@ def test_a_store_is_only_replaced_if_another_replica_can_refill_it(
     serving: tuple[str, ...], replicas: int, left: int
 ) -> None:
     wanted = BROKERS[:replicas]
-    there = [running(replace(each, store=f"volume of {each.service}", hash="before")) for each in wanted]
-    planned = order_changes(compare(wanted, there, {}), serving=serving, leaders={}, hosts=HOSTS)
+    containers = [running(replace(each, store=f"volume of {each.service}", hash="before")) for each in wanted]
+    planned = order_changes(compare(wanted, containers, {}), serving=serving, leaders={}, hosts=HOSTS)
     found = abandoned_stores(planned, {each.key for each in wanted}, {GROUP: replicas})
     assert len(found) == left
     assert found[:1] in ((), ("a: raftnode00-n1 has its store in volume of raftnode00-n1",))
@@ -86,10 +86,10 @@ def test_a_missing_volume_and_an_empty_directory_count_as_empty_stores(
 
 def test_a_new_store_directory_belongs_to_the_broker_user(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Docker would create the directory as root, and the broker could not write to it."""
-    there = [running(replace(each, store="a volume", hash="before")) for each in BROKERS]
+    containers = [running(replace(each, store="a volume", hash="before")) for each in BROKERS]
     directories = three_hosts().replace("memory: 8g", "memory: 8g, store: /srv/rocketmq")
     log = f'echo "$*" >> {tmp_path}/calls; echo empty /stores/0'
-    found = begins(there, directories, docker=log, tmp_path=tmp_path, monkeypatch=monkeypatch)
+    found = begins(containers, directories, docker=log, tmp_path=tmp_path, monkeypatch=monkeypatch)
     assert found == "n1 n2 n3"
     assert "/srv/rocketmq/raftnode00-n3:/stores/0" in (tmp_path / "calls").read_text(encoding="utf-8")
     assert "prepare /stores/0 21103" in (tmp_path / "calls").read_text(encoding="utf-8")
@@ -105,9 +105,9 @@ def test_a_broker_on_a_removed_host_is_not_started_twice() -> None:
     present = [running(each) for each in others]
     changes = compare([*others, broker("c", "n2")], present, {})
     reason = "raftnode00-n2 still runs at 127.0.0.1:40913, on a host that is no longer in the specification"
-    there = [f"{reason}: take it down there"]
-    assert find_orphaned_brokers(group.pool, plan.spec, changes) == there
+    expected = [f"{reason}: take it down there"]
+    assert find_orphaned_brokers(group.pool, plan.spec, changes) == expected
     group.silent = {"n2"}
-    assert find_orphaned_brokers(group.pool, plan.spec, changes) == there, "a frozen broker listens, and will go on"
+    assert find_orphaned_brokers(group.pool, plan.spec, changes) == expected, "a frozen broker listens, and will go on"
     group.pool.on("127.0.0.1:40913", DLedgerCode.METADATA)
     assert find_orphaned_brokers(group.pool, plan.spec, changes) == [], "nothing listens there"

@@ -137,9 +137,9 @@ def ids(**by_host: str) -> str:
 
     An id may be followed by a space and the image's content. Otherwise each id has a different content.
     """
-    told = {host: text if " " in text else f"{text} layers of {text}" for host, text in by_host.items()}
-    lines = [f"""*"--context {host} image inspect"*) echo {text}; exit 0;;""" for host, text in told.items()]
-    here = f"echo {told['here']}; exit 0" if "here" in told else "echo 'No such image' >&2; exit 1"
+    answers = {host: text if " " in text else f"{text} layers of {text}" for host, text in by_host.items()}
+    lines = [f"""*"--context {host} image inspect"*) echo {text}; exit 0;;""" for host, text in answers.items()]
+    here = f"echo {answers['here']}; exit 0" if "here" in answers else "echo 'No such image' >&2; exit 1"
     return "case $all in " + "\n".join(lines) + f"\n'image inspect'*) {here};; esac\necho 'No such image' >&2; exit 1"
 
 
@@ -161,10 +161,10 @@ def test_the_same_image_with_another_id_is_not_copied(docker: Docker) -> None:
     assert [engine.host for engine in plan.targets] == ["c"]
     assert plan.ids == {"a": "id1", "b": "id9", "c": "id1"}
     docker("""case $all in save*) echo bytes;; *load) cat > /dev/null;; *inspect*) echo id9 layers;; esac""")
-    said: list[str] = []
-    site.transfer_image(plan, on_progress=said.append)
-    assert "c: image i:1 copied from this machine" in said[0]
-    assert site.pull_image("i:1", ENGINES, on_progress=said.append) == {"a": "id9", "b": "id9", "c": "id9"}
+    messages: list[str] = []
+    site.transfer_image(plan, on_progress=messages.append)
+    assert "c: image i:1 copied from this machine" in messages[0]
+    assert site.pull_image("i:1", ENGINES, on_progress=messages.append) == {"a": "id9", "b": "id9", "c": "id9"}
 
 
 def test_missing_and_different_images_are_reported_by_host(docker: Docker) -> None:
@@ -336,10 +336,10 @@ def test_planned_and_running_containers_are_compared_equally(
 *inspect*) echo '[{runs}]';; *) echo 1;; esac"""
     )
     (wanted,) = read_desired_processes(tmp_path, "a")
-    (there,) = DockerCommand("a").containers("orders")
+    (container,) = DockerCommand("a").containers("orders")
     for name in ("service", "hash", "user", "store", "environment"):
-        assert getattr(wanted, name) == getattr(there, name), name
-    assert (there.user, there.store) == ("21101", store)
+        assert getattr(wanted, name) == getattr(container, name), name
+    assert (container.user, container.store) == ("21101", store)
 
 
 @pytest.mark.parametrize("text", ["http://10.0.0.1", "ssh://", "unix://relative", "two words", "-x", "ssh://a b"])
@@ -364,15 +364,15 @@ def plan(environment: str = "staging") -> DeploymentPlan:
 @pytest.fixture
 def attach_arguments(monkeypatch: pytest.MonkeyPatch) -> dict[str, Any]:
     """Record the arguments of ``Cluster.attach``."""
-    told: dict[str, Any] = {}
+    arguments: dict[str, Any] = {}
 
     @contextmanager
     def attach(nameservers: Sequence[str], **options: Any) -> Iterator[str]:
-        told.update(options, nameservers=nameservers)
+        arguments.update(options, nameservers=nameservers)
         yield "the cluster"
 
     monkeypatch.setattr("rmqkit.ops.site.Cluster.attach", attach)
-    return told
+    return arguments
 
 
 def engines(monkeypatch: pytest.MonkeyPatch, *unreached: str) -> list[str]:
@@ -473,8 +473,8 @@ esac
     with pytest.raises(EngineError, match="could not read the log of gone"):
         ground.logs("gone")
     assert log.read_text().splitlines() == [
-        f"--context rack-a {words}"
-        for words in (
+        f"--context rack-a {expected}"
+        for expected in (
             "kill --signal SIGKILL c",
             "kill --signal SIGTERM c",
             "start c",

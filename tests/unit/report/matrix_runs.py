@@ -32,7 +32,7 @@ def run(cell: Cell, number: int, outage_s: float, *, status: str = "PASSED", cod
     )
 
 
-def whole() -> Matrix:
+def sample_matrix() -> Matrix:
     """Return a matrix with four cells: three runs (one FAILED), an error, an impossible fault, and no run."""
     runs = (
         run(KILL_OLD, 1, 6.0),

@@ -22,7 +22,7 @@ def send(
     return SendRecord(f"run-{number}", "T", start, end, outcome, *place, "127.0.0.1:1", reason, sender=sender)
 
 
-def empty() -> History:
+def empty_history() -> History:
     """A history with a fixed clock."""
     history = History()
     history.start_ns, history.wall_start = START - SECOND, 1_790_000_000.0
@@ -36,12 +36,12 @@ def fault(history: History, at_s: float, *, kind: str = "kill-leader") -> None:
         history.fault_events.append(Event(kind, step, target, START + round((at_s + after_s - 0.17) * SECOND)))
 
 
-def small(*, sender: str = "built-in/0", hostile: str = "") -> History:
+def small_history(*, sender: str = "built-in/0", hostile: str = "") -> History:
     """A 30 s run at ten sends per second, with a 6 s outage at 10.0 s. Three replicas are read back.
 
     A send is due every 100 ms and takes 2 ms. During the fault, one send is unknown and the others are refused.
     """
-    history = empty()
+    history = empty_history()
     for number in range(300):
         start_s = number / 10
         if not 10.0 <= start_s < 16.0:
@@ -61,10 +61,10 @@ def small(*, sender: str = "built-in/0", hostile: str = "") -> History:
     return history
 
 
-def big(sends: int = 400_000, *, seed: int = 7, lasted_s: float = 120.0) -> History:
+def big_history(sends: int = 400_000, *, seed: int = 7, lasted_s: float = 120.0) -> History:
     """Return a typical load: three drivers, a consumer group, and a leader kill in the middle."""
     chance = np.random.default_rng(seed)
-    history = empty()
+    history = empty_history()
     fault_s = lasted_s * 0.4
     shapes = {"built-in": (0.35, 6.0, 0.2), "java": (0.45, 7.4, 3.0), "native": (0.6, 13.0, 5.0)}
     for place, (driver, (scale_ms, back_s, hang_s)) in enumerate(shapes.items()):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import numpy as np
 import pytest
-from report_runs import SECOND, START, empty, fault, send, small
+from report_runs import SECOND, START, empty_history, fault, send, small_history
 
 from rmqkit.checks import timelines
 from rmqkit.history import History, Outcome, ReceiveRecord
@@ -51,7 +51,7 @@ def test_percentiles_over_time_have_gaps_without_sends() -> None:
 
 
 def test_every_send_belongs_to_one_part_of_the_run() -> None:
-    run = Analysis(small(), {})
+    run = Analysis(small_history(), {})
     whole, before, fault, after = run.parts()
     assert [int(part.ended.sum()) for part in (whole, before, fault, after)] == [300, 100, 59, 141]
     assert [int((part.ended & run.acked).sum()) for part in (whole, before, fault, after)] == [240, 100, 0, 140]
@@ -60,7 +60,7 @@ def test_every_send_belongs_to_one_part_of_the_run() -> None:
 
 
 def test_overlapping_faults_are_counted_once() -> None:
-    history = small()
+    history = small_history()
     fault(history, 12.0, kind="stop-leader")
     _, before, during, after = Analysis(history, {}).parts()
     assert (before.lasted_s, during.lasted_s) == (10.0, pytest.approx(7.83))
@@ -68,7 +68,7 @@ def test_overlapping_faults_are_counted_once() -> None:
 
 
 def test_lag_starts_at_the_acknowledgement() -> None:
-    history = empty()
+    history = empty_history()
     for number in range(4):
         history.add_send(send(number, Outcome.ACKNOWLEDGED, start_s=number * 0.1))
     history.add_send(send(9, Outcome.REFUSED, start_s=2.9))
@@ -86,7 +86,7 @@ def test_lag_starts_at_the_acknowledgement() -> None:
 
 
 def test_errors_are_grouped_by_reason() -> None:
-    history = empty()
+    history = empty_history()
     counts = {"why 1": 5, "why 2": 4, "why 3": 3, "why 4": 3, "why 5": 2, "why 6": 1, "why 7": 1}
     number = 0
     for reason, times in counts.items():
@@ -101,16 +101,18 @@ def test_errors_are_grouped_by_reason() -> None:
 def test_latency_from_the_due_time_is_drawn_if_it_differs() -> None:
     window = {"second": 1, "latency": {"count": 10, "p99_ms": 500.0}}
     idle = {"second": 2, "latency": {"count": 0, "p99_ms": 0.0}}
-    _, rows = Analysis(small(), {"start_ns": START, "windows": [window, idle]}).latency_over_time()
+    _, rows = Analysis(small_history(), {"start_ns": START, "windows": [window, idle]}).latency_over_time()
     due = rows["p99 since due"]
     assert due[3] == 500.0
     assert np.isnan(np.delete(due, 3)).all()
     same = {"second": 1, "latency": {"count": 10, "p99_ms": 2.0}}
-    assert "p99 since due" not in Analysis(small(), {"start_ns": START, "windows": [same]}).latency_over_time()[1]
+    assert (
+        "p99 since due" not in Analysis(small_history(), {"start_ns": START, "windows": [same]}).latency_over_time()[1]
+    )
 
 
 def test_an_empty_history_can_be_analysed() -> None:
-    run = Analysis(empty(), {})
+    run = Analysis(empty_history(), {})
     assert run.empty
     assert run.errors == []
     assert run.outages == ()
@@ -119,14 +121,14 @@ def test_an_empty_history_can_be_analysed() -> None:
 
 
 def test_the_longest_gap_is_between_two_acknowledgements() -> None:
-    history = small()
+    history = small_history()
     assert Analysis(history, {}).longest_gap == (pytest.approx(9.902), pytest.approx(6.1))
     history.add_send(send(999, Outcome.ACKNOWLEDGED, start_s=13.0, sender="java/0"))
     assert Analysis(history, {}).longest_gap == (pytest.approx(9.902), pytest.approx(3.099))
 
 
 def test_only_the_first_faults_of_long_runs_have_a_detailed_figure() -> None:
-    history = empty()
+    history = empty_history()
     for number in range(1000):
         history.add_send(send(number, Outcome.ACKNOWLEDGED, start_s=number))
     for at_s in (100, 110, 500, 700):
@@ -134,7 +136,7 @@ def test_only_the_first_faults_of_long_runs_have_a_detailed_figure() -> None:
     found = list(Analysis(history, {}).closeups())
     assert [number for number, _, _ in found] == [1, 2, 3]
     assert [round(time_s) for _, *times_s in found for time_s in times_s] == [95, 113, 105, 124, 495, 524]
-    assert list(Analysis(small(), {}).closeups()) == []
+    assert list(Analysis(small_history(), {}).closeups()) == []
 
 
 # ---- phases
@@ -145,7 +147,7 @@ def marked(history: History) -> list[NumberedEvent]:
 
 
 def test_phases_are_numbered_and_timed_from_the_fault() -> None:
-    found = marked(small())
+    found = marked(small_history())
     names = [
         "last-ack",
         "injected",
@@ -166,7 +168,7 @@ def test_phases_are_numbered_and_timed_from_the_fault() -> None:
 
 
 def test_a_second_fault_is_timed_from_its_own_injection() -> None:
-    history = small()
+    history = small_history()
     fault(history, 100.0)
     found = marked(history)
     assert [each.since_fault_s for each in found if each.fault == 1 and each.event.step != "last-ack"][:2] == [0.0, 5.2]

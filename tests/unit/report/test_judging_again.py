@@ -10,7 +10,7 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from report_runs import small
+from report_runs import small_history
 
 from rmqkit.checks import LENIENT_THRESHOLDS, Thresholds, VerdictStatus, judge
 from rmqkit.errors import UsageError
@@ -212,12 +212,12 @@ BAD: list[tuple[Callable[[Path], None], str]] = [
 ]
 
 
-@pytest.mark.parametrize(("damage", "said"), BAD, ids=[damage.__name__ for damage, _ in BAD])
-def test_other_files_are_refused(folder: Path, damage: Callable[[Path], None], said: str) -> None:
+@pytest.mark.parametrize(("damage", "expected"), BAD, ids=[damage.__name__ for damage, _ in BAD])
+def test_other_files_are_refused(folder: Path, damage: Callable[[Path], None], expected: str) -> None:
     damage(folder)
     with pytest.raises(UsageError) as caught:
         recheck_run(folder)
-    assert said in str(caught.value)
+    assert expected in str(caught.value)
     assert "What to do" in str(caught.value)
 
 
@@ -228,7 +228,7 @@ def test_the_history_of_a_killed_run_is_inconclusive(folder: Path, tmp_path: Pat
     assert checked.verdict.exit_code == 3
     assert "incomplete" in {each.kind for each in checked.verdict.doubts}
     with record_history(tmp_path / "growing") as history:
-        for each in small().sends():
+        for each in small_history().sends():
             history.add_send(each)
         history.flush()
         shutil.copytree(tmp_path / "growing", tmp_path / "killed")
@@ -245,7 +245,7 @@ def test_additional_files_cannot_replace_the_report(tmp_path: Path, name: str) -
     (tmp_path / "beside" / name).parent.mkdir(parents=True)
     (tmp_path / "beside" / name).write_text("mine")
     with pytest.raises(UsageError, match="has a name that is reserved for the report"):
-        write_artifacts(tmp_path / "run", history=small(), summary=SUMMARY, beside=tmp_path / "beside")
+        write_artifacts(tmp_path / "run", history=small_history(), summary=SUMMARY, beside=tmp_path / "beside")
     assert not (tmp_path / "run").exists()
 
 
@@ -253,7 +253,7 @@ def test_broker_messages_are_escaped_in_markdown(folder: Path) -> None:
     summary = {**SUMMARY, "notes": ["<b>|`x`\n# no heading"], "cluster": {"build": "4.9.8 | [x](y)"}}
     bare = Thresholds(min_replicas=9)
     write_artifacts(
-        folder.parent / "two", history=small(), summary=summary, thresholds=bare, title="T", command=["a b"]
+        folder.parent / "two", history=small_history(), summary=summary, thresholds=bare, title="T", command=["a b"]
     )
     text = (folder.parent / "two" / "verdict.md").read_text()
     assert text.startswith(

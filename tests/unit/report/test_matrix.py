@@ -8,8 +8,8 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from matrix_runs import CUT_NEW, CUT_OLD, KILL_NEW, KILL_OLD, OPTIONS, run, whole
-from report_runs import empty, fault, send
+from matrix_runs import CUT_NEW, CUT_OLD, KILL_NEW, KILL_OLD, OPTIONS, run, sample_matrix
+from report_runs import empty_history, fault, send
 
 from rmqkit.checks import Thresholds, judge
 from rmqkit.errors import UsageError
@@ -47,7 +47,7 @@ def test_a_recorded_leader_kill_has_outage_phases_and_recovery() -> None:
 
 def test_a_second_outage_is_reported_separately() -> None:
     """A peer that comes back may claim to be the master (#1464), long after the switch."""
-    history = empty()
+    history = empty_history()
     for number in range(300):
         away = 10.0 <= number / 10 < 16.0 or 20.0 <= number / 10 < 23.0
         history.add_send(send(number, Outcome.REFUSED if away else Outcome.ACKNOWLEDGED, start_s=number / 10))
@@ -72,7 +72,7 @@ def test_losses_and_duplicates_are_counted_once(name: str, lost: int, duplicated
 def test_several_runs_are_summarised_by_median_and_range() -> None:
     assert format_durations([None, 3.0, 1.0, 2.0]) == "2.00 s (1.00–3.00)"
     assert format_durations([None]) == "–"
-    assert row(whole(), 0) == {
+    assert row(sample_matrix(), 0) == {
         "scenario": "leader-kill",
         "version": "4.5.1",
         "backend": "docker",
@@ -83,7 +83,7 @@ def test_several_runs_are_summarised_by_median_and_range() -> None:
         "duplicated": "0",
         "all back after": "4.00 s (2.00–6.00)",
     }
-    found = throughput_table(whole())
+    found = throughput_table(sample_matrix())
     assert found is not None
     assert list(found.rows) == [["4.5.1 docker", "2,000", "1,000–3,000", "3"]]
 
@@ -91,7 +91,7 @@ def test_several_runs_are_summarised_by_median_and_range() -> None:
 def test_the_page_compares_all_cells() -> None:
     """The page has outages, phases, lost and duplicated messages, recovery times and throughput."""
     slow = replace(run(KILL_NEW, 1, 5.0), sends_per_s=None)
-    text = page(replace(whole(), runs=(*whole().runs[:3], slow)), plots=["outage", "phases", "speed"])
+    text = page(replace(sample_matrix(), runs=(*sample_matrix().runs[:3], slow)), plots=["outage", "phases", "speed"])
     for line in (
         "| leader-kill | 4.5.1 | docker | 2 PASSED, 1 FAILED | 7.00 s (6.00–9.00) | – | 3 | 0 | 4.00 s (2.00–6.00) |",
         "| leader-kill | 4.9.8 | docker | 4.00 s | 4.50 s | – | 4.80 s | 5.00 s | 21.0 ms |",
@@ -104,11 +104,11 @@ def test_the_page_compares_all_cells() -> None:
 
 def test_an_inconclusive_run_does_not_claim_zero_losses() -> None:
     unsure = replace(run(KILL_OLD, 1, 6.0), status="INCONCLUSIVE", exit_code=3)
-    assert row(replace(whole(), runs=(unsure,)), 0)["lost"] == "–"
+    assert row(replace(sample_matrix(), runs=(unsure,)), 0)["lost"] == "–"
 
 
 def test_failed_and_skipped_cells_show_their_reason() -> None:
-    matrix = whole()
+    matrix = sample_matrix()
     assert [row(matrix, place)["verdict"] for place in (1, 2, 3)] == ["ERROR", "NOT POSSIBLE", "not run"]
     assert list(remarks(matrix)) == [
         "leader-kill 4.5.1 docker, run 2 of 3: FAILED: 3 acknowledged messages are missing",
@@ -117,14 +117,14 @@ def test_failed_and_skipped_cells_show_their_reason() -> None:
         "partition 4.5.1 process: NOT POSSIBLE: isolate needs a network of its own",
         "partition 4.9.8 docker: not run yet",
     ]
-    for said in remarks(matrix):
-        assert said in page(matrix, plots=[]).replace("\\_", "_")
+    for remark in remarks(matrix):
+        assert remark in page(matrix, plots=[]).replace("\\_", "_")
 
 
-@pytest.mark.parametrize(("load", "said"), [(3.0, 0), (90.0, 1), (None, 0)])
-def test_results_of_a_busy_machine_are_marked(load: float | None, said: int) -> None:
-    matrix = replace(whole(), runs=(replace(run(KILL_OLD, 1, 6.0), load=load),))
-    assert sum("times are upper bounds" in each for each in remarks(matrix)) == said
+@pytest.mark.parametrize(("load", "expected"), [(3.0, 0), (90.0, 1), (None, 0)])
+def test_results_of_a_busy_machine_are_marked(load: float | None, expected: int) -> None:
+    matrix = replace(sample_matrix(), runs=(replace(run(KILL_OLD, 1, 6.0), load=load),))
+    assert sum("times are upper bounds" in each for each in remarks(matrix)) == expected
 
 
 @pytest.mark.parametrize(
@@ -140,15 +140,15 @@ def test_results_of_a_busy_machine_are_marked(load: float | None, said: int) -> 
     ids=["failed", "error", "passed", "passed, or not possible", "nothing possible", "nothing"],
 )
 def test_the_exit_code_follows_the_worst_run(kept: Callable[..., bool], code: int) -> None:
-    matrix = whole()
+    matrix = sample_matrix()
     assert replace(matrix, runs=tuple(filter(kept, matrix.runs))).exit_code(matrix.cells) == code
 
 
 def test_only_runs_with_errors_are_repeated() -> None:
-    left = list(whole().missing())
+    left = list(sample_matrix().missing())
     assert [each for each in left if each[0] == KILL_NEW] == [(KILL_NEW, 1), (KILL_NEW, 2), (KILL_NEW, 3)]
     assert not [each for each in left if each[0] in (KILL_OLD, CUT_OLD)]
-    again = whole().with_run(run(KILL_NEW, 1, 5.0))
+    again = sample_matrix().with_run(run(KILL_NEW, 1, 5.0))
     assert [each.status for each in again.of(KILL_NEW)] == ["PASSED"]
 
 
@@ -156,7 +156,7 @@ def test_only_runs_with_errors_are_repeated() -> None:
 
 
 def test_the_folder_contains_matrix_page_and_plots(tmp_path: Path) -> None:
-    matrix = whole()
+    matrix = sample_matrix()
     matrix_folder.save(matrix, tmp_path)
     text = matrix_folder.draw(matrix, tmp_path).read_text(encoding="utf-8")
     assert matrix_folder.open_matrix(tmp_path, cells=matrix.cells, repeat=3, options=OPTIONS) == matrix
@@ -170,31 +170,31 @@ def test_the_folder_contains_matrix_page_and_plots(tmp_path: Path) -> None:
 
 
 def test_a_matrix_can_be_extended(tmp_path: Path) -> None:
-    matrix_folder.save(replace(whole(), cells=(KILL_OLD, KILL_NEW)), tmp_path)
+    matrix_folder.save(replace(sample_matrix(), cells=(KILL_OLD, KILL_NEW)), tmp_path)
     found = matrix_folder.open_matrix(tmp_path, cells=(CUT_NEW, KILL_OLD), repeat=5, options=OPTIONS)
     assert found.cells == (KILL_OLD, KILL_NEW, CUT_NEW)
-    assert (found.repeat, found.runs) == (5, whole().runs)
+    assert (found.repeat, found.runs) == (5, sample_matrix().runs)
 
 
 def test_runs_of_other_options_are_not_compared(tmp_path: Path) -> None:
-    matrix_folder.save(whole(), tmp_path)
+    matrix_folder.save(sample_matrix(), tmp_path)
     with pytest.raises(UsageError, match=r"hold_s 20\.0, not 5\.0"):
         matrix_folder.open_matrix(tmp_path, cells=(KILL_OLD,), repeat=1, options={**OPTIONS, "hold_s": 5.0})
 
 
 @pytest.mark.parametrize(
-    ("text", "words"),
+    ("text", "expected"),
     [
         ("{", "damaged"),
         ("[]", "format None"),
         ('{"format": 1}', "format 1"),
         ('{"format": 2, "cells": []}', "damaged"),
-        (json.dumps({**whole().as_dict(), "runs": [{"status": "GREAT", "metrics": None}]}), "damaged"),
+        (json.dumps({**sample_matrix().as_dict(), "runs": [{"status": "GREAT", "metrics": None}]}), "damaged"),
     ],
 )
-def test_an_invalid_matrix_file_is_refused(tmp_path: Path, text: str, words: str) -> None:
+def test_an_invalid_matrix_file_is_refused(tmp_path: Path, text: str, expected: str) -> None:
     (tmp_path / "matrix.json").write_text(text, encoding="utf-8")
-    with pytest.raises(UsageError, match=words):
+    with pytest.raises(UsageError, match=expected):
         matrix_folder.open_matrix(tmp_path, cells=(KILL_OLD,), repeat=1, options=OPTIONS)
 
 

@@ -9,7 +9,7 @@ from typing import Any, get_args, get_type_hints
 from xml.etree import ElementTree as ET
 
 import pytest
-from report_runs import big, empty, fault, small
+from report_runs import big_history, empty_history, fault, small_history
 
 from rmqkit.artifacts.run_folder import build_saved_run
 from rmqkit.checks import Thresholds, judge
@@ -58,13 +58,13 @@ LOAD: dict[str, Any] = {
 }  # fmt: skip
 
 
-class Parsed(HTMLParser):
+class ParsedPage(HTMLParser):
     """A page's elements and text. Fails on a closing tag without an opening tag."""
 
     def __init__(self, text: str) -> None:
         super().__init__(convert_charrefs=True)
         self.elements: list[tuple[str, dict[str, str | None]]] = []
-        self.words: list[str] = []
+        self.texts: list[str] = []
         self.open: list[str] = []
         self.feed(text)
         self.close()
@@ -83,11 +83,11 @@ class Parsed(HTMLParser):
 
     def handle_data(self, data: str) -> None:
         if "style" not in self.open:
-            self.words.append(data)
+            self.texts.append(data)
 
     @property
     def text(self) -> str:
-        return " ".join(" ".join(self.words).split())
+        return " ".join(" ".join(self.texts).split())
 
     def all(self, tag: str) -> list[dict[str, str | None]]:
         return [attributes for name, attributes in self.elements if name == tag]
@@ -112,19 +112,20 @@ def rendered(
 
 @pytest.fixture(scope="module")
 def drill() -> dict[str, str]:
-    return rendered(small())
+    return rendered(small_history())
 
 
 @pytest.fixture(scope="module")
 def load() -> dict[str, str]:
-    return rendered(big(1_000, lasted_s=60), LOAD, judged=False)
+    return rendered(big_history(1_000, lasted_s=60), LOAD, judged=False)
 
 
 @pytest.fixture(scope="module")
 def hostile() -> dict[str, str]:
-    history = small(sender=f"{HOSTILE}/0", hostile=HOSTILE)
+    history = small_history(sender=f"{HOSTILE}/0", hostile=HOSTILE)
     history.fault_events += [
-        Event(HOSTILE, step, HOSTILE, small().fault_events[0].at_ns) for step in ("injected", "odd", "probe-acked")
+        Event(HOSTILE, step, HOSTILE, small_history().fault_events[0].at_ns)
+        for step in ("injected", "odd", "probe-acked")
     ]
     summary = {"format": 1, "command": HOSTILE, "topic": HOSTILE, "notes": [HOSTILE], "cluster": {HOSTILE: [HOSTILE]}}
     return rendered(history, summary, title=HOSTILE, command=[HOSTILE], environment={HOSTILE: HOSTILE})
@@ -140,7 +141,7 @@ def undrawn(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_the_page_of_a_drill_has_all_figures(drill: dict[str, str]) -> None:
-    found = Parsed(drill["index.html"])
+    found = ParsedPage(drill["index.html"])
     sections = [attributes["id"] for attributes in found.all("section")]
     figures = ["throughput", "latency", "latency-cdf", "errors"]
     assert sections == ["verdict", "timeline", *figures, "outages", "run", "again"]
@@ -151,8 +152,8 @@ def test_the_page_of_a_drill_has_all_figures(drill: dict[str, str]) -> None:
     assert len(found.all("figure")) == len(found.all("figcaption")) == len(figures) + 1
     (timeline,) = [each for each in drill["index.html"].split("<section") if each.startswith(' id="timeline"')]
     assert (timeline.count("<table"), timeline.count("<figure>")) == (1, 1), "the timeline is drawn beside its table"
-    for words in ("built-in: last acknowledgement before", "first acknowledgement after 6.10 s", "2 ms"):
-        assert words in timeline
+    for expected in ("built-in: last acknowledgement before", "first acknowledgement after 6.10 s", "2 ms"):
+        assert expected in timeline
     for section in drill["index.html"].split("<section")[3 : 3 + len(figures)]:
         assert section.count("<table") == 1
 
@@ -160,12 +161,12 @@ def test_the_page_of_a_drill_has_all_figures(drill: dict[str, str]) -> None:
 @pytest.mark.usefixtures("undrawn")
 @pytest.mark.parametrize("lost", [False, True])
 def test_the_page_begins_with_the_verdict_and_a_row_for_each_fault(lost: bool) -> None:
-    history = small()
+    history = small_history()
     if lost:
         history.add_read_end("n3", reached_end=True)
     verdict = judge(history, Thresholds())
     reason = verdict.violations[0].text if lost else "none of the 240 acknowledged messages was lost"
-    text = Parsed(rendered(history)["index.html"]).text
+    text = ParsedPage(rendered(history)["index.html"]).text
     row = r"kill-leader n0 6\.1 s \d+\.\d s (-|\d+\.\d s)"
     beginning = rf"A drill . {verdict.status} {re.escape(reason)} Fault Target Outage Election Recovery {row} "
     assert re.search(beginning, text), text[:500]
@@ -174,32 +175,39 @@ def test_the_page_begins_with_the_verdict_and_a_row_for_each_fault(lost: bool) -
 
 @pytest.mark.usefixtures("undrawn")
 def test_a_finding_does_not_repeat_its_kind() -> None:
-    history = small()
+    history = small_history()
     for replica in ("n0", "n1", "n2"):
         history.add_read(ReadRecord(replica, "run-100", "T", 0, 100))
-    assert "· (note) recovered: the brokers stored" in Parsed(rendered(history)["index.html"]).text
+    assert "· (note) recovered: the brokers stored" in ParsedPage(rendered(history)["index.html"]).text
 
 
 def test_the_page_of_a_load_compares_drivers(load: dict[str, str]) -> None:
-    found = Parsed(load["index.html"])
+    found = ParsedPage(load["index.html"])
     assert {"outages", "lag", "load"} <= {attributes["id"] for attributes in found.all("section")}
-    for words in ("built-in", "java", "native", "test_consumer_group", "measured, not judged", "Counted by the load"):
-        assert words in found.text
+    for expected in (
+        "built-in",
+        "java",
+        "native",
+        "test_consumer_group",
+        "measured, not judged",
+        "Counted by the load",
+    ):
+        assert expected in found.text
 
 
 def test_the_page_has_command_verdict_and_check_command(drill: dict[str, str]) -> None:
-    text = Parsed(drill["index.html"]).text
-    for words in (
+    text = ParsedPage(drill["index.html"]).text
+    for expected in (
         "✓ PASSED", "1 send with an unknown outcome", "rmqkit drill --rate '10 000'", "n1 elected as leader",
         "+5.200 s", "no route: no broker has a master (broker id 0)", "80.0 % of 300 sends; 59 refused, 1 unknown",
         "6.10 s", "rmqkit report .", "load_report", "Python CPython",
     ):  # fmt: skip
-        assert words in text, words
+        assert expected in text, expected
 
 
 def test_the_summary_of_a_load_is_on_the_page(load: dict[str, str]) -> None:
-    text = Parsed(load["index.html"]).text
-    for words in (
+    text = ParsedPage(load["index.html"]).text
+    for expected in (
         "61.2 µs",
         "due but never sent 3",
         "n0/0: 1",
@@ -209,18 +217,18 @@ def test_the_summary_of_a_load_is_on_the_page(load: dict[str, str]) -> None:
         "when it was due",
         "short",
     ):
-        assert words in text, words
+        assert expected in text, expected
 
 
 @pytest.mark.usefixtures("undrawn")
 @pytest.mark.parametrize("status", ["FAILED", "INCONCLUSIVE"])
 def test_findings_are_shown_on_the_page(status: str) -> None:
-    history = small()
+    history = small_history()
     if status == "FAILED":
         history.add_read_end("n3", reached_end=True)
     else:
         history.add_read_end("n0", reached_end=False, reason="2 gaps <here>")
-    text = Parsed(rendered(history)["index.html"]).text
+    text = ParsedPage(rendered(history)["index.html"]).text
     assert status in text
     assert "Nothing lost" not in text
     assert ("run-0" if status == "FAILED" else "2 gaps <here>") in text
@@ -232,12 +240,12 @@ def test_a_load_without_a_verdict_has_a_page() -> None:
     unknown = [name for name, kind in get_type_hints(ConsumerSummary).items() if type(None) in get_args(kind)]
     assert "cpu_us_per_message" in unknown
     consumed = LOAD["consumed"] | dict.fromkeys(unknown)
-    page = rendered(big(300, lasted_s=6), {**LOAD, "consumed": consumed}, judged=False)["index.html"]
-    assert "CPU time per message unknown: senders ran in the same process" in Parsed(page).text
+    page = rendered(big_history(300, lasted_s=6), {**LOAD, "consumed": consumed}, judged=False)["index.html"]
+    assert "CPU time per message unknown: senders ran in the same process" in ParsedPage(page).text
 
 
 def test_an_empty_run_has_no_figures() -> None:
-    files = rendered(empty())
+    files = rendered(empty_history())
     assert list(files) == ["index.html"]
     assert "there is nothing to draw" in files["index.html"]
     assert "INCONCLUSIVE" in files["index.html"]
@@ -246,7 +254,7 @@ def test_an_empty_run_has_no_figures() -> None:
 @pytest.mark.usefixtures("undrawn")
 def test_a_run_that_recorded_only_faults_has_a_timeline() -> None:
     """An example is a failed test that sends with its service's own client."""
-    history = empty()
+    history = empty_history()
     fault(history, 10.0)
     fault(history, 100.0)
     assert {name for name in rendered(history) if name.endswith(".svg")} == {
@@ -266,12 +274,12 @@ def test_a_run_that_recorded_only_faults_has_a_timeline() -> None:
 )
 def test_an_invalid_summary_is_refused(part: str, value: Any) -> None:
     with pytest.raises(UsageError, match=rf"summary\.json: {part} does not match format 1"):
-        rendered(small(), {**LOAD, "start_ns": 5, part: value})
+        rendered(small_history(), {**LOAD, "start_ns": 5, part: value})
 
 
 @pytest.mark.usefixtures("undrawn")
 def test_a_verdict_of_another_version_has_a_warning() -> None:
-    history = small()
+    history = small_history()
     verdict = judge(history, Thresholds())
     artifacts = build_saved_run(
         history, {"format": 1, "command": "x"}, thresholds=Thresholds(), verdict=verdict, title="", command=[]
@@ -285,7 +293,7 @@ def test_a_verdict_of_another_version_has_a_warning() -> None:
 def fetched(html: str) -> list[str]:
     """Return everything on a page that would load or run something, or link elsewhere."""
     found = []
-    for name, attributes in Parsed(html).elements:
+    for name, attributes in ParsedPage(html).elements:
         if name in ACTIVE:
             found.append(f"<{name}>")
         for attribute, value in attributes.items():
@@ -332,7 +340,7 @@ def test_texts_of_the_run_are_escaped(hostile: dict[str, str]) -> None:
     assert "\x00" not in html
     assert "\x1b" not in html
     assert "{{ 7 * 7 }}" in html
-    text = Parsed(html).text
+    text = ParsedPage(html).text
     assert text.count("<script>alert(1)</script>") > 10
     assert "\N{REPLACEMENT CHARACTER}[31m" in text
 

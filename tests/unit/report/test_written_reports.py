@@ -13,7 +13,7 @@ from typing import Any
 
 import matplotlib as mpl
 import pytest
-from report_runs import small
+from report_runs import small_history
 
 from rmqkit import report as writing
 from rmqkit.artifacts import run_folder as on_disk
@@ -30,7 +30,7 @@ FIGURES = ("errors", "latency", "latency-cdf", "phases-1", "throughput")
 
 
 def write(directory: Path, **more: Any) -> Path:
-    given: dict[str, Any] = {"history": small(), "summary": SUMMARY, "thresholds": Thresholds(), **more}
+    given: dict[str, Any] = {"history": small_history(), "summary": SUMMARY, "thresholds": Thresholds(), **more}
     return write_report(directory, **given)
 
 
@@ -89,7 +89,7 @@ def test_a_report_can_be_drawn_again(copied: Path) -> None:
 
 def test_a_loaded_run_has_the_same_verdict(written: Path) -> None:
     report = load_report(written)
-    expected = judge(small(), Thresholds())
+    expected = judge(small_history(), Thresholds())
     assert report.verdict == expected
     assert expected.status is VerdictStatus.PASSED
     assert (report.saved.summary, report.saved.command) == (SUMMARY, COMMAND)
@@ -166,7 +166,7 @@ def test_missing_files_are_named(copied: Path, name: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("text", "words"),
+    ("text", "expected"),
     [
         ("", "not valid JSON"),
         ("{", "not valid JSON"),
@@ -175,25 +175,25 @@ def test_missing_files_are_named(copied: Path, name: str) -> None:
         ('{"format": 1}', "'thresholds'"),
     ],
 )
-def test_an_invalid_manifest_is_refused(copied: Path, text: str, words: str) -> None:
+def test_an_invalid_manifest_is_refused(copied: Path, text: str, expected: str) -> None:
     (copied / "report.json").write_text(text)
-    with pytest.raises(UsageError, match=words) as caught:
+    with pytest.raises(UsageError, match=expected) as caught:
         load_report(copied)
     assert str(copied / "report.json") in str(caught.value)
 
 
 @pytest.mark.parametrize(
-    ("name", "value", "words"),
+    ("name", "value", "expected"),
     [
         ("thresholds", {"min_sleep": 1}, "min_sleep"),
         ("environment", 7, "'int' object"),
         ("command", None, "NoneType"),
     ],
 )
-def test_a_manifest_with_a_wrong_value_is_refused(copied: Path, name: str, value: Any, words: str) -> None:
+def test_a_manifest_with_a_wrong_value_is_refused(copied: Path, name: str, value: Any, expected: str) -> None:
     path = copied / "report.json"
     path.write_text(json.dumps({**json.loads(path.read_text()), name: value}))
-    with pytest.raises(UsageError, match=words):
+    with pytest.raises(UsageError, match=expected):
         load_report(copied)
 
 
@@ -229,7 +229,7 @@ def test_an_invalid_target_is_refused_before_the_run(tmp_path: Path, monkeypatch
 
 
 @pytest.mark.parametrize(
-    ("summary", "words"),
+    ("summary", "expected"),
     [
         ({}, "format None"),
         ({"format": 2, "command": "drill"}, "format 2"),
@@ -239,7 +239,7 @@ def test_an_invalid_target_is_refused_before_the_run(tmp_path: Path, monkeypatch
         ([], "not a JSON object"),
     ],
 )
-def test_an_invalid_summary_is_refused(tmp_path: Path, summary: Any, words: str) -> None:
-    with pytest.raises(UsageError, match=words):
+def test_an_invalid_summary_is_refused(tmp_path: Path, summary: Any, expected: str) -> None:
+    with pytest.raises(UsageError, match=expected):
         write(tmp_path / "new", summary=summary)
     assert not (tmp_path / "new").exists()

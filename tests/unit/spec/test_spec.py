@@ -118,9 +118,9 @@ BAD_PEERS: list[tuple[dict[str, Any], str]] = [
 ]
 
 
-@pytest.mark.parametrize(("changes", "words"), BAD_PEERS)
-def test_an_invalid_peer_is_refused(changes: dict[str, Any], words: str) -> None:
-    with pytest.raises(SpecError, match=words) as caught:
+@pytest.mark.parametrize(("changes", "expected"), BAD_PEERS)
+def test_an_invalid_peer_is_refused(changes: dict[str, Any], expected: str) -> None:
+    with pytest.raises(SpecError, match=expected) as caught:
         peer(**changes)
     assert caught.value.hint
 
@@ -159,9 +159,9 @@ BAD_CLUSTERS: list[tuple[dict[str, Any], str]] = [
 ]
 
 
-@pytest.mark.parametrize(("changes", "words"), BAD_CLUSTERS)
-def test_an_invalid_cluster_is_refused(changes: dict[str, Any], words: str) -> None:
-    with pytest.raises(SpecError, match=words) as caught:
+@pytest.mark.parametrize(("changes", "expected"), BAD_CLUSTERS)
+def test_an_invalid_cluster_is_refused(changes: dict[str, Any], expected: str) -> None:
+    with pytest.raises(SpecError, match=expected) as caught:
         cluster(**changes)
     assert caught.value.hint
 

@@ -18,7 +18,7 @@ from rmqkit.waiting import Deadline
 Start = Callable[[Callable[[socket.socket], None]], LoopbackPeer]
 
 
-class Asker:
+class RequestingPeer:
     """A peer that sends a request for each one-way request that it gets, and records the answers."""
 
     def __init__(self, *own: Command) -> None:
@@ -47,7 +47,7 @@ def listen(pool: ChannelPool, *, timeout_s: float) -> None:
 
 
 def test_requests_of_the_peer_are_answered(start_peer: Start) -> None:
-    asker = Asker(Command(39, opaque=77), Command(307, opaque=78))
+    asker = RequestingPeer(Command(39, opaque=77), Command(307, opaque=78))
     address = start_peer(asker).address
     with ChannelPool(on_request=agree) as pool:
         pool.oneway(address, Command.request(34), timeout_s=2)
@@ -63,7 +63,7 @@ def test_requests_of_the_peer_are_answered(start_peer: Start) -> None:
 
 @pytest.mark.parametrize("handler", [None, lambda _address, _command: None])
 def test_requests_without_a_handler_are_refused(start_peer: Start, handler: None) -> None:
-    asker = Asker(Command(307, opaque=9))
+    asker = RequestingPeer(Command(307, opaque=9))
     address = start_peer(asker).address
     with ChannelPool(on_request=handler) as pool:
         pool.oneway(address, Command.request(34), timeout_s=2)
@@ -78,7 +78,7 @@ def test_an_error_in_a_handler_is_returned_to_the_peer(start_peer: Start) -> Non
     def broken(_address: str, _command: Command) -> Command:
         raise ValueError("no idea")
 
-    asker = Asker(Command(39, opaque=9))
+    asker = RequestingPeer(Command(39, opaque=9))
     address = start_peer(asker).address
     reports: list[threading.ExceptHookArgs] = []
     hook, threading.excepthook = threading.excepthook, reports.append

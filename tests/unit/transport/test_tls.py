@@ -119,10 +119,10 @@ def test_a_peer_that_does_not_read_causes_a_timeout(start_peer: Start, certifica
     [
         ("server", {"ca": "other_ca"}, "its certificate is not accepted: unable to get local issuer"),
         ("server", {}, "tls.client.trustCertPath"),
-        ("elsewhere", {"ca": "ca"}, "IP address mismatch"),
-        ("elsewhere", {"ca": "ca"}, "tls.client.serverName"),
-        ("elsewhere", {"ca": "ca", "server_name": "other.example"}, "Hostname mismatch"),
-        ("stranger", {"ca": "ca", "verify": "ca"}, "its certificate is not accepted"),
+        ("wrong_host", {"ca": "ca"}, "IP address mismatch"),
+        ("wrong_host", {"ca": "ca"}, "tls.client.serverName"),
+        ("wrong_host", {"ca": "ca", "server_name": "other.example"}, "Hostname mismatch"),
+        ("untrusted", {"ca": "ca", "verify": "ca"}, "its certificate is not accepted"),
     ],
 )
 def test_an_untrusted_server_is_refused_with_the_reason(
@@ -141,9 +141,9 @@ def test_an_untrusted_server_is_refused_with_the_reason(
 @pytest.mark.parametrize(
     ("own", "tls"),
     [
-        ("elsewhere", {"ca": "ca", "verify": TlsVerification.CA}),
-        ("elsewhere", {"ca": "ca", "server_name": "broker.example"}),
-        ("stranger", {"verify": "none"}),
+        ("wrong_host", {"ca": "ca", "verify": TlsVerification.CA}),
+        ("wrong_host", {"ca": "ca", "server_name": "broker.example"}),
+        ("untrusted", {"verify": "none"}),
     ],
 )
 def test_verification_can_be_turned_off(
@@ -173,12 +173,12 @@ def test_a_client_presents_its_certificate(
 
 
 @pytest.mark.parametrize("version", [ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3])
-@pytest.mark.parametrize("who", [None, "stranger"])
+@pytest.mark.parametrize("client_name", [None, "untrusted"])
 def test_a_missing_client_certificate_is_reported(
-    start_peer: Start, certificates: Certificates, version: ssl.TLSVersion, who: str | None
+    start_peer: Start, certificates: Certificates, version: ssl.TLSVersion, client_name: str | None
 ) -> None:
     peer = start_peer(server(certificates, client_ca=certificates.ca, version=version))
-    own = {} if who is None else {"certificate": certificates.stranger, "key": certificates.stranger_key}
+    own = {} if client_name is None else {"certificate": certificates.untrusted, "key": certificates.untrusted_key}
     with pool(ca=certificates.ca, **own) as client, pytest.raises(TransportError) as error:
         ask(client, peer.address)
     assert "tls.client.certPath" in str(error.value) or "client certificate" in str(error.value)

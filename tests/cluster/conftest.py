@@ -112,7 +112,7 @@ def load(tmp_path: Path, healthy_cluster: Cluster) -> Iterator[Any]:
         return started[-1]
 
     yield start
-    for each in started:
-        each.close()
-    for each in started:
-        assert list((each.folder / "tmp").iterdir()) == [], "a temporary file stayed"
+    for load_command in started:
+        load_command.close()
+    for load_command in started:
+        assert list((load_command.folder / "tmp").iterdir()) == [], "a temporary file stayed"

@@ -63,7 +63,7 @@ accounts:
   secretKey: {ADMIN.secret_key.reveal()}
   admin: true
 """
-SECRETS = tuple(each.secret_key.reveal() for each in (ADMIN, PRODUCER, CONSUMER))
+SECRETS = tuple(account.secret_key.reveal() for account in (ADMIN, PRODUCER, CONSUMER))
 
 
 @pytest.fixture(scope="session")
@@ -195,7 +195,7 @@ def test_messages_topics_and_offsets_survive_a_failover(
                 consumer.poll(0.5)
                 consumer.commit()
                 held = [healthy_cluster.broker(peer).consumer_offsets() for peer in healthy_cluster.followers()]
-                totals = [sum(each.get((copied_topic, GROUP), {}).values()) for each in held]
+                totals = [sum(offsets.get((copied_topic, GROUP), {}).values()) for offsets in held]
                 return all(totals) or Pending(f"followers have offsets {totals}")
 
             if offsets_wanted:
@@ -256,7 +256,7 @@ def test_cluster_artifacts_contain_no_secret(
     shown += [healthy_cluster.spec.to_json(), repr(healthy_cluster.spec)]
     shown += ["\n".join(healthy_cluster.logs(service, tail=None)) for service in healthy_cluster.services]
     containers = [healthy_cluster.container_of(service) for service in healthy_cluster.services]
-    shown += [json.dumps(rmq_backend.client.api.inspect_container(each)) for each in containers]
+    shown += [json.dumps(rmq_backend.client.api.inspect_container(container)) for container in containers]
     assert copy_logs(healthy_cluster, tmp_path) == []
     logs = [path for path in tmp_path.rglob("*") if path.is_file()]
     assert any(path.name == "broker.log" for path in logs)

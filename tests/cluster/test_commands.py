@@ -72,20 +72,20 @@ def assert_timeline(timelines: list[dict[str, Any]], victim: str) -> None:
     """Assert one fault with all phases in order. Polled phases are accurate to one round of polling."""
     (found,) = timelines
     assert (found["fault"], found["target"]) == ("kill", victim)
-    names = [each["step"] for each in found["events"]]
+    names = [event["step"] for event in found["events"]]
     # On a busy machine there may be more than one election.
     steps = ["injected", "elected", "probe-acked", "undone", "caught-up"]
     assert list(dict.fromkeys(name for name in names if name in steps)) == steps
     assert names.index("last-ack") < names.index("first-ack")
     assert {"leader-lost", "serving", "registered", "first-consumed"} <= set(names)
-    seen = {each["step"]: each for each in reversed(found["events"])}
+    seen = {event["step"]: event for event in reversed(found["events"])}
     # On a busy machine, a client may be served before the poll notices the recovery, but never before the recovery
     # itself.
     assert seen["elected"]["at_s"] - seen["elected"]["within_s"] <= seen["first-ack"]["at_s"]
-    assert len({each["target"] for each in found["clients"]}) == DEFAULT_THREADS, "each was served again"
-    times = [each["at_s"] for each in found["events"]]
+    assert len({client["target"] for client in found["clients"]}) == DEFAULT_THREADS, "each was served again"
+    times = [event["at_s"] for event in found["events"]]
     assert times == sorted(times)
-    known = {each["within_s"] for each in found["events"] if each["step"] not in EXACT}
+    known = {event["within_s"] for event in found["events"] if event["step"] not in EXACT}
     waiting = max(1.0, os.getloadavg()[0] / (os.cpu_count() or 1))
     assert 0 < min(known) <= 0.05 * waiting, "to 50 ms, where a thread need not wait for others before it may run"
 
@@ -94,7 +94,7 @@ def assert_has_all_artifacts(artifacts: Path, cluster: Cluster) -> None:
     """Assert that the specification, the status samples and the logs of every process were saved."""
     assert ClusterSpec.from_json((artifacts / "spec.json").read_text()) == cluster.spec
     samples = [json.loads(line) for line in (artifacts / "status.jsonl").read_text().splitlines()]
-    healthy = [each.get("healthy") for each in samples]
+    healthy = [sample.get("healthy") for sample in samples]
     # One late response does not make the cluster unhealthy.
     assert True in healthy[:3]
     assert True in healthy[-3:]
@@ -127,7 +127,7 @@ def test_a_run_is_replayed_on_a_new_cluster(healthy_cluster: Cluster, tmp_path: 
         == recheck_run(second).saved.summary["options"]["rate"]
         == 100
     )
-    specs = [ClusterSpec.from_json((each / "spec.json").read_text()) for each in (first, second)]
+    specs = [ClusterSpec.from_json((command / "spec.json").read_text()) for command in (first, second)]
     assert not set(specs[0].ports()) & set(specs[1].ports())
     assert specs[0].version == specs[1].version
 
@@ -252,7 +252,7 @@ def resources_of_cluster(engine: DockerBackend, run: str) -> list[str]:
     """List the containers, volumes and networks of a run by their labels."""
     filters = {"label": f"{LABEL_CLUSTER}={run}"}
     api = engine.client.api
-    volumes = [each["Name"] for each in api.volumes(filters=filters)["Volumes"] or ()]
+    volumes = [volume["Name"] for volume in api.volumes(filters=filters)["Volumes"] or ()]
     return [
-        each["Id"] for each in (*api.containers(all=True, filters=filters), *api.networks(filters=filters))
+        resource["Id"] for resource in (*api.containers(all=True, filters=filters), *api.networks(filters=filters))
     ] + volumes

@@ -85,7 +85,7 @@ def test_three_members_share_eight_queues_and_get_every_message_once(
         for member in members:
             member.commit()
         wait_drained(members[0])
-        assert sum(each.committed for each in members[0].lag()) == len(bodies)
+        assert sum(lag.committed for lag in members[0].lag()) == len(bodies)
 
 
 def test_a_member_that_leaves_is_replaced_immediately_without_duplicates(

@@ -88,7 +88,7 @@ def test_every_acknowledged_message_is_consumed_across_a_leader_kill(
         return [
             f"trouble: {consumer.problem}",
             f"jumps: {consumer.jumps}",
-            *(str(each) for each in consumer.lag()),
+            *(str(lag) for lag in consumer.lag()),
             *(f"thread {thread.name}: {'alive' if thread.is_alive() else 'ended'}" for thread in threading.enumerate()),
         ]
 

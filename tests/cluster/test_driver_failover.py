@@ -57,13 +57,13 @@ def every_driver(cluster: Cluster, topic: str) -> Iterator[list[DriverTraffic]]:
     with ExitStack() as stack:
         producers = [stack.enter_context(open_producer(driver, Target.of(cluster))) for driver in drivers_of(cluster)]
         traffic = [DriverTraffic(producer, topic=topic) for producer in producers]
-        for each in traffic:
-            stack.enter_context(each.running())
-        for each in traffic:
-            each.wait_acknowledged(50, timeout_s=75)
+        for sender in traffic:
+            stack.enter_context(sender.running())
+        for sender in traffic:
+            sender.wait_acknowledged(50, timeout_s=75)
         yield traffic
-        for each in traffic:
-            each.wait_acknowledged(50, timeout_s=75)
+        for sender in traffic:
+            sender.wait_acknowledged(50, timeout_s=75)
 
 
 def test_every_driver_follows_the_leader_and_loses_no_acknowledged_message(
@@ -87,14 +87,14 @@ def test_every_driver_follows_the_leader_and_loses_no_acknowledged_message(
     for consumer in consumers:
         consumer.assert_received(after, timeout_s=75)
     seen = audit(healthy_cluster, traffic)
-    for each in seen:
-        record_property(f"outage_s[{each.driver}]", round(each.outage.gap_s, 2))
+    for result in seen:
+        record_property(f"outage_s[{result.driver}]", round(result.outage.gap_s, 2))
     with capsys.disabled():
         print(f"\n\n{HEAD}", *seen, f"(the group itself: {failover.failover_s:.1f} s)", sep="\n")
-    for each in seen:
-        assert shortest_outage_s(healthy_cluster) < each.outage.gap_s < LONGEST_OUTAGE_S[each.driver], str(each)
-        assert each.outage.upper_s is not None, str(each)
-        assert each.outage.lower_s <= each.outage.gap_s <= each.outage.upper_s, str(each)
+    for result in seen:
+        assert shortest_outage_s(healthy_cluster) < result.outage.gap_s < LONGEST_OUTAGE_S[result.driver], str(result)
+        assert result.outage.upper_s is not None, str(result)
+        assert result.outage.lower_s <= result.outage.gap_s <= result.outage.upper_s, str(result)
 
 
 @pytest.mark.long
@@ -104,11 +104,11 @@ def test_killing_a_follower_stops_no_driver(healthy_cluster: Cluster, copied_top
         every_driver(healthy_cluster, copied_topic) as traffic,
         kill_peers(healthy_cluster, [follower], history=traffic[0].history),
     ):
-        for each in traffic:
-            each.wait_acknowledged(50, timeout_s=30)
-    for each in audit(healthy_cluster, traffic):
-        failed = each.outcomes.get(Outcome.REFUSED, 0) + each.outcomes.get(Outcome.UNKNOWN, 0)
-        assert failed < each.outcomes[Outcome.ACKNOWLEDGED] / 10, str(each)
+        for sender in traffic:
+            sender.wait_acknowledged(50, timeout_s=30)
+    for result in audit(healthy_cluster, traffic):
+        failed = result.outcomes.get(Outcome.REFUSED, 0) + result.outcomes.get(Outcome.UNKNOWN, 0)
+        assert failed < result.outcomes[Outcome.ACKNOWLEDGED] / 10, str(result)
     assert healthy_cluster.leader() == leader
 
 
@@ -121,8 +121,8 @@ def test_acknowledged_messages_of_every_driver_survive_two_kills_in_a_row(
         for _ in range(2):
             with kill_leader(healthy_cluster, history=traffic[0].history) as failover:
                 victims.append(failover.victim)
-                for each in traffic:
-                    each.wait_acknowledged(20, timeout_s=75)
+                for sender in traffic:
+                    sender.wait_acknowledged(20, timeout_s=75)
     assert victims[0] != victims[1]
     audit(healthy_cluster, traffic)
 
@@ -132,19 +132,19 @@ def audit(cluster: Cluster, traffic: Sequence[DriverTraffic]) -> list[DriverResu
     group = cluster.wait_caught_up()
     replicas = replica_addresses(tuple(view.peer for view in group.peers))
     seen = []
-    for each in traffic:
-        if each is not traffic[0]:
-            each.history.fault_events.extend(traffic[0].history.fault_events)
+    for sender in traffic:
+        if sender is not traffic[0]:
+            sender.history.fault_events.extend(traffic[0].history.fault_events)
         unread = read_back(
             cluster.pool,
             replicas,
-            topic=each.topic,
-            history=each.history,
+            topic=sender.topic,
+            history=sender.history,
             id_of=lambda message: message_id_of(message.properties),
         )
         assert unread == {}
-        verdict = judge(each.history, Thresholds(min_acked_before=30, min_acked_after=30, min_replicas=3))
-        assert verdict.status is VerdictStatus.PASSED, f"{each.producer.name}: {verdict}"
-        outage = outages(each.history)[0]
-        seen.append(DriverResult(each.producer.name, each.producer.client, outage, each.outcomes, verdict))
+        verdict = judge(sender.history, Thresholds(min_acked_before=30, min_acked_after=30, min_replicas=3))
+        assert verdict.status is VerdictStatus.PASSED, f"{sender.producer.name}: {verdict}"
+        outage = outages(sender.history)[0]
+        seen.append(DriverResult(sender.producer.name, sender.producer.client, outage, sender.outcomes, verdict))
     return seen

@@ -117,7 +117,7 @@ def test_every_driver_sends_a_sharding_key_to_the_same_queue_in_order(
     for number, message in enumerate(messages):
         assert isinstance((native if number % 2 else built_in).send_message(message), Acknowledged)
     stored = on_the_leader(healthy_cluster, rmq_topic)
-    places = [(stored[each.message_id].queue_id, stored[each.message_id].queue_offset) for each in messages]
+    places = [(stored[message.message_id].queue_id, stored[message.message_id].queue_offset) for message in messages]
     assert places == [(places[0][0], offset) for offset in range(10)]
 
 
@@ -191,7 +191,7 @@ def under_traffic(producer: NativeProducer, topic: str, harm: Callable[[], None]
 
     def acknowledged(more_than: int) -> Callable[[], bool | Pending]:
         return lambda: (
-            sum(isinstance(each, Acknowledged) for each in list(outcomes)) > more_than or Pending(str(outcomes))
+            sum(isinstance(outcome, Acknowledged) for outcome in list(outcomes)) > more_than or Pending(str(outcomes))
         )
 
     threads = [threading.Thread(target=send, daemon=True) for _ in range(4)]
@@ -233,13 +233,13 @@ def test_disrupting_a_native_process_mid_send_leaves_known_outcomes(
 
         outcomes = under_traffic(producer, rmq_topic, in_mid_send)
         assert producer.processes_started == 2
-    unknown = [each for each in outcomes if isinstance(each, OutcomeUnknown)]
-    ended = [each for each in unknown if reason in each.reason or "in flight when" in each.reason]
+    unknown = [outcome for outcome in outcomes if isinstance(outcome, OutcomeUnknown)]
+    ended = [outcome for outcome in unknown if reason in outcome.reason or "in flight when" in outcome.reason]
     assert 1 <= len(ended) <= 8, f"what was in flight, and no more: {unknown}"
     # The new process can have unknown outcomes too: it may start without a route, or while the leader is frozen.
     stored = on_the_leader(healthy_cluster, rmq_topic)
-    assert {each.message_id for each in outcomes if isinstance(each, Acknowledged)} <= stored.keys()
-    assert not {each.message_id for each in outcomes if isinstance(each, Refused)} & stored.keys()
+    assert {outcome.message_id for outcome in outcomes if isinstance(outcome, Acknowledged)} <= stored.keys()
+    assert not {outcome.message_id for outcome in outcomes if isinstance(outcome, Refused)} & stored.keys()
 
 
 def until_it_fails(act: Callable[[], object]) -> None:

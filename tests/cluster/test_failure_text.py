@@ -84,16 +84,16 @@ def report_lines(text: str) -> list[str]:
 def broker_log_lines(report: list[str], *, line: str) -> list[str]:
     """Check the guarantees of every report, and return its broker log lines."""
     assert len(report) <= 25, report
-    assert not [each for each in report if re.search(r"rmqkit/\S+\.py:\d+", each)], "frames of the kit"
+    assert not [line for line in report if re.search(r"rmqkit/\S+\.py:\d+", line)], "frames of the kit"
     user, error, cluster = (
-        next(number for number, each in enumerate(report) if re.match(start, each))
+        next(number for number, line in enumerate(report) if re.match(start, line))
         for start in (rf">\s+{re.escape(line)}$", r"E  ", r"-+ cluster ")
     )
     assert user < error < cluster
     *lines, artifacts = report[cluster + 1 :]
-    assert [each[:4] for each in lines[:3]] == ["n0: ", "n1: ", "n2: "]
-    logged = [each for each in lines if re.match(r"\d\d:\d\d:\d\d ", each)]
+    assert [line[:4] for line in lines[:3]] == ["n0: ", "n1: ", "n2: "]
+    logged = [line for line in lines if re.match(r"\d\d:\d\d:\d\d ", line)]
     assert max(map(len, lines[:3] + logged)) <= 100, "cut to the width of the terminal"
     assert Path(shlex.split(artifacts)[1], "report.json").is_file(), "the path can be pasted into a shell"
     # On a busy machine, brokers may warn about slow writes or a leader change.
-    return [each for each in logged if not re.search("putMessage|append", each, re.IGNORECASE)]
+    return [line for line in logged if not re.search("putMessage|append", line, re.IGNORECASE)]

@@ -68,7 +68,7 @@ def test_a_frozen_leader_is_replaced_later_than_a_killed_one_and_nothing_is_lost
             took_s = time.monotonic() - injection.started_ns / 1e9
             phases = {("elected", successor.id), ("serving", successor.id), ("registered", successor.id)}
             wait_until(
-                lambda: phases <= {(each.step, each.target) for each in injection.events} or Pending(f"{injection}"),
+                lambda: phases <= {(event.step, event.target) for event in injection.events} or Pending(f"{injection}"),
                 label="all phases are seen by who watches, too",
                 timeout_s=20,
             )
@@ -77,14 +77,14 @@ def test_a_frozen_leader_is_replaced_later_than_a_killed_one_and_nothing_is_lost
     assert_nothing_lost(healthy_cluster, copied_topic, history)
     assert successor != before
     assert shortest_outage_s(healthy_cluster) < took_s < 60.0
-    steps = [(each.step, each.target) for each in history.fault_events if each.kind == "pause"]
+    steps = [(event.step, event.target) for event in history.fault_events if event.kind == "pause"]
     assert [step for step in steps if step[1] == before.id and step[0] != "leader-lost"] == [
         (step, before.id) for step in ("injected", "undone", "caught-up")
     ]
     voters = healthy_cluster.members.replication.voters(healthy_cluster.members.of(before.group))
-    assert voters.keys() - {before.id} <= {each.target for each in injection.events if each.step == "leader-lost"}
+    assert voters.keys() - {before.id} <= {event.target for event in injection.events if event.step == "leader-lost"}
     for phase in ("elected", "serving", "registered"):
-        seen = next(each for each in injection.events if (each.step, each.target) == (phase, successor.id))
+        seen = next(event for event in injection.events if (event.step, event.target) == (phase, successor.id))
         assert 0 < seen.within_ns / 1e9 < injection.seconds(seen) < injection.at("undone"), seen
         assert (phase, successor.id) in steps
 
@@ -195,20 +195,20 @@ def test_chaos_picks_faults_from_the_seed_and_loses_no_acknowledged_message(
     answer = json.loads(out)
     assert Schedule.parse(json.dumps(answer["schedule"])) == drawn
     assert (
-        [each["fault"] for each in answer["faults"]] == [step.fault.kind for step in drawn.steps] == ["kill", "pause"]
+        [fault["fault"] for fault in answer["faults"]] == [step.fault.kind for step in drawn.steps] == ["kill", "pause"]
     )
     killed, frozen = (timeline["events"] for timeline in answer["timelines"])
     assert killed[-1]["step"] == frozen[-1]["step"] == "caught-up"
-    assert {"leader-lost", "elected", "serving", "registered"} <= {each["step"] for each in killed}
+    assert {"leader-lost", "elected", "serving", "registered"} <= {event["step"] for event in killed}
     # A resumed peer may call an election before it reads the heartbeats queued in its socket.
-    thawed_s = next(each["at_s"] for each in frozen if each["step"] == "undone")
-    elected = [each for each in frozen if each["step"] == "elected" and each["at_s"] < thawed_s]
+    thawed_s = next(event["at_s"] for event in frozen if event["step"] == "undone")
+    elected = [event for event in frozen if event["step"] == "elected" and event["at_s"] < thawed_s]
     assert not elected, "a follower's pause elects nobody"
     assert answer["verdict"]["counts"]["replicas"] == 3
     assert answer["verdict"]["counts"]["received"] >= answer["verdict"]["counts"]["acknowledged"]
     assert answer["verdict"]["counts"]["committed_offsets"] > 0
     for timeline in answer["timelines"]:
-        assert "first-consumed" in {each["step"] for each in timeline["events"]}, timeline
+        assert "first-consumed" in {event["step"] for event in timeline["events"]}, timeline
     assert f"rmqkit chaos {' '.join(options)}" in err
     assert healthy_cluster.status(timeout_s=10).healthy
 

@@ -96,8 +96,8 @@ def test_concurrent_requests_for_a_version_build_it_once(
         waiting = "  waiting for another process that is building this image"
         wait_until(lambda: waiting in second or Pending(f"{second}"), label="the second one waits", timeout_s=60)
         gate.write_text("go on\n")
-        for each in builds:
-            each.result(60)
+        for thread in builds:
+            thread.result(60)
     assert len((pytester.path / "builds").read_text().splitlines()) == 1
     assert f"  building {version}" in first
     assert f"  building {version}" not in second

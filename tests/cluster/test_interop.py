@@ -83,7 +83,7 @@ def test_java_reads_what_the_built_in_client_wrote(
 ) -> None:
     plain = OutgoingMessage(rmq_topic, bytes(range(256)), tags="TagA", keys=("k1", "k2"), properties=PROPERTIES)
     long = OutgoingMessage(rmq_topic, LONG, tags="TagB")
-    places = {each.message_id: acked(built_in.send_message(each, retries=2)) for each in (plain, long)}
+    places = {message.message_id: acked(built_in.send_message(message, retries=2)) for message in (plain, long)}
     with JavaConsumer(
         Target.of(rmq_cluster), topic=rmq_topic, group=f"j-{rmq_topic}", process=java_process
     ) as consumer:
@@ -104,7 +104,7 @@ def test_the_built_in_client_reads_what_java_wrote(
 ) -> None:
     plain = OutgoingMessage(rmq_topic, bytes(range(256)), tags="TagA", keys=("k1", "k2"), properties=PROPERTIES)
     long = OutgoingMessage(rmq_topic, LONG, tags="TagB")
-    places = {each.message_id: acked(java_producer.send(each)) for each in (plain, long)}
+    places = {message.message_id: acked(java_producer.send(message)) for message in (plain, long)}
     received = {message.unique_key: message for message in rmq_consumer.expect(2, timeout_s=60)}
     assert set(received) == set(places)
     first = received[plain.message_id]

@@ -140,6 +140,6 @@ def test_the_built_in_query_finds_javas_message_by_key_and_by_unique_key(
             timeout_s=20,
         )
         # rmqkit's id is both UNIQ_KEY and one of KEYS, so the index has two entries for one message.
-        assert {(each.physical_offset, each.unique_key, each.body) for each in found} == {
+        assert {(message.physical_offset, message.unique_key, message.body) for message in found} == {
             (found[0].physical_offset, message.message_id, b"find me")
         }

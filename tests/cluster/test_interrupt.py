@@ -84,7 +84,9 @@ class Command:
 
     def until_containers_appear(self) -> None:
         """Wait until Compose has created the first container, but not yet the last."""
-        self._until("its first container is there", lambda: any("container" in each for each in resources_of(self.pid)))
+        self._until(
+            "its first container is there", lambda: any("container" in resource for resource in resources_of(self.pid))
+        )
 
     def until_ready(self) -> None:
         """Wait until the cluster is ready."""

@@ -159,17 +159,17 @@ class UnlabelledResources:
         """Find the resources by inspecting the run's containers."""
         names = [thing.split()[1] for thing in resources_of(pid) if thing.startswith("container ")]
         found = inspected(names)
-        volumes = {mount["Name"] for each in found for mount in each["Mounts"] if mount["Type"] == "volume"}
-        devices = {(each["Options"] or {}).get("device", "") for each in inspected([*volumes])} - {""}
+        volumes = {mount["Name"] for container in found for mount in container["Mounts"] if mount["Type"] == "volume"}
+        devices = {(volume["Options"] or {}).get("device", "") for volume in inspected([*volumes])} - {""}
         return cls(
             frozenset(volumes),
             frozenset(filter(None, map(attached, devices))),
-            namespaces() & {Path(each["NetworkSettings"]["SandboxKey"]).name for each in found},
+            namespaces() & {Path(container["NetworkSettings"]["SandboxKey"]).name for container in found},
             tuple(
                 sorted(
                     int(binding["HostPort"])
-                    for each in found
-                    for bindings in (each["HostConfig"]["PortBindings"] or {}).values()
+                    for container in found
+                    for bindings in (container["HostConfig"]["PortBindings"] or {}).values()
                     for binding in bindings
                 )
             ),

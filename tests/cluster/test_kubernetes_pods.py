@@ -51,9 +51,11 @@ brokers: {{heap: 256m, direct: 256m, config: {{registerNameServerPeriod: "10000"
 def stateful_sets() -> dict[str, Any]:
     """Return the rendered StatefulSets by name."""
     texts = kubernetes_files(PLAN).values()
-    found = [each for text in texts for each in yaml.safe_load_all(text)]
+    found = [document for text in texts for document in yaml.safe_load_all(text)]
     return {
-        each["metadata"]["name"]: each["spec"]["template"]["spec"] for each in found if each["kind"] == "StatefulSet"
+        document["metadata"]["name"]: document["spec"]["template"]["spec"]
+        for document in found
+        if document["kind"] == "StatefulSet"
     }
 
 
@@ -65,7 +67,7 @@ def as_service(name: str, pod: Mapping[str, Any], address: str) -> dict[str, Any
         "image": container["image"],
         "command": container["args"],
         "user": f"{user['runAsUser']}:{user['runAsGroup']}",
-        "environment": {each["name"]: each["value"] for each in container["env"]},
+        "environment": {variable["name"]: variable["value"] for variable in container["env"]},
         "cap_drop": container["securityContext"]["capabilities"]["drop"],
         "networks": {"default": {"ipv4_address": address, "aliases": [name, f"{name}.{NAMESPACE}.svc"]}},
     }

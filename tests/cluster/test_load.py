@@ -87,16 +87,16 @@ def assert_artifacts_can_be_checked(folder: Path, group: str, summary: Any) -> N
     assert True in healthy[:3], "one late answer is not ill health"
     assert False in healthy, "a leader was killed, and nobody saw it"
     checked = recheck_run(folder)
-    (timeline,) = [each.as_dict() for each in checked.timelines]
+    (timeline,) = [timeline.as_dict() for timeline in checked.timelines]
     assert [timeline] == summary["timelines"]
-    names = [each["step"] for each in timeline["events"]]
+    names = [event["step"] for event in timeline["events"]]
     assert names.index("last-ack") < names.index("first-ack") < names.index("caught-up")
     assert {"leader-lost", "elected", "serving", "registered", "probe-acked"} <= set(names)
-    assert [each["target"] for each in timeline["events"] if each["step"] == "first-consumed"] == [group]
+    assert [event["target"] for event in timeline["events"] if event["step"] == "first-consumed"] == [group]
     assert checked.verdict.counts["committed_offsets"] > 8
     # The new leader may have older committed offsets. No other finding is allowed.
-    assert {each.kind for each in checked.verdict.violations} <= {"offset-moved-back"}
-    assert {each.kind for each in checked.verdict.doubts} == {"too-few-replicas"}
+    assert {finding.kind for finding in checked.verdict.violations} <= {"offset-moved-back"}
+    assert {finding.kind for finding in checked.verdict.doubts} == {"too-few-replicas"}
 
 
 @pytest.mark.long
@@ -140,7 +140,7 @@ def test_every_driver_sees_a_leader_kill_as_an_outage(
     command = load("run", *argv, *drivers, "--report", str(tmp_path / "report"), "--json")
     assert command.ended(300) == 0, command.err
     produced = command.summary["produced"]
-    outages_s = {each["driver"]: each["outage_s"] for each in produced["drivers"]}
+    outages_s = {driver["driver"]: driver["outage_s"] for driver in produced["drivers"]}
     assert tuple(outages_s) == names
     assert all(outage_s > 1.0 for outage_s in outages_s.values()), outages_s
     page = (tmp_path / "report" / "index.html").read_text(encoding="utf-8")

@@ -137,7 +137,7 @@ def test_a_message_in_the_log_but_in_no_queue_stays_undispatched_after_a_restart
         while_down = locate(healthy_cluster, ids, history)
     restarted = locate(healthy_cluster, ids, history)
     there_alone = (MessageState.NOT_DISPATCHED, (follower.id,))
-    expected = {each: there_alone if each in gone else (MessageState.PRESENT, ()) for each in ids}
+    expected = {message_id: there_alone if message_id in gone else (MessageState.PRESENT, ()) for message_id in ids}
     for when, places in (("while it is down", while_down), ("after its restart", restarted)):
         found = {place.message_id: (place.kind, place.peers) for place in places.places}
         assert found == expected, f"{when}:\n{places}"

@@ -83,7 +83,7 @@ def assert_artifacts_saved(folder: Path) -> None:
     assert spec.name == checked.saved.summary["run"]
     samples = [json.loads(line) for line in (folder / "status.jsonl").read_text().splitlines()]
     assert len(samples) > 2, "the test waited for them"
-    assert any(each.get("healthy") for each in samples[-3:]), "one late answer is not ill health"
+    assert any(sample.get("healthy") for sample in samples[-3:]), "one late answer is not ill health"
     # The message is on every replica. The only problem is that the test itself failed.
     assert (checked.verdict.counts["replicas"], checked.verdict.counts["read"]) == (3, 3), checked.verdict
     assert {doubt.kind for doubt in checked.verdict.doubts} == {"test-failed", "group-not-drained"}

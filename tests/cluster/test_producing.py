@@ -208,7 +208,7 @@ def test_an_oversized_message_is_rejected_and_not_stored(
     assert outcome.code == 13
     if broker_can_batch(healthy_cluster):
         sent += [OutgoingMessage(topic, os.urandom(1_100_000)) for _ in range(4)]
-        assert {type(each) for each in producer.send_batch(sent[1:])} == {Refused}
+        assert {type(outcome) for outcome in producer.send_batch(sent[1:])} == {Refused}
     assert not {message.message_id for message in sent} & held_by_every_replica(healthy_cluster, topic).keys()
 
 
@@ -227,7 +227,7 @@ def test_a_oneway_message_arrives_and_is_never_reported_as_acknowledged(
     ids = {message.message_id: message.body for message in messages}
 
     def some() -> dict[str, bytes] | Pending:
-        stored = {each.unique_key: each.body for each in read_topic_from(healthy_cluster.pool, leader, topic)}
+        stored = {message.unique_key: message.body for message in read_topic_from(healthy_cluster.pool, leader, topic)}
         return {key: body for key, body in stored.items() if key in ids} or Pending(f"{len(stored)} others")
 
     found = wait_until(some, label=f"one of {len(ids)} one-way messages is in {topic}", timeout_s=30, interval_s=0.1)
@@ -242,12 +242,12 @@ def test_pipelined_messages_each_get_one_outcome_and_a_position(healthy_cluster:
                 OutgoingMessage(topic, f"{number}".encode()),
                 on_done=lambda message, outcome: outcomes.setdefault(message.message_id, []).append(outcome),
             )
-    assert {len(each) for each in outcomes.values()} == {1}
+    assert {len(results) for results in outcomes.values()} == {1}
     assert len(outcomes) == 1000
-    acknowledged = [each[0] for each in outcomes.values() if isinstance(each[0], Acknowledged)]
-    others = [each[0] for each in outcomes.values() if not isinstance(each[0], Acknowledged)]
+    acknowledged = [results[0] for results in outcomes.values() if isinstance(results[0], Acknowledged)]
+    others = [results[0] for results in outcomes.values() if not isinstance(results[0], Acknowledged)]
     # A busy machine may shed load. Any other error is a failure.
-    assert all(not isinstance(each, Acknowledged) and each.is_flow_control for each in others), others[:3]
+    assert all(not isinstance(failure, Acknowledged) and failure.is_flow_control for failure in others), others[:3]
     assert len(acknowledged) > 100
     held = held_by_every_replica(healthy_cluster, topic)
     assert_receipts_match_replicas(acknowledged, held)

@@ -52,7 +52,7 @@ def configuration(service: dict[str, Any]) -> dict[str, str]:
 def test_compose_runs_the_specified_services_on_each_host(tmp_path: Path, host: Any) -> None:
     write_folder(tmp_path, deployment_files(PLAN))
     read = composed(tmp_path / host.name)
-    running = {name: each for name, each in read["services"].items() if each["deploy"]["replicas"] == 1}
+    running = {name: service for name, service in read["services"].items() if service["deploy"]["replicas"] == 1}
     assert read["name"] == "orders"
     assert set(running) == {service for service, name in PLAN.host_of.items() if name == host.name}
     for group, peer in PLAN.brokers_on(host):
@@ -73,7 +73,7 @@ def test_compose_runs_the_specified_services_on_each_host(tmp_path: Path, host: 
 def test_without_its_env_a_rendered_compose_file_runs_nothing(tmp_path: Path) -> None:
     write_folder(tmp_path, deployment_files(PLAN))
     (tmp_path / "a" / ".env").unlink()
-    assert {each["deploy"]["replicas"] for each in composed(tmp_path / "a")["services"].values()} == {0}
+    assert {service["deploy"]["replicas"] for service in composed(tmp_path / "a")["services"].values()} == {0}
 
 
 @pytest.mark.parametrize(
@@ -89,13 +89,13 @@ def test_the_doctor_reads_an_env_as_compose_does(tmp_path: Path, line: str) -> N
     folder = tmp_path / "a"
     env = folder / ".env"
     name = line.partition("=")[0]
-    kept = [each for each in env.read_text(encoding="utf-8").splitlines() if not each.startswith(f"{name}=")]
+    kept = [line for line in env.read_text(encoding="utf-8").splitlines() if not line.startswith(f"{name}=")]
     env.write_text("\n".join([*kept, line]) + "\n", encoding="utf-8")
     read = composed(folder)["services"]
     text = (folder / "docker-compose.yml").read_text(encoding="utf-8")
     services = read_compose(text, source="f", env=read_env(env.read_text(encoding="utf-8"), ".env"), host=None)
     assert len(services.members) == 2
     for member in services.members:
-        assert configuration(read[member.name]) == {key: each.value for key, each in member.settings.items()}
+        assert configuration(read[member.name]) == {key: setting.value for key, setting in member.settings.items()}
         environment = read[member.name]["environment"]
         assert member.process["@java-opts"].value == environment["RMQ_JAVA_OPTS"]

@@ -79,8 +79,8 @@ def wait_shared(*shares: Callable[[], list[int]], timeout_s: float) -> None:
 
     def shared() -> bool | Pending:
         held = [share() for share in shares]
-        fair = all(8 // len(held) <= len(each) <= 8 // len(held) + 1 for each in held)
-        return (fair and sorted(queue for each in held for queue in each) == QUEUES) or Pending(str(held))
+        fair = all(8 // len(held) <= len(queues) <= 8 // len(held) + 1 for queues in held)
+        return (fair and sorted(queue for queues in held for queue in queues) == QUEUES) or Pending(str(held))
 
     wait_until(shared, label="each queue has exactly one owner", timeout_s=timeout_s, interval_s=0.05)
 
@@ -117,7 +117,7 @@ def test_java_and_built_in_members_share_eight_queues_also_after_one_is_killed(
             return count >= 200 or Pending(f"{count} of 200")
 
         wait_until(all_of_them, label="every message has come", timeout_s=60)
-        assert Counter(key for each in received.values() for key in each) == Counter(places.keys())
+        assert Counter(key for keys in received.values() for key in keys) == Counter(places.keys())
         for name, keys in received.items():
             assert {places[key] for key in keys} == set(owners[name]), f"{name} was given other queues than its own"
 

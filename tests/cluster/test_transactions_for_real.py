@@ -200,12 +200,14 @@ def test_a_transaction_interrupted_by_a_failover_is_committed_by_the_new_leaders
 
         def committed() -> StoredMessage | Pending:
             on_leader = [
-                each for each in read_topic_from(asking_cluster.pool, str(leader), "Orders") if each.tags == "Pay"
+                message
+                for message in read_topic_from(asking_cluster.pool, str(leader), "Orders")
+                if message.tags == "Pay"
             ]
-            found = [each for each in on_leader if each.unique_key == message.message_id]
+            found = [copy for copy in on_leader if copy.unique_key == message.message_id]
             return found[0] if found else Pending(f"{len(on_leader)} others; asked about {asked}: {producer.checks}")
 
         stored = wait_until(committed, label=f"{leader} asks back, and has the message in its topic", timeout_s=60)
         assert stored.body == message.body
-        confirmed = {each.address for each in producer.checks if each.outcome is Outcome.ACKNOWLEDGED}
+        confirmed = {check.address for check in producer.checks if check.outcome is Outcome.ACKNOWLEDGED}
         assert confirmed == {leader}

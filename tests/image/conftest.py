@@ -57,8 +57,8 @@ def test_tag() -> Iterator[Callable[[str], str]]:
         return f"rmqkit/test-{name}:{run}"
 
     yield tag
-    for each in given:
-        docker("rmi", "-f", each, check=False)
+    for given_tag in given:
+        docker("rmi", "-f", given_tag, check=False)
 
 
 @pytest.fixture(scope="session")
@@ -97,8 +97,8 @@ def container(git_image: str) -> Iterator[Callable[..., str]]:
         return started[-1]
 
     yield start
-    for each in started:
-        docker("rm", "-fv", each, check=False)
+    for container_id in started:
+        docker("rm", "-fv", container_id, check=False)
 
 
 @pytest.fixture

@@ -71,8 +71,8 @@ def assert_fails(built: BuildResult, *expected: str) -> None:
     text = "\n".join(built.script_lines())
     assert "building the source release" not in text, text
     assert "source release" not in text, text
-    for each in expected:
-        assert each in text, text
+    for fragment in expected:
+        assert fragment in text, text
 
 
 def test_a_wrong_ref_fails_and_does_not_fall_back(repositories: Repositories, test_tag: Tag) -> None:

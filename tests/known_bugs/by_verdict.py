@@ -59,8 +59,8 @@ def senders(
             yield lambda: sum(acked)
         finally:
             enough.set()
-        for each in running:
-            each.result()
+        for thread in running:
+            thread.result()
 
 
 def store_unacknowledged(cluster: Cluster, topic: str, to: Peer, history: History, count: int) -> None:
@@ -132,4 +132,6 @@ def finding_from(
     assert not others, f"something else, too: {verdict}"
     assert matching or verdict.status is VerdictStatus.PASSED, f"it says nothing of the bug: {verdict}"
     seen = BugStatus.REPRODUCED if matching else BugStatus.NOT_SEEN
-    return BugFinding(issue, title, seen, (*evidence, f"verdict: {verdict.status}", *(each.text for each in matching)))
+    return BugFinding(
+        issue, title, seen, (*evidence, f"verdict: {verdict.status}", *(finding.text for finding in matching))
+    )

@@ -34,7 +34,7 @@ MESSAGES = 10
 def found_by_key(cluster: Cluster, topic: str, ids: Mapping[str, int]) -> dict[str, int]:
     """Count how many of ``ids`` each peer finds by unique key."""
     return {
-        peer.id: sum(bool(cluster.broker(peer).query_messages(topic, each, unique=True)) for each in ids)
+        peer.id: sum(bool(cluster.broker(peer).query_messages(topic, message_id, unique=True)) for message_id in ids)
         for peer in cluster.peers
     }
 
@@ -42,7 +42,7 @@ def found_by_key(cluster: Cluster, topic: str, ids: Mapping[str, int]) -> dict[s
 def found_by_position(cluster: Cluster, ids: Mapping[str, int]) -> dict[str, int]:
     """Count how many of ``ids`` each peer finds by log position."""
     return {
-        peer.id: sum(cluster.broker(peer).view_message(at).unique_key == each for each, at in ids.items())
+        peer.id: sum(cluster.broker(peer).view_message(at).unique_key == message_id for message_id, at in ids.items())
         for peer in cluster.peers
     }
 

@@ -35,7 +35,7 @@ def kill_leaders(cluster: Cluster) -> BugFinding:
         assert damaged or result.verdict.status is VerdictStatus.PASSED, f"it says nothing of the bug: {result.verdict}"
         if damaged:
             seen = BugStatus.REPRODUCED
-            evidence += [f"{failover.target} was killed", *(each.text for each in damaged), *damaged[0].examples]
+            evidence += [f"{failover.target} was killed", *(finding.text for finding in damaged), *damaged[0].examples]
             break
         evidence.append(f"{failover.target} was killed, and every replica could be read")
     return BugFinding(

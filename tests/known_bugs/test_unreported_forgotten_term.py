@@ -120,7 +120,7 @@ def let_an_old_leader_return(cluster: Cluster, *, flush_term: bool) -> BugFindin
         "unreported",
         "after a power failure DLedger forgets its term, and then acknowledged messages",
         BugStatus.REPRODUCED if lost else BugStatus.NOT_SEEN,
-        (*evidence, f"verdict: {verdict.status}", *(each.text for each in (*lost, *when))),
+        (*evidence, f"verdict: {verdict.status}", *(finding.text for finding in (*lost, *when))),
     )
 
 

@@ -65,7 +65,7 @@ def replace_the_master(cluster: Cluster) -> BugFinding:
         wait_until(lambda: acked() >= 300 or Pending(f"{acked()}"), label="300 messages", timeout_s=60)
         history.add_fault_event("isolate", "injected", str(old))
         # Block replication to the new master, so that the next sends wait for it.
-        copies = [f"-p tcp -m tcp --sport {port} --dport {each}" for each in connections]
+        copies = [f"-p tcp -m tcp --sport {port} --dport {connection}" for connection in connections]
         with dropped(cluster, [*unaware, *copies]):
             CONTROLLER.transfer_leadership(cluster.pool, old, new)
             wait_until(left, label=f"{new} leaves {old}", timeout_s=60)

@@ -75,16 +75,16 @@ def under_load(
         loads.append(GroupLoad(group, topic, history, traffic))
     load = Load(cluster, tuple(loads))
     with ExitStack() as stack:
-        for each in loads:
-            stack.enter_context(each.traffic)
+        for group_load in loads:
+            stack.enter_context(group_load.traffic)
         load.wait_acknowledged(acked)
         yield load
         load.wait_acknowledged(acked)
     # Attach again, because a broker's address may have changed.
     with Cluster.attach(cluster.nameservers, timeout_s=cluster.timeout_s, security=cluster.security) as now:
         now.wait_ready()
-        for each in loads:
-            _judge(now, each, name)
+        for group_load in loads:
+            _judge(now, group_load, name)
 
 
 def _judge(cluster: Cluster, load: GroupLoad, name: str) -> None:

@@ -285,7 +285,7 @@ def test_migrating_from_dledger_to_controller_mode_loses_nothing(hosts: Hosts) -
 
             def wait_queues(group: str) -> None:
                 def probe() -> bool | Pending:
-                    held = [sum(name == group for name, _ in each.assignment()) for each in (first, second)]
+                    held = [sum(name == group for name, _ in service.assignment()) for service in (first, second)]
                     return held == [QUEUES, QUEUES] or Pending(f"{held} queues")
 
                 wait_until(probe, label=f"both consumers have the queues of {group}", timeout_s=180, interval_s=1)

@@ -78,7 +78,7 @@ def test_the_gitlab_recipe_runs(engine: Host, service: Path) -> None:
 def in_container(docker_host: str, folder: Path, command: Sequence[str], *options: str) -> str:
     """Run a command in a container with this machine's Python, docker CLI and venv, and return its output."""
     folders = {"/usr", sys.prefix, sys.base_prefix, str(ROOT), str(Path.home() / ".docker")}
-    mounts = [f"--volume={each}:{each}:ro" for each in sorted(folders) if Path(each).exists()]
+    mounts = [f"--volume={path}:{path}:ro" for path in sorted(folders) if Path(path).exists()]
     environment = ("--env", f"HOME={Path.home()}", "--env", f"PYTHONPATH={ROOT}")
     run = ("docker", "--host", docker_host, "run", "--rm", "--user", "0", *environment, *mounts, *options)
     place = ("--volume", f"{folder}:/tests", "--workdir", "/tests", "--entrypoint", command[0])

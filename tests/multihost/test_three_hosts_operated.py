@@ -71,7 +71,7 @@ def test_docker_restarts_a_crashed_container_but_not_one_it_killed(doc_runner: D
 
     def found() -> tuple[str, Host, str]:
         leader = cluster.leader(GROUP)
-        host = next(each for each in doc_runner.hosts if str(leader.address).startswith(f"{each.address}:"))
+        host = next(host for host in doc_runner.hosts if str(leader.address).startswith(f"{host.address}:"))
         return leader.id, host, f"orders-{GROUP.lower()}-{leader.id}-1"
 
     def inspect(host: Host, name: str, what: str) -> str:

@@ -45,7 +45,9 @@ class Secured:
     @property
     def secrets(self) -> list[str]:
         """The secret keys of all accounts."""
-        return [each.credentials.secret_key.reveal() for each in (self.operator, self.service) if each.credentials]
+        return [
+            account.credentials.secret_key.reveal() for account in (self.operator, self.service) if account.credentials
+        ]
 
 
 @pytest.fixture(scope="module")

@@ -102,7 +102,7 @@ def wait_until_unchanged(nameservers: str, *, brokers: int = 3) -> None:
             if not status.healthy:
                 return Pending("; ".join(status.lines()))
             left = {f"{name} on {peer}" for peer in registered for name in cluster.broker(peer).topic_configs()}
-            left = {each for each in left if each.startswith("test_")}
+            left = {name for name in left if name.startswith("test_")}
             return Pending(f"topics {', '.join(sorted(left))}") if left else True
 
     wait_until(

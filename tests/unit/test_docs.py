@@ -69,7 +69,7 @@ def invocations(text: str, program: str) -> Iterator[list[str]]:
         for at, word in enumerate(words):
             if word.removeprefix(".venv/bin/") == program and (at == 0 or _begins_command(words[:at])):
                 rest = words[at + 1 :]
-                end = next((i for i, each in enumerate(rest) if set(each) <= set("|&;<>()")), len(rest))
+                end = next((i for i, word in enumerate(rest) if set(word) <= set("|&;<>()")), len(rest))
                 yield rest[:end]
 
 
@@ -95,7 +95,7 @@ def _commands() -> Iterator[tuple[str, Any]]:
     while ahead:
         name, command = ahead.pop()
         yield name, command
-        ahead += [(f"{name} {each}".strip(), below) for each, below in _below(command)]
+        ahead += [(f"{name} {subcommand}".strip(), below) for subcommand, below in _below(command)]
 
 
 def _below(command: Any) -> list[tuple[str, Any]]:

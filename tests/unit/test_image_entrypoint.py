@@ -24,8 +24,8 @@ Rmq = Callable[..., CompletedProcess[str]]
 def rmq(tmp_path: Path) -> Rmq:
     """The entrypoint, with a fake java that prints one argument per line."""
     home, data, bin_dir, lib = tmp_path / "home", tmp_path / "data", tmp_path / "bin", tmp_path / "lib"
-    for each in (home / "conf", data, bin_dir):
-        each.mkdir(parents=True)
+    for path in (home / "conf", data, bin_dir):
+        path.mkdir(parents=True)
     shutil.copytree(RUNTIME, lib)
     (bin_dir / "java").write_text("#!/bin/sh\nprintf '%s\\n' \"$@\"\n")
     (bin_dir / "java").chmod(0o755)
@@ -181,18 +181,20 @@ def test_each_jdk_gets_only_options_that_it_supports(rmq: Rmq, tmp_path: Path, j
     options = rmq(role, jdk=jdk).stdout.splitlines()
     assert "-Duser.timezone=UTC" in options
     assert ("-XX:-UseBiasedLocking" in options) == (jdk <= 14 and role in ("broker", "namesrv"))
-    assert any(each.startswith("--add-opens") for each in options) == (jdk >= 9)
+    assert any(option.startswith("--add-opens") for option in options) == (jdk >= 9)
     # Without this option, the 4.5.1 NameServer exits immediately on Java 16 and later.
     opened = jdk >= 9 and role in ("broker", "namesrv")
     assert ("--add-opens=java.base/java.nio=ALL-UNNAMED" in options) == opened
     # Servers log their garbage collections, in one size-limited file per start.
-    logs = [each for each in options if "/logs/gc-%t.log" in each]
+    logs = [option for option in options if "/logs/gc-%t.log" in option]
     assert len(logs) == (role in ("broker", "namesrv"))
-    assert all(each.startswith("-Xloggc:" if jdk == 8 else "-Xlog:gc*,safepoint:file=") for each in logs)
+    assert all(option.startswith("-Xloggc:" if jdk == 8 else "-Xlog:gc*,safepoint:file=") for option in logs)
     assert ("-XX:+UseGCLogFileRotation" in options) == (bool(logs) and jdk == 8)
     # These options from RocketMQ's own scripts are fatal on some JDKs.
     assert not [
-        each for each in options if "CMS" in each or "ParNew" in each or "ext.dirs" in each or "PermSize" in each
+        option
+        for option in options
+        if "CMS" in option or "ParNew" in option or "ext.dirs" in option or "PermSize" in option
     ]
 
 
@@ -218,7 +220,7 @@ def test_the_driver_starts_with_a_small_heap_or_reports_that_it_is_missing(rmq: 
     (tmp_path / "lib/driver.jar").write_bytes(b"")
     options = rmq("driver", RMQ_JAVA_OPTS="-Dx=y").stdout.splitlines()
     assert {"-Xmx128m", "-XX:+UseSerialGC", "-Dx=y", "rmqkit.driver.Main"} <= set(options)
-    assert not [each for each in options if each.startswith("-Xmn") or each == "-Xms128m"]
+    assert not [option for option in options if option.startswith("-Xmn") or option == "-Xms128m"]
     assert f"{tmp_path}/lib/driver.jar:{tmp_path}/home/lib/*" in options
 
 

@@ -247,14 +247,14 @@ def logback_after(tmp_path: Path, name: str, text: str = LOGBACK) -> CompletedPr
 def test_logs_are_in_utc_and_cluster_events_also_go_to_stdout(tmp_path: Path) -> None:
     assert logback_after(tmp_path, "logback_broker.xml").returncode == 0
     document = xml.dom.minidom.parse(str(tmp_path / "logback_broker.xml"))
-    patterns = [each.firstChild.data for each in document.getElementsByTagName("pattern")]
-    assert all("%d{yyyy-MM-dd HH:mm:ss.SSS,UTC}" in each for each in patterns)
+    patterns = [pattern.firstChild.data for pattern in document.getElementsByTagName("pattern")]
+    assert all("%d{yyyy-MM-dd HH:mm:ss.SSS,UTC}" in pattern for pattern in patterns)
     loggers = document.getElementsByTagName("logger") + document.getElementsByTagName("root")
     refs = {
-        each.getAttribute("name") or "root": [
-            ref.getAttribute("ref") for ref in each.getElementsByTagName("appender-ref")
+        logger.getAttribute("name") or "root": [
+            ref.getAttribute("ref") for ref in logger.getElementsByTagName("appender-ref")
         ]
-        for each in loggers
+        for logger in loggers
     }
     assert refs == {
         "RocketmqBroker": ["BrokerAppender", "RMQKIT_STDOUT"],
@@ -270,24 +270,25 @@ def test_no_log_pattern_prints_a_brokers_accounts(tmp_path: Path) -> None:
     """tests/multihost/test_three_hosts_secured.py checks the effect of these patterns on a real broker."""
     assert logback_after(tmp_path, "logback_broker.xml").returncode == 0
     document = xml.dom.minidom.parse(str(tmp_path / "logback_broker.xml"))
-    patterns = [each.firstChild.data for each in document.getElementsByTagName("pattern")]
+    patterns = [pattern.firstChild.data for pattern in document.getElementsByTagName("pattern")]
     assert len(patterns) == 4
     masked = '%replace(%m){"(plain acl conf data is :).*", "$1 ***"}%n'
-    assert all(each.endswith(f" - {masked}") for each in patterns), patterns
+    assert all(pattern.endswith(f" - {masked}") for pattern in patterns), patterns
 
 
 def test_the_5x_nameserver_does_not_write_its_water_marks_to_stdout_every_second(tmp_path: Path) -> None:
     text = LOGBACK.replace("RocketmqBroker", "RocketmqNamesrv")
     assert logback_after(tmp_path, "rmq.namesrv.logback.xml", text).returncode == 0
     document = xml.dom.minidom.parse(str(tmp_path / "rmq.namesrv.logback.xml"))
-    loggers = {each.getAttribute("name"): each for each in document.getElementsByTagName("logger")}
+    loggers = {logger.getAttribute("name"): logger for logger in document.getElementsByTagName("logger")}
     refs = [
-        each.getAttribute("ref") for each in loggers["RocketmqNamesrvWaterMark"].getElementsByTagName("appender-ref")
+        logger.getAttribute("ref")
+        for logger in loggers["RocketmqNamesrvWaterMark"].getElementsByTagName("appender-ref")
     ]
     assert refs == ["DefaultAppender", "RMQKIT_STDOUT_WARN"]
     # logback 1.3 prints its start-up status to stdout for every <level> element of a logger.
     assert loggers["RocketmqNamesrv"].getAttribute("level") == "INFO"
-    assert all(not each.getElementsByTagName("level") for each in loggers.values())
+    assert all(not logger.getElementsByTagName("level") for logger in loggers.values())
 
 
 def test_a_tools_standard_output_contains_only_its_result(tmp_path: Path) -> None:

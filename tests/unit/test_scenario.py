@@ -102,7 +102,7 @@ def test_a_drill_checks_what_its_consumer_group_received(monkeypatch: pytest.Mon
     monkeypatch.setattr(scenario, "read_back", lambda *_, **__: {})
     monkeypatch.setattr(scenario, "find_lost", lambda *_, **__: None)
     verdict = chaos(cluster, drill_schedule(cluster), history=recorded).verdict
-    assert [(each.kind, each.examples) for each in verdict.violations] == [("consumer-lost", ("m0",))]
+    assert [(finding.kind, finding.examples) for finding in verdict.violations] == [("consumer-lost", ("m0",))]
     assert inject.call_args.args == (cluster, Kill())
     assert inject.call_args.kwargs["failover"], "the old leader is started when a new one serves"
 
@@ -213,7 +213,7 @@ def measured(monkeypatch: pytest.MonkeyPatch) -> dict[str, Any]:
 
 
 def summary(ended_by: str, *acknowledged: int) -> Summary:
-    windows = tuple(SecondStats(second=second, acknowledged=each) for second, each in enumerate(acknowledged))
+    windows = tuple(SecondStats(second=second, acknowledged=send) for second, send in enumerate(acknowledged))
     return Summary(
         command="produce", run="r", seed=0, started_at="", start_ns=0, duration_s=5.0, ended_by=ended_by, topic="T",
         windows=windows,

@@ -66,7 +66,7 @@ class Reference:
                 self.unknown += 1
             if send.outcome is not Outcome.REFUSED:
                 self.attempts[send.message_id] += send.attempts
-        self.deliveries = [each for each in map(self.qualify_id, history.receives()) if each.offset >= 0]
+        self.deliveries = [receive for receive in map(self.qualify_id, history.receives()) if receive.offset >= 0]
         self.first: dict[Place, str] = {}
         self.notes: list[Finding] = []
         self.violations = [*self.replicas()]
@@ -74,7 +74,7 @@ class Reference:
             end = history.consumers.get(group)
             if end is not None and end.drained:
                 self.violations += self.consumer_lost(group, received, end.topics)
-            self.violations += self.phantoms({each.message_id for each in received}, f"received by {group}")
+            self.violations += self.phantoms({receive.message_id for receive in received}, f"received by {group}")
             self.notes += self.redelivered(group, received)
             late = [*self.out_of_order(group, received), *self.out_of_key_order(group, received)]
             (self.violations if ordered else self.notes).extend(late)
@@ -134,7 +134,9 @@ class Reference:
                 yield Finding("acknowledged-lost", len(lost), "", examples(lost))
             expected = {(mid, place) for mid, places in self.acknowledged.items() for place in places}
             # A replica without any message there may not have caught up when the group received it.
-            delivered = ((each.message_id, (each.topic, each.queue, each.offset)) for each in self.deliveries)
+            delivered = (
+                (receive.message_id, (receive.topic, receive.queue, receive.offset)) for receive in self.deliveries
+            )
             expected |= {(mid, place) for mid, place in delivered if place in at}
             elsewhere = [
                 f"{mid}: {describe_place(place)} holds {describe_id(at.get(place))}"
@@ -168,24 +170,24 @@ class Reference:
 
     def groups(self) -> Iterator[tuple[str, list[ReceiveRecord]]]:
         received: dict[str, list[ReceiveRecord]] = {group: [] for group in self.history.consumers}
-        for each in map(self.qualify_id, self.history.receives()):
-            received.setdefault(each.consumer.partition("/")[0], []).append(each)
+        for receive in map(self.qualify_id, self.history.receives()):
+            received.setdefault(receive.consumer.partition("/")[0], []).append(receive)
         for group in sorted(received):
-            yield group, sorted(received[group], key=lambda each: each.at_ns)
+            yield group, sorted(received[group], key=lambda receive: receive.at_ns)
 
     def consumer_lost(self, group: str, received: list[ReceiveRecord], topics: tuple[str, ...]) -> Iterator[Finding]:
         acknowledged = [send for send in self.sends if send.outcome is Outcome.ACKNOWLEDGED]
         wanted = {send.message_id for send in acknowledged if not topics or send.topic in topics}
-        lost = [*(wanted - {each.message_id for each in received})]
+        lost = [*(wanted - {receive.message_id for receive in received})]
         if lost:
             yield Finding("consumer-lost", len(lost), "", examples(lost))
 
     def redelivered(self, group: str, received: list[ReceiveRecord]) -> Iterator[Finding]:
-        counts = Counter(each.message_id for each in received)
+        counts = Counter(receive.message_id for receive in received)
         repeated = [mid for mid, count in counts.items() if self.owns(mid) and count > max(1, self.attempts[mid])]
         members: dict[str, set[str]] = {}
-        for each in received:
-            members.setdefault(each.message_id, set()).add(each.consumer)
+        for receive in received:
+            members.setdefault(receive.message_id, set()).add(receive.consumer)
         alone = [mid for mid in repeated if len(members[mid]) == 1]
         moved = [mid for mid in repeated if len(members[mid]) > 1]
         if alone:
@@ -197,22 +199,22 @@ class Reference:
         highest: dict[tuple[str, int], int] = {}
         seen: set[Place] = set()
         late: list[str] = []
-        for each in received:
-            place = (each.topic, each.queue, each.offset)
-            if each.offset < 0 or place in seen:
+        for receive in received:
+            place = (receive.topic, receive.queue, receive.offset)
+            if receive.offset < 0 or place in seen:
                 continue
             seen.add(place)
-            before = highest.setdefault((each.topic, each.queue), each.offset)
-            if each.offset < before:
-                late.append(f"{describe_place(place)}: {describe_id(each.message_id)} came after offset {before}")
-            highest[(each.topic, each.queue)] = max(before, each.offset)
+            before = highest.setdefault((receive.topic, receive.queue), receive.offset)
+            if receive.offset < before:
+                late.append(f"{describe_place(place)}: {describe_id(receive.message_id)} came after offset {before}")
+            highest[(receive.topic, receive.queue)] = max(before, receive.offset)
         if late:
             yield Finding("out-of-order", len(late), "", examples(late))
 
     def out_of_key_order(self, group: str, received: list[ReceiveRecord]) -> Iterator[Finding]:
         arrival: dict[str, int] = {}
-        for number, each in enumerate(received):
-            arrival.setdefault(each.message_id, number)
+        for number, receive in enumerate(received):
+            arrival.setdefault(receive.message_id, number)
         keyed = [send for send in self.sends if send.sharding_key]
         sent = Counter(send.message_id for send in keyed)
         judged = [
@@ -239,10 +241,10 @@ class Reference:
 def as_set(found: Iterable[Finding]) -> set[tuple[str, int, tuple[str, ...]]]:
     """Return kinds, counts and examples. Divergence examples are omitted: the reference does not name replicas."""
     return {
-        (each.kind, each.count, (each.text,))  # only its text has the number of unknown outcomes
-        if each.kind == "recovered"
-        else (each.kind, each.count, () if each.kind == "divergent" else each.examples)
-        for each in found
+        (finding.kind, finding.count, (finding.text,))  # only its text has the number of unknown outcomes
+        if finding.kind == "recovered"
+        else (finding.kind, finding.count, () if finding.kind == "divergent" else finding.examples)
+        for finding in found
     }
 
 
@@ -250,4 +252,4 @@ def assert_matches_reference(verdict: Verdict, history: History, *, ordered: boo
     """Compare only the kinds of finding that the reference implements, so new rules need not be added to it."""
     expected = Reference(history, ordered=ordered)
     for found, wanted in ((verdict.violations, expected.violations), (verdict.notes, expected.notes)):
-        assert as_set(each for each in found if each.kind in IMPLEMENTED | NEVER_FOUND) == as_set(wanted)
+        assert as_set(finding for finding in found if finding.kind in IMPLEMENTED | NEVER_FOUND) == as_set(wanted)

@@ -102,9 +102,9 @@ def test_a_history_without_offsets_is_judged() -> None:
 def test_similar_ids_are_distinguished(more: tuple[str, ...]) -> None:
     alike = ["r-7", "r-07", "r-007", "r-", "r-0", "r-00", "7", "07", "", *more]
     history = History()
-    for each in alike:
-        history.add_send(SendRecord(each, "T", 1, 2, Outcome.UNKNOWN, -1, -1, "", ""))
+    for message_id in alike:
+        history.add_send(SendRecord(message_id, "T", 1, 2, Outcome.UNKNOWN, -1, -1, "", ""))
     with open_database(history) as db:
         assert db.execute("SELECT count(DISTINCT message) FROM sends").fetchall() == [(len(alike),)]
         ids = db.execute("SELECT message_id(message) FROM sends").fetchall()
-    assert sorted(ids) == sorted((each,) for each in alike)
+    assert sorted(ids) == sorted((message_id,) for message_id in alike)

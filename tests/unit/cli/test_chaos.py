@@ -137,7 +137,7 @@ def test_the_json_result_contains_a_reusable_schedule(
 ) -> None:
     code, out, _ = run_chaos("--seed", "3", "--faults", "kill,nameserver-kill", "--json")
     assert code == EXIT_OK
-    assert [each["packets"] for each in json.loads(out)["faults"]] == [None] * len(chaos.schedules[0].steps)
+    assert [fault["packets"] for fault in json.loads(out)["faults"]] == [None] * len(chaos.schedules[0].steps)
     written = tmp_path / "steps.json"
     written.write_text(json.dumps(json.loads(out)["schedule"]), encoding="utf-8")
     code, _, err = run_chaos("--schedule", str(written))

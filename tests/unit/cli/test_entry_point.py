@@ -23,7 +23,7 @@ def test_the_command_and_the_module_are_equivalent() -> None:
     assert script.exists(), "the package is not installed here"
     commands: list[list[str]] = [[str(script)], [sys.executable, "-m", "rmqkit"]]
     done = [subprocess.run([*command, "--version"], capture_output=True, text=True, check=True) for command in commands]
-    assert {each.stdout for each in done} == {f"rmqkit {__version__}\n"}
+    assert {result.stdout for result in done} == {f"rmqkit {__version__}\n"}
 
 
 def test_errors_set_the_exit_code_of_the_process() -> None:

@@ -234,7 +234,7 @@ def changed(summary: Summary, **changes: Any) -> Summary:
     produced, consumed = summary.produced, summary.consumed
     assert produced is not None
     assert consumed is not None
-    names = {each.name for each in dataclasses.fields(consumed)}
+    names = {field.name for field in dataclasses.fields(consumed)}
     ours = {name: value for name, value in changes.items() if name in names}
     traffic = {name: value for name, value in changes.items() if name not in names}
     produced = dataclasses.replace(produced, traffic=dataclasses.replace(produced.traffic, **traffic))

@@ -58,7 +58,9 @@ class Search:
     def __call__(self, _cluster: object, ids: list[str], history: History | None, **how: Any) -> LocationReport:
         self.calls.append((list(ids), history, how))
         wanted = ids[: how["limit"]]
-        return LocationReport(tuple(classify(each, VIEWS[self.views]) for each in wanted), len(ids) - len(wanted))
+        return LocationReport(
+            tuple(classify(message_id, VIEWS[self.views]) for message_id in wanted), len(ids) - len(wanted)
+        )
 
 
 @pytest.fixture
@@ -95,7 +97,7 @@ def test_the_exit_code_depends_on_what_happened_to_the_messages(
     ((ids, history, how),) = search.calls
     assert (ids, history, how["topic"], how["group"], how["limit"]) == (["a", "b"], None, "T", "RaftNode00", 100)
     found, out, _ = run_locate("a", "--json")
-    assert (found, [each["id"] for each in json.loads(out)["places"]]) == (code, ["a"])
+    assert (found, [place["id"] for place in json.loads(out)["places"]]) == (code, ["a"])
 
 
 @pytest.mark.parametrize("artifacts", [False, True], ids=["a history", "a saved run"])
@@ -182,14 +184,14 @@ def test_for_a_removed_cluster_the_recorded_locations_are_shown(
 ) -> None:
     """A drill removes its cluster, so only the recorded locations are left."""
     ids = list(lost_ids(load_history(LOST)))
-    found = LocationReport(tuple(classify(each, VIEWS["lost"]) for each in ids[:-1]), left_out=1)
+    found = LocationReport(tuple(classify(message_id, VIEWS["lost"]) for message_id in ids[:-1]), left_out=1)
     theirs = drill(tmp_path / "theirs", LOST, needs=Thresholds(), run="rmqkit-7-gone", lost=found)
     monkeypatch.setattr(clusters, "attach_own_cluster", gone(error))
     code, out, err = run_locate("--history", str(theirs))
     assert (code, out) == (EXIT_FAILED, f"{found}\n")
     assert "cluster rmqkit-7-gone is no longer running; showing the locations that the run recorded" in err
     code, out, _ = run_locate(ids[1], "--history", str(theirs), "--json")
-    assert (code, [each["id"] for each in json.loads(out)["places"]]) == (EXIT_FAILED, [ids[1]])
+    assert (code, [place["id"] for place in json.loads(out)["places"]]) == (EXIT_FAILED, [ids[1]])
     for asked in ([ids[-1]], [ids[0], "--store", f"n0={tmp_path}"], [ids[0], "--cluster", "rmqkit-8-other"]):
         code, out, err = run_locate(*asked, "--history", str(theirs))
         assert (code, out) == (exit_code(error), "")

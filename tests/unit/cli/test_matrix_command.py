@@ -122,8 +122,8 @@ def test_every_scenario_runs_on_every_version(runs: Runs, run_matrix: Callable[.
     assert err.count("PASSED") == 4, "a line for each run"
     assert "the page is matrix/README.md" in err
     kept = json.loads(Path("matrix/matrix.json").read_text(encoding="utf-8"))
-    for each in kept["runs"]:
-        artifacts = Path("matrix", each["artifacts"])
+    for run in kept["runs"]:
+        artifacts = Path("matrix", run["artifacts"])
         assert main(["check", str(artifacts)]) == EXIT_INCONCLUSIVE, "of one message: by what a real run needs"
 
 
@@ -238,7 +238,7 @@ def test_a_version_can_be_added_to_a_matrix(runs: Runs, run_matrix: Callable[...
     assert code == EXIT_OK
     assert runs.made == [("4.5.1", "kill"), ("4.9.8", "kill")]
     found = json.loads(out)
-    assert [each["version"] for each in found["cells"]] == ["4.5.1", "4.9.8"]
+    assert [cell["version"] for cell in found["cells"]] == ["4.5.1", "4.9.8"]
     again = "rmqkit matrix --versions 4.5.1,4.9.8 --scenario kill --backend docker --hold 7"
     assert found["commands"] == [again], "the command that makes all of it"
 

@@ -136,7 +136,7 @@ class FakeRun:
         return self.build
 
     def __call__(self, options: RunOptions, source: Any, *, command: str, **others: Any) -> int:
-        given = {each.name: getattr(options, each.name) for each in fields(options)} | others
+        given = {field.name: getattr(options, field.name) for field in fields(options)} | others
         self.calls.append((command, {**given, "source": source}))
         # The ports of the new cluster are held while it runs.
         with socket.socket() as probe:

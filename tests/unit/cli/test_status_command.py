@@ -128,7 +128,7 @@ def pictures(console: Console) -> list[str]:
     assert isinstance(console.file, io.StringIO)
     text = console.file.getvalue()
     drawn = re.split(r"(?:\x1b\[1A\x1b\[2K|\x1b\[2K\x1b\[1A|\r\x1b\[2K)+", text)
-    return [re.sub(r"\x1b\[[?\d;]*[A-Za-z]", "", each) for each in drawn if each.strip()]
+    return [re.sub(r"\x1b\[[?\d;]*[A-Za-z]", "", line) for line in drawn if line.strip()]
 
 
 @pytest.fixture

@@ -10,7 +10,7 @@ from rmqkit.cluster.backends.docker import DockerBackend
 from rmqkit.cluster.backends.process import ProcessBackend
 from rmqkit.ops.site import RemoteBackend
 
-NAMES = {each.__name__ for each in (DockerBackend, ProcessBackend, RemoteBackend)}
+NAMES = {backend.__name__ for backend in (DockerBackend, ProcessBackend, RemoteBackend)}
 
 
 def kinds_asked_for(source: str) -> list[int]:

@@ -218,11 +218,11 @@ def context_seen(monkeypatch: pytest.MonkeyPatch) -> list[dict[str, str]]:
 
     def record_context(command: list[str], *_: object, **__: object) -> int:
         folder = Path(command[-1])
-        found = [each for each in folder.rglob("*") if each.is_symlink() or each.is_file()]
+        found = [path for path in folder.rglob("*") if path.is_symlink() or path.is_file()]
         seen.append(
             {
-                str(each.relative_to(folder)): f"-> {each.readlink()}" if each.is_symlink() else each.read_text("utf-8")
-                for each in found
+                str(path.relative_to(folder)): f"-> {path.readlink()}" if path.is_symlink() else path.read_text("utf-8")
+                for path in found
             }
         )
         return 0

@@ -20,8 +20,8 @@ RUNTIME = images_dir() / "rocketmq" / "runtime"
 def entrypoint(tmp_path: Path, role: str, jdk: int, **env: str) -> list[str]:
     """Run the image's entrypoint with a fake java, and return the arguments that it receives."""
     home, data, lib = tmp_path / "home", tmp_path / "data", tmp_path / "lib"
-    for each in (home / "conf", data):
-        each.mkdir(parents=True, exist_ok=True)
+    for path in (home / "conf", data):
+        path.mkdir(parents=True, exist_ok=True)
     shutil.copytree(RUNTIME, lib, dirs_exist_ok=True)
     (lib / "java-major").write_text(f"{jdk}\n")
     program = fake_java(tmp_path / "java", program="#!/bin/sh\nprintf '%s\\n' \"$@\"\n").executable

@@ -25,10 +25,10 @@ class EngineOfLabels(DockerBackend):
         self.removed: list[str] = []
 
     def containers(self, **_: object) -> list[dict[str, object]]:
-        return [{"Labels": dict(each), "State": self._state} for each in self._labels]
+        return [{"Labels": dict(labels), "State": self._state} for labels in self._labels]
 
     def networks(self, **_: object) -> list[dict[str, object]]:
-        return [{"Labels": dict(each)} for each in self._labels]
+        return [{"Labels": dict(labels)} for labels in self._labels]
 
     def volumes(self, **_: object) -> dict[str, object]:
         return {"Volumes": None}

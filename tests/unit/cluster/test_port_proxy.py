@@ -85,12 +85,12 @@ def test_connections_wait_while_no_file_descriptor_is_free(inside: socket.socket
         inside.accept()
     inside.settimeout(20)
     for _ in range(2):
-        with served.pop() as each:
-            clients[each.recv(1)[0]].close()
+        with served.pop() as accepted:
+            clients[accepted.recv(1)[0]].close()
         served.add(inside.accept()[0])
-    assert len({each.recv(1) for each in served}) == 12
-    for each in (*clients, *served):
-        each.close()
+    assert len({connection.recv(1) for connection in served}) == 12
+    for connection in (*clients, *served):
+        connection.close()
 
 
 def test_a_client_is_refused_if_no_thread_is_available_and_the_next_is_accepted(

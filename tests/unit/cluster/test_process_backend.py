@@ -136,7 +136,7 @@ def test_only_a_kept_cluster_survives_its_run(machine: ProcessBackend, spec: Clu
         found, containers = machine.find("r")
         assert found == spec
         assert sorted(containers) == sorted(SERVICES)
-        assert [(each.name, each.kept) for each in machine.owned_clusters()] == [("r", True)]
+        assert [(owned.name, owned.kept) for owned in machine.owned_clusters()] == [("r", True)]
         machine.remove_cluster("r")
     for pid in pids:
         gone(pid)

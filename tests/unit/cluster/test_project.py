@@ -69,7 +69,7 @@ class Engine(FakeEngine):
         self.known = known
 
     def containers(self, labels: Mapping[str, str | None]) -> list[SimpleNamespace]:
-        return [each for each in self.known if labels.items() <= each.labels.items()]
+        return [container for container in self.known if labels.items() <= container.labels.items()]
 
 
 @pytest.fixture(autouse=True)

@@ -57,6 +57,6 @@ def test_deleting_continues_if_a_process_does_not_answer(cluster: Any) -> None:
     """The scripted group has no answer to these requests."""
     delete_topic(cluster, "orders")
     delete_consumer_group(cluster, "billing")
-    asked = [(each.address, each.command.ext) for each in cluster.pool.requests]
+    asked = [(request.address, request.command.ext) for request in cluster.pool.requests]
     assert {address for address, ext in asked if ext.get("topic") == "orders"} == {N0.address, NAMESRV}
     assert {address for address, ext in asked if ext.get("groupName") == "billing"} == {peer.address for peer in PEERS}

@@ -39,12 +39,12 @@ ALL = [
 
 
 def test_an_unchanged_deployment_has_no_steps() -> None:
-    assert {act for act, _ in acts(compared(ALL, [running(each) for each in ALL]))} == {"keep"}
+    assert {act for act, _ in acts(compared(ALL, [running(process) for process in ALL]))} == {"keep"}
 
 
 def test_a_changed_setting_only_recreates_its_brokers() -> None:
     wanted = [*ALL[:5], broker("c", "n2", RMQ_CONF_fileReservedTime="48")]
-    changes = compared(wanted, [running(each) for each in ALL])
+    changes = compared(wanted, [running(process) for process in ALL])
     (change,) = [change for change in changes if change.action is not Action.KEEP]
     assert str(change) == "c: recreate raftnode00-n2: fileReservedTime: not set → 48"
 
@@ -76,14 +76,14 @@ def test_a_moved_store_is_shown_with_both_places() -> None:
 
 
 def test_another_image_under_the_same_name_is_a_change() -> None:
-    changes = compared(ALL, [running(each) for each in ALL], image_id="sha256:2")
+    changes = compared(ALL, [running(process) for process in ALL], image_id="sha256:2")
     assert {change.action for change in changes} == {Action.RECREATE}
     assert changes[0].reasons == (f"image 1 → 2 ({IMAGE})",)
 
 
 def test_a_broker_only_moves_to_another_host_on_request() -> None:
     wanted = [*ALL[:5], broker("d", "n2")]
-    changes = compared(wanted, [running(each) for each in ALL])
+    changes = compared(wanted, [running(process) for process in ALL])
     (change,) = [change for change in changes if change.action is not Action.KEEP]
     assert (change.action, change.host, change.before.host if change.before else "") == (Action.MOVE, "d", "c")
     assert refusals(changes, remove=False) == ["raftnode00-n2 runs on c but should run on d (use --remove)"]
@@ -93,7 +93,7 @@ def test_a_broker_only_moves_to_another_host_on_request() -> None:
 def test_the_majority_of_a_group_never_moves_at_once() -> None:
     """An additional host moves replicas of a group, and the moved ones would only know each other."""
     wanted = [broker("d", "n0"), broker("a", "n1"), broker("b", "n2")]
-    changes = compared(wanted, [running(each) for each in ALL[3:]])
+    changes = compared(wanted, [running(process) for process in ALL[3:]])
     assert {change.action for change in changes} == {Action.MOVE}
     (against,) = refusals(changes, remove=True)
     assert against.startswith(
@@ -107,7 +107,7 @@ def test_the_majority_of_a_group_never_moves_at_once() -> None:
 def test_changing_the_size_of_a_group_is_refused() -> None:
     peers = f"{PEERS};n3-10.0.0.4:40914;n4-10.0.0.5:40915"
     wanted = [broker(host, f"n{n}", peers=peers) for n, host in enumerate((*HOSTS, "d", "e"))]
-    against = refusals(compared(wanted, [running(each) for each in ALL[3:]]), remove=True)
+    against = refusals(compared(wanted, [running(process) for process in ALL[3:]]), remove=True)
     assert against == [
         (
             "RaftNode00 has the members n0, n1, n2, and would have n0, n1, n2, n3, n4: "
@@ -130,7 +130,7 @@ def test_a_majority_of_controllers_keeps_its_stores() -> None:
     (refusal,) = refusals(compared(wanted, [running(nameserver("a", "namesrv0", **one))]), remove=False)
     assert refusal.startswith("the group of controllers has the members n0, and would have n0, n1, n2")
     moved = [wanted[0], *(nameserver(host, f"namesrv{n}", **three) for n, host in enumerate(("d", "e"), 1))]
-    (refusal,) = refusals(compared(moved, [running(each) for each in wanted]), remove=True)
+    (refusal,) = refusals(compared(moved, [running(process) for process in wanted]), remove=True)
     assert refusal.startswith("namesrv1, namesrv2 would begin with empty stores: a majority of the controllers")
     # Of two NameServers, only the first one has a controller.
     containers = [running(nameserver("a", "namesrv0", **one)), running(nameserver("b", "namesrv1"))]
@@ -150,14 +150,14 @@ def test_a_broker_in_controller_mode_stays_on_its_host() -> None:
 def test_a_new_address_of_a_member_is_accepted() -> None:
     peers = PEERS.replace("10.0.0.3", "10.0.0.9")
     wanted = [broker(host, f"n{n}", peers=peers) for n, host in enumerate(HOSTS)]
-    assert refusals(compared(wanted, [running(each) for each in ALL[3:]]), remove=False) == []
+    assert refusals(compared(wanted, [running(process) for process in ALL[3:]]), remove=False) == []
 
 
 def test_other_raft_ports_are_refused_while_the_group_runs() -> None:
     wanted = [broker(host, f"n{n}", peers=PEERS.replace(":409", ":419")) for n, host in enumerate(HOSTS)]
-    (refusal,) = refusals(compared(wanted, [running(each) for each in ALL[3:]]), remove=False)
+    (refusal,) = refusals(compared(wanted, [running(process) for process in ALL[3:]]), remove=False)
     assert refusal.startswith("RaftNode00 would get other Raft ports")
-    assert refusals(compared(wanted, [running(each, status="exited") for each in ALL[3:]]), remove=False) == []
+    assert refusals(compared(wanted, [running(process, status="exited") for process in ALL[3:]]), remove=False) == []
 
 
 def test_renaming_a_service_with_a_volume_is_refused() -> None:
@@ -168,8 +168,8 @@ def test_renaming_a_service_with_a_volume_is_refused() -> None:
 
 def test_a_broker_never_gets_the_store_of_another_one() -> None:
     """Users and ports are numbered across all groups, so removing the first group would shift them."""
-    wanted = [replace(each, user=f"2110{n}", hash="another") for n, each in enumerate(ALL[3:], 1)]
-    containers = [running(replace(each, user=f"2110{n}")) for n, each in enumerate(ALL[3:], 4)]
+    wanted = [replace(process, user=f"2110{n}", hash="another") for n, process in enumerate(ALL[3:], 1)]
+    containers = [running(replace(process, user=f"2110{n}")) for n, process in enumerate(ALL[3:], 4)]
     against = refusals(compared(wanted, containers), remove=True)
     assert len(against) == 3
     assert against[0] == (
@@ -188,7 +188,7 @@ def order(
 
 
 def recreated(*wanted: DesiredProcess) -> list[Change]:
-    return compared(list(wanted), [running(each) for each in wanted], image_id="sha256:2")
+    return compared(list(wanted), [running(process) for process in wanted], image_id="sha256:2")
 
 
 def test_a_first_deploy_starts_all_nameservers_and_then_all_brokers() -> None:
@@ -280,7 +280,7 @@ def test_unhealthy_brokers_are_changed_first() -> None:
 
 
 def test_containers_missing_in_the_specification_are_removed() -> None:
-    changes = compared(ALL, [running(each) for each in [*ALL, broker("a", "n0", group="RaftNode09")]])
+    changes = compared(ALL, [running(process) for process in [*ALL, broker("a", "n0", group="RaftNode09")]])
     assert acts(changes)[-1] == ("remove", "raftnode09-n0")
 
 
@@ -306,7 +306,7 @@ def at_version(desired: DesiredProcess, version: str) -> DesiredProcess:
 def processes(version: str, **settings: str) -> list[DesiredProcess]:
     found = [nameserver(host, f"namesrv{n}") for n, host in enumerate(HOSTS)]
     found += [broker(host, f"n{n}", **settings) for n, host in enumerate(HOSTS)]
-    return [at_version(each, version) for each in found]
+    return [at_version(change, version) for change in found]
 
 
 def plan(
@@ -317,7 +317,7 @@ def plan(
     leaders: dict[str, str] | None = None,
     unhealthy: tuple[tuple[str, str], ...] = (),
 ) -> UpgradePlan:
-    present = [running(each) if isinstance(each, DesiredProcess) else each for each in before]
+    present = [running(process) if isinstance(process, DesiredProcess) else process for process in before]
     asked = wanted if wanted is not None else processes(after)
     leaders = LEADERS if leaders is None else leaders
     changes = compare(asked, present, {})

@@ -89,8 +89,8 @@ def test_a_rendered_folder_with_accounts_and_certificates_has_no_finding_either(
     assert shown(examine_paths([tmp_path / "cluster.yaml"])) == []
     assert shown(examine_paths([folder])) == []
     compose = yaml.safe_load((folder / "b" / "docker-compose.yml").read_text())
-    mounts = [each for each in compose["services"]["raftnode00-n1"]["volumes"] if isinstance(each, dict)]
-    assert [each["target"] for each in mounts] == [
+    mounts = [volume for volume in compose["services"]["raftnode00-n1"]["volumes"] if isinstance(volume, dict)]
+    assert [volume["target"] for volume in mounts] == [
         "/opt/rocketmq/conf/plain_acl.yml",
         "/etc/rocketmq/tls/server.pem",
         "/etc/rocketmq/tls/server.key",
@@ -113,7 +113,9 @@ def test_a_secret_in_an_env_file_is_reported_only_if_everyone_can_read_it(render
 
 def test_the_brokers_of_a_host_are_compared_with_this_machine(rendered: Path) -> None:
     small = MachineFacts("a", frozenset({"10.0.0.1"}), 2048, 1024, None, (1, 2), frozenset(), frozenset(), {}, True)
-    details = {each.check.name: each.detail for each in examine_paths([rendered], machine=lambda _: small).findings}
+    details = {
+        finding.check.name: finding.detail for finding in examine_paths([rendered], machine=lambda _: small).findings
+    }
     assert details["heap-over-memory"] == "this machine: 8192 MB of 2048 MB"
     assert "1024 is the limit of this shell" in details["few-open-files"]
     with pytest.raises(UsageError, match="no broker is on host 'x'"):
@@ -248,7 +250,7 @@ def test_render_and_doctor_on_the_command_line(tmp_path: Path, ran: Callable[...
     assert ": 1 error, 0 warnings" in err
     code, stdout, _ = ran("doctor", str(out), "--json")
     read = json.loads(stdout)
-    assert (code, read["healthy"], [each["name"] for each in read["findings"]]) == (
+    assert (code, read["healthy"], [finding["name"] for finding in read["findings"]]) == (
         EXIT_FAILED,
         False,
         ["self-id-not-a-peer"],

@@ -83,7 +83,9 @@ def test_a_broker_in_the_network_of_its_nameserver_finds_it_at_localhost(tmp_pat
 
 def test_a_broker_of_the_operator_is_reported_as_not_read(tmp_path: Path) -> None:
     seen = examined(tmp_path, rocketmq__yaml="apiVersion: rocketmq.apache.org/v1alpha1\nkind: Broker\n")
-    assert {(each.check.name, each.where) for each in seen.findings} == {("broker-not-read", f"{seen.files[0]}:2")}
+    assert {(finding.check.name, finding.where) for finding in seen.findings} == {
+        ("broker-not-read", f"{seen.files[0]}:2")
+    }
 
 
 def test_mounted_files_that_are_no_configuration_are_skipped(tmp_path: Path) -> None:
@@ -186,7 +188,7 @@ def test_slaves_on_other_hosts_copy_from_an_address_that_they_reach(
     (tmp_path / "conf" / "a.conf").write_text(f"brokerName=a\nbrokerIP1=10.0.0.1\n{more}", encoding="utf-8")
     text = f"brokerName=a\nbrokerId=1\nbrokerRole=SLAVE\nlistenPort=10921\nbrokerIP1={slave}\n"
     (tmp_path / "conf" / "b.conf").write_text(text, encoding="utf-8")
-    files = {f"{each}__yaml": COMPOSE.format(command=command.format(each)) for each in "ab"}
+    files = {f"{name}__yaml": COMPOSE.format(command=command.format(name)) for name in "ab"}
     assert found(examined(tmp_path, **files)) == findings
 
 
@@ -301,7 +303,7 @@ def test_ports_of_controllers_clash_with_each_other_and_with_brokers(
 ) -> None:
     for name, text in files.items():
         (tmp_path / name).write_text(text, encoding="utf-8")
-    clashes = [each.detail for each in examine_paths([tmp_path]).findings if each.check.name == "port-clash"]
+    clashes = [finding.detail for finding in examine_paths([tmp_path]).findings if finding.check.name == "port-clash"]
     assert len(clashes) == bool(expected), clashes
     assert re.search(expected, "".join(clashes)), clashes
 

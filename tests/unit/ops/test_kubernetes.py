@@ -73,11 +73,11 @@ def plan(text: str) -> DeploymentPlan:
 
 
 def objects(text: str) -> list[Object]:
-    return [each for file in kubernetes_files(plan(text)).values() for each in yaml.safe_load_all(file)]
+    return [document for file in kubernetes_files(plan(text)).values() for document in yaml.safe_load_all(file)]
 
 
 def of_kind(found: list[Object], kind: str) -> dict[str, Object]:
-    return {each["metadata"]["name"]: each for each in found if each["kind"] == kind}
+    return {document["metadata"]["name"]: document for document in found if document["kind"] == kind}
 
 
 def pod_of(stateful_set: Object) -> Object:
@@ -89,15 +89,17 @@ def environment(stateful_set: Object) -> dict[str, str]:
     """Resolve a container's environment like the kubelet: `$$` is a dollar sign, and `$(NAME)` is a variable."""
     (container,) = pod_of(stateful_set)["spec"]["containers"]
     found = {}
-    for each in container["env"]:
-        assert "$(" not in each["value"].replace("$$", ""), "it would be replaced"
-        found[each["name"]] = each["value"].replace("$$", "$")
+    for variable in container["env"]:
+        assert "$(" not in variable["value"].replace("$$", ""), "it would be replaced"
+        found[variable["name"]] = variable["value"].replace("$$", "$")
     return found
 
 
 def selected(selector: Mapping[str, str], stateful_sets: Mapping[str, Object]) -> set[str]:
     return {
-        name for name, each in stateful_sets.items() if selector.items() <= pod_of(each)["metadata"]["labels"].items()
+        name
+        for name, stateful_set in stateful_sets.items()
+        if selector.items() <= pod_of(stateful_set)["metadata"]["labels"].items()
     }
 
 
@@ -106,9 +108,9 @@ def selected(selector: Mapping[str, str], stateful_sets: Mapping[str, Object]) -
 )
 def test_every_object_is_valid_by_the_kubernetes_schema(name: str, version: str) -> None:
     found = objects(SPECIFICATIONS[name])
-    assert {"StatefulSet", "PodDisruptionBudget"} <= {each["kind"] for each in found}
-    for each in found:
-        kubernetes_validate.validate(each, version, strict=True)
+    assert {"StatefulSet", "PodDisruptionBudget"} <= {document["kind"] for document in found}
+    for document in found:
+        kubernetes_validate.validate(document, version, strict=True)
 
 
 @pytest.mark.parametrize("name", [name for name, text in SPECIFICATIONS.items() if ON_HOSTS not in text])
@@ -121,12 +123,12 @@ def test_every_advertised_address_is_a_service_of_the_right_pod(name: str) -> No
     def listener(address: str) -> str:
         host, _, port = address.rpartition(":")
         service = services[host.removesuffix(f".{namespace}.svc")]
-        assert int(port) in [each["port"] for each in service["spec"]["ports"]]
+        assert int(port) in [port["port"] for port in service["spec"]["ports"]]
         (name,) = selected(service["spec"]["selector"], sets)
         return name
 
-    for name, each in sets.items():
-        config = environment(each)
+    for name, stateful_set in sets.items():
+        config = environment(stateful_set)
         if "RMQ_CONF_brokerIP1" not in config:
             continue
         listen = int(config["RMQ_CONF_listenPort"])
@@ -145,18 +147,18 @@ def test_on_hosts_each_process_has_its_nodes_address_and_stays_there() -> None:
     found = objects(TWO_GROUPS + ON_HOSTS + ACL)
     assert of_kind(found, "Service") == {}
     for group, peer in made.spec.all_peers():
-        each = of_kind(found, "StatefulSet")[f"{group.name.lower()}{peer.id}"]
+        stateful_set = of_kind(found, "StatefulSet")[f"{group.name.lower()}{peer.id}"]
         host = made.deployment.host(made.host_of[made.spec.service_of(group, peer)])
         expected = broker_config(made.spec, group, peer) | {"sendMessageThreadPoolNums": str(host.cores)}
-        given = {key[9:]: value for key, value in environment(each).items() if key.startswith("RMQ_CONF_")}
+        given = {key[9:]: value for key, value in environment(stateful_set).items() if key.startswith("RMQ_CONF_")}
         assert given == expected
         assert given["brokerIP1"] == host.address
-        pod = pod_of(each)["spec"]
+        pod = pod_of(stateful_set)["spec"]
         assert pod["hostNetwork"]
         assert pod["nodeSelector"] == {"rmqkit.host": host.name}
         stores = [volume["hostPath"]["path"] for volume in pod["volumes"] if "hostPath" in volume]
         assert stores == ([f"/srv/rmq $store/{group.name.lower()}-{peer.id}"] if host.name == "a" else [])
-        assert ("volumeClaimTemplates" in each["spec"]) == (host.name != "a")
+        assert ("volumeClaimTemplates" in stateful_set["spec"]) == (host.name != "a")
 
 
 def test_replicas_are_on_different_nodes_and_evicted_one_at_a_time() -> None:
@@ -177,15 +179,15 @@ def test_replicas_are_on_different_nodes_and_evicted_one_at_a_time() -> None:
 
 def test_containers_have_the_user_and_limits_of_the_specification() -> None:
     sets = of_kind(objects(OPTIONS), "StatefulSet")
-    each = sets["orderseu1n1"]
-    pod = pod_of(each)["spec"]
+    stateful_set = sets["orderseu1n1"]
+    pod = pod_of(stateful_set)["spec"]
     assert pod["securityContext"]["runAsUser"] == 21102
     assert pod["securityContext"]["runAsNonRoot"]
     (container,) = pod["containers"]
     assert container["resources"]["requests"]["memory"] == "2Gi"  # heap 1g, direct memory 512m, and JVM overhead
     assert container["resources"]["limits"] == {"memory": "4Gi"}
-    assert environment(each)["RMQ_CONF_brokerIP2"] == "$(HOSTNAME) $$"
-    (claim,) = each["spec"]["volumeClaimTemplates"]
+    assert environment(stateful_set)["RMQ_CONF_brokerIP2"] == "$(HOSTNAME) $$"
+    (claim,) = stateful_set["spec"]["volumeClaimTemplates"]
     assert claim["spec"]["resources"]["requests"]["storage"] == "500Gi"
     assert claim["spec"]["storageClassName"] == "fast.ssd"
 
@@ -193,17 +195,17 @@ def test_containers_have_the_user_and_limits_of_the_specification() -> None:
 def test_secrets_are_referenced_and_mounted_privately() -> None:
     found = of_kind(objects(ONE_GROUP + ON_HOSTS + ACL + TLS), "StatefulSet")
     pod = pod_of(found["raftnode00n1"])["spec"]
-    secrets = {each["secret"]["secretName"]: each["secret"] for each in pod["volumes"] if "secret" in each}
-    assert {name: each["defaultMode"] for name, each in secrets.items()} == {
+    secrets = {volume["secret"]["secretName"]: volume["secret"] for volume in pod["volumes"] if "secret" in volume}
+    assert {name: secret["defaultMode"] for name, secret in secrets.items()} == {
         "rocketmq-acl": 0o440,
         "rocketmq-tls": 0o440,
     }
-    assert {each["mountPath"] for each in pod["containers"][0]["volumeMounts"]} == {
+    assert {mount["mountPath"] for mount in pod["containers"][0]["volumeMounts"]} == {
         "/var/lib/rocketmq",
         "/opt/rocketmq/conf/plain_acl.yml",
         "/etc/rocketmq/tls",
     }
-    assert "Secret" not in {each["kind"] for each in objects(ONE_GROUP + ON_HOSTS + ACL + TLS)}
+    assert "Secret" not in {document["kind"] for document in objects(ONE_GROUP + ON_HOSTS + ACL + TLS)}
 
 
 def test_rendering_is_reproducible_and_a_new_group_changes_no_other() -> None:

@@ -33,7 +33,7 @@ class Running(HostInventory):
 
     @property
     def present(self) -> tuple[Container, ...]:
-        return tuple(running(each, image_id="sha256:of 4.8.0") for each in BROKERS)
+        return tuple(running(process, image_id="sha256:of 4.8.0") for process in BROKERS)
 
 
 class Views:
@@ -183,7 +183,7 @@ def test_brokers_that_came_up_while_the_image_was_copied_are_not_stopped_at_once
     started: list[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def hosts(status: str) -> HostInventory:
-        containers = tuple(running(each, image_id="sha256:of 4.8.0", status=status) for each in BROKERS)
+        containers = tuple(running(process, image_id="sha256:of 4.8.0", status=status) for process in BROKERS)
         return HostInventory((HostView(DockerCommand("a"), containers=containers),), BROKERS)
 
     surveys = [hosts("exited"), hosts("running")]

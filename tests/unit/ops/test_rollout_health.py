@@ -59,7 +59,7 @@ class Hosts(HostInventory):
 
     @property
     def present(self) -> tuple[Container, ...]:
-        return tuple(running(each, health=self.health) for each in ALL)
+        return tuple(running(process, health=self.health) for process in ALL)
 
 
 @pytest.fixture
@@ -72,7 +72,7 @@ def group(monkeypatch: pytest.MonkeyPatch) -> ScriptedGroup:
 
 def changes(*services: str) -> list[Change]:
     """Return changes that recreate these services and keep all others."""
-    found = compare(ALL, [running(each) for each in ALL], {"a": "sha256:2"})
+    found = compare(ALL, [running(process) for process in ALL], {"a": "sha256:2"})
     return [change for change in found if not services or change.service in services]
 
 
@@ -197,7 +197,7 @@ def test_the_last_brokers_with_empty_stores_wait_for_a_leader(group: ScriptedGro
 def test_no_broker_is_stopped_before_a_recreated_one_has_caught_up(
     group: ScriptedGroup, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    containers = tuple(running(each) for each in ALL[:3])
+    containers = tuple(running(process) for process in ALL[:3])
     monkeypatch.setattr(Hosts, "present", containers)
     changed = compare(ALL, containers, {"a": "sha256:2"})
     (batch,) = (Batch((change,)) for change in changed if change.service == "raftnode00-n1")
@@ -257,7 +257,7 @@ class Controlled:
         configs = {server.name: nameserver_config(spec, server) for server in spec.nameservers}
         configs |= {spec.service_of(group, peer): broker_config(spec, group, peer) for group, peer in spec.all_peers()}
         all_wanted = [self._wanted(service, config) for service, config in configs.items()]
-        containers = tuple(running(each) for each in all_wanted if each.service != absent)
+        containers = tuple(running(process) for process in all_wanted if process.service != absent)
         self.changes = compare(all_wanted, containers, dict.fromkeys("abc", "sha256:2"))
         monkeypatch.setattr(Hosts, "present", containers)
         self.controllers = [f"10.0.0.{n}:9877" for n in (1, 2, 3)]

@@ -49,9 +49,9 @@ def test_a_store_is_only_replaced_if_another_replica_can_refill_it(
     serving: tuple[str, ...], replicas: int, left: int
 ) -> None:
     wanted = BROKERS[:replicas]
-    containers = [running(replace(each, store=f"volume of {each.service}", hash="before")) for each in wanted]
+    containers = [running(replace(process, store=f"volume of {process.service}", hash="before")) for process in wanted]
     planned = order_changes(compare(wanted, containers, {}), serving=serving, leaders={}, hosts=HOSTS)
-    found = abandoned_stores(planned, {each.key for each in wanted}, {GROUP: replicas})
+    found = abandoned_stores(planned, {process.key for process in wanted}, {GROUP: replicas})
     assert len(found) == left
     assert found[:1] in ((), ("a: raftnode00-n1 has its store in volume of raftnode00-n1",))
     assert abandoned_stores(planned, (), {GROUP: replicas}) == (), "they were copied"
@@ -68,7 +68,9 @@ def begins(present: list[Container], text: str, *, docker: str, tmp_path: Path, 
     (tmp_path / "docker").chmod(0o755)
     monkeypatch.setenv("PATH", f"{tmp_path}:{os.environ['PATH']}")
     wanted = (
-        [replace(each, store=f"orders_{each.service}-data") for each in BROKERS] if "store" not in text else BROKERS
+        [replace(process, store=f"orders_{process.service}-data") for process in BROKERS]
+        if "store" not in text
+        else BROKERS
     )
     found = create_stores(site(text), compare(wanted, present, {}), on_progress=lambda _line: None)
     return " ".join(sorted(peer for _, peer in found))
@@ -86,7 +88,7 @@ def test_a_missing_volume_and_an_empty_directory_count_as_empty_stores(
 
 def test_a_new_store_directory_belongs_to_the_broker_user(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Docker would create the directory as root, and the broker could not write to it."""
-    containers = [running(replace(each, store="a volume", hash="before")) for each in BROKERS]
+    containers = [running(replace(process, store="a volume", hash="before")) for process in BROKERS]
     directories = three_hosts().replace("memory: 8g", "memory: 8g, store: /srv/rocketmq")
     log = f'echo "$*" >> {tmp_path}/calls; echo empty /stores/0'
     found = begins(containers, directories, docker=log, tmp_path=tmp_path, monkeypatch=monkeypatch)
@@ -102,7 +104,7 @@ def test_a_broker_on_a_removed_host_is_not_started_twice() -> None:
         broker(host, f"n{n}", peers="n0-10.0.0.1:40911;n1-10.0.0.2:40912;n2-127.0.0.1:40913")
         for n, host in enumerate(HOSTS[:2])
     ]
-    present = [running(each) for each in others]
+    present = [running(process) for process in others]
     changes = compare([*others, broker("c", "n2")], present, {})
     reason = "raftnode00-n2 still runs at 127.0.0.1:40913, on a host that is no longer in the specification"
     expected = [f"{reason}: take it down there"]

@@ -285,7 +285,7 @@ def test_addresses_of_brokers_are_read_from_their_containers() -> None:
         "10.0.0.1:40911",
     )
     assert nameservers_of(present) == ["10.0.0.1:9876", "10.0.0.2:9876"]
-    assert [ports_of(each) for each in present] == [{30909, 30911, 40911}, {9876}]
+    assert [ports_of(container) for container in present] == [{30909, 30911, 40911}, {9876}]
 
 
 # ---- desired and actual state of a process
@@ -402,7 +402,7 @@ def test_in_staging_each_container_belongs_to_its_host(
     assert sorted(asked) == ["ssh://10.0.0.1", "ssh://10.0.0.3", "unix:///run/b.sock"]
     hosts = attach_arguments["backend"]
     assert isinstance(hosts, RemoteBackend)
-    assert [(each.id, each.host) for each in hosts.containers] == [
+    assert [(container.id, container.host) for container in hosts.containers] == [
         (f"orders on {name}", f"10.0.0.{number}") for number, name in enumerate("abc", 1)
     ]
     assert hosts.engines["orders on b"] == DockerCommand("b", "unix:///run/b.sock")
@@ -430,7 +430,7 @@ def test_unreachable_hosts_are_reported_and_the_others_used(
     engines(monkeypatch, "b")
     with attach_deployment(plan()):
         pass
-    assert [each.host for each in attach_arguments["backend"].containers] == ["10.0.0.1", "10.0.0.3"]
+    assert [container.host for container in attach_arguments["backend"].containers] == ["10.0.0.1", "10.0.0.3"]
     assert attach_arguments["read_only_reason"] == "b: cannot reach its Docker engine at ssh://10.0.0.2"
     engines(monkeypatch, "a", "b", "c")
     with attach_deployment(plan()):

@@ -54,9 +54,9 @@ def small_history(*, sender: str = "built-in/0", hostile: str = "") -> History:
             history.add_send(send(number, Outcome.REFUSED, start_s=start_s, sender=sender, reason=why))
     fault(history, 10.0)
     for replica in ("n0", "n1", "n2"):
-        for each in list(history.sends()):
-            if each.outcome is Outcome.ACKNOWLEDGED:
-                history.add_read(ReadRecord(replica, each.message_id, "T", 0, each.offset))
+        for record in list(history.sends()):
+            if record.outcome is Outcome.ACKNOWLEDGED:
+                history.add_read(ReadRecord(replica, record.message_id, "T", 0, record.offset))
         history.add_read_end(replica, reached_end=True)
     return history
 

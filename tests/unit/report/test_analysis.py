@@ -159,8 +159,8 @@ def test_phases_are_numbered_and_timed_from_the_fault() -> None:
         "undone",
         "caught-up",
     ]
-    assert [(each.number, each.event.step) for each in found] == list(enumerate(names, start=1))
-    assert [each.since_fault_s for each in found] == [-0.098, 0.0, 5.2, 5.77, 5.81, 5.83, 6.002, 8.03, 19.13]
+    assert [(numbered.number, numbered.event.step) for numbered in found] == list(enumerate(names, start=1))
+    assert [numbered.since_fault_s for numbered in found] == [-0.098, 0.0, 5.2, 5.77, 5.81, 5.83, 6.002, 8.03, 19.13]
     assert found[0].since_step_s is None
     assert found[2].at_s == 15.2
     assert found[2].event.meaning == "n1 elected as leader"
@@ -171,9 +171,11 @@ def test_a_second_fault_is_timed_from_its_own_injection() -> None:
     history = small_history()
     fault(history, 100.0)
     found = marked(history)
-    assert [each.since_fault_s for each in found if each.fault == 1 and each.event.step != "last-ack"][:2] == [0.0, 5.2]
-    assert [each.number for each in found] == list(range(1, len(found) + 1))
-    assert [each.at_s for each in found] == sorted(each.at_s for each in found)
+    assert [numbered.since_fault_s for numbered in found if numbered.fault == 1 and numbered.event.step != "last-ack"][
+        :2
+    ] == [0.0, 5.2]
+    assert [numbered.number for numbered in found] == list(range(1, len(found) + 1))
+    assert [numbered.at_s for numbered in found] == sorted(numbered.at_s for numbered in found)
 
 
 @pytest.mark.parametrize(("faults", "numbered"), [(1, True), (10, True), (200, False)])

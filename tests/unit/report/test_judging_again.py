@@ -46,10 +46,10 @@ def folder(written: Path, tmp_path: Path) -> Path:
 def without(history: Path, message_id: str, *, replica: str, out: Path) -> History:
     """Return the same history, with the message missing from this replica's read-back."""
     lines = [json.loads(line) for line in history.read_text().splitlines()[:-1]]
-    kept = [each for each in lines if (each.get("replica"), each.get("message_id")) != (replica, message_id)]
+    kept = [record for record in lines if (record.get("replica"), record.get("message_id")) != (replica, message_id)]
     assert len(kept) == len(lines) - 1
     kept.append({"type": "end", "lines": len(kept)})
-    out.write_text("".join(json.dumps(each) + "\n" for each in kept))
+    out.write_text("".join(json.dumps(record) + "\n" for record in kept))
     return load_history(out)
 
 
@@ -98,7 +98,7 @@ def test_the_outage_limit_can_be_changed(folder: Path) -> None:
     assert recheck_run(folder, max_outage_s=30.0).verdict.exit_code == 0
     checked = recheck_run(folder, max_outage_s=2.0)
     assert checked.verdict.exit_code == 1
-    assert {each.kind for each in checked.verdict.violations} == {"outage"}
+    assert {finding.kind for finding in checked.verdict.violations} == {"outage"}
     assert checked.remarks == ["the recorded verdict was PASSED; it is FAILED now"]
 
 
@@ -126,7 +126,7 @@ def test_the_history_of_a_failed_test_never_passes(tmp_path: Path) -> None:
     assert judge(load_history(RECORDED), NEEDS).exit_code == 0
     checked = recheck_run(kept(tmp_path / "run"))
     assert (checked.verdict.exit_code, checked.saved.recorded, checked.remarks) == (3, "INCONCLUSIVE", [])
-    assert [each.text for each in checked.verdict.doubts] == ["the test itself failed: test_m.py::test_it"]
+    assert [finding.text for finding in checked.verdict.doubts] == ["the test itself failed: test_m.py::test_it"]
     text = (tmp_path / "run" / "verdict.md").read_text()
     assert text.startswith("## INCONCLUSIVE: failed test test\\_it\n")
     assert "- the test itself failed: test\\_m.py::test\\_it\n" in text
@@ -136,12 +136,12 @@ def test_the_history_of_a_failed_test_never_passes(tmp_path: Path) -> None:
 
 
 def test_a_removed_message_fails_the_check(folder: Path, tmp_path: Path) -> None:
-    victim = next(each for each in load_history(RECORDED).sends() if each.outcome == 0).message_id
+    victim = next(send for send in load_history(RECORDED).sends() if send.outcome == 0).message_id
     replace_history(folder, without(RECORDED, victim, replica="n1", out=tmp_path / "tampered.jsonl"))
     checked = recheck_run(folder)
     assert checked.verdict.exit_code == 1
     # One replica lacks a message that the others have, which is also reported as divergence.
-    (lost,) = (each for each in checked.verdict.violations if each.kind == "acknowledged-lost")
+    (lost,) = (finding for finding in checked.verdict.violations if finding.kind == "acknowledged-lost")
     assert lost.examples == (victim,)
     assert checked.remarks[-1] == "the recorded verdict was PASSED; it is FAILED now"
 
@@ -226,10 +226,10 @@ def test_the_history_of_a_killed_run_is_inconclusive(folder: Path, tmp_path: Pat
     path.write_text("".join(path.read_text().splitlines(keepends=True)[:-1]))
     checked = recheck_run(folder)
     assert checked.verdict.exit_code == 3
-    assert "incomplete" in {each.kind for each in checked.verdict.doubts}
+    assert "incomplete" in {finding.kind for finding in checked.verdict.doubts}
     with record_history(tmp_path / "growing") as history:
-        for each in small_history().sends():
-            history.add_send(each)
+        for send in small_history().sends():
+            history.add_send(send)
         history.flush()
         shutil.copytree(tmp_path / "growing", tmp_path / "killed")
     assert recheck_run(tmp_path / "killed").verdict.doubts[0].kind == "incomplete"

@@ -124,17 +124,17 @@ def test_failed_and_skipped_cells_show_their_reason() -> None:
 @pytest.mark.parametrize(("load", "expected"), [(3.0, 0), (90.0, 1), (None, 0)])
 def test_results_of_a_busy_machine_are_marked(load: float | None, expected: int) -> None:
     matrix = replace(sample_matrix(), runs=(replace(run(KILL_OLD, 1, 6.0), load=load),))
-    assert sum("times are upper bounds" in each for each in remarks(matrix)) == expected
+    assert sum("times are upper bounds" in remark for remark in remarks(matrix)) == expected
 
 
 @pytest.mark.parametrize(
     ("kept", "code"),
     [
         (lambda _: True, 1),
-        (lambda each: each.status != "FAILED", 5),
-        (lambda each: each.status == "PASSED", 0),
-        (lambda each: each.status in ("PASSED", IMPOSSIBLE), 0),
-        (lambda each: each.status == IMPOSSIBLE, 3),
+        (lambda run: run.status != "FAILED", 5),
+        (lambda run: run.status == "PASSED", 0),
+        (lambda run: run.status in ("PASSED", IMPOSSIBLE), 0),
+        (lambda run: run.status == IMPOSSIBLE, 3),
         (lambda _: False, 3),
     ],
     ids=["failed", "error", "passed", "passed, or not possible", "nothing possible", "nothing"],
@@ -146,10 +146,10 @@ def test_the_exit_code_follows_the_worst_run(kept: Callable[..., bool], code: in
 
 def test_only_runs_with_errors_are_repeated() -> None:
     left = list(sample_matrix().missing())
-    assert [each for each in left if each[0] == KILL_NEW] == [(KILL_NEW, 1), (KILL_NEW, 2), (KILL_NEW, 3)]
-    assert not [each for each in left if each[0] in (KILL_OLD, CUT_OLD)]
+    assert [pending for pending in left if pending[0] == KILL_NEW] == [(KILL_NEW, 1), (KILL_NEW, 2), (KILL_NEW, 3)]
+    assert not [pending for pending in left if pending[0] in (KILL_OLD, CUT_OLD)]
     again = sample_matrix().with_run(run(KILL_NEW, 1, 5.0))
-    assert [each.status for each in again.of(KILL_NEW)] == ["PASSED"]
+    assert [run.status for run in again.of(KILL_NEW)] == ["PASSED"]
 
 
 # ---- the folder --------------------------------------------------------------------------------------------------

@@ -148,9 +148,9 @@ def test_the_page_of_a_drill_has_all_figures(drill: dict[str, str]) -> None:
     assert sorted(drill) == sorted(["index.html", *(f"plots/{name}.svg" for name in ("phases-1", *figures))])
     drawings = found.all("svg")
     assert len(drawings) == len(figures) + 1
-    assert all(each["role"] == "img" and each["aria-label"] for each in drawings)
+    assert all(drawing["role"] == "img" and drawing["aria-label"] for drawing in drawings)
     assert len(found.all("figure")) == len(found.all("figcaption")) == len(figures) + 1
-    (timeline,) = [each for each in drill["index.html"].split("<section") if each.startswith(' id="timeline"')]
+    (timeline,) = [section for section in drill["index.html"].split("<section") if section.startswith(' id="timeline"')]
     assert (timeline.count("<table"), timeline.count("<figure>")) == (1, 1), "the timeline is drawn beside its table"
     for expected in ("built-in: last acknowledgement before", "first acknowledgement after 6.10 s", "2 ms"):
         assert expected in timeline

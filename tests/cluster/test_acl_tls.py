@@ -63,7 +63,7 @@ accounts:
   secretKey: {ADMIN.secret_key.reveal()}
   admin: true
 """
-SECRETS = tuple(each.secret_key.reveal() for each in (ADMIN, PRODUCER, CONSUMER))
+SECRETS = tuple(account.secret_key.reveal() for account in (ADMIN, PRODUCER, CONSUMER))
 
 
 @pytest.fixture(scope="session")
@@ -138,7 +138,7 @@ def test_the_right_key_can_send_and_receive(healthy_cluster: Cluster, rmq_topic:
 
 
 @pytest.mark.parametrize(
-    ("credentials", "said"),
+    ("credentials", "expected"),
     [
         (None, "the broker requires a signature, and the request has none"),
         (Credentials("nobody-knows", Secret("this-one-either")), "the broker does not know this access key"),
@@ -148,11 +148,11 @@ def test_the_right_key_can_send_and_receive(healthy_cluster: Cluster, rmq_topic:
     ids=["no key", "unknown key", "wrong key", "no permission"],
 )
 def test_a_send_with_a_wrong_key_is_rejected_with_the_reason(
-    healthy_cluster: Cluster, rmq_topic: str, tls: Tls, credentials: Credentials | None, said: str
+    healthy_cluster: Cluster, rmq_topic: str, tls: Tls, credentials: Credentials | None, expected: str
 ) -> None:
     outcome = send(healthy_cluster, rmq_topic, ClientSecurity(credentials=credentials, tls=tls))
     assert isinstance(outcome, Refused)
-    assert said in outcome.reason
+    assert expected in outcome.reason
     leader = healthy_cluster.broker(healthy_cluster.leader())
     assert sum(held.max_offset for held in leader.topic_stats(rmq_topic).values()) == 0
 
@@ -195,8 +195,8 @@ def test_messages_topics_and_offsets_survive_a_failover(
                 consumer.poll(0.5)
                 consumer.commit()
                 held = [healthy_cluster.broker(peer).consumer_offsets() for peer in healthy_cluster.followers()]
-                there = [sum(each.get((copied_topic, GROUP), {}).values()) for each in held]
-                return all(there) or Pending(f"followers have offsets {there}")
+                totals = [sum(offsets.get((copied_topic, GROUP), {}).values()) for offsets in held]
+                return all(totals) or Pending(f"followers have offsets {totals}")
 
             if offsets_wanted:
                 wait_until(offsets_copied, label="every follower has copied the group's offsets", timeout_s=60)
@@ -220,7 +220,7 @@ def test_a_server_that_enforces_tls_rejects_plaintext_with_a_clear_error(healthy
 def test_a_client_without_a_certificate_is_rejected_with_a_clear_error(
     healthy_cluster: Cluster, certificates: Certificates
 ) -> None:
-    for own in ({}, {"certificate": certificates.stranger, "key": certificates.stranger_key}):
+    for own in ({}, {"certificate": certificates.untrusted, "key": certificates.untrusted_key}):
         security = ClientSecurity(tls=Tls(ca=certificates.ca, **own))
         with ChannelPool(security=security) as pool, pytest.raises(TransportError, match="certificate"):
             NameServerClient(pool, healthy_cluster.nameservers[0]).cluster_info()
@@ -256,7 +256,7 @@ def test_cluster_artifacts_contain_no_secret(
     shown += [healthy_cluster.spec.to_json(), repr(healthy_cluster.spec)]
     shown += ["\n".join(healthy_cluster.logs(service, tail=None)) for service in healthy_cluster.services]
     containers = [healthy_cluster.container_of(service) for service in healthy_cluster.services]
-    shown += [json.dumps(rmq_backend.client.api.inspect_container(each)) for each in containers]
+    shown += [json.dumps(rmq_backend.client.api.inspect_container(container)) for container in containers]
     assert copy_logs(healthy_cluster, tmp_path) == []
     logs = [path for path in tmp_path.rglob("*") if path.is_file()]
     assert any(path.name == "broker.log" for path in logs)

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 
 import pytest
 
-from rmqkit.artifacts.locate import LIMIT, LocationReport, MessageState, locate
+from rmqkit.artifacts.locate import DEFAULT_LIMIT, LocationReport, MessageState, locate
 from rmqkit.checks import Thresholds, Verdict, VerdictStatus, judge, lost_ids
 from rmqkit.cli import main
 from rmqkit.cli.output import EXIT_FAILED, EXIT_OK
@@ -106,19 +106,19 @@ def test_restoring_all_stores_from_a_snapshot_loses_later_messages(rmq_fresh_clu
     places = find_lost(cluster, verdict, history)  # a drill does the same
     assert places is not None
     assert_data_loss(places, lost)
-    for place in places.places[:LIMIT]:  # these are looked up on the brokers
+    for place in places.places[:DEFAULT_LIMIT]:  # these are looked up on the brokers
         assert place.send is not None
         assert place.send.outcome == "acknowledged"
         assert all(view.holds is False and not view.read_error for view in place.views), str(place)
         assert any(view.served is False and view.found_by_key is False for view in place.views), str(place)
     # Repeat the lookup for surviving messages, which must be found on all replicas.
-    there = sorted(kept)[:10] + sorted(later)[:10]
-    assert locate(cluster, there, history).of(MessageState.PRESENT) == tuple(there)
+    present = sorted(kept)[:10] + sorted(later)[:10]
+    assert locate(cluster, present, history).of(MessageState.PRESENT) == tuple(present)
     # Repeat it with the files only, which is the method used for large numbers of messages.
-    by_files = locate(cluster, [*there, *sorted(lost)], history, limit=1)
-    assert by_files.of(MessageState.PRESENT) == tuple(there), str(by_files)
+    by_files = locate(cluster, [*present, *sorted(lost)], history, limit=1)
+    assert by_files.of(MessageState.PRESENT) == tuple(present), str(by_files)
     assert by_files.of(MessageState.DATA_LOSS) == tuple(sorted(lost)), str(by_files)
-    assert by_files.unanswered == len(there) + len(lost) - 1
+    assert by_files.unanswered == len(present) + len(lost) - 1
 
 
 def test_a_wiped_follower_is_refilled_even_without_new_writes(

@@ -84,7 +84,9 @@ class Command:
 
     def until_containers_appear(self) -> None:
         """Wait until Compose has created the first container, but not yet the last."""
-        self._until("its first container is there", lambda: any("container" in each for each in resources_of(self.pid)))
+        self._until(
+            "its first container is there", lambda: any("container" in resource for resource in resources_of(self.pid))
+        )
 
     def until_ready(self) -> None:
         """Wait until the cluster is ready."""
@@ -96,7 +98,7 @@ class Command:
                 pytest.fail(f"it ended before {label}: {self.read_output()}")
             return holds() or Pending(self.read_output()[-200:])
 
-        wait_until(probe, label=label, timeout_s=120, every_s=0.05)
+        wait_until(probe, label=label, timeout_s=120, interval_s=0.05)
 
 
 @pytest.fixture
@@ -210,15 +212,15 @@ def test_the_cluster_of_an_xdist_worker_killed_before_clean_up_is_removed(versio
 
 def assert_nothing_appears(pid: int) -> None:
     """Assert that no new resource appears for one second."""
-    looks = 0
+    polls = 0
 
     def probe() -> bool | Pending:
-        nonlocal looks
+        nonlocal polls
         assert resources_of(pid) == set()
-        looks += 1
-        return looks > 4 or Pending("nothing yet")
+        polls += 1
+        return polls > 4 or Pending("nothing yet")
 
-    wait_until(probe, label="a second has passed", timeout_s=30, every_s=0.2)
+    wait_until(probe, label="a second has passed", timeout_s=30, interval_s=0.2)
 
 
 def kill_during_start(drill: Command) -> None:

@@ -78,14 +78,14 @@ def seed() -> int:
 
 
 @dataclass(frozen=True, slots=True)
-class Moment:
+class KillPoint:
     """When to kill a run: seconds after its start or, with a ``fault``, after its cluster became ready."""
 
     fault: str
     after_s: float
 
     @classmethod
-    def drawn(cls, seed: int, number: int) -> Moment:
+    def drawn(cls, seed: int, number: int) -> KillPoint:
         """Every fifth run is killed during startup, the others before, during or after their faults."""
         after = Random(f"{seed}/{number}")
         fault = ("", *FAULTS)[number % 5]
@@ -128,7 +128,7 @@ class Run:
                 pytest.fail(f"it ended by itself: {self.read_output()}")
             return (self.folder / "serves").exists() or Pending("it does not serve yet")
 
-        wait_until(probe, label="the run's cluster serves", timeout_s=180, every_s=0.05)
+        wait_until(probe, label="the run's cluster serves", timeout_s=180, interval_s=0.05)
 
     def stop(self) -> None:
         """Suspend the whole process group with SIGSTOP."""
@@ -159,17 +159,17 @@ class UnlabelledResources:
         """Find the resources by inspecting the run's containers."""
         names = [thing.split()[1] for thing in resources_of(pid) if thing.startswith("container ")]
         found = inspected(names)
-        volumes = {mount["Name"] for each in found for mount in each["Mounts"] if mount["Type"] == "volume"}
-        devices = {(each["Options"] or {}).get("device", "") for each in inspected([*volumes])} - {""}
+        volumes = {mount["Name"] for container in found for mount in container["Mounts"] if mount["Type"] == "volume"}
+        devices = {(volume["Options"] or {}).get("device", "") for volume in inspected([*volumes])} - {""}
         return cls(
             frozenset(volumes),
             frozenset(filter(None, map(attached, devices))),
-            namespaces() & {Path(each["NetworkSettings"]["SandboxKey"]).name for each in found},
+            namespaces() & {Path(container["NetworkSettings"]["SandboxKey"]).name for container in found},
             tuple(
                 sorted(
                     int(binding["HostPort"])
-                    for each in found
-                    for bindings in (each["HostConfig"]["PortBindings"] or {}).values()
+                    for container in found
+                    for bindings in (container["HostConfig"]["PortBindings"] or {}).values()
                     for binding in bindings
                 )
             ),
@@ -210,7 +210,7 @@ def inspected(names: Sequence[str]) -> list[dict[str, Any]]:
 def test_a_run_after_a_killed_run_starts_clean_and_removes_the_leftovers(
     number: int, seed: int, tmp_path: Path, pytestconfig: pytest.Config
 ) -> None:
-    moment = Moment.drawn(seed, number)
+    moment = KillPoint.drawn(seed, number)
     print(f"{SEED}={seed}: {moment}")
     version = versions(pytestconfig)[0]
     temporary = tmp_path / "tmp"

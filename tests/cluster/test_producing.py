@@ -55,8 +55,8 @@ def assert_receipts_match_replicas(outcomes: Sequence[SendOutcome], held: Mappin
     """Assert that each receipt gives the position of the message on every replica."""
     for receipt in receipts(outcomes):
         message = held[receipt.message_id]
-        told = (receipt.queue_id, receipt.queue_offset, receipt.msg_id)
-        assert told == (message.queue_id, message.queue_offset, message.msg_id)
+        expected = (receipt.queue_id, receipt.queue_offset, receipt.msg_id)
+        assert expected == (message.queue_id, message.queue_offset, message.msg_id)
 
 
 def wait_for_message(cluster: Cluster, address: str, topic: str, message_id: str) -> StoredMessage:
@@ -65,7 +65,7 @@ def wait_for_message(cluster: Cluster, address: str, topic: str, message_id: str
         found = next((message for message in messages if message.unique_key == message_id), None)
         return found or Pending(f"{len(messages)} others")
 
-    return wait_until(arrived, label=f"{message_id} is in {topic}", timeout_s=30, every_s=0.1)
+    return wait_until(arrived, label=f"{message_id} is in {topic}", timeout_s=30, interval_s=0.1)
 
 
 def broker_can_batch(cluster: Cluster) -> bool:
@@ -145,8 +145,8 @@ def test_a_delayed_message_arrives_after_its_delay_and_an_unknown_level_is_rejec
 ) -> None:
     # Use a separate topic, because a 4.5 broker that becomes leader redelivers delayed messages (#1934).
     receipt = receipts([rmq_producer.send(rmq_topic, b"later", delay_level=1, keys=["d"])])[0]
-    (came,) = rmq_consumer.expect(1)
-    assert came.message_id == receipt.message_id
+    (received,) = rmq_consumer.expect(1)
+    assert received.message_id == receipt.message_id
     leader = healthy_cluster.leader().address
     assert leader is not None
 
@@ -208,7 +208,7 @@ def test_an_oversized_message_is_rejected_and_not_stored(
     assert outcome.code == 13
     if broker_can_batch(healthy_cluster):
         sent += [OutgoingMessage(topic, os.urandom(1_100_000)) for _ in range(4)]
-        assert {type(each) for each in producer.send_batch(sent[1:])} == {Refused}
+        assert {type(outcome) for outcome in producer.send_batch(sent[1:])} == {Refused}
     assert not {message.message_id for message in sent} & held_by_every_replica(healthy_cluster, topic).keys()
 
 
@@ -227,10 +227,10 @@ def test_a_oneway_message_arrives_and_is_never_reported_as_acknowledged(
     ids = {message.message_id: message.body for message in messages}
 
     def some() -> dict[str, bytes] | Pending:
-        stored = {each.unique_key: each.body for each in read_topic_from(healthy_cluster.pool, leader, topic)}
+        stored = {message.unique_key: message.body for message in read_topic_from(healthy_cluster.pool, leader, topic)}
         return {key: body for key, body in stored.items() if key in ids} or Pending(f"{len(stored)} others")
 
-    found = wait_until(some, label=f"one of {len(ids)} one-way messages is in {topic}", timeout_s=30, every_s=0.1)
+    found = wait_until(some, label=f"one of {len(ids)} one-way messages is in {topic}", timeout_s=30, interval_s=0.1)
     assert found.items() <= ids.items()
 
 
@@ -242,12 +242,12 @@ def test_pipelined_messages_each_get_one_outcome_and_a_position(healthy_cluster:
                 OutgoingMessage(topic, f"{number}".encode()),
                 on_done=lambda message, outcome: outcomes.setdefault(message.message_id, []).append(outcome),
             )
-    assert {len(each) for each in outcomes.values()} == {1}
+    assert {len(results) for results in outcomes.values()} == {1}
     assert len(outcomes) == 1000
-    acknowledged = [each[0] for each in outcomes.values() if isinstance(each[0], Acknowledged)]
-    others = [each[0] for each in outcomes.values() if not isinstance(each[0], Acknowledged)]
+    acknowledged = [results[0] for results in outcomes.values() if isinstance(results[0], Acknowledged)]
+    others = [results[0] for results in outcomes.values() if not isinstance(results[0], Acknowledged)]
     # A busy machine may shed load. Any other error is a failure.
-    assert all(not isinstance(each, Acknowledged) and each.is_flow_control for each in others), others[:3]
+    assert all(not isinstance(failure, Acknowledged) and failure.is_flow_control for failure in others), others[:3]
     assert len(acknowledged) > 100
     held = held_by_every_replica(healthy_cluster, topic)
     assert_receipts_match_replicas(acknowledged, held)
@@ -326,8 +326,8 @@ def test_acknowledged_pipelined_and_batched_messages_survive_a_killed_leader(
         ids = [message.message_id for message, _ in traffic.done]
         assert len(ids) == traffic.submitted == len(set(ids)), "exactly one outcome for each"
         assert_receipts_match_replicas(traffic.of(Acknowledged), held)  # each one is at the position in its receipt
-        there = [outcome for outcome in traffic.of(Refused) if outcome.message_id in held]
-        assert there == [], "called refused, but stored"
+        stored_refusals = [outcome for outcome in traffic.of(Refused) if outcome.message_id in held]
+        assert stored_refusals == [], "called refused, but stored"
     assert traffics[0].of(OutcomeUnknown), "nothing was under way when the leader died: was it killed?"
 
 

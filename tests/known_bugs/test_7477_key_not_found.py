@@ -16,7 +16,7 @@ import secrets
 from collections.abc import Callable, Mapping
 
 import pytest
-from known_bug import BugFinding, Seen, red_and_green
+from known_bug import BugFinding, BugStatus, red_and_green
 
 from rmqkit.client.outcomes import Acknowledged
 from rmqkit.client.producer import Producer
@@ -34,7 +34,7 @@ MESSAGES = 10
 def found_by_key(cluster: Cluster, topic: str, ids: Mapping[str, int]) -> dict[str, int]:
     """Count how many of ``ids`` each peer finds by unique key."""
     return {
-        peer.id: sum(bool(cluster.broker(peer).query_messages(topic, each, unique=True)) for each in ids)
+        peer.id: sum(bool(cluster.broker(peer).query_messages(topic, message_id, unique=True)) for message_id in ids)
         for peer in cluster.peers
     }
 
@@ -42,7 +42,7 @@ def found_by_key(cluster: Cluster, topic: str, ids: Mapping[str, int]) -> dict[s
 def found_by_position(cluster: Cluster, ids: Mapping[str, int]) -> dict[str, int]:
     """Count how many of ``ids`` each peer finds by log position."""
     return {
-        peer.id: sum(cluster.broker(peer).view_message(at).unique_key == each for each, at in ids.items())
+        peer.id: sum(cluster.broker(peer).view_message(at).unique_key == message_id for message_id, at in ids.items())
         for peer in cluster.peers
     }
 
@@ -62,17 +62,17 @@ def kill_all_brokers(cluster: Cluster) -> BugFinding:
         found = found_by_key(cluster, topic, ids)
         return found == everything or Pending(f"{found}")
 
-    wait_until(indexed, label="every peer finds the messages by their keys", timeout_s=30, every_s=0.2)
+    wait_until(indexed, label="every peer finds the messages by their keys", timeout_s=30, interval_s=0.2)
     with kill_peers(cluster, cluster.peers, allow_quorum_loss=True):
         pass
     cluster.wait_ready()
     assert found_by_position(cluster, ids) == everything, "the messages themselves are gone"
     try:
-        wait_until(indexed, label="every peer finds the messages again", timeout_s=10, every_s=0.5)
+        wait_until(indexed, label="every peer finds the messages again", timeout_s=10, interval_s=0.5)
     except WaitTimeoutError:
-        seen = Seen.REPRODUCED
+        seen = BugStatus.REPRODUCED
     else:
-        seen = Seen.NOT_SEEN
+        seen = BugStatus.NOT_SEEN
     return BugFinding(
         "rocketmq #7477",
         "after all brokers were killed, messages are not found by their ids",

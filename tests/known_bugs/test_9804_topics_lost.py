@@ -16,7 +16,7 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 
 import pytest
-from known_bug import BugFinding, Seen, red_and_green
+from known_bug import BugFinding, BugStatus, red_and_green
 
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.topics import create_topic
@@ -47,14 +47,14 @@ def change_the_master(cluster: Cluster) -> BugFinding:
         return not any(missing().values()) or Pending(f"missing: {missing()}")
 
     with suppress(WaitTimeoutError):  # with the bug, this wait times out
-        wait_until(copied, label="the slaves have the topics", timeout_s=COPIED_WITHIN_S, every_s=1)
+        wait_until(copied, label="the slaves have the topics", timeout_s=COPIED_WITHIN_S, interval_s=1)
     old, new = cluster.leader(), cluster.followers()[0]
     CONTROLLER.transfer_leadership(cluster.pool, old, new)
     lost = names - cluster.broker(new).topic_configs().keys()
     return BugFinding(
         "rocketmq #9804",
         "topics are lost when another broker becomes the master",
-        Seen.REPRODUCED if lost else Seen.NOT_SEEN,
+        BugStatus.REPRODUCED if lost else BugStatus.NOT_SEEN,
         (f"{new} replaced {old} as the master, and lacks {len(lost)} of {len(names)} topics",),
     )
 

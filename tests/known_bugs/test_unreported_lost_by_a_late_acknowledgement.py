@@ -23,7 +23,7 @@ import secrets
 from collections.abc import Callable, Mapping
 
 import pytest
-from by_verdict import found, judge_topic, senders
+from by_verdict import finding_from, judge_topic, senders
 from firewall import accepted_from, dropped, ports_towards
 from known_bug import BugFinding, red_and_green
 
@@ -65,12 +65,12 @@ def replace_the_master(cluster: Cluster) -> BugFinding:
         wait_until(lambda: acked() >= 300 or Pending(f"{acked()}"), label="300 messages", timeout_s=60)
         history.add_fault_event("isolate", "injected", str(old))
         # Block replication to the new master, so that the next sends wait for it.
-        copies = [f"-p tcp -m tcp --sport {port} --dport {each}" for each in connections]
+        copies = [f"-p tcp -m tcp --sport {port} --dport {connection}" for connection in connections]
         with dropped(cluster, [*unaware, *copies]):
             CONTROLLER.transfer_leadership(cluster.pool, old, new)
             wait_until(left, label=f"{new} leaves {old}", timeout_s=60)
         history.add_fault_event("isolate", "undone", str(old))
-    return found(
+    return finding_from(
         "not reported",
         "a master that has been replaced acknowledges messages that no other broker has",
         judge_topic(cluster, topic, history, Thresholds(min_replicas=1, min_acked_after=0), on=[new]),

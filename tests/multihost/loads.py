@@ -36,17 +36,17 @@ class Load:
 
     def note(self, kind: str, step: str, target: str) -> None:
         """Record a phase of a fault: injected, undone or caught-up."""
-        for each in self.groups:
-            each.history.add_fault_event(kind, step, target)
+        for load in self.groups:
+            load.history.add_fault_event(kind, step, target)
 
     def wait_acknowledged(self, more: int, *, timeout_s: float = 120) -> None:
         """Wait until each group has acknowledged this many more messages."""
-        for each in self.groups:
-            each.traffic.wait_acknowledged(more, timeout_s=timeout_s)
+        for load in self.groups:
+            load.traffic.wait_acknowledged(more, timeout_s=timeout_s)
 
     def outage_s(self, group: str) -> float:
         """Return the longest time in which a group acknowledged nothing."""
-        return longest_gap_s(next(each.history for each in self.groups if each.group == group))
+        return longest_gap_s(next(load.history for load in self.groups if load.group == group))
 
 
 def prepare(cluster: Cluster, name: str) -> dict[str, str]:
@@ -75,16 +75,16 @@ def under_load(
         loads.append(GroupLoad(group, topic, history, traffic))
     load = Load(cluster, tuple(loads))
     with ExitStack() as stack:
-        for each in loads:
-            stack.enter_context(each.traffic)
+        for group_load in loads:
+            stack.enter_context(group_load.traffic)
         load.wait_acknowledged(acked)
         yield load
         load.wait_acknowledged(acked)
     # Attach again, because a broker's address may have changed.
     with Cluster.attach(cluster.nameservers, timeout_s=cluster.timeout_s, security=cluster.security) as now:
         now.wait_ready()
-        for each in loads:
-            _judge(now, each, name)
+        for group_load in loads:
+            _judge(now, group_load, name)
 
 
 def _judge(cluster: Cluster, load: GroupLoad, name: str) -> None:

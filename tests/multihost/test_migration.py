@@ -218,7 +218,7 @@ class Service:
             missing = expected - self.received.keys()
             return not missing or Pending(f"{len(missing)} are not")
 
-        wait_until(probe, label=f"all messages of {self.topic} are consumed", timeout_s=240, every_s=1)
+        wait_until(probe, label=f"all messages of {self.topic} are consumed", timeout_s=240, interval_s=1)
 
     def __str__(self) -> str:
         acknowledged, failed = self.acknowledged(), [record.reason for record, broker in self.sent if not broker]
@@ -285,10 +285,10 @@ def test_migrating_from_dledger_to_controller_mode_loses_nothing(hosts: Hosts) -
 
             def wait_queues(group: str) -> None:
                 def probe() -> bool | Pending:
-                    held = [sum(name == group for name, _ in each.assignment()) for each in (first, second)]
+                    held = [sum(name == group for name, _ in service.assignment()) for service in (first, second)]
                     return held == [QUEUES, QUEUES] or Pending(f"{held} queues")
 
-                wait_until(probe, label=f"both consumers have the queues of {group}", timeout_s=180, every_s=1)
+                wait_until(probe, label=f"both consumers have the queues of {group}", timeout_s=180, interval_s=1)
 
             wait_queues(OLD)
             with plain.sending():
@@ -302,12 +302,12 @@ def test_migrating_from_dledger_to_controller_mode_loses_nothing(hosts: Hosts) -
                     for service in services:
                         service.wait_consumed()
                 step("Ordered messages")
-                (look,) = commands("Ordered messages", of=GUIDE)
+                (inspect,) = commands("Ordered messages", of=GUIDE)
                 wait_until(
-                    lambda: Pending(seen) if re.search(r"(?m)^Orders ", seen := hosts.type(look)) else True,
+                    lambda: Pending(seen) if re.search(r"(?m)^Orders ", seen := hosts.type(inspect)) else True,
                     label="the ordered messages are consumed",
                     timeout_s=120,
-                    every_s=1,
+                    interval_s=1,
                 )
                 step("2. Make the new group writable")
                 hosts.type(*commands("2. Make the new group writable", of=GUIDE))
@@ -315,18 +315,18 @@ def test_migrating_from_dledger_to_controller_mode_loses_nothing(hosts: Hosts) -
                 hosts.type(*commands("3. Make the old group read-only", of=GUIDE))
                 with ordered.sending():
                     step("4. Wait until the old group is drained")
-                    (look,) = commands("4. Wait until the old group is drained", of=GUIDE)
+                    (inspect,) = commands("4. Wait until the old group is drained", of=GUIDE)
                     seen, since = "", 0.0
 
                     def drained() -> bool | Pending:
                         nonlocal seen, since
-                        before, seen = seen, hosts.type(look)
+                        before, seen = seen, hosts.type(inspect)
                         since = since if seen == before else time.monotonic()
                         delayed = re.findall(r"scheduleMessageOffset_\d+ *: (\d+),(\d+)", seen)
                         none_left = "Diff Total: 0" in seen and all(done == stored for done, stored in delayed)
                         return (none_left and time.monotonic() > since + 120) or Pending(seen)
 
-                    wait_until(drained, label="the old group is drained", timeout_s=400, every_s=10)
+                    wait_until(drained, label="the old group is drained", timeout_s=400, interval_s=10)
                     print(seen)
                     old = [hosts.translate(f"10.0.0.{number}:") + "30911" for number in (1, 2, 3)]
                     check_nothing_lost(pool, services, OLD, old)

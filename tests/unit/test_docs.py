@@ -69,7 +69,7 @@ def invocations(text: str, program: str) -> Iterator[list[str]]:
         for at, word in enumerate(words):
             if word.removeprefix(".venv/bin/") == program and (at == 0 or _begins_command(words[:at])):
                 rest = words[at + 1 :]
-                end = next((i for i, each in enumerate(rest) if set(each) <= set("|&;<>()")), len(rest))
+                end = next((i for i, word in enumerate(rest) if set(word) <= set("|&;<>()")), len(rest))
                 yield rest[:end]
 
 
@@ -95,7 +95,7 @@ def _commands() -> Iterator[tuple[str, Any]]:
     while ahead:
         name, command = ahead.pop()
         yield name, command
-        ahead += [(f"{name} {each}".strip(), below) for each, below in _below(command)]
+        ahead += [(f"{name} {subcommand}".strip(), below) for subcommand, below in _below(command)]
 
 
 def _below(command: Any) -> list[tuple[str, Any]]:
@@ -378,9 +378,9 @@ BAD: list[tuple[str, str]] = [
 ]
 
 
-@pytest.mark.parametrize(("text", "words"), BAD)
-def test_a_mistake_in_a_document_is_reported(text: str, words: str) -> None:
+@pytest.mark.parametrize(("text", "expected"), BAD)
+def test_a_mistake_in_a_document_is_reported(text: str, expected: str) -> None:
     found = [*wrong_commands(text), *wrong_scripts(text), *wrong_options(text), *wrong_names(text)]
     found += [*wrong_links(text, README), *private_names(text)]
     assert len(found) == 1, found
-    assert words in found[0]
+    assert expected in found[0]

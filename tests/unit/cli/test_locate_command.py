@@ -58,7 +58,9 @@ class Search:
     def __call__(self, _cluster: object, ids: list[str], history: History | None, **how: Any) -> LocationReport:
         self.calls.append((list(ids), history, how))
         wanted = ids[: how["limit"]]
-        return LocationReport(tuple(classify(each, VIEWS[self.views]) for each in wanted), len(ids) - len(wanted))
+        return LocationReport(
+            tuple(classify(message_id, VIEWS[self.views]) for message_id in wanted), len(ids) - len(wanted)
+        )
 
 
 @pytest.fixture
@@ -66,12 +68,12 @@ def search(monkeypatch: pytest.MonkeyPatch) -> Search:
     found = Search()
 
     @contextmanager
-    def there(*_: object, **__: object) -> Iterator[Any]:
+    def connect(*_: object, **__: object) -> Iterator[Any]:
         yield found.cluster
 
     monkeypatch.setattr(command, "locate_messages", found)
-    monkeypatch.setattr(clusters, "attach_own_cluster", there)
-    monkeypatch.setattr(command.Cluster, "attach", there)
+    monkeypatch.setattr(clusters, "attach_own_cluster", connect)
+    monkeypatch.setattr(command.Cluster, "attach", connect)
     monkeypatch.delenv("RMQKIT_NAMESRV", raising=False)
     return found
 
@@ -95,7 +97,7 @@ def test_the_exit_code_depends_on_what_happened_to_the_messages(
     ((ids, history, how),) = search.calls
     assert (ids, history, how["topic"], how["group"], how["limit"]) == (["a", "b"], None, "T", "RaftNode00", 100)
     found, out, _ = run_locate("a", "--json")
-    assert (found, [each["id"] for each in json.loads(out)["places"]]) == (code, ["a"])
+    assert (found, [place["id"] for place in json.loads(out)["places"]]) == (code, ["a"])
 
 
 @pytest.mark.parametrize("artifacts", [False, True], ids=["a history", "a saved run"])
@@ -182,14 +184,14 @@ def test_for_a_removed_cluster_the_recorded_locations_are_shown(
 ) -> None:
     """A drill removes its cluster, so only the recorded locations are left."""
     ids = list(lost_ids(load_history(LOST)))
-    found = LocationReport(tuple(classify(each, VIEWS["lost"]) for each in ids[:-1]), left_out=1)
+    found = LocationReport(tuple(classify(message_id, VIEWS["lost"]) for message_id in ids[:-1]), left_out=1)
     theirs = drill(tmp_path / "theirs", LOST, needs=Thresholds(), run="rmqkit-7-gone", lost=found)
     monkeypatch.setattr(clusters, "attach_own_cluster", gone(error))
     code, out, err = run_locate("--history", str(theirs))
     assert (code, out) == (EXIT_FAILED, f"{found}\n")
     assert "cluster rmqkit-7-gone is no longer running; showing the locations that the run recorded" in err
     code, out, _ = run_locate(ids[1], "--history", str(theirs), "--json")
-    assert (code, [each["id"] for each in json.loads(out)["places"]]) == (EXIT_FAILED, [ids[1]])
+    assert (code, [place["id"] for place in json.loads(out)["places"]]) == (EXIT_FAILED, [ids[1]])
     for asked in ([ids[-1]], [ids[0], "--store", f"n0={tmp_path}"], [ids[0], "--cluster", "rmqkit-8-other"]):
         code, out, err = run_locate(*asked, "--history", str(theirs))
         assert (code, out) == (exit_code(error), "")
@@ -197,7 +199,7 @@ def test_for_a_removed_cluster_the_recorded_locations_are_shown(
 
 
 @pytest.mark.parametrize(
-    ("argv", "said"),
+    ("argv", "expected"),
     [
         ([], "there is nothing to look for"),
         (["a", "--cluster", "r", "--namesrv", "x:1"], "name two clusters"),
@@ -211,10 +213,10 @@ def test_for_a_removed_cluster_the_recorded_locations_are_shown(
     ],
 )
 def test_usage_errors_are_reported_without_a_request(
-    search: Search, run_locate: Result, argv: list[str], said: str
+    search: Search, run_locate: Result, argv: list[str], expected: str
 ) -> None:
     code, _, err = run_locate(*argv)
-    assert (code, said in err) == (EXIT_USAGE, True), err
+    assert (code, expected in err) == (EXIT_USAGE, True), err
     assert search.calls == []
 
 

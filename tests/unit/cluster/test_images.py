@@ -216,18 +216,18 @@ def context_seen(monkeypatch: pytest.MonkeyPatch) -> list[dict[str, str]]:
     """Record the context of `docker build`, mapping each path to its content or link target."""
     seen: list[dict[str, str]] = []
 
-    def look(command: list[str], *_: object, **__: object) -> int:
+    def record_context(command: list[str], *_: object, **__: object) -> int:
         folder = Path(command[-1])
-        found = [each for each in folder.rglob("*") if each.is_symlink() or each.is_file()]
+        found = [path for path in folder.rglob("*") if path.is_symlink() or path.is_file()]
         seen.append(
             {
-                str(each.relative_to(folder)): f"-> {each.readlink()}" if each.is_symlink() else each.read_text("utf-8")
-                for each in found
+                str(path.relative_to(folder)): f"-> {path.readlink()}" if path.is_symlink() else path.read_text("utf-8")
+                for path in found
             }
         )
         return 0
 
-    monkeypatch.setattr(docker, "run_lines", look)
+    monkeypatch.setattr(docker, "run_lines", record_context)
     monkeypatch.setattr(NoImages, "build_info", lambda *_, **__: None)
     return seen
 

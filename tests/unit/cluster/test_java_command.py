@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 from process_parts import fake_java
 
-from rmqkit.cluster.backends.java import MAIN, heap_mb, jvm_command, limited_mb, properties_text
+from rmqkit.cluster.backends.java import MAIN_CLASSES, heap_mb, jvm_command, limited_mb, properties_text
 from rmqkit.resources import images_dir
 
 RUNTIME = images_dir() / "rocketmq" / "runtime"
@@ -20,8 +20,8 @@ RUNTIME = images_dir() / "rocketmq" / "runtime"
 def entrypoint(tmp_path: Path, role: str, jdk: int, **env: str) -> list[str]:
     """Run the image's entrypoint with a fake java, and return the arguments that it receives."""
     home, data, lib = tmp_path / "home", tmp_path / "data", tmp_path / "lib"
-    for each in (home / "conf", data):
-        each.mkdir(parents=True, exist_ok=True)
+    for path in (home / "conf", data):
+        path.mkdir(parents=True, exist_ok=True)
     shutil.copytree(RUNTIME, lib, dirs_exist_ok=True)
     (lib / "java-major").write_text(f"{jdk}\n")
     program = fake_java(tmp_path / "java", program="#!/bin/sh\nprintf '%s\\n' \"$@\"\n").executable
@@ -81,12 +81,12 @@ def test_a_process_gets_the_same_options_as_in_the_image(
 
 def test_paths_with_blanks_work(tmp_path: Path) -> None:
     java, data = fake_java(tmp_path / "j"), tmp_path / "my data"
-    words = jvm_command("broker", java=java, heap=512, data=data, home=tmp_path / "my home", conf=data / "b.conf")
-    assert f"-Duser.home={data}" in words
-    assert words[-5:] == [
+    argv = jvm_command("broker", java=java, heap=512, data=data, home=tmp_path / "my home", conf=data / "b.conf")
+    assert f"-Duser.home={data}" in argv
+    assert argv[-5:] == [
         "-cp",
         f"{tmp_path}/my home/conf:{tmp_path}/my home/lib/*",
-        MAIN["broker"],
+        MAIN_CLASSES["broker"],
         "-c",
         f"{data}/b.conf",
     ]

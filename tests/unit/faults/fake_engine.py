@@ -9,20 +9,20 @@ from scripted_group import NAMESRV, ScriptedGroup
 
 from rmqkit.cluster.backends.backend import Backend, ProcessState
 from rmqkit.cluster.cluster import Cluster
-from rmqkit.cluster.sidecar import CHANGED, SidecarTask
+from rmqkit.cluster.sidecar import CHANGED_PREFIX, SidecarTask
 from rmqkit.errors import EngineError
 from rmqkit.spec.spec import ClusterSpec
 
 
 class FakeEngine(Backend):
-    """``did`` lists all calls in order. A call in ``fails`` is recorded and then raises an error."""
+    """``calls`` lists all calls in order. A call in ``failing_calls`` is recorded and then raises an error."""
 
     name = "fake"
 
     def __init__(self) -> None:
         super().__init__()
-        self.did: list[str] = []
-        self.fails: set[str] = set()
+        self.calls: list[str] = []
+        self.failing_calls: set[str] = set()
         self.down: set[str] = set()
         self.frozen: set[str] = set()
         self.changed: set[str] = set()
@@ -58,7 +58,7 @@ class FakeEngine(Backend):
         return container
 
     def start_helper(self, task: SidecarTask, script: str, *, beside: str, network: str) -> str:
-        return f"sidecar: {task.what}"
+        return f"sidecar: {task.purpose}"
 
     def remove_helper(self, container: str) -> None:
         self.down.remove(container)
@@ -74,12 +74,12 @@ class FakeEngine(Backend):
         if container.startswith("sidecar") and container not in self.changed:
             self.changed.add(container)
             self._act("run", container)
-        return [f"{CHANGED}0"]
+        return [f"{CHANGED_PREFIX}0"]
 
     def _act(self, verb: str, container: str) -> None:
-        self.did.append(f"{verb} {container}")
-        if self.did[-1] in self.fails:
-            raise EngineError(f"the engine refused: {self.did[-1]}")
+        self.calls.append(f"{verb} {container}")
+        if self.calls[-1] in self.failing_calls:
+            raise EngineError(f"the engine refused: {self.calls[-1]}")
 
 
 def fake_cluster(

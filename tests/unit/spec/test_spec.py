@@ -118,9 +118,9 @@ BAD_PEERS: list[tuple[dict[str, Any], str]] = [
 ]
 
 
-@pytest.mark.parametrize(("changes", "words"), BAD_PEERS)
-def test_an_invalid_peer_is_refused(changes: dict[str, Any], words: str) -> None:
-    with pytest.raises(SpecError, match=words) as caught:
+@pytest.mark.parametrize(("changes", "expected"), BAD_PEERS)
+def test_an_invalid_peer_is_refused(changes: dict[str, Any], expected: str) -> None:
+    with pytest.raises(SpecError, match=expected) as caught:
         peer(**changes)
     assert caught.value.hint
 
@@ -159,9 +159,9 @@ BAD_CLUSTERS: list[tuple[dict[str, Any], str]] = [
 ]
 
 
-@pytest.mark.parametrize(("changes", "words"), BAD_CLUSTERS)
-def test_an_invalid_cluster_is_refused(changes: dict[str, Any], words: str) -> None:
-    with pytest.raises(SpecError, match=words) as caught:
+@pytest.mark.parametrize(("changes", "expected"), BAD_CLUSTERS)
+def test_an_invalid_cluster_is_refused(changes: dict[str, Any], expected: str) -> None:
+    with pytest.raises(SpecError, match=expected) as caught:
         cluster(**changes)
     assert caught.value.hint
 
@@ -243,3 +243,9 @@ def test_an_unknown_peer_or_group_lists_the_existing_ones() -> None:
         spec.group("RaftNode00").peer("n9")
     with pytest.raises(NotFoundError, match=r"(?s)no group 'x'.*RaftNode00"):
         spec.group("x")
+
+
+def test_the_former_name_of_the_local_topology_is_still_read() -> None:
+    spec = ClusterSpec.local(base_port=20000, name="t")
+    assert '"topology":"local"' in spec.to_json()
+    assert ClusterSpec.from_json(spec.to_json().replace('"topology":"local"', '"topology":"pod"')) == spec

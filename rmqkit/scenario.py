@@ -31,6 +31,7 @@ from rmqkit.cluster.topics import create_topic, delete_consumer_group, delete_to
 from rmqkit.errors import FaultError, NotReadyError, plural
 from rmqkit.faults import Injection, Kill, Schedule, Step, inject, kill_leader
 from rmqkit.history import History
+from rmqkit.history.history import EXITED
 from rmqkit.load import SteadyTraffic, read_back
 from rmqkit.load.clients import SteadyConsumer
 from rmqkit.load.plan import SendPlan
@@ -158,7 +159,7 @@ def chaos(
     not_recovered: NotReadyError | None = None
 
     def exited(service: str, text: str) -> None:
-        history.add_fault_event("exit", "exited", service)
+        history.add_fault_event("exit", EXITED, service)
         on_progress(text)
 
     with cluster.auto_restart(exited), _new_topic(cluster, group=name, on_progress=on_progress) as topic:

@@ -31,6 +31,7 @@ from rmqkit.history.history import (
     FAULT_UNDONE,
     FIRST_ACK,
     FIRST_CONSUMED,
+    INJECTED,
     LAST_ACK,
     MEANING,
     NO_EFFECT,
@@ -90,7 +91,7 @@ def _group_by_fault(events: Iterable[Event]) -> list[list[Event]]:
     open_faults: dict[str, list[list[Event]]] = {}
     for event in sorted(events, key=lambda event: event.at_ns):
         same_kind = open_faults.setdefault(event.kind, [])
-        if not same_kind or (event.step == "injected" and _injection(same_kind[-1])):
+        if not same_kind or (event.step == INJECTED and _injection(same_kind[-1])):
             same_kind.append([])
             faults.append(same_kind[-1])
         own_events = same_kind[-1]
@@ -106,7 +107,7 @@ def _group_by_fault(events: Iterable[Event]) -> list[list[Event]]:
 
 
 def _injection(events: Iterable[Event]) -> Event | None:
-    return next((event for event in events if event.step == "injected"), None)
+    return next((event for event in events if event.step == INJECTED), None)
 
 
 # -- Gaps

@@ -90,7 +90,7 @@ class Cluster:
         self._containers = dict(containers or {})
         self.start_times: StartTimes | None = None
         self.excluded_by_faults: list[Sequence[Sequence[Peer]]] = []
-        """For each active fault, the sets of peers that it makes unavailable without stopping them, one at a time."""
+        """One entry for each active fault: the alternative sets of running peers that it may cut off."""
         self.expected_down: set[str] = set()
         self._on_exit: Callable[[str, str], None] | None = None
         self._recovering: set[str] = set()
@@ -227,6 +227,11 @@ class Cluster:
         brokers = {peer.service for peer in self.peer_set.peers}
         return tuple(service for service in self.services if service not in brokers)
 
+    def require_control(self, *targets: Peer | str) -> None:
+        """Raise the errors of :meth:`container_of` unless rmqkit can act on ``targets``, by default the first peer."""
+        for target in targets or self.peers[:1]:
+            self.container_of(target)
+
     def container_of(self, target: Peer | str) -> str:
         """Return the container id of a peer or service.
 
@@ -308,7 +313,7 @@ class Cluster:
 
     def _backend_for(self, target: Peer | str, *, down: bool | None = None) -> Backend:
         """Return the backend that acts on ``target``. ``down`` records whether its process is expected to be down."""
-        self.container_of(target)  # raises an error if there is none
+        self.require_control(target)
         assert self.backend is not None
         if down is not None:
             service = target.service if isinstance(target, Peer) else target

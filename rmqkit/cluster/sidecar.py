@@ -250,7 +250,7 @@ def store_of(cluster: Cluster, peer: Peer) -> str:
 
 def _backend_of(cluster: Cluster, what: str, feature: Feature) -> Backend:
     """Return the cluster's backend. Raises NotSupportedError if it lacks ``feature``."""
-    cluster.container_of(cluster.peers[0])  # raises an error if the cluster is read-only
+    cluster.require_control()
     assert cluster.backend is not None
     if reason := cluster.unsupported_reason(feature):
         raise NotSupportedError(f"{what}: {reason}", hint="use Docker (--backend docker, --rmq-backend docker)")

@@ -15,7 +15,7 @@ Rules for a driver:
 from __future__ import annotations
 
 import importlib
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from types import MappingProxyType
@@ -41,12 +41,12 @@ NATIVE = "native"
 JAVA = "java"
 GRPC = "grpc"
 _CLASSES = {
-    BUILT_IN: ("builtin", "BuiltIn"),
-    NATIVE: ("python_client", "Native"),
-    JAVA: ("java", "Java"),
-    GRPC: ("python_client", "Grpc"),
+    BUILT_IN: ("builtin", "BuiltInProducer", "BuiltInConsumer"),
+    NATIVE: ("python_client", "NativeProducer", "NativeConsumer"),
+    JAVA: ("java", "JavaProducer", "JavaConsumer"),
+    GRPC: ("python_client", "GrpcProducer", "GrpcConsumer"),
 }
-"""The module of each driver, and the first part of the names of its classes.
+"""The module of each driver, and its producer and consumer classes.
 
 A module is imported only when its driver is used, so that one client does not require the others.
 """
@@ -157,7 +157,7 @@ class DriverClient(Protocol):
 class DriverProducer(DriverClient, Protocol):
     """Sends through one client. Several threads may use it.
 
-    The constructor of a driver's class takes ``(target, *, group: str, ...)``.
+    The constructor of a driver's class takes ``(target, *, producer_group: str, ...)``.
     """
 
     hidden_retries: bool
@@ -178,7 +178,7 @@ class DriverProducer(DriverClient, Protocol):
 class DriverConsumer(DriverClient, Protocol):
     """Receives one topic through one client. Only one thread may use it.
 
-    The constructor of a driver's class takes ``(target, *, topic: str, group: str, expression: str = "*", ...)``. A new
+    The constructor of a driver's class takes ``(target, *, topic, consumer_group, expression="*", ...)``. A new
     group begins at the topic's first message.
     """
 
@@ -218,8 +218,8 @@ def open_producer(
 
     Raises UsageError for an unknown driver and DriverMissingError if its client is not installed.
     """
-    producer: DriverProducer = _import_class(driver, "Producer")(target, producer_group=producer_group, **options)
-    return producer
+    producer_class, _ = _import_classes(driver)
+    return producer_class(target, producer_group=producer_group, **options)
 
 
 def open_consumer(
@@ -230,13 +230,12 @@ def open_consumer(
     Raises the same errors as :func:`open_producer`, and OtherSubscriptionError if the group is online with another
     subscription.
     """
-    consumer_class = _import_class(driver, "Consumer")
+    _, consumer_class = _import_classes(driver)
     subscription = {"topic": topic, "consumer_group": consumer_group, "expression": expression}
     if driver != BUILT_IN:  # the built-in consumer checks this itself
         check_plain_text(target, driver=driver)
         check_group_subscription(target, **subscription)
-    consumer: DriverConsumer = consumer_class(target, **subscription, **options)
-    return consumer
+    return consumer_class(target, **subscription, **options)
 
 
 def check_driver(name: str) -> str:
@@ -246,6 +245,7 @@ def check_driver(name: str) -> str:
     return name
 
 
-def _import_class(driver: str, role: str) -> Any:
-    module, prefix = _CLASSES[check_driver(driver)]
-    return getattr(importlib.import_module(f"rmqkit.drivers.{module}"), prefix + role)
+def _import_classes(driver: str) -> tuple[Callable[..., DriverProducer], Callable[..., DriverConsumer]]:
+    module_name, producer, consumer = _CLASSES[check_driver(driver)]
+    module = importlib.import_module(f"rmqkit.drivers.{module_name}")
+    return getattr(module, producer), getattr(module, consumer)

@@ -10,7 +10,7 @@ from contextlib import AbstractContextManager, ExitStack, contextmanager
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import product
-from typing import Any, Final, Self
+from typing import Any, Self, TypeVar
 
 from rmqkit.client.broker import BrokerClient
 from rmqkit.client.nameserver import NameServerClient
@@ -24,14 +24,21 @@ from rmqkit.errors import FaultError, NoLeaderError, RmqkitError, UsageError, Wa
 from rmqkit.faults.fault import Fault, Revert, ensure_reverted
 from rmqkit.faults.process import Kill, Stop
 from rmqkit.history import Event, History
-from rmqkit.history.history import CAUGHT_UP, FAULT_UNDONE, LEADER_LOST, NO_EFFECT, PROBE_ACKED, SERVING
+from rmqkit.history.history import (
+    CAUGHT_UP,
+    ELECTED,
+    FAULT_UNDONE,
+    INJECTED,
+    LEADER_LOST,
+    NO_EFFECT,
+    PROBE_ACKED,
+    REGISTERED,
+    SERVING,
+)
 from rmqkit.transport.pool import ChannelPool
 from rmqkit.waiting import Pending, throttled, wait_until
 
-ELECTED: Final = "elected"
-"""A majority of the voters names this peer as the leader."""
-REGISTERED: Final = "registered"
-"""Every NameServer that answers lists the new leader as broker 0."""
+T = TypeVar("T")
 WATCH_INTERVAL_S = 0.02
 _POLL_TIMEOUT_S = 0.5
 """Timeout of a poll. After a timeout, the process is polled again over a new connection."""
@@ -75,20 +82,15 @@ class ElectionWatcher:
             return ", ".join(f"{voter} names {leader or 'nobody'}" for voter, leader in self._votes.items())
 
     def __enter__(self) -> Self:
-        questions: list[tuple[dict[str, Any], str, Callable[[], object]]] = []
         for address in self._nameservers:
             client = NameServerClient(self._pool, address, timeout_s=_POLL_TIMEOUT_S)
-            questions.append((self._routes, address, partial(self._broker_zero, client)))
-        for voter, replica in self._voters.items():
-            questions.append((self._votes, voter, partial(self._vote, replica)))
+            self._watch(address, partial(self._broker_zero, client), self._routes, forget=True)
+        for voter, peer in self._voters.items():
+            self._watch(voter, partial(self._vote, peer), self._votes)
         for peer in self._peers.values():
             if peer.address is not None:
                 broker = BrokerClient(self._pool, peer.address, timeout_s=_POLL_TIMEOUT_S)
-                questions.append((self._masters, peer.id, broker.leads))
-        for number, question in enumerate(questions):
-            name = f"rmqkit-watch-{number}"
-            self._threads.append(threading.Thread(target=self._poll, args=question, daemon=True, name=name))
-            self._threads[-1].start()
+                self._watch(peer.id, broker.leads, self._masters)
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -110,30 +112,35 @@ class ElectionWatcher:
         broker = nameserver.cluster_info().brokers.get(self._group)
         return broker.addresses.get(0) if broker is not None else None
 
-    def _poll(self, answers: dict[str, Any], name: str, question: Callable[[], object]) -> None:
-        """Poll one process, and report the steps that its answers complete.
+    def _watch(self, name: str, ask: Callable[[], T], answers: dict[str, T], *, forget: bool = False) -> None:
+        """Poll one process in a new thread. If a poll fails, its previous answer stays valid, unless ``forget``."""
 
-        A change is dated after the previous answer. If a poll fails, the previous answer stays valid, except for a
-        NameServer.
-        """
+        def record(answer: dict[str, T]) -> None:
+            if forget:
+                answers.pop(name, None)
+            answers.update(answer)
+
+        thread = threading.Thread(target=self._poll, args=(name, ask, record), daemon=True, name=f"rmqkit-watch-{name}")
+        self._threads.append(thread)
+        thread.start()
+
+    def _poll(self, name: str, ask: Callable[[], T], record: Callable[[dict[str, T]], None]) -> None:
+        """Record the answers of one process, and report the steps that they complete, with the precision of a poll."""
         answered_ns = time.monotonic_ns()
         while not self._stopping.is_set():
             asked_ns = time.monotonic_ns()
             try:
-                answer = {name: question()}
+                answer = {name: ask()}
             except RmqkitError:
                 answer = {}
             now_ns = time.monotonic_ns()
             with self._lock:
                 if self._stopping.is_set():
                     return
-                vote = self._votes.get(name)
-                if answer:
-                    answers.update(answer)
-                else:
-                    self._routes.pop(name, None)
-                left = [(LEADER_LOST, name)] if vote is not None and self._votes[name] != vote else []
-                for step, subject in (*left, *self._steps()):
+                votes = dict(self._votes)
+                record(answer)
+                lost = [(LEADER_LOST, voter) for voter, vote in votes.items() if vote not in (None, self._votes[voter])]
+                for step, subject in (*lost, *self._steps()):
                     target = _event_target(self._peer_set, self._group, subject)
                     self._on_event(step, target, at_ns=now_ns, within_s=(now_ns - answered_ns) / 1e9)
             answered_ns = asked_ns if answer else answered_ns
@@ -224,13 +231,13 @@ class Injection:
         """Apply the fault. Called by :func:`inject`."""
         self.started_ns = time.monotonic_ns()
         if not self.fault.applies_quickly:
-            self.record("injected")
+            self.record(INJECTED)
             self._revert = self.fault.apply(cluster, self.targets)
             return
         # Signals wait until the revert function is known.
         with signals_deferred():
             self._revert = self.fault.apply(cluster, self.targets)
-        self.record("injected", at_ns=self.started_ns, took_s=(time.monotonic_ns() - self.started_ns) / 1e9)
+        self.record(INJECTED, at_ns=self.started_ns, took_s=(time.monotonic_ns() - self.started_ns) / 1e9)
 
     def revert(self, cluster: Cluster, groups: Iterable[str]) -> None:
         """Revert the fault. Called by :func:`inject`."""
@@ -240,7 +247,7 @@ class Injection:
             cluster.mark_recovering(group)
         if self.packets == 0:
             self.record(NO_EFFECT)
-        if any(event.step == "injected" for event in self.events):
+        if any(event.step == INJECTED for event in self.events):
             self.record(FAULT_UNDONE)
 
     def __str__(self) -> str:
@@ -309,7 +316,7 @@ def _check_injectable(
 ) -> tuple[tuple[Peer, ...], list[Peer]]:
     """Return the targets of a fault and the leaders of its groups. Raises an error if the fault is not possible."""
     if not cluster.services:
-        cluster.container_of(cluster.peers[0])  # raises ReadOnlyClusterError
+        cluster.require_control()
     if reason := fault.unsupported_reason(cluster):
         raise FaultError(f"cannot {fault} here: {reason}")
     if failover and (reason := cluster.peer_set.replication.no_election_reason):
@@ -437,10 +444,10 @@ def _wait_failover(
 
 def _completed_steps(injection: Injection) -> list[str]:
     """Return the steps of the latest failover. A new leader may step down, and another one be elected (dledger #60)."""
-    steps = ["injected"]
+    steps = [INJECTED]
     for event in tuple(injection.events):
         if event.step == ELECTED:
-            steps = ["injected", ELECTED]
+            steps = [INJECTED, ELECTED]
         elif event.step in (SERVING, REGISTERED):
             steps.append(event.step)
     return steps

@@ -26,8 +26,7 @@ class ProcessFault(PeerFault):
     def targets(self, cluster: Cluster) -> tuple[Peer, ...]:
         """Return the peers. Raises NotFoundError if rmqkit cannot control a peer's process."""
         targets = PeerFault.targets(self, cluster)
-        for peer in targets:
-            cluster.container_of(peer)
+        cluster.require_control(*targets)
         return targets
 
 
@@ -211,7 +210,7 @@ class NameServerFault(Fault):
         return ""
 
     def targets(self, cluster: Cluster) -> tuple[Peer, ...]:
-        self.names(cluster)
+        self.names(cluster)  # rejects an unknown name before anything is changed
         return ()
 
     def target_text(self, cluster: Cluster, targets: Sequence[Peer]) -> str:  # noqa: ARG002

@@ -143,25 +143,30 @@ def driver_of(sender: str) -> str:
     return sender.partition("/")[0]
 
 
+INJECTED, EXITED = "injected", "exited"
 LEADER_LOST = "leader-lost"
 """A voter no longer names the leader that it named before."""
+ELECTED = "elected"
+"""A majority of the voters names this peer as the leader."""
 SERVING = "serving"
 """The live configuration of the new leader's broker says that it is the master."""
+REGISTERED = "registered"
+"""Every NameServer that answers lists the new leader as broker 0."""
 PROBE_ACKED, NO_EFFECT, FAULT_UNDONE, CAUGHT_UP = "probe-acked", "no-effect", "undone", "caught-up"
 LAST_ACK, FIRST_ACK, SLOWEST, FIRST_CONSUMED = "last-ack", "first-ack", "slowest-client", "first-consumed"
 MEANING = {
     LAST_ACK: "{who}: last acknowledgement before the outage",
-    "injected": "fault injected{took}",
+    INJECTED: "fault injected{took}",
     LEADER_LOST: "{who} lost contact with the leader",
-    "elected": "{who} elected as leader",
+    ELECTED: "{who} elected as leader",
     SERVING: "{who} accepts messages as master",
-    "registered": "every NameServer lists {who} as broker 0",
+    REGISTERED: "every NameServer lists {who} as broker 0",
     PROBE_ACKED: "{who} acknowledged rmqkit's own message",
     FIRST_ACK: "{who}: first acknowledgement after {gap}",
     SLOWEST: "{who}: the longest time without an acknowledgement, {gap}",
     FIRST_CONSUMED: "{who}: first delivery after the outage",
     NO_EFFECT: "{who}: no packet was affected",
-    "exited": "{who} exited by itself",
+    EXITED: "{who} exited by itself",
     FAULT_UNDONE: "{who}: fault undone",
     CAUGHT_UP: "{who} is back, and every replica has caught up",
 }
@@ -343,7 +348,7 @@ class History:
         event = Event(kind, step, target, at_ns, round(within_s * 1e9), round(took_s * 1e9))
         with self.storage.lock:
             self.fault_events.append(event)
-        if step in ("injected", FAULT_UNDONE):  # if the run is killed, its files say what was done to the cluster
+        if step in (INJECTED, FAULT_UNDONE):  # if the run is killed, its files say what was done to the cluster
             with suppress(MachineError):
                 self.storage.write_index()
         return event

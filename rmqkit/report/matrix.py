@@ -22,7 +22,7 @@ from rmqkit.artifacts.run_folder import check_format, check_target, ensure_avail
 from rmqkit.checks import LOST, AckGap, Outage, Timeline, Verdict, lost_ids, outages, timelines
 from rmqkit.errors import MachineError, UsageError
 from rmqkit.history import Event, History
-from rmqkit.history.history import CAUGHT_UP, FAULT_UNDONE, FIRST_ACK, LEADER_LOST, SERVING
+from rmqkit.history.history import CAUGHT_UP, ELECTED, FAULT_UNDONE, FIRST_ACK, LEADER_LOST, SERVING
 from rmqkit.replication import DLEDGER
 from rmqkit.report import write_files
 from rmqkit.report.analysis import NO_VALUE, TextTable, format_count, format_milliseconds, format_rate
@@ -38,7 +38,7 @@ JUDGED: Final = (FAILED, INCONCLUSIVE, PASSED)
 
 PHASES: Final[Mapping[str, str]] = {
     LEADER_LOST: "leader missed",
-    "elected": "successor elected",
+    ELECTED: "successor elected",
     SERVING: "it serves",
     "registered": "NameServers name it",
     FIRST_ACK: "client served",
@@ -110,7 +110,7 @@ def _first_leader_change(fault: Timeline) -> dict[str, Event]:
     for event in fault.events:
         if event.step in PHASES and (fault.since_s(event) or 0) > 0:
             events.setdefault(event.step, event)
-    return {name: events[name] for name in PHASES if name in events} if "elected" in events else {}
+    return {name: events[name] for name in PHASES if name in events} if ELECTED in events else {}
 
 
 def _recovery_s(fault: Timeline) -> float | None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from rmqkit.checks import Timeline, Verdict
-from rmqkit.history.history import CAUGHT_UP, FAULT_UNDONE, FIRST_ACK
+from rmqkit.history.history import CAUGHT_UP, ELECTED, FAULT_UNDONE, FIRST_ACK
 
 FAULT_COLUMNS = ("Fault", "Target", "Outage", "Election", "Recovery")
 
@@ -24,5 +24,5 @@ def fault_row(timeline: Timeline) -> list[str]:
     gaps = [event.took_ns / 1e9 for event in timeline.events if event.step == FIRST_ACK]
     caught_up, undone = first.get(CAUGHT_UP), first.get(FAULT_UNDONE)
     recovery = caught_up - (undone or 0.0) if caught_up is not None else None
-    times_s = (max(gaps, default=None), first.get("elected"), recovery)
+    times_s = (max(gaps, default=None), first.get(ELECTED), recovery)
     return [timeline.fault, timeline.target, *("-" if time_s is None else f"{time_s:.1f} s" for time_s in times_s)]

@@ -35,7 +35,6 @@ from rmqkit.faults.disk_clock import PARTS
 from rmqkit.faults.fault import Fault
 from rmqkit.faults.network import NetworkFault, ShapedFault
 from rmqkit.spec.spec import ClusterSpec
-from rmqkit.waiting import Pending, wait_until
 
 SPEC = ClusterSpec.local(base_port=20000)
 NETWORK = [kind for kind in FAULTS.values() if issubclass(kind, NetworkFault)]
@@ -200,7 +199,7 @@ def task_of(folder: Path, *, undo: str = "rm -f done\n") -> SidecarTask:
 
 
 def run_sidecar(task: SidecarTask, folder: Path, *, auto_revert_s: float) -> subprocess.Popen[str]:
-    script = task.script(auto_revert_s).replace("sleep ", "touch waiting; sleep ", 1)
+    script = task.script(auto_revert_s)
     return subprocess.Popen(["sh", "-c", script], cwd=folder, text=True, stdout=subprocess.PIPE, stderr=subprocess.PIPE)
 
 
@@ -213,8 +212,8 @@ def test_a_fault_is_undone_at_its_deadline(tmp_path: Path) -> None:
 
 def test_a_fault_is_undone_on_request(tmp_path: Path) -> None:
     sidecar = run_sidecar(task_of(tmp_path), tmp_path, auto_revert_s=30)
-    ready = tmp_path / "waiting"
-    wait_until(lambda: ready.exists() or Pending("not yet"), label="the guard waits", timeout_s=20)
+    assert sidecar.stdout is not None
+    assert sidecar.stdout.readline() == f"{CHANGED_PREFIX}0\n"
     assert (tmp_path / "done").exists()
     sidecar.send_signal(signal.SIGTERM)
     output, _ = sidecar.communicate(timeout=20)

@@ -21,7 +21,8 @@ from pathlib import Path
 
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.build import image_name
-from rmqkit.cluster.ownership import Owner, reserve_block
+from rmqkit.cluster.ownership import Owner
+from rmqkit.cluster.ports import reserve_block
 from rmqkit.spec.spec import ClusterSpec, local_ports_needed
 from rmqkit.waiting import Pending, wait_until
 

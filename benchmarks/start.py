@@ -15,8 +15,8 @@ from rmqkit.client.outcomes import Acknowledged
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.build import image_name
 from rmqkit.cluster.cluster import new_cluster_name
-from rmqkit.cluster.ownership import reserve_block
 from rmqkit.cluster.peers import from_spec
+from rmqkit.cluster.ports import reserve_block
 from rmqkit.cluster.readiness import probe_write
 from rmqkit.cluster.status import fetch_status
 from rmqkit.spec.broker_conf import broker_config, nameserver_config

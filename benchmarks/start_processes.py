@@ -24,7 +24,7 @@ from rmqkit.cluster.backends.choice import process_backend
 from rmqkit.cluster.backends.docker import DockerBackend
 from rmqkit.cluster.backends.process import ProcessBackend, plan_processes
 from rmqkit.cluster.backends.supervisor import bound_to_parent
-from rmqkit.cluster.ownership import reserve_block
+from rmqkit.cluster.ports import reserve_block
 from rmqkit.settings import Settings
 from rmqkit.spec.spec import ClusterSpec, local_ports_needed
 

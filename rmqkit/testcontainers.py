@@ -16,7 +16,8 @@ from rmqkit.cluster.backends.choice import build_if_missing
 from rmqkit.cluster.backends.docker import DockerBackend
 from rmqkit.cluster.build import image_name
 from rmqkit.cluster.cluster import Cluster, new_cluster_name
-from rmqkit.cluster.ownership import Owner, reserve_block
+from rmqkit.cluster.ownership import Owner
+from rmqkit.cluster.ports import reserve_block
 from rmqkit.cluster.readiness import START_POLL_INTERVAL_S, proxy_error
 from rmqkit.errors import BrokerExitedError, EngineError, RemoteError, TransportError, UsageError
 from rmqkit.settings import Settings

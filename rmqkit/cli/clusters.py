@@ -43,8 +43,10 @@ from rmqkit.cluster.backends.choice import (
 )
 from rmqkit.cluster.build import BuildRequest, build_progress, image_name
 from rmqkit.cluster.cluster import Cluster
-from rmqkit.cluster.ownership import FIRST_PORT, OwnedCluster, reserve_block, signals_deferred, sigterm_as_exception
+from rmqkit.cluster.ownership import OwnedCluster
+from rmqkit.cluster.ports import FIRST_PORT, reserve_block
 from rmqkit.cluster.sidecar import revert_orphaned
+from rmqkit.cluster.signals import signals_deferred, sigterm_as_exception
 from rmqkit.errors import NotFoundError, UsageError, plural
 from rmqkit.faults import kill_leader as kill_leader_of
 from rmqkit.history import History

@@ -37,7 +37,7 @@ from rmqkit.cli.output import EXIT_FAILED, EXIT_INCONCLUSIVE, EXIT_INTERRUPTED, 
 from rmqkit.cli.results import timestamped_name, write_history, write_run
 from rmqkit.client.access import access_of
 from rmqkit.cluster.cluster import Cluster
-from rmqkit.cluster.ownership import sigterm_as_exception
+from rmqkit.cluster.signals import sigterm_as_exception
 from rmqkit.cluster.topics import wait_topic_everywhere
 from rmqkit.drivers import BUILT_IN, JAVA, Target, open_producer
 from rmqkit.errors import MachineError, ReadOnlyClusterError, RmqkitError, UsageError, plural, printable

@@ -35,7 +35,7 @@ from rmqkit.cli.runs import format_options, new_cluster
 from rmqkit.cluster.backends.backend import AUTO, PROCESS
 from rmqkit.cluster.backends.choice import build_if_missing, connect_backend
 from rmqkit.cluster.cluster import Cluster
-from rmqkit.cluster.ownership import sigterm_as_exception
+from rmqkit.cluster.signals import sigterm_as_exception
 from rmqkit.errors import MachineError, RmqkitError, UsageError, plural
 from rmqkit.faults import Schedule, Step
 from rmqkit.faults.schedule import parse_scenarios, scenario_step

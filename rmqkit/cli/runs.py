@@ -38,7 +38,8 @@ from rmqkit.cli.results import RunRecorder, detail_lines, result_lines, write_hi
 from rmqkit.cluster.backends.backend import Feature
 from rmqkit.cluster.backends.choice import build_if_missing, connect_backend
 from rmqkit.cluster.cluster import Cluster
-from rmqkit.cluster.ownership import on_free_ports, sigterm_as_exception
+from rmqkit.cluster.ports import on_free_ports
+from rmqkit.cluster.signals import sigterm_as_exception
 from rmqkit.errors import FaultError, SpecError, UsageError
 from rmqkit.faults import Fault, Schedule, Step
 from rmqkit.faults.disk_clock import MAX_MESSAGES_KEPT, DiskFull

@@ -18,7 +18,7 @@ from rmqkit.cli.options import AsJson, ClusterOptions, Group, MaxOutage, Timeout
 from rmqkit.cli.output import EXIT_FAILED, EXIT_INCONCLUSIVE, EXIT_OK, say, show, show_json, table
 from rmqkit.cli.results import detail_lines, result_lines
 from rmqkit.cluster.cluster import Cluster
-from rmqkit.cluster.ownership import sigterm_as_exception
+from rmqkit.cluster.signals import sigterm_as_exception
 from rmqkit.errors import EngineError, NotFoundError, RmqkitError, UsageError
 from rmqkit.history import load_history, query
 from rmqkit.report import load_report, recheck_run, render_report

@@ -17,10 +17,11 @@ from rmqkit.client.nameserver import NameServerClient
 from rmqkit.cluster.backends.backend import Backend, Feature, ProcessState
 from rmqkit.cluster.backends.choice import docker_backend
 from rmqkit.cluster.build import BuildInfo, image_name
-from rmqkit.cluster.ownership import reserve_block, signals_deferred, sigterm_as_exception
 from rmqkit.cluster.peers import Peer, PeerSet, Project, discover, find_project, from_spec
+from rmqkit.cluster.ports import reserve_block
 from rmqkit.cluster.readiness import wait_caught_up, wait_ready
 from rmqkit.cluster.security import redact, secret_keys, security_for
+from rmqkit.cluster.signals import signals_deferred, sigterm_as_exception
 from rmqkit.cluster.status import ClusterStatus, GroupStatus, fetch_status
 from rmqkit.errors import (
     BrokerExitedError,

@@ -18,7 +18,8 @@ from pathlib import Path
 from typing import IO, TYPE_CHECKING
 
 from rmqkit.cluster.backends.backend import Backend, Feature, HelperSpec
-from rmqkit.cluster.ownership import locked_on_this_machine, signals_deferred
+from rmqkit.cluster.ports import locked_on_this_machine
+from rmqkit.cluster.signals import signals_deferred
 from rmqkit.errors import EngineError, FaultError, NotSupportedError, RmqkitError, WaitTimeoutError
 from rmqkit.waiting import Pending, wait_until
 

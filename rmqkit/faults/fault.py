@@ -11,8 +11,8 @@ from typing import Any, ClassVar, Final, Self, TypeVar
 
 from rmqkit.cluster.backends.backend import Feature
 from rmqkit.cluster.cluster import Cluster
-from rmqkit.cluster.ownership import signals_deferred
 from rmqkit.cluster.peers import Peer
+from rmqkit.cluster.signals import signals_deferred
 from rmqkit.errors import NotFoundError, RmqkitError, UsageError, plural
 
 T = TypeVar("T")

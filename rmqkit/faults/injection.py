@@ -16,9 +16,9 @@ from rmqkit.client.broker import BrokerClient
 from rmqkit.client.nameserver import NameServerClient
 from rmqkit.client.outcomes import Acknowledged
 from rmqkit.cluster.cluster import Cluster
-from rmqkit.cluster.ownership import signals_deferred
 from rmqkit.cluster.peers import Peer, PeerSet
 from rmqkit.cluster.readiness import POLL_INTERVAL_S, probe_write
+from rmqkit.cluster.signals import signals_deferred
 from rmqkit.cluster.status import fetch_peer_status
 from rmqkit.errors import FaultError, NoLeaderError, RmqkitError, UsageError, WaitTimeoutError
 from rmqkit.faults.fault import Fault, Revert, ensure_reverted

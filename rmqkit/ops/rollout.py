@@ -18,10 +18,10 @@ from rmqkit.cluster.backends.docker_command import (
     ProcessKey,
     last_lines,
 )
-from rmqkit.cluster.ownership import signals_deferred
 from rmqkit.cluster.peers import Peer, PeerSet, from_spec
 from rmqkit.cluster.readiness import METRICS_TIMEOUT_S, trigger_replication, wait_ready
 from rmqkit.cluster.security import redact, secret_keys
+from rmqkit.cluster.signals import signals_deferred
 from rmqkit.cluster.status import (
     ClusterStatus,
     GroupStatus,

@@ -28,8 +28,8 @@ from rmqkit.cluster.backends.docker_command import (
     last_lines,
 )
 from rmqkit.cluster.cluster import Cluster
-from rmqkit.cluster.ownership import sigterm_as_exception
 from rmqkit.cluster.peers import PeerSet, detect_replication, from_configs, from_spec
+from rmqkit.cluster.signals import sigterm_as_exception
 from rmqkit.cluster.status import ClusterStatus, fetch_and_compare, fetch_status
 from rmqkit.errors import EngineError, ImageError, RequestTimeoutError, RmqkitError, UsageError, plural
 from rmqkit.ops.changes import Action, Change, DesiredProcess, compare

@@ -179,7 +179,7 @@ def prepare_report(directory: Path) -> Path:
 def write_report(directory: Path, **artifacts: Any) -> Path:
     """Write the data, the figures and the page of a run into a new or empty folder. Returns the path of the page.
 
-    The arguments are those of :func:`write_artifacts`. If drawing fails, the data is already saved, and
+    ``history`` and ``summary`` are required; see :func:`write_artifacts`. If drawing fails, the data is saved, and
     ``rmqkit report DIR`` draws the page later. Also raises MachineError if a library is missing.
     """
     report = write_artifacts(prepare_report(directory), **artifacts)

@@ -13,7 +13,7 @@ from load_command import LoadCommand
 from testcontainers.core.config import testcontainers_config
 
 from rmqkit.cluster import Cluster
-from rmqkit.cluster.ownership import reserve_block
+from rmqkit.cluster.ports import reserve_block
 from rmqkit.cluster.topics import create_topic
 from rmqkit.drivers import GRPC
 from rmqkit.errors import RemoteError

@@ -24,7 +24,7 @@ from rmqkit.client.outcomes import Acknowledged, Refused
 from rmqkit.client.producer import Producer
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.backends.docker import DockerBackend
-from rmqkit.cluster.ownership import reserve_block
+from rmqkit.cluster.ports import reserve_block
 from rmqkit.cluster.topics import wait_topic_everywhere
 from rmqkit.errors import ConnectionLostError, NotReadyError, RemoteError, TransportError
 from rmqkit.faults import kill_leader

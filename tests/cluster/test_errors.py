@@ -18,8 +18,8 @@ from rmqkit.cluster import Cluster
 from rmqkit.cluster.backends import docker
 from rmqkit.cluster.backends.docker import DockerBackend
 from rmqkit.cluster.build import BuildRequest, image_name
-from rmqkit.cluster.ownership import PortBlock, reserve_block
 from rmqkit.cluster.peers import Peer
+from rmqkit.cluster.ports import PortBlock, reserve_block
 from rmqkit.cluster.status import ClusterStatus
 from rmqkit.errors import (
     BrokerExitedError,

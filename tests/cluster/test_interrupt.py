@@ -17,7 +17,7 @@ import pytest
 from leftovers import resources_of
 
 from rmqkit.cluster import Cluster
-from rmqkit.cluster.ownership import reserve_block
+from rmqkit.cluster.ports import reserve_block
 from rmqkit.errors import PortInUseError
 from rmqkit.fixtures.plugin import versions
 from rmqkit.spec.spec import ClusterSpec

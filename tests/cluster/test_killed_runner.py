@@ -23,7 +23,7 @@ from typing import Any
 import pytest
 from leftovers import resources_of
 
-from rmqkit.cluster.ownership import ports_in_use, reserve_block
+from rmqkit.cluster.ports import ports_in_use, reserve_block
 from rmqkit.fixtures.plugin import versions
 from rmqkit.spec.spec import local_ports_needed
 from rmqkit.waiting import Pending, wait_until
@@ -42,7 +42,7 @@ from pathlib import Path
 
 import pytest
 
-from rmqkit.cluster.ownership import PortBlock
+from rmqkit.cluster.ports import PortBlock
 from rmqkit.faults import inject, create_fault
 from rmqkit.spec.spec import local_ports_needed
 

@@ -9,7 +9,7 @@ from rmqkit.cluster import Cluster
 from rmqkit.cluster.backends.backend import Backend
 from rmqkit.cluster.backends.docker import ROLE_DISKS, DockerBackend
 from rmqkit.cluster.build import image_name
-from rmqkit.cluster.ownership import reserve_block
+from rmqkit.cluster.ports import reserve_block
 from rmqkit.errors import EngineError
 from rmqkit.faults import PowerCut, Stop, inject
 from rmqkit.fixtures.helpers import RmqAdmin

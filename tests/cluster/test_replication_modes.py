@@ -9,7 +9,7 @@ from rmqkit.cli import main
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.backends.backend import Backend
 from rmqkit.cluster.build import image_name
-from rmqkit.cluster.ownership import reserve_block
+from rmqkit.cluster.ports import reserve_block
 from rmqkit.errors import FaultError
 from rmqkit.faults import Kill, inject, kill_leader
 from rmqkit.fixtures.helpers import RmqAdmin, RmqProducer

@@ -22,7 +22,7 @@ from rmqkit.client.pull import read_topic_from
 from rmqkit.client.transactions import CheckBack, Decision, TransactionOutcome, TransactionProducer
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.backends.docker import DockerBackend
-from rmqkit.cluster.ownership import reserve_block
+from rmqkit.cluster.ports import reserve_block
 from rmqkit.cluster.topics import create_topic, wait_topic_everywhere
 from rmqkit.faults import kill_leader
 from rmqkit.history import COMMIT, HALF, ROLLBACK, History, Outcome, SendRecord

@@ -11,7 +11,7 @@ from known_bug import BugFinding, BugStatus
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.backends.docker import DockerBackend
 from rmqkit.cluster.build import BuildRequest, image_name
-from rmqkit.cluster.ownership import reserve_block
+from rmqkit.cluster.ports import reserve_block
 from rmqkit.replication import DLEDGER
 from rmqkit.settings import Settings
 from rmqkit.spec.spec import ClusterSpec, local_ports_needed

@@ -22,7 +22,7 @@ from rmqkit.cluster import Cluster
 from rmqkit.cluster.backends.distribution import Cache
 from rmqkit.cluster.backends.process import ProcessBackend
 from rmqkit.cluster.backends.supervisor import Disk, start_time
-from rmqkit.cluster.ownership import ports_in_use, reserve_block
+from rmqkit.cluster.ports import ports_in_use, reserve_block
 from rmqkit.cluster.sidecar import SidecarTask, run_sidecar
 from rmqkit.faults import CutNameServer, Isolate
 from rmqkit.faults.network import CHAIN_PREFIX

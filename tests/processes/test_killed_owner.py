@@ -18,7 +18,7 @@ from rmqkit.cluster import Cluster
 from rmqkit.cluster.backends import distribution
 from rmqkit.cluster.backends.distribution import Cache
 from rmqkit.cluster.backends.process import ANY_ADDRESS, ProcessBackend, cluster_records
-from rmqkit.cluster.ownership import ports_in_use, reserve_block
+from rmqkit.cluster.ports import ports_in_use, reserve_block
 from rmqkit.spec.spec import ClusterSpec, local_ports_needed
 from rmqkit.waiting import Pending, wait_until
 

@@ -16,7 +16,7 @@ from pathlib import Path
 
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.build import image_name
-from rmqkit.cluster.ownership import reserve_block
+from rmqkit.cluster.ports import reserve_block
 from rmqkit.cluster.sidecar import copy_store
 from rmqkit.cluster.topics import create_topic, wait_topic_everywhere
 from rmqkit.faults import kill_leader

@@ -50,7 +50,9 @@ from rmqkit.cluster.build import (
     stage_checkout,
     tag_of,
 )
-from rmqkit.cluster.ownership import Owner, run_lines, signals_deferred, take_lock
+from rmqkit.cluster.ownership import Owner
+from rmqkit.cluster.ports import take_lock
+from rmqkit.cluster.signals import run_lines, signals_deferred
 from rmqkit.errors import DistributionError, ImageError, MachineError, UsageError
 from rmqkit.resources import images_dir, temp_prefix
 from rmqkit.settings import DEFAULT_VERSION

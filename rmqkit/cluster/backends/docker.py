@@ -53,19 +53,10 @@ from rmqkit.cluster.build import (
     image_name,
     stage_checkout,
 )
-from rmqkit.cluster.ownership import (
-    FIRST_PORT,
-    LAST_PORT,
-    OWNER_LABELS,
-    OwnedCluster,
-    Owner,
-    check_ports,
-    locked_on_this_machine,
-    port_in_use,
-    run_lines,
-    signals_deferred,
-)
+from rmqkit.cluster.ownership import OWNER_LABELS, OwnedCluster, Owner
+from rmqkit.cluster.ports import FIRST_PORT, LAST_PORT, check_ports, locked_on_this_machine, port_in_use
 from rmqkit.cluster.security import SecretFile, secret_files
+from rmqkit.cluster.signals import run_lines, signals_deferred
 from rmqkit.errors import ComposeError, EngineError, ImageError, NotFoundError, WaitTimeoutError
 from rmqkit.resources import images_dir, remove_stale_files, temp_prefix
 from rmqkit.spec.broker_conf import DATA_DIR, STORE_DIR

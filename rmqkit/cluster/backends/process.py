@@ -40,7 +40,9 @@ from rmqkit.cluster.backends.java import (
     required_java,
 )
 from rmqkit.cluster.build import BuildInfo, BuildRequest, OnLine, ignore, image_name
-from rmqkit.cluster.ownership import OwnedCluster, Owner, check_ports, machine_id, signals_deferred
+from rmqkit.cluster.ownership import OwnedCluster, Owner, machine_id
+from rmqkit.cluster.ports import check_ports
+from rmqkit.cluster.signals import signals_deferred
 from rmqkit.errors import EngineError, MachineError, NotFoundError, NotSupportedError, UsageError
 from rmqkit.resources import remove_stale_files
 from rmqkit.settings import Settings

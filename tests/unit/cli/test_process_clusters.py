@@ -15,7 +15,8 @@ from process_parts import fake_distribution, fake_java
 from rmqkit.cli.output import EXIT_INTERRUPTED, EXIT_MACHINE, EXIT_OK, EXIT_USAGE
 from rmqkit.cluster.backends.distribution import Cache
 from rmqkit.cluster.backends.process import ProcessBackend, cluster_records, end_cluster
-from rmqkit.cluster.ownership import reserve_block, started_from
+from rmqkit.cluster.ownership import started_from
+from rmqkit.cluster.ports import reserve_block
 from rmqkit.spec.spec import ClusterSpec
 
 

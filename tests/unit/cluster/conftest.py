@@ -10,7 +10,7 @@ from process_parts import NOT_ROOT, fake_distribution, fake_java
 
 from rmqkit.cluster.backends.distribution import Cache
 from rmqkit.cluster.backends.process import ProcessBackend
-from rmqkit.cluster.ownership import reserve_block
+from rmqkit.cluster.ports import reserve_block
 from rmqkit.spec.spec import ClusterSpec
 
 

@@ -10,14 +10,14 @@ from contextlib import contextmanager
 
 import pytest
 
-from rmqkit.cluster import ownership
-from rmqkit.cluster.ownership import PortBlock, ports_in_use, reserve_block
+from rmqkit.cluster import ports as port_range
+from rmqkit.cluster.ports import PortBlock, ports_in_use, reserve_block
 from rmqkit.errors import PortInUseError
 from rmqkit.spec.spec import ClusterSpec
 
 HOLDER = """
 import sys
-from rmqkit.cluster.ownership import reserve_block
+from rmqkit.cluster.ports import reserve_block
 with reserve_block(int(sys.argv[1]), seed=int(sys.argv[2])) as block:
     print(block.base, flush=True)
     sys.stdin.read()
@@ -64,19 +64,19 @@ def test_port_blocks_lie_outside_the_ephemeral_range() -> None:
     with open("/proc/sys/net/ipv4/ip_local_port_range", encoding="ascii") as file:  # noqa: PTH123
         lowest = int(file.read().split()[0])
     with reserve_block(100) as block:
-        assert block.base >= ownership.FIRST_PORT
-        assert block.base + block.size <= min(ownership.LAST_PORT, lowest)
+        assert block.base >= port_range.FIRST_PORT
+        assert block.base + block.size <= min(port_range.LAST_PORT, lowest)
 
 
 def test_port_blocks_avoid_the_ports_of_the_committed_compose_file() -> None:
-    stock = [port for port in ClusterSpec.stock().ports() if port >= ownership.FIRST_PORT]
+    stock = [port for port in ClusterSpec.stock().ports() if port >= port_range.FIRST_PORT]
     assert stock
-    assert min(stock) >= ownership.LAST_PORT
+    assert min(stock) >= port_range.LAST_PORT
 
 
 def test_running_out_of_port_blocks_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(ownership, "FIRST_PORT", 18_000)
-    monkeypatch.setattr(ownership, "LAST_PORT", 18_090)
+    monkeypatch.setattr(port_range, "FIRST_PORT", 18_000)
+    monkeypatch.setattr(port_range, "LAST_PORT", 18_090)
     with (
         reserve_block(40, seed=1),
         reserve_block(40, seed=1),

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from rmqkit.cluster.backends.process import ProcessBackend
-from rmqkit.cluster.ownership import reserve_block
+from rmqkit.cluster.ports import reserve_block
 from rmqkit.errors import (
     EngineError,
     MachineError,

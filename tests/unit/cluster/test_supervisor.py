@@ -22,7 +22,7 @@ from rmqkit.cluster.backends.process import (
     supervisor_answers,
 )
 from rmqkit.cluster.backends.supervisor import start_time
-from rmqkit.cluster.ownership import ports_in_use, reserve_block
+from rmqkit.cluster.ports import ports_in_use, reserve_block
 from rmqkit.errors import EngineError, WaitTimeoutError
 from rmqkit.waiting import Pending, wait_until
 

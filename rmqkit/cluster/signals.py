@@ -1,0 +1,68 @@
+"""Ctrl-C and SIGTERM must not interrupt a clean-up, or leave a child process behind."""
+
+from __future__ import annotations
+
+import signal
+import subprocess
+import threading
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import AbstractContextManager, ExitStack, contextmanager
+from types import FrameType
+from typing import Any
+
+
+class Terminated(KeyboardInterrupt):
+    """SIGTERM arrived. A KeyboardInterrupt, so that everything that cleans up after Ctrl-C also runs after SIGTERM."""
+
+
+@contextmanager
+def _handling(*numbers: int, handler: Callable[[int, FrameType | None], None]) -> Iterator[None]:
+    """Handle signals during the block. Does nothing outside the main thread, where signals never arrive."""
+    in_main_thread = threading.current_thread() is threading.main_thread()
+    before = {number: signal.signal(number, handler) for number in numbers if in_main_thread}
+    try:
+        yield
+    finally:
+        for number, previous in before.items():
+            signal.signal(number, previous)
+
+
+def sigterm_as_exception() -> AbstractContextManager[None]:
+    """Raise :class:`Terminated` in the main thread on SIGTERM during the block, so that every ``finally`` runs."""
+
+    def unwind(_signal: int, _frame: FrameType | None) -> None:
+        raise Terminated
+
+    return _handling(signal.SIGTERM, handler=unwind)
+
+
+@contextmanager
+def signals_deferred() -> Iterator[None]:
+    """Defer SIGINT and SIGTERM until the end of the block. For short, bounded clean-up only."""
+    arrived: list[int] = []
+    try:
+        with _handling(signal.SIGINT, signal.SIGTERM, handler=lambda number, _frame: arrived.append(number)):
+            yield
+    finally:
+        if arrived:
+            signal.raise_signal(arrived[0])
+
+
+def run_lines(command: Sequence[str], on_line: Callable[[str], None], **options: Any) -> int:
+    """Run a command, and call ``on_line`` with each line of its output and errors. Returns its exit code.
+
+    ``options`` are passed to :class:`subprocess.Popen`. An interruption terminates the process. Signals are
+    deferred while it is created.
+    """
+    with ExitStack() as undo:
+        with signals_deferred():
+            process = undo.enter_context(
+                subprocess.Popen(
+                    command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, errors="replace", **options
+                )
+            )
+            undo.callback(process.terminate)  # does nothing if it has exited
+        assert process.stdout is not None
+        for line in process.stdout:
+            on_line(line.rstrip())
+        return process.wait()

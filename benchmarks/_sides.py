@@ -54,14 +54,14 @@ class Site:
         if self.place == OUTSIDE:
             return python
         assert self.cluster.backend is not None
-        container = self.cluster.backend.client.api.inspect_container(self.cluster.container_of("net"))
+        container = self.cluster.backend.client.api.inspect_container(self.cluster.process_id_of("net"))
         return ["nsenter", f"--net=/proc/{container['State']['Pid']}/ns/net", *python]
 
     def broker_pids(self) -> list[int]:
         """The brokers' pids on this machine."""
         assert self.cluster.backend is not None
         inspect = self.cluster.backend.client.api.inspect_container
-        return [int(inspect(self.cluster.container_of(peer))["State"]["Pid"]) for peer in self.cluster.peers]
+        return [int(inspect(self.cluster.process_id_of(peer))["State"]["Pid"]) for peer in self.cluster.peers]
 
     def stored(self, topic: str) -> int:
         """Return the number of committed messages in ``topic`` on the leader."""

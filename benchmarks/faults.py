@@ -111,7 +111,7 @@ def bare(cluster: Cluster, engine: DockerBackend, fault: Fault) -> Times:
     """Inject and revert the fault with the minimum calls. The revert time is 0 if there is nothing to revert."""
     follower = cluster.followers()[0]
     nameserver = cluster.nameserver_services[0]
-    process = cluster.container_of(nameserver if isinstance(fault, NameServerFault) else follower)
+    process = cluster.process_id_of(nameserver if isinstance(fault, NameServerFault) else follower)
     match fault:
         case Kill() | NameServerKill():
             return timed(lambda: engine.kill(process)), timed(lambda: engine.start(process))

@@ -51,7 +51,7 @@ def elections(cluster: Cluster, act: Callable[[], object]) -> int:
 def java_pid(cluster: Cluster, peer: Peer) -> int:
     """Return the pid of a peer's JVM on this machine."""
     assert isinstance(cluster.backend, DockerBackend)
-    return int(cluster.backend.client.api.inspect_container(cluster.container_of(peer))["State"]["Pid"])
+    return int(cluster.backend.client.api.inspect_container(cluster.process_id_of(peer))["State"]["Pid"])
 
 
 def collect(pid: int) -> None:

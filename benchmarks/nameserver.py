@@ -164,7 +164,7 @@ def sides(site: Site) -> list[Asked]:
     assert cluster.spec is not None
     leader, server = cluster.leader(), cluster.spec.nameservers[0]
     assert leader.address is not None
-    there, own = cluster.container_of(server.name), cluster.container_of(leader)
+    there, own = cluster.process_id_of(server.name), cluster.process_id_of(leader)
     found = []
     for number in CONNECTIONS:
         over = f"{number} connection{'s' if number > 1 else ''}"

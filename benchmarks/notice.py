@@ -50,7 +50,7 @@ def main() -> None:
     with Cluster.start(version=chosen.version) as cluster:
         for _ in range(chosen.rounds):
             leader = cluster.leader()
-            survivors = [(p.id, p.raft_address) for p in cluster.peers if p != leader]
+            survivors = [(p.id, p.leadership_address) for p in cluster.peers if p != leader]
             task = json.dumps({"group": leader.group, "victim": leader.id, "peers": survivors})
             with subprocess.Popen(
                 [sys.executable, __file__, "--loop", task], stdout=subprocess.PIPE, text=True

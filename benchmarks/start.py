@@ -58,7 +58,7 @@ def first_write(spec: ClusterSpec, began: float) -> float:
         while time.perf_counter() - began < 120:
             # Same timeout as rmqkit's own wait: a server that accepts a connection but does not respond costs a second.
             group = fetch_status(pool, members, [spec.nameservers[0].address], timeout_s=1.0, metrics=False).groups[0]
-            leader = group.raft_leader
+            leader = group.reported_leader
             if leader and leader in group.serving and isinstance(probe_write(pool, leader), Acknowledged):
                 return time.perf_counter() - began
             time.sleep(0.02)

@@ -47,7 +47,16 @@ def in_process(namesrv: str) -> list[float]:
 def compare(site: Site, *, rounds: int) -> None:
     """Run the commands in turn, and print the results of all rounds."""
     cluster = site.cluster
-    admin = ["docker", "exec", cluster.container_of("net"), "rmq", "mqadmin", "clusterList", "-n", cluster.namesrv_addr]
+    admin = [
+        "docker",
+        "exec",
+        cluster.process_id_of("net"),
+        "rmq",
+        "mqadmin",
+        "clusterList",
+        "-n",
+        cluster.namesrv_addr,
+    ]
     process = [sys.executable, "-m", "rmqkit", "status", "--cluster", cluster.name]
     attached = [sys.executable, "-m", "rmqkit", "status", "--namesrv", cluster.namesrv_addr]
     asked = site.ours(__file__, "--asked", cluster.namesrv_addr)

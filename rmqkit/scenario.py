@@ -155,8 +155,6 @@ def chaos(
     for peer in peers:  # so that outages can be counted for each group
         if peer.address is not None:
             history.add_peer(peer.address, peer.group)
-    injections: list[Injection] = []
-    not_recovered: NotReadyError | None = None
 
     def exited(service: str, text: str) -> None:
         history.add_fault_event("exit", EXITED, service)
@@ -166,27 +164,7 @@ def chaos(
         with _consumer_group(cluster, topic, group=name, plan=plan, history=history) as consumer:
             with _traffic(cluster, topic, plan=plan, history=history, on_progress=on_progress) as traffic:
                 traffic.wait_acknowledged(plan.acked, timeout_s=cluster.timeout_s)
-                for number, step in enumerate(schedule.steps, 1):
-                    on_progress(f"{number}/{len(schedule.steps)} {step}")
-                    traffic.run_for(step.gap_s)
-                    cluster.check_alive()
-                    try:
-                        with inject(
-                            cluster,
-                            step.fault,
-                            history=history,
-                            allow_quorum_loss=step.allow_quorum_loss,
-                            watch=True,
-                            failover=step.failover,
-                            on_event=lambda text: on_progress(f"  {text}"),
-                        ) as injection:
-                            injections.append(injection)
-                            traffic.run_for(step.hold_s)
-                    except NotReadyError as error:
-                        not_recovered = error
-                        on_progress(f"{error.what}; no further faults are injected")
-                        break
-                    on_progress(f"{injection}; {traffic.acknowledged} sends acknowledged so far")
+                injections, not_recovered = _inject_all(cluster, schedule, traffic, history, on_progress)
                 traffic.wait_acknowledged(plan.acked, timeout_s=cluster.timeout_s)
             unread = _read_all_back(
                 cluster, peers, topic=topic, history=history, consumer=consumer, on_progress=on_progress
@@ -198,6 +176,34 @@ def chaos(
         # This must happen before the topic is deleted, because its consume queues are deleted with it.
         locations = find_lost(cluster, verdict, history, group=name, on_progress=on_progress)
     return RunResult(name, schedule, tuple(injections), verdict, history, unread, locations)
+
+
+def _inject_all(
+    cluster: Cluster, schedule: Schedule, traffic: SteadyTraffic, history: History, on_progress: Callable[[str], None]
+) -> tuple[list[Injection], NotReadyError | None]:
+    """Inject the faults one by one. If the cluster does not recover from one, stop and also return that error."""
+    injections: list[Injection] = []
+    for number, step in enumerate(schedule.steps, 1):
+        on_progress(f"{number}/{len(schedule.steps)} {step}")
+        traffic.run_for(step.gap_s)
+        cluster.check_alive()
+        try:
+            with inject(
+                cluster,
+                step.fault,
+                history=history,
+                allow_quorum_loss=step.allow_quorum_loss,
+                watch=True,
+                failover=step.failover,
+                on_event=lambda text: on_progress(f"  {text}"),
+            ) as injection:
+                injections.append(injection)
+                traffic.run_for(step.hold_s)
+        except NotReadyError as error:
+            on_progress(f"{error.what}; no further faults are injected")
+            return injections, error
+        on_progress(f"{injection}; {traffic.acknowledged} sends acknowledged so far")
+    return injections, None
 
 
 def find_lost(
@@ -333,7 +339,7 @@ def _lagging_replicas(cluster: Cluster, group: str) -> dict[str, str]:
         behind = {
             view.peer.id: reasons.get(view.peer.id, f"{view.peer.id} has not stored and dispatched everything")
             for view in group_status.peers
-            if view.raft_leader != group_status.leader.id
+            if view.reported_leader != group_status.leader.id
             or view.in_sync is False
             or (view.usable_position or 0) < group_status.end
         }

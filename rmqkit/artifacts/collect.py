@@ -53,7 +53,7 @@ def copy_logs(cluster: Cluster, folder: Path) -> list[str]:
             continue
         subfolder = folder / service
         subfolder.mkdir(parents=True)
-        container = cluster.container_of(service)
+        container = cluster.process_id_of(service)
         try:
             lines = cluster.backend.logs(container, tail=MAX_LINES)
             (subfolder / CONSOLE).write_text(redact(secrets, "\n".join(lines) + "\n"), encoding="utf-8")

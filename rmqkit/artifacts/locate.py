@@ -628,7 +628,7 @@ def locate(
     received = find_deliveries(history, searched) if history is not None else None
     status = cluster.status(timeout_s=_QUERY_TIMEOUT_S, metrics=True).group(peers[0].group)
     replicas = [
-        ReplicaQuery(cluster.pool, view, files[view.peer.id], id_of=id_of, leads=view.peer == status.raft_leader)
+        ReplicaQuery(cluster.pool, view, files[view.peer.id], id_of=id_of, leads=view.peer == status.reported_leader)
         for view in status.peers
     ]
     places, mode = [], cluster.peer_set.replication

@@ -74,7 +74,7 @@ def escape_markdown(text: str) -> str:
     return "".join(_ESCAPES.get(character, character) for character in line)
 
 
-def ensure_available() -> None:
+def require_report_libraries() -> None:
     """Raise MachineError if a library of the extra ``report`` cannot be imported."""
     for name in ("jinja2", "matplotlib", "numpy"):
         try:

@@ -74,7 +74,7 @@ class Severity(Enum):
     NOTE = "no effect"
 
 
-VIOLATION, DOUBT, NOTE = Severity
+VIOLATION, DOUBT, NOTE = Severity.VIOLATION, Severity.DOUBT, Severity.NOTE
 
 
 @dataclass(frozen=True, slots=True)

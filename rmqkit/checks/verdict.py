@@ -133,7 +133,7 @@ def _open_tables(history: History, thresholds: Thresholds) -> Iterator[tuple[Duc
         db.execute(MACROS)
         rows = dict.fromkeys(TABLES, 0)
         for name, sql in TABLES.items():
-            for statement in f"CREATE TABLE {name} AS {sql}".split(";\n"):
+            for statement in re.split(r";\s*(?=INSERT INTO)", f"CREATE TABLE {name} AS {sql}"):
                 rows[name] += _execute(db, statement, thresholds).fetchall()[0][0]
         yield db, [rule for rule in RULES if not rule.needs_rows_in or rows[rule.needs_rows_in]]
 

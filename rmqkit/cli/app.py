@@ -92,9 +92,9 @@ def _load_command(name: str, command: Subcommand) -> Any:
     try:
         function = getattr(import_module(f"rmqkit.cli.{command.module}"), command.function)
     except ImportError:
-        from rmqkit.artifacts.run_folder import ensure_available  # noqa: PLC0415 - only to explain the error
+        from rmqkit.artifacts.run_folder import require_report_libraries  # noqa: PLC0415 - only to explain the error
 
-        ensure_available()
+        require_report_libraries()
         raise
     if isinstance(function, typer.Typer):
         return typer.main.get_command(function)

@@ -164,8 +164,7 @@ class RunRecorder:
     """Collects the data of a run and writes it to ``directory`` when the ``with`` block ends, even after an error.
 
     Without a ``directory``, only a run that did not pass is kept, in a new folder below ``rmqkit-runs``. ``fault`` says
-    what was done to the cluster. Without a ``page`` only the data is written: the run is one of many, and leaves
-    nothing if it is interrupted.
+    what was done to the cluster. With ``page=False``, there is no HTML report, and an interrupted run is discarded.
     """
 
     directory: Path | None

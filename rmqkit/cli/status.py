@@ -257,7 +257,7 @@ def _cells(view: PeerStatus, end: int) -> dict[str, str]:
         "BID": "-" if view.broker_id is None else str(view.broker_id),
         "Addr": peer.address or "?",
         "Role": view.role or "-",
-        "Leader": view.raft_leader or ("no answer" if view.raft_error else "none"),
+        "Leader": view.reported_leader or ("no answer" if view.leadership_error else "none"),
         "Term": "-" if view.term is None else str(view.term),
     }
     if info is None:
@@ -342,7 +342,7 @@ class StatusChanges:
         current: dict[str, tuple[object, str]] = {}
         for group in status.groups:
             absent = [text.partition(" (")[0] for text in group.absent]
-            current[group.name] = (group.raft_leader, group.disagreements, absent, set(group.behind)), group.summary
+            current[group.name] = (group.reported_leader, group.disagreements, absent, set(group.behind)), group.summary
         for server in status.nameservers:
             if server.error:
                 current[server.address] = (), f"NameServer {server.address}: {server.error}"

@@ -284,7 +284,7 @@ class BrokerClient(ServerClient):
             offset=message.physical_offset,
             group=consumer_group,
             delayLevel=delay_level,
-            originMsgId=message.msg_id,
+            originMsgId=message.broker_message_id,
             originTopic=message.topic,
             unitMode=False,
             maxReconsumeTimes=max_times,

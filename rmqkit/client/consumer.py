@@ -524,7 +524,7 @@ class GroupConsumer:
             ]
         if not queues:
             raise UsageError(
-                f"{message.msg_id} was not returned by the last poll",
+                f"{message.broker_message_id} was not returned by the last poll",
                 hint="send messages back before the next poll; if the queue has moved to another member, that "
                 "member receives them",
             )

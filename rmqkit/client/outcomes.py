@@ -41,12 +41,16 @@ class Attempt:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Acknowledged:
-    """Stored on a majority of the group. Only a message with a receipt can be lost."""
+    """Stored on as many brokers as the replication mode requires. Only such a message can be lost.
+
+    ``message_id`` is the id that the sender chose. ``broker_message_id`` is the id in the answer: RocketMQ's
+    offsetMsgId, or the client's own id if its library hides that one.
+    """
 
     message_id: str
     address: str
     latency_ms: float
-    msg_id: str
+    broker_message_id: str
     queue_id: int
     queue_offset: int
     broker_name: str = ""

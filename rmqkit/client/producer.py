@@ -179,13 +179,15 @@ def classify_outcomes(
                     message_id=message_id,
                     address=target.address,
                     latency_ms=latency_ms,
-                    msg_id=msg_id,
+                    broker_message_id=broker_message_id,
                     queue_id=queue_id,
                     queue_offset=offset,
                     broker_name=target.broker_name,
                     attempts=(attempt,),
                 )
-                for offset, (message_id, msg_id) in enumerate(zip(message_ids, ids, strict=True), start=first)
+                for offset, (message_id, broker_message_id) in enumerate(
+                    zip(message_ids, ids, strict=True), start=first
+                )
             ]
         except (KeyError, ValueError):
             reason = f"the broker answered success without queueId, queueOffset and {len(message_ids)} msgId"

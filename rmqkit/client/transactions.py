@@ -186,7 +186,7 @@ class TransactionProducer:
             target.queue_id,
             decision,
             tranStateTableOffset=half.queue_offset,
-            commitLogOffset=physical_offset_of(half.msg_id),
+            commitLogOffset=physical_offset_of(half.broker_message_id),
             msgId=half.message_id,
             transactionId=half.message_id,
             bname=target.broker_name or None,

@@ -74,7 +74,7 @@ class Cluster:
         spec: ClusterSpec | None = None,
         backend: Backend | None = None,
         name: str = "",
-        containers: Mapping[str, str] | None = None,
+        process_ids: Mapping[str, str] | None = None,
         timeout_s: float = 90.0,
         read_only_reason: str = "",
         unnamed_nameservers: Sequence[str] = (),
@@ -88,7 +88,7 @@ class Cluster:
         self.timeout_s = timeout_s
         self.read_only_reason = read_only_reason
         self.unnamed_nameservers = tuple(unnamed_nameservers)
-        self._containers = dict(containers or {})
+        self._process_ids = dict(process_ids or {})
         self.start_times: StartTimes | None = None
         self.excluded_by_faults: list[Sequence[Sequence[Peer]]] = []
         """One entry for each active fault: the alternative sets of running peers that it may cut off."""
@@ -139,15 +139,17 @@ class Cluster:
             spec = backend.place(spec.replace(name=name))
             security = security_for(spec) if security is None else security
             started_at = time.monotonic()
-            containers = stack.enter_context(backend.running(spec, cluster_name=name, keep=keep))
+            process_ids = stack.enter_context(backend.running(spec, cluster_name=name, keep=keep))
             up_s = time.monotonic() - started_at
             pool = stack.enter_context(ChannelPool(security=security))
-            cluster = cls._from_spec(spec, pool, backend=backend, name=name, containers=containers, timeout_s=timeout_s)
+            cluster = cls._from_spec(
+                spec, pool, backend=backend, name=name, process_ids=process_ids, timeout_s=timeout_s
+            )
             written: list[float] = []
             cluster.expected_down.add(PROXY_SERVICE)  # the proxy needs a registered master, so it starts last
             cluster.wait_ready(on_written=lambda _group: written.append(time.monotonic() - started_at))
             if spec.proxy_port is not None:
-                cluster.start_peer(PROXY_SERVICE)
+                cluster.start_process(PROXY_SERVICE)
                 cluster.wait_ready()
             cluster.start_times = StartTimes(up_s, max(written), time.monotonic() - started_at)
             yield cluster
@@ -189,7 +191,7 @@ class Cluster:
                 nameservers=nameservers,
                 pool=pool,
                 backend=backend,
-                containers=layout.containers,
+                process_ids=layout.containers,
                 timeout_s=timeout_s,
                 read_only_reason=read_only_reason,
                 unnamed_nameservers=layout.unnamed_nameservers,
@@ -204,9 +206,9 @@ class Cluster:
 
         Without ``security``, credentials and TLS settings come from the specification and the files that it names.
         """
-        spec, containers = backend.find(name)
+        spec, process_ids = backend.find(name)
         with ChannelPool(security=security_for(spec) if security is None else security) as pool:
-            yield cls._from_spec(spec, pool, backend=backend, name=name, containers=containers, timeout_s=timeout_s)
+            yield cls._from_spec(spec, pool, backend=backend, name=name, process_ids=process_ids, timeout_s=timeout_s)
 
     @classmethod
     def _from_spec(cls, spec: ClusterSpec, pool: ChannelPool, **options: Any) -> Cluster:
@@ -218,7 +220,7 @@ class Cluster:
     @property
     def services(self) -> tuple[str, ...]:
         """The Compose services whose processes can be acted on; none if the cluster is read-only."""
-        return tuple(sorted(self._containers))
+        return tuple(sorted(self._process_ids))
 
     @property
     def nameserver_services(self) -> tuple[str, ...]:
@@ -229,16 +231,16 @@ class Cluster:
         return tuple(service for service in self.services if service not in brokers)
 
     def require_control(self, *targets: Peer | str) -> None:
-        """Raise the errors of :meth:`container_of` unless rmqkit can act on ``targets``, by default the first peer."""
+        """Raise the errors of :meth:`process_id_of` unless rmqkit can act on ``targets``, by default the first peer."""
         for target in targets or self.peers[:1]:
-            self.container_of(target)
+            self.process_id_of(target)
 
-    def container_of(self, target: Peer | str) -> str:
-        """Return the container id of a peer or service.
+    def process_id_of(self, target: Peer | str) -> str:
+        """Return the backend's id for a peer or service, such as a container id.
 
         Raises ReadOnlyClusterError if the cluster is read-only, and NotFoundError if it has no such service.
         """
-        if self.backend is None or not self._containers:
+        if self.backend is None or not self._process_ids:
             if self.read_only_reason:
                 raise ReadOnlyClusterError(f"cannot act on {target}: {self.read_only_reason}")
             raise ReadOnlyClusterError(
@@ -247,14 +249,14 @@ class Cluster:
                 "or give access to its Docker engine (Cluster.attach with backend= and project=)",
             )
         service = target.service if isinstance(target, Peer) else target
-        if service not in self._containers:
+        if service not in self._process_ids:
             raise NotFoundError(
                 f"there is no service {service!r} in cluster {self.name}"
                 if self.name
                 else f"{target} has no container in the Compose project of this cluster",
                 hint=self.read_only_reason or f"services: {', '.join(self.services)}",
             )
-        return self._containers[service]
+        return self._process_ids[service]
 
     @property
     def network_mode(self) -> str:
@@ -271,7 +273,7 @@ class Cluster:
             )
         if self.spec.topology is Topology.HOST or self.unsupported_reason(Feature.CONTAINERS):
             return "host"
-        return f"container:{self.container_of(NET_SERVICE)}"
+        return f"container:{self.process_id_of(NET_SERVICE)}"
 
     def unsupported_reason(self, feature: Feature) -> str:
         """Return why this cluster's backend does not support ``feature``; "" if it does."""
@@ -280,46 +282,54 @@ class Cluster:
         return self.backend.unsupported_reason(feature, self.name)
 
     def kill(self, peer: Peer | str) -> None:
-        """Kill a peer with SIGKILL. It stays down until :meth:`start_peer`."""
-        self._backend_for(peer, down=True).kill(self.container_of(peer))
+        """Kill a peer with SIGKILL. It stays down until :meth:`start_process`."""
+        self._expect(peer, down=True)
+        self._backend_for(peer).kill(self.process_id_of(peer))
 
     def terminate(self, peer: Peer | str) -> None:
         """Send SIGTERM to a peer and return at once. RocketMQ does not transfer leadership when it shuts down."""
-        self._backend_for(peer, down=True).kill(self.container_of(peer), signal="SIGTERM")
+        self._expect(peer, down=True)
+        self._backend_for(peer).kill(self.process_id_of(peer), signal="SIGTERM")
 
-    def start_peer(self, peer: Peer | str) -> None:
-        """Start a peer that is down, with its store and addresses. Does not wait until it is ready."""
-        self._backend_for(peer, down=False).start(self.container_of(peer))
+    def start_process(self, peer: Peer | str) -> None:
+        """Start a peer or service that is down, with its store and addresses. Does not wait until it is ready."""
+        self._expect(peer, down=False)
+        self._backend_for(peer).start(self.process_id_of(peer))
 
     def pause(self, peer: Peer | str) -> None:
         """Freeze a peer. Its sockets stay open, but it answers nothing."""
-        self._backend_for(peer).pause(self.container_of(peer))
+        self._backend_for(peer).pause(self.process_id_of(peer))
 
     def unpause(self, peer: Peer | str) -> None:
-        self._backend_for(peer).unpause(self.container_of(peer))
+        self._backend_for(peer).unpause(self.process_id_of(peer))
 
     def stop_disks(self, peers: Sequence[Peer], *, flush_config: bool) -> None:
         """Freeze peers and stop their disks. See :meth:`Backend.stop_disks`."""
-        containers = [self.container_of(peer) for peer in peers]
+        process_ids = [self.process_id_of(peer) for peer in peers]
         assert self.backend is not None
-        self.backend.stop_disks(containers, flush_config=flush_config)
+        self.backend.stop_disks(process_ids, flush_config=flush_config)
 
     def state(self, peer: Peer | str) -> ProcessState:
-        return self._backend_for(peer).state(self.container_of(peer))
+        return self._backend_for(peer).state(self.process_id_of(peer))
 
     def logs(self, target: Peer | str, *, tail: int | None = 200) -> list[str]:
         """Return the last lines that a peer or service printed, with the secret keys of its accounts redacted."""
-        lines = self._backend_for(target).logs(self.container_of(target), tail=tail)
+        lines = self._backend_for(target).logs(self.process_id_of(target), tail=tail)
         return [redact(self._secrets, line) for line in lines]
 
-    def _backend_for(self, target: Peer | str, *, down: bool | None = None) -> Backend:
-        """Return the backend that acts on ``target``. ``down`` records whether its process is expected to be down."""
+    def _backend_for(self, target: Peer | str) -> Backend:
         self.require_control(target)
         assert self.backend is not None
-        if down is not None:
-            service = target.service if isinstance(target, Peer) else target
-            (self.expected_down.add if down else self.expected_down.discard)(service)
         return self.backend
+
+    def _expect(self, target: Peer | str, *, down: bool) -> None:
+        """Record whether a process is down on purpose, so that its exit is not reported."""
+        self.require_control(target)
+        service = target.service if isinstance(target, Peer) else target
+        if down:
+            self.expected_down.add(service)
+        else:
+            self.expected_down.discard(service)
 
     # ---- clients and status ------------------------------------------------------------------------------
 
@@ -372,7 +382,7 @@ class Cluster:
 
     def raft(self, peer: Peer | str) -> RaftClient:
         peer = self.peer(peer) if isinstance(peer, str) else peer
-        return RaftClient(self.pool, peer.raft_address, group=peer.group, peer_id=peer.id)
+        return RaftClient(self.pool, peer.leadership_address, group=peer.group, peer_id=peer.id)
 
     def status(self, *, timeout_s: float = 2.0, metrics: bool = False) -> ClusterStatus:
         """Ask every peer, broker and NameServer for its current view.
@@ -390,7 +400,9 @@ class Cluster:
         if status.leader is None:
             raise NoLeaderError(
                 f"group {name} has no agreed leader: {'; '.join(status.disagreements)}",
-                details=[f"{v.peer.id}: leader={v.raft_leader} {v.role} {v.raft_error}" for v in status.peers],
+                details=[
+                    f"{v.peer.id}: leader={v.reported_leader} {v.role} {v.leadership_error}" for v in status.peers
+                ],
                 hint="wait for one (`rmqkit status --watch`); no leader can be elected while a majority is down",
             )
         return status.leader
@@ -443,7 +455,7 @@ class Cluster:
     def _last_log_lines(self) -> list[str]:
         """Return the last log line of each process, because a cluster that fails to start is removed with its logs."""
         lines: list[str] = []
-        for service in self._containers:
+        for service in self._process_ids:
             if self.backend is None or service == NET_SERVICE:
                 continue
             try:
@@ -465,7 +477,7 @@ class Cluster:
             self.nameservers,
             group=name,
             timeout_s=timeout_s or self.timeout_s,
-            write=bool(self._containers),
+            write=bool(self._process_ids),
             alive=self.check_alive,
             restart=self._restart_out_of_sync if self.spec is not None else None,
         )
@@ -513,7 +525,7 @@ class Cluster:
                 return
             restarted.add(service)
             on_exit(service, f"{service} exited by itself ({reason}); restarting it")
-            self.start_peer(service)
+            self.start_process(service)
             for peer in self.peers:
                 if peer.service == service:
                     self.mark_recovering(peer.group)
@@ -528,7 +540,7 @@ class Cluster:
         """Raise BrokerExitedError with the last log lines if a process has exited unexpectedly."""
         if self.backend is None or self.backend.restarts_processes:
             return
-        for service, container in self._containers.items():
+        for service, container in self._process_ids.items():
             if service in self.expected_down:
                 continue
             state = self.backend.state(container)
@@ -560,7 +572,7 @@ def start_after_terminate(cluster: Cluster, peer: Peer) -> None:
                 cluster.kill(peer)
             _wait_stopped(cluster, peer, after="SIGKILL", timeout_s=10)
     finally:
-        cluster.start_peer(peer)
+        cluster.start_process(peer)
 
 
 def _wait_stopped(cluster: Cluster, peer: Peer, *, after: str, timeout_s: float) -> None:

@@ -87,9 +87,9 @@ def from_configs(configs: Iterable[tuple[Mapping[str, str], str]]) -> PeerSet:
     return PeerSet(tuple(peers), replication)
 
 
-def _seen_from(address: str, raft_addresses: str) -> str:
+def _seen_from(address: str, leadership_addresses: str) -> str:
     """Return Raft addresses for clients. 127.0.0.1 in broker.conf is the network of the broker at ``address``."""
-    host, rafts = address.rpartition(":")[0], split_addresses(raft_addresses)
+    host, rafts = address.rpartition(":")[0], split_addresses(leadership_addresses)
     return ";".join(f"{host}:{raft.rpartition(':')[2]}" if raft.startswith("127.") else raft for raft in rafts)
 
 
@@ -140,7 +140,7 @@ def _add_registered(
         with suppress(RmqkitError):  # the status will show that it does not answer
             registered = replication.registered(pool, peer, timeout_s=timeout_s)
             for address in registered - {other.address for other in known.values()}:
-                known[peer.group, address] = Peer(peer.group, address, address, peer.raft_address)
+                known[peer.group, address] = Peer(peer.group, address, address, peer.leadership_address)
 
 
 def _configs(

@@ -67,7 +67,7 @@ class SlaveRestarter:
     def check(self, group: GroupStatus) -> None:
         """Call ``restart``, once for each slave that has been out of sync for :data:`RESTART_AFTER_S`."""
         for view in group.peers:
-            if view.in_sync is not False or view.raft_error or view.broker_error or group.raft_leader is None:
+            if view.in_sync is not False or view.leadership_error or view.broker_error or group.reported_leader is None:
                 self._since.pop(view.peer, None)
                 continue
             out_for_s = time.monotonic() - self._since.setdefault(view.peer, time.monotonic())
@@ -159,7 +159,7 @@ def wait_ready(
             out_of_sync.check(group)
             if group.name in written or not write:
                 continue
-            leader = group.raft_leader
+            leader = group.reported_leader
             if leader is None or leader not in group.serving:
                 return Pending(group.summary)
             result = probe_write(pool, leader)
@@ -191,7 +191,7 @@ def trigger_replication(pool: ChannelPool, group: GroupStatus) -> bool:
     (DLedgerEntryPusher.doCommit ignores the answers). So an emptied follower stays empty until somebody
     writes (dledger #61).
     """
-    return group.raft_leader is not None and not isinstance(probe_write(pool, group.raft_leader), Pending)
+    return group.reported_leader is not None and not isinstance(probe_write(pool, group.reported_leader), Pending)
 
 
 def wait_caught_up(

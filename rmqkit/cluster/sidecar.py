@@ -1,4 +1,4 @@
-"""Helper processes beside a running cluster: changes that revert themselves, and copies of store files.
+"""Sidecars, which run beside a cluster: changes that revert themselves, and copies of store files.
 
 A sidecar makes one change to the cluster and reverts it when it is stopped. It outlives rmqkit: if rmqkit is killed,
 the sidecar reverts the change when its time is up. It runs the cluster's own image and has the cluster's labels, so it
@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import IO, TYPE_CHECKING
 
-from rmqkit.cluster.backends.backend import Backend, Feature, HelperSpec
+from rmqkit.cluster.backends.backend import Backend, Feature, SidecarSpec
 from rmqkit.cluster.ports import locked_on_this_machine
 from rmqkit.cluster.signals import signals_deferred
 from rmqkit.errors import EngineError, FaultError, NotSupportedError, RmqkitError, WaitTimeoutError
@@ -36,7 +36,7 @@ _PACKETS_PREFIX = "packets taken: "
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class SidecarTask(HelperSpec):
+class SidecarTask(SidecarSpec):
     """A change to a running cluster, and how to revert it. ``do``, ``undo`` and ``verify_undo`` are shell commands.
 
     ``undo`` must be harmless if nothing was done. ``verify_undo`` succeeds if and only if the change is fully undone.
@@ -141,7 +141,7 @@ class Sidecar:
         # If the cluster's network is gone, the change is gone with it.
         if code != 0 and self.backend.network_is_up(self.cluster.name, _network_of(self.cluster, self.task)):
             lines = self._revert_with_second_sidecar(timeout_s=timeout_s)
-        self.backend.remove_helper(self.container)
+        self.backend.remove_sidecar(self.container)
         if early:
             raise FaultError(
                 f"{self.task.purpose}: reverted too early: the sidecar's timer expires after {self.auto_revert_s:g} s, "
@@ -170,7 +170,7 @@ class Sidecar:
         if code == 0:
             return lines
         if not self._running():
-            self.backend.remove_helper(self.container)
+            self.backend.remove_sidecar(self.container)
         raise FaultError(
             f"{self.task.purpose}: could not be reverted (exit code {code})",
             details=lines,
@@ -203,7 +203,7 @@ def run_sidecar(cluster: Cluster, task: SidecarTask, script: str, *, timeout_s: 
         # A signal must not arrive before the clean-up is registered, as in Sidecar.start.
         with signals_deferred():
             container = _start(cluster, task, script)
-            undo.callback(backend.remove_helper, container)
+            undo.callback(backend.remove_sidecar, container)
         code = _exit_code(backend, container, f"{task.purpose}: the command has ended", timeout_s=timeout_s)
         return code, backend.logs(container, tail=None)
 
@@ -213,7 +213,7 @@ def revert_orphaned(cluster: Cluster) -> list[str]:
     assert cluster.backend is not None
     # Workers of pytest-xdist attach to a cluster at the same time and would find the same sidecars.
     with locked_on_this_machine(f"orphaned sidecars of {cluster.name}"):
-        orphaned = cluster.backend.orphaned_helpers(cluster.name)
+        orphaned = cluster.backend.orphaned_sidecars(cluster.name)
         for sidecar, purpose in orphaned.items():
             code, lines = _stop_and_wait(cluster.backend, sidecar, purpose, timeout_s=10)
             if code != 0:
@@ -222,7 +222,7 @@ def revert_orphaned(cluster: Cluster) -> list[str]:
                     details=lines,
                     hint=f"remove the cluster: rmqkit down {cluster.name}",
                 )
-            cluster.backend.remove_helper(sidecar)
+            cluster.backend.remove_sidecar(sidecar)
     return list(orphaned.values())
 
 
@@ -246,7 +246,7 @@ def sidecar_unsupported_reason(cluster: Cluster, task: SidecarTask, script: str,
 
 def store_of(cluster: Cluster, peer: Peer) -> str:
     """Return what a sidecar mounts to access a peer's store: the name of a volume, or a folder on the engine's host."""
-    return _backend_of(cluster, "a sidecar of a store", Feature.CONTAINERS).store_volume(cluster.container_of(peer))
+    return _backend_of(cluster, "a sidecar of a store", Feature.CONTAINERS).store_volume(cluster.process_id_of(peer))
 
 
 def _backend_of(cluster: Cluster, what: str, feature: Feature) -> Backend:
@@ -261,7 +261,7 @@ def _backend_of(cluster: Cluster, what: str, feature: Feature) -> Backend:
 def _start(cluster: Cluster, task: SidecarTask, script: str) -> str:
     """Start ``script`` with the permissions of ``task``; return the sidecar's id. Call this with signals deferred."""
     backend, beside = _backend_of(cluster, "a sidecar", Feature.SIDECARS), cluster.peers[0]
-    return backend.start_helper(task, script, beside=cluster.container_of(beside), network=_network_of(cluster, task))
+    return backend.start_sidecar(task, script, beside=cluster.process_id_of(beside), network=_network_of(cluster, task))
 
 
 def _network_of(cluster: Cluster, task: SidecarTask) -> str:
@@ -296,7 +296,7 @@ def copy_store(cluster: Cluster, peer: Peer, folder: Path) -> Path:
     """
     folder.mkdir(parents=True, exist_ok=True)
     with tempfile.TemporaryFile(dir=folder) as packed:
-        container = cluster.container_of(peer)
+        container = cluster.process_id_of(peer)
         assert cluster.backend is not None
         lines = cluster.backend.pack_store(container, _PACK, output=packed)
         if lines is not None:
@@ -321,5 +321,5 @@ def run_beside(
     down. Raises EngineError with the last lines of output if it fails, and NotSupportedError on plain processes.
     """
     backend = _backend_of(cluster, f"a command beside {peer}", Feature.CONTAINERS)
-    if lines := backend.run_beside(cluster.container_of(peer), command, output=output, writable=writable):
+    if lines := backend.run_beside(cluster.process_id_of(peer), command, output=output, writable=writable):
         raise EngineError(f"`{command[0]}` beside {peer} failed", details=lines)

@@ -35,12 +35,12 @@ Followers normally learn within a second what was committed (DLedgerEntryPusher.
 
 @dataclass(frozen=True, slots=True)
 class PeerStatus:
-    """The status that one peer reports. ``raft_error`` and ``broker_error`` are empty if it answered."""
+    """The status that one peer reports. ``leadership_error`` and ``broker_error`` are empty if it answered."""
 
     peer: Peer
-    raft_leader: str | None = None
+    reported_leader: str | None = None
     term: int | None = None
-    raft_error: str = ""
+    leadership_error: str = ""
     broker_id: int | None = None
     role: str = ""
     runtime: RuntimeInfo | None = None
@@ -88,7 +88,7 @@ class GroupStatus:
 
     name: str
     peers: tuple[PeerStatus, ...]
-    raft_leader: Peer | None
+    reported_leader: Peer | None
     serving: tuple[Peer, ...]
     registered: Mapping[str, str | None]
     disagreements: tuple[str, ...]
@@ -98,7 +98,7 @@ class GroupStatus:
     @property
     def leader(self) -> Peer | None:
         """The leader on which all views agree, or None."""
-        return None if self.disagreements else self.raft_leader
+        return None if self.disagreements else self.reported_leader
 
     @property
     def healthy(self) -> bool:
@@ -122,7 +122,7 @@ class GroupStatus:
             return f"{self.name}: DISAGREE: " + "; ".join(self.disagreements)
         problems = [*self.absent, *describe_behind(self.behind)]
         tail = f"; but {'; '.join(problems)}" if problems else ""
-        return f"{self.name}: all agree, {self.raft_leader} leads{tail}"
+        return f"{self.name}: all agree, {self.reported_leader} leads{tail}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -173,7 +173,7 @@ class ClusterStatus:
         for group in self.groups:
             for view in group.peers:
                 term = "" if view.term is None else f" term={view.term}"
-                raft = view.raft_error or f"leader={view.raft_leader}{term}"
+                raft = view.leadership_error or f"leader={view.reported_leader}{term}"
                 broker = view.broker_error or f"id={view.broker_id} {view.role}"
                 lines.append(f"{group.name}/{view.peer.id} {view.peer.address}: raft {raft}; broker {broker}")
         for nameserver in self.nameservers:
@@ -195,7 +195,7 @@ class ClusterStatus:
                     "cluster": self.cluster_of(group.name) or None,
                     "healthy": group.healthy,
                     "leader": group.leader.id if group.leader else None,
-                    "raft_leader": group.raft_leader.id if group.raft_leader else None,
+                    "reported_leader": group.reported_leader.id if group.reported_leader else None,
                     "serving": [peer.id for peer in group.serving],
                     "registered": dict(group.registered),
                     "disagreements": list(group.disagreements),
@@ -230,12 +230,12 @@ def refill_hint(group: GroupStatus, behind: Collection[str], nameservers: Sequen
         f"if {' and '.join(behind)} {'stays' if len(behind) == 1 else 'stay'} behind, write something to this group: "
         f"`rmqkit load produce --namesrv '{';'.join(nameservers)}' --topic rmqkit_refill --count 100`"
     )
-    leader = next((view for view in group.peers if view.peer == group.raft_leader), None)
+    leader = next((view for view in group.peers if view.peer == group.reported_leader), None)
     begin = leader.runtime.min_position if leader is not None and leader.runtime is not None else 0
     lacking = [v.peer.id for v in group.peers if v.peer.id in behind and (v.usable_position or 0) < begin]
     if lacking:
         hint += (
-            f". If that does not help, restart {group.raft_leader}, so that another replica leads. It has deleted "
+            f". If that does not help, restart {group.reported_leader}, so that another replica leads. It has deleted "
             f"messages that are missing on {' and '.join(lacking)}, and RocketMQ up to 4.9.2 may then copy nothing"
         )
     return hint
@@ -245,11 +245,11 @@ def _peer_dict(view: PeerStatus) -> dict[str, Any]:
     return {
         "id": view.peer.id,
         "address": view.peer.address,
-        "raft_address": view.peer.raft_address,
-        "raft_leader": view.raft_leader,
+        "leadership_address": view.peer.leadership_address,
+        "reported_leader": view.reported_leader,
         "term": view.term,
         "in_sync": view.in_sync,
-        "raft_error": view.raft_error or None,
+        "leadership_error": view.leadership_error or None,
         "broker_id": view.broker_id,
         "role": view.role or None,
         "committed_position": view.position,
@@ -273,8 +273,8 @@ def _fetch_leader_view(
     try:
         view = peer_set.replication.view(pool, peer, peer_set.of(peer.group), term=metrics, timeout_s=timeout_s)
     except RmqkitError as error:
-        return {"raft_error": error_summary(error)}
-    return {"raft_leader": view.leader_id, "term": view.term, "in_sync": view.in_sync}
+        return {"leadership_error": error_summary(error)}
+    return {"reported_leader": view.leader_id, "term": view.term, "in_sync": view.in_sync}
 
 
 def _fetch_broker_status(
@@ -349,7 +349,7 @@ class LagTracker:
 
         If some did not report their position, return only those, each with None.
         """
-        positions = {v.peer.id: v.usable_position for v in group.peers if not v.raft_error and not v.broker_error}
+        positions = {v.peer.id: v.usable_position for v in group.peers if not v.leadership_error and not v.broker_error}
         if not positions:
             return {}
         mark, since = self._marks.get(group.name, (0, time.monotonic()))
@@ -389,22 +389,26 @@ def join_views(
     name: str, views: tuple[PeerStatus, ...], nameservers: Sequence[NameServerStatus], peer_set: PeerSet
 ) -> GroupStatus:
     """Compare the views of one group and list the differences."""
-    raft_leader = majority_leader(views)
+    reported_leader = majority_leader(views)
     serving = tuple(view.peer for view in views if view.leads)
     registered = {ns.address: ns.table.get(name, {}).get(0) for ns in nameservers if not ns.error}
     problems: list[str] = []
-    if raft_leader is None:
-        leaders = ", ".join(f"{v.peer.id}→{v.raft_leader or ('?' if v.raft_error else 'none')}" for v in views)
+    if reported_leader is None:
+        leaders = ", ".join(
+            f"{v.peer.id}→{v.reported_leader or ('?' if v.leadership_error else 'none')}" for v in views
+        )
         problems.append(f"{peer_set.replication.no_leader} ({leaders})")
     if not serving:
         problems.append("no broker serves as master (SYNC_MASTER with brokerId 0)")
     elif len(serving) > 1:
         problems.append(f"{' and '.join(map(str, serving))} both serve as master")
-    elif raft_leader is not None and serving[0] != raft_leader:
-        problems.append(f"{peer_set.replication.authority} says {raft_leader} leads, but {serving[0]} serves as master")
-    problems += _wrong_masters(registered, raft_leader or (serving[0] if len(serving) == 1 else None), peer_set)
+    elif reported_leader is not None and serving[0] != reported_leader:
+        problems.append(
+            f"{peer_set.replication.authority} says {reported_leader} leads, but {serving[0]} serves as master"
+        )
+    problems += _wrong_masters(registered, reported_leader or (serving[0] if len(serving) == 1 else None), peer_set)
     absent = [text for _, text in find_group_problems(name, views, nameservers)]
-    return GroupStatus(name, views, raft_leader, serving, registered, tuple(problems), tuple(absent))
+    return GroupStatus(name, views, reported_leader, serving, registered, tuple(problems), tuple(absent))
 
 
 def _wrong_masters(registered: Mapping[str, str | None], leader: Peer | None, peer_set: PeerSet) -> list[str]:
@@ -427,9 +431,9 @@ def find_group_problems(
     They do not count for a quorum.
     """
     absent = [
-        (view.peer.id, f"{view.peer.id} does not answer ({view.raft_error or view.broker_error})")
+        (view.peer.id, f"{view.peer.id} does not answer ({view.leadership_error or view.broker_error})")
         for view in views
-        if view.raft_error or view.broker_error
+        if view.leadership_error or view.broker_error
     ]
     for ns in nameservers:
         if ns.error:
@@ -447,20 +451,20 @@ def find_group_problems(
         absent += [
             (view.peer.id, _describe_stray(view, leader, term))
             for view in views
-            if not view.raft_error and view.raft_leader != leader.id
+            if not view.leadership_error and view.reported_leader != leader.id
         ]
         absent += [
             (view.peer.id, f"{view.peer.id} is not in the SyncStateSet")
             for view in views
-            if not view.raft_error and not view.broker_error and view.in_sync is False
+            if not view.leadership_error and not view.broker_error and view.in_sync is False
         ]
     return absent
 
 
 def _describe_stray(view: PeerStatus, leader: Peer, term: int | None) -> str:
     """Describe a peer that does not follow ``leader``, the leader of ``term``."""
-    if view.raft_leader is not None or view.term is None or term is None or view.term <= term:
-        return f"{view.peer.id} follows {view.raft_leader or 'nobody'}"
+    if view.reported_leader is not None or view.term is None or term is None or view.term <= term:
+        return f"{view.peer.id} follows {view.reported_leader or 'nobody'}"
     # It rejects the leader's heartbeats. If its log is shorter, the others reject its requests for votes without
     # looking at the term, so that nothing changes until they elect another leader (dledger #325).
     return (
@@ -474,7 +478,7 @@ def majority_leader(views: Sequence[PeerStatus]) -> Peer | None:
 
     One peer is not enough, because a resumed leader still names itself.
     """
-    votes = Counter(view.raft_leader for view in views if view.raft_leader)
+    votes = Counter(view.reported_leader for view in views if view.reported_leader)
     for leader_id, count in votes.most_common(1):
         if count * 2 > len(views):
             return next((view.peer for view in views if view.peer.id == leader_id), None)

@@ -63,7 +63,7 @@ class BuiltInConsumer(Closing):
         self._commit()
         received: list[Received] = []
         for message in self._consumer.poll(timeout_s):
-            token = f"{message.msg_id} {message.queue_id}/{message.queue_offset}"
+            token = f"{message.broker_message_id} {message.queue_id}/{message.queue_offset}"
             self._unacknowledged[token] = message
             received.append(to_received(message, token=token))
         return tuple(received)

@@ -142,13 +142,13 @@ def classify_outcomes(
                     message_id=message_id,
                     address=attempts[-1].address if attempts else "",
                     latency_ms=latency_ms,
-                    msg_id=msg_id,
+                    broker_message_id=broker_message_id,
                     queue_id=int(answer.get("queueId", -1)),
                     queue_offset=int(answer["queueOffset"]) + number,
                     broker_name=str(answer.get("brokerName", "")),
                     attempts=attempts,
                 )
-                for number, (message_id, msg_id) in enumerate(zip(message_ids, ids, strict=True))
+                for number, (message_id, broker_message_id) in enumerate(zip(message_ids, ids, strict=True))
             )
         reason = "the client said SEND_OK, but not where each message is"
         outcome = OutcomeUnknown(message_id="", latency_ms=latency_ms, code=0, reason=reason, attempts=attempts)
@@ -204,8 +204,8 @@ class JavaContainer:
         ReadOnlyClusterError for a cluster that rmqkit did not start.
         """
         network = network or cluster.network_mode
-        container = cluster.container_of((*cluster.services, NET_SERVICE)[0])
-        assert cluster.backend is not None  # else container_of has raised
+        container = cluster.process_id_of((*cluster.services, NET_SERVICE)[0])
+        assert cluster.backend is not None  # else process_id_of has raised
         if cluster.spec is None:
             raise ReadOnlyClusterError(
                 "the image of a cluster that rmqkit did not start is unknown", hint="give image="

@@ -276,7 +276,7 @@ class PythonProducer(_Client):
                 message_id=message.message_id,
                 address="",
                 latency_ms=latency_ms,
-                msg_id=answer["msg_id"],
+                broker_message_id=answer["msg_id"],
                 queue_id=-1,
                 queue_offset=-1,
             )

@@ -59,7 +59,7 @@ class PowerCut(ProcessFault):
         """Freeze all targets, so that none acknowledges anything after the power failure, and stop their disks."""
         starts = ExitStack()  # if one fails, the others are still started
         for peer in targets:
-            starts.callback(cluster.start_peer, peer)
+            starts.callback(cluster.start_process, peer)
         with reverted_on_error(starts.close):
             try:
                 cluster.stop_disks(targets, flush_config=self.flush_config)
@@ -191,13 +191,13 @@ class SlowDisk(StoreFault):
         if reason := PeerFault.unsupported_reason(self, cluster):
             return reason
         peer = cluster.peers[0]
-        script = f"{find_limit_script(cluster.container_of(peer))}[ -w $limit ] || {{ echo 'no access'; exit 1; }}"
+        script = f"{find_limit_script(cluster.process_id_of(peer))}[ -w $limit ] || {{ echo 'no access'; exit 1; }}"
         purpose = f"limit writes to a store of type {spec_of(cluster).store}"
         reason = sidecar_unsupported_reason(cluster, self.task(cluster, peer), script, to=purpose)
         return f"container writes cannot be limited: {reason}" if reason else ""
 
     def task(self, cluster: Cluster, peer: Peer) -> SidecarTask:
-        container = cluster.container_of(peer)
+        container = cluster.process_id_of(peer)
         locate_limit = find_limit_script(container)
         has_ended = f"[ -z \"$(find {CGROUPS} -type d -name '*{container}*' 2>/dev/null)\" ]"
         return SidecarTask(
@@ -421,14 +421,14 @@ class Damage(StoreFault):
     def apply(self, cluster: Cluster, targets: Sequence[Peer]) -> Revert:
         if not self.restart:
             return StoreFault.apply(self, cluster, targets)
-        start = apply_to_all(targets, cluster.kill, cluster.start_peer)
+        start = apply_to_all(targets, cluster.kill, cluster.start_process)
         with reverted_on_error(start):
             repair = StoreFault.apply(self, cluster, targets)
         with reverted_on_error(repair):
             start()
         undo = ExitStack()
         for peer in targets:  # a broker may have refused to run with the damage
-            undo.callback(cluster.start_peer, peer)
+            undo.callback(cluster.start_process, peer)
         undo.callback(repair)
         return undo.close
 

@@ -61,7 +61,7 @@ class Fault(abc.ABC):
     targets_stay_available: ClassVar[bool] = False
     """Whether the targets still count towards a majority, as with ``Latency``. Then the fault may hit all peers."""
     targets_keep_running: ClassVar[bool] = False
-    """Whether the targets look alive although they do not count, as with ``Isolate``. Later faults then treat them as
+    """Whether the targets still run but are excluded from the quorum, as with ``Isolate``. Later faults treat them as
     down. Set neither variable if the processes are dead or frozen, as with ``Kill``."""
     own_clusters_only: ClassVar[bool] = False
     """Whether the fault needs a cluster that rmqkit started."""
@@ -214,9 +214,9 @@ def select(cluster: Cluster, target: str, *, group: str | None = None, rng: Rand
         sample = rng.sample(peers, count) if rng else peers[:count]
         return tuple(peer for peer in peers if peer in sample)
     ids = selector.split(",")
-    for unknown in set(ids) - {peer.id for peer in peers}:
+    if unknown := set(ids) - {peer.id for peer in peers}:
         raise NotFoundError(
-            f"there is no peer {unknown!r} in group {name}",
+            f"there is no peer {min(unknown)!r} in group {name}",
             hint=f"peers of this group: {', '.join(peer.id for peer in peers)}; or by role: {', '.join(ROLES)}",
         )
     return tuple(peer for peer in peers if peer.id in ids)

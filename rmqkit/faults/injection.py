@@ -479,7 +479,7 @@ def _is_up(cluster: Cluster, peer: Peer) -> bool:
         state = cluster.state(peer)
         return state.running and not state.paused
     view = fetch_peer_status(cluster.pool, peer, cluster.peer_set, timeout_s=2.0, metrics=False)
-    return not view.raft_error and not view.broker_error
+    return not view.leadership_error and not view.broker_error
 
 
 @contextmanager

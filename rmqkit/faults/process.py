@@ -37,7 +37,7 @@ class Kill(ProcessFault):
     kind: ClassVar[str] = "kill"
 
     def apply(self, cluster: Cluster, targets: Sequence[Peer]) -> Revert:
-        return apply_to_all(targets, cluster.kill, cluster.start_peer)
+        return apply_to_all(targets, cluster.kill, cluster.start_process)
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,9 +74,9 @@ class Restart(ProcessFault):
 
         def restart(peer: Peer) -> None:
             cluster.kill(peer)
-            cluster.start_peer(peer)
+            cluster.start_process(peer)
 
-        return apply_to_all(targets, restart, cluster.start_peer)
+        return apply_to_all(targets, restart, cluster.start_process)
 
 
 @dataclass(frozen=True, slots=True)
@@ -247,7 +247,7 @@ class NameServerKill(NameServerFault):
     kind: ClassVar[str] = "nameserver-kill"
 
     def apply(self, cluster: Cluster, targets: Sequence[Peer]) -> Revert:  # noqa: ARG002
-        return apply_to_all(self.names(cluster), cluster.kill, cluster.start_peer)
+        return apply_to_all(self.names(cluster), cluster.kill, cluster.start_process)
 
 
 @dataclass(frozen=True, slots=True)

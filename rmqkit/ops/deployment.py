@@ -259,7 +259,7 @@ class Deployment:
     mode: str = DLEDGER.name
     nameservers: NameServerSettings = field(default_factory=NameServerSettings)
     brokers: BrokerSettings = field(default_factory=BrokerSettings)
-    cluster_name: str = "RaftCluster"
+    broker_cluster_name: str = "RaftCluster"
     image: str | None = None
     listen_port: int = 30911
     raft_port: int = 40911
@@ -280,7 +280,7 @@ class Deployment:
                 f"brokers.timing={self.brokers.timing} with mode={self.mode}",
                 hint="leave it out: controllers notice at once that a master is dead",
             )
-        rules.check_rocketmq_name("cluster", self.cluster_name)
+        rules.check_rocketmq_name("cluster", self.broker_cluster_name)
         object.__setattr__(self, "environment", Environment(self.environment))
         check_unique("hosts: name", (host.name for host in self.hosts))
         check_unique("hosts: address", (host.address for host in self.hosts))
@@ -401,7 +401,7 @@ def place_processes(deployment: Deployment) -> DeploymentPlan:
         topology=Topology.HOST,
         nameservers=servers,
         groups=tuple(groups),
-        cluster_name=deployment.cluster_name,
+        broker_cluster_name=deployment.broker_cluster_name,
         version=deployment.version,
         image=deployment.image,
         config={**layout.PRODUCTION_CONFIG, **deployment.brokers.config},
@@ -564,7 +564,7 @@ def _deployment(top: _Table) -> Deployment | None:
         "groups": _groups(top),
         "nameservers": top.section("nameservers", NameServerSettings),
         "brokers": top.section("brokers", BrokerSettings),
-        "cluster_name": top.value("cluster"),
+        "broker_cluster_name": top.value("cluster"),
         "acl": top.section("acl", AclSpec, ("file",)),
         "tls": top.section("tls", TlsSpec, _TLS_KEYS, required=("certificate", "key")),
         "kubernetes": top.section("kubernetes", KubernetesSettings),

@@ -217,7 +217,7 @@ def _with_service_names(plan: DeploymentPlan) -> DeploymentPlan:
     groups = []
     for group in plan.spec.groups:
         names = [(peer, f"{_dns_name(group.name)}{peer.id}") for peer in group.peers]
-        peers = tuple(replace(peer, host=f"{name}.{domain}", raft_host=name) for peer, name in names)
+        peers = tuple(replace(peer, host=f"{name}.{domain}", replication_host=name) for peer, name in names)
         groups.append(replace(group, peers=peers))
     return replace(plan, spec=plan.spec.replace(nameservers=servers, groups=tuple(groups)))
 

@@ -56,10 +56,10 @@ from rmqkit.ops.site import (
     common_nameservers,
     fetch_inventory,
     find_orphaned_brokers,
+    leadership_addresses,
     peer_set_of,
     plan_image_transfer,
     pull_image,
-    raft_addresses,
     transfer_image,
 )
 from rmqkit.replication import Replication
@@ -150,7 +150,7 @@ class HealthMonitor:
 
     def _is_majority(self, group: str, containers: Sequence[Container]) -> bool:
         """Return whether most peers of a group are among ``containers``. Peers without a container count, too."""
-        size = sum(name == group for name, _ in raft_addresses(self.inventory.present))
+        size = sum(name == group for name, _ in leadership_addresses(self.inventory.present))
         return sum(container.group == group for container in containers) * 2 > size
 
     def find_unhealthy(self) -> frozenset[ProcessKey]:
@@ -210,7 +210,7 @@ class HealthMonitor:
 
         def find_problems() -> list[str]:
             status = fetch_status(self.pool, peer_set, (), metrics=False)
-            return [group.disagreements[0] for group in status.groups if group.raft_leader is None]
+            return [group.disagreements[0] for group in status.groups if group.reported_leader is None]
 
         self._wait_until_resolved(
             find_problems,
@@ -308,20 +308,20 @@ class HealthMonitor:
         Until it is changed, a leader has the old address of a moved broker, and afterwards only the new one. In
         Controller mode, brokers find each other through the controllers.
         """
-        if group.raft_leader is None:
+        if group.reported_leader is None:
             return group
-        leader = (group.name, group.raft_leader.id)
+        leader = (group.name, group.reported_leader.id)
         if leader in self.pending:
-            known = raft_addresses([container for container in self.inventory.present if container.key == leader])
+            known = leadership_addresses([container for container in self.inventory.present if container.key == leader])
         else:
-            known = {(peer.group, peer.id): peer.raft_address for peer in self.peer_set.peers}
+            known = {(peer.group, peer.id): peer.leadership_address for peer in self.peer_set.peers}
         # If only the leader is left, an earlier deploy may have moved any of the others.
         only_leader_left = {key for key in self.pending if key.group == group.name} == {leader}
         maybe_moved = {c.key for c in self.changes if only_leader_left or c.action in (Action.CREATE, Action.MOVE)}
 
         def is_reachable(peer: Peer) -> bool:
             key = (peer.group, peer.id)
-            return key not in maybe_moved or key not in known or known[key] == peer.raft_address
+            return key not in maybe_moved or key not in known or known[key] == peer.leadership_address
 
         return replace(group, peers=tuple(view for view in group.peers if is_reachable(view.peer)))
 
@@ -407,7 +407,7 @@ class HealthMonitor:
             status = fetch_status(self.pool, peer_set, nameservers, timeout_s=2.0, metrics=False)
             silent = [f"{server.address}: {server.error}" for server in status.nameservers if server.error]
             # A group may be without a leader only if it had none before the first step.
-            serving = [group for group in status.groups if group.raft_leader or group.name in self.serving_at_start]
+            serving = [group for group in status.groups if group.reported_leader or group.name in self.serving_at_start]
             checked = [group for group in serving if group.name not in skipped_groups]
             unknown = [group.summary for group in checked if group.disagreements and nameservers]
             return [*self._stray_controllers(status, excused), *silent, *unknown]
@@ -428,7 +428,7 @@ class HealthMonitor:
 
 
 def _serving_leader(group: GroupStatus) -> Peer | None:
-    return group.raft_leader if group.raft_leader in group.serving else None
+    return group.reported_leader if group.reported_leader in group.serving else None
 
 
 def _conflicts_with(old: Container, new: Process) -> bool:
@@ -438,7 +438,7 @@ def _conflicts_with(old: Container, new: Process) -> bool:
 
 def _is_excused(group: GroupStatus, peer: str, excused: ProcessKeys) -> bool:
     """Return whether a peer may be unhealthy: it is in ``excused`` and does not lead."""
-    leads = group.raft_leader is not None and group.raft_leader.id == peer
+    leads = group.reported_leader is not None and group.reported_leader.id == peer
     return (group.name, peer) in excused and not leads
 
 
@@ -561,9 +561,11 @@ def transfer_targets(group: GroupStatus, *, stopping: Collection[str], changed: 
     Peers in ``changed`` come first, because they are not stopped again. The result is empty if the leader is unknown or
     not in ``stopping``.
     """
-    if group.raft_leader is None or group.raft_leader.id not in stopping:
+    if group.reported_leader is None or group.reported_leader.id not in stopping:
         return []
-    candidates = [v.peer for v in group.peers if v.peer.id not in stopping and not v.raft_error and not v.broker_error]
+    candidates = [
+        v.peer for v in group.peers if v.peer.id not in stopping and not v.leadership_error and not v.broker_error
+    ]
     return sorted(candidates, key=lambda peer: peer.id not in changed)
 
 
@@ -579,7 +581,7 @@ def try_leadership_transfer(
 
     A transfer that fails is not an error: the group elects a new leader when the old one stops.
     """
-    leader = group.raft_leader
+    leader = group.reported_leader
     assert leader is not None
     # Not cached between calls: a peer that was changed may run another version.
     capabilities = Capabilities(pool)
@@ -871,13 +873,13 @@ def _replace_leaders(monitor: HealthMonitor, batch: Batch, status: ClusterStatus
         stopping = {change.key.name: change.before for change in batch.changes if change.group == name}
         changed = {view.peer.id for view in group.peers if (name, view.peer.id) not in monitor.pending}
         successors = transfer_targets(group, stopping=stopping, changed=changed)
-        if not successors or group.raft_leader is None:
+        if not successors or group.reported_leader is None:
             continue
         if not replication.lossy_transfer:
             try_leadership_transfer(
                 monitor.pool, group, successors, replication=replication, on_progress=monitor.on_progress
             )
             status = monitor.wait_before(batch)  # also if it failed: the reason may be that the successor has died
-        elif master := stopping[group.raft_leader.id]:
+        elif master := stopping[group.reported_leader.id]:
             to_kill.append(master)
     return to_kill

@@ -118,27 +118,27 @@ class RemoteBackend(Backend):
     def project_containers(self, project: str) -> list[ProjectContainer]:  # noqa: ARG002 - all are of one project
         return list(self.containers)
 
-    def state(self, container_id: str) -> ProcessState:
-        return ProcessState.inspected(json.loads(self._run("inspect", "--type", "container", container_id))[0])
+    def state(self, process_id: str) -> ProcessState:
+        return ProcessState.inspected(json.loads(self._run("inspect", "--type", "container", process_id))[0])
 
-    def kill(self, container_id: str, *, signal: str = "SIGKILL") -> None:
-        self._run("kill", "--signal", signal, container_id)
+    def kill(self, process_id: str, *, signal: str = "SIGKILL") -> None:
+        self._run("kill", "--signal", signal, process_id)
 
-    def start(self, container_id: str) -> None:
-        self._run("start", container_id)
+    def start(self, process_id: str) -> None:
+        self._run("start", process_id)
 
-    def pause(self, container_id: str) -> None:
-        self._run("pause", container_id)
+    def pause(self, process_id: str) -> None:
+        self._run("pause", process_id)
 
-    def unpause(self, container_id: str) -> None:
-        self._run("unpause", container_id)
+    def unpause(self, process_id: str) -> None:
+        self._run("unpause", process_id)
 
-    def logs(self, container_id: str, *, tail: int | None = 40) -> list[str]:
-        engine = self.engines[container_id]
-        result = engine.try_run("logs", "--tail", "all" if tail is None else str(tail), container_id)
+    def logs(self, process_id: str, *, tail: int | None = 40) -> list[str]:
+        engine = self.engines[process_id]
+        result = engine.try_run("logs", "--tail", "all" if tail is None else str(tail), process_id)
         if result.returncode != 0:
             raise EngineError(
-                f"{engine}: could not read the log of {container_id[:12]}",
+                f"{engine}: could not read the log of {process_id[:12]}",
                 details=last_lines(result.stderr),
                 hint="the lines above come from that host's Docker engine",
             )
@@ -146,8 +146,8 @@ class RemoteBackend(Backend):
 
     def _run(self, *arguments: str) -> str:
         """Run a docker command on the host of the container, which is the last argument."""
-        container_id = arguments[-1]
-        return self.engines[container_id].run(*arguments, doing=f"{arguments[0]} {container_id[:12]}")
+        process_id = arguments[-1]
+        return self.engines[process_id].run(*arguments, doing=f"{arguments[0]} {process_id[:12]}")
 
 
 def attach_deployment(
@@ -349,7 +349,7 @@ def peer_set_of(present: Sequence[Container]) -> PeerSet:
     return from_configs((container.config, container.service) for container in brokers)
 
 
-def raft_addresses(present: Sequence[Container]) -> dict[tuple[str, str], str]:
+def leadership_addresses(present: Sequence[Container]) -> dict[tuple[str, str], str]:
     """Map (group, peer id) to the Raft address in the configuration of the existing brokers.
 
     In Controller mode, a broker's configuration names no other peer, and the address is that of the controllers.
@@ -367,12 +367,12 @@ def find_orphaned_brokers(pool: Requester, spec: ClusterSpec, changes: Sequence[
     Their old addresses are known from the other brokers of the group. Two brokers with the same id would both vote,
     each with a store of its own.
     """
-    before = raft_addresses([change.before for change in changes if change.before])
+    before = leadership_addresses([change.before for change in changes if change.before])
     created = {change.key for change in changes if change.action is Action.CREATE}
     reasons = []
     for group, peer in spec.all_peers():
         address = before.get((group.name, peer.id))
-        if address is None or address == peer.raft_address or (group.name, peer.id) not in created:
+        if address is None or address == peer.replication_address or (group.name, peer.id) not in created:
             continue
         try:
             RaftClient(pool, address, group=group.name, peer_id=peer.id).metadata()
@@ -448,7 +448,7 @@ class Overview:
                     "host": row.host,
                     "service": row.service,
                     "state": row.state,
-                    "well": row.healthy,
+                    "healthy": row.healthy,
                     "since": row.container.started_at if row.container else None,
                     "image": row.container.image_id if row.container else None,
                     "deploy_would": row.change.action.value if row.change else None,

@@ -94,10 +94,10 @@ class StoredMessage:
         kind = _COMPRESSIONS.get(self.sys_flag >> 8 & 0x7, "an unknown method")
         if kind != "zlib":
             raise WireError(
-                f"the body of {self.msg_id} is compressed with {kind}; rmqkit reads only zlib",
+                f"the body of {self.broker_message_id} is compressed with {kind}; rmqkit reads only zlib",
                 hint="set the producer's compression type to ZLIB",
             )
-        return _inflate(self.stored_body, self.msg_id)
+        return _inflate(self.stored_body, self.broker_message_id)
 
     @property
     def body_is_intact(self) -> bool:
@@ -132,19 +132,19 @@ class StoredMessage:
         return (data[at:end] if end >= 0 else data[at:]).decode("utf-8", errors="replace")
 
     @property
-    def msg_id(self) -> str:
+    def broker_message_id(self) -> str:
         """The broker's address and the position in its log, in hex (MessageDecoder.createMessageId)."""
         return (self.store_host_bytes + self.physical_offset.to_bytes(8, "big", signed=True)).hex().upper()
 
 
-def _inflate(data: bytes, msg_id: str) -> bytes:
+def _inflate(data: bytes, broker_message_id: str) -> bytes:
     decompressor = zlib.decompressobj()
     try:
         body = decompressor.decompress(data, MAX_BODY_BYTES)
     except zlib.error as error:
-        raise WireError(f"the compressed body of {msg_id} cannot be decompressed: {error}") from error
+        raise WireError(f"the compressed body of {broker_message_id} cannot be decompressed: {error}") from error
     if not decompressor.eof:
-        raise WireError(f"the compressed body of {msg_id} is cut short or exceeds {MAX_BODY_BYTES} bytes")
+        raise WireError(f"the compressed body of {broker_message_id} is cut short or exceeds {MAX_BODY_BYTES} bytes")
     return body
 
 
@@ -256,11 +256,13 @@ def decode_properties(data: bytes | str) -> dict[str, str]:
     return properties
 
 
-def physical_offset_of(msg_id: str) -> int:
-    """Return the position in the log that a :attr:`StoredMessage.msg_id` contains. Raises :class:`WireError`."""
-    if not re.fullmatch("[0-9A-Fa-f]{32}|[0-9A-Fa-f]{56}", msg_id):
-        raise WireError(f"not an offset message id: {msg_id!r}", hint="it has 32 hex characters, or 56 for IPv6")
-    return int(msg_id[-16:], 16)
+def physical_offset_of(broker_message_id: str) -> int:
+    """Return the log position in a :attr:`StoredMessage.broker_message_id`. Raises :class:`WireError`."""
+    if not re.fullmatch("[0-9A-Fa-f]{32}|[0-9A-Fa-f]{56}", broker_message_id):
+        raise WireError(
+            f"not an offset message id: {broker_message_id!r}", hint="it has 32 hex characters, or 56 for IPv6"
+        )
+    return int(broker_message_id[-16:], 16)
 
 
 def java_hash(text: str) -> int:

@@ -28,7 +28,7 @@ NO_CANDIDATE: Final = frozenset({2004, 2012})
 
 
 class Controller(Replication):
-    """The ``raft_address`` of a peer lists the controllers. They report the master and the SyncStateSet."""
+    """The ``leadership_address`` of a peer lists the controllers. They report the master and the SyncStateSet."""
 
     name = "controller"
     title = "in Controller mode"
@@ -98,7 +98,7 @@ class Controller(Replication):
         return {"controller": group[0]}
 
     def controllers(self, pool: Requester, group: Sequence[Peer], *, timeout_s: float) -> Mapping[str, str]:
-        leaders = {address: "" for peer in group for address in peer.raft_address.split(";")}
+        leaders = {address: "" for peer in group for address in peer.leadership_address.split(";")}
         for address in leaders:
             with suppress(RmqkitError):
                 leaders[address] = ControllerClient(pool, [address], timeout_s=timeout_s).leader()
@@ -136,7 +136,7 @@ class Controller(Replication):
 
 
 def _controllers(pool: Requester, peer: Peer, *, timeout_s: float = 2.0) -> ControllerClient:
-    return ControllerClient(pool, peer.raft_address.split(";"), timeout_s=timeout_s)
+    return ControllerClient(pool, peer.leadership_address.split(";"), timeout_s=timeout_s)
 
 
 @dataclass(frozen=True, slots=True)

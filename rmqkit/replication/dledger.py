@@ -136,7 +136,7 @@ class DLedger(Replication):
 
 
 def _raft(pool: Requester, peer: Peer, *, timeout_s: float = 2.0) -> RaftClient:
-    return RaftClient(pool, peer.raft_address, group=peer.group, peer_id=peer.id, timeout_s=timeout_s)
+    return RaftClient(pool, peer.leadership_address, group=peer.group, peer_id=peer.id, timeout_s=timeout_s)
 
 
 def follower_broker_id(peer_id: str) -> int:

@@ -11,7 +11,7 @@ from rmqkit.transport.pool import Requester
 
 
 class FixedMaster(Replication):
-    """The first peer of a group is its master. The ``raft_address`` of a peer is its address for clients."""
+    """The first peer of a group is its master. The ``leadership_address`` of a peer is its address for clients."""
 
     name = "master-slave"
     title = "with a fixed master"
@@ -48,7 +48,7 @@ class FixedMaster(Replication):
     def view(
         self, pool: Requester, peer: Peer, group: Sequence[Peer], *, term: bool = False, timeout_s: float
     ) -> LeaderView:
-        BrokerClient(pool, group[0].raft_address, timeout_s=timeout_s).config()
+        BrokerClient(pool, group[0].leadership_address, timeout_s=timeout_s).config()
         return LeaderView(group[0].id)
 
     def acknowledged_copies(self, peers: int) -> int:

@@ -22,13 +22,14 @@ class Peer:
     """One broker process of a group.
 
     ``address`` is the address for clients; None if the peer of an attached cluster has not registered. ``service`` is
-    its Compose service; empty if rmqkit cannot act on its process.
+    its Compose service; empty if rmqkit cannot act on its process. ``leadership_address`` is where rmqkit asks who
+    leads: the peer's Raft port, its controllers (separated by ``;``), or a broker's own address.
     """
 
     group: str
     id: str
     address: str | None
-    raft_address: str
+    leadership_address: str
     service: str = ""
 
     def __str__(self) -> str:
@@ -37,7 +38,7 @@ class Peer:
 
 @dataclass(frozen=True, slots=True)
 class Membership:
-    """A broker's place in its group. ``peers`` maps each id to its ``raft_address``, in the order of the group."""
+    """A broker's place in its group. ``peers`` maps each id to its ``leadership_address``, in the group's order."""
 
     group: str
     id: str

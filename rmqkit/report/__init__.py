@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from rmqkit.artifacts import run_folder
-from rmqkit.artifacts.run_folder import SavedRun, build_saved_run, check_target, ensure_available
+from rmqkit.artifacts.run_folder import SavedRun, build_saved_run, check_target, require_report_libraries
 from rmqkit.checks import (
     LENIENT_THRESHOLDS,
     Finding,
@@ -172,7 +172,7 @@ class Report:
 
 def prepare_report(directory: Path) -> Path:
     """Check before a run that :func:`write_report` can write to ``directory``. Returns the absolute path."""
-    ensure_available()
+    require_report_libraries()
     return check_target(directory)
 
 
@@ -232,7 +232,7 @@ def load_report(directory: Path) -> Report:
 
 def render_report(report: Report) -> None:
     """Draw the figures and the page. Replaces existing files."""
-    ensure_available()
+    require_report_libraries()
     from rmqkit.report.page import render_files  # noqa: PLC0415 - matplotlib and jinja2 take a second
 
     write_files(report.directory, render_files(report.saved, report.verdict, report.verdict_remark))

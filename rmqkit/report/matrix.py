@@ -18,7 +18,7 @@ from typing import Any, Final, Self
 
 from matplotlib.figure import Figure
 
-from rmqkit.artifacts.run_folder import check_format, check_target, ensure_available, escape_markdown
+from rmqkit.artifacts.run_folder import check_format, check_target, escape_markdown, require_report_libraries
 from rmqkit.checks import LOST, AckGap, Outage, Timeline, Verdict, lost_ids, outages, timelines
 from rmqkit.errors import MachineError, UsageError
 from rmqkit.history import Event, History
@@ -489,7 +489,7 @@ def open_matrix(directory: Path, *, cells: tuple[Cell, ...], repeat: int, option
 
     Raises UsageError if the folder contains something else, or runs with different options, which cannot be compared.
     """
-    ensure_available()
+    require_report_libraries()
     path = directory / RESULTS_FILE
     if not path.exists():
         check_target(directory)

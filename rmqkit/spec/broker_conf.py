@@ -27,10 +27,10 @@ def _internal_host(spec: ClusterSpec, host: str) -> str:
 
 def broker_config(spec: ClusterSpec, group: GroupSpec, peer: PeerSpec) -> dict[str, str]:
     """Return the broker.conf of one peer. The cluster's extra keys override these values, the peer's override both."""
-    own = Membership(group.name, peer.id, {other.id: other.raft_address for other in group.peers})
-    host = _internal_host(spec, peer.raft_host or peer.host)
+    own = Membership(group.name, peer.id, {other.id: other.replication_address for other in group.peers})
+    host = _internal_host(spec, peer.replication_host or peer.host)
     return {
-        "brokerClusterName": spec.cluster_name,
+        "brokerClusterName": spec.broker_cluster_name,
         "brokerName": group.name,
         "listenPort": str(peer.listen_port),
         "namesrvAddr": namesrv_addr_for_brokers(spec),
@@ -66,7 +66,7 @@ def proxy_config(spec: ClusterSpec) -> dict[str, str]:
     """Return the rmq-proxy.json of the proxy for gRPC clients."""
     grpc_port, remoting_port = spec.proxy_ports()
     return {
-        "rocketMQClusterName": spec.cluster_name,
+        "rocketMQClusterName": spec.broker_cluster_name,
         "namesrvAddr": namesrv_addr_for_brokers(spec),
         "grpcServerPort": str(grpc_port),
         "remotingListenPort": str(remoting_port),

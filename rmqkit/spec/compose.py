@@ -469,7 +469,7 @@ class _Renderer:
         prefix = variable_prefix(self.spec.service_of(group, peer))
         peer_id = self.value(f"{prefix}_ID", peer.id, PEER_ID)
         address = self.value(f"{prefix}_HOST", peer.host, HOST)
-        raft = self.value(f"{prefix}_RAFT_HOST", peer.raft_host or address, RAFT_HOST, nested=True)
+        raft = self.value(f"{prefix}_RAFT_HOST", peer.replication_host or address, RAFT_HOST, nested=True)
         port = self.value(f"{prefix}_RAFT_PORT", peer.replication_port, RAFT_PORT)
         return f"{peer_id}-{raft}:{port}"
 

@@ -21,7 +21,7 @@ from rmqkit.timing import STOCK, heartbeat_ms, timing_of
 __all__ = ["AclSpec", "ClusterSpec", "GroupSpec", "NameServerSpec", "PeerSpec", "TlsSpec", "Topology"]
 
 BROKER_OWNED_KEYS: Mapping[str, str] = {
-    "brokerClusterName": "ClusterSpec.cluster_name",
+    "brokerClusterName": "ClusterSpec.broker_cluster_name",
     "brokerName": "GroupSpec.name",
     "brokerId": "PeerSpec.id (n0 is 1; a leader's id becomes 0 by itself)",
     "brokerIP1": "PeerSpec.host (ClusterSpec.local: advertise)",
@@ -67,7 +67,7 @@ class PeerSpec:
     listen_port: int
     raft_port: int | None = None
     host: str = LOOPBACK
-    raft_host: str = ""
+    replication_host: str = ""
     """The address for the other peers of the group, if it differs from ``host``."""
     uid: int
     config: Mapping[str, str] = field(default_factory=Config)
@@ -78,8 +78,8 @@ class PeerSpec:
         rules.check_port(f"peer {self.id}: listen_port+{HA_OFFSET}", self.listen_port + HA_OFFSET)
         rules.check_port(f"peer {self.id}: raft_port", self.replication_port)
         rules.check_host(f"peer {self.id}: host", self.host)
-        if self.raft_host:
-            rules.check_host(f"peer {self.id}: raft_host", self.raft_host)
+        if self.replication_host:
+            rules.check_host(f"peer {self.id}: replication_host", self.replication_host)
         rules.check_uid(f"peer {self.id}: uid", self.uid)
         check_unique(f"peer {self.id}: port (L, L-2, L+1 or the Raft port)", self.claimed_ports())
         config = validate_config(f"peer {self.id}: config", self.config, owned=BROKER_OWNED_KEYS)
@@ -96,9 +96,9 @@ class PeerSpec:
         return self.listen_port - VIP_OFFSET
 
     @property
-    def raft_address(self) -> str:
+    def replication_address(self) -> str:
         """The address for the other peers of the group."""
-        return f"{self.raft_host or self.host}:{self.replication_port}"
+        return f"{self.replication_host or self.host}:{self.replication_port}"
 
     @property
     def replication_port(self) -> int:
@@ -128,7 +128,7 @@ class GroupSpec:
             raise SpecError(f"group {self.name}: peers is empty", hint="give at least one peer; three are typical")
         # Only the number counts: n1 and m1 would register the same brokerId and overwrite each other.
         check_unique(f"group {self.name}: the number in a peer's id", (int(p.id[1:]) for p in self.peers))
-        check_unique(f"group {self.name}: raft_address", (peer.raft_address for peer in self.peers))
+        check_unique(f"group {self.name}: replication_address", (peer.replication_address for peer in self.peers))
 
     def peer(self, peer_id: str) -> PeerSpec:
         """Return the peer with this id. Raises :class:`NotFoundError`."""
@@ -172,6 +172,8 @@ def check_unique(what: str, values: Iterable[object]) -> None:
         raise SpecError(f"{what}: {', '.join(duplicates)} occurs more than once", hint="use a different value for each")
 
 
+_FORMER_KEYS: Final = {"raft_host": "replication_host", "cluster_name": "broker_cluster_name"}
+"""Keys in the specifications of older saved runs."""
 NET_SERVICE: Final = "net"
 """The service of a local cluster that owns its network namespace."""
 PROXY_SERVICE: Final = "proxy"
@@ -210,7 +212,7 @@ class ClusterSpec:
     topology: Topology
     nameservers: tuple[NameServerSpec, ...]
     groups: tuple[GroupSpec, ...]
-    cluster_name: str = "RaftCluster"
+    broker_cluster_name: str = "RaftCluster"
     version: str = DLEDGER_BRANCH
     mode: str = DLEDGER.name
     image: str | None = None
@@ -236,7 +238,7 @@ class ClusterSpec:
         object.__setattr__(self, "topology", Topology(self.topology))
         object.__setattr__(self, "nameservers", tuple(self.nameservers))
         object.__setattr__(self, "groups", tuple(self.groups))
-        rules.check_rocketmq_name("cluster_name", self.cluster_name)
+        rules.check_rocketmq_name("broker_cluster_name", self.broker_cluster_name)
         if self.image is None:
             check_version("version", self.version)
         elif not self.image or any(mark.isspace() for mark in self.image):
@@ -290,7 +292,7 @@ class ClusterSpec:
         check_unique("uid", [s.uid for s in self.nameservers] + [p.uid for _, p in self.all_peers()])
         for group, peer in self.all_peers():
             where = f"group {group.name}, peer {peer.id}: raft host"
-            rules.check_dash_free(where, peer.raft_host or peer.host, version=self.version)
+            rules.check_dash_free(where, peer.replication_host or peer.host, version=self.version)
         services = [NET_SERVICE, PROXY_SERVICE] if self.topology is Topology.LOCAL else []
         services += [server.name for server in self.nameservers]
         check_unique("service name", services + [self.service_of(group, peer) for group, peer in self.all_peers()])
@@ -420,7 +422,7 @@ class ClusterSpec:
                 listen_port=first + VIP_OFFSET,
                 raft_port=first + 5 if mode_of(mode).has_raft else None,
                 host=advertise,
-                raft_host=LOOPBACK,  # Raft traffic stays inside the cluster's network
+                replication_host=LOOPBACK,  # Raft traffic stays inside the cluster's network
                 uid=layout.BROKER_UID + number,
             )
 
@@ -508,13 +510,15 @@ class ClusterSpec:
     def shifted(self, by: int) -> ClusterSpec:
         """Return a copy in which every port is ``by`` higher."""
 
-        def shift_ports(item: dict[str, Any]) -> dict[str, Any]:
-            return {  # a key of broker.conf may end like this, too, but its value is text
-                key: value + by if key.endswith("port") and isinstance(value, int) else value
-                for key, value in item.items()
-            }
+        def shift(port: int | None) -> int | None:
+            return None if port is None else port + by
 
-        return self.from_json(json.dumps(json.loads(self.to_json(), object_hook=shift_ports)))
+        def shift_peer(peer: PeerSpec) -> PeerSpec:
+            return replace(peer, listen_port=peer.listen_port + by, raft_port=shift(peer.raft_port))
+
+        servers = (replace(s, port=s.port + by, controller_port=shift(s.controller_port)) for s in self.nameservers)
+        groups = (replace(group, peers=tuple(map(shift_peer, group.peers))) for group in self.groups)
+        return replace(self, nameservers=tuple(servers), groups=tuple(groups), proxy_port=shift(self.proxy_port))
 
     def advertising(self, address: str) -> ClusterSpec:
         """Return a copy in which every process advertises ``address``."""
@@ -532,8 +536,8 @@ class ClusterSpec:
     def from_json(cls, text: str) -> ClusterSpec:
         """Read a specification that :meth:`to_json` wrote. Raises :class:`SpecError` for anything else."""
         try:
-            data = json.loads(text)
-            if data["topology"] == "pod":  # in older saved runs, and in the labels of clusters that are still up
+            data = json.loads(text, object_pairs_hook=lambda pairs: {_FORMER_KEYS.get(k, k): v for k, v in pairs})
+            if data["topology"] == "pod":  # in older saved runs
                 data["topology"] = Topology.LOCAL
             data["nameservers"] = tuple(NameServerSpec(**server) for server in data["nameservers"])
             data["groups"] = tuple(

@@ -21,7 +21,7 @@ from rmqkit.timing import heartbeat_ms
 def term_of(cluster: Cluster, peer: Peer) -> int:
     """Return a peer's term, or its master's epoch."""
     view = fetch_peer_status(cluster.pool, peer, cluster.peer_set, timeout_s=10)
-    assert view.term is not None, view.raft_error
+    assert view.term is not None, view.leadership_error
     return view.term
 
 

@@ -255,7 +255,7 @@ def test_cluster_artifacts_contain_no_secret(
     assert healthy_cluster.spec is not None
     shown += [healthy_cluster.spec.to_json(), repr(healthy_cluster.spec)]
     shown += ["\n".join(healthy_cluster.logs(service, tail=None)) for service in healthy_cluster.services]
-    containers = [healthy_cluster.container_of(service) for service in healthy_cluster.services]
+    containers = [healthy_cluster.process_id_of(service) for service in healthy_cluster.services]
     shown += [json.dumps(rmq_backend.client.api.inspect_container(container)) for container in containers]
     assert copy_logs(healthy_cluster, tmp_path) == []
     logs = [path for path in tmp_path.rglob("*") if path.is_file()]
@@ -268,7 +268,7 @@ def test_broker_logs_contain_no_secret(healthy_cluster: Cluster, rmq_backend: Do
     """Since 4.9, brokers log their whole plain_acl.yml. The image's logging configuration filters it out."""
     written = []
     for peer in healthy_cluster.peers:
-        container = rmq_backend.client.containers.get(healthy_cluster.container_of(peer))
+        container = rmq_backend.client.containers.get(healthy_cluster.process_id_of(peer))
         code, out = container.exec_run(["find", f"{DATA_DIR}/logs", "-name", "broker.log", "-exec", "cat", "{}", "+"])
         assert code == 0, out[-500:]
         written.append(out.decode(errors="replace"))
@@ -280,7 +280,7 @@ def test_only_the_broker_user_can_read_secret_files(healthy_cluster: Cluster, rm
     for path in ("/opt/rocketmq/conf/plain_acl.yml", "/etc/rocketmq/tls/server.key"):
         owners = set()
         for peer in healthy_cluster.peers:
-            container = rmq_backend.client.containers.get(healthy_cluster.container_of(peer))
+            container = rmq_backend.client.containers.get(healthy_cluster.process_id_of(peer))
             code, out = container.exec_run(["stat", "-c", "%a %u", path], user="0")
             assert code == 0, out
             mode, uid = out.decode().split()

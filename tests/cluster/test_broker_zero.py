@@ -28,7 +28,7 @@ def other_broker_zeros_during_restart(cluster: Cluster, victim: Peer) -> list[st
             return victim.address not in ids.values() or Pending(f"{ids}")
 
         wait_until(unregistered, label=f"{victim} is gone from the NameServer", timeout_s=20)
-        cluster.start_peer(victim)
+        cluster.start_process(victim)
 
         def back_as_follower() -> bool | Pending:
             ids = nameserver.cluster_info().brokers[leader.group].addresses

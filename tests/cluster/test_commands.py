@@ -167,7 +167,7 @@ def test_logs_shows_the_last_lines_of_the_right_process(healthy_cluster: Cluster
     output = rmqkit("logs", peer.service, "--cluster", healthy_cluster.name).stdout.splitlines()
     assert len(output) > 5
     assert healthy_cluster.backend is not None
-    everything = healthy_cluster.backend.logs(healthy_cluster.container_of(peer), tail=None)
+    everything = healthy_cluster.backend.logs(healthy_cluster.process_id_of(peer), tail=None)
     assert set(output) <= set(everything)
 
 
@@ -180,7 +180,7 @@ def test_status_agrees_with_mqadmin(healthy_cluster: Cluster) -> None:
     """Compare the cluster, name, id, address and version of every broker with `mqadmin clusterList`."""
     leader = healthy_cluster.leader()
     assert healthy_cluster.backend is not None
-    container = healthy_cluster.container_of(leader)
+    container = healthy_cluster.process_id_of(leader)
     command = ["docker", "exec", container, "rmq", "mqadmin", "clusterList", "-n", healthy_cluster.namesrv_addr]
     theirs = subprocess.run(command, capture_output=True, text=True, timeout=120, check=True).stdout
     rows = {tuple(line.split()[:5]) for line in theirs.splitlines() if line.startswith("RaftCluster")}

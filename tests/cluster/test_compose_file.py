@@ -285,7 +285,7 @@ def kill_and_restart_leader(running: Project) -> None:
             assert failover.victim == before != failover.successor
             assert not cluster.state(before).running
         assert cluster.state(before).running
-        assert cluster.status(timeout_s=10).groups[0].raft_leader == failover.successor
+        assert cluster.status(timeout_s=10).groups[0].reported_leader == failover.successor
 
 
 def test_acknowledged_messages_survive_a_killed_master_of_the_controller_file(tmp_path: Path) -> None:

@@ -52,7 +52,7 @@ def kill_all(cluster: Cluster) -> None:
 
 def start(cluster: Cluster, peers: Sequence[Peer]) -> None:
     for peer in peers:
-        cluster.start_peer(peer)
+        cluster.start_process(peer)
 
 
 def wait_leader(cluster: Cluster) -> Peer:
@@ -135,7 +135,7 @@ def test_a_wiped_follower_is_refilled_even_without_new_writes(
     follower = cluster.followers()[0]
     cluster.kill(follower)
     on_volume(cluster, [follower], f"rm -rf {STORE_DIR}")
-    cluster.start_peer(follower)
+    cluster.start_process(follower)
 
     def follows() -> bool | Pending:
         group = cluster.status().groups[0]

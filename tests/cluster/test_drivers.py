@@ -167,7 +167,7 @@ def test_native_retries_may_store_a_message_twice_under_two_unique_keys(rmq_vers
         def copies() -> list[StoredMessage] | Pending:
             stored = read_topic_from(pool, str(broker.master), "Orders")
             found = [message for message in stored if message_id_of(message.properties) == outcome.message_id]
-            acknowledged = any(message.unique_key == outcome.msg_id for message in found)
+            acknowledged = any(message.unique_key == outcome.broker_message_id for message in found)
             return found if acknowledged and len(found) > 1 else Pending(f"{len(found)} copies")
 
         found = wait_until(copies, label="the acknowledged copy, and an earlier attempt's", timeout_s=30)

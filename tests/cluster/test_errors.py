@@ -210,7 +210,7 @@ def test_a_failed_build_shows_mavens_error_and_keeps_the_full_log(
 def test_clusters_of_one_spec_get_distinct_names_from_their_runs(
     rmq_backend: DockerBackend, rmq_cluster: Cluster
 ) -> None:
-    container = rmq_backend.client.containers.get(rmq_cluster.container_of(rmq_cluster.peers[0]))
+    container = rmq_backend.client.containers.get(rmq_cluster.process_id_of(rmq_cluster.peers[0]))
     assert container.labels["com.docker.compose.project"] == rmq_cluster.name
 
 
@@ -278,7 +278,7 @@ def broken(pytestconfig: pytest.Config, rmq_backend: DockerBackend, rmq_settings
     with Cluster.start(version=version, backend=rmq_backend, timeout_s=rmq_settings.timeout_s) as cluster:
         leader = agreed_leader(cluster)
         died, killed = (peer for peer in cluster.peers if peer != leader)
-        rmq_backend.kill(cluster.container_of(died))
+        rmq_backend.kill(cluster.process_id_of(died))
         cluster.kill(killed)
         yield BrokenCluster(cluster, leader, died)
 
@@ -295,7 +295,7 @@ def test_without_a_quorum_there_is_no_leader_to_kill(broken: BrokenCluster) -> N
 
     def leaderless() -> ClusterStatus | Pending:
         status = cluster.status()
-        return status if status.groups[0].raft_leader is None else Pending(status.groups[0].summary)
+        return status if status.groups[0].reported_leader is None else Pending(status.groups[0].summary)
 
     # Once the other two stop responding, one vote out of three is not a majority.
     wait_until(leaderless, label="nobody leads", timeout_s=30)

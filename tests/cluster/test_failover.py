@@ -39,7 +39,7 @@ def test_a_successor_is_elected_and_serves_topics_and_consumers(
         assert failover.victim == before
         assert failover.successor != before
         status = healthy_cluster.status(timeout_s=10).groups[0]
-        assert status.raft_leader == failover.successor
+        assert status.reported_leader == failover.successor
         assert status.serving == (failover.successor,)
         assert set(status.registered.values()) == {failover.successor.address}
         assert term_of(healthy_cluster, failover.successor) > term_before

@@ -221,7 +221,7 @@ def test_chaos_restarts_a_crashed_broker_and_reaches_a_verdict(healthy_cluster: 
         if text.startswith("1/1 "):
             assert healthy_cluster.backend is not None
             # Cluster.kill would tell the cluster that this broker is down on purpose.
-            healthy_cluster.backend.kill(healthy_cluster.container_of(follower))
+            healthy_cluster.backend.kill(healthy_cluster.process_id_of(follower))
 
     result = chaos(healthy_cluster, Schedule((Step(Kill("leader"), gap_s=1, hold_s=0),)), on_progress=on_progress)
     assert result.verdict.status is VerdictStatus.PASSED, str(result.verdict)

@@ -120,10 +120,10 @@ def test_the_built_in_client_reads_what_java_wrote(
     assert second.body == LONG
     for message_id, place in places.items():
         message = stored[message_id]
-        assert (message.queue_id, message.queue_offset, message.msg_id) == (
+        assert (message.queue_id, message.queue_offset, message.broker_message_id) == (
             place.queue_id,
             place.queue_offset,
-            place.msg_id,
+            place.broker_message_id,
         )
 
 

@@ -61,7 +61,7 @@ def test_java_decompresses_what_the_built_in_client_compressed(
 ) -> None:
     place = acked(built_in.send_message(OutgoingMessage(rmq_topic, LONG), retries=2))
     leader = rmq_cluster.broker(rmq_cluster.leader())
-    stored = leader.view_message(int(place.msg_id[16:], 16))
+    stored = leader.view_message(int(place.broker_message_id[16:], 16))
     assert (stored.queue_id, stored.sys_flag & FLAG_COMPRESSED) == (place.queue_id, FLAG_COMPRESSED)
     (received,) = java_reads(rmq_cluster, java_process, rmq_topic, 1)
     assert received.body == LONG

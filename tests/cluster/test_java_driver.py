@@ -73,7 +73,11 @@ def test_an_acknowledgement_gives_the_position_of_the_message(
     message = OutgoingMessage(rmq_topic, b"from Java", tags="A", keys=("k1",), properties={"x": "1"})
     place = receipt(producer.send(message))
     stored = message_at(healthy_cluster, rmq_topic, place)
-    assert (stored.body, stored.unique_key, stored.msg_id) == (b"from Java", message.message_id, place.msg_id)
+    assert (stored.body, stored.unique_key, stored.broker_message_id) == (
+        b"from Java",
+        message.message_id,
+        place.broker_message_id,
+    )
     assert place.address == healthy_cluster.leader().address
     assert [attempt.address for attempt in place.attempts] == [place.address]
     assert receipt(producer.send(OutgoingMessage(rmq_topic, b"5"), queue_id=5)).queue_id == 5
@@ -107,7 +111,11 @@ def test_a_batch_is_stored_or_rejected_as_a_whole(
     assert [place.queue_offset - places[0].queue_offset for place in places] == [0, 1, 2, 3, 4]
     for message, place in zip(batch, places, strict=True):
         stored = message_at(healthy_cluster, rmq_topic, place)
-        assert (stored.body, stored.unique_key, stored.msg_id) == (message.body, message.message_id, place.msg_id)
+        assert (stored.body, stored.unique_key, stored.broker_message_id) == (
+            message.body,
+            message.message_id,
+            place.broker_message_id,
+        )
 
 
 def test_a_consumer_delivers_each_acknowledged_message_only_once(

@@ -74,7 +74,7 @@ def guards_of(cluster: Cluster) -> set[str]:
     """Return the cluster's guards, including exited ones, which are removed with the run."""
     assert cluster.backend is not None
     if isinstance(cluster.backend, ProcessBackend):
-        return cluster.backend.helpers(cluster.name)
+        return cluster.backend.sidecars(cluster.name)
     found = cluster.backend.containers({LABEL_CLUSTER: cluster.name, LABEL_ROLE: ROLE_SIDECAR})
     return {str(container.id) for container in found}
 
@@ -127,7 +127,7 @@ def test_a_leader_isolated_from_its_peers_steps_down_and_another_leads(
             def successor() -> Peer | Pending:
                 views = {view.peer: view for view in healthy_cluster.status().groups[0].peers}
                 leads = [peer for peer, view in views.items() if view.leads and peer != leader]
-                return leads[0] if leads else Pending(f"nobody: {[v.raft_leader for v in views.values()]}")
+                return leads[0] if leads else Pending(f"nobody: {[v.reported_leader for v in views.values()]}")
 
             wait_until(successor, label="another leads", timeout_s=40)
             traffic.wait_acknowledged(100, timeout_s=60)
@@ -323,7 +323,7 @@ def test_clients_cut_off_from_the_leader_time_out_while_it_keeps_leading(
     with inject(healthy_cluster, CutClients()):
         assert not isinstance(rmq_producer.send(copied_topic, b"nobody takes this"), Acknowledged)
         assert packets_matched(healthy_cluster) > 0
-        assert healthy_cluster.status().groups[0].raft_leader == leader
+        assert healthy_cluster.status().groups[0].reported_leader == leader
     assert rules_of(healthy_cluster) == []
     assert healthy_cluster.leader() == leader
     rmq_producer.send_acked(copied_topic, b"after", retries=3)
@@ -385,7 +385,7 @@ def test_a_full_disk_and_a_skewed_clock(breakable_cluster: Cluster) -> None:
         traffic.wait_acknowledged(100, timeout_s=60)
         skewed = breakable_cluster.followers()[0]
         breakable_cluster.kill(skewed)
-        breakable_cluster.start_peer(skewed)
+        breakable_cluster.start_process(skewed)
         breakable_cluster.wait_caught_up()
         with inject(breakable_cluster, ClockSkew(target=skewed.id, by_s=3600), history=history):
 

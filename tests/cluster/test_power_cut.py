@@ -71,7 +71,7 @@ def test_messages_that_were_not_flushed_are_lost_and_flushed_ones_are_not(
                 (broker,) = cluster.peers
                 cluster.kill(broker)
                 with pytest.raises(EngineError, match="the disks of "):
-                    cluster.start_peer(broker)
+                    cluster.start_process(broker)
     verdict = judge(history, Thresholds(min_acked_before=50, min_acked_after=20, min_replicas=1))
     assert [violation.kind for violation in verdict.violations] == ["acknowledged-lost"], str(verdict)
     assert set(lost_ids(history)) == unflushed

@@ -55,8 +55,8 @@ def assert_receipts_match_replicas(outcomes: Sequence[SendOutcome], held: Mappin
     """Assert that each receipt gives the position of the message on every replica."""
     for receipt in receipts(outcomes):
         message = held[receipt.message_id]
-        expected = (receipt.queue_id, receipt.queue_offset, receipt.msg_id)
-        assert expected == (message.queue_id, message.queue_offset, message.msg_id)
+        expected = (receipt.queue_id, receipt.queue_offset, receipt.broker_message_id)
+        assert expected == (message.queue_id, message.queue_offset, message.broker_message_id)
 
 
 def wait_for_message(cluster: Cluster, address: str, topic: str, message_id: str) -> StoredMessage:

@@ -97,8 +97,8 @@ def container(git_image: str) -> Iterator[Callable[..., str]]:
         return started[-1]
 
     yield start
-    for container_id in started:
-        docker("rm", "-fv", container_id, check=False)
+    for process_id in started:
+        docker("rm", "-fv", process_id, check=False)
 
 
 @pytest.fixture

@@ -65,8 +65,8 @@ def broker(git_image: str) -> Iterator[str]:
         wait_until(lambda: "Finish to change to master" in logs(node), timeout_s=60, what="the broker leads")
         yield node
     finally:
-        for container_id in reversed(started):
-            docker("rm", "-fv", container_id, check=False)
+        for process_id in reversed(started):
+            docker("rm", "-fv", process_id, check=False)
 
 
 def test_the_build_info_is_a_json_file_in_the_image(git_image: str) -> None:

@@ -24,7 +24,7 @@ def in_network(cluster: Cluster, script: str) -> str:
             user="0:0",
             cap_drop=["ALL"],
             cap_add=["NET_ADMIN"],
-            network_mode=f"container:{cluster.container_of(NET_SERVICE)}",
+            network_mode=f"container:{cluster.process_id_of(NET_SERVICE)}",
             labels=Owner.current().labels(cluster.name, kept=False),
             healthcheck={"test": ["NONE"]},
             tmpfs={DATA_DIR: ""},  # instead of the image's volume, which docker-py would leave behind

@@ -53,7 +53,7 @@ def replace_the_master(cluster: Cluster, *, kill_again: bool) -> BugFinding:
     wait_topic_everywhere(cluster, topic)
     send_acked(cluster, topic, history)
     old, slaves = cluster.leader(), cluster.followers()
-    controllers = ControllerClient(cluster.pool, old.raft_address.split(";"))
+    controllers = ControllerClient(cluster.pool, old.leadership_address.split(";"))
 
     def master_with(peers: int) -> Peer:
         """Wait for a new master with this many peers in its SyncStateSet. Unlike wait_ready, it sends nothing."""
@@ -74,14 +74,14 @@ def replace_the_master(cluster: Cluster, *, kill_again: bool) -> BugFinding:
     for slave in slaves:
         thaw(cluster, slave)
     master_with(2)
-    cluster.start_peer(old)
+    cluster.start_process(old)
     master = master_with(3)
     if kill_again:
         cluster.kill(old)
     with senders(cluster, topic, master, history) as acked:
         wait_until(lambda: acked() >= 2 * REMOVED or Pending(f"{acked()}"), label="new messages", timeout_s=90)
     if kill_again:
-        cluster.start_peer(old)
+        cluster.start_process(old)
     cluster.wait_ready()
     history.add_fault_event("kill", "undone", str(old))
     send_acked(cluster, topic, history)

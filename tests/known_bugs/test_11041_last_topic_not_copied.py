@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 
 import pytest
-from known_bug import BugFinding, Seen
+from known_bug import BugFinding, BugStatus
 
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.topics import create_topic, wait_topic_everywhere
@@ -54,7 +54,7 @@ def create_topic_on_last_page(cluster: Cluster) -> BugFinding:
     return BugFinding(
         "rocketmq #11041",
         "a slave misses the newest topic until another topic changes",
-        Seen.NOT_SEEN if at_first or later else Seen.REPRODUCED,
+        BugStatus.NOT_SEEN if at_first or later else BugStatus.REPRODUCED,
         (f"copied from the last page: {at_first}", f"copied later, with the default page size: {later}"),
     )
 
@@ -62,8 +62,8 @@ def create_topic_on_last_page(cluster: Cluster) -> BugFinding:
 @pytest.mark.parametrize(
     ("version", "config", "expected"),
     [
-        pytest.param("5.5.0", {"enableSplitMetadata": "true"}, Seen.REPRODUCED, id="5.5.0-pages-red"),
-        pytest.param("5.5.0", {}, Seen.NOT_SEEN, id="5.5.0-green"),
+        pytest.param("5.5.0", {"enableSplitMetadata": "true"}, BugStatus.REPRODUCED, id="5.5.0-pages-red"),
+        pytest.param("5.5.0", {}, BugStatus.NOT_SEEN, id="5.5.0-green"),
     ],
 )
 def test_a_slave_misses_the_last_topic(cluster: Cluster, check: Callable[[BugFinding], None]) -> None:

@@ -59,7 +59,7 @@ def restart(cluster: Cluster, victim: Peer, history: History, watch: StatusWatch
     history.add_fault_event("kill", "injected", str(victim))
     cluster.kill(victim)
     wait_until(unregistered, label=f"{victim} is gone from the NameServer", timeout_s=20)
-    cluster.start_peer(victim)
+    cluster.start_process(victim)
     history.add_fault_event("kill", "undone", str(victim))
     wait_until(back, label=f"{victim} is back, and every view agrees", timeout_s=120, interval_s=0.05)
 

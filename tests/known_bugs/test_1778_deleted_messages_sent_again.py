@@ -63,7 +63,7 @@ def delete_what_a_follower_lacks(cluster: Cluster, capsys: pytest.CaptureFixture
 
     begin = wait_until(deleted, label=f"{leader} has deleted old messages", timeout_s=cluster.timeout_s)
     evidence = [f"{leader} has deleted everything before position {begin:,}"]
-    cluster.start_peer(follower)
+    cluster.start_process(follower)
     cluster.wait_ready()
     stuck = None
     try:
@@ -78,7 +78,7 @@ def delete_what_a_follower_lacks(cluster: Cluster, capsys: pytest.CaptureFixture
         assert main(["status", "--cluster", cluster.name]) == EXIT_FAILED
         assert advice in " ".join(capsys.readouterr().out.split())
         cluster.kill(leader)
-        cluster.start_peer(leader)
+        cluster.start_process(leader)
         cluster.wait_caught_up()
         evidence.append(f"{follower} caught up after {leader} was restarted")
     assert main(["status", "--cluster", cluster.name]) == EXIT_OK

@@ -98,7 +98,7 @@ def kill_while_a_follower_copies(cluster: Cluster) -> BugFinding:
         has, all_of_it = position(cluster, lagging), position(cluster, witness)
         assert had < has < all_of_it, f"{lagging} had {had} bytes, has {has} of {all_of_it}: it was to be on its way"
     elected = wait_led(cluster, [lagging, witness], [lagging, witness])
-    cluster.start_peer(victim)
+    cluster.start_process(victim)
     cluster.wait_ready()
     history.add_fault_event("kill", "undone", str(victim))
     # A peer whose log was truncated below its committed position only follows once the log has outgrown its old length.

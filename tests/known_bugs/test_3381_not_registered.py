@@ -57,7 +57,7 @@ def wait_succeeded(cluster: Cluster, leader: Peer) -> Peer:
     def serves() -> Peer | Pending:
         group = cluster.status(timeout_s=1.0).groups[0]
         served = [peer for peer in group.serving if peer != leader]
-        return served[0] if served and group.raft_leader == served[0] else Pending(group.summary)
+        return served[0] if served and group.reported_leader == served[0] else Pending(group.summary)
 
     return wait_until(serves, label="a successor serves", timeout_s=60, interval_s=0.05)
 

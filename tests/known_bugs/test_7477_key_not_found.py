@@ -55,7 +55,7 @@ def kill_all_brokers(cluster: Cluster) -> BugFinding:
     for n in range(MESSAGES):
         outcome = producer.send(topic, f"{n}".encode(), retries=3)
         assert isinstance(outcome, Acknowledged), outcome
-        ids[outcome.message_id] = int(outcome.msg_id[16:], 16)
+        ids[outcome.message_id] = int(outcome.broker_message_id[16:], 16)
     everything = {peer.id: MESSAGES for peer in cluster.peers}
 
     def indexed() -> bool | Pending:

@@ -102,14 +102,14 @@ def isolate_a_follower(cluster: Cluster, *, voted: bool) -> BugFinding:
     assert f"cannot follow {leader}, the leader of term" in result.unread[follower.id]
 
     cluster.kill(follower)
-    cluster.start_peer(follower)
+    cluster.start_process(follower)
     time.sleep(LEFT_ALONE_S)
     assert leader_of(cluster, follower) is None, "a restart helped"
     evidence.append(f"restarted, {follower} still followed nobody after {LEFT_ALONE_S:g} s")
     # This is what `rmqkit status` recommends.
     cluster.terminate(leader)
     wait_names(cluster, follower, other.id)
-    cluster.start_peer(leader)
+    cluster.start_process(leader)
     cluster.wait_caught_up(timeout_s=60)
     evidence.append(f"{follower} caught up after {other} was elected")
     return BugFinding(*BUG, BugStatus.REPRODUCED, tuple(evidence))

@@ -105,9 +105,9 @@ def let_an_old_leader_return(cluster: Cluster, *, flush_term: bool) -> BugFindin
 
     (other,) = {*followers} - {new}
     cluster.kill(new)
-    cluster.start_peer(old)
+    cluster.start_process(old)
     evidence.append(f"{wait_led(cluster, [old, other], [old, other])} leads after the return of {old}")
-    cluster.start_peer(new)
+    cluster.start_process(new)
     cluster.wait_ready()
     send_acked(cluster, topic, history)
     cluster.wait_caught_up()

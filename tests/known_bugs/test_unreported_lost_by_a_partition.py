@@ -46,7 +46,7 @@ def partition_the_master_and_a_slave(cluster: Cluster) -> BugFinding:
     wait_topic_everywhere(cluster, topic)
     master = cluster.leader()
     companion, successor = cluster.followers()
-    controllers = ControllerClient(cluster.pool, master.raft_address.split(";"))
+    controllers = ControllerClient(cluster.pool, master.leadership_address.split(";"))
 
     def elected() -> bool | Pending:
         state = controllers.state(master.group)

@@ -67,7 +67,7 @@ def restart_unnoticed(cluster: Cluster, leader: Peer, history: History) -> None:
     try:
         history.add_fault_event("restart", "injected", str(leader))
         cluster.kill(leader)
-        cluster.start_peer(leader)
+        cluster.start_process(leader)
 
         def elected() -> str | Pending:
             return cluster.raft(leader).metadata().leader_id or Pending("nobody")

@@ -94,7 +94,7 @@ def test_deploy_copies_the_image_and_waits_for_a_healthy_cluster(
     assert report["shipped"] == [host.name for host in three_hosts]
     assert [change["act"] for change in report["changes"]] == ["create"] * PROCESSES
     assert report["healthy"]
-    assert [row["well"] for row in report["processes"]] == [True] * PROCESSES
+    assert [row["healthy"] for row in report["processes"]] == [True] * PROCESSES
     ids = {host.docker("image", "inspect", "--format", "{{.Id}}", f"rmqkit/rocketmq:{VERSION}") for host in three_hosts}
     assert len(ids) == 1
     with Cluster.attach(namesrv_addr(three_hosts)) as cluster:

@@ -55,7 +55,7 @@ def namesrv_addr(hosts: tuple[Host, ...]) -> str:
 def test_acknowledged_messages_survive_a_killed_master(spec: Path, three_hosts: tuple[Host, ...]) -> None:
     with Cluster.attach(namesrv_addr(three_hosts), timeout_s=240) as cluster:
         assert cluster.peer_set.replication is CONTROLLER
-        assert len(cluster.peers[0].raft_address.split(";")) == 3
+        assert len(cluster.peers[0].leadership_address.split(";")) == 3
         master = cluster.leader()
         with under_load(cluster, "killed") as load:
             load.note("kill", "injected", str(master))

@@ -92,7 +92,7 @@ def test_a_partitioned_host_loses_leadership_but_no_acknowledged_message(
 
         def led_by_another() -> bool | Pending:
             views = cluster.status().group(GROUPS[0]).peers
-            named = [view.raft_leader for view in views if view.peer != leader]
+            named = [view.reported_leader for view in views if view.peer != leader]
             return True if len(set(named)) == 1 and named[0] not in (None, leader.id) else Pending(f"{named}")
 
         with under_load(cluster, "host_cut_off") as load:

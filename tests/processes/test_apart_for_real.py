@@ -136,7 +136,7 @@ def test_rules_apply_only_to_the_clusters_network_and_are_reverted(cluster: Clus
 
 def test_a_failed_command_leaves_no_guard(cluster: Cluster, machine: ProcessBackend) -> None:
     assert run_sidecar(cluster, INSPECT, "echo why; exit 3") == (3, ["why"])
-    assert machine.helpers("r") == set()
+    assert machine.sidecars("r") == set()
 
 
 def test_a_stopped_disk_can_be_repaired_after_a_failed_attempt(tmp_path: Path) -> None:

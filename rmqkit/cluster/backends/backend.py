@@ -27,7 +27,7 @@ class Feature(StrEnum):
     CONTAINERS = "containers"
     """Each process runs in a container of an image, with its own clock, control group and limited store."""
     SIDECARS = "sidecars"
-    """Helpers can join the cluster's own network, in which each broker runs as its own user."""
+    """Sidecars can join the cluster's own network, in which each broker runs as its own user."""
     DISKS = "disks"
     """Each broker can have a disk of its own: a limited store."""
 
@@ -89,7 +89,7 @@ class ProjectContainer:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class HelperSpec:
+class SidecarSpec:
     """A sidecar's task and permissions. ``volumes`` maps names or paths to mount points."""
 
     purpose: str
@@ -128,30 +128,30 @@ class Backend(Closing):
     # ---- one process ------------------------------------------------------------------------------------
 
     @abc.abstractmethod
-    def state(self, container_id: str) -> ProcessState:
+    def state(self, process_id: str) -> ProcessState:
         """Return the current state of a process."""
 
     @abc.abstractmethod
-    def kill(self, container_id: str, *, signal: str = "SIGKILL") -> None:
+    def kill(self, process_id: str, *, signal: str = "SIGKILL") -> None:
         """Send a signal. After SIGKILL this returns when the process has exited."""
 
     @abc.abstractmethod
-    def start(self, container_id: str) -> None:
+    def start(self, process_id: str) -> None:
         """Start a process that has exited. It keeps its store and addresses."""
 
     @abc.abstractmethod
-    def pause(self, container_id: str) -> None:
+    def pause(self, process_id: str) -> None:
         """Freeze a process. Its sockets stay open."""
 
     @abc.abstractmethod
-    def unpause(self, container_id: str) -> None:
+    def unpause(self, process_id: str) -> None:
         """Resume a frozen process."""
 
     @abc.abstractmethod
-    def logs(self, container_id: str, *, tail: int | None = 40) -> list[str]:
+    def logs(self, process_id: str, *, tail: int | None = 40) -> list[str]:
         """Return the last ``tail`` lines that a process printed, or all of them (None)."""
 
-    def log_files(self, container_id: str) -> Iterator[tuple[str, IO[bytes]]]:
+    def log_files(self, process_id: str) -> Iterator[tuple[str, IO[bytes]]]:
         """Yield the name and content of each log file of a process. Read each one before asking for the next."""
         return iter(())
 
@@ -217,51 +217,51 @@ class Backend(Closing):
         raise self._unsupported("reading what a version was built from")
 
     def missing_tool(self, tool: str, info: BuildInfo | None) -> tuple[str, str]:
-        """Return why helpers have no command ``tool``, and how to get it; two empty strings if they have it."""
+        """Return why sidecars have no command ``tool``, and how to get it; two empty strings if they have it."""
         return "", ""
 
-    # ---- helpers beside a cluster -----------------------------------------------------------------------
+    # ---- sidecars ---------------------------------------------------------------------------------------
 
-    def start_helper(self, task: HelperSpec, script: str, *, beside: str, network: str) -> str:
+    def start_sidecar(self, task: SidecarSpec, script: str, *, beside: str, network: str) -> str:
         """Run ``script`` with the permissions of ``task`` next to the process ``beside``; return its id at once.
 
-        The helper is removed with the cluster. Backends with containers run it from the same image. ``network`` is its
+        The sidecar is removed with the cluster. Backends with containers run it from the same image. ``network`` is its
         ``network_mode``, "none" for no network. Call this with signals deferred: an interruption before the id is known
-        would leave the helper behind.
+        would leave the sidecar behind.
         """
-        raise self._unsupported("starting a helper")
+        raise self._unsupported("starting a sidecar")
 
-    def remove_helper(self, container_id: str) -> None:
-        """Remove a helper, running or not. Does nothing if it does not exist."""
-        raise self._unsupported("removing a helper")
+    def remove_sidecar(self, process_id: str) -> None:
+        """Remove a sidecar, running or not. Does nothing if it does not exist."""
+        raise self._unsupported("removing a sidecar")
 
-    def orphaned_helpers(self, cluster_name: str) -> dict[str, str]:
-        """Return the purpose of each helper of a cluster whose creator was killed."""
+    def orphaned_sidecars(self, cluster_name: str) -> dict[str, str]:
+        """Return the purpose of each sidecar of a cluster whose creator was killed."""
         return {}
 
     def network_is_up(self, cluster_name: str, network: str) -> bool:
-        """Return whether a helper of the cluster can still join ``network``."""
+        """Return whether a sidecar of the cluster can still join ``network``."""
         return True
 
-    def stop_disks(self, container_ids: Sequence[str], *, flush_config: bool) -> None:
+    def stop_disks(self, process_ids: Sequence[str], *, flush_config: bool) -> None:
         """Freeze brokers, all within a few ms, and stop their disks. Unflushed data is lost.
 
         Kill the brokers afterwards. Their next start mounts the disks again. ``flush_config`` flushes the
         configuration files first. Needs limited stores.
         """
-        raise self._unsupported(f"stopping the disks of {', '.join(container_ids)}")
+        raise self._unsupported(f"stopping the disks of {', '.join(process_ids)}")
 
-    def store_volume(self, container_id: str) -> str:
-        """Return what a helper mounts to access a broker's store: a volume's name or a folder of the host."""
-        raise self._unsupported(f"the store of {container_id}")
+    def store_volume(self, process_id: str) -> str:
+        """Return what a sidecar mounts to access a broker's store: a volume's name or a folder of the host."""
+        raise self._unsupported(f"the store of {process_id}")
 
     def run_beside(
-        self, container_id: str, command: Sequence[str], *, output: IO[bytes] | None = None, writable: bool = False
+        self, process_id: str, command: Sequence[str], *, output: IO[bytes] | None = None, writable: bool = False
     ) -> list[str] | None:
         """Run a command with a broker's volumes and user, and without a network. If it fails, return its last lines."""
         raise self._unsupported("running a command beside a broker")
 
-    def pack_store(self, container_id: str, script: str, *, output: IO[bytes]) -> list[str] | None:
+    def pack_store(self, process_id: str, script: str, *, output: IO[bytes]) -> list[str] | None:
         """Run a ``script`` that packs a broker's store, the folder ``{store}``. If it fails, return its last lines."""
         raise self._unsupported("copying a store")
 

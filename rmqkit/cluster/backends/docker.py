@@ -31,7 +31,7 @@ from testcontainers.core import docker_client
 from testcontainers.core.config import testcontainers_config
 from testcontainers.core.utils import inside_container
 
-from rmqkit.cluster.backends.backend import DOCKER, Backend, HelperSpec, ProcessState, ProjectContainer
+from rmqkit.cluster.backends.backend import DOCKER, Backend, ProcessState, ProjectContainer, SidecarSpec
 from rmqkit.cluster.backends.docker_command import (
     LABEL_PROJECT,
     LOCAL,
@@ -247,33 +247,33 @@ class DockerBackend(Backend):
             for container in self.containers({LABEL_PROJECT: project})
         ]
 
-    def state(self, container_id: str) -> ProcessState:
-        with engine_errors(f"inspect container {container_id}"):
-            return ProcessState.inspected(self.client.api.inspect_container(container_id))
+    def state(self, process_id: str) -> ProcessState:
+        with engine_errors(f"inspect container {process_id}"):
+            return ProcessState.inspected(self.client.api.inspect_container(process_id))
 
-    def kill(self, container_id: str, *, signal: str = "SIGKILL") -> None:
-        with engine_errors(f"send {signal} to {container_id}"):
-            self.client.api.kill(container_id, signal=signal)
+    def kill(self, process_id: str, *, signal: str = "SIGKILL") -> None:
+        with engine_errors(f"send {signal} to {process_id}"):
+            self.client.api.kill(process_id, signal=signal)
 
-    def start(self, container_id: str) -> None:
-        labels = self.state(container_id).labels
+    def start(self, process_id: str) -> None:
+        labels = self.state(process_id).labels
         if holder := self._disks_holder(labels.get(LABEL_CLUSTER, "")):
             name = labels[LABEL_SERVICE]
             self._use_disks(holder, _WAIT_FOR_DISK.replace("{name}", name), f"the disk of {name} is not ready")
-        with engine_errors(f"start {container_id}"):
-            self.client.api.start(container_id)
+        with engine_errors(f"start {process_id}"):
+            self.client.api.start(process_id)
 
-    def pause(self, container_id: str) -> None:
-        with engine_errors(f"pause {container_id}"):
-            self.client.api.pause(container_id)
+    def pause(self, process_id: str) -> None:
+        with engine_errors(f"pause {process_id}"):
+            self.client.api.pause(process_id)
 
-    def unpause(self, container_id: str) -> None:
-        with engine_errors(f"unpause {container_id}"):
-            self.client.api.unpause(container_id)
+    def unpause(self, process_id: str) -> None:
+        with engine_errors(f"unpause {process_id}"):
+            self.client.api.unpause(process_id)
 
-    def logs(self, container_id: str, *, tail: int | None = 40) -> list[str]:
-        with engine_errors(f"read the log of {container_id}"):
-            raw = self.client.api.logs(container_id, tail="all" if tail is None else tail)
+    def logs(self, process_id: str, *, tail: int | None = 40) -> list[str]:
+        with engine_errors(f"read the log of {process_id}"):
+            raw = self.client.api.logs(process_id, tail="all" if tail is None else tail)
         return bytes(raw).decode("utf-8", "replace").splitlines()
 
     # ---- files and images -------------------------------------------------------------------------------
@@ -303,14 +303,14 @@ class DockerBackend(Backend):
                 return file.read()
         raise ImageError(f"{path} in image {image} is not a file", hint="build the image again: rmqkit build")
 
-    def log_files(self, container_id: str) -> Iterator[tuple[str, IO[bytes]]]:
+    def log_files(self, process_id: str) -> Iterator[tuple[str, IO[bytes]]]:
         """Yield the log files, even if the container has exited. A file that grows while it is copied is cut off."""
-        with engine_errors(f"copy the log files of {container_id[:12]}"):
-            yield from self._files(container_id, f"{DATA_DIR}/logs")
+        with engine_errors(f"copy the log files of {process_id[:12]}"):
+            yield from self._files(process_id, f"{DATA_DIR}/logs")
 
-    def _files(self, container_id: str, path: str) -> Iterator[tuple[str, IO[bytes]]]:
+    def _files(self, process_id: str, path: str) -> Iterator[tuple[str, IO[bytes]]]:
         """Yield the name and content of a file of a container, or of each file below a folder."""
-        chunks, _ = self.client.api.get_archive(container_id, path)
+        chunks, _ = self.client.api.get_archive(process_id, path)
         with tempfile.SpooledTemporaryFile(max_size=1 << 20) as packed:
             for chunk in chunks:
                 packed.write(chunk)
@@ -519,8 +519,8 @@ class DockerBackend(Backend):
         )
         return dict(line.split()[1:] for line in lines if line.startswith("disk "))
 
-    def stop_disks(self, container_ids: Sequence[str], *, flush_config: bool) -> None:
-        brokers = [self.state(container).labels for container in container_ids]
+    def stop_disks(self, process_ids: Sequence[str], *, flush_config: bool) -> None:
+        brokers = [self.state(container).labels for container in process_ids]
         holder = self._disks_holder(brokers[0][LABEL_CLUSTER])
         if holder is None:
             raise EngineError(
@@ -528,7 +528,7 @@ class DockerBackend(Backend):
             )
         names = " ".join(labels[LABEL_SERVICE] for labels in brokers)
         script = (
-            _STOP_DISKS.replace("{ids}", " ".join(container_ids))
+            _STOP_DISKS.replace("{ids}", " ".join(process_ids))
             .replace("{names}", names)
             .replace("{flush_config}", str(flush_config).lower())
         )
@@ -665,12 +665,12 @@ class DockerBackend(Backend):
             return "", ""
         return f"its image has no {tool}", "build it again with access to Debian packages (rmqkit build)"
 
-    # ---- helpers beside a cluster -----------------------------------------------------------------------
+    # ---- sidecars ---------------------------------------------------------------------------------------
 
-    def start_helper(self, task: HelperSpec, script: str, *, beside: str, network: str) -> str:
+    def start_sidecar(self, task: SidecarSpec, script: str, *, beside: str, network: str) -> str:
         with engine_errors(f"start a sidecar to {task.purpose}"):
             attributes = self.client.api.inspect_container(beside)
-            # With the labels of the cluster's owner, the helper is removed with the cluster.
+            # With the labels of the cluster's owner, the sidecar is removed with the cluster.
             labels = {key: attributes["Config"]["Labels"][key] for key in OWNER_LABELS}
             labels |= {LABEL_ROLE: ROLE_SIDECAR, LABEL_CREATOR: Owner.current().creator, LABEL_PURPOSE: task.purpose}
             return self._start(
@@ -712,7 +712,7 @@ class DockerBackend(Backend):
         try:
             self.client.api.start(container)
         except BaseException:
-            self.remove_helper(container)
+            self.remove_sidecar(container)
             raise
         return container
 
@@ -723,26 +723,26 @@ class DockerBackend(Backend):
             # A signal between the container's creation and the moment when its id is known would leave it behind.
             with signals_deferred():
                 container = self._create(image, command, **options)
-                undo.callback(self.remove_helper, container)
+                undo.callback(self.remove_sidecar, container)
             yield container
 
-    def execute(self, container_id: str, script: str, *, user: str) -> tuple[int, list[str]]:
-        with engine_errors(f"run a command in {container_id[:12]}"):
-            process = self.client.api.exec_create(container_id, ["sh", "-ec", script], user=user)
+    def execute(self, process_id: str, script: str, *, user: str) -> tuple[int, list[str]]:
+        with engine_errors(f"run a command in {process_id[:12]}"):
+            process = self.client.api.exec_create(process_id, ["sh", "-ec", script], user=user)
             output = self.client.api.exec_start(process["Id"])
             code = self.client.api.exec_inspect(process["Id"])["ExitCode"]
         return code, bytes(output).decode("utf-8", "replace").splitlines()
 
-    def remove_helper(self, container_id: str) -> None:
-        with signals_deferred(), engine_errors(f"remove {container_id[:12]}"), suppress(docker.errors.NotFound):
-            self.client.api.remove_container(container_id, force=True, v=True)
+    def remove_sidecar(self, process_id: str) -> None:
+        with signals_deferred(), engine_errors(f"remove {process_id[:12]}"), suppress(docker.errors.NotFound):
+            self.client.api.remove_container(process_id, force=True, v=True)
 
-    def orphaned_helpers(self, cluster_name: str) -> dict[str, str]:
-        helpers = self.containers({LABEL_CLUSTER: cluster_name, LABEL_ROLE: ROLE_SIDECAR, LABEL_CREATOR: None})
+    def orphaned_sidecars(self, cluster_name: str) -> dict[str, str]:
+        sidecars = self.containers({LABEL_CLUSTER: cluster_name, LABEL_ROLE: ROLE_SIDECAR, LABEL_CREATOR: None})
         return {
-            str(helper.id): helper.labels[LABEL_PURPOSE]
-            for helper in helpers
-            if not Owner.of_creator(helper.labels[LABEL_CREATOR]).alive
+            str(sidecar.id): sidecar.labels[LABEL_PURPOSE]
+            for sidecar in sidecars
+            if not Owner.of_creator(sidecar.labels[LABEL_CREATOR]).alive
         }
 
     def network_is_up(self, cluster_name: str, network: str) -> bool:  # noqa: ARG002
@@ -751,23 +751,23 @@ class DockerBackend(Backend):
         except EngineError:  # the container was removed
             return False
 
-    def store_volume(self, container_id: str) -> str:
-        with engine_errors(f"inspect the store of {container_id[:12]}"):
-            mounts = self.client.api.inspect_container(container_id)["Mounts"]
+    def store_volume(self, process_id: str) -> str:
+        with engine_errors(f"inspect the store of {process_id[:12]}"):
+            mounts = self.client.api.inspect_container(process_id)["Mounts"]
         for mount in mounts:
             if mount["Destination"] == DATA_DIR:
                 return str(mount.get("Name") or mount["Source"])
         raise EngineError(
-            f"{container_id[:12]} has no store at {DATA_DIR}", hint="was it started by another version of rmqkit?"
+            f"{process_id[:12]} has no store at {DATA_DIR}", hint="was it started by another version of rmqkit?"
         )
 
     def run_beside(
-        self, container_id: str, command: Sequence[str], *, output: IO[bytes] | None = None, writable: bool = False
+        self, process_id: str, command: Sequence[str], *, output: IO[bytes] | None = None, writable: bool = False
     ) -> list[str] | None:
         api = self.client.api
         errors = bytearray()
-        with engine_errors(f"run a container beside {container_id[:12]}"), ExitStack() as undo:
-            attributes = api.inspect_container(container_id)
+        with engine_errors(f"run a container beside {process_id[:12]}"), ExitStack() as undo:
+            attributes = api.inspect_container(process_id)
             owned = attributes["Config"]["Labels"] or {}
             beside = self._container(
                 attributes["Image"],
@@ -776,7 +776,7 @@ class DockerBackend(Backend):
                 # If this process is killed, the container is removed with the cluster.
                 labels={key: owned[key] for key in (*OWNER_LABELS, LABEL_PEER) if key in owned},
                 host={
-                    "volumes_from": [f"{container_id}:{'rw' if writable else 'ro'}"],
+                    "volumes_from": [f"{process_id}:{'rw' if writable else 'ro'}"],
                     # Otherwise, the engine would keep a second copy of the output as the container's log.
                     "log_config": LogConfig(type="none"),
                     "read_only": True,
@@ -794,8 +794,8 @@ class DockerBackend(Backend):
             return None
         return [*errors.decode("utf-8", "replace").splitlines()[-5:], f"exit code {code}"]
 
-    def pack_store(self, container_id: str, script: str, *, output: IO[bytes]) -> list[str] | None:
-        return self.run_beside(container_id, ["sh", "-c", script.format(store=STORE_DIR)], output=output)
+    def pack_store(self, process_id: str, script: str, *, output: IO[bytes]) -> list[str] | None:
+        return self.run_beside(process_id, ["sh", "-c", script.format(store=STORE_DIR)], output=output)
 
 
 def _gateway() -> str:

@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import IO, Any, ClassVar, Final
 
 from rmqkit.cluster.backends import supervisor
-from rmqkit.cluster.backends.backend import PROCESS, Backend, Feature, HelperSpec, ProcessState, RunningCluster
+from rmqkit.cluster.backends.backend import PROCESS, Backend, Feature, ProcessState, RunningCluster, SidecarSpec
 from rmqkit.cluster.backends.distribution import (
     IN_USE_LOCK,
     INFO_FILE,
@@ -349,7 +349,7 @@ def _environment(distribution: Distribution, java: Java, data: Path) -> dict[str
     return {**kept, "HOME": str(data), "JAVA_HOME": str(java.home), "ROCKETMQ_HOME": str(distribution.home)}
 
 
-HELPERS_FOLDER = "helpers"
+SIDECARS_FOLDER = "sidecars"
 CREATOR_FILE = "creator"
 ANY_ADDRESS = "0.0.0.0"  # noqa: S104 - checked, not listened on
 
@@ -377,9 +377,9 @@ class ProcessBackend(Backend):
 
     # ---- one process ------------------------------------------------------------------------------------
 
-    def state(self, container_id: str) -> ProcessState:
-        record = ClusterRecord.read(self._locate(container_id)[0])
-        state = self._request(container_id, "state")
+    def state(self, process_id: str) -> ProcessState:
+        record = ClusterRecord.read(self._locate(process_id)[0])
+        state = self._request(process_id, "state")
         return ProcessState(
             running=state["running"],
             paused=state["paused"],
@@ -390,50 +390,50 @@ class ProcessBackend(Backend):
             finished_at=state["finished_at"],
         )
 
-    def pid(self, container_id: str) -> int:
-        return int(self._request(container_id, "state")["pid"])
+    def pid(self, process_id: str) -> int:
+        return int(self._request(process_id, "state")["pid"])
 
-    def kill(self, container_id: str, *, signal: str = "SIGKILL") -> None:
-        self._request(container_id, "signal", signal=signal)
+    def kill(self, process_id: str, *, signal: str = "SIGKILL") -> None:
+        self._request(process_id, "signal", signal=signal)
 
-    def start(self, container_id: str) -> None:
-        self._request(container_id, "start")
+    def start(self, process_id: str) -> None:
+        self._request(process_id, "start")
 
-    def pause(self, container_id: str) -> None:
-        self.kill(container_id, signal="SIGSTOP")
+    def pause(self, process_id: str) -> None:
+        self.kill(process_id, signal="SIGSTOP")
 
-    def unpause(self, container_id: str) -> None:
-        if not self.state(container_id).paused:
-            raise EngineError(f"{container_id} is not paused")
-        self.kill(container_id, signal="SIGCONT")
+    def unpause(self, process_id: str) -> None:
+        if not self.state(process_id).paused:
+            raise EngineError(f"{process_id} is not paused")
+        self.kill(process_id, signal="SIGCONT")
 
-    def logs(self, container_id: str, *, tail: int | None = 40) -> list[str]:
+    def logs(self, process_id: str, *, tail: int | None = 40) -> list[str]:
         try:
-            with (self.data_of(container_id) / CONSOLE).open(encoding="utf-8", errors="replace") as console:
+            with (self.data_of(process_id) / CONSOLE).open(encoding="utf-8", errors="replace") as console:
                 return [line.rstrip("\n") for line in deque(console, maxlen=tail)]
         except FileNotFoundError:
             return []
 
-    def data_of(self, container_id: str) -> Path:
-        """Return the folder of a process, with ``store``, ``conf`` and ``logs``, or of a helper. Raises EngineError."""
-        folder, service = self._locate(container_id)
+    def data_of(self, process_id: str) -> Path:
+        """Return the folder of a sidecar, or a process with ``store``, ``conf`` and ``logs``. Raises EngineError."""
+        folder, service = self._locate(process_id)
         record = ClusterRecord.read(folder)
         if record is not None and service in record.services:
             return Path(record.services[service])
-        if (helper := folder / HELPERS_FOLDER / service).is_dir():
-            return helper
-        raise EngineError(f"there is no process {container_id}", hint="`rmqkit status --list` lists clusters")
+        if (sidecar := folder / SIDECARS_FOLDER / service).is_dir():
+            return sidecar
+        raise EngineError(f"there is no process {process_id}", hint="`rmqkit status --list` lists clusters")
 
-    # ---- helpers beside a cluster ------------------------------------------------------------------------
+    # ---- sidecars ----------------------------------------------------------------------------------------
 
-    def start_helper(self, task: HelperSpec, script: str, *, beside: str, network: str) -> str:
+    def start_sidecar(self, task: SidecarSpec, script: str, *, beside: str, network: str) -> str:
         """Start the script as root on the cluster's own network, or on an empty one; return its id.
 
-        Its parent is the cluster's supervisor, so the helper outlives this process, but not the cluster.
+        Its parent is the cluster's supervisor, so the sidecar outlives this process, but not the cluster.
         """
         folder = self._locate(beside)[0]
-        name = f"helper-{secrets.token_hex(4)}"
-        data = folder / HELPERS_FOLDER / name
+        name = f"sidecar-{secrets.token_hex(4)}"
+        data = folder / SIDECARS_FOLDER / name
         data.mkdir(parents=True)
         (data / CREATOR_FILE).write_text(f"{Owner.current().creator}\n{task.purpose}", encoding="utf-8")
         plan = {
@@ -446,36 +446,36 @@ class ProcessBackend(Backend):
         request_supervisor(folder, "add", service=name, plan=plan)
         return f"{folder.name}/{name}"
 
-    def helpers(self, cluster_name: str) -> set[str]:
-        """Return the helpers of a cluster that were not removed yet, including those that have exited."""
-        folder = self.cache.clusters / cluster_name / HELPERS_FOLDER
+    def sidecars(self, cluster_name: str) -> set[str]:
+        """Return the sidecars of a cluster that were not removed yet, including those that have exited."""
+        folder = self.cache.clusters / cluster_name / SIDECARS_FOLDER
         return {f"{cluster_name}/{path.name}" for path in folder.iterdir()} if folder.is_dir() else set()
 
-    def orphaned_helpers(self, cluster_name: str) -> dict[str, str]:
+    def orphaned_sidecars(self, cluster_name: str) -> dict[str, str]:
         orphans = {}
-        for helper in self.helpers(cluster_name):
+        for sidecar in self.sidecars(cluster_name):
             with suppress(FileNotFoundError):  # its creator is just starting or removing it
                 text = (
-                    self.cache.clusters / cluster_name / HELPERS_FOLDER / Path(helper).name / CREATOR_FILE
+                    self.cache.clusters / cluster_name / SIDECARS_FOLDER / Path(sidecar).name / CREATOR_FILE
                 ).read_text(encoding="utf-8")
                 creator, _, purpose = text.partition("\n")
                 if creator and not Owner.of_creator(creator).alive:
-                    orphans[helper] = purpose
+                    orphans[sidecar] = purpose
         return orphans
 
     def network_is_up(self, cluster_name: str, network: str) -> bool:  # noqa: ARG002
         return supervisor_answers(self.cache.clusters / cluster_name)
 
-    def remove_helper(self, container_id: str) -> None:
-        folder, service = self._locate(container_id)
+    def remove_sidecar(self, process_id: str) -> None:
+        folder, service = self._locate(process_id)
         with signals_deferred():
             with suppress(EngineError):
                 request_supervisor(folder, "remove", service=service)
-            shutil.rmtree(folder / HELPERS_FOLDER / service, ignore_errors=True)
+            shutil.rmtree(folder / SIDECARS_FOLDER / service, ignore_errors=True)
 
-    def stop_disks(self, container_ids: Sequence[str], *, flush_config: bool) -> None:
-        folder, _ = self._locate(container_ids[0])
-        services = [self._locate(container)[1] for container in container_ids]
+    def stop_disks(self, process_ids: Sequence[str], *, flush_config: bool) -> None:
+        folder, _ = self._locate(process_ids[0])
+        services = [self._locate(container)[1] for container in process_ids]
         request_supervisor(folder, "stop-disks", services=services, flush_config=flush_config)
 
     def missing_tool(self, tool: str, info: BuildInfo | None) -> tuple[str, str]:  # noqa: ARG002
@@ -484,18 +484,18 @@ class ProcessBackend(Backend):
         package = {"tc": "iproute2"}.get(tool, tool)
         return f"this machine has no {tool}", f"install it (Debian and Ubuntu: {package})"
 
-    def pack_store(self, container_id: str, script: str, *, output: IO[bytes]) -> list[str] | None:
+    def pack_store(self, process_id: str, script: str, *, output: IO[bytes]) -> list[str] | None:
         # A broker's own disk is mounted only in the supervisor's mount namespace.
-        root = f"/proc/{self._request(container_id, 'state')['supervisor']}/root"
-        store = shlex.quote(f"{root}{self.data_of(container_id)}/store")
+        root = f"/proc/{self._request(process_id, 'state')['supervisor']}/root"
+        store = shlex.quote(f"{root}{self.data_of(process_id)}/store")
         command = ["sh", "-c", script.format(store=store)]
         result = subprocess.run(
             command, stdout=output, stderr=subprocess.PIPE, text=True, errors="replace", check=False
         )
         return result.stderr.splitlines()[-5:] if result.returncode != 0 else None
 
-    def log_files(self, container_id: str) -> Iterator[tuple[str, IO[bytes]]]:
-        for path in sorted((self.data_of(container_id) / "logs").rglob("*")):
+    def log_files(self, process_id: str) -> Iterator[tuple[str, IO[bytes]]]:
+        for path in sorted((self.data_of(process_id) / "logs").rglob("*")):
             if path.is_file():
                 with path.open("rb") as source:
                     yield path.name, source
@@ -517,12 +517,12 @@ class ProcessBackend(Backend):
             f"(no network of its own: {record.not_isolated})"
         )
 
-    def _locate(self, container_id: str) -> tuple[Path, str]:
-        cluster_name, _, service = container_id.partition("/")
+    def _locate(self, process_id: str) -> tuple[Path, str]:
+        cluster_name, _, service = process_id.partition("/")
         return self.cache.clusters / cluster_name, service
 
-    def _request(self, container_id: str, do: str, **more: str) -> Any:
-        folder, service = self._locate(container_id)
+    def _request(self, process_id: str, do: str, **more: str) -> Any:
+        folder, service = self._locate(process_id)
         return request_supervisor(folder, do, service=service, **more)
 
     # ---- clusters ----------------------------------------------------------------------------------------

@@ -352,7 +352,7 @@ class Supervisor:
         if verb == "keep":
             self.owner = None
             return True
-        if verb == "add":  # a helper, which is not part of the cluster and may exit
+        if verb == "add":  # a sidecar, which is not part of the cluster and may exit
             self.children[request["service"]] = Child(request["plan"])
         if verb == "stop-disks":
             self._stop_disks(request["services"], flush_config=request["flush_config"])

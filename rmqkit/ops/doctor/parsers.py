@@ -63,7 +63,7 @@ def read_properties(text: str, filename: str, *, first_line: int = 1) -> tuple[d
         if not line or line[0] in "#!":
             continue
         parts = []
-        while len(line) - len(line.rstrip("\\")) & 1:
+        while (len(line) - len(line.rstrip("\\"))) % 2:  # the last backslash is not escaped
             parts.append(line[:-1])
             line = next(lines, (0, ""))[1].lstrip(" \t\f")
         line = "".join((*parts, line))

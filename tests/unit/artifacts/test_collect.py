@@ -61,7 +61,7 @@ class Cluster:
         self.backend: Any = DockerBackend(cast("Any", SimpleNamespace(api=self)))
         self.backend.logs = self._console
 
-    def container_of(self, service: str) -> str:
+    def process_id_of(self, service: str) -> str:
         return service
 
     def _console(self, container: str, *, tail: int) -> list[str]:

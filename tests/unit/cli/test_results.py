@@ -105,7 +105,7 @@ def test_an_interrupted_run_is_saved_as_incomplete(tmp_path: Path, reported: boo
 
 
 def test_missing_artifacts_are_mentioned_in_the_notes(tmp_path: Path) -> None:
-    gone: Any = SimpleNamespace(**{**vars(ATTACHED), "services": ("n0",), "container_of": str})
+    gone: Any = SimpleNamespace(**{**vars(ATTACHED), "services": ("n0",), "process_id_of": str})
     gone.backend = SimpleNamespace(logs=_gone, log_files=_gone)
     record = history()
     with RunRecorder(directory=tmp_path / "new", history=record, options={}) as recorder, recorder.watching(gone):

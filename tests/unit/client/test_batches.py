@@ -53,7 +53,9 @@ def send(pool: ScriptedPool, messages: list[OutgoingMessage], *, retries: int = 
 def test_each_message_of_a_batch_gets_its_own_offset(pool: ScriptedPool) -> None:
     pool.on(OLD, BATCH, respond(ext={"msgId": ",".join(IDS), "queueId": 1, "queueOffset": 40}))
     outcomes = send(pool, batch())
-    assert [(o.message_id, o.msg_id, o.queue_id, o.queue_offset) for o in outcomes if isinstance(o, Acknowledged)] == [
+    assert [
+        (o.message_id, o.broker_message_id, o.queue_id, o.queue_offset) for o in outcomes if isinstance(o, Acknowledged)
+    ] == [
         ("m0", IDS[0], 1, 40),
         ("m1", IDS[1], 1, 41),
         ("m2", IDS[2], 1, 42),

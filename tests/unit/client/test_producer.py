@@ -252,7 +252,7 @@ def test_the_send_request_matches_a_captured_one(pool: ScriptedPool, version: st
     receipt = send_once(pool, ADDRESS, message, queue_id=0, broker_name="RaftNode00")
     assert isinstance(receipt, Acknowledged)
     assert (receipt.message_id, receipt.queue_id, receipt.queue_offset) == (message.message_id, 0, 0)
-    assert receipt.msg_id.startswith("7F000001")
+    assert receipt.broker_message_id.startswith("7F000001")
     assert (receipt.address, receipt.broker_name) == (ADDRESS, "RaftNode00")
     assert receipt.latency_ms >= 0
 

@@ -16,17 +16,17 @@ NAMESRV, NAMESRV2 = "127.0.0.1:9876", "127.0.0.1:9877"
 
 def leader(peer: Peer, *, reports: str | None = None) -> PeerStatus:
     """A peer that serves as master. It reports itself as the leader unless ``reports`` is given."""
-    return PeerStatus(peer, raft_leader=reports or peer.id, broker_id=0, role="SYNC_MASTER")
+    return PeerStatus(peer, reported_leader=reports or peer.id, broker_id=0, role="SYNC_MASTER")
 
 
 def follower(peer: Peer, *, reports: str | None) -> PeerStatus:
     """A peer that serves as slave."""
-    return PeerStatus(peer, raft_leader=reports, broker_id=follower_broker_id(peer.id), role="SLAVE")
+    return PeerStatus(peer, reported_leader=reports, broker_id=follower_broker_id(peer.id), role="SLAVE")
 
 
 def silent(peer: Peer) -> PeerStatus:
     """A dead or frozen peer, which answers on neither port."""
-    return PeerStatus(peer, raft_error="no answer", broker_error="no answer")
+    return PeerStatus(peer, leadership_error="no answer", broker_error="no answer")
 
 
 def table(master: Peer | None, *slaves: Peer, address: str = NAMESRV) -> NameServerStatus:

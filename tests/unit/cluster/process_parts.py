@@ -65,5 +65,5 @@ def cluster_of(machine: ProcessBackend, spec: ClusterSpec, up: Mapping[str, str]
         spec=spec,
         backend=machine,
         name="r",
-        containers=up,
+        process_ids=up,
     )

@@ -53,8 +53,8 @@ class ScriptedGroup:
         self.serve_table(NAMESRV)
         for peer in peers:
             assert peer.address is not None
-            self.pool.on(peer.raft_address, DLedgerCode.METADATA, self._answer(peer.id, self._metadata))
-            self.pool.on(peer.raft_address, DLedgerCode.HEART_BEAT, self._answer(peer.id, self._term))
+            self.pool.on(peer.leadership_address, DLedgerCode.METADATA, self._answer(peer.id, self._metadata))
+            self.pool.on(peer.leadership_address, DLedgerCode.HEART_BEAT, self._answer(peer.id, self._term))
             self.pool.on(peer.address, RequestCode.GET_BROKER_CONFIG, self._answer(peer.id, self._config))
             self.pool.on(peer.address, RequestCode.GET_BROKER_RUNTIME_INFO, self._answer(peer.id, self._runtime))
             self.pool.on(peer.address, RequestCode.SEND_MESSAGE_V2, self._answer(peer.id, self._send))
@@ -120,7 +120,7 @@ class ControlledGroup(ScriptedGroup):
         self.behind: set[Peer] = set()
         self.followed = dict.fromkeys(controllers, controllers[-1])
         self.controlled = PeerSet(
-            tuple(replace(peer, raft_address=";".join(controllers)) for peer in peers), CONTROLLER
+            tuple(replace(peer, leadership_address=";".join(controllers)) for peer in peers), CONTROLLER
         )
         for address in controllers:
             leads = address == controllers[-1]

@@ -52,7 +52,7 @@ def raft_broker(pool: ScriptedPool, peer_id: str, group: str = "RaftNode00") -> 
     )
 
 
-def test_every_registered_broker_is_found_with_its_raft_address(pool: ScriptedPool) -> None:
+def test_every_registered_broker_is_found_with_its_leadership_address(pool: ScriptedPool) -> None:
     nameserver(pool, {"RaftNode00": {0: BROKERS["n1"], 1: BROKERS["n0"], 3: BROKERS["n2"]}})
     for name in BROKERS:
         raft_broker(pool, name)
@@ -70,7 +70,7 @@ def test_a_dead_follower_is_known_by_the_configuration_of_the_others(pool: Scrip
     assert len(peer_set.peers) == 3
 
 
-def test_a_registered_broker_that_does_not_answer_is_listed_without_a_raft_address(pool: ScriptedPool) -> None:
+def test_a_registered_broker_that_does_not_answer_is_listed_without_a_leadership_address(pool: ScriptedPool) -> None:
     """The broker has just died, and the NameServer only drops it after two minutes."""
     nameserver(pool, {"RaftNode00": {0: BROKERS["n0"], 3: BROKERS["n2"]}})
     raft_broker(pool, "n0")

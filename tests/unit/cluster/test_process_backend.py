@@ -19,7 +19,7 @@ from process_parts import NOT_ROOT, cluster_of, fake_distribution, fake_java
 from rmqkit.artifacts.collect import copy_logs
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.backends.distribution import Cache
-from rmqkit.cluster.backends.process import HELPERS_FOLDER, ProcessBackend, cluster_records, supervisor_answers
+from rmqkit.cluster.backends.process import SIDECARS_FOLDER, ProcessBackend, cluster_records, supervisor_answers
 from rmqkit.cluster.backends.supervisor import start_time
 from rmqkit.cluster.sidecar import copy_store, run_beside
 from rmqkit.errors import EngineError, NotSupportedError
@@ -245,6 +245,6 @@ def test_stores_are_copied_sparsely_and_logs_are_collected(
     shutil.rmtree(tmp_path / "logs")
 
 
-def test_a_helper_that_is_being_started_is_not_orphaned(machine: ProcessBackend) -> None:
-    (machine.cache.clusters / "r" / HELPERS_FOLDER / "helper-1").mkdir(parents=True)
-    assert machine.orphaned_helpers("r") == {}
+def test_a_sidecar_that_is_being_started_is_not_orphaned(machine: ProcessBackend) -> None:
+    (machine.cache.clusters / "r" / SIDECARS_FOLDER / "sidecar-1").mkdir(parents=True)
+    assert machine.orphaned_sidecars("r") == {}

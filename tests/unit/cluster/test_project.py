@@ -91,7 +91,7 @@ def test_a_peer_is_matched_to_its_container_by_label() -> None:
             "no others: they are not the cluster's brokers"
         )
         cluster.kill(cluster.peer("n1"))
-        cluster.start_peer(cluster.peer("n1"))
+        cluster.start_process(cluster.peer("n1"))
     assert engine.calls == ["kill id-broker-n1", "start id-broker-n1"]
 
 

@@ -74,7 +74,7 @@ def test_each_command_goes_to_the_engine_of_its_host() -> None:
     with Cluster.attach(NAMESERVERS, backend=containers, project="orders") as cluster:
         cluster.kill(cluster.peer("n1"))
         assert cluster.state(cluster.peer("n0")).running
-        cluster.start_peer(cluster.peer("n1"))
+        cluster.start_process(cluster.peer("n1"))
         cluster.terminate(cluster.peer("n2"))
         cluster.pause("namesrv0")
         cluster.unpause("namesrv0")

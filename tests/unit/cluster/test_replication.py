@@ -78,7 +78,7 @@ def test_the_peers_of_a_new_cluster_know_its_controllers() -> None:
     spec = ClusterSpec.local(base_port=20000, mode="controller", version="5.3.2", nameservers=3, advertise="10.0.0.7")
     peer_set = from_spec(spec)
     assert peer_set.replication is CONTROLLER
-    assert {peer.raft_address for peer in peer_set.peers} == {"10.0.0.7:20009;10.0.0.7:20008;10.0.0.7:20007"}
+    assert {peer.leadership_address for peer in peer_set.peers} == {"10.0.0.7:20009;10.0.0.7:20008;10.0.0.7:20007"}
 
 
 def test_the_mode_of_a_running_cluster_is_recognized_by_its_configuration() -> None:
@@ -93,9 +93,9 @@ def test_the_mode_of_a_running_cluster_is_recognized_by_its_configuration() -> N
     found = peers.discover(group.pool, [NAMESRV])
     assert found.replication is CONTROLLER
     up, down = PEER_SET.peers[:2], PEER_SET.peers[2]
-    expected = [replace(peer, raft_address=LEADING, service="") for peer in up]
+    expected = [replace(peer, leadership_address=LEADING, service="") for peer in up]
     assert down.address is not None
-    expected.append(replace(down, id=down.address, raft_address=LEADING, service=""))
+    expected.append(replace(down, id=down.address, leadership_address=LEADING, service=""))
     assert sorted(found.peers, key=str) == sorted(expected, key=str)
 
 

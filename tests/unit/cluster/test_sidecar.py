@@ -103,7 +103,7 @@ def cluster_with(engine: FakeEngine) -> Cluster:
         name="t",
         network_mode="none",
         peers=("n0",),
-        container_of=lambda _peer: "broker",
+        process_id_of=lambda _peer: "broker",
         spec=SimpleNamespace(image_ref="image"),
         unsupported_reason=engine.unsupported_reason,
     )
@@ -160,7 +160,7 @@ def test_a_sidecar_that_hangs_stays_if_no_other_could_revert_the_change() -> Non
 
 def test_two_processes_that_attach_at_the_same_time_revert_an_orphaned_change_once() -> None:
     class WithOrphan(FakeEngine):
-        def orphaned_helpers(self, cluster_name: str) -> dict[str, str]:
+        def orphaned_sidecars(self, cluster_name: str) -> dict[str, str]:
             del cluster_name
             found = dict.fromkeys(self.existing, "cut n0")
             time.sleep(0.1)

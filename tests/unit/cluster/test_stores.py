@@ -81,7 +81,7 @@ def cluster(api: ScriptedApi) -> tuple[Cluster, Peer]:
         pool=ChannelPool(),
         backend=engine,
         name="run-1",
-        containers={"n0": "c0"},
+        process_ids={"n0": "c0"},
     )
     return made, peer
 

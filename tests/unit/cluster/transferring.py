@@ -20,7 +20,7 @@ class Transferring(ScriptedGroup):
         self.codes = list(codes)
         self.transfers: list[dict[str, Any]] = []
         self.versions = {peer.id: version for peer in PEER_SET.peers} | dict(versions or {})
-        self.pool.on(N0.raft_address, DLedgerCode.LEADERSHIP_TRANSFER, self._transfer)
+        self.pool.on(N0.leadership_address, DLedgerCode.LEADERSHIP_TRANSFER, self._transfer)
 
     def _transfer(self, command: Command) -> Command:
         self.transfers.append(json.loads(command.body))

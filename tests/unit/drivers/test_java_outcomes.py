@@ -49,7 +49,7 @@ NOT_LEADER = ("MQBrokerException", "broker is not the master")
 def test_send_ok_is_a_receipt_with_offset_and_latency() -> None:
     outcome = outcome_of(answer(attempt(status="SEND_OK"), **STORED))
     assert isinstance(outcome, Acknowledged)
-    assert (outcome.message_id, outcome.address, outcome.msg_id) == ("m", BROKER, "7F00")
+    assert (outcome.message_id, outcome.address, outcome.broker_message_id) == ("m", BROKER, "7F00")
     assert (outcome.queue_id, outcome.queue_offset, outcome.broker_name) == (3, 9, "RaftNode00")
     assert (outcome.latency_ms, outcome.attempts[0].latency_ms) == (5.0, 2.0)
 
@@ -119,7 +119,7 @@ def test_a_one_way_send_is_unknown_once_written_and_refused_without_a_connection
 def test_a_batch_has_a_receipt_for_each_message_at_consecutive_offsets() -> None:
     line = answer(attempt(status="SEND_OK"), **{**STORED, "offsetMsgId": "A,B,C"})
     outcomes = batch_outcomes(line, "x", "y", "z")
-    assert [(o.message_id, o.msg_id, o.queue_offset) for o in outcomes if isinstance(o, Acknowledged)] == [
+    assert [(o.message_id, o.broker_message_id, o.queue_offset) for o in outcomes if isinstance(o, Acknowledged)] == [
         ("x", "A", 9),
         ("y", "B", 10),
         ("z", "C", 11),

@@ -17,7 +17,7 @@ def test_messages_are_sent_with_all_properties(native_v2: NativeV2) -> None:
         message = OutgoingMessage("T", b"a\0b", tags="TagA", keys=["k"], properties={"colour": "blue"})
         outcome = producer.send(message)
     assert isinstance(outcome, Acknowledged)
-    assert (outcome.message_id, outcome.msg_id) == (message.message_id, "0102")
+    assert (outcome.message_id, outcome.broker_message_id) == (message.message_id, "0102")
     assert (outcome.queue_id, outcome.queue_offset, outcome.address) == (-1, -1, "")
     assert outcome.attempts == (), "how many there were is not told"
     calls = native_v2.calls()

@@ -57,10 +57,10 @@ class FakeEngine(Backend):
     def store_volume(self, container: str) -> str:
         return container
 
-    def start_helper(self, task: SidecarTask, script: str, *, beside: str, network: str) -> str:
+    def start_sidecar(self, task: SidecarTask, script: str, *, beside: str, network: str) -> str:
         return f"sidecar: {task.purpose}"
 
-    def remove_helper(self, container: str) -> None:
+    def remove_sidecar(self, container: str) -> None:
         self.down.remove(container)
         self.changed.discard(container)
 
@@ -95,6 +95,6 @@ def fake_cluster(
         spec=ClusterSpec.local(base_port=20000, name="t", nameservers=nameservers, store="limited:1g", own_clocks=True),
         backend=engine or FakeEngine(),
         name="t",
-        containers={service: service for service in services},
+        process_ids={service: service for service in services},
         timeout_s=2.0,
     )

@@ -112,9 +112,9 @@ def test_a_fault_is_recorded_before_it_is_injected(
 ) -> None:
     history, in_the_call, kill = History(), [], engine.kill
 
-    def noted(container_id: str, *, signal: str = "SIGKILL") -> None:
+    def noted(process_id: str, *, signal: str = "SIGKILL") -> None:
         in_the_call.append(time.monotonic_ns())
-        kill(container_id, signal=signal)
+        kill(process_id, signal=signal)
 
     monkeypatch.setattr(engine, "kill", noted)
     with inject(cluster, Kill(), history=history) as injection:
@@ -313,7 +313,7 @@ def test_peers_isolated_by_another_fault_count_for_the_quorum(cluster: Cluster, 
     with inject(cluster, Restart("n2")), inject(cluster, Kill("n1")):
         pass
     with inject(cluster, Kill("n2")):
-        cluster.start_peer(cluster.peer_set.one("n2"))
+        cluster.start_process(cluster.peer_set.one("n2"))
         with inject(cluster, Kill("n1")):
             pass
     assert cluster.excluded_by_faults == []

@@ -79,7 +79,7 @@ def test_killing_the_leader_of_an_attached_cluster_is_refused(fault: Any) -> Non
         assert "rmqkit up" in caught.value.hint
 
 
-@pytest.mark.parametrize("act", ["kill", "terminate", "start_peer", "pause", "unpause", "state", "logs"])
+@pytest.mark.parametrize("act", ["kill", "terminate", "start_process", "pause", "unpause", "state", "logs"])
 def test_processes_of_an_attached_cluster_cannot_be_changed(act: str) -> None:
     with attached() as cluster, pytest.raises(ReadOnlyClusterError):
         getattr(cluster, act)(cluster.peer("n0"))

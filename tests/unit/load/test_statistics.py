@@ -30,7 +30,9 @@ SECOND = 1000 * MS
 
 
 def receipt(queue: int = 1, offset: int = 2) -> SendOutcome:
-    return Acknowledged(message_id="m", address="a:1", latency_ms=1, msg_id="x", queue_id=queue, queue_offset=offset)
+    return Acknowledged(
+        message_id="m", address="a:1", latency_ms=1, broker_message_id="x", queue_id=queue, queue_offset=offset
+    )
 
 
 def refused(code: int | None = 14, remark: str = "", reason: str = "no leader") -> SendOutcome:

@@ -33,7 +33,7 @@ def receipt(message: OutgoingMessage) -> Acknowledged:
         broker_name="b",
         queue_id=3,
         queue_offset=7,
-        msg_id="x",
+        broker_message_id="x",
     )
 
 

@@ -40,8 +40,8 @@ def test_three_hosts_get_a_nameserver_and_a_replica_of_each_group() -> None:
     assert [group.name for group in made.spec.groups] == ["RaftNode00", "RaftNode01"]
     for group in made.spec.groups:
         assert [peer.host for peer in group.peers] == ["10.0.0.1", "10.0.0.2", "10.0.0.3"]
-    raft_addresses = [peer.raft_address for peer in made.spec.group("RaftNode00").peers]
-    assert raft_addresses == ["10.0.0.1:40911", "10.0.0.2:40912", "10.0.0.3:40913"]
+    replication_addresses = [peer.replication_address for peer in made.spec.group("RaftNode00").peers]
+    assert replication_addresses == ["10.0.0.1:40911", "10.0.0.2:40912", "10.0.0.3:40913"]
 
 
 def test_the_first_group_has_the_tutorials_ports() -> None:

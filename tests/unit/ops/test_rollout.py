@@ -57,8 +57,12 @@ class Views:
         return frozenset()
 
     def wait_before(self, *_: object) -> SimpleNamespace:
-        views = [SimpleNamespace(peer=SimpleNamespace(id=peer), raft_error="", broker_error="") for peer in self.peers]
-        return SimpleNamespace(group=lambda _name: SimpleNamespace(peers=views, raft_leader=SimpleNamespace(id="n1")))
+        views = [
+            SimpleNamespace(peer=SimpleNamespace(id=peer), leadership_error="", broker_error="") for peer in self.peers
+        ]
+        return SimpleNamespace(
+            group=lambda _name: SimpleNamespace(peers=views, reported_leader=SimpleNamespace(id="n1"))
+        )
 
     def wait_for_nameservers(self, *_: object) -> None: ...
 
@@ -236,7 +240,7 @@ def test_the_leader_hands_over_before_it_is_stopped() -> None:
     assert done
     assert [asked["transfereeId"] for asked in group.transfers] == ["n2", "n2"]
     assert messages[0].startswith("RaftNode00: n0 transferred leadership to n2 in ")
-    assert group_status(group).raft_leader == N2
+    assert group_status(group).reported_leader == N2
 
 
 def test_leadership_is_only_transferred_to_suitable_brokers() -> None:

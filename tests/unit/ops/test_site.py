@@ -278,7 +278,7 @@ def test_addresses_of_brokers_are_read_from_their_containers() -> None:
     }
     present = [running(broker("a", "n0", **settings)), running(nameserver("a", "namesrv0", RMQ_CONF_listenPort="9876"))]
     (peer,) = peer_set_of(present).peers
-    assert (peer.group, peer.id, peer.address, peer.raft_address) == (
+    assert (peer.group, peer.id, peer.address, peer.leadership_address) == (
         "RaftNode00",
         "n0",
         "10.0.0.1:30911",

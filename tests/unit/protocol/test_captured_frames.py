@@ -103,7 +103,7 @@ def test_pulled_messages_are_what_was_sent(version: str, peer: str) -> None:
     assert first.unique_key == f"KIT{0:029d}"
     assert first.keys == (first.unique_key, "order-0")
     assert (first.tags, first.properties["colour"], first.topic) == ("TagA", "blue", "VectorTopic")
-    assert first.msg_id == answer(version, "send").ext["msgId"]
+    assert first.broker_message_id == answer(version, "send").ext["msgId"]
     assert all(message.body_is_intact for message in messages)
     assert (packed.body, packed.flag) == (b"squeezed " * 100, 5)
 

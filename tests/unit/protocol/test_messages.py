@@ -92,7 +92,7 @@ def test_a_damaged_record_only_raises_wire_errors(message: StoredMessage, data: 
     try:
         for decoded in decode_messages(bytes(record[:cut])):
             assert decoded.properties is not None
-            assert decoded.msg_id
+            assert decoded.broker_message_id
     except WireError:
         pass
 
@@ -113,14 +113,17 @@ def test_a_message_has_the_documented_attributes() -> None:
     assert (message.keys, message.tags, message.unique_key) == (("ID", "k1"), "TagA", "ID")
     assert message.body == BODY
     assert message.body_is_intact
-    assert message.msg_id == "7F000001000078BF0000000000001000"
+    assert message.broker_message_id == "7F000001000078BF0000000000001000"
 
 
 def test_an_offset_id_contains_broker_and_position() -> None:
     four, six = "7F00000100002A9F00000000000001F4", f"{1:032X}00002A9F00000000000001F4"
     assert physical_offset_of(four) == physical_offset_of(six) == 500
-    for ip, msg_id in (("127.0.0.1", four), ("::1", six)):
-        assert replace(MESSAGE, store_host_bytes=host_bytes(ip, 10_911), physical_offset=500).msg_id == msg_id
+    for ip, broker_message_id in (("127.0.0.1", four), ("::1", six)):
+        assert (
+            replace(MESSAGE, store_host_bytes=host_bytes(ip, 10_911), physical_offset=500).broker_message_id
+            == broker_message_id
+        )
 
 
 @pytest.mark.parametrize("text", ["", "xyz", "7F", "7F000001000078BF00000000000010"])

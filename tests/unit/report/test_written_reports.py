@@ -17,7 +17,7 @@ from report_runs import small_history
 
 from rmqkit import report as writing
 from rmqkit.artifacts import run_folder as on_disk
-from rmqkit.artifacts.run_folder import check_target, ensure_available
+from rmqkit.artifacts.run_folder import check_target, require_report_libraries
 from rmqkit.checks import Thresholds, VerdictStatus, judge
 from rmqkit.errors import MachineError, UsageError
 from rmqkit.report import load_report, prepare_report, render_report, write_report
@@ -206,7 +206,7 @@ def test_a_missing_library_is_reported_before_writing(
 ) -> None:
     monkeypatch.setitem(sys.modules, name, None)
     with pytest.raises(MachineError, match=name) as caught:
-        ensure_available()
+        require_report_libraries()
     assert "pip install 'rmqkit[report]'" in str(caught.value)
     with pytest.raises(MachineError):
         prepare_report(tmp_path)

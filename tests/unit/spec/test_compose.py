@@ -208,7 +208,7 @@ def test_a_test_cluster_uses_the_quick_compiler_by_default() -> None:
 def test_a_separate_raft_address_appears_in_the_peers_of_the_group() -> None:
     base = ClusterSpec.stock()
     first, *others = base.groups[0].peers
-    spec = base.replace(groups=(GroupSpec(peers=(replace(first, raft_host="127.0.0.9"), *others)),))
+    spec = base.replace(groups=(GroupSpec(peers=(replace(first, replication_host="127.0.0.9"), *others)),))
     services = document(spec)["services"]
     peers = "n0-127.0.0.9:40911;n1-127.0.0.1:40912;n2-127.0.0.1:40913"
     assert {configuration(services[f"n{number}"])["dLegerPeers"] for number in range(3)} == {peers}

@@ -59,10 +59,10 @@ local_specs = st.builds(
 def test_the_stock_cluster_matches_the_tutorial() -> None:
     spec = ClusterSpec.stock()
     group = spec.group("RaftNode00")
-    assert spec.cluster_name == "RaftCluster"
+    assert spec.broker_cluster_name == "RaftCluster"
     assert spec.namesrv_addr == "127.0.0.1:9876"
     assert [p.address for p in group.peers] == ["127.0.0.1:30911", "127.0.0.1:30921", "127.0.0.1:30931"]
-    assert [p.raft_address for p in group.peers] == ["127.0.0.1:40911", "127.0.0.1:40912", "127.0.0.1:40913"]
+    assert [p.replication_address for p in group.peers] == ["127.0.0.1:40911", "127.0.0.1:40912", "127.0.0.1:40913"]
     assert (spec.topology, spec.restart) == (Topology.HOST, True)
     assert spec.image_ref == "rmqkit/rocketmq:store_with_dledger"
 
@@ -91,7 +91,7 @@ def test_a_local_cluster_advertises_one_address_and_keeps_its_raft_traffic_insid
     spec = ClusterSpec.local(base_port=20000, name="t", advertise="172.17.0.1")
     member = spec.groups[0].peer("n1")
     assert member.address == "172.17.0.1:20022"
-    assert member.raft_address == "127.0.0.1:20025"
+    assert member.replication_address == "127.0.0.1:20025"
     assert spec.namesrv_addr == "172.17.0.1:20000"
 
 
@@ -127,7 +127,7 @@ def test_an_invalid_peer_is_refused(changes: dict[str, Any], expected: str) -> N
 
 BAD_CLUSTERS: list[tuple[dict[str, Any], str]] = [
     ({"name": "Upper"}, "name='Upper'.*Compose project"),
-    ({"cluster_name": "a b"}, "cluster_name='a b'"),
+    ({"broker_cluster_name": "a b"}, "broker_cluster_name='a b'"),
     ({"version": "feature/x"}, "version='feature/x'"),
     ({"image": "a b"}, "image='a b'"),
     ({"broker_heap": "1"}, "broker_heap='1'"),
@@ -245,7 +245,8 @@ def test_an_unknown_peer_or_group_lists_the_existing_ones() -> None:
         spec.group("x")
 
 
-def test_the_former_name_of_the_local_topology_is_still_read() -> None:
+def test_the_former_names_in_saved_specifications_are_still_read() -> None:
     spec = ClusterSpec.local(base_port=20000, name="t")
     assert '"topology":"local"' in spec.to_json()
-    assert ClusterSpec.from_json(spec.to_json().replace('"topology":"local"', '"topology":"pod"')) == spec
+    former = spec.to_json().replace('"local"', '"pod"').replace("replication_host", "raft_host")
+    assert ClusterSpec.from_json(former.replace("broker_cluster_name", "cluster_name")) == spec

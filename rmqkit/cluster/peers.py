@@ -88,7 +88,7 @@ def from_configs(configs: Iterable[tuple[Mapping[str, str], str]]) -> PeerSet:
 
 
 def _seen_from(address: str, leadership_addresses: str) -> str:
-    """Return Raft addresses for clients. 127.0.0.1 in broker.conf is the network of the broker at ``address``."""
+    """Return leadership addresses for clients. 127.0.0.1 in broker.conf is the network of the broker at ``address``."""
     host, rafts = address.rpartition(":")[0], split_addresses(leadership_addresses)
     return ";".join(f"{host}:{raft.rpartition(':')[2]}" if raft.startswith("127.") else raft for raft in rafts)
 

@@ -350,7 +350,7 @@ def peer_set_of(present: Sequence[Container]) -> PeerSet:
 
 
 def leadership_addresses(present: Sequence[Container]) -> dict[tuple[str, str], str]:
-    """Map (group, peer id) to the Raft address in the configuration of the existing brokers.
+    """Map (group, peer id) to the leadership address in the configuration of the existing brokers.
 
     In Controller mode, a broker's configuration names no other peer, and the address is that of the controllers.
     """

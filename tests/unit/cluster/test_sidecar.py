@@ -104,6 +104,7 @@ def cluster_with(engine: FakeEngine) -> Cluster:
         network_mode="none",
         peers=("n0",),
         process_id_of=lambda _peer: "broker",
+        require_control=lambda: None,
         spec=SimpleNamespace(image_ref="image"),
         unsupported_reason=engine.unsupported_reason,
     )

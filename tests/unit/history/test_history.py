@@ -171,7 +171,8 @@ with record_history(folder) as history:
     history.add_fault_event("kill", "injected", "n0", at_ns=50)
     history.add_fault_event("kill", "undone", "n0", at_ns=60)
     for at in range(100):
-        receipt = Acknowledged(message_id="", address="a:1", latency_ms=1, broker_message_id="", queue_id=0, queue_offset=at)
+        place = {"queue_id": 0, "queue_offset": at}
+        receipt = Acknowledged(message_id="", address="a:1", latency_ms=1, broker_message_id="", **place)
         rows.append(SendRow(0, f"r-0-{at}", at, at, at + 1, SendStatus.ACKNOWLEDGED, receipt))
         history.add_read(ReadRecord("n0", f"r-0-{at}", "TopicTest", 0, at))
     record_sends(history, plan, rows)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import secrets
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import asdict, dataclass
 from functools import cached_property
 from statistics import median
@@ -28,7 +28,7 @@ from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.peers import Peer
 from rmqkit.cluster.status import find_group_problems
 from rmqkit.cluster.topics import create_topic, delete_consumer_group, delete_topic, wait_topic_everywhere
-from rmqkit.errors import FaultError, NotReadyError, plural
+from rmqkit.errors import FaultError, NotReadyError, WaitTimeoutError, plural
 from rmqkit.faults import Injection, Kill, Schedule, Step, inject, kill_leader
 from rmqkit.history import History
 from rmqkit.history.history import EXITED
@@ -143,7 +143,7 @@ def chaos(
 
     If the plan has a consumer group, it must receive every message. :meth:`Schedule.check` checks all steps before the
     first one runs. Raises the errors of that method and of :func:`~rmqkit.faults.inject`; faults are reverted in any
-    case. Too little traffic or an unread replica is not an error, but makes the verdict INCONCLUSIVE. If a replica
+    case. Too little traffic after the faults, or an unread replica, makes the verdict INCONCLUSIVE. If a replica
     never recovers from a fault, no further faults are injected, and only the other replicas are judged. A process that
     exits by itself is restarted once; the verdict notes that.
     """
@@ -165,7 +165,8 @@ def chaos(
             with _traffic(cluster, topic, plan=plan, history=history, on_progress=on_progress) as traffic:
                 traffic.wait_acknowledged(plan.acked, timeout_s=cluster.timeout_s)
                 injections, not_recovered = _inject_all(cluster, schedule, traffic, history, on_progress)
-                traffic.wait_acknowledged(plan.acked, timeout_s=cluster.timeout_s)
+                with suppress(WaitTimeoutError):  # the verdict reports this, and messages may have been lost, too
+                    traffic.wait_acknowledged(plan.acked, timeout_s=cluster.timeout_s)
             unread = _read_all_back(
                 cluster, peers, topic=topic, history=history, consumer=consumer, on_progress=on_progress
             )

@@ -33,19 +33,19 @@ class MessageState(StrEnum):
     """The state of a message, from most to least severe.
 
     * DATA_LOSS: too few replicas have the message as committed. The group broke its promise.
-    * LOST_ON: as many replicas have the message as an acknowledgement needs, but some peers do not.
+    * MISSING_ON_SOME: as many replicas have the message as an acknowledgement needs, but some peers do not.
     * NOT_DISPATCHED: the message is in the log, but not in the consume queue, so consumers never receive it.
     * CONSUMER_MISSED: the brokers would deliver the message, but no consumer in the history received it.
     * TRIMMED: the broker deleted the message because of its retention settings or a full disk.
     * UNDECIDED: too few replicas could be read.
     * PRESENT: the message is there. It arrived late, or the reader made a mistake.
 
-    If the leader lacks the message, or no leader is known, LOST_ON needs a majority in every replication mode. Fewer
-    copies are DATA_LOSS.
+    If the leader lacks the message, or no leader is known, MISSING_ON_SOME needs a majority in every replication mode.
+    Fewer copies are DATA_LOSS.
     """
 
     DATA_LOSS = "data loss"
-    LOST_ON = "lost on"
+    MISSING_ON_SOME = "lost on"
     NOT_DISPATCHED = "not dispatched"
     CONSUMER_MISSED = "consumer missed it"
     TRIMMED = "trimmed"
@@ -140,7 +140,7 @@ class MessageLocation:
     @property
     def title(self) -> str:
         """The kind with its peers: ``lost on n1, n2``."""
-        if self.kind is MessageState.LOST_ON:
+        if self.kind is MessageState.MISSING_ON_SOME:
             return f"{self.kind} {', '.join(self.peers)}"
         return f"{self.kind} on {', '.join(self.peers)}" if self.peers else str(self.kind)
 
@@ -197,7 +197,7 @@ def _check_missing(views: Sequence[ReplicaView], mode: Replication) -> _Classifi
         text = f"{', '.join(holders)} {'has' if len(holders) == 1 else 'have'} it, but not {', '.join(peers)}"
         if leaders:
             text = f"{text}; {leaders[0]} is the leader, so consumers do not get it"
-        return (MessageState.LOST_ON, peers, text)
+        return (MessageState.MISSING_ON_SOME, peers, text)
     return None
 
 
@@ -232,7 +232,7 @@ ADVICE: Final = {
         "the group continues without it, so send it again. If the files of a stopped peer still have it, "
         "copy them before that peer starts: a follower removes everything that its leader does not have"
     ),
-    MessageState.LOST_ON: (
+    MessageState.MISSING_ON_SOME: (
         "wait until the replica has caught up, and look again. If it still lacks the message, stop that "
         "peer, move its store away and start it again: it copies everything from the leader. Until then it "
         "must not become the leader"

@@ -107,14 +107,14 @@ CREATE MACRO to_ns(ms) AS least(ms, 3155760000000) * 1000000;
 -- How much too early a delayed message may arrive (see delayed-early).
 CREATE MACRO tolerance_ns(delay_ns) AS to_ns(10) + delay_ns // 1000;
 CREATE MACRO readable_id(message) AS if(message = 0, 'a message without an id', message_id(message));
-CREATE MACRO deleted(queue_offset, first_offset) AS coalesce(queue_offset < nullif(first_offset, 0), false);
-CREATE MACRO has(replicas, number) AS coalesce((replicas >> number) & 1 = 1, false);
-CREATE MACRO found(replicas) AS coalesce(replicas <> 0, false);
+CREATE MACRO is_trimmed(queue_offset, first_offset) AS coalesce(queue_offset < nullif(first_offset, 0), false);
+CREATE MACRO in_mask(replica_mask, number) AS coalesce((replica_mask >> number) & 1 = 1, false);
+CREATE MACRO on_any_replica(replica_mask) AS coalesce(replica_mask <> 0, false);
 
 -- Each send with its possible effect: ``stored`` a message that consumers see, perhaps stored it (``maybe``), or
 -- certainly not (``refused``). A half message is seen once it is committed, for which the broker may also ask the
 -- producer later. A delayed message is due its delay after the acknowledgement; a delay of -1 is unknown.
-CREATE VIEW sent AS
+CREATE VIEW send_effects AS
   SELECT *, outcome = 'ACKNOWLEDGED' AND transaction NOT IN ('half', 'rollback') AS stored,
     outcome = 'UNKNOWN' AND transaction NOT IN ('commit', 'rollback')
       OR outcome = 'ACKNOWLEDGED' AND transaction = 'half' AS maybe,
@@ -122,8 +122,8 @@ CREATE VIEW sent AS
     to_ns(greatest(delay_ms, 0)) AS delay_ns, if(delay_ms < 0, never(), end_ns + delay_ns) AS due_ns
   FROM sends;
 
--- The places that receipts name. Receipts of delayed and half messages name an internal queue of the broker.
-CREATE VIEW receipts AS
+-- The positions that receipts name. Receipts of delayed and half messages name an internal queue of the broker.
+CREATE VIEW acked_positions AS
   SELECT message, topic, queue, queue_offset, end_ns AS at_ns FROM sends
   WHERE outcome = 'ACKNOWLEDGED' AND queue_offset >= 0 AND delay_ms = 0 AND transaction = '';
 """
@@ -141,7 +141,7 @@ TABLES = {
         """,
     "replicas": """
         -- Every replica that was read. ``complete``: it was read to its end; NULL if that was not recorded.
-        -- ``began_ns``: when it was first asked for a topic. A set of replicas is the sum of their ``bit`` values.
+        -- ``began_ns``: when it was first asked for a topic. A ``replica_mask`` is the sum of some ``bit`` values.
         SELECT replica, reached_end AS complete, reason, began_ns, row_number() OVER (ORDER BY replica) - 1 AS number,
           1::HUGEINT << number AS bit
         FROM (SELECT DISTINCT replica FROM reads UNION SELECT replica FROM readers UNION SELECT replica FROM ranges)
@@ -151,13 +151,13 @@ TABLES = {
           USING (replica)
         """,
     "locations": """
-        -- Each message at each place, and the replicas that have it there; none if it was cut off after it was read.
-        SELECT topic, queue, queue_offset, message, bit_or(if(queue_offset >= end_offset, 0, bit)) AS replicas
+        -- Each message at each position, and the replicas that have it there; none if it was cut off after it was read.
+        SELECT topic, queue, queue_offset, message, bit_or(if(queue_offset >= end_offset, 0, bit)) AS replica_mask
         FROM reads JOIN replicas USING (replica)
         LEFT JOIN (SELECT replica, topic, queue, end_offset FROM queue_ranges WHERE shrank)
           USING (replica, topic, queue) GROUP BY ALL
         """,
-    "received": """
+    "delivery_counts": """
         -- What each consumer group received, and how often.
         SELECT consumer_group, message, count(*) AS times, min(at_ns) AS first_ns FROM receives GROUP BY ALL
         """,
@@ -175,17 +175,17 @@ TABLES = {
             min(end_ns) FILTER (stored) AS acked_ns, min(due_ns) FILTER (stored) AS due_ns,
             max(due_ns) FILTER (NOT refused) AS last_due_ns,
             min(start_ns + delay_ns - tolerance_ns(delay_ns)) FILTER (NOT refused) AS soonest_ns
-          FROM sent GROUP BY message),
+          FROM send_effects GROUP BY message),
         found AS (
-          SELECT message, bit_or(replicas) AS replicas, count(*) AS places FROM locations
-          WHERE message <> 0 AND found(replicas) GROUP BY message)
+          SELECT message, bit_or(replica_mask) AS replica_mask, count(*) AS copies FROM locations
+          WHERE message <> 0 AND on_any_replica(replica_mask) GROUP BY message)
         FROM expected LEFT JOIN found USING (message);
         INSERT INTO messages BY NAME  -- those that were never sent, but have an id of this run
         SELECT message, false AS sent, false AS acknowledged, false AS possible,
           false AS rolled_back, 0 AS attempts, false AS delayed,
-          bit_or(replicas) AS replicas, count(replicas) AS places
-        FROM (SELECT message, replicas FROM locations WHERE found(replicas)
-          UNION ALL SELECT message, NULL FROM received) ANTI JOIN messages USING (message)
+          bit_or(replica_mask) AS replica_mask, count(replica_mask) AS copies
+        FROM (SELECT message, replica_mask FROM locations WHERE on_any_replica(replica_mask)
+          UNION ALL SELECT message, NULL FROM delivery_counts) ANTI JOIN messages USING (message)
         WHERE message <> 0 AND message < ids()
           AND EXISTS (FROM id_prefixes WHERE starts_with(message_id(message), prefix)) GROUP BY message
         """,
@@ -194,37 +194,37 @@ TABLES = {
         SELECT replica, topic, complete, CASE
             WHEN began_ns IS NULL OR asked_ns = 0 THEN never()
             WHEN asked_ns IS NOT NULL THEN asked_ns
-            WHEN has(shown_by, number) THEN never()
+            WHEN in_mask(shown_by, number) THEN never()
             ELSE 0 END AS at_ns
         FROM replicas CROSS JOIN (SELECT DISTINCT topic FROM sends)
         LEFT JOIN (SELECT replica, topic, max(asked_ns) AS asked_ns FROM queue_ranges GROUP BY ALL)
           USING (replica, topic)
-        LEFT JOIN (SELECT topic, bit_or(replicas) AS shown_by FROM locations GROUP BY topic) USING (topic)
+        LEFT JOIN (SELECT topic, bit_or(replica_mask) AS shown_by FROM locations GROUP BY topic) USING (topic)
         """,
     "not_on_replica": """
         -- Each acknowledged message that a replica does not have.
         SELECT replica, complete, began_ns, m.*
-        FROM (FROM messages WHERE acknowledged AND replicas IS DISTINCT FROM (SELECT bit_or(bit) FROM replicas)) m
-        CROSS JOIN replicas r WHERE NOT has(m.replicas, r.number)
+        FROM (FROM messages WHERE acknowledged AND replica_mask IS DISTINCT FROM (SELECT bit_or(bit) FROM replicas)) m
+        CROSS JOIN replicas r WHERE NOT in_mask(m.replica_mask, r.number)
         """,
     "missing": """
         -- Each acknowledged message that a replica or consumer group (``owner``) lacks, with the reason in ``why``.
-        -- ``place`` names the owner in a finding. ``trimmed``: the replica has deleted the message, or may have.
+        -- ``label`` names the owner in a finding. ``trimmed``: the replica has deleted the message, or may have.
         WITH in_time AS (  -- had it been acknowledged when the replica was asked for its topic?
           SELECT replica, message, bool_or(end_ns <= at_ns) AS in_time, bool_or(at_ns = 0) AS not_asked
-          FROM not_on_replica JOIN sent USING (message) JOIN read_times USING (replica, topic)
+          FROM not_on_replica JOIN send_effects USING (message) JOIN read_times USING (replica, topic)
           WHERE stored GROUP BY ALL),
-        known_places AS (
-          SELECT message, topic, queue, queue_offset, true AS receipt FROM receipts
+        positions AS (
+          SELECT message, topic, queue, queue_offset, true AS receipt FROM acked_positions
           UNION ALL SELECT message, topic, queue, queue_offset, false FROM locations),
-        deletions AS (  -- receipts tell whether it was deleted; without any, the places where other replicas have it
-          SELECT replica, message, coalesce(bool_and(deleted(queue_offset, first_offset)) FILTER (receipt),
-            bool_and(deleted(queue_offset, first_offset)) FILTER (NOT receipt)) AS deleted
-          FROM not_on_replica JOIN known_places USING (message) LEFT JOIN queue_ranges USING (replica, topic, queue)
+        deletions AS (  -- receipts tell whether it was deleted; without any, the positions where other replicas have it
+          SELECT replica, message, coalesce(bool_and(is_trimmed(queue_offset, first_offset)) FILTER (receipt),
+            bool_and(is_trimmed(queue_offset, first_offset)) FILTER (NOT receipt)) AS deleted
+          FROM not_on_replica JOIN positions USING (message) LEFT JOIN queue_ranges USING (replica, topic, queue)
           GROUP BY ALL),
         perhaps_deleted AS (SELECT DISTINCT replica, message FROM not_on_replica JOIN sends USING (message)
           JOIN (FROM queue_ranges WHERE first_offset > 0) USING (replica, topic) WHERE outcome = 'ACKNOWLEDGED')
-        SELECT 'missing on ' || replica AS place, replica AS owner, message, CASE
+        SELECT 'missing on ' || replica AS label, replica AS owner, message, CASE
             WHEN complete AND NOT in_time THEN if(not_asked, 'not-asked', 'read-too-early')
             WHEN deleted THEN 'trimmed'
             WHEN complete IS NOT TRUE THEN 'not-read'
@@ -243,26 +243,28 @@ TABLES = {
             WHEN due_ns > coalesce(nullif(e.at_ns, 0) - $delay_grace_ns, -1) THEN 'delayed-pending'
             ELSE 'delayed-lost' END, false
         FROM (FROM consumer_ends WHERE drained) e CROSS JOIN (FROM messages WHERE acknowledged) m
-        ANTI JOIN received USING (consumer_group, message)
-        WHERE len(e.topics) = 0 OR EXISTS (FROM sent s WHERE s.message = m.message AND stored AND s.topic IN e.topics)
+        ANTI JOIN delivery_counts USING (consumer_group, message)
+        WHERE len(e.topics) = 0
+          OR EXISTS (FROM send_effects s WHERE s.message = m.message AND stored AND s.topic IN e.topics)
         """,
     "displaced": """
-        -- Messages that some replica does not have at the place that a receipt names (``receipt``), or from which a
-        -- consumer group received them. ``there``: the replicas that have it there.
-        SELECT known.*, p.replicas AS there
-        FROM (SELECT *, true AS receipt FROM receipts UNION ALL
+        -- Messages that some replica does not have at the position that a receipt names (``receipt``), or from which a
+        -- consumer group received them. ``mask_here``: the replicas that have it there.
+        SELECT known.*, p.replica_mask AS mask_here
+        FROM (SELECT *, true AS receipt FROM acked_positions UNION ALL
           SELECT message, topic, queue, queue_offset, at_ns, false FROM receives WHERE queue_offset >= 0) known
         LEFT JOIN locations p USING (message, topic, queue, queue_offset)
-        WHERE p.replicas IS DISTINCT FROM (SELECT bit_or(bit) FROM replicas)
+        WHERE p.replica_mask IS DISTINCT FROM (SELECT bit_or(bit) FROM replicas)
         """,
     "divergent_offsets": """
-        -- Places with several ``messages``, or where one replica that was read to its end has a message and another has
-        -- none. ``there``: the replicas that have a message there.
+        -- Positions with several ``messages``, or where one replica that was read to its end has a message and another
+        -- has none. ``mask_here``: the replicas that have a message there.
         SELECT topic, queue, queue_offset, any_value(message) AS message, count(*) AS messages,
-          bit_or(replicas) & complete AS there
+          bit_or(replica_mask) & complete AS mask_here
         FROM locations, (SELECT bit_or(bit) AS complete FROM replicas WHERE complete)
         GROUP BY topic, queue, queue_offset, complete
-        HAVING count(*) > 1 OR found(bit_or(replicas) & complete) AND bit_or(replicas) & complete <> complete
+        HAVING count(*) > 1
+          OR on_any_replica(bit_or(replica_mask) & complete) AND bit_or(replica_mask) & complete <> complete
         """,
     "unexpected_deliveries": """
         -- Messages that a consumer group received before they could have existed (``early``), or more often than they
@@ -270,14 +272,14 @@ TABLES = {
         WITH unexpected AS (
           SELECT consumer_group, message, delayed, coalesce(first_ns < soonest_ns, false) AS early,
             message <> 0 AND times > greatest(1, attempts) AS again
-          FROM received JOIN messages USING (message) WHERE early OR again)
+          FROM delivery_counts JOIN messages USING (message) WHERE early OR again)
         SELECT unexpected.*, min(consumer) <> max(consumer) AS by_several
         FROM unexpected JOIN receives USING (consumer_group, message) GROUP BY ALL
         """,
     "received_not_stored": """
         -- Messages of unknown outcome that a consumer group received, and that no replica has.
-        SELECT DISTINCT message FROM messages JOIN received USING (message)
-        WHERE possible AND NOT acknowledged AND NOT found(replicas)
+        SELECT DISTINCT message FROM messages JOIN delivery_counts USING (message)
+        WHERE possible AND NOT acknowledged AND NOT on_any_replica(replica_mask)
         """,
     "keyed_messages": """
         -- Acknowledged messages with a sharding key, sent once and with no delay or transaction to reorder them.
@@ -296,8 +298,8 @@ TABLES = {
           FROM sends WHERE transaction <> '' GROUP BY message)
         SELECT message, decided AND NOT EXISTS (FROM ranges WHERE first_offset > 0)
             AND half_ns + $settle_ns <= (SELECT coalesce(min(began_ns), 0) FROM replicas) AS overdue
-        FROM halves JOIN messages USING (message) ANTI JOIN received USING (message)
-        WHERE half_ns IS NOT NULL AND NOT settled AND NOT found(replicas)
+        FROM halves JOIN messages USING (message) ANTI JOIN delivery_counts USING (message)
+        WHERE half_ns IS NOT NULL AND NOT settled AND NOT on_any_replica(replica_mask)
         """,
     "groups_of_topics": """
         -- The groups of brokers that acknowledged messages of each topic. Each group has its own queue 0.
@@ -359,7 +361,7 @@ RULES = (
         """
         -- An acknowledged delayed message is missing on a replica, or a drained consumer group never received it,
         -- although it had been due for delay_grace_s when the replica was read or the group ended.
-        SELECT place AS about, message FROM missing WHERE why = 'delayed-lost'
+        SELECT label AS about, message FROM missing WHERE why = 'delayed-lost'
         """,
         text="delayed-lost: {count:overdue delayed message} {about}",
         advice="check delayOffset.json on the former leader; in 4.5, a follower does not load it when it is elected",
@@ -370,17 +372,18 @@ RULES = (
         "misplaced",
         VIOLATION,
         """
-        -- A replica has a message, but not at the place that its receipt names; or it has a different message at the
-        -- place from which a consumer group received it. So the log was rewritten. Places that the replica has deleted
-        -- do not count, nor messages that were acknowledged or received after the replica had been read.
+        -- A replica has a message, but not at the position that its receipt names; or it has a different message at the
+        -- position from which a consumer group received it. So the log was rewritten. Positions that the replica has
+        -- deleted do not count, nor messages that were acknowledged or received after the replica had been read.
         SELECT DISTINCT replica AS about, format('{}: {} queue {} offset {} holds {}', message_id(e.message), e.topic,
           e.queue, e.queue_offset, coalesce(readable_id(other.message), 'nothing')) AS example
         FROM displaced e JOIN messages m USING (message)
-        JOIN (FROM replicas WHERE complete) r ON has(m.replicas, r.number) AND NOT has(e.there, r.number)
+        JOIN (FROM replicas WHERE complete) r
+          ON in_mask(m.replica_mask, r.number) AND NOT in_mask(e.mask_here, r.number)
         JOIN read_times USING (replica, topic) LEFT JOIN queue_ranges USING (replica, topic, queue)
         LEFT JOIN locations other ON (other.topic, other.queue, other.queue_offset) = (e.topic, e.queue, e.queue_offset)
-          AND has(other.replicas, r.number)
-        WHERE (receipt OR other.message IS NOT NULL) AND NOT deleted(e.queue_offset, first_offset)
+          AND in_mask(other.replica_mask, r.number)
+        WHERE (receipt OR other.message IS NOT NULL) AND NOT is_trimmed(e.queue_offset, first_offset)
           AND e.at_ns <= read_times.at_ns
         """,
         text="misplaced: {about} does not have {count:message} at the queue and offset reported to the client",
@@ -396,13 +399,13 @@ RULES = (
         -- refused or rolled back.
         WITH impossible AS (FROM messages WHERE NOT acknowledged AND NOT possible AND message <> 0),
         seen AS (
-          SELECT 'found' AS place, * FROM impossible WHERE found(replicas)
+          SELECT 'found' AS label, * FROM impossible WHERE on_any_replica(replica_mask)
           UNION ALL
-          SELECT 'received by ' || consumer_group, impossible.* FROM impossible JOIN received USING (message))
-        SELECT format('{} that should not exist ({} never sent, {} refused, {} rolled back)', place,
+          SELECT 'received by ' || consumer_group, impossible.* FROM impossible JOIN delivery_counts USING (message))
+        SELECT format('{} that should not exist ({} never sent, {} refused, {} rolled back)', label,
           count(*) FILTER (NOT sent) OVER same, count(*) FILTER (sent AND NOT rolled_back) OVER same,
           count(*) FILTER (rolled_back) OVER same) AS about, message
-        FROM seen WINDOW same AS (PARTITION BY place)
+        FROM seen WINDOW same AS (PARTITION BY label)
         """,
         text="phantom: {count:message} {about}",
         advice="check which attempt was reported as refused, and what the broker at that address logged",
@@ -411,10 +414,10 @@ RULES = (
         "duplicated",
         VIOLATION,
         """
-        -- A replica has a message of this run at more places than the client may have transmitted it.
+        -- A replica has a message of this run at more positions than the client may have transmitted it.
         SELECT replica AS about, message
-        FROM (FROM messages WHERE places > greatest(1, attempts)) m JOIN locations p USING (message)
-        JOIN replicas ON has(p.replicas, number)
+        FROM (FROM messages WHERE copies > greatest(1, attempts)) m JOIN locations p USING (message)
+        JOIN replicas ON in_mask(p.replica_mask, number)
         GROUP BY replica, message, attempts HAVING count(*) > greatest(1, attempts)
         """,
         text="duplicated: {about} has more copies of {count:message} than the client sent",
@@ -424,29 +427,29 @@ RULES = (
         "divergent",
         VIOLATION,
         """
-        -- Replicas have different messages at one place; or a replica that was read to its end has no message where
-        -- another replica has one, even from another run. Not counted: messages in "missing"; places that the replica
-        -- has deleted; delayed messages that may not have been due; and messages that may have been stored after the
-        -- replica was read: these are beyond the end that it reported, and no other replica had them by then.
+        -- Replicas have different messages at one position; or a replica that was read to its end has no message where
+        -- another replica has one, even from another run. Not counted: messages in "missing"; positions that the
+        -- replica has deleted; delayed messages that may not have been due; and messages that may have been stored
+        -- after the replica was read: these are beyond the end that it reported, and no other replica had them yet.
         WITH gaps AS (
           SELECT topic, queue, queue_offset, replica
           FROM (FROM divergent_offsets WHERE messages = 1) u
-          JOIN (FROM replicas WHERE complete) r ON NOT has(there, number)
+          JOIN (FROM replicas WHERE complete) r ON NOT in_mask(mask_here, number)
           LEFT JOIN queue_ranges h USING (replica, topic, queue) LEFT JOIN messages m USING (message)
           WHERE (replica, message) NOT IN (SELECT (owner, message) FROM missing)
-            AND NOT deleted(queue_offset, first_offset)
+            AND NOT is_trimmed(queue_offset, first_offset)
             AND NOT coalesce(delayed AND last_due_ns > coalesce(nullif(began_ns, 0) - $delay_grace_ns, -1), false)
             AND (h.end_offset IS NULL OR queue_offset < h.end_offset OR EXISTS (
               FROM (FROM replicas WHERE complete) o
               LEFT JOIN ranges e ON (e.replica, e.topic, e.queue) = (o.replica, u.topic, u.queue)
               LEFT JOIN queue_ranges l ON (l.replica, l.topic, l.queue) = (o.replica, u.topic, u.queue)
-              WHERE has(u.there, o.number) AND (coalesce(l.asked_ns, 0) <= h.asked_ns
+              WHERE in_mask(u.mask_here, o.number) AND (coalesce(l.asked_ns, 0) <= h.asked_ns
                 OR e.at_ns <= h.asked_ns AND e.end_offset > u.queue_offset)))),
         contents AS (
           SELECT topic, queue, queue_offset, replica, readable_id(message) AS content
           FROM (SELECT topic, queue, queue_offset FROM gaps
             UNION SELECT topic, queue, queue_offset FROM divergent_offsets WHERE messages > 1)
-          JOIN locations USING (topic, queue, queue_offset) LEFT JOIN replicas ON has(replicas, number)
+          JOIN locations USING (topic, queue, queue_offset) LEFT JOIN replicas ON in_mask(replica_mask, number)
           UNION ALL SELECT *, 'nothing' FROM gaps),
         differing AS (
           SELECT topic, queue, queue_offset,
@@ -536,7 +539,7 @@ RULES = (
         VIOLATION,
         """
         -- A consumer group received a message after one with a higher offset of the same queue. Only the first
-        -- delivery from each place counts. If several groups of brokers have the topic, its queues cannot be told
+        -- delivery from each position counts. If several groups of brokers have the topic, its queues cannot be told
         -- apart.
         WITH placed AS (
           SELECT *, lag(queue_offset) OVER (PARTITION BY consumer_group, topic, queue ORDER BY at_ns, seq) AS previous
@@ -759,7 +762,7 @@ RULES = (
           AS about
         FROM (SELECT *, coalesce(size, greatest(1, $min_replicas)) AS needed
           FROM read_times LEFT JOIN sizes USING (topic))
-        WHERE complete AND topic IN (SELECT topic FROM sent WHERE stored)
+        WHERE complete AND topic IN (SELECT topic FROM send_effects WHERE stored)
         GROUP BY topic, needed HAVING count(*) FILTER (at_ns > 0) < least(count(*), needed)
         """,
         text="{about}",
@@ -771,10 +774,10 @@ RULES = (
         """
         -- A replica that was read to its end showed fewer messages than it had reported, so there are gaps.
         WITH shown AS (
-          SELECT h.*, count(there) AS shown
+          SELECT h.*, count(mask_here) AS shown
           FROM queue_ranges h JOIN (FROM replicas WHERE complete) r USING (replica)
-          LEFT JOIN (SELECT topic, queue, queue_offset, bit_or(replicas) AS there FROM locations GROUP BY ALL) p
-            ON (p.topic, p.queue) = (h.topic, h.queue) AND has(there, number)
+          LEFT JOIN (SELECT topic, queue, queue_offset, bit_or(replica_mask) AS mask_here FROM locations GROUP BY ALL) p
+            ON (p.topic, p.queue) = (h.topic, h.queue) AND in_mask(mask_here, number)
               AND queue_offset >= last_first_offset AND queue_offset < end_offset
           WHERE h.topic IN (SELECT topic FROM read_times) GROUP BY ALL)
         SELECT replica AS about,
@@ -799,7 +802,7 @@ RULES = (
         DOUBT,
         """
         -- A delayed message is missing, but it may not have been due when the replica was read or the group ended.
-        SELECT place AS about, message FROM missing WHERE why = 'delayed-pending'
+        SELECT label AS about, message FROM missing WHERE why = 'delayed-pending'
         """,
         text="{count:delayed message} {about} may not have been due yet",
         advice="wait for the longest delay before you read the replicas back",
@@ -820,7 +823,7 @@ RULES = (
         """
         -- A replica that was read to its end has deleted every acknowledged message.
         SELECT replica AS about FROM missing JOIN replicas ON owner = replica
-        WHERE complete AND why = 'trimmed' AND place LIKE 'missing on %'
+        WHERE complete AND why = 'trimmed' AND label LIKE 'missing on %'
           AND owner IN (SELECT owner FROM missing WHERE why = 'trimmed' GROUP BY owner
             HAVING count(*) = (SELECT acknowledged FROM evidence))
         """,
@@ -867,7 +870,7 @@ RULES = (
         SELECT concat_ws(': ', consumer_group || ' was not drained', nullif(reason, '')) AS about
         FROM consumer_ends WHERE NOT drained
         UNION
-        SELECT 'it is unknown whether ' || consumer_group || ' was drained' FROM received
+        SELECT 'it is unknown whether ' || consumer_group || ' was drained' FROM delivery_counts
         WHERE consumer_group NOT IN (SELECT consumer_group FROM consumer_ends)
         """,
         text="{about}",
@@ -908,7 +911,7 @@ RULES = (
         FROM (SELECT topic, coalesce(most, (SELECT max(size) FROM sizes)) AS replicas_of_group
           FROM read_times JOIN replicas USING (replica) LEFT JOIN most USING (topic)
           WHERE began_ns IS NOT NULL AND at_ns <> 0)
-        WHERE (SELECT count(*) FROM sizes) > 1 AND topic IN (SELECT topic FROM sent WHERE stored)
+        WHERE (SELECT count(*) FROM sizes) > 1 AND topic IN (SELECT topic FROM send_effects WHERE stored)
           AND topic NOT IN (SELECT topic FROM shared_topics WHERE EXISTS (FROM readers))
         GROUP BY topic, replicas_of_group HAVING count(*) > replicas_of_group
         """,
@@ -921,7 +924,8 @@ RULES = (
         NOTE,
         """
         -- Some sends had an unknown outcome. Their messages may have been stored, which is allowed.
-        SELECT '' AS about, count(*) AS amount FROM messages WHERE possible AND NOT acknowledged AND found(replicas)
+        SELECT '' AS about, count(*) AS amount FROM messages
+        WHERE possible AND NOT acknowledged AND on_any_replica(replica_mask)
         HAVING (SELECT count(*) FROM sends WHERE outcome = 'UNKNOWN') > 0
         """,
         text="recovered: the brokers stored {count} of {unknown:send} with an unknown outcome",

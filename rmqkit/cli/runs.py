@@ -100,8 +100,8 @@ def chaos(
     ] = None,
     options: RunOptions,
 ) -> int:
-    """Sends messages, injects one fault at a time, and then reads every replica. The same --seed always gives the
-    same faults. Exit code: 0 PASSED, 1 FAILED, 3 INCONCLUSIVE.
+    """Sends messages, injects one fault at a time, and then reads every replica. A run prints the command that repeats
+    its faults. Exit code: 0 PASSED, 1 FAILED, 3 INCONCLUSIVE.
     """
     if schedule is not None:
         if (seed, duration, faults) != (None, None, None):
@@ -487,10 +487,8 @@ def new_cluster(
             # A run sends no timed messages, and the timer wheel takes a fifth of the CPU time of a 5.x broker.
             config = {"timerWheelEnable": "false", **config}
         spec_overrides = {**supported, "mode": settings.mode, "config": config, "timing": settings.timing or STOCK}
-        starting = Cluster.start(
-            spec, version=settings.version, backend=backend, timeout_s=settings.timeout_s, spec_overrides=spec_overrides
-        )
-        with starting as cluster:
+        new: dict[str, Any] = {} if spec else {"version": settings.version, "spec_overrides": spec_overrides}
+        with Cluster.start(spec, backend=backend, timeout_s=settings.timeout_s, **new) as cluster:
             if note := backend.exposure_warning(cluster.name):
                 progress(note)
             yield cluster

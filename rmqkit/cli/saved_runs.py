@@ -25,7 +25,12 @@ from rmqkit.report import load_report, recheck_run, render_report
 
 RunPath = Annotated[Path, typer.Argument(metavar="DIR", help="folder of a run or a failed test, or a history file")]
 _MAX_TOPICS_SHOWN = 3
-_FAILURES = (MessageState.DATA_LOSS, MessageState.LOST_ON, MessageState.NOT_DISPATCHED, MessageState.CONSUMER_MISSED)
+_FAILURES = (
+    MessageState.DATA_LOSS,
+    MessageState.MISSING_ON_SOME,
+    MessageState.NOT_DISPATCHED,
+    MessageState.CONSUMER_MISSED,
+)
 
 
 # ---- check and report ------------------------------------------------------------------------------------------------

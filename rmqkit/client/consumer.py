@@ -20,7 +20,7 @@ from rmqkit.client.group import (
     HEARTBEAT_INTERVAL_S,
     Sql92,
     allocate_averagely,
-    check_group,
+    check_client_group,
     check_subscriptions,
     heartbeat_command,
     new_client_id,
@@ -278,7 +278,7 @@ class GroupConsumer:
         give_up_s: float = 30.0,
         security: ClientSecurity = NO_SECURITY,
     ) -> None:
-        check_group(consumer_group)
+        check_client_group(consumer_group)
         subscriptions = (*parse_subscriptions(topics), Subscription(retry_topic(consumer_group)))
         limits = {
             "max_reconsume_times": max_reconsume_times + 1,

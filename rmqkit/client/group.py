@@ -30,7 +30,7 @@ _GROUP = re.compile(r"[%|a-zA-Z0-9_-]{1,255}")
 _numbers = itertools.count()
 
 
-def check_group(name: str) -> str:
+def check_client_group(name: str) -> str:
     """Return ``name``. Raises :class:`UsageError` for a name that Java's clients refuse, too."""
     if not isinstance(name, str) or not _GROUP.fullmatch(name):
         raise UsageError(

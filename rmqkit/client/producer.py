@@ -12,7 +12,7 @@ from dataclasses import dataclass, replace
 from typing import Self
 
 from rmqkit.client.broker import Capabilities
-from rmqkit.client.group import check_group
+from rmqkit.client.group import check_client_group
 from rmqkit.client.message import COMPRESS_OVER_BYTES, RETRY_PREFIX, OutgoingMessage, check_fits, pack_body
 from rmqkit.client.nameserver import Routes
 from rmqkit.client.outcomes import (
@@ -333,7 +333,7 @@ class QueueSelector:
     """Chooses a queue for each message by the current route. Thread-safe."""
 
     def __init__(self, pool: ChannelPool, nameservers: Sequence[str], *, producer_group: str, timeout_s: float) -> None:
-        self.producer_group = check_group(producer_group)
+        self.producer_group = check_client_group(producer_group)
         self.routes = Routes(pool, nameservers, timeout_s=timeout_s)
         self.capabilities = Capabilities(pool, timeout_s=timeout_s)
         self._targets: dict[str, TopicTargets] = {}

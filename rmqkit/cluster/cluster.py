@@ -125,6 +125,8 @@ class Cluster:
         Raises ImageError or DistributionError (not built), SpecError (a file of acl or tls), PortInUseError,
         ComposeError, BrokerExitedError (with its last log lines) or NotReadyError (with each peer's view).
         """
+        if spec is not None and (spec_overrides or version not in (DEFAULT_VERSION, spec.version)):
+            raise UsageError("version and spec_overrides do not apply to a spec", hint="use spec.replace(…) instead")
         with ExitStack() as stack:
             stack.enter_context(sigterm_as_exception())
             if backend is None:
@@ -136,10 +138,10 @@ class Cluster:
                 defaults = {"base_port": block.base, "version": version, "image": image_name(version)}
                 spec = ClusterSpec.local(**{**defaults, **spec_overrides})
             # Two clusters in one Compose project would take over each other's containers.
-            spec = backend.place(spec.replace(name=name))
+            spec = backend.assign_addresses(spec.replace(name=name))
             security = security_for(spec) if security is None else security
             started_at = time.monotonic()
-            process_ids = stack.enter_context(backend.running(spec, cluster_name=name, keep=keep))
+            process_ids = stack.enter_context(backend.launch(spec, cluster_name=name, keep=keep))
             up_s = time.monotonic() - started_at
             pool = stack.enter_context(ChannelPool(security=security))
             cluster = cls._from_spec(

@@ -22,7 +22,7 @@ from pathlib import Path
 from types import MappingProxyType
 from typing import Any, ClassVar
 
-from rmqkit.client.group import check_group
+from rmqkit.client.group import check_client_group
 from rmqkit.client.message import DEFAULT_DELAYS_S, SHARDING_KEY, OutgoingMessage
 from rmqkit.client.outcomes import (
     ACKNOWLEDGED,
@@ -178,7 +178,7 @@ class _Client(Closing):
     """Installation hints for the ``package`` and its ``library``."""
 
     def __init__(self, job: Job, *, python: str = sys.executable, path: Sequence[str] = ()) -> None:
-        check_group(job["group"])
+        check_client_group(job["group"])
         self._job = {**job, "client": self.name, "path": list(path or job.get("path", ()))}
         self._python = python
         self._starting = threading.Lock()

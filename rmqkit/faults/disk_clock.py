@@ -34,7 +34,7 @@ def disk_unsupported_reason(cluster: Cluster, kind: str) -> str:
             f"{kind} needs brokers with disks of their own; this cluster of plain processes has none: {reason}; "
             f"{USE_DOCKER}"
         )
-    return f'the stores ({store}) are on the machine\'s own disk; start a cluster with ClusterSpec(store="limited:1g")'
+    return f"the stores ({store}) are on the machine's own disk; start a cluster with spec_overrides={OWN_DISKS}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -119,7 +119,7 @@ class DiskFull(StoreFault):
     kind: ClassVar[str] = "disk-full"
     verb: ClassVar[str] = "fill the disk of"
     needs_root: ClassVar[bool] = True
-    targets_keep_running: ClassVar[bool] = True
+    targets_are_cut_off: ClassVar[bool] = True
     spec_overrides: ClassVar[Mapping[str, Any]] = OWN_DISKS
     ratio: float = 0.96  # brokers reject messages; at 1, a JVM would crash
 
@@ -239,7 +239,7 @@ FAKETIME: Final = "conf/faketime"
 class ClockSkew(StoreFault):
     """Set the time of day of peers ``by_s`` seconds ahead, or behind if it is negative.
 
-    Needs a cluster with ``ClusterSpec(own_clocks=True)``, whose brokers run with libfaketime. The change takes effect
+    Needs a cluster with ``own_clocks=True``, whose brokers run with libfaketime. The change takes effect
     within a second. The monotonic clock does not change. DLedger's elections use the time of day
     (DLedgerUtils.elapsed), so a jump ahead looks to a follower like overdue heartbeats.
     """
@@ -264,7 +264,7 @@ class ClockSkew(StoreFault):
         if reason := PeerFault.unsupported_reason(self, cluster):
             return reason
         if cluster.spec is not None and not cluster.spec.own_clocks:
-            return "the brokers share the machine's clock; start a cluster with ClusterSpec(own_clocks=True)"
+            return f"the brokers share the machine's clock; start a cluster with spec_overrides={self.spec_overrides}"
         return missing_tool_reason(cluster, "faketime", "separate clocks")
 
     def change(self, peer: Peer) -> SidecarTask:

@@ -60,7 +60,7 @@ class Fault(abc.ABC):
     counts as injected from its start, and has to revert its changes itself if it fails."""
     targets_stay_available: ClassVar[bool] = False
     """Whether the targets still count towards a majority, as with ``Latency``. Then the fault may hit all peers."""
-    targets_keep_running: ClassVar[bool] = False
+    targets_are_cut_off: ClassVar[bool] = False
     """Whether the targets still run but are excluded from the quorum, as with ``Isolate``. Later faults treat them as
     down. Set neither variable if the processes are dead or frozen, as with ``Kill``."""
     own_clusters_only: ClassVar[bool] = False

@@ -485,7 +485,7 @@ def _is_up(cluster: Cluster, peer: Peer) -> bool:
 @contextmanager
 def _out_of_service(cluster: Cluster, fault: Fault, targets: Sequence[Peer]) -> Iterator[None]:
     """During the block, record for :func:`check_quorum` which running peers ``fault`` keeps out of service."""
-    peer_sets = tuple(fault.out_of_service(targets)) if fault.targets_keep_running else ()
+    peer_sets = tuple(fault.out_of_service(targets)) if fault.targets_are_cut_off else ()
     if not peer_sets:
         yield
         return

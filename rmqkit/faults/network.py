@@ -281,7 +281,7 @@ NET_ADMIN: Final = ("NET_ADMIN",)
 class NetworkFault(SidecarFault):
     """A fault on the network links of peers."""
 
-    targets_keep_running: ClassVar[bool] = True
+    targets_are_cut_off: ClassVar[bool] = True
 
     def unsupported_reason(self, cluster: Cluster) -> str:
         """Check that the cluster has its own network, and ``iptables``."""

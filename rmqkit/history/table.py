@@ -159,8 +159,8 @@ class Table(Generic[Record]):
                 )
                 while batch := db.fetchmany(PART_ROWS):
                     yield from map(self._record_of, batch)
-        place = list(self._types).index("message_id") if ids is not None else 0
-        yield from (self._record(*row) for row in rows if ids is None or row[place] in ids)
+        id_column = list(self._types).index("message_id") if ids is not None else 0
+        yield from (self._record(*row) for row in rows if ids is None or row[id_column] in ids)
 
     def _record_of(self, row: tuple[Any, ...]) -> Record:
         for at, kind in self._enums:

@@ -9,7 +9,7 @@ from dataclasses import asdict, dataclass
 from typing import Any
 
 from rmqkit.client.broker import BrokerClient, Capabilities
-from rmqkit.client.group import check_group
+from rmqkit.client.group import check_client_group
 from rmqkit.client.message import check_topic
 from rmqkit.client.nameserver import NameServerClient
 from rmqkit.drivers import BUILT_IN, DRIVERS
@@ -198,7 +198,7 @@ class ReceivePlan:
 
     def __post_init__(self) -> None:
         check_topic(self.topic)
-        check_group(self.consumer_group)
+        check_client_group(self.consumer_group)
         if not all(tag.strip() for tag in self.expression.split("||")):
             raise UsageError(
                 f"invalid --expression {self.expression!r}", hint='use "*", or tags such as "TagA || TagB"'

@@ -314,6 +314,6 @@ def test_compose_starts_and_removes_only_its_own_project(spec: ClusterSpec, monk
     monkeypatch.setenv("COMPOSE_PROJECT_NAME", f"my-service-{os.getpid()}")
     with DockerBackend.connect() as backend:
         monkeypatch.setattr(backend, "reap", lambda _name: None)  # so that only Compose removes anything
-        with backend.running(spec, cluster_name=spec.name) as services:
+        with backend.launch(spec, cluster_name=spec.name) as services:
             assert {container.id for container in backend.project_containers(spec.name)} == set(services.values())
         assert not [resource for resource in resources_of(os.getpid()) if spec.name in resource]

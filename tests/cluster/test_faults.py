@@ -17,6 +17,7 @@ from rmqkit.cli import main
 from rmqkit.cli.output import EXIT_OK
 from rmqkit.client.broker import Capabilities
 from rmqkit.client.outcomes import Acknowledged
+from rmqkit.client.request import send_request
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.peers import Peer
 from rmqkit.errors import FaultError, NoLeaderError, NotFoundError
@@ -37,7 +38,8 @@ from rmqkit.faults import (
 from rmqkit.fixtures.helpers import RmqAdmin, RmqProducer
 from rmqkit.history import History
 from rmqkit.load import SteadyTraffic
-from rmqkit.scenario import chaos
+from rmqkit.protocol.codes import RequestCode
+from rmqkit.scenario import QUEUES, chaos
 from rmqkit.waiting import Pending, wait_until
 
 pytestmark = pytest.mark.cluster
@@ -226,6 +228,29 @@ def test_chaos_restarts_a_crashed_broker_and_reaches_a_verdict(healthy_cluster: 
     result = chaos(healthy_cluster, Schedule((Step(Kill("leader"), gap_s=1, hold_s=0),)), on_progress=on_progress)
     assert result.verdict.status is VerdictStatus.PASSED, str(result.verdict)
     assert f"{follower.service} exited by itself" in str(result.verdict)
+
+
+@pytest.mark.one_version
+@pytest.mark.long
+def test_replicas_are_read_even_if_nothing_is_acknowledged_after_the_faults(
+    healthy_cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    history = History()
+
+    def make_the_topic_read_only(text: str) -> None:
+        if text.startswith("1/1"):
+            monkeypatch.setattr(healthy_cluster, "timeout_s", 15)
+            topic = next(iter(history.sends())).topic
+            fields = {"topic": topic, "defaultTopic": "TBW102", "topicFilterType": "SINGLE_TAG", "perm": 4}
+            leader = healthy_cluster.leader().address or ""
+            ext = {**fields, "readQueueNums": QUEUES, "writeQueueNums": QUEUES}
+            send_request(healthy_cluster.pool, leader, RequestCode.UPDATE_AND_CREATE_TOPIC, ext=ext, timeout_s=10)
+
+    schedule = Schedule((Step(Pause("follower"), gap_s=0, hold_s=0.2),))
+    verdict = chaos(healthy_cluster, schedule, history=history, on_progress=make_the_topic_read_only).verdict
+    assert verdict.status is VerdictStatus.INCONCLUSIVE, str(verdict)
+    assert "too-little-traffic" in {doubt.kind for doubt in verdict.doubts}
+    assert verdict.counts["read"] >= 3 * verdict.counts["acknowledged"] > 0
 
 
 @pytest.mark.one_version

@@ -104,7 +104,7 @@ def test_messages_are_missing_only_on_a_stopped_follower_until_it_returns(
     with kill_peers(healthy_cluster, [follower]):
         ids = sent(rmq_producer, copied_topic, history)
         places = locate(healthy_cluster, ids, history)
-        assert places.of(MessageState.LOST_ON) == tuple(ids), str(places)
+        assert places.of(MessageState.MISSING_ON_SOME) == tuple(ids), str(places)
         assert {place.peers for place in places.places} == {(follower.id,)}
     places = locate(healthy_cluster, ids, history)
     assert places.of(MessageState.PRESENT) == tuple(ids), str(places)

@@ -58,7 +58,7 @@ def machine(tmp_path: Path) -> ProcessBackend:
 def cluster(machine: ProcessBackend) -> Iterator[Cluster]:
     with reserve_block(40) as block:
         spec = ClusterSpec.local(base_port=block.base, version="4.9.8")
-        with machine.running(spec, cluster_name="r") as up, ChannelPool() as pool:
+        with machine.launch(spec, cluster_name="r") as up, ChannelPool() as pool:
             cluster = cluster_of(machine, spec, up, pool)
             for _, peer in spec.all_peers():
                 wait_until(

@@ -157,11 +157,11 @@ class Backend(Closing):
 
     # ---- clusters ---------------------------------------------------------------------------------------
 
-    def place(self, spec: ClusterSpec) -> ClusterSpec:
+    def assign_addresses(self, spec: ClusterSpec) -> ClusterSpec:
         """Return ``spec`` with the address and ports at which a new cluster can be reached."""
         return spec
 
-    def running(
+    def launch(
         self, spec: ClusterSpec, *, cluster_name: str, keep: bool = False
     ) -> AbstractContextManager[Mapping[str, str]]:
         """Start the processes of ``spec`` and return the id of each service. They are removed at the end of the block.

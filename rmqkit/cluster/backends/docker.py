@@ -409,7 +409,7 @@ class DockerBackend(Backend):
             return LOOPBACK
         return address if testcontainers_config.tc_host_override or not _is_local(address) else LOOPBACK
 
-    def place(self, spec: ClusterSpec) -> ClusterSpec:
+    def assign_addresses(self, spec: ClusterSpec) -> ClusterSpec:
         """Make a local cluster on a remote engine advertise that machine's address, on ports that are free there.
 
         The ports were only reserved on this machine.
@@ -441,7 +441,7 @@ class DockerBackend(Backend):
         )
 
     @contextmanager
-    def running(self, spec: ClusterSpec, *, cluster_name: str, keep: bool = False) -> Iterator[Mapping[str, str]]:
+    def launch(self, spec: ClusterSpec, *, cluster_name: str, keep: bool = False) -> Iterator[Mapping[str, str]]:
         """Start the containers. Raises ImageError, PortInUseError or ComposeError after cleaning up a failed start."""
         self._require_image(spec.image_ref)
         # Test suites that start at the same time remove the same leftovers. An error there must not prevent this start.

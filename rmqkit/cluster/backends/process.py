@@ -528,7 +528,7 @@ class ProcessBackend(Backend):
     # ---- clusters ----------------------------------------------------------------------------------------
 
     @contextmanager
-    def running(self, spec: ClusterSpec, *, cluster_name: str, keep: bool = False) -> Iterator[Mapping[str, str]]:
+    def launch(self, spec: ClusterSpec, *, cluster_name: str, keep: bool = False) -> Iterator[Mapping[str, str]]:
         """Start the processes.
 
         Raises DistributionError (not built), JavaError, PortInUseError or UsageError before anything is started.

@@ -59,16 +59,16 @@ def named(views: list[ReplicaView]) -> list[ReplicaView]:
         ([has(), lacks(), lacks()], MessageState.DATA_LOSS, (), "only n0 still has it"),
         ([DOWN_WITH, lacks(), lacks()], MessageState.DATA_LOSS, (), "only n0 still has it"),
         ([lacks(), lacks(), GONE], MessageState.DATA_LOSS, (), "n2 could not be read; it needs 2 of 3"),
-        ([has(UNCOMMITTED), has(UNCOMMITTED), lacks()], MessageState.LOST_ON, ("n2",), "n0, n1 have it"),
+        ([has(UNCOMMITTED), has(UNCOMMITTED), lacks()], MessageState.MISSING_ON_SOME, ("n2",), "n0, n1 have it"),
         ([has(UNCOMMITTED, served=False)] * 3, MessageState.DATA_LOSS, (), "not committed"),
-        ([has(), has(), lacks()], MessageState.LOST_ON, ("n2",), "n0, n1 have it, but not n2"),
+        ([has(), has(), lacks()], MessageState.MISSING_ON_SOME, ("n2",), "n0, n1 have it, but not n2"),
         (
             [has(), has(), lacks(leads=True)],
-            MessageState.LOST_ON,
+            MessageState.MISSING_ON_SOME,
             ("n2",),
             "n2 is the leader, so consumers do not get it",
         ),
-        ([has(), has(), DOWN_WITHOUT], MessageState.LOST_ON, ("n2",), "but not n2"),
+        ([has(), has(), DOWN_WITHOUT], MessageState.MISSING_ON_SOME, ("n2",), "but not n2"),
         ([has(), lacks(), GONE], MessageState.UNDECIDED, ("n2",), "n2 neither answered nor could be read"),
         ([lacks(), GONE, GONE], MessageState.UNDECIDED, ("n1", "n2"), "may have it"),
         ([GONE, GONE, GONE], MessageState.UNDECIDED, ("n0", "n1", "n2"), "may have it"),
@@ -112,7 +112,7 @@ def test_each_pattern_of_evidence_has_its_kind(
 
 
 def test_a_minority_without_the_leader_keeps_no_message() -> None:
-    assert classify("m", named([has(leads=True), lacks()]), mode=CONTROLLER).kind is MessageState.LOST_ON
+    assert classify("m", named([has(leads=True), lacks()]), mode=CONTROLLER).kind is MessageState.MISSING_ON_SOME
     assert classify("m", named([has(), lacks(leads=True)]), mode=CONTROLLER).kind is MessageState.DATA_LOSS
     assert classify("m", named([has(), lacks()]), mode=CONTROLLER).kind is MessageState.DATA_LOSS
 
@@ -154,7 +154,7 @@ def test_the_text_explains_location_and_advice() -> None:
         f"    n0 (leads): {everything}",
         f"    n1: {everything}",
         "    n2: not in its log (entries 0 to 4 of term 2); a pull does not return it; not found by its key",
-        f"  What to do: {ADVICE[MessageState.LOST_ON]}",
+        f"  What to do: {ADVICE[MessageState.MISSING_ON_SOME]}",
         "Not searched for: 3 more messages",
     ]
 

@@ -49,7 +49,7 @@ def test_a_message_in_no_log_is_lost(silent_cluster: Cluster, tmp_path: Path) ->
     locations = {place.message_id: (place.kind, place.peers) for place in places.places}
     assert locations == {
         "m2": (MessageState.PRESENT, ()),
-        "m4": (MessageState.LOST_ON, ("n2",)),
+        "m4": (MessageState.MISSING_ON_SOME, ("n2",)),
         "m7": (MessageState.DATA_LOSS, ()),
     }
     (entry,) = places.places[0].views[0].log
@@ -61,8 +61,8 @@ def test_a_message_in_no_log_is_lost(silent_cluster: Cluster, tmp_path: Path) ->
     ("replication", "counts", "expected"),
     [
         (DLEDGER, (5, 5, 3, 3), MessageState.DATA_LOSS),
-        (FixedMaster(), (5, 5, 3, 3), MessageState.LOST_ON),
-        (CONTROLLER, (5, 3), MessageState.LOST_ON),
+        (FixedMaster(), (5, 5, 3, 3), MessageState.MISSING_ON_SOME),
+        (CONTROLLER, (5, 3), MessageState.MISSING_ON_SOME),
         (CONTROLLER, (5, 3, 3), MessageState.DATA_LOSS),
     ],
 )
@@ -178,7 +178,7 @@ def test_only_the_first_ids_are_looked_up_at_the_brokers(
     places = locate(silent_cluster, [*ids, *ids], history(400), stores=folders, limit=2)
     assert asked == ["m0"] * 3 + ["m1"] * 3
     assert places.of(MessageState.PRESENT) == tuple(ids[:280])
-    assert places.of(MessageState.LOST_ON) == tuple(ids[280:300])
+    assert places.of(MessageState.MISSING_ON_SOME) == tuple(ids[280:300])
     assert places.of(MessageState.DATA_LOSS) == tuple(ids[300:])
     assert (places.unanswered, places.left_out) == (398, 0)
     assert [place.views[0].query_error for place in places.places[1:3]] == [

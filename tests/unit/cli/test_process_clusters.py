@@ -31,7 +31,7 @@ def machine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Process
     processes = ProcessBackend(cache=cache, javas=[java])
     with reserve_block(40) as block:
         spec = ClusterSpec.local(base_port=block.base, version="4.9.8")
-        with processes.running(spec, cluster_name="rmqkit-1-abc", keep=True):
+        with processes.launch(spec, cluster_name="rmqkit-1-abc", keep=True):
             pass
         yield processes
     for folder, _ in cluster_records(cache):
@@ -85,7 +85,7 @@ def test_a_kept_cluster_is_preferred_to_clusters_of_running_tests(
 ) -> None:
     with reserve_block(40) as block:
         spec = ClusterSpec.local(base_port=block.base, version="4.9.8")
-        with machine.running(spec, cluster_name="rmqkit-2-test"):
+        with machine.launch(spec, cluster_name="rmqkit-2-test"):
             code, out, _ = run_rmqkit("down")
             assert (code, out) == (EXIT_OK, "removed rmqkit-1-abc\n")
             assert [record.name for _, record in cluster_records(machine.cache)] == ["rmqkit-2-test"]

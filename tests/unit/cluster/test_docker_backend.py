@@ -14,9 +14,10 @@ from typing import Any, cast
 import pytest
 import requests
 
+from rmqkit.cluster import Cluster
 from rmqkit.cluster.backends.docker import DockerBackend
 from rmqkit.cluster.backends.docker_command import LOCAL
-from rmqkit.errors import EngineError
+from rmqkit.errors import EngineError, UsageError
 from rmqkit.spec.spec import ClusterSpec
 
 
@@ -152,17 +153,23 @@ def remote(host: str, *, published: Iterable[int] = ()) -> DockerBackend:
 
 def test_a_cluster_on_a_remote_engine_advertises_the_address_of_that_machine() -> None:
     spec = ClusterSpec.local(base_port=20_000)
-    placed = remote("192.0.2.7").place(spec)
+    placed = remote("192.0.2.7").assign_addresses(spec)
     assert placed == ClusterSpec.local(base_port=20_000, advertise="192.0.2.7")
-    assert remote("127.0.0.1").place(spec) == spec
+    assert remote("127.0.0.1").assign_addresses(spec) == spec
 
 
 def test_a_cluster_on_a_remote_engine_avoids_ports_that_are_taken_there() -> None:
     spec = ClusterSpec.local(base_port=20_000)
     taken = set(range(20_012, 30_000))
-    assert taken.isdisjoint(remote("192.0.2.7", published=taken).place(spec).ports())
+    assert taken.isdisjoint(remote("192.0.2.7", published=taken).assign_addresses(spec).ports())
 
 
 def test_an_unresolvable_remote_engine_names_the_variable_to_set() -> None:
     with pytest.raises(EngineError, match="TESTCONTAINERS_HOST_OVERRIDE"):
-        remote("build-machine.invalid").place(ClusterSpec.local(base_port=20_000))
+        remote("build-machine.invalid").assign_addresses(ClusterSpec.local(base_port=20_000))
+
+
+@pytest.mark.parametrize("ignored", [{"version": "4.9.8"}, {"spec_overrides": {"peers": 5}}])
+def test_arguments_that_a_specification_would_override_are_refused(ignored: dict[str, Any]) -> None:
+    with pytest.raises(UsageError, match="do not apply"), Cluster.start(ClusterSpec.local(base_port=20000), **ignored):
+        pytest.fail("it started")

@@ -46,7 +46,7 @@ def gone(pid: int) -> None:
 
 
 def test_each_process_has_its_own_folder_configuration_and_home(machine: ProcessBackend, spec: ClusterSpec) -> None:
-    with machine.running(spec, cluster_name="r") as up:
+    with machine.launch(spec, cluster_name="r") as up:
         assert list(up) == SERVICES
         for service, process in up.items():
             data = machine.data_of(process)
@@ -71,7 +71,7 @@ def test_java_tool_options_are_removed_and_limits_are_set(
     machine: ProcessBackend, spec: ClusterSpec, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("JAVA_TOOL_OPTIONS", "-Xmx8g")
-    with machine.running(spec.replace(broker_heap="1g"), cluster_name="r"):
+    with machine.launch(spec.replace(broker_heap="1g"), cluster_name="r"):
         output = wait_for_output(machine, "r/n0")
     assert "tool None" in output[1]
     _, files, data = output[0].split()
@@ -86,14 +86,14 @@ def test_processes_bind_to_loopback_where_the_version_supports_it(
     cache = Cache(tmp_path / "cache")
     fake_distribution(cache, version)
     machine = ProcessBackend(cache=cache, javas=[fake_java(tmp_path / "java")])
-    with machine.running(spec.replace(version=version), cluster_name="r") as up:
+    with machine.launch(spec.replace(version=version), cluster_name="r") as up:
         for process in up.values():
             (conf,) = (machine.data_of(process) / "conf").glob("*.conf")
             assert ("bindAddress=127.0.0.1" in conf.read_text().splitlines()) is bound
 
 
 def test_processes_can_be_killed_started_stopped_and_paused(machine: ProcessBackend, spec: ClusterSpec) -> None:
-    with machine.running(spec, cluster_name="r"):
+    with machine.launch(spec, cluster_name="r"):
         wait_for_output(machine, "r/n0")
         pid = machine.pid("r/n0")
         machine.kill("r/n0")
@@ -124,7 +124,7 @@ def test_processes_can_be_killed_started_stopped_and_paused(machine: ProcessBack
 @pytest.mark.parametrize(("end", "keep"), [("well", False), ("well", True), ("badly", True)])
 def test_only_a_kept_cluster_survives_its_run(machine: ProcessBackend, spec: ClusterSpec, end: str, keep: bool) -> None:
     try:
-        with machine.running(spec, cluster_name="r", keep=keep):
+        with machine.launch(spec, cluster_name="r", keep=keep):
             pids = [machine.pid(f"r/{service}") for service in SERVICES]
             if end == "badly":
                 raise KeyboardInterrupt
@@ -152,7 +152,7 @@ from rmqkit.cluster.backends.java import find_javas
 from rmqkit.cluster.backends.process import ProcessBackend
 from rmqkit.spec.spec import ClusterSpec
 machine = ProcessBackend(cache=Cache(Path(sys.argv[1])), javas=find_javas(Path(sys.argv[2])))
-with machine.running(ClusterSpec.from_json(sys.argv[3]), cluster_name="r") as up:
+with machine.launch(ClusterSpec.from_json(sys.argv[3]), cluster_name="r") as up:
     print(json.dumps([machine.pid(each) for each in up.values()]), flush=True)
     sys.stdin.read()
 """
@@ -175,7 +175,7 @@ def test_the_cluster_ends_when_its_owner_is_killed(machine: ProcessBackend, spec
 
 
 def test_leftovers_of_a_killed_supervisor_are_removed(machine: ProcessBackend, spec: ClusterSpec) -> None:
-    with machine.running(spec, cluster_name="r", keep=True):
+    with machine.launch(spec, cluster_name="r", keep=True):
         pid = machine.pid("r/n0")
     ((folder, record),) = cluster_records(machine.cache)
     os.kill(int(Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[1]), signal.SIGKILL)
@@ -195,7 +195,7 @@ def test_leftovers_of_a_killed_supervisor_are_removed(machine: ProcessBackend, s
 
 @pytest.fixture
 def cluster(machine: ProcessBackend, spec: ClusterSpec) -> Iterator[Cluster]:
-    with machine.running(spec, cluster_name="r") as up, ChannelPool() as pool:
+    with machine.launch(spec, cluster_name="r") as up, ChannelPool() as pool:
         yield cluster_of(machine, spec, up, pool)
 
 

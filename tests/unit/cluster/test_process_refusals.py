@@ -22,7 +22,7 @@ from rmqkit.spec.spec import ClusterSpec
 
 
 def refused(machine: ProcessBackend, spec: ClusterSpec, error: type[Exception], expected: str) -> str:
-    with pytest.raises(error, match=expected) as raised, machine.running(spec, cluster_name="r"):
+    with pytest.raises(error, match=expected) as raised, machine.launch(spec, cluster_name="r"):
         pass
     assert not machine.cache.clusters.is_dir() or not list(machine.cache.clusters.iterdir()), (
         "something was left behind"
@@ -56,14 +56,14 @@ def test_a_store_directory_of_the_user_is_kept_and_never_shared(
 ) -> None:
     own_folder = tmp_path / "my stores"
     own = spec.replace(store=str(own_folder))
-    with machine.running(own, cluster_name="r") as up:
+    with machine.launch(own, cluster_name="r") as up:
         assert machine.data_of(up["n0"]) == own_folder / "n0"
         with reserve_block(40) as block:
             before = (own_folder / "n0" / "conf" / "broker.conf").read_text()
             moved = own.shifted(block.base - min(spec.ports()) // 10 * 10)
             with (
                 pytest.raises(EngineError, match=r"my stores/.* is locked by another cluster"),
-                machine.running(moved, cluster_name="s"),
+                machine.launch(moved, cluster_name="s"),
             ):
                 pass
         assert machine.state("r/n0").running
@@ -86,6 +86,6 @@ def test_a_full_disk_is_reported(machine: ProcessBackend, spec: ClusterSpec, mon
 
 
 def test_an_unknown_run_lists_the_existing_ones(machine: ProcessBackend, spec: ClusterSpec) -> None:
-    with machine.running(spec, cluster_name="here"), pytest.raises(NotFoundError) as raised:
+    with machine.launch(spec, cluster_name="here"), pytest.raises(NotFoundError) as raised:
         machine.find("elsewhere")
     assert "existing clusters: here" in str(raised.value)

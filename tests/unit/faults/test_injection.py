@@ -282,7 +282,7 @@ class CountingFault(PeerFault):
     """A fault that affected this many packets; None if it has no rules."""
 
     kind: ClassVar[str] = "counting"
-    targets_keep_running: ClassVar[bool] = True
+    targets_are_cut_off: ClassVar[bool] = True
     packets: int | None = 0
 
     def apply(self, cluster: Cluster, targets: Sequence[Peer]) -> Revert:

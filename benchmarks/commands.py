@@ -32,10 +32,13 @@ def main() -> None:
 
     for number in range(chosen.rounds):
         for side in sorted(programs, reverse=number % 2 == 1):
-            run(side, "--help")
+            for asking in ["this", "other", "other", "this"]:
+                run(asking, "--help")
             cluster = json.loads(run(side, "up", "--json"))
             try:
-                run(side, "status", "--namesrv", cluster["namesrv"])
+                # Both ask the same cluster, because new brokers answer more slowly the sooner `up` returns.
+                for asking in ["this", "other", "other", "this"] * 2:
+                    run(asking, "status", "--namesrv", cluster["namesrv"])
                 run(side, "load produce", "--namesrv", cluster["namesrv"], "--count", MESSAGES)
                 run(side, "load consume", "--namesrv", cluster["namesrv"], "--count", MESSAGES)
             finally:

@@ -9,6 +9,7 @@ from __future__ import annotations
 import argparse
 import json
 import resource
+import statistics
 import subprocess
 import sys
 import tempfile
@@ -20,6 +21,7 @@ from rmqkit.history import Event, History
 from rmqkit.history.table import connect, write_parquet
 
 REPLICAS = ("n0", "n1", "n2")
+SMALL = 100
 SENDS = """
 CREATE TEMP TABLE sent AS
 SELECT 'd3f2a9c01-' || sender || '-' AS id_stem, number AS id_number, 'TopicTest' AS topic,
@@ -60,6 +62,10 @@ def main() -> None:
             command = [sys.executable, __file__, "--folder", folder, str(sends)]
             found = json.loads(subprocess.run(command, check=True, capture_output=True, text=True).stdout)
         print("| {sends:,} | {rows:,} | {wall_s:.1f} s | {cpu_s:.1f} s | {mib:.0f} MiB |".format(**found), flush=True)
+    with tempfile.TemporaryDirectory() as folder:
+        write(Path(folder), SMALL)
+        median_s = statistics.median(judged(Path(folder), SMALL)["wall_s"] for _ in range(9))
+    print(f"\n{SMALL} sends, in a process that has started DuckDB: {median_s:.2f} s")
 
 
 def write(folder: Path, sends: int) -> None:
@@ -71,7 +77,7 @@ def write(folder: Path, sends: int) -> None:
 
 
 def judged(folder: Path, sends: int) -> dict[str, float]:
-    """Check the operations in this fresh process."""
+    """Check the operations in this process."""
     began = time.perf_counter()
     history = History()
     history.add_run_prefix("3f2a9c01-")
@@ -84,7 +90,7 @@ def judged(folder: Path, sends: int) -> dict[str, float]:
     for replica in REPLICAS:
         history.add_read_end(replica, reached_end=True)
     history.add_consumer_end("TopicTest_group", drained=True, topics=("TopicTest",))
-    verdict = judge(history, Thresholds(min_replicas=len(REPLICAS)))
+    verdict = judge(history, Thresholds(min_replicas=len(REPLICAS), min_acked_before=0))
     assert verdict.status is VerdictStatus.PASSED, verdict
     return {
         "sends": sends,

@@ -171,7 +171,7 @@ def chaos(
                 cluster, peers, topic=topic, history=history, consumer=consumer, on_progress=on_progress
             )
         if not_recovered is not None and not unread:
-            # Every replica is back after all, but a verdict would hide that faults are missing.
+            # The cluster recovered late, so the remaining faults were skipped. A verdict would hide that.
             raise not_recovered
         verdict = judge(history, plan.thresholds(len(peers)))
         # This must happen before the topic is deleted, because its consume queues are deleted with it.

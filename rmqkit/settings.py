@@ -14,7 +14,7 @@ DEFAULT_VERSION = "store_with_dledger"
 """RocketMQ's development branch of DLedger mode. If its Git repository cannot be reached, release 4.5.1 is built."""
 DEFAULT_MODE = "dledger"
 MODE_NAMES = "dledger (default), controller (RocketMQ 5), master-slave or single"
-"""The replication modes in help texts, which must not import them."""
+"""The modes for help texts, repeated here so that help need not import ``rmqkit.replication``."""
 BACKENDS = ("auto", "docker", "process")
 DEFAULT_BACKEND = "auto"
 BUILD_MISSING = "missing"

@@ -45,7 +45,7 @@ class MessageState(StrEnum):
     """
 
     DATA_LOSS = "data loss"
-    MISSING_ON_SOME = "lost on"
+    MISSING_ON_SOME = "lost on some replicas"
     NOT_DISPATCHED = "not dispatched"
     CONSUMER_MISSED = "consumer missed it"
     TRIMMED = "trimmed"
@@ -141,7 +141,7 @@ class MessageLocation:
     def title(self) -> str:
         """The kind with its peers: ``lost on n1, n2``."""
         if self.kind is MessageState.MISSING_ON_SOME:
-            return f"{self.kind} {', '.join(self.peers)}"
+            return f"lost on {', '.join(self.peers)}"
         return f"{self.kind} on {', '.join(self.peers)}" if self.peers else str(self.kind)
 
 

@@ -470,7 +470,8 @@ class Cluster:
         """Wait until every peer of the group has committed and dispatched what its leader has now.
 
         If nobody writes, DLedger never fills an emptied replica. So one message is written to the topic
-        ``rmqkit_probe`` if a replica stays behind for some seconds, unless the cluster is read-only.
+        ``rmqkit_probe`` if a replica stays behind for some seconds, unless the cluster is read-only. In a cluster that
+        rmqkit started, a peer that stays outside the SyncStateSet is restarted, with a warning (docs/known-bugs.md).
         """
         name = self.peer_set.group_name(group)
         status = wait_caught_up(
@@ -539,7 +540,10 @@ class Cluster:
             self._on_exit = None
 
     def check_alive(self) -> None:
-        """Raise BrokerExitedError with the last log lines if a process has exited unexpectedly."""
+        """Raise BrokerExitedError with the last log lines if a process has exited unexpectedly.
+
+        Within :meth:`auto_restart`, restart the process instead.
+        """
         if self.backend is None or self.backend.restarts_processes:
             return
         for service, container in self._process_ids.items():

@@ -341,7 +341,7 @@ class HealthMonitor:
             return None
         lag_tracker, hints, views = LagTracker(), dict[str, str](), list[str]()
 
-        def describe_lag(group: GroupStatus) -> list[str]:
+        def handle_lag(group: GroupStatus) -> list[str]:
             """Describe the replicas that are behind. If they stay behind, send a message to restart the copying."""
             behind = {p: gap for p, gap in lag_tracker.behind(group).items() if not _is_excused(group, p, excused)}
             if behind and lag_tracker.is_overdue(group.name) and group.name not in hints:
@@ -356,7 +356,7 @@ class HealthMonitor:
             nonlocal views
             status, problems = self._fetch_problems(peer_set, nameservers, excused)
             views = status.lines()
-            problems = problems or [line for group in status.groups for line in describe_lag(group)]
+            problems = problems or [line for group in status.groups for line in handle_lag(group)]
             return Pending("; ".join(problems)) if problems else status
 
         try:

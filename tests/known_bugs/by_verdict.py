@@ -114,7 +114,7 @@ def _wait_dispatched(cluster: Cluster, peer: Peer) -> None:
 
     def dispatched() -> bool | Pending:
         behind = cluster.broker(peer).runtime_info().dispatch_behind_bytes
-        return behind <= 0 or Pending(f"{behind} bytes are not")
+        return behind <= 0 or Pending(f"{behind} bytes are not dispatched yet")
 
     label = f"all that {peer} has committed is in its queues"
     wait_until(dispatched, label=label, timeout_s=30, tolerate=(RequestTimeoutError,))

@@ -148,7 +148,7 @@ def test_the_text_explains_location_and_advice() -> None:
             "  What to do: the group continues without it, so send it again. If the files of a stopped peer still"
             " have it, copy them before that peer starts: a follower removes everything that its leader does not have"
         ),
-        "lost on: 1 of 2 messages searched for",
+        "lost on some replicas: 1 of 2 messages searched for",
         "  m2: lost on n2: n0, n1 have it, but not n2",
         "    result of the send: not in the history",
         f"    n0 (leads): {everything}",
@@ -171,7 +171,7 @@ def test_messages_without_an_answer_are_counted() -> None:
 
 def test_the_json_contains_all_details() -> None:
     plain = json.loads(json.dumps(places().as_dict()))
-    assert plain["kinds"] == {"data loss": 1, "lost on": 1}
+    assert plain["kinds"] == {"data loss": 1, "lost on some replicas": 1}
     assert (plain["unanswered"], plain["left_out"]) == (0, 3)
     assert plain["places"][0]["replicas"][1]["log"][0]["position"] == 900
     assert plain["places"][0]["send"]["offset"] == 3

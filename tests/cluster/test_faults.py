@@ -7,6 +7,7 @@ import signal
 import subprocess
 import sys
 import time
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
@@ -17,11 +18,11 @@ from rmqkit.cli import main
 from rmqkit.cli.output import EXIT_OK
 from rmqkit.client.broker import Capabilities
 from rmqkit.client.outcomes import Acknowledged
-from rmqkit.client.request import send_request
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.peers import Peer
 from rmqkit.errors import FaultError, NoLeaderError, NotFoundError
 from rmqkit.faults import (
+    CutClients,
     Fault,
     Kill,
     NameServerKill,
@@ -38,8 +39,7 @@ from rmqkit.faults import (
 from rmqkit.fixtures.helpers import RmqAdmin, RmqProducer
 from rmqkit.history import History
 from rmqkit.load import SteadyTraffic
-from rmqkit.protocol.codes import RequestCode
-from rmqkit.scenario import QUEUES, chaos
+from rmqkit.scenario import chaos
 from rmqkit.waiting import Pending, wait_until
 
 pytestmark = pytest.mark.cluster
@@ -235,21 +235,22 @@ def test_chaos_restarts_a_crashed_broker_and_reaches_a_verdict(healthy_cluster: 
 def test_replicas_are_read_even_if_nothing_is_acknowledged_after_the_faults(
     healthy_cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    history = History()
+    progress: list[str] = []
+    with ExitStack() as cut:
 
-    def make_the_topic_read_only(text: str) -> None:
-        if text.startswith("1/1"):
-            monkeypatch.setattr(healthy_cluster, "timeout_s", 15)
-            topic = next(iter(history.sends())).topic
-            fields = {"topic": topic, "defaultTopic": "TBW102", "topicFilterType": "SINGLE_TAG", "perm": 4}
-            leader = healthy_cluster.leader().address or ""
-            ext = {**fields, "readQueueNums": QUEUES, "writeQueueNums": QUEUES}
-            send_request(healthy_cluster.pool, leader, RequestCode.UPDATE_AND_CREATE_TOPIC, ext=ext, timeout_s=10)
+        def cut_clients_off_at_the_end(text: str) -> None:
+            progress.append(text)
+            if text.endswith("acknowledged so far"):
+                cut.enter_context(inject(healthy_cluster, CutClients()))
+                monkeypatch.setattr(healthy_cluster, "timeout_s", 5)
+            elif text.startswith("traffic ended"):
+                monkeypatch.undo()
+                cut.close()
 
-    schedule = Schedule((Step(Pause("follower"), gap_s=0, hold_s=0.2),))
-    verdict = chaos(healthy_cluster, schedule, history=history, on_progress=make_the_topic_read_only).verdict
-    assert verdict.status is VerdictStatus.INCONCLUSIVE, str(verdict)
-    assert "too-little-traffic" in {doubt.kind for doubt in verdict.doubts}
+        schedule = Schedule((Step(Pause("follower"), gap_s=0, hold_s=0.2),))
+        verdict = chaos(healthy_cluster, schedule, on_progress=cut_clients_off_at_the_end).verdict
+    assert "some clients are still not served after 5 s" in progress
+    assert not verdict.violations, str(verdict)
     assert verdict.counts["read"] >= 3 * verdict.counts["acknowledged"] > 0
 
 

@@ -97,7 +97,7 @@ class Rule:
     compares_replicas: bool = False
     """Whether the rule compares the replicas of a group, which requires a history of one group."""
     needs_rows_in: str = ""
-    """One of :data:`TABLES`. The query is skipped if that table has no rows, because long queries are slow to plan."""
+    """One of :data:`TABLES`. The query is skipped if that table has no rows, because planning takes time, too."""
 
 
 MACROS = """
@@ -354,6 +354,7 @@ RULES = (
         advice="to find them, run `rmqkit locate --history FOLDER` (docs/lost-messages.md)",
         finds_lost=True,
         compares_replicas=True,
+        needs_rows_in="missing",
     ),
     Rule(
         "delayed-lost",
@@ -367,6 +368,7 @@ RULES = (
         advice="check delayOffset.json on the former leader; in 4.5, a follower does not load it when it is elected",
         finds_lost=True,
         compares_replicas=True,
+        needs_rows_in="missing",
     ),
     Rule(
         "misplaced",
@@ -510,6 +512,7 @@ RULES = (
         """,
         text="transaction-unresolved: {count:committed transaction} still had no visible message after {settle_s:g} s",
         advice="keep a producer of the group running, so that the broker can check the transaction",
+        needs_rows_in="unsettled_halves",
     ),
     # ---- Deliveries to consumer groups
     Rule(
@@ -522,6 +525,7 @@ RULES = (
         text="consumer-lost: {about} never received {count:acknowledged message}",
         advice="check whether the committed offset was ahead of the received messages when the queue was reassigned",
         finds_lost=True,
+        needs_rows_in="missing",
     ),
     Rule(
         "delayed-early",
@@ -533,6 +537,7 @@ RULES = (
         """,
         text="delayed-early: {about} received {count:delayed message} too early",
         advice="compare the brokers' clocks",
+        needs_rows_in="unexpected_deliveries",
     ),
     Rule(
         "out-of-order",
@@ -725,6 +730,7 @@ RULES = (
         """,
         text="{about} received {count:message} before the send began; the times come from different clocks",
         advice="record every operation with the monotonic clock of one machine",
+        needs_rows_in="unexpected_deliveries",
     ),
     Rule(
         "reader-incomplete",
@@ -796,6 +802,7 @@ RULES = (
         """,
         text="{about} was read too early to check {count:message} acknowledged later",
         advice="stop sending before you read the replicas back",
+        needs_rows_in="missing",
     ),
     Rule(
         "delayed-pending",
@@ -806,6 +813,7 @@ RULES = (
         """,
         text="{count:delayed message} {about} may not have been due yet",
         advice="wait for the longest delay before you read the replicas back",
+        needs_rows_in="missing",
     ),
     Rule(
         "transaction-pending",
@@ -816,6 +824,7 @@ RULES = (
         """,
         text="{count:transaction} had no outcome yet when the replicas were read",
         advice="wait for the broker's transaction check before you read the replicas back",
+        needs_rows_in="unsettled_halves",
     ),
     Rule(
         "all-trimmed",
@@ -841,6 +850,7 @@ RULES = (
         """,
         text="{about} lacks {count:acknowledged message} that retention may have deleted",
         advice="use a driver that reports queue and offset, or read back before anything is deleted",
+        needs_rows_in="missing",
     ),
     Rule(
         "trimmed-before-delivery",
@@ -851,6 +861,7 @@ RULES = (
         """,
         text="{about} never received {count:message} that retention may have deleted first",
         advice="start the consumers sooner, raise fileReservedTime, or use a larger disk",
+        needs_rows_in="missing",
     ),
     Rule(
         "group-ended-early",
@@ -861,6 +872,7 @@ RULES = (
         """,
         text="{about} ended too early to receive {count:message} acknowledged later",
         advice="keep the consumers running until all sends have ended",
+        needs_rows_in="missing",
     ),
     Rule(
         "group-not-drained",
@@ -974,6 +986,7 @@ RULES = (
         SELECT owner AS about, message FROM missing WHERE why = 'trimmed'
         """,
         text="trimmed: retention deleted {count} of {acknowledged:acknowledged message} on {about}",
+        needs_rows_in="missing",
     ),
     Rule(
         "redelivered",
@@ -983,6 +996,7 @@ RULES = (
         SELECT consumer_group AS about, message FROM unexpected_deliveries WHERE again AND NOT by_several
         """,
         text="redelivered: a member of {about} received {count:message} again",
+        needs_rows_in="unexpected_deliveries",
     ),
     Rule(
         "redelivered-elsewhere",
@@ -992,6 +1006,7 @@ RULES = (
         SELECT consumer_group AS about, message FROM unexpected_deliveries WHERE again AND by_several
         """,
         text="redelivered-elsewhere: {count:message} went to more than one member of {about} (rebalance)",
+        needs_rows_in="unexpected_deliveries",
     ),
 )
 """Every rule, in the order in which findings are reported."""

@@ -215,7 +215,7 @@ def _outage_violations(ack_gaps: Iterable[AckGap], max_s: float) -> Iterator[Fin
     for group in by_party.values():
         longest = max(group, key=lambda gap: gap.lasted_s)
         duration = f"for up to {longest.lasted_s:.2f} s"
-        text = f"outage: nothing acknowledged {_subject_of(longest)} {duration}; {max_s:g} s are allowed"
+        text = f"outage: nothing acknowledged {_to_or_by(longest)} {duration}; {max_s:g} s are allowed"
         examples = tuple(f"{item.name}: {item.lasted_s:.2f} s from {item.at_s:.2f} s on" for item in group[:10])
         yield Finding("outage", len(group), text, examples)
 
@@ -224,11 +224,11 @@ def _open_outage_doubts(ack_gaps: Iterable[AckGap], max_s: float) -> Iterator[Fi
     """Yield a doubt for each gap that was still open when the traffic ended, but not above ``max_s``."""
     for gap in ack_gaps:
         if gap.is_ongoing and gap.lasted_s <= max_s:
-            text = f"nothing had been acknowledged {_subject_of(gap)} for {gap.lasted_s:.2f} s when the traffic ended"
+            text = f"nothing had been acknowledged {_to_or_by(gap)} for {gap.lasted_s:.2f} s when the traffic ended"
             yield Finding("outage-not-over", 1, f"{text}, so the outage may have exceeded {max_s:g} s")
 
 
-def _subject_of(gap: AckGap) -> str:
+def _to_or_by(gap: AckGap) -> str:
     return f"{'to' if gap.kind == 'client' else 'by'} {gap.subject}"
 
 

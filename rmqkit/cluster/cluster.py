@@ -124,6 +124,7 @@ class Cluster:
 
         Raises ImageError or DistributionError (not built), SpecError (a file of acl or tls), PortInUseError,
         ComposeError, BrokerExitedError (with its last log lines) or NotReadyError (with each peer's view).
+        Raises UsageError if ``spec`` comes with ``spec_overrides`` or another ``version``.
         """
         if spec is not None and (spec_overrides or version not in (DEFAULT_VERSION, spec.version)):
             raise UsageError("version and spec_overrides do not apply to a spec", hint="use spec.replace(…) instead")

@@ -21,7 +21,7 @@ from rmqkit.transport.pool import ChannelPool
 if TYPE_CHECKING:  # importing backends takes as long as a whole status query
     from rmqkit.cluster.backends.backend import ProjectContainer
 
-__all__ = ["Peer", "PeerSet", "Project", "detect_replication", "discover", "find_project", "from_configs", "from_spec"]
+__all__ = ["Peer", "PeerSet", "Project", "discover", "find_project", "from_configs", "from_spec"]
 
 
 @dataclass(frozen=True, slots=True)

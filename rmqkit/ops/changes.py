@@ -10,9 +10,8 @@ from enum import StrEnum
 from typing import Final
 
 from rmqkit.cluster.backends.docker_command import NAMESERVER_GROUP, Container, Process, ProcessKey
-from rmqkit.cluster.peers import detect_replication
 from rmqkit.errors import plural
-from rmqkit.replication import CONTROLLER
+from rmqkit.replication import CONTROLLER, detect_replication
 from rmqkit.spec.broker_conf import CONF
 from rmqkit.spec.layout import LABEL_VERSION
 from rmqkit.spec.security import SECRET_NAME

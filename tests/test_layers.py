@@ -22,7 +22,8 @@ DIRECT: Mapping[str, frozenset[str]] = {
         "waiting": "errors",
         "resources": "errors",
         "settings": "errors",
-        "history": "errors resources",
+        "signals": "",
+        "history": "errors resources signals",
         "protocol": "errors",
         "timing": "errors",
         "transport": "errors waiting resources protocol",
@@ -226,7 +227,7 @@ def test_the_table_has_no_cycle_and_nothing_imports_the_plugin_or_the_command_li
     for package in DIRECT:
         assert package not in allowed_below(package), f"{package} is below itself"
     assert {package for package in DIRECT if {"fixtures", "cli"} & allowed_below(package)} == {"__main__"}
-    assert allowed_below("checks") == {"errors", "history", "resources"}
+    assert allowed_below("checks") == {"errors", "history", "resources", "signals"}
     assert allowed_below("protocol") == {"errors"}
     assert (
         allowed_below("fixtures")

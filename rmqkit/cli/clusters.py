@@ -46,7 +46,6 @@ from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.ownership import OwnedCluster
 from rmqkit.cluster.ports import FIRST_PORT, reserve_block
 from rmqkit.cluster.sidecar import revert_orphaned
-from rmqkit.cluster.signals import signals_deferred, sigterm_as_exception
 from rmqkit.errors import NotFoundError, UsageError, plural
 from rmqkit.faults import kill_leader as kill_leader_of
 from rmqkit.history import History
@@ -54,6 +53,7 @@ from rmqkit.ops.deployment import read_deployment
 from rmqkit.ops.site import attach_deployment, open_site, parse_engines, take_down
 from rmqkit.replication import MODES, mode_of
 from rmqkit.settings import DEFAULT_VERSION, Settings
+from rmqkit.signals import signals_deferred, sigterm_as_exception
 from rmqkit.spec.spec import NET_SERVICE, AclSpec, ClusterSpec, TlsSpec, local_ports_needed
 from rmqkit.timing import FAST
 from rmqkit.transport.connect import NO_SECURITY

@@ -37,7 +37,6 @@ from rmqkit.cli.output import EXIT_FAILED, EXIT_INCONCLUSIVE, EXIT_INTERRUPTED, 
 from rmqkit.cli.results import timestamped_name, write_history, write_run
 from rmqkit.client.access import access_of
 from rmqkit.cluster.cluster import Cluster
-from rmqkit.cluster.signals import sigterm_as_exception
 from rmqkit.cluster.topics import wait_topic_everywhere
 from rmqkit.drivers import BUILT_IN, JAVA, Target, open_producer
 from rmqkit.errors import MachineError, ReadOnlyClusterError, RmqkitError, UsageError, plural, printable
@@ -47,6 +46,7 @@ from rmqkit.load.runner import Load, LoadConfig, Progress
 from rmqkit.load.statistics import ConsumerSummary, Percentiles, ProducerSummary, SendStats, Summary
 from rmqkit.report import prepare_report
 from rmqkit.scenario import kill_leader_during
+from rmqkit.signals import sigterm_as_exception
 from rmqkit.transport.connect import split_addresses
 from rmqkit.transport.pool import ChannelPool
 

@@ -35,7 +35,6 @@ from rmqkit.cli.runs import format_options, new_cluster
 from rmqkit.cluster.backends.backend import AUTO, PROCESS
 from rmqkit.cluster.backends.choice import build_if_missing, connect_backend
 from rmqkit.cluster.cluster import Cluster
-from rmqkit.cluster.signals import sigterm_as_exception
 from rmqkit.errors import MachineError, RmqkitError, UsageError, plural
 from rmqkit.faults import Schedule, Step
 from rmqkit.faults.schedule import parse_scenarios, scenario_step
@@ -45,6 +44,7 @@ from rmqkit.report.matrix import ERROR, FAILED, IMPOSSIBLE, PASSED, Cell, Matrix
 from rmqkit.resources import Closing
 from rmqkit.scenario import RunPlan, measure_throughput
 from rmqkit.settings import DEFAULT_HOLD_S, DEFAULT_MODE, DEFAULT_RATE, DEFAULT_THREADS, MODE_NAMES, Settings
+from rmqkit.signals import sigterm_as_exception
 from rmqkit.spec.rules import check_mode
 from rmqkit.timing import STOCK
 

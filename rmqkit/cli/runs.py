@@ -39,7 +39,6 @@ from rmqkit.cluster.backends.backend import Feature
 from rmqkit.cluster.backends.choice import build_if_missing, connect_backend
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.ports import on_free_ports
-from rmqkit.cluster.signals import sigterm_as_exception
 from rmqkit.errors import FaultError, SpecError, UsageError
 from rmqkit.faults import Fault, Schedule, Step
 from rmqkit.faults.disk_clock import MAX_MESSAGES_KEPT, DiskFull
@@ -49,6 +48,7 @@ from rmqkit.history import History, export_jsonl
 from rmqkit.replication import mode_of
 from rmqkit.scenario import RunPlan, RunResult
 from rmqkit.settings import DEFAULT_ACKED, DEFAULT_MODE, DEFAULT_VERSION, Settings
+from rmqkit.signals import sigterm_as_exception
 from rmqkit.spec.rules import check_mode
 from rmqkit.spec.spec import ClusterSpec
 from rmqkit.timing import FAST, STOCK

@@ -18,10 +18,10 @@ from rmqkit.cli.options import AsJson, ClusterOptions, Group, MaxOutage, Timeout
 from rmqkit.cli.output import EXIT_FAILED, EXIT_INCONCLUSIVE, EXIT_OK, say, show, show_json, table
 from rmqkit.cli.results import detail_lines, result_lines
 from rmqkit.cluster.cluster import Cluster
-from rmqkit.cluster.signals import sigterm_as_exception
 from rmqkit.errors import EngineError, NotFoundError, RmqkitError, UsageError
 from rmqkit.history import load_history, query
 from rmqkit.report import load_report, recheck_run, render_report
+from rmqkit.signals import sigterm_as_exception
 
 RunPath = Annotated[Path, typer.Argument(metavar="DIR", help="folder of a run or a failed test, or a history file")]
 _MAX_TOPICS_SHOWN = 3

@@ -21,7 +21,6 @@ from rmqkit.cluster.peers import Peer, PeerSet, Project, discover, find_project,
 from rmqkit.cluster.ports import reserve_block
 from rmqkit.cluster.readiness import wait_caught_up, wait_ready
 from rmqkit.cluster.security import redact, secret_keys, security_for
-from rmqkit.cluster.signals import signals_deferred, sigterm_as_exception
 from rmqkit.cluster.status import ClusterStatus, GroupStatus, fetch_status
 from rmqkit.errors import (
     BrokerExitedError,
@@ -34,6 +33,7 @@ from rmqkit.errors import (
 )
 from rmqkit.replication.dledger import RaftClient
 from rmqkit.settings import DEFAULT_VERSION
+from rmqkit.signals import signals_deferred, sigterm_as_exception
 from rmqkit.spec.spec import NET_SERVICE, PROXY_SERVICE, ClusterSpec, Topology, local_ports_needed
 from rmqkit.transport.connect import NO_SECURITY, ClientSecurity, split_addresses
 from rmqkit.transport.pool import ChannelPool

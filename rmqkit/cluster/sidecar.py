@@ -19,8 +19,8 @@ from typing import IO, TYPE_CHECKING
 
 from rmqkit.cluster.backends.backend import Backend, Feature, SidecarSpec
 from rmqkit.cluster.ports import locked_on_this_machine
-from rmqkit.cluster.signals import signals_deferred
 from rmqkit.errors import EngineError, FaultError, NotSupportedError, RmqkitError, WaitTimeoutError
+from rmqkit.signals import signals_deferred
 from rmqkit.waiting import Pending, wait_until
 
 if TYPE_CHECKING:

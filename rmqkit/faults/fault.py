@@ -12,8 +12,8 @@ from typing import Any, ClassVar, Final, Self, TypeVar
 from rmqkit.cluster.backends.backend import Feature
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.peers import Peer
-from rmqkit.cluster.signals import signals_deferred
 from rmqkit.errors import NotFoundError, RmqkitError, UsageError, plural
+from rmqkit.signals import signals_deferred
 
 T = TypeVar("T")
 

@@ -18,7 +18,6 @@ from rmqkit.client.outcomes import Acknowledged
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.peers import Peer, PeerSet
 from rmqkit.cluster.readiness import POLL_INTERVAL_S, probe_write
-from rmqkit.cluster.signals import signals_deferred
 from rmqkit.cluster.status import fetch_peer_status
 from rmqkit.errors import FaultError, NoLeaderError, RmqkitError, UsageError, WaitTimeoutError
 from rmqkit.faults.fault import Fault, Revert, ensure_reverted
@@ -35,6 +34,7 @@ from rmqkit.history.history import (
     REGISTERED,
     SERVING,
 )
+from rmqkit.signals import signals_deferred
 from rmqkit.transport.pool import ChannelPool
 from rmqkit.waiting import Pending, throttled, wait_until
 

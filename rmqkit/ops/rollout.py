@@ -21,7 +21,6 @@ from rmqkit.cluster.backends.docker_command import (
 from rmqkit.cluster.peers import Peer, PeerSet, from_spec
 from rmqkit.cluster.readiness import METRICS_TIMEOUT_S, trigger_replication, wait_ready
 from rmqkit.cluster.security import redact, secret_keys
-from rmqkit.cluster.signals import signals_deferred
 from rmqkit.cluster.status import (
     ClusterStatus,
     GroupStatus,
@@ -63,6 +62,7 @@ from rmqkit.ops.site import (
     transfer_image,
 )
 from rmqkit.replication import Replication
+from rmqkit.signals import signals_deferred
 from rmqkit.spec.layout import HA_OFFSET, VIP_OFFSET
 from rmqkit.transport.pool import ChannelPool, Requester
 from rmqkit.waiting import Pending, wait_until

@@ -29,7 +29,6 @@ from rmqkit.cluster.backends.docker_command import (
 )
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.peers import PeerSet, from_configs, from_spec
-from rmqkit.cluster.signals import sigterm_as_exception
 from rmqkit.cluster.status import ClusterStatus, fetch_and_compare, fetch_status
 from rmqkit.errors import EngineError, ImageError, RequestTimeoutError, RmqkitError, UsageError, plural
 from rmqkit.ops.changes import Action, Change, DesiredProcess, compare
@@ -38,6 +37,7 @@ from rmqkit.ops.host_files import COMPOSE_NAME, ENV_NAME, deployment_files, writ
 from rmqkit.replication import detect_replication
 from rmqkit.replication.dledger import RaftClient
 from rmqkit.resources import temp_prefix
+from rmqkit.signals import sigterm_as_exception
 from rmqkit.spec.broker_conf import DATA_DIR
 from rmqkit.spec.spec import ClusterSpec
 from rmqkit.transport.connect import NO_SECURITY, ClientSecurity

@@ -16,9 +16,9 @@ from rmqkit.cluster.backends.backend import AUTO, DOCKER, PROCESS, Backend, Feat
 from rmqkit.cluster.backends.distribution import Cache
 from rmqkit.cluster.backends.process import ProcessBackend
 from rmqkit.cluster.build import BuildRequest, build_progress
-from rmqkit.cluster.signals import sigterm_as_exception
 from rmqkit.errors import BackendError, EngineError, MachineError
 from rmqkit.settings import BUILD_NEVER, Settings
+from rmqkit.signals import sigterm_as_exception
 
 if TYPE_CHECKING:
     from rmqkit.cluster.backends.docker import DockerBackend

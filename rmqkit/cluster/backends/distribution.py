@@ -52,10 +52,10 @@ from rmqkit.cluster.build import (
 )
 from rmqkit.cluster.ownership import Owner
 from rmqkit.cluster.ports import take_lock
-from rmqkit.cluster.signals import run_lines, signals_deferred
 from rmqkit.errors import DistributionError, ImageError, MachineError, UsageError
 from rmqkit.resources import images_dir, temp_prefix
 from rmqkit.settings import DEFAULT_VERSION
+from rmqkit.signals import run_lines, signals_deferred
 from rmqkit.spec.versions import NO_SOURCE_RELEASE
 from rmqkit.spec.versions import release as release_number
 

@@ -56,9 +56,9 @@ from rmqkit.cluster.build import (
 from rmqkit.cluster.ownership import OWNER_LABELS, OwnedCluster, Owner
 from rmqkit.cluster.ports import FIRST_PORT, LAST_PORT, check_ports, locked_on_this_machine, port_in_use
 from rmqkit.cluster.security import SecretFile, secret_files
-from rmqkit.cluster.signals import run_lines, signals_deferred
 from rmqkit.errors import ComposeError, EngineError, ImageError, NotFoundError, WaitTimeoutError
 from rmqkit.resources import images_dir, remove_stale_files, temp_prefix
+from rmqkit.signals import run_lines, signals_deferred
 from rmqkit.spec.broker_conf import DATA_DIR, STORE_DIR
 from rmqkit.spec.compose import local_compose_file
 from rmqkit.spec.layout import (

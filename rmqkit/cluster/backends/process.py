@@ -42,10 +42,10 @@ from rmqkit.cluster.backends.java import (
 from rmqkit.cluster.build import BuildInfo, BuildRequest, OnLine, ignore, image_name
 from rmqkit.cluster.ownership import OwnedCluster, Owner, machine_id
 from rmqkit.cluster.ports import check_ports
-from rmqkit.cluster.signals import signals_deferred
 from rmqkit.errors import EngineError, MachineError, NotFoundError, NotSupportedError, UsageError
 from rmqkit.resources import remove_stale_files
 from rmqkit.settings import Settings
+from rmqkit.signals import signals_deferred
 from rmqkit.spec import rules
 from rmqkit.spec.broker_conf import broker_config, nameserver_config, proxy_config
 from rmqkit.spec.layout import LOOPBACK, PROXY_UID

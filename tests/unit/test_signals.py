@@ -7,7 +7,7 @@ import threading
 
 import pytest
 
-from rmqkit.cluster.signals import Terminated, signals_deferred, sigterm_as_exception
+from rmqkit.signals import Terminated, signals_deferred, sigterm_as_exception
 
 SIGNALS = pytest.mark.parametrize(
     ("number", "error"), [(signal.SIGTERM, Terminated), (signal.SIGINT, KeyboardInterrupt)]

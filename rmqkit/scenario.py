@@ -29,7 +29,7 @@ from rmqkit.cluster.peers import Peer
 from rmqkit.cluster.status import find_group_problems
 from rmqkit.cluster.topics import create_topic, delete_consumer_group, delete_topic, wait_topic_everywhere
 from rmqkit.errors import FaultError, NotReadyError, WaitTimeoutError, plural
-from rmqkit.faults import Injection, Kill, Schedule, Step, inject, kill_leader
+from rmqkit.faults import Injection, Kill, Schedule, Step, inject, kill_leader, recording_restarts
 from rmqkit.history import History
 from rmqkit.history.history import EXITED
 from rmqkit.load import SteadyTraffic, read_back
@@ -145,7 +145,7 @@ def chaos(
     first one runs. Raises the errors of that method and of :func:`~rmqkit.faults.inject`; faults are reverted in any
     case. Too little traffic after the faults, or an unread replica, makes the verdict INCONCLUSIVE. If a replica
     never recovers from a fault, no further faults are injected, and only the other replicas are judged. A process that
-    exits by itself is restarted once; the verdict notes that.
+    exits by itself is restarted once, and so is a replica that stays outside the SyncStateSet. The verdict notes both.
     """
     history = history if history is not None else History()
     peers = cluster.peer_set.of(group)
@@ -160,7 +160,11 @@ def chaos(
         history.add_fault_event("exit", EXITED, service)
         on_progress(text)
 
-    with cluster.auto_restart(exited), _new_topic(cluster, group=name, on_progress=on_progress) as topic:
+    with (
+        cluster.auto_restart(exited),
+        recording_restarts(cluster, history),
+        _new_topic(cluster, group=name, on_progress=on_progress) as topic,
+    ):
         with _consumer_group(cluster, topic, group=name, plan=plan, history=history) as consumer:
             with _traffic(cluster, topic, plan=plan, history=history, on_progress=on_progress) as traffic:
                 traffic.wait_acknowledged(plan.acked, timeout_s=cluster.timeout_s)

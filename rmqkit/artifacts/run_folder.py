@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Any
 
 from rmqkit import __version__
-from rmqkit.checks import Thresholds, Verdict
+from rmqkit.checks import Thresholds, Verdict, fault_intervals
 from rmqkit.checks.verdict import ADVICE
 from rmqkit.errors import MachineError, UsageError
 from rmqkit.history import History, load_history, save_history
@@ -166,7 +166,7 @@ def build_saved_run(
 ) -> SavedRun:
     """Return the data of a run that has just ended. Raises UsageError if the summary is invalid."""
     data = validate_summary(summary, where="the summary")
-    fault_kinds = dict.fromkeys(fault.kind for fault in history.fault_events)
+    fault_kinds = dict.fromkeys(fault.kind for fault in fault_intervals(history.fault_events))
     return SavedRun(
         history=history,
         summary=data,

@@ -978,6 +978,15 @@ RULES = (
         advice="see the end of its log",
     ),
     Rule(
+        "restarted",
+        NOTE,
+        """
+        -- A replica stayed outside the SyncStateSet, so rmqkit restarted it. In production, an operator has to do that.
+        SELECT target AS about FROM fault_events WHERE step = 'restarted'
+        """,
+        text="restarted: {about} did not rejoin the SyncStateSet by itself, so rmqkit restarted it",
+    ),
+    Rule(
         "trimmed",
         NOTE,
         """

@@ -94,6 +94,7 @@ class Cluster:
         """One entry for each active fault: the alternative sets of running peers that it may cut off."""
         self.expected_down: set[str] = set()
         self._on_exit: Callable[[str, str], None] | None = None
+        self._on_restart: Callable[[Peer], object] = lambda _peer: None
         self._recovering: set[str] = set()
         self._build_info: BuildInfo | None = None
         self._secrets = secret_keys(spec, pool.security)
@@ -488,6 +489,18 @@ class Cluster:
         self._recovering.discard(name)
         return status
 
+    @contextmanager
+    def reporting_restarts(self, on_restart: Callable[[Peer], object]) -> Iterator[None]:
+        """During the block, call ``on_restart`` with each peer that was restarted to get it into the SyncStateSet.
+
+        See :meth:`wait_caught_up`. If such blocks are nested, only the innermost function is called.
+        """
+        outer, self._on_restart = self._on_restart, on_restart
+        try:
+            yield
+        finally:
+            self._on_restart = outer
+
     def _restart_out_of_sync(self, peer: Peer) -> None:
         logging.getLogger("rmqkit").warning(
             "restarting %s: it is still not in the SyncStateSet, probably because of a bug (docs/known-bugs.md)", peer
@@ -498,6 +511,7 @@ class Cluster:
                 self.terminate(peer)
             wait_exited(self, peer)
             start_after_terminate(self, peer)
+        self._on_restart(peer)
 
     def mark_recovering(self, group: str) -> None:
         """Record that a peer of ``group`` was restarted, so that :meth:`wait_recovered` waits for it."""

@@ -32,6 +32,7 @@ from rmqkit.history.history import (
     NO_EFFECT,
     PROBE_ACKED,
     REGISTERED,
+    RESTARTED,
     SERVING,
 )
 from rmqkit.signals import signals_deferred
@@ -184,7 +185,9 @@ class Injection:
 
     @property
     def victim(self) -> Peer:
-        """The first peer that the fault was applied to."""
+        """The first peer that the fault was applied to. Raises LookupError if it was not applied to a peer."""
+        if not self.targets:
+            raise LookupError(f"the {self.fault.kind} of {self.target} was not applied to a broker")
         return self.targets[0]
 
     @property
@@ -197,6 +200,8 @@ class Injection:
     @property
     def successor(self) -> Peer:
         """The leader that was elected last. Raises LookupError if none was."""
+        if not self.elected:
+            raise LookupError(f"no new leader was recorded ({self}); to wait for one, inject with failover=True")
         return self.elected[-1]
 
     @property
@@ -288,11 +293,14 @@ def inject(
     cluster is not healthy, a group would lose its majority without ``allow_quorum_loss``, or no new leader serves;
     NotFoundError for an unknown name; UsageError for invalid targets; NotReadyError if the cluster does not recover.
     """
-    targets, leaders = _check_injectable(cluster, fault, allow_quorum_loss=allow_quorum_loss, failover=failover)
+    history = history if history is not None else History()
+    with recording_restarts(cluster, history):  # the recovery from an earlier fault may need one
+        targets, leaders = _check_injectable(cluster, fault, allow_quorum_loss=allow_quorum_loss, failover=failover)
     groups = [leader.group for leader in leaders]
     target = fault.target_text(cluster, targets)
-    injection = Injection(fault, targets, target, cluster.peer_set, history if history is not None else History())
+    injection = Injection(fault, targets, target, cluster.peer_set, history)
     with ExitStack() as stack:
+        stack.enter_context(cluster.reporting_restarts(lambda peer: injection.record(RESTARTED, str(peer))))
         stack.enter_context(_out_of_service(cluster, fault, targets))
         watched = leaders if watch or failover else []
         watchers = [
@@ -309,6 +317,14 @@ def inject(
             cluster.wait_caught_up(group, timeout_s=timeout_s)
     if wait:
         injection.record(CAUGHT_UP)
+
+
+def recording_restarts(cluster: Cluster, history: History) -> AbstractContextManager[None]:
+    """During the block, record each replica that is restarted because it stays outside the SyncStateSet.
+
+    :func:`inject` does this by itself, but misses restarts after it has returned.
+    """
+    return cluster.reporting_restarts(lambda peer: history.add_fault_event("recovery", RESTARTED, str(peer)))
 
 
 def _check_injectable(

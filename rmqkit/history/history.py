@@ -143,7 +143,7 @@ def driver_of(sender: str) -> str:
     return sender.partition("/")[0]
 
 
-INJECTED, EXITED = "injected", "exited"
+INJECTED, EXITED, RESTARTED = "injected", "exited", "restarted"
 LEADER_LOST = "leader-lost"
 """A voter no longer names the leader that it named before."""
 ELECTED = "elected"
@@ -168,6 +168,7 @@ MEANING = {
     NO_EFFECT: "{who}: no packet was affected",
     EXITED: "{who} exited by itself",
     FAULT_UNDONE: "{who}: fault undone",
+    RESTARTED: "{who} restarted, because it stayed outside the SyncStateSet",
     CAUGHT_UP: "{who} is back, and every replica has caught up",
 }
 """The text for each step. If two events have the same time, the one whose step comes first here is listed first."""

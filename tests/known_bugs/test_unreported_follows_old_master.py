@@ -23,10 +23,11 @@ import pytest
 from firewall import ports_towards
 from known_bug import BugFinding, BugStatus, raw_fault
 
-from rmqkit.cluster import Cluster
+from rmqkit.checks import judge
+from rmqkit.cluster import Cluster, Peer
 from rmqkit.cluster.readiness import RESTART_AFTER_S
 from rmqkit.errors import NotReadyError
-from rmqkit.faults import CutNameServer, kill_leader
+from rmqkit.faults import CutNameServer, inject, kill_leader
 from rmqkit.replication import CONTROLLER
 from rmqkit.waiting import Pending, wait_until
 
@@ -41,27 +42,30 @@ def spec_overrides() -> Mapping[str, str]:
     return {"mode": "controller"}
 
 
+def connections(cluster: Cluster, slave: Peer, master: Peer) -> set[int]:
+    """Return the local ports of the connections over which ``slave`` copies from ``master``."""
+    assert cluster.spec is not None
+    specs = {peer.id: peer for _, peer in cluster.spec.all_peers()}
+    return set(ports_towards(cluster, uid=specs[slave.id].uid, port=specs[master.id].replication_port))
+
+
+def transfer(cluster: Cluster, *, old: Peer, new: Peer, slave: Peer) -> None:
+    """Make ``new`` the master, and wait until ``slave`` connects to ``old`` again."""
+    before = connections(cluster, slave, old)
+    CONTROLLER.transfer_leadership(cluster.pool, old, new)
+    wait_until(
+        lambda: bool(connections(cluster, slave, old) - before) or Pending("not connected"),
+        label=f"{slave} connects to {old} again",
+        timeout_s=60,
+    )
+
+
 def change_the_master(cluster: Cluster, *, old_master_runs: bool) -> BugFinding:
     old = cluster.leader()
     new, slave = cluster.followers()
-    assert cluster.spec is not None
-    specs = {peer.id: peer for _, peer in cluster.spec.all_peers()}
-
-    def copies_from_old() -> set[int]:
-        return set(ports_towards(cluster, uid=specs[slave.id].uid, port=specs[old.id].replication_port))
-
-    def transfer() -> None:
-        CONTROLLER.transfer_leadership(cluster.pool, old, new)
-
     if old_master_runs:
-        before = copies_from_old()
         with raw_fault(cluster, CutNameServer(f"{old.id},{new.id}")):
-            transfer()
-            wait_until(
-                lambda: bool(copies_from_old() - before) or Pending("not connected"),
-                label=f"{slave} connects to {old} again",
-                timeout_s=60,
-            )
+            transfer(cluster, old=old, new=new, slave=slave)
     else:
         with kill_leader(cluster) as failover:
             new = failover.successor
@@ -69,14 +73,13 @@ def change_the_master(cluster: Cluster, *, old_master_runs: bool) -> BugFinding:
         status = cluster.wait_caught_up(timeout_s=IN_SYNC_WITHIN_S)
     except NotReadyError:
         status = cluster.status().groups[0]
-        # rmqkit restarts the slave after a while, which brings it back in sync.
-        assert len(cluster.wait_caught_up(timeout_s=150).in_sync) == len(cluster.peers)
+    connected = len(connections(cluster, slave, old))
     return BugFinding(
         "not reported",
         "a slave goes on copying from the old master",
         BugStatus.NOT_SEEN if len(status.in_sync) == len(cluster.peers) else BugStatus.REPRODUCED,
         (
-            f"{new} replaced {old} as the master; {slave} is connected to {old} {len(copies_from_old())} times",
+            f"{new} replaced {old} as the master; {slave} is connected to {old} {connected} times",
             f"afterwards: {status.summary}",
         ),
     )
@@ -93,3 +96,13 @@ def test_a_slave_goes_on_copying_from_the_old_master(
     cluster: Cluster, old_master_runs: bool, check: Callable[[BugFinding], None]
 ) -> None:
     check(change_the_master(cluster, old_master_runs=old_master_runs))
+
+
+@pytest.mark.parametrize("version", ["5.5.0"])
+def test_rmqkit_restarts_the_slave_and_the_verdict_notes_it(cluster: Cluster) -> None:
+    old = cluster.leader()
+    new, slave = cluster.followers()
+    with inject(cluster, CutNameServer(f"{old.id},{new.id}"), timeout_s=150) as injection:
+        transfer(cluster, old=old, new=new, slave=slave)
+    assert len(cluster.status().groups[0].in_sync) == len(cluster.peers)
+    assert f"restarted: {slave} did not rejoin" in str(judge(injection.history))

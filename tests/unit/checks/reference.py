@@ -24,7 +24,7 @@ IMPLEMENTED = {
 }
 NEVER_FOUND = {
     *("delayed-lost", "delayed-early", "transaction-unresolved", "vanished", "offset-moved-back", "trimmed"),
-    *("outage", "fault-without-effect", "lost-at-power-cut", "exited"),
+    *("outage", "fault-without-effect", "lost-at-power-cut", "exited", "restarted"),
 }
 """These need records or limits that the compared histories do not have, so finding one is an error."""
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
@@ -81,6 +82,7 @@ CASES = [
         "too-few-consumer-groups-drained", DOUBT, CONSUMED, text="only 1 ", thresholds=replace(ENOUGH, min_consumers=2)
     ),
     Case("too-few-consumer-groups-drained", DOUBT, RUN, text="; 2 needed", thresholds=replace(ENOUGH, min_consumers=2)),
+    Case("restarted", NOTE, RUN.plus(Event("recovery", "restarted", "n2", 20 * SECOND)), text="n2 did not rejoin"),
     Case("recovered", NOTE, with_message(RUN, "unknown"), text="stored 1 of 1 send "),
     Case("redelivered", NOTE, CONSUMED.plus(ReceiveRecord("g/0", "a3", TOPIC, 0, 3, 50 * SECOND)), 1, ["a3"]),
 ]
@@ -104,7 +106,7 @@ def test_a_rule_finds_what_is_wrong(case: Case) -> None:
 def test_every_rule_has_a_definition_and_advice(rule: Rule) -> None:
     assert rule.sql.strip().startswith("-- ")
     assert rule.severity is NOTE or rule.kind in ADVICE
-    assert not rule.needs_rows_in or f"FROM {rule.needs_rows_in} " in rule.sql
+    assert not rule.needs_rows_in or re.search(rf"FROM {rule.needs_rows_in}\b", rule.sql)
 
 
 @pytest.mark.parametrize("run", [Run(), plain_run(before=1, replicas=("n0",))])

@@ -1,7 +1,8 @@
 """Time and memory of the verdict for histories of different sizes.
 
 Ten producers send to eight queues, three replicas are read back, and two consumers receive everything, which gives five
-rows per send. Each size is checked in its own process, from files, as ``rmqkit check`` does. Needs no cluster.
+rows per send. Each size is checked in its own process, from files, as ``rmqkit check`` does. Small histories are
+also timed in a process that has started DuckDB, as in a test suite. Needs no cluster.
 """
 
 from __future__ import annotations
@@ -17,11 +18,12 @@ import time
 from pathlib import Path
 
 from rmqkit.checks import Thresholds, VerdictStatus, judge
-from rmqkit.history import Event, History
+from rmqkit.history import Event, History, load_history
 from rmqkit.history.table import connect, write_parquet
 
 REPLICAS = ("n0", "n1", "n2")
 SMALL = 100
+SAVED = Path(__file__).parents[1] / "tests" / "histories"
 SENDS = """
 CREATE TEMP TABLE sent AS
 SELECT 'd3f2a9c01-' || sender || '-' AS id_stem, number AS id_number, 'TopicTest' AS topic,
@@ -66,6 +68,15 @@ def main() -> None:
         write(Path(folder), SMALL)
         median_s = statistics.median(judged(Path(folder), SMALL)["wall_s"] for _ in range(9))
     print(f"\n{SMALL} sends, in a process that has started DuckDB: {median_s:.2f} s")
+    saved_s = [time_saved(path) for path in sorted(SAVED.glob("*.jsonl")) if not path.name.startswith("unreadable")]
+    print(f"{len(saved_s)} saved histories: median {statistics.median(saved_s):.2f} s, longest {max(saved_s):.2f} s")
+
+
+def time_saved(path: Path) -> float:
+    """Return the seconds that it takes to load and judge a saved history."""
+    began = time.perf_counter()
+    judge(load_history(path))
+    return time.perf_counter() - began
 
 
 def write(folder: Path, sends: int) -> None:

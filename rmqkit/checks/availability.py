@@ -188,88 +188,97 @@ def ack_gaps(history: History, *, min_s: float = 1.0) -> tuple[AckGap, ...]:
 
 def query_ack_gaps(db: DuckDBPyConnection, *, min_s: float = 1.0) -> tuple[AckGap, ...]:
     """Return the gaps of an open database, as :func:`ack_gaps` does."""
+    gaps = _query_all_gaps(db, min_s=min_s)
     result: list[AckGap] = []
-    for _, driver_gaps in sorted(query_client_ack_gaps(db, min_s=min_s).items()):
+    for _, driver_gaps in sorted(_group_by_driver(gaps).items()):
         # A client that was not served again is always reported, even if others had longer gaps.
         parts = [[gap for gap in driver_gaps if gap.is_ongoing is is_ongoing] for is_ongoing in (False, True)]
         result += sorted((gap for part in parts for gap in _drop_overlapping(part)), key=lambda gap: gap.start_ns)
-    db.execute("CREATE TEMP TABLE asked_groups (address VARCHAR, name VARCHAR)")
-    insert(db, "asked_groups", _groups(db))
-    return (*result, *_ack_gaps(db, "group", "sends JOIN asked_groups USING (address)", min_s=min_s))
+    return (*result, *(gap for gap in gaps if gap.kind == "group"))
 
 
 def query_client_ack_gaps(db: DuckDBPyConnection, *, min_s: float = 1.0) -> dict[str, list[AckGap]]:
     """Return every gap of each driver's clients, including those that overlap a longer one."""
+    return _group_by_driver(_query_all_gaps(db, min_s=min_s))
+
+
+def _group_by_driver(gaps: Iterable[AckGap]) -> dict[str, list[AckGap]]:
+    """Group the gaps of clients by their drivers."""
     drivers: dict[str, list[AckGap]] = {}
-    for gap in _ack_gaps(
-        db, "client", f"(SELECT *, coalesce(nullif(sender, ''), '{UNNAMED_CLIENT}') AS name FROM sends)", min_s=min_s
-    ):
-        drivers.setdefault(driver_of(gap.name), []).append(gap)
+    for gap in gaps:
+        if gap.kind == "client":
+            drivers.setdefault(driver_of(gap.name), []).append(gap)
     return drivers
 
 
-def _groups(db: DuckDBPyConnection) -> list[tuple[str, str]]:
-    """Return the addresses that were sent to, each with the groups that its sends count for."""
-    addresses = db.execute(
-        "SELECT DISTINCT address, broker_group FROM sends LEFT JOIN brokers USING (address)"
-    ).fetchall()
-    groups = {group for (group,) in db.execute("SELECT DISTINCT broker_group FROM brokers").fetchall()}
-    targets = groups if len(groups) == 1 else {group for _, group in addresses if group is not None}
-    return [
-        (address, name) for address, group in addresses for name in ([group] if group else targets or [_ALL_BROKERS])
-    ]
+def _parties(db: DuckDBPyConnection) -> dict[tuple[str, str], list[tuple[str, str]]]:
+    """Return the kind and name of each client and group, with the senders and addresses of the sends that it counts."""
+    routes = db.execute("SELECT DISTINCT sender, address FROM sends").fetchall()
+    groups = dict(db.execute("SELECT address, broker_group FROM brokers").fetchall())
+    targets = set(groups.values())
+    if len(targets) > 1:
+        targets = {groups[address] for _, address in routes if address in groups}
+    parties: dict[tuple[str, str], list[tuple[str, str]]] = {}
+    for sender, address in routes:
+        parties.setdefault(("client", sender or UNNAMED_CLIENT), []).append((sender, address))
+        for group in [groups[address]] if groups.get(address) else targets or [_ALL_BROKERS]:
+            parties.setdefault(("group", group), []).append((sender, address))
+    return parties
 
 
 _ACK_GAPS = """
-WITH sent AS (SELECT name, start_ns, end_ns, outcome FROM {sends}),
+WITH sent AS (SELECT party, start_ns, end_ns, outcome FROM sends JOIN parties USING (sender, address)),
 -- A long gap never fits into one of these time buckets, so the acknowledgements need not all be sorted.
 acks AS (
-  SELECT name, min(end_ns) AS oldest_ns, max(end_ns) AS newest_ns FROM sent WHERE outcome = 'ACKNOWLEDGED'
-  GROUP BY name, end_ns // $min_ns),
+  SELECT party, min(end_ns) AS oldest_ns, max(end_ns) AS newest_ns FROM sent WHERE outcome = 'ACKNOWLEDGED'
+  GROUP BY party, end_ns // $min_ns),
 long AS (
-  SELECT name, lag(newest_ns) OVER (PARTITION BY name ORDER BY oldest_ns) AS last_ns, oldest_ns AS end_ns FROM acks
+  SELECT party, lag(newest_ns) OVER (PARTITION BY party ORDER BY oldest_ns) AS last_ns, oldest_ns AS end_ns FROM acks
   QUALIFY last_ns IS NULL OR end_ns - last_ns >= $min_ns),
 gaps AS (  -- between two acknowledgements, before the first one, and after the last one
-  SELECT long.*, min(start_ns) AS start_ns FROM long JOIN sent USING (name, end_ns) WHERE outcome = 'ACKNOWLEDGED'
+  SELECT long.*, min(start_ns) AS start_ns FROM long JOIN sent USING (party, end_ns) WHERE outcome = 'ACKNOWLEDGED'
   GROUP BY ALL
   UNION ALL
-  SELECT name, max(end_ns) FILTER (outcome = 'ACKNOWLEDGED') AS last_ns, max(end_ns) AS end_ns, NULL FROM sent
-  GROUP BY name HAVING last_ns IS NULL OR end_ns > last_ns),
+  SELECT party, max(end_ns) FILTER (outcome = 'ACKNOWLEDGED') AS last_ns, max(end_ns) AS end_ns, NULL FROM sent
+  GROUP BY party HAVING last_ns IS NULL OR end_ns > last_ns),
 failed AS (  -- sends that ended in a gap
   SELECT f.*, g.end_ns AS gap_end_ns
   FROM (FROM sent WHERE outcome <> 'ACKNOWLEDGED') f
-  ASOF JOIN gaps g ON f.name = g.name AND f.end_ns > coalesce(g.last_ns, -9223372036854775808)
+  ASOF JOIN gaps g ON f.party = g.party AND f.end_ns > coalesce(g.last_ns, -9223372036854775808)
   WHERE f.end_ns <= g.end_ns),
 windows AS (
   SELECT g.*, min(f.start_ns) AS failed_start_ns, max(f.end_ns) AS failed_ns,
     count(*) FILTER (f.outcome = 'REFUSED') AS refused, count(*) FILTER (f.outcome = 'UNKNOWN') AS unknown
-  FROM gaps g LEFT JOIN failed f ON g.name = f.name AND g.end_ns = gap_end_ns GROUP BY ALL),
+  FROM gaps g LEFT JOIN failed f ON g.party = f.party AND g.end_ns = gap_end_ns GROUP BY ALL),
 -- Nothing was sent between the last failed send and the next one. That may have ended later than the gap.
 pauses AS (
-  SELECT w.name, w.end_ns, min(s.start_ns) AS tried_ns
-  FROM (FROM windows WHERE failed_ns < start_ns) w JOIN sent s ON w.name = s.name AND s.start_ns <= w.start_ns
+  SELECT w.party, w.end_ns, min(s.start_ns) AS tried_ns
+  FROM (FROM windows WHERE failed_ns < start_ns) w JOIN sent s ON w.party = s.party AND s.start_ns <= w.start_ns
     AND (s.end_ns > w.end_ns OR s.end_ns = w.end_ns AND s.outcome = 'ACKNOWLEDGED')
   GROUP BY ALL),
 measured AS (
   SELECT *, greatest(least(start_ns, failed_start_ns), last_ns) AS since_ns,
     if(failed_ns < tried_ns, failed_ns, 0) AS idle_from_ns, if(failed_ns < tried_ns, tried_ns, 0) AS idle_until_ns,
     end_ns - since_ns - (idle_until_ns - idle_from_ns) AS lasted_ns
-  FROM windows LEFT JOIN pauses USING (name, end_ns))
-SELECT name, since_ns, end_ns, (since_ns - (SELECT min(start_ns) FROM sends)) / 1e9, lasted_ns / 1e9, refused, unknown,
+  FROM windows LEFT JOIN pauses USING (party, end_ns))
+SELECT party, since_ns, end_ns, (since_ns - (SELECT min(start_ns) FROM sends)) / 1e9, lasted_ns / 1e9, refused, unknown,
   CASE WHEN last_ns IS NULL AND start_ns IS NULL THEN 'both' WHEN last_ns IS NULL THEN 'start'
     WHEN start_ns IS NULL THEN 'end' ELSE '' END,
   0, idle_from_ns, idle_until_ns
 FROM measured WHERE lasted_ns >= $min_ns
-QUALIFY row_number() OVER (PARTITION BY name ORDER BY lasted_ns DESC, since_ns) <= 1000
-ORDER BY name, since_ns
+QUALIFY row_number() OVER (PARTITION BY party ORDER BY lasted_ns DESC, since_ns) <= 1000
+ORDER BY party, since_ns
 """
-"""The columns are the fields of :class:`AckGap` after ``kind``."""
+"""``party`` is the index of a client or group. The other columns are the fields of :class:`AckGap` after ``name``."""
 
 
-def _ack_gaps(db: DuckDBPyConnection, kind: str, sends: str, *, min_s: float) -> list[AckGap]:
-    """Return the gaps for each ``name`` in the query ``sends``, by name and time."""
-    rows = db.execute(_ACK_GAPS.format(sends=sends), {"min_ns": max(1, int(min_s * 1e9))}).fetchall()
-    return [AckGap(kind, *row) for row in rows]
+def _query_all_gaps(db: DuckDBPyConnection, *, min_s: float) -> list[AckGap]:
+    """Return the gaps of all clients and groups, by kind, name and time."""
+    parties = sorted(_parties(db).items())
+    db.execute("CREATE OR REPLACE TEMP TABLE parties (party INTEGER, sender names, address names)")
+    insert(db, "parties", [(party, *route) for party, (_, routes) in enumerate(parties) for route in routes])
+    rows = db.execute(_ACK_GAPS, {"min_ns": max(1, int(min_s * 1e9))}).fetchall()
+    return [AckGap(*parties[party][0], *row) for party, *row in rows]
 
 
 def _drop_overlapping(candidates: Iterable[AckGap]) -> list[AckGap]:
@@ -327,10 +336,12 @@ def outages(history: History, *, each_sender: bool = False) -> tuple[Outage, ...
         return query_outages(db, each_sender=each_sender)
 
 
-def insert_faults(db: DuckDBPyConnection, events: Iterable[Event]) -> None:
-    """Create the table ``faults``."""
+def insert_faults(db: DuckDBPyConnection, events: Iterable[Event]) -> int:
+    """Create the table ``faults``. Returns its number of rows."""
+    faults = fault_intervals(events)
     db.execute("CREATE TABLE faults (number BIGINT, kind VARCHAR, target VARCHAR, start_ns BIGINT, end_ns BIGINT)")
-    insert(db, "faults", [(number, *astuple(fault)) for number, fault in enumerate(fault_intervals(events))])
+    insert(db, "faults", [(number, *astuple(fault)) for number, fault in enumerate(faults)])
+    return len(faults)
 
 
 _OUTAGES = """

@@ -97,7 +97,22 @@ class Rule:
     compares_replicas: bool = False
     """Whether the rule compares the replicas of a group, which requires a history of one group."""
     needs_rows_in: str = ""
-    """One of :data:`TABLES`. The query is skipped if that table has no rows, because planning takes time, too."""
+    """A table that the query reads: one of :data:`TABLES`, ``faults`` or ``committed_offsets``. If that table has no
+    rows, the query is skipped to save time."""
+
+
+@dataclass(frozen=True, slots=True)
+class DerivedTable:
+    """A query that creates a table, or adds rows to an earlier table with the same name.
+
+    Queries run in parallel. Each waits for the earlier entries of :data:`TABLES` whose names occur in its SQL. So
+    macros and views must not read these tables, and other queries should follow the last entry of a table.
+    """
+
+    name: str
+    sql: str
+    needs_rows_in: str = ""
+    """As for a :class:`Rule`. Only for a query that adds rows, because other queries expect the table to exist."""
 
 
 MACROS = """
@@ -129,8 +144,10 @@ CREATE VIEW acked_positions AS
 """
 """The macros and views that tables and rules use."""
 
-TABLES = {
-    "queue_ranges": """
+TABLES = (
+    DerivedTable(
+        "queue_ranges",
+        """
         -- The offsets of each queue on each replica. ``first_offset``: the first that it has not deleted.
         -- ``end_offset``: the end when it was last asked. ``shrank``: the replica cut its log after it had been read.
         SELECT replica, topic, queue, max(first_offset) AS first_offset,
@@ -139,7 +156,10 @@ TABLES = {
           max(end_offset) > arg_max(end_offset, (at_ns, seq)) AS shrank
         FROM ranges GROUP BY replica, topic, queue
         """,
-    "replicas": """
+    ),
+    DerivedTable(
+        "replicas",
+        """
         -- Every replica that was read. ``complete``: it was read to its end; NULL if that was not recorded.
         -- ``began_ns``: when it was first asked for a topic. A ``replica_mask`` is the sum of some ``bit`` values.
         SELECT replica, reached_end AS complete, reason, began_ns, row_number() OVER (ORDER BY replica) - 1 AS number,
@@ -150,18 +170,27 @@ TABLES = {
           FROM (SELECT replica, topic, max(asked_ns) AS asked_ns FROM queue_ranges GROUP BY ALL) GROUP BY ALL)
           USING (replica)
         """,
-    "locations": """
+    ),
+    DerivedTable(
+        "locations",
+        """
         -- Each message at each position, and the replicas that have it there; none if it was cut off after it was read.
         SELECT topic, queue, queue_offset, message, bit_or(if(queue_offset >= end_offset, 0, bit)) AS replica_mask
         FROM reads JOIN replicas USING (replica)
         LEFT JOIN (SELECT replica, topic, queue, end_offset FROM queue_ranges WHERE shrank)
           USING (replica, topic, queue) GROUP BY ALL
         """,
-    "delivery_counts": """
+    ),
+    DerivedTable(
+        "delivery_counts",
+        """
         -- What each consumer group received, and how often.
         SELECT consumer_group, message, count(*) AS times, min(at_ns) AS first_ns FROM receives GROUP BY ALL
         """,
-    "messages": """
+    ),
+    DerivedTable(
+        "messages",
+        """
         -- Each message of this run, with its times and the replicas that have it. ``acknowledged``: it must exist.
         -- ``possible``: it may exist. ``attempts``: how many copies of it may exist.
         WITH expected AS (
@@ -179,17 +208,32 @@ TABLES = {
         found AS (
           SELECT message, bit_or(replica_mask) AS replica_mask, count(*) AS copies FROM locations
           WHERE message <> 0 AND on_any_replica(replica_mask) GROUP BY message)
-        FROM expected LEFT JOIN found USING (message);
-        INSERT INTO messages BY NAME  -- those that were never sent, but have an id of this run
-        SELECT message, false AS sent, false AS acknowledged, false AS possible,
-          false AS rolled_back, 0 AS attempts, false AS delayed,
-          bit_or(replica_mask) AS replica_mask, count(replica_mask) AS copies
+        FROM expected LEFT JOIN found USING (message)
+        """,
+    ),
+    DerivedTable(
+        "never_sent",
+        """
+        -- Messages with an id but without a send: a row for each position, and for each group that received one.
         FROM (SELECT message, replica_mask FROM locations WHERE on_any_replica(replica_mask)
           UNION ALL SELECT message, NULL FROM delivery_counts) ANTI JOIN messages USING (message)
         WHERE message <> 0 AND message < ids()
-          AND EXISTS (FROM id_prefixes WHERE starts_with(message_id(message), prefix)) GROUP BY message
         """,
-    "read_times": """
+    ),
+    DerivedTable(
+        "messages",
+        """
+        -- Adds the messages that were never sent, but have an id of this run.
+        SELECT message, false AS sent, false AS acknowledged, false AS possible,
+          false AS rolled_back, 0 AS attempts, false AS delayed,
+          bit_or(replica_mask) AS replica_mask, count(replica_mask) AS copies
+        FROM never_sent WHERE EXISTS (FROM id_prefixes WHERE starts_with(message_id(message), prefix)) GROUP BY message
+        """,
+        needs_rows_in="never_sent",
+    ),
+    DerivedTable(
+        "read_times",
+        """
         -- When each replica was last asked for each topic that was sent to: 0 if it was not, never() if unknown.
         SELECT replica, topic, complete, CASE
             WHEN began_ns IS NULL OR asked_ns = 0 THEN never()
@@ -201,15 +245,38 @@ TABLES = {
           USING (replica, topic)
         LEFT JOIN (SELECT topic, bit_or(replica_mask) AS shown_by FROM locations GROUP BY topic) USING (topic)
         """,
-    "not_on_replica": """
+    ),
+    DerivedTable(
+        "not_on_replica",
+        """
         -- Each acknowledged message that a replica does not have.
         SELECT replica, complete, began_ns, m.*
         FROM (FROM messages WHERE acknowledged AND replica_mask IS DISTINCT FROM (SELECT bit_or(bit) FROM replicas)) m
         CROSS JOIN replicas r WHERE NOT in_mask(m.replica_mask, r.number)
         """,
-    "missing": """
+    ),
+    DerivedTable(
+        "not_received",
+        """
+        -- Each acknowledged message that a drained consumer group never received.
+        SELECT consumer_group, topics, at_ns AS ended_ns, m.*
+        FROM (FROM consumer_ends WHERE drained) CROSS JOIN (FROM messages WHERE acknowledged) m
+        ANTI JOIN delivery_counts USING (consumer_group, message)
+        """,
+    ),
+    DerivedTable(
+        "missing",
+        """
         -- Each acknowledged message that a replica or consumer group (``owner``) lacks, with the reason in ``why``.
         -- ``label`` names the owner in a finding. ``trimmed``: the replica has deleted the message, or may have.
+        -- This query only defines the columns. The next two add the rows.
+        SELECT '' AS label, replica AS owner, message, '' AS why, false AS trimmed FROM not_on_replica LIMIT 0
+        """,
+    ),
+    DerivedTable(
+        "missing",
+        """
+        -- Adds the messages that replicas lack.
         WITH in_time AS (  -- had it been acknowledged when the replica was asked for its topic?
           SELECT replica, message, bool_or(end_ns <= at_ns) AS in_time, bool_or(at_ns = 0) AS not_asked
           FROM not_on_replica JOIN send_effects USING (message) JOIN read_times USING (replica, topic)
@@ -234,20 +301,36 @@ TABLES = {
             ELSE 'delayed-lost' END AS why,
           why NOT IN ('not-asked', 'read-too-early') AND coalesce(deleted, p.message IS NOT NULL) AS trimmed
         FROM not_on_replica LEFT JOIN in_time USING (replica, message) LEFT JOIN deletions USING (replica, message)
-        LEFT JOIN perhaps_deleted p USING (replica, message);
-        INSERT INTO missing  -- those that a drained consumer group never received
-        SELECT 'never received by ' || consumer_group, consumer_group, message, CASE
-            WHEN message IN (SELECT message FROM missing WHERE trimmed) THEN 'trimmed-before-delivery'
-            WHEN e.at_ns > 0 AND acked_ns > e.at_ns THEN 'group-ended-early'
-            WHEN NOT delayed THEN 'consumer-lost'
-            WHEN due_ns > coalesce(nullif(e.at_ns, 0) - $delay_grace_ns, -1) THEN 'delayed-pending'
-            ELSE 'delayed-lost' END, false
-        FROM (FROM consumer_ends WHERE drained) e CROSS JOIN (FROM messages WHERE acknowledged) m
-        ANTI JOIN delivery_counts USING (consumer_group, message)
-        WHERE len(e.topics) = 0
-          OR EXISTS (FROM send_effects s WHERE s.message = m.message AND stored AND s.topic IN e.topics)
+        LEFT JOIN perhaps_deleted p USING (replica, message)
         """,
-    "displaced": """
+        needs_rows_in="not_on_replica",
+    ),
+    DerivedTable(
+        "missing",
+        """
+        -- Adds the messages that consumer groups lack, unless they belong to a topic that the group did not consume.
+        SELECT 'never received by ' || consumer_group AS label, consumer_group AS owner, message, CASE
+            WHEN message IN (SELECT message FROM missing WHERE trimmed) THEN 'trimmed-before-delivery'
+            WHEN ended_ns > 0 AND acked_ns > ended_ns THEN 'group-ended-early'
+            WHEN NOT delayed THEN 'consumer-lost'
+            WHEN due_ns > coalesce(nullif(ended_ns, 0) - $delay_grace_ns, -1) THEN 'delayed-pending'
+            ELSE 'delayed-lost' END AS why, false AS trimmed
+        FROM not_received m
+        WHERE len(topics) = 0
+          OR EXISTS (FROM send_effects s WHERE s.message = m.message AND stored AND s.topic IN topics)
+        """,
+        needs_rows_in="not_received",
+    ),
+    DerivedTable(
+        "damaged_reads",
+        """
+        -- The reads whose message is not intact.
+        FROM reads WHERE NOT intact
+        """,
+    ),
+    DerivedTable(
+        "displaced",
+        """
         -- Messages that some replica does not have at the position that a receipt names (``receipt``), or from which a
         -- consumer group received them. ``mask_here``: the replicas that have it there.
         SELECT known.*, p.replica_mask AS mask_here
@@ -256,7 +339,10 @@ TABLES = {
         LEFT JOIN locations p USING (message, topic, queue, queue_offset)
         WHERE p.replica_mask IS DISTINCT FROM (SELECT bit_or(bit) FROM replicas)
         """,
-    "divergent_offsets": """
+    ),
+    DerivedTable(
+        "divergent_offsets",
+        """
         -- Positions with several ``messages``, or where one replica that was read to its end has a message and another
         -- has none. ``mask_here``: the replicas that have a message there.
         SELECT topic, queue, queue_offset, any_value(message) AS message, count(*) AS messages,
@@ -266,7 +352,10 @@ TABLES = {
         HAVING count(*) > 1
           OR on_any_replica(bit_or(replica_mask) & complete) AND bit_or(replica_mask) & complete <> complete
         """,
-    "unexpected_deliveries": """
+    ),
+    DerivedTable(
+        "unexpected_deliveries",
+        """
         -- Messages that a consumer group received before they could have existed (``early``), or more often than they
         -- were sent; and whether several of its members received them.
         WITH unexpected AS (
@@ -276,19 +365,28 @@ TABLES = {
         SELECT unexpected.*, min(consumer) <> max(consumer) AS by_several
         FROM unexpected JOIN receives USING (consumer_group, message) GROUP BY ALL
         """,
-    "received_not_stored": """
+    ),
+    DerivedTable(
+        "received_not_stored",
+        """
         -- Messages of unknown outcome that a consumer group received, and that no replica has.
         SELECT DISTINCT message FROM messages JOIN delivery_counts USING (message)
         WHERE possible AND NOT acknowledged AND NOT on_any_replica(replica_mask)
         """,
-    "keyed_messages": """
+    ),
+    DerivedTable(
+        "keyed_messages",
+        """
         -- Acknowledged messages with a sharding key, sent once and with no delay or transaction to reorder them.
         SELECT message, any_value(topic) AS topic, any_value(sharding_key) AS sharding_key,
           any_value(start_ns) AS start_ns, any_value(end_ns) AS end_ns
         FROM sends WHERE sharding_key <> '' AND delay_ms = 0 AND transaction = ''
         GROUP BY message HAVING count(*) = 1 AND bool_and(outcome = 'ACKNOWLEDGED')
         """,
-    "unsettled_halves": """
+    ),
+    DerivedTable(
+        "unsettled_halves",
+        """
         -- Stored half messages that were never seen, with no acknowledged commit and no decided rollback.
         -- ``overdue``: the broker should have asked the producer long before the read-back.
         WITH halves AS (
@@ -301,27 +399,52 @@ TABLES = {
         FROM halves JOIN messages USING (message) ANTI JOIN delivery_counts USING (message)
         WHERE half_ns IS NOT NULL AND NOT settled AND NOT on_any_replica(replica_mask)
         """,
-    "groups_of_topics": """
+    ),
+    DerivedTable(
+        "groups_of_topics",
+        """
         -- The groups of brokers that acknowledged messages of each topic. Each group has its own queue 0.
         SELECT DISTINCT topic, broker_group FROM sends JOIN brokers USING (address) WHERE outcome = 'ACKNOWLEDGED'
         """,
-    "shared_topics": """
+    ),
+    DerivedTable(
+        "shared_topics",
+        """
         -- The topics that are on several groups of brokers.
         SELECT topic, list(broker_group ORDER BY broker_group) AS broker_groups FROM groups_of_topics
         GROUP BY topic HAVING count(*) > 1
         """,
-    "faults_without_sends": """
+    ),
+    DerivedTable(
+        "unordered_queues",
+        """
+        -- The queues from which a consumer group received a message directly after one with a higher offset. If several
+        -- groups of brokers have the topic, its queues cannot be told apart.
+        SELECT DISTINCT consumer_group, topic, queue FROM receives
+        WHERE queue_offset >= 0 AND topic NOT IN (SELECT topic FROM shared_topics)
+        QUALIFY queue_offset < lag(queue_offset) OVER (PARTITION BY consumer_group, topic, queue ORDER BY at_ns, seq)
+        """,
+    ),
+    DerivedTable(
+        "faults_without_sends",
+        """
         -- The faults during which nothing was sent.
         SELECT kind || ' of ' || target AS fault FROM faults f WHERE NOT EXISTS (
           FROM sends s WHERE s.start_ns <= coalesce(f.end_ns, never()) AND s.end_ns >= f.start_ns)
         """,
-    "faults_without_effect": """
+    ),
+    DerivedTable(
+        "faults_without_effect",
+        """
         -- The faults that matched no packet. ``all_faults`` is true if this applies to every fault.
         SELECT kind || ' of ' || target AS fault, count(*) OVER () = (
           SELECT count(*) FROM fault_events WHERE step = 'injected') AS all_faults
         FROM fault_events WHERE step = 'no-effect'
         """,
-    "evidence": """
+    ),
+    DerivedTable(
+        "evidence",
+        """
         -- How many messages were acknowledged before the first fault and after the last one, and how many of these some
         -- replica has deleted. One row.
         SELECT count(*) AS acknowledged, count(*) FILTER (before) AS before, count(*) FILTER (after) AS after,
@@ -332,13 +455,17 @@ TABLES = {
             SELECT min(start_ns) AS first_ns, if(bool_or(end_ns IS NULL), NULL, max(end_ns)) AS last_ns FROM faults)
           WHERE acknowledged)
         """,
-    "evidence_by_side": """
+    ),
+    DerivedTable(
+        "evidence_by_side",
+        """
         -- The same counts as one row for "before" and one for "after", each with the number that is ``needed``.
         SELECT 'before' AS side, before AS acked, trimmed_before AS trimmed, $min_acked_before AS needed FROM evidence
         UNION ALL SELECT 'after', after, trimmed_after, $min_acked_after FROM evidence WHERE $fault_required
         """,
-}
-"""The query for each table that the rules read. It may read earlier tables, and be followed by an INSERT."""
+    ),
+)
+"""The tables that the rules read, besides those of the history. Each may read earlier ones."""
 
 RULES = (
     # ---- Messages on replicas
@@ -474,10 +601,11 @@ RULES = (
         -- bytes that cannot be decoded in its place.
         SELECT DISTINCT '' AS about, format('{} at {} queue {} offset {} on {}', readable_id(message), topic, queue,
           queue_offset, replica) AS example
-        FROM reads WHERE NOT intact
+        FROM damaged_reads
         """,
         text="corrupt: found {count:damaged message}",
         advice="read the message from another replica, and check the disk of this one",
+        needs_rows_in="damaged_reads",
     ),
     Rule(
         "vanished",
@@ -544,15 +672,11 @@ RULES = (
         VIOLATION,
         """
         -- A consumer group received a message after one with a higher offset of the same queue. Only the first
-        -- delivery from each position counts. If several groups of brokers have the topic, its queues cannot be told
-        -- apart.
-        WITH placed AS (
-          SELECT *, lag(queue_offset) OVER (PARTITION BY consumer_group, topic, queue ORDER BY at_ns, seq) AS previous
-          FROM receives WHERE queue_offset >= 0 AND topic NOT IN (SELECT topic FROM shared_topics)),
-        so_far AS (
+        -- delivery from each position counts.
+        WITH so_far AS (
           SELECT *, max(queue_offset) OVER (
             PARTITION BY consumer_group, topic, queue ORDER BY at_ns, seq ROWS UNBOUNDED PRECEDING) AS highest
-          FROM placed SEMI JOIN (FROM placed WHERE queue_offset < previous) USING (consumer_group, topic, queue))
+          FROM unordered_queues JOIN receives USING (consumer_group, topic, queue) WHERE queue_offset >= 0)
         SELECT consumer_group AS about, format('{} queue {} offset {}: {} came after offset {}', topic, queue,
           queue_offset, readable_id(message), highest) AS example
         FROM (FROM so_far WHERE queue_offset < highest) late
@@ -564,6 +688,7 @@ RULES = (
         text="out-of-order: {about} received {count:message} after a later one from the same queue",
         advice="check whether two members had the queue at the same time, or a retry overtook the message",
         only_note=lambda thresholds: not thresholds.ordered,
+        needs_rows_in="unordered_queues",
     ),
     Rule(
         "out-of-order",
@@ -614,6 +739,7 @@ RULES = (
         text="offset-moved-back: a committed offset of {about} had moved backwards in {count:sample}",
         advice="followers copy offsets every 10 s; messages received since the last copy are delivered again",
         only_note=lambda thresholds: thresholds.offsets_may_move_back,
+        needs_rows_in="committed_offsets",
     ),
     # ---- Sufficient evidence
     Rule(
@@ -636,6 +762,7 @@ RULES = (
         """,
         text="{about} affected no packets, so nothing was tested",
         advice="let the fault last longer; brokers register, and followers copy topics, only every 10 s",
+        needs_rows_in="faults_without_effect",
     ),
     Rule(
         "fault-without-effect",
@@ -645,6 +772,7 @@ RULES = (
         SELECT fault AS about FROM faults_without_effect WHERE NOT ($fault_required AND all_faults)
         """,
         text="{about} affected no packets",
+        needs_rows_in="faults_without_effect",
     ),
     Rule(
         "no-sends-during-fault",
@@ -655,6 +783,7 @@ RULES = (
         """,
         text="nothing was sent during {count:fault}, so the length of the outage is unknown",
         advice="send steadily during faults, for example with SteadyTraffic, or judge without max_outage_s",
+        needs_rows_in="faults_without_sends",
     ),
     Rule(
         "no-sends-during-fault",
@@ -665,6 +794,7 @@ RULES = (
         HAVING $max_outage_s <= 0 AND count(*) > 0 AND count(*) = (SELECT count(*) FROM faults)
         """,
         text="nothing was sent during the faults, so their effect on sends is unknown",
+        needs_rows_in="faults_without_sends",
     ),
     Rule(
         "fault-not-ended",
@@ -792,6 +922,7 @@ RULES = (
         """,
         text="{about} returned fewer messages than it reported to have",
         advice="repair the replica or wait until it responds, then read it again",
+        needs_rows_in="queue_ranges",
     ),
     Rule(
         "read-too-early",
@@ -910,6 +1041,7 @@ RULES = (
         """,
         text="{about}, whose replicas cannot be compared",
         advice="use a separate topic, or a separate history, for each group of brokers",
+        needs_rows_in="shared_topics",
     ),
     Rule(
         "several-broker-groups",

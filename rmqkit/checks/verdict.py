@@ -8,19 +8,33 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
 from dataclasses import asdict, dataclass, fields, replace
 from enum import StrEnum
 from string import Formatter
 from typing import TYPE_CHECKING, Any
 
 from rmqkit.checks.availability import AckGap, insert_faults, query_ack_gaps
-from rmqkit.checks.rules import DOUBT, MACROS, NOTE, RULES, TABLES, VIOLATION, Finding, Rule, Severity, Thresholds
+from rmqkit.checks.rules import (
+    DOUBT,
+    MACROS,
+    NOTE,
+    RULES,
+    TABLES,
+    VIOLATION,
+    DerivedTable,
+    Finding,
+    Rule,
+    Severity,
+    Thresholds,
+)
 from rmqkit.errors import plural, printable
-from rmqkit.history import History, driver_of, open_database
+from rmqkit.history import History, QueryPool, Task, driver_of, open_database
 
 if TYPE_CHECKING:
     from duckdb import DuckDBPyConnection
+
+_Inputs = Mapping[str, Task[Any]]
+"""The tasks that create tables, views and macros, by their names. The result for a table is its number of rows."""
 
 _MAX_SHOWN = 10
 _COMPARES_REPLICAS = {rule.kind for rule in RULES if rule.compares_replicas}
@@ -94,10 +108,10 @@ def judge(history: History, thresholds: Thresholds | None = None) -> Verdict:
     bound_s = thresholds.max_outage_s
     # Gaps above the limit are always listed, even if they are shorter than min_window_s.
     min_s = min(thresholds.min_window_s, bound_s) if bound_s > 0 else thresholds.min_window_s
-    with _open_tables(history, thresholds) as (db, rules):
-        ack_gaps = query_ack_gaps(db, min_s=min_s)
-        counts = _counts(history, db)
-        findings = _evaluate_rules(rules, db, thresholds, counts)
+    with open_database(history) as db, QueryPool(history, db) as pool:
+        pending_gaps = pool.submit(query_ack_gaps, min_s=min_s)
+        counts, findings = _evaluate_rules(history, db, pool, thresholds)
+    ack_gaps = pending_gaps.result()
     violations = [*findings[VIOLATION], *_outage_violations(ack_gaps, bound_s)]
     doubts = [*findings[DOUBT], *_open_outage_doubts(ack_gaps, bound_s)]
     notes = findings[NOTE]
@@ -115,8 +129,8 @@ def lost_ids(history: History, thresholds: Thresholds | None = None) -> tuple[st
     This takes as long as ``judge``.
     """
     thresholds = thresholds or Thresholds()
-    with _open_tables(history, thresholds) as (db, rules):
-        findings = _evaluate_rules(rules, db, thresholds, _counts(history, db), all_examples=True)
+    with open_database(history) as db, QueryPool(history, db) as pool:
+        _, findings = _evaluate_rules(history, db, pool, thresholds, all_examples=True)
     return tuple(
         sorted(
             {message_id for finding in findings[VIOLATION] if finding.kind in LOST for message_id in finding.examples}
@@ -124,57 +138,69 @@ def lost_ids(history: History, thresholds: Thresholds | None = None) -> tuple[st
     )
 
 
-@contextmanager
-def _open_tables(history: History, thresholds: Thresholds) -> Iterator[tuple[DuckDBPyConnection, list[Rule]]]:
-    """Open a database with the tables that the rules read. Also yields the rules that may find something in it."""
-    with open_database(history) as db:
-        insert_faults(db, history.fault_events)
-        db.execute("SET SESSION preserve_insertion_order = false")  # takes less memory
-        db.execute(MACROS)
-        rows = dict.fromkeys(TABLES, 0)
-        for name, sql in TABLES.items():
-            for statement in re.split(r";\s*(?=INSERT INTO)", f"CREATE TABLE {name} AS {sql}"):
-                rows[name] += _execute(db, statement, thresholds).fetchall()[0][0]
-        yield db, [rule for rule in RULES if not rule.needs_rows_in or rows[rule.needs_rows_in]]
-
-
-def _execute(db: DuckDBPyConnection, sql: str, thresholds: Thresholds) -> DuckDBPyConnection:
-    values = {field.name: getattr(thresholds, field.name) for field in fields(thresholds)}  # asdict is slow
-    values["delay_grace_ns"] = int(thresholds.delay_grace_s * 1e9)
-    values["settle_ns"] = int(thresholds.settle_s * 1e9)
-    return db.execute(sql, {name: value for name, value in values.items() if f"${name}" in sql})
-
-
 def _evaluate_rules(
-    rules: Iterable[Rule],
-    db: DuckDBPyConnection,
-    thresholds: Thresholds,
-    counts: Mapping[str, int],
-    *,
-    all_examples: bool = False,
-) -> dict[Severity, list[Finding]]:
+    history: History, db: DuckDBPyConnection, pool: QueryPool, thresholds: Thresholds, *, all_examples: bool = False
+) -> tuple[dict[str, int], dict[Severity, list[Finding]]]:
+    """Return the verdict's counts and the findings of all rules."""
+    tables = dict.fromkeys(re.findall(r"CREATE (?:MACRO|VIEW) (\w+)", MACROS), pool.execute(MACROS))
+    tables["faults"] = pool.submit(insert_faults, history.fault_events)
+    tables["committed_offsets"] = pool.submit(lambda _db: history.offset_count)
+    for table in TABLES:
+        inputs = _inputs(f"{table.name} {table.sql}", tables)
+        tables[table.name] = pool.submit(_fill_table, table, inputs, thresholds)
+    results = [
+        pool.submit(_run_rule, rule, _inputs(rule.sql, tables), thresholds, all_examples=all_examples) for rule in RULES
+    ]
+    pool.wait()
+    counts = _counts(history, db)
+    values = {**asdict(thresholds), **counts}
     findings: dict[Severity, list[Finding]] = {severity: [] for severity in Severity}
-    for rule in rules:
-        severity = NOTE if rule.only_note(thresholds) else rule.severity
-        findings[severity] += _evaluate_rule(rule, db, thresholds, counts, all_examples=all_examples)
+    for rule, result in zip(RULES, results, strict=True):
+        for about, count, examples in result.result():
+            text = _PluralFormatter().format(rule.text, about=about, count=count, **values)
+            severity = NOTE if rule.only_note(thresholds) else rule.severity
+            findings[severity].append(Finding(rule.kind, count, text, tuple(examples or ())))
     if any(finding.kind == "several-broker-groups" for finding in findings[DOUBT]):
         findings[NOTE] += _mark_not_counted(
             [finding for finding in findings[VIOLATION] if finding.kind in _COMPARES_REPLICAS]
         )
         findings[VIOLATION] = [finding for finding in findings[VIOLATION] if finding.kind not in _COMPARES_REPLICAS]
-    return findings
+    return counts, findings
 
 
-def _evaluate_rule(
-    rule: Rule,
-    db: DuckDBPyConnection,
-    thresholds: Thresholds,
-    counts: Mapping[str, int],
-    *,
-    all_examples: bool = False,
-) -> list[Finding]:
+def _inputs(sql: str, tables: _Inputs) -> _Inputs:
+    """Return the tables, views and macros that a query names."""
+    words = set(re.findall(r"\w+", re.sub("--.*", "", sql)))
+    return {name: task for name, task in tables.items() if name in words}
+
+
+def _should_run(inputs: _Inputs, *, needs_rows_in: str) -> bool:
+    """Return False if the table ``needs_rows_in`` has no rows. Otherwise wait for all inputs, and return True."""
+    if needs_rows_in and not inputs[needs_rows_in].result():
+        return False
+    for task in inputs.values():
+        task.result()
+    return True
+
+
+def _fill_table(db: DuckDBPyConnection, table: DerivedTable, inputs: _Inputs, thresholds: Thresholds) -> int:
+    """Create a table or add rows to it. Returns how many rows it has then."""
+    exists = table.name in inputs
+    rows = inputs[table.name].result() if exists else 0
+    if _should_run(inputs, needs_rows_in=table.needs_rows_in):
+        statement = f"INSERT INTO {table.name} BY NAME" if exists else f"CREATE TABLE {table.name} AS"
+        rows += _write_rows(db, f"{statement} {table.sql}", thresholds)
+    return rows
+
+
+def _run_rule(
+    db: DuckDBPyConnection, rule: Rule, inputs: _Inputs, thresholds: Thresholds, *, all_examples: bool
+) -> list[tuple[str, int, list[str] | None]]:
+    """Run a rule as soon as its inputs exist. Returns the subject, count and examples of each finding."""
+    if not _should_run(inputs, needs_rows_in=rule.needs_rows_in):
+        return []
     # Most rules find nothing. Check that first, because DuckDB needs longer to plan the lookup of ids than to run it.
-    if _execute(db, f"CREATE OR REPLACE TABLE problems AS {rule.sql}", thresholds).fetchall() == [(0,)]:
+    if not _write_rows(db, f"CREATE OR REPLACE TEMP TABLE problems AS {rule.sql}", thresholds):
         return []
     columns = set(db.table("problems").columns)
     examples = "NULL"
@@ -182,14 +208,16 @@ def _evaluate_rule(
         example = "message_id(message)" if "message" in columns else "example"
         examples = f"list({example})" if all_examples else f"min({example}, {_MAX_SHOWN})"
     counted = "sum(amount)" if "amount" in columns else "count(*)"
-    sql = f"SELECT about, {counted}, {examples} FROM problems GROUP BY about ORDER BY about"
-    values = {**asdict(thresholds), **counts}
-    return [
-        Finding(
-            rule.kind, count, _PluralFormatter().format(rule.text, about=about, count=count, **values), tuple(ids or ())
-        )
-        for about, count, ids in db.execute(sql).fetchall()
-    ]
+    return db.execute(f"SELECT about, {counted}, {examples} FROM problems GROUP BY about ORDER BY about").fetchall()
+
+
+def _write_rows(db: DuckDBPyConnection, sql: str, thresholds: Thresholds) -> int:
+    """Run a statement whose parameters are thresholds. Returns the number of rows that it wrote."""
+    values = {field.name: getattr(thresholds, field.name) for field in fields(thresholds)}  # asdict is slow
+    values["delay_grace_ns"] = int(thresholds.delay_grace_s * 1e9)
+    values["settle_ns"] = int(thresholds.settle_s * 1e9)
+    ((rows,),) = db.execute(sql, {name: value for name, value in values.items() if f"${name}" in sql}).fetchall()
+    return int(rows)
 
 
 class _PluralFormatter(Formatter):

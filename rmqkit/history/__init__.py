@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from rmqkit.history.database import open_database, query
+from rmqkit.history.database import QueryPool, Task, open_database, query
 from rmqkit.history.files import export_jsonl, load_history, record_history, save_history
 from rmqkit.history.history import (
     COMMIT,
@@ -30,10 +30,12 @@ __all__ = [
     "History",
     "OffsetRecord",
     "Outcome",
+    "QueryPool",
     "RangeRecord",
     "ReadRecord",
     "ReceiveRecord",
     "SendRecord",
+    "Task",
     "driver_of",
     "export_jsonl",
     "insert",

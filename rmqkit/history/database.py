@@ -4,20 +4,43 @@ from __future__ import annotations
 
 import re
 import tempfile
-from collections.abc import Iterator
+import threading
+from collections.abc import Callable, Iterator, Mapping
+from concurrent.futures import FIRST_EXCEPTION, Future, ThreadPoolExecutor, wait
 from contextlib import ExitStack, contextmanager
 from dataclasses import astuple
 from itertools import count
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Self, TypeVar
 
 from rmqkit.errors import MachineError, UsageError
 from rmqkit.history.history import COMMIT, HALF, ROLLBACK, History
 from rmqkit.history.table import JOINED_ID, connect, insert, reading_files
 from rmqkit.resources import temp_prefix
+from rmqkit.signals import signals_deferred
 
 if TYPE_CHECKING:
     from duckdb import DuckDBPyConnection
+
+_STEMS = """
+CREATE TABLE stems AS
+SELECT id_stem, row_number() OVER (ORDER BY id_stem) - 1 AS number, min(id_number) AS lowest,
+  max(id_number)::HUGEINT - lowest + 1 AS width
+FROM (SELECT '=' AS id_stem, 0 AS id_number -- the empty id, which gets number 0
+  UNION ALL SELECT id_stem, id_number FROM ({sends})
+  UNION ALL SELECT id_stem, id_number FROM ({reads})
+  UNION ALL SELECT id_stem, id_number FROM ({receives}))
+GROUP BY id_stem
+"""
+
+_NAMES = """
+CREATE TYPE names AS ENUM (SELECT DISTINCT unnest(names) AS name FROM (
+  SELECT [name] AS names FROM other_names
+  UNION ALL SELECT [topic, address, sender] FROM ({sends}) GROUP BY topic, address, sender
+  UNION ALL SELECT [topic, replica] FROM ({reads}) GROUP BY topic, replica
+  UNION ALL SELECT [topic, consumer, split_part(consumer, '/', 1)] FROM ({receives}) GROUP BY topic, consumer
+  UNION ALL SELECT [topic, "group"] FROM ({offsets}) GROUP BY topic, "group") ORDER BY name)
+"""
 
 _TABLES = """
 -- ``message`` is a number that stands for the same message in all tables; 0 is a message without an id. message_id()
@@ -44,7 +67,9 @@ CREATE TABLE readers (replica names, reached_end BOOLEAN, reason VARCHAR);
 CREATE TABLE consumer_ends (consumer_group names, drained BOOLEAN, topics names[], reason VARCHAR, at_ns BIGINT);
 CREATE TABLE brokers (address names, broker_group VARCHAR);
 CREATE TABLE id_prefixes (prefix VARCHAR);
+"""
 
+_ID_MACROS = """
 -- The parts that ids share (see table.py). Each has ``width`` numbers for its messages, from ``number * width`` on.
 -- Further ranges of the same size follow, for messages that share an id but have different topics.
 CREATE MACRO width() AS {width}::{number};
@@ -54,6 +79,16 @@ CREATE MACRO message_id(message) AS (
     SELECT id_stem, (message % internal.width() + lowest)::BIGINT AS id_number
     FROM internal.stems WHERE number = message % internal.ids() // internal.width()));
 """
+
+_INSERTS = (
+    """INSERT INTO sends SELECT {message}, topic, start_ns, end_ns, outcome, queue, "offset", address, reason, sender,
+      attempts, sharding_key, delay_ms, transaction FROM ({sends}) JOIN stems USING (id_stem)""",
+    """INSERT INTO reads SELECT replica, {message}, topic, queue, "offset", intact
+    FROM ({reads}) JOIN stems USING (id_stem)""",
+    """INSERT INTO receives SELECT consumer, {message}, topic, queue, "offset", at_ns, seq, split_part(consumer, '/', 1)
+    FROM (SELECT *, row_number() OVER () AS seq FROM ({receives})) JOIN stems USING (id_stem)""",
+    "INSERT INTO committed_offsets SELECT *, row_number() OVER () FROM ({offsets})",
+)
 
 _INSPECT_SQL = """
 WITH first AS (SELECT any_value(topic) AS topic FROM (SELECT topic FROM sends LIMIT 1))
@@ -84,7 +119,16 @@ _MAX_IDS = 1 << 53
 """Above this many ids, message numbers have 128 bits. With 64 bits the verdict takes less time and memory."""
 _IN_MEMORY_ROWS = 6_000_000
 """The tables of a larger history are in a temporary file, where they are compressed."""
+_PARALLEL_ROWS = 500_000
+"""A larger history is queried by one task at a time, because each query already uses all cores and much memory."""
+_THREADS = 4
+_POLL_INTERVAL_S = 0.05
 _names = count()
+
+_Parameters = ParamSpec("_Parameters")
+_Result = TypeVar("_Result")
+Task = Future[_Result]
+"""A function that was submitted to a :class:`QueryPool`."""
 
 
 @contextmanager
@@ -95,24 +139,85 @@ def open_database(history: History) -> Iterator[DuckDBPyConnection]:
     """
     import duckdb  # noqa: PLC0415 - slow to import
 
-    rows = history.send_count + history.read_count + history.receive_count + history.offset_count
     try:
         with ExitStack() as stack:
             db = stack.enter_context(connect())
             path = ":memory:"
-            if rows > _IN_MEMORY_ROWS:
+            if _row_count(history) > _IN_MEMORY_ROWS:
                 path = str(
                     Path(stack.enter_context(tempfile.TemporaryDirectory(prefix=temp_prefix()))) / "history.duckdb"
                 )
             name = f"history_{next(_names)}"
+            stack.callback(db.execute, f"USE memory; DETACH DATABASE IF EXISTS {name}")
             db.execute(f"ATTACH '{path}' AS {name}; CREATE SCHEMA {name}.internal; USE {name}.internal")
-            stack.callback(db.execute, f"USE memory; DETACH {name}")
-            with reading_files():
-                _load(history, db)
+            with reading_files(), QueryPool(history, db) as pool:
+                _load(history, db, pool)
             yield db
     except (duckdb.IOException, duckdb.OutOfMemoryException) as error:
         hint = f"check the free space in {tempfile.gettempdir()}, or set TMPDIR to another folder"
         raise MachineError(f"the history could not be queried: {error}", hint=hint) from error
+
+
+class QueryPool:
+    """Runs tasks in parallel on the open database of a history. Leaving the ``with`` block cancels unfinished tasks.
+
+    DuckDB plans each query on one core, and for a small history, planning takes longer than running the query.
+
+    Call :meth:`wait` before reading the result of a task outside the pool. It defers Ctrl-C to a safe moment, because
+    a KeyboardInterrupt inside ``concurrent.futures`` can leave a lock held and block the threads forever.
+    """
+
+    def __init__(self, history: History, db: DuckDBPyConnection) -> None:
+        ((self._database,),) = db.execute("SELECT current_database()").fetchall()
+        self._executor = ThreadPoolExecutor(_THREADS if _row_count(history) <= _PARALLEL_ROWS else 1, "rmqkit-query")
+        self._connections: dict[int, DuckDBPyConnection] = {}
+        self._cleanup = ExitStack()
+        self._tasks: list[Task[Any]] = []
+
+    def submit(
+        self,
+        function: Callable[Concatenate[DuckDBPyConnection, _Parameters], _Result],
+        *args: _Parameters.args,
+        **kwargs: _Parameters.kwargs,
+    ) -> Task[_Result]:
+        """Call ``function`` with a connection and the arguments. Tasks start in order and may wait for earlier ones."""
+        with signals_deferred():
+            self._tasks.append(self._executor.submit(lambda: function(self._connection(), *args, **kwargs)))
+        return self._tasks[-1]
+
+    def execute(self, sql: str) -> Task[Any]:
+        """Submit a task that runs SQL statements."""
+        return self.submit(lambda db: db.execute(sql).fetchall())
+
+    def wait(self) -> None:
+        """Wait for all tasks. Raises the error of a task as soon as it fails."""
+        pending = set(self._tasks)
+        while pending:
+            with signals_deferred():
+                done, pending = wait(pending, timeout=_POLL_INTERVAL_S, return_when=FIRST_EXCEPTION)
+                for task in self._tasks:
+                    if task in done:
+                        task.result()
+
+    def _connection(self) -> DuckDBPyConnection:
+        """Return the connection of the current thread."""
+        thread = threading.get_ident()
+        if thread not in self._connections:
+            self._connections[thread] = self._cleanup.enter_context(connect())
+            self._connections[thread].execute(f"USE {self._database}.internal")
+        return self._connections[thread]
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_error: object) -> None:
+        with signals_deferred(), self._cleanup:
+            self._executor.shutdown(wait=False, cancel_futures=True)
+            while running := [task for task in self._tasks if not task.done()]:
+                for db in list(self._connections.values()):
+                    db.interrupt()  # only stops the current query of a task
+                wait(running, timeout=_POLL_INTERVAL_S)
+            self._executor.shutdown()
 
 
 def query(history: History, sql: str) -> tuple[list[str], list[tuple[Any, ...]]]:
@@ -122,71 +227,73 @@ def query(history: History, sql: str) -> tuple[list[str], list[tuple[Any, ...]]]
     """
     import duckdb  # noqa: PLC0415 - slow to import
 
-    with open_database(history) as db:
-        _publish(history, db)
+    def run(db: DuckDBPyConnection) -> tuple[list[str], list[tuple[Any, ...]]]:
+        _publish(db)
         try:
             rows = db.execute(sql).fetchall()
         except duckdb.Error as error:
             raise UsageError(str(error), hint="docs/verdict.md lists the tables and their columns") from error
         return [column[0] for column in db.description or ()], rows
 
+    # In the main thread, Ctrl-C does not always stop a long query.
+    with open_database(history) as db, QueryPool(history, db) as pool:
+        task = pool.submit(run)
+        pool.wait()
+    return task.result()
 
-def _publish(history: History, db: DuckDBPyConnection) -> None:
+
+def _publish(db: DuckDBPyConnection) -> None:
     """Show users only the documented tables, with the ids of messages instead of their numbers."""
     db.execute("USE main")
     for name in re.findall(r"CREATE TABLE (\w+)", _TABLES):
         has_ids = name in ("sends", "reads", "receives")
         columns = "internal.message_id(message) AS message_id, * EXCLUDE (message)" if has_ids else "*"
         db.execute(f"CREATE VIEW {name} AS SELECT {columns} FROM internal.{name}")
-    db.unregister("new_rows")  # see Table.select
-    for table in history.tables:
-        db.execute(f"DROP TABLE IF EXISTS temp.new_{table.name}")
 
 
-def _load(history: History, db: DuckDBPyConnection) -> None:
-    sends, reads, receives, offsets = (table.select(db) for table in history.tables)
-    db.execute(f"""
-        CREATE TABLE stems AS
-        SELECT id_stem, row_number() OVER (ORDER BY id_stem) - 1 AS number, min(id_number)::HUGEINT AS lowest,
-          max(id_number) - lowest + 1 AS width
-        FROM (SELECT '=' AS id_stem, 0 AS id_number -- the empty id, which gets number 0
-          UNION ALL SELECT id_stem, id_number FROM ({sends}) UNION ALL SELECT id_stem, id_number FROM ({reads})
-          UNION ALL SELECT id_stem, id_number FROM ({receives}))
-        GROUP BY id_stem""")
-    columns = {sends: ("topic", "address", "sender"), reads: ("replica", "topic"), offsets: ('"group"', "topic")}
-    columns[receives] = ("consumer", "split_part(consumer, '/', 1)", "topic")
-    names = " UNION ".join(f"SELECT DISTINCT {name} FROM ({rows})" for rows in columns for name in columns[rows])
-    other_names = {*history.readers, *history.peers}
-    other_names |= {name for record in history.ranges for name in (record.replica, record.topic)}
-    other_names |= {name for record in history.consumers.values() for name in (record.consumer_group, *record.topics)}
-    db.execute("CREATE TABLE other_names (name VARCHAR)")
-    insert(db, "other_names", [(name,) for name in other_names])
-    db.execute(f"CREATE TYPE names AS ENUM (SELECT name FROM (FROM other_names UNION {names}) ORDER BY name)")
-    width, stems = db.execute("SELECT max(width), count(*) FROM stems").fetchone() or (1, 1)
+def _row_count(history: History) -> int:
+    return sum(map(len, history.tables))
+
+
+def _load(history: History, db: DuckDBPyConnection, pool: QueryPool) -> None:
+    """Create the tables of a history."""
+    pending = {table.name: pool.submit(table.select, shared=True) for table in history.tables}
+    pool.wait()
+    selects = {name: select.result() for name, select in pending.items()}
+    pool.execute(_STEMS.format(**selects))
+    pool.submit(_create_names, history, selects)
+    pool.wait()
+    ((width, stems),) = db.execute("SELECT max(width), count(*) FROM stems").fetchall()
     number = "BIGINT" if width * stems < _MAX_IDS else "HUGEINT"
-    db.execute(_TABLES.format(number=number, width=width, stems=stems, joined_id=JOINED_ID))
-    message = f"(number * {width}::HUGEINT + id_number - lowest)::{number}"
-    db.execute(f"""
-        INSERT INTO sends SELECT {message}, topic, start_ns, end_ns, outcome, queue, "offset", address, reason, sender,
-          attempts, sharding_key, delay_ms, transaction
-        FROM ({sends}) JOIN stems USING (id_stem)""")
-    db.execute(f"""
-        INSERT INTO reads SELECT replica, {message}, topic, queue, "offset", intact
-        FROM ({reads}) JOIN stems USING (id_stem)""")
-    db.execute(f"""
-        INSERT INTO receives
-        SELECT consumer, {message}, topic, queue, "offset", at_ns, seq, split_part(consumer, '/', 1)
-        FROM (SELECT *, row_number() OVER () AS seq FROM ({receives})) JOIN stems USING (id_stem)""")
-    db.execute(f"INSERT INTO committed_offsets SELECT *, row_number() OVER () FROM ({offsets})")
-    insert(db, "ranges", [(*astuple(record), seq) for seq, record in enumerate(history.ranges)])
-    insert(db, "fault_events", [astuple(event) for event in history.fault_events])
-    insert(db, "readers", [(name, done, history.unread.get(name, "")) for name, done in history.readers.items()])
-    insert(db, "consumer_ends", [astuple(end) for end in history.consumers.values()])
-    insert(db, "brokers", list(history.peers.items()))
-    insert(db, "id_prefixes", [(prefix,) for prefix in history.run_prefixes])
+    db.execute(_TABLES.format(number=number))
+    message = f"number * {width}::{number} + (id_number::{number} - lowest)"
+    for statement in _INSERTS:
+        pool.execute(statement.format(message=message, **selects))
+    pool.execute(_ID_MACROS.format(number=number, width=width, stems=stems, joined_id=JOINED_ID))
+    pool.submit(_insert_metadata, history)
+    pool.wait()
     several_topics, step = db.execute(_INSPECT_SQL).fetchone() or (False, None)
     if step is not None:
         hint = f"use {HALF}, {COMMIT} or {ROLLBACK}, or leave it empty"
         raise UsageError(f"a send has the unknown transaction step {step!r}", hint=hint)
     if several_topics:
         db.execute(_SEVERAL_TOPICS)
+
+
+def _create_names(db: DuckDBPyConnection, history: History, selects: Mapping[str, str]) -> None:
+    """Create the type ``names``."""
+    other_names = {*history.readers, *history.peers}
+    other_names |= {name for record in history.ranges for name in (record.replica, record.topic)}
+    other_names |= {name for record in history.consumers.values() for name in (record.consumer_group, *record.topics)}
+    db.execute("CREATE TABLE other_names (name VARCHAR)")
+    insert(db, "other_names", [(name,) for name in other_names])
+    db.execute(_NAMES.format(**selects))
+
+
+def _insert_metadata(db: DuckDBPyConnection, history: History) -> None:
+    insert(db, "ranges", [(*astuple(record), seq) for seq, record in enumerate(history.ranges)])
+    insert(db, "fault_events", [astuple(event) for event in history.fault_events])
+    insert(db, "readers", [(name, done, history.unread.get(name, "")) for name, done in history.readers.items()])
+    insert(db, "consumer_ends", [astuple(end) for end in history.consumers.values()])
+    insert(db, "brokers", list(history.peers.items()))
+    insert(db, "id_prefixes", [(prefix,) for prefix in history.run_prefixes])

@@ -86,7 +86,8 @@ def record_history(folder: Path) -> Iterator[History]:
     memory. If it is still full at the end, raises :class:`MachineError`; the history can then be saved elsewhere. Other
     errors are those of :func:`save_history`.
     """
-    connect().close()  # start DuckDB now, because that would delay sends later
+    with connect():
+        pass  # start DuckDB now, because that would delay sends later
 
     history = History()
 

@@ -25,7 +25,7 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from enum import IntEnum
 from functools import cache
-from itertools import accumulate, repeat
+from itertools import accumulate
 from operator import attrgetter
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, get_type_hints
@@ -205,19 +205,24 @@ class Table(Generic[Record]):
                 del self._rows[: len(rows)]
             self._max_rows = PART_ROWS
 
-    def select(self, db: DuckDBPyConnection) -> str:
-        """Return SQL that selects all rows with :attr:`columns`, for use with this connection."""
+    def select(self, db: DuckDBPyConnection, *, shared: bool = False) -> str:
+        """Return SQL that selects all rows with :attr:`columns`, for one query on this connection.
+
+        With ``shared``, the rows in memory are copied to a new table, so that any connection can run the SQL.
+        """
         with self._storage.lock:
             parts, rows = self.parts[:], self._rows[:]
         selects = []
         if parts:
             names = ", ".join(f'"{name}"' for name in self.columns)
             selects.append(f"SELECT {names} FROM {read_parquet_sql(*(part.path for part in parts))}")
-        if rows or not parts:
-            # As a table, because queries may use these rows several times.
-            db.execute(f"CREATE OR REPLACE TEMP TABLE new_{self.name} AS {self._select_new(db, rows)}")
+        if rows and shared:
+            db.execute(f"CREATE TABLE new_{self.name} AS {self._select_new(db, rows)}")
             selects.append(f"FROM new_{self.name}")
-        return " UNION ALL ".join(selects)
+        elif rows:
+            selects.append(self._select_new(db, rows))
+        nulls = ", ".join(f'NULL::{kind} AS "{name}"' for name, kind in self.columns.items())
+        return " UNION ALL ".join(selects) or f"SELECT {nulls} WHERE false"
 
     def _select_new(self, db: DuckDBPyConnection, rows: Sequence[tuple[Any, ...]]) -> str:
         db.register("new_rows", self._arrow(rows))
@@ -230,7 +235,7 @@ class Table(Generic[Record]):
 
     def _arrow(self, rows: Sequence[tuple[Any, ...]]) -> ArrowTable:
         kinds = [str if kind is str else int for kind in self._types.values()]
-        columns: Iterable[Sequence[Any]] = zip(*rows, strict=True) if rows else repeat((), len(kinds))
+        columns = zip(*rows, strict=True)
         try:
             return ArrowTable(dict(zip(self._types, zip(kinds, columns, strict=True), strict=True)))
         except (OverflowError, TypeError) as error:
@@ -245,10 +250,19 @@ class Table(Generic[Record]):
 _starting = threading.Lock()
 
 
-def connect() -> DuckDBPyConnection:
+@contextmanager
+def connect() -> Iterator[DuckDBPyConnection]:
     """Open a connection with its own temporary tables. All share one DuckDB instance, because it is slow to start."""
     with _starting:
-        return _instance().cursor()
+        db = _instance().cursor()
+    try:
+        with db:
+            yield db
+    except RuntimeError as error:
+        # DuckDB replaces the exception of a signal handler with this error. That is almost always Ctrl-C.
+        if error.args == ("Query interrupted",):
+            raise KeyboardInterrupt from None
+        raise
 
 
 @cache

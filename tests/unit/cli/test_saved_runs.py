@@ -5,7 +5,10 @@ from __future__ import annotations
 import json
 import re
 import shlex
+import signal
 import socket
+import subprocess
+import sys
 from collections.abc import Callable
 from contextlib import contextmanager
 from dataclasses import fields
@@ -20,11 +23,12 @@ from rmqkit.artifacts.locate import LocationReport, ReplicaView, classify
 from rmqkit.checks import Thresholds, Verdict, judge
 from rmqkit.cli import runs
 from rmqkit.cli.options import RunOptions
-from rmqkit.cli.output import EXIT_FAILED, EXIT_INCONCLUSIVE, EXIT_OK, EXIT_USAGE
+from rmqkit.cli.output import EXIT_FAILED, EXIT_INCONCLUSIVE, EXIT_INTERRUPTED, EXIT_OK, EXIT_USAGE
 from rmqkit.faults import Kill, Pause, Schedule, Step
 from rmqkit.history import History, load_history, save_history
 from rmqkit.report import write_artifacts
 from rmqkit.spec.spec import ClusterSpec
+from rmqkit.waiting import Pending, wait_until
 
 RunRmqkit = Callable[..., tuple[int, str, str]]
 
@@ -289,6 +293,23 @@ def test_an_invalid_query_is_a_usage_error(run_rmqkit: RunRmqkit) -> None:
     code, _, err = run_rmqkit("sql", RECEIVED, "SELECT nothing FROM sends")
     assert code == EXIT_USAGE
     assert '"nothing" not found' in err
+
+
+def test_ctrl_c_stops_a_long_query(tmp_path: Path) -> None:
+    started = tmp_path / "started.csv"
+    endless = "SELECT count(*) FROM range(1000000000000) WHERE hash(range) = 0"
+    # A background job ignores SIGINT, and its children inherit that.
+    script = "import runpy, signal; signal.signal(signal.SIGINT, signal.default_int_handler); "
+    script += "runpy.run_module('rmqkit', run_name='__main__')"
+    command = [sys.executable, "-c", script, "sql", str(RECEIVED), f"COPY (SELECT 1) TO '{started}'; {endless}"]
+    with subprocess.Popen(command, stderr=subprocess.PIPE, text=True) as child:
+        try:
+            wait_until(lambda: started.exists() or Pending("no file"), label="the query has started", timeout_s=60)
+            child.send_signal(signal.SIGINT)
+            _, err = child.communicate(timeout=30)
+        finally:
+            child.kill()
+    assert child.returncode == EXIT_INTERRUPTED, err
 
 
 def test_details_name_a_client_without_a_name_and_count_in_the_singular(run_rmqkit: RunRmqkit) -> None:

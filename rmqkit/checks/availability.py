@@ -25,7 +25,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import asdict, astuple, dataclass, replace
 from typing import TYPE_CHECKING, Any
 
-from rmqkit.history import Event, History, driver_of, insert, open_database
+from rmqkit.history import Event, History, driver_of, execute, insert, open_database
 from rmqkit.history.history import (
     CAUGHT_UP,
     FAULT_UNDONE,
@@ -277,7 +277,7 @@ def _query_all_gaps(db: DuckDBPyConnection, *, min_s: float) -> list[AckGap]:
     parties = sorted(_parties(db).items())
     db.execute("CREATE OR REPLACE TEMP TABLE parties (party INTEGER, sender names, address names)")
     insert(db, "parties", [(party, *route) for party, (_, routes) in enumerate(parties) for route in routes])
-    rows = db.execute(_ACK_GAPS, {"min_ns": max(1, int(min_s * 1e9))}).fetchall()
+    rows = execute(db, _ACK_GAPS, {"min_ns": max(1, int(min_s * 1e9))})
     return [AckGap(*parties[party][0], *row) for party, *row in rows]
 
 

@@ -28,7 +28,7 @@ from rmqkit.checks.rules import (
     Thresholds,
 )
 from rmqkit.errors import plural, printable
-from rmqkit.history import History, QueryPool, Task, driver_of, open_database
+from rmqkit.history import History, QueryPool, Task, driver_of, execute, open_database
 
 if TYPE_CHECKING:
     from duckdb import DuckDBPyConnection
@@ -216,7 +216,7 @@ def _write_rows(db: DuckDBPyConnection, sql: str, thresholds: Thresholds) -> int
     values = {field.name: getattr(thresholds, field.name) for field in fields(thresholds)}  # asdict is slow
     values["delay_grace_ns"] = int(thresholds.delay_grace_s * 1e9)
     values["settle_ns"] = int(thresholds.settle_s * 1e9)
-    ((rows,),) = db.execute(sql, {name: value for name, value in values.items() if f"${name}" in sql}).fetchall()
+    ((rows,),) = execute(db, sql, {name: value for name, value in values.items() if f"${name}" in sql})
     return int(rows)
 
 

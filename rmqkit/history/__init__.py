@@ -19,7 +19,7 @@ from rmqkit.history.history import (
     SendRecord,
     driver_of,
 )
-from rmqkit.history.table import insert
+from rmqkit.history.table import execute, insert
 
 __all__ = [
     "COMMIT",
@@ -37,6 +37,7 @@ __all__ = [
     "SendRecord",
     "Task",
     "driver_of",
+    "execute",
     "export_jsonl",
     "insert",
     "load_history",

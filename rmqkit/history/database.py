@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Self, TypeVar
 
 from rmqkit.errors import MachineError, UsageError
 from rmqkit.history.history import COMMIT, HALF, ROLLBACK, History
-from rmqkit.history.table import JOINED_ID, connect, insert, reading_files
+from rmqkit.history.table import JOINED_ID, connect, execute, insert, reading_files
 from rmqkit.resources import temp_prefix
 from rmqkit.signals import signals_deferred
 
@@ -187,7 +187,7 @@ class QueryPool:
 
     def execute(self, sql: str) -> Task[Any]:
         """Submit a task that runs SQL statements."""
-        return self.submit(lambda db: db.execute(sql).fetchall())
+        return self.submit(execute, sql)
 
     def wait(self) -> None:
         """Wait for all tasks. Raises the error of a task as soon as it fails."""
@@ -265,14 +265,14 @@ def _load(history: History, db: DuckDBPyConnection, pool: QueryPool) -> None:
     pool.wait()
     ((width, stems),) = db.execute("SELECT max(width), count(*) FROM stems").fetchall()
     number = "BIGINT" if width * stems < _MAX_IDS else "HUGEINT"
-    db.execute(_TABLES.format(number=number))
+    execute(db, _TABLES.format(number=number))
     message = f"number * {width}::{number} + (id_number::{number} - lowest)"
     for statement in _INSERTS:
         pool.execute(statement.format(message=message, **selects))
     pool.execute(_ID_MACROS.format(number=number, width=width, stems=stems, joined_id=JOINED_ID))
     pool.submit(_insert_metadata, history)
     pool.wait()
-    several_topics, step = db.execute(_INSPECT_SQL).fetchone() or (False, None)
+    ((several_topics, step),) = execute(db, _INSPECT_SQL)
     if step is not None:
         hint = f"use {HALF}, {COMMIT} or {ROLLBACK}, or leave it empty"
         raise UsageError(f"a send has the unknown transaction step {step!r}", hint=hint)
@@ -287,7 +287,7 @@ def _create_names(db: DuckDBPyConnection, history: History, selects: Mapping[str
     other_names |= {name for record in history.consumers.values() for name in (record.consumer_group, *record.topics)}
     db.execute("CREATE TABLE other_names (name VARCHAR)")
     insert(db, "other_names", [(name,) for name in other_names])
-    db.execute(_NAMES.format(**selects))
+    execute(db, _NAMES.format(**selects))
 
 
 def _insert_metadata(db: DuckDBPyConnection, history: History) -> None:

@@ -24,7 +24,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, S
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from enum import IntEnum
-from functools import cache
+from functools import cache, lru_cache
 from itertools import accumulate
 from operator import attrgetter
 from pathlib import Path
@@ -35,7 +35,7 @@ from rmqkit.errors import MachineError, UsageError
 from rmqkit.resources import temp_prefix
 
 if TYPE_CHECKING:
-    from duckdb import DuckDBPyConnection
+    from duckdb import DuckDBPyConnection, Statement
 
 PART_ROWS = 1 << 16
 """A table writes its rows to a file when it has this many in memory."""
@@ -217,7 +217,7 @@ class Table(Generic[Record]):
             names = ", ".join(f'"{name}"' for name in self.columns)
             selects.append(f"SELECT {names} FROM {read_parquet_sql(*(part.path for part in parts))}")
         if rows and shared:
-            db.execute(f"CREATE TABLE new_{self.name} AS {self._select_new(db, rows)}")
+            execute(db, f"CREATE TABLE new_{self.name} AS {self._select_new(db, rows)}")
             selects.append(f"FROM new_{self.name}")
         elif rows:
             selects.append(self._select_new(db, rows))
@@ -278,6 +278,19 @@ def _instance() -> DuckDBPyConnection:
             "autoinstall_known_extensions": False,  # never wait for the internet
         }
     )
+
+
+def execute(db: DuckDBPyConnection, sql: str, parameters: object = None) -> list[tuple[Any, ...]]:
+    """Run SQL statements, and return the rows of the last one. If the same SQL is run again, it is not parsed again."""
+    for statement in _parse(sql):
+        db.execute(statement, parameters)
+    return db.fetchall()
+
+
+@lru_cache(maxsize=256)
+def _parse(sql: str) -> list[Statement]:
+    with connect() as db:
+        return db.extract_statements(sql)
 
 
 @contextmanager

@@ -24,7 +24,8 @@ from firewall import ports_towards
 from known_bug import BugFinding, BugStatus, raw_fault
 
 from rmqkit.checks import judge
-from rmqkit.cluster import Cluster, Peer
+from rmqkit.cluster import Cluster
+from rmqkit.cluster.peers import Peer
 from rmqkit.cluster.readiness import RESTART_AFTER_S
 from rmqkit.errors import NotReadyError
 from rmqkit.faults import CutNameServer, inject, kill_leader

@@ -9,11 +9,12 @@ from __future__ import annotations
 import os
 import signal
 import subprocess
+import sys
 import time
 from pathlib import Path
 
 import pytest
-from script_machine import BASE_IMAGES, LINGER, Machine
+from script_machine import BASE_IMAGES, LINGER, ROOT, Machine
 
 
 @pytest.fixture
@@ -250,3 +251,9 @@ def test_resources_of_other_runs_are_not_leftovers(machine: Machine) -> None:
     done = machine.ready().script("test", LEFT="theirs")
     assert list(machine.temp.glob("rmqkit-run-*"))
     assert done.returncode == 0, done.stdout
+
+
+def test_the_tests_that_only_run_with_all_can_be_imported() -> None:
+    command = [sys.executable, "-m", "pytest", "--collect-only", "--all", "tests/known_bugs", "tests/processes"]
+    result = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=120, check=False)
+    assert result.returncode == 0, result.stdout

@@ -68,8 +68,8 @@ def wait_registered_for(cluster: Cluster, leader: Peer, *, seconds: float) -> No
 
     def far() -> bool | Pending:
         up_s = time.time() - boot_ms / 1000
-        # Slightly more than ten seconds, because they count from the end of startup.
-        return (up_s > 12 and (up_s - 12) % 60 < 58 - seconds) or Pending(f"up for {up_s:.0f} s")
+        # The first one comes ten seconds after the end of startup, which can take ten more on a busy machine.
+        return (up_s > 20 and (up_s - 20) % 60 < 50 - seconds) or Pending(f"up for {up_s:.0f} s")
 
     wait_until(far, label=f"{leader} has just registered", timeout_s=90, interval_s=0.2)
 

@@ -7,6 +7,8 @@ request arrives late, it removes the successor, and clients have no broker until
 The test blocks the old leader's traffic to the NameServer until the successor is registered and working. TCP then
 delivers the request. Existing clients keep their route, so the test uses new clients.
 
+If a periodic registration of the old leader is delayed too, even 5.3.2 loses broker 0. The test avoids that case.
+
 Seen on 4.9.8:
     n2 was stopped; n1 was elected, and broker 0 of the NameServer, before its goodbye came
     n1 serves, but NameServer 127.0.0.1:21560 has no broker 0 (first seen at 6.2 s, last at 16.2 s)

@@ -218,10 +218,12 @@ def _parties(db: DuckDBPyConnection) -> dict[tuple[str, str], list[tuple[str, st
     targets = set(groups.values())
     if len(targets) > 1:
         targets = {groups[address] for _, address in routes if address in groups}
+    fallback_groups = targets or {_ALL_BROKERS}
     parties: dict[tuple[str, str], list[tuple[str, str]]] = {}
     for sender, address in routes:
         parties.setdefault(("client", sender or UNNAMED_CLIENT), []).append((sender, address))
-        for group in [groups[address]] if groups.get(address) else targets or [_ALL_BROKERS]:
+        own_group = groups.get(address)
+        for group in [own_group] if own_group else fallback_groups:
             parties.setdefault(("group", group), []).append((sender, address))
     return parties
 

@@ -142,14 +142,14 @@ def _evaluate_rules(
     history: History, db: DuckDBPyConnection, pool: QueryPool, thresholds: Thresholds, *, all_examples: bool = False
 ) -> tuple[dict[str, int], dict[Severity, list[Finding]]]:
     """Return the verdict's counts and the findings of all rules."""
-    tables = dict.fromkeys(re.findall(r"CREATE (?:MACRO|VIEW) (\w+)", MACROS), pool.execute(MACROS))
-    tables["faults"] = pool.submit(insert_faults, history.fault_events)
-    tables["committed_offsets"] = pool.submit(lambda _db: history.offset_count)
+    tasks = dict.fromkeys(re.findall(r"CREATE (?:MACRO|VIEW) (\w+)", MACROS), pool.execute(MACROS))
+    tasks["faults"] = pool.submit(insert_faults, history.fault_events)
+    tasks["committed_offsets"] = pool.submit(lambda _db: history.offset_count)
     for table in TABLES:
-        inputs = _inputs(f"{table.name} {table.sql}", tables)
-        tables[table.name] = pool.submit(_fill_table, table, inputs, thresholds)
+        inputs = _inputs(f"{table.name} {table.sql}", tasks)
+        tasks[table.name] = pool.submit(_fill_table, table, inputs, thresholds)
     results = [
-        pool.submit(_run_rule, rule, _inputs(rule.sql, tables), thresholds, all_examples=all_examples) for rule in RULES
+        pool.submit(_run_rule, rule, _inputs(rule.sql, tasks), thresholds, all_examples=all_examples) for rule in RULES
     ]
     pool.wait()
     counts = _counts(history, db)
@@ -168,10 +168,10 @@ def _evaluate_rules(
     return counts, findings
 
 
-def _inputs(sql: str, tables: _Inputs) -> _Inputs:
-    """Return the tables, views and macros that a query names."""
-    words = set(re.findall(r"\w+", re.sub("--.*", "", sql)))
-    return {name: task for name, task in tables.items() if name in words}
+def _inputs(sql: str, tasks: _Inputs) -> _Inputs:
+    """Return the tasks that create the tables, views and macros in a query."""
+    identifiers = set(re.findall(r"\w+", re.sub("--.*", "", sql)))
+    return {name: task for name, task in tasks.items() if name in identifiers}
 
 
 def _should_run(inputs: _Inputs, *, needs_rows_in: str) -> bool:

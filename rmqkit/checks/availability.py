@@ -188,7 +188,7 @@ def ack_gaps(history: History, *, min_s: float = 1.0) -> tuple[AckGap, ...]:
 
 def query_ack_gaps(db: DuckDBPyConnection, *, min_s: float = 1.0) -> tuple[AckGap, ...]:
     """Return the gaps of an open database, as :func:`ack_gaps` does."""
-    gaps = _query_all_gaps(db, min_s=min_s)
+    gaps = _query_gaps(db, ("client", "group"), min_s=min_s)
     result: list[AckGap] = []
     for _, driver_gaps in sorted(_group_by_driver(gaps).items()):
         # A client that was not served again is always reported, even if others had longer gaps.
@@ -199,7 +199,7 @@ def query_ack_gaps(db: DuckDBPyConnection, *, min_s: float = 1.0) -> tuple[AckGa
 
 def query_client_ack_gaps(db: DuckDBPyConnection, *, min_s: float = 1.0) -> dict[str, list[AckGap]]:
     """Return every gap of each driver's clients, including those that overlap a longer one."""
-    return _group_by_driver(_query_all_gaps(db, min_s=min_s))
+    return _group_by_driver(_query_gaps(db, ("client",), min_s=min_s))
 
 
 def _group_by_driver(gaps: Iterable[AckGap]) -> dict[str, list[AckGap]]:
@@ -274,9 +274,9 @@ ORDER BY party, since_ns
 """``party`` is the index of a client or group. The other columns are the fields of :class:`AckGap` after ``name``."""
 
 
-def _query_all_gaps(db: DuckDBPyConnection, *, min_s: float) -> list[AckGap]:
-    """Return the gaps of all clients and groups, by kind, name and time."""
-    parties = sorted(_parties(db).items())
+def _query_gaps(db: DuckDBPyConnection, kinds: Sequence[str], *, min_s: float) -> list[AckGap]:
+    """Return all gaps of these kinds, sorted by kind, name and time."""
+    parties = sorted(((kind, name), routes) for (kind, name), routes in _parties(db).items() if kind in kinds)
     db.execute("CREATE OR REPLACE TEMP TABLE parties (party INTEGER, sender names, address names)")
     insert(db, "parties", [(party, *route) for party, (_, routes) in enumerate(parties) for route in routes])
     rows = execute(db, _ACK_GAPS, {"min_ns": max(1, int(min_s * 1e9))})

@@ -163,7 +163,7 @@ TABLES = (
         -- Every replica that was read. ``complete``: it was read to its end; NULL if that was not recorded.
         -- ``began_ns``: when it was first asked for a topic. A ``replica_mask`` is the sum of some ``bit`` values.
         SELECT replica, reached_end AS complete, reason, began_ns, row_number() OVER (ORDER BY replica) - 1 AS number,
-          1::HUGEINT << number AS bit
+          1::mask << number AS bit
         FROM (SELECT DISTINCT replica FROM reads UNION SELECT replica FROM readers UNION SELECT replica FROM ranges)
         LEFT JOIN readers USING (replica)
         LEFT JOIN (SELECT replica, min(asked_ns) AS began_ns
@@ -182,10 +182,13 @@ TABLES = (
         """,
     ),
     DerivedTable(
-        "delivery_counts",
+        "delayed_messages",
         """
-        -- What each consumer group received, and how often.
-        SELECT consumer_group, message, count(*) AS times, min(at_ns) AS first_ns FROM receives GROUP BY ALL
+        -- Each message that may have been stored with a delay. It is due at ``due_ns`` if it was acknowledged, and its
+        -- last copy at ``last_due_ns``.
+        SELECT message, min(due_ns) FILTER (stored) AS due_ns, max(due_ns) AS last_due_ns
+        FROM send_effects SEMI JOIN (FROM send_effects WHERE delay_ms <> 0 AND NOT refused) USING (message)
+        WHERE NOT refused GROUP BY message
         """,
     ),
     DerivedTable(
@@ -194,29 +197,41 @@ TABLES = (
         -- Each message of this run, with its times and the replicas that have it. ``acknowledged``: it must exist.
         -- ``possible``: it may exist. ``attempts``: how many copies of it may exist.
         WITH expected AS (
-          SELECT message, true AS sent, bool_or(stored) AS acknowledged,
-            count(*) FILTER (transaction = 'commit' AND outcome <> 'REFUSED') AS commits,
-            commits = 0 AND bool_or(transaction = 'rollback' AND outcome = 'ACKNOWLEDGED') AS rolled_back,
-            bool_or(maybe) AND NOT rolled_back AS possible,
-            coalesce(sum(attempts) FILTER ((stored OR maybe) AND transaction IN ('', 'half')), 0)
-              + greatest(commits - 1, 0) AS attempts,
-            bool_or(NOT refused AND delay_ms <> 0) AS delayed,
-            min(end_ns) FILTER (stored) AS acked_ns, min(due_ns) FILTER (stored) AS due_ns,
-            max(due_ns) FILTER (NOT refused) AS last_due_ns,
+          SELECT message, min(end_ns) FILTER (stored) AS acked_ns, bool_or(maybe) AS maybe,
+            sum(if((stored OR maybe) AND transaction IN ('', 'half'), attempts, 0)) AS attempts,
             min(start_ns + delay_ns - tolerance_ns(delay_ns)) FILTER (NOT refused) AS soonest_ns
           FROM send_effects GROUP BY message),
+        decisions AS (
+          SELECT message, count(*) FILTER (transaction = 'commit' AND outcome <> 'REFUSED') AS commits,
+            commits = 0 AND bool_or(transaction = 'rollback' AND outcome = 'ACKNOWLEDGED') AS rolled_back
+          FROM sends WHERE transaction IN ('commit', 'rollback') GROUP BY message),
         found AS (
           SELECT message, bit_or(replica_mask) AS replica_mask, count(*) AS copies FROM locations
           WHERE message <> 0 AND on_any_replica(replica_mask) GROUP BY message)
-        FROM expected LEFT JOIN found USING (message)
+        SELECT message, true AS sent, acked_ns IS NOT NULL AS acknowledged, rolled_back IS TRUE AS rolled_back,
+          maybe AND rolled_back IS NOT TRUE AS possible, attempts + greatest(commits - 1, 0) AS attempts,
+          acked_ns, soonest_ns, replica_mask, copies
+        FROM expected LEFT JOIN decisions USING (message) LEFT JOIN found USING (message)
+        """,
+    ),
+    DerivedTable(
+        "deliveries",
+        """
+        -- Each message that a consumer group received. ``early``: before it could have existed. ``again``: more often
+        -- than it was sent.
+        SELECT consumer_group, message, sent IS TRUE AS sent, acknowledged,
+          coalesce(first_ns < soonest_ns, false) AS early, message <> 0 AND times > greatest(1, attempts) AS again
+        FROM (SELECT consumer_group, message, count(*) AS times, min(at_ns) AS first_ns FROM receives GROUP BY ALL)
+        LEFT JOIN messages USING (message)
         """,
     ),
     DerivedTable(
         "never_sent",
         """
         -- Messages with an id but without a send: a row for each position, and for each group that received one.
-        FROM (SELECT message, replica_mask FROM locations WHERE on_any_replica(replica_mask)
-          UNION ALL SELECT message, NULL FROM delivery_counts) ANTI JOIN messages USING (message)
+        FROM (SELECT message, replica_mask FROM locations ANTI JOIN messages USING (message)
+          WHERE on_any_replica(replica_mask)
+          UNION ALL SELECT message, NULL FROM deliveries WHERE NOT sent)
         WHERE message <> 0 AND message < ids()
         """,
     ),
@@ -224,8 +239,7 @@ TABLES = (
         "messages",
         """
         -- Adds the messages that were never sent, but have an id of this run.
-        SELECT message, false AS sent, false AS acknowledged, false AS possible,
-          false AS rolled_back, 0 AS attempts, false AS delayed,
+        SELECT message, false AS sent, false AS acknowledged, false AS possible, false AS rolled_back, 0 AS attempts,
           bit_or(replica_mask) AS replica_mask, count(replica_mask) AS copies
         FROM never_sent WHERE EXISTS (FROM id_prefixes WHERE starts_with(message_id(message), prefix)) GROUP BY message
         """,
@@ -256,12 +270,13 @@ TABLES = (
         """,
     ),
     DerivedTable(
-        "not_received",
+        "groups_behind",
         """
-        -- Each acknowledged message that a drained consumer group never received.
-        SELECT consumer_group, topics, at_ns AS ended_ns, m.*
-        FROM (FROM consumer_ends WHERE drained) CROSS JOIN (FROM messages WHERE acknowledged) m
-        ANTI JOIN delivery_counts USING (consumer_group, message)
+        -- The drained consumer groups that received fewer of the acknowledged messages than there are.
+        SELECT consumer_group, topics, at_ns AS ended_ns FROM consumer_ends
+        LEFT JOIN (SELECT consumer_group, count(*) AS received FROM deliveries WHERE acknowledged GROUP BY ALL)
+          USING (consumer_group)
+        WHERE drained AND coalesce(received, 0) < (SELECT count(*) FROM messages WHERE acknowledged)
         """,
     ),
     DerivedTable(
@@ -296,12 +311,12 @@ TABLES = (
             WHEN deleted THEN 'trimmed'
             WHEN complete IS NOT TRUE THEN 'not-read'
             WHEN deleted IS NULL AND p.message IS NOT NULL THEN 'possibly-trimmed'
-            WHEN NOT delayed THEN 'acknowledged-lost'
+            WHEN d.message IS NULL THEN 'acknowledged-lost'
             WHEN due_ns > coalesce(nullif(began_ns, 0) - $delay_grace_ns, -1) THEN 'delayed-pending'
             ELSE 'delayed-lost' END AS why,
           why NOT IN ('not-asked', 'read-too-early') AND coalesce(deleted, p.message IS NOT NULL) AS trimmed
         FROM not_on_replica LEFT JOIN in_time USING (replica, message) LEFT JOIN deletions USING (replica, message)
-        LEFT JOIN perhaps_deleted p USING (replica, message)
+        LEFT JOIN perhaps_deleted p USING (replica, message) LEFT JOIN delayed_messages d USING (message)
         """,
         needs_rows_in="not_on_replica",
     ),
@@ -312,14 +327,15 @@ TABLES = (
         SELECT 'never received by ' || consumer_group AS label, consumer_group AS owner, message, CASE
             WHEN message IN (SELECT message FROM missing WHERE trimmed) THEN 'trimmed-before-delivery'
             WHEN ended_ns > 0 AND acked_ns > ended_ns THEN 'group-ended-early'
-            WHEN NOT delayed THEN 'consumer-lost'
+            WHEN d.message IS NULL THEN 'consumer-lost'
             WHEN due_ns > coalesce(nullif(ended_ns, 0) - $delay_grace_ns, -1) THEN 'delayed-pending'
             ELSE 'delayed-lost' END AS why, false AS trimmed
-        FROM not_received m
+        FROM groups_behind CROSS JOIN (FROM messages WHERE acknowledged) m
+        ANTI JOIN deliveries USING (consumer_group, message) LEFT JOIN delayed_messages d USING (message)
         WHERE len(topics) = 0
           OR EXISTS (FROM send_effects s WHERE s.message = m.message AND stored AND s.topic IN topics)
         """,
-        needs_rows_in="not_received",
+        needs_rows_in="groups_behind",
     ),
     DerivedTable(
         "damaged_reads",
@@ -345,32 +361,31 @@ TABLES = (
         """
         -- Positions with several ``messages``, or where one replica that was read to its end has a message and another
         -- has none. ``mask_here``: the replicas that have a message there.
-        SELECT topic, queue, queue_offset, any_value(message) AS message, count(*) AS messages,
-          bit_or(replica_mask) & complete AS mask_here
-        FROM locations, (SELECT bit_or(bit) AS complete FROM replicas WHERE complete)
-        GROUP BY topic, queue, queue_offset, complete
-        HAVING count(*) > 1
-          OR on_any_replica(bit_or(replica_mask) & complete) AND bit_or(replica_mask) & complete <> complete
+        WITH positions AS (
+          SELECT topic, queue, queue_offset, min(message) AS message, count(*) AS messages,
+            bit_or(replica_mask) AS replica_mask
+          FROM locations GROUP BY ALL)
+        SELECT topic, queue, queue_offset, message, messages, replica_mask & complete AS mask_here
+        FROM positions, (SELECT bit_or(bit) AS complete FROM replicas WHERE complete)
+        WHERE messages > 1 OR mask_here NOT IN (0, complete)
         """,
     ),
     DerivedTable(
         "unexpected_deliveries",
         """
-        -- Messages that a consumer group received before they could have existed (``early``), or more often than they
-        -- were sent; and whether several of its members received them.
-        WITH unexpected AS (
-          SELECT consumer_group, message, delayed, coalesce(first_ns < soonest_ns, false) AS early,
-            message <> 0 AND times > greatest(1, attempts) AS again
-          FROM delivery_counts JOIN messages USING (message) WHERE early OR again)
-        SELECT unexpected.*, min(consumer) <> max(consumer) AS by_several
-        FROM unexpected JOIN receives USING (consumer_group, message) GROUP BY ALL
+        -- The messages of this run that a consumer group received early or again. ``by_several``: several of its
+        -- members received them.
+        SELECT consumer_group, message, early, again, message IN (SELECT message FROM delayed_messages) AS delayed,
+          min(consumer) <> max(consumer) AS by_several
+        FROM (FROM deliveries WHERE early OR again) SEMI JOIN messages USING (message)
+        JOIN receives USING (consumer_group, message) GROUP BY ALL
         """,
     ),
     DerivedTable(
         "received_not_stored",
         """
         -- Messages of unknown outcome that a consumer group received, and that no replica has.
-        SELECT DISTINCT message FROM messages JOIN delivery_counts USING (message)
+        SELECT message FROM messages SEMI JOIN deliveries USING (message)
         WHERE possible AND NOT acknowledged AND NOT on_any_replica(replica_mask)
         """,
     ),
@@ -396,7 +411,7 @@ TABLES = (
           FROM sends WHERE transaction <> '' GROUP BY message)
         SELECT message, decided AND NOT EXISTS (FROM ranges WHERE first_offset > 0)
             AND half_ns + $settle_ns <= (SELECT coalesce(min(began_ns), 0) FROM replicas) AS overdue
-        FROM halves JOIN messages USING (message) ANTI JOIN delivery_counts USING (message)
+        FROM halves JOIN messages USING (message) ANTI JOIN deliveries USING (message)
         WHERE half_ns IS NOT NULL AND NOT settled AND NOT on_any_replica(replica_mask)
         """,
     ),
@@ -530,7 +545,7 @@ RULES = (
         seen AS (
           SELECT 'found' AS label, * FROM impossible WHERE on_any_replica(replica_mask)
           UNION ALL
-          SELECT 'received by ' || consumer_group, impossible.* FROM impossible JOIN delivery_counts USING (message))
+          SELECT 'received by ' || consumer_group, impossible.* FROM impossible JOIN deliveries USING (message))
         SELECT format('{} that should not exist ({} never sent, {} refused, {} rolled back)', label,
           count(*) FILTER (NOT sent) OVER same, count(*) FILTER (sent AND NOT rolled_back) OVER same,
           count(*) FILTER (rolled_back) OVER same) AS about, message
@@ -564,10 +579,10 @@ RULES = (
           SELECT topic, queue, queue_offset, replica
           FROM (FROM divergent_offsets WHERE messages = 1) u
           JOIN (FROM replicas WHERE complete) r ON NOT in_mask(mask_here, number)
-          LEFT JOIN queue_ranges h USING (replica, topic, queue) LEFT JOIN messages m USING (message)
+          LEFT JOIN queue_ranges h USING (replica, topic, queue) LEFT JOIN delayed_messages USING (message)
           WHERE (replica, message) NOT IN (SELECT (owner, message) FROM missing)
             AND NOT is_trimmed(queue_offset, first_offset)
-            AND NOT coalesce(delayed AND last_due_ns > coalesce(nullif(began_ns, 0) - $delay_grace_ns, -1), false)
+            AND NOT coalesce(last_due_ns > coalesce(nullif(began_ns, 0) - $delay_grace_ns, -1), false)
             AND (h.end_offset IS NULL OR queue_offset < h.end_offset OR EXISTS (
               FROM (FROM replicas WHERE complete) o
               LEFT JOIN ranges e ON (e.replica, e.topic, e.queue) = (o.replica, u.topic, u.queue)
@@ -1013,7 +1028,7 @@ RULES = (
         SELECT concat_ws(': ', consumer_group || ' was not drained', nullif(reason, '')) AS about
         FROM consumer_ends WHERE NOT drained
         UNION
-        SELECT 'it is unknown whether ' || consumer_group || ' was drained' FROM delivery_counts
+        SELECT 'it is unknown whether ' || consumer_group || ' was drained' FROM deliveries
         WHERE consumer_group NOT IN (SELECT consumer_group FROM consumer_ends)
         """,
         text="{about}",

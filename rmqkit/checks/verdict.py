@@ -37,6 +37,8 @@ _Inputs = Mapping[str, Task[Any]]
 """The tasks that create tables, views and macros, by their names. The result for a table is its number of rows."""
 
 _MAX_SHOWN = 10
+_PARALLEL_ROWS = 500_000
+"""A larger history is judged by one query at a time, because each query already uses all cores and much memory."""
 _COMPARES_REPLICAS = {rule.kind for rule in RULES if rule.compares_replicas}
 
 LOST = frozenset(rule.kind for rule in RULES if rule.finds_lost)
@@ -108,7 +110,7 @@ def judge(history: History, thresholds: Thresholds | None = None) -> Verdict:
     bound_s = thresholds.max_outage_s
     # Gaps above the limit are always listed, even if they are shorter than min_window_s.
     min_s = min(thresholds.min_window_s, bound_s) if bound_s > 0 else thresholds.min_window_s
-    with open_database(history) as db, QueryPool(history, db) as pool:
+    with open_database(history) as db, QueryPool(db, parallel=history.row_count <= _PARALLEL_ROWS) as pool:
         pending_gaps = pool.submit(query_ack_gaps, min_s=min_s)
         counts, findings = _evaluate_rules(history, db, pool, thresholds)
     ack_gaps = pending_gaps.result()
@@ -129,7 +131,7 @@ def lost_ids(history: History, thresholds: Thresholds | None = None) -> tuple[st
     This takes as long as ``judge``.
     """
     thresholds = thresholds or Thresholds()
-    with open_database(history) as db, QueryPool(history, db) as pool:
+    with open_database(history) as db, QueryPool(db, parallel=history.row_count <= _PARALLEL_ROWS) as pool:
         _, findings = _evaluate_rules(history, db, pool, thresholds, all_examples=True)
     return tuple(
         sorted(

@@ -67,6 +67,8 @@ CREATE TABLE readers (replica names, reached_end BOOLEAN, reason VARCHAR);
 CREATE TABLE consumer_ends (consumer_group names, drained BOOLEAN, topics names[], reason VARCHAR, at_ns BIGINT);
 CREATE TABLE brokers (address names, broker_group VARCHAR);
 CREATE TABLE id_prefixes (prefix VARCHAR);
+-- An integer with a bit for each replica. There are never more replicas than names.
+CREATE TYPE mask AS {mask};
 """
 
 _ID_MACROS = """
@@ -117,10 +119,10 @@ UPDATE receives SET message = receives.message + number * ids()
 
 _MAX_IDS = 1 << 53
 """Above this many ids, message numbers have 128 bits. With 64 bits the verdict takes less time and memory."""
+_MASK_BITS = 63
+"""The bits of a BIGINT without its sign."""
 _IN_MEMORY_ROWS = 6_000_000
 """The tables of a larger history are in a temporary file, where they are compressed."""
-_PARALLEL_ROWS = 500_000
-"""A larger history is queried by one task at a time, because each query already uses all cores and much memory."""
 _THREADS = 4
 _POLL_INTERVAL_S = 0.05
 _names = count()
@@ -143,14 +145,14 @@ def open_database(history: History) -> Iterator[DuckDBPyConnection]:
         with ExitStack() as stack:
             db = stack.enter_context(connect())
             path = ":memory:"
-            if _row_count(history) > _IN_MEMORY_ROWS:
+            if history.row_count > _IN_MEMORY_ROWS:
                 path = str(
                     Path(stack.enter_context(tempfile.TemporaryDirectory(prefix=temp_prefix()))) / "history.duckdb"
                 )
             name = f"history_{next(_names)}"
             stack.callback(db.execute, f"USE memory; DETACH DATABASE IF EXISTS {name}")
             db.execute(f"ATTACH '{path}' AS {name}; CREATE SCHEMA {name}.internal; USE {name}.internal")
-            with reading_files(), QueryPool(history, db) as pool:
+            with reading_files(), QueryPool(db) as pool:
                 _load(history, db, pool)
             yield db
     except (duckdb.IOException, duckdb.OutOfMemoryException) as error:
@@ -161,15 +163,16 @@ def open_database(history: History) -> Iterator[DuckDBPyConnection]:
 class QueryPool:
     """Runs tasks in parallel on the open database of a history. Leaving the ``with`` block cancels unfinished tasks.
 
-    DuckDB plans each query on one core, and for a small history, planning takes longer than running the query.
+    DuckDB plans each query on one core, and for a small history, planning takes longer than running the query. Without
+    ``parallel``, the tasks run one at a time.
 
     Call :meth:`wait` before reading the result of a task outside the pool. It defers Ctrl-C to a safe moment, because
     a KeyboardInterrupt inside ``concurrent.futures`` can leave a lock held and block the threads forever.
     """
 
-    def __init__(self, history: History, db: DuckDBPyConnection) -> None:
+    def __init__(self, db: DuckDBPyConnection, *, parallel: bool = True) -> None:
         ((self._database,),) = db.execute("SELECT current_database()").fetchall()
-        self._executor = ThreadPoolExecutor(_THREADS if _row_count(history) <= _PARALLEL_ROWS else 1, "rmqkit-query")
+        self._executor = ThreadPoolExecutor(_THREADS if parallel else 1, "rmqkit-query")
         self._connections: dict[int, DuckDBPyConnection] = {}
         self._cleanup = ExitStack()
         self._tasks: list[Task[Any]] = []
@@ -236,7 +239,7 @@ def query(history: History, sql: str) -> tuple[list[str], list[tuple[Any, ...]]]
         return [column[0] for column in db.description or ()], rows
 
     # In the main thread, Ctrl-C does not always stop a long query.
-    with open_database(history) as db, QueryPool(history, db) as pool:
+    with open_database(history) as db, QueryPool(db) as pool:
         task = pool.submit(run)
         pool.wait()
     return task.result()
@@ -251,10 +254,6 @@ def _publish(db: DuckDBPyConnection) -> None:
         db.execute(f"CREATE VIEW {name} AS SELECT {columns} FROM internal.{name}")
 
 
-def _row_count(history: History) -> int:
-    return sum(map(len, history.tables))
-
-
 def _load(history: History, db: DuckDBPyConnection, pool: QueryPool) -> None:
     """Create the tables of a history."""
     pending = {table.name: pool.submit(table.select, shared=True) for table in history.tables}
@@ -263,9 +262,9 @@ def _load(history: History, db: DuckDBPyConnection, pool: QueryPool) -> None:
     pool.execute(_STEMS.format(**selects))
     pool.submit(_create_names, history, selects)
     pool.wait()
-    ((width, stems),) = db.execute("SELECT max(width), count(*) FROM stems").fetchall()
+    ((width, stems, names),) = execute(db, "SELECT max(width), count(*), len(enum_range(NULL::names)) FROM stems")
     number = "BIGINT" if width * stems < _MAX_IDS else "HUGEINT"
-    execute(db, _TABLES.format(number=number))
+    execute(db, _TABLES.format(number=number, mask="BIGINT" if names <= _MASK_BITS else "HUGEINT"))
     message = f"number * {width}::{number} + (id_number::{number} - lowest)"
     for statement in _INSERTS:
         pool.execute(statement.format(message=message, **selects))

@@ -372,6 +372,11 @@ class History:
     # -- Reading
 
     @property
+    def row_count(self) -> int:
+        """The number of sends, reads, deliveries and committed offsets together."""
+        return sum(map(len, self.tables))
+
+    @property
     def send_count(self) -> int:
         return len(self._sends)
 

@@ -52,6 +52,16 @@ def test_messages_acknowledged_after_a_replica_was_read_are_not_lost() -> None:
     ]
 
 
+@pytest.mark.parametrize("count", [55, 64, 100])
+def test_a_loss_is_found_on_the_last_of_many_replicas(count: int) -> None:
+    *others, last = names = [f"n{number:03}" for number in range(count)]
+    run = replace(plain_run(), reads=[], readers=dict.fromkeys(names, True))
+    history = asked(asked(run.history(), TOPIC, *log_of(run), by=others), TOPIC, *log_of(run)[:-1], by=[last])
+    assert [finding.text for finding in judge(history, ENOUGH).violations] == [
+        f"acknowledged-lost: {last} lacks 1 of 10 acknowledged messages"
+    ]
+
+
 def test_a_late_retry_need_not_be_on_a_replica_read_before() -> None:
     """The unanswered attempt was stored and the retry was acknowledged, so the message is stored twice."""
     run = plain_run()

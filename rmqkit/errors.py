@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import sys
 from collections.abc import Sequence
 
 _CONTROL = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f]")
@@ -201,6 +202,15 @@ class StoppedError(RmqkitError):
 
 class FaultError(RmqkitError):
     """A fault could not be injected, had no effect, or could not be reverted."""
+
+
+def check_platform() -> None:
+    """Raise MachineError on Windows."""
+    if sys.platform == "win32":
+        raise MachineError(
+            "rmqkit does not run natively on Windows",
+            hint="run it in WSL 2, and turn on Docker Desktop's WSL integration for that distribution",
+        )
 
 
 def error_summary(error: BaseException) -> str:

@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from rmqkit.errors import MachineError, UsageError
+from rmqkit.errors import UsageError
 
 DEFAULT_VERSION = "store_with_dledger"
 """RocketMQ's development branch of DLedger mode. If its Git repository cannot be reached, release 4.5.1 is built."""
@@ -27,15 +26,6 @@ DEFAULT_ACKED = 100
 """How many sends must be acknowledged before the fault of a drill, and again after it."""
 DEFAULT_HOLD_S = 20.0
 """How long each fault of a matrix lasts: a frozen leader is replaced after 13 s."""
-
-
-def check_platform() -> None:
-    """Raise MachineError on Windows."""
-    if sys.platform == "win32":
-        raise MachineError(
-            "rmqkit does not run natively on Windows",
-            hint="run it in WSL 2, and turn on Docker Desktop's WSL integration for that distribution",
-        )
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -8,19 +8,23 @@ import sys
 import traceback
 from collections.abc import Sequence
 
-from rmqkit.cli.output import EXIT_BUG, EXIT_INTERRUPTED, EXIT_USAGE, exit_code, say
-from rmqkit.errors import RmqkitError
-from rmqkit.settings import check_platform
+from rmqkit.cli.commands import HELP_OPTIONS, help_page
+from rmqkit.cli.output import EXIT_BUG, EXIT_INTERRUPTED, EXIT_OK, EXIT_USAGE, exit_code, say, show
+from rmqkit.errors import RmqkitError, check_platform
 
 
 def main(argv: Sequence[str] | None = None) -> int:
     """Run one command and return its exit code. A traceback is only shown for a bug."""
     _print_in_any_encoding()
+    arguments = list(sys.argv[1:] if argv is None else argv)
     try:
         check_platform()
+        if len(arguments) == 1 and arguments[0] in HELP_OPTIONS:
+            show([help_page()])
+            return EXIT_OK
         from rmqkit.cli.app import run  # noqa: PLC0415 - takes a moment, in which Ctrl-C must not end in a traceback
 
-        return run(list(sys.argv[1:] if argv is None else argv))
+        return run(arguments)
     except KeyboardInterrupt:
         say("rmqkit: interrupted; everything that this command had started was removed")
         return EXIT_INTERRUPTED

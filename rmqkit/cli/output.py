@@ -26,8 +26,7 @@ EXIT_CLUSTER = 5
 EXIT_BUG = 70  # EX_SOFTWARE of sysexits.h
 EXIT_INTERRUPTED = 130
 
-# click does not rewrap a paragraph that begins with \b.
-EXIT_CODES = """\b
+EXIT_CODES = """\
 Exit codes:
   0    success, healthy or PASSED
   1    unhealthy or FAILED
@@ -75,9 +74,7 @@ def live(name: str) -> Iterator[Callable[[str], None]]:
 
 def show(lines: Sequence[str]) -> bool:
     """Print lines on standard output, wrapped if it is a terminal. Returns False if the reader has closed the pipe."""
-    if width := terminal_width():
-        lines = [part for text in lines for line in printable(text).split("\n") for part in wrap_line(line, width)]
-    return show_unwrapped(lines)
+    return show_unwrapped(wrap_lines(lines))
 
 
 def show_unwrapped(lines: Sequence[str]) -> bool:
@@ -102,6 +99,13 @@ def show_json(answer: object) -> None:
 def terminal_width() -> int | None:
     """Return the width of standard output in columns, or None if it is not a terminal."""
     return max(shutil.get_terminal_size().columns, 20) if sys.stdout.isatty() else None
+
+
+def wrap_lines(lines: Sequence[str]) -> Sequence[str]:
+    """Wrap lines at the width of standard output, if it is a terminal."""
+    if width := terminal_width():
+        return [part for text in lines for line in printable(text).split("\n") for part in wrap_line(line, width)]
+    return lines
 
 
 def wrap_line(line: str, width: int) -> list[str]:

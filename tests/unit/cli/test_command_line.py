@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import os
 import re
+import subprocess
+import sys
 from collections.abc import Callable, Sequence
 from contextlib import nullcontext
 from pathlib import Path
@@ -14,7 +16,8 @@ import typer
 
 from rmqkit import __version__
 from rmqkit.cli import main, output
-from rmqkit.cli.app import COMMANDS
+from rmqkit.cli.app import app
+from rmqkit.cli.commands import COMMANDS
 from rmqkit.cli.options import duration
 from rmqkit.cli.output import EXIT_BUG, EXIT_CLUSTER, EXIT_INTERRUPTED, EXIT_MACHINE, EXIT_OK, EXIT_USAGE, exit_code
 from rmqkit.cli.status import choose_cluster
@@ -66,6 +69,21 @@ def test_every_command_has_help(run_rmqkit: Callable[..., Result], command: str)
     assert f" {command} [OPTIONS]" in out
     undocumented = [line for line in out.splitlines() if line.strip().startswith("--") and len(line.split()) < 2]
     assert not undocumented
+
+
+def test_the_help_lists_every_command_and_option(run_rmqkit: Callable[..., Result]) -> None:
+    code, out, err = run_rmqkit("--help")
+    assert (code, err) == (EXIT_OK, "")
+    options = [option for parameter in typer.main.get_command(app).params for option in parameter.opts]
+    assert re.findall(r"^  ([a-z-]+)  ", out, re.MULTILINE) == [*options, *NAMES]
+    assert max(map(len, out.splitlines())) <= 80
+    assert run_rmqkit("-h", "drill") == (EXIT_OK, out, "")
+    assert run_rmqkit() == (EXIT_USAGE, "", out)
+
+
+def test_the_help_does_not_wait_for_typer_to_be_imported() -> None:
+    script = "import sys; from rmqkit.cli import main; main(['--help']); sys.exit('typer' in sys.modules)"
+    subprocess.run([sys.executable, "-c", script], check=True, capture_output=True, timeout=60)
 
 
 def test_the_help_lists_the_exit_codes(run_rmqkit: Callable[..., Result]) -> None:

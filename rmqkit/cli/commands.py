@@ -1,0 +1,81 @@
+"""The table of commands, and the page that ``rmqkit --help`` prints.
+
+To add a command, write a function whose parameters are its options (``options`` has those that several commands share),
+and add a line to :data:`COMMANDS`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Final, NamedTuple
+
+from rmqkit.cli.output import EXIT_CODES
+
+HELP_OPTIONS: Final = ("-h", "--help")
+
+
+class Subcommand(NamedTuple):
+    """A command: the ``function`` of that name in ``rmqkit.cli.<module>``.
+
+    Its help begins with ``summary``, followed by the function's docstring.
+    """
+
+    module: str
+    function: str
+    summary: str
+
+
+COMMANDS: Final[Mapping[str, Mapping[str, Subcommand]]] = {
+    "Test a failover": {
+        "drill": Subcommand("runs", "drill", "Start a cluster, kill its leader and check for lost messages."),
+        "chaos": Subcommand("runs", "chaos", "Inject random faults and check for lost messages."),
+        "matrix": Subcommand("matrix", "matrix", "Compare versions or replication modes under the same faults."),
+    },
+    "Run a cluster": {
+        "up": Subcommand("clusters", "up", "Start a cluster on this machine."),
+        "status": Subcommand("status", "status", "Show brokers, the leader and the health of a cluster."),
+        "logs": Subcommand("clusters", "logs", "Print the logs of a cluster."),
+        "create-topic": Subcommand("clusters", "create_topic", "Create a topic, or change its number of queues."),
+        "kill-leader": Subcommand("clusters", "kill_leader", "Kill the leader of a cluster and time the failover."),
+        "load": Subcommand("load", "app", "Generate load, and count acknowledged and failed sends."),
+        "down": Subcommand("clusters", "down", "Stop and remove a cluster."),
+        "build": Subcommand("clusters", "build", "Build a RocketMQ version."),
+    },
+    "Look at results": {
+        "check": Subcommand("saved_runs", "check", "Check a saved run again."),
+        "report": Subcommand("saved_runs", "report", "Create the HTML report of a saved run."),
+        "sql": Subcommand("saved_runs", "sql", "Query the history of a saved run."),
+        "replay": Subcommand("runs", "replay", "Repeat a saved run on a new cluster."),
+        "shrink": Subcommand("shrink", "shrink", "Reduce a failed run to the fewest faults that reproduce it."),
+        "locate": Subcommand("saved_runs", "locate", "Find out where missing messages are."),
+    },
+    "Deploy to hosts": {
+        "doctor": Subcommand("deployments", "doctor", "Check configuration files and suggest fixes."),
+        "deploy": Subcommand("deployments", "deploy", "Deploy a cluster to several hosts."),
+        "upgrade": Subcommand("deployments", "upgrade", "Upgrade a deployed cluster, one host at a time."),
+        "render": Subcommand("deployments", "render", "Generate Compose files or Kubernetes manifests."),
+    },
+}
+"""Each command under its heading in ``rmqkit --help``."""
+
+_INTRODUCTION = """\
+Usage: rmqkit [OPTIONS] COMMAND [ARGS]...
+
+Run real Apache RocketMQ clusters, break them, and check for lost messages.
+Start with `rmqkit drill`.
+
+Options:
+  --version             Print the version and exit.
+  --install-completion  Install completion for the current shell.
+  --show-completion     Print the completion script for the current shell.
+  -h, --help            Show this message and exit."""
+
+
+def help_page() -> str:
+    """Return the text of ``rmqkit --help``. It is written without typer, which is slow to import."""
+    width = max(len(name) for section in COMMANDS.values() for name in section)
+    sections = (
+        "\n".join([f"{title}:", *(f"  {name:{width}}  {command.summary}" for name, command in section.items())])
+        for title, section in COMMANDS.items()
+    )
+    return "\n\n".join([_INTRODUCTION, *sections, EXIT_CODES])

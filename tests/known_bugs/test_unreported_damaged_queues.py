@@ -1,51 +1,83 @@
-"""Unreported: in DLedger mode on 5.5.0, a killed leader comes back with damaged consume queues.
+"""Unreported: in DLedger mode since 5.2.0, a killed leader comes back with damaged consume queues.
 
-The leader's last messages were not replicated when it was killed. After its restart, DLedger replaces them by those of
-the new leader, but the consume queues still point to where the old ones were, so a pull there returns garbage. 5.3.2
-truncates the queues first ("truncate dirty logic files" in store.log). 5.5.0 does not; see docs/known-bugs.md.
+The leader's last messages were not replicated when it was killed. At its restart, it adds them to the consume queues
+(DLedgerCommitLog.dledgerRecoverAbnormally). DLedger then replaces them by those of the new leader, but the queues still
+point to where the old ones were, so a pull there returns garbage.
 
-Seen on 5.5.0:
-    n2 was killed under traffic, and cannot be read: a stored message at byte 6014 announces 14277283 bytes of 866 left
+On 5.3.2, another bug usually hides this one: the broker underestimates the end of its log by 48 bytes per message in
+the last file (#9084), and truncates the queues there. That is only enough if the file has many committed messages.
+5.5.0 does not truncate the queues; see docs/known-bugs.md.
+
+Under steady traffic, only some kills leave unreplicated messages. The test isolates the leader first to make sure.
+
+Seen on 5.5.0 and 5.3.2:
+    n1 was killed with messages that no follower had
+    verdict: FAILED
+    corrupt: found 16 damaged messages
 """
 
 from __future__ import annotations
 
+import secrets
 from collections.abc import Callable
 
 import pytest
-from known_bug import BugFinding, BugStatus, red_and_green
+from by_verdict import SENDERS, finding_from, judge_topic, send_acked, senders
+from known_bug import BugFinding, BugStatus, raw_fault
 
-from rmqkit.checks import VerdictStatus
+from rmqkit.checks import Thresholds
 from rmqkit.cluster import Cluster
-from rmqkit.scenario import chaos, drill_schedule
+from rmqkit.cluster.topics import create_topic, wait_topic_everywhere
+from rmqkit.faults import Isolate
+from rmqkit.history import History, Outcome
+from rmqkit.waiting import Pending, wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
-MOST_KILLS = 3
-"""A leader that was killed just after everything was replicated comes back whole, so one kill may not show the bug."""
 
+def kill_a_leader_with_unreplicated_messages(cluster: Cluster, *, committed: int) -> BugFinding:
+    topic, history = f"queues-{secrets.token_hex(4)}", History()
+    create_topic(cluster, topic, queues=1)
+    wait_topic_everywhere(cluster, topic)
+    send_acked(cluster, topic, history, committed)
+    cluster.wait_caught_up()
+    old = cluster.leader()
 
-def kill_leaders(cluster: Cluster) -> BugFinding:
-    evidence = []
-    seen = BugStatus.NOT_SEEN
-    for _ in range(MOST_KILLS):
-        result = chaos(cluster, drill_schedule(cluster))
-        (failover,) = result.injections
-        damaged = [finding for finding in result.verdict.violations if finding.kind == "corrupt"]
-        assert damaged or result.verdict.status is VerdictStatus.PASSED, f"it says nothing of the bug: {result.verdict}"
-        if damaged:
-            seen = BugStatus.REPRODUCED
-            evidence += [f"{failover.target} was killed", *(finding.text for finding in damaged), *damaged[0].examples]
-            break
-        evidence.append(f"{failover.target} was killed, and every replica could be read")
-    return BugFinding(
+    def timed_out() -> int:
+        return sum(send.outcome is Outcome.UNKNOWN for send in history.sends())
+
+    history.add_fault_event("kill", "injected", str(old))
+    with raw_fault(cluster, Isolate(old.id)):
+        with senders(cluster, topic, old, history):
+            wait_until(lambda: timed_out() >= SENDERS or Pending(f"{timed_out()}"), label="timeouts", timeout_s=30)
+        cluster.kill(old)
+        # These messages are longer, so they begin at other positions of the log.
+        send_acked(cluster, topic, history, body=b"a longer message")
+    cluster.start_process(old)
+    cluster.wait_ready()
+    history.add_fault_event("kill", "undone", str(old))
+    send_acked(cluster, topic, history)
+    verdict = judge_topic(cluster, topic, history, Thresholds(min_replicas=3))
+    return finding_from(
         "unreported",
         "a killed leader comes back with damaged consume queues",
-        seen,
-        (*evidence, f"verdict: {result.verdict.status}"),
+        verdict,
+        "corrupt",
+        f"{old} was killed with messages that no follower had",
+        allowed=("acknowledged-lost", "divergent"),  # the damaged entries hide the new leader's messages
     )
 
 
-@red_and_green("5.5.0", "5.3.2")
-def test_a_killed_leader_comes_back_with_damaged_queues(cluster: Cluster, check: Callable[[BugFinding], None]) -> None:
-    check(kill_leaders(cluster))
+@pytest.mark.parametrize(
+    ("version", "committed", "expected"),
+    [
+        pytest.param("5.5.0", 500, BugStatus.REPRODUCED, id="5.5.0-long-log-red"),
+        pytest.param("5.3.2", 500, BugStatus.NOT_SEEN, id="5.3.2-long-log-green"),
+        pytest.param("5.3.2", 20, BugStatus.REPRODUCED, id="5.3.2-short-log-red"),
+        pytest.param("4.9.8", 20, BugStatus.NOT_SEEN, id="4.9.8-short-log-green"),
+    ],
+)
+def test_a_killed_leader_comes_back_with_damaged_queues(
+    cluster: Cluster, check: Callable[[BugFinding], None], *, committed: int
+) -> None:
+    check(kill_a_leader_with_unreplicated_messages(cluster, committed=committed))

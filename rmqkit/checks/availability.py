@@ -229,7 +229,7 @@ def _parties(db: DuckDBPyConnection) -> dict[tuple[str, str], list[tuple[str, st
 
 
 _ACK_GAPS = """
-WITH sent AS (SELECT party, start_ns, end_ns, outcome FROM sends JOIN parties USING (sender, address)),
+WITH sent AS NOT MATERIALIZED (SELECT party, start_ns, end_ns, outcome FROM sends JOIN parties USING (sender, address)),
 -- A long gap never fits into one of these time buckets, so the acknowledgements need not all be sorted.
 acks AS (
   SELECT party, min(end_ns) AS oldest_ns, max(end_ns) AS newest_ns FROM sent WHERE outcome = 'ACKNOWLEDGED'

@@ -348,12 +348,12 @@ TABLES = (
         "displaced",
         """
         -- Messages that some replica does not have at the position that a receipt names (``receipt``), or from which a
-        -- consumer group received them. ``mask_here``: the replicas that have it there.
-        SELECT known.*, p.replica_mask AS mask_here
+        -- consumer group received them.
         FROM (SELECT *, true AS receipt FROM acked_positions UNION ALL
-          SELECT message, topic, queue, queue_offset, at_ns, false FROM receives WHERE queue_offset >= 0) known
-        LEFT JOIN locations p USING (message, topic, queue, queue_offset)
-        WHERE p.replica_mask IS DISTINCT FROM (SELECT bit_or(bit) FROM replicas)
+          SELECT message, topic, queue, queue_offset, at_ns, false FROM receives WHERE queue_offset >= 0)
+        ANTI JOIN (FROM locations WHERE replica_mask = (SELECT bit_or(bit) FROM replicas))
+          USING (message, topic, queue, queue_offset)
+        WHERE EXISTS (FROM replicas)
         """,
     ),
     DerivedTable(
@@ -521,9 +521,10 @@ RULES = (
         -- deleted do not count, nor messages that were acknowledged or received after the replica had been read.
         SELECT DISTINCT replica AS about, format('{}: {} queue {} offset {} holds {}', message_id(e.message), e.topic,
           e.queue, e.queue_offset, coalesce(readable_id(other.message), 'nothing')) AS example
-        FROM displaced e JOIN messages m USING (message)
+        FROM displaced e LEFT JOIN locations here USING (message, topic, queue, queue_offset)
+        JOIN messages m USING (message)
         JOIN (FROM replicas WHERE complete) r
-          ON in_mask(m.replica_mask, r.number) AND NOT in_mask(e.mask_here, r.number)
+          ON in_mask(m.replica_mask, r.number) AND NOT in_mask(here.replica_mask, r.number)
         JOIN read_times USING (replica, topic) LEFT JOIN queue_ranges USING (replica, topic, queue)
         LEFT JOIN locations other ON (other.topic, other.queue, other.queue_offset) = (e.topic, e.queue, e.queue_offset)
           AND in_mask(other.replica_mask, r.number)

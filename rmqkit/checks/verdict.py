@@ -10,6 +10,7 @@ import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass, fields, replace
 from enum import StrEnum
+from functools import cache
 from string import Formatter
 from typing import TYPE_CHECKING, Any
 
@@ -172,8 +173,13 @@ def _evaluate_rules(
 
 def _inputs(sql: str, tasks: _Inputs) -> _Inputs:
     """Return the tasks that create the tables, views and macros in a query."""
-    identifiers = set(re.findall(r"\w+", re.sub("--.*", "", sql)))
+    identifiers = _identifiers(sql)
     return {name: task for name, task in tasks.items() if name in identifiers}
+
+
+@cache
+def _identifiers(sql: str) -> frozenset[str]:
+    return frozenset(re.findall(r"\w+", re.sub("--.*", "", sql)))
 
 
 def _should_run(inputs: _Inputs, *, needs_rows_in: str) -> bool:

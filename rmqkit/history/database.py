@@ -48,9 +48,9 @@ _TABLES = """
 -- docs/verdict.md explains the other columns. ``attempts`` is an upper bound if the client hides its retries.
 -- Strings that occur often are of the type ``names``, an ENUM, which takes less time and memory.
 CREATE TABLE sends (
-  message {number}, topic names, start_ns BIGINT, end_ns BIGINT, outcome VARCHAR, queue BIGINT, queue_offset BIGINT,
-  address names, reason VARCHAR, sender names, attempts BIGINT, sharding_key VARCHAR, delay_ms BIGINT,
-  transaction VARCHAR);
+  message {number}, topic names, start_ns BIGINT, end_ns BIGINT, outcome ENUM ('ACKNOWLEDGED', 'REFUSED', 'UNKNOWN'),
+  queue BIGINT, queue_offset BIGINT, address names, reason VARCHAR, sender names, attempts BIGINT,
+  sharding_key VARCHAR, delay_ms BIGINT, transaction ENUM ('', 'commit', 'half', 'rollback'));
 CREATE TABLE reads (
   replica names, message {number}, topic names, queue BIGINT, queue_offset BIGINT, intact BOOLEAN);
 CREATE TABLE receives (
@@ -92,12 +92,11 @@ _INSERTS = (
     "INSERT INTO committed_offsets SELECT *, row_number() OVER () FROM ({offsets})",
 )
 
-_INSPECT_SQL = """
-WITH first AS (SELECT any_value(topic) AS topic FROM (SELECT topic FROM sends LIMIT 1))
-SELECT EXISTS (FROM sends, first WHERE sends.topic <> first.topic)
-    OR EXISTS (FROM reads, first WHERE reads.topic <> first.topic)
-    OR EXISTS (FROM receives, first WHERE receives.topic <> first.topic),
-  (SELECT any_value(transaction) FROM sends WHERE transaction NOT IN ('', 'half', 'commit', 'rollback'))
+_UNKNOWN_STEP = "SELECT transaction FROM ({sends}) WHERE transaction NOT IN ('', 'commit', 'half', 'rollback') LIMIT 1"
+
+_HAS_SEVERAL_TOPICS = """
+SELECT min(topic) <> max(topic)
+FROM (SELECT topic FROM sends UNION ALL SELECT topic FROM reads UNION ALL SELECT topic FROM receives)
 """
 
 _SEVERAL_TOPICS = """
@@ -261,6 +260,7 @@ def _load(history: History, db: DuckDBPyConnection, pool: QueryPool) -> None:
     selects = {name: select.result() for name, select in pending.items()}
     pool.execute(_STEMS.format(**selects))
     pool.submit(_create_names, history, selects)
+    pool.submit(_check_transaction_steps, selects["sends"])
     pool.wait()
     ((width, stems, names),) = execute(db, "SELECT max(width), count(*), len(enum_range(NULL::names)) FROM stems")
     number = "BIGINT" if width * stems < _MAX_IDS else "HUGEINT"
@@ -271,12 +271,15 @@ def _load(history: History, db: DuckDBPyConnection, pool: QueryPool) -> None:
     pool.execute(_ID_MACROS.format(number=number, width=width, stems=stems, joined_id=JOINED_ID))
     pool.submit(_insert_metadata, history)
     pool.wait()
-    ((several_topics, step),) = execute(db, _INSPECT_SQL)
-    if step is not None:
-        hint = f"use {HALF}, {COMMIT} or {ROLLBACK}, or leave it empty"
-        raise UsageError(f"a send has the unknown transaction step {step!r}", hint=hint)
+    ((several_topics,),) = execute(db, _HAS_SEVERAL_TOPICS)
     if several_topics:
         db.execute(_SEVERAL_TOPICS)
+
+
+def _check_transaction_steps(db: DuckDBPyConnection, sends: str) -> None:
+    if unknown := execute(db, _UNKNOWN_STEP.format(sends=sends)):
+        hint = f"use {HALF}, {COMMIT} or {ROLLBACK}, or leave it empty"
+        raise UsageError(f"a send has the unknown transaction step {unknown[0][0]!r}", hint=hint)
 
 
 def _create_names(db: DuckDBPyConnection, history: History, selects: Mapping[str, str]) -> None:

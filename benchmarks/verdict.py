@@ -15,6 +15,7 @@ import subprocess
 import sys
 import tempfile
 import time
+from concurrent.futures import ProcessPoolExecutor
 from pathlib import Path
 
 from rmqkit.checks import Thresholds, VerdictStatus, judge
@@ -57,10 +58,11 @@ def main() -> None:
     if options.folder is not None:
         print(json.dumps(judged(options.folder, options.sends[0])))
         return
-    print("| sends | rows | wall clock | processor time | most memory |\n|---|---|---|---|---|")
+    print("| sends | rows | wall clock | processor time | peak memory |\n|---|---|---|---|---|")
     for sends in options.sends:
         with tempfile.TemporaryDirectory() as folder:
-            write(Path(folder), sends)
+            with ProcessPoolExecutor(1) as writer:  # a child inherits its parent's peak memory
+                writer.submit(write, Path(folder), sends).result()
             command = [sys.executable, __file__, "--folder", folder, str(sends)]
             found = json.loads(subprocess.run(command, check=True, capture_output=True, text=True).stdout)
         print("| {sends:,} | {rows:,} | {wall_s:.1f} s | {cpu_s:.1f} s | {mib:.0f} MiB |".format(**found), flush=True)

@@ -187,8 +187,8 @@ TABLES = (
         -- Each message that may have been stored with a delay. It is due at ``due_ns`` if it was acknowledged, and its
         -- last copy at ``last_due_ns``.
         SELECT message, min(due_ns) FILTER (stored) AS due_ns, max(due_ns) AS last_due_ns
-        FROM send_effects SEMI JOIN (FROM send_effects WHERE delay_ms <> 0 AND NOT refused) USING (message)
-        WHERE NOT refused GROUP BY message
+        FROM send_effects SEMI JOIN (SELECT message FROM sends WHERE delay_ms <> 0) USING (message)
+        WHERE NOT refused GROUP BY message HAVING bool_or(delay_ms <> 0)
         """,
     ),
     DerivedTable(
@@ -249,12 +249,13 @@ TABLES = (
         "read_times",
         """
         -- When each replica was last asked for each topic that was sent to: 0 if it was not, never() if unknown.
-        SELECT replica, topic, complete, CASE
+        -- ``has_messages``: a message of the topic was acknowledged.
+        SELECT replica, topic, complete, has_messages, CASE
             WHEN began_ns IS NULL OR asked_ns = 0 THEN never()
             WHEN asked_ns IS NOT NULL THEN asked_ns
             WHEN in_mask(shown_by, number) THEN never()
             ELSE 0 END AS at_ns
-        FROM replicas CROSS JOIN (SELECT DISTINCT topic FROM sends)
+        FROM replicas CROSS JOIN (SELECT topic, bool_or(stored) AS has_messages FROM send_effects GROUP BY topic)
         LEFT JOIN (SELECT replica, topic, max(asked_ns) AS asked_ns FROM queue_ranges GROUP BY ALL)
           USING (replica, topic)
         LEFT JOIN (SELECT topic, bit_or(replica_mask) AS shown_by FROM locations GROUP BY topic) USING (topic)
@@ -914,7 +915,7 @@ RULES = (
           AS about
         FROM (SELECT *, coalesce(size, greatest(1, $min_replicas)) AS needed
           FROM read_times LEFT JOIN sizes USING (topic))
-        WHERE complete AND topic IN (SELECT topic FROM send_effects WHERE stored)
+        WHERE complete AND has_messages
         GROUP BY topic, needed HAVING count(*) FILTER (at_ns > 0) < least(count(*), needed)
         """,
         text="{about}",
@@ -1070,8 +1071,8 @@ RULES = (
         SELECT format('{} was read from {} replicas, but its group has {}', topic, count(*), replicas_of_group) AS about
         FROM (SELECT topic, coalesce(most, (SELECT max(size) FROM sizes)) AS replicas_of_group
           FROM read_times JOIN replicas USING (replica) LEFT JOIN most USING (topic)
-          WHERE began_ns IS NOT NULL AND at_ns <> 0)
-        WHERE (SELECT count(*) FROM sizes) > 1 AND topic IN (SELECT topic FROM send_effects WHERE stored)
+          WHERE began_ns IS NOT NULL AND at_ns <> 0 AND has_messages)
+        WHERE (SELECT count(*) FROM sizes) > 1
           AND topic NOT IN (SELECT topic FROM shared_topics WHERE EXISTS (FROM readers))
         GROUP BY topic, replicas_of_group HAVING count(*) > replicas_of_group
         """,

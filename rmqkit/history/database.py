@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 import tempfile
 import threading
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator
 from concurrent.futures import FIRST_EXCEPTION, Future, ThreadPoolExecutor, wait
 from contextlib import ExitStack, contextmanager
 from dataclasses import astuple
@@ -82,15 +82,20 @@ CREATE MACRO message_id(message) AS (
     FROM internal.stems WHERE number = message % internal.ids() // internal.width()));
 """
 
-_INSERTS = (
-    """INSERT INTO sends SELECT {message}, topic, start_ns, end_ns, outcome, queue, "offset", address, reason, sender,
-      attempts, sharding_key, delay_ms, transaction FROM ({sends}) JOIN stems USING (id_stem)""",
-    """INSERT INTO reads SELECT replica, {message}, topic, queue, "offset", intact
-    FROM ({reads}) JOIN stems USING (id_stem)""",
-    """INSERT INTO receives SELECT consumer, {message}, topic, queue, "offset", at_ns, seq, split_part(consumer, '/', 1)
-    FROM (SELECT *, row_number() OVER () AS seq FROM ({receives})) JOIN stems USING (id_stem)""",
-    "INSERT INTO committed_offsets SELECT *, row_number() OVER () FROM ({offsets})",
-)
+_INSERTS = {
+    "sends": """
+        INSERT INTO sends SELECT {message}, topic, start_ns, end_ns, outcome, queue, "offset", address, reason, sender,
+          attempts, sharding_key, delay_ms, transaction
+        FROM ({sends}) JOIN stems USING (id_stem)""",
+    "reads": """
+        INSERT INTO reads SELECT replica, {message}, topic, queue, "offset", intact
+        FROM ({reads}) JOIN stems USING (id_stem)""",
+    "receives": """
+        INSERT INTO receives SELECT consumer, {message}, topic, queue, "offset", at_ns, seq,
+          split_part(consumer, '/', 1)
+        FROM (SELECT *, row_number() OVER () AS seq FROM ({receives})) JOIN stems USING (id_stem)""",
+    "offsets": "INSERT INTO committed_offsets SELECT *, row_number() OVER () FROM ({offsets})",
+}
 
 _UNKNOWN_STEP = "SELECT transaction FROM ({sends}) WHERE transaction NOT IN ('', 'commit', 'half', 'rollback') LIMIT 1"
 
@@ -256,18 +261,20 @@ def _publish(db: DuckDBPyConnection) -> None:
 def _load(history: History, db: DuckDBPyConnection, pool: QueryPool) -> None:
     """Create the tables of a history."""
     pending = {table.name: pool.submit(table.select, shared=True) for table in history.tables}
+    pool.submit(_insert_other_names, history)
     pool.wait()
     selects = {name: select.result() for name, select in pending.items()}
     pool.execute(_STEMS.format(**selects))
-    pool.submit(_create_names, history, selects)
+    pool.execute(_NAMES.format(**selects))
     pool.submit(_check_transaction_steps, selects["sends"])
     pool.wait()
     ((width, stems, names),) = execute(db, "SELECT max(width), count(*), len(enum_range(NULL::names)) FROM stems")
     number = "BIGINT" if width * stems < _MAX_IDS else "HUGEINT"
     execute(db, _TABLES.format(number=number, mask="BIGINT" if names <= _MASK_BITS else "HUGEINT"))
     message = f"number * {width}::{number} + (id_number::{number} - lowest)"
-    for statement in _INSERTS:
-        pool.execute(statement.format(message=message, **selects))
+    for table in history.tables:
+        if len(table):
+            pool.execute(_INSERTS[table.name].format(message=message, **selects))
     pool.execute(_ID_MACROS.format(number=number, width=width, stems=stems, joined_id=JOINED_ID))
     pool.submit(_insert_metadata, history)
     pool.wait()
@@ -282,14 +289,13 @@ def _check_transaction_steps(db: DuckDBPyConnection, sends: str) -> None:
         raise UsageError(f"a send has the unknown transaction step {unknown[0][0]!r}", hint=hint)
 
 
-def _create_names(db: DuckDBPyConnection, history: History, selects: Mapping[str, str]) -> None:
-    """Create the type ``names``."""
+def _insert_other_names(db: DuckDBPyConnection, history: History) -> None:
+    """Create a table of the names that are not in ``history.tables``."""
     other_names = {*history.readers, *history.peers}
     other_names |= {name for record in history.ranges for name in (record.replica, record.topic)}
     other_names |= {name for record in history.consumers.values() for name in (record.consumer_group, *record.topics)}
     db.execute("CREATE TABLE other_names (name VARCHAR)")
     insert(db, "other_names", [(name,) for name in other_names])
-    execute(db, _NAMES.format(**selects))
 
 
 def _insert_metadata(db: DuckDBPyConnection, history: History) -> None:

@@ -15,6 +15,7 @@ from rmqkit.errors import RmqkitError, check_platform
 
 def main(argv: Sequence[str] | None = None) -> int:
     """Run one command and return its exit code. A traceback is only shown for a bug."""
+    _replace_closed_streams()
     _print_in_any_encoding()
     arguments = list(sys.argv[1:] if argv is None else argv)
     try:
@@ -38,6 +39,12 @@ def main(argv: Sequence[str] | None = None) -> int:
             return EXIT_USAGE
         say(f"{traceback.format_exc()}rmqkit: this is a bug in rmqkit; please report it with the lines above")
         return EXIT_BUG
+
+
+def _replace_closed_streams() -> None:
+    """Discard the output for a stream that was closed at the start (``>&-``). Python sets such a stream to None."""
+    sys.stdout = sys.stdout or io.StringIO()
+    sys.stderr = sys.stderr or io.StringIO()
 
 
 _ASCII = {"✗": "x", "×": "x", "→": "->", "…": "...", "·": "-", "–": "-", "µ": "u"}

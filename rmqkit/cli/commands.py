@@ -72,7 +72,7 @@ Options:
 
 
 def help_page() -> str:
-    """Return the text of ``rmqkit --help``. It is written without typer, which is slow to import."""
+    """Return the text of ``rmqkit --help``. This does not use typer, which is slow to import."""
     width = max(len(name) for section in COMMANDS.values() for name in section)
     sections = (
         "\n".join([f"{title}:", *(f"  {name:{width}}  {command.summary}" for name, command in section.items())])

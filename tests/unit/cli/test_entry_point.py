@@ -64,6 +64,13 @@ def test_a_failed_write_to_stdout_has_its_own_exit_code() -> None:
     assert done.stderr.startswith("rmqkit: the result cannot be written to standard output: No space left on device\n")
 
 
+@pytest.mark.parametrize("redirection", [">&-", "2>&-"])
+@pytest.mark.parametrize(("argv", "code"), [(["--help"], 0), ([], EXIT_USAGE), (["check", str(LOST)], EXIT_FAILED)])
+def test_a_closed_stream_does_not_change_the_exit_code(redirection: str, argv: list[str], code: int) -> None:
+    command = ["sh", "-c", f'"$@" {redirection}', "sh", sys.executable, "-m", "rmqkit", *argv]
+    assert subprocess.run(command, capture_output=True, timeout=60, check=False).returncode == code
+
+
 def test_matrix_without_the_extra_report_says_how_to_install_it() -> None:
     script = "import sys; sys.modules['matplotlib'] = None; from rmqkit.cli import main; sys.exit(main(['matrix']))"
     done = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, timeout=60, check=False)

@@ -184,8 +184,8 @@ TABLES = (
     DerivedTable(
         "delayed_messages",
         """
-        -- Each message that may have been stored with a delay. It is due at ``due_ns`` if it was acknowledged, and its
-        -- last copy at ``last_due_ns``.
+        -- Each message that may have been stored with a delay. ``due_ns``: when its first acknowledged send is due.
+        -- ``last_due_ns``: when its last send is due.
         SELECT message, min(due_ns) FILTER (stored) AS due_ns, max(due_ns) AS last_due_ns
         FROM send_effects SEMI JOIN (SELECT message FROM sends WHERE delay_ms <> 0) USING (message)
         WHERE NOT refused GROUP BY message HAVING bool_or(delay_ms <> 0)
@@ -217,9 +217,9 @@ TABLES = (
     DerivedTable(
         "deliveries",
         """
-        -- Each message that a consumer group received. ``early``: before it could have existed. ``again``: more often
-        -- than it was sent.
-        SELECT consumer_group, message, sent IS TRUE AS sent, acknowledged,
+        -- Each message that a consumer group received. ``sent`` and ``acknowledged``: as in ``messages``. ``early``: it
+        -- was received before it could have existed. ``again``: it was received more often than it was sent.
+        SELECT consumer_group, message, sent IS TRUE AS sent, acknowledged IS TRUE AS acknowledged,
           coalesce(first_ns < soonest_ns, false) AS early, message <> 0 AND times > greatest(1, attempts) AS again
         FROM (SELECT consumer_group, message, count(*) AS times, min(at_ns) AS first_ns FROM receives GROUP BY ALL)
         LEFT JOIN messages USING (message)
@@ -249,13 +249,13 @@ TABLES = (
         "read_times",
         """
         -- When each replica was last asked for each topic that was sent to: 0 if it was not, never() if unknown.
-        -- ``has_messages``: a message of the topic was acknowledged.
-        SELECT replica, topic, complete, has_messages, CASE
+        -- ``has_acknowledged``: a message of the topic was acknowledged.
+        SELECT replica, topic, complete, has_acknowledged, CASE
             WHEN began_ns IS NULL OR asked_ns = 0 THEN never()
             WHEN asked_ns IS NOT NULL THEN asked_ns
             WHEN in_mask(shown_by, number) THEN never()
             ELSE 0 END AS at_ns
-        FROM replicas CROSS JOIN (SELECT topic, bool_or(stored) AS has_messages FROM send_effects GROUP BY topic)
+        FROM replicas CROSS JOIN (SELECT topic, bool_or(stored) AS has_acknowledged FROM send_effects GROUP BY topic)
         LEFT JOIN (SELECT replica, topic, max(asked_ns) AS asked_ns FROM queue_ranges GROUP BY ALL)
           USING (replica, topic)
         LEFT JOIN (SELECT topic, bit_or(replica_mask) AS shown_by FROM locations GROUP BY topic) USING (topic)
@@ -271,9 +271,9 @@ TABLES = (
         """,
     ),
     DerivedTable(
-        "groups_behind",
+        "consumers_with_losses",
         """
-        -- The drained consumer groups that received fewer of the acknowledged messages than there are.
+        -- The drained consumer groups that did not receive every acknowledged message.
         SELECT consumer_group, topics, at_ns AS ended_ns FROM consumer_ends
         LEFT JOIN (SELECT consumer_group, count(*) AS received FROM deliveries WHERE acknowledged GROUP BY ALL)
           USING (consumer_group)
@@ -331,12 +331,12 @@ TABLES = (
             WHEN d.message IS NULL THEN 'consumer-lost'
             WHEN due_ns > coalesce(nullif(ended_ns, 0) - $delay_grace_ns, -1) THEN 'delayed-pending'
             ELSE 'delayed-lost' END AS why, false AS trimmed
-        FROM groups_behind CROSS JOIN (FROM messages WHERE acknowledged) m
+        FROM consumers_with_losses CROSS JOIN (FROM messages WHERE acknowledged) m
         ANTI JOIN deliveries USING (consumer_group, message) LEFT JOIN delayed_messages d USING (message)
         WHERE len(topics) = 0
           OR EXISTS (FROM send_effects s WHERE s.message = m.message AND stored AND s.topic IN topics)
         """,
-        needs_rows_in="groups_behind",
+        needs_rows_in="consumers_with_losses",
     ),
     DerivedTable(
         "damaged_reads",
@@ -915,7 +915,7 @@ RULES = (
           AS about
         FROM (SELECT *, coalesce(size, greatest(1, $min_replicas)) AS needed
           FROM read_times LEFT JOIN sizes USING (topic))
-        WHERE complete AND has_messages
+        WHERE complete AND has_acknowledged
         GROUP BY topic, needed HAVING count(*) FILTER (at_ns > 0) < least(count(*), needed)
         """,
         text="{about}",
@@ -1071,7 +1071,7 @@ RULES = (
         SELECT format('{} was read from {} replicas, but its group has {}', topic, count(*), replicas_of_group) AS about
         FROM (SELECT topic, coalesce(most, (SELECT max(size) FROM sizes)) AS replicas_of_group
           FROM read_times JOIN replicas USING (replica) LEFT JOIN most USING (topic)
-          WHERE began_ns IS NOT NULL AND at_ns <> 0 AND has_messages)
+          WHERE began_ns IS NOT NULL AND at_ns <> 0 AND has_acknowledged)
         WHERE (SELECT count(*) FROM sizes) > 1
           AND topic NOT IN (SELECT topic FROM shared_topics WHERE EXISTS (FROM readers))
         GROUP BY topic, replicas_of_group HAVING count(*) > replicas_of_group

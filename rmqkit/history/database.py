@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 import tempfile
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import FIRST_EXCEPTION, Future, ThreadPoolExecutor, wait
 from contextlib import ExitStack, contextmanager
 from dataclasses import astuple
@@ -50,7 +50,7 @@ _TABLES = """
 CREATE TABLE sends (
   message {number}, topic names, start_ns BIGINT, end_ns BIGINT, outcome ENUM ('ACKNOWLEDGED', 'REFUSED', 'UNKNOWN'),
   queue BIGINT, queue_offset BIGINT, address names, reason VARCHAR, sender names, attempts BIGINT,
-  sharding_key VARCHAR, delay_ms BIGINT, transaction ENUM ('', 'commit', 'half', 'rollback'));
+  sharding_key VARCHAR, delay_ms BIGINT, transaction ENUM {steps});
 CREATE TABLE reads (
   replica names, message {number}, topic names, queue BIGINT, queue_offset BIGINT, intact BOOLEAN);
 CREATE TABLE receives (
@@ -97,7 +97,7 @@ _INSERTS = {
     "offsets": "INSERT INTO committed_offsets SELECT *, row_number() OVER () FROM ({offsets})",
 }
 
-_UNKNOWN_STEP = "SELECT transaction FROM ({sends}) WHERE transaction NOT IN ('', 'commit', 'half', 'rollback') LIMIT 1"
+_UNKNOWN_STEP = "SELECT transaction FROM ({sends}) WHERE transaction NOT IN {steps} LIMIT 1"
 
 _HAS_SEVERAL_TOPICS = """
 SELECT min(topic) <> max(topic)
@@ -121,12 +121,13 @@ UPDATE receives SET message = receives.message + number * ids()
   FROM twins WHERE (receives.message, receives.topic) = (twins.message, twins.topic);
 """
 
+_TRANSACTION_STEPS = ("", HALF, COMMIT, ROLLBACK)
 _MAX_IDS = 1 << 53
 """Above this many ids, message numbers have 128 bits. With 64 bits the verdict takes less time and memory."""
 _MASK_BITS = 63
 """The bits of a BIGINT without its sign."""
 _IN_MEMORY_ROWS = 6_000_000
-"""The tables of a larger history are in a temporary file, where they are compressed."""
+"""The tables of a larger history are in a temporary file, where they are compressed. They are loaded one by one."""
 _THREADS = 4
 _POLL_INTERVAL_S = 0.05
 _names = count()
@@ -149,14 +150,15 @@ def open_database(history: History) -> Iterator[DuckDBPyConnection]:
         with ExitStack() as stack:
             db = stack.enter_context(connect())
             path = ":memory:"
-            if history.row_count > _IN_MEMORY_ROWS:
+            in_memory = history.row_count <= _IN_MEMORY_ROWS
+            if not in_memory:
                 path = str(
                     Path(stack.enter_context(tempfile.TemporaryDirectory(prefix=temp_prefix()))) / "history.duckdb"
                 )
             name = f"history_{next(_names)}"
             stack.callback(db.execute, f"USE memory; DETACH DATABASE IF EXISTS {name}")
             db.execute(f"ATTACH '{path}' AS {name}; CREATE SCHEMA {name}.internal; USE {name}.internal")
-            with reading_files(), QueryPool(db) as pool:
+            with reading_files(), QueryPool(db, parallel=in_memory) as pool:
                 _load(history, db, pool)
             yield db
     except (duckdb.IOException, duckdb.OutOfMemoryException) as error:
@@ -255,28 +257,33 @@ def _publish(db: DuckDBPyConnection) -> None:
     for name in re.findall(r"CREATE TABLE (\w+)", _TABLES):
         has_ids = name in ("sends", "reads", "receives")
         columns = "internal.message_id(message) AS message_id, * EXCLUDE (message)" if has_ids else "*"
+        if name == "sends":  # some string functions do not accept an ENUM
+            columns += " REPLACE (outcome::VARCHAR AS outcome, transaction::VARCHAR AS transaction)"
         db.execute(f"CREATE VIEW {name} AS SELECT {columns} FROM internal.{name}")
 
 
 def _load(history: History, db: DuckDBPyConnection, pool: QueryPool) -> None:
     """Create the tables of a history."""
+    other_names, metadata = _copy_metadata(history)
     pending = {table.name: pool.submit(table.select, shared=True) for table in history.tables}
-    pool.submit(_insert_other_names, history)
+    pool.submit(_insert_other_names, other_names)
     pool.wait()
     selects = {name: select.result() for name, select in pending.items()}
     pool.execute(_STEMS.format(**selects))
     pool.execute(_NAMES.format(**selects))
     pool.submit(_check_transaction_steps, selects["sends"])
     pool.wait()
-    ((width, stems, names),) = execute(db, "SELECT max(width), count(*), len(enum_range(NULL::names)) FROM stems")
+    ((width, stems, name_count),) = execute(db, "SELECT max(width), count(*), len(enum_range(NULL::names)) FROM stems")
     number = "BIGINT" if width * stems < _MAX_IDS else "HUGEINT"
-    execute(db, _TABLES.format(number=number, mask="BIGINT" if names <= _MASK_BITS else "HUGEINT"))
+    mask = "BIGINT" if name_count <= _MASK_BITS else "HUGEINT"
+    execute(db, _TABLES.format(number=number, mask=mask, steps=_TRANSACTION_STEPS))
     message = f"number * {width}::{number} + (id_number::{number} - lowest)"
     for table in history.tables:
         if len(table):
             pool.execute(_INSERTS[table.name].format(message=message, **selects))
     pool.execute(_ID_MACROS.format(number=number, width=width, stems=stems, joined_id=JOINED_ID))
-    pool.submit(_insert_metadata, history)
+    for name, rows in metadata.items():
+        pool.submit(insert, name, rows)
     pool.wait()
     ((several_topics,),) = execute(db, _HAS_SEVERAL_TOPICS)
     if several_topics:
@@ -284,24 +291,29 @@ def _load(history: History, db: DuckDBPyConnection, pool: QueryPool) -> None:
 
 
 def _check_transaction_steps(db: DuckDBPyConnection, sends: str) -> None:
-    if unknown := execute(db, _UNKNOWN_STEP.format(sends=sends)):
+    if unknown := execute(db, _UNKNOWN_STEP.format(sends=sends, steps=_TRANSACTION_STEPS)):
         hint = f"use {HALF}, {COMMIT} or {ROLLBACK}, or leave it empty"
         raise UsageError(f"a send has the unknown transaction step {unknown[0][0]!r}", hint=hint)
 
 
-def _insert_other_names(db: DuckDBPyConnection, history: History) -> None:
-    """Create a table of the names that are not in ``history.tables``."""
-    other_names = {*history.readers, *history.peers}
-    other_names |= {name for record in history.ranges for name in (record.replica, record.topic)}
-    other_names |= {name for record in history.consumers.values() for name in (record.consumer_group, *record.topics)}
+def _copy_metadata(history: History) -> tuple[set[str], dict[str, Sequence[Sequence[Any]]]]:
+    """Return the names in the small tables, and the rows of each. Both agree, even if threads are still recording."""
+    ranges, consumers = history.ranges[:], list(history.consumers.values())
+    readers, peers = dict(history.readers), dict(history.peers)
+    names = {*readers, *peers}
+    names |= {name for record in ranges for name in (record.replica, record.topic)}
+    names |= {name for end in consumers for name in (end.consumer_group, *end.topics)}
+    rows: dict[str, Sequence[Sequence[Any]]] = {
+        "ranges": [(*astuple(record), seq) for seq, record in enumerate(ranges)],
+        "fault_events": [astuple(event) for event in history.fault_events],
+        "readers": [(name, done, history.unread.get(name, "")) for name, done in readers.items()],
+        "consumer_ends": [astuple(end) for end in consumers],
+        "brokers": list(peers.items()),
+        "id_prefixes": [(prefix,) for prefix in list(history.run_prefixes)],
+    }
+    return names, rows
+
+
+def _insert_other_names(db: DuckDBPyConnection, names: Iterable[str]) -> None:
     db.execute("CREATE TABLE other_names (name VARCHAR)")
-    insert(db, "other_names", [(name,) for name in other_names])
-
-
-def _insert_metadata(db: DuckDBPyConnection, history: History) -> None:
-    insert(db, "ranges", [(*astuple(record), seq) for seq, record in enumerate(history.ranges)])
-    insert(db, "fault_events", [astuple(event) for event in history.fault_events])
-    insert(db, "readers", [(name, done, history.unread.get(name, "")) for name, done in history.readers.items()])
-    insert(db, "consumer_ends", [astuple(end) for end in history.consumers.values()])
-    insert(db, "brokers", list(history.peers.items()))
-    insert(db, "id_prefixes", [(prefix,) for prefix in history.run_prefixes])
+    insert(db, "other_names", [(name,) for name in names])

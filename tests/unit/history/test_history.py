@@ -23,6 +23,7 @@ from rmqkit.history import (
     SendRecord,
     export_jsonl,
     load_history,
+    query,
 )
 
 
@@ -85,6 +86,31 @@ def test_new_records_do_not_affect_a_running_read() -> None:
     for group in history.consumers:
         history.add_consumer_end(f"{group}-later", drained=True)
     assert (len(history.readers), len(history.peers), len(history.consumers)) == (2, 2, 2)
+
+
+def test_a_history_can_be_queried_while_new_names_are_recorded() -> None:
+    history, done = History(), threading.Event()
+
+    def record() -> None:
+        for number in range(60_000):
+            history.add_peer(f"10.0.0.1:{number}", "broker-a")
+            if done.wait(0.002):
+                return
+
+    recorder = threading.Thread(target=record)
+    recorder.start()
+    try:
+        counts = [query(history, "SELECT count(*) FROM brokers")[1] for _ in range(3)]
+    finally:
+        done.set()
+        recorder.join()
+    assert counts[0] < counts[-1]
+
+
+def test_queries_can_treat_outcomes_and_transaction_steps_as_strings() -> None:
+    history = History()
+    history.add_send(SendRecord("a", "T", 0, 1, Outcome.REFUSED, -1, -1, "", "", transaction="half"))
+    assert query(history, "SELECT outcome[1:3], transaction[1:2] FROM sends")[1] == [("REF", "ha")]
 
 
 def test_a_replica_is_complete_only_if_all_readers_finished() -> None:

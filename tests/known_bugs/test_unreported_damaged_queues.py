@@ -8,7 +8,7 @@ On 5.3.2, another bug usually hides this one: the broker underestimates the end 
 the last file (#9084), and truncates the queues there. That is only enough if the file has many committed messages.
 5.5.0 does not truncate the queues; see docs/known-bugs.md.
 
-Under steady traffic, only some kills leave unreplicated messages. The test isolates the leader first to make sure.
+Under steady traffic, only some kills leave unreplicated messages. So the test isolates the leader first.
 
 Seen on 5.5.0 and 5.3.2:
     n1 was killed with messages that no follower had
@@ -43,13 +43,14 @@ def kill_a_leader_with_unreplicated_messages(cluster: Cluster, *, committed: int
     cluster.wait_caught_up()
     old = cluster.leader()
 
-    def timed_out() -> int:
-        return sum(send.outcome is Outcome.UNKNOWN for send in history.sends())
+    def timed_out() -> bool | Pending:
+        count = sum(send.outcome is Outcome.UNKNOWN for send in history.sends())
+        return count >= SENDERS or Pending(f"{count} have")
 
     history.add_fault_event("kill", "injected", str(old))
     with raw_fault(cluster, Isolate(old.id)):
         with senders(cluster, topic, old, history):
-            wait_until(lambda: timed_out() >= SENDERS or Pending(f"{timed_out()}"), label="timeouts", timeout_s=30)
+            wait_until(timed_out, label=f"{SENDERS} sends have timed out", timeout_s=30)
         cluster.kill(old)
         # These messages are longer, so they begin at other positions of the log.
         send_acked(cluster, topic, history, body=b"a longer message")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 import tempfile
 import threading
@@ -128,7 +129,9 @@ _MASK_BITS = 63
 """The bits of a BIGINT without its sign."""
 _IN_MEMORY_ROWS = 6_000_000
 """The tables of a larger history are in a temporary file, where they are compressed. They are loaded one by one."""
-_THREADS = 4
+_SINGLE_THREADED_ROWS = 122_880
+"""One row group. DuckDB cannot divide a table of this size among threads."""
+_THREADS = min(4, os.cpu_count() or 1)
 _POLL_INTERVAL_S = 0.05
 _names = count()
 
@@ -148,7 +151,7 @@ def open_database(history: History) -> Iterator[DuckDBPyConnection]:
 
     try:
         with ExitStack() as stack:
-            db = stack.enter_context(connect())
+            db = stack.enter_context(connect(single_threaded=history.row_count <= _SINGLE_THREADED_ROWS))
             path = ":memory:"
             in_memory = history.row_count <= _IN_MEMORY_ROWS
             if not in_memory:
@@ -177,6 +180,7 @@ class QueryPool:
     """
 
     def __init__(self, db: DuckDBPyConnection, *, parallel: bool = True) -> None:
+        self._db = db
         ((self._database,),) = db.execute("SELECT current_database()").fetchall()
         self._executor = ThreadPoolExecutor(_THREADS if parallel else 1, "rmqkit-query")
         self._connections: dict[int, DuckDBPyConnection] = {}
@@ -212,7 +216,7 @@ class QueryPool:
         """Return the connection of the current thread."""
         thread = threading.get_ident()
         if thread not in self._connections:
-            self._connections[thread] = self._cleanup.enter_context(connect())
+            self._connections[thread] = self._cleanup.enter_context(self._db.cursor())
             self._connections[thread].execute(f"USE {self._database}.internal")
         return self._connections[thread]
 

@@ -251,10 +251,13 @@ _starting = threading.Lock()
 
 
 @contextmanager
-def connect() -> Iterator[DuckDBPyConnection]:
-    """Open a connection with its own temporary tables. All share one DuckDB instance, because it is slow to start."""
+def connect(*, single_threaded: bool = False) -> Iterator[DuckDBPyConnection]:
+    """Open a connection with its own temporary tables. Connections share DuckDB instances, which are slow to start.
+
+    With ``single_threaded``, a query runs only in the calling thread. That is faster for small tables.
+    """
     with _starting:
-        db = _instance().cursor()
+        db = _instance(single_threaded=single_threaded).cursor()
     try:
         with db:
             yield db
@@ -266,7 +269,7 @@ def connect() -> Iterator[DuckDBPyConnection]:
 
 
 @cache
-def _instance() -> DuckDBPyConnection:
+def _instance(*, single_threaded: bool) -> DuckDBPyConnection:
     import duckdb  # noqa: PLC0415 - slow to import
 
     # Two processes must not share the folder. DuckDB creates it when needed, and deletes it.
@@ -276,6 +279,7 @@ def _instance() -> DuckDBPyConnection:
             "memory_limit": _MEMORY_LIMIT,
             "temp_directory": str(folder),
             "autoinstall_known_extensions": False,  # never wait for the internet
+            **({"threads": 1} if single_threaded else {}),
         }
     )
 

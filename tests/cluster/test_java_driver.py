@@ -136,9 +136,14 @@ def test_a_consumer_delivers_each_acknowledged_message_only_once(
         assert len(first.assignment()) == 8
     last = receipt(producer.send(OutgoingMessage(rmq_topic, b"after"))).message_id
     with JavaConsumer(target, topic=rmq_topic, consumer_group=f"g-{rmq_topic}", process=java_process) as again:
-        wait_until(
-            lambda: [m.message_id for m in again.poll(1.0)] == [last] or Pending("nothing"), label="it", timeout_s=30
-        )
+        seen: list[str] = []
+
+        def only_the_last() -> bool | Pending:
+            batch = [message.message_id for message in again.poll(1.0)]
+            seen.extend(batch)
+            return batch == [last] or Pending(f"received {seen}, from the queues {again.assignment()}")
+
+        wait_until(only_the_last, label=f"a new member receives only {last}", timeout_s=30)
 
 
 def test_a_conflicting_subscription_is_rejected_before_java_joins_the_group(

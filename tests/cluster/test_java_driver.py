@@ -119,31 +119,28 @@ def test_a_batch_is_stored_or_rejected_as_a_whole(
 
 
 def test_a_consumer_delivers_each_acknowledged_message_only_once(
-    rmq_cluster: Cluster, java_process: JavaProcess, producer: JavaProducer, rmq_topic: str
+    rmq_cluster: Cluster, java_process: JavaProcess, producer: JavaProducer, rmq_topic: str, group: str
 ) -> None:
     target = Target.of(rmq_cluster)
     sent = {producer.send(OutgoingMessage(rmq_topic, f"{n}".encode(), tags="AB"[n % 2])).message_id for n in range(10)}
-    received: dict[str, str] = {}
-    with JavaConsumer(target, topic=rmq_topic, consumer_group=f"g-{rmq_topic}", process=java_process) as first:
+    received: list[str] = []
+    with JavaConsumer(target, topic=rmq_topic, consumer_group=group, process=java_process) as first:
 
         def all_of_them() -> bool | Pending:
             messages = first.poll(1.0)
             first.ack(messages)
-            received.update({message.message_id: message.tags for message in messages})
+            received.extend(message.message_id for message in messages)
             return set(received) == sent or Pending(f"{len(received)} of {len(sent)}")
 
-        wait_until(all_of_them, label="every message has come", timeout_s=30)
+        wait_until(all_of_them, label="every message is received", timeout_s=30)
+        assert len(received) == len(sent), received
         assert len(first.assignment()) == 8
+    # Do not wait: close() has committed the offsets.
+    committed = rmq_cluster.broker(rmq_cluster.leader()).consumer_offsets()[rmq_topic, group]
+    assert sum(committed.values()) == len(sent), committed
     last = receipt(producer.send(OutgoingMessage(rmq_topic, b"after"))).message_id
-    with JavaConsumer(target, topic=rmq_topic, consumer_group=f"g-{rmq_topic}", process=java_process) as again:
-        seen: list[str] = []
-
-        def only_the_last() -> bool | Pending:
-            batch = [message.message_id for message in again.poll(1.0)]
-            seen.extend(batch)
-            return batch == [last] or Pending(f"received {seen}, from the queues {again.assignment()}")
-
-        wait_until(only_the_last, label=f"a new member receives only {last}", timeout_s=30)
+    with JavaConsumer(target, topic=rmq_topic, consumer_group=group, process=java_process) as second:
+        assert [message.message_id for message in second.poll(30.0)] == [last]
 
 
 def test_a_conflicting_subscription_is_rejected_before_java_joins_the_group(

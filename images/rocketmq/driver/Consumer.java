@@ -13,6 +13,7 @@ import org.apache.rocketmq.client.consumer.listener.ConsumeConcurrentlyStatus;
 import org.apache.rocketmq.client.consumer.listener.ConsumeOrderlyStatus;
 import org.apache.rocketmq.client.consumer.listener.MessageListenerConcurrently;
 import org.apache.rocketmq.client.consumer.listener.MessageListenerOrderly;
+import org.apache.rocketmq.client.consumer.store.OffsetStore;
 import org.apache.rocketmq.client.consumer.store.ReadOffsetType;
 import org.apache.rocketmq.common.consumer.ConsumeFromWhere;
 import org.apache.rocketmq.common.message.MessageExt;
@@ -21,6 +22,7 @@ import org.apache.rocketmq.common.message.MessageQueue;
 /** A push consumer of the Java client. It writes a line for each message, and waits for rmqkit to acknowledge it. */
 final class Consumer {
     private static final long SETTLED_WITHIN_MS = 2_000;
+    private static final long COMMITTED_WITHIN_MS = 1_000;
     private static final long ACK_WITHIN_MINUTES = 10;
 
     /** A message that rmqkit has not acknowledged yet. */
@@ -171,6 +173,26 @@ final class Consumer {
         return true;
     }
 
+    /**
+     * Commits the offsets one at a time. At shutdown the client sends them all at once, and a broker can lose some of them if
+     * they are the group's first (rocketmq #10700).
+     */
+    private void commit() {
+        OffsetStore store = consumer.getDefaultMQPushConsumerImpl().getOffsetStore();
+        for (MessageQueue queue : consumer.getDefaultMQPushConsumerImpl().getRebalanceImpl().getProcessQueueTable().keySet()) {
+            long offset = store.readOffset(queue, ReadOffsetType.READ_FROM_MEMORY);
+            try {
+                if (offset >= 0 && !closing) {
+                    store.updateConsumeOffsetToBroker(queue, offset, false);
+                }
+            } catch (InterruptedException e) {
+                return;
+            } catch (Exception e) {
+                System.err.println("could not commit " + queue + "; the client tries again at shutdown: " + e);
+            }
+        }
+    }
+
     Map<String, Object> counted() {
         return Command.fields("count", count.get(), "firstNanos", firstNanos, "lastNanos", lastNanos);
     }
@@ -193,6 +215,11 @@ final class Consumer {
         for (long end = System.nanoTime() + SETTLED_WITHIN_MS * 1_000_000; !settled() && System.nanoTime() < end;) {
             Thread.sleep(1);
         }
+        Thread committing = new Thread(this::commit, "rmqkit-commit");
+        committing.setDaemon(true);
+        committing.start();
+        committing.join(COMMITTED_WITHIN_MS); // do not wait long for a broker that does not respond
+        committing.interrupt();
         closing = true;
         for (Waiting waiting : open.values()) {
             waiting.answer.complete(false);

@@ -10,7 +10,7 @@ import typer
 from typer.core import TyperGroup
 
 from rmqkit import __version__
-from rmqkit.cli.commands import COMMANDS, HELP_OPTIONS, Subcommand, help_page
+from rmqkit.cli.commands import COMMANDS, HELP_OPTIONS, VERSION_HELP, Subcommand, help_page
 from rmqkit.cli.options import with_option_groups
 from rmqkit.cli.output import EXIT_INTERRUPTED, EXIT_OK, EXIT_USAGE, wrap_lines
 
@@ -72,9 +72,7 @@ def _version(value: bool) -> None:  # noqa: FBT001 - typer's callback form
 @app.callback()
 def root(
     *,
-    version: Annotated[
-        bool, typer.Option("--version", callback=_version, is_eager=True, help="Print the version and exit.")
-    ] = False,
+    version: Annotated[bool, typer.Option("--version", callback=_version, is_eager=True, help=VERSION_HELP)] = False,
 ) -> None:
     """Declare the options that come before the command."""
 

@@ -12,6 +12,7 @@ from typing import Final, NamedTuple
 from rmqkit.cli.output import EXIT_CODES
 
 HELP_OPTIONS: Final = ("-h", "--help")
+VERSION_HELP: Final = "Print the version and exit."
 
 
 class Subcommand(NamedTuple):
@@ -58,14 +59,14 @@ COMMANDS: Final[Mapping[str, Mapping[str, Subcommand]]] = {
 }
 """Each command under its heading in ``rmqkit --help``."""
 
-_INTRODUCTION = """\
+_INTRODUCTION = f"""\
 Usage: rmqkit [OPTIONS] COMMAND [ARGS]...
 
 Run real Apache RocketMQ clusters, break them, and check for lost messages.
 Start with `rmqkit drill`.
 
 Options:
-  --version             Print the version and exit.
+  --version             {VERSION_HELP}
   --install-completion  Install completion for the current shell.
   --show-completion     Print the completion script for the current shell.
   -h, --help            Show this message and exit."""

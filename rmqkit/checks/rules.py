@@ -271,7 +271,7 @@ TABLES = (
         """,
     ),
     DerivedTable(
-        "consumers_with_losses",
+        "groups_missing_messages",
         """
         -- The drained consumer groups that did not receive every acknowledged message.
         SELECT consumer_group, topics, at_ns AS ended_ns FROM consumer_ends
@@ -331,12 +331,12 @@ TABLES = (
             WHEN d.message IS NULL THEN 'consumer-lost'
             WHEN due_ns > coalesce(nullif(ended_ns, 0) - $delay_grace_ns, -1) THEN 'delayed-pending'
             ELSE 'delayed-lost' END AS why, false AS trimmed
-        FROM consumers_with_losses CROSS JOIN (FROM messages WHERE acknowledged) m
+        FROM groups_missing_messages CROSS JOIN (FROM messages WHERE acknowledged) m
         ANTI JOIN deliveries USING (consumer_group, message) LEFT JOIN delayed_messages d USING (message)
         WHERE len(topics) = 0
           OR EXISTS (FROM send_effects s WHERE s.message = m.message AND stored AND s.topic IN topics)
         """,
-        needs_rows_in="consumers_with_losses",
+        needs_rows_in="groups_missing_messages",
     ),
     DerivedTable(
         "damaged_reads",

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from dataclasses import asdict, dataclass, fields, replace
 from enum import StrEnum
 from functools import cache
@@ -111,7 +112,7 @@ def judge(history: History, thresholds: Thresholds | None = None) -> Verdict:
     bound_s = thresholds.max_outage_s
     # Gaps above the limit are always listed, even if they are shorter than min_window_s.
     min_s = min(thresholds.min_window_s, bound_s) if bound_s > 0 else thresholds.min_window_s
-    with open_database(history) as db, QueryPool(db, parallel=history.row_count <= _PARALLEL_ROWS) as pool:
+    with _open_pool(history) as (db, pool):
         pending_gaps = pool.submit(query_ack_gaps, min_s=min_s)
         counts, findings = _evaluate_rules(history, db, pool, thresholds)
     ack_gaps = pending_gaps.result()
@@ -132,13 +133,19 @@ def lost_ids(history: History, thresholds: Thresholds | None = None) -> tuple[st
     This takes as long as ``judge``.
     """
     thresholds = thresholds or Thresholds()
-    with open_database(history) as db, QueryPool(db, parallel=history.row_count <= _PARALLEL_ROWS) as pool:
+    with _open_pool(history) as (db, pool):
         _, findings = _evaluate_rules(history, db, pool, thresholds, all_examples=True)
     return tuple(
         sorted(
             {message_id for finding in findings[VIOLATION] if finding.kind in LOST for message_id in finding.examples}
         )
     )
+
+
+@contextmanager
+def _open_pool(history: History) -> Iterator[tuple[DuckDBPyConnection, QueryPool]]:
+    with open_database(history) as db, QueryPool(db, parallel=history.row_count <= _PARALLEL_ROWS) as pool:
+        yield db, pool
 
 
 def _evaluate_rules(

@@ -12,11 +12,11 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import astuple
 from itertools import count
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Concatenate, NamedTuple, ParamSpec, Self, TypeVar
 
 from rmqkit.errors import MachineError, UsageError
 from rmqkit.history.history import COMMIT, HALF, ROLLBACK, History
-from rmqkit.history.table import JOINED_ID, connect, execute, insert, reading_files
+from rmqkit.history.table import JOINED_ID, MEMORY_VARIABLE, connect, execute, insert, reading_files
 from rmqkit.resources import temp_prefix
 from rmqkit.signals import signals_deferred
 
@@ -145,7 +145,7 @@ Task = Future[_Result]
 def open_database(history: History) -> Iterator[DuckDBPyConnection]:
     """Open a new database with the tables of a history. It is deleted when the block ends.
 
-    Raises :class:`MachineError` if a temporary file cannot be written.
+    Raises :class:`MachineError` if a temporary file cannot be written, or if a query needs too much memory.
     """
     import duckdb  # noqa: PLC0415 - slow to import
 
@@ -165,8 +165,11 @@ def open_database(history: History) -> Iterator[DuckDBPyConnection]:
                 _load(history, db, pool)
             yield db
     except (duckdb.IOException, duckdb.OutOfMemoryException) as error:
+        reason = str(error).partition("\n")[0]  # the rest is advice for DuckDB's own users
         hint = f"check the free space in {tempfile.gettempdir()}, or set TMPDIR to another folder"
-        raise MachineError(f"the history could not be queried: {error}", hint=hint) from error
+        if isinstance(error, duckdb.OutOfMemoryException):  # also raised if the temporary folder is full
+            hint = f"allow more memory, for example with {MEMORY_VARIABLE}=4GB; if that does not help, {hint}"
+        raise MachineError(f"the history could not be queried: {reason}", hint=hint) from error
 
 
 class QueryPool:
@@ -236,7 +239,7 @@ class QueryPool:
 def query(history: History, sql: str) -> tuple[list[str], list[tuple[Any, ...]]]:
     """Run a query and return its column names and rows. Tables of messages also have a column ``message_id``.
 
-    Raises :class:`UsageError` if the query is not valid.
+    Raises :class:`UsageError` if the query is not valid, and :class:`MachineError` if it needs too much memory.
     """
     import duckdb  # noqa: PLC0415 - slow to import
 
@@ -244,6 +247,8 @@ def query(history: History, sql: str) -> tuple[list[str], list[tuple[Any, ...]]]
         _publish(db)
         try:
             rows = db.execute(sql).fetchall()
+        except duckdb.OutOfMemoryException:
+            raise
         except duckdb.Error as error:
             raise UsageError(str(error), hint="docs/verdict.md lists the tables and their columns") from error
         return [column[0] for column in db.description or ()], rows
@@ -268,9 +273,9 @@ def _publish(db: DuckDBPyConnection) -> None:
 
 def _load(history: History, db: DuckDBPyConnection, pool: QueryPool) -> None:
     """Create the tables of a history."""
-    other_names, metadata = _copy_metadata(history)
+    metadata = _Metadata.of(history)
     pending = {table.name: pool.submit(table.select, shared=True) for table in history.tables}
-    pool.submit(_insert_other_names, other_names)
+    pool.submit(_insert_other_names, metadata.names)
     pool.wait()
     selects = {name: select.result() for name, select in pending.items()}
     pool.execute(_STEMS.format(**selects))
@@ -286,7 +291,7 @@ def _load(history: History, db: DuckDBPyConnection, pool: QueryPool) -> None:
         if len(table):
             pool.execute(_INSERTS[table.name].format(message=message, **selects))
     pool.execute(_ID_MACROS.format(number=number, width=width, stems=stems, joined_id=JOINED_ID))
-    for name, rows in metadata.items():
+    for name, rows in metadata.tables.items():
         pool.submit(insert, name, rows)
     pool.wait()
     ((several_topics,),) = execute(db, _HAS_SEVERAL_TOPICS)
@@ -300,22 +305,30 @@ def _check_transaction_steps(db: DuckDBPyConnection, sends: str) -> None:
         raise UsageError(f"a send has the unknown transaction step {unknown[0][0]!r}", hint=hint)
 
 
-def _copy_metadata(history: History) -> tuple[set[str], dict[str, Sequence[Sequence[Any]]]]:
-    """Return the names in the small tables, and the rows of each. Both agree, even if threads are still recording."""
-    ranges, consumers = history.ranges[:], list(history.consumers.values())
-    readers, peers = dict(history.readers), dict(history.peers)
-    names = {*readers, *peers}
-    names |= {name for record in ranges for name in (record.replica, record.topic)}
-    names |= {name for end in consumers for name in (end.consumer_group, *end.topics)}
-    rows: dict[str, Sequence[Sequence[Any]]] = {
-        "ranges": [(*astuple(record), seq) for seq, record in enumerate(ranges)],
-        "fault_events": [astuple(event) for event in history.fault_events],
-        "readers": [(name, done, history.unread.get(name, "")) for name, done in readers.items()],
-        "consumer_ends": [astuple(end) for end in consumers],
-        "brokers": list(peers.items()),
-        "id_prefixes": [(prefix,) for prefix in list(history.run_prefixes)],
-    }
-    return names, rows
+class _Metadata(NamedTuple):
+    """A snapshot of a history's small tables. Its fields are consistent, even if threads are still recording."""
+
+    tables: dict[str, Sequence[Sequence[Any]]]
+    """The rows of each table."""
+    names: set[str]
+    """The values in columns of the type ``names``."""
+
+    @classmethod
+    def of(cls, history: History) -> Self:
+        ranges, consumers = history.ranges[:], list(history.consumers.values())
+        readers, peers = dict(history.readers), dict(history.peers)
+        tables: dict[str, Sequence[Sequence[Any]]] = {
+            "ranges": [(*astuple(record), seq) for seq, record in enumerate(ranges)],
+            "fault_events": [astuple(event) for event in history.fault_events],
+            "readers": [(name, done, history.unread.get(name, "")) for name, done in readers.items()],
+            "consumer_ends": [astuple(end) for end in consumers],
+            "brokers": list(peers.items()),
+            "id_prefixes": [(prefix,) for prefix in list(history.run_prefixes)],
+        }
+        names = {*readers, *peers}
+        names |= {name for record in ranges for name in (record.replica, record.topic)}
+        names |= {name for end in consumers for name in (end.consumer_group, *end.topics)}
+        return cls(tables, names)
 
 
 def _insert_other_names(db: DuckDBPyConnection, names: Iterable[str]) -> None:

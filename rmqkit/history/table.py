@@ -14,6 +14,7 @@ The split depends only on the id, so two ids are equal if and only if both parts
 from __future__ import annotations
 
 import ctypes
+import os
 import re
 import shutil
 import tempfile
@@ -41,8 +42,9 @@ PART_ROWS = 1 << 16
 """A table writes its rows to a file when it has this many in memory."""
 SAVED_NAMES = {"consumer_group": "group"}
 """The fields of records that have another name in files."""
-_MEMORY_LIMIT = "600MB"
-"""Memory for tables and queries. DuckDB writes the rest to a temporary folder."""
+MEMORY_VARIABLE = "RMQKIT_QUERY_MEMORY"
+"""Sets the memory of each DuckDB instance. DuckDB writes what does not fit to a temporary folder, if it can."""
+_DEFAULT_MEMORY = "600MB"
 
 Record = TypeVar("Record")
 
@@ -274,14 +276,19 @@ def _instance(*, single_threaded: bool) -> DuckDBPyConnection:
 
     # Two processes must not share the folder. DuckDB creates it when needed, and deletes it.
     folder = Path(tempfile.gettempdir()) / f"{temp_prefix()}duckdb-{uuid4().hex}"
-    return duckdb.connect(
+    db = duckdb.connect(
         config={
-            "memory_limit": _MEMORY_LIMIT,
             "temp_directory": str(folder),
             "autoinstall_known_extensions": False,  # never wait for the internet
             **({"threads": 1} if single_threaded else {}),
         }
     )
+    memory = os.environ.get(MEMORY_VARIABLE) or _DEFAULT_MEMORY
+    try:
+        db.execute(f"SET memory_limit = {sql_literal(memory)}")
+    except duckdb.Error as error:
+        raise UsageError(f"{MEMORY_VARIABLE}={memory} is not a valid size", hint="use a size such as 4GB") from error
+    return db
 
 
 def execute(db: DuckDBPyConnection, sql: str, parameters: object = None) -> list[tuple[Any, ...]]:
@@ -293,7 +300,7 @@ def execute(db: DuckDBPyConnection, sql: str, parameters: object = None) -> list
 
 @lru_cache(maxsize=256)
 def _parse(sql: str) -> list[Statement]:
-    with connect() as db:
+    with connect(single_threaded=True) as db:
         return db.extract_statements(sql)
 
 

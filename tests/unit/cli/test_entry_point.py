@@ -11,7 +11,7 @@ import pytest
 
 from rmqkit import __version__
 from rmqkit.cli import main
-from rmqkit.cli.output import EXIT_FAILED, EXIT_MACHINE, EXIT_USAGE
+from rmqkit.cli.output import EXIT_FAILED, EXIT_MACHINE, EXIT_OK, EXIT_USAGE
 
 HISTORIES = Path(__file__).parents[2] / "histories"
 LOST = HISTORIES / "failed-acknowledged-lost-whole-tail.jsonl"
@@ -33,6 +33,23 @@ def test_errors_set_the_exit_code_of_the_process() -> None:
     assert done.stderr == (
         "rmqkit: --json and --watch cannot be used together\nWhat to do: run `rmqkit status --json` repeatedly\n"
     )
+
+
+@pytest.mark.parametrize(
+    ("memory", "code", "text"),
+    [
+        ("", EXIT_MACHINE, "What to do: allow more memory, for example with RMQKIT_QUERY_MEMORY=4GB"),
+        ("4GB", EXIT_OK, "100000000"),
+        ("plenty", EXIT_USAGE, "RMQKIT_QUERY_MEMORY=plenty is not a valid size"),
+    ],
+    ids=["default", "more", "invalid"],
+)
+def test_the_memory_for_queries_can_be_raised(memory: str, code: int, text: str) -> None:
+    command = [sys.executable, "-m", "rmqkit", "sql", str(LOST), "SELECT len(list(range)) FROM range(100000000)"]
+    environment = os.environ | {"RMQKIT_QUERY_MEMORY": memory}
+    done = subprocess.run(command, capture_output=True, text=True, env=environment, timeout=120, check=False)
+    assert done.returncode == code, done.stderr
+    assert text in done.stdout + done.stderr
 
 
 def test_a_verdict_is_printed_whatever_the_terminal_can_encode() -> None:

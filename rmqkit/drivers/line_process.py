@@ -95,7 +95,7 @@ class LineProcess:
         answer: Future[dict[str, Any]] = Future()
         with self._lock:
             if self._ended or self._closing:
-                raise NotWrittenError(f"the process accepts no commands: {error_summary(self.end_error())}")
+                raise self._ended_error()
             self._number += 1
             number = self._number
             self._pending[number] = answer
@@ -116,9 +116,10 @@ class LineProcess:
             try:
                 write_all(self._stdin, json.dumps(line, separators=(",", ":")).encode() + b"\n")
             except (OSError, ValueError) as error:
+                if isinstance(error, BrokenPipeError) and self._wait_for_exit():
+                    raise self._ended_error() from error
                 self.terminate()
-                with suppress(subprocess.TimeoutExpired):  # so that the next caller does not consider it alive
-                    self._process.wait(_EXIT_TIMEOUT_S)
+                self._wait_for_exit()  # so that the next caller does not consider it alive
                 raise NotWrittenError(f"process {self.pid} was killed: {error}") from error
 
     def close_input(self) -> None:
@@ -142,6 +143,15 @@ class LineProcess:
         for stream in (self._process.stdout, self._process.stderr):
             if stream is not None:
                 stream.close()
+
+    def _wait_for_exit(self) -> bool:
+        """Wait a few seconds for the process to exit, and return whether it has."""
+        with suppress(subprocess.TimeoutExpired):
+            self._process.wait(_EXIT_TIMEOUT_S)
+        return self._process.returncode is not None
+
+    def _ended_error(self) -> NotWrittenError:
+        return NotWrittenError(f"the process accepts no commands: {error_summary(self.end_error())}")
 
     def _read(self) -> None:
         assert self._process.stdout is not None

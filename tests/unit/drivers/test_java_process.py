@@ -223,6 +223,23 @@ def test_a_process_that_stops_reading_blocks_nothing(
     assert time.monotonic() - began < 10
 
 
+def test_a_send_to_a_process_that_is_exiting_gives_its_exit_code(docker: Callable[[str], None]) -> None:
+    """The pipe breaks before the reading thread has seen the end of the process."""
+    docker(
+        program("""
+        import os
+        os.close(0)
+        ok()
+        time.sleep(0.5)
+        os._exit(137)
+        """)
+    )
+    with JavaProducer(TARGET, image="i:1") as producer:
+        outcome = producer.send(OutgoingMessage("T", b"x"))
+    assert isinstance(outcome, Refused)
+    assert "exit code 137" in outcome.reason
+
+
 MESSAGE = """
 if verb == "consumer":
     ok()

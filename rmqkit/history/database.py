@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Concatenate, NamedTuple, ParamSpec, Self,
 
 from rmqkit.errors import MachineError, UsageError
 from rmqkit.history.history import COMMIT, HALF, ROLLBACK, History
-from rmqkit.history.table import JOINED_ID, MEMORY_VARIABLE, connect, execute, insert, reading_files
+from rmqkit.history.table import JOINED_ID, connect, execute, insert, reading_files
 from rmqkit.resources import temp_prefix
 from rmqkit.signals import signals_deferred
 
@@ -168,7 +168,7 @@ def open_database(history: History) -> Iterator[DuckDBPyConnection]:
         reason = str(error).partition("\n")[0]  # the rest is advice for DuckDB's own users
         hint = f"check the free space in {tempfile.gettempdir()}, or set TMPDIR to another folder"
         if isinstance(error, duckdb.OutOfMemoryException):  # also raised if the temporary folder is full
-            hint = f"allow more memory, for example with {MEMORY_VARIABLE}=4GB; if that does not help, {hint}"
+            hint = f"allow more memory, for example with RMQKIT_QUERY_MEMORY=4GB; if that does not help, {hint}"
         raise MachineError(f"the history could not be queried: {reason}", hint=hint) from error
 
 

@@ -42,9 +42,8 @@ PART_ROWS = 1 << 16
 """A table writes its rows to a file when it has this many in memory."""
 SAVED_NAMES = {"consumer_group": "group"}
 """The fields of records that have another name in files."""
-MEMORY_VARIABLE = "RMQKIT_QUERY_MEMORY"
-"""Sets the memory of each DuckDB instance. DuckDB writes what does not fit to a temporary folder, if it can."""
 _DEFAULT_MEMORY = "600MB"
+"""The memory of each DuckDB instance. DuckDB writes what does not fit to a temporary folder, if it can."""
 
 Record = TypeVar("Record")
 
@@ -283,11 +282,11 @@ def _instance(*, single_threaded: bool) -> DuckDBPyConnection:
             **({"threads": 1} if single_threaded else {}),
         }
     )
-    memory = os.environ.get(MEMORY_VARIABLE) or _DEFAULT_MEMORY
+    memory = os.environ.get("RMQKIT_QUERY_MEMORY") or _DEFAULT_MEMORY
     try:
         db.execute(f"SET memory_limit = {sql_literal(memory)}")
     except duckdb.Error as error:
-        raise UsageError(f"{MEMORY_VARIABLE}={memory} is not a valid size", hint="use a size such as 4GB") from error
+        raise UsageError(f"RMQKIT_QUERY_MEMORY={memory} is not a valid size", hint="use a size such as 4GB") from error
     return db
 
 

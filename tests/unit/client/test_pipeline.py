@@ -70,7 +70,7 @@ def test_the_window_limits_the_messages_in_flight(broker: LoopbackBroker, pool: 
 def test_a_timeout_is_unknown_and_a_new_connection_is_used(broker: LoopbackBroker, pool: ChannelPool) -> None:
     broker.answer = lambda command, number: None if number == 0 else stored(command, number)
     done: Done = []
-    with PipelinedProducer(pool, [broker.address], timeout_s=0.2) as pipeline:
+    with PipelinedProducer(pool, [broker.address], timeout_s=1.0) as pipeline:
         submit(pipeline, 1, done)
         pipeline.flush()
         submit(pipeline, 1, done)

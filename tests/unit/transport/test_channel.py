@@ -53,13 +53,14 @@ def test_answers_may_arrive_in_any_order(start_peer: Start) -> None:
 
 
 def test_a_long_poll_does_not_hold_up_other_requests(start_peer: Start) -> None:
-    released = threading.Event()
+    arrived, released = threading.Event(), threading.Event()
 
     def behave(stream: socket.socket) -> None:
         held: list[Command] = []
         for command in commands_from(stream):
             if command.ext["text"] == "poll":
                 held.append(command)
+                arrived.set()
                 continue
             stream.sendall(encode(Command.answer(command, ext=command.ext)))
             if command.ext["text"] == "last":
@@ -68,6 +69,7 @@ def test_a_long_poll_does_not_hold_up_other_requests(start_peer: Start) -> None:
 
     with Channel(start_peer(behave).address) as channel, ThreadPoolExecutor(1) as threads:
         poll = threads.submit(ask, channel, "poll")
+        assert arrived.wait(5)
         assert [ask(channel, text) for text in ("a", "b", "last")] == ["a", "b", "last"]
         assert not poll.done()
         released.set()

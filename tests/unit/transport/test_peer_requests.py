@@ -5,7 +5,6 @@ from __future__ import annotations
 import socket
 import threading
 from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from loopback_peer import LoopbackPeer, commands_from, until
@@ -13,7 +12,6 @@ from loopback_peer import LoopbackPeer, commands_from, until
 from rmqkit.protocol.frames import Command, encode
 from rmqkit.transport.channel import read_any
 from rmqkit.transport.pool import ChannelPool
-from rmqkit.waiting import Deadline
 
 Start = Callable[[Callable[[socket.socket], None]], LoopbackPeer]
 
@@ -40,10 +38,14 @@ def agree(address: str, command: Command) -> Command:
     return Command.answer(command, remark=f"{command.code} of {address}")
 
 
-def listen(pool: ChannelPool, *, timeout_s: float) -> None:
-    deadline = Deadline.after(timeout_s)
-    while not deadline.passed:
-        read_any(pool._channels.values(), timeout_s=deadline.left_s)
+def listen(pool: ChannelPool, asker: RequestingPeer) -> None:
+    """Read from the pool's connections until all requests of ``asker`` are answered."""
+
+    def answered() -> bool:
+        read_any(pool._channels.values(), timeout_s=0.05)
+        return len(asker.answers) == len(asker.own)
+
+    until(answered)
 
 
 def test_requests_of_the_peer_are_answered(start_peer: Start) -> None:
@@ -51,10 +53,7 @@ def test_requests_of_the_peer_are_answered(start_peer: Start) -> None:
     address = start_peer(asker).address
     with ChannelPool(on_request=agree) as pool:
         pool.oneway(address, Command.request(34), timeout_s=2)
-        with ThreadPoolExecutor(1) as threads:
-            listening = threads.submit(listen, pool, timeout_s=1.0)
-            until(lambda: len(asker.answers) == 2)
-            listening.result(5)
+        listen(pool, asker)
     assert [(a.code, a.opaque, a.remark) for a in asker.answers] == [
         (0, 77, f"39 of {address}"),
         (0, 78, f"307 of {address}"),
@@ -67,8 +66,7 @@ def test_requests_without_a_handler_are_refused(start_peer: Start, handler: None
     address = start_peer(asker).address
     with ChannelPool(on_request=handler) as pool:
         pool.oneway(address, Command.request(34), timeout_s=2)
-        listen(pool, timeout_s=0.3)
-        until(lambda: bool(asker.answers))
+        listen(pool, asker)
     assert [(a.code, a.opaque) for a in asker.answers] == [(3, 9)]
     assert "GET_CONSUMER_RUNNING_INFO" in asker.answers[0].remark
 
@@ -85,8 +83,7 @@ def test_an_error_in_a_handler_is_returned_to_the_peer(start_peer: Start) -> Non
     try:
         with ChannelPool(on_request=broken) as pool:
             pool.oneway(address, Command.request(34), timeout_s=2)
-            listen(pool, timeout_s=0.3)
-            until(lambda: bool(asker.answers))
+            listen(pool, asker)
             assert pool.request(address, Command.request(1, ext={"a": "b"}), timeout_s=2).ext == {"a": "b"}
     finally:
         threading.excepthook = hook

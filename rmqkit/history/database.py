@@ -14,7 +14,7 @@ from itertools import count
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Concatenate, NamedTuple, ParamSpec, Self, TypeVar
 
-from rmqkit.errors import MachineError, UsageError
+from rmqkit.errors import MachineError, UsageError, error_summary
 from rmqkit.history.history import COMMIT, HALF, ROLLBACK, History
 from rmqkit.history.table import JOINED_ID, connect, execute, insert, reading_files
 from rmqkit.resources import temp_prefix
@@ -165,11 +165,10 @@ def open_database(history: History) -> Iterator[DuckDBPyConnection]:
                 _load(history, db, pool)
             yield db
     except (duckdb.IOException, duckdb.OutOfMemoryException) as error:
-        reason = str(error).partition("\n")[0]  # the rest is advice for DuckDB's own users
         hint = f"check the free space in {tempfile.gettempdir()}, or set TMPDIR to another folder"
         if isinstance(error, duckdb.OutOfMemoryException):  # also raised if the temporary folder is full
             hint = f"allow more memory, for example with RMQKIT_QUERY_MEMORY=4GB; if that does not help, {hint}"
-        raise MachineError(f"the history could not be queried: {reason}", hint=hint) from error
+        raise MachineError(f"the history could not be queried: {error_summary(error)}", hint=hint) from error
 
 
 class QueryPool:

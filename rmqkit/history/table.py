@@ -286,6 +286,7 @@ def _instance(*, single_threaded: bool) -> DuckDBPyConnection:
     try:
         db.execute(f"SET memory_limit = {sql_literal(memory)}")
     except duckdb.Error as error:
+        db.close()
         raise UsageError(f"RMQKIT_QUERY_MEMORY={memory} is not a valid size", hint="use a size such as 4GB") from error
     return db
 

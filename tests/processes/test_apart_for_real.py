@@ -9,13 +9,10 @@ import os
 import signal
 import socket
 import subprocess
-import sys
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-
-sys.path.append(str(Path(__file__).parents[1] / "unit" / "cluster"))
 from process_parts import cluster_of, fake_distribution, fake_java
 
 from rmqkit.cluster import Cluster

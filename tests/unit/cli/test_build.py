@@ -4,15 +4,12 @@ from __future__ import annotations
 
 import os
 import signal
-import sys
 from collections.abc import Callable
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, cast
 
 import pytest
-
-sys.path.append(str(Path(__file__).parents[1] / "cluster"))
 from process_parts import fake_distribution
 
 from rmqkit.cli import main

@@ -13,6 +13,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from load_summary import SUMMARY
+from loopback_cluster import LoopbackCluster
 
 from rmqkit.checks import timelines
 from rmqkit.cli import main
@@ -22,13 +24,6 @@ from rmqkit.history import Event, History, load_history
 from rmqkit.load.runner import Progress
 from rmqkit.load.statistics import ErrorCount, Percentiles, SecondStats, Summary
 from rmqkit.report import load_report
-
-LOAD_TESTS = Path(__file__).parents[1] / "load"
-for room in (LOAD_TESTS, LOAD_TESTS.parent / "transport", LOAD_TESTS.parent / "client"):
-    sys.path.append(str(room))
-
-from loopback_cluster import LoopbackCluster  # noqa: E402 - found by the lines above
-from test_statistics import SUMMARY  # noqa: E402
 
 PROGRESS = Progress(
     phase="sending",

@@ -8,8 +8,6 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
-
-sys.path.append(str(Path(__file__).parents[1] / "cluster"))
 from process_parts import fake_distribution, fake_java
 
 from rmqkit.cli.output import EXIT_INTERRUPTED, EXIT_MACHINE, EXIT_OK, EXIT_USAGE

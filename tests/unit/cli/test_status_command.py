@@ -5,7 +5,6 @@ from __future__ import annotations
 import io
 import json
 import re
-import sys
 import tarfile
 from collections.abc import Callable
 from dataclasses import replace
@@ -14,6 +13,7 @@ from unittest.mock import MagicMock
 
 import pytest
 from rich.console import Console
+from scripted_group import N0, N1, NAMESRV, PEER_SET, ScriptedGroup
 
 from rmqkit.cli import main
 from rmqkit.cli import status as command
@@ -24,10 +24,6 @@ from rmqkit.cluster.backends.backend import RunningCluster
 from rmqkit.cluster.build import BUILD_INFO_PATH
 from rmqkit.cluster.status import ClusterStatus, fetch_status
 from rmqkit.spec.spec import ClusterSpec
-
-sys.path.append(str(Path(__file__).parents[1] / "cluster"))
-
-from scripted_group import N0, N1, NAMESRV, PEER_SET, ScriptedGroup
 
 INFO = {"version": "4.9.8", "source": "release", "rocketmq_version": "4.9.8", "dledger_version": "0.3.1.2"}
 BUILD = "4.9.8: RocketMQ 4.9.8 from release"

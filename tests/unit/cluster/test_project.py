@@ -2,30 +2,23 @@
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Mapping
 from dataclasses import replace
-from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
 import pytest
+from fake_engine import FakeEngine
 from scripted_group import GROUP, NAMESRV, PEER_SET, ScriptedGroup
 
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.backends.docker import DockerBackend
 from rmqkit.cluster.peers import PeerSet
 from rmqkit.drivers.java import JavaContainer
-from rmqkit.errors import NotFoundError, ReadOnlyClusterError
+from rmqkit.errors import NotFoundError, ReadOnlyClusterError, UsageError
 from rmqkit.faults import Isolate, NameServerKill, NameServerPause, kill_leader
 from rmqkit.faults.process import ProcessFault
 from rmqkit.faults.schedule import FAULTS
-
-sys.path.append(str(Path(__file__).parents[1] / "faults"))
-
-from fake_engine import FakeEngine
-
-from rmqkit.errors import UsageError
 
 FOUND = PeerSet(tuple(replace(peer, service="") for peer in PEER_SET.peers))
 PROJECT = "rocketmq-dledger"

@@ -3,15 +3,10 @@
 from __future__ import annotations
 
 import hashlib
-import sys
 import tarfile
 from pathlib import Path
 
 import pytest
-
-# These tests reuse the in-memory cluster of the fixture tests and the in-memory broker of the client tests.
-sys.path += [str(Path(__file__).parents[1] / name) for name in ("client", "fixtures")]
-
 from native_v2 import NativeV2
 
 SDIST = Path(__file__).parents[2] / "vectors" / "native" / "rocketmq-client-python-2.0.0.tar.gz"

@@ -1,14 +1,10 @@
-"""Fixtures for the tests of faults. They also use the scripted group of the cluster's tests."""
+"""Fixtures for the tests of faults."""
 
 from __future__ import annotations
 
-import sys
 from pathlib import Path
 
 import pytest
-
-sys.path.append(str(Path(__file__).parents[1] / "cluster"))
-
 from sidecar_store import Store
 
 

@@ -1,21 +1,15 @@
-"""Makes the helpers of the client's and the transport's tests available here."""
+"""Fixtures for the tests of the load."""
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Iterator
-from pathlib import Path
 
 import pytest
-
-for room in ("client", "transport"):
-    sys.path.append(str(Path(__file__).parents[1] / room))
+from loopback_cluster import LoopbackCluster
 
 
 @pytest.fixture
-def loopback_cluster() -> Iterator[object]:
+def loopback_cluster() -> Iterator[LoopbackCluster]:
     """A NameServer and a broker on one loopback port."""
-    from loopback_cluster import LoopbackCluster
-
     with LoopbackCluster() as cluster:
         yield cluster

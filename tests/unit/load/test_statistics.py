@@ -5,22 +5,16 @@ from __future__ import annotations
 import dataclasses
 import json
 import random
-from types import MappingProxyType
 
 import pytest
+from load_summary import SUMMARY
 
 from rmqkit.client.outcomes import Acknowledged, OutcomeUnknown, Refused, SendOutcome
 from rmqkit.history import History, Outcome
 from rmqkit.load.plan import SendPlan
 from rmqkit.load.recording import SendRow, SendStatus, classify_send, record_sends
 from rmqkit.load.statistics import (
-    ConsumerSummary,
     DeliveryCounter,
-    ErrorCount,
-    Percentiles,
-    ProducerSummary,
-    SecondStats,
-    SendStats,
     Statistics,
     Summary,
 )
@@ -198,56 +192,6 @@ def test_messages_of_other_runs_are_ignored() -> None:
     tally = DeliveryCounter("ab12")
     tally.add_received(["", "ab12", "ab12-0", "ab12-0-1x", "xab12-0-1", "cd34-0-1", "ab12--1-1", "7F0000010001"])
     assert (tally.own, tally.again, tally.missing) == (0, 0, 0)
-
-
-LATENCY = Percentiles(count=2, mean_ms=1.23456789, p50_ms=1, p90_ms=2, p99_ms=2, p999_ms=2, max_ms=2)
-TRAFFIC = SendStats(
-    driver="built-in",
-    threads=1,
-    sent=3,
-    acknowledged=2,
-    refused=1,
-    unknown=0,
-    flow_control=1,
-    unknown_busy=0,
-    acked_per_s=2.0,
-    outage_s=0.5,
-    latency=LATENCY,
-    service_time=LATENCY,
-)
-SUMMARY = Summary(
-    command="run",
-    run="ab12",
-    seed=7,
-    started_at="2026-01-01T00:00:00+00:00",
-    start_ns=5,
-    duration_s=1.0,
-    ended_by="count",
-    topic="T",
-    options=MappingProxyType({"threads": 1}),
-    produced=ProducerSummary(
-        traffic=TRAFFIC,
-        drivers=(TRAFFIC,),
-        errors=(ErrorCount(kind="flow control", reason="busy", count=1),),
-        body_bytes=4,
-        unsent=0,
-        backed_off_s=0.01,
-        cpu_us_per_message=60.0,
-    ),
-    consumed=ConsumerSummary(
-        consumer_group="g",
-        members=1,
-        received=2,
-        own=2,
-        again=0,
-        missing=0,
-        received_per_s=2.0,
-        drained=True,
-        lag=MappingProxyType({"b/0": 0}),
-        cpu_us_per_message=10.0,
-    ),
-    windows=(SecondStats(second=0, acknowledged=2, latency=LATENCY),),
-)
 
 
 def test_the_json_summary_has_the_field_names() -> None:

@@ -1,0 +1,94 @@
+"""pyproject.toml declares what the package imports, and the lock file fits it on every supported Python."""
+
+from __future__ import annotations
+
+import ast
+import re
+import sys
+import tomllib
+from collections.abc import Iterable
+from importlib.metadata import packages_distributions
+from pathlib import Path
+
+import pytest
+from packaging.requirements import Requirement
+from packaging.utils import canonicalize_name
+
+ROOT = Path(__file__).resolve().parents[2]
+PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]
+PYTHONS = re.findall(r"Python :: (3\.\d+)", "\n".join(PROJECT["classifiers"]))
+LOCK = (ROOT / "requirements-dev.txt").read_text(encoding="utf-8")
+
+
+def requirements(*extras: str) -> list[Requirement]:
+    """Return the package's requirements with those of the extras."""
+    lines = [*PROJECT["dependencies"], *(line for extra in extras for line in PROJECT["optional-dependencies"][extra])]
+    return [requirement for requirement in map(Requirement, lines) if requirement.name != "rmqkit"]
+
+
+def not_locked(wanted: Iterable[Requirement], lock: str, python: str) -> list[str]:
+    """Return the requirements that the lock does not satisfy on Linux with this version of Python."""
+    machine = {"sys_platform": "linux", "platform_machine": "x86_64"}
+    machine |= {"python_version": python, "python_full_version": f"{python}.0"}
+    pins = [Requirement(line) for line in lock.splitlines() if not line.startswith("#")]
+    locked = {
+        canonicalize_name(pin.name): str(pin.specifier).removeprefix("==")
+        for pin in pins
+        if pin.marker is None or pin.marker.evaluate(machine)
+    }
+    return [
+        str(requirement)
+        for requirement in wanted
+        if (version := locked.get(canonicalize_name(requirement.name))) is None or version not in requirement.specifier
+    ]
+
+
+def undeclared_imports(source: str, declared: Iterable[Requirement], providers: dict[str, list[str]]) -> set[str]:
+    """Return the modules that ``source`` imports and that no declared distribution provides."""
+    modules = set()
+    for node in ast.walk(ast.parse(source)):
+        if isinstance(node, ast.Import):
+            modules |= {alias.name.partition(".")[0] for alias in node.names}
+        elif isinstance(node, ast.ImportFrom) and node.module:
+            modules.add(node.module.partition(".")[0])
+    names = {canonicalize_name(requirement.name) for requirement in declared}
+    return {
+        module
+        for module in modules - sys.stdlib_module_names - {"rmqkit"}
+        if names.isdisjoint(map(canonicalize_name, providers.get(module, ())))
+    }
+
+
+@pytest.mark.parametrize("python", PYTHONS)
+def test_the_lock_file_satisfies_every_requirement(python: str) -> None:
+    assert not not_locked(requirements("report", "embedded", "dev"), LOCK, python), "run scripts/lock"
+
+
+@pytest.mark.parametrize("lock", ["", "typer==0.12.5", "typer==0.20.0 ; python_full_version >= '3.12'"])
+def test_a_missing_or_outdated_pin_is_reported(lock: str) -> None:
+    assert not_locked([Requirement("typer>=0.18")], lock, "3.11") == ["typer>=0.18"]
+
+
+def test_every_requirement_has_a_lower_bound() -> None:
+    """Without one, the tests with the lowest dependencies would install a package's first release."""
+    unbounded = [
+        str(requirement)
+        for requirement in requirements(*PROJECT["optional-dependencies"])
+        if not any(specifier.operator in (">=", "==") for specifier in requirement.specifier)
+    ]
+    assert not unbounded
+
+
+def test_every_import_of_the_package_is_declared() -> None:
+    providers, found = dict(packages_distributions()), {}
+    for path in (ROOT / "rmqkit").rglob("*.py"):
+        declared = requirements("report") if path.is_relative_to(ROOT / "rmqkit" / "report") else requirements()
+        found[path] = undeclared_imports(path.read_text(encoding="utf-8"), declared, providers)
+    assert found
+    assert not {path: modules for path, modules in found.items() if modules}
+
+
+def test_an_import_that_only_arrives_with_another_package_is_reported() -> None:
+    source = "import os, yaml\ndef connect():\n    from requests.exceptions import Timeout\n"
+    providers = {"yaml": ["PyYAML"], "requests": ["requests"]}
+    assert undeclared_imports(source, [Requirement("pyyaml"), Requirement("docker")], providers) == {"requests"}

@@ -22,6 +22,7 @@ _EXPORTS = {
     "cluster.backends.docker": ["DockerBackend"],
     "cluster.cluster": ["Cluster"],
     "cluster.peers": ["Peer"],
+    "cluster.start": ["attach_cluster", "start_cluster"],
     "faults": ["inject", "kill_leader", "stop_leader"],
     "fixtures.helpers": ["RmqAdmin", "RmqConsumer", "RmqProducer"],
     "history": ["History", "load_history", "record_history"],

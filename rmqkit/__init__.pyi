@@ -13,6 +13,7 @@ from rmqkit.client.transactions import Decision, TransactionProducer
 from rmqkit.cluster.backends.docker import DockerBackend
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.peers import Peer
+from rmqkit.cluster.start import attach_cluster, start_cluster
 from rmqkit.faults import inject, kill_leader, stop_leader
 from rmqkit.fixtures.helpers import RmqAdmin, RmqConsumer, RmqProducer
 from rmqkit.history import History, load_history, record_history
@@ -55,6 +56,7 @@ __all__ = [
     "TransactionProducer",
     "Verdict",
     "VerdictStatus",
+    "attach_cluster",
     "chaos",
     "inject",
     "judge",
@@ -71,6 +73,7 @@ __all__ = [
     "recheck_run",
     "record_history",
     "replica_addresses",
+    "start_cluster",
     "stop_leader",
     "write_report",
 ]

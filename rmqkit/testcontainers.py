@@ -3,15 +3,14 @@
 from __future__ import annotations
 
 import os
-import sys
 from contextlib import ExitStack, suppress
-from functools import partial
 from typing import Any, Final, Self
 
 from testcontainers.core.container import DockerContainer
 
 from rmqkit.client.nameserver import NameServerClient
 from rmqkit.cluster import topics
+from rmqkit.cluster.backends.backend import DOCKER
 from rmqkit.cluster.backends.choice import build_if_missing
 from rmqkit.cluster.backends.docker import DockerBackend
 from rmqkit.cluster.build import image_name
@@ -19,11 +18,12 @@ from rmqkit.cluster.cluster import Cluster, new_cluster_name
 from rmqkit.cluster.ownership import Owner
 from rmqkit.cluster.ports import reserve_block
 from rmqkit.cluster.readiness import START_POLL_INTERVAL_S, proxy_error
+from rmqkit.cluster.start import print_to_stderr, start_cluster
 from rmqkit.errors import BrokerExitedError, EngineError, RemoteError, TransportError, UsageError
+from rmqkit.replication import DLEDGER
 from rmqkit.settings import Settings
 from rmqkit.spec.broker_conf import CONF
 from rmqkit.spec.layout import LOOPBACK, TEST_CONFIG, TEST_JAVA_OPTS, TEST_TIMER_SLACK_MS
-from rmqkit.timing import FAST
 from rmqkit.transport.pool import ChannelPool
 from rmqkit.waiting import Pending, wait_until
 
@@ -38,7 +38,7 @@ class RocketMQContainer(DockerContainer):
     """
 
     def __init__(self, version: str | None = None, **kwargs: Any) -> None:
-        self._settings = _settings(version)
+        self._settings = Settings.read(environ=os.environ, options={"version": version})
         image = image_name(self._settings.version)
         super().__init__(image, **kwargs)
         self.image = image  # without testcontainers' prefix for images on Docker Hub
@@ -77,7 +77,7 @@ class RocketMQContainer(DockerContainer):
         """Start the container, and wait until the broker serves clients. Nothing is left behind if that fails."""
         docker = self.get_docker_client()
         backend = DockerBackend(docker.client, host=docker.host())
-        _build(self._settings, backend)
+        build_if_missing(self._settings, backend=backend, say=print_to_stderr)
         with suppress(EngineError):
             backend.remove_stale()
         labels = Owner.current().labels(new_cluster_name(), kept=False)
@@ -148,7 +148,7 @@ class DLedgerCluster:
     cluster: Cluster
 
     def __init__(self, version: str | None = None, **spec_overrides: Any) -> None:
-        self._settings = _settings(version)
+        self._version = version
         self._spec_overrides = spec_overrides
         self._undo = ExitStack()
 
@@ -158,18 +158,8 @@ class DLedgerCluster:
 
     def start(self) -> Self:
         """Start the containers, and wait until the group has a leader that acknowledges messages."""
-        with ExitStack() as undo:
-            backend = undo.enter_context(DockerBackend.connect())
-            _build(self._settings, backend)
-            spec_overrides = {"timing": self._settings.timing or FAST, **self._spec_overrides}
-            started = Cluster.start(
-                version=self._settings.version,
-                backend=backend,
-                timeout_s=self._settings.timeout_s,
-                spec_overrides=spec_overrides,
-            )
-            self.cluster = undo.enter_context(started)
-            self._undo = undo.pop_all()
+        options: dict[str, Any] = {"mode": DLEDGER.name, **self._spec_overrides}
+        self.cluster = self._undo.enter_context(start_cluster(version=self._version, backend=DOCKER, **options))
         return self
 
     def stop(self) -> None:
@@ -181,11 +171,3 @@ class DLedgerCluster:
 
     def __exit__(self, *_error: object) -> None:
         self.stop()
-
-
-def _settings(version: str | None) -> Settings:
-    return Settings.read(environ=os.environ, options={"version": version})
-
-
-def _build(settings: Settings, backend: DockerBackend) -> None:
-    build_if_missing(settings, backend=backend, say=partial(print, file=sys.stderr, flush=True), bar=False)

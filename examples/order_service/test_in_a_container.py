@@ -19,7 +19,7 @@ from pathlib import Path
 import pytest
 from docker.models.networks import Network
 
-from rmqkit import Cluster, ClusterSpec, DockerBackend, RmqAdmin, RmqConsumer, RmqProducer
+from rmqkit import Cluster, ClusterSpec, DockerBackend, RmqAdmin, RmqConsumer, RmqProducer, start_cluster
 
 WORKER = Path(__file__).resolve().parent / "fulfilment"
 ORDERS, SHIPMENTS = "orders", "shipments"
@@ -50,8 +50,9 @@ def service_network(rmq_backend: DockerBackend) -> Iterator[Network]:
 def reachable_cluster(rmq_spec: ClusterSpec, rmq_backend: DockerBackend, service_network: Network) -> Iterator[Cluster]:
     """A second cluster, at an address that both the host and the service's network can reach."""
     gateway = service_network.attrs["IPAM"]["Config"][0]["Gateway"]
-    overrides = {"advertise": gateway, "config": rmq_spec.config, "image": rmq_spec.image}
-    with Cluster.start(version=rmq_spec.version, backend=rmq_backend, spec_overrides=overrides) as cluster:
+    with start_cluster(
+        version=rmq_spec.version, backend=rmq_backend, advertise=gateway, config=rmq_spec.config, image=rmq_spec.image
+    ) as cluster:
         yield cluster
 
 

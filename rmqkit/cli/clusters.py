@@ -35,17 +35,15 @@ from rmqkit.client.access import access_of
 from rmqkit.cluster import topics
 from rmqkit.cluster.backends.backend import Feature
 from rmqkit.cluster.backends.choice import (
-    backend_of_cluster,
-    build_if_missing,
     connect_backend,
     docker_backend,
     open_backends,
 )
-from rmqkit.cluster.build import BuildRequest, build_progress, image_name
+from rmqkit.cluster.build import BuildRequest, build_progress
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.ownership import OwnedCluster
-from rmqkit.cluster.ports import FIRST_PORT, reserve_block
 from rmqkit.cluster.sidecar import revert_orphaned
+from rmqkit.cluster.start import attach_cluster, start_cluster
 from rmqkit.errors import NotFoundError, UsageError, plural
 from rmqkit.faults import kill_leader as kill_leader_of
 from rmqkit.history import History
@@ -54,9 +52,7 @@ from rmqkit.ops.site import attach_deployment, open_site, parse_engines, take_do
 from rmqkit.replication import MODES, mode_of
 from rmqkit.settings import DEFAULT_VERSION, Settings
 from rmqkit.signals import signals_deferred, sigterm_as_exception
-from rmqkit.spec.spec import NET_SERVICE, AclSpec, ClusterSpec, TlsSpec, local_ports_needed
-from rmqkit.timing import FAST
-from rmqkit.transport.connect import NO_SECURITY
+from rmqkit.spec.spec import NET_SERVICE, AclSpec, TlsSpec
 
 _DEFAULT_PEERS = ", ".join(f"{mode.default_peers} for {name}" for name, mode in MODES.items())
 
@@ -70,17 +66,7 @@ def attach_own_cluster(
     ``revert_faults`` first reverts faults that a killed run left, because they would distort the result.
     """
     running = choose_cluster(cluster_name, question=question)
-    security = access_of(settings)
-    with (
-        backend_of_cluster(read_settings(), running.name) as backend,
-        # Without credentials in the settings, use the credentials in the cluster's specification.
-        Cluster.attach_by_name(
-            running.name,
-            backend=backend,
-            timeout_s=settings.timeout_s,
-            security=None if security == NO_SECURITY else security,
-        ) as cluster,
-    ):
+    with attach_cluster(running.name, settings=settings) as cluster:
         for fault in revert_orphaned(cluster) if revert_faults else ():
             say(f"reverted a fault that a killed run had left: {fault}")
         yield cluster
@@ -145,7 +131,7 @@ def build(
         refresh=str(time.time_ns()) if refresh else None,
     )
     with sigterm_as_exception(), connect_backend(settings, request.version) as selected_backend:
-        without_docker = bool(selected_backend.unsupported_reason(Feature.CONTAINERS))
+        without_docker = not selected_backend.supports(Feature.CONTAINERS)
         artifact = f"RocketMQ {request.version} for plain processes" if without_docker else request.image
         say(f"building {artifact}; a first build takes up to three minutes")
         started = time.monotonic()
@@ -180,55 +166,35 @@ def up(
 ) -> int:
     """The cluster uses free ports, by default on 127.0.0.1, and runs until `rmqkit down`."""
     settings = read_settings(version=version, backend=backend, mode=mode, timing=timing, timeout_s=timeout)
-    peers = mode_of(settings.mode).default_peers if peers is None else peers
-    with ExitStack() as stack:
-
-        def spec_at(base_port: int) -> ClusterSpec:
-            return ClusterSpec.local(
-                base_port=base_port,
-                version=settings.version,
-                image=image_name(settings.version),
-                mode=settings.mode,
-                config=broker_keys(config),
-                peers=peers,
-                groups=groups,
-                nameservers=nameservers,
-                timing=settings.timing or FAST,
-                acl=None if acl is None else AclSpec(file=str(acl.absolute())),
-                tls=TlsSpec() if tls else None,
-                proxy=proxy,
-            )
-
-        spec_at(FIRST_PORT)  # reject an invalid cluster now, before it can fail for lack of ports
-        selected_backend = stack.enter_context(connect_backend(settings, settings.version))
-        build_if_missing(settings, backend=selected_backend, say=say)
-        started = time.monotonic()
-        port_count = local_ports_needed(peers=peers, groups=groups)
-        spec = spec_at(stack.enter_context(reserve_block(port_count)).base)
-        artifact = selected_backend.describe(spec.version)
-        brokers = f"{plural(groups, 'group')} of {plural(peers, 'broker')}"
-        say(f"starting {plural(nameservers, 'NameServer')} and {brokers} from {artifact}")
-        cluster = stack.enter_context(
-            Cluster.start(spec, backend=selected_backend, timeout_s=settings.timeout_s, keep=True)
-        )
-        ready_s = time.monotonic() - started
-        if note := selected_backend.exposure_warning(cluster.name):
-            say(note)
+    with start_cluster(
+        settings=settings,
+        keep=True,
+        say=say,
+        on_progress=say,
+        config=broker_keys(config),
+        peers=peers,
+        groups=groups,
+        nameservers=nameservers,
+        acl=None if acl is None else AclSpec(file=str(acl.absolute())),
+        tls=TlsSpec() if tls else None,
+        proxy=proxy,
+    ) as cluster:
         status = cluster.status(metrics=as_json)
         build = str(cluster.build_info())
+    times = cluster.start_times
+    assert times is not None
     if as_json:
-        answer = {"name": cluster.name, "namesrv": cluster.namesrv_addr, "ready_s": round(ready_s, 3), "build": build}
+        ready_s = round(times.ready_s, 3)
+        answer = {"name": cluster.name, "namesrv": cluster.namesrv_addr, "ready_s": ready_s, "build": build}
         if proxy:
             answer["grpc"] = cluster.grpc_endpoint
-        show_json({**answer, "timing": spec.timing, "status": status.as_dict()})
+        show_json({**answer, "timing": cluster.timing, "status": status.as_dict()})
         return EXIT_OK
-    times = cluster.start_times
-    phases = f" (processes {times.up_s:.1f} s, first message {times.first_write_s:.1f} s)" if times else ""
     lines = [
         *(group.summary for group in status.groups),
         build,
-        f"timing: {mode_of(spec.mode).describe_timing(spec.timing)}",
-        f"ready in {ready_s:.1f} s{phases}",
+        f"timing: {mode_of(settings.mode).describe_timing(cluster.timing)}",
+        f"ready in {times.ready_s:.1f} s (processes {times.up_s:.1f} s, first message {times.first_write_s:.1f} s)",
         f"NameServer: {cluster.namesrv_addr}",
         *([f"proxy for gRPC clients: {cluster.grpc_endpoint}"] if proxy else []),
         f"to run tests on it: pytest --rmq-cluster {cluster.name}",

@@ -35,10 +35,10 @@ from rmqkit.cli.options import (
 )
 from rmqkit.cli.output import progress_printer, say, show, show_json
 from rmqkit.cli.results import RunRecorder, detail_lines, result_lines, write_history
-from rmqkit.cluster.backends.backend import Feature
-from rmqkit.cluster.backends.choice import build_if_missing, connect_backend
+from rmqkit.cluster.backends.choice import connect_backend
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.ports import on_free_ports
+from rmqkit.cluster.start import start_cluster
 from rmqkit.errors import FaultError, SpecError, UsageError
 from rmqkit.faults import Fault, Schedule, Step
 from rmqkit.faults.disk_clock import MAX_MESSAGES_KEPT, DiskFull
@@ -47,9 +47,8 @@ from rmqkit.faults.schedule import parse_kinds, split_supported
 from rmqkit.history import History, export_jsonl
 from rmqkit.replication import mode_of
 from rmqkit.scenario import RunPlan, RunResult
-from rmqkit.settings import DEFAULT_ACKED, DEFAULT_MODE, DEFAULT_VERSION, Settings
+from rmqkit.settings import BUILD_NEVER, DEFAULT_ACKED, DEFAULT_MODE, DEFAULT_VERSION, Settings
 from rmqkit.signals import sigterm_as_exception
-from rmqkit.spec.rules import check_mode
 from rmqkit.spec.spec import ClusterSpec
 from rmqkit.timing import FAST, STOCK
 
@@ -470,28 +469,15 @@ def new_cluster(
     ``spec_overrides`` has the arguments of ``ClusterSpec.local`` that the faults need. ``config`` has more keys of
     broker.conf.
     """
-    if spec is None:
-        check_mode(settings.mode, version=settings.version)  # fail early, before a build that takes minutes
-    with connect_backend(settings, settings.version) as backend:
-        if spec is None:  # a specification may name an image of its own
-            build_if_missing(settings, backend=backend, say=say)
-        progress(f"starting a cluster of {backend.describe(settings.version)}")
-        # Plain processes have no clocks of their own, and disks only as root. Faults that need these report it later.
-        needs = {"store": Feature.DISKS}
-        supported = {
-            name: value
-            for name, value in spec_overrides.items()
-            if not backend.unsupported_reason(needs.get(name, Feature.CONTAINERS))
-        }
-        if settings.timing == FAST:
-            # A run sends no timed messages, and the timer wheel takes a fifth of the CPU time of a 5.x broker.
-            config = {"timerWheelEnable": "false", **config}
-        spec_overrides = {**supported, "mode": settings.mode, "config": config, "timing": settings.timing or STOCK}
-        new: dict[str, Any] = {} if spec else {"version": settings.version, "spec_overrides": spec_overrides}
-        with Cluster.start(spec, backend=backend, timeout_s=settings.timeout_s, **new) as cluster:
-            if note := backend.exposure_warning(cluster.name):
-                progress(note)
-            yield cluster
+    options: dict[str, Any] = {}
+    if spec is not None:
+        settings = replace(settings, build=BUILD_NEVER)  # a saved run must not choose code to download and run
+    else:
+        # A run sends no timed messages, and the timer wheel takes a fifth of the CPU time of a 5.x broker.
+        defaults = {"timerWheelEnable": "false"} if settings.timing == FAST else {}
+        options = {"config": {**defaults, **config}, "timing": settings.timing or STOCK, "if_supported": spec_overrides}
+    with start_cluster(spec, settings=settings, say=say, on_progress=progress, **options) as cluster:
+        yield cluster
 
 
 def _print_result(options: RunOptions, cluster: Cluster, result: RunResult, progress: OnProgress) -> None:

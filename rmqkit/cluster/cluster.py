@@ -60,8 +60,8 @@ def new_cluster_name() -> str:
 class Cluster:
     """A running cluster.
 
-    Create one with the context managers :meth:`start`, :meth:`attach` or :meth:`attach_by_name`. Peers are named by id
-    (``n0``). If a cluster has several groups, pass ``group=`` too. Errors of the network and of brokers are raised as
+    Get one from ``start_cluster``, ``attach_cluster`` or :meth:`attach`. Peers are named by id (``n0``). If a cluster
+    has several groups, pass ``group=`` too. Errors of the network and of brokers are raised as
     :class:`~rmqkit.errors.RmqkitError` with the peer's address.
     """
 
@@ -116,6 +116,7 @@ class Cluster:
     ) -> Iterator[Cluster]:
         """Start a cluster, wait until it is ready, and remove it at the end of the block.
 
+        This is the low-level form of ``start_cluster``: it builds nothing and ignores the ``RMQKIT_*`` variables.
         Without a ``spec``, the cluster has one NameServer and the group RaftNode00 with the peers n0, n1 and n2, of
         ``version``, on free ports of the engine's machine. ``spec_overrides`` has further arguments for
         ``ClusterSpec.local``. The Compose project always gets a unique name, not ``spec.name``. ``timeout_s`` limits
@@ -249,7 +250,7 @@ class Cluster:
                 raise ReadOnlyClusterError(f"cannot act on {target}: {self.read_only_reason}")
             raise ReadOnlyClusterError(
                 f"cannot act on {target}: this cluster is attached by NameServer address only, so it is read-only",
-                hint="start one with rmqkit (rmqkit up, Cluster.start), attach by name (Cluster.attach_by_name), "
+                hint="start one with rmqkit (rmqkit up, start_cluster), attach by name (attach_cluster), "
                 "or give access to its Docker engine (Cluster.attach with backend= and project=)",
             )
         service = target.service if isinstance(target, Peer) else target
@@ -275,7 +276,7 @@ class Cluster:
                 "the network of this cluster is unknown, because rmqkit did not start it",
                 hint="use the host's network if it reaches the NameServers",
             )
-        if self.spec.topology is Topology.HOST or self.unsupported_reason(Feature.CONTAINERS):
+        if self.spec.topology is Topology.HOST or not (self.backend and self.backend.supports(Feature.CONTAINERS)):
             return "host"
         return f"container:{self.process_id_of(NET_SERVICE)}"
 

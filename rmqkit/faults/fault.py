@@ -34,12 +34,12 @@ ROLE_TEXT: Final = {
 
 READ_ONLY: Final = (
     "this cluster is attached by NameServer address only, so it is read-only; "
-    "start one with rmqkit (rmqkit up, Cluster.start), attach by name (Cluster.attach_by_name), or give access to the "
+    "start one with rmqkit (rmqkit up, start_cluster), attach by name (attach_cluster), or give access to the "
     "engine (Cluster.attach with backend= and project=)"
 )
 NOT_STARTED_HERE: Final = (
     "rmqkit did not start this cluster: it can kill, stop, freeze and start the cluster's processes, but not change "
-    "their networks, disks and clocks; start a cluster with rmqkit (rmqkit up, Cluster.start)"
+    "their networks, disks and clocks; start a cluster with rmqkit (rmqkit up, start_cluster)"
 )
 USE_DOCKER: Final = "use Docker (--backend docker, --rmq-backend docker)"
 

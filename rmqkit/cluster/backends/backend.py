@@ -125,6 +125,9 @@ class Backend(Closing):
         """Return why clusters here, or the cluster ``cluster_name``, do not support ``feature``; "" if they do."""
         return ""
 
+    def supports(self, feature: Feature) -> bool:
+        return not self.unsupported_reason(feature)
+
     # ---- one process ------------------------------------------------------------------------------------
 
     @abc.abstractmethod

@@ -149,7 +149,7 @@ def build_if_missing(settings: Settings, *, backend: Backend, say: Callable[[str
     if settings.build == BUILD_NEVER or backend.is_built(version):
         return
     request = BuildRequest(version=version, ca_bundle=settings.ca_bundle, maven_settings=settings.maven_settings)
-    if not backend.unsupported_reason(Feature.CONTAINERS):
+    if backend.supports(Feature.CONTAINERS):
         request = replace(request, build_image=settings.build_image, runtime_image=settings.runtime_image)
     say(f"RocketMQ {version} is not built yet: this takes up to three minutes")
     started = time.monotonic()

@@ -1,0 +1,104 @@
+"""Start a cluster, or attach to one, as the commands and the fixtures do."""
+
+from __future__ import annotations
+
+import os
+import sys
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager, nullcontext
+from dataclasses import replace
+from types import MappingProxyType
+from typing import Any
+
+from rmqkit.client.access import access_of
+from rmqkit.cluster.backends.backend import Backend, Feature
+from rmqkit.cluster.backends.choice import backend_of_cluster, build_if_missing, connect_backend
+from rmqkit.cluster.build import ignore, image_name
+from rmqkit.cluster.cluster import Cluster
+from rmqkit.cluster.ports import FIRST_PORT
+from rmqkit.errors import UsageError
+from rmqkit.settings import Settings
+from rmqkit.spec.spec import ClusterSpec
+from rmqkit.timing import FAST
+from rmqkit.transport.connect import NO_SECURITY
+
+
+def print_to_stderr(line: str) -> None:
+    print(line, file=sys.stderr, flush=True)  # noqa: T201
+
+
+@contextmanager
+def start_cluster(
+    spec: ClusterSpec | None = None,
+    *,
+    version: str | None = None,
+    backend: str | Backend | None = None,
+    timeout_s: float | None = None,
+    keep: bool = False,
+    say: Callable[[str], None] = print_to_stderr,
+    on_progress: Callable[[str], None] = ignore,
+    settings: Settings | None = None,
+    if_supported: Mapping[str, Any] = MappingProxyType({}),
+    **spec_options: Any,
+) -> Iterator[Cluster]:
+    """Start a cluster, wait until it is ready, and remove it at the end of the block. A missing version is built.
+
+    By default the cluster has one NameServer and three DLedger brokers with fast timing, on free ports.
+    ``spec_options`` are arguments of ``ClusterSpec.local``, such as ``peers=5`` or ``mode="controller"``.
+    ``if_supported`` has more of them, which are left out if the backend cannot provide them: a fault's
+    ``spec_overrides``. Alternatively, ``spec`` describes the whole cluster, including its version and ports.
+
+    ``backend`` is ``docker``, ``process``, ``auto`` (Docker if it runs, otherwise Java processes) or an open backend.
+    ``timeout_s`` limits each wait. With ``keep``, the cluster keeps running if the block ends without an error.
+    ``say`` is called with the progress of a build, and with a warning if other machines can reach the cluster.
+    ``on_progress`` is called when the start begins.
+
+    The defaults come from the ``RMQKIT_*`` environment variables. A caller that has read them already passes
+    ``settings``, which then also replaces ``version``, ``timeout_s`` and the name of the backend.
+
+    Raises UsageError or SpecError (invalid arguments), MachineError (no backend, or a failed build), and the errors of
+    :meth:`Cluster.start`.
+    """
+    if spec is not None and (version or spec_options):
+        raise UsageError("version and other options do not apply to a spec", hint="use spec.replace(…) instead")
+    opened, name = (backend, None) if isinstance(backend, Backend) else (None, backend)
+    settings = settings or _read_settings(version=version, backend=name, timeout_s=timeout_s)
+    defaults = {"version": settings.version, "image": image_name(settings.version), "mode": settings.mode}
+    options: dict[str, Any] = {**defaults, "timing": settings.timing or FAST, **spec_options}
+    # Reject an invalid cluster now, before a build that takes minutes. The ports are chosen afterwards.
+    planned = spec or ClusterSpec.local(**{"base_port": FIRST_PORT, **options})
+    with nullcontext(opened) if opened else connect_backend(settings, planned.version) as chosen:
+        if planned.image_ref == image_name(planned.version):  # rmqkit cannot build any other image
+            build_if_missing(replace(settings, version=planned.version), backend=chosen, say=say)
+        for option, value in if_supported.items():
+            if chosen.supports(Feature.DISKS if option == "store" else Feature.CONTAINERS):
+                options.setdefault(option, value)
+        on_progress(f"starting a cluster of {chosen.describe(planned.version)}")
+        with Cluster.start(
+            spec, backend=chosen, timeout_s=settings.timeout_s, keep=keep, spec_overrides={} if spec else options
+        ) as cluster:
+            if warning := chosen.exposure_warning(cluster.name):
+                say(warning)
+            yield cluster
+
+
+@contextmanager
+def attach_cluster(name: str, *, timeout_s: float | None = None, settings: Settings | None = None) -> Iterator[Cluster]:
+    """Attach to a running cluster of rmqkit (``rmqkit up``, ``keep=True``), in Docker or on plain processes.
+
+    The cluster accepts faults, and keeps running after the block. Credentials and TLS settings come from the
+    ``RMQKIT_*`` environment variables, or else from the cluster's specification. ``timeout_s`` and ``settings`` are as
+    for :func:`start_cluster`. Raises NotFoundError or EngineError.
+    """
+    settings = settings or _read_settings(timeout_s=timeout_s)
+    access = access_of(settings)
+    security = None if access == NO_SECURITY else access
+    with (
+        backend_of_cluster(settings, name) as backend,
+        Cluster.attach_by_name(name, backend=backend, timeout_s=settings.timeout_s, security=security) as cluster,
+    ):
+        yield cluster
+
+
+def _read_settings(**options: object) -> Settings:
+    return Settings.read(environ=os.environ, options=options)

@@ -25,7 +25,7 @@ from rmqkit.cluster import Cluster
 from rmqkit.cluster.backends.docker import DockerBackend
 from rmqkit.cluster.peers import Peer
 from rmqkit.faults import kill_leader
-from rmqkit.scenario import measure_throughput
+from rmqkit.runs.execution import measure_throughput
 from rmqkit.waiting import Pending, wait_until
 
 FREEZES_S: Final = (0.25, 0.5, 0.75, 1.0, 1.5, 2.0, 3.0, 4.0, 5.0, 6.0, 7.0)

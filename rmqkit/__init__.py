@@ -9,6 +9,7 @@ __version__ = "0.1.0"
 
 _EXPORTS = {
     "artifacts.locate": ["locate"],
+    "artifacts.saved_runs": ["recheck_run"],
     "artifacts.store": ["read_store"],
     "checks": ["Thresholds", "Verdict", "VerdictStatus", "judge", "lost_ids"],
     "client.access": ["read_client_config"],
@@ -27,8 +28,8 @@ _EXPORTS = {
     "fixtures.helpers": ["RmqAdmin", "RmqConsumer", "RmqProducer"],
     "history": ["History", "load_history", "record_history"],
     "load": ["SteadyTraffic", "read_back"],
-    "report": ["load_report", "recheck_run", "write_report"],
-    "scenario": ["RunPlan", "RunResult", "chaos", "replica_addresses"],
+    "report": ["load_report", "write_report"],
+    "runs.execution": ["RunPlan", "RunResult", "replica_addresses", "run_schedule"],
     "spec.spec": ["AclSpec", "ClusterSpec", "TlsSpec"],
     "transport.connect": ["ClientSecurity"],
     "transport.pool": ["ChannelPool"],

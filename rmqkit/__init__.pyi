@@ -1,5 +1,6 @@
 # The public API for type checkers and editors. __init__.py imports these names on first use.
 from rmqkit.artifacts.locate import locate
+from rmqkit.artifacts.saved_runs import recheck_run
 from rmqkit.artifacts.store import read_store
 from rmqkit.checks import Thresholds, Verdict, VerdictStatus, judge, lost_ids
 from rmqkit.client.access import read_client_config
@@ -18,8 +19,8 @@ from rmqkit.faults import inject, kill_leader, stop_leader
 from rmqkit.fixtures.helpers import RmqAdmin, RmqConsumer, RmqProducer
 from rmqkit.history import History, load_history, record_history
 from rmqkit.load import SteadyTraffic, read_back
-from rmqkit.report import load_report, recheck_run, write_report
-from rmqkit.scenario import RunPlan, RunResult, chaos, replica_addresses
+from rmqkit.report import load_report, write_report
+from rmqkit.runs.execution import RunPlan, RunResult, replica_addresses, run_schedule
 from rmqkit.spec.spec import AclSpec, ClusterSpec, TlsSpec
 from rmqkit.transport.connect import ClientSecurity
 from rmqkit.transport.pool import ChannelPool
@@ -57,7 +58,6 @@ __all__ = [
     "Verdict",
     "VerdictStatus",
     "attach_cluster",
-    "chaos",
     "inject",
     "judge",
     "kill_leader",
@@ -73,6 +73,7 @@ __all__ = [
     "recheck_run",
     "record_history",
     "replica_addresses",
+    "run_schedule",
     "start_cluster",
     "stop_leader",
     "write_report",

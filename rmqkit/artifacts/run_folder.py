@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import importlib
 import json
 import os
 import platform
@@ -72,17 +71,6 @@ def escape_markdown(text: str) -> str:
     """Escape text for Markdown, and join its lines."""
     line = " ".join(text.split())
     return "".join(_ESCAPES.get(character, character) for character in line)
-
-
-def require_report_libraries() -> None:
-    """Raise MachineError if a library of the extra ``report`` cannot be imported."""
-    for name in ("jinja2", "matplotlib", "numpy"):
-        try:
-            importlib.import_module(name)
-        except ImportError as error:
-            raise MachineError(
-                f"a report needs {name}, which cannot be imported: {error}", hint="pip install 'rmqkit[report]'"
-            ) from error
 
 
 def check_target(directory: Path) -> Path:
@@ -285,6 +273,20 @@ def load(directory: Path, *, history: History | None = None, incomplete_ok: bool
     if history is None:
         history = load_history(directory / HISTORY, incomplete_ok=incomplete_ok)
     return SavedRun(history=history, summary=summary, **values)
+
+
+def write_files(directory: Path, files: Mapping[str, bytes]) -> None:
+    """Write files by name into a folder. Each replaces an old one only when it is complete."""
+    for name, content in files.items():
+        path = directory / name
+        unfinished = path.with_name(f".{path.name}.unfinished")
+        try:
+            path.parent.mkdir(parents=True, exist_ok=True)
+            unfinished.write_bytes(content)
+            unfinished.replace(path)
+        except OSError as error:
+            hint = "check the free disk space and the folder's permissions"
+            raise MachineError(f"{path} cannot be written: {error.strerror}", hint=hint) from error
 
 
 def _write_json(path: Path, value: Any) -> None:

@@ -41,7 +41,7 @@ def _load_command(name: str, command: Subcommand) -> Any:
     try:
         function = getattr(import_module(f"rmqkit.cli.{command.module}"), command.function)
     except ImportError:
-        from rmqkit.artifacts.run_folder import require_report_libraries  # noqa: PLC0415 - only to explain the error
+        from rmqkit.report import require_report_libraries  # noqa: PLC0415 - only to explain the error
 
         require_report_libraries()
         raise

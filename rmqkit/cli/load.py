@@ -45,7 +45,7 @@ from rmqkit.load.plan import MAX_DURATION_S, ReceivePlan, SendPlan, inspect_clus
 from rmqkit.load.runner import Load, LoadConfig, Progress
 from rmqkit.load.statistics import ConsumerSummary, Percentiles, ProducerSummary, SendStats, Summary
 from rmqkit.report import prepare_report
-from rmqkit.scenario import kill_leader_during
+from rmqkit.runs.execution import kill_leader_during
 from rmqkit.signals import sigterm_as_exception
 from rmqkit.transport.connect import split_addresses
 from rmqkit.transport.pool import ChannelPool

@@ -42,7 +42,7 @@ from rmqkit.history import History
 from rmqkit.report import matrix as matrix_report
 from rmqkit.report.matrix import ERROR, FAILED, IMPOSSIBLE, PASSED, Cell, Matrix, Run
 from rmqkit.resources import Closing
-from rmqkit.scenario import RunPlan, measure_throughput
+from rmqkit.runs.execution import RunPlan, measure_throughput
 from rmqkit.settings import DEFAULT_HOLD_S, DEFAULT_MODE, DEFAULT_RATE, DEFAULT_THREADS, MODE_NAMES, Settings
 from rmqkit.signals import sigterm_as_exception
 from rmqkit.spec.rules import check_mode

@@ -13,18 +13,19 @@ from itertools import chain, count
 from pathlib import Path
 from typing import Any, Final, Self, TypeVar
 
-from rmqkit import scenario
 from rmqkit.artifacts.collect import artifact_folder, collecting_artifacts
 from rmqkit.artifacts.locate import LocationReport
+from rmqkit.artifacts.saved_runs import write_artifacts
 from rmqkit.checks import Outage, Thresholds, Timeline, Verdict, VerdictStatus
 from rmqkit.cli.output import say, table
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.errors import RmqkitError, plural
 from rmqkit.faults import Schedule
 from rmqkit.history import History
-from rmqkit.report import prepare_report, render_report, write_artifacts
+from rmqkit.report import prepare_report, render_report
 from rmqkit.report.overview import FAULT_COLUMNS, fault_row, reasons
-from rmqkit.scenario import RunPlan, RunResult
+from rmqkit.runs import execution
+from rmqkit.runs.execution import RunPlan, RunResult
 
 T = TypeVar("T")
 
@@ -118,7 +119,7 @@ def write_run(preferred: Path | None, *, name: str, page: bool, **artifacts: Any
     """Write the data of a run, and its HTML ``page``. Never raises.
 
     Returns the folder, or None if the data could not be written. ``preferred`` and ``name`` are passed to
-    :func:`write_with_fallback`, ``artifacts`` to :func:`~rmqkit.report.write_artifacts`.
+    :func:`write_with_fallback`, ``artifacts`` to :func:`~rmqkit.artifacts.saved_runs.write_artifacts`.
     """
     report = write_with_fallback(
         lambda folder: write_artifacts(_unused_folder(folder), **artifacts), preferred, name=name
@@ -209,7 +210,7 @@ class RunRecorder:
         self._thresholds = plan.thresholds(len(peers))
         self._title = f"{self.fault} on {info.short}" if info else self.fault
         with self.watching(cluster, schedule=schedule):
-            result = scenario.chaos(
+            result = execution.run_schedule(
                 cluster, schedule, group=group, plan=plan, history=self.history, on_progress=on_progress
             )
             self.ended(

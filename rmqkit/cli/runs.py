@@ -13,7 +13,6 @@ from typing import Annotated, Any, Final
 
 import typer
 
-from rmqkit import scenario
 from rmqkit.artifacts.collect import SCHEDULE, SPEC
 from rmqkit.artifacts.run_folder import SavedRun, load
 from rmqkit.checks import Verdict
@@ -46,7 +45,8 @@ from rmqkit.faults.fault import PeerFault
 from rmqkit.faults.schedule import parse_kinds, split_supported
 from rmqkit.history import History, export_jsonl
 from rmqkit.replication import mode_of
-from rmqkit.scenario import RunPlan, RunResult
+from rmqkit.runs import execution
+from rmqkit.runs.execution import RunPlan, RunResult
 from rmqkit.settings import BUILD_NEVER, DEFAULT_ACKED, DEFAULT_MODE, DEFAULT_VERSION, Settings
 from rmqkit.signals import sigterm_as_exception
 from rmqkit.spec.spec import ClusterSpec
@@ -203,7 +203,7 @@ def _draw_schedule(
     Raises FaultError if it supports none of the faults.
     """
     if not source.kinds:
-        return scenario.drill_schedule(cluster, group)
+        return execution.drill_schedule(cluster, group)
     supported, left_out = split_supported(cluster, source.kinds)
     if DiskFull in supported and (message_count := rate * source.seconds) > MAX_MESSAGES_KEPT:
         supported.remove(DiskFull)

@@ -12,6 +12,7 @@ import typer
 from rmqkit.artifacts.locate import LocationReport, MessageState
 from rmqkit.artifacts.locate import locate as locate_messages
 from rmqkit.artifacts.run_folder import HISTORY, SavedRun, render_markdown
+from rmqkit.artifacts.saved_runs import recheck_run
 from rmqkit.checks import lost_ids
 from rmqkit.cli.clusters import connect
 from rmqkit.cli.options import AsJson, ClusterOptions, Group, MaxOutage, Timeout, Verbose
@@ -20,7 +21,7 @@ from rmqkit.cli.results import detail_lines, result_lines
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.errors import EngineError, NotFoundError, RmqkitError, UsageError
 from rmqkit.history import load_history, query
-from rmqkit.report import load_report, recheck_run, render_report
+from rmqkit.report import load_report, render_report
 from rmqkit.signals import sigterm_as_exception
 
 RunPath = Annotated[Path, typer.Argument(metavar="DIR", help="folder of a run or a failed test, or a history file")]

@@ -11,13 +11,13 @@ from typing import Annotated
 
 import typer
 
+from rmqkit.artifacts.saved_runs import recheck_run
 from rmqkit.checks import Finding
 from rmqkit.cli.options import AsJson, BackendName, duration
 from rmqkit.cli.output import EXIT_INCONCLUSIVE, EXIT_OK, live, progress_printer, show, show_json
 from rmqkit.cli.runs import read_replay_plan
 from rmqkit.errors import MachineError, RmqkitError, UsageError, plural
 from rmqkit.faults import Schedule, Step
-from rmqkit.report import recheck_run
 
 Steps = tuple[Step, ...]
 

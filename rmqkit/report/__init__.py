@@ -1,173 +1,26 @@
-"""Save runs, judge them again, and create HTML reports with figures.
-
-matplotlib and jinja2 (extra ``report``) are imported only when a page is created.
-"""
+"""Create HTML reports with figures. matplotlib and jinja2 (extra ``report``) are imported only to draw a page."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
-from dataclasses import asdict, dataclass, replace
+import importlib
 from pathlib import Path
 from typing import Any
 
 from rmqkit.artifacts import run_folder
-from rmqkit.artifacts.run_folder import SavedRun, build_saved_run, check_target, require_report_libraries
-from rmqkit.checks import (
-    LENIENT_THRESHOLDS,
-    Finding,
-    Outage,
-    Thresholds,
-    Timeline,
-    Verdict,
-    VerdictStatus,
-    judge,
-    outages,
-    timelines,
-)
-from rmqkit.errors import MachineError, UsageError
-from rmqkit.history import History, load_history
-
-__all__ = [
-    "RecheckResult",
-    "Report",
-    "load_report",
-    "prepare_report",
-    "recheck_run",
-    "render_report",
-    "write_artifacts",
-    "write_files",
-    "write_report",
-]
+from rmqkit.artifacts.run_folder import check_target, write_files
+from rmqkit.artifacts.saved_runs import RunFolder, judge_run, write_artifacts
+from rmqkit.errors import MachineError
 
 
-def _judge(history: History, thresholds: Thresholds, summary: Mapping[str, Any]) -> Verdict:
-    """Return the verdict of a run from its history. A run of a failed test is never PASSED."""
-    verdict = judge(history, thresholds)
-    # Invalid summaries are rejected elsewhere, when they are written or read.
-    if not isinstance(summary, Mapping) or summary.get("command") != "pytest" or "failure" not in summary:
-        return verdict
-    doubts = [Finding("test-failed", 1, f"the test itself failed: {summary.get('test') or 'unnamed'}")]
-    doubts += [doubt for doubt in verdict.doubts if history.send_count or doubt.kind != "nothing-acknowledged"]
-    if not history.send_count:
-        text = "no send was recorded: only sends of rmq_producer are recorded, not those of other clients"
-        doubts.append(Finding("unrecorded", 1, text))
-    status = VerdictStatus.FAILED if verdict.violations else VerdictStatus.INCONCLUSIVE
-    return replace(verdict, status=status, doubts=tuple(doubts))
-
-
-@dataclass(frozen=True, slots=True)
-class RecheckResult:
-    """The result of judging a saved run again, with ``thresholds``."""
-
-    path: Path
-    saved: SavedRun
-    thresholds: Thresholds
-    verdict: Verdict
-
-    @property
-    def outages(self) -> tuple[Outage, ...]:
-        """How long the service was unavailable around each fault."""
-        return outages(self.saved.history)
-
-    @property
-    def timelines(self) -> tuple[Timeline, ...]:
-        """The events of each fault."""
-        return timelines(self.saved.history)
-
-    @property
-    def remarks(self) -> list[str]:
-        """Important remarks about the verdict."""
-        if self.saved.thresholds is None:
-            return ["no thresholds were recorded for this run: it is judged with the defaults"]
-        if self.saved.recorded != str(self.verdict.status):
-            return [f"the recorded verdict was {self.saved.recorded}; it is {self.verdict.status} now"]
-        return []
-
-    def as_dict(self) -> dict[str, Any]:
-        """Return the result as plain values for ``--json``."""
-        return {
-            "path": str(self.path),
-            "title": self.saved.title,
-            "verdict": self.verdict.as_dict(),
-            "recorded": self.saved.recorded,
-            "outages": [asdict(outage) for outage in self.outages],
-            "timelines": [timeline.as_dict() for timeline in self.timelines],
-            "remarks": self.remarks,
-            "command": list(self.saved.command),
-            "written_at": self.saved.written_at or None,
-            "notes": self.saved.notes,
-        }
-
-
-def recheck_run(path: Path, *, max_outage_s: float | None = None) -> RecheckResult:
-    """Judge a saved run again. ``path`` is the folder of a run, or only its history (a file or a folder).
-
-    Uses the saved thresholds; ``max_outage_s`` overrides the one for outages. The run of a failed test is never
-    PASSED. A run that was killed is always INCONCLUSIVE, even if messages are missing.
-
-    Raises UsageError if ``path`` is not a saved run, has an unsupported format or cannot be read.
-    """
-    try:
-        if not path.exists():
-            raise UsageError(f"{path} does not exist", hint="name a folder that --report wrote, or a history")
-        history_only = path.is_file() or _is_history(path)
-    except OSError as error:
-        raise UsageError(f"{path} cannot be read: {error.strerror}", hint="check its owner and permissions") from error
-    if history_only:
-        saved = SavedRun(history=load_history(path, incomplete_ok=True), title=path.name)
-    else:
-        _check_is_saved_run(path)
-        saved = run_folder.load(path, incomplete_ok=True)
-    thresholds = saved.thresholds or LENIENT_THRESHOLDS
-    if max_outage_s is not None:
-        thresholds = replace(thresholds, max_outage_s=max_outage_s)
-    return RecheckResult(path, saved, thresholds, _judge(saved.history, thresholds, saved.summary))
-
-
-def _is_history(path: Path) -> bool:
-    """Return whether a folder is a history without the other files of a run."""
-    return not (path / run_folder.MANIFEST).exists() and (path / "history.jsonl").exists()
-
-
-def _check_is_saved_run(path: Path) -> None:
-    """Raise UsageError, which describes what was found instead, if a folder has no manifest."""
-    if (path / run_folder.MANIFEST).is_file():
-        return
-    if inside := sorted(path.glob(f"*/{run_folder.MANIFEST}")):
-        raise UsageError(
-            f"{path} is not a saved run, but contains saved runs", hint=f"name one, such as {inside[0].parent}"
-        )
-    if _is_history(path / run_folder.HISTORY):
-        raise UsageError(
-            f"{path} has a history but no {run_folder.MANIFEST}: it is still being written, or the run was killed",
-            hint=f"to judge only the history: rmqkit check {path / run_folder.HISTORY}",
-        )
-    raise UsageError(
-        f"{path} is not the folder of a run: it has no {run_folder.MANIFEST}",
-        hint="name a folder that --report or a failed test wrote, or a history",
-    )
-
-
-@dataclass(frozen=True, slots=True)
-class Report:
-    """The saved data of a run and its current verdict, which is None if the run was only measured."""
-
-    directory: Path
-    saved: SavedRun
-    verdict: Verdict | None
-
-    @property
-    def page(self) -> Path:
-        """The path of the page, which may not exist yet."""
-        return self.directory / "index.html"
-
-    @property
-    def verdict_remark(self) -> str:
-        """A remark if the current verdict differs from the recorded one, else ""."""
-        if self.saved.recorded == (str(self.verdict.status) if self.verdict else None):
-            return ""
-        recorded = self.saved.recorded or "not judged"
-        return f"the run was {recorded} when the report was written: this version of rmqkit judges differently"
+def require_report_libraries() -> None:
+    """Raise MachineError if a library of the extra ``report`` cannot be imported."""
+    for name in ("jinja2", "matplotlib", "numpy"):
+        try:
+            importlib.import_module(name)
+        except ImportError as error:
+            raise MachineError(
+                f"a report needs {name}, which cannot be imported: {error}", hint="pip install 'rmqkit[report]'"
+            ) from error
 
 
 def prepare_report(directory: Path) -> Path:
@@ -187,66 +40,20 @@ def write_report(directory: Path, **artifacts: Any) -> Path:
     return report.page
 
 
-def write_artifacts(
-    directory: Path,
-    *,
-    history: History,
-    summary: Mapping[str, Any],
-    thresholds: Thresholds | None = None,
-    verdict: Verdict | None = None,
-    title: str = "",
-    command: Sequence[str] = (),
-    beside: Path | None = None,
-) -> Report:
-    """Save the data of a run in a new or empty folder, without figures and page. This needs no additional libraries.
-
-    ``summary``: what was run, in format 1 (docs/lost-messages.md).
-    ``thresholds``: the limits of the verdict; None if the run was only measured.
-    ``verdict``: the verdict over ``history`` with these thresholds, if it is known already.
-    ``command``: the command line.
-    ``beside``: a folder with more files to save, such as logs and status samples.
-
-    Raises UsageError if the folder is not empty or the summary is invalid, and MachineError if the disk cannot be
-    written.
-    """
-    directory = check_target(directory)
-    if verdict is not None and thresholds is None:
-        raise UsageError("a verdict needs the thresholds that produced it", hint="pass both to write_report")
-    if thresholds is not None and verdict is None:
-        verdict = _judge(history, thresholds, summary)
-    saved = build_saved_run(history, summary, thresholds=thresholds, verdict=verdict, title=title, command=command)
-    run_folder.save(saved, directory, verdict=verdict, beside=beside)
-    return Report(directory, saved, verdict)
-
-
-def load_report(directory: Path) -> Report:
+def load_report(directory: Path) -> RunFolder:
     """Read the data of a report and judge it again.
 
     Raises UsageError if a file is missing, damaged or does not belong to the report, and MachineError if one cannot be
     read.
     """
     saved = run_folder.load(directory)
-    verdict = _judge(saved.history, saved.thresholds, saved.summary) if saved.thresholds else None
-    return Report(directory, saved, verdict)
+    verdict = judge_run(saved.history, saved.thresholds, saved.summary) if saved.thresholds else None
+    return RunFolder(directory, saved, verdict)
 
 
-def render_report(report: Report) -> None:
+def render_report(report: RunFolder) -> None:
     """Draw the figures and the page. Replaces existing files."""
     require_report_libraries()
     from rmqkit.report.page import render_files  # noqa: PLC0415 - matplotlib and jinja2 take a second
 
     write_files(report.directory, render_files(report.saved, report.verdict, report.verdict_remark))
-
-
-def write_files(directory: Path, files: Mapping[str, bytes]) -> None:
-    """Write files by name into a folder. Each replaces an old one only when it is complete."""
-    for name, content in files.items():
-        path = directory / name
-        unfinished = path.with_name(f".{path.name}.unfinished")
-        try:
-            path.parent.mkdir(parents=True, exist_ok=True)
-            unfinished.write_bytes(content)
-            unfinished.replace(path)
-        except OSError as error:
-            hint = "check the free disk space and the folder's permissions"
-            raise MachineError(f"{path} cannot be written: {error.strerror}", hint=hint) from error

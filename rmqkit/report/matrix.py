@@ -18,13 +18,13 @@ from typing import Any, Final, Self
 
 from matplotlib.figure import Figure
 
-from rmqkit.artifacts.run_folder import check_format, check_target, escape_markdown, require_report_libraries
+from rmqkit.artifacts.run_folder import check_format, check_target, escape_markdown, write_files
 from rmqkit.checks import LOST, AckGap, Outage, Timeline, Verdict, lost_ids, outages, timelines
 from rmqkit.errors import MachineError, UsageError
 from rmqkit.history import Event, History
 from rmqkit.history.history import CAUGHT_UP, ELECTED, FAULT_UNDONE, FIRST_ACK, LEADER_LOST, SERVING
 from rmqkit.replication import DLEDGER
-from rmqkit.report import write_files
+from rmqkit.report import require_report_libraries
 from rmqkit.report.analysis import NO_VALUE, TextTable, format_count, format_milliseconds, format_rate
 from rmqkit.report.figures import colour, fixed_settings, legend, row_panel, save_figure, series_colour
 from rmqkit.report.page import templates

@@ -14,7 +14,7 @@ from rmqkit.history import History
 from rmqkit.load import read_back
 from rmqkit.protocol.messages import StoredMessage
 from rmqkit.replication import DLEDGER
-from rmqkit.scenario import replica_addresses
+from rmqkit.runs.execution import replica_addresses
 from rmqkit.timing import heartbeat_ms
 
 

@@ -15,7 +15,7 @@ from rmqkit.cluster import Cluster
 from rmqkit.cluster.topics import wait_topic_everywhere
 from rmqkit.history import History
 from rmqkit.load import read_back
-from rmqkit.scenario import replica_addresses
+from rmqkit.runs.execution import replica_addresses
 from rmqkit.waiting import Pending, wait_until
 
 

@@ -14,12 +14,12 @@ from typing import Any
 import pytest
 from audits import shortest_outage_s
 
+from rmqkit.artifacts.saved_runs import recheck_run
 from rmqkit.checks import Thresholds, VerdictStatus, judge
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.backends.docker import DockerBackend
 from rmqkit.cluster.topics import delete_topic
 from rmqkit.history import load_history
-from rmqkit.report import recheck_run
 from rmqkit.settings import DEFAULT_THREADS
 from rmqkit.spec.layout import LABEL_CLUSTER
 from rmqkit.spec.spec import ClusterSpec

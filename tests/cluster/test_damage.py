@@ -10,7 +10,7 @@ from rmqkit.cluster import Cluster
 from rmqkit.faults import Damage, inject
 from rmqkit.history import History
 from rmqkit.load import SteadyTraffic, read_back
-from rmqkit.scenario import replica_addresses
+from rmqkit.runs.execution import replica_addresses
 
 pytestmark = [pytest.mark.cluster, pytest.mark.one_version]
 

@@ -21,7 +21,7 @@ from rmqkit.cluster.topics import create_topic, wait_topic_everywhere
 from rmqkit.errors import NoLeaderError, RmqkitError
 from rmqkit.history import History, Outcome
 from rmqkit.load import SteadyTraffic, read_back
-from rmqkit.scenario import find_lost, replica_addresses
+from rmqkit.runs.execution import find_lost, replica_addresses
 from rmqkit.spec.broker_conf import STORE_DIR
 from rmqkit.waiting import Pending, wait_until
 

@@ -21,7 +21,7 @@ from rmqkit.faults import kill_leader, kill_peers
 from rmqkit.fixtures.helpers import RmqConsumer, RmqProducer
 from rmqkit.history import Outcome
 from rmqkit.load import read_back
-from rmqkit.scenario import replica_addresses
+from rmqkit.runs.execution import replica_addresses
 
 pytestmark = pytest.mark.cluster
 

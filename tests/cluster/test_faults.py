@@ -39,7 +39,7 @@ from rmqkit.faults import (
 from rmqkit.fixtures.helpers import RmqAdmin, RmqProducer
 from rmqkit.history import History
 from rmqkit.load import SteadyTraffic
-from rmqkit.scenario import chaos
+from rmqkit.runs.execution import run_schedule
 from rmqkit.waiting import Pending, wait_until
 
 pytestmark = pytest.mark.cluster
@@ -225,7 +225,9 @@ def test_chaos_restarts_a_crashed_broker_and_reaches_a_verdict(healthy_cluster: 
             # Cluster.kill would tell the cluster that this broker is down on purpose.
             healthy_cluster.backend.kill(healthy_cluster.process_id_of(follower))
 
-    result = chaos(healthy_cluster, Schedule((Step(Kill("leader"), gap_s=1, hold_s=0),)), on_progress=on_progress)
+    result = run_schedule(
+        healthy_cluster, Schedule((Step(Kill("leader"), gap_s=1, hold_s=0),)), on_progress=on_progress
+    )
     assert result.verdict.status is VerdictStatus.PASSED, str(result.verdict)
     assert f"{follower.service} exited by itself" in str(result.verdict)
 
@@ -248,7 +250,7 @@ def test_replicas_are_read_even_if_nothing_is_acknowledged_after_the_faults(
                 cut.close()
 
         schedule = Schedule((Step(Pause("follower"), gap_s=0, hold_s=0.2),))
-        verdict = chaos(healthy_cluster, schedule, on_progress=cut_clients_off_at_the_end).verdict
+        verdict = run_schedule(healthy_cluster, schedule, on_progress=cut_clients_off_at_the_end).verdict
     assert "some clients are still not served after 5 s" in progress
     assert not verdict.violations, str(verdict)
     assert verdict.counts["read"] >= 3 * verdict.counts["acknowledged"] > 0

@@ -11,9 +11,9 @@ import pytest
 from driver_traffic import drivers_of
 from load_command import assert_on_every_replica
 
+from rmqkit.artifacts.saved_runs import recheck_run
 from rmqkit.cluster import Cluster
 from rmqkit.history import History, Outcome, load_history
-from rmqkit.report import recheck_run
 
 pytestmark = [pytest.mark.cluster, pytest.mark.one_version]
 

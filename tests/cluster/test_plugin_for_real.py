@@ -11,9 +11,9 @@ import duckdb
 import numpy as np
 import pytest
 
+from rmqkit.artifacts.saved_runs import recheck_run
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.backends.docker import DockerBackend
-from rmqkit.report import recheck_run
 from rmqkit.spec.layout import LABEL_CLUSTER
 from rmqkit.spec.spec import ClusterSpec
 

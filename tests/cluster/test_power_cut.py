@@ -15,7 +15,7 @@ from rmqkit.faults import PowerCut, Stop, inject
 from rmqkit.fixtures.helpers import RmqAdmin
 from rmqkit.history import History
 from rmqkit.load import SteadyTraffic, read_back
-from rmqkit.scenario import replica_addresses
+from rmqkit.runs.execution import replica_addresses
 from rmqkit.spec.layout import LABEL_CLUSTER, LABEL_ROLE
 from rmqkit.spec.spec import ClusterSpec, local_ports_needed
 

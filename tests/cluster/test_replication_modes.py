@@ -15,7 +15,7 @@ from rmqkit.faults import Kill, inject, kill_leader
 from rmqkit.fixtures.helpers import RmqAdmin, RmqProducer
 from rmqkit.history import History
 from rmqkit.load import read_back
-from rmqkit.scenario import replica_addresses
+from rmqkit.runs.execution import replica_addresses
 from rmqkit.spec.spec import ClusterSpec, local_ports_needed
 
 pytestmark = [pytest.mark.cluster, pytest.mark.one_version]

@@ -29,7 +29,7 @@ from rmqkit.history import COMMIT, HALF, ROLLBACK, History, Outcome, SendRecord
 from rmqkit.load import read_back
 from rmqkit.load.recording import send_record
 from rmqkit.protocol.messages import StoredMessage
-from rmqkit.scenario import replica_addresses
+from rmqkit.runs.execution import replica_addresses
 from rmqkit.settings import Settings
 from rmqkit.spec.spec import ClusterSpec
 from rmqkit.waiting import Pending, wait_until

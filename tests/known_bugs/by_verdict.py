@@ -20,7 +20,7 @@ from rmqkit.errors import RequestTimeoutError
 from rmqkit.history import History
 from rmqkit.load import SteadyTraffic, read_back
 from rmqkit.load.recording import send_record
-from rmqkit.scenario import replica_addresses
+from rmqkit.runs.execution import replica_addresses
 from rmqkit.waiting import Pending, wait_until
 
 MIN_ACKED = 20

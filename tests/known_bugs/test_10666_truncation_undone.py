@@ -27,7 +27,7 @@ from rmqkit.cluster.topics import create_topic, wait_topic_everywhere
 from rmqkit.faults.process import freeze, thaw
 from rmqkit.history import History
 from rmqkit.replication.controller import ControllerClient
-from rmqkit.scenario import find_lost
+from rmqkit.runs.execution import find_lost
 from rmqkit.waiting import Pending, wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]

@@ -34,7 +34,7 @@ from rmqkit.errors import RmqkitError
 from rmqkit.faults import CutLink, Isolate, SlowNetwork
 from rmqkit.history import History
 from rmqkit.load import read_back
-from rmqkit.scenario import find_lost, replica_addresses
+from rmqkit.runs.execution import find_lost, replica_addresses
 from rmqkit.waiting import Pending, wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]

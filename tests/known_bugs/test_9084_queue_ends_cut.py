@@ -33,7 +33,7 @@ from rmqkit.cluster.topics import create_topic, wait_topic_everywhere
 from rmqkit.errors import EngineError
 from rmqkit.faults import kill_peers
 from rmqkit.history import History
-from rmqkit.scenario import find_lost
+from rmqkit.runs.execution import find_lost
 from rmqkit.spec.broker_conf import STORE_DIR
 from rmqkit.waiting import wait_until
 

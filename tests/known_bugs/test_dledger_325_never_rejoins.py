@@ -37,7 +37,7 @@ from rmqkit.cluster.peers import Peer
 from rmqkit.errors import RmqkitError
 from rmqkit.faults import CutLink, Isolate, Schedule, Step
 from rmqkit.faults.process import freeze, thaw
-from rmqkit.scenario import chaos
+from rmqkit.runs.execution import run_schedule
 from rmqkit.waiting import Pending, wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
@@ -93,7 +93,7 @@ def isolate_a_follower(cluster: Cluster, *, voted: bool) -> BugFinding:
     leader, (other, follower) = cluster.leader(), cluster.followers()
     if voted:
         follow_during_a_vote(cluster, leader, follower, other)
-    result = chaos(cluster, Schedule((Step(Isolate(target=follower.id), gap_s=1, hold_s=ISOLATED_S),)))
+    result = run_schedule(cluster, Schedule((Step(Isolate(target=follower.id), gap_s=1, hold_s=ISOLATED_S),)))
     evidence = [f"verdict: {result.verdict.status}", *(doubt.text for doubt in result.verdict.doubts)]
     if not result.unread:
         assert result.verdict.status is VerdictStatus.PASSED, str(result.verdict)

@@ -41,7 +41,7 @@ from rmqkit.faults import PowerCut
 from rmqkit.fixtures.helpers import RmqProducer
 from rmqkit.history import History
 from rmqkit.load import read_back
-from rmqkit.scenario import replica_addresses
+from rmqkit.runs.execution import replica_addresses
 from rmqkit.spec.broker_conf import STORE_DIR
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]

@@ -29,7 +29,7 @@ from rmqkit.cluster.topics import create_topic, wait_topic_everywhere
 from rmqkit.faults import Isolate
 from rmqkit.history import History
 from rmqkit.replication.controller import ControllerClient
-from rmqkit.scenario import find_lost
+from rmqkit.runs.execution import find_lost
 from rmqkit.waiting import Pending, wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]

@@ -11,7 +11,7 @@ from rmqkit.cluster import Cluster
 from rmqkit.cluster.topics import create_topic, wait_topic_everywhere
 from rmqkit.history import History
 from rmqkit.load import SteadyTraffic, read_back
-from rmqkit.scenario import replica_addresses
+from rmqkit.runs.execution import replica_addresses
 from rmqkit.transport.connect import ClientSecurity
 
 RATE = 100.0

@@ -24,7 +24,7 @@ from rmqkit.history import History
 from rmqkit.load import SteadyTraffic, read_back
 from rmqkit.ops import site
 from rmqkit.ops.rollout import prepare_stores
-from rmqkit.scenario import replica_addresses
+from rmqkit.runs.execution import replica_addresses
 from rmqkit.waiting import wait_until
 
 pytestmark = pytest.mark.cluster

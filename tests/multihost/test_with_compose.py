@@ -13,7 +13,7 @@ from loads import under_load
 
 from rmqkit.checks import VerdictStatus
 from rmqkit.cluster import Cluster
-from rmqkit.scenario import RunPlan, chaos, drill_schedule
+from rmqkit.runs.execution import RunPlan, drill_schedule, run_schedule
 from rmqkit.waiting import Pending, wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
@@ -70,7 +70,7 @@ def test_a_killed_leader_loses_nothing_and_does_not_affect_the_other_group(
         victim.connect() as engine,
         Cluster.attach(cluster.nameservers, backend=engine, project="orders", timeout_s=180) as attached,
     ):
-        result = chaos(
+        result = run_schedule(
             attached,
             drill_schedule(attached, GROUPS[0]),
             group=GROUPS[0],

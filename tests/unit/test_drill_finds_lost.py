@@ -10,7 +10,7 @@ from rmqkit.artifacts.locate import LocationReport
 from rmqkit.checks import judge
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.history import History, Outcome, SendRecord
-from rmqkit.scenario import find_lost
+from rmqkit.runs.execution import find_lost
 
 
 def acknowledged(count: int) -> History:
@@ -31,7 +31,7 @@ def test_every_lost_message_is_located(monkeypatch: pytest.MonkeyPatch) -> None:
     made.add_read_end("n0", reached_end=True)
     asked: list[tuple[str, ...]] = []
     monkeypatch.setattr(
-        "rmqkit.scenario.locate", lambda _cluster, ids, *_, **__: asked.append(ids) or LocationReport(())
+        "rmqkit.runs.execution.locate", lambda _cluster, ids, *_, **__: asked.append(ids) or LocationReport(())
     )
     steps: list[str] = []
     assert find_lost(cast("Cluster", None), judge(made), made, on_progress=steps.append) == LocationReport(())

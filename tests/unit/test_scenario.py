@@ -10,7 +10,6 @@ from unittest.mock import MagicMock
 
 import pytest
 
-from rmqkit import scenario
 from rmqkit.checks import judge, longest_gap_s
 from rmqkit.client.broker import RuntimeInfo
 from rmqkit.cluster.cluster import Cluster
@@ -21,13 +20,14 @@ from rmqkit.faults import Kill, Schedule, Step
 from rmqkit.history import History, Outcome, ReadRecord, SendRecord, load_history
 from rmqkit.load.runner import Load
 from rmqkit.load.statistics import SecondStats, Summary
-from rmqkit.scenario import (
+from rmqkit.runs import execution
+from rmqkit.runs.execution import (
     RunPlan,
     RunResult,
-    chaos,
     drill_schedule,
     kill_leader_during,
     measure_throughput,
+    run_schedule,
 )
 from rmqkit.transport.connect import NO_SECURITY
 
@@ -69,12 +69,12 @@ def test_a_chaos_run_records_its_groups_committed_offsets(monkeypatch: pytest.Mo
         made.__enter__.return_value = made
         return made
 
-    monkeypatch.setattr(scenario, "CommittedOffsets", committed)
-    monkeypatch.setattr(scenario, "SteadyConsumer", listeners)
-    monkeypatch.setattr(scenario, "delete_topic", lambda _cluster, topic, **_: deleted.append(topic))
-    monkeypatch.setattr(scenario, "delete_consumer_group", lambda _cluster, name, **_: deleted.append(name))
+    monkeypatch.setattr(execution, "CommittedOffsets", committed)
+    monkeypatch.setattr(execution, "SteadyConsumer", listeners)
+    monkeypatch.setattr(execution, "delete_topic", lambda _cluster, topic, **_: deleted.append(topic))
+    monkeypatch.setattr(execution, "delete_consumer_group", lambda _cluster, name, **_: deleted.append(name))
     cluster: Any = SimpleNamespace(nameservers=["127.0.0.1:1"], security=NO_SECURITY)
-    with scenario._consumer_group(cluster, "T", group="RaftNode00", plan=RunPlan(), history=History()) as group:
+    with execution._consumer_group(cluster, "T", group="RaftNode00", plan=RunPlan(), history=History()) as group:
         assert group is not None
         assert asked == [("T_group", "T")]
         assert deleted == []
@@ -96,14 +96,14 @@ def test_a_drill_checks_what_its_consumer_group_received(monkeypatch: pytest.Mon
     peer_set = SimpleNamespace(of=lambda _group: (peer,), groups=("RaftNode00",))
     cluster = MagicMock(peer_set=peer_set, timeout_s=1.0)
     monkeypatch.setattr(Schedule, "check", lambda *_: None)
-    monkeypatch.setattr(scenario, "_consumer_group", lambda *_, **__: nullcontext(Group()))
-    monkeypatch.setattr(scenario, "_new_topic", lambda *_, **__: nullcontext("T"))
+    monkeypatch.setattr(execution, "_consumer_group", lambda *_, **__: nullcontext(Group()))
+    monkeypatch.setattr(execution, "_new_topic", lambda *_, **__: nullcontext("T"))
     inject = MagicMock(return_value=nullcontext(MagicMock()))
-    monkeypatch.setattr(scenario, "inject", inject)
-    monkeypatch.setattr(scenario, "_traffic", lambda *_, **__: nullcontext(MagicMock()))
-    monkeypatch.setattr(scenario, "read_back", lambda *_, **__: {})
-    monkeypatch.setattr(scenario, "find_lost", lambda *_, **__: None)
-    verdict = chaos(cluster, drill_schedule(cluster), history=recorded).verdict
+    monkeypatch.setattr(execution, "inject", inject)
+    monkeypatch.setattr(execution, "_traffic", lambda *_, **__: nullcontext(MagicMock()))
+    monkeypatch.setattr(execution, "read_back", lambda *_, **__: {})
+    monkeypatch.setattr(execution, "find_lost", lambda *_, **__: None)
+    verdict = run_schedule(cluster, drill_schedule(cluster), history=recorded).verdict
     assert [(finding.kind, finding.examples) for finding in verdict.violations] == [("consumer-lost", ("m0",))]
     assert inject.call_args.args == (cluster, Kill())
     assert inject.call_args.kwargs["failover"], "the old leader is started when a new one serves"
@@ -140,15 +140,15 @@ def run_without_n2(
 
     faults = MagicMock()
     faults.return_value.__exit__.side_effect = [late]  # a second fault would be an error
-    monkeypatch.setattr(scenario, "inject", faults)
+    monkeypatch.setattr(execution, "inject", faults)
     monkeypatch.setattr(Schedule, "check", lambda *_: None)
-    monkeypatch.setattr(scenario, "_new_topic", lambda *_, **__: nullcontext("T"))
-    monkeypatch.setattr(scenario, "_traffic", lambda *_, **__: nullcontext(MagicMock()))
-    monkeypatch.setattr(scenario, "read_back", read)
-    monkeypatch.setattr(scenario, "find_lost", lambda *_, **__: None)
+    monkeypatch.setattr(execution, "_new_topic", lambda *_, **__: nullcontext("T"))
+    monkeypatch.setattr(execution, "_traffic", lambda *_, **__: nullcontext(MagicMock()))
+    monkeypatch.setattr(execution, "read_back", read)
+    monkeypatch.setattr(execution, "find_lost", lambda *_, **__: None)
     steps = (Step(Kill("n2"), gap_s=0, hold_s=0), Step(Kill("n1"), gap_s=0, hold_s=0))
     sent = history((1.0, Outcome.ACKNOWLEDGED), (2.0, Outcome.ACKNOWLEDGED))
-    return chaos(cluster, Schedule(steps), plan=RunPlan(consume=False), history=sent)
+    return run_schedule(cluster, Schedule(steps), plan=RunPlan(consume=False), history=sent)
 
 
 @pytest.mark.parametrize(
@@ -204,8 +204,10 @@ def measured(monkeypatch: pytest.MonkeyPatch) -> dict[str, Any]:
     """Fake the load. The test sets its ``summary``, and ``topics`` tracks the existing topics."""
     found: dict[str, Any] = {"topics": set()}
     monkeypatch.setattr("rmqkit.load.runner.Load.run", lambda _load: found["summary"])
-    monkeypatch.setattr("rmqkit.scenario.create_topic", lambda _cluster, topic, **_: found["topics"].add(topic))
-    monkeypatch.setattr("rmqkit.scenario.delete_topic", lambda _cluster, topic, **_: found["topics"].remove(topic))
+    monkeypatch.setattr("rmqkit.runs.execution.create_topic", lambda _cluster, topic, **_: found["topics"].add(topic))
+    monkeypatch.setattr(
+        "rmqkit.runs.execution.delete_topic", lambda _cluster, topic, **_: found["topics"].remove(topic)
+    )
     found["cluster"] = SimpleNamespace(
         peer_set=SimpleNamespace(group_name=lambda _group: "RaftNode00"),
         nameservers=["127.0.0.1:1"],

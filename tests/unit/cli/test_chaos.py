@@ -21,7 +21,7 @@ from rmqkit.cluster.peers import from_spec
 from rmqkit.errors import NotReadyError
 from rmqkit.faults import ClockSkew, DiskFull, Injection, Kill, Pause, Schedule, TransferLeadership
 from rmqkit.history import History, Outcome, ReadRecord, SendRecord
-from rmqkit.scenario import RunResult
+from rmqkit.runs.execution import RunResult
 from rmqkit.spec.spec import ClusterSpec
 
 Result = tuple[int, str, str]
@@ -84,7 +84,7 @@ def chaos(monkeypatch: pytest.MonkeyPatch) -> Chaos:
         scenario.spec_overrides.append(spec_overrides)
         yield cluster
 
-    monkeypatch.setattr("rmqkit.scenario.chaos", scenario)
+    monkeypatch.setattr("rmqkit.runs.execution.run_schedule", scenario)
     monkeypatch.setattr("rmqkit.cli.runs.new_cluster", up)
     monkeypatch.setattr("rmqkit.cli.results.collecting_artifacts", lambda *_, **__: nullcontext())
     return scenario

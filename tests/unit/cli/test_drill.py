@@ -21,7 +21,7 @@ from rmqkit.cluster.build import BuildInfo
 from rmqkit.cluster.peers import from_spec
 from rmqkit.faults import Injection, Kill, Schedule, Step
 from rmqkit.history import Event, History, Outcome, ReadRecord, ReceiveRecord, SendRecord, load_history
-from rmqkit.scenario import RunPlan, RunResult
+from rmqkit.runs.execution import RunPlan, RunResult
 from rmqkit.spec.spec import ClusterSpec
 
 ROOT = Path(__file__).parents[3]
@@ -116,7 +116,7 @@ def drill(monkeypatch: pytest.MonkeyPatch) -> Drill:
     def up(*_: object, **__: object) -> Iterator[Any]:
         yield cluster
 
-    monkeypatch.setattr("rmqkit.scenario.chaos", scenario)
+    monkeypatch.setattr("rmqkit.runs.execution.run_schedule", scenario)
     monkeypatch.setattr("rmqkit.cli.runs.new_cluster", up)
     monkeypatch.setattr("rmqkit.cli.results.collecting_artifacts", lambda *_, **__: nullcontext())
     return scenario

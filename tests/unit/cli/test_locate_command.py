@@ -14,6 +14,7 @@ from typing import Any
 import pytest
 
 from rmqkit.artifacts.locate import LocationReport, LogEntryLocation, ReplicaView, classify
+from rmqkit.artifacts.saved_runs import recheck_run, write_artifacts
 from rmqkit.checks import Thresholds, lost_ids
 from rmqkit.cli import clusters
 from rmqkit.cli import saved_runs as command
@@ -21,7 +22,6 @@ from rmqkit.cli.output import EXIT_FAILED, EXIT_USAGE, exit_code
 from rmqkit.cluster.peers import from_spec
 from rmqkit.errors import EngineError, NotFoundError, RmqkitError
 from rmqkit.history import History, load_history
-from rmqkit.report import recheck_run, write_artifacts
 from rmqkit.spec.spec import ClusterSpec
 
 SAVED = Path(__file__).parents[2] / "histories"

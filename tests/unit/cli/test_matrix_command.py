@@ -20,7 +20,7 @@ from rmqkit.cluster.peers import from_spec
 from rmqkit.errors import EngineError, ImageError, NotReadyError
 from rmqkit.faults import Injection, Isolate, Kill, Schedule, SlowDisk, TransferLeadership
 from rmqkit.history import History, Outcome, ReadRecord, SendRecord
-from rmqkit.scenario import RunResult
+from rmqkit.runs.execution import RunResult
 from rmqkit.spec.spec import ClusterSpec
 
 Result = tuple[int, str, str]
@@ -90,7 +90,7 @@ def runs(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Runs:
     made = Runs()
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr("rmqkit.cli.matrix.new_cluster", made.cluster)
-    monkeypatch.setattr("rmqkit.scenario.chaos", made.chaos)
+    monkeypatch.setattr("rmqkit.runs.execution.run_schedule", made.chaos)
     monkeypatch.setattr("rmqkit.cli.matrix.measure_throughput", lambda *_, **__: 2000.0)
     monkeypatch.setattr("rmqkit.cli.matrix.RunRecorder.watching", lambda *_, **__: _nothing())
     monkeypatch.setattr("rmqkit.cli.matrix._ensure_built", made.build)

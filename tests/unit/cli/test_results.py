@@ -12,6 +12,7 @@ import pytest
 
 from rmqkit import cli
 from rmqkit.artifacts.locate import LocationReport, ReplicaView, SendInfo, classify
+from rmqkit.artifacts.saved_runs import recheck_run
 from rmqkit.checks import Thresholds, judge
 from rmqkit.cli.output import EXIT_MACHINE
 from rmqkit.cli.results import RunRecorder
@@ -19,8 +20,8 @@ from rmqkit.cluster.peers import Peer
 from rmqkit.errors import ClusterError, EngineError
 from rmqkit.faults import Injection, Kill, Schedule, Step
 from rmqkit.history import History, Outcome, ReadRecord, SendRecord, export_jsonl
-from rmqkit.report import load_report, page, recheck_run, write_report
-from rmqkit.scenario import RunResult
+from rmqkit.report import load_report, page, write_report
+from rmqkit.runs.execution import RunResult
 from rmqkit.transport.connect import NO_SECURITY
 
 SUMMARY = {"format": 1, "command": "drill"}

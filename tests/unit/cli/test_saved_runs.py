@@ -20,13 +20,13 @@ from typing import Any
 import pytest
 
 from rmqkit.artifacts.locate import LocationReport, ReplicaView, classify
+from rmqkit.artifacts.saved_runs import write_artifacts
 from rmqkit.checks import Thresholds, Verdict, judge
 from rmqkit.cli import runs
 from rmqkit.cli.options import RunOptions
 from rmqkit.cli.output import EXIT_FAILED, EXIT_INCONCLUSIVE, EXIT_INTERRUPTED, EXIT_OK, EXIT_USAGE
 from rmqkit.faults import Kill, Pause, Schedule, Step
 from rmqkit.history import History, load_history, save_history
-from rmqkit.report import write_artifacts
 from rmqkit.spec.spec import ClusterSpec
 from rmqkit.waiting import Pending, wait_until
 

@@ -14,6 +14,7 @@ from typing import Any
 import pytest
 
 from rmqkit import cli
+from rmqkit.artifacts.saved_runs import write_artifacts
 from rmqkit.checks import Thresholds, Verdict, judge
 from rmqkit.cli import results
 from rmqkit.cli.output import EXIT_INCONCLUSIVE, EXIT_INTERRUPTED, EXIT_OK, EXIT_USAGE
@@ -22,8 +23,7 @@ from rmqkit.cluster.peers import from_spec
 from rmqkit.errors import NotReadyError
 from rmqkit.faults import Kill, Pause, Restart, Schedule, Step
 from rmqkit.history import History, Outcome, SendRecord, load_history
-from rmqkit.report import write_artifacts
-from rmqkit.scenario import RunResult
+from rmqkit.runs.execution import RunResult
 from rmqkit.spec.spec import ClusterSpec
 
 SAVED = Path(__file__).parents[2] / "histories"
@@ -130,7 +130,7 @@ def fake(monkeypatch: pytest.MonkeyPatch) -> Runs:
             name=f"run-{len(scenario.done) + 1}",
         )
 
-    monkeypatch.setattr("rmqkit.scenario.chaos", scenario)
+    monkeypatch.setattr("rmqkit.runs.execution.run_schedule", scenario)
     monkeypatch.setattr("rmqkit.cli.runs.new_cluster", up)
     monkeypatch.setattr("rmqkit.cli.results.collecting_artifacts", lambda *_, **__: nullcontext())
     monkeypatch.setattr("rmqkit.cli.runs._warn_if_build_differs", lambda *_: None)

@@ -17,10 +17,10 @@ from report_runs import small_history
 
 from rmqkit import report as writing
 from rmqkit.artifacts import run_folder as on_disk
-from rmqkit.artifacts.run_folder import check_target, require_report_libraries
+from rmqkit.artifacts.run_folder import check_target
 from rmqkit.checks import Thresholds, VerdictStatus, judge
 from rmqkit.errors import MachineError, UsageError
-from rmqkit.report import load_report, prepare_report, render_report, write_report
+from rmqkit.report import load_report, prepare_report, render_report, require_report_libraries, write_report
 
 SUMMARY = {"format": 1, "command": "drill", "seed": 7, "cluster": {"build": "4.9.8 of a test"}, "options": {"rate": 10}}
 HISTORY = ("history/history.jsonl", "history/sends-000000.parquet", "history/reads-000001.parquet")
@@ -140,7 +140,7 @@ def test_artifacts_survive_an_error_while_drawing(tmp_path: Path, monkeypatch: p
 
 def test_concurrent_writers_do_not_mix(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(writing, "prepare_report", lambda directory: directory)
-    monkeypatch.setattr(writing, "check_target", lambda directory: directory)
+    monkeypatch.setattr("rmqkit.artifacts.saved_runs.check_target", lambda directory: directory)
     (tmp_path / "report.json.unfinished").touch()
     with pytest.raises(UsageError, match="another run is writing there"):
         write(tmp_path)

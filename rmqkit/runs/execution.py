@@ -1,4 +1,4 @@
-"""Run one test scenario: inject faults under traffic, read every replica back and judge the history."""
+"""The steps of one run: inject faults under traffic, read every replica back and judge the history."""
 
 from __future__ import annotations
 
@@ -130,7 +130,7 @@ def drill_schedule(cluster: Cluster, group: str | None = None) -> Schedule:
     return Schedule((Step(Kill("leader", group=group), gap_s=0, hold_s=0, failover=True),))
 
 
-def chaos(
+def run_schedule(
     cluster: Cluster,
     schedule: Schedule,
     *,

@@ -1,23 +1,26 @@
-"""Clusters of the releases that a bug is tested on. Missing images are built from source."""
+"""Clusters of the releases that a bug is tested on. Missing images are built."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
+from contextlib import AbstractContextManager
 from typing import Any
 
 import pytest
-from known_bug import BugFinding, BugStatus
+from known_bug import BugFinding, BugStatus, Check
 
-from rmqkit.cluster import Cluster
+from rmqkit.cluster import Cluster, start_cluster
 from rmqkit.cluster.backends.docker import DockerBackend
-from rmqkit.cluster.build import BuildRequest, image_name
-from rmqkit.cluster.ports import reserve_block
 from rmqkit.replication import DLEDGER
 from rmqkit.settings import Settings
-from rmqkit.spec.spec import ClusterSpec, local_ports_needed
+from rmqkit.timing import STOCK
 
 FINDING = "known bug"
 """The property of a test that says what it found."""
+MOST_ATTEMPTS = 6
+"""A scenario that hits its race in two of three attempts then fails in one of 729 runs."""
+
+NewCluster = Callable[[], AbstractContextManager[Cluster]]
 
 
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
@@ -28,24 +31,6 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
         terminalreporter.section("known bugs")
         for text in findings:
             terminalreporter.write_line(text)
-
-
-@pytest.fixture(scope="session")
-def build_version(rmq_backend: DockerBackend, rmq_settings: Settings) -> Callable[[str], None]:
-    """Build a version's image if it is missing. A failed build raises ImageError with Maven's last lines."""
-
-    def ensure(version: str) -> None:
-        if rmq_backend.image_id(image_name(version)) is None:
-            request = BuildRequest(
-                version=version,
-                build_image=rmq_settings.build_image,
-                runtime_image=rmq_settings.runtime_image,
-                ca_bundle=rmq_settings.ca_bundle,
-                maven_settings=rmq_settings.maven_settings,
-            )
-            rmq_backend.build(request)
-
-    return ensure
 
 
 @pytest.fixture
@@ -61,36 +46,45 @@ def spec_overrides() -> Mapping[str, Any]:
 
 
 @pytest.fixture
-def cluster(
+def new_cluster(
     version: str,
     spec_overrides: Mapping[str, Any],
     config: Mapping[str, str],
-    build_version: Callable[[str], None],
     rmq_backend: DockerBackend,
     rmq_settings: Settings,
-) -> Iterator[Cluster]:
-    """A private cluster of the release under test, so that a bug cannot affect other tests."""
-    build_version(version)
-    with reserve_block(local_ports_needed()) as block:
-        if spec_overrides.get("mode", DLEDGER.name) == DLEDGER.name:
-            # RocketMQ's default. rmqkit's brokers use SLAVE, which prevents some of the bugs.
-            config = {"brokerRole": "ASYNC_MASTER", **config}
-        spec = ClusterSpec.local(
-            base_port=block.base, version=version, image=image_name(version), config=config, **spec_overrides
-        )
-        with Cluster.start(spec, backend=rmq_backend, timeout_s=rmq_settings.timeout_s) as started:
-            yield started
+) -> NewCluster:
+    """Starts a private cluster of the release under test, so that a bug cannot affect other tests."""
+    if spec_overrides.get("mode", DLEDGER.name) == DLEDGER.name:
+        # RocketMQ's default. rmqkit's brokers use SLAVE, which prevents some of the bugs.
+        config = {"brokerRole": "ASYNC_MASTER", **config}
+    options = {"timing": STOCK, "config": config, **spec_overrides}
+    return lambda: start_cluster(version=version, backend=rmq_backend, timeout_s=rmq_settings.timeout_s, **options)
+
+
+@pytest.fixture
+def cluster(new_cluster: NewCluster) -> Iterator[Cluster]:
+    with new_cluster() as started:
+        yield started
 
 
 @pytest.fixture
 def check(
-    version: str, expected: BugStatus, record_property: Callable[[str, object], None]
-) -> Callable[[BugFinding], None]:
-    """Compare a finding with the expected result for this release, and print it at the end of the run."""
+    version: str, expected: BugStatus, new_cluster: NewCluster, record_property: Callable[[str, object], None]
+) -> Check:
+    """Run a scenario on a new cluster, and compare its finding with the expected result for this release.
 
-    def check_finding(finding: BugFinding) -> None:
-        record_property(FINDING, f"{version}: {finding}")
-        assert finding.evidence, "a finding without evidence says nothing"
+    Many bugs depend on a race, so a scenario that misses an expected bug is repeated. Nothing else is: a bug that
+    shows where it should not, or an error, fails the test at once.
+    """
+
+    def check_scenario(scenario: Callable[..., BugFinding], *args: object, **kwargs: object) -> None:
+        for attempt in range(1, MOST_ATTEMPTS + 1):
+            with new_cluster() as cluster:
+                finding = scenario(cluster, *args, **kwargs)
+            record_property(FINDING, f"{version}{f' (attempt {attempt})' if attempt > 1 else ''}: {finding}")
+            assert finding.evidence, "a finding without evidence says nothing"
+            if finding.seen in (expected, BugStatus.REPRODUCED):
+                break
         assert finding.seen is expected, f"on {version}, {expected} was expected of {finding}"
 
-    return check_finding
+    return check_scenario

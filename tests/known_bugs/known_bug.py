@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from enum import StrEnum
@@ -35,6 +35,10 @@ class BugFinding:
 
     def __str__(self) -> str:
         return "\n".join([f"{self.issue}, {self.title}: {self.seen}", *(f"  {line}" for line in self.evidence)])
+
+
+Check = Callable[..., None]
+"""The fixture ``check``: takes a scenario, and the arguments that the scenario needs after the cluster."""
 
 
 def red_and_green(affected: str, fixed: str) -> pytest.MarkDecorator:

@@ -12,12 +12,12 @@ Seen on 5.5.0:
 from __future__ import annotations
 
 import secrets
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from contextlib import suppress
 
 import pytest
 from by_verdict import send_acked
-from known_bug import BugFinding, BugStatus, red_and_green
+from known_bug import BugFinding, BugStatus, Check, red_and_green
 
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.peers import Peer
@@ -76,7 +76,5 @@ def change_the_master(cluster: Cluster) -> BugFinding:
 
 
 @red_and_green("5.5.0", "5.3.2")
-def test_consumer_groups_begin_again_when_another_broker_becomes_the_master(
-    cluster: Cluster, check: Callable[[BugFinding], None]
-) -> None:
-    check(change_the_master(cluster))
+def test_consumer_groups_begin_again_when_another_broker_becomes_the_master(check: Check) -> None:
+    check(change_the_master)

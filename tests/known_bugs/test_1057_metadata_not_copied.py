@@ -16,13 +16,13 @@ The verdict:
 from __future__ import annotations
 
 import secrets
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from contextlib import ExitStack
 
 import pytest
 from by_verdict import MIN_ACKED, finding_from, judge_topic
 from firewall import dropped
-from known_bug import BugFinding, BugStatus
+from known_bug import BugFinding, BugStatus, Check
 
 from rmqkit.checks import Thresholds
 from rmqkit.cluster import Cluster
@@ -101,7 +101,5 @@ def change_the_leader(cluster: Cluster, *, reachable: bool) -> BugFinding:
         pytest.param("4.9.8", True, BugStatus.NOT_SEEN, id="4.9.8-reachable-green"),
     ],
 )
-def test_topics_are_not_copied_when_followers_cannot_reach_the_leaders_address(
-    cluster: Cluster, reachable: bool, check: Callable[[BugFinding], None]
-) -> None:
-    check(change_the_leader(cluster, reachable=reachable))
+def test_topics_are_not_copied_when_followers_cannot_reach_the_leaders_address(reachable: bool, check: Check) -> None:
+    check(change_the_leader, reachable=reachable)

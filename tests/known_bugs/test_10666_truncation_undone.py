@@ -14,11 +14,11 @@ Seen on 5.5.0, if it is killed again:
 from __future__ import annotations
 
 import secrets
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 
 import pytest
 from by_verdict import finding_from, judge_topic, send_acked, senders, store_unacknowledged
-from known_bug import BugFinding, BugStatus
+from known_bug import BugFinding, BugStatus, Check
 
 from rmqkit.checks import Thresholds
 from rmqkit.cluster import Cluster
@@ -106,7 +106,5 @@ def replace_the_master(cluster: Cluster, *, kill_again: bool) -> BugFinding:
         pytest.param("5.5.0", False, BugStatus.NOT_SEEN, id="5.5.0-killed-once-green"),
     ],
 )
-def test_a_broker_that_truncated_its_log_brings_the_removed_messages_back(
-    cluster: Cluster, kill_again: bool, check: Callable[[BugFinding], None]
-) -> None:
-    check(replace_the_master(cluster, kill_again=kill_again))
+def test_a_broker_that_truncated_its_log_brings_the_removed_messages_back(kill_again: bool, check: Check) -> None:
+    check(replace_the_master, kill_again=kill_again)

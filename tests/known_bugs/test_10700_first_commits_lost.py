@@ -10,11 +10,11 @@ The race needs threads that run in parallel, so the bug may not show on a single
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from itertools import product
 
 import pytest
-from known_bug import BugFinding, BugStatus
+from known_bug import BugFinding, BugStatus, Check
 
 from rmqkit.client.pull import pull_once
 from rmqkit.cluster import Cluster
@@ -68,7 +68,5 @@ def commit_all_queues(cluster: Cluster, *, first_alone: bool) -> BugFinding:
         pytest.param("5.5.0", True, BugStatus.NOT_SEEN, id="5.5.0-first-alone-green"),
     ],
 )
-def test_a_broker_loses_the_first_commits_of_a_consumer_group(
-    cluster: Cluster, first_alone: bool, check: Callable[[BugFinding], None]
-) -> None:
-    check(commit_all_queues(cluster, first_alone=first_alone))
+def test_a_broker_loses_the_first_commits_of_a_consumer_group(first_alone: bool, check: Check) -> None:
+    check(commit_all_queues, first_alone=first_alone)

@@ -10,10 +10,10 @@ before it reads the version, so a topic that is created in between is only count
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 
 import pytest
-from known_bug import BugFinding, BugStatus
+from known_bug import BugFinding, BugStatus, Check
 
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.topics import create_topic, wait_topic_everywhere
@@ -66,5 +66,5 @@ def create_topic_on_last_page(cluster: Cluster) -> BugFinding:
         pytest.param("5.5.0", {}, BugStatus.NOT_SEEN, id="5.5.0-green"),
     ],
 )
-def test_a_slave_misses_the_last_topic(cluster: Cluster, check: Callable[[BugFinding], None]) -> None:
-    check(create_topic_on_last_page(cluster))
+def test_a_slave_misses_the_last_topic(check: Check) -> None:
+    check(create_topic_on_last_page)

@@ -15,11 +15,11 @@ from __future__ import annotations
 import secrets
 import time
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 
 import pytest
 from by_verdict import finding_from, judge_topic
-from known_bug import BugFinding, red_and_green
+from known_bug import BugFinding, Check, red_and_green
 
 from rmqkit.checks import Thresholds
 from rmqkit.client.message import OutgoingMessage
@@ -81,5 +81,5 @@ def send_batches(cluster: Cluster) -> BugFinding:
 
 
 @red_and_green("4.5.1", "4.9.8")
-def test_every_batch_is_rejected(cluster: Cluster, check: Callable[[BugFinding], None]) -> None:
-    check(send_batches(cluster))
+def test_every_batch_is_rejected(check: Check) -> None:
+    check(send_batches)

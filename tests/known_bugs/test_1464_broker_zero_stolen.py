@@ -15,11 +15,11 @@ The verdict:
 from __future__ import annotations
 
 import secrets
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 
 import pytest
 from by_verdict import MIN_ACKED, finding_from, judge_topic
-from known_bug import ONCE_A_MINUTE, BugFinding, StatusWatcher, red_and_green, wait_registered_for
+from known_bug import ONCE_A_MINUTE, BugFinding, Check, StatusWatcher, red_and_green, wait_registered_for
 
 from rmqkit.checks import Thresholds, ack_gaps
 from rmqkit.cluster import Cluster
@@ -90,7 +90,5 @@ def restart_a_follower(cluster: Cluster) -> BugFinding:
 
 
 @red_and_green("4.5.1", "4.9.8")
-def test_a_restarted_follower_takes_broker_0_from_the_leader(
-    cluster: Cluster, check: Callable[[BugFinding], None]
-) -> None:
-    check(restart_a_follower(cluster))
+def test_a_restarted_follower_takes_broker_0_from_the_leader(check: Check) -> None:
+    check(restart_a_follower)

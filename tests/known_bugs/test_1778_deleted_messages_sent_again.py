@@ -14,10 +14,10 @@ Seen on 4.5.1:
 from __future__ import annotations
 
 import secrets
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 
 import pytest
-from known_bug import BugFinding, BugStatus, red_and_green
+from known_bug import BugFinding, BugStatus, Check, red_and_green
 
 from rmqkit.cli import main
 from rmqkit.cli.output import EXIT_FAILED, EXIT_OK
@@ -87,7 +87,5 @@ def delete_what_a_follower_lacks(cluster: Cluster, capsys: pytest.CaptureFixture
 
 
 @red_and_green("store_with_dledger", "4.9.8")
-def test_a_follower_that_lacks_deleted_messages_stays_behind(
-    cluster: Cluster, check: Callable[[BugFinding], None], capsys: pytest.CaptureFixture[str]
-) -> None:
-    check(delete_what_a_follower_lacks(cluster, capsys))
+def test_a_follower_that_lacks_deleted_messages_stays_behind(check: Check, capsys: pytest.CaptureFixture[str]) -> None:
+    check(delete_what_a_follower_lacks, capsys)

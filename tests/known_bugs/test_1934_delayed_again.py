@@ -12,12 +12,11 @@ from __future__ import annotations
 
 import secrets
 import time
-from collections.abc import Callable
 from dataclasses import replace
 
 import pytest
 from by_verdict import finding_from, judge_topic
-from known_bug import BugFinding, red_and_green
+from known_bug import BugFinding, Check, red_and_green
 
 from rmqkit.checks import Thresholds
 from rmqkit.client.outcomes import Acknowledged
@@ -95,7 +94,5 @@ def change_the_leader(cluster: Cluster) -> BugFinding:
 
 
 @red_and_green("4.5.1", "4.9.8")
-def test_delayed_messages_are_redelivered_after_a_failover(
-    cluster: Cluster, check: Callable[[BugFinding], None]
-) -> None:
-    check(change_the_leader(cluster))
+def test_delayed_messages_are_redelivered_after_a_failover(check: Check) -> None:
+    check(change_the_leader)

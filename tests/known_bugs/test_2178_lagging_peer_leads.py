@@ -19,12 +19,11 @@ Seen on store_with_dledger, built from release 4.5.1:
 from __future__ import annotations
 
 import secrets
-from collections.abc import Callable
 from contextlib import ExitStack
 
 import pytest
 from by_verdict import send_acked
-from known_bug import BugFinding, BugStatus, raw_fault, red_and_green
+from known_bug import BugFinding, BugStatus, Check, raw_fault, red_and_green
 
 from rmqkit.checks import Thresholds, VerdictStatus, judge
 from rmqkit.cluster import Cluster
@@ -124,7 +123,5 @@ def kill_while_a_follower_copies(cluster: Cluster) -> BugFinding:
 
 
 @red_and_green("4.5.1", "4.9.8")
-def test_a_peer_that_lacks_acknowledged_messages_is_elected(
-    cluster: Cluster, check: Callable[[BugFinding], None]
-) -> None:
-    check(kill_while_a_follower_copies(cluster))
+def test_a_peer_that_lacks_acknowledged_messages_is_elected(check: Check) -> None:
+    check(kill_while_a_follower_copies)

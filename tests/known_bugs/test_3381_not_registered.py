@@ -14,12 +14,11 @@ from __future__ import annotations
 
 import secrets
 import time
-from collections.abc import Callable
 from contextlib import suppress
 
 import pytest
 from by_verdict import MIN_ACKED, finding_from, judge_topic
-from known_bug import BugFinding, StatusWatcher, red_and_green
+from known_bug import BugFinding, Check, StatusWatcher, red_and_green
 
 from rmqkit.checks import Thresholds
 from rmqkit.cluster import Cluster
@@ -106,7 +105,5 @@ def kill_the_leader(cluster: Cluster) -> BugFinding:
 
 
 @red_and_green("4.5.1", "4.9.8")
-def test_with_force_register_off_a_new_leader_never_registers(
-    cluster: Cluster, check: Callable[[BugFinding], None]
-) -> None:
-    check(kill_the_leader(cluster))
+def test_with_force_register_off_a_new_leader_never_registers(check: Check) -> None:
+    check(kill_the_leader)

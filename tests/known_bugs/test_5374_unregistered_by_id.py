@@ -20,13 +20,13 @@ from __future__ import annotations
 
 import secrets
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from contextlib import ExitStack
 
 import pytest
 from by_verdict import MIN_ACKED, finding_from, judge_topic
 from firewall import dropped, ports_towards, unsent_from
-from known_bug import ONCE_A_MINUTE, BugFinding, StatusWatcher, red_and_green, wait_registered_for
+from known_bug import ONCE_A_MINUTE, BugFinding, Check, StatusWatcher, red_and_green, wait_registered_for
 
 from rmqkit.checks import Thresholds
 from rmqkit.cluster import Cluster
@@ -118,5 +118,5 @@ def stop_the_leader(cluster: Cluster) -> BugFinding:
 
 
 @red_and_green("4.9.8", "5.3.2")
-def test_a_stopped_leader_unregisters_its_successor(cluster: Cluster, check: Callable[[BugFinding], None]) -> None:
-    check(stop_the_leader(cluster))
+def test_a_stopped_leader_unregisters_its_successor(check: Check) -> None:
+    check(stop_the_leader)

@@ -22,12 +22,12 @@ Seen on 4.9.8:
 from __future__ import annotations
 
 import secrets
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from typing import Any
 
 import pytest
 from by_verdict import finding_from, judge_topic, send_acked
-from known_bug import BugFinding, BugStatus, raw_fault
+from known_bug import BugFinding, BugStatus, Check, raw_fault
 
 from rmqkit.checks import Thresholds
 from rmqkit.cluster import Cluster
@@ -100,7 +100,5 @@ def cut_the_power_of_a_follower(cluster: Cluster, *, rebuild: bool) -> BugFindin
         pytest.param("5.3.2", False, BugStatus.NOT_SEEN, id="5.3.2-green"),
     ],
 )
-def test_a_broker_that_lost_its_power_assigns_queue_offsets_again(
-    cluster: Cluster, check: Callable[[BugFinding], None], *, rebuild: bool
-) -> None:
-    check(cut_the_power_of_a_follower(cluster, rebuild=rebuild))
+def test_a_broker_that_lost_its_power_assigns_queue_offsets_again(check: Check, *, rebuild: bool) -> None:
+    check(cut_the_power_of_a_follower, rebuild=rebuild)

@@ -13,10 +13,10 @@ Seen on 4.9.8:
 from __future__ import annotations
 
 import secrets
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 
 import pytest
-from known_bug import BugFinding, BugStatus, red_and_green
+from known_bug import BugFinding, BugStatus, Check, red_and_green
 
 from rmqkit.client.outcomes import Acknowledged
 from rmqkit.client.producer import Producer
@@ -86,7 +86,5 @@ def kill_all_brokers(cluster: Cluster) -> BugFinding:
 
 
 @red_and_green("4.9.8", "5.3.2")
-def test_after_all_brokers_were_killed_messages_are_not_found_by_their_keys(
-    cluster: Cluster, check: Callable[[BugFinding], None]
-) -> None:
-    check(kill_all_brokers(cluster))
+def test_after_all_brokers_were_killed_messages_are_not_found_by_their_keys(check: Check) -> None:
+    check(kill_all_brokers)

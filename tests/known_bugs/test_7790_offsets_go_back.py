@@ -16,11 +16,10 @@ The verdict:
 from __future__ import annotations
 
 import secrets
-from collections.abc import Callable
 
 import pytest
 from by_verdict import finding_from, judge_topic, send_acked
-from known_bug import BugFinding, BugStatus
+from known_bug import BugFinding, BugStatus, Check
 
 from rmqkit.checks import Thresholds
 from rmqkit.cluster import Cluster
@@ -92,7 +91,5 @@ def change_the_leader(cluster: Cluster, *, wait: bool) -> BugFinding:
         pytest.param("4.9.8", True, BugStatus.NOT_SEEN, id="4.9.8-copied-green"),
     ],
 )
-def test_consumer_offsets_go_back_when_the_leader_changes(
-    cluster: Cluster, wait: bool, check: Callable[[BugFinding], None]
-) -> None:
-    check(change_the_leader(cluster, wait=wait))
+def test_consumer_offsets_go_back_when_the_leader_changes(wait: bool, check: Check) -> None:
+    check(change_the_leader, wait=wait)

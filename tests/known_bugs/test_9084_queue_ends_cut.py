@@ -19,11 +19,11 @@ from __future__ import annotations
 
 import secrets
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 
 import pytest
 from by_verdict import finding_from, judge_topic, send_acked
-from known_bug import BugFinding, BugStatus
+from known_bug import BugFinding, BugStatus, Check
 
 from rmqkit.checks import Thresholds
 from rmqkit.cluster import Cluster
@@ -88,7 +88,5 @@ def kill_all_while_idle(cluster: Cluster) -> BugFinding:
         pytest.param("5.3.2", "true", BugStatus.NOT_SEEN, id="5.3.2-rechecked-green"),
     ],
 )
-def test_killed_brokers_no_longer_deliver_their_last_messages(
-    cluster: Cluster, check: Callable[[BugFinding], None]
-) -> None:
-    check(kill_all_while_idle(cluster))
+def test_killed_brokers_no_longer_deliver_their_last_messages(check: Check) -> None:
+    check(kill_all_while_idle)

@@ -13,12 +13,12 @@ Seen on 4.9.8:
 from __future__ import annotations
 
 import secrets
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from typing import Any
 
 import pytest
 from by_verdict import judge_topic, send_acked
-from known_bug import BugFinding, BugStatus, raw_fault, red_and_green
+from known_bug import BugFinding, BugStatus, Check, raw_fault, red_and_green
 
 from rmqkit.checks import Thresholds, VerdictStatus
 from rmqkit.cluster import Cluster
@@ -71,5 +71,5 @@ def cut_the_power(cluster: Cluster) -> BugFinding:
 
 
 @red_and_green("4.9.8", "5.5.0")
-def test_a_broker_forgets_its_topics_in_a_power_failure(cluster: Cluster, check: Callable[[BugFinding], None]) -> None:
-    check(cut_the_power(cluster))
+def test_a_broker_forgets_its_topics_in_a_power_failure(check: Check) -> None:
+    check(cut_the_power)

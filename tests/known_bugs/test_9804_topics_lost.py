@@ -12,11 +12,11 @@ Seen on 5.3.2:
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from contextlib import suppress
 
 import pytest
-from known_bug import BugFinding, BugStatus, red_and_green
+from known_bug import BugFinding, BugStatus, Check, red_and_green
 
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.topics import create_topic
@@ -60,7 +60,5 @@ def change_the_master(cluster: Cluster) -> BugFinding:
 
 
 @red_and_green("5.3.2", "5.5.0")
-def test_topics_are_lost_when_another_broker_becomes_the_master(
-    cluster: Cluster, check: Callable[[BugFinding], None]
-) -> None:
-    check(change_the_master(cluster))
+def test_topics_are_lost_when_another_broker_becomes_the_master(check: Check) -> None:
+    check(change_the_master)

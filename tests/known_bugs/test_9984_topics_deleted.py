@@ -13,10 +13,9 @@ Seen on 5.3.2; on 4.9.8 no poll found a topic missing:
 from __future__ import annotations
 
 import time
-from collections.abc import Callable
 
 import pytest
-from known_bug import BugFinding, BugStatus, red_and_green
+from known_bug import BugFinding, BugStatus, Check, red_and_green
 
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.topics import create_topic, wait_topic_everywhere
@@ -55,5 +54,5 @@ def watch_topics(cluster: Cluster) -> BugFinding:
 
 
 @red_and_green("5.3.2", "4.9.8")
-def test_followers_have_no_topics_for_a_moment(cluster: Cluster, check: Callable[[BugFinding], None]) -> None:
-    check(watch_topics(cluster))
+def test_followers_have_no_topics_for_a_moment(check: Check) -> None:
+    check(watch_topics)

@@ -25,11 +25,10 @@ Seen on 4.9.8:
 from __future__ import annotations
 
 import time
-from collections.abc import Callable
 from contextlib import ExitStack
 
 import pytest
-from known_bug import BugFinding, BugStatus, raw_fault
+from known_bug import BugFinding, BugStatus, Check, raw_fault
 
 from rmqkit.checks import VerdictStatus
 from rmqkit.cluster import Cluster
@@ -122,7 +121,5 @@ def isolate_a_follower(cluster: Cluster, *, voted: bool) -> BugFinding:
         pytest.param("4.9.8", False, BugStatus.NOT_SEEN, id="4.9.8-without-a-vote-green"),
     ],
 )
-def test_an_isolated_follower_never_follows_again(
-    cluster: Cluster, voted: bool, check: Callable[[BugFinding], None]
-) -> None:
-    check(isolate_a_follower(cluster, voted=voted))
+def test_an_isolated_follower_never_follows_again(voted: bool, check: Check) -> None:
+    check(isolate_a_follower, voted=voted)

@@ -15,12 +15,12 @@ Seen on 5.5.0:
 from __future__ import annotations
 
 import secrets
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from functools import partial
 
 import pytest
 from by_verdict import finding_from, judge_topic, send_acked
-from known_bug import BugFinding, BugStatus, raw_fault
+from known_bug import BugFinding, BugStatus, Check, raw_fault
 
 from rmqkit.checks import Thresholds
 from rmqkit.cluster import Cluster
@@ -76,7 +76,5 @@ def flip_a_bit(cluster: Cluster, *, target: str) -> BugFinding:
         pytest.param("5.5.0", "follower", BugStatus.NOT_SEEN, id="5.5.0-other-replica-green"),
     ],
 )
-def test_consumers_receive_damaged_messages(
-    cluster: Cluster, check: Callable[[BugFinding], None], *, target: str
-) -> None:
-    check(flip_a_bit(cluster, target=target))
+def test_consumers_receive_damaged_messages(check: Check, *, target: str) -> None:
+    check(flip_a_bit, target=target)

@@ -19,11 +19,10 @@ Seen on 5.5.0 and 5.3.2:
 from __future__ import annotations
 
 import secrets
-from collections.abc import Callable
 
 import pytest
 from by_verdict import SENDERS, finding_from, judge_topic, send_acked, senders
-from known_bug import BugFinding, BugStatus, raw_fault
+from known_bug import BugFinding, BugStatus, Check, raw_fault
 
 from rmqkit.checks import Thresholds
 from rmqkit.cluster import Cluster
@@ -78,7 +77,5 @@ def kill_a_leader_with_unreplicated_messages(cluster: Cluster, *, committed: int
         pytest.param("4.9.8", 20, BugStatus.NOT_SEEN, id="4.9.8-short-log-green"),
     ],
 )
-def test_a_killed_leader_comes_back_with_damaged_queues(
-    cluster: Cluster, check: Callable[[BugFinding], None], *, committed: int
-) -> None:
-    check(kill_a_leader_with_unreplicated_messages(cluster, committed=committed))
+def test_a_killed_leader_comes_back_with_damaged_queues(check: Check, *, committed: int) -> None:
+    check(kill_a_leader_with_unreplicated_messages, committed=committed)

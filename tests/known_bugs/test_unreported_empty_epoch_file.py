@@ -12,11 +12,11 @@ Seen on 5.5.0; not seen if the file was flushed:
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from typing import Any
 
 import pytest
-from known_bug import BugFinding, BugStatus, raw_fault
+from known_bug import BugFinding, BugStatus, Check, raw_fault
 
 from rmqkit.cluster import Cluster
 from rmqkit.errors import BrokerExitedError
@@ -47,7 +47,5 @@ def cut_the_power(cluster: Cluster, *, flushed: bool) -> BugFinding:
         pytest.param("5.5.0", True, BugStatus.NOT_SEEN, id="5.5.0-flushed-green"),
     ],
 )
-def test_brokers_do_not_start_after_a_power_failure(
-    cluster: Cluster, check: Callable[[BugFinding], None], *, flushed: bool
-) -> None:
-    check(cut_the_power(cluster, flushed=flushed))
+def test_brokers_do_not_start_after_a_power_failure(check: Check, *, flushed: bool) -> None:
+    check(cut_the_power, flushed=flushed)

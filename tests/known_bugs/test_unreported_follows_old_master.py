@@ -17,11 +17,11 @@ Seen on 5.5.0, if the old master runs:
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 
 import pytest
 from firewall import ports_towards
-from known_bug import BugFinding, BugStatus, raw_fault
+from known_bug import BugFinding, BugStatus, Check, raw_fault
 
 from rmqkit.checks import judge
 from rmqkit.cluster import Cluster
@@ -93,10 +93,8 @@ def change_the_master(cluster: Cluster, *, old_master_runs: bool) -> BugFinding:
         pytest.param("5.5.0", False, BugStatus.NOT_SEEN, id="5.5.0-old-master-killed-green"),
     ],
 )
-def test_a_slave_goes_on_copying_from_the_old_master(
-    cluster: Cluster, old_master_runs: bool, check: Callable[[BugFinding], None]
-) -> None:
-    check(change_the_master(cluster, old_master_runs=old_master_runs))
+def test_a_slave_goes_on_copying_from_the_old_master(old_master_runs: bool, check: Check) -> None:
+    check(change_the_master, old_master_runs=old_master_runs)
 
 
 @pytest.mark.parametrize("version", ["5.5.0"])

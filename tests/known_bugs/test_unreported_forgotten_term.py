@@ -24,12 +24,12 @@ Seen on 4.9.8; not seen if the term was flushed:
 from __future__ import annotations
 
 import secrets
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from typing import Any
 
 import pytest
 from by_verdict import send_acked
-from known_bug import BugFinding, BugStatus, raw_fault
+from known_bug import BugFinding, BugStatus, Check, raw_fault
 from test_2178_lagging_peer_leads import wait_led
 
 from rmqkit.checks import Thresholds, VerdictStatus, judge
@@ -131,7 +131,5 @@ def let_an_old_leader_return(cluster: Cluster, *, flush_term: bool) -> BugFindin
         pytest.param("4.9.8", True, BugStatus.NOT_SEEN, id="4.9.8-flushed-green"),
     ],
 )
-def test_messages_acknowledged_after_a_power_failure_can_be_lost(
-    cluster: Cluster, check: Callable[[BugFinding], None], *, flush_term: bool
-) -> None:
-    check(let_an_old_leader_return(cluster, flush_term=flush_term))
+def test_messages_acknowledged_after_a_power_failure_can_be_lost(check: Check, *, flush_term: bool) -> None:
+    check(let_an_old_leader_return, flush_term=flush_term)

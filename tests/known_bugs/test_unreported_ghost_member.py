@@ -21,11 +21,10 @@ from __future__ import annotations
 
 import secrets
 import time
-from collections.abc import Callable
 
 import pytest
 from by_verdict import judge_topic, send_acked
-from known_bug import BugFinding, BugStatus
+from known_bug import BugFinding, BugStatus, Check
 
 from rmqkit.checks import Thresholds, VerdictStatus
 from rmqkit.client.group import heartbeat_command
@@ -129,7 +128,5 @@ def close_a_connection(cluster: Cluster, *, answered: bool) -> BugFinding:
         pytest.param("4.9.8", True, BugStatus.NOT_SEEN, id="4.9.8-answered-green"),
     ],
 )
-def test_a_disconnected_member_keeps_its_share_of_the_queues(
-    cluster: Cluster, answered: bool, check: Callable[[BugFinding], None]
-) -> None:
-    check(close_a_connection(cluster, answered=answered))
+def test_a_disconnected_member_keeps_its_share_of_the_queues(answered: bool, check: Check) -> None:
+    check(close_a_connection, answered=answered)

@@ -20,12 +20,12 @@ Seen on 5.5.0 (5.4.0 and 5.5.1 have the same code); on 5.3.2 nothing was lost:
 from __future__ import annotations
 
 import secrets
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 
 import pytest
 from by_verdict import finding_from, judge_topic, senders
 from firewall import accepted_from, dropped, ports_towards
-from known_bug import BugFinding, red_and_green
+from known_bug import BugFinding, Check, red_and_green
 
 from rmqkit.checks import Thresholds
 from rmqkit.cluster import Cluster
@@ -80,7 +80,5 @@ def replace_the_master(cluster: Cluster) -> BugFinding:
 
 
 @red_and_green("5.5.0", "5.3.2")
-def test_a_replaced_master_acknowledges_messages_that_no_other_broker_has(
-    cluster: Cluster, check: Callable[[BugFinding], None]
-) -> None:
-    check(replace_the_master(cluster))
+def test_a_replaced_master_acknowledges_messages_that_no_other_broker_has(check: Check) -> None:
+    check(replace_the_master)

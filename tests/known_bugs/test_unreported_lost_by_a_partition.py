@@ -17,11 +17,11 @@ Seen on 5.5.0 (5.4.0 and 5.5.1 have the same code); on 5.3.3 nothing was lost:
 from __future__ import annotations
 
 import secrets
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 
 import pytest
 from by_verdict import finding_from, judge_topic, send_acked, senders
-from known_bug import BugFinding, raw_fault, red_and_green
+from known_bug import BugFinding, Check, raw_fault, red_and_green
 
 from rmqkit.checks import Thresholds
 from rmqkit.cluster import Cluster
@@ -73,7 +73,5 @@ def partition_the_master_and_a_slave(cluster: Cluster) -> BugFinding:
 
 
 @red_and_green("5.5.0", "5.3.2")
-def test_a_master_in_a_partition_acknowledges_messages_that_will_be_lost(
-    cluster: Cluster, check: Callable[[BugFinding], None]
-) -> None:
-    check(partition_the_master_and_a_slave(cluster))
+def test_a_master_in_a_partition_acknowledges_messages_that_will_be_lost(check: Check) -> None:
+    check(partition_the_master_and_a_slave)

@@ -21,11 +21,11 @@ Seen on 4.9.8 without it; not seen with it:
 from __future__ import annotations
 
 import secrets
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 
 import pytest
 from by_verdict import finding_from, judge_topic, send_acked, senders
-from known_bug import BugFinding, BugStatus
+from known_bug import BugFinding, BugStatus, Check
 
 from rmqkit.checks import Thresholds
 from rmqkit.cluster import Cluster
@@ -118,7 +118,5 @@ def restart_the_leader_at_once(cluster: Cluster) -> BugFinding:
         pytest.param("5.3.2", "SLAVE", BugStatus.NOT_SEEN, id="5.3.2-as-slave-green"),
     ],
 )
-def test_a_quickly_restarted_leader_assigns_queue_offsets_twice(
-    cluster: Cluster, check: Callable[[BugFinding], None]
-) -> None:
-    check(restart_the_leader_at_once(cluster))
+def test_a_quickly_restarted_leader_assigns_queue_offsets_twice(check: Check) -> None:
+    check(restart_the_leader_at_once)

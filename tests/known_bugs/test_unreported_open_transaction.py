@@ -12,11 +12,11 @@ The test transfers the leadership to a follower and back, with an open transacti
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 
 import pytest
 from by_verdict import MIN_ACKED, finding_from, judge_topic
-from known_bug import BugFinding, BugStatus
+from known_bug import BugFinding, BugStatus, Check
 
 from rmqkit.checks import Thresholds
 from rmqkit.client.message import OutgoingMessage
@@ -88,7 +88,5 @@ def transfer_there_and_back(cluster: Cluster, decision: Decision) -> BugFinding:
         pytest.param(Decision.COMMIT, BugStatus.NOT_SEEN, id="committed-green"),
     ],
 )
-def test_an_open_transaction_delays_the_next_change_of_role(
-    cluster: Cluster, decision: Decision, check: Callable[[BugFinding], None]
-) -> None:
-    check(transfer_there_and_back(cluster, decision))
+def test_an_open_transaction_delays_the_next_change_of_role(decision: Decision, check: Check) -> None:
+    check(transfer_there_and_back, decision)

@@ -15,13 +15,21 @@ FOLDER = ROOT / "tests" / "known_bugs"
 ENOUGH = Thresholds(min_acked_before=5, min_acked_after=5, min_replicas=3)
 
 SCENARIO = """
+import contextlib
+import pytest
 from known_bug import BugFinding, BugStatus, red_and_green
+
+@pytest.fixture
+def new_cluster():
+    return contextlib.nullcontext
 
 @red_and_green("1.0.0", "2.0.0")
 def test_it(version, check):
-    seen = {answers}[version]
-    check(BugFinding("rocketmq #0", "it breaks", seen, {evidence!r}))
+    hits = iter({red!r} if version == "1.0.0" else {green!r})
+    seen = lambda: BugStatus.REPRODUCED if next(hits) else BugStatus.NOT_SEEN
+    check(lambda cluster: BugFinding("rocketmq #0", "it breaks", seen(), {evidence!r}))
 """
+EVIDENCE = ("n0 said so",)
 
 
 @pytest.fixture
@@ -32,34 +40,25 @@ def frame(pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch) -> pytest.
 
 
 @pytest.mark.parametrize(
-    ("answers", "evidence", "outcomes", "expected"),
+    ("red", "green", "evidence", "outcomes", "expected"),
     [
-        (
-            '{"1.0.0": BugStatus.REPRODUCED, "2.0.0": BugStatus.NOT_SEEN}',
-            ("n0 said so",),
-            {"passed": 2},
-            "*2.0.0: *: NOT SEEN",
-        ),
-        (
-            '{"1.0.0": BugStatus.NOT_SEEN, "2.0.0": BugStatus.NOT_SEEN}',
-            ("n0 said so",),
-            {"passed": 1, "failed": 1},
-            "*on 1.0.0, REPRODUCED was expected of rocketmq #0, it breaks: NOT SEEN*",
-        ),
-        (
-            '{"1.0.0": BugStatus.REPRODUCED, "2.0.0": BugStatus.REPRODUCED}',
-            ("n0 said so",),
-            {"passed": 1, "failed": 1},
-            "*on 2.0.0, NOT SEEN was expected of rocketmq #0, it breaks: REPRODUCED*",
-        ),
-        ('{"1.0.0": BugStatus.REPRODUCED, "2.0.0": BugStatus.NOT_SEEN}', (), {"failed": 2}, "*without evidence*"),
+        ([True], [False], EVIDENCE, {"passed": 2}, "*2.0.0: *: NOT SEEN"),
+        ([False, False, True], [False], EVIDENCE, {"passed": 2}, "1.0.0 (attempt 3): *: REPRODUCED"),
+        ([False] * 99, [False], EVIDENCE, {"passed": 1, "failed": 1}, "*on 1.0.0, REPRODUCED was expected*NOT SEEN*"),
+        ([True], [True, False], EVIDENCE, {"passed": 1, "failed": 1}, "*on 2.0.0, NOT SEEN was expected*REPRODUCED*"),
+        ([True], [False], (), {"failed": 2}, "*without evidence*"),
     ],
-    ids=["as known", "not reproduced", "not fixed", "without evidence"],
+    ids=["as known", "race missed twice", "not reproduced", "not fixed", "without evidence"],
 )
 def test_an_unexpected_result_fails(
-    frame: pytest.Pytester, answers: str, evidence: tuple[str, ...], outcomes: dict[str, int], expected: str
+    frame: pytest.Pytester,
+    red: list[bool],
+    green: list[bool],
+    evidence: tuple[str, ...],
+    outcomes: dict[str, int],
+    expected: str,
 ) -> None:
-    frame.makepyfile(SCENARIO.format(answers=answers, evidence=evidence))
+    frame.makepyfile(SCENARIO.format(red=red, green=green, evidence=evidence))
     result = frame.runpytest("-p", "no:cacheprovider")
     result.assert_outcomes(**outcomes)
     result.stdout.fnmatch_lines([expected])

@@ -10,6 +10,10 @@ import pytest
 
 pytest_plugins = ["pytester"]
 
+# The limits end a test that hangs. They include its fixtures, and are generous because a busy machine is no failure.
+DEFAULT_TIME_LIMIT_S = 180
+TIME_LIMITS_S = {"cluster": 900, "failover": 900, "long": 1800}
+
 
 def pytest_configure() -> None:
     """Enable Ctrl-C when pytest runs as a background job.
@@ -26,7 +30,11 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Deselect (rather than skip) the long tests or, with ``--all``, the short tests that they replace."""
+    """Set each test's time limit, and deselect the long tests or, with ``--all``, the short tests that they replace."""
+    for item in items:
+        if not item.get_closest_marker("timeout"):
+            limits_s = (limit_s for marker, limit_s in TIME_LIMITS_S.items() if item.get_closest_marker(marker))
+            item.add_marker(pytest.mark.timeout(max(limits_s, default=DEFAULT_TIME_LIMIT_S)))
     mark = "short" if config.getoption("--all") else "long"
     left_out = {item for item in items if item.get_closest_marker(mark)}
     if left_out:

@@ -13,32 +13,39 @@ from load_command import LoadCommand
 from testcontainers.core.config import testcontainers_config
 
 from rmqkit.cluster import Cluster
+from rmqkit.cluster.backends.backend import PROCESS
 from rmqkit.cluster.ports import reserve_block
 from rmqkit.cluster.topics import create_topic
-from rmqkit.drivers import GRPC
+from rmqkit.drivers import GRPC, JAVA
 from rmqkit.errors import RemoteError
 from rmqkit.fixtures.helpers import RmqAdmin
 from rmqkit.fixtures.plugin import read_settings
 from rmqkit.settings import DEFAULT_MODE
 from rmqkit.spec.spec import ClusterSpec, local_ports_needed
 
+NEEDS_OF_DRIVERS = {GRPC: "proxy", JAVA: "docker"}
+
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Deselect gRPC tests if there is no proxy (``--rmq-proxy``), and DLedger tests in other modes."""
+    """Deselect the tests that need something that the cluster of this run does not have."""
     settings = read_settings(config)
-    left_out = [
-        item
-        for item in items
-        if (settings.mode != DEFAULT_MODE and item.get_closest_marker("dledger"))
-        or (not settings.proxy and (_driver_of(item) == GRPC or item.get_closest_marker("proxy")))
-    ]
-    if left_out:
+    missing = {
+        "dledger": settings.mode != DEFAULT_MODE,
+        "proxy": not settings.proxy,
+        "docker": settings.backend == PROCESS,
+    }
+
+    def cannot_run(item: pytest.Item) -> bool:
+        needs = {mark.name for mark in item.iter_markers()} | {NEEDS_OF_DRIVERS.get(_driver_of(item), "")}
+        return any(missing.get(need) for need in needs)
+
+    if left_out := [item for item in items if cannot_run(item)]:
         config.hook.pytest_deselected(items=left_out)
         items[:] = [item for item in items if item not in left_out]
 
 
-def _driver_of(item: pytest.Item) -> object:
-    return getattr(getattr(item, "callspec", None), "params", {}).get("rmq_driver")
+def _driver_of(item: pytest.Item) -> str:
+    return getattr(getattr(item, "callspec", None), "params", {}).get("rmq_driver", "")
 
 
 @pytest.fixture

@@ -41,7 +41,7 @@ from rmqkit.waiting import Pending, wait_until
 
 if TYPE_CHECKING:
     from conftest import Certificates
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.scenario]
 
 ADMIN = Credentials("rmqkit-admin", Secret("a-secret-of-the-admin"))
 PRODUCER = Credentials("rmqkit-producer", Secret("a-secret-of-producers"))

@@ -176,6 +176,7 @@ def test_an_attached_cluster_reports_its_timing_profile(healthy_cluster: Cluster
         assert attached.timing == healthy_cluster.timing
 
 
+@pytest.mark.docker
 def test_status_agrees_with_mqadmin(healthy_cluster: Cluster) -> None:
     """Compare the cluster, name, id, address and version of every broker with `mqadmin clusterList`."""
     leader = healthy_cluster.leader()

@@ -38,7 +38,7 @@ from rmqkit.spec.spec import ClusterSpec
 from rmqkit.transport.pool import ChannelPool
 from rmqkit.waiting import Pending, wait_until
 
-pytestmark = [pytest.mark.cluster, pytest.mark.one_version]
+pytestmark = [pytest.mark.cluster, pytest.mark.one_version, pytest.mark.docker]
 
 ROOT = Path(__file__).resolve().parents[2]
 FILE = ROOT / "compose" / "docker-compose.dledger.yml"
@@ -204,6 +204,7 @@ def acknowledged(pool: ChannelPool, namesrv: str, body: bytes) -> Acknowledged:
 
 
 @pytest.mark.parametrize("here", [0, 1, 2])
+@pytest.mark.scenario
 def test_compose_reads_the_variables_of_three_hosts_from_an_env_file(tmp_path: Path, here: int) -> None:
     """Every host uses the same file. Only its `.env` defines the layout."""
     (tmp_path / "compose").mkdir()
@@ -238,6 +239,7 @@ def test_compose_reads_the_variables_of_three_hosts_from_an_env_file(tmp_path: P
         assert service["logging"]["options"] == {"max-size": "50m", "max-file": "5"}
 
 
+@pytest.mark.scenario
 def test_a_store_can_be_a_host_folder() -> None:
     read = Project(file=FILE, name="t", variables={"RMQ_N0_STORE": "/srv/rmq/n0"}).config()
     assert read["services"]["n0"]["volumes"][0] == {
@@ -288,6 +290,7 @@ def kill_and_restart_leader(running: Project) -> None:
         assert cluster.status(timeout_s=10).groups[0].reported_leader == failover.successor
 
 
+@pytest.mark.scenario
 def test_acknowledged_messages_survive_a_killed_master_of_the_controller_file(tmp_path: Path) -> None:
     """A second file sets broker.conf keys, so that every replica can be read and idle brokers use less CPU."""
     keys = {f"RMQ_CONF_{key}": TEST_CONFIG[key] for key in ("slaveReadEnable", "timerFlushIntervalMs")}
@@ -324,6 +327,7 @@ def test_acknowledged_messages_survive_a_killed_master_of_the_controller_file(tm
             assert_nothing_lost(cluster, "T", history)
 
 
+@pytest.mark.scenario
 def test_up_builds_a_missing_image_before_creating_containers(tmp_path: Path) -> None:
     """One build serves all four services, although three of them have no build section.
 

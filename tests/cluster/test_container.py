@@ -19,7 +19,7 @@ from rmqkit.errors import BrokerExitedError
 from rmqkit.testcontainers import DLedgerCluster, RocketMQContainer
 from rmqkit.transport.pool import ChannelPool
 
-pytestmark = [pytest.mark.cluster, pytest.mark.usefixtures("without_ryuk")]
+pytestmark = [pytest.mark.cluster, pytest.mark.usefixtures("without_ryuk"), pytest.mark.scenario]
 
 KILLED = """
 import os, signal, sys

@@ -12,7 +12,7 @@ from rmqkit.history import History
 from rmqkit.load import SteadyTraffic, read_back
 from rmqkit.runs.execution import replica_addresses
 
-pytestmark = [pytest.mark.cluster, pytest.mark.one_version]
+pytestmark = [pytest.mark.cluster, pytest.mark.one_version, pytest.mark.scenario]
 
 FOUND = {"body": "corrupt", "size": "corrupt", "queue": "acknowledged-lost"}
 

@@ -15,7 +15,7 @@ from rmqkit.ops.diagnosis import network_facts
 from rmqkit.ops.doctor.model import ProcessConfig, Setting, Source
 from rmqkit.spec.broker_conf import broker_config
 
-pytestmark = [pytest.mark.cluster, pytest.mark.one_version]
+pytestmark = [pytest.mark.cluster, pytest.mark.one_version, pytest.mark.scenario]
 
 FILES = Path(__file__).resolve().parents[1] / "doctor_files"
 START_TIMEOUT_S = 60

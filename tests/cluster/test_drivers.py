@@ -27,7 +27,7 @@ from rmqkit.testcontainers import RocketMQContainer
 from rmqkit.transport.pool import ChannelPool
 from rmqkit.waiting import Pending, wait_until
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.scenario]
 
 Make = Callable[..., RmqProducer]
 

@@ -39,7 +39,7 @@ from rmqkit.settings import Settings
 from rmqkit.spec.spec import ClusterSpec, local_ports_needed
 from rmqkit.waiting import Pending, wait_until
 
-pytestmark = [pytest.mark.cluster, pytest.mark.one_version]
+pytestmark = [pytest.mark.cluster, pytest.mark.one_version, pytest.mark.scenario]
 
 SCREEN = 30
 PLUGIN_FOLDERS = ("/usr/local/lib", "/usr/local/libexec", "/usr/lib", "/usr/libexec")

@@ -17,7 +17,7 @@ from rmqkit.fixtures.helpers import RmqAdmin
 from rmqkit.history import History
 from rmqkit.load import SteadyTraffic
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.scenario]
 
 TESTED_ELSEWHERE = {
     *("kill", "pause", "transfer", "nameserver-kill", "nameserver-pause"),  # test_faults.py

@@ -18,7 +18,7 @@ from rmqkit.cluster.build import image_name
 from rmqkit.settings import Settings
 from rmqkit.waiting import Pending, wait_until
 
-pytestmark = [pytest.mark.cluster, pytest.mark.one_version]
+pytestmark = [pytest.mark.cluster, pytest.mark.one_version, pytest.mark.scenario]
 
 DOCKER_CONFIG = os.environ.get("DOCKER_CONFIG") or str(Path.home() / ".docker")
 COUNTS_BUILDS = """#!/bin/sh

@@ -19,7 +19,7 @@ from rmqkit.fixtures.helpers import RmqConsumer
 from rmqkit.protocol.messages import FLAG_COMPRESSED, StoredMessage
 from rmqkit.waiting import Pending, wait_until
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.scenario]
 
 PROPERTIES = {"region": "Zürich", "空": "値", "empty-not": "x y=z;&"}
 LONG = b"compress me, for I am long and say the same again. " * 400

@@ -18,7 +18,7 @@ from rmqkit.errors import NotSupportedError
 from rmqkit.protocol.messages import FLAG_COMPRESSED
 from rmqkit.waiting import Pending, wait_until
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.scenario]
 
 LONG = b"compress me, for I am long and say the same again. " * 400
 

@@ -23,7 +23,7 @@ from rmqkit.fixtures.plugin import versions
 from rmqkit.spec.spec import ClusterSpec
 from rmqkit.waiting import Pending, wait_until
 
-pytestmark = [pytest.mark.cluster, pytest.mark.one_version]
+pytestmark = [pytest.mark.cluster, pytest.mark.one_version, pytest.mark.scenario]
 
 DOCKER_CONFIG = os.environ.get("DOCKER_CONFIG") or str(Path.home() / ".docker")
 

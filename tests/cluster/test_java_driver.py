@@ -21,7 +21,7 @@ from rmqkit.errors import DriverError, OtherSubscriptionError
 from rmqkit.fixtures.helpers import RmqAdmin
 from rmqkit.waiting import Pending, wait_until
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.scenario]
 
 
 @pytest.fixture(scope="module")

@@ -28,7 +28,7 @@ from rmqkit.fixtures.plugin import versions
 from rmqkit.spec.spec import local_ports_needed
 from rmqkit.waiting import Pending, wait_until
 
-pytestmark = [pytest.mark.cluster, pytest.mark.long, pytest.mark.one_version]
+pytestmark = [pytest.mark.cluster, pytest.mark.long, pytest.mark.one_version, pytest.mark.scenario]
 
 MOMENTS = 8
 FAULTS = ("kill", "pause", "isolate", "power-cut")

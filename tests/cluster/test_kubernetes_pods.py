@@ -28,7 +28,7 @@ from rmqkit.ops.deployment import load_deployment
 from rmqkit.ops.kubernetes import kubernetes_files, namesrv_addr
 from rmqkit.waiting import Pending, wait_until
 
-pytestmark = [pytest.mark.cluster, pytest.mark.one_version, pytest.mark.long]
+pytestmark = [pytest.mark.cluster, pytest.mark.one_version, pytest.mark.long, pytest.mark.scenario]
 
 NAMESPACE = "rmq-test"
 PLAN = load_deployment(

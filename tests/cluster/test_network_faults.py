@@ -51,7 +51,7 @@ from rmqkit.settings import Settings
 from rmqkit.spec.layout import LABEL_CLUSTER, LABEL_ROLE
 from rmqkit.waiting import Pending, wait_until
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.scenario]
 
 INSPECT = SidecarTask(
     purpose="look at the rules", do=":", undo=":", verify_undo=":", network=True, capabilities=("NET_ADMIN",)
@@ -346,6 +346,7 @@ def test_a_slow_network_is_slow(healthy_cluster: Cluster, copied_topic: str, rmq
 
 
 @pytest.mark.long
+@pytest.mark.docker
 def test_a_slow_disk_loses_nothing(healthy_cluster: Cluster, copied_topic: str) -> None:
     fault = SlowDisk(target="leader", kib_per_s=16)
     why = fault.unsupported_reason(healthy_cluster)
@@ -364,6 +365,7 @@ def test_a_slow_disk_loses_nothing(healthy_cluster: Cluster, copied_topic: str) 
 
 
 @pytest.mark.long
+@pytest.mark.docker
 def test_a_full_disk_and_a_skewed_clock(breakable_cluster: Cluster) -> None:
     """Both faults need a specially started cluster, so they share one."""
     topic = "full_and_skewed"

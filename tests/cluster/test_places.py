@@ -77,6 +77,7 @@ def test_an_attached_cluster_is_queried_without_reading_its_files(
 
 
 @pytest.mark.one_version
+@pytest.mark.docker
 def test_a_sidecar_reports_its_failure_and_is_read_only_by_default(healthy_cluster: Cluster, tmp_path: Path) -> None:
     peer = healthy_cluster.peers[0]
     with pytest.raises(EngineError, match="exit code 3") as caught:

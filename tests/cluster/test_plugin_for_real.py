@@ -17,7 +17,7 @@ from rmqkit.cluster.backends.docker import DockerBackend
 from rmqkit.spec.layout import LABEL_CLUSTER
 from rmqkit.spec.spec import ClusterSpec
 
-pytestmark = [pytest.mark.cluster, pytest.mark.one_version]
+pytestmark = [pytest.mark.cluster, pytest.mark.one_version, pytest.mark.scenario]
 
 LOADED = (np, duckdb)  # import before pytester snapshots sys.modules: they cannot be loaded twice
 DOCKER_CONFIG = os.environ.get("DOCKER_CONFIG") or str(Path.home() / ".docker")

@@ -19,7 +19,7 @@ from rmqkit.runs.execution import replica_addresses
 from rmqkit.spec.layout import LABEL_CLUSTER, LABEL_ROLE
 from rmqkit.spec.spec import ClusterSpec, local_ports_needed
 
-pytestmark = [pytest.mark.cluster, pytest.mark.one_version]
+pytestmark = [pytest.mark.cluster, pytest.mark.one_version, pytest.mark.scenario]
 
 ONLY_AT_SHUTDOWN = {"flushCommitLogLeastPages": "1000000", "flushCommitLogThoroughInterval": "600000"}
 """When a broker with these keys flushes messages."""

@@ -15,7 +15,7 @@ from rmqkit.ops.doctor.parsers import read_compose, read_env
 from rmqkit.ops.host_files import deployment_files, write_folder
 from rmqkit.spec.broker_conf import broker_config, nameserver_config
 
-pytestmark = [pytest.mark.cluster, pytest.mark.one_version]
+pytestmark = [pytest.mark.cluster, pytest.mark.one_version, pytest.mark.scenario]
 
 PLAN = load_deployment(
     """\

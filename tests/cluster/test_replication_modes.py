@@ -18,7 +18,7 @@ from rmqkit.load import read_back
 from rmqkit.runs.execution import replica_addresses
 from rmqkit.spec.spec import ClusterSpec, local_ports_needed
 
-pytestmark = [pytest.mark.cluster, pytest.mark.one_version]
+pytestmark = [pytest.mark.cluster, pytest.mark.one_version, pytest.mark.scenario]
 
 
 def test_a_slave_has_every_acknowledged_message_and_does_not_take_over(rmq_version: str, rmq_backend: Backend) -> None:

@@ -19,7 +19,7 @@ from rmqkit.drivers.java import JavaConsumer, JavaContainer, JavaProcess
 from rmqkit.fixtures.helpers import RmqProducer
 from rmqkit.waiting import Pending, wait_until
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.scenario]
 
 QUEUES = list(range(8))
 

@@ -34,7 +34,7 @@ from rmqkit.settings import Settings
 from rmqkit.spec.spec import ClusterSpec
 from rmqkit.waiting import Pending, wait_until
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.scenario]
 
 
 @pytest.fixture(scope="module")

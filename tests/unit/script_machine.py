@@ -17,6 +17,9 @@ _engine_is_up() { [ -z "${NO_ENGINE:-}" ]; }
 _engine_apt() { echo "apt $*" >>"$NOTES"; }
 engine_ensure() { echo engine >>"$NOTES"; }
 compose_ensure() { :; }
+_compose_v2() { :; }
+_buildx() { :; }
+_engine_may_install() { false; }
 engine_stop() { echo 'engine stopped' >>"$NOTES"; }
 """
 
@@ -30,13 +33,13 @@ case "$*" in
         cp "$STUBS/rmqkit" "$(dirname "$0")/rmqkit"
         exit "${{PIP_CODE:-0}}" ;;
     '-m pytest '*)
-        echo "pytest ${{@: -1}}" >>"$NOTES"
+        echo pytest >>"$NOTES"
         [ -z "$WORDS" ] || echo "$*" >>"$WORDS"
         echo "<testsuites><testsuite ${{PYTEST_SUITE-tests='1'}}>$PYTEST_ERROR</testsuite></testsuites>" >"${{3#*=}}"
         # Numbers that no process has, and one that lives on.
-        [ "$LEFT ${{@: -1}}" != "folder tests/examples" ] || mkdir "$TMPDIR/rmqkit-run-99999999@1-x"
-        [ "$LEFT ${{@: -1}}" != "run tests/examples" ] || mkdir -p "$HOME/.cache/rmqkit/v1/runs/rmqkit-99999999-x"
-        [ "$LEFT ${{@: -1}}" != "theirs tests/examples" ] || mkdir "$TMPDIR/rmqkit-run-$PPID@1-x"
+        [ "$LEFT" != folder ] || mkdir "$TMPDIR/rmqkit-run-99999999@1-x"
+        [ "$LEFT" != run ] || mkdir -p "$HOME/.cache/rmqkit/v1/runs/rmqkit-99999999-x"
+        [ "$LEFT" != theirs ] || mkdir "$TMPDIR/rmqkit-run-$PPID@1-x"
         [ -z "$LINGER" ] || exec {sys.executable} -c "$LINGER"
         exit "${{PYTEST_CODE:-0}}" ;;
     *) exec {sys.executable} "$@" ;;
@@ -64,7 +67,7 @@ case "$*" in
     'pull '*) exit "${PULL_CODE:-0}" ;;
     'ps '* | 'network ls '* | 'volume ls '*)
         [ -z "$THERE" ] || echo "$1 of somebody"
-        grep -q '^pytest tests/examples' "$NOTES" || exit 0
+        grep -q '^pytest' "$NOTES" || exit 0
         [ "$LEFT" != engine ] || exit 1
         [ "$LEFT" != "$1" ] || echo "$1 left" ;;
 esac
@@ -75,6 +78,7 @@ esac
     "mvn": "#!/bin/sh\n",
     "ruff": "#!/bin/sh\n",
     "mypy": "#!/bin/sh\n",
+    "shellcheck": "#!/bin/sh\n",
 }
 
 # Simulates an interrupted test or drill, which takes a while to clean up.
@@ -116,10 +120,19 @@ class Machine:
         self.venv = at / "venv"
         for folder in (self.root / "scripts/lib", self.root / "images/rocketmq", self.stubs, self.temp):
             folder.mkdir(parents=True)
-        for name in ("test", "drill", "lib/setup.sh", "lib/ahead", "lib/engine.sh", "lib/debian.sh"):
+        for name in (
+            "test",
+            "drill",
+            "lib/setup.sh",
+            "lib/build",
+            "lib/leftovers.sh",
+            "lib/engine.sh",
+            "lib/debian.sh",
+        ):
             shutil.copy(ROOT / "scripts" / name, self.root / "scripts" / name)
         shutil.copy(ROOT / "images/rocketmq/Dockerfile", self.root / "images/rocketmq")
         (self.root / "pyproject.toml").write_text("[project]\n")
+        (self.root / "requirements-dev.txt").touch()
         for name, text in STUBS.items():
             self.program(self.stubs / name, text)
         self.program(
@@ -169,7 +182,7 @@ class Machine:
         """Stub out the Docker setup, and install the tools where scripts/test expects them."""
         (self.root / "scripts/lib/engine.sh").write_text(ENGINE)
         (self.venv / "bin").mkdir(parents=True)
-        for name in ("ruff", "mypy"):
+        for name in ("ruff", "mypy", "shellcheck"):
             shutil.copy(self.stubs / name, self.venv / "bin" / name)
         return self
 

@@ -219,7 +219,7 @@ def wrong_scripts(text: str) -> list[str]:
 def wrong_options(text: str) -> list[str]:
     """Standalone options that do not exist in the command line, the plugin, a script or a known tool."""
     known = {option for options, _ in cli_commands().values() for option in options} | plugin_names().options
-    known |= set(FOREIGN_OPTIONS) | {"--all", "--quick"}
+    known |= set(FOREIGN_OPTIONS) | {"--all"}
     for script in (ROOT / "scripts").glob("*"):
         known |= script_options(script) if script.is_file() else set()
     named = [match for span in SPAN.findall(prose(text)) for match in re.findall(r"^(--[a-z-]*[a-z])(?![\w*-])", span)]

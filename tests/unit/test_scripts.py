@@ -7,6 +7,7 @@ command before clean-up starts. A run that tested nothing does not pass.
 from __future__ import annotations
 
 import os
+import re
 import signal
 import subprocess
 import sys
@@ -15,6 +16,8 @@ from pathlib import Path
 
 import pytest
 from script_machine import BASE_IMAGES, LINGER, ROOT, Machine
+
+TESTS = ROOT / "tests"
 
 
 @pytest.fixture
@@ -33,6 +36,16 @@ def test_a_broken_virtual_environment_is_created_again(machine: Machine) -> None
     assert machine.with_setup(step).returncode == 0
     assert machine.with_setup(step).returncode == 0
     assert machine.notes == ["pip", "pip"]
+
+
+def test_an_extra_is_installed_once_and_again_after_the_lock_file_changes(machine: Machine) -> None:
+    def installations_after(extras: str) -> int:
+        assert machine.with_setup(f"timed x venv_ensure {extras}").returncode == 0
+        return machine.notes.count("pip")
+
+    assert [installations_after(extras) for extras in ("embedded", "", "dev embedded", "embedded")] == [1, 1, 2, 2]
+    (machine.root / "requirements-dev.txt").write_text("rich==14.0\n")
+    assert [installations_after(extras) for extras in ("embedded", "dev")] == [3, 4]
 
 
 DEFAULTS = ("maven:3.9-eclipse-temurin-8", "eclipse-temurin:8-jre")
@@ -165,82 +178,101 @@ def test_an_interrupted_drill_cleans_up_before_the_engine_stops(
 # ---- scripts/test ---
 
 
+def pytest_runs(machine: Machine, *arguments: str, **env: str) -> tuple[str, list[str]]:
+    """Run scripts/test, which must pass. Return its output, and the arguments of each run of pytest."""
+    words = machine.temp / "words"
+    words.write_text("")
+    done = machine.script("test", *arguments, WORDS=str(words), **env)
+    assert done.returncode == 0, done.stdout + done.stderr
+    return done.stdout, [line for line in words.read_text().splitlines() if line.startswith("-m pytest")]
+
+
+@pytest.mark.parametrize(
+    ("env", "backend"), [({}, "docker"), ({"NO_ENGINE": "1"}, "process"), ({"RMQKIT_BACKEND": "process"}, "process")]
+)
+def test_the_default_stages_need_no_docker_and_name_the_stages_left_out(
+    machine: Machine, env: dict[str, str], backend: str
+) -> None:
+    output, runs = pytest_runs(machine.ready(), **env)
+    assert [run.split()[-1] for run in runs if "not scenario" in run] == [backend]
+    assert any(note.startswith(("docker", "engine")) for note in machine.notes[:-1]) is (backend == "docker")
+    assert ("--install-engine" in output) is (backend == "process")
+    assert "Stages left out: scenarios images" in output
+
+
+def test_all_runs_every_stage_and_every_folder_of_tests(machine: Machine) -> None:
+    machine.program(machine.stubs / "id", "#!/bin/sh\necho 0\n")
+    output, runs = pytest_runs(machine.ready(), "--all")
+    stages = [line.split()[0] for line in machine.script("test", "--list").stdout.splitlines()]
+    assert set(stages) < set(re.findall(r"(?m)^(\S+) +\d+ s$", output))
+    folders = {f"tests/{test.parts[0]}" for test in (path.relative_to(TESTS) for path in TESTS.rglob("test_*.py"))}
+    assert folders <= {word for run in runs for word in run.split()}
+
+
+def test_only_the_named_stages_run(machine: Machine) -> None:
+    _, runs = pytest_runs(machine.ready(), "images", "--all", "--", "-x")
+    assert [run.split()[-3:] for run in runs] == [["--all", "tests/image", "-x"]]
+
+
+@pytest.mark.parametrize(
+    ("arguments", "env", "code", "text"),
+    [
+        (["unit", "clutser"], {}, 2, 'no stage or option "clutser"'),
+        (["unit", "hosts"], {}, 4, "these stages need root: hosts"),
+        (["images"], {"RMQKIT_BACKEND": "process"}, 4, "these stages need Docker: images"),
+        (["cluster"], {"BUILD_CODE": "1"}, 4, "failed: builds of RocketMQ"),
+    ],
+    ids=["unknown", "no root", "no Docker", "failed build"],
+)
+def test_a_stage_that_cannot_run_fails_the_run(
+    machine: Machine, arguments: list[str], env: dict[str, str], code: int, text: str
+) -> None:
+    machine.program(machine.stubs / "id", "#!/bin/sh\necho 1000\n")
+    done = machine.ready().script("test", *arguments, **env)
+    assert (done.returncode, "pytest" in machine.notes) == (code, False)
+    assert text in done.stdout + done.stderr
+
+
+@pytest.mark.parametrize(
+    ("suite", "pytest_code", "summary"),
+    [
+        ("tests='3' failures='1'", "1", "2 passed, 1 failed"),
+        ("tests='3' skipped='1'", "0", "2 passed, 1 failed"),
+        ("tests='0'", "0", "0 passed, 1 failed"),
+    ],
+    ids=["failed", "skipped", "nothing tested"],
+)
+def test_a_run_passes_only_if_every_test_passed(machine: Machine, suite: str, pytest_code: str, summary: str) -> None:
+    done = machine.ready().script("test", "unit", PYTEST_SUITE=suite, PYTEST_CODE=pytest_code)
+    assert (done.returncode, done.stdout.splitlines()[-1]) == (1, summary)
+
+
 @pytest.mark.parametrize(("number", "deaf"), [(signal.SIGTERM, True), (signal.SIGINT, False)])
 def test_an_interrupted_test_run_stops(machine: Machine, number: signal.Signals, deaf: bool) -> None:
     code, output = signalled(machine.ready(), str(machine.root / "scripts/test"), number=number, deaf=deaf)
     assert code == 130, output
-    # Ignore the image builds, which run in parallel.
+    # Ignore the builds, which run in parallel.
     notes = [note for note in machine.notes if not note.startswith(("docker", "rmqkit build", "pip"))]
-    assert notes[-4:] == ["pytest tests/test_layers.py", "running", "cleaned up", "engine stopped"]
+    assert notes[-4:] == ["pytest", "running", "cleaned up", "engine stopped"]
     assert machine.notes[-1] == "engine stopped"
-    assert output.splitlines()[-1] == "3 passed, 1 failed"
+    assert output.splitlines()[-1].endswith(" passed, 1 failed")
 
 
-def test_image_builds_in_the_background_end_with_the_run(machine: Machine) -> None:
+def test_builds_in_the_background_end_with_the_run(machine: Machine) -> None:
     script = str(machine.ready().root / "scripts/test")
-    code, output = signalled(machine, script, number=signal.SIGTERM, deaf=False, lingers="BUILD_LINGER")
+    code, output = signalled(machine, script, "cluster", number=signal.SIGTERM, deaf=False, lingers="BUILD_LINGER")
     assert code == 130, output
-    assert "running" in machine.notes
-    assert machine.notes[-2:] == ["cleaned up", "engine stopped"]
-
-
-def test_a_setup_that_fails_late_is_reported(machine: Machine) -> None:
-    machine.program(machine.stubs / "debootstrap", "#!/bin/sh\n")
-    done = machine.ready().script("test", HAVE="", PULL_CODE="1", MAKE_CODE="1")
-    assert done.returncode == 4
-    assert done.stdout.splitlines()[-1] == "4 passed, 1 failed"
-    assert "failed: base images" in done.stdout
-
-
-@pytest.mark.parametrize(("option", "stages"), [("--quick", 0), (None, 1)], ids=["quick", "plain"])
-def test_the_default_run_includes_failover_tests_without_docker(
-    machine: Machine, tmp_path: Path, option: str | None, stages: int
-) -> None:
-    argv_file = tmp_path / "words"
-    argv_file.touch()
-    done = machine.ready().script("test", *filter(None, [option]), WORDS=str(argv_file))
-    assert done.returncode == 0, done.stdout
-    assert machine.notes.count("pytest --rmq-backend=process") == stages
-    # The build runs once in parallel with the checks, and again so that a failure is reported in its own stage.
-    assert argv_file.read_text().splitlines().count("build --backend process 4.9.8") == 2 * stages
+    assert machine.notes[-3:] == ["running", "cleaned up", "engine stopped"]
 
 
 @pytest.mark.parametrize(
-    ("option", "env", "code", "installed"),
-    [
-        (None, {}, 0, False),
-        ("--all", {}, 4, False),
-        ("--install-engine", {}, 0, True),
-        (None, {"CI": "true"}, 0, True),
-    ],
-    ids=["plain", "all", "may install", "CI"],
-)
-def test_without_a_jdk_the_failover_tests_use_docker(
-    machine: Machine, option: str | None, env: dict[str, str], code: int, installed: bool
-) -> None:
-    path = machine.path_without("java", "javac", "mvn")
-    for name in ("java", "javac", "mvn"):
-        (machine.stubs / name).unlink()
-    with (machine.ready().root / "scripts/lib/engine.sh").open("a") as engine:
-        engine.write('_engine_may_install() { [ "$INSTALL_ENGINE${CI:-}" ] || { echo "run again"; return 1; }; }\n')
-    done = machine.script("test", *filter(None, [option]), PATH=path, **env)
-    assert done.returncode == code, done.stdout + done.stderr
-    left_out = "not tested: clusters without Docker, for want of a JDK or Maven: install both" in done.stdout
-    assert left_out is (code == 0 and not installed)
-    assert ("apt default-jdk-headless maven" in machine.notes) is installed
-    assert ("pytest --rmq-backend=process" in machine.notes) is installed
-    assert ("pytest tests/examples" in machine.notes) is (code == 0)
-
-
-@pytest.mark.parametrize(
-    ("left", "has_old_leftovers"),
-    [("", "1"), ("ps", "1"), ("folder", "1"), ("engine", "")],
+    ("left", "has_old_leftovers"), [("", "1"), ("ps", "1"), ("folder", "1"), ("run", ""), ("engine", "")]
 )
 def test_leftovers_fail_the_run(machine: Machine, left: str, has_old_leftovers: str) -> None:
     if has_old_leftovers:
         (machine.temp / "rmqkit-run-6@1-of-somebody").mkdir()
         (machine.temp / ".cache/rmqkit/v1/runs/of-somebody").mkdir(parents=True)
-    done = machine.ready().script("test", LEFT=left, THERE=has_old_leftovers)
+    done = machine.ready().script("test", "cluster", LEFT=left, THERE=has_old_leftovers)
     assert ("failed: nothing is left behind" in done.stdout) is bool(left), done.stdout
     assert "of somebody" not in done.stdout
     assert done.stdout.splitlines()[-1].endswith(f", {int(bool(left))} failed")
@@ -248,12 +280,13 @@ def test_leftovers_fail_the_run(machine: Machine, left: str, has_old_leftovers: 
 
 
 def test_resources_of_other_runs_are_not_leftovers(machine: Machine) -> None:
-    done = machine.ready().script("test", LEFT="theirs")
+    done = machine.ready().script("test", "cluster", LEFT="theirs")
     assert list(machine.temp.glob("rmqkit-run-*"))
     assert done.returncode == 0, done.stdout
 
 
-def test_the_tests_that_only_run_with_all_can_be_imported() -> None:
-    command = [sys.executable, "-m", "pytest", "--collect-only", "--all", "tests/known_bugs", "tests/processes"]
+def test_the_tests_of_the_other_stages_can_be_imported() -> None:
+    folders = [folder for folder in TESTS.iterdir() if folder.name != "unit" and any(folder.glob("test_*.py"))]
+    command = [sys.executable, "-m", "pytest", "--collect-only", "--all", *folders]
     result = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=120, check=False)
     assert result.returncode == 0, result.stdout

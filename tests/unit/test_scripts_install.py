@@ -18,7 +18,7 @@ done
 """
 OLD_PYTHON = '#!/bin/sh\n[ "$1" = --version ] && echo Python 3.9.2\n'
 DOCKERD = "#!/bin/sh\n"
-PYTHONS = ("python3", "python3.11", "python3.12", "python3.13")
+PYTHONS = ("python3", "python3.11", "python3.12", "python3.13", "python3.14")
 
 Packages = Mapping[str, Mapping[str, str]]
 

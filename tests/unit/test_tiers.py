@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+CONFTEST = Path(__file__).parents[2] / "conftest.py"
 TESTS = """
 import pytest
 
@@ -26,11 +27,18 @@ def test_in_its_place(): pass
 def test_a_short_test_replaces_a_long_one_and_they_never_run_together(
     pytester: pytest.Pytester, options: tuple[str, ...], ran: str
 ) -> None:
-    pytester.makeconftest((Path(__file__).parents[2] / "conftest.py").read_text(encoding="utf-8"))
+    pytester.makeconftest(CONFTEST.read_text(encoding="utf-8"))
     pytester.makepyfile(TESTS)
     result = pytester.runpytest_inprocess("-v", "-p", "no:cacheprovider", *options)
     result.assert_outcomes(passed=2, deselected=1)
     result.stdout.fnmatch_lines([f"*::{name} PASSED*" for name in ran.split()])
+
+
+def test_a_test_that_hangs_fails_at_its_time_limit(pytester: pytest.Pytester) -> None:
+    pytester.makeconftest(CONFTEST.read_text(encoding="utf-8") + "\nDEFAULT_TIME_LIMIT_S = 0.2\n")
+    pytester.makepyfile("import threading\ndef test_hangs(): threading.Event().wait()")
+    result = pytester.runpytest_subprocess(timeout=120)
+    result.stdout.fnmatch_lines(["E *Timeout*", "FAILED*test_hangs*"])
 
 
 def test_all_tiers_can_be_collected_in_one_run() -> None:

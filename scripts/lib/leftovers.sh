@@ -1,0 +1,47 @@
+# shellcheck shell=bash
+# Finds what the tests leave behind on the machine. Needs $VENV, $WORK (a temporary folder) and $HAVE_DOCKER.
+
+# The cache folder of the process backend (rmqkit/cluster/backends/distribution.py).
+processes_cache() {
+    local base=${XDG_CACHE_HOME:-}
+    case $base in /*) ;; *) base=${HOME:-/}/.cache ;; esac
+    printf '%s\n' "${RMQKIT_CACHE:-$base/rmqkit}"
+}
+
+# list_resources: prints everything that rmqkit or its tests create outside this checkout, one per line: containers,
+# networks, volumes, namespaces, folders, mounts and processes. Fails if Docker does not answer, because an empty list
+# would look like a clean machine.
+list_resources() {
+    local filter program
+    for filter in ${HAVE_DOCKER:+label=rmqkit.run name=rmqkit}; do
+        docker ps -a --filter "$filter" --format 'container {{.Names}} ({{.Image}}) {{.Label "rmqkit.run"}}' || return
+        docker network ls --filter "$filter" --format 'network {{.Name}}' || return
+        docker volume ls --filter "$filter" --format 'volume {{.Name}}' || return
+    done
+    find /run/netns -maxdepth 1 -name 'rmqkit-*' -printf 'namespace %p\n' 2>/dev/null || true
+    find "${TMPDIR:-/tmp}" -maxdepth 1 -name 'rmqkit-*' ! -name 'rmqkit-engine.*' -printf 'folder %p\n'
+    find "$(processes_cache)/v1/runs" -mindepth 1 -maxdepth 1 -printf 'run %p\n' 2>/dev/null || true
+    awk '$2 ~ /rmqkit/ { print "mount", $2 }' /proc/self/mounts
+    for program in $(grep -als "^$VENV/" /proc/[0-9]*/cmdline || true); do
+        echo "process ${program//[^0-9]/} $(tr '\0' ' ' <"$program")"
+    done
+}
+
+# Drops resources whose owner is still running (the name contains the owner's pid). Our tests have exited by now, so these
+# belong to another run on this machine.
+drop_other_runs() {
+    local line
+    while IFS= read -r line; do
+        [[ $line =~ rmqkit-([a-z]+-)?([0-9]+)[@-] && -d /proc/${BASH_REMATCH[2]} ]] || printf '%s\n' "$line"
+    done
+}
+
+remember_resources() { list_resources >"$WORK/resources"; }
+
+# Fails if a resource exists now that did not exist at remember_resources.
+check_no_leftovers() {
+    local now left
+    now=$(list_resources) || return
+    left=$(comm -13 <(sort -u "$WORK/resources") <(sort -u <<<"$now") | drop_other_runs)
+    [ -z "$left" ] || { printf 'left behind (rmqkit down --stale removes what has no owner any more):\n%s\n' "$left"; return 1; }
+}

@@ -9,7 +9,8 @@ import subprocess
 import sys
 import tempfile
 from abc import ABC, abstractmethod
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Self
 
@@ -119,6 +120,22 @@ def remove_stale_files() -> None:
             # A build log is a file, not a folder. Another user's file cannot be removed.
             with suppress(OSError):
                 path.unlink()
+
+
+@contextmanager
+def replacing(path: Path) -> Iterator[Path]:
+    """Yield a temporary path to write to, which is renamed to ``path`` if the block ends without an error.
+
+    Readers never see an incomplete file, and a full disk does not truncate the old one. Raises OSError.
+    """
+    unfinished = path.with_name(f"{path.name}.unfinished")
+    try:
+        yield unfinished
+        unfinished.rename(path)
+    except BaseException:
+        with suppress(OSError):
+            unfinished.unlink()
+        raise
 
 
 def keep_log(log: Path) -> Path:

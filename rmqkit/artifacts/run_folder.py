@@ -20,6 +20,7 @@ from rmqkit.checks import Thresholds, Verdict, fault_intervals
 from rmqkit.checks.verdict import ADVICE
 from rmqkit.errors import MachineError, UsageError
 from rmqkit.history import History, load_history, save_history
+from rmqkit.resources import replacing
 
 _ESCAPES = {"<": "&lt;", ">": "&gt;", **{mark: f"\\{mark}" for mark in "\\|`*_[#"}}
 _GAPS_SHOWN = 10
@@ -279,11 +280,10 @@ def write_files(directory: Path, files: Mapping[str, bytes]) -> None:
     """Write files by name into a folder. Each replaces an old one only when it is complete."""
     for name, content in files.items():
         path = directory / name
-        unfinished = path.with_name(f".{path.name}.unfinished")
         try:
             path.parent.mkdir(parents=True, exist_ok=True)
-            unfinished.write_bytes(content)
-            unfinished.replace(path)
+            with replacing(path) as unfinished:
+                unfinished.write_bytes(content)
         except OSError as error:
             hint = "check the free disk space and the folder's permissions"
             raise MachineError(f"{path} cannot be written: {error.strerror}", hint=hint) from error

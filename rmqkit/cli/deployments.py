@@ -26,6 +26,7 @@ from rmqkit.ops.doctor.model import Check, ConfigFinding, Level
 from rmqkit.ops.host_files import deployment_files, write_folder
 from rmqkit.ops.rollout import STEP_TIMEOUT_S, DeployResult, roll_out
 from rmqkit.ops.site import Overview, fetch_overview, open_site
+from rmqkit.resources import replacing
 from rmqkit.spec.versions import with_version
 from rmqkit.transport.connect import NO_SECURITY
 
@@ -321,14 +322,9 @@ class _Upgrade:
             return False
         # Read the file again: it may have changed in the meantime.
         text = with_version(read_text(self.spec), self.version, before=self.original_version)
-        # Write a new file and rename it, so that a full disk does not truncate the old one.
-        temporary = self.file.with_name(f".{self.file.name}.new")
-        try:
-            temporary.write_text(text, encoding="utf-8")
-            shutil.copymode(self.file, temporary)
-            temporary.replace(self.file)
-        finally:
-            temporary.unlink(missing_ok=True)
+        with replacing(self.file) as unfinished:
+            unfinished.write_text(text, encoding="utf-8")
+            shutil.copymode(self.file, unfinished)
         return True
 
     def as_dict(self) -> dict[str, object]:

@@ -32,6 +32,7 @@ from rmqkit.history.history import (
     SendRecord,
 )
 from rmqkit.history.table import SAVED_NAMES, Part, connect, write_parquet
+from rmqkit.resources import replacing
 
 INDEX = "history.jsonl"
 
@@ -141,10 +142,9 @@ def _write_index(history: History, folder: Path, parts: Mapping[str, Sequence[Pa
         lines += [_line("part", {"table": table, "file": part.path.name, "rows": part.rows}) for part in table_parts]
     if complete:
         lines.append(_line("end", {"lines": len(lines)}))
-    unfinished = folder / f"{INDEX}.unfinished"
     try:
-        unfinished.write_text("".join(lines), encoding="utf-8")
-        unfinished.rename(folder / INDEX)
+        with replacing(folder / INDEX) as unfinished:
+            unfinished.write_text("".join(lines), encoding="utf-8")
     except OSError as error:
         raise MachineError(
             f"the history in {folder} could not be written: {error}", hint="is the disk full?"

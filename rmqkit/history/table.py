@@ -33,7 +33,7 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar, get_type_hints
 from uuid import uuid4
 
 from rmqkit.errors import MachineError, UsageError
-from rmqkit.resources import temp_prefix
+from rmqkit.resources import replacing, temp_prefix
 
 if TYPE_CHECKING:
     from duckdb import DuckDBPyConnection, Statement
@@ -325,14 +325,11 @@ def write_parquet(db: DuckDBPyConnection, select: str, path: Path) -> int:
     """
     import duckdb  # noqa: PLC0415 - slow to import
 
-    unfinished = Path(f"{path}.unfinished")
+    options = "(FORMAT parquet, COMPRESSION zstd, PARQUET_VERSION v2)"
     try:
-        options = "(FORMAT parquet, COMPRESSION zstd, PARQUET_VERSION v2)"
-        (rows,) = db.execute(f"COPY ({select}) TO {sql_literal(unfinished)} {options}").fetchone() or (0,)
-        unfinished.rename(path)
+        with replacing(path) as unfinished:
+            (rows,) = db.execute(f"COPY ({select}) TO {sql_literal(unfinished)} {options}").fetchone() or (0,)
     except (OSError, duckdb.Error) as error:
-        with suppress(OSError):
-            unfinished.unlink()
         raise MachineError(
             f"the history file {path} could not be written: {error}", hint="is the disk full?"
         ) from error

@@ -13,6 +13,7 @@ from typing import Final
 
 from rmqkit.errors import UsageError, plural
 from rmqkit.ops.deployment import DeploymentPlan, HostSpec
+from rmqkit.resources import replacing
 from rmqkit.spec.broker_conf import DATA_DIR, nameserver_config
 from rmqkit.spec.compose import Variable, compose_file, group_by_section, variable_prefix, with_tls
 from rmqkit.spec.spec import GroupSpec, NameServerSpec, PeerSpec
@@ -255,8 +256,7 @@ def _checksum(content: bytes) -> str:
 def _write(path: Path, text: str) -> None:
     """Write a file atomically. Only its owner can read an ``.env``, which may contain passwords."""
     path.parent.mkdir(parents=True, exist_ok=True)
-    new = path.with_name(f"{path.name}.new")
-    new.touch(mode=0o600)
-    new.write_text(text, encoding="utf-8")
-    new.chmod(0o600 if path.name == ".env" else 0o644)  # each broker runs as its own user
-    new.replace(path)
+    with replacing(path) as new:
+        new.touch(mode=0o600)
+        new.write_text(text, encoding="utf-8")
+        new.chmod(0o600 if path.name == ".env" else 0o644)  # each broker runs as its own user

@@ -8,6 +8,7 @@ import pytest
 
 from rmqkit import resources
 from rmqkit.errors import MachineError
+from rmqkit.resources import replacing
 
 
 def test_resources_in_the_wheel_take_precedence(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -26,3 +27,20 @@ def test_a_missing_resource_lists_the_searched_places(tmp_path: Path, monkeypatc
         f"looked at {tmp_path / 'rmqkit' / 'data' / 'images'}",
         f"looked at {tmp_path / 'images'}",
     )
+
+
+def test_a_file_is_replaced_only_by_a_complete_one(tmp_path: Path) -> None:
+    path = tmp_path / "cluster.yaml"
+
+    def write(text: str, *, interrupted: bool = False) -> None:
+        with replacing(path) as unfinished:
+            unfinished.write_text(text)
+            if interrupted:
+                raise KeyboardInterrupt
+
+    write("old")
+    with pytest.raises(KeyboardInterrupt):
+        write("ne", interrupted=True)
+    assert {file: file.read_text() for file in tmp_path.iterdir()} == {path: "old"}
+    write("new")
+    assert {file: file.read_text() for file in tmp_path.iterdir()} == {path: "new"}

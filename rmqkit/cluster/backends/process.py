@@ -43,7 +43,7 @@ from rmqkit.cluster.build import BuildInfo, BuildRequest, OnLine, ignore, image_
 from rmqkit.cluster.ownership import OwnedCluster, Owner, machine_id
 from rmqkit.cluster.ports import check_ports
 from rmqkit.errors import EngineError, MachineError, NotFoundError, NotSupportedError, UsageError
-from rmqkit.resources import remove_stale_files
+from rmqkit.resources import remove_stale_files, replacing
 from rmqkit.settings import Settings
 from rmqkit.signals import signals_deferred
 from rmqkit.spec import rules
@@ -73,9 +73,8 @@ class ClusterRecord:
 
     def write(self, folder: Path) -> None:
         """Write the file into the cluster's folder, atomically."""
-        temporary = folder / f"{RECORD_FILE}.new"
-        temporary.write_text(json.dumps(asdict(self)), encoding="utf-8")
-        temporary.replace(folder / RECORD_FILE)
+        with replacing(folder / RECORD_FILE) as unfinished:
+            unfinished.write_text(json.dumps(asdict(self)), encoding="utf-8")
 
     @classmethod
     def read(cls, folder: Path) -> ClusterRecord | None:

@@ -75,6 +75,10 @@ class EngineError(MachineError):
     """The Docker engine does not answer, or it rejected a request."""
 
 
+class EngineTimeoutError(EngineError):
+    """A ``docker`` command did not finish in time."""
+
+
 class BackendError(MachineError):
     """Neither Docker nor plain processes can run a cluster here; ``details`` say why."""
 

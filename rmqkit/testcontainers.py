@@ -3,16 +3,19 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Mapping
 from contextlib import ExitStack, suppress
 from typing import Any, Final, Self
 
+from docker.errors import NotFound
 from testcontainers.core.container import DockerContainer
+from testcontainers.core.network import Network
 
 from rmqkit.client.nameserver import NameServerClient
 from rmqkit.cluster import topics
 from rmqkit.cluster.backends.backend import DOCKER
 from rmqkit.cluster.backends.choice import build_if_missing
-from rmqkit.cluster.backends.docker import DockerBackend
+from rmqkit.cluster.backends.docker import DockerBackend, client_options
 from rmqkit.cluster.build import image_name
 from rmqkit.cluster.cluster import Cluster, new_cluster_name
 from rmqkit.cluster.ownership import Owner
@@ -37,10 +40,16 @@ class RocketMQContainer(DockerContainer):
     source if it is missing. ``with_env("RMQ_CONF_<key>", value)`` sets a key of broker.conf.
     """
 
-    def __init__(self, version: str | None = None, **kwargs: Any) -> None:
+    def __init__(
+        self, version: str | None = None, *, docker_client_kw: Mapping[str, Any] | None = None, **kwargs: Any
+    ) -> None:
         self._settings = Settings.read(environ=os.environ, options={"version": version})
         image = image_name(self._settings.version)
-        super().__init__(image, **kwargs)
+        # testcontainers must start the container on the engine on which rmqkit builds its image.
+        self._client_options = {**client_options(), **(docker_client_kw or {})}
+        self._owner_labels = Owner.current().labels(new_cluster_name(), kept=False)
+        self._in_network = False
+        super().__init__(image, docker_client_kw=self._client_options, **self._labelled(kwargs))
         self.image = image  # without testcontainers' prefix for images on Docker Hub
         self.with_command("single").with_exposed_ports(NAMESRV_PORT)
         config = {f"{CONF}{key}": value for key, value in TEST_CONFIG.items()}
@@ -48,6 +57,17 @@ class RocketMQContainer(DockerContainer):
         self.env = {**config, **java, **self.env}
         self._grpc_port: int | None = None
         self._proxy = False
+
+    def _labelled(self, kwargs: Mapping[str, Any]) -> dict[str, Any]:
+        """Add the labels by which rmqkit finds the container if this process is killed."""
+        return {**kwargs, "labels": {**self._owner_labels, **kwargs.get("labels", {})}}
+
+    def with_kwargs(self, **kwargs: Any) -> Self:
+        return super().with_kwargs(**self._labelled(kwargs))
+
+    def with_network(self, network: Network) -> Self:
+        self._in_network = True
+        return super().with_network(network)
 
     def with_proxy(self) -> Self:
         """Start a proxy for gRPC clients with the broker (RocketMQ 5). See :meth:`get_grpc_endpoint`."""
@@ -75,35 +95,36 @@ class RocketMQContainer(DockerContainer):
 
     def start(self) -> Self:
         """Start the container, and wait until the broker serves clients. Nothing is left behind if that fails."""
-        docker = self.get_docker_client()
-        backend = DockerBackend(docker.client, host=docker.host())
-        build_if_missing(self._settings, backend=backend, say=print_to_stderr)
-        with suppress(EngineError):
-            backend.remove_stale()
-        labels = Owner.current().labels(new_cluster_name(), kept=False)
-        self._kwargs = {**self._kwargs, "labels": {**labels, **self._kwargs.get("labels", {})}}
+        with DockerBackend.connect(**self._client_options) as backend:
+            build_if_missing(self._settings, backend=backend, say=print_to_stderr)
+            with suppress(EngineError):
+                backend.remove_stale()
+            taken, address = backend.published_ports(), backend.address
         # Brokers and proxies tell clients their own ports, so these have the same numbers inside and outside the
         # container. The port after a broker's is its replication port.
         ports = dict(self.ports)
-        with reserve_block(3 if self._proxy else 1, taken=backend.published_ports()) as block:
+        with reserve_block(3 if self._proxy else 1, taken=taken) as block:
             self.with_bind_ports(block.base, block.base).with_env(f"{CONF}listenPort", str(block.base))
             if self._proxy:
                 self._grpc_port = block.base + 2
                 self.with_bind_ports(self._grpc_port, self._grpc_port).with_env("RMQ_GRPC_PORT", str(self._grpc_port))
             # The default of brokerIP1 is the container's own address. It can be reached from the container's network,
             # and from this process if the engine runs on the same machine.
-            if self._network is None or backend.address != LOOPBACK:
-                self.env.setdefault(f"{CONF}brokerIP1", backend.address)
+            if not self._in_network or address != LOOPBACK:
+                self.env.setdefault(f"{CONF}brokerIP1", address)
             try:
                 super().start()
                 self._wait_ready()
             except BaseException:
                 self.stop()
-                self._container = None
                 raise
             finally:
                 self.ports = ports  # the next start uses different ports
         return self
+
+    def stop(self, force: bool = True, delete_volume: bool = True) -> None:  # noqa: FBT001, FBT002 - inherited
+        with suppress(NotFound):  # a failed start has removed the container already
+            super().stop(force, delete_volume)
 
     def _wait_ready(self) -> None:
         container = self.get_wrapped_container()

@@ -1,21 +1,18 @@
-"""Free ports for new clusters, and the locks with which the processes of a machine reserve them."""
+"""Free ports for new clusters."""
 
 from __future__ import annotations
 
 import errno
-import hashlib
 import random
 import socket
-import sys
-from collections.abc import Callable, Iterable, Iterator, Sequence, Set
+from collections.abc import Iterable, Iterator, Sequence, Set
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
-from typing import Final
 
+from rmqkit.cluster.locks import try_lock
 from rmqkit.errors import PortInUseError
 from rmqkit.spec.layout import LOOPBACK
 from rmqkit.spec.spec import ClusterSpec
-from rmqkit.waiting import Pending, wait_until
 
 FIRST_PORT = 20_000
 LAST_PORT = 30_900
@@ -73,7 +70,7 @@ def reserve_block(size: int, *, seed: int | None = None, taken: Set[int] = froze
             try:
                 # One lock for every ten ports, so that blocks of different sizes exclude each other too.
                 for decade in range(base // 10, (base + size - 1) // 10 + 1):
-                    locks.enter_context(_locked(f"ports {decade}"))
+                    locks.enter_context(try_lock(f"ports {decade}"))
             except OSError:
                 continue
             ports = range(base, base + size)
@@ -92,51 +89,3 @@ def on_free_ports(spec: ClusterSpec) -> Iterator[ClusterSpec]:
     """Yield a copy of ``spec`` with other ports, which are reserved during the block."""
     with reserve_block(max(spec.ports()) - spec.base_port + 10) as block:
         yield spec.shifted(block.base - spec.base_port)
-
-
-def _locked(name: str) -> socket.socket:
-    """Take a lock that excludes all other processes of this machine, of any user. Raises OSError if it is held.
-
-    The lock is a bound socket, because the kernel closes it when the process ends, even after kill -9. Only Linux has
-    abstract Unix sockets. Elsewhere it is a TCP port below those of clusters.
-    """
-    digest = hashlib.sha256(name.encode()).hexdigest()[:32]
-    linux = sys.platform == "linux"
-    lock = socket.socket(socket.AF_UNIX if linux else socket.AF_INET)
-    try:
-        lock.bind(f"\0rmqkit-{digest}" if linux else (LOOPBACK, FIRST_PORT - 1 - int(digest, 16) % 10_000))
-    except OSError:
-        lock.close()
-        raise
-    return lock
-
-
-LOCK_TIMEOUT_S: Final = 3600.0
-
-
-@contextmanager
-def locked_on_this_machine(name: str, *, on_wait: Callable[[], None] = lambda: None) -> Iterator[None]:
-    """Hold a lock that excludes all other processes of this machine, of any user. It needs no file."""
-    with ExitStack() as locks:
-        take_lock(lambda: locks.enter_context(_locked(name)), label=name, on_wait=on_wait)
-        yield
-
-
-def take_lock(take: Callable[[], object], *, label: str, on_wait: Callable[[], None]) -> None:
-    """Call ``take`` until it gets the lock. ``on_wait`` is called once if another process holds the lock."""
-    waiting = False
-
-    def attempt() -> bool | Pending:
-        nonlocal waiting
-        try:
-            take()
-        except OSError as error:
-            if error.errno not in (errno.EWOULDBLOCK, errno.EADDRINUSE):
-                raise
-            if not waiting:
-                on_wait()
-            waiting = True
-            return Pending("another process holds it")
-        return True
-
-    wait_until(attempt, label=f"the lock {label}", timeout_s=LOCK_TIMEOUT_S, interval_s=0.2)

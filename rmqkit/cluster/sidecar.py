@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import IO, TYPE_CHECKING
 
 from rmqkit.cluster.backends.backend import Backend, Feature, SidecarSpec
-from rmqkit.cluster.ports import locked_on_this_machine
+from rmqkit.cluster.locks import locked_on_this_machine
 from rmqkit.errors import EngineError, FaultError, NotSupportedError, RmqkitError, WaitTimeoutError
 from rmqkit.signals import signals_deferred
 from rmqkit.waiting import Pending, wait_until

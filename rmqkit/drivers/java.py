@@ -263,8 +263,9 @@ class JavaProcess(LineProcess, Closing):
         self.container = f"{place.name}-java-{secrets.token_hex(3)}"
         self.listeners: dict[str, Callable[[dict[str, Any]], None]] = {}
         """Called with each event of the consumer or producer of that name, like :meth:`on_event`."""
+        command = place.command(self.container, heap=heap, java_options=java_options)
         try:
-            super().__init__(place.command(self.container, heap=heap, java_options=java_options), name=self.container)
+            super().__init__(command, name=self.container, environment=LOCAL.environment())
         except FileNotFoundError as error:
             raise DriverMissingError(
                 "the Java driver runs in a container, and `docker` is not in the PATH",

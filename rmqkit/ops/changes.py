@@ -9,8 +9,8 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import Final
 
-from rmqkit.cluster.backends.docker_command import NAMESERVER_GROUP, Container, Process, ProcessKey
 from rmqkit.errors import plural
+from rmqkit.ops.engine import NAMESERVER_GROUP, Container, Process, ProcessKey
 from rmqkit.replication import CONTROLLER, detect_replication
 from rmqkit.spec.broker_conf import CONF
 from rmqkit.spec.layout import LABEL_VERSION

@@ -17,13 +17,14 @@ from pathlib import Path
 from typing import Any, Final
 
 from rmqkit.client.broker import BrokerClient
-from rmqkit.cluster.backends.docker_command import DockerCommand, EngineFacts, last_lines
+from rmqkit.cluster.backends.docker_command import last_lines
 from rmqkit.errors import MachineError, RmqkitError, UsageError
 from rmqkit.ops.deployment import MAX_FILE_BYTES, read_text, read_with_encoding
 from rmqkit.ops.doctor import Document, FileKind, build_snapshot, diagnose
 from rmqkit.ops.doctor.machine import parse_int
 from rmqkit.ops.doctor.model import ConfigFinding, Level, MachineFacts, NetworkFacts, ProcessConfig, StoreFacts
 from rmqkit.ops.doctor.parsers import BROKER_CONF_LINE, CONTROLLER_CONF_LINE
+from rmqkit.ops.engine import Engine, EngineFacts
 from rmqkit.spec.security import AclFile
 from rmqkit.transport.connect import NO_SECURITY, ClientSecurity, parse_address
 from rmqkit.transport.pool import ChannelPool
@@ -280,7 +281,7 @@ def _proc_facts(read: Callable[[str], str]) -> dict[str, Any]:
     for line in read("net/fib_trie").splitlines():
         if match := re.search(r"\|-- ([0-9.]+)", line):
             last = match[1]
-        elif "/32 host LOCAL" in line:
+        elif "/32 host LOCAL_ENGINE" in line:
             addresses.add(last)
     reserved: set[int] = set()
     for part in filter(None, read("sys/net/ipv4/ip_local_reserved_ports").strip().split(",")):
@@ -364,7 +365,7 @@ echo "== nofile"; ulimit -Hn
 
 
 def engine_facts(
-    engine: DockerCommand, facts: EngineFacts, brokers: Sequence[ProcessConfig], *, image: str, own_ports: set[int]
+    engine: Engine, facts: EngineFacts, brokers: Sequence[ProcessConfig], *, image: str, own_ports: set[int]
 ) -> MachineFacts:
     """Examine a host through its Docker engine. Raises MachineError that names the host.
 
@@ -394,7 +395,7 @@ def engine_facts(
     )
 
 
-def _run_probe(engine: DockerCommand, places: Sequence[str], *, image: str, nofile: int) -> str:
+def _run_probe(engine: Engine, places: Sequence[str], *, image: str, nofile: int) -> str:
     """Run the script in a container on the host and return its output.
 
     The container gets the open-file limit ``nofile`` (0: the default), to find out whether the engine allows it. The

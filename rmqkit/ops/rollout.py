@@ -10,14 +10,7 @@ from pathlib import Path
 from typing import Final
 
 from rmqkit.client.broker import Capabilities
-from rmqkit.cluster.backends.docker_command import (
-    NAMESERVER_GROUP,
-    Container,
-    DockerCommand,
-    Process,
-    ProcessKey,
-    last_lines,
-)
+from rmqkit.cluster.backends.docker_command import last_lines
 from rmqkit.cluster.peers import Peer, PeerSet, from_spec
 from rmqkit.cluster.readiness import METRICS_TIMEOUT_S, trigger_replication, wait_ready
 from rmqkit.cluster.security import redact, secret_keys
@@ -48,6 +41,7 @@ from rmqkit.ops.deployment import Environment, read_text
 from rmqkit.ops.diagnosis import engine_facts
 from rmqkit.ops.doctor import Document, FileKind, build_snapshot, diagnose, group_by_check
 from rmqkit.ops.doctor.model import ConfigFinding, ConfigSnapshot, Level, MachineFacts, NetworkFacts, Role, parse_peers
+from rmqkit.ops.engine import NAMESERVER_GROUP, Container, Engine, Process, ProcessKey
 from rmqkit.ops.site import (
     HostInventory,
     HostState,
@@ -487,7 +481,7 @@ exit $status
 """
 
 
-def prepare_stores(engine: DockerCommand, stores: Mapping[str, int], *, image: str) -> list[str]:
+def prepare_stores(engine: Engine, stores: Mapping[str, int], *, image: str) -> list[str]:
     """Create missing store directories, give them to the users of their processes, and return the empty ones.
 
     ``stores`` maps a directory of the host to a uid. Raises MachineError if a directory belongs to another user; only
@@ -612,7 +606,7 @@ def examine_hosts(
     by_host = {state.engine.host: state for state in states}
     brokers = {host: [broker for broker in snapshot.brokers if broker.host == host] for host in site.engines}
 
-    def examine(engine: DockerCommand) -> MachineFacts:
+    def examine(engine: Engine) -> MachineFacts:
         state = by_host[engine.host]
         assert state.facts is not None
         running = [container for container in state.containers if container.status == "running"]
@@ -837,7 +831,7 @@ def _apply_batch(monitor: HealthMonitor, batch: Batch) -> None:
     if batch.needs_leader:
         monitor.wait_for_leaders(batch)
 
-    def start(engine: DockerCommand) -> None:
+    def start(engine: Engine) -> None:
         if services := [c.service for c in batch.changes if c.desired is not None and c.host == engine.host]:
             site.up(engine.host, services)
 

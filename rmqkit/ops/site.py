@@ -15,24 +15,14 @@ from posixpath import normpath
 from typing import Any, ClassVar, Final, TypeVar
 
 from rmqkit.cluster.backends.backend import Backend, Feature, ProcessState, ProjectContainer
-from rmqkit.cluster.backends.docker_command import (
-    COPY_IMAGE_TIMEOUT_S,
-    LOCAL,
-    Container,
-    DockerCommand,
-    EngineFacts,
-    Image,
-    compose_error,
-    copy_image,
-    docker_environment,
-    last_lines,
-)
+from rmqkit.cluster.backends.docker_command import compose_error, docker_environment, last_lines
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.peers import PeerSet, from_configs, from_spec
 from rmqkit.cluster.status import ClusterStatus, fetch_and_compare, fetch_status
 from rmqkit.errors import EngineError, ImageError, RequestTimeoutError, RmqkitError, UsageError, plural
 from rmqkit.ops.changes import Action, Change, DesiredProcess, compare
 from rmqkit.ops.deployment import Deployment, DeploymentPlan, Environment
+from rmqkit.ops.engine import COPY_IMAGE_TIMEOUT_S, LOCAL_ENGINE, Container, Engine, EngineFacts, Image, copy_image
 from rmqkit.ops.host_files import COMPOSE_NAME, ENV_NAME, deployment_files, write_folder
 from rmqkit.replication import detect_replication
 from rmqkit.replication.dledger import RaftClient
@@ -62,7 +52,7 @@ def parse_engines(options: Sequence[str] | None) -> dict[str, str]:
     return engines
 
 
-def engines_of(deployment: Deployment, overrides: Mapping[str, str] | None = None) -> dict[str, DockerCommand]:
+def engines_of(deployment: Deployment, overrides: Mapping[str, str] | None = None) -> dict[str, Engine]:
     """Return the engine of each host: from ``overrides``, else from the specification.
 
     Raises UsageError if ``overrides`` names an unknown host.
@@ -73,12 +63,10 @@ def engines_of(deployment: Deployment, overrides: Mapping[str, str] | None = Non
             f"--engine names {', '.join(unknown)}: not a host of the specification",
             hint=f"its hosts: {', '.join(host.name for host in deployment.hosts)}",
         )
-    return {
-        host.name: DockerCommand(host.name, overrides.get(host.name) or host.engine_ref) for host in deployment.hosts
-    }
+    return {host.name: Engine(host.name, overrides.get(host.name) or host.engine_ref) for host in deployment.hosts}
 
 
-def _in_parallel(function: Callable[[DockerCommand], T], engines: Iterable[DockerCommand]) -> list[T]:
+def _in_parallel(function: Callable[[Engine], T], engines: Iterable[Engine]) -> list[T]:
     """Call ``function`` for all engines in parallel and return the results in order. Raises the first error."""
     with ThreadPoolExecutor(max_workers=16, thread_name_prefix="rmqkit-hosts") as workers:
         return list(workers.map(function, engines))
@@ -88,13 +76,13 @@ def _in_parallel(function: Callable[[DockerCommand], T], engines: Iterable[Docke
 class HostState:
     """One host as its engine describes it; ``error`` is set if the engine did not answer."""
 
-    engine: DockerCommand
+    engine: Engine
     facts: EngineFacts | None = None
     containers: tuple[Container, ...] = ()
     error: RmqkitError | None = None
 
     @classmethod
-    def fetch(cls, engine: DockerCommand, project: str) -> HostState:
+    def fetch(cls, engine: Engine, project: str) -> HostState:
         """Ask an engine for the containers of a Compose project."""
         try:
             return cls(engine, engine.facts(), engine.containers(project))
@@ -108,7 +96,7 @@ class RemoteBackend(Backend):
     name: ClassVar[str] = "remote"
     restarts_processes: ClassVar[bool] = True
 
-    def __init__(self, containers: Sequence[ProjectContainer], engines: Mapping[str, DockerCommand]) -> None:
+    def __init__(self, containers: Sequence[ProjectContainer], engines: Mapping[str, Engine]) -> None:
         super().__init__()
         self.containers = tuple(containers)
         self.engines = dict(engines)
@@ -202,7 +190,7 @@ class Site:
 
     plan: DeploymentPlan
     folder: Path
-    engines: Mapping[str, DockerCommand]
+    engines: Mapping[str, Engine]
     security: ClientSecurity = NO_SECURITY
 
     @property
@@ -216,7 +204,7 @@ class Site:
         per_host = self.map_engines(lambda engine: read_desired_processes(self.folder / engine.host, engine.host))
         return tuple(process for processes in per_host for process in processes)
 
-    def map_engines(self, function: Callable[[DockerCommand], T]) -> list[T]:
+    def map_engines(self, function: Callable[[Engine], T]) -> list[T]:
         """Call ``function`` for all engines in parallel and return the results in the order of hosts."""
         return _in_parallel(function, self.engines.values())
 
@@ -263,7 +251,7 @@ def open_site(
 
 def read_desired_processes(folder: Path, host: str) -> tuple[DesiredProcess, ...]:
     """Return the processes that the rendered folder of ``host`` defines. Asks no engine. Raises ComposeError."""
-    docker = DockerCommand(host)
+    docker = Engine(host)
     arguments = ("compose", *_file_options(folder), "config")
     hashes = dict(line.split() for line in _stdout_of(docker, *arguments, "--hash", "*").splitlines() if line.strip())
     config: Mapping[str, Any] = json.loads(_stdout_of(docker, *arguments, "--format", "json"))
@@ -298,7 +286,7 @@ def _file_options(folder: Path) -> tuple[str, ...]:
     )
 
 
-def _stdout_of(docker: DockerCommand, *arguments: str) -> str:
+def _stdout_of(docker: Engine, *arguments: str) -> str:
     result = docker.try_run(*arguments, timeout_s=CONFIG_TIMEOUT_S, environment=docker_environment())
     if result.returncode != 0:
         raise compose_error(docker, "Compose rejects the rendered folder", result.stderr)
@@ -495,7 +483,7 @@ def take_down(site: Site, *, volumes: bool, on_progress: Callable[[str], None]) 
     errors = [inventory.error] if inventory.error is not None else []
     containers = {state.engine.host: state.containers for state in inventory.hosts if state.error is None}
 
-    def stop_host(engine: DockerCommand) -> None:
+    def stop_host(engine: Engine) -> None:
         host = engine.host
         if host not in containers:
             return
@@ -527,21 +515,21 @@ class ImageTransfer:
 
     image: str
     original: Image
-    source: DockerCommand
-    targets: tuple[DockerCommand, ...]
+    source: Engine
+    targets: tuple[Engine, ...]
     image_ids: Mapping[str, str] = field(default_factory=dict)
 
 
-def plan_image_transfer(image: str, engines: Sequence[DockerCommand]) -> ImageTransfer:
+def plan_image_transfer(image: str, engines: Sequence[Engine]) -> ImageTransfer:
     """Find out which hosts need the image. The image of this machine is used, or else the one on the hosts.
 
     Raises ImageError if there is none, or if this machine has none and the hosts have different ones.
     """
-    source, missing = LOCAL, f"there is none on {LOCAL}"
+    source, missing = LOCAL_ENGINE, f"there is none on {LOCAL_ENGINE}"
     try:
-        original = LOCAL.image(image)
+        original = LOCAL_ENGINE.image(image)
     except RmqkitError as error:
-        original, missing = None, f"{LOCAL} could not be asked: {error.what}"
+        original, missing = None, f"{LOCAL_ENGINE} could not be asked: {error.what}"
     images = {engine: engine.image(image) for engine in engines}
     if original is None:
         copies = {engine: copy for engine, copy in images.items() if copy is not None}
@@ -579,7 +567,7 @@ def transfer_image(transfer: ImageTransfer, *, on_progress: Callable[[str], None
         on_progress(f"{target.host}: image {image} copied from {source.host} in {time.monotonic() - began:.1f} s")
 
 
-def pull_image(image: str, engines: Sequence[DockerCommand], *, on_progress: Callable[[str], None]) -> dict[str, str]:
+def pull_image(image: str, engines: Sequence[Engine], *, on_progress: Callable[[str], None]) -> dict[str, str]:
     """Pull the image on every host. Return host -> image id.
 
     Raises ImageError that names the host that failed, or all ids if the hosts got different images.

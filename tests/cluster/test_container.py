@@ -25,7 +25,7 @@ KILLED = """
 import os, signal, sys
 from rmqkit.testcontainers import RocketMQContainer
 
-RocketMQContainer(sys.argv[1]).start()
+RocketMQContainer(sys.argv[1]).with_kwargs(labels={"team": "orders"}).start()
 os.kill(os.getpid(), signal.SIGKILL)
 """
 
@@ -72,8 +72,11 @@ def test_a_failed_start_leaves_nothing_behind_and_removes_what_a_killed_process_
     before = resources_of(os.getpid())
     with subprocess.Popen([sys.executable, "-c", KILLED, rmq_version]) as killed:
         assert killed.wait(timeout=90) == -9
-    with pytest.raises(BrokerExitedError, match="'lots' is no JVM size"):
-        RocketMQContainer(rmq_version).with_env("RMQ_HEAP", "lots").start()
+    with (
+        pytest.raises(BrokerExitedError, match="'lots' is no JVM size"),
+        RocketMQContainer(rmq_version).with_env("RMQ_HEAP", "lots"),
+    ):
+        pass
     assert resources_of(os.getpid()) == before
     assert resources_of(killed.pid) == set()
 

@@ -17,12 +17,12 @@ from hosts import Host
 
 from rmqkit.checks import Thresholds, VerdictStatus, judge, longest_gap_s
 from rmqkit.cluster import Cluster
-from rmqkit.cluster.backends.docker_command import DockerCommand
 from rmqkit.cluster.topics import create_topic, wait_topic_everywhere
 from rmqkit.errors import MachineError, NoLeaderError
 from rmqkit.history import History
 from rmqkit.load import SteadyTraffic, read_back
 from rmqkit.ops import site
+from rmqkit.ops.engine import Engine
 from rmqkit.ops.rollout import prepare_stores
 from rmqkit.runs.execution import replica_addresses
 from rmqkit.waiting import wait_until
@@ -180,7 +180,7 @@ def test_a_port_conflict_names_the_host(three_hosts: tuple[Host, ...], tmp_path:
 
 @pytest.mark.long
 def test_store_directories_are_created_with_the_right_owners(three_hosts: tuple[Host, ...], tmp_path: Path) -> None:
-    engine, image = DockerCommand("rmq-a", three_hosts[0].engine), f"rmqkit/rocketmq:{VERSION}"
+    engine, image = Engine("rmq-a", three_hosts[0].engine), f"rmqkit/rocketmq:{VERSION}"
     site.transfer_image(site.plan_image_transfer(image, [engine]), on_progress=print)
     fresh, used = tmp_path / "fresh" / "n0", tmp_path / "used"
     assert prepare_stores(engine, {str(fresh): 21101}, image=image) == [str(fresh)]

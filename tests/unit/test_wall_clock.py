@@ -29,7 +29,7 @@ MAY = {
     "cluster/backends/distribution.py": "the date of a build, in the name of its folder",
     "cluster/backends/supervisor.py": "when a process began and ended, as dates, as an engine says it of containers",
     "drivers/child.py": "when a delayed message is due, which gRPC clients give as a date",
-    "cluster/backends/docker_command.py": "it is what is measured: how far a host's clock is off",
+    "ops/engine.py": "it is what is measured: how far a host's clock is off",
     "fixtures/failure.py": "when a test began, as a date to compare with logs",
     "ops/diagnosis.py": "it is what is measured: how far a broker's clock is off",
     "history/history.py": "when a history began, as a date; its times are of the monotonic clock",

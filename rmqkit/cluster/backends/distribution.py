@@ -50,10 +50,10 @@ from rmqkit.cluster.build import (
     stage_checkout,
     tag_of,
 )
+from rmqkit.cluster.locks import take_lock
 from rmqkit.cluster.ownership import Owner
-from rmqkit.cluster.ports import take_lock
 from rmqkit.errors import DistributionError, ImageError, MachineError, UsageError
-from rmqkit.resources import images_dir, temp_prefix
+from rmqkit.resources import images_dir, replacing, temp_prefix
 from rmqkit.settings import DEFAULT_VERSION
 from rmqkit.signals import run_lines, signals_deferred
 from rmqkit.spec.versions import NO_SOURCE_RELEASE
@@ -550,9 +550,8 @@ def _download(
         )
     file = into / path
     file.parent.mkdir(parents=True, exist_ok=True)
-    partial = file.with_name(f"{file.name}.part")
-    partial.write_bytes(content)
-    partial.replace(file)
+    with replacing(file) as unfinished:
+        unfinished.write_bytes(content)
 
 
 def unpack_jars(

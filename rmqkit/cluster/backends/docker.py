@@ -21,15 +21,15 @@ from contextlib import ExitStack, contextmanager, suppress
 from functools import cached_property, partial
 from pathlib import Path, PurePosixPath
 from typing import IO, Any, ClassVar, Final
+from urllib.parse import urlparse
 
 import docker.errors
 import requests
 from docker import DockerClient
+from docker.context import ContextAPI
 from docker.models.containers import Container
 from docker.types import LogConfig
-from testcontainers.core import docker_client
 from testcontainers.core.config import testcontainers_config
-from testcontainers.core.utils import inside_container
 
 from rmqkit.cluster.backends.backend import DOCKER, Backend, ProcessState, ProjectContainer, SidecarSpec
 from rmqkit.cluster.backends.docker_command import (
@@ -53,8 +53,9 @@ from rmqkit.cluster.build import (
     image_name,
     stage_checkout,
 )
+from rmqkit.cluster.locks import locked_on_this_machine
 from rmqkit.cluster.ownership import OWNER_LABELS, OwnedCluster, Owner
-from rmqkit.cluster.ports import FIRST_PORT, LAST_PORT, check_ports, locked_on_this_machine, port_in_use
+from rmqkit.cluster.ports import FIRST_PORT, LAST_PORT, check_ports, port_in_use
 from rmqkit.cluster.security import SecretFile, secret_files
 from rmqkit.errors import ComposeError, EngineError, ImageError, NotFoundError, WaitTimeoutError
 from rmqkit.resources import images_dir, remove_stale_files, temp_prefix
@@ -85,6 +86,7 @@ _HINT = (
 )
 _HINT_NAMED = "see why `docker info` fails, or unset DOCKER_HOST; without Docker: RMQKIT_BACKEND=process"
 _HINT_SSH = "pip install paramiko (docker-py needs it for ssh://)"
+_ENGINE_ERRORS: Final = (docker.errors.DockerException, requests.exceptions.RequestException)
 ROLE_SIDECAR: Final = "sidecar"
 ROLE_DISKS: Final = "disks"
 """The role of the container that holds the disks of brokers with limited stores."""
@@ -179,10 +181,26 @@ def engine_errors(doing: str) -> Iterator[None]:
     """Turn the errors of docker-py into an EngineError that says what was attempted (``doing``)."""
     try:
         yield
-    except (docker.errors.DockerException, requests.exceptions.RequestException) as error:
+    except _ENGINE_ERRORS as error:
         text = str(getattr(error, "explanation", None) or error).strip()
         hint = _HINT if "connect" in text.lower() or "FileNotFound" in text else "see the engine's own log"
         raise EngineError(f"the Docker engine refused: {doing}: {text}", hint=hint) from error
+
+
+def client_options() -> dict[str, Any]:
+    """Return the arguments with which ``docker.from_env`` reaches the same engine as rmqkit's ``docker`` commands."""
+    environment = LOCAL.environment()
+    address = environment.get("DOCKER_HOST", "")
+    if environment.get("DOCKER_CONTEXT"):
+        inspect = ("context", "inspect", "--format", "{{.Endpoints.docker.Host}}")
+        address = LOCAL.run(*inspect, doing="find the engine of DOCKER_CONTEXT").strip()
+    elif not address:
+        with suppress(Exception):  # docker-py raises a plain Exception for a damaged context
+            context = ContextAPI.get_current_context()
+            address = context.Host if context is not None and context.Name != "default" and context.Host else ""
+    environment["DOCKER_HOST"] = address.removesuffix("/")
+    # paramiko's own client reads standard input, which fails while pytest captures it.
+    return {"environment": environment, "timeout": 60, "use_ssh_client": address.startswith("ssh://")}
 
 
 class DockerBackend(Backend):
@@ -194,41 +212,35 @@ class DockerBackend(Backend):
         super().__init__()
         self.client = client
         self.host = host
-        """The name or address at which testcontainers expects published ports."""
+        """The name or address at which published ports are expected."""
 
     @classmethod
-    def connect(cls) -> DockerBackend:
-        """Connect to the engine that testcontainers would use, and make the docker CLI use the same one.
+    def connect(cls, **options: Any) -> DockerBackend:
+        """Connect to the engine that rmqkit's ``docker`` commands use. Raises EngineError.
 
         That is ``tc.host`` in ``~/.testcontainers.properties``, DOCKER_CONTEXT, DOCKER_HOST, the current context or the
-        default socket. Raises EngineError.
+        default socket. ``options`` replace those of :func:`client_options`.
         """
-        if os.environ.get("DOCKER_CONTEXT"):
-            # testcontainers ignores this variable, but the docker CLI prefers it to DOCKER_HOST.
-            address = ("context", "inspect", "--format", "{{.Endpoints.docker.Host}}")
-            os.environ["DOCKER_HOST"] = LOCAL.run(*address, doing="find the engine of DOCKER_CONTEXT").strip()
-            del os.environ["DOCKER_CONTEXT"]
-        own_host = os.environ.get("DOCKER_HOST")
+        options = {**client_options(), **options}
+        address = options["environment"].get("DOCKER_HOST", "")
         try:
-            with engine_errors("connect"), ExitStack() as undo:
-                engine = docker_client.DockerClient(timeout=60)
-                undo.callback(engine.client.close)
-                engine.client.ping()
+            with ExitStack() as undo:
+                client = docker.from_env(**options)
+                undo.callback(client.close)
+                client.ping()
                 undo.pop_all()
-        except EngineError as error:
-            host = os.environ.get("DOCKER_HOST")
-            if not own_host:
-                # testcontainers has set it. Without an engine, it must not look like the user's choice.
-                os.environ.pop("DOCKER_HOST", None)
-            reason = error.what.partition(": connect: ")[2]
+        except _ENGINE_ERRORS as error:
+            reason = str(getattr(error, "explanation", None) or error).strip()
             # Extract the readable part of "('Connection aborted.', FileNotFoundError(2, 'No such file or directory'))".
             if system := re.search(r"Error\(\d+, '([^']+)'\)", reason):
                 reason = system[1]
             raise EngineError(
-                f"no Docker engine answers at {host or 'the default socket'}: {reason}",
-                hint=_HINT_SSH if "paramiko" in reason else _HINT_NAMED if own_host else _HINT,
+                f"no Docker engine answers at {address or 'the default socket'}: {reason}",
+                hint=_HINT_SSH if "paramiko" in reason else _HINT_NAMED if os.environ.get("DOCKER_HOST") else _HINT,
             ) from error
-        return cls(engine.client, host=engine.host())
+        # For a socket, the host of base_url is "localhost". For ssh, it is "ssh".
+        host = urlparse(address if address.startswith("ssh://") else client.api.base_url).hostname
+        return cls(client, host=testcontainers_config.tc_host_override or host or "localhost")
 
     def close(self) -> None:
         self.client.close()
@@ -353,7 +365,7 @@ class DockerBackend(Backend):
                 label=f"cluster {cluster_name} to be gone",
                 timeout_s=timeout_s,
                 interval_s=0.25 if interrupted else 0.05,
-                tolerate=(docker.errors.DockerException, requests.exceptions.RequestException),
+                tolerate=_ENGINE_ERRORS,
             )
         except WaitTimeoutError as error:
             raise EngineError(
@@ -393,7 +405,7 @@ class DockerBackend(Backend):
         This is 127.0.0.1 if the engine shares our network. Raises EngineError if the engine's name is unknown here.
         """
         host = self.host
-        if host == "localhost" and inside_container():
+        if host == "localhost" and Path("/.dockerenv").exists():
             with engine_errors("read its host name"):
                 elsewhere = self.client.api.info()["Name"] != socket.gethostname()
             # If the names differ, the engine runs on this container's host, and its socket is mounted here.
@@ -648,7 +660,7 @@ class DockerBackend(Backend):
             command = LOCAL.command("build", "--progress=plain", f"--tag={request.image}", *options, str(context))
             log = undo.enter_context(BuildLog(on_line))
             try:
-                code = run_lines(command, log.add, env={**os.environ, "DOCKER_BUILDKIT": "1"})
+                code = run_lines(command, log.add, env={**LOCAL.environment(), "DOCKER_BUILDKIT": "1"})
             except FileNotFoundError as error:
                 raise missing_command() from error
             if code != 0:

@@ -10,10 +10,13 @@ from typing import Any, cast
 import pytest
 
 from rmqkit.cluster.backends.docker import DockerBackend
-from rmqkit.cluster.backends.docker_command import LOCAL, compose_down, compose_error
+from rmqkit.cluster.backends.docker_command import LOCAL, compose_down, compose_error, compose_up
 from rmqkit.errors import ComposeError
+from rmqkit.resources import start_time
+from rmqkit.signals import sigterm_as_exception
 from rmqkit.spec.layout import LABEL_CLUSTER, LABEL_SPEC
 from rmqkit.spec.spec import ClusterSpec
+from rmqkit.waiting import Pending, wait_until
 
 SPEC = ClusterSpec.local(base_port=20_000)
 
@@ -66,6 +69,20 @@ def test_compose_down_gives_up_silently_if_compose_fails_or_hangs(
     compose_down("orders", timeout_s=2)
     assert docker.with_suffix(".arguments").read_text() == "compose --project-name orders down --volumes\n"
     assert not caplog.records
+
+
+def test_an_interrupted_docker_command_takes_compose_with_it(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Compose is a child of docker, and would otherwise keep creating containers."""
+    docker = tmp_path / "docker"
+    # The output fills the pipe, so the signal comes only when the caller is reading.
+    script = 'sleep 60 & echo $! >"$0.child"; head -c 200000 /dev/zero; kill -TERM $PPID; wait'
+    docker.write_text(f"#!/bin/sh\n{script}\n", encoding="utf-8")
+    docker.chmod(0o755)
+    monkeypatch.setenv("PATH", f"{tmp_path}:{os.environ['PATH']}")
+    with pytest.raises(KeyboardInterrupt), sigterm_as_exception():
+        compose_up("orders", "")
+    child = int(docker.with_suffix(".child").read_text())
+    wait_until(lambda: Pending("it runs") if start_time(child) else True, label="Compose has ended", timeout_s=10)
 
 
 class StillCreatingApi:

@@ -2,11 +2,16 @@
 
 from __future__ import annotations
 
+import hashlib
 import io
+import json
 import os
 import signal
 import tarfile
-from collections.abc import Iterable
+import tempfile
+from collections.abc import Callable, Iterable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, cast
@@ -16,9 +21,12 @@ import requests
 
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.backends.docker import DockerBackend
-from rmqkit.cluster.backends.docker_command import LOCAL
-from rmqkit.errors import EngineError, UsageError
+from rmqkit.cluster.backends.docker_command import compose_up
+from rmqkit.cluster.build import BuildRequest
+from rmqkit.drivers.java import JavaContainer, JavaProcess
+from rmqkit.errors import EngineError, RmqkitError, UsageError
 from rmqkit.spec.spec import ClusterSpec
+from rmqkit.testcontainers import RocketMQContainer
 
 
 def archive(name: str, content: bytes) -> bytes:
@@ -74,33 +82,98 @@ def test_an_engine_behind_ssh_needs_one_more_package(monkeypatch: pytest.MonkeyP
     assert "pip install paramiko" in raised.value.hint
 
 
-def test_the_docker_context_selects_the_engine(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
-    """Otherwise Compose would start the cluster on one engine, and rmqkit would look for it on another."""
-    docker = tmp_path / "docker"
-    docker.write_text('#!/bin/sh\n[ "$DOCKER_CONTEXT" = lab ] && echo unix:///lab.sock\n', encoding="utf-8")
+class VersionHandler(BaseHTTPRequestHandler):
+    """Answers what docker-py asks when it connects."""
+
+    def do_GET(self) -> None:
+        self.send_response(200)
+        self.end_headers()
+        self.wfile.write(b'{"ApiVersion": "1.43"}')
+
+
+@pytest.fixture
+def engine() -> Iterator[str]:
+    """The address of something that looks like an engine."""
+    with HTTPServer(("127.0.0.1", 0), VersionHandler) as server, ThreadPoolExecutor(1) as thread:
+        thread.submit(server.serve_forever, 0.01)
+        yield f"tcp://127.0.0.1:{server.server_port}"
+        server.shutdown()
+
+
+def select(address: str, way: str, home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Select an engine as a user would. DOCKER_HOST keeps naming a dead engine, unless it would take precedence."""
+    docker = home / "docker"
+    docker.write_text(f'#!/bin/sh\n[ "$DOCKER_CONTEXT:$DOCKER_HOST" = lab: ] && echo {address}\n', encoding="utf-8")
     docker.chmod(0o755)
-    monkeypatch.setenv("PATH", f"{tmp_path}:{os.defpath}")
-    monkeypatch.setenv("DOCKER_CONTEXT", "lab")
-    with pytest.raises(EngineError, match=r"no Docker engine answers at unix:///lab\.sock"):
-        DockerBackend.connect()
-    assert "DOCKER_CONTEXT" not in os.environ, "the docker command prefers it to DOCKER_HOST"
+    monkeypatch.setenv("PATH", f"{home}:{os.defpath}")
+    monkeypatch.setenv("HOME", str(home))
+    monkeypatch.setenv("DOCKER_CONFIG", str(home))
+    if way == "tc.host":
+        (home / ".testcontainers.properties").write_text(f"ryuk.disabled=true\ntc.host = {address}\n")
+    elif way == "current context":
+        monkeypatch.delenv("DOCKER_HOST")
+        (home / "config.json").write_text('{"currentContext": "lab"}')
+        folder = home / "contexts" / "meta" / hashlib.sha256(b"lab").hexdigest()
+        folder.mkdir(parents=True)
+        context = {"Name": "lab", "Metadata": {}, "Endpoints": {"docker": {"Host": address, "SkipTLSVerify": False}}}
+        (folder / "meta.json").write_text(json.dumps(context))
+    else:
+        monkeypatch.setenv(way, "lab" if way == "DOCKER_CONTEXT" else address)
+
+
+@pytest.mark.parametrize("way", ["tc.host", "DOCKER_CONTEXT", "DOCKER_HOST", "current context"])
+def test_connecting_to_the_selected_engine_leaves_the_environment_alone(
+    way: str, engine: str, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    select(engine, way, tmp_path, monkeypatch)
+    before = dict(os.environ)
+    with DockerBackend.connect() as backend:
+        assert backend.client.api.base_url == engine.replace("tcp:", "http:")
+        assert backend.host == "127.0.0.1"
+    assert os.environ == before
+
+
+@pytest.mark.parametrize("way", ["tc.host", "DOCKER_CONTEXT"])
+def test_testcontainers_uses_the_selected_engine(
+    way: str, engine: str, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    select(engine, way, tmp_path, monkeypatch)
+    RocketMQContainer("4.9.8")  # asks the engine for its version, and fails if there is none
 
 
 def test_an_engine_from_the_current_context_may_be_replaced_by_processes(
-    monkeypatch: pytest.MonkeyPatch,
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    monkeypatch.delenv("DOCKER_HOST")
-    monkeypatch.setattr("testcontainers.core.docker_client.get_docker_host", lambda: "unix:///desktop.sock")
+    select("unix:///desktop.sock", "current context", tmp_path, monkeypatch)
     with pytest.raises(EngineError, match=r"at unix:///desktop\.sock") as raised:
         DockerBackend.connect()
     assert "DOCKER_HOST" not in os.environ
     assert "unset DOCKER_HOST" not in raised.value.hint
 
 
-def test_the_docker_command_uses_the_engine_of_testcontainers(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
-    (tmp_path / ".testcontainers.properties").write_text("ryuk.disabled=true\ntc.host = tcp://lab:2375\n")
-    monkeypatch.setenv("HOME", str(tmp_path))
-    assert LOCAL.environment()["DOCKER_HOST"] == "tcp://lab:2375"
+@pytest.mark.parametrize(
+    "run",
+    [
+        lambda: compose_up("orders", ""),
+        lambda: NoImages(cast("Any", SimpleNamespace(version=dict))).build(BuildRequest(version="4.9.8")),
+        lambda: JavaProcess(JavaContainer.of("image")),
+    ],
+    ids=["compose", "build", "java-driver"],
+)
+def test_docker_commands_use_the_engine_of_testcontainers(
+    run: Callable[[], object], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    select("tcp://lab:2375", "tc.host", tmp_path, monkeypatch)
+    monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))  # a failed build keeps its log
+    (tmp_path / "docker").write_text('#!/bin/sh\necho "$DOCKER_HOST" >>"$0.engines"\nexit 1\n')
+    with pytest.raises(RmqkitError):
+        run()
+    assert set((tmp_path / "docker.engines").read_text().split()) == {"tcp://lab:2375"}
+
+
+class NoImages(DockerBackend):
+    def image_id(self, image: str) -> None:
+        return None
 
 
 class RestartingApi:

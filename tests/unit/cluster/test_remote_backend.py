@@ -14,15 +14,15 @@ from scripted_group import GROUP, PEER_SET
 from rmqkit.artifacts.collect import copy_logs
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.backends.backend import ProjectContainer
-from rmqkit.cluster.backends.docker_command import DockerCommand
 from rmqkit.cluster.peers import PeerSet
 from rmqkit.cluster.sidecar import run_beside
 from rmqkit.errors import NotFoundError, NotSupportedError
 from rmqkit.faults import Isolate, Kill, NameServerKill
+from rmqkit.ops.engine import Engine
 from rmqkit.ops.site import RemoteBackend
 
 
-class Docker(DockerCommand):
+class Docker(Engine):
     """A fake docker command for one host, which records its calls."""
 
     def __init__(self, host: str) -> None:

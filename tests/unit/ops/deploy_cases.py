@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from rmqkit.cluster.backends.docker_command import Container
 from rmqkit.ops.changes import DesiredProcess
+from rmqkit.ops.engine import Container
 
 PEERS = "n0-10.0.0.1:40911;n1-10.0.0.2:40912;n2-10.0.0.3:40913"
 IMAGE = "rmqkit/rocketmq:4.9.8"

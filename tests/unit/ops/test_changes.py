@@ -8,7 +8,6 @@ from dataclasses import replace
 import pytest
 from deploy_cases import HOSTS, IMAGE, PEERS, broker, nameserver, running
 
-from rmqkit.cluster.backends.docker_command import NAMESERVER_GROUP, Container
 from rmqkit.errors import plural
 from rmqkit.ops.changes import (
     Action,
@@ -22,6 +21,7 @@ from rmqkit.ops.changes import (
     refusals,
     rollback_command,
 )
+from rmqkit.ops.engine import NAMESERVER_GROUP, Container
 
 
 def compared(wanted: list[DesiredProcess], present: list[Container], image_id: str = "sha256:1") -> list[Change]:

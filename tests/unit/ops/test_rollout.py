@@ -13,13 +13,13 @@ from deploy_cases import HOSTS, broker, running, three_hosts
 from scripted_group import GROUP, N1, N2, NAMESRV, PEER_SET, ScriptedGroup
 from transferring import Transferring
 
-from rmqkit.cluster.backends.docker_command import Container, DockerCommand
 from rmqkit.cluster.peers import PeerSet
 from rmqkit.cluster.status import GroupStatus, fetch_status
 from rmqkit.errors import ClusterError, NotReadyError, UsageError
 from rmqkit.ops import rollout
 from rmqkit.ops.changes import Batch
 from rmqkit.ops.deployment import load_deployment
+from rmqkit.ops.engine import Container, Engine
 from rmqkit.ops.rollout import roll_out, transfer_targets, try_leadership_transfer
 from rmqkit.ops.site import HostInventory, HostState, Site
 from rmqkit.replication import CONTROLLER, DLEDGER
@@ -99,7 +99,7 @@ def upgrade(**options: Any) -> Any:
     site = Site(
         load_deployment(three_hosts(), source="cluster.yaml"),
         Path("nowhere"),
-        {host: DockerCommand(host) for host in HOSTS},
+        {host: Engine(host) for host in HOSTS},
     )
     return roll_out(site, Path("cluster.yaml"), on_progress=lambda _line: None, review=lambda _: BACK, **options)
 
@@ -127,7 +127,7 @@ def test_a_master_in_controller_mode_is_killed_because_a_handover_could_lose_mes
     started: list[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(Views, "peer_set", PeerSet((), CONTROLLER))
-    monkeypatch.setattr(DockerCommand, "run", lambda _self, *command, **_: started.append(" ".join(command)))
+    monkeypatch.setattr(Engine, "run", lambda _self, *command, **_: started.append(" ".join(command)))
     upgrade()
     assert started == ["raftnode00-n0", "raftnode00-n2", "kill container of raftnode00-n1", "raftnode00-n1"]
 
@@ -137,7 +137,7 @@ def test_a_master_that_no_other_broker_can_replace_is_not_killed(
 ) -> None:
     monkeypatch.setattr(Views, "peer_set", PeerSet((), CONTROLLER))
     monkeypatch.setattr(Views, "peers", ("n1",))
-    monkeypatch.setattr(DockerCommand, "run", lambda _self, *command, **_: started.append(" ".join(command)))
+    monkeypatch.setattr(Engine, "run", lambda _self, *command, **_: started.append(" ".join(command)))
     upgrade()
     assert started == ["raftnode00-n0", "raftnode00-n2", "raftnode00-n1"]
 
@@ -173,7 +173,7 @@ def test_a_master_that_was_killed_is_started_again_before_ctrl_c_ends_the_deploy
     started: list[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(Views, "peer_set", PeerSet((), CONTROLLER))
-    monkeypatch.setattr(DockerCommand, "run", lambda *_, **__: signal.raise_signal(signal.SIGINT))
+    monkeypatch.setattr(Engine, "run", lambda *_, **__: signal.raise_signal(signal.SIGINT))
     before = signal.signal(signal.SIGINT, signal.default_int_handler)  # a background job ignores it
     try:
         with pytest.raises(KeyboardInterrupt):
@@ -188,10 +188,10 @@ def test_brokers_that_came_up_while_the_image_was_copied_are_not_stopped_at_once
 ) -> None:
     def hosts(status: str) -> HostInventory:
         containers = tuple(running(process, image_id="sha256:of 4.8.0", status=status) for process in BROKERS)
-        return HostInventory((HostState(DockerCommand("a"), containers=containers),), BROKERS)
+        return HostInventory((HostState(Engine("a"), containers=containers),), BROKERS)
 
     surveys = [hosts("exited"), hosts("running")]
-    shipment = SimpleNamespace(image_ids=dict.fromkeys(HOSTS, "sha256:of 4.9.8"), targets=(DockerCommand("a"),))
+    shipment = SimpleNamespace(image_ids=dict.fromkeys(HOSTS, "sha256:of 4.9.8"), targets=(Engine("a"),))
     monkeypatch.setattr(rollout, "fetch_inventory", lambda _site: surveys.pop(0))
     monkeypatch.setattr(rollout, "plan_image_transfer", lambda *_: shipment)
     with pytest.raises(ClusterError, match=r"raftnode00-n0 on a, .* started while the image was copied"):

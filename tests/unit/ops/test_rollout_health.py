@@ -13,12 +13,12 @@ from deploy_cases import broker, desired, nameserver, running, three_hosts
 from scripted_group import ControlledGroup, ScriptedGroup
 
 from rmqkit.cluster import status
-from rmqkit.cluster.backends.docker_command import NAMESERVER_GROUP, Container, DockerCommand, ProcessKey
 from rmqkit.cluster.peers import from_spec
 from rmqkit.errors import ClusterError, NotReadyError, WaitTimeoutError
 from rmqkit.ops import rollout
 from rmqkit.ops.changes import Batch, Change, DesiredProcess, compare, order_changes
 from rmqkit.ops.deployment import DeploymentPlan, load_deployment
+from rmqkit.ops.engine import NAMESERVER_GROUP, Container, Engine, ProcessKey
 from rmqkit.ops.rollout import HealthMonitor
 from rmqkit.ops.site import HostInventory, HostState, Site
 from rmqkit.protocol.frames import Credentials, Secret
@@ -259,9 +259,9 @@ def test_secret_keys_are_redacted_in_the_log_of_a_failed_broker(
     else:
         security = ClientSecurity(credentials=Credentials("operator", Secret("top-secret")))
         monitor.site = replace(monitor.site, security=security)
-    host = HostState(DockerCommand("a"), containers=(running(wanted("n0"), status="exited"),))
+    host = HostState(Engine("a"), containers=(running(wanted("n0"), status="exited"),))
     monkeypatch.setattr(rollout, "fetch_inventory", lambda _site: HostInventory((host,)))
-    monkeypatch.setattr(DockerCommand, "logs", lambda *_, **__: ["cannot load secretKey=top-secret"])
+    monkeypatch.setattr(Engine, "logs", lambda *_, **__: ["cannot load secretKey=top-secret"])
     assert monitor.describe_failures()[-1] == "a: raftnode00-n0 last logged: cannot load secretKey=***"
 
 
@@ -413,8 +413,8 @@ def test_no_broker_is_stopped_before_a_moved_one_has_caught_up(
 
 def apply_step(monitor: HealthMonitor, batch: Batch, calls: list[str], monkeypatch: pytest.MonkeyPatch) -> None:
     """Apply one step, and record its transfers of leadership and its Docker commands in ``calls``."""
-    monitor.site = replace(monitor.site, engines={host: DockerCommand(host) for host in "abc"})
-    monkeypatch.setattr(DockerCommand, "run", lambda _self, *argv, **_: calls.append(f"{argv[0]} {argv[-1]}"))
+    monitor.site = replace(monitor.site, engines={host: Engine(host) for host in "abc"})
+    monkeypatch.setattr(Engine, "run", lambda _self, *argv, **_: calls.append(f"{argv[0]} {argv[-1]}"))
     monkeypatch.setattr(Site, "up", lambda _self, _host, services: calls.extend(f"up {name}" for name in services))
     monkeypatch.setattr(rollout, "try_leadership_transfer", lambda *_, **__: calls.append("transfer"))
     rollout._apply_batch(monitor, batch)

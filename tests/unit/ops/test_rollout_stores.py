@@ -10,9 +10,9 @@ import pytest
 from deploy_cases import HOSTS, broker, running, three_hosts
 from scripted_group import ScriptedGroup
 
-from rmqkit.cluster.backends.docker_command import Container, DockerCommand
 from rmqkit.ops.changes import Batch, compare, order_changes
 from rmqkit.ops.deployment import load_deployment
+from rmqkit.ops.engine import Container, Engine
 from rmqkit.ops.rollout import abandoned_stores, create_stores, split_for_empty_stores
 from rmqkit.ops.site import Site, find_orphaned_brokers
 from rmqkit.protocol.codes import DLedgerCode
@@ -59,7 +59,7 @@ def test_a_store_is_only_replaced_if_another_replica_can_refill_it(
 
 def site(text: str) -> Site:
     plan = load_deployment(text, source="cluster.yaml")
-    return Site(plan, Path("nowhere"), {host: DockerCommand(host, host) for host in HOSTS})
+    return Site(plan, Path("nowhere"), {host: Engine(host, host) for host in HOSTS})
 
 
 def begins(present: list[Container], text: str, *, docker: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> str:

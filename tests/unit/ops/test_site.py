@@ -17,20 +17,14 @@ from scripted_group import NAMESRV, PEER_SET, ScriptedGroup
 from rmqkit.cli import main
 from rmqkit.cli.output import EXIT_MACHINE, EXIT_OK, EXIT_USAGE
 from rmqkit.cli.status import show_overview
-from rmqkit.cluster.backends.docker_command import (
-    LOCAL,
-    Container,
-    DockerCommand,
-    EngineFacts,
-    Image,
-    docker_environment,
-)
+from rmqkit.cluster.backends.docker_command import docker_environment
 from rmqkit.cluster.status import fetch_status
 from rmqkit.errors import EngineError, ImageError, MachineError, SpecError, UsageError
 from rmqkit.ops import site
 from rmqkit.ops.deployment import DeploymentPlan, HostSpec, load_deployment
 from rmqkit.ops.diagnosis import engine_facts
 from rmqkit.ops.doctor.model import ProcessConfig, Setting, Source
+from rmqkit.ops.engine import LOCAL_ENGINE, Container, Engine, EngineFacts, Image
 from rmqkit.ops.rollout import ports_of, prepare_stores
 from rmqkit.ops.site import (
     RemoteBackend,
@@ -99,7 +93,7 @@ def test_environment_variables_of_the_user_do_not_reach_a_host(
 
 def test_an_engine_reports_its_clock(docker: Docker) -> None:
     docker(f"echo '{json.dumps(INFO)}'")
-    facts = DockerCommand("a", "rack-c").facts()
+    facts = Engine("a", "rack-c").facts()
     assert facts.root == "/var/lib/docker"
     assert facts.ahead_s[0] <= facts.ahead_s[1]
 
@@ -116,7 +110,7 @@ def test_an_engine_reports_its_clock(docker: Docker) -> None:
 def test_an_unreachable_engine_is_reported_with_a_command_to_test_it(docker: Docker, script: str) -> None:
     docker(script)
     with pytest.raises(EngineError) as caught:
-        DockerCommand("rmq-b", "ssh://10.0.0.2").facts()
+        Engine("rmq-b", "ssh://10.0.0.2").facts()
     text = str(caught.value)
     assert text.startswith("rmq-b: cannot reach its Docker engine at ssh://10.0.0.2")
     assert "docker --host ssh://10.0.0.2 info" in text
@@ -126,7 +120,7 @@ def test_an_unreachable_engine_is_reported_with_a_command_to_test_it(docker: Doc
 def test_a_missing_docker_command_is_reported(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setenv("PATH", str(tmp_path))
     with pytest.raises(EngineError, match="there is no `docker` in the PATH"):
-        DockerCommand("a", "x").facts()
+        Engine("a", "x").facts()
 
 
 # ---- the image
@@ -143,7 +137,7 @@ def ids(**by_host: str) -> str:
     return "case $all in " + "\n".join(lines) + f"\n'image inspect'*) {here};; esac\necho 'No such image' >&2; exit 1"
 
 
-ENGINES = [DockerCommand(host, host) for host in HOSTS]
+ENGINES = [Engine(host, host) for host in HOSTS]
 
 
 def test_the_local_image_is_copied_to_hosts_without_it(docker: Docker) -> None:
@@ -179,7 +173,7 @@ def test_missing_and_different_images_are_reported_by_host(docker: Docker) -> No
 
 def test_a_failed_image_copy_names_the_host(docker: Docker) -> None:
     docker("""case $all in save*) echo bytes;; *load) echo 'no space left on device' >&2; exit 1;; esac""")
-    plan = site.ImageTransfer("i:1", Image("id1", "layers"), LOCAL, (DockerCommand("rmq-b", "b"),))
+    plan = site.ImageTransfer("i:1", Image("id1", "layers"), LOCAL_ENGINE, (Engine("rmq-b", "b"),))
     with pytest.raises(ImageError) as caught:
         site.transfer_image(plan, on_progress=lambda _text: None)
     text = str(caught.value)
@@ -189,7 +183,7 @@ def test_a_failed_image_copy_names_the_host(docker: Docker) -> None:
 
 def test_a_copied_image_must_be_the_expected_one(docker: Docker) -> None:
     docker("""case $all in save*) echo bytes;; *load) cat > /dev/null;; *inspect*) echo id9 others;; esac""")
-    plan = site.ImageTransfer("i:1", Image("id1", "layers"), LOCAL, (DockerCommand("rmq-b", "b"),))
+    plan = site.ImageTransfer("i:1", Image("id1", "layers"), LOCAL_ENGINE, (Engine("rmq-b", "b"),))
     with pytest.raises(ImageError, match="differs from the one that was sent"):
         site.transfer_image(plan, on_progress=lambda _text: None)
 
@@ -210,7 +204,7 @@ def test_failed_and_different_pulls_are_reported_by_host(docker: Docker) -> None
 LOOKED = """\
 == net/fib_trie
   |-- 10.0.0.1
-     /32 host LOCAL
+     /32 host LOCAL_ENGINE
 == net/tcp
   sl  local_address rem_address   st
    0: 00000000:2694 00000000:0000 0A
@@ -229,7 +223,7 @@ MemTotal:  8388608 kB
 
 def test_ports_of_the_deployment_itself_are_no_conflict(docker: Docker) -> None:
     log = docker(f"cat <<'X'\n{LOOKED}X\n")
-    facts = engine_facts(DockerCommand("a", "a"), FACTS, (), image="i:1", own_ports=frozenset({9876}))
+    facts = engine_facts(Engine("a", "a"), FACTS, (), image="i:1", own_ports=frozenset({9876}))
     assert facts.addresses == {"10.0.0.1"}
     assert (facts.memory_mb, facts.engine_nofile) == (8192, 1048576)
     assert facts.listening_ports == {80}
@@ -247,23 +241,23 @@ def test_the_limit_of_open_files_is_tested_in_a_container(docker: Docker, refuse
 cat <<'X'\n{given}X\n;; *) cat <<'X'\n{LOOKED}X\n;; esac"""
     )
     asks = ProcessConfig("n0", ".env", Source.CONTAINER, {}, {"@nofile": Setting("655350", ".env:1")})
-    facts = engine_facts(DockerCommand("a", "a"), FACTS, [asks], image="i:1", own_ports=frozenset())
+    facts = engine_facts(Engine("a", "a"), FACTS, [asks], image="i:1", own_ports=frozenset())
     assert facts.engine_nofile == limit
 
 
 def test_a_host_that_cannot_be_inspected_is_named(docker: Docker) -> None:
     docker("echo 'sh: not found' >&2; exit 127")
     with pytest.raises(MachineError, match=r"rmq-b .*could not examine that host"):
-        engine_facts(DockerCommand("rmq-b", "b"), FACTS, (), image="i:1", own_ports=frozenset())
+        engine_facts(Engine("rmq-b", "b"), FACTS, (), image="i:1", own_ports=frozenset())
 
 
 def test_the_owner_of_an_existing_store_is_not_changed(docker: Docker) -> None:
     docker("echo 'empty /stores/0'; echo 'taken /stores/1 1000'; exit 3")
     with pytest.raises(MachineError) as caught:
-        prepare_stores(DockerCommand("rmq-b", "b"), {"/srv/x": 21101, "/srv/y": 21102}, image="i:1")
+        prepare_stores(Engine("rmq-b", "b"), {"/srv/x": 21101, "/srv/y": 21102}, image="i:1")
     assert caught.value.details == ("/srv/y: owner 1000, wanted 21102",)
     docker("echo 'empty /stores/0'")
-    assert prepare_stores(DockerCommand("rmq-b", "b"), {"/srv/x": 21101}, image="i:1") == ["/srv/x"]
+    assert prepare_stores(Engine("rmq-b", "b"), {"/srv/x": 21101}, image="i:1") == ["/srv/x"]
 
 
 # ---- cluster information from containers
@@ -336,7 +330,7 @@ def test_planned_and_running_containers_are_compared_equally(
 *inspect*) echo '[{runs}]';; *) echo 1;; esac"""
     )
     (wanted,) = read_desired_processes(tmp_path, "a")
-    (container,) = DockerCommand("a").containers("orders")
+    (container,) = Engine("a").containers("orders")
     for name in ("service", "hash", "user", "store", "environment"):
         assert getattr(wanted, name) == getattr(container, name), name
     assert (container.user, container.store) == ("21101", store)
@@ -379,17 +373,17 @@ def engines(monkeypatch: pytest.MonkeyPatch, *unreached: str) -> list[str]:
     """Fake the engines of the hosts, some of which do not answer. Returns the references that were asked."""
     asked: list[str] = []
 
-    def facts(engine: DockerCommand) -> None:
+    def facts(engine: Engine) -> None:
         asked.append(engine.reference)
         if engine.host in unreached:
             raise EngineError(f"{engine.host}: cannot reach its Docker engine at {engine.reference}")
 
-    def containers(engine: DockerCommand, project: str) -> tuple[Container, ...]:
+    def containers(engine: Engine, project: str) -> tuple[Container, ...]:
         made = {"id": f"{project} on {engine.host}", "service": "s", "hash": "", "image_id": "", "status": "running"}
         return (Container(host=engine.host, environment={"k": "v"}, labels={"l": "x"}, **made),)
 
-    monkeypatch.setattr(DockerCommand, "facts", facts)
-    monkeypatch.setattr(DockerCommand, "containers", containers)
+    monkeypatch.setattr(Engine, "facts", facts)
+    monkeypatch.setattr(Engine, "containers", containers)
     return asked
 
 
@@ -405,7 +399,7 @@ def test_in_staging_each_container_belongs_to_its_host(
     assert [(container.id, container.host) for container in hosts.containers] == [
         (f"orders on {name}", f"10.0.0.{number}") for number, name in enumerate("abc", 1)
     ]
-    assert hosts.engines["orders on b"] == DockerCommand("b", "unix:///run/b.sock")
+    assert hosts.engines["orders on b"] == Engine("b", "unix:///run/b.sock")
     assert (attach_arguments["project"], attach_arguments["read_only_reason"]) == ("orders", "")
     assert attach_arguments["nameservers"] == ["10.0.0.1:9876", "10.0.0.2:9876", "10.0.0.3:9876"]
 
@@ -460,7 +454,7 @@ esac
     (tmp_path / "docker").write_text(script, encoding="utf-8")
     (tmp_path / "docker").chmod(0o755)
     monkeypatch.setenv("PATH", f"{tmp_path}:{os.environ['PATH']}")
-    ground = RemoteBackend([], dict.fromkeys(("c", "gone"), DockerCommand("a", "rack-a")))
+    ground = RemoteBackend([], dict.fromkeys(("c", "gone"), Engine("a", "rack-a")))
     ground.kill("c")
     ground.kill("c", signal="SIGTERM")
     ground.start("c")

@@ -104,10 +104,10 @@
 #     RMQ_IMAGE              rmqkit/rocketmq:store_with_dledger            image for all services
 #     RMQ_PULL_POLICY        never                                         set to `missing` to pull from your own registry
 #     RMQ_SOURCE             auto                                          git, release or path; auto chooses by the version
-#     RMQ_RELEASE            4.5.1                                         release to build if the source is not git
-#     RMQ_ROCKETMQ_URL       https://github.com/apache/rocketmq.git        git repository
-#     RMQ_DLEDGER_URL        https://github.com/openmessaging/dledger.git
-#     RMQ_ROCKETMQ_REF       store_with_dledger                            branch, tag or commit
+#     RMQ_RELEASE                                                          release to build, if it differs from the version
+#     RMQ_ROCKETMQ_URL                                                     git repository; defaults to Apache's
+#     RMQ_DLEDGER_URL                                                      git repository; defaults to OpenMessaging's
+#     RMQ_ROCKETMQ_REF                                                     branch, tag or commit; defaults to the version
 #     RMQ_DLEDGER_REF                                                      DLedger ref; defaults to the version RocketMQ needs
 #     RMQ_REFRESH                                                          change this value to fetch the sources again
 #     RMQ_BUILD_IMAGE        maven:3.9-eclipse-temurin-8                   base image with JDK and Maven
@@ -193,10 +193,10 @@ services:
       args:
         VERSION: ${RMQ_VERSION:-store_with_dledger}
         SOURCE: ${RMQ_SOURCE:-auto}
-        RELEASE: "${RMQ_RELEASE:-${RMQ_VERSION:-4.5.1}}"
-        ROCKETMQ_URL: "${RMQ_ROCKETMQ_URL:-https://github.com/apache/rocketmq.git}"
-        ROCKETMQ_REF: "${RMQ_ROCKETMQ_REF:-${RMQ_VERSION:-store_with_dledger}}"
-        DLEDGER_URL: "${RMQ_DLEDGER_URL:-https://github.com/openmessaging/dledger.git}"
+        RELEASE: ${RMQ_RELEASE:-}
+        ROCKETMQ_URL: ${RMQ_ROCKETMQ_URL:-}
+        ROCKETMQ_REF: ${RMQ_ROCKETMQ_REF:-}
+        DLEDGER_URL: ${RMQ_DLEDGER_URL:-}
         DLEDGER_REF: ${RMQ_DLEDGER_REF:-}
         REFRESH: ${RMQ_REFRESH:-}
         BUILD_IMAGE: "${RMQ_BUILD_IMAGE:-maven:3.9-eclipse-temurin-8}"

@@ -10,7 +10,7 @@ from typing import Any
 from rmqkit.errors import UsageError
 
 DEFAULT_VERSION = "store_with_dledger"
-"""RocketMQ's development branch of DLedger mode. If its Git repository cannot be reached, release 4.5.1 is built."""
+"""RocketMQ's development branch of DLedger mode. If it cannot be fetched or built, release 4.5.1 is used."""
 DEFAULT_MODE = "dledger"
 MODE_NAMES = "dledger (default), controller (RocketMQ 5), master-slave or single"
 """The modes for help texts, repeated here so that help need not import ``rmqkit.replication``."""
@@ -43,6 +43,7 @@ class Settings:
     ``java``: the only Java to use for plain processes and their builds.
     ``cache``: the folder for the distributions and clusters of the process backend.
     ``build``: whether to build a version that a cluster needs and that is not built yet: missing or never.
+    ``fallback``: whether a release may replace the default version if its branch cannot be built.
     ``client_config``: a file with credentials and TLS settings (read by ``rmqkit.client.access``). It replaces
     ``access_key``, ``secret_key``, ``security_token`` and ``tls…``. Any ``tls_…`` setting turns TLS on.
     ``build_image``, ``runtime_image``, ``ca_bundle`` and ``maven_settings``: only for building images.
@@ -60,6 +61,7 @@ class Settings:
     java: Path | None = None
     cache: Path | None = None
     build: str = BUILD_MISSING
+    fallback: bool = True
     client_config: Path | None = None
     access_key: str | None = None
     secret_key: str | None = field(default=None, repr=False)
@@ -136,7 +138,7 @@ def _check_access(values: dict[str, tuple[str, object]], *, by_option: bool) -> 
 
 
 _CHOICES = {"backend": BACKENDS, "build": (BUILD_MISSING, BUILD_NEVER)}
-_FLAGS = ("keep", "proxy", "tls")
+_FLAGS = ("fallback", "keep", "proxy", "tls")
 _FILES = ("client_config", "tls_ca", "tls_cert", "tls_key", "ca_bundle", "maven_settings")
 _BOOLEANS = {"1": True, "true": True, "yes": True, "on": True, "0": False, "false": False, "no": False, "off": False}
 

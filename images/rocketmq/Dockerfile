@@ -1,39 +1,40 @@
-# Apache RocketMQ for rmqkit, from source or from published jars. Stages: fetch (which sources), compile, driver
-# (rmqkit's own Java programs, against the jars just built), runtime.
-# What every argument means is in README.md beside this file; `rmqkit build` sets them for a version.
-# Written for Docker Engine 20.10 and later: no frontend line (it would be pulled), no heredocs, no COPY --link.
+# Apache RocketMQ for rmqkit, built from source or from published jars. The stages are fetch, compile, driver (rmqkit's
+# own Java programs) and runtime. README.md describes the build arguments; `rmqkit build` sets them for you.
+# Works with Docker Engine 20.10 and later: no frontend line (it would be pulled), no heredocs, no COPY --link.
 
-# Where no registry answers: scripts/make-base-image makes rmqkit/base-build:jdk8 and rmqkit/base-runtime:jdk8.
+# Without a registry, scripts/make-base-image creates rmqkit/base-build:jdk8 and rmqkit/base-runtime:jdk8.
 ARG BUILD_IMAGE=maven:3.9-eclipse-temurin-8
 ARG RUNTIME_IMAGE=eclipse-temurin:8-jre
-# SOURCE=image: an image that has RocketMQ, such as apache/rocketmq:5.5.0.
+# For SOURCE=image: an image that contains RocketMQ, such as apache/rocketmq:5.5.0.
 ARG IMAGE=scratch
 FROM ${IMAGE} AS given
 
-# The Maven caches are `private`: of two builds at once each has its own, and neither waits for the other's downloads.
+# The Maven caches are `private`, so that concurrent builds do not wait for each other.
 
-# ---- fetch: /src holds the sources, /meta what they are -----------------------------------------------------------
+# ---- fetch: /src has the sources, and /meta describes them --------------------------------------------------------
 FROM ${BUILD_IMAGE} AS fetch
 USER root
-# git is in Maven's own images; other build images may lack it.
-RUN command -v git >/dev/null || { apt-get -qq update && apt-get -qq install -y --no-install-recommends git ca-certificates curl \
-    && rm -rf /var/lib/apt/lists/*; }
-COPY build/common.sh build/fetch.sh build/git-sources.sh build/git-unreachable.sh build/PemToTruststore.java /rmqkit/build/
+# Maven's own images have git; other build images may lack it. fetch.sh reports a missing git if it needs one.
+RUN command -v git >/dev/null || { apt-get -qq update && apt-get -qq install -y --no-install-recommends git ca-certificates \
+    && rm -rf /var/lib/apt/lists/*; } || true
+COPY build/ /rmqkit/build/
 # Lists of published jars, for releases without a source release.
 COPY jars/ /rmqkit/jars/
-# Empty but for SOURCE=path.
+# The sources for SOURCE=path. Other builds ignore this folder.
 COPY checkout/ /checkout/
-# auto = the release ROCKETMQ_REF, if that is a release number; else git, or for the default branch release RELEASE if (and
-# only if) git hosting cannot be reached. Always git where a URL or DLEDGER_REF is not the default below.
-# git | release | path | image are what they say.
+# A release number or a git ref. The default is the branch store_with_dledger.
+ARG VERSION=
+# git, release, path or image. With auto, build/choose-source.sh selects git or release.
 ARG SOURCE=auto
-ARG RELEASE=4.5.1
-ARG ROCKETMQ_URL=https://github.com/apache/rocketmq.git
-ARG ROCKETMQ_REF=store_with_dledger
-ARG DLEDGER_URL=https://github.com/openmessaging/dledger.git
-# Empty = the version that RocketMQ's pom asks for.
+# choose-source.sh has the defaults of the following arguments. Naming a repository or a ref turns the fallback off.
+ARG RELEASE=
+ARG ROCKETMQ_URL=
+ARG ROCKETMQ_REF=
+ARG DLEDGER_URL=
 ARG DLEDGER_REF=
-# Any new text looks at the sources again (a branch has moved, git hosting is back); Docker's cache would not.
+# false: fail if the default branch cannot be built, instead of using the release that contains it.
+ARG FALLBACK=
+# Change this value to fetch the sources again. Docker's cache does not notice that a branch has moved.
 ARG REFRESH=
 RUN --mount=type=secret,id=ca_bundle --mount=type=secret,id=maven_settings \
     --mount=type=cache,id=rmqkit-maven,target=/var/cache/rmqkit-m2,sharing=private \
@@ -41,10 +42,10 @@ RUN --mount=type=secret,id=ca_bundle --mount=type=secret,id=maven_settings \
     sh /rmqkit/build/fetch.sh
 
 # ---- compile: /out/rocketmq is the distribution -------------------------------------------------------------------
-# Cached by what /src holds: the same sources by another way (auto's fall-back, release) are not built twice.
+# The cache key is the content of /src, so release 4.5.1 and the fallback to it share one build.
 FROM ${BUILD_IMAGE} AS compile
 USER root
-COPY build/common.sh build/compile.sh build/PemToTruststore.java /rmqkit/build/
+COPY build/common.sh build/compile.sh build/logs-utc-stdout.sh build/PemToTruststore.java /rmqkit/build/
 COPY --from=fetch /src /src
 RUN --mount=type=secret,id=ca_bundle --mount=type=secret,id=maven_settings \
     --mount=type=cache,id=rmqkit-maven,target=/var/cache/rmqkit-m2,sharing=private \
@@ -52,7 +53,7 @@ RUN --mount=type=secret,id=ca_bundle --mount=type=secret,id=maven_settings \
     sh /rmqkit/build/compile.sh
 
 # ---- driver: /out/driver/driver.jar and launcher.jar -------------------------------------------------------------
-# A stage of its own after Maven's, which stay cached when only rmqkit's programs change.
+# A separate stage, so that Maven's stages stay cached when only rmqkit's programs change.
 FROM ${BUILD_IMAGE} AS driver
 USER root
 COPY build/common.sh build/driver.sh /rmqkit/build/
@@ -67,9 +68,8 @@ RUN --mount=type=bind,from=compile,source=/out/rocketmq/lib,target=/rocketmq-lib
 # ---- runtime -------------------------------------------------------------------------------------------------------
 FROM ${RUNTIME_IMAGE} AS runtime
 USER root
-# What faults are made with: iptables (links), tc (slow networks), mkfs.ext4 (disks), libfaketime (clocks). Only helper
-# containers of this image use the first three, never a broker's own. An image without them still runs; BUILD-INFO.json
-# says what it lacks.
+# Tools for faults: iptables (partitions), tc (slow networks), mkfs.ext4 (disks) and libfaketime (clocks). Only sidecars
+# use the first three. The image also works without these tools; BUILD-INFO.json lists the missing ones.
 RUN --mount=type=secret,id=ca_bundle set -u; export DEBIAN_FRONTEND=noninteractive; wanted=; \
     command -v iptables >/dev/null || wanted="$wanted iptables"; \
     command -v tc >/dev/null || wanted="$wanted iproute2"; \
@@ -85,10 +85,10 @@ COPY runtime/ /usr/local/lib/rmq/
 COPY --from=fetch /meta/source.env /tmp/rmqkit-info/source.env
 COPY --from=driver /out/driver/ /usr/local/lib/rmq/
 COPY --from=compile /out/build.env /tmp/rmqkit-info/build.env
-COPY build/build-info.sh build/logs-utc-stdout.sh /tmp/rmqkit-info/
-# The version that the user asked for; empty = the ref or release that was built.
+COPY build/build-info.sh /tmp/rmqkit-info/
+# If this is empty, BUILD-INFO.json names the ref or release that was built.
 ARG VERSION=
-# (The modes are set because a checkout's, or an unpacked wheel's, depend on somebody's umask.)
+# Set the file modes, because those of a checkout or an unpacked wheel depend on the umask.
 RUN set -eu; chmod -R a+rX /usr/local/lib/rmq; mv /usr/local/lib/rmq/rmq /usr/local/bin/rmq; chmod 0755 /usr/local/bin/rmq; \
     jdk=$(java -version 2>&1 | sed -n 's/.*version "\([^"]*\)".*/\1/p' | head -n 1); \
     echo "$jdk" | sed 's/^1\.//; s/[^0-9].*//' >/usr/local/lib/rmq/java-major; \
@@ -98,7 +98,6 @@ RUN set -eu; chmod -R a+rX /usr/local/lib/rmq; mv /usr/local/lib/rmq/rmq /usr/lo
       echo "mkfs.ext4=$(has command -v mkfs.ext4)"; \
       echo "faketime=$(has ls /usr/lib/*/faketime/libfaketimeMT.so.1)"; } >/tmp/rmqkit-info/runtime.env; \
     mv /usr/local/lib/rmq/driver.env /tmp/rmqkit-info/; \
-    sh /tmp/rmqkit-info/logs-utc-stdout.sh /opt/rocketmq/conf; \
     sh /tmp/rmqkit-info/build-info.sh /tmp/rmqkit-info/*.env >/opt/rocketmq/BUILD-INFO.json; \
     rm -rf /tmp/rmqkit-info; \
     mkdir -p /var/lib/rocketmq /etc/rocketmq; chmod 1777 /var/lib/rocketmq

@@ -128,6 +128,7 @@ def build(
         ca_bundle=settings.ca_bundle,
         maven_settings=settings.maven_settings,
         network=network,
+        fallback=settings.fallback,
         refresh=str(time.time_ns()) if refresh else None,
     )
     with sigterm_as_exception(), connect_backend(settings, request.version) as selected_backend:

@@ -17,12 +17,12 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from itertools import takewhile
 from pathlib import Path
-from typing import Any, Final, TypeAlias, TypeVar
+from typing import Any, Final, NamedTuple, TypeAlias, TypeVar
 
 from rmqkit.errors import ImageError, RmqkitError, UsageError
 from rmqkit.resources import Closing, images_dir, keep_log, temp_prefix
 from rmqkit.settings import DEFAULT_VERSION
-from rmqkit.spec.versions import release, unavailable_reason
+from rmqkit.spec.versions import unavailable_reason
 
 E = TypeVar("E", bound=RmqkitError)
 
@@ -91,12 +91,21 @@ IMAGE_PREFIX: Final = "image:"
 _REF = re.compile(r"^[A-Za-z0-9][A-Za-z0-9._/-]*$")
 
 
+class Sources(NamedTuple):
+    """What a build uses. ``fallback`` is the release that replaces ``ref`` if that cannot be built, or ""."""
+
+    kind: str
+    release: str
+    url: str
+    ref: str
+    fallback: str
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BuildRequest:
     """The version and sources to build.
 
-    Without ``source``, the version determines it: a number is a release, ``store_with_dledger`` is ``auto``, and any
-    other name is a git ref. A number is also built from git if a repository or a ref is given. The version
+    Without ``source``, a number is a release and any other name is a git ref; see :meth:`sources`. The version
     ``image:apache/rocketmq:5.5.0`` takes RocketMQ and Java from that image. ``checkout`` is a local checkout of
     RocketMQ (source ``path``). A new value of ``refresh`` fetches the sources again, even if Docker has cached them.
     """
@@ -116,6 +125,7 @@ class BuildRequest:
     tag: str | None = None
     network: str | None = None
     refresh: str | None = None
+    fallback: bool = True
 
     def __post_init__(self) -> None:
         if not self.from_image and not _REF.match(self.version):
@@ -132,7 +142,7 @@ class BuildRequest:
                 f"{self.checkout} is not a checkout of RocketMQ: it has no pom.xml",
                 hint="specify the folder that contains RocketMQ's top-level pom.xml",
             )
-        if self._is_official_release and (reason := unavailable_reason(self.version)):
+        if (reason := unavailable_reason(self.version)) and not self.source and self.sources().kind == "release":
             raise UsageError(reason, hint=f"to try anyway: rmqkit build {self.version} --source release")
 
     @property
@@ -141,41 +151,24 @@ class BuildRequest:
         return self.version.removeprefix(IMAGE_PREFIX) if self.version.startswith(IMAGE_PREFIX) else ""
 
     @property
-    def _is_official_release(self) -> bool:
-        """Whether an official release is built: the version is a release number, and nothing else is specified."""
-        sources = (self.source, self.checkout, self.rocketmq_url, self.rocketmq_ref, self.dledger_url, self.dledger_ref)
-        return release(self.version) is not None and not any(sources)
-
-    @property
     def image(self) -> str:
         """The tag of the built image."""
         return self.tag or image_name(self.version)
 
     def arguments(self) -> dict[str, str]:
         """Return the build arguments for the Dockerfile."""
-        args = {"VERSION": self.version}
-        if self.from_image:
-            args |= {"SOURCE": "image", "ROCKETMQ_REF": self.from_image}
-            args |= {"IMAGE": self.from_image, "RUNTIME_IMAGE": self.from_image}
-        elif self.checkout is not None:
-            args["SOURCE"] = "path"
-        elif self.source is not None:
-            args["SOURCE"] = self.source
-        elif self._is_official_release:
-            args["SOURCE"] = "release"
-        else:
-            args["SOURCE"] = "auto" if self.version == DEFAULT_VERSION else "git"
-        if self.release or release(self.version):
-            args["RELEASE"] = self.release or self.version
-        if self.rocketmq_ref or args["SOURCE"] in ("auto", "git"):
-            args["ROCKETMQ_REF"] = self.rocketmq_ref or self.version
-        for key in ("rocketmq_url", "dledger_url", "dledger_ref", "build_image", "runtime_image", "refresh"):
-            if value := getattr(self, key):
-                args[key.upper()] = value
-        return args
+        names = ["version", "source", "release", "refresh", "build_image", "runtime_image"]
+        names += ["rocketmq_url", "rocketmq_ref", "dledger_url", "dledger_ref"]
+        args = {name.upper(): value for name in names if (value := getattr(self, name))}
+        if image := self.from_image:
+            return {"RUNTIME_IMAGE": image, **args, "SOURCE": "image", "IMAGE": image, "ROCKETMQ_REF": image}
+        return args | ({"SOURCE": "path"} if self.checkout else {}) | ({} if self.fallback else {"FALLBACK": "false"})
 
-
-REPOSITORIES: Final = ("ROCKETMQ_URL", "DLEDGER_URL", "DLEDGER_REF")
+    def sources(self) -> Sources:
+        """Ask the build's own script what it will use. The script decides, because Compose builds without Python."""
+        show = '. "$0"; printf "%s\\n" "$SOURCE" "$RELEASE" "$ROCKETMQ_URL" "$ROCKETMQ_REF" "$FALLBACK_RELEASE"'
+        command = ["/bin/sh", "-c", show, str(images_dir() / "rocketmq" / "build" / "choose-source.sh")]
+        return Sources(*subprocess.check_output(command, env=self.arguments(), text=True).splitlines())
 
 
 def dockerfile_defaults() -> dict[str, str]:
@@ -190,11 +183,9 @@ def check_git_ref(request: BuildRequest) -> None:
     Otherwise a mistyped version would only be found after the images for the build were downloaded. Nothing is checked
     without git, or if the user has named a source or a repository, which the build may reach in another way.
     """
-    args = request.arguments()
-    ref = args.get("ROCKETMQ_REF", "")
-    if args["SOURCE"] != "git" or request.source or request.rocketmq_url or re.fullmatch("[0-9a-f]{7,40}", ref):
+    kind, _, url, ref, fallback = request.sources()
+    if kind != "git" or fallback or request.source or request.rocketmq_url or re.fullmatch("[0-9a-f]{7,40}", ref):
         return
-    url = dockerfile_defaults()["ROCKETMQ_URL"]
     environment = os.environ | {"GIT_TERMINAL_PROMPT": "0", "LC_ALL": "C"}
     command = ["git", "ls-remote", "--heads", "--tags", url]
     try:
@@ -338,11 +329,11 @@ _MODULE_DONE = re.compile(r"\[INFO\] BUILD (SUCCESS|FAILURE)")
 def script_message(line: str) -> str:
     """Return the message if a line comes from the build's own scripts (common.sh), else "".
 
-    Errors are left out, because they are shown when the build has ended.
+    Errors and warnings are left out, because they are shown when the build has ended.
     """
     # BuildKit also prints each command before it runs. In real output, the mark directly follows the time.
     text = line.partition("[rmqkit] ")[2] if line.startswith("[rmqkit] ") or _SCRIPT_LINE.match(line) else ""
-    return "" if text.startswith(("ERROR: ", " ")) else text.strip()
+    return "" if text.startswith(("ERROR: ", "WARNING: ", " ")) else text.strip()
 
 
 def module_of(line: str) -> tuple[str, int, int] | None:

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
-from image_builds import MARKER_DLEDGER, MARKER_ROCKETMQ, Repositories, build, docker, free_port
+from image_builds import MARKER_DLEDGER, MARKER_ROCKETMQ, Repositories, build, context_with_host, docker, free_port
 
 # Runs in the fetch stage's container: the published sources become repositories with a history.
 #   rocketmq.git  master = as published; store_with_dledger = one marker commit on top
@@ -80,9 +80,15 @@ def repositories(test_tag: Callable[[str], str]) -> Iterator[Repositories]:
 
 
 @pytest.fixture(scope="session")
-def git_image(repositories: Repositories, test_tag: Callable[[str], str]) -> str:
-    """The image built with ``SOURCE=auto`` and reachable git hosting. This is the only full build in these tests."""
-    built = build(test_tag("git"), network="host", VERSION="test-version", **repositories.arguments())
+def git_context(repositories: Repositories, tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """A build context for which these are the default repositories."""
+    return context_with_host(tmp_path_factory.mktemp("git") / "context", repositories.url)
+
+
+@pytest.fixture(scope="session")
+def git_image(git_context: Path, test_tag: Callable[[str], str]) -> str:
+    """The default image, built from its branch. This is the only full build in the tests that are not long."""
+    built = build(test_tag("git"), context=git_context, network="host")
     assert built.ok, built.output[-4000:]
     return test_tag("git")
 

@@ -4,10 +4,13 @@ from __future__ import annotations
 
 import json
 import os
+import shutil
 import socket
 import subprocess
 from dataclasses import dataclass
 from pathlib import Path
+
+from git_host import redirect
 
 CONTEXT = Path(__file__).resolve().parents[2] / "images" / "rocketmq"
 MARKER_ROCKETMQ = "rmqkit-marker-rocketmq.properties"
@@ -67,6 +70,20 @@ def build(
         timeout=900,
     )
     return BuildResult(ok=done.returncode == 0, output=done.stdout + done.stderr)
+
+
+def context_with_host(folder: Path, base_url: str) -> Path:
+    """Copy the build context to a folder, with git configured to find the default repositories at ``base_url``."""
+    shutil.copytree(CONTEXT, folder)
+    with (folder / "build" / "git-sources.sh").open("a", encoding="utf-8") as script:
+        script.writelines(f"export {name}={value}\n" for name, value in redirect(base_url).items())
+    return folder
+
+
+def fetched(image: str) -> dict[str, str]:
+    """Return the notes in an image of the fetch stage."""
+    lines = docker("run", "--rm", "--entrypoint", "cat", image, "/meta/source.env").stdout.splitlines()
+    return dict(line.split("=", 1) for line in lines)
 
 
 def free_port() -> int:

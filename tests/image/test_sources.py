@@ -9,25 +9,21 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
-from image_builds import CONTEXT, MARKER_DLEDGER, MARKER_ROCKETMQ, BuildResult, Repositories, build, build_info, docker
+from image_builds import (
+    CONTEXT,
+    MARKER_DLEDGER,
+    MARKER_ROCKETMQ,
+    BuildResult,
+    Repositories,
+    build,
+    build_info,
+    docker,
+    fetched,
+)
 
 pytestmark = pytest.mark.cluster
 
 Tag = Callable[[str], str]
-
-
-@pytest.fixture
-def unreachable(tmp_path: Path) -> Path:
-    """A build context whose default repositories are unreachable. A URL passed by a test is not a default."""
-    context = tmp_path / "context"
-    shutil.copytree(CONTEXT, context)
-    for path in (context / "Dockerfile", context / "build/git-sources.sh"):
-        text = path.read_text()
-        for url, name in (("apache/rocketmq", "rocketmq"), ("openmessaging/dledger", "dledger")):
-            assert text.count(f"https://github.com/{url}.git") == 1
-            text = text.replace(f"https://github.com/{url}.git", f"git://127.0.0.1:9/{name}")
-        path.write_text(text)
-    return context
 
 
 def test_both_builds_from_git_are_in_the_image(jar_entries: Path) -> None:
@@ -40,7 +36,7 @@ def test_the_image_records_its_sources(git_image: str, repositories: Repositorie
     info = build_info(git_image)
     dledger_jar = next(jar_entries.glob("dledger-*.jar")).read_bytes()
     expected = {
-        "version": "test-version",
+        "version": "store_with_dledger",
         "requested_source": "auto",
         "source": "git",
         "rocketmq_ref": "store_with_dledger",
@@ -58,8 +54,8 @@ def test_the_image_records_its_sources(git_image: str, repositories: Repositorie
     assert "note" not in info
 
 
-def test_a_rebuild_of_the_same_sources_is_cached(git_image: str, repositories: Repositories, test_tag: Tag) -> None:
-    again = build(test_tag("git"), network="host", VERSION="test-version", **repositories.arguments())
+def test_a_rebuild_of_the_same_sources_is_cached(git_image: str, git_context: Path, test_tag: Tag) -> None:
+    again = build(test_tag("git"), context=git_context, network="host")
     assert again.ok, again.output
     assert again.script_lines() == []
     assert again.output.count("\n") > 10
@@ -69,7 +65,6 @@ def assert_fails(built: BuildResult, *expected: str) -> None:
     """Assert that the build failed with this text, and did not fall back to a release."""
     assert not built.ok
     text = "\n".join(built.script_lines())
-    assert "building the source release" not in text, text
     assert "source release" not in text, text
     for fragment in expected:
         assert fragment in text, text
@@ -98,41 +93,29 @@ def test_a_dledger_of_another_version_is_never_silently_replaced(repositories: R
     assert_fails(other, "needs DLedger 0.1, but master of", "is version 0.2-SNAPSHOT")
 
 
-def test_auto_downloads_a_numbered_release_without_using_git(test_tag: Tag, unreachable: Path) -> None:
-    built = build(test_tag("named"), context=unreachable, target="fetch", ROCKETMQ_REF="4.9.8")
+def test_a_release_number_is_downloaded_as_a_release(test_tag: Tag) -> None:
+    built = build(test_tag("number"), target="fetch", VERSION="4.9.8")
     assert built.ok, built.output[-3000:]
-    meta = docker("run", "--rm", "--entrypoint", "cat", test_tag("named"), "/meta/source.env").stdout
-    facts = dict(line.split("=", 1) for line in meta.splitlines())
+    facts = fetched(test_tag("number"))
     assert (facts["requested_source"], facts["source"], facts["rocketmq_ref"]) == ("auto", "release", "4.9.8")
     assert "note" not in facts
 
 
-def test_auto_falls_back_with_a_one_line_notice_if_git_is_unreachable(test_tag: Tag, unreachable: Path) -> None:
-    fallen = build(test_tag("fallen"), context=unreachable, target="fetch", RELEASE="4.5.1", REFRESH=test_tag("fallen"))
-    assert fallen.ok, fallen.output[-3000:]
-    notes = [line for line in fallen.script_lines() if "NOTE" in line]
-    assert len(notes) == 1, notes
-    assert "git hosting cannot be reached (git://127.0.0.1:9/rocketmq" in notes[0]
-    assert "building the source release 4.5.1 instead" in notes[0]
-    meta = docker("run", "--rm", "--entrypoint", "cat", test_tag("fallen"), "/meta/source.env").stdout
-    facts = dict(line.split("=", 1) for line in meta.splitlines())
-    assert (facts["requested_source"], facts["source"], facts["rocketmq_ref"]) == ("auto", "release", "4.5.1")
-    assert facts["rocketmq_checksum"].partition(":")[0] in ("sha1", "sha512")
-    assert facts["note"] in notes[0]
-
-
 def test_a_release_without_sources_is_assembled_from_its_published_jars(test_tag: Tag) -> None:
-    built = build(test_tag("jars"), target="compile", ROCKETMQ_REF="4.9.7")
+    built = build(test_tag("jars"), target="compile", VERSION="4.9.7")
     assert built.ok, built.output[-3000:]
     command = "cat /out/build.env; cd /out/rocketmq; ls lib conf"
     listing = docker("run", "--rm", "--entrypoint", "sh", test_tag("jars"), "-c", command).stdout.splitlines()
     assert {"rocketmq_version=4.9.7", "rocketmq-broker-4.9.7.jar", "logback_broker.xml"} <= set(listing)
 
 
+@pytest.mark.parametrize(
+    "target", [pytest.param("fetch", marks=pytest.mark.short), pytest.param(None, marks=pytest.mark.long)]
+)
 def test_a_local_checkout_is_built_without_contacting_a_repository(
-    repositories: Repositories, git_image: str, test_tag: Tag, tmp_path: Path
+    repositories: Repositories, test_tag: Tag, tmp_path: Path, target: str | None
 ) -> None:
-    """Both trees are in the build context. They match the git sources, so Docker reuses its cache."""
+    """Both trees are in the build context."""
     shutil.copytree(CONTEXT, tmp_path / "context")
     for name in ("rocketmq", "dledger"):
         docker("cp", f"{repositories.container}:/src/{name}", str(tmp_path / "context/checkout" / name))
@@ -142,11 +125,10 @@ def test_a_local_checkout_is_built_without_contacting_a_repository(
     shutil.rmtree(at)
     shutil.unpack_archive(tmp_path / "v0.1.tar", at)
     nobody = {"ROCKETMQ_URL": "git://127.0.0.1:9/rocketmq", "DLEDGER_URL": "git://127.0.0.1:9/dledger"}
-    # The network is part of Docker's cache key, so use the same one as the git build.
-    built = build(test_tag("path"), context=tmp_path / "context", network="host", SOURCE="path", **nobody)
+    built = build(test_tag("path"), context=tmp_path / "context", target=target, SOURCE="path", **nobody)
     assert built.ok, built.output[-3000:]
-    info = build_info(test_tag("path"))
-    assert (info["source"], info["dledger_source"], info["dledger_version"]) == ("path", "path", "0.1")
+    info = fetched(test_tag("path")) if target else build_info(test_tag("path"))
+    assert (info["source"], info["dledger_source"]) == ("path", "path")
     assert info["rocketmq_commit"] == repositories.rocketmq_commit
     assert info["rocketmq_checksum"].startswith("sha256:")
 
@@ -162,7 +144,7 @@ def test_an_unknown_source_kind_is_rejected_by_name(test_tag: Tag) -> None:
 
 @pytest.mark.long
 def test_the_build_fails_if_maven_substitutes_the_published_dledger(
-    repositories: Repositories, git_image: str, test_tag: Tag, tmp_path: Path
+    repositories: Repositories, test_tag: Tag, tmp_path: Path
 ) -> None:
     """The built jar is deleted between the two builds, so Maven silently downloads the published one."""
     shutil.copytree(CONTEXT, tmp_path / "context")

@@ -1,4 +1,4 @@
-"""The image's shell scripts without Docker: git errors, poms, configuration files, JVM options and logs."""
+"""The image's shell scripts without Docker: git, poms, configuration files, JVM options and logs."""
 
 from __future__ import annotations
 
@@ -14,26 +14,11 @@ from subprocess import CompletedProcess
 from threading import Thread
 
 import pytest
-import yaml
+from git_host import commit
 from script_machine import run
 
 IMAGE = Path(__file__).resolve().parents[2] / "images" / "rocketmq"
 BUILD, RUNTIME = IMAGE / "build", IMAGE / "runtime"
-
-
-# ---- auto falls back only when git hosting cannot be reached ---
-
-COMPLAINTS = yaml.safe_load((Path(__file__).parent / "git_complaints.yaml").read_text())
-
-
-@pytest.mark.parametrize("output", COMPLAINTS["unreachable"].values(), ids=COMPLAINTS["unreachable"])
-def test_an_unreachable_host_is_recognized(output: str) -> None:
-    assert run("sh", str(BUILD / "git-unreachable.sh"), stdin=output).returncode == 0
-
-
-@pytest.mark.parametrize("output", COMPLAINTS["reached"].values(), ids=COMPLAINTS["reached"])
-def test_a_host_that_responded_is_not_treated_as_unreachable(output: str) -> None:
-    assert run("sh", str(BUILD / "git-unreachable.sh"), stdin=output).returncode == 1
 
 
 # ---- choosing the DLedger version ---------------------------------------------
@@ -43,30 +28,6 @@ def in_common(script: str, tmp_path: Path, **env: str) -> CompletedProcess[str]:
     """Runs a line of shell with the build's functions loaded."""
     env = {"RMQKIT_TMP": str(tmp_path), "HOME": str(tmp_path), **env}
     return run("sh", "-euc", f". {BUILD}/common.sh; . {BUILD}/git-sources.sh; {script}", env=env)
-
-
-@pytest.mark.parametrize(
-    ("asked", "release"),
-    [
-        ("store_with_dledger", "4.5.1"),
-        ("4.9.8", "4.9.8"),
-        ("develop", "develop"),
-        ("my_store_with_dledger", "my_store_with_dledger"),
-    ],
-)
-def test_only_the_default_branch_has_a_fallback_release(tmp_path: Path, asked: str, release: str) -> None:
-    assert in_common(f"release_line {asked}", tmp_path).stdout == release + "\n"
-
-
-def test_the_default_repositories_match_the_dockerfile(tmp_path: Path) -> None:
-    """Any other repository counts as chosen by the user, and the build does not fall back to a release."""
-    known = in_common('echo "$DEFAULT_ROCKETMQ_URL" "$DEFAULT_REF" "$DEFAULT_DLEDGER_URL"', tmp_path).stdout.split()
-    lines = (IMAGE / "Dockerfile").read_text().splitlines()
-    names = ("ROCKETMQ_URL", "ROCKETMQ_REF", "DLEDGER_URL")
-    assert [line for line in lines if line.startswith(tuple(f"ARG {name}=" for name in names))] == [
-        f"ARG {name}={value}" for name, value in zip(names, known, strict=True)
-    ]
-    assert "ARG DLEDGER_REF=" in lines
 
 
 DLEDGER_INLINE = """<dependencies><dependency>
@@ -158,7 +119,7 @@ def test_the_dledger_ref_is_the_tag_or_else_the_commit_of_that_version(
     tmp_path: Path, dledger_repository: Path, version: str, ref: str | None
 ) -> None:
     url = f"file://{dledger_repository}"
-    done = in_common(f'git_lists "$DLEDGER_URL"; dledger_ref_for {version}', tmp_path, DLEDGER_URL=url)
+    done = in_common(f'git_list "$DLEDGER_URL"; dledger_ref_for {version}', tmp_path, DLEDGER_URL=url)
     assert done.returncode == 0, done.stderr
     if ref is None:
         assert done.stdout == ""
@@ -166,6 +127,15 @@ def test_the_dledger_ref_is_the_tag_or_else_the_commit_of_that_version(
         resolve = ("git", "-C", str(dledger_repository), "rev-parse")
         got = run(*resolve, f"{done.stdout.strip()}^{{commit}}").stdout
         assert got == run(*resolve, f"{ref}^{{commit}}").stdout
+
+
+def test_a_dledger_version_is_also_found_on_a_release_branch(tmp_path: Path) -> None:
+    repository = tmp_path / "dledger"
+    commit(repository, {"pom.xml": POM.format(version="0.1-SNAPSHOT")}, branch="master")
+    commit(repository, {"pom.xml": POM.format(version="0.1")}, branch="release/0.1")
+    run("git", "checkout", "master", cwd=repository)
+    done = in_common('git_list "$DLEDGER_URL"; dledger_ref_for 0.1', tmp_path, DLEDGER_URL=f"file://{repository}")
+    assert done.stdout == run("git", "rev-parse", "release/0.1", cwd=repository).stdout
 
 
 class QuietFiles(SimpleHTTPRequestHandler):
@@ -198,7 +168,8 @@ def test_a_branch_a_tag_and_a_bare_commit_are_checked_out(
 
 
 def test_an_unknown_ref_lists_the_existing_ones(tmp_path: Path, dledger_repository: Path) -> None:
-    done = in_common(f"git_take file://{dledger_repository} no_such_ref {tmp_path}/out", tmp_path)
+    url = f"file://{dledger_repository}"
+    done = in_common(f"git_list {url}; git_take {url} no_such_ref {tmp_path}/out", tmp_path)
     assert done.returncode != 0
     assert "no branch, tag or commit 'no_such_ref'" in done.stderr
     assert "branches there: master" in done.stderr

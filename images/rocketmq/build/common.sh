@@ -19,6 +19,18 @@ die() {
     exit 1
 }
 
+# before_deadline COMMAND...: runs a program, and stops it at $DEADLINE (seconds since the epoch), if that is set.
+# With --foreground, the program stays in the process group that is stopped when a build is interrupted.
+before_deadline() {
+    [ -n "${DEADLINE:-}" ] || { "$@"; return; }
+    left_s=$((DEADLINE - $(date +%s)))
+    [ "$left_s" -gt 0 ] && timeout --foreground --kill-after 5 "$left_s" "$@"
+}
+
+# remove_installed: removes what a build installs in Maven's repository, which is kept as a cache of downloads. Another
+# version would find this one's DLedger there, or RocketMQ modules of an older commit.
+remove_installed() { rm -rf "$RMQKIT_M2/io/openmessaging/storage" "$RMQKIT_M2/org/apache/rocketmq"; }
+
 # use_ca_bundle: makes git, curl and Java trust the CA bundle of the secret ca_bundle in addition to what they trust.
 use_ca_bundle() {
     [ -s "$RMQKIT_SECRETS/ca_bundle" ] || return 0
@@ -74,13 +86,20 @@ MVN_NETWORK="-Daether.connector.connectTimeout=20000 -Daether.connector.requestT
     -Daether.connector.http.retryHandler.count=3 -Dmaven.wagon.rto=60000 -Dmaven.wagon.http.retryHandler.count=3
     -Dmaven.wagon.httpconnectionManager.ttlSeconds=25"
 
-# mvn_quiet LOG ARGS...: Maven with rmqkit's local repository. The whole output goes to LOG; the build shows which
-# module it is at, and the last lines if it fails. A failed download is tried once more: what came stays in the cache.
+# mvn_quiet LOG ARGS...: Maven with rmqkit's local repository. The whole output goes to LOG; the build shows only which
+# module it is at. A failed download is tried once more: what came stays in the cache.
 mvn_quiet() {
     mvn_once "$@" && return 0
     grep -Eq 'Could not transfer artifact|Read timed out|Connection reset|Premature end of' "$1" || return 1
     say "a download failed; once more"
     mvn_once "$@"
+}
+
+# mvn_failed WHAT LOG: ends the build with Maven's errors.
+mvn_failed() {
+    without_users "$(grep '^\[ERROR\]' "$2")" >&2
+    cause=$(sed -n '/COMPILATION ERROR/d; s/^\[ERROR\] *//p' "$2" | sed 's:^/[^ ]*/::' | grep -m 1 . | cut -c1-200)
+    die "$1 does not build${cause:+: $cause}" "the last lines of Maven's output:" "$(tail -n 40 "$2")"
 }
 
 # A build is too short for the JVM's optimizing compiler, which took more processor time than Maven itself. The user's
@@ -93,8 +112,9 @@ mvn_once() {
     shift
     rm -f "$RMQKIT_TMP/mvn.failed"
     # shellcheck disable=SC2086  # MVN_SETTINGS is two words or none, MVN_NETWORK several
-    { mvn -B -ntp $MVN_SETTINGS $MVN_NETWORK -Dmaven.repo.local="$RMQKIT_M2" "$@" 2>&1 || touch "$RMQKIT_TMP/mvn.failed"; } |
-        tee "$mvn_log" | grep --line-buffered -E '^\[INFO\] Building [^j]|^\[INFO\] (Total time|BUILD)|^\[ERROR\]' || true
+    { before_deadline mvn -B -ntp $MVN_SETTINGS $MVN_NETWORK -Dmaven.repo.local="$RMQKIT_M2" "$@" 2>&1 ||
+        touch "$RMQKIT_TMP/mvn.failed"; } |
+        tee "$mvn_log" | grep --line-buffered -E '^\[INFO\] Building [^j]|^\[INFO\] (Total time|BUILD)' || true
     [ ! -e "$RMQKIT_TMP/mvn.failed" ]
 }
 
@@ -106,6 +126,7 @@ dledger_wanted() {
         found=$(tr -d '\n\r' <"$pom" | sed 's/<dependency>/\n&/g' |
             sed -n 's:.*<artifactId>dledger</artifactId>[[:space:]]*<version>\([^<]*\)</version>.*:\1:p' | head -n 1)
         [ -n "$found" ] || continue
+        # shellcheck disable=SC2016  # Maven's notation for a property
         case "$found" in
             '${'*'}')
                 name=${found#??}

@@ -1,18 +1,30 @@
 #!/bin/sh
-# Builds /src/dledger and /src/rocketmq by Maven and leaves the distribution in /out/rocketmq. Published jars (/src/jars) are
-# only copied there.
+# Builds /src/dledger and /src/rocketmq by Maven and leaves the distribution in /out/rocketmq. Published jars (/src/jars)
+# and a distribution that fetch.sh has built already (/src/built) are only copied there.
 # Proves that the DLedger jar in it is the one built here: the two builds are joined only by a local Maven repository,
 # and a version that differs by one digit would bring Maven Central's jar in silence.
 set -eu
+# shellcheck source-path=SCRIPTDIR source=common.sh
 . "${RMQKIT_ROOT:-}"/rmqkit/build/common.sh
 NOTES=$ROOT/out/build.env
 mkdir -p "$ROOT"/out "$RMQKIT_TMP"
+if [ -d "$ROOT"/src/built ]; then
+    cp -a "$ROOT"/src/built/. "$ROOT"/out/
+    exit
+fi
 : >"$NOTES"
 wanted=$(cat "$ROOT"/src/dledger.wanted) kind=$(cat "$ROOT"/src/dledger.kind)
 sum() { sha256sum "$1" | cut -d' ' -f1; }
 
+take_distribution() { # DIR
+    cp -a "$1" "$ROOT"/out/rocketmq
+    sh "$ROOT"/rmqkit/build/logs-utc-stdout.sh "$ROOT"/out/rocketmq/conf
+    # Readable for any uid, whatever the umask of a checkout was. (Here: in the runtime stage it would copy every jar.)
+    chmod -R a+rX "$ROOT"/out/rocketmq
+}
+
 if [ -d "$ROOT"/src/jars ]; then
-    cp -a "$ROOT"/src/jars "$ROOT"/out/rocketmq
+    take_distribution "$ROOT"/src/jars
     broker=$(basename "$ROOT"/out/rocketmq/lib/rocketmq-broker-*.jar .jar)
     note rocketmq_version "${broker#rocketmq-broker-}"
     note dledger_version "$wanted"
@@ -22,22 +34,17 @@ fi
 
 use_ca_bundle
 use_maven_settings
-own="$RMQKIT_M2/io/openmessaging/storage $RMQKIT_M2/org/apache/rocketmq"
-# The cache keeps downloads from build to build. What a build *installs* there must not outlive it: another version
-# would find this one's DLedger, or RocketMQ modules of an older commit.
-# shellcheck disable=SC2086
-rm -rf $own
-
+remove_installed
+# Signatures and the checks of upstream's CI do not change the jars. Their old plugins fail on newer JDKs, and DLedger's
+# sources jar lacks the style file.
+skip="-Dgpg.skip=true -Dspotbugs.skip=true -Dcheckstyle.skip=true -Djacoco.skip=true"
 started=$(date +%s)
 
 if [ "$kind" != central ]; then
     say "DLedger: mvn clean install -DskipTests"
-    # The published pom signs artifacts (gpg) and names a style file that the sources jar does not have.
-    extra=-Dgpg.skip=true
-    [ "$kind" = git ] || extra="$extra -Dcheckstyle.skip=true"
     # shellcheck disable=SC2086
-    (cd "$ROOT"/src/dledger && mvn_quiet "$ROOT"/out/dledger-build.log clean install -DskipTests $extra) ||
-        die "DLedger does not build" "the last lines of Maven's output:" "$(tail -n 30 "$ROOT"/out/dledger-build.log)"
+    (cd "$ROOT"/src/dledger && mvn_quiet "$ROOT"/out/dledger-build.log clean install -DskipTests $skip) ||
+        mvn_failed DLedger "$ROOT"/out/dledger-build.log
     # The jar without classifier, wherever the module lies (older: the root; later: dledger/).
     built=$(find "$ROOT"/src/dledger -path '*/target/dledger-[0-9]*.jar' ! -name '*-sources.jar' ! -name '*-javadoc.jar' \
         ! -name '*-with-dependencies.jar' ! -name '*-tests.jar' | head -n 1)
@@ -51,15 +58,13 @@ if [ "$kind" != central ]; then
 fi
 
 say "RocketMQ: mvn -Prelease-all -DskipTests clean install -U"
-# The checks of RocketMQ's own CI do not change the jars, and spotbugs does not finish on every JDK 8.
-skip="-Dspotbugs.skip=true -Dcheckstyle.skip=true -Djacoco.skip=true"
 # shellcheck disable=SC2086
 (cd "$ROOT"/src/rocketmq && mvn_quiet "$ROOT"/out/rocketmq-build.log -Prelease-all -DskipTests clean install -U $skip) ||
-    die "RocketMQ does not build" "the last lines of Maven's output:" "$(tail -n 40 "$ROOT"/out/rocketmq-build.log)"
+    mvn_failed RocketMQ "$ROOT"/out/rocketmq-build.log
 
 broker=$(find "$ROOT"/src/rocketmq/distribution/target -path '*/lib/rocketmq-broker-*.jar' | head -n 1)
 [ -n "$broker" ] || die "RocketMQ built, but distribution/target holds no lib/rocketmq-broker-*.jar" \
-    "was the profile release-all renamed? found: $(cd "$ROOT"/src/rocketmq/distribution && ls target 2>/dev/null | tr '\n' ' ')"
+    "was the profile release-all renamed? found: $(cd "$ROOT"/src/rocketmq/distribution && echo target/*)"
 version=$(basename "$broker" .jar)
 note rocketmq_version "${version#rocketmq-broker-}"
 
@@ -73,11 +78,7 @@ note dledger_version "$wanted"
 note dledger_jar "sha256:$(sum "$shipped")"
 note build_jdk "$(java -version 2>&1 | sed -n 's/.*version "\([^"]*\)".*/\1/p' | head -n 1)"
 
-mkdir -p "$ROOT"/out/rocketmq
-cp -a "$(dirname "$broker")/../." "$ROOT"/out/rocketmq/
-# Readable for any uid, whatever the umask of a checkout was. (Here: in the runtime stage it would copy every jar.)
-chmod -R a+rX "$ROOT"/out/rocketmq
-# shellcheck disable=SC2086
-rm -rf $own
+take_distribution "$(dirname "$(dirname "$broker")")"
+remove_installed
 note build_seconds "$(($(date +%s) - started))"
 say "built in $(($(date +%s) - started)) s: RocketMQ ${version#rocketmq-broker-} with DLedger $wanted ($kind)"

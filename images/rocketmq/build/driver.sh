@@ -3,6 +3,7 @@
 # the broker launcher (/out/driver/launcher.jar). RMQKIT_PROGRAMS selects some of them.
 # If one does not compile, the build continues, and BUILD-INFO.json says what is missing.
 set -eu
+# shellcheck source-path=SCRIPTDIR source=common.sh
 . "${RMQKIT_ROOT:-}"/rmqkit/build/common.sh
 NOTES=$ROOT/out/driver/driver.env
 mkdir -p "$ROOT"/out/driver

@@ -1,11 +1,17 @@
 #!/bin/sh
 # Puts the sources into /src: /src/rocketmq, and /src/dledger if the sources of DLedger are available.
-# The build argument SOURCE selects them. $NOTES (key=value) records the choice for the image's BUILD-INFO.json.
+# choose-source.sh selects them. $NOTES (key=value) records the choice for the image's BUILD-INFO.json.
+# The default branch is also compiled here, into /src/built, because only that shows whether a release must replace it.
+# shellcheck source-path=SCRIPTDIR
 set -eu
+requested_source=${SOURCE:-auto}
+# shellcheck source=common.sh
 . "${RMQKIT_ROOT:-}"/rmqkit/build/common.sh
+# shellcheck source=git-sources.sh
 . "$ROOT"/rmqkit/build/git-sources.sh
+# shellcheck source=choose-source.sh
+. "$ROOT"/rmqkit/build/choose-source.sh
 
-: "${SOURCE:=auto}" "${RELEASE:=4.5.1}" "${ROCKETMQ_URL:?}" "${ROCKETMQ_REF:?}" "${DLEDGER_URL:?}" "${DLEDGER_REF:=}"
 NOTES=$ROOT/meta/source.env
 RMQ_SRC=$ROOT/src/rocketmq DLG_SRC=$ROOT/src/dledger
 mkdir -p "$ROOT"/src "$ROOT"/meta "$RMQKIT_TMP"
@@ -14,6 +20,7 @@ mkdir -p "$ROOT"/src "$ROOT"/meta "$RMQKIT_TMP"
 # ---- git ----------------------------------------------------------------------------------------------------------
 
 take_dledger_from_git() { # WANTED
+    git_list "$DLEDGER_URL"
     ref=$DLEDGER_REF how='as asked for'
     if [ -z "$ref" ]; then
         ref=$(dledger_ref_for "$1")
@@ -38,9 +45,7 @@ take_dledger_from_git() { # WANTED
 }
 
 from_git() {
-    git_lists "$ROCKETMQ_URL" || die "cannot list $ROCKETMQ_URL" "git said: $(last_words "$RMQKIT_TMP/ls-remote.err")" \
-        "is the URL right, and reachable from inside a container? (a proxy, a CA bundle: docs of the image)" \
-        "without git hosting: --build-arg SOURCE=release"
+    git_list "$ROCKETMQ_URL"
     git_take "$ROCKETMQ_URL" "$ROCKETMQ_REF" "$RMQ_SRC"
     note source git
     note rocketmq_ref "$ROCKETMQ_REF"
@@ -48,7 +53,6 @@ from_git() {
     say "RocketMQ $ROCKETMQ_REF, commit $(git -C "$RMQ_SRC" rev-parse --short HEAD)"
     wanted=$(dledger_wanted "$RMQ_SRC")
     [ -n "$wanted" ] || die "$ROCKETMQ_URL at $ROCKETMQ_REF does not use DLedger" "rmqkit needs a ref from 4.5.0 on"
-    git_lists "$DLEDGER_URL" || die "cannot list $DLEDGER_URL" "git said: $(last_words "$RMQKIT_TMP/ls-remote.err")"
     take_dledger_from_git "$wanted"
 }
 
@@ -163,8 +167,6 @@ take_jars() {
 from_release() {
     zip=$RMQKIT_TMP/zip
     say "official source release of RocketMQ $RELEASE, by Maven coordinates"
-    # Download it again, so that the file that is verified does not come from the cache.
-    rm -rf "$RMQKIT_M2/org/apache/rocketmq/rocketmq-all/$RELEASE"
     maven_get STRICT "$zip" "org.apache.rocketmq:rocketmq-all:$RELEASE:zip:source-release" || {
         not_published || die "cannot get the source release of RocketMQ $RELEASE" "$(maven_words)" \
             "behind a company proxy: use the build secrets ca_bundle and maven_settings"
@@ -193,7 +195,7 @@ from_release() {
 from_path() {
     at=$ROOT/checkout
     [ ! -f "$at/rocketmq/pom.xml" ] || at=$ROOT/checkout/rocketmq
-    [ -f "$at/pom.xml" ] && [ -d "$at/distribution" ] || die "SOURCE=path, but checkout/ of the build context does not contain RocketMQ" \
+    { [ -f "$at/pom.xml" ] && [ -d "$at/distribution" ]; } || die "SOURCE=path, but checkout/ of the build context does not contain RocketMQ" \
         "expected: checkout/pom.xml and checkout/distribution/, or both in checkout/rocketmq/" \
         "copy your checkout there (without target/ directories)"
     cp -a "$at" "$RMQ_SRC"
@@ -209,7 +211,6 @@ from_path() {
         note_tree dledger "$DLG_SRC"
         echo git >"$ROOT"/src/dledger.kind
     elif [ -n "$DLEDGER_REF" ]; then
-        git_lists "$DLEDGER_URL" || die "cannot list $DLEDGER_URL" "git said: $(last_words "$RMQKIT_TMP/ls-remote.err")"
         take_dledger_from_git "$wanted"
     else
         take_dledger_sources_jar "$wanted"
@@ -243,45 +244,40 @@ from_image() {
     echo central >"$ROOT"/src/dledger.kind
 }
 
-# ---- auto: a release or git, depending on ROCKETMQ_REF ------------------------------------------------------------
+# ---- the default branch, or else its release ---------------------------------------------------------------------
 
-# why_no_git: prints why git cannot be used, so that a release is used instead. Prints nothing if both repositories can be
-# reached, even if one of them returns an error.
-why_no_git() {
-    if ! command -v git >/dev/null; then
-        echo "there is no git in the PATH"
-        return
-    fi
-    for url in "$ROCKETMQ_URL" "$DLEDGER_URL"; do
-        if ! git_lists "$url" && git_unreachable; then
-            echo "git hosting cannot be reached ($url: $(last_words "$RMQKIT_TMP/ls-remote.err" | tail -n 1 | sed "s/^fatal: //; s/^unable to access '[^']*': //"))"
-            return
-        fi
-    done
+# try_step NAME LIMIT_S SCRIPT: runs a script of the build for the branch. If it fails, returns 1 and sets $reason.
+# The script is a process of its own, because `set -e` has no effect on a function whose failure is handled.
+try_step() {
+    code=0 errors=$RMQKIT_TMP/step.err deadline=$(($(date +%s) + $2))
+    SOURCE=git DEADLINE=$deadline sh "$ROOT/rmqkit/build/$3" 2>"$errors" || code=$?
+    case $code in
+        0) return 0 ;;
+        129 | 130 | 143) exit "$code" ;; # interrupted
+    esac
+    # With this prefix, rmqkit does not take these lines for errors of the whole build.
+    sed "s/^/$ROCKETMQ_REF: /" "$errors"
+    reason=$(sed -n 's/^\[rmqkit\] ERROR: //p' "$errors" | head -n 1)
+    [ -n "$reason" ] || reason="$1 failed: $(tail -n 1 "$errors")"
+    [ "$(date +%s)" -lt "$deadline" ] || reason="$1 took more than $2 s"
+    return 1
 }
 
-# Compose files pass RMQ_VERSION as ROCKETMQ_REF. The result is the same as with `rmqkit build`.
-from_its_name() {
-    if is_version "$ROCKETMQ_REF" && ! repository_named; then
-        RELEASE=$ROCKETMQ_REF
-        from_release
+from_git_or_release() {
+    if try_step fetching "${RMQKIT_FETCH_LIMIT_S:-120}" fetch.sh && try_step compiling "${RMQKIT_COMPILE_LIMIT_S:-900}" compile.sh; then
+        wanted=$(cat "$ROOT"/src/dledger.wanted)
+        mkdir "$ROOT"/src/built
+        mv "$ROOT"/out/rocketmq "$ROOT"/out/build.env "$ROOT"/src/built/
+        rm -rf "$RMQ_SRC" "$DLG_SRC" "$ROOT"/out/*
         return
     fi
-    why=$(why_no_git)
-    if [ -z "$why" ]; then
-        from_git
-        return
-    fi
-    ! repository_named || die "$why, and no release can replace $ROCKETMQ_REF, because a repository or a ref of DLedger was named" \
-        "is the URL right, and can containers reach it? (for a proxy or a CA bundle, see the README of the image)" \
-        "to build an official release, set neither ROCKETMQ_URL nor DLEDGER_URL nor DLEDGER_REF"
-    [ "$ROCKETMQ_REF" = "$DEFAULT_REF" ] || die "$why, and no release can replace $ROCKETMQ_REF" \
-        "build it where git hosting can be reached, or from a checkout (SOURCE=path)" \
-        "releases such as 4.9.8 do not need git"
-    RELEASE=$(release_line "$RELEASE")
-    why="$why; building the source release $RELEASE instead"
-    say "NOTE: $why"
-    note note "$why"
+    rm -rf "$ROOT"/src/* "$ROOT"/out/*
+    remove_installed
+    : >"$NOTES"
+    RELEASE=$FALLBACK_RELEASE
+    message="using release $RELEASE instead of the branch $ROCKETMQ_REF: $reason"
+    say "WARNING: $message"
+    note note "$message"
     from_release
 }
 
@@ -289,15 +285,16 @@ from_its_name() {
 
 use_ca_bundle
 use_maven_settings
-note requested_source "$SOURCE"
+# Downloads are verified, so they must not come from the cache.
+remove_installed
 case "$SOURCE" in
-    git) from_git ;;
+    git) if [ -n "$FALLBACK_RELEASE" ]; then from_git_or_release; else from_git; fi ;;
     release) from_release ;;
     path) from_path ;;
     image) from_image ;;
-    auto) from_its_name ;;
     *) die "SOURCE=$SOURCE is none of: auto, git, release, path, image" ;;
 esac
+note requested_source "$requested_source"
 # Remove everything that differs between two downloads of the same sources, so that Docker can cache the next stage: .git
 # (the notes contain the commits), owners and modes.
 rm -rf "$RMQ_SRC/.git" "$DLG_SRC/.git"

@@ -8,6 +8,7 @@
 # start and change (PlainPermissionManager.load).
 set -eu
 conf=$1
+# shellcheck disable=SC2016  # $1 is logback's, not the shell's
 message='%replace(%m){"(plain acl conf data is :).*", "$1 ***"}'
 for file in "$conf"/logback_*.xml "$conf"/rmq.*.logback.xml; do
     [ -f "$file" ] || continue

@@ -148,7 +148,12 @@ def build_if_missing(settings: Settings, *, backend: Backend, say: Callable[[str
     version = settings.version
     if settings.build == BUILD_NEVER or backend.is_built(version):
         return
-    request = BuildRequest(version=version, ca_bundle=settings.ca_bundle, maven_settings=settings.maven_settings)
+    request = BuildRequest(
+        version=version,
+        fallback=settings.fallback,
+        ca_bundle=settings.ca_bundle,
+        maven_settings=settings.maven_settings,
+    )
     if backend.supports(Feature.CONTAINERS):
         request = replace(request, build_image=settings.build_image, runtime_image=settings.runtime_image)
     say(f"RocketMQ {version} is not built yet: this takes up to three minutes")

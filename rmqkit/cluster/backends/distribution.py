@@ -37,11 +37,11 @@ from rmqkit.cluster.backends.java import Java, pick_java, required_java, without
 from rmqkit.cluster.build import (
     DISK_FULL,
     NO_REPOSITORY,
-    REPOSITORIES,
     BuildInfo,
     BuildLog,
     BuildRequest,
     OnLine,
+    Sources,
     build_failure,
     check_git_ref,
     dockerfile_defaults,
@@ -54,10 +54,8 @@ from rmqkit.cluster.locks import take_lock
 from rmqkit.cluster.ownership import Owner
 from rmqkit.errors import DistributionError, ImageError, MachineError, UsageError
 from rmqkit.resources import images_dir, replacing, temp_prefix
-from rmqkit.settings import DEFAULT_VERSION
 from rmqkit.signals import run_lines, signals_deferred
 from rmqkit.spec.versions import NO_SOURCE_RELEASE
-from rmqkit.spec.versions import release as release_number
 
 FORMAT: Final = "v1"
 """The version of the cache's layout."""
@@ -198,7 +196,6 @@ def publish(cache: Cache, version: str, folder: Path) -> Distribution:
 BUILT_FROM_FILE: Final = "BUILT-FROM"
 MIN_FREE_BYTES: Final = 32 << 20
 """If a build fails with less free space than this, the full disk is reported as the reason."""
-_IMAGE_OPTIONS = ("build_image", "runtime_image", "network", "tag")
 
 
 def build_distribution(
@@ -218,23 +215,15 @@ def build_distribution(
     or git is missing or the build fails. A failed build changes nothing, and the error names a file with its whole
     output.
     """
-    for name in _IMAGE_OPTIONS:
-        if getattr(request, name):
-            raise UsageError(
-                f"--{name.replace('_', '-')} only applies to Docker images",
-                hint="leave it out, or use --backend docker",
-            )
-    if request.from_image:
-        raise UsageError(f"version {request.version} needs Docker", hint="use --backend docker")
-    arguments = request.arguments()
-    if arguments["SOURCE"] == "auto" and release_number(arguments["ROCKETMQ_REF"]) and not _needs_git(arguments):
-        arguments |= {"SOURCE": "release", "RELEASE": arguments["ROCKETMQ_REF"]}  # as in fetch.sh
-    published, note = _release_from_jars(arguments, javas)
-    java = pick_java(javas, required_java(request.version, published or _release_of(arguments)), build=not published)
+    _refuse_image_options(request)
+    sources = request.sources()
+    published, note = _release_from_jars(sources, javas)
+    required = required_java(request.version, published or (sources.release if sources.kind == "release" else ""))
+    java = pick_java(javas, required, build=not published)
     maven = "" if published else _find_program("mvn", "apt-get install maven")
-    if not published and _needs_git(arguments):
+    if sources.kind == "git" and not sources.fallback:
         _find_program("git", "apt-get install git")
-    key = _cache_key(request, {**arguments, "JARS": published}, java)
+    key = _cache_key(request, {**request.arguments(), "JARS": published}, java)
     waiting = "[rmqkit] waiting for another process that is building"
     with disk_errors(cache.root), cache.locked(on_wait=lambda: on_line(waiting)):
         _remove(cache.staging)  # left by a killed build
@@ -246,30 +235,47 @@ def build_distribution(
         check_git_ref(request)
         cache.downloads.mkdir(exist_ok=True)
         try:
+            if not published:
+                try:
+                    folder = _from_source(request, cache=cache, java=java, maven=maven, on_line=on_line)
+                except DistributionError as error:
+                    if not sources.fallback:
+                        raise
+                    # The release has failed too, so this machine's JDK or Maven is probably the cause.
+                    published, note = sources.fallback, _jars_note(sources, error.what)
             if published:
                 folder = _from_jars(published, request, note=note, cache=cache, java=java, on_line=on_line)
-            else:
-                folder = _from_source(request, arguments, cache=cache, java=java, maven=maven, on_line=on_line)
             (folder / BUILT_FROM_FILE).write_text(f"{key}\n", encoding="ascii")
             return publish(cache, request.version, folder)
         finally:
             _remove(cache.staging)
 
 
-def _release_from_jars(arguments: Mapping[str, str], javas: Sequence[Java]) -> tuple[str, str]:
+def _refuse_image_options(request: BuildRequest) -> None:
+    for name in ("build_image", "runtime_image", "network", "tag"):
+        if getattr(request, name):
+            raise UsageError(
+                f"--{name.replace('_', '-')} only applies to Docker images",
+                hint="leave it out, or use --backend docker",
+            )
+    if request.from_image:
+        raise UsageError(f"version {request.version} needs Docker", hint="use --backend docker")
+
+
+def _release_from_jars(sources: Sources, javas: Sequence[Java]) -> tuple[str, str]:
     """Return the release whose published jars are used instead of its sources, or "", and a note if it needs one.
 
     Some releases have no sources. Others are used as jars if this machine cannot build them.
     """
-    release = _release_of(arguments)
-    if release in NO_SOURCE_RELEASE:
-        return release, ""
-    if shutil.which("mvn") and any(java.jdk for java in javas):
+    release = sources.release if sources.kind == "release" else sources.fallback
+    has_jdk = any(not required_java(release).unsupported_reason(java, build=True) for java in javas)
+    if not jar_list(release).is_file() or (has_jdk and shutil.which("mvn") and release not in NO_SOURCE_RELEASE):
         return "", ""
-    if arguments["SOURCE"] == "auto" and not _needs_git(arguments):
-        release = dockerfile_defaults()["RELEASE"]
-        return release, f"building the branch needs a JDK and Maven; using the published jars of release {release}"
-    return (release if jar_list(release).is_file() else ""), ""
+    return release, sources.fallback and _jars_note(sources, "building it needs Maven and a suitable JDK")
+
+
+def _jars_note(sources: Sources, reason: str) -> str:
+    return f"using the published jars of release {sources.fallback} instead of the branch {sources.ref}: {reason}"
 
 
 def _from_jars(release: str, request: BuildRequest, *, note: str, cache: Cache, java: Java, on_line: OnLine) -> Path:
@@ -330,23 +336,6 @@ def _built_before(cache: Cache, request: BuildRequest, key: str) -> Distribution
     return distribution if built_from.is_file() and built_from.read_text(encoding="ascii").strip() == key else None
 
 
-def _release_of(arguments: Mapping[str, str]) -> str:
-    return arguments.get("RELEASE", "") if arguments["SOURCE"] == "release" else ""
-
-
-def _needs_git(arguments: Mapping[str, str]) -> bool:
-    """Return whether the build needs git.
-
-    A release number is downloaded as a release, and the default version can fall back to one (``fetch.sh``), unless a
-    repository or a ref of DLedger is given.
-    """
-    if arguments["SOURCE"] != "auto":
-        return arguments["SOURCE"] == "git"
-    defaults, ref = dockerfile_defaults(), arguments["ROCKETMQ_REF"]
-    named = (arguments.get(name, defaults[name]) != defaults[name] for name in REPOSITORIES)
-    return any(named) or not (ref == DEFAULT_VERSION or release_number(ref))
-
-
 def _find_program(name: str, fix: str) -> str:
     path = shutil.which(name)
     if path is None:
@@ -363,9 +352,7 @@ def _remove(folder: Path) -> None:
         shutil.rmtree(folder, ignore_errors=True)
 
 
-def _from_source(
-    request: BuildRequest, arguments: Mapping[str, str], *, cache: Cache, java: Java, maven: str, on_line: OnLine
-) -> Path:
+def _from_source(request: BuildRequest, *, cache: Cache, java: Java, maven: str, on_line: OnLine) -> Path:
     """Make the folder of a distribution from source, below a folder with the same layout as the image's build."""
     staging = cache.staging
     staging.mkdir(mode=0o700)  # Maven's settings may contain the password of a proxy
@@ -396,7 +383,7 @@ def _from_source(
         environment = {
             **os.environ,
             **dockerfile_defaults(),
-            **arguments,
+            **request.arguments(),
             "JAVA_HOME": str(java.home),
             "PATH": os.pathsep.join([f"{root}/bin", str(java.home / "bin"), os.environ.get("PATH", os.defpath)]),
             "RMQKIT_ROOT": str(root),
@@ -431,7 +418,6 @@ def _collect(staging: Path, version: str, *, environment: Mapping[str, str]) -> 
     own = staging / "meta" / "own.env"
     own.write_text(f"version={version}\n", encoding="utf-8")
     notes = [staging / "meta" / "source.env", out / "build.env", out / "driver" / "driver.env", own]
-    _run_script("logs-utc-stdout.sh", folder / "rocketmq" / "conf", environment=environment)
     text = _run_script("build-info.sh", *(note for note in notes if note.is_file()), environment=environment)
     (folder / INFO_FILE).write_text(text, encoding="utf-8")
     return folder

@@ -22,10 +22,12 @@ from rmqkit.cluster.backends.process import ProcessBackend
 from rmqkit.cluster.build import BuildInfo, build_progress
 from rmqkit.settings import Settings
 
-NOTE = "git hosting cannot be reached (Could not resolve host); building the source release 4.5.1 instead"
+NOTE = "using release 4.5.1 instead of the branch store_with_dledger: there is no git in the PATH"
+STEP = "official source release of RocketMQ 4.5.1"
 LINES = [
     "#11 [fetch 3/3] RUN /rmqkit/build/fetch.sh",
-    f"#11 1.204 [rmqkit] {NOTE}",
+    f"#11 1.204 [rmqkit] WARNING: {NOTE}",
+    f"#11 1.205 [rmqkit] {STEP}",
     "#11 2.001 Downloading something",
     "#14 CACHED",
     '#15 0.1 + echo "[rmqkit] an echoed command"',
@@ -61,13 +63,13 @@ def built(monkeypatch: pytest.MonkeyPatch) -> Callable[[list[str], str], None]:
     return prepare
 
 
-def test_a_fallback_to_a_release_is_reported(
+def test_a_fallback_to_a_release_is_reported_once(
     built: Callable[[list[str], str], None], capsys: pytest.CaptureFixture[str]
 ) -> None:
     built(LINES, NOTE)
     assert main(["build"]) == 0
     out, err = capsys.readouterr()
-    assert err.splitlines()[1:] == [f"  {NOTE}"]
+    assert err.splitlines()[1:] == [f"  {STEP}"]
     assert out.splitlines()[1] == f"note: {NOTE}"
 
 
@@ -81,7 +83,7 @@ def test_a_missing_image_is_built_unless_turned_off(
     build_if_missing(Settings(version="5.3.2"), backend=engine, say=say)
     first, second, last = capsys.readouterr().err.splitlines()
     assert first.startswith("RocketMQ 5.3.2 is not built yet")
-    assert second == f"  {NOTE}"
+    assert second == f"  {STEP}"
     assert "(built in 0 s)" in last
     build_if_missing(Settings(version="5.3.2", build="never"), backend=engine, say=say)
     assert capsys.readouterr().err == ""

@@ -5,16 +5,22 @@ These tests use a fake Maven. The cluster tests cover the result of a real build
 
 from __future__ import annotations
 
+import functools
 import hashlib
 import os
+import signal
+import socket
+import struct
 import subprocess
 import sys
 import threading
 import zipfile
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
+from git_host import BRANCH, WARNING, make_repositories, redirect
 from process_parts import fake_java
 
 from rmqkit.cluster.backends import distribution
@@ -38,6 +44,7 @@ for word; do
 done
 case "$*" in
     *dependency:copy*)
+        [ ! -d "$repository/io/openmessaging/storage" ] || { echo "[ERROR] not the published DLedger"; exit 1; }
         mkdir -p "$into"
         if grep -q zip.sha512 "$wanted"; then echo 'Could not find artifact'; exit 1; fi
         if grep -q '>dledger<' "$wanted"; then echo 'Could not find artifact'; exit 1; fi
@@ -48,12 +55,13 @@ case "$*" in
         sha1sum "$SOURCES" >"$kept/rocketmq-all-$version-source-release.zip.sha1"
         ;;
     *-Prelease-all*)
+        [ ! -f src/main/java/Broken.java ] || eval "$MVN_ON_BRANCH"
         [ -z "$MVN_FAILS" ] || { echo "[ERROR] $MVN_FAILS"; exit 1; }
         [ -z "$MVN_HANGS" ] || { echo "[ERROR] hanging"; sleep 600 & echo $! >"$MVN_HANGS"; wait; }
         lib=distribution/target/rocketmq-4.9.8/rocketmq-4.9.8
         mkdir -p $lib/lib $lib/conf
         echo broker >$lib/lib/rocketmq-broker-4.9.8.jar
-        echo dledger >$lib/lib/dledger-0.3.1.2.jar
+        echo dledger >$lib/lib/dledger-0.1.jar
         cat >$lib/conf/logback_broker.xml <<XML
 <configuration>
     <root>
@@ -61,6 +69,10 @@ case "$*" in
     </root>
 </configuration>
 XML
+        ;;
+    *install*)
+        mkdir -p target "$repository/io/openmessaging/storage"
+        echo dledger >target/dledger-0.1.jar
         ;;
 esac
 exit 0
@@ -83,7 +95,7 @@ def machine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Callable[..., tu
         packed.writestr("rocketmq-all-4.9.8/distribution/pom.xml", "<project/>")
         packed.writestr(
             "rocketmq-all-4.9.8/store/pom.xml",
-            "<project><dependency><artifactId>dledger</artifactId><version>0.3.1.2</version></dependency></project>",
+            "<project><dependency><artifactId>dledger</artifactId><version>0.1</version></dependency></project>",
         )
     tools.mkdir()
     (tools / "mvn").write_text(MAVEN)
@@ -97,6 +109,7 @@ def machine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Callable[..., tu
     for name in ("MVN_FAILS", "MVN_HANGS", "SSL_CERT_FILE", "http_proxy", "https_proxy", "HTTP_PROXY", "HTTPS_PROXY"):
         monkeypatch.setenv(name, "")
 
+    @functools.cache
     def prepared(version: str = "17.0.15", *, cache: str = "my cache") -> tuple[Java, Cache]:
         java = fake_java(tmp_path / f"jdk {version}", version, program="#!/bin/sh\nexit 0\n")
         (java.home / "bin" / "jar").write_text(JAR)
@@ -178,12 +191,11 @@ def test_a_full_disk_is_reported(machine: Machine, monkeypatch: pytest.MonkeyPat
 BUILDS = """
 import sys
 from pathlib import Path
-from rmqkit.cluster.backends.distribution import build_distribution
-from rmqkit.cluster.backends.distribution import Cache
-from rmqkit.cluster.backends.docker import BuildRequest
+from rmqkit.cluster.backends.distribution import Cache, build_distribution
+from rmqkit.cluster.build import BuildRequest
 from rmqkit.cluster.backends.java import find_javas
 build_distribution(
-    BuildRequest(version="4.9.8"), cache=Cache(Path(sys.argv[1])), javas=find_javas(Path(sys.argv[2]))
+    BuildRequest(version=sys.argv[3]), cache=Cache(Path(sys.argv[1])), javas=find_javas(Path(sys.argv[2]))
 )
 """
 
@@ -194,7 +206,7 @@ def test_a_killed_build_stops_maven_and_the_next_build_cleans_up(
     java, cache = machine()
     hanging = tmp_path / "hanging"
     monkeypatch.setenv("MVN_HANGS", str(hanging))
-    with subprocess.Popen([sys.executable, "-c", BUILDS, str(cache.root), str(java.home)]) as process:
+    with subprocess.Popen([sys.executable, "-c", BUILDS, str(cache.root), str(java.home), "4.9.8"]) as process:
         wait_until(lambda: hanging.is_file() or Pending("not yet"), label="Maven hangs", timeout_s=60)
         wait_until(lambda: hanging.read_text().strip() or Pending("not yet"), label="its number is there", timeout_s=60)
         process.kill()
@@ -232,16 +244,22 @@ def test_concurrent_builds_run_one_after_the_other(machine: Machine) -> None:
     assert {find_distribution(cache, version).version for version in output} == {"4.9.8", "other"}
 
 
+WRITES_A_CLASS = 'until [ "$1" = -d ]; do shift; done; : >"$2/Launcher.class"'
+
+
 @pytest.mark.parametrize(
-    ("version", "compiler", "note"),
+    ("version", "javas", "compiler", "note"),
     [
-        ("4.9.7", 'until [ "$1" = -d ]; do shift; done; : >"$2/Launcher.class"', ""),
-        ("store_with_dledger", "echo '1. ERROR in Launcher.java' >&2; exit 1", "published jars of release 4.5.1"),
+        ("4.9.7", {"8": False}, WRITES_A_CLASS, ""),
+        (BRANCH, {"8": False}, "echo '1. ERROR in Launcher.java' >&2; exit 1", "needs Maven and a suitable JDK"),
+        (BRANCH, {"25": True, "21": False}, WRITES_A_CLASS, "needs Maven and a suitable JDK"),
+        (BRANCH, {"21": True}, WRITES_A_CLASS, f"building RocketMQ {BRANCH} failed; the whole log"),
     ],
-    ids=["no sources", "no JDK, and the launcher does not compile"],
+    ids=["no sources", "no JDK, and the launcher does not compile", "the JDK is too new", "nothing compiles"],
 )
-def test_a_distribution_is_made_of_published_jars_without_a_jdk(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, version: str, compiler: str, note: str
+@pytest.mark.usefixtures("machine", "host")
+def test_a_distribution_is_made_of_published_jars_if_it_cannot_be_compiled(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, version: str, javas: dict[str, bool], compiler: str, note: str
 ) -> None:
     """All files are in the cache already, so nothing is downloaded."""
     cache, listed = Cache(tmp_path / "cache"), []
@@ -255,13 +273,16 @@ def test_a_distribution_is_made_of_published_jars_without_a_jdk(
     monkeypatch.setenv("HOME", str(tmp_path))
     monkeypatch.setattr(distribution, "jar_list", lambda _release: tmp_path / "list")
     monkeypatch.setattr(distribution, "COMPILER", listed[1])
-    java = fake_java(tmp_path / "jre", "1.8.0", program=f"#!/bin/sh\n{compiler}\n", jdk=False)
-    made = build_distribution(BuildRequest(version=version), cache=cache, javas=[java])
+    monkeypatch.setenv("MVN_FAILS", "COMPILATION ERROR")
+    program = f"#!/bin/sh\n{compiler}\n"
+    installed = [fake_java(tmp_path / number, number, program=program, jdk=jdk) for number, jdk in javas.items()]
+    made = build_distribution(BuildRequest(version=version), cache=cache, javas=installed)
     assert sorted(file.name for file in (made.home / "lib").iterdir()) == ["dledger.jar", "rocketmq-broker.jar"]
     assert "UTC" in (made.home / "conf" / "logback_tools.xml").read_text()
     assert str(made.info).startswith(f"{version}: RocketMQ 4.9.7 from its published jars, DLedger 0.3")
-    if note:
-        assert note in made.info.note
+    assert note in made.info.note
+    assert made.info.note.startswith("using the published jars of release 4.5.1 instead") is bool(note)
+    if compiler != WRITES_A_CLASS:
         with pytest.raises(DistributionError, match=r"launcher: no: 1\. ERROR in Launcher\.java"):
             _ = made.launcher
     else:
@@ -296,31 +317,6 @@ def test_a_missing_maven_git_or_jdk_is_reported_before_the_build(
     assert not cache.root.exists()
 
 
-@pytest.fixture
-def no_git(machine: Machine, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> tuple[Java, Cache]:
-    """A machine with all system tools except git."""
-    few = tmp_path / "few"
-    few.mkdir()
-    for folder in ("/bin", "/usr/bin"):
-        for program in Path(folder).iterdir():
-            if program.name != "git" and not (few / program.name).exists():
-                (few / program.name).symlink_to(program)
-    monkeypatch.setenv("PATH", f"{tmp_path / 'tools'}:{few}")
-    return machine(cache="cache")
-
-
-def test_without_git_the_default_version_falls_back_to_a_release(no_git: tuple[Java, Cache]) -> None:
-    java, cache = no_git
-    lines: list[str] = []
-    made = build_distribution(
-        BuildRequest(version="store_with_dledger"), cache=cache, javas=[java], on_line=lines.append
-    )
-    note = "there is no git in the PATH; building the source release 4.5.1 instead"
-    assert [line for line in lines if "git" in line] == [f"[rmqkit] NOTE: {note}"]
-    assert made.info.note == note
-    assert (made.info.facts["source"], made.info.facts["rocketmq_ref"]) == ("release", "4.5.1")
-
-
 @pytest.mark.parametrize(
     ("last", "hint"),
     [
@@ -337,3 +333,184 @@ def test_a_failure_shows_the_last_lines_and_a_matching_hint(tmp_path: Path, last
     assert len(error.details) <= 10
     assert hint in error.hint
     assert bool(error.hint) is bool(hint)
+
+
+# ---- the default branch, or else its release -------------------------------------------------------------------------
+
+DEFAULT = BuildRequest(version=BRANCH)
+COMPILE_ERROR = """
+echo '[ERROR] COMPILATION ERROR : '
+echo "[ERROR] $PWD/src/main/java/Broken.java:[1,1] class expected"
+exit 1
+"""
+UseHost = Callable[[str], None]
+
+
+@pytest.fixture
+def use_host(monkeypatch: pytest.MonkeyPatch) -> UseHost:
+    def use(base_url: str) -> None:
+        for name, value in redirect(base_url).items():
+            monkeypatch.setenv(name, value)
+
+    return use
+
+
+@pytest.fixture
+def host(tmp_path: Path, use_host: UseHost) -> Path:
+    """The folder of the default repositories. The test creates them."""
+    use_host(f"file://{tmp_path}/host")
+    return tmp_path / "host"
+
+
+def fallback_reason(machine: Machine) -> str:
+    """Build the default version, assert that it is the release and says so once, and return the reason."""
+    java, cache = machine()
+    lines: list[str] = []
+    info = build_distribution(DEFAULT, cache=cache, javas=[java], on_line=lines.append).info
+    assert [line for line in lines if "WARNING" in line] == [f"[rmqkit] WARNING: {info.note}"]
+    assert not [line for line in lines if line.startswith(("[rmqkit] ERROR", "[ERROR]"))]
+    assert (info.version, info.source, info.facts["rocketmq_ref"]) == (BRANCH, "release", "4.5.1")
+    assert not {"rocketmq_commit", "dledger_commit", "dledger_ref"} & set(info.facts)
+    assert info.note.startswith(WARNING)
+    return info.note.removeprefix(WARNING)
+
+
+def test_a_fallback_is_kept_until_a_refresh_builds_the_branch(machine: Machine, host: Path) -> None:
+    assert fallback_reason(machine).startswith("cannot list https://github.com/apache/rocketmq.git: ")
+    java, cache = machine()
+    make_repositories(host)
+    assert build_distribution(DEFAULT, cache=cache, javas=[java]).info.source == "release"
+    made = build_distribution(BuildRequest(version=BRANCH, refresh="now"), cache=cache, javas=[java])
+    facts = made.info.facts
+    assert (facts["requested_source"], facts["source"], facts["dledger_source"]) == ("auto", "git", "git")
+    assert not made.info.note
+    assert (made.home / "conf" / "logback_broker.xml").read_text().count('name="RMQKIT_STDOUT"') == 1
+
+
+@pytest.mark.parametrize(
+    ("repositories", "environment", "reason"),
+    [
+        ({"branch": "develop"}, {}, f"no branch, tag or commit '{BRANCH}' in https://"),
+        ({"dledger": "0.2"}, {}, "RocketMQ needs DLedger 0.1, but https://"),
+        ({}, {"MVN_ON_BRANCH": COMPILE_ERROR}, "RocketMQ does not build: Broken.java:[1,1] class expected"),
+        ({}, {"MVN_ON_BRANCH": "kill -KILL $$"}, "RocketMQ does not build"),
+        ({}, {"MVN_ON_BRANCH": "exit 0"}, "RocketMQ built, but distribution/target holds no "),
+        ({}, {"MVN_ON_BRANCH": "exec sleep 600", "RMQKIT_COMPILE_LIMIT_S": "2"}, "compiling took more than 2 s"),
+    ],
+    ids=["no branch", "no matching DLedger", "compile error", "Maven is killed", "no distribution", "Maven hangs"],
+)
+def test_a_branch_that_cannot_be_built_is_replaced_by_the_release(
+    machine: Machine,
+    host: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    repositories: dict[str, str],
+    environment: dict[str, str],
+    reason: str,
+) -> None:
+    make_repositories(host, **repositories)
+    for name, value in environment.items():
+        monkeypatch.setenv(name, value)
+    assert fallback_reason(machine).startswith(reason)
+
+
+def test_a_failed_download_is_not_reported_as_a_missing_branch(machine: Machine, host: Path) -> None:
+    git = ["git", "-C", str(make_repositories(host) / "rocketmq"), "rev-parse", "HEAD:pom.xml"]
+    blob = subprocess.check_output(git, text=True).strip()
+    (host / "rocketmq/.git/objects" / blob[:2] / blob[2:]).unlink()
+    assert fallback_reason(machine).startswith(f"cannot fetch {BRANCH} from https://")
+
+
+@pytest.fixture
+def server() -> Iterator[socket.socket]:
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        yield listener
+        listener.shutdown(socket.SHUT_RDWR)  # ends accept()
+
+
+@pytest.mark.parametrize(
+    ("status", "reason"),
+    [("401 Unauthorized", "could not read Username"), ("404 Not Found", "not found"), ("", "reset")],
+    ids=["asks for credentials", "no repository", "connection reset"],
+)
+def test_a_host_that_refuses_is_replaced_by_the_release(
+    machine: Machine, use_host: UseHost, server: socket.socket, status: str, reason: str
+) -> None:
+    def answer() -> None:
+        with suppress(OSError):
+            while True:
+                with server.accept()[0] as connection:
+                    connection.recv(65536)
+                    if status:
+                        connection.sendall(f"HTTP/1.0 {status}\r\nWWW-Authenticate: Basic\r\n\r\n".encode())
+                    else:
+                        connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+
+    threading.Thread(target=answer, daemon=True).start()
+    use_host(f"http://127.0.0.1:{server.getsockname()[1]}")
+    assert reason in fallback_reason(machine)
+
+
+def test_a_host_that_hangs_is_given_up_and_git_is_stopped(
+    machine: Machine, use_host: UseHost, server: socket.socket, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    use_host(f"http://127.0.0.1:{server.getsockname()[1]}")
+    monkeypatch.setenv("RMQKIT_FETCH_LIMIT_S", "4")
+    assert fallback_reason(machine) == "fetching took more than 4 s"
+    server.settimeout(30)
+    with server.accept()[0] as connection:
+        connection.settimeout(30)
+        while connection.recv(65536):  # until git's helper has closed it
+            pass
+
+
+def test_without_git_the_release_is_used(machine: Machine, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    few = tmp_path / "few"
+    few.mkdir()
+    for name, program in {
+        path.name: path for folder in ("/bin", "/usr/bin") for path in Path(folder).iterdir()
+    }.items():
+        if name != "git":
+            (few / name).symlink_to(program)
+    monkeypatch.setenv("PATH", f"{tmp_path / 'tools'}:{few}")
+    assert fallback_reason(machine) == "there is no git in the PATH"
+
+
+@pytest.mark.parametrize(
+    "request_",
+    [BuildRequest(version=BRANCH, fallback=False), BuildRequest(version=BRANCH, rocketmq_ref=BRANCH)],
+    ids=["turned off", "a named ref"],
+)
+def test_without_a_fallback_the_error_of_the_branch_is_reported(
+    machine: Machine, host: Path, monkeypatch: pytest.MonkeyPatch, request_: BuildRequest
+) -> None:
+    make_repositories(host)
+    monkeypatch.setenv("MVN_ON_BRANCH", COMPILE_ERROR)
+    java, cache = machine()
+    with pytest.raises(DistributionError, match=r"Broken\.java"):
+        build_distribution(request_, cache=cache, javas=[java])
+
+
+@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM], ids=str)
+def test_an_interrupted_build_does_not_fall_back(
+    machine: Machine, host: Path, monkeypatch: pytest.MonkeyPatch, tmp_path: Path, number: signal.Signals
+) -> None:
+    make_repositories(host)
+    java, cache = machine()
+    hanging = tmp_path / "hanging"
+    monkeypatch.setenv("MVN_ON_BRANCH", f"echo $$ >{hanging}.new; mv {hanging}.new {hanging}; exec sleep 600")
+    with subprocess.Popen([sys.executable, "-c", BUILDS, str(cache.root), str(java.home), BRANCH]) as process:
+        wait_until(lambda: hanging.is_file() or Pending("not yet"), label="Maven hangs", timeout_s=60)
+        process.send_signal(number)
+    pid = int(hanging.read_text())
+    wait_until(lambda: not start_time(pid) or Pending("it runs"), label="Maven has ended", timeout_s=60)
+    assert "dependency:copy" not in (tmp_path / "mvn.log").read_text()
+    assert not distribution.folders_of(cache, BRANCH)
+
+
+def test_a_token_in_a_url_is_not_shown(machine: Machine) -> None:
+    java, cache = machine()
+    request = BuildRequest(version=BRANCH, rocketmq_url="http://user:to%40ken@127.0.0.1:1/rocketmq.git")
+    lines: list[str] = []
+    with pytest.raises(DistributionError, match=r"cannot list http://127\.0\.0\.1:1/rocketmq\.git"):
+        build_distribution(request, cache=cache, javas=[java], on_line=lines.append)
+    assert not [line for line in lines if "user" in line or "ken" in line]

@@ -8,8 +8,8 @@ from types import SimpleNamespace
 from typing import Any, cast
 
 import pytest
+from git_host import DEFAULT_URLS, redirect
 
-from rmqkit.cluster import build
 from rmqkit.cluster.backends import docker
 from rmqkit.cluster.backends.docker import DockerBackend
 from rmqkit.cluster.build import BuildInfo, BuildRequest, build_failure, check_git_ref
@@ -29,21 +29,8 @@ INFO = {
 @pytest.mark.parametrize(
     ("request_", "arguments"),
     [
-        pytest.param(
-            BuildRequest(version="store_with_dledger"),
-            {"VERSION": "store_with_dledger", "SOURCE": "auto", "ROCKETMQ_REF": "store_with_dledger"},
-            id="the default version may fall back to a release",
-        ),
-        pytest.param(
-            BuildRequest(version="4.9.8"),
-            {"VERSION": "4.9.8", "SOURCE": "release", "RELEASE": "4.9.8"},
-            id="a version is a release",
-        ),
-        pytest.param(
-            BuildRequest(version="develop"),
-            {"VERSION": "develop", "SOURCE": "git", "ROCKETMQ_REF": "develop"},
-            id="any other name is a git ref, and never falls back",
-        ),
+        pytest.param(BuildRequest(version="4.9.8"), {"VERSION": "4.9.8"}, id="only what the user named is passed on"),
+        pytest.param(BuildRequest(version="4.9.8", refresh="7"), {"VERSION": "4.9.8", "REFRESH": "7"}, id="refresh"),
         pytest.param(
             BuildRequest(version="image:apache/rocketmq:5.5.0"),
             {
@@ -54,17 +41,6 @@ INFO = {
                 "RUNTIME_IMAGE": "apache/rocketmq:5.5.0",
             },
             id="RocketMQ and Java of an image",
-        ),
-        pytest.param(
-            BuildRequest(version="4.9.8", rocketmq_url="file:///r"),
-            {
-                "VERSION": "4.9.8",
-                "SOURCE": "git",
-                "RELEASE": "4.9.8",
-                "ROCKETMQ_URL": "file:///r",
-                "ROCKETMQ_REF": "4.9.8",
-            },
-            id="a version of a repository that is named is no official release",
         ),
         pytest.param(
             BuildRequest(
@@ -78,7 +54,6 @@ INFO = {
             ),
             {
                 "VERSION": "store_with_dledger",
-                "SOURCE": "auto",
                 "ROCKETMQ_URL": "file:///r",
                 "ROCKETMQ_REF": "mine",
                 "DLEDGER_URL": "file:///d",
@@ -92,6 +67,32 @@ INFO = {
 )
 def test_a_request_becomes_build_arguments(request_: BuildRequest, arguments: dict[str, str]) -> None:
     assert request_.arguments() == arguments
+
+
+@pytest.mark.parametrize(
+    ("options", "expected"),
+    [
+        ({}, ("git", "store_with_dledger", "4.5.1")),
+        ({"fallback": False}, ("git", "store_with_dledger", "")),
+        ({"source": "git"}, ("git", "store_with_dledger", "")),
+        ({"source": "release"}, ("release", "4.5.1", "")),
+        ({"rocketmq_ref": "store_with_dledger"}, ("git", "store_with_dledger", "")),
+        ({"rocketmq_url": DEFAULT_URLS["rocketmq"]}, ("git", "store_with_dledger", "")),
+        ({"dledger_url": "file:///d"}, ("git", "store_with_dledger", "")),
+        ({"dledger_ref": "v0.1"}, ("git", "store_with_dledger", "")),
+        ({"version": "my_store_with_dledger"}, ("git", "my_store_with_dledger", "")),
+        ({"version": "4.9.8"}, ("release", "4.9.8", "")),
+        ({"version": "4.9.8", "fallback": False}, ("release", "4.9.8", "")),
+        ({"version": "4.9.8", "rocketmq_url": "file:///r"}, ("git", "4.9.8", "")),
+        *(({"version": ref}, ("git", ref, "")) for ref in ("4.9", "4.9.x", "4.9.8.1", "1234567")),
+    ],
+    ids=str,
+)
+def test_only_the_default_version_falls_back_and_only_if_no_source_is_named(
+    options: dict[str, Any], expected: tuple[str, str, str]
+) -> None:
+    kind, release, _, ref, fallback = BuildRequest(**{"version": "store_with_dledger", **options}).sources()
+    assert (kind, ref if kind == "git" else release, fallback) == expected
 
 
 @pytest.mark.parametrize("version", ["", "a b", "-x", "a;b", "ünï"])
@@ -277,7 +278,7 @@ def test_podman_does_not_build_images() -> None:
 
 
 def test_a_mistyped_version_is_found_before_anything_is_built(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    repository = tmp_path / "repository"
+    repository = tmp_path / "rocketmq"
     identity = ["-c", "user.name=a", "-c", "user.email=a@b.invalid"]
     for command in (
         ["init", "-q", "-b", "develop", str(repository)],
@@ -285,18 +286,17 @@ def test_a_mistyped_version_is_found_before_anything_is_built(tmp_path: Path, mo
         ["-C", str(repository), *identity, "tag", "-a", "rocketmq-all-4.9.8", "-m", "4.9.8"],
     ):
         subprocess.run(["git", *command], check=True)
-    (tmp_path / "rocketmq").mkdir()
-    monkeypatch.setattr(build, "images_dir", lambda: tmp_path)
 
-    def check(version: str, url: str = f"file://{repository}", **more: Any) -> None:
-        (tmp_path / "rocketmq" / "Dockerfile").write_text(f"ARG ROCKETMQ_URL={url}\n", encoding="utf-8")
+    def check(version: str, host: str = f"file://{tmp_path}", **more: Any) -> None:
+        for name, value in redirect(host).items():
+            monkeypatch.setenv(name, value)
         check_git_ref(BuildRequest(version=version, **more))
 
     for right in ("develop", "rocketmq-all-4.9.8", "4.9.8", "store_with_dledger", "0123abcd"):
         check(right)
-    with pytest.raises(UsageError, match="develp is neither a release number nor a branch or tag of file:") as caught:
+    with pytest.raises(UsageError, match="develp is neither a release number nor a branch or tag of https:") as caught:
         check("develp")
     assert caught.value.hint == "did you mean develop?"
     with pytest.raises(UsageError, match=r"develop is not a release number, .* cannot read .* connect"):
-        check("develop", "http://127.0.0.1:9/rocketmq.git")
-    check("develop", "http://127.0.0.1:9/rocketmq.git", source="git")
+        check("develop", "http://127.0.0.1:9")
+    check("develop", "http://127.0.0.1:9", source="git")

@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 import yaml
 
+from rmqkit.cluster.build import BuildRequest
 from rmqkit.spec.compose import compose_file
 from rmqkit.spec.spec import ClusterSpec
 
@@ -114,9 +115,9 @@ def test_other_versions_are_built_from_their_own_sources() -> None:
     tree = with_variables(RMQ_VERSION="4.9.8")
     assert {service["image"] for service in tree["services"].values()} == {"rmqkit/rocketmq:4.9.8"}
     arguments = tree["services"]["namesrv0"]["build"]["args"]
-    assert [arguments[key] for key in ("VERSION", "RELEASE", "ROCKETMQ_REF")] == ["4.9.8"] * 3
-    # tests/unit/test_scripts.py checks that the image build resolves this to the release.
-    assert arguments["SOURCE"] == "auto"
+    assert BuildRequest(version="4.9.8").arguments() | {"SOURCE": "auto"} == {
+        key: value for key, value in arguments.items() if value and not key.endswith("_IMAGE")
+    }
 
 
 def test_every_variable_is_documented_with_its_default() -> None:
@@ -149,6 +150,7 @@ def test_build_arguments_and_defaults_match_the_dockerfile() -> None:
     defaults = dockerfile_defaults()
     assert defaults.pop("VERSION") == ""
     assert defaults.pop("IMAGE") == "scratch"  # only `rmqkit build image:NAME` sets it
+    assert defaults.pop("FALLBACK") == ""  # RMQ_SOURCE=git has the same effect
     assert version == "store_with_dledger"
     assert arguments == defaults
 

@@ -17,7 +17,7 @@ _engine_is_up() { [ -z "${NO_ENGINE:-}" ]; }
 _engine_apt() { echo "apt $*" >>"$NOTES"; }
 engine_ensure() { echo engine >>"$NOTES"; }
 compose_ensure() { :; }
-_compose_v2() { :; }
+_compose_v2() { [ -z "${NO_COMPOSE:-}" ]; }
 _buildx() { :; }
 _engine_may_install() { false; }
 engine_stop() { echo 'engine stopped' >>"$NOTES"; }
@@ -26,10 +26,12 @@ engine_stop() { echo 'engine stopped' >>"$NOTES"; }
 # A stub for the system's and the venv's Python. `-m venv` copies it into the venv, and `-m pip` installs rmqkit.
 PYTHON = f"""#!/bin/bash
 case "$*" in
+    '-c '*pick_java*) command -v java >/dev/null ;;
     '-c '*) exit 0 ;;
     '-m venv '*) mkdir -p "${{@: -1}}/bin" && cp "$0" "${{@: -1}}/bin/python" ;;
     '-m pip '*)
         echo pip >>"$NOTES"
+        [ -z "$INSTALLED" ] || echo "${{@: -1}}" >>"$INSTALLED"
         cp "$STUBS/rmqkit" "$(dirname "$0")/rmqkit"
         exit "${{PIP_CODE:-0}}" ;;
     '-m pytest '*)

@@ -97,7 +97,7 @@ def test_the_exit_code_of_a_drill_follows_the_verdict(machine: Machine, code: in
 )
 def test_a_failed_setup_is_not_a_verdict(machine: Machine, env: dict[str, str], code: int) -> None:
     machine.program(machine.stubs / "debootstrap", "#!/bin/sh\n")
-    done = machine.ready().script("drill", **env, MAKE_CODE="1")
+    done = machine.ready().script("drill", "--backend=docker", **env, MAKE_CODE="1")
     assert done.returncode == code, done.stderr
     assert "rmqkit drill" not in machine.notes
     assert machine.notes[-1] == "engine stopped"
@@ -107,24 +107,24 @@ def test_a_failed_setup_is_not_a_verdict(machine: Machine, env: dict[str, str], 
     ("arguments", "env", "backend"),
     [
         ([], {}, "docker"),
-        ([], {"NO_ENGINE": "1", "java": "1"}, "process"),
-        ([], {"NO_ENGINE": "1"}, "auto"),
-        (["--install-engine"], {"NO_ENGINE": "1", "java": "1"}, "docker"),
-        ([], {"NO_ENGINE": "1", "java": "1", "DOCKER_HOST": "unix:///x"}, "docker"),
-        (["--backend", "process"], {"java": "1"}, "process"),
+        ([], {"NO_ENGINE": "1"}, "process"),
+        ([], {"NO_ENGINE": "1", "CI": "true"}, "process"),
+        ([], {"NO_COMPOSE": "1"}, "process"),
+        ([], {"HAVE": "", "PULL_CODE": "1"}, "process"),
+        (["--install-engine"], {"NO_ENGINE": "1"}, "docker"),
+        ([], {"NO_ENGINE": "1", "DOCKER_HOST": "unix:///x"}, "docker"),
+        (["--backend", "process"], {}, "process"),
+        ([], {"RMQKIT_BACKEND": "process"}, "process"),
     ],
-    ids=lambda value: str(value) if isinstance(value, str) else None,
+    ids=str,
 )
-def test_a_drill_uses_docker_or_else_the_local_java(
+def test_a_drill_uses_docker_if_it_is_ready_or_asked_for(
     machine: Machine, tmp_path: Path, arguments: list[str], env: dict[str, str], backend: str
 ) -> None:
-    path = machine.path_without("java", "javac", "mvn")
-    env = {**env}
-    if not env.pop("java", ""):
-        for name in ("java", "javac", "mvn"):
-            (machine.stubs / name).unlink()
+    with (machine.ready().root / "scripts/lib/engine.sh").open("a") as engine:
+        engine.write('_engine_may_install() { [ -n "$INSTALL_ENGINE${CI:-}" ]; }\n')
     argv_file = tmp_path / "words"
-    done = machine.ready().script("drill", *arguments, PATH=path, WORDS=str(argv_file), **env)
+    done = machine.script("drill", *arguments, PATH=machine.path_without("debootstrap"), WORDS=str(argv_file), **env)
     assert done.returncode == 0, done.stderr
     assert ("engine" in machine.notes) is (backend == "docker")
     assert not [note for note in machine.notes if note.startswith("apt ")], "something was installed"
@@ -132,6 +132,28 @@ def test_a_drill_uses_docker_or_else_the_local_java(
         f"build --backend {backend} store_with_dledger",
         f"drill --backend {backend} --version store_with_dledger",
     ]
+
+
+@pytest.mark.parametrize(
+    ("arguments", "has_java", "extras"),
+    [
+        (["--backend=docker"], False, [""]),
+        (["--backend=process"], True, [""]),
+        (["--backend=process"], False, ["", "[embedded]"]),
+        (["--report", "out"], True, ["[report]"]),
+    ],
+    ids=str,
+)
+def test_a_drill_installs_only_what_it_needs(
+    machine: Machine, tmp_path: Path, arguments: list[str], has_java: bool, extras: list[str]
+) -> None:
+    if not has_java:
+        (machine.stubs / "java").unlink()
+    installed = tmp_path / "installed"
+    path = machine.path_without("java")
+    done = machine.ready().script("drill", *arguments, PATH=path, INSTALLED=str(installed))
+    assert done.returncode == 0, done.stderr
+    assert installed.read_text().splitlines() == [f"{machine.root}{extra}" for extra in extras]
 
 
 def signalled(

@@ -88,3 +88,27 @@ def test_an_unsuitable_python_ends_the_setup(
     assert "no Python 3.11 or later in the PATH" in done.stderr
     assert expected in done.stderr
     assert machine.notes == installed
+
+
+WITHOUT_ENSUREPIP = """#!/bin/bash
+case "$*" in
+    '-m venv --clear --without-pip '*) mkdir -p "${@: -1}/bin" && cp "$0" "${@: -1}/bin/python" ;;
+    '-m venv '*) exit 1 ;;
+    *.whl/pip\\ install*) [ -f "${@: -1}" ] && cp "$STUBS/complete" "$0.new" && mv "$0.new" "$0" ;;
+esac
+"""
+DPKG_DEB = "#!/bin/sh\nmkdir -p usr/share/python-wheels && touch usr/share/python-wheels/pip-23.whl\n"
+
+
+@pytest.mark.parametrize(("apt_code", "code"), [(0, 0), (100, 4)], ids=["downloaded", "no mirror"])
+def test_without_ensurepip_the_wheel_of_pip_is_downloaded(tmp_path: Path, apt_code: int, code: int) -> None:
+    machine = Machine(tmp_path)
+    (machine.stubs / "python3").rename(machine.stubs / "complete")
+    machine.program(machine.stubs / "python3", WITHOUT_ENSUREPIP)
+    machine.program(machine.stubs / "apt-get", f"#!/bin/sh\nexit {apt_code}\n")
+    machine.program(machine.stubs / "dpkg-deb", DPKG_DEB)
+    done = machine.with_setup("timed x venv_ensure")
+    assert done.returncode == code, done.stderr
+    assert machine.notes == ([] if code else ["pip"])
+    assert ("apt-get install python3-venv" in done.stderr) is bool(code)
+    assert not list(machine.temp.iterdir())

@@ -15,6 +15,8 @@ from duckdb import DuckDBPyConnection
 from rmqkit.artifacts.run_folder import reading_summary
 from rmqkit.checks import Timeline, fault_intervals, outages, timelines
 from rmqkit.history import Event, History, open_database
+from rmqkit.history.history import FIRST_ACK, FIRST_CONSUMED, LAST_ACK
+from rmqkit.report.overview import is_without_outage
 
 Floats = npt.NDArray[np.float64]
 Bools = npt.NDArray[np.bool_]
@@ -142,11 +144,12 @@ class NumberedEvent:
 
 
 def number_events(timelines: Sequence[Timeline], origin_ns: int) -> list[NumberedEvent]:
-    """Return the events of all faults in chronological order, numbered from 1."""
+    """Return the events of all faults in chronological order, numbered from 1. Ordinary gaps have no events."""
     rows = []
     for fault, timeline in enumerate(timelines):
         before_ns: int | None = None
-        for event in timeline.events:
+        left_out = (LAST_ACK, FIRST_ACK, FIRST_CONSUMED) if is_without_outage(timeline) else ()
+        for event in (event for event in timeline.events if event.step not in left_out):
             since_step_s = None if before_ns is None else (event.at_ns - before_ns) / 1e9
             rows.append((event, fault, timeline.since_s(event), since_step_s))
             before_ns = event.at_ns
@@ -210,7 +213,9 @@ class Analysis:
 
     def __init__(self, history: History, summary: Mapping[str, Any]) -> None:
         self._summary = summary
-        self.timelines, self.outages = timelines(history), outages(history)
+        self.timelines = timelines(history)
+        harmless = {timeline.injected_ns for timeline in self.timelines if is_without_outage(timeline)}
+        self.outages = tuple(outage for outage in outages(history) if outage.injected_ns not in harmless)
         with open_database(history) as db:
             ((start_ns, end_ns),) = db.execute(_SPAN).fetchall()
             self.empty = start_ns is None

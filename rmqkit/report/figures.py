@@ -295,6 +295,10 @@ def _throughput(run: Analysis) -> FigureBlock:
     if len(run.received_s):
         curves["received"] = rate_curve(run.edges_s, run.received_s)
     _draw_rates(axes, curves)
+    at_s, gap_s = run.longest_gap or (0.0, 0.0)
+    if run.outages and gap_s > run.lasted_s / 8:  # else the text does not fit into the gap
+        label = f"outage\n{format_seconds(gap_s, 1)}"
+        axes.text(at_s + gap_s / 2, axes.get_ylim()[1] / 2, label, ha="center", va="center", weight="bold")
     parts = list(run.parts())
     acked = [int(np.count_nonzero(part.ended & run.acked)) for part in parts]
     received = [int(np.count_nonzero(part.received)) for part in parts]
@@ -508,5 +512,5 @@ def _lag(run: Analysis) -> FigureBlock:
 
 
 def _shading_note(run: Analysis) -> str:
-    note = " A fault is shaded until a send is acknowledged again. The numbers refer to the timeline."
+    note = " A fault is shaded until a new leader serves or the fault is undone. The numbers refer to the timeline."
     return note if run.events else ""

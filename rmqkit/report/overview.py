@@ -3,15 +3,25 @@
 from __future__ import annotations
 
 from rmqkit.checks import Timeline, Verdict
-from rmqkit.history.history import CAUGHT_UP, ELECTED, FAULT_UNDONE, FIRST_ACK
+from rmqkit.history.history import CAUGHT_UP, ELECTED, FAULT_UNDONE, FIRST_ACK, LAST_ACK, SLOWEST
 
 FAULT_COLUMNS = ("Fault", "Target", "Outage", "Election", "Recovery")
+MIN_OUTAGE_S = 0.5
+"""Acknowledgements have shorter gaps without any fault, for example during a garbage collection."""
 
 
 def reasons(verdict: Verdict) -> list[str]:
     """Return the reasons for a verdict, the main one first. There is always at least one."""
     texts = [finding.text for finding in verdict.violations or verdict.doubts]
     return texts or [f"none of the {verdict.counts['acknowledged']} acknowledged messages was lost"]
+
+
+def is_without_outage(timeline: Timeline) -> bool:
+    """Return whether the leader stayed, and every client was served during the fault with only ordinary gaps."""
+    steps = [event.step for event in timeline.events]
+    gaps_s = [event.took_ns / 1e9 for event in timeline.events if event.step == FIRST_ACK]
+    all_served = len(gaps_s) >= steps.count(LAST_ACK) and SLOWEST not in steps
+    return all_served and ELECTED not in steps and max(gaps_s, default=MIN_OUTAGE_S) < MIN_OUTAGE_S
 
 
 def fault_row(timeline: Timeline) -> list[str]:
@@ -25,4 +35,5 @@ def fault_row(timeline: Timeline) -> list[str]:
     caught_up, undone = first.get(CAUGHT_UP), first.get(FAULT_UNDONE)
     recovery = caught_up - (undone or 0.0) if caught_up is not None else None
     times_s = (max(gaps, default=None), first.get(ELECTED), recovery)
-    return [timeline.fault, timeline.target, *("-" if time_s is None else f"{time_s:.1f} s" for time_s in times_s)]
+    outage, *others = ("-" if time_s is None else f"{time_s:.1f} s" for time_s in times_s)
+    return [timeline.fault, timeline.target, "none" if is_without_outage(timeline) else outage, *others]

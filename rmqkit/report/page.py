@@ -32,17 +32,16 @@ from rmqkit.report.figures import (
     sanitize_text,
     save_figure,
 )
-from rmqkit.report.overview import FAULT_COLUMNS, fault_row, reasons
+from rmqkit.report.overview import FAULT_COLUMNS, MIN_OUTAGE_S, fault_row, reasons
 
 
 def key_figures(run: Analysis) -> Iterator[tuple[str, str, str]]:
     """Return the key figures at the top of the page, each as label, value and note."""
     latencies = run.latency_ms[run.acked]
     sent, acked = len(run.acked), len(latencies)
-    if run.longest_gap is not None:
-        at_s, gap_s = run.longest_gap
-        note = f"the longest time, from {format_seconds(at_s, 1)} on"
-        yield "without an acknowledgement", format_seconds(gap_s), note
+    at_s, gap_s = run.longest_gap or (0.0, 0.0)
+    if gap_s >= MIN_OUTAGE_S:
+        yield "longest gap", format_seconds(gap_s), f"between two acknowledgements, at {format_seconds(at_s, 1)}"
     if sent:
         failed = {"refused": 0, "unknown": 0}
         for outcome, _, times in run.errors:
@@ -199,6 +198,7 @@ def render_files(saved: SavedRun, verdict: Verdict | None, remark: str) -> dict[
         verdict=verdict,
         reason=reasons(verdict)[0] if verdict else "",
         faults=TextTable(FAULT_COLUMNS, list(map(fault_row, run.timelines)), text_columns=2),
+        min_outage_s=MIN_OUTAGE_S,
         remark=remark,
         tiles=list(key_figures(run)),
         facts=list(facts(saved, run)),

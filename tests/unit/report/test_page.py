@@ -9,12 +9,12 @@ from typing import Any, get_args, get_type_hints
 from xml.etree import ElementTree as ET
 
 import pytest
-from report_runs import big_history, empty_history, fault, small_history
+from report_runs import SECOND, START, big_history, empty_history, fault, send, small_history
 
 from rmqkit.artifacts.run_folder import build_saved_run
 from rmqkit.checks import Thresholds, judge
 from rmqkit.errors import UsageError
-from rmqkit.history import Event, History, ReadRecord
+from rmqkit.history import Event, History, Outcome, ReadRecord
 from rmqkit.load.statistics import ConsumerSummary
 from rmqkit.report import page
 from rmqkit.report.figures import COLOURS
@@ -144,7 +144,7 @@ def test_the_page_of_a_drill_has_all_figures(drill: dict[str, str]) -> None:
     found = ParsedPage(drill["index.html"])
     sections = [attributes["id"] for attributes in found.all("section")]
     figures = ["throughput", "latency", "latency-cdf", "errors"]
-    assert sections == ["verdict", "timeline", *figures, "outages", "run", "again"]
+    assert sections == ["verdict", "faults", "timeline", *figures, "outages", "run", "again"]
     assert sorted(drill) == sorted(["index.html", *(f"plots/{name}.svg" for name in ("phases-1", *figures))])
     drawings = found.all("svg")
     assert len(drawings) == len(figures) + 1
@@ -154,23 +154,72 @@ def test_the_page_of_a_drill_has_all_figures(drill: dict[str, str]) -> None:
     assert (timeline.count("<table"), timeline.count("<figure>")) == (1, 1), "the timeline is drawn beside its table"
     for expected in ("built-in: last acknowledgement before", "first acknowledgement after 6.10 s", "2 ms"):
         assert expected in timeline
-    for section in drill["index.html"].split("<section")[3 : 3 + len(figures)]:
+    for section in drill["index.html"].split("<section")[4 : 4 + len(figures)]:
         assert section.count("<table") == 1
 
 
 @pytest.mark.usefixtures("undrawn")
 @pytest.mark.parametrize("lost", [False, True])
-def test_the_page_begins_with_the_verdict_and_a_row_for_each_fault(lost: bool) -> None:
+def test_the_page_begins_with_the_verdict_and_has_a_row_for_each_fault(lost: bool) -> None:
     history = small_history()
     if lost:
         history.add_read_end("n3", reached_end=True)
     verdict = judge(history, Thresholds())
     reason = verdict.violations[0].text if lost else "none of the 240 acknowledged messages was lost"
     text = ParsedPage(rendered(history)["index.html"]).text
-    row = r"kill-leader n0 6\.1 s \d+\.\d s (-|\d+\.\d s)"
-    beginning = rf"A drill . {verdict.status} {re.escape(reason)} Fault Target Outage Election Recovery {row} "
-    assert re.search(beginning, text), text[:500]
+    assert re.search(rf"A drill . {verdict.status} {re.escape(reason)} Each send is counted", text), text[:500]
+    assert re.search(r"Fault Target Outage Election Recovery kill-leader n0 6\.1 s \d+\.\d s (-|\d+\.\d s) ", text)
     assert "precision" in text
+
+
+def test_the_picture_of_the_outage_comes_before_all_numbers(drill: dict[str, str]) -> None:
+    found = ParsedPage(drill["index.html"])
+    tag, attributes = next(element for element in found.elements if element[0] in ("svg", "table", "dl", "ul"))
+    assert (tag, attributes["aria-label"]) == ("svg", "Throughput")
+    assert "outage 6.1 s" in found.text.partition("Each send is counted")[0]
+
+
+def with_harmless_fault(*, gap_s: float = 0.1, steps: tuple[str, ...] = ("injected", "undone")) -> History:
+    """Return a run with a fault from 2 s to 4 s. One send in it takes ``gap_s``; the others follow every 60 ms."""
+    history, start_s = empty_history(), 0.0
+    for number in range(100):
+        took_s = gap_s if number == 40 else 0.002
+        history.add_send(send(number, Outcome.ACKNOWLEDGED, start_s=start_s, took_ms=1000 * took_s))
+        start_s += max(0.06, took_s)
+    for place, step in enumerate(steps):
+        history.fault_events.append(Event("pause", step, "n1", START + (2 + 2 * bool(place)) * SECOND))
+    return history
+
+
+@pytest.mark.usefixtures("undrawn")
+def test_ordinary_gaps_between_sends_are_not_shown_as_an_outage() -> None:
+    html = rendered(with_harmless_fault())["index.html"]
+    text = ParsedPage(html).text
+    assert "pause n1 none" in text
+    assert 'id="outages"' not in html
+    assert not re.search("the outage|first acknowledgement after|longest gap", text)
+
+
+@pytest.mark.usefixtures("undrawn")
+@pytest.mark.parametrize(
+    ("gap_s", "steps", "row"),
+    [(0.7, ("injected", "undone"), "pause n1 0.8 s"), (0.2, ("injected", "elected", "undone"), "pause n1 0.3 s")],
+    ids=["long gap", "new leader"],
+)
+def test_a_long_gap_or_a_gap_with_an_election_is_an_outage(gap_s: float, steps: tuple[str, ...], row: str) -> None:
+    html = rendered(with_harmless_fault(gap_s=gap_s, steps=steps))["index.html"]
+    assert row in ParsedPage(html).text
+    assert 'id="outages"' in html
+
+
+@pytest.mark.usefixtures("undrawn")
+def test_a_driver_that_was_not_served_again_had_an_outage() -> None:
+    history = with_harmless_fault()
+    history.add_send(send(100, Outcome.ACKNOWLEDGED, start_s=1.9, sender="java/0"))
+    history.add_send(send(101, Outcome.REFUSED, start_s=2.1, sender="java/0"))
+    text = ParsedPage(rendered(history)["index.html"]).text
+    assert "pause n1 none" not in text
+    assert "not back" in text
 
 
 @pytest.mark.usefixtures("undrawn")

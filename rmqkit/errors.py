@@ -5,8 +5,11 @@ from __future__ import annotations
 import re
 import sys
 from collections.abc import Sequence
+from pathlib import Path
 
 _CONTROL = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f]")
+_BUNDLED_PATH = re.compile(r"(?<![\w/.-])(docs/[\w-]+\.md|compose/\.env\.example|scripts/make-base-image)")
+_WHEEL_DATA = Path(__file__).resolve().parent / "data"
 
 
 def printable(text: str) -> str:
@@ -15,6 +18,11 @@ def printable(text: str) -> str:
     Line breaks and tabs stay. The escapes are those of JSON.
     """
     return _CONTROL.sub(lambda match: f"\\u{ord(match[0]):04x}", text)
+
+
+def installed_paths(text: str) -> str:
+    """Replace paths such as ``docs/faults.md`` with the files that the wheel installed. In a checkout, they stay."""
+    return _BUNDLED_PATH.sub(lambda match: str(path) if (path := _WHEEL_DATA / match[0]).exists() else match[0], text)
 
 
 def plural(count: int, noun: str) -> str:
@@ -39,7 +47,7 @@ class RmqkitError(Exception):
         lines = [self.what]
         lines += [f"  {line}" for line in self.details]
         if self.hint:
-            lines.append(f"What to do: {self.hint}")
+            lines.append(f"What to do: {installed_paths(self.hint)}")
         return printable("\n".join(lines))
 
 

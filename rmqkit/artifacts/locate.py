@@ -17,7 +17,7 @@ from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.peers import Peer
 from rmqkit.cluster.sidecar import copy_store
 from rmqkit.cluster.status import PeerStatus
-from rmqkit.errors import RmqkitError, plural
+from rmqkit.errors import RmqkitError, installed_paths, plural
 from rmqkit.history import History, Outcome
 from rmqkit.load.recording import unique_key
 from rmqkit.protocol.messages import StoredMessage
@@ -287,7 +287,7 @@ class LocationReport:
                 text += [f"  {line}" for line in _describe_location(place)]
             if len(of_kind) > shown:
                 text.append(f"  … and {len(of_kind) - shown} more")
-            text.append(f"  What to do: {ADVICE[kind]}")
+            text.append(f"  What to do: {installed_paths(ADVICE[kind])}")
         if self.unanswered:
             text.append(
                 f"No broker was queried or answered for {plural(self.unanswered, 'message')}: rely on the store files"

@@ -29,7 +29,7 @@ from rmqkit.checks.rules import (
     Severity,
     Thresholds,
 )
-from rmqkit.errors import plural, printable
+from rmqkit.errors import installed_paths, plural, printable
 from rmqkit.history import History, QueryPool, Task, driver_of, execute, open_database
 
 if TYPE_CHECKING:
@@ -46,7 +46,7 @@ _COMPARES_REPLICAS = {rule.kind for rule in RULES if rule.compares_replicas}
 LOST = frozenset(rule.kind for rule in RULES if rule.finds_lost)
 """The kinds of violations that :func:`lost_ids` covers."""
 
-ADVICE = {rule.kind: rule.advice for rule in RULES if rule.advice} | {
+ADVICE = {rule.kind: installed_paths(rule.advice) for rule in RULES if rule.advice} | {
     "outage": "compare it with the fault's timeline; if the failover was faster, check the client's timeouts and route",
     "outage-not-over": "keep sending until every client is served again (SteadyTraffic.wait_all_served)",
     "incomplete": "repeat the run, and let it finish",

@@ -10,7 +10,7 @@ import typer
 from typer.core import TyperGroup
 
 from rmqkit import __version__
-from rmqkit.cli.commands import COMMANDS, HELP_OPTIONS, VERSION_HELP, Subcommand, help_page
+from rmqkit.cli.commands import COMMANDS, DOCS_HELP, HELP_OPTIONS, VERSION_HELP, Subcommand, help_page
 from rmqkit.cli.options import with_option_groups
 from rmqkit.cli.output import EXIT_INTERRUPTED, EXIT_OK, EXIT_USAGE, wrap_lines
 
@@ -46,11 +46,14 @@ def _load_command(name: str, command: Subcommand) -> Any:
         require_report_libraries()
         raise
     if isinstance(function, typer.Typer):
-        return typer.main.get_command(function)
-    single = typer.Typer(add_completion=False, rich_markup_mode=None)
-    help_text = "\n\n".join(filter(None, (command.summary, inspect.getdoc(function))))
-    single.command(name, help=help_text)(with_option_groups(function))
-    return typer.main.get_command(single)
+        application = function
+    else:
+        application = typer.Typer(add_completion=False, rich_markup_mode=None)
+        help_text = "\n\n".join(filter(None, (command.summary, inspect.getdoc(function))))
+        application.command(name, help=help_text)(with_option_groups(function))
+    for each in application.registered_commands:
+        each.epilog = f"\b\n{DOCS_HELP}"  # \b keeps click from breaking the path
+    return typer.main.get_command(application)
 
 
 app = typer.Typer(

@@ -10,9 +10,11 @@ from collections.abc import Mapping
 from typing import Final, NamedTuple
 
 from rmqkit.cli.output import EXIT_CODES
+from rmqkit.errors import installed_paths
 
 HELP_OPTIONS: Final = ("-h", "--help")
 VERSION_HELP: Final = "Print the version and exit."
+DOCS_HELP: Final = installed_paths("Documentation: docs/README.md")
 
 
 class Subcommand(NamedTuple):
@@ -79,4 +81,4 @@ def help_page() -> str:
         "\n".join([f"{title}:", *(f"  {name:{width}}  {command.summary}" for name, command in section.items())])
         for title, section in COMMANDS.items()
     )
-    return "\n\n".join([_INTRODUCTION, *sections, EXIT_CODES])
+    return "\n\n".join([_INTRODUCTION, *sections, EXIT_CODES, DOCS_HELP])

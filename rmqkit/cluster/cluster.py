@@ -30,6 +30,7 @@ from rmqkit.errors import (
     ReadOnlyClusterError,
     UsageError,
     WaitTimeoutError,
+    installed_paths,
 )
 from rmqkit.replication.dledger import RaftClient
 from rmqkit.settings import DEFAULT_VERSION
@@ -503,9 +504,8 @@ class Cluster:
             self._on_restart = outer
 
     def _restart_out_of_sync(self, peer: Peer) -> None:
-        logging.getLogger("rmqkit").warning(
-            "restarting %s: it is still not in the SyncStateSet, probably because of a bug (docs/known-bugs.md)", peer
-        )
+        reason = installed_paths("it is still not in the SyncStateSet, probably because of a bug (docs/known-bugs.md)")
+        logging.getLogger("rmqkit").warning("restarting %s: %s", peer, reason)
         with signals_deferred():  # Ctrl-C in between would leave the peer down in a cluster that keeps running
             # SIGTERM first: a broker that is killed soon after truncating its log can lose messages (rocketmq #10666).
             with suppress(EngineError):  # the peer may have exited

@@ -10,6 +10,7 @@ from enum import StrEnum
 from functools import partialmethod
 from typing import TypeVar
 
+from rmqkit.errors import installed_paths
 from rmqkit.spec.versions import DLEDGER_BRANCH, release
 
 T = TypeVar("T")
@@ -384,7 +385,7 @@ class Checks(dict[str, Check]):
 
     def add(self, severity: Level, name: str, *, what: str, why: str, fix: str) -> Callable[[Detector], Detector]:
         """Register a check, and return a decorator that adds a detector to it."""
-        check = self[name] = Check(name, severity, what, why, fix)
+        check = self[name] = Check(name, severity, what, why, installed_paths(fix))
 
         def add_detector(detector: Detector) -> Detector:
             check.detectors.append(detector)

@@ -11,6 +11,7 @@ from importlib.metadata import packages_distributions
 from pathlib import Path
 
 import pytest
+import yaml
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
@@ -92,3 +93,9 @@ def test_an_import_that_only_arrives_with_another_package_is_reported() -> None:
     source = "import os, yaml\ndef connect():\n    from requests.exceptions import Timeout\n"
     providers = {"yaml": ["PyYAML"], "requests": ["requests"]}
     assert undeclared_imports(source, [Requirement("pyyaml"), Requirement("docker")], providers) == {"requests"}
+
+
+def test_ci_tests_every_supported_python() -> None:
+    workflow = yaml.safe_load((ROOT / ".github" / "workflows" / "test.yml").read_text(encoding="utf-8"))
+    assert workflow["jobs"]["unit"]["strategy"]["matrix"]["python"] == PYTHONS
+    assert PROJECT["requires-python"] == f">={PYTHONS[0]}"

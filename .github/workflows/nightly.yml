@@ -1,0 +1,62 @@
+name: Nightly
+
+on:
+  schedule:
+    - cron: "17 2 * * *"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  list:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 5
+    outputs:
+      stages: ${{ steps.list.outputs.stages }}
+    steps:
+      - uses: actions/checkout@v6
+        with: {persist-credentials: false}
+      - id: list
+        shell: bash
+        run: bash scripts/test --list | jq -Rnr '"stages=\([inputs | split(" ")[0]])"' >>"$GITHUB_OUTPUT"
+
+  all:
+    needs: list
+    uses: ./.github/workflows/stages.yml
+    with:
+      stages: ${{ needs.list.outputs.stages }}
+      all: true
+      timeout-minutes: 300
+
+  # The jobs above also pass if the default version falls back to release 4.5.1. This job does not.
+  branch:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 45
+    steps:
+      - uses: actions/checkout@v6
+        with: {persist-credentials: false}
+      - uses: actions/setup-python@v6
+        with: {python-version: "3.14"}
+      - run: pip install --constraint requirements-dev.txt '.[report]'
+      - run: rmqkit build branch --backend docker --ref store_with_dledger
+      - run: rmqkit drill --backend docker --version branch --report rmqkit-runs/drill
+      - if: failure()
+        uses: actions/upload-artifact@v7
+        with: {name: rmqkit-runs-branch, path: rmqkit-runs, if-no-files-found: ignore}
+
+  chaos:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 45
+    steps:
+      - uses: actions/checkout@v6
+        with: {persist-credentials: false}
+      - uses: actions/setup-python@v6
+        with: {python-version: "3.14"}
+      # Without the lock file, so that this job also notices a new release of a dependency that breaks rmqkit.
+      - run: pip install '.[report]'
+      # Each run chooses a new seed, and prints the command that repeats it.
+      - run: rmqkit chaos --backend docker --version 4.9.8 --duration 10m --report rmqkit-runs/chaos
+      - if: failure()
+        uses: actions/upload-artifact@v7
+        with: {name: rmqkit-runs-chaos, path: rmqkit-runs, if-no-files-found: ignore}

@@ -1,0 +1,47 @@
+# Runs stages of scripts/test as parallel jobs, and keeps the saved runs of failed tests.
+name: Stages
+
+on:
+  workflow_call:
+    inputs:
+      stages:
+        description: The names of the stages, as a JSON list
+        type: string
+        required: true
+      all:
+        description: Whether to include the long tests
+        type: boolean
+        default: false
+      timeout-minutes:
+        description: The time limit of each stage
+        type: number
+        required: true
+
+permissions:
+  contents: read
+
+jobs:
+  stage:
+    name: ${{ matrix.stage }}
+    runs-on: ubuntu-24.04
+    timeout-minutes: ${{ inputs.timeout-minutes }}
+    strategy:
+      fail-fast: false
+      matrix:
+        stage: ${{ fromJSON(inputs.stages) }}
+    env:
+      STAGE: ${{ matrix.stage }}
+    steps:
+      - uses: actions/checkout@v6
+        with: {persist-credentials: false}
+      # Some stages create network namespaces, which needs root.
+      - run: sudo -E scripts/test --install-engine ${{ inputs.all && '--all' || '' }} "$STAGE"
+      # The files belong to root, and upload-artifact rejects some characters in file names.
+      - if: failure()
+        run: test ! -d rmqkit-runs || sudo tar -czf rmqkit-runs.tar.gz rmqkit-runs
+      - if: failure()
+        uses: actions/upload-artifact@v7
+        with:
+          name: rmqkit-runs-${{ matrix.stage }}
+          path: rmqkit-runs.tar.gz
+          if-no-files-found: ignore

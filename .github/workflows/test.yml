@@ -1,0 +1,56 @@
+name: Test
+
+on:
+  pull_request:
+  push:
+    branches: [main]
+  workflow_call:
+
+permissions:
+  contents: read
+
+concurrency:
+  group: test-${{ github.ref }}
+  cancel-in-progress: ${{ github.event_name == 'pull_request' }}
+
+jobs:
+  lint:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 15
+    steps:
+      - uses: actions/checkout@v6
+        with: {persist-credentials: false}
+      - run: scripts/test lint types shellcheck
+      # actionlint has no wheel, so it is not among the development dependencies.
+      - run: go run github.com/rhysd/actionlint/cmd/actionlint@v1.7.12
+
+  unit:
+    name: unit (Python ${{ matrix.python }}, ${{ matrix.dependencies }} dependencies)
+    runs-on: ubuntu-24.04
+    timeout-minutes: 45
+    strategy:
+      fail-fast: false
+      matrix:
+        python: ["3.11", "3.12", "3.13", "3.14", "3.15"]
+        dependencies: [locked]
+        stages: [unit]
+        include:
+          # Only a real cluster shows whether the oldest docker and testcontainers work.
+          - {python: "3.11", dependencies: lowest, stages: unit cluster}
+    steps:
+      - uses: actions/checkout@v6
+        with: {persist-credentials: false}
+      - uses: actions/setup-python@v6
+        id: python
+        with:
+          python-version: ${{ matrix.python }}
+      - run: scripts/test ${{ matrix.stages }}
+        env:
+          RMQKIT_PYTHON: ${{ steps.python.outputs.python-path }}
+          RMQKIT_TEST_DEPENDENCIES: ${{ matrix.dependencies }}
+
+  clusters:
+    uses: ./.github/workflows/stages.yml
+    with:
+      stages: '["cluster", "second-version", "scenarios", "images", "controller", "hosts", "example", "processes"]'
+      timeout-minutes: 60

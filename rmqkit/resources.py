@@ -51,6 +51,11 @@ def broker_keys() -> str:
     return (_PACKAGE / "ops" / "doctor" / "broker_keys.txt").read_text(encoding="utf-8")
 
 
+def program(name: str) -> str:
+    """Return the text of a shell or Perl program in ``programs/``, for ``sh -c`` or ``perl -e`` in a container."""
+    return (_PACKAGE / "programs" / name).read_text(encoding="utf-8")
+
+
 def _folder(name: str) -> Path:
     candidates = (_PACKAGE / "data" / name, _PACKAGE.parent / name)
     for candidate in candidates:

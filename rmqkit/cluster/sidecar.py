@@ -20,6 +20,7 @@ from typing import IO, TYPE_CHECKING
 from rmqkit.cluster.backends.backend import Backend, Feature, SidecarSpec
 from rmqkit.cluster.locks import locked_on_this_machine
 from rmqkit.errors import EngineError, FaultError, NotSupportedError, RmqkitError, WaitTimeoutError
+from rmqkit.resources import program
 from rmqkit.signals import signals_deferred
 from rmqkit.waiting import Pending, wait_until
 
@@ -268,26 +269,6 @@ def _network_of(cluster: Cluster, task: SidecarTask) -> str:
     return cluster.network_mode if task.network else "none"
 
 
-# `docker cp` copies every byte, but store files are mostly holes (160 MB of index, 64 MB to 1 GB of data, 6 MB for each
-# queue). GNU tar with --sparse asks the file system where the holes are and writes only the rest.
-_PACK = """
-cd {store} 2>/dev/null || exec tar --create --file=- --files-from=/dev/null
-exec 3>&1
-# The order matters if the broker is writing: later files then contain everything that earlier ones refer to.
-set -- dledger-*/checkpoint* dledger-*/currterm* dledger-*/index dledger-*/data commitlog consumequeue config abort
-export LC_ALL=C
-errors=$(for path; do [ ! -e "$path" ] || echo "$path"; done | tar --create --sparse --file=- --files-from=- 2>&1 >&3)
-code=$?
-# tar exits with 1 if a file changed, and with 2 if one is gone. A running broker renames its checkpoint and term files,
-# and removes its abort file, so these may be gone. Any other error is a failure.
-gone='(/(checkpoint|currterm)[^/:]*|: abort): Cannot (stat|open): No such file or directory$'
-gone="$gone|File removed before we read it$|file changed as we read it$"
-if [ "$code" = 2 ] && ! printf '%s\n' "$errors" | grep -qvE "$gone|Exiting with failure status"; then code=1; fi
-printf '%s\n' "$errors" >&2
-[ "$code" -le 1 ]
-"""
-
-
 def copy_store(cluster: Cluster, peer: Peer, folder: Path) -> Path:
     """Copy the store files of ``peer`` into the new or empty ``folder``, preserving holes; return ``folder``.
 
@@ -298,7 +279,7 @@ def copy_store(cluster: Cluster, peer: Peer, folder: Path) -> Path:
     with tempfile.TemporaryFile(dir=folder) as packed:
         container = cluster.process_id_of(peer)
         assert cluster.backend is not None
-        lines = cluster.backend.pack_store(container, _PACK, output=packed)
+        lines = cluster.backend.pack_store(container, program("pack-store.sh"), output=packed)
         if lines is not None:
             raise EngineError(f"packing the store of {peer} failed", details=lines, hint="is the disk full?")
         packed.seek(0)

@@ -25,6 +25,7 @@ from rmqkit.ops.doctor.machine import parse_int
 from rmqkit.ops.doctor.model import ConfigFinding, Level, MachineFacts, NetworkFacts, ProcessConfig, StoreFacts
 from rmqkit.ops.doctor.parsers import BROKER_CONF_LINE, CONTROLLER_CONF_LINE
 from rmqkit.ops.engine import Engine, EngineFacts
+from rmqkit.resources import program
 from rmqkit.spec.security import AclFile
 from rmqkit.transport.connect import NO_SECURITY, ClientSecurity, parse_address
 from rmqkit.transport.pool import ChannelPool
@@ -353,15 +354,6 @@ _PROC_FILES: Final = (
     "net/fib_trie", "net/tcp", "net/tcp6", "meminfo", "sys/net/ipv4/ip_local_port_range",
     "sys/net/ipv4/ip_local_reserved_ports",
 )  # fmt: skip
-_PROBE_SCRIPT: Final = """
-for file in {files}; do echo "== $file"; cat "/proc/$file" 2>/dev/null; done
-for store in "$@"; do
-    there="/host$store"
-    while [ ! -e "$there" ] && [ "$there" != /host ]; do there=${{there%/*}}; done
-    echo "== $store"; stat -f -c '%T %S %b %a' "$there"
-done
-echo "== nofile"; ulimit -Hn
-"""
 
 
 def engine_facts(
@@ -405,7 +397,7 @@ def _run_probe(engine: Engine, places: Sequence[str], *, image: str, nofile: int
         *("run", "--rm", "--network", "host", "--pull", "never", "--cap-drop", "ALL"),
         *(("--ulimit", f"nofile={nofile}:{nofile}") if nofile else ()),
         *("--mount", "type=bind,source=/,target=/host,readonly", "--entrypoint", "sh"),
-        *(image, "-c", _PROBE_SCRIPT.format(files=" ".join(_PROC_FILES)), "look", *places),
+        *(image, "-c", program("probe-host.sh"), "look", " ".join(_PROC_FILES), *places),
     )
     if nofile and result.returncode != 0 and "rlimit" in result.stderr:
         return _run_probe(engine, places, image=image, nofile=0)

@@ -56,6 +56,7 @@ from rmqkit.ops.site import (
     transfer_image,
 )
 from rmqkit.replication import Replication
+from rmqkit.resources import program
 from rmqkit.signals import signals_deferred
 from rmqkit.spec.layout import HA_OFFSET, VIP_OFFSET
 from rmqkit.transport.pool import ChannelPool, Requester
@@ -466,21 +467,6 @@ def create_stores(
     return frozenset(empty)
 
 
-_PREPARE_STORES_SCRIPT: Final = """
-status=0
-while [ $# -gt 0 ]; do
-    owner=$(stat -c %u "$1") || exit 1
-    empty=$([ -n "$(ls -A "$1")" ] || echo yes)
-    if [ "$owner" = "$2" ] || { [ "$owner" = 0 ] && [ "$empty" ] && chown "$2" "$1"; }; then
-        [ -z "$empty" ] || echo "empty $1"
-    else echo "taken $1 $owner"; status=3
-    fi
-    shift 2
-done
-exit $status
-"""
-
-
 def prepare_stores(engine: Engine, stores: Mapping[str, int], *, image: str) -> list[str]:
     """Create missing store directories, give them to the users of their processes, and return the empty ones.
 
@@ -493,7 +479,7 @@ def prepare_stores(engine: Engine, stores: Mapping[str, int], *, image: str) -> 
     result = engine.try_run(
         *("run", "--rm", "--network", "none", "--pull", "never", "--user", "0:0"),
         *("--cap-drop", "ALL", "--cap-add", "CHOWN", "--cap-add", "DAC_READ_SEARCH", *mounts, "--entrypoint", "sh"),
-        *(image, "-c", _PREPARE_STORES_SCRIPT, "prepare", *arguments),
+        *(image, "-c", program("prepare-stores.sh"), "prepare", *arguments),
     )
     lines = [line.split() for line in result.stdout.splitlines()]
     if taken := [(paths[words[1]], words[2]) for words in lines if words[0] == "taken"]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import subprocess
 from pathlib import Path
 
 import pytest
@@ -44,3 +45,12 @@ def test_a_file_is_replaced_only_by_a_complete_one(tmp_path: Path) -> None:
     assert {file: file.read_text() for file in tmp_path.iterdir()} == {path: "old"}
     write("new")
     assert {file: file.read_text() for file in tmp_path.iterdir()} == {path: "new"}
+
+
+def test_the_perl_programs_compile_without_warnings() -> None:
+    programs = sorted((Path(resources.__file__).parent / "programs").glob("*.pl"))
+    assert programs
+    for path in programs:
+        result = subprocess.run(["perl", "-wc", path], capture_output=True, text=True, check=False)
+        assert result.stderr.splitlines()[-1:] == [f"{path} syntax OK"]
+        assert f"{path} line" not in result.stderr

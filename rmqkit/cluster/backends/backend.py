@@ -265,7 +265,7 @@ class Backend(Closing):
         raise self._unsupported("running a command beside a broker")
 
     def pack_store(self, process_id: str, script: str, *, output: IO[bytes]) -> list[str] | None:
-        """Run a ``script`` that packs a broker's store, the folder ``{store}``. If it fails, return its last lines."""
+        """Run a ``script`` that packs a broker's store, the folder ``$1``. If it fails, return its last lines."""
         raise self._unsupported("copying a store")
 
     def _unsupported(self, what: str) -> NotSupportedError:

@@ -58,7 +58,7 @@ from rmqkit.cluster.ownership import OWNER_LABELS, OwnedCluster, Owner
 from rmqkit.cluster.ports import FIRST_PORT, LAST_PORT, check_ports, port_in_use
 from rmqkit.cluster.security import SecretFile, secret_files
 from rmqkit.errors import ComposeError, EngineError, ImageError, NotFoundError, WaitTimeoutError
-from rmqkit.resources import images_dir, remove_stale_files, temp_prefix
+from rmqkit.resources import images_dir, program, remove_stale_files, temp_prefix
 from rmqkit.signals import run_lines, signals_deferred
 from rmqkit.spec.broker_conf import DATA_DIR, STORE_DIR
 from rmqkit.spec.compose import local_compose_file
@@ -93,87 +93,6 @@ ROLE_DISKS: Final = "disks"
 DISKS_TIMEOUT_S: Final = 60.0
 LOCAL_BASES = {"BUILD_IMAGE": "rmqkit/base-build:jdk8", "RUNTIME_IMAGE": "rmqkit/base-runtime:jdk8"}
 """The base images that ``scripts/make-base-image`` creates if no container registry can be reached."""
-
-# A disk is a sparse file with ext4 on a loop device. The kernel frees the device when nothing uses it any more: neither
-# the broker's container, which mounts it as a volume, nor this one, which keeps it while the broker is down.
-_MAKE_DISKS: Final = """
-set -eu
-command -v mkfs.ext4 >/dev/null || { echo 'the image has no mkfs.ext4: build it again (rmqkit build)'; exit 1; }
-size=$1; shift
-folder=$(mktemp -d)
-for name; do
-    truncate --size "$size" "$name"
-    mkfs.ext4 -q -F -m 0 "$name"
-    # If the engine runs in a container, devices that were added after its start have no file there. losetup then prints
-    # "/dev/loop9 (lost)". Another cluster that starts now may make the same file first.
-    free=$(losetup --find); free=${free%% *}; [ -b "$free" ] || mknod "$free" b 7 "${free#/dev/loop}" || [ -b "$free" ]
-    device=$(losetup --find --show "$name")
-    exec 3<>"$device"; sleep infinity <&3 & exec 3>&-
-    losetup --detach "$device"
-    mount -t ext4 "$device" "$folder"; chmod 1777 "$folder"; umount "$folder"
-    echo "disk $name $device"
-done
-echo ready
-wait
-"""
-
-# All brokers must stop within a few ms, because DLedger flushes every 10 ms. `docker pause` takes 100 ms or more, and
-# the time differs between containers. So the script freezes their control groups itself (cgroup v1 or v2).
-#
-# The request stops the whole file system that a folder is on. So it is only made in a folder where this script has just
-# mounted the loop device of one of its own files, and only if the folder is on that device.
-_STOP_DISKS: Final = r"""
-groups=
-for id in {ids}; do
-    # find fails if another container ends at the same time.
-    group=$(find /cgroup -path "*$id*" -name freezer.state 2>/dev/null || :)
-    group=${group:-$(find /cgroup -path "*$id*" -name cgroup.freeze 2>/dev/null || :)}
-    [ -n "$group" ] || { echo "container $id has no control group that can be frozen"; exit 1; }
-    groups="$groups $group"
-done
-for group in $groups; do
-    case $group in *.state) echo FROZEN >"$group";; *) echo 1 >"$group";; esac
-done
-for name in {names}; do
-    device=$(losetup --noheadings --output NAME --associated "$name")
-    folder=$(mktemp -d)
-    mount -t ext4 "$device" "$folder"
-    if {flush_config} && [ -d "$folder/store/config" ]; then
-        # Controller mode has two such files beside the folder.
-        find "$folder/store" \( -path "$folder/store/config*" -o -name 'epochFile*' -o -name 'brokerIdentity*' \) \
-            -exec sync {} +
-    fi
-    # A stopped disk works again when nobody has it mounted any more: it must not stay mounted here.
-    perl -e '
-        use Fcntl;
-        my ($folder, $device) = @ARGV;
-        sysopen(my $opened, $folder, O_RDONLY | O_DIRECTORY) or die "$folder: $!\n";
-        my ($disk, $wanted) = ((stat $opened)[0], (stat $device)[6]);
-        die "$folder is not on $device\n" unless $device =~ m(^/dev/loop\d+$) && $disk == $wanted;
-        my $drop_journal = pack("L", 2);
-        ioctl($opened, 0x8004587D, $drop_journal) or die "EXT4_IOC_SHUTDOWN: $!\n";
-    ' "$folder" "$device" || { umount "$folder"; exit 1; }
-    umount "$folder"
-    rmdir "$folder"
-done
-"""
-
-# A container that is just starting has a copy of all mounts for a moment, on a busy machine for seconds. Until it is
-# gone, a stopped disk stays stopped, and the broker could not write to it.
-_WAIT_FOR_DISK: Final = """
-device=$(losetup --noheadings --output NAME --associated {name})
-[ -n "$device" ] || exit 0
-folder=$(mktemp -d)
-for attempt in $(seq 300); do
-    mount -t ext4 "$device" "$folder"
-    if touch "$folder/lost+found" 2>/dev/null; then works=yes; else works=no; fi
-    umount "$folder"
-    if [ $works = yes ]; then rmdir "$folder"; exit 0; fi
-    sleep 0.1
-done
-echo "$device is stopped, but is still mounted somewhere"
-exit 1
-"""
 
 
 @contextmanager
@@ -271,7 +190,7 @@ class DockerBackend(Backend):
         labels = self.state(process_id).labels
         if holder := self._disks_holder(labels.get(LABEL_CLUSTER, "")):
             name = labels[LABEL_SERVICE]
-            self._use_disks(holder, _WAIT_FOR_DISK.replace("{name}", name), f"the disk of {name} is not ready")
+            self._use_disks(holder, "wait-for-disk.sh", name, problem=f"the disk of {name} is not ready")
         with engine_errors(f"start {process_id}"):
             self.client.api.start(process_id)
 
@@ -501,7 +420,7 @@ class DockerBackend(Backend):
         with engine_errors(f"create the disks of {cluster_name}"):
             container = self._start(
                 spec.image_ref,
-                ["sh", "-c", _MAKE_DISKS, ROLE_DISKS, store_limit(spec.store), *brokers],
+                ["sh", "-c", program("make-disks.sh"), ROLE_DISKS, store_limit(spec.store), *brokers],
                 name=f"{cluster_name}-disks",
                 labels={**Owner.current().labels(cluster_name, kept=kept), LABEL_ROLE: ROLE_DISKS},
                 # The container may mount file systems, but can open no disks except loop devices.
@@ -539,15 +458,11 @@ class DockerBackend(Backend):
                 "this cluster's stores have no disks of their own", hint='start one with store="limited:1g"'
             )
         names = " ".join(labels[LABEL_SERVICE] for labels in brokers)
-        script = (
-            _STOP_DISKS.replace("{ids}", " ".join(process_ids))
-            .replace("{names}", names)
-            .replace("{flush_config}", str(flush_config).lower())
-        )
-        self._use_disks(holder, script, f"the disks of {names} could not be stopped")
+        arguments = (program("stop-disk.pl"), str(flush_config).lower(), " ".join(process_ids), names)
+        self._use_disks(holder, "stop-disks.sh", *arguments, problem=f"the disks of {names} could not be stopped")
 
-    def _use_disks(self, holder: str, script: str, problem: str) -> None:
-        code, lines = self.execute(holder, script, user="0:0")
+    def _use_disks(self, holder: str, script_name: str, *arguments: str, problem: str) -> None:
+        code, lines = self.execute(holder, program(script_name), *arguments, user="0:0")
         if code != 0:
             raise EngineError(problem, details=lines)
 
@@ -738,9 +653,9 @@ class DockerBackend(Backend):
                 undo.callback(self.remove_sidecar, container)
             yield container
 
-    def execute(self, process_id: str, script: str, *, user: str) -> tuple[int, list[str]]:
+    def execute(self, process_id: str, script: str, *arguments: str, user: str) -> tuple[int, list[str]]:
         with engine_errors(f"run a command in {process_id[:12]}"):
-            process = self.client.api.exec_create(process_id, ["sh", "-ec", script], user=user)
+            process = self.client.api.exec_create(process_id, ["sh", "-ec", script, "sh", *arguments], user=user)
             output = self.client.api.exec_start(process["Id"])
             code = self.client.api.exec_inspect(process["Id"])["ExitCode"]
         return code, bytes(output).decode("utf-8", "replace").splitlines()
@@ -807,7 +722,7 @@ class DockerBackend(Backend):
         return [*errors.decode("utf-8", "replace").splitlines()[-5:], f"exit code {code}"]
 
     def pack_store(self, process_id: str, script: str, *, output: IO[bytes]) -> list[str] | None:
-        return self.run_beside(process_id, ["sh", "-c", script.format(store=STORE_DIR)], output=output)
+        return self.run_beside(process_id, ["sh", "-c", script, "sh", STORE_DIR], output=output)
 
 
 def _gateway() -> str:

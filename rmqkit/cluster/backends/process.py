@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import os
 import secrets
-import shlex
 import shutil
 import socket
 import subprocess
@@ -68,7 +67,7 @@ class ClusterRecord:
     java_version: str
     services: Mapping[str, str]
     """The folder of each service, with its store, configuration and logs."""
-    not_isolated: str
+    shared_reason: str
     """Why its processes share the machine's network and one user; "" if they are isolated."""
 
     def write(self, folder: Path) -> None:
@@ -372,7 +371,7 @@ class ProcessBackend(Backend):
         if feature is Feature.CONTAINERS:
             return "this needs a container, but the cluster runs as plain processes"
         record = ClusterRecord.read(self.cache.clusters / cluster_name)
-        return "its cluster is gone" if record is None else record.not_isolated
+        return "its cluster is gone" if record is None else record.shared_reason
 
     # ---- one process ------------------------------------------------------------------------------------
 
@@ -486,8 +485,7 @@ class ProcessBackend(Backend):
     def pack_store(self, process_id: str, script: str, *, output: IO[bytes]) -> list[str] | None:
         # A broker's own disk is mounted only in the supervisor's mount namespace.
         root = f"/proc/{self._request(process_id, 'state')['supervisor']}/root"
-        store = shlex.quote(f"{root}{self.data_of(process_id)}/store")
-        command = ["sh", "-c", script.format(store=store)]
+        command = ["sh", "-c", script, "sh", f"{root}{self.data_of(process_id)}/store"]
         result = subprocess.run(
             command, stdout=output, stderr=subprocess.PIPE, text=True, errors="replace", check=False
         )
@@ -505,7 +503,7 @@ class ProcessBackend(Backend):
         Brokers before 5.0, and the port for replication in every version, listen on all addresses.
         """
         record = ClusterRecord.read(self.cache.clusters / cluster_name)
-        if record is None or not record.not_isolated:
+        if record is None or not record.shared_reason:
             return ""
         version = record_build_info(record).rocketmq_version
         exposed = "the ports on which brokers replicate" if has_bind_address(version) else "it"
@@ -513,7 +511,7 @@ class ProcessBackend(Backend):
             exposed += " and its proxy"
         return (
             f"note: RocketMQ {version} cannot be limited to the loopback address: other machines may reach {exposed} "
-            f"(no network of its own: {record.not_isolated})"
+            f"(no network of its own: {record.shared_reason})"
         )
 
     def _locate(self, process_id: str) -> tuple[Path, str]:
@@ -538,8 +536,8 @@ class ProcessBackend(Backend):
         java = self.java_for(distribution)
         self.remove_stale()
         check_ports(spec.ports(), (spec.advertise, ANY_ADDRESS))
-        not_isolated = isolation_unsupported_reason(spec.advertise)
-        if rules.store_limit(spec.store) and (no_disks := not_isolated or disks_unsupported_reason()):
+        shared_reason = isolation_unsupported_reason(spec.advertise)
+        if rules.store_limit(spec.store) and (no_disks := shared_reason or disks_unsupported_reason()):
             raise NotSupportedError(
                 f"store={spec.store!r}: plain processes cannot have disks of their own here: {no_disks}",
                 hint="use Docker (--backend docker), or store='volume'",
@@ -554,7 +552,7 @@ class ProcessBackend(Backend):
             distribution=str(distribution.folder),
             java_version=java.version,
             services=service_folders(spec, folder),
-            not_isolated=not_isolated,
+            shared_reason=shared_reason,
         )
         kept = False
         try:
@@ -563,7 +561,7 @@ class ProcessBackend(Backend):
                 folder.mkdir(mode=0o700)
                 # Written first, so that the folder has an owner even if this process is killed now.
                 record.write(folder)
-                isolated = not not_isolated
+                isolated = not shared_reason
                 plan = plan_processes(spec, distribution=distribution, java=java, folder=folder, isolated=isolated)
                 with signals_deferred():
                     start_supervisor(folder, plan)

@@ -11,7 +11,9 @@ from pathlib import Path
 
 import pytest
 
-from rmqkit.cluster.sidecar import _PACK
+from rmqkit.resources import program
+
+PACK = ["sh", "-c", program("pack-store.sh"), "sh"]
 
 
 @pytest.fixture
@@ -33,9 +35,8 @@ def packed(store: Path, *, before_tar: str = "") -> subprocess.CompletedProcess[
         f'#!/bin/sh\nnames=$(cat)\n{before_tar}\nprintf "%s\\n" "$names" | {real} "$@"\n', "utf-8"
     )
     (tools / "tar").chmod(0o755)
-    script = _PACK.format(store=store)
     environment = {**os.environ, "PATH": f"{tools}:{os.environ['PATH']}"}
-    return subprocess.run(["sh", "-c", script], capture_output=True, check=False, env=environment, timeout=30)
+    return subprocess.run([*PACK, store], capture_output=True, check=False, env=environment, timeout=30)
 
 
 def names_in(archive: bytes) -> set[str]:
@@ -59,8 +60,6 @@ def test_a_log_that_disappears_while_it_is_packed_is_a_failure(store: Path) -> N
 
 def test_a_broker_without_a_store_has_an_empty_archive(tmp_path: Path) -> None:
     (tmp_path / "tools").mkdir()
-    done = subprocess.run(
-        ["sh", "-c", _PACK.format(store=tmp_path / "gone")], capture_output=True, check=False, timeout=30
-    )
+    done = subprocess.run([*PACK, tmp_path / "gone"], capture_output=True, check=False, timeout=30)
     assert done.returncode == 0
     assert names_in(done.stdout) == set()

@@ -56,7 +56,11 @@ class UsageError(RmqkitError):
 
 
 class SpecError(UsageError):
-    """A cluster specification is invalid; ``what`` names the field and its value."""
+    """A cluster specification is invalid. ``field`` is the name of the invalid field, if it is a single one."""
+
+    def __init__(self, what: str, *, field: str = "", hint: str = "", details: Sequence[str] = ()) -> None:
+        super().__init__(what, hint=hint, details=details)
+        self.field = field
 
 
 class NotFoundError(UsageError):
@@ -142,6 +146,7 @@ class TransportError(RmqkitError):
     """The connection to a peer failed.
 
     ``request_sent`` is True if the request may have reached the peer, so that its effect is unknown.
+    ``reason`` is the cause without the address. ``tls_related`` is True if ``hint`` is about TLS settings.
     """
 
     def __init__(
@@ -150,12 +155,16 @@ class TransportError(RmqkitError):
         *,
         address: str,
         request_sent: bool,
+        reason: str = "",
+        tls_related: bool = False,
         hint: str = "",
         details: Sequence[str] = (),
     ) -> None:
         super().__init__(what, hint=hint, details=details)
         self.address = address
         self.request_sent = request_sent
+        self.reason = reason or what
+        self.tls_related = tls_related
 
 
 class ConnectFailedError(TransportError):

@@ -33,6 +33,7 @@ def heartbeat_ms(timing: str) -> int:
     if interval is None or not MIN_HEARTBEAT_MS <= int(interval[1]) <= MAX_HEARTBEAT_MS:
         raise SpecError(
             f"timing={timing!r} is not a timing profile",
+            field="timing",
             hint=f"use stock, fast, or a heartbeat interval from {MIN_HEARTBEAT_MS}ms to {MAX_HEARTBEAT_MS}ms",
         )
     return int(interval[1])

@@ -20,7 +20,15 @@ from rmqkit.client.broker import RuntimeInfo
 from rmqkit.cluster.ownership import started_from
 from rmqkit.cluster.peers import discover, from_spec
 from rmqkit.cluster.security import security_for
-from rmqkit.cluster.status import ClusterStatus, LagTracker, PeerStatus, fetch_and_compare, fetch_status, refill_hint
+from rmqkit.cluster.status import (
+    ClusterStatus,
+    LagTracker,
+    PeerStatus,
+    fetch_and_compare,
+    fetch_status,
+    find_group_problems,
+    refill_hint,
+)
 from rmqkit.errors import NotFoundError, StoppedError, UsageError, printable
 from rmqkit.replication import mode_of
 from rmqkit.spec.spec import ClusterSpec
@@ -341,7 +349,9 @@ class StatusChanges:
         """
         current: dict[str, tuple[object, str]] = {}
         for group in status.groups:
-            absent = [text.partition(" (")[0] for text in group.absent]
+            silent = {view.peer.id for view in group.peers if view.leadership_error or view.broker_error}
+            problems = find_group_problems(group.name, group.peers, status.nameservers)
+            absent = [(peer, "" if not peer or peer in silent else text) for peer, text in problems]
             current[group.name] = (group.reported_leader, group.disagreements, absent, set(group.behind)), group.summary
         for server in status.nameservers:
             if server.error:

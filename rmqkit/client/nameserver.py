@@ -2,11 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from typing import Final
 
 from rmqkit.client.request import ServerClient
-from rmqkit.errors import NotFoundError, RemoteError, RmqkitError, TransportError, UsageError, WireError
+from rmqkit.errors import (
+    ClusterError,
+    NotFoundError,
+    RemoteError,
+    RmqkitError,
+    TransportError,
+    UsageError,
+    WireError,
+    error_summary,
+)
 from rmqkit.protocol.bodies import ClusterInfo, TopicRoute, parse_cluster_info, parse_route, parse_topic_list
 from rmqkit.protocol.codes import RequestCode, ResponseCode
 from rmqkit.transport.pool import Requester
@@ -111,3 +120,13 @@ class Routes:
 def _count_masters(route: TopicRoute, doubted: Collection[str]) -> int:
     """Count the broker groups with a master that is not in ``doubted``."""
     return sum(broker.master is not None and broker.master not in doubted for broker in route.brokers)
+
+
+def no_nameserver_error(errors: Mapping[str, RmqkitError]) -> ClusterError:
+    """Return the error for a cluster in which no NameServer answers. ``errors`` has the error of each address."""
+    tls_hints = (error.hint for error in errors.values() if isinstance(error, TransportError) and error.tls_related)
+    return ClusterError(
+        f"no NameServer answers at {', '.join(errors)}",
+        details=[f"NameServer {address}: {error_summary(error)}" for address, error in errors.items()],
+        hint=next(tls_hints, "is the cluster up, and is this its NameServer's address (stock port 9876)?"),
+    )

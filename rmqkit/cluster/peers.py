@@ -9,7 +9,7 @@ from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING
 
 from rmqkit.client.broker import BrokerClient
-from rmqkit.client.nameserver import NameServerClient
+from rmqkit.client.nameserver import NameServerClient, no_nameserver_error
 from rmqkit.errors import ClusterError, NotFoundError, RemoteError, RmqkitError, UsageError, error_summary
 from rmqkit.replication import DLEDGER, Peer, Replication, detect_replication
 from rmqkit.spec.broker_conf import broker_config
@@ -163,19 +163,17 @@ def _broker_addresses(
 ) -> tuple[list[str], list[str]]:
     """Return the addresses that the NameServers list, and their errors. Raises ClusterError if none answers."""
     addresses: list[str] = []
-    errors: list[str] = []
+    errors = {}
     for nameserver in nameservers:
         try:
             brokers = NameServerClient(pool, nameserver, timeout_s=timeout_s).cluster_info().brokers
             addresses += [address for broker in brokers.values() for address in broker.addresses.values()]
         except RmqkitError as error:
-            errors.append(f"NameServer {nameserver}: {error_summary(error)}")
-            if len(errors) == len(nameservers):
-                usual = "is the cluster up, and is this its NameServer's address (stock port 9876)?"
-                hint = error.hint if "TLS" in error.hint else usual
-                what = f"no NameServer answers at {', '.join(nameservers)}"
-                raise ClusterError(what, details=errors, hint=hint) from error
-    return list(dict.fromkeys(addresses)), errors
+            errors[nameserver] = error
+    if errors and errors.keys() == set(nameservers):
+        raise no_nameserver_error(errors) from errors[nameservers[-1]]
+    lines = [f"NameServer {address}: {error_summary(error)}" for address, error in errors.items()]
+    return list(dict.fromkeys(addresses)), lines
 
 
 @dataclass(frozen=True, slots=True)

@@ -11,9 +11,9 @@ from typing import Any
 from rmqkit.client.broker import BrokerClient, Capabilities
 from rmqkit.client.group import check_client_group
 from rmqkit.client.message import check_topic
-from rmqkit.client.nameserver import NameServerClient
+from rmqkit.client.nameserver import NameServerClient, no_nameserver_error
 from rmqkit.drivers import BUILT_IN, DRIVERS
-from rmqkit.errors import ClusterError, NoLeaderError, NotFoundError, RmqkitError, UsageError, error_summary
+from rmqkit.errors import NoLeaderError, NotFoundError, RmqkitError, UsageError
 from rmqkit.protocol.bodies import ClusterInfo
 from rmqkit.transport.connect import parse_address
 from rmqkit.transport.pool import Requester
@@ -295,15 +295,13 @@ def inspect_cluster(pool: Requester, nameservers: Sequence[str], *, topic: str, 
 
 
 def _cluster_info(pool: Requester, nameservers: Sequence[str]) -> ClusterInfo:
-    errors: list[str] = []
-    hint = "is the cluster up, and is this its NameServer's address (stock port 9876)?"
+    errors = {}
     for address in nameservers:
         try:
             return NameServerClient(pool, address).cluster_info()
         except RmqkitError as error:
-            errors.append(f"NameServer {address}: {error_summary(error)}")
-            hint = error.hint if "TLS" in error.hint else hint
-    raise ClusterError(f"no NameServer answers at {', '.join(nameservers)}", details=errors, hint=hint)
+            errors[address] = error
+    raise no_nameserver_error(errors)
 
 
 def _queues(pool: Requester, nameservers: Sequence[str], topic: str) -> dict[str, int]:

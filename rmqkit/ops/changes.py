@@ -18,8 +18,6 @@ from rmqkit.spec.security import SECRET_NAME
 from rmqkit.spec.versions import BATCH_PUSH, VersionCompatibility, supports_transfer, version_compatibility
 
 _CONTROLLERS_KEY: Final = "controllerDLegerPeers"
-_UPGRADE_REASONS: Final = ("version ", "image ")
-"""Prefixes of the change reasons that an upgrade allows. Any other reason means that something else changes, too."""
 
 
 class Action(StrEnum):
@@ -47,6 +45,8 @@ class Change:
     desired: DesiredProcess | None
     before: Container | None = None
     reasons: tuple[str, ...] = ()
+    changed_settings: tuple[str, ...] = ()
+    """The reasons for a new container other than its image and version. An upgrade allows none."""
 
     @property
     def process(self) -> Process:
@@ -132,25 +132,29 @@ def compare(
 def _change(desired: DesiredProcess, before: Container | None, image_id: str) -> Change:
     if before is None:
         return Change(Action.CREATE, desired)
-    if reasons := tuple(_differences(desired, before, image_id)):
-        return Change(Action.RECREATE, desired, before, reasons)
+    upgrade, settings = _differences(desired, before, image_id)
+    if upgrade or settings:
+        return Change(Action.RECREATE, desired, before, (*upgrade, *settings), tuple(settings))
     if before.status != "running":
         return Change(Action.START, desired, before, (f"it is {before.status}, exit code {before.exit_code}",))
     return Change(Action.KEEP, desired, before)
 
 
-def _differences(desired: DesiredProcess, container: Container, image_id: str) -> Iterable[str]:
+def _differences(desired: DesiredProcess, container: Container, image_id: str) -> tuple[list[str], list[str]]:
+    """Return the differences in image and version, and those in all other settings."""
+    upgrade = []
     if image_id and container.image_id != image_id:
         old, new = (digest.removeprefix("sha256:")[:12] for digest in (container.image_id, image_id))
-        yield f"image {old} → {new} ({desired.image})"
+        upgrade.append(f"image {old} → {new} ({desired.image})")
     if container.hash == desired.hash:
-        return
-    versions = container.labels.get(LABEL_VERSION, ""), desired.labels.get(LABEL_VERSION, "")
-    reasons = [f"version {versions[0]} → {versions[1]}"] if versions[0] != versions[1] else []
-    reasons += _changed_keys(desired.environment, container.environment)
+        return upgrade, []
+    settings = list(_changed_keys(desired.environment, container.environment))
     places = (("store", container.store, desired.store), ("user", container.user, desired.user))
-    reasons += [f"{name}: {before} → {after}" for name, before, after in places if before != after]
-    yield from reasons or ["settings of its container differ (limits, mounted files, labels)"]
+    settings += [f"{name}: {before} → {after}" for name, before, after in places if before != after]
+    old, new = container.labels.get(LABEL_VERSION, ""), desired.labels.get(LABEL_VERSION, "")
+    if old != new:
+        return [*upgrade, f"version {old} → {new}"], settings
+    return upgrade, settings or ["settings of its container differ (limits, mounted files, labels)"]
 
 
 def _changed_keys(desired: Mapping[str, str], actual: Mapping[str, str]) -> Iterable[str]:
@@ -355,9 +359,8 @@ class UpgradePlan:
                 reasons.append(
                     f"{change.service} does not run on {change.host}: before an upgrade, all processes must be in place"
                 )
-            others = [reason for reason in change.reasons if not reason.startswith(_UPGRADE_REASONS)]
-            if change.action is Action.RECREATE and others:
-                reasons.append(f"{change.service} has other changes, too: {'; '.join(others)}")
+            if change.changed_settings:
+                reasons.append(f"{change.service} has other changes, too: {'; '.join(change.changed_settings)}")
         stopped = dict.fromkeys(change.group for change in self.updates if change.is_broker and change.interrupts)
         for group in stopped:
             if group not in self.rollout.leaders:

@@ -69,7 +69,7 @@ def parse_size_mb(field_name: str, text: str) -> int:
     """Convert a size such as ``32g`` or ``512m`` to MiB. Raises :class:`SpecError`."""
     match = _SIZE.fullmatch(text)
     if match is None:
-        raise SpecError(f"{field_name}={text!r} is not a size", hint="write it as 512m or 32g")
+        raise SpecError(f"{field_name}={text!r} is not a size", field=field_name, hint="write it as 512m or 32g")
     return int(match[1]) * (1024 if match[2].lower() == "g" else 1)
 
 
@@ -95,18 +95,21 @@ class HostSpec:
         if not _HOST_NAME.fullmatch(self.name):
             raise SpecError(
                 f"name={self.name!r} is not a valid host name",
+                field="name",
                 hint="use lower-case letters, digits and '-': the name is also used for a folder",
             )
         rules.check_host("address", self.address)
         if self.cores < 1:
-            raise SpecError(f"cores={self.cores} is too low", hint="give the number of cores, 1 or more")
+            raise SpecError(f"cores={self.cores} is too low", field="cores", hint="give the number of cores, 1 or more")
         if self.memory_mb < 1024:
-            raise SpecError(f"memory={self.memory} is too little for a broker or NameServer", hint="give 1g or more")
+            raise SpecError(
+                f"memory={self.memory} is too little for a broker or NameServer", field="memory", hint="give 1g or more"
+            )
         rules.check_store("store", self.store)
         if self.engine:
             rules.check_engine("engine", self.engine)
         if not self.runs or not set(self.runs) <= set(HostRole):
-            raise SpecError(f"runs=[{', '.join(self.runs)}]", hint="write nameserver, broker, or both")
+            raise SpecError(f"runs=[{', '.join(self.runs)}]", field="runs", hint="write nameserver, broker, or both")
 
     @property
     def memory_mb(self) -> int:
@@ -167,10 +170,11 @@ class BrokerSettings:
         if self.threads != AUTO and not re.fullmatch(r"[1-9][0-9]{0,3}", self.threads):
             raise SpecError(
                 f"threads={self.threads!r} is not a number of threads",
+                field="threads",
                 hint="give a number, or auto for the host's cores",
             )
         if not 1024 <= self.nofile <= 2**30:
-            raise SpecError(f"nofile={self.nofile} is not a valid open-file limit", hint="give 655350")
+            raise SpecError(f"nofile={self.nofile} is not a valid open-file limit", field="nofile", hint="give 655350")
         object.__setattr__(self, "config", validate_config("config", self.config, owned=DERIVED_KEYS))
 
 
@@ -195,10 +199,15 @@ class GroupSettings:
     def __post_init__(self) -> None:
         rules.check_rocketmq_name("name", self.name)
         if not 1 <= self.replicas <= 9:
-            raise SpecError(f"replicas={self.replicas} is not between 1 and 9", hint="most groups have three replicas")
+            raise SpecError(
+                f"replicas={self.replicas} is not between 1 and 9",
+                field="replicas",
+                hint="most groups have three replicas",
+            )
         if self.on and len(self.on) != self.replicas:
             raise SpecError(
                 f"on names {plural(len(self.on), 'host')} for {plural(self.replicas, 'replica')}",
+                field="on",
                 hint="name one host for each replica, or leave `on` out",
             )
         object.__setattr__(self, "config", validate_config("config", self.config, owned=DERIVED_KEYS))
@@ -227,16 +236,18 @@ class KubernetesSettings:
 
     def __post_init__(self) -> None:
         if self.network not in tuple(PodNetwork):
-            raise SpecError(f"network={self.network!r} is unknown", hint="write pod or host")
+            raise SpecError(f"network={self.network!r} is unknown", field="network", hint="write pod or host")
         object.__setattr__(self, "network", PodNetwork(self.network))
         if parse_size_mb("store_size", self.store_size) < MIN_STORE_MB:
             raise SpecError(
                 f"store_size={self.store_size!r} is too small for the files that an empty broker creates",
+                field="store_size",
                 hint="give 4g or more; docs/scaling.md has the formula",
             )
         if self.storage_class and not _STORAGE_CLASS.fullmatch(self.storage_class):
             raise SpecError(
                 f"storage_class={self.storage_class!r} is not a valid name",
+                field="storage_class",
                 hint="use a name from `kubectl get storageclass`",
             )
 
@@ -273,18 +284,22 @@ class Deployment:
         check_version("version", self.version)
         with_failover = [name for name, mode in MODES.items() if not mode.no_election_reason]
         if self.mode not in with_failover:
-            raise SpecError(f"mode={self.mode!r} does not work on hosts", hint=f"write {' or '.join(with_failover)}")
+            raise SpecError(
+                f"mode={self.mode!r} does not work on hosts", field="mode", hint=f"write {' or '.join(with_failover)}"
+            )
         rules.check_mode(self.mode, version=self.version)
         if not MODES[self.mode].has_raft and self.brokers.timing != STOCK:
             raise SpecError(
                 f"brokers.timing={self.brokers.timing} with mode={self.mode}",
+                field="brokers.timing",
                 hint="leave it out: controllers notice at once that a master is dead",
             )
         rules.check_rocketmq_name("cluster", self.broker_cluster_name)
         object.__setattr__(self, "environment", Environment(self.environment))
-        check_unique("hosts: name", (host.name for host in self.hosts))
-        check_unique("hosts: address", (host.address for host in self.hosts))
-        check_unique("groups: name (services are named in lower case)", (group.name.lower() for group in self.groups))
+        check_unique("hosts: name", (host.name for host in self.hosts), field="hosts")
+        check_unique("hosts: address", (host.address for host in self.hosts), field="hosts")
+        services = (group.name.lower() for group in self.groups)
+        check_unique("groups: name (services are named in lower case)", services, field="groups")
         rules.check_port("ports.listen", self.listen_port, lowest=3)
         rules.check_port("ports.raft", self.raft_port)
 
@@ -457,10 +472,10 @@ def _assign_hosts(deployment: Deployment, group: GroupSettings, broker_counts: d
 
 def _find_host(deployment: Deployment, name: str, role: HostRole, where: str) -> HostSpec:
     if name not in (names := [host.name for host in deployment.hosts]):
-        raise SpecError(f"{where}: there is no host {name!r}", hint=f"the hosts are {', '.join(names)}")
+        raise SpecError(f"{where}: there is no host {name!r}", field=where, hint=f"the hosts are {', '.join(names)}")
     host = deployment.host(name)
     if role not in host.runs:
-        raise SpecError(f"{where}: host {name} does not run a {role}", hint=f"put {role} into its `runs`")
+        raise SpecError(f"{where}: host {name} does not run a {role}", field=where, hint=f"put {role} into its `runs`")
     return host
 
 
@@ -706,12 +721,12 @@ class _Table:
         return values
 
     def validate(self, make: Callable[[], T]) -> T | None:
-        """Return the result of ``make``. A SpecError is recorded at the key that its message names first."""
+        """Return the result of ``make``. A SpecError is recorded at the key of its field."""
         try:
             return make()
         except SpecError as error:
-            name, lines = re.split("[=: ]", error.what)[0], self.result.lines
-            path = next((path for path in (self.path_of(name), name) if path in lines), self.path)
+            lines = self.result.lines
+            path = next((path for path in (self.path_of(error.field), error.field) if path in lines), self.path)
             what = error.what.removeprefix(f"{path}: ")
             self.result.problems.append(SpecProblem(lines.get(path, self.line), path, what, error.hint))
             return None

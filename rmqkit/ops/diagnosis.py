@@ -424,8 +424,7 @@ def network_facts(
             for address in sorted(listen - set(failed))
             if (offset := clock_offset(pool, address, timeout_s=timeout_s)) is not None
         }
-    failures = {address: error.what.partition("(")[2].rpartition(",")[0] for address, error in failed.items()}
-    return NetworkFacts(failures, offsets)
+    return NetworkFacts({address: error.reason for address, error in failed.items()}, offsets)
 
 
 def clock_offset(pool: ChannelPool, address: str, *, timeout_s: float) -> tuple[float, float] | None:

@@ -38,29 +38,31 @@ T = TypeVar("T")
 CONFIG_TIMEOUT_S: Final = 60.0
 
 
-def parse_engines(options: Sequence[str] | None) -> dict[str, str]:
+def parse_engines(options: Sequence[str] | None, *, flag: str = "--engine") -> dict[str, str]:
     """Parse ``HOST=ENGINE`` options. Raises UsageError for any other form."""
     engines = {}
     for option in options or ():
         host, equals, reference = option.partition("=")
         if not (host and equals and reference):
             raise UsageError(
-                f"--engine {option!r} is not HOST=ENGINE",
-                hint="write --engine rmq-a=ssh://root@10.0.0.1, unix:///path, or a name from `docker context ls`",
+                f"{flag} {option!r} is not HOST=ENGINE",
+                hint=f"write {flag} rmq-a=ssh://root@10.0.0.1, unix:///path, or a name from `docker context ls`",
             )
         engines[host] = reference
     return engines
 
 
-def engines_of(deployment: Deployment, overrides: Mapping[str, str] | None = None) -> dict[str, Engine]:
+def engines_of(
+    deployment: Deployment, overrides: Mapping[str, str] | None = None, *, flag: str = "--engine"
+) -> dict[str, Engine]:
     """Return the engine of each host: from ``overrides``, else from the specification.
 
-    Raises UsageError if ``overrides`` names an unknown host.
+    Raises UsageError if ``overrides``, which come from the option ``flag``, name an unknown host.
     """
     overrides = overrides or {}
     if unknown := sorted(set(overrides) - {host.name for host in deployment.hosts}):
         raise UsageError(
-            f"--engine names {', '.join(unknown)}: not a host of the specification",
+            f"{flag} names {', '.join(unknown)}: not a host of the specification",
             hint=f"its hosts: {', '.join(host.name for host in deployment.hosts)}",
         )
     return {host.name: Engine(host.name, overrides.get(host.name) or host.engine_ref) for host in deployment.hosts}

@@ -22,7 +22,7 @@ MODES: Final[Mapping[str, Replication]] = {mode.name: mode for mode in (DLEDGER,
 def mode_of(name: str) -> Replication:
     """Return the replication mode with this name. Raises :class:`SpecError`."""
     if name not in MODES:
-        raise SpecError(f"mode={name!r} is not a replication mode", hint=f"use one of {', '.join(MODES)}")
+        raise SpecError(f"mode={name!r} is not a replication mode", field="mode", hint=f"use one of {', '.join(MODES)}")
     return MODES[name]
 
 

@@ -31,22 +31,26 @@ def validate_config(field: str, items: Mapping[str, str], *, owned: Mapping[str,
         if not isinstance(key, str) or not _KEY.fullmatch(key):
             raise SpecError(
                 f"{field}: the key {key!r} is not a configuration key of RocketMQ",
+                field=field,
                 hint="keys are letters and digits only, such as fileReservedTime",
             )
         if not isinstance(value, str):
             raise SpecError(
                 f"{field}: the value of {key} is {value!r}, which is not text",
+                field=field,
                 hint=f'write the value as a string, for example {key!r}: "{value}"',
             )
         if not _VALUE.fullmatch(value) or value != value.strip():
             raise SpecError(
                 f"{field}: the value of {key} is {value!r}, which is not one trimmed line of printable ASCII",
+                field=field,
                 hint="a properties file holds one line for each key, and is read as Latin-1",
             )
         if key in owned:
             _, _, reason = owned[key].partition("nothing: ")
             raise SpecError(
                 f"{field}: {key}={value} is decided by the specification itself",
+                field=field,
                 hint=f"remove it: {reason}" if reason else f"set {owned[key]} instead",
             )
     return Config(sorted(items.items()))
@@ -68,7 +72,7 @@ def _pattern_check(pattern: str, problem: str, *, hint: str) -> Callable[[str, s
 
     def check(field: str, value: str) -> None:
         if not re.fullmatch(pattern, value):
-            raise SpecError(f"{field}={value!r} {problem}", hint=hint)
+            raise SpecError(f"{field}={value!r} {problem}", field=field, hint=hint)
 
     return check
 
@@ -118,6 +122,7 @@ def check_host(field: str, value: str) -> None:
     if not is_host(value):
         raise SpecError(
             f"{field}={value!r} is not an IPv4 address or host name",
+            field=field,
             hint="give only the host: no port, no scheme; IPv6 cannot be used (addresses are split at ':')",
         )
 
@@ -127,13 +132,14 @@ def check_dash_free(field: str, value: str, *, version: str) -> None:
     if "-" in value and (release(version) or ()) < DASH_SAFE_SINCE:
         raise SpecError(
             f"{field}={value!r} contains '-', which the DLedger of version {version!r} may cut off",
+            field=field,
             hint="use the IP address, or RocketMQ 4.8.0 or later",
         )
 
 
 def check_port(field: str, value: int, *, lowest: int = 1) -> None:
     if type(value) is not int or not lowest <= value <= HIGHEST_PORT:
-        raise SpecError(f"{field}={value!r} is not a port", hint=f"use {lowest} to {HIGHEST_PORT}")
+        raise SpecError(f"{field}={value!r} is not a port", field=field, hint=f"use {lowest} to {HIGHEST_PORT}")
 
 
 def check_uid(field: str, value: int) -> None:
@@ -141,6 +147,7 @@ def check_uid(field: str, value: int) -> None:
     if type(value) is not int or not 0 < value <= HIGHEST_UID:
         raise SpecError(
             f"{field}={value!r} is not a valid user id",
+            field=field,
             hint="use a number above 0: no process of the cluster runs as root",
         )
 
@@ -151,6 +158,7 @@ def check_java_opts(field: str, value: str) -> None:
     if invalid is not None or "\n" in value:
         raise SpecError(
             f"{field}={value!r} are not JVM options" + (f": {invalid!r} does not begin with a dash" if invalid else ""),
+            field=field,
             hint="write them as on a java command line, separated by spaces; an option must not contain a space",
         )
 
@@ -160,6 +168,7 @@ def check_timer_slack(field: str, value: int) -> None:
     if type(value) is not int or not 0 <= value <= MAX_TIMER_SLACK_MS:
         raise SpecError(
             f"{field}={value!r} is not a whole number of milliseconds from 0 to {MAX_TIMER_SLACK_MS}",
+            field=field,
             hint="5 saves an idle test cluster 40 % of its processor time; 0 leaves timers as they are",
         )
 
@@ -188,9 +197,12 @@ def check_store(field: str, value: str) -> None:
     """Check where stores are kept: ``volume``, ``limited:SIZE`` or an absolute path on the host."""
     if value.startswith("limited"):
         if not re.fullmatch(_SIZE, store_limit(value)):
-            raise SpecError(f"{field}={value!r} has no size", hint="write it as limited:256m or limited:2g")
+            raise SpecError(
+                f"{field}={value!r} has no size", field=field, hint="write it as limited:256m or limited:2g"
+            )
     elif not re.fullmatch(r"volume|/[^:\r\n\0]+", value):
         raise SpecError(
             f"{field}={value!r} is neither 'volume' nor 'limited:SIZE' nor an absolute path",
+            field=field,
             hint="use 'volume' (a named volume for each process) or a directory such as /srv/rocketmq",
         )

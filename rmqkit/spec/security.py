@@ -83,15 +83,17 @@ class TlsSpec:
                 _check_path(f"tls.{name}", value)
         for certificate, key in (("certificate", "key"), ("client_certificate", "client_key")):
             if bool(getattr(self, certificate)) != bool(getattr(self, key)):
-                raise SpecError(f"tls.{certificate} and tls.{key} go together", hint="give both files, or neither")
+                first = f"tls.{certificate}"
+                raise SpecError(f"{first} and tls.{key} go together", field=first, hint="give both files, or neither")
         for name in ("mode", "nameserver_mode"):
             value = getattr(self, name)
             if value and value not in tuple(TlsMode):
-                raise SpecError(f"tls.{name}={value!r}", hint="write permissive or enforcing")
+                raise SpecError(f"tls.{name}={value!r}", field=f"tls.{name}", hint="write permissive or enforcing")
         object.__setattr__(self, "mode", TlsMode(self.mode))
         if self.client_auth and not (self.certificate and self.ca):
             raise SpecError(
                 "tls.client_auth without tls.certificate and tls.ca",
+                field="tls.client_auth",
                 hint="servers need the authority of their clients' certificates; in tls.test.mode they ask for none",
             )
 
@@ -140,6 +142,7 @@ def check_enforcing(tls: TlsSpec | None, *, version: str) -> None:
     if tls is not None and tls.mode is TlsMode.ENFORCING and not raft_connects_with_tls(version):
         raise SpecError(
             f"tls.mode=enforcing with version {version!r}: its peers use plain text, so no leader is ever elected",
+            field="tls.mode",
             hint="use tls.mode=permissive with tls.nameserver_mode=enforcing, or version 5.3.2 or later",
         )
 
@@ -153,6 +156,7 @@ def _check_path(field: str, value: str) -> None:
     if not value.startswith("/") or value.endswith("/") or any(mark in value for mark in ":\r\n\0$"):
         raise SpecError(
             f"{field}={value!r} is not the absolute path of a file",
+            field=field,
             hint="start it with / and avoid ':' and '$', as in /etc/rocketmq/plain_acl.yml",
         )
 

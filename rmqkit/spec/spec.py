@@ -165,11 +165,12 @@ class NameServerSpec:
         return (self.port,) if self.controller_port is None else (self.port, self.controller_port)
 
 
-def check_unique(what: str, values: Iterable[object]) -> None:
+def check_unique(what: str, values: Iterable[object], *, field: str = "") -> None:
     """Raise :class:`SpecError` if a value occurs more than once. ``what`` names the values in the error."""
     duplicates = sorted(str(value) for value, times in Counter(values).items() if times > 1)
     if duplicates:
-        raise SpecError(f"{what}: {', '.join(duplicates)} occurs more than once", hint="use a different value for each")
+        problem = f"{what}: {', '.join(duplicates)} occurs more than once"
+        raise SpecError(problem, field=field, hint="use a different value for each")
 
 
 _FORMER_KEYS: Final = {"raft_host": "replication_host", "cluster_name": "broker_cluster_name"}
@@ -242,7 +243,9 @@ class ClusterSpec:
         if self.image is None:
             check_version("version", self.version)
         elif not self.image or any(mark.isspace() for mark in self.image):
-            raise SpecError(f"image={self.image!r} is not an image name", hint="give repository:tag, or None")
+            raise SpecError(
+                f"image={self.image!r} is not an image name", field="image", hint="give repository:tag, or None"
+            )
         rules.check_host("advertise", self.advertise)
         rules.check_heap("broker_heap", self.broker_heap)
         rules.check_heap("nameserver_heap", self.nameserver_heap)
@@ -281,10 +284,13 @@ class ClusterSpec:
         if mode_of(self.mode).has_controllers != any(server.controller_port for server in self.nameservers):
             raise SpecError(
                 f"mode={self.mode!r} {'without' if mode_of(self.mode).has_controllers else 'with'} a controller",
+                field="mode",
                 hint="NameServers have a controller_port in Controller mode, and in no other mode",
             )
         if mode_of(self.mode).default_peers == 1 and any(len(group.peers) > 1 for group in self.groups):
-            raise SpecError(f"mode={self.mode!r} with several peers in a group", hint="use one peer, or another mode")
+            raise SpecError(
+                f"mode={self.mode!r} with several peers in a group", field="mode", hint="use one peer, or another mode"
+            )
         if not self.groups:
             raise SpecError("groups is empty", hint="give at least one group of peers")
         check_unique("NameServerSpec.name", (server.name for server in self.nameservers))
@@ -319,6 +325,7 @@ class ClusterSpec:
         if rules.store_limit(self.store):
             raise SpecError(
                 f"store={self.store!r} on hosts: rmqkit creates disks only for local clusters",
+                field="store",
                 hint="use 'volume' or a directory",
             )
         for group in self.groups:

@@ -88,6 +88,7 @@ def check_version(field: str, value: str) -> None:
     if not _TAG.fullmatch(value):
         raise SpecError(
             f"{field}={value!r} cannot be an image tag",
+            field=field,
             hint="use letters, digits, '_', '.' and '-'; to build a ref with '/': rmqkit build NAME --rocketmq-ref REF",
         )
 

@@ -26,7 +26,7 @@ from rmqkit.errors import ConnectionLostError, RequestTimeoutError, RmqkitError,
 from rmqkit.protocol.codes import ResponseCode, request_name
 from rmqkit.protocol.frames import FLAG_RESPONSE, Command, FrameDecoder, Request, encode
 from rmqkit.resources import Closing
-from rmqkit.transport.connect import TlsClient, describe_error, dial
+from rmqkit.transport.connect import TlsClient, TlsMismatchError, describe_error, dial
 
 _READ_BYTES = 262_144
 _MAX_READS = 32  # more than a socket's receive buffer holds (Linux: 6 MB)
@@ -202,7 +202,10 @@ class Channel(Closing):
         message = f"{self.address}: {failure.what}"
         if isinstance(failure, WireError):
             return type(failure)(message, hint=failure.hint, details=failure.details)
-        return ConnectionLostError(message, address=self.address, request_sent=request_sent, hint=failure.hint)
+        tls_related = isinstance(failure, TlsMismatchError)
+        return ConnectionLostError(
+            message, address=self.address, request_sent=request_sent, tls_related=tls_related, hint=failure.hint
+        )
 
     def _timeout_error(self, code: int, timeout_s: float, *, sent: bool, reason: str) -> RequestTimeoutError:
         """Retire the channel, and return the error for a request that was not answered within ``timeout_s``."""
@@ -334,10 +337,11 @@ class Channel(Closing):
             return
         if not count or (self._tls is not None and self._tls.closed):
             position = f" in the middle of a frame ({self._decoder.buffered} bytes of it)"
-            hint = LOST_HINT if self._has_received or self._tls is not None else PLAIN_HINT
-            self._fail(
-                RmqkitError(f"the peer closed the connection{position if self._decoder.buffered else ''}", hint=hint)
-            )
+            what = f"the peer closed the connection{position if self._decoder.buffered else ''}"
+            if self._has_received or self._tls is not None:
+                self._fail(RmqkitError(what, hint=LOST_HINT))
+            else:
+                self._fail(TlsMismatchError(what, hint=PLAIN_HINT))
 
     def _dispatch(self, data: bytes | memoryview) -> None:
         for command in self._decoder.feed(data):

@@ -117,6 +117,7 @@ def dial(address: str, *, timeout_s: float) -> socket.socket:
         f"cannot connect to {address} ({describe_error(failure)}, after {time.monotonic() - started:.2f} s)",
         address=address,
         request_sent=False,
+        reason=describe_error(failure),
         hint="is the process running, and does it listen on this port and interface?",
     ) from failure
 
@@ -180,6 +181,8 @@ class TlsClient:
             f"cannot connect to {address} with TLS ({reason}, after {time.monotonic() - started:.2f} s)",
             address=address,
             request_sent=False,
+            reason=reason,
+            tls_related=True,
             hint=hint,
         )
 
@@ -278,8 +281,12 @@ _ENDED_HINT = (
 _SILENT_HINT = "the process is paused, cut off or overloaded; or something other than RocketMQ listens there"
 
 
+class TlsMismatchError(RmqkitError):
+    """Why a channel failed, if the two sides may disagree about TLS. Its requests raise ConnectionLostError."""
+
+
 def _broken_connection_error(error: ssl.SSLError) -> RmqkitError:
-    return RmqkitError(f"the connection broke (TLS: {_describe_tls_error(error)})", hint=_tls_hint(error))
+    return TlsMismatchError(f"the connection broke (TLS: {_describe_tls_error(error)})", hint=_tls_hint(error))
 
 
 def _describe_tls_error(error: ssl.SSLError) -> str:

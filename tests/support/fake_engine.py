@@ -6,10 +6,11 @@ from collections.abc import Sequence
 from typing import Any, cast
 
 from scripted_group import NAMESRV, ScriptedGroup
+from typing_extensions import override
 
-from rmqkit.cluster.backends.backend import Backend, ProcessState
+from rmqkit.cluster.backends.backend import Backend, ProcessState, SidecarSpec
 from rmqkit.cluster.cluster import Cluster
-from rmqkit.cluster.sidecar import CHANGED_PREFIX, SidecarTask
+from rmqkit.cluster.sidecar import CHANGED_PREFIX
 from rmqkit.errors import EngineError
 from rmqkit.spec.spec import ClusterSpec
 
@@ -27,57 +28,63 @@ class FakeEngine(Backend):
         self.frozen: set[str] = set()
         self.changed: set[str] = set()
 
-    def kill(self, container: str, *, signal: str = "SIGKILL") -> None:
-        self._act("kill" if signal == "SIGKILL" else "term", container)
-        self.down.add(container)
-        self.frozen.discard(container)
+    @override
+    def kill(self, process_id: str, *, signal: str = "SIGKILL") -> None:
+        self._act("kill" if signal == "SIGKILL" else "term", process_id)
+        self.down.add(process_id)
+        self.frozen.discard(process_id)
 
-    def stop(self, container: str, *, timeout_s: int) -> None:
-        del timeout_s
-        self.kill(container, signal="SIGTERM")
+    @override
+    def start(self, process_id: str) -> None:
+        self._act("start", process_id)
+        self.down.discard(process_id)
 
-    def start(self, container: str) -> None:
-        self._act("start", container)
-        self.down.discard(container)
+    @override
+    def pause(self, process_id: str) -> None:
+        self._act("pause", process_id)
+        self.frozen.add(process_id)
 
-    def pause(self, container: str) -> None:
-        self._act("pause", container)
-        self.frozen.add(container)
+    @override
+    def unpause(self, process_id: str) -> None:
+        self._act("unpause", process_id)
+        self.frozen.discard(process_id)
 
-    def unpause(self, container: str) -> None:
-        self._act("unpause", container)
-        self.frozen.discard(container)
+    @override
+    def stop_disks(self, process_ids: Sequence[str], *, flush_config: bool) -> None:
+        self._act("flush config and stop disk of" if flush_config else "stop disk of", ",".join(process_ids))
 
-    def stop_disks(self, containers: Sequence[str], *, flush_config: bool) -> None:
-        self._act("flush config and stop disk of" if flush_config else "stop disk of", ",".join(containers))
-
+    @override
     def build_info(self, version: str, *, image: str | None = None, cluster_name: str = "") -> Any:
         return None
 
-    def store_volume(self, container: str) -> str:
-        return container
+    @override
+    def store_volume(self, process_id: str) -> str:
+        return process_id
 
-    def start_sidecar(self, task: SidecarTask, script: str, *, beside: str, network: str) -> str:
+    @override
+    def start_sidecar(self, task: SidecarSpec, script: str, *, beside: str, network: str) -> str:
         return f"sidecar: {task.purpose}"
 
-    def remove_sidecar(self, container: str) -> None:
-        self.down.remove(container)
-        self.changed.discard(container)
+    @override
+    def remove_sidecar(self, process_id: str) -> None:
+        self.down.remove(process_id)
+        self.changed.discard(process_id)
 
-    def state(self, container: str) -> ProcessState:
-        running = container not in self.down
-        return ProcessState(running, container in self.frozen, 0, False, "", {})
+    @override
+    def state(self, process_id: str) -> ProcessState:
+        running = process_id not in self.down
+        return ProcessState(running, process_id in self.frozen, 0, False, "", {})
 
-    def logs(self, container: str, *, tail: int | None = 40) -> list[str]:
+    @override
+    def logs(self, process_id: str, *, tail: int | None = 40) -> list[str]:
         """Record the call, and return the output of a sidecar that has applied its fault."""
-        del tail
-        if container.startswith("sidecar") and container not in self.changed:
-            self.changed.add(container)
-            self._act("run", container)
+        if process_id.startswith("sidecar") and process_id not in self.changed:
+            self.changed.add(process_id)
+            self._act("run", process_id)
         return [f"{CHANGED_PREFIX}0"]
 
-    def _act(self, verb: str, container: str) -> None:
-        self.calls.append(f"{verb} {container}")
+    def _act(self, verb: str, process_id: str) -> None:
+        self.calls.append(f"{verb} {process_id}")
         if self.calls[-1] in self.failing_calls:
             raise EngineError(f"the engine refused: {self.calls[-1]}")
 

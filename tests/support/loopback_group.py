@@ -72,7 +72,8 @@ class LoopbackGroup:
         with contextlib.suppress(OSError):
             for command in self._commands(stream):
                 self.requests.append(command)
-                answer = self.override.get(command.code, lambda c: self._answer(c, stream))(command)
+                override = self.override.get(command.code)
+                answer = override(command) if override else self._answer(command, stream)
                 if answer is not None:
                     self._send(stream, answer)
         self._clients.pop(stream, None)

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import replace
+from typing import Any, cast
 
 from scripted_pool import Handler, ScriptedPool
 
@@ -71,11 +72,11 @@ class ScriptedGroup:
             follower_broker_id(p.id): p.address for p in self.peer_set.peers if p != peer
         }
 
-    def _answer(self, name: str, say: object) -> Handler:
+    def _answer(self, name: str, say: Callable[[str, Command], Command]) -> Handler:
         def handler(command: Command) -> Command:
             if name in self.silent:
                 raise RequestTimeoutError(f"{name} is silent", address=name, request_sent=True)
-            return say(name, command)  # type: ignore[operator]
+            return say(name, command)
 
         return handler
 
@@ -134,7 +135,7 @@ class ControlledGroup(ScriptedGroup):
 
     def status(self) -> GroupStatus:
         """The group as its NameServer, its brokers and the controllers see it."""
-        return fetch_status(self.pool, self.controlled, [NAMESRV]).group(GROUP)
+        return fetch_status(cast("Any", self.pool), self.controlled, [NAMESRV]).group(GROUP)
 
     def _refuse(self, _address: str, command: Command) -> Command:
         return Command.answer(command, code=2007, remark="The controller is not in leader state")

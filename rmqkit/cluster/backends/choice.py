@@ -119,23 +119,22 @@ def connect_backend(settings: Settings, version: str) -> Backend:
     return _fall_back(settings, version, docker_command.missing_command())
 
 
-def _processes_for(settings: Settings, version: str) -> ProcessBackend:
+def _processes_for(settings: Settings, version: str, *, suggest_docker: bool = True) -> ProcessBackend:
     process.check_linux()
     processes = process_backend(settings)
-    java.pick_java(processes.javas, java.required_java(version))
+    java.pick_java(processes.javas, java.required_java(version), suggest_docker=suggest_docker)
     return processes
 
 
 def _fall_back(settings: Settings, version: str, no_engine: EngineError) -> ProcessBackend:
     try:
-        return _processes_for(settings, version)
+        return _processes_for(settings, version, suggest_docker=False)
     except MachineError as no_java:
-        install = no_java.hint.removesuffix(java.DOCKER_HINT)
         maven = "" if shutil.which("mvn") else "; most versions also need Maven (apt-get install maven)"
         raise BackendError(
             f"this machine cannot run a cluster of version {version}: it has neither Docker nor a suitable Java",
             details=[f"Docker: {no_engine.what}", f"processes: {no_java.what}", *no_java.details],
-            hint=f"install one of these\n  Docker: {no_engine.hint}\n  processes: {install}{maven}",
+            hint=f"install one of these\n  Docker: {no_engine.hint}\n  processes: {no_java.hint}{maven}",
         ) from no_engine
 
 

@@ -30,7 +30,6 @@ MAX_JAVA = 21
 opened; the table of JVM options handles both. The parts of 4.5.1 that access JDK internals (its store, Netty and
 DLedger) were each tested with Java 21.
 """
-DOCKER_HINT = ", or use Docker (--backend docker)"
 """The end of a hint. Callers remove it if Docker is not available either."""
 _VERSION = re.compile(r'^JAVA_VERSION="?([^"\n]+)"?', re.MULTILINE)
 
@@ -179,7 +178,9 @@ def without_jdk() -> list[str]:
     return sorted(path.name for path in (images_dir() / "rocketmq" / "jars").iterdir())
 
 
-def pick_java(javas: Sequence[Java], required: RequiredJava, *, build: bool = False) -> Java:
+def pick_java(
+    javas: Sequence[Java], required: RequiredJava, *, build: bool = False, suggest_docker: bool = True
+) -> Java:
     """Return the first suitable Java. Raises JavaError with the reason why each one is unsuitable, and what to do."""
     for java in javas:
         if not required.unsupported_reason(java, build=build):
@@ -196,7 +197,7 @@ def pick_java(javas: Sequence[Java], required: RequiredJava, *, build: bool = Fa
         details=[required.unsupported_reason(java, build=build) for java in javas],
         hint=f"{rebuild}install a JDK ({required.versions}; Debian and Ubuntu: apt-get install "
         f"openjdk-21-jdk-headless, Debian 12: openjdk-17-jdk-headless){other}, "
-        f"select one with RMQKIT_JAVA=/path/to/jdk{DOCKER_HINT}",
+        f"select one with RMQKIT_JAVA=/path/to/jdk{', or use Docker (--backend docker)' if suggest_docker else ''}",
     )
 
 

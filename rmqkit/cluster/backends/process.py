@@ -125,7 +125,7 @@ def start_supervisor(folder: Path, plan: Mapping[str, Any]) -> None:
         reason = answer.get("error", "it ended")
         lines = (folder / "supervisor.log").read_text(encoding="utf-8", errors="replace").splitlines()[-5:]
         hint = "check for a full disk or a port that is now in use, then try again"
-        if "is locked by another cluster" in reason:
+        if answer.get("locked"):
             hint = "stop the cluster that uses this store: rmqkit status --list"
         raise EngineError(f"the supervisor of the processes did not start: {reason}", details=lines, hint=hint)
 

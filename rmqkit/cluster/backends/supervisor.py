@@ -437,7 +437,7 @@ def serve(folder: Path) -> int:
         listener.bind(SOCKET)
         listener.listen(16)
     except OSError as error:
-        print(json.dumps({"error": str(error)}), flush=True)  # noqa: T201
+        print(json.dumps({"error": str(error), "locked": isinstance(error, BlockingIOError)}), flush=True)  # noqa: T201
         return 1
     for number in (signal.SIGINT, signal.SIGHUP, signal.SIGPIPE):
         signal.signal(number, signal.SIG_IGN)

@@ -15,7 +15,15 @@ from typing import TYPE_CHECKING
 import pytest
 from loopback_peer import LoopbackPeer, commands_from, echo
 
-from rmqkit.errors import ConnectFailedError, ConnectionLostError, RequestTimeoutError, TransportError, UsageError
+from rmqkit.cluster import Cluster
+from rmqkit.errors import (
+    ClusterError,
+    ConnectFailedError,
+    ConnectionLostError,
+    RequestTimeoutError,
+    TransportError,
+    UsageError,
+)
 from rmqkit.protocol.frames import Command, Credentials, Secret, encode
 from rmqkit.transport.connect import ClientSecurity, Tls, TlsVerification
 from rmqkit.transport.pool import ChannelPool
@@ -266,3 +274,13 @@ def test_every_request_of_a_pool_with_credentials_is_signed(start_peer: Start) -
     with ChannelPool() as client:
         client.request(peer.address, command, timeout_s=5)
     assert requests[-1].ext == {"a": "b"}
+
+
+def test_the_hint_about_tls_reaches_a_user_who_attaches(start_peer: Start, certificates: Certificates) -> None:
+    peer = start_peer(server(certificates))
+    with pytest.raises(ClusterError) as plain, Cluster.attach(peer.address):
+        pass
+    assert "connect with TLS" in plain.value.hint
+    with pytest.raises(ClusterError) as untrusted, Cluster.attach(peer.address, security=ClientSecurity(tls=Tls())):
+        pass
+    assert "tls.client.trustCertPath" in untrusted.value.hint

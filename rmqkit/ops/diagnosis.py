@@ -282,7 +282,7 @@ def _proc_facts(read: Callable[[str], str]) -> dict[str, Any]:
     for line in read("net/fib_trie").splitlines():
         if match := re.search(r"\|-- ([0-9.]+)", line):
             last = match[1]
-        elif "/32 host LOCAL_ENGINE" in line:
+        elif "/32 host LOCAL" in line:
             addresses.add(last)
     reserved: set[int] = set()
     for part in filter(None, read("sys/net/ipv4/ip_local_reserved_ports").strip().split(",")):

@@ -204,7 +204,7 @@ def test_failed_and_different_pulls_are_reported_by_host(docker: Docker) -> None
 LOOKED = """\
 == net/fib_trie
   |-- 10.0.0.1
-     /32 host LOCAL_ENGINE
+     /32 host LOCAL
 == net/tcp
   sl  local_address rem_address   st
    0: 00000000:2694 00000000:0000 0A

@@ -277,10 +277,14 @@ def test_every_request_of_a_pool_with_credentials_is_signed(start_peer: Start) -
 
 
 def test_the_hint_about_tls_reaches_a_user_who_attaches(start_peer: Start, certificates: Certificates) -> None:
-    peer = start_peer(server(certificates))
+    def enforce(stream: socket.socket) -> None:
+        stream.recv(65_536)  # closing with unread data would reset the connection
+
+    peer = start_peer(enforce)
     with pytest.raises(ClusterError) as plain, Cluster.attach(peer.address):
         pass
     assert "connect with TLS" in plain.value.hint
+    peer = start_peer(server(certificates))
     with pytest.raises(ClusterError) as untrusted, Cluster.attach(peer.address, security=ClientSecurity(tls=Tls())):
         pass
     assert "tls.client.trustCertPath" in untrusted.value.hint

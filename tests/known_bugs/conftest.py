@@ -9,7 +9,8 @@ from typing import Any
 import pytest
 from known_bug import BugFinding, BugStatus, Check
 
-from rmqkit.cluster import Cluster, start_cluster
+from rmqkit import start_cluster
+from rmqkit.cluster import Cluster
 from rmqkit.cluster.backends.docker import DockerBackend
 from rmqkit.replication import DLEDGER
 from rmqkit.settings import Settings

@@ -29,22 +29,6 @@ jobs:
       all: true
       timeout-minutes: 300
 
-  # The jobs above also pass if the default version falls back to release 4.5.1. This job does not.
-  branch:
-    runs-on: ubuntu-24.04
-    timeout-minutes: 45
-    steps:
-      - uses: actions/checkout@v6
-        with: {persist-credentials: false}
-      - uses: actions/setup-python@v6
-        with: {python-version: "3.14"}
-      - run: pip install --constraint requirements-dev.txt '.[report]'
-      - run: rmqkit build branch --backend docker --ref store_with_dledger
-      - run: rmqkit drill --backend docker --version branch --report rmqkit-runs/drill
-      - if: failure()
-        uses: actions/upload-artifact@v7
-        with: {name: rmqkit-runs-branch, path: rmqkit-runs, if-no-files-found: ignore}
-
   chaos:
     runs-on: ubuntu-24.04
     timeout-minutes: 45

@@ -9,7 +9,7 @@ on:
         type: string
         required: true
       all:
-        description: Whether to include the long tests
+        description: Whether to include the long tests, and to require the real default branch
         type: boolean
         default: false
       timeout-minutes:
@@ -31,6 +31,8 @@ jobs:
         stage: ${{ fromJSON(inputs.stages) }}
     env:
       STAGE: ${{ matrix.stage }}
+      # With --all, the stages for the default version must build its git branch, and not fall back to release 4.5.1.
+      RMQKIT_FALLBACK: ${{ !(inputs.all && contains(fromJSON('["cluster", "scenarios", "repeat"]'), matrix.stage)) }}
     steps:
       - uses: actions/checkout@v6
         with: {persist-credentials: false}

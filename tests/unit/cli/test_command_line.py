@@ -128,7 +128,7 @@ def test_every_command_that_connects_takes_a_client_configuration_and_none_takes
     ("argv", "expected"),
     [
         (["no-such-command"], "No such command 'no-such-command'"),
-        (["status", "--no-such-option"], "No such option: --no-such-option"),
+        (["status", "--no-such-option"], "No such option"),  # the rest depends on the version of click
         (["status", "--json", "--watch"], "--json and --watch cannot be used together"),
         (["kill-leader", "--project", "p"], "--project needs --namesrv"),
         (["status", "cluster.yaml", "--cluster", "r"], "with a cluster.yaml, status only takes"),

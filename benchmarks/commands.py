@@ -42,7 +42,7 @@ def main() -> None:
                 run(side, "load produce", "--namesrv", cluster["namesrv"], "--count", MESSAGES)
                 run(side, "load consume", "--namesrv", cluster["namesrv"], "--count", MESSAGES)
             finally:
-                run(side, "down", cluster.get("name") or cluster["run"])  # earlier commits call it a run
+                run(side, "down", cluster["name"])
     for command, sides in seconds.items():
         for side in programs:
             row(f"rmqkit {command}, {side}", sides[side])

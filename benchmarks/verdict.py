@@ -44,7 +44,7 @@ SELECT 'TopicTest_group/' || queue % 2 AS consumer, id_stem, id_number, topic, q
 FROM sent ORDER BY at_ns, "offset"
 """
 OFFSETS = """
-SELECT 'TopicTest_group' AS "group", 'TopicTest' AS topic, queue,
+SELECT 'TopicTest_group' AS consumer_group, 'TopicTest' AS topic, queue,
   max(max("offset")) OVER (PARTITION BY queue ORDER BY second) + 1 AS "offset",
   second * 1000000000 AS start_ns, second * 1000000000 + 1000000 AS end_ns, false AS deliberate
 FROM (SELECT *, end_ns // 1000000000 AS second FROM sent) GROUP BY queue, second ORDER BY second

@@ -242,8 +242,8 @@ QUICK_START = "-XX:TieredStopAtLevel=1"
 """Use only the JVM's quick compiler, which makes short tests start faster. Not suitable for measuring throughput."""
 
 
-_IMAGE_ERRORS = ("No such image", "Unable to find image", "unknown command: driver", "has no Java driver")
-"""Messages from Docker or the image if the image is missing, or was built by an older rmqkit."""
+_IMAGE_ERRORS = ("No such image", "Unable to find image", "has no Java driver")
+"""Messages from Docker or the image if the image is missing, or has no Java driver."""
 
 
 class JavaProcess(LineProcess, Closing):

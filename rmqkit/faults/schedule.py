@@ -38,8 +38,6 @@ def _find_faults() -> dict[str, type[Fault]]:
 FAULTS: Final[Mapping[str, type[Fault]]] = _find_faults()
 """Every fault by its kind: the classes in ``process``, ``network`` and ``disk_clock`` that set ``kind``."""
 ALIASES: Final = {"partition": network.Isolate.kind}
-_RENAMED: Final = {"halves": network.MinorityPartition.kind, "loss": network.PacketLoss.kind}
-"""The names of faults in older saved schedules, and their names now."""
 ALL_FAULTS: Final = "all"
 NAMES: Final = (*sorted({*FAULTS, *ALIASES}),)
 
@@ -324,7 +322,7 @@ def _parse_step(data: Any, where: str) -> Step:
     values = {name: value for name, value in data.items() if name not in STEP_KEYS}
     try:
         _check_types("a step", options, _defaults(Step))
-        return Step(create_fault(_RENAMED.get(kind, kind), **values), **options)
+        return Step(create_fault(kind, **values), **options)
     except UsageError as error:
         raise UsageError(f"{where}: {error.what}", hint=error.hint, details=error.details) from error
 

@@ -40,7 +40,7 @@ CREATE TYPE names AS ENUM (SELECT DISTINCT unnest(names) AS name FROM (
   UNION ALL SELECT [topic, address, sender] FROM ({sends}) GROUP BY topic, address, sender
   UNION ALL SELECT [topic, replica] FROM ({reads}) GROUP BY topic, replica
   UNION ALL SELECT [topic, consumer, split_part(consumer, '/', 1)] FROM ({receives}) GROUP BY topic, consumer
-  UNION ALL SELECT [topic, "group"] FROM ({offsets}) GROUP BY topic, "group") ORDER BY name)
+  UNION ALL SELECT [topic, consumer_group] FROM ({offsets}) GROUP BY topic, consumer_group) ORDER BY name)
 """
 
 _TABLES = """

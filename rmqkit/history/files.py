@@ -31,7 +31,7 @@ from rmqkit.history.history import (
     ReceiveRecord,
     SendRecord,
 )
-from rmqkit.history.table import SAVED_NAMES, Part, connect, write_parquet
+from rmqkit.history.table import Part, connect, write_parquet
 from rmqkit.resources import replacing
 
 INDEX = "history.jsonl"
@@ -159,7 +159,7 @@ def _load_part(history: History, folder: Path, *, table: str, file: str, rows: i
 
 
 def _line(kind: str, record: Mapping[str, Any]) -> str:
-    return json.dumps({"type": kind} | {SAVED_NAMES.get(name, name): value for name, value in record.items()}) + "\n"
+    return json.dumps({"type": kind, **record}) + "\n"
 
 
 def _metadata(history: History) -> Iterator[tuple[str, dict[str, Any]]]:
@@ -226,26 +226,14 @@ def _read_lines(history: History, path: Path, *, incomplete_ok: bool = False) ->
             raise UsageError(history.incomplete, hint=hint)
 
 
-_RENAMED_STEPS = {
-    "left": "leader-lost",
-    "serves": "serving",
-    "acked": "probe-acked",
-    "unfelt": "no-effect",
-    "healed": "undone",
-    "restored": "caught-up",
-}
-"""The names of steps in older saved runs, and their names now."""
-
-
 def _loaders(history: History, path: Path) -> dict[str, Callable[..., None]]:
     """Return a function for each type of line. Values of a wrong type are noticed when the history is judged."""
 
     def run(**record: Any) -> None:
         if (number := record["format"]) != FORMAT:
-            age, advice = ("an older", "repeat the run") if number < FORMAT else ("a newer", "upgrade rmqkit")
             raise UsageError(
-                f"{path} was written by {age} rmqkit: it uses format {number}, but this version reads format {FORMAT}",
-                hint=f"{advice}, or read the file with the version of rmqkit that wrote it",
+                f"{path} uses format {number!r}; this version reads format {FORMAT}",
+                hint="read it with the version of rmqkit that wrote it",
             )
         history.wall_start, history.start_ns = record["wall_start"], record["start_ns"]
         history.incomplete = record.get("incomplete", "")
@@ -255,19 +243,16 @@ def _loaders(history: History, path: Path) -> dict[str, Callable[..., None]]:
     def send(*, outcome: str, **record: Any) -> None:
         history.add_send(SendRecord(outcome=Outcome[outcome], **record))
 
-    def fault(*, step: str, **record: Any) -> None:
-        history.fault_events.append(Event(step=_RENAMED_STEPS.get(step, step), **record))
-
     return {
         "run": run,
-        "fault": fault,
+        "fault": lambda **record: history.fault_events.append(Event(**record)),
         "send": send,
         "read": lambda **record: history.add_read(ReadRecord(**record)),
         "receive": lambda **record: history.add_receive(ReceiveRecord(**record)),
-        "offset": lambda group, **record: history.add_offset(OffsetRecord(group, **record)),
+        "offset": lambda **record: history.add_offset(OffsetRecord(**record)),
         "range": lambda **record: history.add_range(RangeRecord(**record)),
         "peer": history.add_peer,
         "reader": history.add_read_end,
-        "consumer": lambda group, **record: history.add_consumer_end(consumer_group=group, **record),
+        "consumer": history.add_consumer_end,
         "part": partial(_load_part, history, path.parent),
     }

@@ -15,7 +15,7 @@ from typing import Any
 from rmqkit.errors import MachineError, UsageError
 from rmqkit.history.table import Storage, Table, connect, reading_files
 
-FORMAT = 5
+FORMAT = 1
 """Version of these records in files."""
 
 HALF, COMMIT, ROLLBACK = "half", "commit", "rollback"

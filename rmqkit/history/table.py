@@ -40,8 +40,6 @@ if TYPE_CHECKING:
 
 PART_ROWS = 1 << 16
 """A table writes its rows to a file when it has this many in memory."""
-SAVED_NAMES = {"consumer_group": "group"}
-"""The fields of records that have another name in files."""
 _DEFAULT_MEMORY = "600MB"
 """The memory of each DuckDB instance. DuckDB writes what does not fit to a temporary folder, if it can."""
 
@@ -110,9 +108,9 @@ class Table(Generic[Record]):
         self.parts: list[Part] = []
         self._record: type[Record] = record
         self._storage = storage
-        self._types = {SAVED_NAMES.get(name, name): kind for name, kind in get_type_hints(record).items()}
+        self._types = get_type_hints(record)
         self._enums = [(at, kind) for at, kind in enumerate(self._types.values()) if issubclass(kind, IntEnum)]
-        self._values = attrgetter(*get_type_hints(record))
+        self._values = attrgetter(*self._types)
         self._rows: list[tuple[Any, ...]] = []
         """The rows that are newer than those of the files."""
         self._max_rows = PART_ROWS

@@ -163,13 +163,12 @@ def _to_json(value: Any) -> Any:
     if is_dataclass(value):
         value = {item.name: getattr(value, item.name) for item in fields(value)}
     if isinstance(value, Mapping):
-        return {_SAVED_NAMES.get(key, str(key)): _to_json(item) for key, item in value.items()}
+        return {str(key): _to_json(item) for key, item in value.items()}
     if isinstance(value, (list, tuple)):
         return [_to_json(item) for item in value]
     return round(value, 4) if isinstance(value, float) else value
 
 
-_SAVED_NAMES = {"consumer_group": "group", "service_time": "service"}  # the keys in summary.json
 REORDER_WINDOW_S = 3
 SECOND_NS = 1_000_000_000
 MAX_REASONS = 200

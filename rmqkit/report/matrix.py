@@ -29,7 +29,7 @@ from rmqkit.report.analysis import NO_VALUE, TextTable, format_count, format_mil
 from rmqkit.report.figures import colour, fixed_settings, legend, row_panel, save_figure, series_colour
 from rmqkit.report.page import templates
 
-FORMAT: Final = 2
+FORMAT: Final = 1
 FAILED, ERROR, INCONCLUSIVE, PASSED, IMPOSSIBLE = "FAILED", "ERROR", "INCONCLUSIVE", "PASSED", "NOT POSSIBLE"
 STATUSES: Final = (FAILED, ERROR, INCONCLUSIVE, PASSED, IMPOSSIBLE)
 """How a run can end, from the worst to the best. ERROR means that it failed before a verdict, NOT POSSIBLE that the

@@ -125,7 +125,7 @@ SENDERS: Mapping[str, tuple[str, Callable[[Any], str]]] = {
     "cpu_us_per_message": ("CPU time per message", _microseconds),
 }
 CONSUMERS: Mapping[str, tuple[str, Callable[[Any], str]]] = {
-    "group": ("group", str),
+    "consumer_group": ("consumer group", str),
     "members": ("members", format_count),
     "received": ("received", format_count),
     "own": ("of this run, each once", format_count),
@@ -160,7 +160,7 @@ def load_tables(summary: Mapping[str, Any]) -> Iterator[TextTable]:
             latencies = [
                 [str(traffic["driver"]), since, *(format_milliseconds(traffic[kind][name]) for name in times)]
                 for traffic in everything
-                for kind, since in (("latency", "when it was due"), ("service", "the request"))
+                for kind, since in (("latency", "when it was due"), ("service_time", "the request"))
             ]
             facts = [(label, show(produced[name])) for name, (label, show) in SENDERS.items()]
         columns = ["driver", *(name.replace("_", " ") for name in numbers), "per second", "longest gap"]

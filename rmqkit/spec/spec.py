@@ -173,8 +173,6 @@ def check_unique(what: str, values: Iterable[object], *, field: str = "") -> Non
         raise SpecError(problem, field=field, hint="use a different value for each")
 
 
-_FORMER_KEYS: Final = {"raft_host": "replication_host", "cluster_name": "broker_cluster_name"}
-"""Keys in the specifications of older saved runs."""
 NET_SERVICE: Final = "net"
 """The service of a local cluster that owns its network namespace."""
 PROXY_SERVICE: Final = "proxy"
@@ -543,9 +541,7 @@ class ClusterSpec:
     def from_json(cls, text: str) -> ClusterSpec:
         """Read a specification that :meth:`to_json` wrote. Raises :class:`SpecError` for anything else."""
         try:
-            data = json.loads(text, object_pairs_hook=lambda pairs: {_FORMER_KEYS.get(k, k): v for k, v in pairs})
-            if data["topology"] == "pod":  # in older saved runs
-                data["topology"] = Topology.LOCAL
+            data = json.loads(text)
             data["nameservers"] = tuple(NameServerSpec(**server) for server in data["nameservers"])
             data["groups"] = tuple(
                 GroupSpec(name=group["name"], peers=tuple(PeerSpec(**peer) for peer in group["peers"]))

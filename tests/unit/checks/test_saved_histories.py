@@ -70,7 +70,7 @@ def test_an_inconclusive_history_has_the_reason_in_its_name(path: Path) -> None:
 
 @pytest.mark.parametrize("path", saved("unreadable"))
 def test_an_unreadable_file_is_refused_with_its_line_or_its_format(path: Path) -> None:
-    with pytest.raises(UsageError, match=r"older rmqkit: it uses format 4" if "old" in path.stem else r"line \d+"):
+    with pytest.raises(UsageError, match="uses format 99" if "format" in path.stem else r"line \d+"):
         load_history(path)
 
 

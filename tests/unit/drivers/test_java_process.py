@@ -70,7 +70,6 @@ def test_without_docker_the_error_says_so(monkeypatch: pytest.MonkeyPatch, tmp_p
     "stderr",
     [
         "docker: Error response from daemon: No such image: rmqkit/rocketmq:4.9.8.",
-        "rmq: unknown command: driver",
         "rmq: this image has no Java driver",
     ],
 )

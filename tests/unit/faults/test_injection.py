@@ -290,7 +290,7 @@ class CountingFault(PeerFault):
 
 
 @pytest.mark.parametrize(("packets", "lines"), [(0, ["no-effect"]), (3, []), (None, [])])
-def test_a_network_fault_without_effect_is_recorded_as_unfelt(
+def test_a_network_fault_without_effect_is_recorded_as_such(
     cluster: Cluster, packets: int | None, lines: list[str]
 ) -> None:
     history = History()

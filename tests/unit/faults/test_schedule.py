@@ -91,11 +91,6 @@ def test_a_schedule_survives_json(seed: int) -> None:
     assert Schedule.parse(drawn(seed).to_json()) == drawn(seed)
 
 
-def test_a_saved_schedule_with_old_names_is_read() -> None:
-    schedule = Schedule.parse('{"steps": [{"fault": "halves"}, {"fault": "loss"}]}')
-    assert [step.fault.kind for step in schedule.steps] == ["minority-partition", "packet-loss"]
-
-
 def test_a_schedule_can_be_written_by_hand() -> None:
     text = """{"steps": [
         {"fault": "kill", "target": "n1"},

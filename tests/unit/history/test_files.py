@@ -95,10 +95,10 @@ def test_parquet_files_contain_plain_text_columns(whole: History, tmp_path: Path
     assert rows == [("T", "ACKNOWLEDGED", "dm", 1)]
 
 
-def test_files_keep_the_name_that_older_runs_have_for_a_consumer_group(whole: History, tmp_path: Path) -> None:
+def test_files_name_a_consumer_group_as_sql_does(whole: History, tmp_path: Path) -> None:
     save_history(whole, tmp_path / "h")
-    assert duckdb.sql(f"SELECT \"group\" FROM '{tmp_path}/h/offsets-*.parquet'").fetchall() == [("g",)]
-    assert '{"type": "consumer", "group": "g",' in (tmp_path / "h" / "history.jsonl").read_text()
+    assert duckdb.sql(f"SELECT consumer_group FROM '{tmp_path}/h/offsets-*.parquet'").fetchall() == [("g",)]
+    assert '{"type": "consumer", "consumer_group": "g",' in (tmp_path / "h" / "history.jsonl").read_text()
 
 
 def test_a_large_history_is_written_while_it_is_recorded(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -321,17 +321,9 @@ def test_an_id_that_is_not_utf8_is_escaped(tmp_path: Path) -> None:
     assert [send.message_id for send in load_history(tmp_path / "h").sends()] == ["\\ud800"]
 
 
-@pytest.mark.parametrize(
-    ("number", "text", "hint"),
-    [
-        ("3", "written by an older rmqkit: it uses format 3", "repeat the run"),
-        ("99", "written by a newer rmqkit: it uses format 99", "upgrade rmqkit"),
-        ('"x"', "line 1 is not a valid history line", "use a file that rmqkit wrote"),
-    ],
-)
-def test_another_format_is_refused_with_advice(tmp_path: Path, number: str, text: str, hint: str) -> None:
+def test_another_format_is_refused_with_advice(tmp_path: Path) -> None:
     path = tmp_path / "history.jsonl"
-    path.write_text(f'{{"type": "run", "format": {number}}}\n')
-    with pytest.raises(UsageError, match=text) as caught:
+    path.write_text('{"type": "run", "format": 99}\n')
+    with pytest.raises(UsageError, match="uses format 99; this version reads format 1") as caught:
         load_history(path)
-    assert hint in caught.value.hint
+    assert "the version of rmqkit that wrote it" in caught.value.hint

@@ -250,11 +250,11 @@ def test_a_truncated_history_is_refused(tmp_path: Path) -> None:
             "unexpected keyword argument 'x'",
         ),
         ('{"type": "receive", "consumer": "g"}', "missing 5 required positional arguments"),
-        ('{"type": "offset", "group": "g"}', "missing 5 required positional arguments"),
+        ('{"type": "offset", "consumer_group": "g"}', "missing 5 required positional arguments"),
         ('{"type": "range", "replica": "n0"}', "missing 5 required positional arguments"),
         ('{"type": "send", "outcome": "LOST"}', "'LOST' is unknown or missing"),
         (
-            '{"type": "run", "format": 5, "wall_start": 1, "start_ns": 1}',
+            '{"type": "run", "format": 1, "wall_start": 1, "start_ns": 1}',
             "the first line, and no other, must be the run line",
         ),
         ("[" * 20_000, "recursion"),

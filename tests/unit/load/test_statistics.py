@@ -200,14 +200,9 @@ def test_the_json_summary_has_the_field_names() -> None:
     assert set(plain) == {"format"} | {field.name for field in dataclasses.fields(Summary)}
     assert plain["produced"]["traffic"]["latency"]["mean_ms"] == 1.2346
     assert plain["produced"]["errors"] == [{"kind": "flow control", "reason": "busy", "count": 1}]
-    assert plain["consumed"]["lag"] == {"b/0": 0}
+    assert plain["produced"]["traffic"]["service_time"]["count"] == 2
+    assert (plain["consumed"]["consumer_group"], plain["consumed"]["lag"]) == ("g", {"b/0": 0})
     assert plain["windows"][0]["latency"]["count"] == 2
-
-
-def test_the_json_summary_keeps_the_keys_of_older_runs() -> None:
-    plain = dataclasses.replace(SUMMARY, options={"consumer_group": "g"}).as_dict()
-    assert plain["consumed"]["group"] == plain["options"]["group"] == "g"
-    assert plain["produced"]["traffic"]["service"]["count"] == 2
 
 
 def test_missing_parts_are_null() -> None:

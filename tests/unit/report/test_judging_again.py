@@ -155,9 +155,9 @@ def cut_in_mid_line(folder: Path) -> None:
     path.write_text(path.read_text()[:-20])
 
 
-def older_history(folder: Path) -> None:
+def other_history(folder: Path) -> None:
     path = folder / "history" / "history.jsonl"
-    path.write_text(path.read_text().replace('"format": 5', '"format": 2', 1))
+    path.write_text(path.read_text().replace('"format": 1', '"format": 2', 1))
 
 
 def other_manifest(folder: Path) -> None:
@@ -201,7 +201,7 @@ def killed_while_it_was_written(folder: Path) -> None:
 BAD: list[tuple[Callable[[Path], None], str]] = [
     (cut_in_mid_line, "was cut short after line"),
     (other_manifest, "uses format 7; this version reads format 1"),
-    (older_history, "format 2, but this version reads format 5"),
+    (other_history, "uses format 2; this version reads format 1"),
     (garbage, "is damaged or was not written by rmqkit"),
     (empty_manifest, "is damaged or was not written by rmqkit"),
     (no_history, "history does not exist"),

@@ -187,8 +187,8 @@ def test_runs_of_other_options_are_not_compared(tmp_path: Path) -> None:
     [
         ("{", "damaged"),
         ("[]", "format None"),
-        ('{"format": 1}', "format 1"),
-        ('{"format": 2, "cells": []}', "damaged"),
+        ('{"format": 99}', "format 99"),
+        ('{"format": 1, "cells": []}', "damaged"),
         (json.dumps({**sample_matrix().as_dict(), "runs": [{"status": "GREAT", "metrics": None}]}), "damaged"),
     ],
 )

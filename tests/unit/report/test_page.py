@@ -41,7 +41,7 @@ VOID = {"meta", "br", "hr", "img", "link", "input", "col", "wbr"}
 PERCENTILES = dict.fromkeys(("mean_ms", "p50_ms", "p90_ms", "p99_ms", "p999_ms", "max_ms"), 1.5) | {"count": 10}
 TRAFFIC = {
     "driver": "all", "threads": 4, "sent": 12, "acknowledged": 11, "refused": 1, "unknown": 0, "flow_control": 1,
-    "acked_per_s": 5.5, "outage_s": 6.25, "latency": PERCENTILES, "service": PERCENTILES,
+    "acked_per_s": 5.5, "outage_s": 6.25, "latency": PERCENTILES, "service_time": PERCENTILES,
 }  # fmt: skip
 LOAD: dict[str, Any] = {
     "format": 1, "command": "run", "run": "3f2a9c01", "seed": 4711, "topic": "TopicTest", "duration_s": 60.5,
@@ -52,7 +52,7 @@ LOAD: dict[str, Any] = {
         "body_bytes": 128, "unsent": 3, "backed_off_s": 0.5, "cpu_us_per_message": 61.2,
     },
     "consumed": {
-        "group": "g", "members": 2, "received": 11, "own": 10, "again": 1, "missing": 1, "received_per_s": 5.0,
+        "consumer_group": "g", "members": 2, "received": 11, "own": 10, "again": 1, "missing": 1, "received_per_s": 5.0,
         "drained": False, "lag": {"n0/0": 1, "n0/1": 0}, "cpu_us_per_message": 30.0,
     },
 }  # fmt: skip
@@ -317,7 +317,7 @@ def test_a_run_that_recorded_only_faults_has_a_timeline() -> None:
     ("part", "value"),
     [
         ("produced", {**LOAD["produced"], "traffic": {**TRAFFIC, "sent": "many"}}),
-        ("consumed", {"group": "g"}),
+        ("consumed", {"consumer_group": "g"}),
         ("windows", [{"second": 1}]),
     ],
 )

@@ -243,10 +243,3 @@ def test_an_unknown_peer_or_group_lists_the_existing_ones() -> None:
         spec.group("RaftNode00").peer("n9")
     with pytest.raises(NotFoundError, match=r"(?s)no group 'x'.*RaftNode00"):
         spec.group("x")
-
-
-def test_the_former_names_in_saved_specifications_are_still_read() -> None:
-    spec = ClusterSpec.local(base_port=20000, name="t")
-    assert '"topology":"local"' in spec.to_json()
-    former = spec.to_json().replace('"local"', '"pod"').replace("replication_host", "raft_host")
-    assert ClusterSpec.from_json(former.replace("broker_cluster_name", "cluster_name")) == spec

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import signal
-import subprocess
 from pathlib import Path
 
 import pytest
@@ -43,51 +42,40 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 
 
 class Certificates:
-    """Two test CAs and the certificates that they sign, created in a folder with ``openssl``."""
+    """The files of two test CAs, and of the certificates that they sign."""
 
     def __init__(self, folder: Path) -> None:
-        self.folder = folder
-        self.ca = self._authority("ca")
-        self.other_ca = self._authority("other")
-        self.server, self.server_key = self._signed("server", by="ca", names="IP:127.0.0.1,DNS:localhost")
-        self.wrong_host, self.wrong_host_key = self._signed("wrong_host", by="ca", names="DNS:broker.example")
-        self.client, self.client_key = self._signed("client", by="ca", names="DNS:client")
-        self.untrusted, self.untrusted_key = self._signed("untrusted", by="other", names="DNS:client")
+        import trustme  # noqa: PLC0415 - slow to import, and few tests need it
+
+        def write(name: str, pem: bytes) -> Path:
+            (folder / name).write_bytes(pem)
+            return folder / name
+
+        def issue(name: str, ca: trustme.CA, *hosts: str) -> tuple[Path, Path]:
+            leaf = ca.issue_cert(*hosts, common_name=name)
+            key = _pkcs8(leaf.private_key_pem.bytes())
+            return write(f"{name}.pem", leaf.cert_chain_pems[0].bytes()), write(f"{name}.key", key)
+
+        ca, other = trustme.CA(), trustme.CA()
+        self.ca, self.other_ca = write("ca.pem", ca.cert_pem.bytes()), write("other.pem", other.cert_pem.bytes())
+        self.server, self.server_key = issue("server", ca, "127.0.0.1", "localhost")
+        self.wrong_host, self.wrong_host_key = issue("wrong_host", ca, "broker.example")
+        self.client, self.client_key = issue("client", ca, "client")
+        self.untrusted, self.untrusted_key = issue("untrusted", other, "client")
 
     def locked(self, key: Path, *, password: str) -> Path:
         """Return a copy of ``key`` encrypted with ``password``."""
-        to = key.with_suffix(".locked.key")
-        self._openssl(
-            "pkcs8", "-topk8", "-in", str(key), "-out", str(to), "-v2", "aes256", "-passout", f"pass:{password}"
-        )
-        return to
-
-    def _authority(self, name: str) -> Path:
-        cert, key = self.folder / f"{name}.pem", self.folder / f"{name}.key"
-        self._openssl(
-            "req", "-x509", *_NEW_KEY, "-keyout", str(key), "-out", str(cert), "-days", "3", "-subj", f"/CN={name}"
-        )
-        return cert
-
-    def _signed(self, name: str, *, by: str, names: str) -> tuple[Path, Path]:
-        cert, key, csr = (self.folder / f"{name}.{kind}" for kind in ("pem", "key", "csr"))
-        self._openssl("req", *_NEW_KEY, "-keyout", str(key), "-out", str(csr), "-subj", f"/CN={name}")
-        extensions = self.folder / f"{name}.ext"
-        extensions.write_text(f"subjectAltName={names}\n")
-        signer = ("-CA", str(self.folder / f"{by}.pem"), "-CAkey", str(self.folder / f"{by}.key"), "-CAcreateserial")
-        self._openssl(
-            "x509", "-req", "-in", str(csr), *signer, "-days", "3", "-extfile", str(extensions), "-out", str(cert)
-        )
-        return cert, key
-
-    @staticmethod
-    def _openssl(*arguments: str) -> None:
-        result = subprocess.run(["openssl", *arguments], capture_output=True, text=True, timeout=60, check=False)
-        assert result.returncode == 0, result.stderr
+        copy = key.with_suffix(".locked.key")
+        copy.write_bytes(_pkcs8(key.read_bytes(), password=password))
+        return copy
 
 
-# Netty reads PKCS#8. EC keys are generated instantly, while RSA keys take seconds.
-_NEW_KEY = ("-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-nodes")
+def _pkcs8(key: bytes, *, password: str = "") -> bytes:
+    """Convert a private key to PKCS#8, the only format that Netty reads in the brokers."""
+    from cryptography.hazmat.primitives import serialization as keys  # noqa: PLC0415 - slow to import
+
+    encryption = keys.BestAvailableEncryption(password.encode()) if password else keys.NoEncryption()
+    return keys.load_pem_private_key(key, None).private_bytes(keys.Encoding.PEM, keys.PrivateFormat.PKCS8, encryption)
 
 
 @pytest.fixture(scope="session")

@@ -87,8 +87,8 @@ def record_history(folder: Path) -> Iterator[History]:
     memory. If it is still full at the end, raises :class:`MachineError`; the history can then be saved elsewhere. Other
     errors are those of :func:`save_history`.
     """
-    with connect():
-        pass  # start DuckDB now, because that would delay sends later
+    with connect():  # load DuckDB and nanoarrow now, because that would delay sends later
+        import nanoarrow  # noqa: F401, PLC0415
 
     history = History()
 

@@ -13,7 +13,6 @@ The split depends only on the id, so two ids are equal if and only if both parts
 
 from __future__ import annotations
 
-import ctypes
 import os
 import re
 import shutil
@@ -26,7 +25,6 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from enum import IntEnum
 from functools import cache, lru_cache
-from itertools import accumulate
 from operator import attrgetter
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, get_type_hints
@@ -232,16 +230,24 @@ class Table(Generic[Record]):
         values = ", ".join(f'{expressions[name]} AS "{name}"' for name in self.columns)
         return f"SELECT {values} FROM {_SPLIT_IDS if 'message_id' in self._types else 'new_rows'}"
 
-    def _arrow(self, rows: Sequence[tuple[Any, ...]]) -> ArrowTable:
-        kinds = [str if kind is str else int for kind in self._types.values()]
-        columns = zip(*rows, strict=True)
+    def _arrow(self, rows: Sequence[tuple[Any, ...]]) -> object:
+        """Return the rows as Arrow columns. DuckDB reads Python values one by one, which takes ten times as long."""
+        import nanoarrow as na  # noqa: PLC0415 - slow to import
+
+        def column(kind: type, values: Sequence[Any]) -> Any:
+            if kind is not str:
+                return na.c_array(array("q", values), na.int64())
+            return na.c_array(values if "".join(values).isascii() else map(escape_surrogates, values), na.string())
+
         try:
-            return ArrowTable(dict(zip(self._types, zip(kinds, columns, strict=True), strict=True)))
+            columns = list(map(column, self._types.values(), zip(*rows, strict=True)))
         except (OverflowError, TypeError) as error:
             raise UsageError(
                 f"a record of the history's {self.name} has a value that does not fit its column: {error}",
                 hint="ids and names are text, numbers have 64 bits",
             ) from error
+        schema = na.struct({name: column.schema for name, column in zip(self._types, columns, strict=True)})
+        return na.Array(na.c_array_from_buffers(schema, len(rows), [None], children=columns))
 
 
 # -- DuckDB
@@ -358,117 +364,6 @@ def read_parquet_sql(*paths: Path) -> str:
 def sql_literal(value: object) -> str:
     """Return a value as an SQL literal."""
     return "'" + str(value).replace("'", "''") + "'"
-
-
-# -- Columns for DuckDB, in the structures of Arrow's C data interface
-#
-# DuckDB reads Python values one by one, which takes ten times as long, or arrays of numpy or pyarrow, which are large
-# packages. See https://arrow.apache.org/docs/format/CDataInterface.html.
-
-
-class _Schema(ctypes.Structure):
-    _fields_ = (
-        ("format", ctypes.c_char_p),
-        ("name", ctypes.c_char_p),
-        ("metadata", ctypes.c_char_p),
-        ("flags", ctypes.c_int64),
-        ("n_children", ctypes.c_int64),
-        ("children", ctypes.c_void_p),
-        ("dictionary", ctypes.c_void_p),
-        ("release", ctypes.c_void_p),
-        ("private_data", ctypes.c_void_p),
-    )
-
-
-class _Array(ctypes.Structure):
-    _fields_ = (
-        ("length", ctypes.c_int64),
-        ("null_count", ctypes.c_int64),
-        ("offset", ctypes.c_int64),
-        ("n_buffers", ctypes.c_int64),
-        ("n_children", ctypes.c_int64),
-        ("buffers", ctypes.c_void_p),
-        ("children", ctypes.c_void_p),
-        ("dictionary", ctypes.c_void_p),
-        ("release", ctypes.c_void_p),
-        ("private_data", ctypes.c_void_p),
-    )
-
-
-def _release(kind: type[ctypes.Structure]) -> Any:
-    """Return the function that a reader calls when it is done. It only sets a mark: Python frees the memory."""
-
-    def release(address: int) -> None:
-        kind.from_address(address).release = None
-
-    return ctypes.CFUNCTYPE(None, ctypes.c_void_p)(release)
-
-
-_RELEASE = {kind: _release(kind) for kind in (_Schema, _Array)}
-_capsule = ctypes.pythonapi.PyCapsule_New
-_capsule.restype, _capsule.argtypes = ctypes.py_object, (ctypes.c_void_p, ctypes.c_char_p, ctypes.c_void_p)
-
-
-class ArrowTable:
-    """Columns of ``str`` or ``int``. DuckDB can read it by its name once it is registered.
-
-    Raises TypeError or OverflowError if a value does not fit its column.
-    """
-
-    def __init__(self, columns: Mapping[str, tuple[type, Iterable[Any]]]) -> None:
-        self._memory: list[Any] = []
-        """Everything that the structures point to."""
-        schemas, arrays, length = [], [], 0
-        for name, (kind, values) in columns.items():
-            buffers = _text_buffers(values) if kind is str else (array("q", values),)
-            length = len(buffers[0]) - (1 if kind is str else 0)
-            schemas.append(self._make(_Schema, format=b"u" if kind is str else b"l", name=name.encode()))
-            # The first buffer would tell which values are NULL.
-            addresses = self._pointers([None, *(buffer.buffer_info()[0] for buffer in buffers)])
-            arrays.append(self._make(_Array, length=length, n_buffers=len(buffers) + 1, buffers=addresses))
-            self._memory.append(buffers)
-        children = {"n_children": len(columns)}
-        self._schema = self._make(_Schema, format=b"+s", name=b"", children=self._pointers(schemas), **children)
-        self._array = self._make(
-            _Array,
-            length=length,
-            n_buffers=1,
-            buffers=self._pointers([None]),
-            children=self._pointers(arrays),
-            **children,
-        )
-
-    def __arrow_c_array__(self, requested_schema: object = None) -> tuple[object, object]:
-        """Return capsules with the schema and the columns."""
-        # A reader marks the structures that it takes over as released, so each reader gets its own copy.
-        schema, columns = _Schema.from_buffer_copy(self._schema), _Array.from_buffer_copy(self._array)
-        self._memory += [schema, columns]
-        return (
-            _capsule(ctypes.addressof(schema), b"arrow_schema", None),
-            _capsule(ctypes.addressof(columns), b"arrow_array", None),
-        )
-
-    def _make(self, kind: type[_Schema | _Array], **fields: Any) -> Any:
-        structure = kind(release=ctypes.cast(_RELEASE[kind], ctypes.c_void_p), **fields)
-        self._memory.append(structure)
-        return structure
-
-    def _pointers(self, targets: Sequence[ctypes.Structure | int | None]) -> int:
-        """Return the address of an array of pointers."""
-        addresses = [ctypes.addressof(target) if isinstance(target, ctypes.Structure) else target for target in targets]
-        pointers = (ctypes.c_void_p * len(addresses))(*addresses)
-        self._memory.append(pointers)
-        return ctypes.addressof(pointers)
-
-
-def _text_buffers(values: Iterable[str]) -> tuple[array[int], array[int]]:
-    """Return the offsets of the strings, including the end of the last one, and their concatenated bytes."""
-    texts = list(values)
-    joined = "".join(texts)
-    if joined.isascii():
-        return array("i", accumulate(map(len, texts), initial=0)), array("b", joined.encode())
-    encoded = [text.encode("utf-8", "backslashreplace") for text in texts]
-    return array("i", accumulate(map(len, encoded), initial=0)), array("b", b"".join(encoded))
 
 
 def escape_surrogates(text: str) -> str:

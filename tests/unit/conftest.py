@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import duckdb
+import nanoarrow
 import numpy as np
 import pytest
 import yaml
 from hypothesis import settings
 
-IMPORTED = (duckdb, np, yaml)
+IMPORTED = (duckdb, nanoarrow, np, yaml)
 """pytester removes the modules that a run inside this process has imported, but these do not work if they are imported
 a second time."""
 

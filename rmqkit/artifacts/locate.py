@@ -301,13 +301,13 @@ class LocationReport:
         return {
             "kinds": {str(kind): len(self.of(kind)) for kind in MessageState if self.of(kind)},
             "unanswered": self.unanswered,
-            "left_out": self.left_out,
-            "places": [
+            "not_searched": self.left_out,
+            "messages": [
                 {
-                    "id": place.message_id,
+                    "message_id": place.message_id,
                     "kind": str(place.kind),
                     "peers": list(place.peers),
-                    "why": place.why,
+                    "reason": place.why,
                     "send": asdict(place.send) if place.send is not None else None,
                     "replicas": [asdict(view) for view in place.views],
                 }
@@ -318,7 +318,7 @@ class LocationReport:
     @classmethod
     def from_dict(cls, data: Mapping[str, Any]) -> Self:
         """Read the result of :meth:`as_dict` back. Raises KeyError, TypeError or ValueError if it is invalid."""
-        return cls(tuple(map(_parse_location, data["places"])), int(data["left_out"]))
+        return cls(tuple(map(_parse_location, data["messages"])), int(data["not_searched"]))
 
 
 def _parse_location(data: Mapping[str, Any]) -> MessageLocation:
@@ -328,7 +328,7 @@ def _parse_location(data: Mapping[str, Any]) -> MessageLocation:
         for view in data["replicas"]
     )
     return MessageLocation(
-        data["id"], MessageState(data["kind"]), tuple(data["peers"]), data["why"], send, tuple(views)
+        data["message_id"], MessageState(data["kind"]), tuple(data["peers"]), data["reason"], send, tuple(views)
     )
 
 

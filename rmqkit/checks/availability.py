@@ -122,9 +122,9 @@ class AckGap:
     """A period without an acknowledgement.
 
     ``kind`` is ``client`` or ``group``; ``name`` is the name of that client or group. ``at_s`` counts from the run's
-    first send. ``open`` is set if the gap may have lasted longer: it began before the first acknowledgement
+    first send. ``open_at`` is set if the gap may have lasted longer: it began before the first acknowledgement
     (``start``), no acknowledgement followed (``end``), or there was none at all (``both``). ``refused`` and ``unknown``
-    count the sends that ended in the gap. ``others`` is the number of other clients of the same driver that had a gap
+    count the sends that ended in the gap. ``other_clients`` counts the other clients of the same driver that had a gap
     at the same time, but not a longer one. Nothing was sent between ``idle_from_ns`` and ``idle_until_ns``, which does
     not count; both are 0 if there was no such pause.
     """
@@ -137,8 +137,8 @@ class AckGap:
     lasted_s: float
     refused: int
     unknown: int
-    open: str = ""
-    others: int = 0
+    open_at: str = ""
+    other_clients: int = 0
     idle_from_ns: int = 0
     idle_until_ns: int = 0
 
@@ -156,7 +156,7 @@ class AckGap:
     @property
     def is_ongoing(self) -> bool:
         """Whether the gap was still open when the traffic ended."""
-        return self.open in ("end", "both")
+        return self.open_at in ("end", "both")
 
     @property
     def subject(self) -> str:
@@ -165,8 +165,10 @@ class AckGap:
 
     def __str__(self) -> str:
         endings = {"": "", "start": ", before the first acknowledgement", "end": ", until the traffic ended"}
-        ending = endings.get(self.open, ", and none before or after")
-        others = f"; the longest gap among {self.others + 1} clients of this driver" if self.others else ""
+        ending = endings.get(self.open_at, ", and none before or after")
+        others = (
+            f"; the longest gap among {self.other_clients + 1} clients of this driver" if self.other_clients else ""
+        )
         return (
             f"{self.subject}: nothing acknowledged for {self.lasted_s:.2f} s from {self.at_s:.2f} s on"
             f" ({self.refused} refused, {self.unknown} unknown){ending}{others}"
@@ -293,7 +295,7 @@ def _drop_overlapping(candidates: Iterable[AckGap]) -> list[AckGap]:
             others.add(gap.name)
         if not overlapped:
             longest.append((gap, set()))
-    return [replace(gap, others=len(others - {gap.name})) for gap, others in longest]
+    return [replace(gap, other_clients=len(others - {gap.name})) for gap, others in longest]
 
 
 # -- Outages

@@ -188,7 +188,7 @@ def up(
         ready_s = round(times.ready_s, 3)
         answer = {"name": cluster.name, "namesrv": cluster.namesrv_addr, "ready_s": ready_s, "build": build}
         if proxy:
-            answer["grpc"] = cluster.grpc_endpoint
+            answer["grpc_endpoint"] = cluster.grpc_endpoint
         show_json({**answer, "timing": cluster.timing, "status": status.as_dict()})
         return EXIT_OK
     lines = [

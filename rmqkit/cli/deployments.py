@@ -6,6 +6,7 @@ import os
 import shutil
 from collections import Counter
 from collections.abc import Mapping, Sequence
+from dataclasses import asdict
 from functools import partial
 from pathlib import Path
 from typing import Annotated, Final
@@ -134,9 +135,16 @@ def _summary(diagnosis: Diagnosis) -> str:
 
 def _diagnosis_as_dict(diagnosis: Diagnosis) -> dict[str, object]:
     def plain(findings: Sequence[ConfigFinding]) -> list[dict[str, str]]:
-        names = ("name", "severity", "what", "why", "fix")
         return [
-            {"where": finding.where, "seen": finding.detail, **{name: getattr(finding.check, name) for name in names}}
+            {
+                "check": finding.check.name,
+                "severity": finding.check.severity,
+                "problem": finding.check.what,
+                "location": finding.where,
+                "detail": finding.detail,
+                "consequence": finding.check.why,
+                "fix": finding.check.fix,
+            }
             for finding in findings
         ]
 
@@ -184,10 +192,10 @@ def deploy(
             ) from error
         state = fetch_overview(site, status=result.status)
     changes = [
-        {"act": c.action.value, "host": c.host, "service": c.service, "why": list(c.reasons)} for c in result.updates
+        {"action": c.action.value, "host": c.host, "service": c.service, "reasons": c.reasons} for c in result.updates
     ]
-    left = [{"host": c.host, "service": c.service} for c in result.not_removed]
-    return _print_result(result, state, _deploy_summary(result), {"changes": changes, "left": left}, as_json=as_json)
+    facts = {"changes": changes, "not_removed": [{"host": c.host, "service": c.service} for c in result.not_removed]}
+    return _print_result(result, state, _deploy_summary(result), facts, as_json=as_json)
 
 
 def _print_result(
@@ -195,7 +203,7 @@ def _print_result(
 ) -> int:
     """Print the result of a deploy or an upgrade, and return the exit code."""
     if as_json:
-        show_json({"dry_run": result.status is None, "shipped": list(result.image_targets), **facts, **state.as_dict()})
+        show_json({"dry_run": result.status is None, "image_targets": result.image_targets, **facts, **state.as_dict()})
     else:
         if result.status is not None:
             show_overview(state)
@@ -229,14 +237,14 @@ def upgrade(
     client_config: ClientConfig = None,
     dry_run: DryRun = False,
     pull: Pull = False,
-    untried: Annotated[
-        bool, typer.Option("--untried", help="allow an untested pair of old and new versions in production")
+    allow_untested: Annotated[
+        bool, typer.Option("--allow-untested", help="allow an untested pair of old and new versions in production")
     ] = False,
     timeout: DeployTimeout = STEP_TIMEOUT_S,
     as_json: AsJson = False,
 ) -> int:
     """Upgrades the NameServers, then the followers, then the leaders. Prints the plan and a command to roll back."""
-    upgrade = _Upgrade(spec, version, untried=untried, engines=tuple(engine or ()))
+    upgrade = _Upgrade(spec, version, allow_untested=allow_untested, engines=tuple(engine or ()))
     security = access_of(read_settings(client_config=client_config, timeout_s=timeout))  # also checks --timeout
     with open_site(upgrade.deployment_plan, engines=engine, security=security) as site:
         try:
@@ -268,9 +276,9 @@ class _Upgrade:
     upgrade_plan: UpgradePlan
     """Set by :meth:`review`, which every deploy calls before it returns."""
 
-    def __init__(self, spec: Path, target: str | None, *, untried: bool, engines: tuple[str, ...]) -> None:
+    def __init__(self, spec: Path, target: str | None, *, allow_untested: bool, engines: tuple[str, ...]) -> None:
         self.spec = spec
-        self.untried = untried
+        self.allow_untested = allow_untested
         self.engines = engines
         self.original_text = read_text(spec)
         current = load_deployment(self.original_text, source=str(spec))
@@ -301,7 +309,7 @@ class _Upgrade:
             say(line)
         objections = plan.objections(
             group_sizes={group.name: len(group.peers) for group in self.deployment_plan.spec.groups},
-            untried=self.untried,
+            allow_untested=self.allow_untested,
             production=deployment.environment is Environment.PRODUCTION,
         )
         if objections:
@@ -332,11 +340,11 @@ class _Upgrade:
         plan = self.upgrade_plan
         return {
             "version": self.version,
-            "before": list(plan.old_versions),
+            "old_versions": list(plan.old_versions),
             "steps": [[f"{c.service} on {c.host}" for c in batch.changes] for batch in plan.rollout.batches],
             "leaders": dict(plan.rollout.leaders),
-            "mixes": [{"before": m.before, "after": m.after, "tried": m.tried} for m in plan.version_pairs],
-            "back": self.rollback or None,
+            "version_pairs": [asdict(pair) for pair in plan.version_pairs],
+            "rollback": self.rollback or None,
         }
 
     def lines(self, result: DeployResult, *, written: bool) -> list[str]:

@@ -41,7 +41,7 @@ from rmqkit.cluster.topics import wait_topic_everywhere
 from rmqkit.drivers import BUILT_IN, JAVA, Target, open_producer
 from rmqkit.errors import MachineError, ReadOnlyClusterError, RmqkitError, UsageError, plural, printable
 from rmqkit.history import History, record_history, save_history
-from rmqkit.load.plan import MAX_DURATION_S, ReceivePlan, SendPlan, inspect_cluster
+from rmqkit.load.plan import MAX_DURATION_S, ReceivePlan, SendPlan, prepare_load
 from rmqkit.load.runner import Load, LoadConfig, Progress
 from rmqkit.load.statistics import ConsumerSummary, Percentiles, ProducerSummary, SendStats, Summary
 from rmqkit.report import prepare_report
@@ -83,7 +83,7 @@ Duration = Annotated[
     typer.Option("--duration", parser=duration, help="stop after this time, such as 60s (default: at Ctrl-C)"),
 ]
 Count = Annotated[int | None, typer.Option("--count", help="stop after this many messages (default: at Ctrl-C)")]
-ConsumerGroup = Annotated[str, typer.Option("--group", help="consumer group to receive as; not a broker group")]
+ConsumerGroup = Annotated[str, typer.Option("--consumer-group", help="consumer group to receive as")]
 Members = Annotated[int, typer.Option("--members", help="number of consumers in the group")]
 
 
@@ -279,7 +279,7 @@ def _run(
             else:
                 nameservers, security = tuple(split_addresses(settings.namesrv)), access_of(settings)
             with ChannelPool(security=security) as pool:
-                facts = inspect_cluster(pool, nameservers, topic=topic, plan=send)
+                facts = prepare_load(pool, nameservers, topic=topic, plan=send)
             background_action = None
             if cluster is not None and kill is not None:
                 say(f"waiting until every follower has copied {topic}")
@@ -337,8 +337,8 @@ def _collect_artifacts(stack: ExitStack, target: Target, collector: ArtifactColl
 
 def _describe_cluster(cluster: Cluster | None) -> dict[str, Any]:
     if cluster is None:
-        return {"run": "", "build": ""}
-    return {"run": cluster.name, "timing": cluster.timing, "build": str(cluster.build_info() or "")}
+        return {"name": "", "build": ""}
+    return {"name": cluster.name, "timing": cluster.timing, "build": str(cluster.build_info() or "")}
 
 
 # ---- progress --------------------------------------------------------------------------------------------------------
@@ -404,7 +404,7 @@ def exit_code(summary: Summary, *, faulty: bool) -> int:
 
 def summary_lines(summary: Summary, faults: Sequence[Timeline] = ()) -> list[str]:
     """Return the summary as text, with the timelines of the ``faults``."""
-    lines = [f"run {summary.run}, seed {summary.seed}, topic {summary.topic}: {summary.duration_s:.1f} s"]
+    lines = [f"run {summary.run_id}, seed {summary.seed}, topic {summary.topic}: {summary.duration_s:.1f} s"]
     lines[0] += f", ended by {summary.ended_by}"
     if summary.produced is not None:
         lines += _production_lines(summary.produced)
@@ -449,9 +449,8 @@ def _consumption_lines(stats: ConsumerSummary) -> list[str]:
     members = plural(stats.members, "member")
     lines = [f"received {stats.received} ({stats.received_per_s:.0f}/s) as {stats.consumer_group}, {members}"]
     if stats.missing is not None:
-        lines.append(
-            f"of this run: {stats.own} received, {stats.again} again, {stats.missing} acknowledged and not received"
-        )
+        received = f"{stats.unique} received, {stats.redelivered} again"
+        lines.append(f"of this run: {received}, {stats.missing} acknowledged and not received")
         if not stats.drained:
             behind = sum(map(bool, stats.lag.values()))
             lines.append(f"not drained: {sum(stats.lag.values())} behind in {plural(behind, 'queue')}")

@@ -192,7 +192,7 @@ class ClusterStatus:
             "groups": [
                 {
                     "name": group.name,
-                    "cluster": self.cluster_of(group.name) or None,
+                    "broker_cluster_name": self.cluster_of(group.name) or None,
                     "healthy": group.healthy,
                     "leader": group.leader.id if group.leader else None,
                     "reported_leader": group.reported_leader.id if group.reported_leader else None,
@@ -200,7 +200,7 @@ class ClusterStatus:
                     "registered": dict(group.registered),
                     "disagreements": list(group.disagreements),
                     "absent": list(group.absent),
-                    "behind": dict(group.behind),
+                    "behind_bytes": dict(group.behind),
                     "peers": [_peer_dict(view) for view in group.peers],
                 }
                 for group in self.groups
@@ -209,7 +209,7 @@ class ClusterStatus:
                 {
                     "address": ns.address,
                     "error": ns.error or None,
-                    "table": {name: {str(k): v for k, v in ids.items()} for name, ids in ns.table.items()},
+                    "brokers": {name: {str(k): v for k, v in ids.items()} for name, ids in ns.table.items()},
                 }
                 for ns in self.nameservers
             ],

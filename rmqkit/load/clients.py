@@ -199,7 +199,7 @@ class Consumers:
             count = sum(view.queues for view in tuple(self._views.values()))
             return count >= queues or Pending(f"{count} of {queues} queues {self.problem}".strip())
 
-        hint = "does the group have other members? Choose another group with --group"
+        hint = "does the group have other members? Choose another group with --consumer-group"
         label = f"{self.plan.consumer_group} has every queue"
         self._threads.wait_until(probe, label=label, timeout_s=timeout_s, hint=hint)
 

@@ -238,7 +238,7 @@ class ClusterFacts:
     nameservers: tuple[str, ...]
     brokers: Mapping[str, Mapping[str, str]]
     queues: Mapping[str, int]
-    made_topic: bool
+    topic_created: bool
     peers: Mapping[str, str]
 
     def as_dict(self) -> dict[str, Any]:
@@ -246,8 +246,8 @@ class ClusterFacts:
         return {name: value for name, value in asdict(self).items() if name != "peers"}
 
 
-def inspect_cluster(pool: Requester, nameservers: Sequence[str], *, topic: str, plan: SendPlan | None) -> ClusterFacts:
-    """Examine the cluster and reject a load that cannot work. ``plan`` is None if messages are only received.
+def prepare_load(pool: Requester, nameservers: Sequence[str], *, topic: str, plan: SendPlan | None) -> ClusterFacts:
+    """Reject a load that cannot work, and create its topic if necessary. ``plan`` is None if nothing is sent.
 
     Raises ClusterError (no NameServer answers), NoLeaderError (no master is registered), NotFoundError (the topic does
     not exist and is not created automatically) or NotSupportedError (the brokers' version has no batches).
@@ -289,7 +289,7 @@ def inspect_cluster(pool: Requester, nameservers: Sequence[str], *, topic: str, 
             for name, master in masters.items()
         },
         queues=queues,
-        made_topic=created,
+        topic_created=created,
         peers={address: broker.name for broker in info.brokers.values() for address in broker.addresses.values()},
     )
 

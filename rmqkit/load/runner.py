@@ -320,7 +320,7 @@ class Load:
         options = (asdict(config.receive) if config.receive else {}) | (config.send.as_dict() if config.send else {})
         return Summary(
             command=config.command,
-            run=config.run,
+            run_id=config.run,
             seed=config.send.seed if config.send else 0,
             started_at=started_at.isoformat(timespec="milliseconds"),
             start_ns=self.start_ns,
@@ -331,7 +331,7 @@ class Load:
             cluster=config.cluster,
             produced=self._production(self._workers, duration_s) if self._workers else None,
             consumed=self._consumption(self._consumers, cpu_s, duration_s) if self._consumers else None,
-            windows=self._statistics.windows(time.monotonic_ns()),
+            per_second=self._statistics.windows(time.monotonic_ns()),
             faults=tuple(sorted(self.history.fault_events, key=lambda event: event.at_ns)),
             notes=tuple(self._notes()),
         )
@@ -356,8 +356,8 @@ class Load:
             consumer_group=consumers.plan.consumer_group,
             members=consumers.plan.threads,
             received=received,
-            own=self._deliveries.own,
-            again=self._deliveries.again,
+            unique=self._deliveries.unique,
+            redelivered=self._deliveries.redelivered,
             missing=None if only_receives else self._deliveries.missing,
             received_per_s=received / received_s if received_s > 0 else 0.0,
             drained=self._drained or (only_receives and bool(lag) and not any(lag.values())),

@@ -109,17 +109,17 @@ class ProducerSummary:
 class ConsumerSummary:
     """Results of the receiving side.
 
-    ``own`` counts the received messages of this run, each once; ``again`` counts repeated deliveries. ``missing``
-    counts messages of this run that were acknowledged but not received; it is None if the run sent nothing. ``drained``
-    tells whether the group had committed everything when the run ended. ``lag`` is by ``broker/queue``.
+    ``unique`` counts the received messages of this run, each once; ``redelivered`` counts repeated deliveries.
+    ``missing`` counts messages of this run that were acknowledged but not received; it is None if the run sent nothing.
+    ``drained`` tells whether the group had committed everything when the run ended. ``lag`` is by ``broker/queue``.
     ``cpu_us_per_message`` is None if senders ran in the same process.
     """
 
     consumer_group: str
     members: int
     received: int
-    own: int
-    again: int
+    unique: int
+    redelivered: int
     missing: int | None
     received_per_s: float
     drained: bool
@@ -131,13 +131,13 @@ class ConsumerSummary:
 class Summary:
     """The result of one ``rmqkit load`` command.
 
-    Every message id of the run begins with ``run`` (``RUN-worker-sequence``). ``start_ns`` is on the monotonic clock,
+    Every message id of the run begins with ``run_id`` (``ID-worker-sequence``). ``start_ns`` is on the monotonic clock,
     like the times of the history; ``started_at`` is the same moment in UTC. ``ended_by`` is ``duration``, ``count``,
     ``interrupt`` or ``error``. ``options`` are the options of the command, and ``cluster`` describes the cluster.
     """
 
     command: str
-    run: str
+    run_id: str
     seed: int
     started_at: str
     start_ns: int
@@ -148,7 +148,7 @@ class Summary:
     cluster: Mapping[str, Any] = field(default_factory=lambda: MappingProxyType({}))
     produced: ProducerSummary | None = None
     consumed: ConsumerSummary | None = None
-    windows: tuple[SecondStats, ...] = ()
+    per_second: tuple[SecondStats, ...] = ()
     faults: tuple[Event, ...] = ()
     notes: tuple[str, ...] = ()
 
@@ -426,8 +426,8 @@ class DeliveryCounter:
     def __init__(self, run: str) -> None:
         self._own = re.compile(re.escape(run) + r"-(\d{1,6})-(\d{1,15})")
         self._flags: dict[int, bytearray] = {}
-        self.own = 0
-        self.again = 0
+        self.unique = 0
+        self.redelivered = 0
 
     def add_sent(self, rows: Iterable[SendRow]) -> None:
         for row in rows:
@@ -440,8 +440,8 @@ class DeliveryCounter:
             before = self._set_flag(message_id, _RECEIVED)
             if before is not None:
                 is_repeated = bool(before & _RECEIVED)
-                self.again += is_repeated
-                self.own += not is_repeated
+                self.redelivered += is_repeated
+                self.unique += not is_repeated
 
     @property
     def missing(self) -> int:

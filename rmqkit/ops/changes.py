@@ -351,7 +351,7 @@ class UpgradePlan:
             lines.append(f"  {place:>{width}}  {batch}{''.join(self._remarks(batch))}")
         return lines + [str(pair) for pair in self.version_pairs]
 
-    def objections(self, *, group_sizes: Mapping[str, int], untried: bool, production: bool) -> list[str]:
+    def objections(self, *, group_sizes: Mapping[str, int], allow_untested: bool, production: bool) -> list[str]:
         """Return the reasons against the upgrade; empty if there are none."""
         reasons = []
         for change in self.rollout.changes:
@@ -368,8 +368,10 @@ class UpgradePlan:
             elif (size := group_sizes[group]) < 3:
                 reasons.append(f"{group} has {plural(size, 'replica')}: stopping one would lose the quorum")
         reasons += self._batch_push_objections()
-        if production and not untried:
-            reasons += [f"{pair}; use --untried to upgrade anyway" for pair in self.version_pairs if not pair.tried]
+        if production and not allow_untested:
+            reasons += [
+                f"{pair}; use --allow-untested to upgrade anyway" for pair in self.version_pairs if not pair.tested
+            ]
         return list(dict.fromkeys(reasons))
 
     def _remarks(self, batch: Batch) -> Iterable[str]:
@@ -416,4 +418,4 @@ def rollback_command(plan: UpgradePlan, spec: str, preferred: Sequence[str] = ()
         return ""
     words = ["rmqkit", "upgrade", spec, "--version", before]
     words += [word for engine in engines for word in ("--engine", engine)]
-    return shlex.join(words + (["--untried"] if any(not pair.tried for pair in plan.version_pairs) else []))
+    return shlex.join(words + (["--allow-untested"] if any(not pair.tested for pair in plan.version_pairs) else []))

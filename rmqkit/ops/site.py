@@ -440,10 +440,10 @@ class Overview:
                     "service": row.service,
                     "state": row.state,
                     "healthy": row.healthy,
-                    "since": row.container.started_at if row.container else None,
-                    "image": row.container.image_id if row.container else None,
-                    "deploy_would": row.change.action.value if row.change else None,
-                    "why": list(row.change.reasons) if row.change else [],
+                    "started_at": row.container.started_at if row.container else None,
+                    "image_id": row.container.image_id if row.container else None,
+                    "pending_action": row.change.action.value if row.change else None,
+                    "reasons": list(row.change.reasons) if row.change else [],
                 }
                 for row in self.rows
             ],

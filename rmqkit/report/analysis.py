@@ -272,9 +272,9 @@ class Analysis:
     def _p99_since_due(self, edges_s: Floats) -> Floats:
         """Return the p99 latency since each message was due, as measured by the load: the worst second of each step."""
         worst = np.full(len(edges_s) - 1, np.nan)
-        windows, start_ns = self._summary.get("windows"), self._summary.get("start_ns")
+        windows, start_ns = self._summary.get("per_second"), self._summary.get("start_ns")
         if windows and isinstance(start_ns, int):
-            with reading_summary("windows"):
+            with reading_summary("per_second"):
                 for window in windows:
                     if window["latency"]["count"]:
                         middle_s = self.at_s(start_ns) + window["second"] + 0.5

@@ -81,7 +81,7 @@ def compute_metrics(history: History, verdict: Verdict) -> RunMetrics:
         other_outages_s=tuple(
             round(gap.lasted_s, 3)
             for gap in verdict.ack_gaps
-            if gap.kind == "client" and gap.open != "start" and not _belongs_to(longest, gap)
+            if gap.kind == "client" and gap.open_at != "start" and not _belongs_to(longest, gap)
         ),
         phases={name: round(fault.since_s(event) or 0.0, 3) for name, event in events.items()} if fault else {},
         # 0 means that the precision was not recorded.

@@ -62,7 +62,7 @@ def key_figures(run: Analysis) -> Iterator[tuple[str, str, str]]:
 def facts(saved: SavedRun, run: Analysis) -> Iterator[tuple[str, Mapping[str, str]]]:
     """Return facts about the run, the cluster, the options and the machine, each with a heading."""
     summary = saved.summary
-    names = {"run": "run", "topic": "topic", "seed": "seed", "started_at": "started (UTC)", "ended_by": "ended by"}
+    names = {"run_id": "id", "topic": "topic", "seed": "seed", "started_at": "started (UTC)", "ended_by": "ended by"}
     about = {label: _format_value(summary[key]) for key, label in names.items() if summary.get(key) not in (None, "")}
     if isinstance(summary.get("duration_s"), int | float):
         about["lasted"] = format_seconds(summary["duration_s"], 1)
@@ -128,8 +128,8 @@ CONSUMERS: Mapping[str, tuple[str, Callable[[Any], str]]] = {
     "consumer_group": ("consumer group", str),
     "members": ("members", format_count),
     "received": ("received", format_count),
-    "own": ("of this run, each once", format_count),
-    "again": ("more than once", format_count),
+    "unique": ("of this run, each once", format_count),
+    "redelivered": ("more than once", format_count),
     "missing": ("acknowledged and never received", format_count),
     "received_per_s": ("received per second", format_rate),
     "drained": ("drained", _format_value),

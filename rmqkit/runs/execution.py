@@ -249,7 +249,7 @@ def measure_throughput(cluster: Cluster, *, group: str | None = None, threads: i
         delete_topic(cluster, topic, group=name)
     if summary.ended_by == "interrupt":  # a load ends normally after Ctrl-C
         raise KeyboardInterrupt
-    whole = [window.acknowledged for window in summary.windows if 0 < window.second < int(seconds)]
+    whole = [window.acknowledged for window in summary.per_second if 0 < window.second < int(seconds)]
     return float(median(whole)) if whole else 0.0
 
 

@@ -43,9 +43,9 @@ REPUT_RECHECK_SINCE: Final = (5, 2, 0)
 """The first release with the bug of rocketmq #9084. PR #7599 added it (DLedgerCommitLog.dledgerRecoverAbnormally), and
 5.5.0 still has it."""
 
-TRIED_PAIRS: Final[Mapping[frozenset[str], str]] = {
-    frozenset(("4.5.1", "4.9.8")): "tried; 4.5.1 has no leadership transfer, so stopping a leader causes an election",
-    frozenset(("4.8.0", "4.9.8")): "tried",
+TESTED_PAIRS: Final[Mapping[frozenset[str], str]] = {
+    frozenset(("4.5.1", "4.9.8")): "tested; 4.5.1 has no leadership transfer, so stopping a leader causes an election",
+    frozenset(("4.8.0", "4.9.8")): "tested",
 }
 """Pairs of versions that were tested in one group under load. Each replica was upgraded and downgraded in turn, and led
 the group with both versions."""
@@ -53,11 +53,11 @@ the group with both versions."""
 
 @dataclass(frozen=True, slots=True)
 class VersionCompatibility:
-    """The compatibility of two versions in one group. ``tried`` says whether the pair was tested successfully."""
+    """The compatibility of two versions in one group. ``tested`` says whether the pair was tested successfully."""
 
     before: str
     after: str
-    tried: bool
+    tested: bool
     note: str
 
     def __str__(self) -> str:
@@ -71,15 +71,15 @@ def version_compatibility(before: str, after: str) -> VersionCompatibility:
     dledger 0.1 does not support batches (PushEntryRequest.batchEntry was added in 0.2). The files for entries and their
     index are the same in 0.1, 0.2.2 and 0.3.1.2 (DLedgerEntryCoder, DLedgerMmapFileStore.INDEX_UNIT_SIZE).
     """
-    if note := TRIED_PAIRS.get(frozenset((before, after))):
-        return VersionCompatibility(before, after, tried=True, note=note)
+    if note := TESTED_PAIRS.get(frozenset((before, after))):
+        return VersionCompatibility(before, after, tested=True, note=note)
     unnamed = [version for version in (before, after) if release(version) is None]
     if unnamed:
         return VersionCompatibility(
-            before, after, tried=False, note=f"not tried; {' and '.join(unnamed)} is not a release number"
+            before, after, tested=False, note=f"not tested; {' and '.join(unnamed)} is not a release number"
         )
     return VersionCompatibility(
-        before, after, tried=False, note="not tried: do so in staging, under load, in both directions"
+        before, after, tested=False, note="not tested: do so in staging, under load, in both directions"
     )
 
 

@@ -190,7 +190,7 @@ def test_status_agrees_with_mqadmin(healthy_cluster: Cluster) -> None:
     assert ours["build"] == str(healthy_cluster.build_info())
     (group,) = ours["groups"]
     assert {
-        (group["cluster"], group["name"], str(peer["broker_id"]), peer["address"], peer["version"])
+        (group["broker_cluster_name"], group["name"], str(peer["broker_id"]), peer["address"], peer["version"])
         for peer in group["peers"]
     } == rows
 
@@ -221,7 +221,7 @@ def test_two_groups_and_three_nameservers_start_and_stop(rmq_version: str, rmq_b
         addresses = {peer["address"] for group in output["groups"] for peer in group["peers"]}
         assert len(addresses) == 6
         for server in output["nameservers"]:
-            assert {address for ids in server["table"].values() for address in ids.values()} == addresses
+            assert {address for ids in server["brokers"].values() for address in ids.values()} == addresses
         assert len(output["nameservers"]) == 3
         assert len(resources_of_cluster(rmq_backend, run)) > 10, (
             "six brokers, three NameServers, their network and stores"

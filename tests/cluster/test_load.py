@@ -23,7 +23,7 @@ def test_the_summary_agrees_with_the_history_and_with_every_replica(
 ) -> None:
     group = f"load_{secrets.token_hex(4)}"
     path = tmp_path / "history"
-    argv = ("--topic", rmq_topic, "--group", group, "--duration", "10", "--history", str(path), "--json")
+    argv = ("--topic", rmq_topic, "--consumer-group", group, "--duration", "10", "--history", str(path), "--json")
     command = load("run", *argv)
     command.assert_exit_code_matches_sends()
     summary = command.summary
@@ -32,11 +32,11 @@ def test_the_summary_agrees_with_the_history_and_with_every_replica(
     acked = {send.message_id for send in history.sends() if send.outcome is Outcome.ACKNOWLEDGED}
     assert traffic["sent"] == history.send_count
     assert traffic["acknowledged"] == len(acked) > 50
-    assert sum(window["acknowledged"] for window in summary["windows"]) == len(acked)
+    assert sum(window["acknowledged"] for window in summary["per_second"]) == len(acked)
     assert traffic["latency"]["count"] == len(acked)
     assert 10 <= summary["duration_s"] < 60
     assert consumed["drained"]
-    assert (consumed["own"], consumed["missing"]) == (len(acked), 0)
+    assert (consumed["unique"], consumed["missing"]) == (len(acked), 0)
     assert {received.message_id for received in history.receives()} >= acked
     assert_on_every_replica(healthy_cluster, rmq_topic, history)
     leader = healthy_cluster.broker(healthy_cluster.leader())
@@ -65,7 +65,7 @@ def test_every_send_mode_stores_each_message_once(
 
 def test_ctrl_c_stops_producer_and_consumer_with_a_summary_and_no_leftovers(load: Any, rmq_topic: str) -> None:
     group = f"load_{secrets.token_hex(4)}"
-    command = load("run", "--topic", rmq_topic, "--group", group, "--threads", "4")
+    command = load("run", "--topic", rmq_topic, "--consumer-group", group, "--threads", "4")
     command.wait_until_running()
     command.ctrl_c()
     assert command.ended(60) in (0, 1), command.err
@@ -106,7 +106,18 @@ def test_a_leader_kill_shows_as_an_outage_and_loses_no_acknowledged_message(
 ) -> None:
     group = f"load_{secrets.token_hex(4)}"
     path = tmp_path / "history"
-    argv = ("--topic", copied_topic, "--group", group, "--duration", "40", "--rate", "200", "--kill-leader-at", "8")
+    argv = (
+        "--topic",
+        copied_topic,
+        "--consumer-group",
+        group,
+        "--duration",
+        "40",
+        "--rate",
+        "200",
+        "--kill-leader-at",
+        "8",
+    )
     command = load("run", *argv, "--history", str(path), "--report", str(tmp_path / "report"), "--json")
     assert command.ended(240) == 0, command.err
     summary = command.summary

@@ -80,7 +80,7 @@ def assert_artifacts_saved(folder: Path) -> None:
     assert (checked.verdict.counts["acknowledged"], checked.verdict.counts["received"]) == (1, 1)
     assert "my own failure" in checked.saved.summary["failure"]
     spec = ClusterSpec.from_json((folder / "spec.json").read_text())
-    assert spec.name == checked.saved.summary["run"]
+    assert spec.name == checked.saved.summary["cluster"]["name"]
     samples = [json.loads(line) for line in (folder / "status.jsonl").read_text().splitlines()]
     assert len(samples) > 2, "the test waited for them"
     assert any(sample.get("healthy") for sample in samples[-3:]), "one late answer is not ill health"

@@ -91,8 +91,8 @@ def test_deploy_copies_the_image_and_waits_for_a_healthy_cluster(
     deployed: CommandResult, spec: Path, three_hosts: tuple[Host, ...]
 ) -> None:
     report = json.loads(deployed.out)
-    assert report["shipped"] == [host.name for host in three_hosts]
-    assert [change["act"] for change in report["changes"]] == ["create"] * PROCESSES
+    assert report["image_targets"] == [host.name for host in three_hosts]
+    assert [change["action"] for change in report["changes"]] == ["create"] * PROCESSES
     assert report["healthy"]
     assert [row["healthy"] for row in report["processes"]] == [True] * PROCESSES
     ids = {host.docker("image", "inspect", "--format", "{{.Id}}", f"rmqkit/rocketmq:{VERSION}") for host in three_hosts}

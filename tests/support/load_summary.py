@@ -31,7 +31,7 @@ TRAFFIC = SendStats(
 )
 SUMMARY = Summary(
     command="run",
-    run="ab12",
+    run_id="ab12",
     seed=7,
     started_at="2026-01-01T00:00:00+00:00",
     start_ns=5,
@@ -52,13 +52,13 @@ SUMMARY = Summary(
         consumer_group="g",
         members=1,
         received=2,
-        own=2,
-        again=0,
+        unique=2,
+        redelivered=0,
         missing=0,
         received_per_s=2.0,
         drained=True,
         lag=MappingProxyType({"b/0": 0}),
         cpu_us_per_message=10.0,
     ),
-    windows=(SecondStats(second=0, acknowledged=2, latency=LATENCY),),
+    per_second=(SecondStats(second=0, acknowledged=2, latency=LATENCY),),
 )

@@ -219,8 +219,8 @@ def measured(monkeypatch: pytest.MonkeyPatch) -> dict[str, Any]:
 def summary(ended_by: str, *acknowledged: int) -> Summary:
     windows = tuple(SecondStats(second=second, acknowledged=send) for second, send in enumerate(acknowledged))
     return Summary(
-        command="produce", run="r", seed=0, started_at="", start_ns=0, duration_s=5.0, ended_by=ended_by, topic="T",
-        windows=windows,
+        command="produce", run_id="r", seed=0, started_at="", start_ns=0, duration_s=5.0, ended_by=ended_by,
+        topic="T", per_second=windows,
     )  # fmt: skip
 
 

@@ -172,10 +172,10 @@ def test_messages_without_an_answer_are_counted() -> None:
 def test_the_json_contains_all_details() -> None:
     plain = json.loads(json.dumps(places().as_dict()))
     assert plain["kinds"] == {"data loss": 1, "lost on some replicas": 1}
-    assert (plain["unanswered"], plain["left_out"]) == (0, 3)
-    assert plain["places"][0]["replicas"][1]["log"][0]["position"] == 900
-    assert plain["places"][0]["send"]["offset"] == 3
-    assert {"read_error", "query_error", "found_by_key"} <= plain["places"][0]["replicas"][0].keys()
+    assert (plain["unanswered"], plain["not_searched"]) == (0, 3)
+    assert plain["messages"][0]["replicas"][1]["log"][0]["position"] == 900
+    assert plain["messages"][0]["send"]["offset"] == 3
+    assert {"read_error", "query_error", "found_by_key"} <= plain["messages"][0]["replicas"][0].keys()
     assert LocationReport.from_dict(plain) == places()
 
 

@@ -29,7 +29,9 @@ def windows_of(*sends: SendRecord, peers: dict[str, str] | None = None, min_s: f
     for address, group in (peers or {}).items():
         history.add_peer(address, group)
     result = ack_gaps(history, min_s=min_s)
-    return [(item.kind, item.name, item.at_s, item.lasted_s, item.refused, item.unknown, item.open) for item in result]
+    return [
+        (item.kind, item.name, item.at_s, item.lasted_s, item.refused, item.unknown, item.open_at) for item in result
+    ]
 
 
 def test_every_gap_without_acknowledgements_is_reported() -> None:
@@ -136,14 +138,17 @@ def test_an_outage_of_many_clients_is_reported_in_one_line() -> None:
     for record in sends:
         history.add_send(record)
     clients = [item for item in ack_gaps(history) if item.kind == "client"]
-    assert [(item.name, item.lasted_s, item.others) for item in clients] == [("java/49", 9.9, 99), ("java/7", 3.0, 0)]
+    assert [(item.name, item.lasted_s, item.other_clients) for item in clients] == [
+        ("java/49", 9.9, 99),
+        ("java/7", 3.0, 0),
+    ]
     assert str(clients[0]).endswith("(0 refused, 0 unknown); the longest gap among 100 clients of this driver")
 
 
 def test_a_client_counts_for_every_longer_gap_that_it_overlaps() -> None:
     sends = [sent("java/0", 0, 4), sent("java/1", 3, 6), sent("java/2", 5, 10)]
     clients = [item for item in ack_gaps(Run(sends).history()) if item.kind == "client"]
-    assert [(item.name, item.others) for item in clients] == [("java/0", 1), ("java/2", 1)]
+    assert [(item.name, item.other_clients) for item in clients] == [("java/0", 1), ("java/2", 1)]
 
 
 @pytest.mark.parametrize("step", [1, -1], ids=["acknowledgement first", "failure first"])

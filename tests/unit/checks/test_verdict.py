@@ -54,7 +54,7 @@ def test_nothing_is_lost_on_a_partly_read_replica() -> None:
 
 
 @pytest.mark.parametrize(("examples", "lost"), [((TOPIC, "U"), 0), (("U",), 1), ((), 2)])
-@pytest.mark.parametrize("placed", [False, True], ids=["no places", "places"])
+@pytest.mark.parametrize("placed", [False, True], ids=["no places", "messages"])
 def test_an_id_that_was_sent_to_two_topics_must_be_on_both(examples: tuple[str, ...], lost: int, placed: bool) -> None:
     run, places = plain_run(), {TOPIC: 10, "U": 0}
     known = [{"queue": 0, "offset": offset} if placed else {} for offset in places.values()]

@@ -76,7 +76,7 @@ def cluster() -> Iterator[LoopbackCluster]:
         (["produce", "--history", "/nonexistent/h"], "/nonexistent is not a folder that you can write to"),
         (["consume", "--members", "0"], "--members 0 is"),
         (["run", "--members", "0"], "--members 0 is"),
-        (["consume", "--group", "a group"], "not a group name: 'a group'"),
+        (["consume", "--consumer-group", "a group"], "not a group name: 'a group'"),
         (["consume", "--expression", "A ||"], "invalid --expression 'A ||'"),
         (["run", "--driver", "fast"], "there is no driver fast"),
         (["run", "--driver", "native", "--window", "8"], "--window only works with the built-in driver"),

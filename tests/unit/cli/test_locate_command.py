@@ -97,7 +97,7 @@ def test_the_exit_code_depends_on_what_happened_to_the_messages(
     ((ids, history, how),) = search.calls
     assert (ids, history, how["topic"], how["group"], how["limit"]) == (["a", "b"], None, "T", "RaftNode00", 100)
     found, out, _ = run_locate("a", "--json")
-    assert (found, [place["id"] for place in json.loads(out)["places"]]) == (code, ["a"])
+    assert (found, [place["message_id"] for place in json.loads(out)["messages"]]) == (code, ["a"])
 
 
 @pytest.mark.parametrize("artifacts", [False, True], ids=["a history", "a saved run"])
@@ -191,7 +191,7 @@ def test_for_a_removed_cluster_the_recorded_locations_are_shown(
     assert (code, out) == (EXIT_FAILED, f"{found}\n")
     assert "cluster rmqkit-7-gone is no longer running; showing the locations that the run recorded" in err
     code, out, _ = run_locate(ids[1], "--history", str(theirs), "--json")
-    assert (code, [place["id"] for place in json.loads(out)["places"]]) == (EXIT_FAILED, [ids[1]])
+    assert (code, [place["message_id"] for place in json.loads(out)["messages"]]) == (EXIT_FAILED, [ids[1]])
     for asked in ([ids[-1]], [ids[0], "--store", f"n0={tmp_path}"], [ids[0], "--cluster", "rmqkit-8-other"]):
         code, out, err = run_locate(*asked, "--history", str(theirs))
         assert (code, out) == (exit_code(error), "")

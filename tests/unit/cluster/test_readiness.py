@@ -51,7 +51,7 @@ def test_a_replica_that_stays_behind_makes_the_group_unhealthy(
     found = status.fetch_and_compare(lambda: asked(group))
     assert not found.healthy
     assert found.groups[0].summary == "RaftNode00: all agree, n0 leads; but n2 is 1,000 bytes behind"
-    assert found.as_dict()["groups"][0]["behind"] == {"n2": 1000}
+    assert found.as_dict()["groups"][0]["behind_bytes"] == {"n2": 1000}
 
 
 def test_a_replica_that_does_not_report_its_position_yet_is_asked_again(group: ScriptedGroup) -> None:

@@ -9,7 +9,7 @@ import pytest
 from loopback_cluster import QUEUES, LoopbackCluster
 
 from rmqkit.errors import ClusterError, NoLeaderError, NotFoundError, NotSupportedError, UsageError
-from rmqkit.load.plan import ClusterFacts, Pacer, ReceivePlan, SendPlan, inspect_cluster
+from rmqkit.load.plan import ClusterFacts, Pacer, ReceivePlan, SendPlan, prepare_load
 from rmqkit.protocol.codes import RequestCode
 from rmqkit.protocol.frames import Command
 from rmqkit.transport.pool import ChannelPool
@@ -117,13 +117,13 @@ def test_a_fixed_schedule_catches_up_after_a_pause() -> None:
 
 def run_survey(cluster: LoopbackCluster, plan: SendPlan | None = None, *, topic: str = "TopicTest") -> ClusterFacts:
     with ChannelPool() as pool:
-        return inspect_cluster(pool, [cluster.address], topic=topic, plan=plan)
+        return prepare_load(pool, [cluster.address], topic=topic, plan=plan)
 
 
 def test_the_survey_describes_topic_and_brokers(loopback_cluster: LoopbackCluster) -> None:
     facts = run_survey(loopback_cluster, SendPlan())
     assert facts.queues == {"b": QUEUES}
-    assert not facts.made_topic
+    assert not facts.topic_created
     summary = facts.as_dict()
     assert summary["nameservers"] == (loopback_cluster.address,)
     assert summary["brokers"] == {"b": {"address": loopback_cluster.address, "version": "V4_9_8"}}
@@ -147,7 +147,7 @@ def test_batches_are_refused_if_the_broker_does_not_support_them(
 
 def test_a_missing_topic_is_created_if_brokers_allow_it(loopback_cluster: LoopbackCluster) -> None:
     facts = run_survey(loopback_cluster, SendPlan(topic="New"), topic="New")
-    assert facts.made_topic
+    assert facts.topic_created
     assert "New" in loopback_cluster.topics
 
 
@@ -163,7 +163,7 @@ def test_a_topic_missing_only_at_the_nameserver_is_not_created_again(loopback_cl
 
     loopback_cluster.answer = registered_late  # type: ignore[method-assign]
     facts = run_survey(loopback_cluster, SendPlan())
-    assert (facts.queues, facts.made_topic) == ({"b": QUEUES}, False)
+    assert (facts.queues, facts.topic_created) == ({"b": QUEUES}, False)
     assert RequestCode.UPDATE_AND_CREATE_TOPIC not in asked
 
 
@@ -188,14 +188,14 @@ def test_a_nameserver_that_does_not_answer_is_named(loopback_cluster: LoopbackCl
         dead = f"127.0.0.1:{listener.getsockname()[1]}"
     with ChannelPool() as pool:
         with pytest.raises(ClusterError, match=f"no NameServer answers at {dead}"):
-            inspect_cluster(pool, [dead], topic="T", plan=SendPlan())
-        facts = inspect_cluster(pool, [dead, loopback_cluster.address], topic="TopicTest", plan=SendPlan())
+            prepare_load(pool, [dead], topic="T", plan=SendPlan())
+        facts = prepare_load(pool, [dead, loopback_cluster.address], topic="TopicTest", plan=SendPlan())
         assert facts.queues
         assert {master["address"]: name for name, master in facts.brokers.items()}.items() <= facts.peers.items()
         with pytest.raises(UsageError, match="not an address: 'nonsense'"):
-            inspect_cluster(pool, ["nonsense"], topic="T", plan=SendPlan())
+            prepare_load(pool, ["nonsense"], topic="T", plan=SendPlan())
         with pytest.raises(UsageError, match="no NameServer was given"):
-            inspect_cluster(pool, [], topic="T", plan=SendPlan())
+            prepare_load(pool, [], topic="T", plan=SendPlan())
 
 
 def test_a_nameserver_that_closes_the_connection_may_need_tls() -> None:
@@ -209,7 +209,7 @@ def test_a_nameserver_that_closes_the_connection_may_need_tls() -> None:
         closing.start()
         address = f"127.0.0.1:{listener.getsockname()[1]}"
         with pytest.raises(ClusterError, match="no NameServer answers") as caught:
-            inspect_cluster(pool, [address], topic="T", plan=SendPlan())
+            prepare_load(pool, [address], topic="T", plan=SendPlan())
         closing.join()
     assert "tls.enable=true" in caught.value.hint
 

@@ -59,12 +59,12 @@ def test_a_given_number_of_messages_is_sent_and_recorded(loopback_cluster: Loopb
     load = Load(parts(loopback_cluster, command="produce", send=plan), history=history)
     summary = load.run()
     assert load.failure is None
-    assert (summary.command, summary.run, summary.seed, summary.ended_by) == ("produce", "ab12", 7, "count")
+    assert (summary.command, summary.run_id, summary.seed, summary.ended_by) == ("produce", "ab12", 7, "count")
     assert summary.produced is not None
     assert summary.consumed is None
     traffic = summary.produced.traffic
     assert (traffic.sent, traffic.acknowledged, traffic.refused, traffic.unknown) == (200, 200, 0, 0)
-    assert sum(window.acknowledged for window in summary.windows) == 200
+    assert sum(window.acknowledged for window in summary.per_second) == 200
     assert traffic.latency.count == traffic.service_time.count == 200
     records = list(history.sends())
     assert sorted(record.message_id for record in records) == sorted(loopback_cluster.ids)
@@ -112,7 +112,7 @@ def test_the_load_ends_when_all_messages_were_received() -> None:
     )
     summary = Load(options, history=history).run()
     assert summary.consumed is not None
-    assert (summary.consumed.own, summary.consumed.again, summary.consumed.missing) == (50, 0, 0)
+    assert (summary.consumed.unique, summary.consumed.redelivered, summary.consumed.missing) == (50, 0, 0)
     assert summary.consumed.drained
     assert summary.consumed.lag == {f"b/{queue}": 0 for queue in range(QUEUES)}
     assert history.receive_count == 50
@@ -135,7 +135,7 @@ def test_a_message_that_is_not_received_is_missing(monkeypatch: pytest.MonkeyPat
     )
     summary = Load(options, history=history).run()
     assert summary.consumed is not None
-    assert (summary.consumed.own, summary.consumed.missing, summary.consumed.drained) == (9, 1, False)
+    assert (summary.consumed.unique, summary.consumed.missing, summary.consumed.drained) == (9, 1, False)
     assert not history.consumers["test_consumer_group"].drained
 
 
@@ -196,7 +196,7 @@ def test_a_consumer_ends_after_its_count_or_duration(plan: dict[str, Any], why: 
     summary = Load(parts(command="consume", receive=ReceivePlan(**plan), open_consumer=group.open)).run()
     assert summary.ended_by == why
     assert summary.consumed is not None
-    assert (summary.consumed.received, summary.consumed.own, summary.consumed.missing) == (8, 0, None)
+    assert (summary.consumed.received, summary.consumed.unique, summary.consumed.missing) == (8, 0, None)
     assert summary.produced is None
 
 

@@ -170,7 +170,7 @@ def test_acknowledged_messages_that_were_not_received_are_missing() -> None:
     tally.add_sent(sends())
     assert tally.missing == 3
     tally.add_received(["ab12-0-0", "ab12-1-1"])
-    assert (tally.own, tally.again, tally.missing) == (2, 0, 1)
+    assert (tally.unique, tally.redelivered, tally.missing) == (2, 0, 1)
     tally.add_received(["ab12-0-4"])
     assert tally.missing == 0
 
@@ -179,19 +179,19 @@ def test_messages_may_arrive_before_their_acknowledgement() -> None:
     tally = DeliveryCounter("ab12")
     tally.add_received(["ab12-0-0", "ab12-1-1", "ab12-0-4"])
     tally.add_sent(sends())
-    assert (tally.own, tally.missing) == (3, 0)
+    assert (tally.unique, tally.missing) == (3, 0)
 
 
 def test_redelivered_messages_are_counted() -> None:
     tally = DeliveryCounter("ab12")
     tally.add_received(["ab12-0-9000", "ab12-0-9000", "ab12-0-9000", "ab12-0-1"])
-    assert (tally.own, tally.again) == (2, 2)
+    assert (tally.unique, tally.redelivered) == (2, 2)
 
 
 def test_messages_of_other_runs_are_ignored() -> None:
     tally = DeliveryCounter("ab12")
     tally.add_received(["", "ab12", "ab12-0", "ab12-0-1x", "xab12-0-1", "cd34-0-1", "ab12--1-1", "7F0000010001"])
-    assert (tally.own, tally.again, tally.missing) == (0, 0, 0)
+    assert (tally.unique, tally.redelivered, tally.missing) == (0, 0, 0)
 
 
 def test_the_json_summary_has_the_field_names() -> None:
@@ -202,7 +202,7 @@ def test_the_json_summary_has_the_field_names() -> None:
     assert plain["produced"]["errors"] == [{"kind": "flow control", "reason": "busy", "count": 1}]
     assert plain["produced"]["traffic"]["service_time"]["count"] == 2
     assert (plain["consumed"]["consumer_group"], plain["consumed"]["lag"]) == ("g", {"b/0": 0})
-    assert plain["windows"][0]["latency"]["count"] == 2
+    assert plain["per_second"][0]["latency"]["count"] == 2
 
 
 def test_missing_parts_are_null() -> None:

@@ -327,8 +327,10 @@ def plan(
     return UpgradePlan("orders", after, RolloutPlan(tuple(changes), tuple(order), leaders, unhealthy))
 
 
-def objections(made: UpgradePlan, *, replicas: int = 3, untried: bool = True, production: bool = False) -> list[str]:
-    return made.objections(group_sizes={GROUP: replicas}, untried=untried, production=production)
+def objections(
+    made: UpgradePlan, *, replicas: int = 3, allow_untested: bool = True, production: bool = False
+) -> list[str]:
+    return made.objections(group_sizes={GROUP: replicas}, allow_untested=allow_untested, production=production)
 
 
 def test_the_upgrade_plan_shows_steps_and_leader_changes() -> None:
@@ -387,11 +389,11 @@ def test_an_unhealthy_or_too_small_group_is_not_upgraded() -> None:
 
 def test_production_only_accepts_tested_upgrade_paths() -> None:
     made = plan(processes("4.6.0"))
-    (objected,) = objections(made, production=True, untried=False)
-    assert objected.startswith("4.6.0 and 4.9.8 in one group: not tried: do so in staging")
-    assert objected.endswith("; use --untried to upgrade anyway")
-    assert objections(made, production=True, untried=True) == []
-    assert objections(made, production=False, untried=False) == []
+    (objected,) = objections(made, production=True, allow_untested=False)
+    assert objected.startswith("4.6.0 and 4.9.8 in one group: not tested: do so in staging")
+    assert objected.endswith("; use --allow-untested to upgrade anyway")
+    assert objections(made, production=True, allow_untested=True) == []
+    assert objections(made, production=False, allow_untested=False) == []
 
 
 def test_batch_replication_is_refused_between_incompatible_versions() -> None:

@@ -250,7 +250,7 @@ def test_render_and_doctor_on_the_command_line(tmp_path: Path, ran: Callable[...
     assert ": 1 error, 0 warnings" in err
     code, stdout, _ = ran("doctor", str(out), "--json")
     read = json.loads(stdout)
-    assert (code, read["healthy"], [finding["name"] for finding in read["findings"]]) == (
+    assert (code, read["healthy"], [finding["check"] for finding in read["findings"]]) == (
         EXIT_FAILED,
         False,
         ["self-id-not-a-peer"],

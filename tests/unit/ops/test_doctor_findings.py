@@ -135,7 +135,7 @@ def test_the_doctor_judges_the_files_of_users_correctly(
     path, *options = arguments.split()
     code = main(["doctor", str(tmp_path / "files" / path), "--json", *options])
     output = capsys.readouterr().out
-    found = {(finding["severity"] == "error", finding["name"]) for finding in json.loads(output)["findings"]}
+    found = {(finding["severity"] == "error", finding["check"]) for finding in json.loads(output)["findings"]}
     assert found == {(True, name) for name in errors} | {(False, name) for name in others}
     assert code == exit_code
     assert "a-secret-of" not in output

@@ -101,13 +101,14 @@ def test_errors_are_grouped_by_reason() -> None:
 def test_latency_from_the_due_time_is_drawn_if_it_differs() -> None:
     window = {"second": 1, "latency": {"count": 10, "p99_ms": 500.0}}
     idle = {"second": 2, "latency": {"count": 0, "p99_ms": 0.0}}
-    _, rows = Analysis(small_history(), {"start_ns": START, "windows": [window, idle]}).latency_over_time()
+    _, rows = Analysis(small_history(), {"start_ns": START, "per_second": [window, idle]}).latency_over_time()
     due = rows["p99 since due"]
     assert due[3] == 500.0
     assert np.isnan(np.delete(due, 3)).all()
     same = {"second": 1, "latency": {"count": 10, "p99_ms": 2.0}}
     assert (
-        "p99 since due" not in Analysis(small_history(), {"start_ns": START, "windows": [same]}).latency_over_time()[1]
+        "p99 since due"
+        not in Analysis(small_history(), {"start_ns": START, "per_second": [same]}).latency_over_time()[1]
     )
 
 

@@ -44,7 +44,7 @@ TRAFFIC = {
     "acked_per_s": 5.5, "outage_s": 6.25, "latency": PERCENTILES, "service_time": PERCENTILES,
 }  # fmt: skip
 LOAD: dict[str, Any] = {
-    "format": 1, "command": "run", "run": "3f2a9c01", "seed": 4711, "topic": "TopicTest", "duration_s": 60.5,
+    "format": 1, "command": "run", "run_id": "3f2a9c01", "seed": 4711, "topic": "TopicTest", "duration_s": 60.5,
     "options": {"rate": None, "threads": 10, "batch": False}, "cluster": {"nameservers": ["127.0.0.1:1"]},
     "notes": ["short"],
     "produced": {
@@ -52,7 +52,8 @@ LOAD: dict[str, Any] = {
         "body_bytes": 128, "unsent": 3, "backed_off_s": 0.5, "cpu_us_per_message": 61.2,
     },
     "consumed": {
-        "consumer_group": "g", "members": 2, "received": 11, "own": 10, "again": 1, "missing": 1, "received_per_s": 5.0,
+        "consumer_group": "g", "members": 2, "received": 11, "unique": 10, "redelivered": 1, "missing": 1,
+        "received_per_s": 5.0,
         "drained": False, "lag": {"n0/0": 1, "n0/1": 0}, "cpu_us_per_message": 30.0,
     },
 }  # fmt: skip
@@ -318,7 +319,7 @@ def test_a_run_that_recorded_only_faults_has_a_timeline() -> None:
     [
         ("produced", {**LOAD["produced"], "traffic": {**TRAFFIC, "sent": "many"}}),
         ("consumed", {"consumer_group": "g"}),
-        ("windows", [{"second": 1}]),
+        ("per_second", [{"second": 1}]),
     ],
 )
 def test_an_invalid_summary_is_refused(part: str, value: Any) -> None:

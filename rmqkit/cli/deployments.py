@@ -2,11 +2,8 @@
 
 from __future__ import annotations
 
-import os
-import shutil
 from collections import Counter
 from collections.abc import Mapping, Sequence
-from dataclasses import asdict
 from functools import partial
 from pathlib import Path
 from typing import Annotated, Final
@@ -19,16 +16,14 @@ from rmqkit.cli.status import show_overview
 from rmqkit.client.access import access_of
 from rmqkit.errors import StoppedError, UsageError, plural
 from rmqkit.ops import kubernetes
-from rmqkit.ops.changes import RolloutPlan, UpgradePlan, rollback_command
-from rmqkit.ops.deployment import DeploymentPlan, Environment, load_deployment, read_deployment, read_text
+from rmqkit.ops.deployment import read_deployment
 from rmqkit.ops.diagnosis import Diagnosis, examine_paths, local_facts, network_facts
 from rmqkit.ops.doctor import group_by_check
 from rmqkit.ops.doctor.model import Check, ConfigFinding, Level
 from rmqkit.ops.host_files import deployment_files, write_folder
 from rmqkit.ops.rollout import STEP_TIMEOUT_S, DeployResult, roll_out
 from rmqkit.ops.site import Overview, fetch_overview, open_site
-from rmqkit.resources import replacing
-from rmqkit.spec.versions import with_version
+from rmqkit.ops.upgrade import Upgrade
 from rmqkit.transport.connect import NO_SECURITY
 
 Spec = Annotated[Path, typer.Argument(metavar="SPEC", help="the cluster.yaml")]
@@ -244,11 +239,11 @@ def upgrade(
     as_json: AsJson = False,
 ) -> int:
     """Upgrades the NameServers, then the followers, then the leaders. Prints the plan and a command to roll back."""
-    upgrade = _Upgrade(spec, version, allow_untested=allow_untested, engines=tuple(engine or ()))
+    upgrade = Upgrade(spec, version, allow_untested=allow_untested, engines=tuple(engine or ()))
     security = access_of(read_settings(client_config=client_config, timeout_s=timeout))  # also checks --timeout
     with open_site(upgrade.deployment_plan, engines=engine, security=security) as site:
         try:
-            review = partial(upgrade.review, dry_run=dry_run)
+            review = partial(upgrade.review, dry_run=dry_run, on_progress=say)
             result = roll_out(
                 site,
                 spec,
@@ -267,91 +262,16 @@ def upgrade(
             ) from error
         written = upgrade.save_version() if result.status is not None else False
         state = fetch_overview(site, status=result.status)
-    return _print_result(result, state, upgrade.lines(result, written=written), upgrade.as_dict(), as_json=as_json)
+    lines = _upgrade_summary(upgrade, result, written=written)
+    return _print_result(result, state, lines, upgrade.as_dict(), as_json=as_json)
 
 
-class _Upgrade:
-    """An upgrade of a deployment: its cluster.yaml before and afterwards, and the plan."""
-
-    upgrade_plan: UpgradePlan
-    """Set by :meth:`review`, which every deploy calls before it returns."""
-
-    def __init__(self, spec: Path, target: str | None, *, allow_untested: bool, engines: tuple[str, ...]) -> None:
-        self.spec = spec
-        self.allow_untested = allow_untested
-        self.engines = engines
-        self.original_text = read_text(spec)
-        current = load_deployment(self.original_text, source=str(spec))
-        self.original_version = current.deployment.version
-        self.version = target or self.original_version
-        if target is not None and current.deployment.image is not None:
-            raise UsageError(
-                f"{spec} names an image, {current.deployment.image}, which --version would not change",
-                hint="change `version` and `image` there, then `rmqkit upgrade` without --version",
-            )
-        unchanged = self.version == self.original_version
-        self.text = self.original_text if unchanged else with_version(self.original_text, self.version)
-        self.file = spec.resolve()  # a link must stay a link
-        if not unchanged and not all(os.access(path, os.W_OK) for path in (self.file, self.file.parent)):
-            raise UsageError(
-                f"{spec} cannot be written, but the upgrade must save the new version in it",
-                hint="make it and its folder writable, or change `version` there yourself and leave --version out",
-            )
-        self.deployment_plan: DeploymentPlan = load_deployment(self.text, source=str(spec))
-        self.rollback = ""
-
-    def review(self, rollout: RolloutPlan, *, dry_run: bool) -> str:
-        """Print the plan, and return rollback instructions. Raises UsageError if the upgrade is refused."""
-        deployment = self.deployment_plan.deployment
-        plan = self.upgrade_plan = UpgradePlan(deployment.name, self.version, rollout)
-        self.rollback = rollback_command(plan, str(self.spec), preferred=(self.original_version,), engines=self.engines)
-        for line in plan.lines() if not dry_run else ():
-            say(line)
-        objections = plan.objections(
-            group_sizes={group.name: len(group.peers) for group in self.deployment_plan.spec.groups},
-            allow_untested=self.allow_untested,
-            production=deployment.environment is Environment.PRODUCTION,
-        )
-        if objections:
-            raise UsageError(
-                f"{deployment.name} cannot be upgraded to {self.version}: nothing was changed",
-                details=objections,
-                hint="an upgrade only changes the version of a healthy deployment. Make other changes with `rmqkit "
-                "deploy`, before or after the upgrade; a deploy also repairs a broken group",
-            )
-        if not self.rollback:
-            return "tag the previous image with its name again, and upgrade to it"
-        say(f"to roll back at any time: {self.rollback}")
-        return f"`{self.rollback}`"
-
-    def save_version(self) -> bool:
-        """Write the new version into the file. Returns False if the file already has that version."""
-        if self.text == self.original_text:
-            return False
-        # Read the file again: it may have changed in the meantime.
-        text = with_version(read_text(self.spec), self.version, before=self.original_version)
-        with replacing(self.file) as unfinished:
-            unfinished.write_text(text, encoding="utf-8")
-            shutil.copymode(self.file, unfinished)
-        return True
-
-    def as_dict(self) -> dict[str, object]:
-        """Return plain values for ``--json``."""
-        plan = self.upgrade_plan
-        return {
-            "version": self.version,
-            "old_versions": list(plan.old_versions),
-            "steps": [[f"{c.service} on {c.host}" for c in batch.changes] for batch in plan.rollout.batches],
-            "leaders": dict(plan.rollout.leaders),
-            "version_pairs": [asdict(pair) for pair in plan.version_pairs],
-            "rollback": self.rollback or None,
-        }
-
-    def lines(self, result: DeployResult, *, written: bool) -> list[str]:
-        """Describe the result. ``written`` says whether the new version was written into the file."""
-        if result.status is None:
-            return [f"would copy the image to {host}" for host in result.image_targets] + self.upgrade_plan.lines()
-        first = "" if self.upgrade_plan.updates else "nothing changed: "
-        back = f"; to roll back: {self.rollback}" if self.upgrade_plan.updates and self.rollback else ""
-        file_note = [f"{self.spec} names {self.version} now (before: {self.original_version})"] if written else []
-        return [f"{first}all processes run {self.version}{back}", *file_note]
+def _upgrade_summary(upgrade: Upgrade, result: DeployResult, *, written: bool) -> list[str]:
+    """Describe the result. ``written`` says whether the new version was written into the file."""
+    plan, version = upgrade.upgrade_plan, upgrade.version
+    if result.status is None:
+        return [f"would copy the image to {host}" for host in result.image_targets] + plan.lines()
+    first = "" if plan.updates else "nothing changed: "
+    back = f"; to roll back: {upgrade.rollback}" if plan.updates and upgrade.rollback else ""
+    file_note = [f"{upgrade.spec} names {version} now (before: {upgrade.original_version})"] if written else []
+    return [f"{first}all processes run {version}{back}", *file_note]

@@ -7,8 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from rmqkit.cli.deployments import _Upgrade, render
+from rmqkit.cli.deployments import render
 from rmqkit.errors import UsageError
+from rmqkit.ops.upgrade import Upgrade
 
 SPEC = """\
 name: orders
@@ -30,7 +31,7 @@ def spec(tmp_path: Path) -> Path:
 
 
 def test_the_file_names_the_new_version_only_at_the_end(spec: Path) -> None:
-    upgrade = _Upgrade(spec, "4.9.8", allow_untested=False, engines=())
+    upgrade = Upgrade(spec, "4.9.8", allow_untested=False, engines=())
     assert upgrade.deployment_plan.spec.image_ref == "rmqkit/rocketmq:4.9.8"
     assert spec.read_text(encoding="utf-8") == SPEC
     assert upgrade.save_version()
@@ -38,7 +39,7 @@ def test_the_file_names_the_new_version_only_at_the_end(spec: Path) -> None:
 
 
 def test_concurrent_changes_of_the_file_are_kept(spec: Path) -> None:
-    upgrade = _Upgrade(spec, "4.9.8", allow_untested=False, engines=())
+    upgrade = Upgrade(spec, "4.9.8", allow_untested=False, engines=())
     spec.write_text(SPEC + "share_hosts: false\n", encoding="utf-8")
     upgrade.save_version()
     assert spec.read_text(encoding="utf-8").endswith("share_hosts: false\n")
@@ -47,7 +48,7 @@ def test_concurrent_changes_of_the_file_are_kept(spec: Path) -> None:
 def test_the_new_version_is_written_through_a_link(spec: Path) -> None:
     link = spec.with_name("current.yaml")
     link.symlink_to(spec)
-    _Upgrade(link, "4.9.8", allow_untested=False, engines=()).save_version()
+    Upgrade(link, "4.9.8", allow_untested=False, engines=()).save_version()
     assert link.is_symlink()
     assert "version: 4.9.8" in spec.read_text(encoding="utf-8")
 
@@ -66,7 +67,7 @@ def test_an_invalid_timeout_is_refused_before_any_change(
 def test_a_custom_image_is_not_changed_by_a_version(spec: Path) -> None:
     spec.write_text(SPEC + "image: ours/rocketmq:7\n", encoding="utf-8")
     with pytest.raises(UsageError, match=r"names an image, ours/rocketmq:7"):
-        _Upgrade(spec, "4.9.8", allow_untested=False, engines=())
+        Upgrade(spec, "4.9.8", allow_untested=False, engines=())
 
 
 @pytest.mark.parametrize("read_only", [Path.is_file, Path.is_dir], ids=["file", "folder"])
@@ -75,7 +76,7 @@ def test_a_read_only_file_is_reported_before_the_upgrade(
 ) -> None:
     monkeypatch.setattr("os.access", lambda path, _mode: not read_only(path))
     with pytest.raises(UsageError, match="cannot be written, but the upgrade must save the new version in it"):
-        _Upgrade(spec, "4.9.8", allow_untested=False, engines=())
+        Upgrade(spec, "4.9.8", allow_untested=False, engines=())
 
 
 def test_an_unreachable_engine_stops_the_upgrade_before_any_change(
@@ -89,7 +90,7 @@ def test_an_unreachable_engine_stops_the_upgrade_before_any_change(
 
 
 def test_without_an_option_the_version_of_the_file_is_used(spec: Path) -> None:
-    upgrade = _Upgrade(spec, None, allow_untested=False, engines=())
+    upgrade = Upgrade(spec, None, allow_untested=False, engines=())
     assert upgrade.deployment_plan.spec.image_ref == "rmqkit/rocketmq:4.5.1"
     assert not upgrade.save_version()
     assert spec.read_text(encoding="utf-8") == SPEC

@@ -54,9 +54,9 @@ COMMANDS: Final[Mapping[str, Mapping[str, Subcommand]]] = {
     },
     "Deploy to hosts": {
         "doctor": Subcommand("deployments", "doctor", "Check configuration files and suggest fixes."),
-        "deploy": Subcommand("deployments", "deploy", "Deploy a cluster to several hosts."),
-        "upgrade": Subcommand("deployments", "upgrade", "Upgrade a deployed cluster, one host at a time."),
-        "render": Subcommand("deployments", "render", "Generate Compose files or Kubernetes manifests."),
+        "deploy": Subcommand("deployments", "deploy", "Deploy a cluster to several hosts (experimental)."),
+        "upgrade": Subcommand("deployments", "upgrade", "Upgrade a deployment host by host (experimental)."),
+        "render": Subcommand("deployments", "render", "Generate Compose or Kubernetes files (experimental)."),
     },
 }
 """Each command under its heading in ``rmqkit --help``."""

@@ -8,7 +8,8 @@ row of a result is one occurrence. ``about`` names its subject, such as a replic
 * ``example``: the examples are these strings.
 * ``amount``: the row counts that many times, which may be 0.
 
-``$names`` are the fields of :class:`Thresholds`.
+``$names`` are the fields of :class:`Thresholds`. ``$settle_ns`` and ``$delay_grace_ns`` are ``settle_s`` and
+``delay_grace_s`` in nanoseconds; ``_write_rows`` in ``verdict.py`` adds them.
 """
 
 from __future__ import annotations

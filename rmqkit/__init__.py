@@ -27,7 +27,7 @@ _EXPORTS = {
     "faults": ["inject", "kill_leader", "stop_leader"],
     "fixtures.helpers": ["RmqAdmin", "RmqConsumer", "RmqProducer"],
     "history": ["History", "load_history", "record_history"],
-    "load": ["SteadyTraffic", "read_back"],
+    "load": ["SteadyTraffic", "read_back", "record_check_backs", "record_transaction"],
     "report": ["load_report", "write_report"],
     "runs.execution": ["RunPlan", "RunResult", "replica_addresses", "run_schedule"],
     "spec.spec": ["AclSpec", "ClusterSpec", "TlsSpec"],

@@ -18,7 +18,7 @@ from rmqkit.cluster.start import attach_cluster, start_cluster
 from rmqkit.faults import inject, kill_leader, stop_leader
 from rmqkit.fixtures.helpers import RmqAdmin, RmqConsumer, RmqProducer
 from rmqkit.history import History, load_history, record_history
-from rmqkit.load import SteadyTraffic, read_back
+from rmqkit.load import SteadyTraffic, read_back, record_check_backs, record_transaction
 from rmqkit.report import load_report, write_report
 from rmqkit.runs.execution import RunPlan, RunResult, replica_addresses, run_schedule
 from rmqkit.spec.spec import AclSpec, ClusterSpec, TlsSpec
@@ -71,7 +71,9 @@ __all__ = [
     "read_store",
     "read_topic_from",
     "recheck_run",
+    "record_check_backs",
     "record_history",
+    "record_transaction",
     "replica_addresses",
     "run_schedule",
     "start_cluster",

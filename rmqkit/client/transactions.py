@@ -14,7 +14,7 @@ import time
 from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from enum import Enum
 from functools import partial
 from typing import Self
@@ -64,13 +64,18 @@ class TransactionOutcome:
 
 @dataclass(frozen=True, slots=True)
 class CheckBack:
-    """One check by a broker: the message, the decision, and whether the broker accepted it."""
+    """One check by a broker: the message, the decision, and whether the broker accepted it.
+
+    ``end_ns`` is when the check ended, on the monotonic clock.
+    """
 
     address: str
+    topic: str
     message_id: str
     decision: Decision
     outcome: Outcome | None = None
     reason: str = ""
+    end_ns: int = field(default_factory=time.monotonic_ns)
 
 
 class TransactionProducer:
@@ -253,8 +258,9 @@ class TransactionProducer:
             raise WireError(f"{address} asked about {len(messages)} messages at once")
         message = messages[0]
         decision = _check_decision(self._check(message), f"the check of message {message.unique_key}")
+        checked = partial(CheckBack, address, message.topic, message.unique_key, decision)
         if decision is Decision.UNKNOWN:  # a broker does not answer that, and asks again anyway
-            self._checks.append(CheckBack(address, message.unique_key, decision))
+            self._checks.append(checked())
             return
         attempt = self._send_decision(
             address,
@@ -267,7 +273,7 @@ class TransactionProducer:
             transactionId=command.ext.get("transactionId"),
             bname=command.ext.get("bname"),
         )
-        self._checks.append(CheckBack(address, message.unique_key, decision, attempt.outcome, attempt.reason))
+        self._checks.append(checked(attempt.outcome, attempt.reason))
 
     # -- Heartbeats
 

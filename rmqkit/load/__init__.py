@@ -3,6 +3,6 @@
 from __future__ import annotations
 
 from rmqkit.load.clients import SteadyTraffic
-from rmqkit.load.recording import read_back
+from rmqkit.load.recording import read_back, record_check_backs, record_transaction
 
-__all__ = ["SteadyTraffic", "read_back"]
+__all__ = ["SteadyTraffic", "read_back", "record_check_backs", "record_transaction"]

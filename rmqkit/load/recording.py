@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from enum import IntEnum
@@ -16,9 +16,13 @@ from rmqkit.client.broker import BrokerClient
 from rmqkit.client.nameserver import Routes
 from rmqkit.client.outcomes import Acknowledged, Refused, SendOutcome
 from rmqkit.client.pull import OffsetGap, read_queue, retry_until_copied
+from rmqkit.client.transactions import CheckBack, Decision, TransactionOutcome
 from rmqkit.drivers import message_id_of
 from rmqkit.errors import RmqkitError, WaitTimeoutError, error_summary
 from rmqkit.history import (
+    COMMIT,
+    HALF,
+    ROLLBACK,
     History,
     OffsetRecord,
     Outcome,
@@ -124,6 +128,35 @@ def record_received(history: History, plan: ReceivePlan, rows: Sequence[Received
         queue, offset = (-1, -1) if row.retried else (row.queue, row.offset)
         consumer = f"{plan.consumer_group}/{row.member}"
         history.add_receive(ReceiveRecord(consumer, row.message_id, plan.topic, queue, offset, row.at_ns))
+
+
+_STEPS: Final = {Decision.COMMIT: COMMIT, Decision.ROLLBACK: ROLLBACK}
+
+
+def record_transaction(history: History, result: TransactionOutcome, *, topic: str, start_ns: int) -> None:
+    """Record a transactional send that has just ended: its half message, and its commit or rollback if there was one.
+
+    ``start_ns`` is the value of ``time.monotonic_ns()`` before the send.
+    """
+    end_ns = time.monotonic_ns()
+
+    def record(send: SendOutcome, **fields: Any) -> SendRecord:
+        # The receipt of a half message names a place in an internal topic.
+        return replace(send_record(send, topic, start_ns, end_ns, "", **fields), queue=-1, offset=-1)
+
+    history.add_send(record(result.half, transaction=HALF, attempts=max(1, len(result.half.attempts))))
+    if result.decision in _STEPS:
+        step = record(result.outcome, transaction=_STEPS[result.decision], attempts=0)
+        # If the broker confirmed a rollback, the message counts as refused, but the rollback itself was acknowledged.
+        history.add_send(replace(step, outcome=Outcome.ACKNOWLEDGED) if step.outcome is Outcome.REFUSED else step)
+
+
+def record_check_backs(history: History, checks: Iterable[CheckBack]) -> None:
+    """Record the commits and rollbacks that brokers confirmed after they had asked about an open transaction."""
+    for check in checks:
+        if check.outcome is Outcome.ACKNOWLEDGED:
+            fields = (history.start_ns, check.end_ns, check.outcome, -1, -1, check.address, "")
+            history.add_send(SendRecord(check.message_id, check.topic, *fields, transaction=_STEPS[check.decision]))
 
 
 SAMPLE_INTERVAL_S = 1.0

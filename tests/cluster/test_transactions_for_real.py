@@ -8,26 +8,23 @@ from __future__ import annotations
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack
-from dataclasses import replace
-from typing import Any
 
 import pytest
 from audits import held_by_every_replica
 
 from rmqkit.checks import Thresholds, VerdictStatus, judge
 from rmqkit.client.message import OutgoingMessage
-from rmqkit.client.outcomes import Acknowledged, OutcomeUnknown, Refused, SendOutcome
+from rmqkit.client.outcomes import Acknowledged, OutcomeUnknown, Refused
 from rmqkit.client.producer import Producer, send_once
 from rmqkit.client.pull import read_topic_from
-from rmqkit.client.transactions import CheckBack, Decision, TransactionOutcome, TransactionProducer
+from rmqkit.client.transactions import Decision, TransactionProducer
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.backends.docker import DockerBackend
 from rmqkit.cluster.ports import reserve_block
 from rmqkit.cluster.topics import create_topic, wait_topic_everywhere
 from rmqkit.faults import kill_leader
-from rmqkit.history import COMMIT, HALF, ROLLBACK, History, Outcome, SendRecord
-from rmqkit.load import read_back
-from rmqkit.load.recording import send_record
+from rmqkit.history import History, Outcome
+from rmqkit.load import read_back, record_check_backs, record_transaction
 from rmqkit.protocol.messages import StoredMessage
 from rmqkit.runs.execution import replica_addresses
 from rmqkit.settings import Settings
@@ -50,47 +47,6 @@ def asking_cluster(rmq_settings: Settings, rmq_spec: ClusterSpec, rmq_backend: D
         with Cluster.start(spec, backend=rmq_backend, timeout_s=rmq_settings.timeout_s) as cluster:
             create_topic(cluster, "Orders", queues=4)
             yield cluster
-
-
-DECISION_STEPS = {Decision.COMMIT: COMMIT, Decision.ROLLBACK: ROLLBACK}
-
-
-def record_transaction(
-    history: History,
-    message_id: str,
-    topic: str,
-    result: TransactionOutcome,
-    *,
-    start_ns: int,
-    end_ns: int,
-    sender: str = "",
-) -> None:
-    """Append the steps of one transactional send: its half message, and its commit or rollback if one was decided.
-
-    Both steps get the times of the whole call (monotonic clock). ``result.outcome`` of a rolled-back message is a
-    refusal, but a successful rollback is recorded as acknowledged. Transaction checks by the broker are recorded
-    separately.
-    """
-
-    def step(name: str, send: SendOutcome, attempts: int, **fields: Any) -> None:
-        # A receipt names a place in an internal topic.
-        fields |= {"message_id": message_id, "queue": -1, "offset": -1, "attempts": attempts, "transaction": name}
-        history.add_send(replace(send_record(send, topic, start_ns, end_ns, sender), **fields))
-
-    step(HALF, result.half, max(1, len(result.half.attempts)))
-    if result.decision in DECISION_STEPS:
-        rolled_back = result.decision is Decision.ROLLBACK and isinstance(result.outcome, Refused)
-        fields = {"outcome": Outcome.ACKNOWLEDGED} if rolled_back else {}
-        step(DECISION_STEPS[result.decision], result.outcome, 0, **fields)
-
-
-def record_check_backs(history: History, checks: tuple[CheckBack, ...], until_ns: int) -> None:
-    """Record the check-back answers that brokers confirmed, at some time before ``until_ns``."""
-    for check in checks:
-        if check.outcome is Outcome.ACKNOWLEDGED:
-            fields = (history.start_ns, until_ns, Outcome.ACKNOWLEDGED, -1, -1, check.address, "")
-            step = check.decision.name.lower()
-            history.add_send(SendRecord(check.message_id, "Orders", *fields, transaction=step))
 
 
 def test_a_committed_transaction_is_visible_and_a_rolled_back_one_is_not(asking_cluster: Cluster) -> None:
@@ -116,8 +72,7 @@ def test_a_committed_transaction_is_visible_and_a_rolled_back_one_is_not(asking_
                 decided[message.message_id] = later
                 start_ns = time.monotonic_ns()
                 result = producer.send(message, local)
-                times = {"start_ns": start_ns, "end_ns": time.monotonic_ns()}
-                record_transaction(history, message.message_id, "Orders", result, **times)
+                record_transaction(history, result, topic="Orders", start_ns=start_ns)
                 assert isinstance(result.half, Acknowledged)
                 assert result.decision is now
                 kinds = {Decision.COMMIT: Acknowledged, Decision.ROLLBACK: Refused, Decision.UNKNOWN: OutcomeUnknown}
@@ -132,7 +87,7 @@ def test_a_committed_transaction_is_visible_and_a_rolled_back_one_is_not(asking_
             return len(confirmed) >= 2 or Pending(f"{producer.checks}")
 
         wait_until(answered, label="the broker asked back about both open transactions", timeout_s=60)
-        checks, until_ns = producer.checks, time.monotonic_ns()
+        checks = producer.checks
         undecided = {check.message_id for check in checks}
     wait_topic_everywhere(asking_cluster, "Orders")
     held = held_by_every_replica(asking_cluster, "Orders")
@@ -152,7 +107,7 @@ def test_a_committed_transaction_is_visible_and_a_rolled_back_one_is_not(asking_
     assert [(doubt.kind, set(doubt.examples)) for doubt in verdict.doubts] == [("transaction-pending", dropped)], str(
         verdict
     )
-    record_check_backs(history, checks, until_ns)
+    record_check_backs(history, checks)
     verdict = judge(history, needs)
     assert verdict.status is VerdictStatus.PASSED, str(verdict)
     assert verdict.counts["acknowledged"] == len(expected)

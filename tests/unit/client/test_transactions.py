@@ -13,7 +13,8 @@ from rmqkit.client.message import OutgoingMessage
 from rmqkit.client.outcomes import Acknowledged, OutcomeUnknown, Refused
 from rmqkit.client.transactions import Decision, TransactionProducer
 from rmqkit.errors import UsageError
-from rmqkit.history import Outcome
+from rmqkit.history import History, Outcome
+from rmqkit.load import record_transaction
 from rmqkit.protocol.codes import RequestCode
 from rmqkit.protocol.frames import FLAG_ONEWAY, Command
 from rmqkit.protocol.messages import StoredMessage, decode_properties, encode_properties
@@ -95,8 +96,13 @@ def test_only_a_confirmed_commit_or_rollback_is_certain(
 
     broker.answer = behave
     with open_producer(broker) as producer:
-        result = producer.send(OutgoingMessage("T", b"x"), lambda _message: decision)
+        result = producer.send(OutgoingMessage("T", b"x", message_id="m"), lambda _message: decision)
     assert isinstance(result.outcome, kind)
+    record_transaction(history := History(), result, topic="T", start_ns=0)
+    ended = Outcome.UNKNOWN if kind is OutcomeUnknown else Outcome.ACKNOWLEDGED
+    steps = [("m", "half", Outcome.ACKNOWLEDGED)]
+    steps += [] if decision is Decision.UNKNOWN else [("m", decision.name.lower(), ended)]
+    assert [(send.message_id, send.transaction, send.outcome) for send in history.sends()] == steps
     assert result.decision is decision
     assert text in getattr(result.outcome, "reason", "")
     assert len(taken(broker, END)) == (decision is not Decision.UNKNOWN)

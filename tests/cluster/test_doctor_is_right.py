@@ -8,6 +8,7 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
+from doctor_cases import DoctorCase
 
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.build import image_name
@@ -17,17 +18,16 @@ from rmqkit.spec.broker_conf import broker_config
 
 pytestmark = [pytest.mark.cluster, pytest.mark.one_version, pytest.mark.scenario]
 
-FILES = Path(__file__).resolve().parents[1] / "doctor_files"
 START_TIMEOUT_S = 60
 
 
-def run_broker(name: str, kind: str, *, version: str) -> tuple[int, str]:
-    """Run a broker with the finding's file and return its exit code and output. It must exit by itself."""
+def run_broker(config: Path, *, version: str) -> tuple[int, str]:
+    """Run a broker with this broker.conf and return its exit code and output. It must exit by itself."""
     container = f"rmqkit-doctor-{uuid.uuid4().hex[:8]}"
     command = ["docker", "run", "--rm", "--name", container, "--network", "none", "--memory", "1g"]
     # A broker first resolves its own host name, and without a network no other name resolves.
     command += ["--hostname", "localhost"]
-    command += ["-v", f"{FILES / name / kind / 'broker.conf'}:/etc/rocketmq/broker.conf:ro"]
+    command += ["-v", f"{config}:/etc/rocketmq/broker.conf:ro"]
     # Move the store to a writable path. The rest of the file is unchanged.
     command += ["-e", "RMQ_CONF_storePathRootDir=/var/lib/rocketmq/store", "-e", "RMQ_HEAP=256m", "-e"]
     command += ["RMQ_CONF_storePathCommitLog=/var/lib/rocketmq/store/commitlog", image_name(version), "broker"]
@@ -48,8 +48,12 @@ def run_broker(name: str, kind: str, *, version: str) -> tuple[int, str]:
         ("self-id-not-a-peer", ("NullPointerException", "fail to init self address")),
     ],
 )
-def test_a_broker_exits_at_startup_as_the_doctor_predicts(name: str, errors: tuple[str, ...], rmq_version: str) -> None:
-    code, output = run_broker(name, "bad", version=rmq_version)
+def test_a_broker_exits_at_startup_as_the_doctor_predicts(
+    name: str, errors: tuple[str, ...], rmq_version: str, tmp_path: Path
+) -> None:
+    config = DoctorCase.create(name, "bad", tmp_path).folder / "broker.conf"
+    config.chmod(0o644)  # the broker runs as another user
+    code, output = run_broker(config, version=rmq_version)
     assert code != 0, output
     assert any(error in output for error in errors), output[-3000:]
     assert "MemberState" in output or "DLedger" in output, output[-3000:]

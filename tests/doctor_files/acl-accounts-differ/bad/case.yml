@@ -1,3 +1,0 @@
-at:
-- n1/plain_acl.yml:1
-- n2/plain_acl.yml:1

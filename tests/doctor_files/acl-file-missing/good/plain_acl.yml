@@ -1,3 +1,0 @@
-globalWhiteRemoteAddresses:
-- 10.0.0.*
-accounts: []

@@ -1,4 +1,0 @@
-at:
-- plain_acl.yml:1
-modes:
-  plain_acl.yml: '600'

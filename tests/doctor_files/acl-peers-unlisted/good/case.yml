@@ -1,2 +1,0 @@
-modes:
-  plain_acl.yml: '600'

@@ -1,6 +1,0 @@
-globalWhiteRemoteAddresses:
-- 10.0.0.{1,2,3}
-accounts:
-- accessKey: an-operator
-  secretKey: no-secret-at-all
-  admin: true

@@ -1,2 +1,0 @@
-at:
-- a/broker.conf:5

@@ -1,0 +1,10 @@
+good:
+  files:
+    broker.conf: {base: controller-mode.conf}
+bad:
+  files:
+    broker.conf:
+      base: controller-mode.conf
+      remove:
+        - brokerName=broker-a
+  at: ['broker.conf:1']

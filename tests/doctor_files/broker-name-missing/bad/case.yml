@@ -1,1 +1,0 @@
-at: ["broker.conf:1"]

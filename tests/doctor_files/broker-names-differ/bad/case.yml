@@ -1,4 +1,0 @@
-also:
-- group-is-not-broker-name
-at:
-- n1.conf:2

@@ -1,2 +1,0 @@
-at:
-- docker-compose.yml:2

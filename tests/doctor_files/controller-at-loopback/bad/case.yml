@@ -1,2 +1,0 @@
-at: ["namesrv.conf:3"]
-also: [replica-count]

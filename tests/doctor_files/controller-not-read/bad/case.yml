@@ -1,1 +1,0 @@
-at: ["controller.conf:5"]

@@ -1,4 +1,0 @@
-also:
-- same-address
-at:
-- n1.conf:11

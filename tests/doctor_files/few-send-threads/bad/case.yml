@@ -1,2 +1,0 @@
-at:
-- broker.conf:12

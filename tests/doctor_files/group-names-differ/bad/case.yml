@@ -1,2 +1,0 @@
-at:
-- broker-n2.conf:9

@@ -1,0 +1,12 @@
+good:
+  files:
+    broker.conf: {base: n0.conf}
+bad:
+  files:
+    broker.conf:
+      base: n0.conf
+      replace:
+        brokerRole=SLAVE: brokerRole=SYNC_MASTER
+      remove:
+        - brokerId=1
+  at: ['broker.conf:13']

@@ -1,4 +1,0 @@
-also:
-- replication-off
-at:
-- broker.conf:12

@@ -1,4 +1,0 @@
-also:
-- namesrv-single
-at:
-- broker.conf:4

@@ -1,4 +1,0 @@
-services:
-  broker:
-    image: apache/rocketmq:5.3.2
-    command: sh mqbroker

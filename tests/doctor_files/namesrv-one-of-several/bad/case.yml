@@ -1,6 +1,0 @@
-also:
-- namesrv-single
-at:
-- a/.env:10
-- b/.env:10
-- c/.env:10

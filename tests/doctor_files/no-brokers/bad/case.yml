@@ -1,2 +1,0 @@
-at:
-- namesrv.conf:1

@@ -1,3 +1,0 @@
-at:
-- n1.conf:7
-- n2.conf:7

@@ -1,5 +1,0 @@
-at:
-- broker.conf:10
-network:
-  failures:
-    10.0.0.2:40912: Connection refused

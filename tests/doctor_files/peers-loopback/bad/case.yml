@@ -1,4 +1,0 @@
-at:
-- broker-n0.conf:10
-- broker-n1.conf:10
-- broker-n2.conf:10

@@ -1,0 +1,12 @@
+good:
+  files:
+    broker.conf: {base: n0.conf}
+bad:
+  files:
+    broker.conf:
+      base: n0.conf
+      replace:
+        sendMessageThreadPoolNums=16:
+          - sendMessageThreadPoolNums=16
+          - preferredLeaderId=n0
+  at: ['broker.conf:13']

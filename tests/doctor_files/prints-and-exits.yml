@@ -1,0 +1,14 @@
+good:
+  files:
+    docker-compose.yml: |
+      services:
+        broker:
+          image: apache/rocketmq:5.3.2
+          command: sh mqbroker -n 10.0.0.1:9876
+bad:
+  files:
+    docker-compose.yml:
+      base: good
+      replace:
+        '    command: sh mqbroker -n 10.0.0.1:9876': '    command: sh mqbroker -n 10.0.0.1:9876 -p brokerIP1=10.0.0.1'
+  at: ['docker-compose.yml:2']

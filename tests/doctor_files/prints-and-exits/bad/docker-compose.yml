@@ -1,4 +1,0 @@
-services:
-  broker:
-    image: apache/rocketmq:5.3.2
-    command: sh mqbroker -n 10.0.0.1:9876 -p brokerIP1=10.0.0.1

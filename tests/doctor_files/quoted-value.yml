@@ -1,0 +1,10 @@
+good:
+  files:
+    broker.conf: {base: n0.conf}
+bad:
+  files:
+    broker.conf:
+      base: n0.conf
+      replace:
+        storePathRootDir=/srv/rocketmq/n0/store: storePathRootDir="/srv/rocketmq/n0/store"
+  at: ['broker.conf:6']

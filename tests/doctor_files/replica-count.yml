@@ -1,0 +1,10 @@
+good:
+  files:
+    broker.conf: {base: n0.conf}
+bad:
+  files:
+    broker.conf:
+      base: n0.conf
+      replace:
+        dLegerPeers=n0-10.0.0.1:40911;n1-10.0.0.2:40912;n2-10.0.0.3:40913: dLegerPeers=n0-10.0.0.1:40911;n1-10.0.0.2:40912;n2-10.0.0.3:40913;n3-10.0.0.4:40914
+  at: ['broker.conf:10']

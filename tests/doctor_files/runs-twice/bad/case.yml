@@ -1,5 +1,0 @@
-also:
-- duplicate-self-id
-- runs-for-others
-at:
-- b/.env:4

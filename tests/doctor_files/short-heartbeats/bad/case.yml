@@ -1,2 +1,0 @@
-at:
-- cluster.yaml:10

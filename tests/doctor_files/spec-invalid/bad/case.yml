@@ -1,3 +1,0 @@
-at:
-- cluster.yaml:3
-- cluster.yaml:1

@@ -1,3 +1,0 @@
-at:
-- .env:11
-- plain/docker-compose.yml:9

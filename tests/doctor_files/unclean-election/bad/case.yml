@@ -1,1 +1,0 @@
-at: ["controller-n1.conf:5"]

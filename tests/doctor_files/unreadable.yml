@@ -1,0 +1,13 @@
+good:
+  files:
+    docker-compose.yml: |
+      services:
+        broker:
+          image: apache/rocketmq:5.3.2
+          command: sh mqbroker -n namesrv:9876
+bad:
+  files:
+    docker-compose.yml: |
+      services:
+        n0: {command: [broker
+  at: ['docker-compose.yml:3']

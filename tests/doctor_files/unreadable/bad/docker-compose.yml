@@ -1,2 +1,0 @@
-services:
-  n0: {command: [broker

@@ -1,213 +1,125 @@
-"""Tests of the order of a deploy and of its errors, with fake hosts."""
+"""Tests of whole deploys, with fake engines and a scripted group."""
 
 from __future__ import annotations
 
 import signal
-from collections.abc import Mapping
-from pathlib import Path
-from types import SimpleNamespace
+from functools import partial
 from typing import Any
 
 import pytest
-from deploy_cases import HOSTS, broker, running, three_hosts
+from fake_hosts import CONTROLLED, NEW_IMAGE, OLD_IMAGE, Hosts
 from scripted_group import GROUP, N1, N2, NAMESRV, PEER_SET, ScriptedGroup
 from transferring import Transferring
 
-from rmqkit.cluster.peers import PeerSet
 from rmqkit.cluster.status import GroupStatus, fetch_status
 from rmqkit.errors import ClusterError, NotReadyError, UsageError
-from rmqkit.ops import rollout
-from rmqkit.ops.changes import Batch
-from rmqkit.ops.deployment import load_deployment
-from rmqkit.ops.engine import Container, Engine
-from rmqkit.ops.rollout import roll_out, transfer_targets, try_leadership_transfer
-from rmqkit.ops.site import HostInventory, HostState, Site
-from rmqkit.replication import CONTROLLER, DLEDGER
+from rmqkit.ops.rollout import transfer_targets, try_leadership_transfer
+from rmqkit.replication import DLEDGER
 
-BROKERS = tuple(broker(host, f"n{number}") for number, host in enumerate(HOSTS))
-BACK = "`rmqkit upgrade cluster.yaml --version 4.8.0`"
+NAMESERVERS = ("namesrv0", "namesrv1", "namesrv2")
+BROKERS = ("raftnode00-n0", "raftnode00-n1", "raftnode00-n2")
+UP_0, UP_1, UP_2 = (f"up {service}" for service in BROKERS)
 
 
-class Running(HostInventory):
-    """Every broker runs, but with another image than the desired one."""
-
-    @property
-    def present(self) -> tuple[Container, ...]:
-        return tuple(running(process, image_id="sha256:of 4.8.0") for process in BROKERS)
-
-
-class Views:
-    """A fake health monitor: n1 leads, and only the peer ``ails`` is unhealthy after its change."""
-
-    ails = ""
-    peer_set = PeerSet(())
-    peers = ("n0", "n1", "n2")
-
-    def __init__(self, site: Site, pool: Any, seen: Any, changes: Any, *, on_progress: Any, **_: object) -> None:
-        self.site, self.pool, self.inventory, self.changes, self.on_progress = site, pool, seen, changes, on_progress
-        self.pending = {change.key for change in changes}
-
-    def find_leaders(self) -> Mapping[str, str]:
-        return {"RaftNode00": "n1"}
-
-    def leading_controller(self) -> str:
-        return ""
-
-    def find_unhealthy(self) -> frozenset[tuple[str, str]]:
-        return frozenset()
-
-    def wait_before(self, *_: object) -> SimpleNamespace:
-        views = [
-            SimpleNamespace(peer=SimpleNamespace(id=peer), leadership_error="", broker_error="") for peer in self.peers
-        ]
-        return SimpleNamespace(
-            group=lambda _name: SimpleNamespace(peers=views, reported_leader=SimpleNamespace(id="n1"))
-        )
-
-    def wait_for_nameservers(self, *_: object) -> None: ...
-
-    def wait_after(self, batch: Batch) -> None:
-        if self.ails in {change.key.name for change in batch.changes}:
-            raise NotReadyError(f"{self.ails} has not caught up")
-
-    def wait_until_healthy(self) -> str:
-        return "all agree"
+def with_old_brokers(hosts: Hosts) -> Hosts:
+    """Give the NameServers the new image, so that a deploy changes only the brokers."""
+    hosts.change(*NAMESERVERS, image_id=NEW_IMAGE.id)
+    return hosts
 
 
 @pytest.fixture
-def started(monkeypatch: pytest.MonkeyPatch) -> list[str]:
-    """The services that were started, in their order."""
-    found: list[str] = []
-    shipment = SimpleNamespace(image_ids=dict.fromkeys(HOSTS, "sha256:of 4.9.8"), targets=())
-    for name, answer in {
-        "read_text": "",
-        "build_snapshot": None,
-        "diagnose": (),
-        "examine_hosts": (),
-        "fetch_inventory": Running((), BROKERS),
-        "try_leadership_transfer": None,
-    }.items():
-        monkeypatch.setattr(rollout, name, lambda *_, answer=answer, **__: answer)
-    monkeypatch.setattr(rollout, "HealthMonitor", Views)
-    monkeypatch.setattr(rollout, "plan_image_transfer", lambda *_: shipment)
-    monkeypatch.setattr(rollout, "transfer_image", lambda *_, **__: None)
-    monkeypatch.setattr(Site, "up", lambda _self, _host, services: found.extend(services))
-    return found
+def hosts(monkeypatch: pytest.MonkeyPatch) -> Hosts:
+    """Three brokers with the old image. n1 leads."""
+    hosts = with_old_brokers(Hosts(monkeypatch))
+    hosts.group.lead(hosts.group.peer_set.one("n1"))
+    return hosts
 
 
-def upgrade(**options: Any) -> Any:
-    site = Site(
-        load_deployment(three_hosts(), source="cluster.yaml"),
-        Path("nowhere"),
-        {host: Engine(host) for host in HOSTS},
-    )
-    return roll_out(site, Path("cluster.yaml"), on_progress=lambda _line: None, review=lambda _: BACK, **options)
+def test_nameservers_come_first_and_the_leader_last(hosts: Hosts) -> None:
+    hosts.change(*NAMESERVERS, image_id=OLD_IMAGE.id)
+    status = hosts.deploy().status
+    assert hosts.calls == [*(f"up {name}" for name in NAMESERVERS), UP_0, UP_2, "transfer to n0", UP_1]
+    assert status is not None
+    assert status.healthy
+    assert status.group(GROUP).leader == hosts.group.peer_set.one("n0")
+    assert hosts.deploy().updates == ()
 
 
-def test_followers_come_first_and_the_leader_last(started: list[str]) -> None:
-    assert upgrade().status == "all agree"
-    assert started == ["raftnode00-n0", "raftnode00-n2", "raftnode00-n1"]
+def test_an_unhealthy_broker_is_changed_first(hosts: Hosts) -> None:
+    hosts.group.silent = {"n2"}
+    hosts.after[UP_2] = hosts.group.silent.clear
+    hosts.deploy()
+    assert hosts.calls == [UP_2, UP_0, "transfer to n0", UP_1]
 
 
-def test_the_image_is_pulled_before_the_plan_but_not_in_a_dry_run(
-    started: list[str], monkeypatch: pytest.MonkeyPatch
-) -> None:
-    def pull(*_: object, **__: object) -> dict[str, str]:
-        started.append("pulled")
-        return dict.fromkeys(HOSTS, "sha256:of 4.9.8")
-
-    monkeypatch.setattr(rollout, "pull_image", pull)
-    upgrade(pull=True, dry_run=True)
-    assert started == []
-    upgrade(pull=True)
-    assert started == ["pulled", "raftnode00-n0", "raftnode00-n2", "raftnode00-n1"]
+def test_the_image_is_pulled_before_the_plan_but_not_in_a_dry_run(hosts: Hosts) -> None:
+    hosts.images = dict.fromkeys("abc", OLD_IMAGE)
+    hosts.deploy(pull=True, dry_run=True)
+    assert hosts.calls == []
+    hosts.deploy(pull=True)
+    assert hosts.calls == ["pull on a", "pull on b", "pull on c", UP_0, UP_2, "transfer to n0", UP_1]
 
 
 def test_a_master_in_controller_mode_is_killed_because_a_handover_could_lose_messages(
-    started: list[str], monkeypatch: pytest.MonkeyPatch
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(Views, "peer_set", PeerSet((), CONTROLLER))
-    monkeypatch.setattr(Engine, "run", lambda _self, *command, **_: started.append(" ".join(command)))
-    upgrade()
-    assert started == ["raftnode00-n0", "raftnode00-n2", "kill container of raftnode00-n1", "raftnode00-n1"]
+    hosts = with_old_brokers(Hosts(monkeypatch, CONTROLLED))
+    hosts.deploy()
+    assert hosts.calls == [UP_1, UP_2, "kill raftnode00-n0", UP_0]
 
 
-def test_a_master_that_no_other_broker_can_replace_is_not_killed(
-    started: list[str], monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(Views, "peer_set", PeerSet((), CONTROLLER))
-    monkeypatch.setattr(Views, "peers", ("n1",))
-    monkeypatch.setattr(Engine, "run", lambda _self, *command, **_: started.append(" ".join(command)))
-    upgrade()
-    assert started == ["raftnode00-n0", "raftnode00-n2", "raftnode00-n1"]
+def test_a_master_that_no_other_broker_can_replace_is_not_killed(monkeypatch: pytest.MonkeyPatch) -> None:
+    spec = CONTROLLED.replace("groups: 1", "groups: [{name: RaftNode00, replicas: 1}]")
+    hosts = with_old_brokers(Hosts(monkeypatch, spec))
+    hosts.deploy()
+    assert hosts.calls == [UP_0]
 
 
-def test_a_failed_step_stops_the_rollout_and_says_how_to_go_back(
-    started: list[str], monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(Views, "ails", "n2")
-    with pytest.raises(NotReadyError, match="n2 has not caught up") as raised:
-        upgrade()
-    assert started == ["raftnode00-n0", "raftnode00-n2"], "the third step was begun"
+def test_a_failed_step_stops_the_rollout_and_says_how_to_go_back(hosts: Hosts) -> None:
+    back = "`rmqkit upgrade cluster.yaml --version 4.8.0`"
+    hosts.after[UP_2] = partial(hosts.group.positions.update, n2=10)
+    with pytest.raises(NotReadyError, match="n2 is 990 bytes behind") as raised:
+        hosts.deploy(review=lambda _plan: back)
+    assert hosts.calls == [UP_0, UP_2]
     assert raised.value.__notes__ == [
         "Stopped in step 2 of 3 (raftnode00-n2 on c). Done: raftnode00-n0 on a. Left: raftnode00-n1 on b.",
-        f"To roll back, {BACK}. A rollback also changes one host at a time.",
+        f"To roll back, {back}. A rollback also changes one host at a time.",
     ]
 
 
-def test_the_leader_is_not_stopped_if_its_successor_dies_during_the_handover(
-    started: list[str], monkeypatch: pytest.MonkeyPatch
-) -> None:
-    def not_healthy(*_: object) -> None:
-        raise NotReadyError("n0 does not answer")
-
-    monkeypatch.setattr(
-        rollout, "try_leadership_transfer", lambda *_, **__: monkeypatch.setattr(Views, "wait_before", not_healthy)
-    )
+def test_the_leader_is_not_stopped_if_its_successor_dies_during_the_handover(hosts: Hosts) -> None:
+    hosts.group.codes = [411]
+    hosts.after["transfer to n0"] = partial(hosts.group.silent.add, "n0")
     with pytest.raises(NotReadyError, match="n0 does not answer"):
-        upgrade()
-    assert started == ["raftnode00-n0", "raftnode00-n2"]
+        hosts.deploy()
+    assert hosts.calls == [UP_0, UP_2, "transfer to n0"]
 
 
 def test_a_master_that_was_killed_is_started_again_before_ctrl_c_ends_the_deploy(
-    started: list[str], monkeypatch: pytest.MonkeyPatch
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(Views, "peer_set", PeerSet((), CONTROLLER))
-    monkeypatch.setattr(Engine, "run", lambda *_, **__: signal.raise_signal(signal.SIGINT))
-    before = signal.signal(signal.SIGINT, signal.default_int_handler)  # a background job ignores it
-    try:
-        with pytest.raises(KeyboardInterrupt):
-            upgrade()
-    finally:
-        signal.signal(signal.SIGINT, before)
-    assert started == ["raftnode00-n0", "raftnode00-n2", "raftnode00-n1"]
+    hosts = with_old_brokers(Hosts(monkeypatch, CONTROLLED))
+    hosts.after["kill raftnode00-n0"] = partial(signal.raise_signal, signal.SIGINT)
+    with pytest.raises(KeyboardInterrupt):
+        hosts.deploy()
+    assert hosts.calls == [UP_1, UP_2, "kill raftnode00-n0", UP_0]
 
 
-def test_brokers_that_came_up_while_the_image_was_copied_are_not_stopped_at_once(
-    started: list[str], monkeypatch: pytest.MonkeyPatch
-) -> None:
-    def hosts(status: str) -> HostInventory:
-        containers = tuple(running(process, image_id="sha256:of 4.8.0", status=status) for process in BROKERS)
-        return HostInventory((HostState(Engine("a"), containers=containers),), BROKERS)
-
-    surveys = [hosts("exited"), hosts("running")]
-    shipment = SimpleNamespace(image_ids=dict.fromkeys(HOSTS, "sha256:of 4.9.8"), targets=(Engine("a"),))
-    monkeypatch.setattr(rollout, "fetch_inventory", lambda _site: surveys.pop(0))
-    monkeypatch.setattr(rollout, "plan_image_transfer", lambda *_: shipment)
+def test_brokers_that_came_up_while_the_image_was_copied_are_not_stopped_at_once(hosts: Hosts) -> None:
+    hosts.change(*BROKERS, status="exited")
+    hosts.images["a"] = OLD_IMAGE
+    hosts.after["load on a"] = partial(hosts.change, *BROKERS, status="running")
     with pytest.raises(ClusterError, match=r"raftnode00-n0 on a, .* started while the image was copied"):
-        upgrade()
-    assert started == []
+        hosts.deploy()
+    assert hosts.calls == ["load on a"]
 
 
-def test_a_stopped_group_is_never_started_with_empty_stores(
-    started: list[str], monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(Views, "find_leaders", lambda _self: {})
-    monkeypatch.setattr(rollout, "create_stores", lambda *_, **__: {("RaftNode00", f"n{n}") for n in range(3)})
+def test_a_stopped_group_is_never_started_with_empty_stores(hosts: Hosts) -> None:
+    hosts.change(*BROKERS, status="exited", store="/srv/rocketmq", hash="with that store")
     with pytest.raises(UsageError, match="no replica could fill them; no process was changed") as raised:
-        upgrade()
+        hosts.deploy()
     assert len(raised.value.details) == 3
-    assert started == []
+    assert hosts.calls == []
 
 
 # ---- leadership transfer

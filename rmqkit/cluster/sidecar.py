@@ -285,12 +285,23 @@ def copy_store(cluster: Cluster, peer: Peer, folder: Path) -> Path:
         packed.seek(0)
         try:
             with tarfile.open(fileobj=packed) as archive:
-                archive.extractall(folder, filter="data")
+                unpack(archive, folder)
         except (tarfile.TarError, OSError) as error:
             raise EngineError(
                 f"the store of {peer} could not be unpacked into {folder}: {error}", hint="is the disk full?"
             ) from error
     return folder
+
+
+def unpack(archive: tarfile.TarFile, folder: Path) -> None:
+    """Extract only files and folders, without their owners and modes. Raises TarError for a path outside ``folder``."""
+    # Extraction filters only exist from Python 3.11.4 on, and Debian 12 has 3.11.2.
+    archive.extraction_filter = lambda member, _: member
+    for member in archive:
+        if not (folder / member.name).resolve().is_relative_to(folder.resolve()):
+            raise tarfile.TarError(f"{member.name} is outside the folder")
+        if member.isfile() or member.isdir():
+            archive.extract(member, folder, set_attrs=False)
 
 
 def run_beside(

@@ -14,13 +14,14 @@ from testcontainers.core.config import testcontainers_config
 
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.backends.backend import PROCESS
+from rmqkit.cluster.backends.distribution import Cache
 from rmqkit.cluster.ports import reserve_block
 from rmqkit.cluster.topics import create_topic
 from rmqkit.drivers import GRPC, JAVA
 from rmqkit.errors import RemoteError
 from rmqkit.fixtures.helpers import RmqAdmin
 from rmqkit.fixtures.plugin import read_settings
-from rmqkit.settings import DEFAULT_MODE
+from rmqkit.settings import DEFAULT_MODE, Settings
 from rmqkit.spec.spec import ClusterSpec, local_ports_needed
 
 NEEDS_OF_DRIVERS = {GRPC: "proxy", JAVA: "docker"}
@@ -46,6 +47,14 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 
 def _driver_of(item: pytest.Item) -> str:
     return getattr(getattr(item, "callspec", None), "params", {}).get("rmq_driver", "")
+
+
+@pytest.fixture(scope="session", autouse=True)
+def same_cache(rmq_settings: Settings) -> Iterator[None]:
+    """Let inner runs find clusters of plain processes, although pytester gives them another home folder."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("RMQKIT_CACHE", str(Cache.at(rmq_settings.cache).root))
+        yield
 
 
 @pytest.fixture

@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from rmqkit.cluster.sidecar import unpack
 from rmqkit.resources import program
 
 PACK = ["sh", "-c", program("pack-store.sh"), "sh"]
@@ -63,3 +64,14 @@ def test_a_broker_without_a_store_has_an_empty_archive(tmp_path: Path) -> None:
     done = subprocess.run([*PACK, tmp_path / "gone"], capture_output=True, check=False, timeout=30)
     assert done.returncode == 0
     assert names_in(done.stdout) == set()
+
+
+def test_unpacking_writes_nothing_outside_its_folder(tmp_path: Path) -> None:
+    link = tarfile.TarInfo("link")
+    link.type, link.linkname = tarfile.SYMTYPE, str(tmp_path)
+    with tarfile.open(tmp_path / "store.tar", "w") as archive:
+        for member in (link, tarfile.TarInfo("link/file"), tarfile.TarInfo("../file")):
+            archive.addfile(member)
+    with tarfile.open(tmp_path / "store.tar") as archive, pytest.raises(tarfile.TarError, match="outside"):
+        unpack(archive, tmp_path / "copy")
+    assert [str(path.relative_to(tmp_path)) for path in tmp_path.rglob("file")] == ["copy/link/file"]

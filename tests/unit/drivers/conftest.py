@@ -9,6 +9,8 @@ from pathlib import Path
 import pytest
 from native_v2 import NativeV2
 
+from rmqkit.cluster.sidecar import unpack
+
 SDIST = Path(__file__).parents[2] / "vectors" / "native" / "rocketmq-client-python-2.0.0.tar.gz"
 SHA256 = "692324adaa8107eebd0369117043871d90035ddb1562f9999c5681136f16f738"
 
@@ -18,7 +20,7 @@ def native_v2(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> NativeV2:
     """rocketmq-client-python 2.0.0 with the library's calls replaced."""
     assert hashlib.sha256(SDIST.read_bytes()).hexdigest() == SHA256
     with tarfile.open(SDIST) as packed:
-        packed.extractall(tmp_path, filter="data")
+        unpack(packed, tmp_path)
     root = tmp_path / "rocketmq-client-python-2.0.0"
     with (root / "rocketmq" / "__init__.py").open("a", encoding="utf-8") as module:
         module.write("\nimport fake_librocketmq\n")

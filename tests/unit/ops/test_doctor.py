@@ -255,7 +255,7 @@ def test_render_and_doctor_on_the_command_line(tmp_path: Path, ran: Callable[...
         False,
         ["self-id-not-a-peer"],
     )
-    assert set(read["findings"][0]) == {"name", "severity", "where", "what", "seen", "why", "fix"}
+    assert set(read["findings"][0]) == {"check", "severity", "problem", "location", "detail", "consequence", "fix"}
     code, _, err = ran("render", str(spec), "-o", str(out))
     assert code == EXIT_USAGE
     assert "changed by hand" in err

@@ -54,7 +54,7 @@ def test_a_committed_transaction_is_visible_and_a_rolled_back_one_is_not(asking_
 
     def check(message: StoredMessage) -> Decision:
         assert message.topic == "Orders"
-        return decided[message.unique_key]
+        return decided.get(message.unique_key, Decision.UNKNOWN)  # on a busy host, it also asks during a send
 
     def local(message: OutgoingMessage) -> Decision:
         assert message.message_id not in {m.unique_key for m in read_topic_from(asking_cluster.pool, leader, "Orders")}
@@ -69,12 +69,13 @@ def test_a_committed_transaction_is_visible_and_a_rolled_back_one_is_not(asking_
         for now in Decision:
             for later in (Decision.COMMIT, Decision.ROLLBACK):
                 message = OutgoingMessage("Orders", f"{now.name} {later.name}".encode() * 500, tags="Pay", keys=["k"])
-                decided[message.message_id] = later
                 start_ns = time.monotonic_ns()
                 result = producer.send(message, local)
                 record_transaction(history, result, topic="Orders", start_ns=start_ns)
                 assert isinstance(result.half, Acknowledged)
                 assert result.decision is now
+                if now is Decision.UNKNOWN:
+                    decided[message.message_id] = later
                 kinds = {Decision.COMMIT: Acknowledged, Decision.ROLLBACK: Refused, Decision.UNKNOWN: OutcomeUnknown}
                 assert isinstance(result.outcome, kinds[now]), result.outcome
                 if now is Decision.COMMIT or (now is Decision.UNKNOWN and later is Decision.COMMIT):
@@ -84,15 +85,14 @@ def test_a_committed_transaction_is_visible_and_a_rolled_back_one_is_not(asking_
 
         def answered() -> bool | Pending:
             confirmed = {check.message_id for check in producer.checks if check.outcome is Outcome.ACKNOWLEDGED}
-            return len(confirmed) >= 2 or Pending(f"{producer.checks}")
+            return confirmed == decided.keys() or Pending(f"{producer.checks}")
 
         wait_until(answered, label="the broker asked back about both open transactions", timeout_s=60)
         checks = producer.checks
-        undecided = {check.message_id for check in checks}
     wait_topic_everywhere(asking_cluster, "Orders")
     held = held_by_every_replica(asking_cluster, "Orders")
     assert held.keys() == expected
-    assert len(undecided & expected) == 1, "one was committed because the broker asked back"
+    assert len(decided.keys() & expected) == 1, "one was committed because the broker asked back"
     for message in held.values():
         assert (message.tags, message.keys) == ("Pay", (message.unique_key, "k"))
         assert message.body.startswith((b"COMMIT", b"UNKNOWN COMMIT"))

@@ -88,7 +88,7 @@ def git_context(repositories: Repositories, tmp_path_factory: pytest.TempPathFac
 @pytest.fixture(scope="session")
 def git_image(git_context: Path, test_tag: Callable[[str], str]) -> str:
     """The default image, built from its branch. This is the only full build in the tests that are not long."""
-    built = build(test_tag("git"), context=git_context, network="host")
+    built = build(test_tag("git"), context=git_context, network="host", VERSION="store_with_dledger")
     assert built.ok, built.output[-4000:]
     return test_tag("git")
 

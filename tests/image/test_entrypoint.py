@@ -100,7 +100,7 @@ def test_the_image_is_labelled_and_does_not_run_as_root(git_image: str) -> None:
     config = json.loads(docker("image", "inspect", git_image).stdout)[0]["Config"]
     assert config["User"].partition(":")[0] not in ("", "0", "root")
     assert config["Labels"]["rmqkit.image"] == "rocketmq"
-    assert config["Labels"]["rmqkit.version"] == "test-version"
+    assert config["Labels"]["rmqkit.version"] == "store_with_dledger"
 
 
 def test_the_jvm_is_the_main_process_and_runs_as_the_given_uid(broker: str) -> None:

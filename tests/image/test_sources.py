@@ -55,7 +55,7 @@ def test_the_image_records_its_sources(git_image: str, repositories: Repositorie
 
 
 def test_a_rebuild_of_the_same_sources_is_cached(git_image: str, git_context: Path, test_tag: Tag) -> None:
-    again = build(test_tag("git"), context=git_context, network="host")
+    again = build(test_tag("git"), context=git_context, network="host", VERSION="store_with_dledger")
     assert again.ok, again.output
     assert again.script_lines() == []
     assert again.output.count("\n") > 10

@@ -20,7 +20,12 @@ from rmqkit.fixtures.helpers import RmqAdmin, RmqConsumer, RmqProducer
 from rmqkit.history import History, load_history, record_history
 from rmqkit.load import SteadyTraffic, read_back, record_check_backs, record_transaction
 from rmqkit.report import load_report, write_report
-from rmqkit.runs.execution import RunPlan, RunResult, replica_addresses, run_schedule
+from rmqkit.runs.execution import RunResult, replica_addresses, run_schedule
+from rmqkit.runs.matrix import run_matrix
+from rmqkit.runs.plan import RandomFaults, RunPlan
+from rmqkit.runs.replay import replay_run
+from rmqkit.runs.shrink import shrink_run
+from rmqkit.runs.start import run_plan
 from rmqkit.spec.spec import AclSpec, ClusterSpec, TlsSpec
 from rmqkit.transport.connect import ClientSecurity
 from rmqkit.transport.pool import ChannelPool
@@ -43,6 +48,7 @@ __all__ = [
     "Peer",
     "PipelinedProducer",
     "Producer",
+    "RandomFaults",
     "Refused",
     "RmqAdmin",
     "RmqConsumer",
@@ -74,8 +80,12 @@ __all__ = [
     "record_check_backs",
     "record_history",
     "record_transaction",
+    "replay_run",
     "replica_addresses",
+    "run_matrix",
+    "run_plan",
     "run_schedule",
+    "shrink_run",
     "start_cluster",
     "stop_leader",
     "write_report",

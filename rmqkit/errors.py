@@ -37,6 +37,9 @@ class RmqkitError(Exception):
     lines of a broker or the view of each peer.
     """
 
+    exit_code = 5
+    """The exit code of a command that ends with this error. It depends on who is at fault; by default the cluster."""
+
     def __init__(self, what: str, *, hint: str = "", details: Sequence[str] = ()) -> None:
         super().__init__(what)
         self.what = what
@@ -53,6 +56,8 @@ class RmqkitError(Exception):
 
 class UsageError(RmqkitError):
     """The request is invalid: a bad option, an unknown name or an operation that is not allowed."""
+
+    exit_code = 2
 
 
 class SpecError(UsageError):
@@ -81,6 +86,8 @@ class ReadOnlyClusterError(UsageError):
 
 class MachineError(RmqkitError):
     """This machine lacks something that is needed, such as a Docker engine, Compose, an image or a free port."""
+
+    exit_code = 4
 
 
 class EngineError(MachineError):
@@ -219,6 +226,8 @@ class NoLeaderError(ClusterError):
 
 class StoppedError(RmqkitError):
     """The user stopped a command (Ctrl-C, SIGTERM or "no" at a prompt); the message says what is still running."""
+
+    exit_code = 130
 
 
 class FaultError(RmqkitError):

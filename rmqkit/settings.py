@@ -19,13 +19,6 @@ DEFAULT_BACKEND = "auto"
 BUILD_MISSING = "missing"
 """Build a version of RocketMQ if a cluster needs it and it is not built yet."""
 BUILD_NEVER = "never"
-DEFAULT_RATE = 200.0
-"""Messages per second during a fault, for all threads together."""
-DEFAULT_THREADS = 4
-DEFAULT_ACKED = 100
-"""How many sends must be acknowledged before the fault of a drill, and again after it."""
-DEFAULT_HOLD_S = 20.0
-"""How long each fault of a matrix lasts: a frozen leader is replaced after 13 s."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

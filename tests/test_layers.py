@@ -1,6 +1,6 @@
 """Checks which packages import which, and that some of them do no I/O.
 
-It parses the sources and imports nothing. A package here is a folder or a module directly in ``rmqkit/``. Imports
+It parses the sources instead of importing them. A package here is a folder or a module directly in ``rmqkit/``. Imports
 inside functions and under TYPE_CHECKING count, too.
 """
 
@@ -12,6 +12,8 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
+
+from rmqkit.cli.commands import COMMANDS
 
 PACKAGE = Path(__file__).resolve().parent.parent / "rmqkit"
 
@@ -37,11 +39,11 @@ DIRECT: Mapping[str, frozenset[str]] = {
         "load": "client history drivers",
         "checks": "errors history",
         "artifacts": "cluster faults load checks",
-        "report": "artifacts",
-        "runs": "settings report",
+        "runs": "settings artifacts",
+        "report": "runs",
         "testcontainers": "cluster",
-        "fixtures": "ops runs",
-        "cli": "ops runs",
+        "fixtures": "ops report",
+        "cli": "ops report",
         "__main__": "cli",
         "__init__": "",
     }.items()
@@ -262,6 +264,18 @@ def test_no_modules_import_one_another(tmp_path: Path) -> None:
     for name, other in (("a", "b"), ("b", "a"), ("c", "a")):
         (tmp_path / f"{name}.py").write_text(f"def f():\n    from {tmp_path.name} import {other}\n", encoding="utf-8")
     assert cycle(tmp_path) == [f"{tmp_path.name}.{name}" for name in "abc"]
+
+
+def test_no_module_uses_a_command_as_a_library() -> None:
+    commands = {f"rmqkit.cli.{command.module}" for section in COMMANDS.values() for command in section.values()}
+    imports = [
+        (path.name, name)
+        for path in (PACKAGE / "cli").glob("*.py")
+        for node in ast.walk(ast.parse(path.read_text(encoding="utf-8")))
+        for name in _imported(node)
+    ]
+    assert imports
+    assert [(file, name) for file, name in imports if commands & {name, name.rpartition(".")[0]}] == []
 
 
 BAD: list[tuple[str, str, str]] = [

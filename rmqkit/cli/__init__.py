@@ -9,7 +9,7 @@ import traceback
 from collections.abc import Sequence
 
 from rmqkit.cli.commands import HELP_OPTIONS, help_page
-from rmqkit.cli.output import EXIT_BUG, EXIT_INTERRUPTED, EXIT_OK, EXIT_USAGE, exit_code, say, show
+from rmqkit.cli.output import EXIT_BUG, EXIT_INTERRUPTED, EXIT_OK, EXIT_USAGE, say, show
 from rmqkit.errors import RmqkitError, check_platform
 
 
@@ -31,7 +31,7 @@ def main(argv: Sequence[str] | None = None) -> int:
         return EXIT_INTERRUPTED
     except RmqkitError as error:
         say("\n".join([f"rmqkit: {error}", *getattr(error, "__notes__", ())]))
-        return exit_code(error)
+        return error.exit_code
     except Exception as error:  # noqa: BLE001 - Python's own exit code for it is 1, which means FAILED
         if isinstance(error, PermissionError) and error.filename is not None:
             # A folder that the user named may belong to another user.

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Iterator, Mapping
-from contextlib import AbstractContextManager, ExitStack, contextmanager
+from collections.abc import Mapping
+from contextlib import ExitStack
 from dataclasses import replace
 from pathlib import Path
 from typing import Annotated
@@ -26,11 +26,10 @@ from rmqkit.cli.options import (
     Timing,
     Version,
     Yes,
-    broker_keys,
     read_settings,
 )
 from rmqkit.cli.output import EXIT_OK, say, show, show_json, show_unwrapped
-from rmqkit.cli.status import announce, choose_cluster, confirm, started_here
+from rmqkit.cli.running import announce, attach_own_cluster, choose_cluster, confirm, connect, started_here
 from rmqkit.client.access import access_of
 from rmqkit.cluster import topics
 from rmqkit.cluster.backends.backend import Feature
@@ -42,41 +41,19 @@ from rmqkit.cluster.backends.choice import (
 from rmqkit.cluster.build import BuildRequest, build_progress
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.ownership import OwnedCluster
-from rmqkit.cluster.sidecar import revert_orphaned
-from rmqkit.cluster.start import attach_cluster, start_cluster
+from rmqkit.cluster.start import start_cluster
 from rmqkit.errors import NotFoundError, UsageError, plural
 from rmqkit.faults import kill_leader as kill_leader_of
 from rmqkit.history import History
 from rmqkit.ops.deployment import read_deployment
 from rmqkit.ops.site import attach_deployment, open_site, parse_engines, take_down
 from rmqkit.replication import MODES, mode_of
-from rmqkit.settings import DEFAULT_VERSION, Settings
+from rmqkit.runs.options import broker_keys
+from rmqkit.settings import DEFAULT_VERSION
 from rmqkit.signals import signals_deferred, sigterm_as_exception
 from rmqkit.spec.spec import NET_SERVICE, AclSpec, TlsSpec
 
 _DEFAULT_PEERS = ", ".join(f"{mode.default_peers} for {name}" for name, mode in MODES.items())
-
-
-@contextmanager
-def attach_own_cluster(
-    cluster_name: str | None, settings: Settings, *, question: str = "", revert_faults: bool = True
-) -> Iterator[Cluster]:
-    """Attach to the cluster of :func:`choose_cluster`, with permission to break it.
-
-    ``revert_faults`` first reverts faults that a killed run left, because they would distort the result.
-    """
-    running = choose_cluster(cluster_name, question=question)
-    with attach_cluster(running.name, settings=settings) as cluster:
-        for fault in revert_orphaned(cluster) if revert_faults else ():
-            say(f"reverted a fault that a killed run had left: {fault}")
-        yield cluster
-
-
-def connect(cluster_name: str | None, settings: Settings) -> AbstractContextManager[Cluster]:
-    """Attach to the NameServers in the settings, or else to rmqkit's cluster ``cluster_name``. Changes nothing."""
-    if settings.namesrv is None:
-        return attach_own_cluster(cluster_name, settings, revert_faults=False)
-    return Cluster.attach(settings.namesrv, timeout_s=settings.timeout_s, security=access_of(settings))
 
 
 def build(

@@ -12,7 +12,7 @@ import typer
 
 from rmqkit.cli.options import AsJson, ClientConfig, Engines, read_settings, timeout_option
 from rmqkit.cli.output import EXIT_FAILED, EXIT_OK, EXIT_USAGE, say, show, show_json
-from rmqkit.cli.status import show_overview
+from rmqkit.cli.status_table import show_overview
 from rmqkit.client.access import access_of
 from rmqkit.errors import StoppedError, UsageError, plural
 from rmqkit.ops import kubernetes

@@ -9,10 +9,9 @@ from __future__ import annotations
 import secrets
 import sys
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, replace
-from pathlib import Path
 from typing import Annotated, Any
 
 import typer
@@ -22,30 +21,28 @@ from rich.text import Text
 
 from rmqkit.artifacts.collect import ArtifactCollector, artifact_folder, collecting_artifacts
 from rmqkit.checks import Timeline, timeline_lines, timelines
-from rmqkit.cli.clusters import attach_own_cluster
 from rmqkit.cli.options import (
-    AsJson,
     ClusterOptions,
-    ReportFolder,
+    OutputOptions,
     Timeout,
     Yes,
-    check_new,
     duration,
     with_option_groups,
 )
 from rmqkit.cli.output import EXIT_FAILED, EXIT_INCONCLUSIVE, EXIT_INTERRUPTED, EXIT_OK, say, show, show_json
-from rmqkit.cli.results import timestamped_name, write_history, write_run
+from rmqkit.cli.results import draw_page
+from rmqkit.cli.running import attach_own_cluster
 from rmqkit.client.access import access_of
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.topics import wait_topic_everywhere
 from rmqkit.drivers import BUILT_IN, JAVA, Target, open_producer
-from rmqkit.errors import MachineError, ReadOnlyClusterError, RmqkitError, UsageError, plural, printable
-from rmqkit.history import History, record_history, save_history
+from rmqkit.errors import ReadOnlyClusterError, RmqkitError, UsageError, plural, printable
+from rmqkit.history import History
 from rmqkit.load.plan import MAX_DURATION_S, ReceivePlan, SendPlan, prepare_load
 from rmqkit.load.runner import Load, LoadConfig, Progress
 from rmqkit.load.statistics import ConsumerSummary, Percentiles, ProducerSummary, SendStats, Summary
-from rmqkit.report import prepare_report
 from rmqkit.runs.execution import kill_leader_during
+from rmqkit.runs.recorder import recording_history, save_run, timestamped_name
 from rmqkit.signals import sigterm_as_exception
 from rmqkit.transport.connect import split_addresses
 from rmqkit.transport.pool import ChannelPool
@@ -119,58 +116,6 @@ class SendOptions:
             drivers=tuple(drivers),
             seed=secrets.randbelow(_SEED_LIMIT) if self.seed is None else self.seed,
         )
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class OutputOptions:
-    """The outputs of a load. They are checked first, because a load may run for an hour."""
-
-    report: ReportFolder = None
-    history: Annotated[Path | None, typer.Option(help="write the history to this new folder (Parquet files)")] = None
-    as_json: AsJson = False
-
-    def check(self) -> None:
-        """Raise UsageError or MachineError if the results could not be written afterwards."""
-        if self.history is not None:
-            check_new(self.history)
-        if self.report is not None:
-            prepare_report(self.report)
-
-    def begin(self, stack: ExitStack) -> History | None:
-        """Return a history for all operations, or None if no option asks for one.
-
-        With --history, the history is written during the load, needs little memory, and survives if the load is killed.
-        """
-        if self.history is not None:
-            return stack.enter_context(_recording(self.history))
-        return None if self.report is None else History()
-
-    def keep(self, summary: Mapping[str, Any], history: History | None, collector: ArtifactCollector) -> None:
-        """Write the report, even if the load failed."""
-        if self.report is not None and history is not None:
-            write_run(
-                self.report,
-                name=timestamped_name("load", time.time()),
-                page=True,
-                history=history,
-                summary=summary,
-                command=["rmqkit", *sys.argv[1:]],
-                beside=collector.folder,
-            )
-
-
-@contextmanager
-def _recording(folder: Path) -> Iterator[History]:
-    """Record a history in ``folder`` during the load. If that disk is full, save it elsewhere at the end."""
-    with ExitStack() as stack:
-        history = stack.enter_context(record_history(folder))
-        yield history
-        try:
-            stack.close()
-            say(f"history saved to {folder}")
-        except MachineError as error:
-            say(f"rmqkit: {error.what}")
-            write_history(history, None, write=save_history, name="history")
 
 
 # ---- commands --------------------------------------------------------------------------------------------------------
@@ -260,7 +205,6 @@ def _run(
 ) -> int:
     """Check the options, run the load and report it. Raises the error that prevented or ended the load."""
     settings = options.settings(timeout_s=timeout)
-    output.check()
     drivers = send.drivers if send is not None else ()
     topic = send.topic if send is not None else receive.topic if receive is not None else ""
     with artifact_folder() as collector:
@@ -304,7 +248,7 @@ def _run(
                 security=security,
             )
             show_progress = stack.enter_context(_progress_display(sends=send is not None, receives=receive is not None))
-            history = output.begin(stack)
+            history = _open_history(stack, output)
             if history is not None:
                 for address, group in facts.peers.items():
                     history.add_peer(address, group)
@@ -319,10 +263,21 @@ def _run(
             show_json(record)
         else:
             show([*summary_lines(summary, fault_timelines), *collector.problems])
-        output.keep(record, history, collector)
+        if output.report is not None:  # even if the load failed
+            name = timestamped_name("load", time.time())
+            draw_page(
+                save_run(output.report, name=name, say=say, history=history, summary=record, beside=collector.folder)
+            )
     if load.failure is not None:
         raise load.failure
     return exit_code(summary, faulty=kill is not None)
+
+
+def _open_history(stack: ExitStack, output: OutputOptions) -> History | None:
+    """Return a history for all operations, or None if no option asks for one."""
+    if output.history is not None:
+        return stack.enter_context(recording_history(output.history, say=say))
+    return None if output.report is None else History()
 
 
 def _collect_artifacts(stack: ExitStack, target: Target, collector: ArtifactCollector) -> None:

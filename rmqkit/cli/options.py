@@ -8,10 +8,9 @@ from __future__ import annotations
 
 import functools
 import inspect
-import math
 import os
 import re
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, fields, is_dataclass, replace
 from pathlib import Path
 from typing import Annotated, Any, Final, get_type_hints
@@ -19,7 +18,8 @@ from typing import Annotated, Any, Final, get_type_hints
 import typer
 
 from rmqkit.errors import UsageError
-from rmqkit.settings import DEFAULT_RATE, DEFAULT_THREADS, MODE_NAMES, Settings
+from rmqkit.runs.options import check_duration, declared_options, option_name
+from rmqkit.settings import MODE_NAMES, Settings
 from rmqkit.timing import heartbeat_ms
 
 _UNITS: Final = {"s": 1, "m": 60, "h": 3600, "d": 86400}
@@ -36,9 +36,7 @@ def duration(text: str | float) -> float:
 
 
 def _max_outage(text: str) -> float:
-    if not 0 < (seconds := duration(text)) < 1e6:
-        raise UsageError(f"--max-outage {seconds:g} is not between 0 and 1000000 seconds", hint="for example 15s or 2m")
-    return seconds
+    return check_duration("--max-outage", duration(text))
 
 
 def timeout_option(default_s: float) -> Any:
@@ -109,9 +107,9 @@ MaxOutage = Annotated[
         help="fail if an outage lasts longer than this, such as 15s",
     ),
 ]
-Rate = Annotated[float, typer.Option("--rate", help="messages per second")]
-Threads = Annotated[int, typer.Option("--threads", help="number of sending threads")]
-HistoryFile = Annotated[Path | None, typer.Option("--history", help="write the history to this new file (JSON lines)")]
+HistoryFolder = Annotated[
+    Path | None, typer.Option("--history", help="write the history to this new folder (Parquet files)")
+]
 ReportFolder = Annotated[
     Path | None, typer.Option("--report", help="write an HTML report and all data to this new folder")
 ]
@@ -140,59 +138,63 @@ class ClusterOptions:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class RunOptions:
-    """The options of a run that breaks a cluster under traffic and judges it: drill and chaos."""
+class OutputOptions:
+    """Where the results of a run or a load go. They are checked first, because it may take an hour."""
 
-    version: Version = None
-    backend: BackendName = None
-    mode: Mode = None
-    config: BrokerConfig = None
-    timing: Timing = None
-    cluster: Annotated[
-        str | None, typer.Option("--cluster", help="use this running rmqkit cluster instead of a new one")
-    ] = None
-    group: Group = None
-    rate: Rate = DEFAULT_RATE
-    threads: Threads = DEFAULT_THREADS
-    no_consume: Annotated[
-        bool,
-        typer.Option("--no-consume", help="do not check that a consumer receives every message"),
-    ] = False
-    max_outage: MaxOutage = None
-    timeout: Timeout = None
-    history: HistoryFile = None
+    history: HistoryFolder = None
     report: ReportFolder = None
-    verbose: Verbose = False
     as_json: AsJson = False
+
+    def __post_init__(self) -> None:
+        from rmqkit.report import prepare_report  # noqa: PLC0415 - most commands need none of it
+
+        if self.history is not None:
+            check_new(self.history)
+        if self.report is not None:
+            prepare_report(self.report)
 
 
 def with_option_groups(command: Callable[..., int]) -> Callable[..., int]:
-    """Wrap ``command`` so that each of its dataclass parameters is replaced by that dataclass's options."""
+    """Wrap ``command`` so that each of its dataclass parameters is replaced by that dataclass's options.
+
+    If the command has a parameter with the name of such an option, the dataclass keeps its default for it.
+    """
     signature = inspect.signature(command, eval_str=True)
-    groups: dict[str, Any] = {}
+    groups: dict[str, tuple[Any, list[str]]] = {}
     parameters: list[inspect.Parameter] = []
     for parameter in signature.parameters.values():
         if not is_dataclass(parameter.annotation):
             parameters.append(parameter.replace(kind=inspect.Parameter.KEYWORD_ONLY))
             continue
-        group = groups[parameter.name] = parameter.annotation
-        types = get_type_hints(group, include_extras=True)
-        parameters += [
-            inspect.Parameter(
-                option.name, inspect.Parameter.KEYWORD_ONLY, default=option.default, annotation=types[option.name]
-            )
-            for option in fields(group)
-        ]
+        options = [option for option in _parameters(parameter.annotation) if option.name not in signature.parameters]
+        groups[parameter.name] = parameter.annotation, [option.name for option in options]
+        parameters += options
 
     @functools.wraps(command)
     def wrapper(**arguments: Any) -> int:
-        for name, group in groups.items():
-            arguments[name] = group(**{option.name: arguments.pop(option.name) for option in fields(group)})
+        for name, (group, names) in groups.items():
+            arguments[name] = group(**{key: value for key in names if (value := arguments.pop(key)) is not None})
         return command(**arguments)
 
     wrapper.__signature__ = signature.replace(parameters=parameters)  # type: ignore[attr-defined]
     wrapper.__annotations__ = {parameter.name: parameter.annotation for parameter in parameters}
     return wrapper
+
+
+def _parameters(group: Any) -> Iterator[inspect.Parameter]:
+    """Yield a parameter for each field of a dataclass, and translate each :class:`Option` for typer."""
+    hints, declared = get_type_hints(group, include_extras=True), declared_options(group)
+    for item in fields(group):
+        annotation, default = hints[item.name], item.default
+        if item.name in declared:
+            kind, option = declared[item.name]
+            name = option_name(item.name) + (f"/{option_name(f'no_{item.name}')}" if default is True else "")
+            if isinstance(default, tuple):
+                kind, default = list[str] | None, None
+            more: Any = {"parser": duration, "show_default": False} if item.name.endswith("_s") else {}
+            names = filter(None, (name, option.short))
+            annotation = Annotated[kind, typer.Option(*names, help=option.help, metavar=option.metavar, **more)]
+        yield inspect.Parameter(item.name, inspect.Parameter.KEYWORD_ONLY, default=default, annotation=annotation)
 
 
 def read_settings(**options: object) -> Settings:
@@ -201,23 +203,6 @@ def read_settings(**options: object) -> Settings:
     if settings.timing is not None:
         heartbeat_ms(settings.timing)  # fail early, before a build that takes minutes
     return settings
-
-
-def broker_keys(options: Iterable[str] | None) -> dict[str, str]:
-    """Parse ``--config`` options into keys of broker.conf. Raises UsageError for an option without ``=``."""
-    keys = {}
-    for option in options or ():
-        key, equals, value = option.partition("=")
-        if not equals:
-            raise UsageError(f"--config {option!r} has no value", hint="for example --config minInSyncReplicas=1")
-        keys[key] = value
-    return keys
-
-
-def check_traffic(rate: float, threads: int) -> None:
-    """Raise UsageError unless ``--rate`` and ``--threads`` are positive."""
-    if not 0 < rate < math.inf or threads < 1:
-        raise UsageError("--rate and --threads must be positive", hint="for example --rate 200 --threads 4")
 
 
 def check_new(path: Path) -> None:

@@ -10,10 +10,11 @@ import sys
 import textwrap
 import time
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
+from functools import cache
 from itertools import zip_longest
 
-from rmqkit.errors import MachineError, RmqkitError, StoppedError, UsageError, printable
+from rmqkit.errors import MachineError, printable
 
 _WORD = re.compile(r"\S+(?: m?s\b)?")  # a unit stays beside its number
 
@@ -38,17 +39,6 @@ Exit codes:
   130  interrupted"""
 
 
-def exit_code(error: RmqkitError) -> int:
-    """Return the exit code for an error, which depends on who is at fault."""
-    if isinstance(error, UsageError):
-        return EXIT_USAGE
-    if isinstance(error, MachineError):
-        return EXIT_MACHINE
-    if isinstance(error, StoppedError):
-        return EXIT_INTERRUPTED
-    return EXIT_CLUSTER
-
-
 def say(text: str) -> None:
     """Print progress on standard error."""
     print(printable(text), file=sys.stderr, flush=True)  # noqa: T201
@@ -68,8 +58,10 @@ def live(name: str) -> Iterator[Callable[[str], None]]:
         return
     from rich.console import Console  # noqa: PLC0415 - costs 80 ms
 
-    with Console(stderr=True, highlight=False, markup=False).status(name) as status:
-        yield lambda text: status.update(f"{name}: {text}")
+    with ExitStack() as stack:
+        # The line begins with the first step, because a build before it has a progress bar of its own.
+        status = cache(lambda: stack.enter_context(Console(stderr=True, highlight=False, markup=False).status(name)))
+        yield lambda text: status().update(f"{name}: {text}")
 
 
 def show(lines: Sequence[str]) -> bool:

@@ -14,10 +14,10 @@ from rmqkit.artifacts.locate import locate as locate_messages
 from rmqkit.artifacts.run_folder import HISTORY, SavedRun, render_markdown
 from rmqkit.artifacts.saved_runs import recheck_run
 from rmqkit.checks import lost_ids
-from rmqkit.cli.clusters import connect
 from rmqkit.cli.options import AsJson, ClusterOptions, Group, MaxOutage, Timeout, Verbose
 from rmqkit.cli.output import EXIT_FAILED, EXIT_INCONCLUSIVE, EXIT_OK, say, show, show_json, table
 from rmqkit.cli.results import detail_lines, result_lines
+from rmqkit.cli.running import connect
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.errors import EngineError, NotFoundError, RmqkitError, UsageError
 from rmqkit.history import load_history, query
@@ -142,7 +142,7 @@ def locate(
             say(f"rmqkit: {result_lines(checked.verdict, ())[0]}")
             return checked.verdict.exit_code
     settings, saved = cluster.settings(timeout_s=timeout), checked.saved if checked else None
-    recorded_name = saved.about_cluster("run") if saved else ""
+    recorded_name = saved.about_cluster("name") if saved else ""
     with sigterm_as_exception(), ExitStack() as stack:
         try:
             target = stack.enter_context(connect(cluster.cluster_name or recorded_name or None, settings))
@@ -187,7 +187,7 @@ def _recorded_locations_of(
     Raises NotFoundError if the run recorded none, or ``error`` if no engine answers, because the cluster may be up.
     """
     recorded = _recorded_locations(saved) if not stores else None
-    ids, name = set(message_ids), saved.about_cluster("run")
+    ids, name = set(message_ids), saved.about_cluster("name")
     places = tuple(place for place in recorded.places if place.message_id in ids) if recorded is not None else ()
     if places:
         say(f"rmqkit: cluster {name} is no longer running; showing the locations that the run recorded")
@@ -214,7 +214,7 @@ def _check_same_cluster(cluster: Cluster, saved: SavedRun | None, topic: str | N
 
     If that is unknown, warn about a cluster that has none of the topics.
     """
-    recorded_name = saved.about_cluster("run") if saved else ""
+    recorded_name = saved.about_cluster("name") if saved else ""
     if recorded_name and cluster.name and recorded_name != cluster.name:
         raise UsageError(
             f"the run used cluster {recorded_name}, not {cluster.name}",

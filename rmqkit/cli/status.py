@@ -1,11 +1,10 @@
-"""``rmqkit status``: find running clusters, and show the status of one, once or every second."""
+"""``rmqkit status``: list the running clusters, or show the status of one, once or every second."""
 
 from __future__ import annotations
 
-import sys
 import time
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
@@ -13,33 +12,21 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from rmqkit.cli.options import AsJson, ClusterOptions, Engines, read_settings
-from rmqkit.cli.output import EXIT_FAILED, EXIT_OK, columns, say, show, show_json, table, terminal_width
+from rmqkit.cli.options import AsJson, ClusterOptions, Engines
+from rmqkit.cli.output import EXIT_FAILED, EXIT_OK, columns, show, show_json
+from rmqkit.cli.running import choose_cluster, running_clusters
+from rmqkit.cli.status_table import show_overview, show_status, table_rows, view_lines
 from rmqkit.client.access import access_of
-from rmqkit.client.broker import RuntimeInfo
-from rmqkit.cluster.ownership import started_from
 from rmqkit.cluster.peers import discover, from_spec
 from rmqkit.cluster.security import security_for
-from rmqkit.cluster.status import (
-    ClusterStatus,
-    LagTracker,
-    PeerStatus,
-    fetch_and_compare,
-    fetch_status,
-    find_group_problems,
-    refill_hint,
-)
-from rmqkit.errors import NotFoundError, StoppedError, UsageError, printable
-from rmqkit.replication import mode_of
+from rmqkit.cluster.status import ClusterStatus, LagTracker, fetch_and_compare, fetch_status, find_group_problems
+from rmqkit.errors import UsageError, printable
 from rmqkit.spec.spec import ClusterSpec
 from rmqkit.transport.connect import NO_SECURITY, split_addresses
 from rmqkit.transport.pool import ChannelPool
 
 if TYPE_CHECKING:
     from rich.console import Console
-
-    from rmqkit.cluster.backends.backend import RunningCluster
-    from rmqkit.ops.site import Overview
 
 
 def status(
@@ -133,183 +120,9 @@ def _deployment_status(
     return EXIT_OK if overview.healthy else EXIT_FAILED
 
 
-# ---- running clusters ------------------------------------------------------------------------------------------------
-
-
-def running_clusters() -> list[RunningCluster]:
-    """Return rmqkit's running clusters, ordered by name."""
-    from rmqkit.cluster.backends.choice import list_running  # noqa: PLC0415 - not needed with --namesrv
-
-    return list_running(read_settings())
-
-
-def choose_cluster(cluster_name: str | None, *, question: str = "") -> RunningCluster:
-    """Return the running cluster of that name, or else the only one that the user started from this folder.
-
-    A cluster that was not named is announced, with ``question`` on a terminal. Raises NotFoundError, which lists the
-    running clusters.
-    """
-    clusters = {cluster.name: cluster for cluster in running_clusters()}
-    if cluster_name in clusters:
-        return clusters[cluster_name]
-    if cluster_name is not None:
-        names = ", ".join(clusters)
-        hint = f"running clusters: {names}" if names else "no cluster is running: start one with `rmqkit up`"
-        raise NotFoundError(f"there is no running cluster {cluster_name!r}", hint=hint)
-    candidates = started_here((name, cluster.started_from, cluster.kept) for name, cluster in clusters.items())
-    if len(candidates) == 1:
-        announce(candidates[0], question=question)
-        return clusters[candidates[0]]
-    if not clusters:
-        raise NotFoundError(
-            "no rmqkit cluster is running",
-            hint="start one with `rmqkit up`, or name another cluster with --namesrv host:port (status, kill-leader, "
-            "load and locate have this option)",
-        )
-    count = f"{len(candidates)} running clusters were" if candidates else "none of the running clusters was"
-    raise NotFoundError(
-        f"{count} started by you from this folder",
-        details=[str(clusters[name]) for name in candidates or clusters],
-        hint="name one: --cluster NAME, or rmqkit down NAME",
-    )
-
-
-def started_here(clusters: Iterable[tuple[str, str, bool]]) -> list[str]:
-    """Return the names of the clusters (name, started from, kept) that this user started from this folder.
-
-    If some of them are kept, only those are returned: the others belong to running tests or drills.
-    """
-    this_folder = started_from()
-    candidates = [(cluster, kept) for cluster, origin, kept in clusters if origin == this_folder]
-    return [cluster for cluster, kept in candidates if kept] or [cluster for cluster, _ in candidates]
-
-
-def announce(cluster_name: str, *, question: str = "") -> None:
-    """Print the name of an automatically chosen cluster. On a terminal, also ask ``question``, if given.
-
-    Raises StoppedError if the answer is no.
-    """
-    say(f"cluster {cluster_name}, which you started from this folder")
-    if question:
-        confirm(question)
-
-
-def confirm(question: str, *, default: bool = True) -> None:
-    """Ask a question if standard input is a terminal. Raises StoppedError if the answer is no."""
-    if sys.stdin is None or not sys.stdin.isatty():
-        return
-    if not typer.confirm(question, default=default, err=True):
-        raise StoppedError("nothing was done")
-
-
-# ---- the table -------------------------------------------------------------------------------------------------------
-
-COLUMNS = ("Broker", "Peer", "BID", "Addr", "Version", "Role", "Leader", "Term", "Behind")
-WIDE_COLUMNS = ("Cluster", "InTPS(LOAD)", "OutTPS(LOAD)", "PCWait(ms)", "Hour", "SPACE", "Committed")
-"""Further columns with ``--wide``."""
-OPTIONAL_COLUMNS = ("Version", "Addr", "Behind")
-"""Columns that are left out on a narrow terminal, the least important first."""
-WATCH_INTERVAL_S = 1.0
-
-
-def show_status(status: ClusterStatus, *, wide: bool = False) -> None:
-    """Print the table and the views below it. ``wide`` adds columns, and keeps all of them on a narrow terminal."""
-    rows = _table_rows(status, width=1000 if wide else terminal_width() or 1000, wide=wide)
-    show([*table(rows), "", *view_lines(status)])
-
-
-def show_overview(overview: Overview, *, wide: bool = False) -> None:
-    """Print a row for each process on each host of a deployment, and then the status of its cluster."""
-    rows = [("Host", "Process", "State", "Since", "Image", "A deploy would")]
-    for process in overview.rows:
-        container = process.container
-        since = container.started_at[:19].replace("T", " ") if container else "-"
-        image = container.image_id.removeprefix("sha256:")[:12] if container else "-"
-        change = "-" if process.change is None else f"{process.change.action} it"
-        rows.append((process.host, process.service, process.state, since, image, change))
-    show([*table(rows), ""])
-    show_status(overview.status, wide=wide)
-
-
-def _table_rows(status: ClusterStatus, *, width: int, wide: bool) -> list[list[str]]:
-    """Return the heading and a row for each peer, with as many columns as fit into ``width``."""
-    peers = [
-        {"Cluster": status.cluster_of(group.name) or "-", **_cells(view, group.end)}
-        for group in status.groups
-        for view in group.peers
-    ]
-    names = [*COLUMNS, *(WIDE_COLUMNS if wide else ())]
-    for dispensable in (*(WIDE_COLUMNS if wide else ()), *OPTIONAL_COLUMNS, None):
-        rows = [names, *([cells.get(name, "-") for name in names] for cells in peers)]
-        if dispensable is None or max(map(len, columns(rows))) <= width:
-            break
-        names.remove(dispensable)
-    return rows
-
-
-def _rate_and_load(info: RuntimeInfo, rate: str, requests: str) -> str:
-    """Format the messages per second over the last 10 s, and how many requests wait and for how long."""
-    size, wait_ms = (info.number(f"{requests}ThreadPoolQueue{name}") for name in ("Size", "HeadWaitTimeMills"))
-    return f"{info.number(rate):.2f}({size:.0f},{wait_ms:.0f}ms)"
-
-
-def _cells(view: PeerStatus, end: int) -> dict[str, str]:
-    """Return one peer's cells by column, as ``mqadmin clusterList`` computes them (ClusterListSubCommand).
-
-    ``end`` is the end of the group's log. Columns that the peer did not report are missing.
-    """
-    peer, info = view.peer, view.runtime
-    cells = {
-        "Broker": peer.group,
-        "Peer": peer.id,
-        "BID": "-" if view.broker_id is None else str(view.broker_id),
-        "Addr": peer.address or "?",
-        "Role": view.role or "-",
-        "Leader": view.reported_leader or ("no answer" if view.leadership_error else "none"),
-        "Term": "-" if view.term is None else str(view.term),
-    }
-    if info is None:
-        return cells
-    oldest = info.earliest_message_ms
-    delivered = "getTransferredTps" if "getTransferredTps" in info.table else "getTransferedTps"  # before 5.0
-    return cells | {
-        "Version": info.version,
-        "Behind": str(end - (view.usable_position or 0)),
-        "InTPS(LOAD)": _rate_and_load(info, "putTps", "send"),
-        "OutTPS(LOAD)": _rate_and_load(info, delivered, "pull"),
-        "PCWait(ms)": f"{info.number('pageCacheLockTimeMills'):.0f}",  # how long the current append has held the lock
-        "Hour": "-" if oldest is None else f"{(time.time() - oldest / 1000) / 3600:.2f}",
-        "SPACE": "-" if info.disk_ratio is None else f"{info.disk_ratio:.4f}",
-        "Committed": str(view.position),
-    }
-
-
-def view_lines(status: ClusterStatus) -> list[str]:
-    """Describe the view of each NameServer, and summarize each group."""
-    lines = []
-    for nameserver in status.nameservers:
-        if nameserver.error:
-            lines.append(f"NameServer {nameserver.address}: {nameserver.error}")
-            continue
-        for name, ids in nameserver.table.items():
-            brokers = ", ".join(f"{number}={address}" for number, address in sorted(ids.items()))
-            lines.append(f"NameServer {nameserver.address}: {name} {brokers}")
-        if not nameserver.table:
-            lines.append(f"NameServer {nameserver.address}: nothing is registered")
-    lines += status.stray_controllers.values()
-    if status.timing:
-        lines.append(f"timing: {mode_of(status.mode).describe_timing(status.timing)}")
-    addresses = [nameserver.address for nameserver in status.nameservers]
-    for group in status.groups:
-        if group.in_sync:
-            lines.append(f"{group.name}: in the SyncStateSet: {', '.join(group.in_sync)}")
-        lines.append(group.summary)
-        if group.behind:
-            lines.append(f"{group.name}: {refill_hint(group, group.behind, addresses)}")
-    return lines
-
-
 # ---- --watch ---------------------------------------------------------------------------------------------------------
+
+WATCH_INTERVAL_S = 1.0
 
 
 def watch_status(
@@ -380,7 +193,7 @@ def _open_display(screen: Console | None, *, wide: bool) -> Iterator[Callable[[C
         def draw(status: ClusterStatus) -> bool:
             changes.update(status)
             clock = time.strftime("%H:%M:%SZ now; press Ctrl-C to stop", time.gmtime())
-            rows = _table_rows(status, width=screen.width, wide=wide)
+            rows = table_rows(status, width=screen.width, wide=wide)
             lines = [*columns(rows), "", *view_lines(status), "", clock]
             lines += reversed(changes.last)  # a short terminal cuts off the oldest changes
             display.update(text.Text(printable("\n".join(lines))), refresh=True)

@@ -8,6 +8,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, fields, replace
 from difflib import get_close_matches
 from itertools import groupby
+from pathlib import Path
 from random import Random
 from typing import Any, Final, cast
 
@@ -295,17 +296,55 @@ class Schedule:
         return cls(tuple(steps), seed)
 
 
-def split_supported(cluster: Cluster, kinds: Iterable[type[Fault]]) -> tuple[list[type[Fault]], list[str]]:
-    """Return the kinds that this cluster supports, and a line of text for each of the others."""
-    supported: list[type[Fault]] = []
-    left_out: list[str] = []
-    for kind in kinds:
-        reason = _with_group(kind.random(Random(0)), cluster.peer_set.groups[0]).unsupported_reason(cluster)
-        if reason:
-            left_out.append(f"{kind.kind} is left out: {reason}")
-        else:
-            supported.append(kind)
-    return supported, left_out
+def read_schedule(path: Path) -> Schedule:
+    """Read a schedule from a JSON file. Raises UsageError."""
+    try:
+        text = path.read_text(encoding="utf-8")
+    except (OSError, UnicodeDecodeError) as error:
+        raise UsageError(f"{path} cannot be read: {error}", hint="see docs/faults.md for a schedule") from error
+    return Schedule.parse(text, where=str(path))
+
+
+def random_schedule(
+    cluster: Cluster, seed: int, *, duration_s: float, kinds: Sequence[type[Fault]], group: str | None = None
+) -> Schedule:
+    """Return :meth:`Schedule.random` for one group of this cluster, adapted if its master is never replaced."""
+    peer_set = cluster.peer_set
+    schedule = Schedule.random(
+        seed, duration_s=duration_s, kinds=kinds, group=group if len(peer_set.groups) > 1 else None
+    )
+    if not peer_set.replication.no_election_reason:
+        return schedule
+    alone = len(peer_set.of(group)) == 1
+
+    def adapt(step: Step) -> Step:
+        fault = replace(step.fault, target="leader") if alone and isinstance(step.fault, PeerFault) else step.fault
+        return replace(step, fault=fault, allow_quorum_loss=True)
+
+    return replace(schedule, steps=tuple(map(adapt, schedule.steps)))
+
+
+def split_supported(
+    cluster: Cluster, kinds: Iterable[type[Fault]], seed: int = 0, *, group: str | None = None, messages: float = 0
+) -> tuple[list[type[Fault]], list[str]]:
+    """Return the kinds that this cluster supports in a run of so many messages, and a line for each of the others."""
+
+    def unsupported_reason(kind: type[Fault]) -> str:
+        if reason := _with_group(kind.random(Random(0)), cluster.peer_set.groups[0]).unsupported_reason(cluster):
+            return reason
+        if kind is disk_clock.DiskFull and messages > disk_clock.MAX_MESSAGES_KEPT:
+            return (
+                "brokers delete old messages when a disk is full, and may keep only the last "
+                f"{disk_clock.MAX_MESSAGES_KEPT} of about {messages:.0f}; use a shorter --duration or a lower --rate"
+            )
+        if cluster.peer_set.replication.no_election_reason:  # some faults need two or three brokers
+            step = random_schedule(cluster, seed, duration_s=1, kinds=[kind], group=group).steps[0]
+            return step.unsupported_reason(cluster)
+        return ""
+
+    reasons = {kind: unsupported_reason(kind) for kind in kinds}
+    left_out = [f"{kind.kind} is left out: {reason}" for kind, reason in reasons.items() if reason]
+    return [kind for kind, reason in reasons.items() if not reason], left_out
 
 
 def _with_group(fault: Fault, group: str | None) -> Fault:
@@ -327,24 +366,24 @@ def _parse_step(data: Any, where: str) -> Step:
         raise UsageError(f"{where}: {error.what}", hint=error.hint, details=error.details) from error
 
 
-# -- Scenarios: one step by name, for example "leader-kill"
+# -- One step by name, for example "leader-kill"
 
 
-def parse_scenarios(text: str) -> tuple[str, ...]:
-    """Return the scenarios of a list, without duplicates; "all" stands for every fault.
+def parse_step_names(text: str) -> tuple[str, ...]:
+    """Return the names of a list for :func:`named_step`, without duplicates; "all" stands for every fault.
 
     Raises UsageError for an unknown name.
     """
     names = [kind for name in _split(text) for kind in (FAULTS if name == ALL_FAULTS else [name])]
     if not names:
-        raise UsageError("no scenario is named", hint="for example leader-kill,pause,partition; or all")
+        raise UsageError("no fault is named", hint="for example leader-kill,pause,partition; or all")
     for name in names:
-        scenario_step(name)
+        named_step(name)
     return tuple(dict.fromkeys(names))
 
 
-def scenario_step(name: str, *, gap_s: float = 5.0, hold_s: float = 10.0) -> Step:
-    """Return the step of a scenario: a kind of fault, optionally prefixed with the role of its target.
+def named_step(name: str, *, gap_s: float = 5.0, hold_s: float = 10.0) -> Step:
+    """Return the step for a name: a kind of fault, optionally prefixed with the role of its target.
 
     ``majority-`` and ``all-`` allow the loss of the quorum. Raises UsageError for an unknown name.
     """
@@ -352,8 +391,8 @@ def scenario_step(name: str, *, gap_s: float = 5.0, hold_s: float = 10.0) -> Ste
     kind, target = (rest, {"target": role}) if role in ROLES and rest in NAMES else (name, {})
     if kind not in NAMES:
         choices = f"{', '.join(NAMES)}; optionally prefixed with {', '.join(ROLES)}, as in leader-kill"
-        raise UsageError(f"there is no scenario {name!r}", hint=f"scenarios: {choices}")
+        raise UsageError(f"there is no fault {name!r}", hint=f"faults: {choices}")
     if target and not issubclass(parse_kind(kind), PeerFault):
-        raise UsageError(f"scenario {name!r}: {kind} does not target peers", hint=f"remove the prefix {role}-")
+        raise UsageError(f"fault {name!r}: {kind} does not target peers", hint=f"remove the prefix {role}-")
     allow_quorum_loss = bool(target) and role in ("majority", "all")
     return Step(create_fault(kind, **target), gap_s=gap_s, hold_s=hold_s, allow_quorum_loss=allow_quorum_loss)

@@ -58,7 +58,7 @@ def load_history(path: Path, *, incomplete_ok: bool = False) -> History:
         else:
             _read_lines(history, path / INDEX, incomplete_ok=incomplete_ok)
     except (OSError, UnicodeDecodeError) as error:
-        hint = "name a file written by --history, or a folder that a history was saved to"
+        hint = "name a file or a folder that a history was saved to"
         raise UsageError(f"{path} cannot be read: {error}", hint=hint) from error
     return history
 

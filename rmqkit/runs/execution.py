@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from dataclasses import asdict, dataclass
 from functools import cached_property
+from pathlib import Path
 from statistics import median
 from typing import Any
 
@@ -14,7 +15,6 @@ from rmqkit.artifacts.locate import LocationReport, locate
 from rmqkit.checks import (
     LOST,
     Outage,
-    Thresholds,
     Timeline,
     Verdict,
     judge,
@@ -37,33 +37,9 @@ from rmqkit.load.clients import SteadyConsumer
 from rmqkit.load.plan import SendPlan
 from rmqkit.load.recording import CommittedOffsets
 from rmqkit.load.runner import Load, LoadConfig
-from rmqkit.settings import DEFAULT_ACKED, DEFAULT_RATE, DEFAULT_THREADS
+from rmqkit.runs.plan import OnProgress, RunPlan
 
 QUEUES = 8
-
-
-@dataclass(frozen=True, slots=True)
-class RunPlan:
-    """The traffic of a run, and the limits for its verdict."""
-
-    rate: float = DEFAULT_RATE
-    threads: int = DEFAULT_THREADS
-    acked: int = DEFAULT_ACKED
-    """The number of messages that must be acknowledged before the faults, and again after them."""
-    max_outage_s: float = 0.0
-    """The longest allowed time without an acknowledgement; 0 for no limit."""
-    consume: bool = True
-    """Whether a consumer group receives the messages. Turn it off for more messages than one consumer can handle."""
-
-    def thresholds(self, replicas: int) -> Thresholds:
-        """Return the thresholds of the verdict. Half of the planned messages are enough, as machines may be slow."""
-        return Thresholds(
-            min_acked_before=self.acked // 2,
-            min_acked_after=self.acked // 2,
-            min_replicas=replicas,
-            max_outage_s=self.max_outage_s,
-            offsets_may_move_back=True,  # only a note: every release does this when the leader changes (rocketmq #7790)
-        )
 
 
 @dataclass(frozen=True)
@@ -79,6 +55,8 @@ class RunResult:
     """Replicas that were not read to their end, and why."""
     locations: LocationReport | None = None
     """The locations of the lost messages; None if the verdict found none."""
+    folder: Path | None = None
+    """The folder in which the run was saved, if it was."""
 
     @property
     def longest_outage_s(self) -> float:
@@ -111,6 +89,16 @@ class RunResult:
             "unread": dict(self.unread),
         }
 
+    def summary(self) -> dict[str, Any]:
+        """Return what a saved run records of its result, as plain values."""
+        facts = {
+            "seed": self.schedule.seed,
+            "chaos": self.faults_dict(),
+            "timelines": [timeline.as_dict() for timeline in self.timelines],
+            "lost": self.locations.as_dict() if self.locations is not None else None,
+        }
+        return {name: fact for name, fact in facts.items() if fact is not None}
+
     def as_dict(self) -> dict[str, Any]:
         """Return the result as plain values for ``--json``."""
         return {
@@ -134,12 +122,13 @@ def run_schedule(
     cluster: Cluster,
     schedule: Schedule,
     *,
-    group: str | None = None,
     plan: RunPlan = RunPlan(),
     history: History | None = None,
-    on_progress: Callable[[str], None] = lambda _text: None,
+    on_progress: OnProgress = lambda _text: None,
 ) -> RunResult:
     """Inject the faults of a schedule one after the other under traffic, read every replica and judge the history.
+
+    The plan gives the broker group, the traffic and the limits. Its other fields apply only to ``run_plan``.
 
     If the plan has a consumer group, it must receive every message. :meth:`Schedule.check` checks all steps before the
     first one runs. Raises the errors of that method and of :func:`~rmqkit.faults.inject`; faults are reverted in any
@@ -148,7 +137,7 @@ def run_schedule(
     exits by itself is restarted once, and so is a replica that stays outside the SyncStateSet. The verdict notes both.
     """
     history = history if history is not None else History()
-    peers = cluster.peer_set.of(group)
+    peers = cluster.peer_set.of(plan.group)
     name = peers[0].group
     schedule.check(cluster)
     schedule.check_affects(cluster, name)
@@ -184,7 +173,7 @@ def run_schedule(
 
 
 def _inject_all(
-    cluster: Cluster, schedule: Schedule, traffic: SteadyTraffic, history: History, on_progress: Callable[[str], None]
+    cluster: Cluster, schedule: Schedule, traffic: SteadyTraffic, history: History, on_progress: OnProgress
 ) -> tuple[list[Injection], NotReadyError | None]:
     """Inject the faults one by one. If the cluster does not recover from one, stop and also return that error."""
     injections: list[Injection] = []
@@ -217,7 +206,7 @@ def find_lost(
     history: History,
     *,
     group: str | None = None,
-    on_progress: Callable[[str], None] = lambda _text: None,
+    on_progress: OnProgress = lambda _text: None,
 ) -> LocationReport | None:
     """Search the replicas for lost messages. Returns None if the verdict found none.
 
@@ -254,7 +243,7 @@ def measure_throughput(cluster: Cluster, *, group: str | None = None, threads: i
 
 
 @contextmanager
-def _new_topic(cluster: Cluster, *, group: str, on_progress: Callable[[str], None]) -> Iterator[str]:
+def _new_topic(cluster: Cluster, *, group: str, on_progress: OnProgress) -> Iterator[str]:
     """Create a topic on every replica of ``group``, and delete it after the block."""
     topic = f"rmqkit_run_{secrets.token_hex(4)}"
     create_topic(cluster, topic, queues=QUEUES, group=group)
@@ -268,7 +257,7 @@ def _new_topic(cluster: Cluster, *, group: str, on_progress: Callable[[str], Non
 
 @contextmanager
 def _traffic(
-    cluster: Cluster, topic: str, *, plan: RunPlan, history: History, on_progress: Callable[[str], None]
+    cluster: Cluster, topic: str, *, plan: RunPlan, history: History, on_progress: OnProgress
 ) -> Iterator[SteadyTraffic]:
     """Send during the block, then until every client is served again, so that the length of every outage is known."""
     with SteadyTraffic(
@@ -309,7 +298,7 @@ def _read_all_back(
     topic: str,
     history: History,
     consumer: SteadyConsumer | None,
-    on_progress: Callable[[str], None],
+    on_progress: OnProgress,
 ) -> dict[str, str]:
     """Wait until ``consumer`` has every message, then read every replica. Returns the unread replicas and why.
 
@@ -355,7 +344,7 @@ def _lagging_replicas(cluster: Cluster, group: str) -> dict[str, str]:
 
 
 def kill_leader_during(
-    cluster: Cluster, *, at_s: float, group: str | None = None, on_progress: Callable[[str], None] = lambda _text: None
+    cluster: Cluster, *, at_s: float, group: str | None = None, on_progress: OnProgress = lambda _text: None
 ) -> Callable[[Load], None]:
     """Return a function that kills the leader ``at_s`` seconds after the start of a load, and restarts it.
 

@@ -20,7 +20,7 @@ from rmqkit.cluster import Cluster
 from rmqkit.cluster.backends.docker import DockerBackend
 from rmqkit.cluster.topics import delete_topic
 from rmqkit.history import load_history
-from rmqkit.settings import DEFAULT_THREADS
+from rmqkit.runs.plan import RunPlan
 from rmqkit.spec.layout import LABEL_CLUSTER
 from rmqkit.spec.spec import ClusterSpec
 
@@ -82,7 +82,7 @@ def assert_timeline(timelines: list[dict[str, Any]], victim: str) -> None:
     # On a busy machine, a client may be served before the poll notices the recovery, but never before the recovery
     # itself.
     assert seen["elected"]["at_s"] - seen["elected"]["within_s"] <= seen["first-ack"]["at_s"]
-    assert len({client["target"] for client in found["clients"]}) == DEFAULT_THREADS, "each was served again"
+    assert len({client["target"] for client in found["clients"]}) == RunPlan().threads, "each was served again"
     times = [event["at_s"] for event in found["events"]]
     assert times == sorted(times)
     known = {event["within_s"] for event in found["events"] if event["step"] not in EXACT}
@@ -112,24 +112,34 @@ def assert_has_all_artifacts(artifacts: Path, cluster: Cluster) -> None:
 SCHEDULE = '{"seed": 7, "steps": [{"fault": "kill", "target": "leader", "gap_s": 1, "hold_s": 2}]}'
 
 
-@pytest.mark.long
-def test_a_run_is_replayed_on_a_new_cluster(healthy_cluster: Cluster, tmp_path: Path) -> None:
-    (tmp_path / "steps.json").write_text(SCHEDULE)
-    first, second = tmp_path / "first", tmp_path / "second"
-    common = ("--schedule", str(tmp_path / "steps.json"), "--rate", "100")
-    rmqkit("chaos", "--cluster", healthy_cluster.name, *common, "--report", str(first), timeout_s=480)
-    result = rmqkit("replay", str(first), "--report", str(second), timeout_s=480)
-    assert f"to repeat this run: rmqkit replay {first}" in result.stderr
-    assert recheck_run(second).verdict.exit_code == recheck_run(first).verdict.exit_code == 0
-    assert (first / "schedule.json").read_text() == (second / "schedule.json").read_text()
-    assert (
-        recheck_run(first).saved.summary["options"]["rate"]
-        == recheck_run(second).saved.summary["options"]["rate"]
-        == 100
+@pytest.mark.scenario
+@pytest.mark.parametrize(
+    "command", ["matrix", *(pytest.param(name, marks=pytest.mark.long) for name in ("drill", "chaos"))]
+)
+def test_a_failed_run_is_replayed_and_shrunk_on_new_clusters(
+    rmq_version: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, command: str
+) -> None:
+    """No failover takes less than 0.1 s, so every run fails if it keeps that limit."""
+    monkeypatch.chdir(tmp_path)
+    Path("steps.json").write_text(SCHEDULE)
+    own = {
+        "drill": ("--version", rmq_version, "--history", "history"),
+        "chaos": ("--version", rmq_version, "--schedule", "steps.json"),
+        "matrix": ("--versions", rmq_version, "--faults", "leader-kill", "--hold", "2"),
+    }
+    rmqkit(
+        command, *own[command], "--timing", "fast", "--rate", "100", "--max-outage", "0.1", "--report", "run", code=1
     )
-    specs = [ClusterSpec.from_json((command / "spec.json").read_text()) for command in (first, second)]
-    assert not set(specs[0].ports()) & set(specs[1].ports())
-    assert specs[0].version == specs[1].version
+    first = next(Path("run").rglob("spec.json")).parent
+    assert f"to repeat this run: rmqkit replay {first}" in rmqkit("replay", str(first), code=1).stderr
+    (second,) = Path("rmqkit-runs").iterdir()
+    assert (first / "schedule.json").read_text() == (second / "schedule.json").read_text()
+    shrunk = json.loads(rmqkit("shrink", str(first), "--max-runs", "1", "--json").stdout)
+    assert (shrunk["finding"], shrunk["failures"]) == ("outage", 1)
+    saved = [recheck_run(folder).saved for folder in (first, second, Path(shrunk["folder"]))]
+    assert len({run.about_cluster("name") for run in saved}) == 3
+    assert {run.about_cluster("timing") for run in saved} == {"fast"}
+    assert [run.summary["options"]["rate"] for run in saved] == [100] * 3
 
 
 @pytest.mark.long
@@ -236,14 +246,14 @@ def test_two_groups_and_three_nameservers_start_and_stop(rmq_version: str, rmq_b
 def test_a_matrix_reports_the_cost_of_each_fault_with_matching_artifacts(rmq_version: str, tmp_path: Path) -> None:
     """Uses two faults: one that this backend supports, and one that some versions do not."""
     folder = tmp_path / "matrix"
-    asked = ("--versions", rmq_version, "--backend", "docker", "--scenario", "leader-kill,transfer")
+    asked = ("--versions", rmq_version, "--backend", "docker", "--faults", "leader-kill,transfer")
     found = json.loads(rmqkit("matrix", *asked, "--report", str(folder), "--json", timeout_s=500).stdout)
     killed, transferred = found["runs"]
     assert killed["status"] == "PASSED"
     assert killed["metrics"]["outage_s"] > 1.0, "nothing was interrupted: was the leader really killed?"
     assert set(killed["metrics"]["phases"]) == {"leader-lost", "elected", "serving", "registered", "first-ack"}
     assert killed["sends_per_s"] > 0
-    assert transferred["status"] == "PASSED" or "4.8.0" in transferred["why"]
+    assert transferred["status"] == "PASSED" or "4.8.0" in transferred["reason"]
     checked = json.loads(rmqkit("check", str(folder / killed["artifacts"]), "--json").stdout)
     assert (checked["verdict"]["status"], checked["recorded"]) == ("PASSED", "PASSED")
     assert f"{killed['metrics']['outage_s']:.2f} s" in (folder / "README.md").read_text(encoding="utf-8")

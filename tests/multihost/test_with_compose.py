@@ -13,7 +13,8 @@ from loads import under_load
 
 from rmqkit.checks import VerdictStatus
 from rmqkit.cluster import Cluster
-from rmqkit.runs.execution import RunPlan, drill_schedule, run_schedule
+from rmqkit.runs.execution import drill_schedule, run_schedule
+from rmqkit.runs.plan import RunPlan
 from rmqkit.waiting import Pending, wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
@@ -73,8 +74,7 @@ def test_a_killed_leader_loses_nothing_and_does_not_affect_the_other_group(
         result = run_schedule(
             attached,
             drill_schedule(attached, GROUPS[0]),
-            group=GROUPS[0],
-            plan=RunPlan(rate=100),
+            plan=RunPlan(group=GROUPS[0], rate=100),
             on_progress=print,
         )
         print(f"leader killed: nothing acknowledged for {result.longest_outage_s:.1f} s; {result.verdict}")

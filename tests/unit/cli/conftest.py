@@ -6,16 +6,31 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
+from fake_runs import FakeRuns
 
-from rmqkit.cli import main, results
+from rmqkit.cli import main
+from rmqkit.runs import recorder
 
 
 @pytest.fixture(autouse=True)
 def runs(tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.MonkeyPatch) -> Path:
     """Keep runs that do not pass in a temporary folder, not in the current one."""
     folder = tmp_path_factory.mktemp("kept") / "rmqkit-runs"
-    monkeypatch.setattr(results, "RUNS_FOLDER", folder)
+    monkeypatch.setattr(recorder, "RUNS_FOLDER", folder)
     return folder
+
+
+@pytest.fixture
+def fake(monkeypatch: pytest.MonkeyPatch) -> FakeRuns:
+    """Replace the cluster and the traffic of every run. Drawing is left out, too: it is slow, and has its own tests."""
+    fake = FakeRuns()
+    for module in ("start", "replay"):
+        monkeypatch.setattr(f"rmqkit.runs.{module}.start_cluster", fake.start_cluster)
+    monkeypatch.setattr("rmqkit.runs.recorder.run_schedule", fake.run_schedule)
+    monkeypatch.setattr("rmqkit.runs.matrix.measure_throughput", lambda *_, **__: 2000.0)
+    monkeypatch.setattr("rmqkit.report.page.render_files", lambda *_: {"index.html": b"a page"})
+    monkeypatch.setattr("rmqkit.report.matrix.figures", lambda _matrix: {})
+    return fake
 
 
 @pytest.fixture

@@ -19,8 +19,8 @@ from rmqkit.cli import main, output
 from rmqkit.cli.app import app
 from rmqkit.cli.commands import COMMANDS
 from rmqkit.cli.options import duration
-from rmqkit.cli.output import EXIT_BUG, EXIT_CLUSTER, EXIT_INTERRUPTED, EXIT_MACHINE, EXIT_OK, EXIT_USAGE, exit_code
-from rmqkit.cli.status import choose_cluster
+from rmqkit.cli.output import EXIT_BUG, EXIT_CLUSTER, EXIT_INTERRUPTED, EXIT_MACHINE, EXIT_OK, EXIT_USAGE
+from rmqkit.cli.running import choose_cluster
 from rmqkit.cluster.backends.backend import RunningCluster
 from rmqkit.errors import (
     BrokerExitedError,
@@ -147,8 +147,10 @@ def test_every_command_that_connects_takes_a_client_configuration_and_none_takes
         (["up", "--peers", "0"], "peers is empty"),
         (["up", "--nameservers", "11"], "nameservers=11 in a local cluster"),
         (["drill", "--rate", "nan"], "--rate and --threads must be positive"),
+        (["drill", "--cluster", "c", "--config", "a=b"], "--config is for a new cluster, but --cluster names"),
+        (["drill", "--rate", "1"], "100 messages at --rate 1 take 100 s, but the timeout is 90 s"),
         (["drill", "--acked", "0"], "--acked must be positive"),
-        (["drill", "--history", "/nonexistent/h.jsonl"], "/nonexistent is not a folder that you can write to"),
+        (["drill", "--history", "/nonexistent/history"], "/nonexistent is not a folder that you can write to"),
         (["drill", "--history", __file__], "already exists"),
         (["drill", "--report", str(Path(__file__).parent)], "is not empty"),
         (["drill", "--max-outage", "0"], "--max-outage 0 is not between 0 and 1000000 seconds"),
@@ -255,7 +257,7 @@ def test_kill_leader_uses_the_given_credentials(
     ids=lambda value: type(value).__name__ if isinstance(value, Exception) else str(value),
 )
 def test_the_exit_code_depends_on_the_kind_of_error(error: RmqkitError, code: int) -> None:
-    assert exit_code(error) == code
+    assert error.exit_code == code
 
 
 def test_an_unreadable_file_is_a_usage_error(
@@ -264,7 +266,7 @@ def test_an_unreadable_file_is_a_usage_error(
     def refused(*_: object, **__: object) -> int:
         raise PermissionError(13, "Permission denied", "/theirs/run.jsonl")
 
-    monkeypatch.setattr("rmqkit.cli.runs._run", refused)
+    monkeypatch.setattr("rmqkit.runs.start.start_cluster", refused)
     assert run_rmqkit("drill") == (
         2,
         "",
@@ -279,7 +281,7 @@ def test_a_bug_shows_its_traceback_and_has_its_own_exit_code(
     def failing(*_: object, **__: object) -> int:
         raise error
 
-    monkeypatch.setattr("rmqkit.cli.runs._run", failing)
+    monkeypatch.setattr("rmqkit.runs.start.start_cluster", failing)
     assert main(["drill"]) == EXIT_BUG
     out, err = capsys.readouterr()
     assert out == ""
@@ -297,7 +299,7 @@ def test_ctrl_c_is_exit_code_130_and_no_traceback(
     def interrupted(*_: object, **__: object) -> int:
         raise KeyboardInterrupt
 
-    monkeypatch.setattr("rmqkit.cli.runs._run", interrupted)
+    monkeypatch.setattr("rmqkit.runs.start.start_cluster", interrupted)
     assert run_rmqkit("drill") == (
         EXIT_INTERRUPTED,
         "",
@@ -358,7 +360,7 @@ def test_impossible_requests_are_refused_before_an_engine_is_needed(
 
 def test_a_cluster_is_chosen_by_its_exact_name(monkeypatch: pytest.MonkeyPatch) -> None:
     clusters = [RunningCluster(name, "4.9.8", "", "", True, str) for name in ("ab", "a")]
-    monkeypatch.setattr("rmqkit.cli.status.running_clusters", lambda: clusters)
+    monkeypatch.setattr("rmqkit.cli.running.running_clusters", lambda: clusters)
     assert choose_cluster("a") is clusters[1]
     with pytest.raises(NotFoundError, match="there is no running cluster 'b'") as caught:
         choose_cluster("b")

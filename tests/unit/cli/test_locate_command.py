@@ -16,9 +16,9 @@ import pytest
 from rmqkit.artifacts.locate import LocationReport, LogEntryLocation, ReplicaView, classify
 from rmqkit.artifacts.saved_runs import recheck_run, write_artifacts
 from rmqkit.checks import Thresholds, lost_ids
-from rmqkit.cli import clusters
+from rmqkit.cli import running
 from rmqkit.cli import saved_runs as command
-from rmqkit.cli.output import EXIT_FAILED, EXIT_USAGE, exit_code
+from rmqkit.cli.output import EXIT_FAILED, EXIT_USAGE
 from rmqkit.cluster.peers import from_spec
 from rmqkit.errors import EngineError, NotFoundError, RmqkitError
 from rmqkit.history import History, load_history
@@ -72,7 +72,7 @@ def search(monkeypatch: pytest.MonkeyPatch) -> Search:
         yield found.cluster
 
     monkeypatch.setattr(command, "locate_messages", found)
-    monkeypatch.setattr(clusters, "attach_own_cluster", connect)
+    monkeypatch.setattr(running, "attach_own_cluster", connect)
     monkeypatch.setattr(command.Cluster, "attach", connect)
     monkeypatch.delenv("RMQKIT_NAMESRV", raising=False)
     return found
@@ -122,7 +122,7 @@ def test_messages_lost_by_the_history_are_located(
 
 def drill(folder: Path, saved: Path, *, needs: Thresholds, run: str = "", lost: LocationReport | None = None) -> Path:
     """Write the folder of a drill with that history."""
-    summary = {"format": 1, "command": "drill", "cluster": {"run": run}}
+    summary = {"format": 1, "command": "drill", "cluster": {"name": run}}
     if lost is not None:
         summary["lost"] = lost.as_dict()
     write_artifacts(folder, history=load_history(saved), summary=summary, thresholds=needs)
@@ -186,7 +186,7 @@ def test_for_a_removed_cluster_the_recorded_locations_are_shown(
     ids = list(lost_ids(load_history(LOST)))
     found = LocationReport(tuple(classify(message_id, VIEWS["lost"]) for message_id in ids[:-1]), left_out=1)
     theirs = drill(tmp_path / "theirs", LOST, needs=Thresholds(), run="rmqkit-7-gone", lost=found)
-    monkeypatch.setattr(clusters, "attach_own_cluster", gone(error))
+    monkeypatch.setattr(running, "attach_own_cluster", gone(error))
     code, out, err = run_locate("--history", str(theirs))
     assert (code, out) == (EXIT_FAILED, f"{found}\n")
     assert "cluster rmqkit-7-gone is no longer running; showing the locations that the run recorded" in err
@@ -194,7 +194,7 @@ def test_for_a_removed_cluster_the_recorded_locations_are_shown(
     assert (code, [place["message_id"] for place in json.loads(out)["messages"]]) == (EXIT_FAILED, [ids[1]])
     for asked in ([ids[-1]], [ids[0], "--store", f"n0={tmp_path}"], [ids[0], "--cluster", "rmqkit-8-other"]):
         code, out, err = run_locate(*asked, "--history", str(theirs))
-        assert (code, out) == (exit_code(error), "")
+        assert (code, out) == (error.exit_code, "")
     assert search.calls == []
 
 

@@ -4,106 +4,47 @@ from __future__ import annotations
 
 import json
 import shutil
-from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager
+from collections.abc import Callable
 from functools import partial
 from pathlib import Path
-from types import SimpleNamespace
-from typing import Any
 
 import pytest
+from fake_runs import FAILED, PASSED, FakeRun, FakeRuns
 
-from rmqkit.checks import Thresholds, Verdict, judge
-from rmqkit.cli import main
-from rmqkit.cli.output import EXIT_CLUSTER, EXIT_FAILED, EXIT_INCONCLUSIVE, EXIT_INTERRUPTED, EXIT_OK, EXIT_USAGE
-from rmqkit.cluster.peers import from_spec
+from rmqkit.cli.output import EXIT_CLUSTER, EXIT_FAILED, EXIT_INTERRUPTED, EXIT_OK, EXIT_USAGE
 from rmqkit.errors import EngineError, ImageError, NotReadyError
-from rmqkit.faults import Injection, Isolate, Kill, Schedule, SlowDisk, TransferLeadership
-from rmqkit.history import History, Outcome, ReadRecord, SendRecord
-from rmqkit.runs.execution import RunResult
+from rmqkit.faults import Isolate, SlowDisk, TransferLeadership
 from rmqkit.spec.spec import ClusterSpec
 
 Result = tuple[int, str, str]
-VERDICTS: dict[bool, Verdict] = {}
-"""Of runs that lost their message, and of those that did not: all of them are alike."""
 
 
 class Runs:
-    """Fake clusters and a fake scenario that record each run. ``errors`` decides how a run ends."""
+    """The runs of a matrix by version and kind of fault. ``errors`` and ``lost`` decide how a run ends."""
 
     def __init__(self) -> None:
         self.made: list[tuple[str, str]] = []
-        self.up = 0
-        self.started: list[tuple[str, str, dict[str, str]]] = []
         self.errors: dict[tuple[str, str], BaseException] = {}
         self.lost: set[tuple[str, str]] = set()
-        self.unbuilt: set[str] = set()
         self.during_run: Callable[[], object] = lambda: None
 
-    @contextmanager
-    def cluster(
-        self, chosen: Any, _step: object, *, spec_overrides: Mapping[str, Any], config: Mapping[str, str]
-    ) -> Iterator[Any]:
-        self.up += 1
-        spec = ClusterSpec.local(
-            base_port=20000, version=chosen.version, mode=chosen.mode, config=config, **spec_overrides
-        )
-        self.started.append((spec.version, spec.mode, dict(config)))
-        try:
-            yield SimpleNamespace(
-                peer_set=from_spec(spec),
-                spec=spec,
-                build_info=lambda: None,
-                timing="stock",
-                nameservers=("127.0.0.1:20000",),
-                name="t",
-                version=chosen.version,
-            )
-        finally:
-            self.up -= 1
-
-    def chaos(self, cluster: Any, schedule: Schedule, *, history: History, **_: object) -> RunResult:
-        (step,) = schedule.steps
-        one = (cluster.version, step.fault.kind)
-        self.made.append(one)
+    def verdict_of(self, run: FakeRun) -> str:
+        (step,) = run.schedule.steps
+        self.made.append(one := (run.spec.version, step.fault.kind))
         self.during_run()
-        history.add_run_prefix("m-")
-        history.add_send(SendRecord("m-1", "T", 0, 1, Outcome.ACKNOWLEDGED, 0, 1, "", ""))
         if one in self.errors:
             raise self.errors[one]
-        for phase in ("injected", "undone", "caught-up"):
-            history.add_fault_event(step.fault.kind, phase, "n1")
-        if one not in self.lost:
-            history.add_read(ReadRecord("n0", "m-1", "T", 0, 1))
-        history.add_read_end("n0", reached_end=True)
-        if (lost := one in self.lost) not in VERDICTS:
-            VERDICTS[lost] = judge(history, Thresholds(min_acked_before=0, min_acked_after=0, min_replicas=1))
-        return RunResult("RaftNode00", schedule, (Injection(step.fault, (), "n1"),), VERDICTS[lost], history, {})
-
-    def build(self, version: str, **_: object) -> None:
-        if version in self.unbuilt:
-            raise ImageError(f"the build of {version} failed", hint="read its log")
+        return FAILED if one in self.lost else PASSED
 
 
 @pytest.fixture
-def runs(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Runs:
+def runs(fake: FakeRuns, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Runs:
     made = Runs()
+    fake.verdict_of = made.verdict_of
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr("rmqkit.cli.matrix.new_cluster", made.cluster)
-    monkeypatch.setattr("rmqkit.runs.execution.run_schedule", made.chaos)
-    monkeypatch.setattr("rmqkit.cli.matrix.measure_throughput", lambda *_, **__: 2000.0)
-    monkeypatch.setattr("rmqkit.cli.matrix.RunRecorder.watching", lambda *_, **__: _nothing())
-    monkeypatch.setattr("rmqkit.cli.matrix._ensure_built", made.build)
-    # Drawing is tested in tests/unit/report/test_matrix.py.
-    monkeypatch.setattr("rmqkit.report.matrix.figures", lambda _matrix: {})
-    for fault in (Kill, Isolate, SlowDisk, TransferLeadership):
+    for fault in (Isolate, SlowDisk):
         monkeypatch.setattr(fault, "unsupported_reason", lambda _fault, _cluster: "")
     return made
-
-
-@contextmanager
-def _nothing() -> Iterator[None]:
-    yield
 
 
 @pytest.fixture
@@ -111,10 +52,10 @@ def run_matrix(run_rmqkit: Callable[..., Result]) -> Callable[..., Result]:
     return partial(run_rmqkit, "matrix", "--backend", "docker")
 
 
-TWO = ("--versions", "4.5.1,4.9.8", "--scenario", "leader-kill,partition")
+TWO = ("--versions", "4.5.1,4.9.8", "--faults", "leader-kill,partition")
 
 
-def test_every_scenario_runs_on_every_version(runs: Runs, run_matrix: Callable[..., Result]) -> None:
+def test_every_fault_runs_on_every_version(runs: Runs, run_matrix: Callable[..., Result]) -> None:
     code, out, err = run_matrix(*TWO)
     assert code == EXIT_OK
     assert runs.made == [("4.5.1", "kill"), ("4.5.1", "isolate"), ("4.9.8", "kill"), ("4.9.8", "isolate")]
@@ -122,15 +63,14 @@ def test_every_scenario_runs_on_every_version(runs: Runs, run_matrix: Callable[.
     assert err.count("PASSED") == 4, "a line for each run"
     assert "the page is matrix/README.md" in err
     kept = json.loads(Path("matrix/matrix.json").read_text(encoding="utf-8"))
-    for run in kept["runs"]:
-        artifacts = Path("matrix", run["artifacts"])
-        assert main(["check", str(artifacts)]) == EXIT_INCONCLUSIVE, "of one message: by what a real run needs"
+    assert [Path("matrix", run["artifacts"], "verdict.json").is_file() for run in kept["runs"]] == [True] * 4
+    assert [run["sends_per_s"] for run in kept["runs"]] == [2000, None] * 2, "once for each cluster"
 
 
-def test_an_interrupted_matrix_is_continued(runs: Runs, run_matrix: Callable[..., Result]) -> None:
+def test_an_interrupted_matrix_is_continued(fake: FakeRuns, runs: Runs, run_matrix: Callable[..., Result]) -> None:
     runs.errors[("4.9.8", "kill")] = KeyboardInterrupt()
     code, _, err = run_matrix(*TWO)
-    assert (code, runs.up) == (EXIT_INTERRUPTED, 0)
+    assert (code, fake.running) == (EXIT_INTERRUPTED, 0)
     assert "matrix has 2 runs; repeat the command to resume" in err
     artifacts = {path.name for path in Path("matrix/artifacts").iterdir() if path.is_dir()}
     assert artifacts == {"4.5.1-docker-dledger-leader-kill-1", "4.5.1-docker-dledger-partition-1"}
@@ -153,13 +93,18 @@ def test_a_matrix_that_was_interrupted_in_its_first_run_is_continued(
     runs.errors[("4.5.1", "kill")] = KeyboardInterrupt()
     assert run_matrix(*TWO)[0] == EXIT_INTERRUPTED
     runs.errors.clear()
-    one = ("--versions", "4.5.1", "--scenario", "leader-kill", "--hold", "7")
+    one = ("--versions", "4.5.1", "--faults", "leader-kill", "--hold", "7")
     assert run_matrix(*one)[0] == EXIT_OK, "other options than those of no run"
 
 
-def test_an_error_only_ends_its_own_run(runs: Runs, run_matrix: Callable[..., Result]) -> None:
+def test_an_error_only_ends_its_own_run(fake: FakeRuns, runs: Runs, run_matrix: Callable[..., Result]) -> None:
     runs.errors[("4.5.1", "kill")] = NotReadyError("it did not come back", hint="look at its logs")
-    runs.unbuilt.add("4.9.8")
+
+    def build(spec: ClusterSpec) -> None:
+        if spec.version == "4.9.8":
+            raise ImageError("the build of 4.9.8 failed", hint="read its log")
+
+    fake.on_start = build
     code, out, err = run_matrix(*TWO)
     assert runs.made == [("4.5.1", "kill"), ("4.5.1", "isolate")]
     assert code == EXIT_CLUSTER
@@ -171,7 +116,7 @@ def test_an_error_only_ends_its_own_run(runs: Runs, run_matrix: Callable[..., Re
 def test_the_exit_code_follows_the_worst_verdict(runs: Runs, run_matrix: Callable[..., Result]) -> None:
     runs.lost.add(("4.9.8", "isolate"))
     runs.errors[("4.5.1", "isolate")] = EngineError("the engine is gone")
-    code, out, _ = run_matrix("--versions", "4.5.1,4.9.8", "--scenario", "partition")
+    code, out, _ = run_matrix("--versions", "4.5.1,4.9.8", "--faults", "partition")
     assert code == EXIT_FAILED
     assert "partition 4.9.8: FAILED: " in out
 
@@ -180,9 +125,9 @@ def test_unsupported_combinations_are_skipped_with_a_message(
     runs: Runs, run_matrix: Callable[..., Result], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(
-        TransferLeadership, "unsupported_reason", lambda _fault, cluster: "too old" * (cluster.version == "4.5.1")
+        TransferLeadership, "unsupported_reason", lambda _fault, cluster: "too old" * (cluster.spec.version == "4.5.1")
     )
-    arguments = ["--versions", "4.5.1,4.9.8", "--scenario", "slow-disk,transfer"]
+    arguments = ["--versions", "4.5.1,4.9.8", "--faults", "slow-disk,transfer"]
     code, out, _ = run_matrix(*arguments, "--backend", "docker,process")
     assert code == EXIT_OK
     assert out.count("NOT POSSIBLE: slow-disk needs a separate control group for each broker") == 2
@@ -195,7 +140,7 @@ def test_unsupported_combinations_are_skipped_with_a_message(
 @pytest.mark.parametrize(
     ("argv", "expected"),
     [
-        (["--scenario", "explode"], "no scenario 'explode'"),
+        (["--faults", "explode"], "no fault 'explode'"),
         (["--versions", ","], "--versions is empty"),
         (["--backend", "cloud"], "no backend 'cloud'"),
         (["--mode", "controler"], "controler"),
@@ -233,31 +178,30 @@ def test_a_matrix_continues_if_its_folder_becomes_unwritable(runs: Runs, run_mat
 
 
 def test_a_version_can_be_added_to_a_matrix(runs: Runs, run_matrix: Callable[..., Result]) -> None:
-    run_matrix("--versions", "4.5.1", "--scenario", "kill", "--hold", "7")
-    code, out, _ = run_matrix("--versions", "4.9.8", "--scenario", "kill", "--hold", "7", "--json")
+    run_matrix("--versions", "4.5.1", "--faults", "kill", "--hold", "7")
+    code, out, _ = run_matrix("--versions", "4.9.8", "--faults", "kill", "--hold", "7", "--json")
     assert code == EXIT_OK
     assert runs.made == [("4.5.1", "kill"), ("4.9.8", "kill")]
     found = json.loads(out)
     assert [cell["version"] for cell in found["cells"]] == ["4.5.1", "4.9.8"]
-    again = "rmqkit matrix --versions 4.5.1,4.9.8 --scenario kill --backend docker --hold 7"
+    again = "rmqkit matrix --versions 4.5.1,4.9.8 --faults kill --backend docker --hold 7"
     assert found["commands"] == [again], "the command that makes all of it"
 
 
-def test_replication_modes_and_their_settings_are_compared(runs: Runs, run_matrix: Callable[..., Result]) -> None:
-    kill = ("--versions", "5.5.0", "--scenario", "leader-kill")
+def test_replication_modes_and_their_settings_are_compared(
+    fake: FakeRuns, runs: Runs, run_matrix: Callable[..., Result]
+) -> None:
+    kill = ("--versions", "5.5.0", "--faults", "leader-kill")
     code, _, _ = run_matrix(*kill, "--mode", "dledger,controller")
     assert code == EXIT_OK
     code, out, _ = run_matrix(*kill, "--mode", "controller", "--config", "minInSyncReplicas=1", "--json")
     assert code == EXIT_OK
-    assert runs.started == [
-        ("5.5.0", "dledger", {}),
-        ("5.5.0", "controller", {}),
-        ("5.5.0", "controller", {"minInSyncReplicas": "1"}),
-    ]
+    started = [(spec.mode, spec.config.get("minInSyncReplicas")) for spec in fake.started]
+    assert started == [("dledger", None), ("controller", None), ("controller", "1")]
     page = Path("matrix/README.md").read_text(encoding="utf-8")
     for mode in ("dledger", "controller", "controller, minInSyncReplicas=1"):
         assert f"| leader-kill | 5.5.0 | {mode} | PASSED |" in page
-    command = "rmqkit matrix --versions 5.5.0 --scenario leader-kill --backend docker"
+    command = "rmqkit matrix --versions 5.5.0 --faults leader-kill --backend docker"
     assert json.loads(out)["commands"] == [
         command,
         f"{command} --mode controller",
@@ -266,11 +210,11 @@ def test_replication_modes_and_their_settings_are_compared(runs: Runs, run_matri
 
 
 def test_a_cluster_is_used_again_unless_a_run_ended_with_an_error(
-    runs: Runs, run_matrix: Callable[..., Result]
+    fake: FakeRuns, runs: Runs, run_matrix: Callable[..., Result]
 ) -> None:
     runs.lost.add(("4.5.1", "kill"))
     runs.errors[("4.9.8", "kill")] = NotReadyError("it did not come back", hint="look at its logs")
     run_matrix(*TWO, "--repeat", "2")
-    versions = [version for version, _, _ in runs.started]
+    versions = [spec.version for spec in fake.started]
     assert versions == ["4.5.1", "4.9.8", "4.9.8", "4.5.1", "4.9.8", "4.9.8"]
-    assert runs.up == 0
+    assert fake.running == 0

@@ -1,20 +1,15 @@
-"""Tests of ``rmqkit check``, ``rmqkit replay`` and ``rmqkit sql``."""
+"""Tests of ``rmqkit check`` and ``rmqkit sql``."""
 
 from __future__ import annotations
 
 import json
 import re
-import shlex
 import signal
-import socket
 import subprocess
 import sys
 from collections.abc import Callable
-from contextlib import contextmanager
-from dataclasses import fields
 from functools import cache
 from pathlib import Path
-from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -22,20 +17,14 @@ import pytest
 from rmqkit.artifacts.locate import LocationReport, ReplicaView, classify
 from rmqkit.artifacts.saved_runs import write_artifacts
 from rmqkit.checks import Thresholds, Verdict, judge
-from rmqkit.cli import runs
-from rmqkit.cli.options import RunOptions
-from rmqkit.cli.output import EXIT_FAILED, EXIT_INCONCLUSIVE, EXIT_INTERRUPTED, EXIT_OK, EXIT_USAGE
-from rmqkit.faults import Kill, Pause, Schedule, Step
+from rmqkit.cli.output import EXIT_FAILED, EXIT_INTERRUPTED, EXIT_OK, EXIT_USAGE
 from rmqkit.history import History, load_history, save_history
-from rmqkit.spec.spec import ClusterSpec
 from rmqkit.waiting import Pending, wait_until
 
 RunRmqkit = Callable[..., tuple[int, str, str]]
 
 SAVED = Path(__file__).parents[2] / "histories"
 ENOUGH = Thresholds(min_acked_before=5, min_acked_after=5, min_replicas=3)
-SPEC = ClusterSpec.local(base_port=20000, name="recorded", version="4.9.8", peers=5)
-SCHEDULE = Schedule((Step(Kill(), gap_s=1.0, hold_s=2.0), Step(Pause("follower"))), seed=7)
 
 
 @cache
@@ -45,10 +34,6 @@ def judged(saved: str, thresholds: Thresholds) -> tuple[History, Verdict]:
 
 
 def artifacts(folder: Path, saved: str, *, thresholds: Thresholds = ENOUGH, **summary: Any) -> Path:
-    beside = folder.parent / f"{folder.name}-beside"
-    beside.mkdir()
-    (beside / "spec.json").write_text(SPEC.to_json())
-    (beside / "schedule.json").write_text(SCHEDULE.to_json())
     history, verdict = judged(saved, thresholds)
     write_artifacts(
         folder,
@@ -58,34 +43,17 @@ def artifacts(folder: Path, saved: str, *, thresholds: Thresholds = ENOUGH, **su
         thresholds=thresholds,
         title="A title",
         command=["rmqkit", "drill"],
-        beside=beside,
     )
     return folder
 
 
-@pytest.mark.parametrize(
-    ("saved", "expected"),
-    [
-        ("passed-drill-4.5.1-leader-killed", EXIT_OK),
-        ("failed-acknowledged-lost-whole-tail", EXIT_FAILED),
-        ("inconclusive-reader-incomplete", EXIT_INCONCLUSIVE),
-    ],
-)
-def test_exit_code_and_text_follow_the_verdict(
-    tmp_path: Path, run_rmqkit: RunRmqkit, saved: str, expected: int
-) -> None:
-    folder = artifacts(tmp_path / "run", saved)
-    _, verdict = judged(saved, ENOUGH)
-    code, out, err = run_rmqkit("check", folder)
-    assert (code, err) == (expected, "")
-    assert out.startswith(f"{verdict.status}: ")
-    assert str(verdict) not in out
-    code, out, _ = run_rmqkit("check", "--verbose", folder)
-    assert code == expected
-    assert str(verdict) in out
-    code, out, _ = run_rmqkit("check", folder, "--json")
-    assert code == expected
-    answer = json.loads(out)
+def test_details_and_json_have_the_whole_verdict(tmp_path: Path, run_rmqkit: RunRmqkit) -> None:
+    saved = "failed-acknowledged-lost-whole-tail"
+    folder, (_, verdict) = artifacts(tmp_path / "run", saved), judged(saved, ENOUGH)
+    _, out, err = run_rmqkit("check", folder)
+    assert (str(verdict) in out, err) == (False, "")
+    assert str(verdict) in run_rmqkit("check", "--verbose", folder)[1]
+    answer = json.loads(run_rmqkit("check", folder, "--json")[1])
     assert answer["verdict"] == json.loads(json.dumps(verdict.as_dict()))
     assert answer["recorded"] == str(verdict.status)
 
@@ -124,138 +92,6 @@ def test_a_deployment_folder_is_referred_to_doctor(tmp_path: Path, run_rmqkit: R
     code, _, err = run_rmqkit("check", path)
     assert code == EXIT_USAGE
     assert err == f"rmqkit: {path} describes a cluster, not a run\nWhat to do: to check it: rmqkit doctor {path}\n"
-
-
-# ---- replay
-
-
-class FakeRun:
-    """A fake run that records its arguments."""
-
-    def __init__(self) -> None:
-        self.calls: list[tuple[str, dict[str, Any]]] = []
-        self.build = "4.9.8: as recorded"
-
-    def build_info(self, _version: str, **_: object) -> str:
-        return self.build
-
-    def __call__(self, options: RunOptions, source: Any, *, command: str, **others: Any) -> int:
-        given = {field.name: getattr(options, field.name) for field in fields(options)} | others
-        self.calls.append((command, {**given, "source": source}))
-        # The ports of the new cluster are held while it runs.
-        with socket.socket() as probe:
-            probe.bind(("127.0.0.1", min(given["spec"].ports())))
-        return 1
-
-
-@pytest.fixture
-def fake_run(monkeypatch: pytest.MonkeyPatch) -> FakeRun:
-    found = FakeRun()
-
-    @contextmanager
-    def connected() -> Any:
-        yield SimpleNamespace(artifact="image", build_info=found.build_info)
-
-    monkeypatch.setattr("rmqkit.cluster.backends.docker.DockerBackend", SimpleNamespace(connect=connected))
-    monkeypatch.setattr(runs, "_run", found)
-    return found
-
-
-RECORDED = {
-    "options": {"version": "4.9.8", "rate": 99.5, "threads": 2, "acked": 77, "timeout_s": 33.0, "consume": True},
-    "cluster": {"group": "RaftNode00", "build": "4.9.8: as recorded"},
-}
-
-
-def test_a_drill_is_repeated_with_its_options(tmp_path: Path, fake_run: FakeRun, run_rmqkit: RunRmqkit) -> None:
-    bound = Thresholds(max_outage_s=12.5)
-    folder = artifacts(tmp_path / "run", "passed-drill-4.5.1-leader-killed", thresholds=bound, **RECORDED)
-    assert run_rmqkit("replay", folder, "--report", tmp_path / "two")[0] == 1
-    ((command, given),) = fake_run.calls
-    spec = given.pop("spec")
-    assert given.pop("source").schedule == SCHEDULE
-    assert (command, given) == (
-        "drill",
-        {
-            "version": "4.9.8",
-            "cluster": None,
-            "group": "RaftNode00",
-            "rate": 99.5,
-            "threads": 2,
-            "acked": 77,
-            "history": None,
-            "report": tmp_path / "two",
-            "max_outage": 12.5,
-            "timing": None,
-            "mode": None,
-            "config": None,
-            "timeout": 33.0,
-            "as_json": False,
-            "backend": None,
-            "no_consume": False,
-            "verbose": False,
-            "again": f"rmqkit replay {folder}",
-        },
-    )
-    by = min(spec.ports()) - min(SPEC.ports())
-    assert spec == SPEC.shifted(by)
-
-
-def test_a_schedule_is_repeated_with_its_seed(tmp_path: Path, fake_run: FakeRun, run_rmqkit: RunRmqkit) -> None:
-    folder = artifacts(tmp_path / "a run", "passed-drill-4.5.1-leader-killed", **{**RECORDED, "command": "chaos"})
-    fake_run.build = "4.9.8: another commit"
-    code, _, err = run_rmqkit("replay", folder, "--max-outage", "9", "--timeout", "44", "--json")
-    assert code == 1
-    ((command, given),) = fake_run.calls
-    assert command == "chaos"
-    assert given["source"].schedule == SCHEDULE
-    assert (given["max_outage"], given["timeout"], given["as_json"]) == (9.0, 44.0, True)
-    assert shlex.split(given["again"]) == ["rmqkit", "replay", str(folder), "--max-outage", "9", "--timeout", "44"]
-    expected = "rmqkit: the run was recorded with 4.9.8: as recorded; this image is 4.9.8: another commit"
-    assert expected in err
-
-
-def damaged(folder: Path) -> None:
-    (folder / "schedule.json").write_text("{")
-
-
-def without_spec(folder: Path) -> None:
-    (folder / "spec.json").unlink()
-
-
-def spec_of_nobody(folder: Path) -> None:
-    (folder / "spec.json").write_text("{}")
-
-
-@pytest.mark.parametrize(
-    ("damage", "summary", "expected"),
-    [
-        (damaged, {}, "schedule.json"),
-        (without_spec, {}, "has no spec.json"),
-        (spec_of_nobody, {}, "spec.json is not the specification of a cluster"),
-        (lambda _folder: None, {"command": "produce"}, "is from `produce`, which cannot be replayed"),
-        (
-            lambda _folder: None,
-            {"options": {}},
-            "the options in its summary cannot be used: KeyError('rate')",
-        ),
-        (lambda _folder: None, {"options": 3}, "the options in its summary cannot be used"),
-    ],
-)
-def test_a_run_without_its_options_cannot_be_repeated(
-    tmp_path: Path,
-    fake_run: FakeRun,
-    run_rmqkit: RunRmqkit,
-    damage: Any,
-    summary: dict[str, Any],
-    expected: str,
-) -> None:
-    folder = artifacts(tmp_path / "run", "passed-drill-4.5.1-leader-killed", **{**RECORDED, **summary})
-    damage(folder)
-    code, _, err = run_rmqkit("replay", folder)
-    assert code == EXIT_USAGE
-    assert expected in err
-    assert fake_run.calls == []
 
 
 # ---- sql

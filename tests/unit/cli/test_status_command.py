@@ -18,7 +18,8 @@ from scripted_group import N0, N1, NAMESRV, PEER_SET, ScriptedGroup
 from rmqkit.cli import main
 from rmqkit.cli import status as command
 from rmqkit.cli.output import EXIT_FAILED, EXIT_OK
-from rmqkit.cli.status import show_status, watch_status
+from rmqkit.cli.status import watch_status
+from rmqkit.cli.status_table import show_status
 from rmqkit.cluster.backends import docker_command, process
 from rmqkit.cluster.backends.backend import RunningCluster
 from rmqkit.cluster.build import BUILD_INFO_PATH

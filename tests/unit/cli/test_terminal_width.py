@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from rmqkit.cli import output, status
+from rmqkit.cli import output, status, status_table
 from rmqkit.cluster.backends.backend import RunningCluster
 
 RunRmqkit = Callable[..., tuple[int, str, str]]
@@ -21,7 +21,7 @@ WIDTH = 40
 
 @pytest.fixture
 def terminal(monkeypatch: pytest.MonkeyPatch) -> None:
-    for module in (output, status):
+    for module in (output, status_table):
         monkeypatch.setattr(module, "terminal_width", lambda: WIDTH)
 
 

@@ -1,4 +1,4 @@
-"""Schedules of faults: generated from a seed, read from JSON, or given as the name of a scenario."""
+"""Schedules of faults: generated from a seed, read from JSON, or given by the name of one step."""
 
 from __future__ import annotations
 
@@ -30,9 +30,9 @@ from rmqkit.faults import (
 from rmqkit.faults.schedule import (
     STEP_KEYS,
     changed_fields,
+    named_step,
     parse_kinds,
-    parse_scenarios,
-    scenario_step,
+    parse_step_names,
     split_supported,
 )
 from rmqkit.spec.spec import ClusterSpec
@@ -251,7 +251,7 @@ def test_an_empty_schedule_is_refused(options: dict[str, Any]) -> None:
     ],
 )
 def test_a_scenario_name_is_a_fault_with_a_role(name: str, step: Step) -> None:
-    assert scenario_step(name) == step
+    assert named_step(name) == step
 
 
 def test_common_names_of_faults_are_accepted() -> None:
@@ -267,15 +267,15 @@ def test_common_names_of_faults_are_accepted() -> None:
 @pytest.mark.parametrize(
     ("text", "expected"),
     [
-        ("explode", "no scenario 'explode'"),
-        ("boss-kill", "no scenario 'boss-kill'"),
-        ("leader-", "no scenario 'leader-'"),
-        ("kill,leader-explode", "no scenario 'leader-explode'"),
+        ("explode", "no fault 'explode'"),
+        ("boss-kill", "no fault 'boss-kill'"),
+        ("leader-", "no fault 'leader-'"),
+        ("kill,leader-explode", "no fault 'leader-explode'"),
         ("leader-nameserver-kill", "nameserver-kill does not target peers"),
-        (" , ", "no scenario is named"),
+        (" , ", "no fault is named"),
     ],
 )
 def test_unknown_scenarios_are_refused(text: str, expected: str) -> None:
     with pytest.raises(UsageError, match=expected) as refused:
-        parse_scenarios(text)
+        parse_step_names(text)
     assert refused.value.hint

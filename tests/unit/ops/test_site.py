@@ -16,7 +16,7 @@ from scripted_group import NAMESRV, PEER_SET, ScriptedGroup
 
 from rmqkit.cli import main
 from rmqkit.cli.output import EXIT_MACHINE, EXIT_OK, EXIT_USAGE
-from rmqkit.cli.status import show_overview
+from rmqkit.cli.status_table import show_overview
 from rmqkit.cluster.backends.docker_command import docker_environment
 from rmqkit.cluster.status import fetch_status
 from rmqkit.errors import EngineError, ImageError, MachineError, SpecError, UsageError

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from rmqkit.report.matrix import IMPOSSIBLE, Cell, Matrix, Run, RunMetrics
+from rmqkit.runs.matrix import IMPOSSIBLE, Cell, Matrix, Run
+from rmqkit.runs.metrics import RunMetrics
+from rmqkit.runs.plan import RunPlan
 
 KILL_OLD, KILL_NEW = Cell("leader-kill", "4.5.1", "docker"), Cell("leader-kill", "4.9.8", "docker")
 CUT_OLD, CUT_NEW = Cell("partition", "4.5.1", "process"), Cell("partition", "4.9.8", "docker")
-OPTIONS = {"hold_s": 20.0, "rate": 200.0, "threads": 4, "max_outage_s": 0.0, "speed_threads": 10, "timing": "stock"}
 
 
 def run(cell: Cell, number: int, outage_s: float, *, status: str = "PASSED", code: int = 0, lost: int = 0) -> Run:
@@ -22,7 +23,7 @@ def run(cell: Cell, number: int, outage_s: float, *, status: str = "PASSED", cod
         number=number,
         status=status,
         exit_code=code,
-        why=f"{lost} acknowledged messages are missing" if lost else "",
+        reason=f"{lost} acknowledged messages are missing" if lost else "",
         build=f"{cell.version}: RocketMQ {cell.version}",
         metrics=RunMetrics(
             outage_s=outage_s, phases=phases, precision_s=0.021, recovery_s=2.0 * number, acknowledged=5000, lost=lost
@@ -38,15 +39,15 @@ def sample_matrix() -> Matrix:
         run(KILL_OLD, 1, 6.0),
         run(KILL_OLD, 2, 9.0, status="FAILED", code=1, lost=3),
         run(KILL_OLD, 3, 7.0),
-        Run(cell=KILL_NEW, number=1, status="ERROR", exit_code=5, why="no leader within 90 s"),
-        Run(cell=CUT_OLD, number=1, status=IMPOSSIBLE, exit_code=0, why="isolate needs a network of its own"),
+        Run(cell=KILL_NEW, number=1, status="ERROR", exit_code=5, reason="no leader within 90 s"),
+        Run(cell=CUT_OLD, number=1, status=IMPOSSIBLE, exit_code=0, reason="isolate needs a network of its own"),
     )
     return Matrix(
         cells=(KILL_OLD, KILL_NEW, CUT_OLD, CUT_NEW),
         repeat=3,
-        options=OPTIONS,
+        plan=RunPlan(timing="stock"),
+        hold_s=20.0,
         runs=runs,
-        commands=("rmqkit matrix --repeat 3",),
         environment={"processors": "2"},
         written_at="2026-12-17 07:00 UTC",
     )

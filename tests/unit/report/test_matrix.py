@@ -8,23 +8,16 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from matrix_runs import CUT_NEW, CUT_OLD, KILL_NEW, KILL_OLD, OPTIONS, run, sample_matrix
+from matrix_runs import CUT_NEW, CUT_OLD, KILL_NEW, KILL_OLD, run, sample_matrix
 from report_runs import empty_history, fault, send
 
 from rmqkit.checks import Thresholds, judge
 from rmqkit.errors import UsageError
 from rmqkit.history import Outcome, load_history
-from rmqkit.report import matrix as matrix_folder
-from rmqkit.report.matrix import (
-    IMPOSSIBLE,
-    Matrix,
-    compute_metrics,
-    format_durations,
-    impact_table,
-    page,
-    remarks,
-    throughput_table,
-)
+from rmqkit.report.matrix import draw, format_durations, impact_table, page, remarks, throughput_table
+from rmqkit.runs import matrix as matrix_folder
+from rmqkit.runs.matrix import IMPOSSIBLE, Matrix
+from rmqkit.runs.metrics import compute_metrics
 
 HISTORIES = Path(__file__).parents[2] / "histories"
 
@@ -73,7 +66,7 @@ def test_several_runs_are_summarised_by_median_and_range() -> None:
     assert format_durations([None, 3.0, 1.0, 2.0]) == "2.00 s (1.00–3.00)"
     assert format_durations([None]) == "–"
     assert row(sample_matrix(), 0) == {
-        "scenario": "leader-kill",
+        "fault": "leader-kill",
         "version": "4.5.1",
         "backend": "docker",
         "verdict": "2 PASSED, 1 FAILED",
@@ -158,12 +151,12 @@ def test_only_runs_with_errors_are_repeated() -> None:
 def test_the_folder_contains_matrix_page_and_plots(tmp_path: Path) -> None:
     matrix = sample_matrix()
     matrix_folder.save(matrix, tmp_path)
-    text = matrix_folder.draw(matrix, tmp_path).read_text(encoding="utf-8")
-    assert matrix_folder.open_matrix(tmp_path, cells=matrix.cells, repeat=3, options=OPTIONS) == matrix
+    text = draw(matrix, tmp_path).read_text(encoding="utf-8")
+    assert matrix_folder.open_matrix(tmp_path, replace(matrix, runs=())) == matrix
     drawn = sorted(path.name for path in (tmp_path / "plots").iterdir())
     assert drawn == sorted(f"{name}.{kind}" for name in ("outage", "phases", "speed") for kind in ("png", "svg"))
     assert [text.count(f"(plots/{name}.png)") for name in ("outage", "phases", "speed")] == [1, 1, 1]
-    assert "rmqkit matrix --repeat 3" in text
+    assert "--faults leader-kill,partition --backend docker,process --repeat 3\n" in text
     for shown in ("not run", "not possible", "failed before a verdict"):
         assert shown in (tmp_path / "plots" / "outage.svg").read_text(encoding="utf-8")
     assert {path.name for path in tmp_path.iterdir()} == {"matrix.json", "README.md", "plots"}
@@ -171,7 +164,7 @@ def test_the_folder_contains_matrix_page_and_plots(tmp_path: Path) -> None:
 
 def test_a_matrix_can_be_extended(tmp_path: Path) -> None:
     matrix_folder.save(replace(sample_matrix(), cells=(KILL_OLD, KILL_NEW)), tmp_path)
-    found = matrix_folder.open_matrix(tmp_path, cells=(CUT_NEW, KILL_OLD), repeat=5, options=OPTIONS)
+    found = matrix_folder.open_matrix(tmp_path, replace(sample_matrix(), cells=(CUT_NEW, KILL_OLD), repeat=5, runs=()))
     assert found.cells == (KILL_OLD, KILL_NEW, CUT_NEW)
     assert (found.repeat, found.runs) == (5, sample_matrix().runs)
 
@@ -179,7 +172,7 @@ def test_a_matrix_can_be_extended(tmp_path: Path) -> None:
 def test_runs_of_other_options_are_not_compared(tmp_path: Path) -> None:
     matrix_folder.save(sample_matrix(), tmp_path)
     with pytest.raises(UsageError, match=r"hold_s 20\.0, not 5\.0"):
-        matrix_folder.open_matrix(tmp_path, cells=(KILL_OLD,), repeat=1, options={**OPTIONS, "hold_s": 5.0})
+        matrix_folder.open_matrix(tmp_path, replace(sample_matrix(), hold_s=5.0))
 
 
 @pytest.mark.parametrize(
@@ -195,13 +188,13 @@ def test_runs_of_other_options_are_not_compared(tmp_path: Path) -> None:
 def test_an_invalid_matrix_file_is_refused(tmp_path: Path, text: str, expected: str) -> None:
     (tmp_path / "matrix.json").write_text(text, encoding="utf-8")
     with pytest.raises(UsageError, match=expected):
-        matrix_folder.open_matrix(tmp_path, cells=(KILL_OLD,), repeat=1, options=OPTIONS)
+        matrix_folder.open_matrix(tmp_path, sample_matrix())
 
 
 def test_a_folder_with_other_files_is_refused(tmp_path: Path) -> None:
     (tmp_path / "thesis.txt").write_text("mine", encoding="utf-8")
     with pytest.raises(UsageError, match="not empty"):
-        matrix_folder.open_matrix(tmp_path, cells=(KILL_OLD,), repeat=1, options=OPTIONS)
+        matrix_folder.open_matrix(tmp_path, sample_matrix())
 
 
 def test_artifacts_are_never_overwritten_and_ignored_by_git(tmp_path: Path) -> None:

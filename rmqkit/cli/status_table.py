@@ -1,0 +1,117 @@
+"""Print the status of a cluster or a deployment as a table."""
+
+from __future__ import annotations
+
+import time
+from typing import TYPE_CHECKING
+
+from rmqkit.cli.output import columns, show, table, terminal_width
+from rmqkit.client.broker import RuntimeInfo
+from rmqkit.cluster.status import ClusterStatus, PeerStatus, refill_hint
+from rmqkit.replication import mode_of
+
+if TYPE_CHECKING:
+    from rmqkit.ops.site import Overview
+
+COLUMNS = ("Broker", "Peer", "BID", "Addr", "Version", "Role", "Leader", "Term", "Behind")
+WIDE_COLUMNS = ("Cluster", "InTPS(LOAD)", "OutTPS(LOAD)", "PCWait(ms)", "Hour", "SPACE", "Committed")
+"""Further columns with ``--wide``."""
+OPTIONAL_COLUMNS = ("Version", "Addr", "Behind")
+"""Columns that are left out on a narrow terminal, the least important first."""
+
+
+def show_status(status: ClusterStatus, *, wide: bool = False) -> None:
+    """Print the table and the views below it. ``wide`` adds columns, and keeps all of them on a narrow terminal."""
+    rows = table_rows(status, width=1000 if wide else terminal_width() or 1000, wide=wide)
+    show([*table(rows), "", *view_lines(status)])
+
+
+def show_overview(overview: Overview, *, wide: bool = False) -> None:
+    """Print a row for each process on each host of a deployment, and then the status of its cluster."""
+    rows = [("Host", "Process", "State", "Since", "Image", "A deploy would")]
+    for process in overview.rows:
+        container = process.container
+        since = container.started_at[:19].replace("T", " ") if container else "-"
+        image = container.image_id.removeprefix("sha256:")[:12] if container else "-"
+        change = "-" if process.change is None else f"{process.change.action} it"
+        rows.append((process.host, process.service, process.state, since, image, change))
+    show([*table(rows), ""])
+    show_status(overview.status, wide=wide)
+
+
+def table_rows(status: ClusterStatus, *, width: int, wide: bool) -> list[list[str]]:
+    """Return the heading and a row for each peer, with as many columns as fit into ``width``."""
+    peers = [
+        {"Cluster": status.cluster_of(group.name) or "-", **_cells(view, group.end)}
+        for group in status.groups
+        for view in group.peers
+    ]
+    names = [*COLUMNS, *(WIDE_COLUMNS if wide else ())]
+    for dispensable in (*(WIDE_COLUMNS if wide else ()), *OPTIONAL_COLUMNS, None):
+        rows = [names, *([cells.get(name, "-") for name in names] for cells in peers)]
+        if dispensable is None or max(map(len, columns(rows))) <= width:
+            break
+        names.remove(dispensable)
+    return rows
+
+
+def _rate_and_load(info: RuntimeInfo, rate: str, requests: str) -> str:
+    """Format the messages per second over the last 10 s, and how many requests wait and for how long."""
+    size, wait_ms = (info.number(f"{requests}ThreadPoolQueue{name}") for name in ("Size", "HeadWaitTimeMills"))
+    return f"{info.number(rate):.2f}({size:.0f},{wait_ms:.0f}ms)"
+
+
+def _cells(view: PeerStatus, end: int) -> dict[str, str]:
+    """Return one peer's cells by column, as ``mqadmin clusterList`` computes them (ClusterListSubCommand).
+
+    ``end`` is the end of the group's log. Columns that the peer did not report are missing.
+    """
+    peer, info = view.peer, view.runtime
+    cells = {
+        "Broker": peer.group,
+        "Peer": peer.id,
+        "BID": "-" if view.broker_id is None else str(view.broker_id),
+        "Addr": peer.address or "?",
+        "Role": view.role or "-",
+        "Leader": view.reported_leader or ("no answer" if view.leadership_error else "none"),
+        "Term": "-" if view.term is None else str(view.term),
+    }
+    if info is None:
+        return cells
+    oldest = info.earliest_message_ms
+    delivered = "getTransferredTps" if "getTransferredTps" in info.table else "getTransferedTps"  # before 5.0
+    return cells | {
+        "Version": info.version,
+        "Behind": str(end - (view.usable_position or 0)),
+        "InTPS(LOAD)": _rate_and_load(info, "putTps", "send"),
+        "OutTPS(LOAD)": _rate_and_load(info, delivered, "pull"),
+        "PCWait(ms)": f"{info.number('pageCacheLockTimeMills'):.0f}",  # how long the current append has held the lock
+        "Hour": "-" if oldest is None else f"{(time.time() - oldest / 1000) / 3600:.2f}",
+        "SPACE": "-" if info.disk_ratio is None else f"{info.disk_ratio:.4f}",
+        "Committed": str(view.position),
+    }
+
+
+def view_lines(status: ClusterStatus) -> list[str]:
+    """Describe the view of each NameServer, and summarize each group."""
+    lines = []
+    for nameserver in status.nameservers:
+        if nameserver.error:
+            lines.append(f"NameServer {nameserver.address}: {nameserver.error}")
+            continue
+        for name, ids in nameserver.table.items():
+            brokers = ", ".join(f"{number}={address}" for number, address in sorted(ids.items()))
+            lines.append(f"NameServer {nameserver.address}: {name} {brokers}")
+        if not nameserver.table:
+            lines.append(f"NameServer {nameserver.address}: nothing is registered")
+    lines += status.stray_controllers.values()
+    if status.timing:
+        lines.append(f"timing: {mode_of(status.mode).describe_timing(status.timing)}")
+    addresses = [nameserver.address for nameserver in status.nameservers]
+    for group in status.groups:
+        if group.in_sync:
+            lines.append(f"{group.name}: in the SyncStateSet: {', '.join(group.in_sync)}")
+        lines.append(group.summary)
+        if group.behind:
+            lines.append(f"{group.name}: {refill_hint(group, group.behind, addresses)}")
+    return lines

@@ -1,0 +1,66 @@
+"""Fields of a dataclass as options of the command line. ``cli/options.py`` reads them, and this module writes them."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Iterable
+from dataclasses import dataclass
+from typing import Any, get_args, get_type_hints
+
+from rmqkit.errors import UsageError
+
+
+@dataclass(frozen=True, slots=True)
+class Option:
+    """Makes a field an option: ``rate: Annotated[float, Option("messages per second")] = 200.0`` is ``--rate``.
+
+    The field is a ``str``, ``int``, ``float`` or ``bool``, which may be optional, or a ``tuple[str, ...]`` for a
+    repeatable option. A name that ends in ``_s`` takes a duration such as ``2m``. An option for a ``new_cluster``
+    cannot be used with a running one.
+    """
+
+    help: str
+    short: str = ""
+    metavar: str | None = None
+    new_cluster: bool = False
+
+
+def declared_options(kind: type) -> dict[str, tuple[Any, Option]]:
+    """Return the type and the :class:`Option` of each field of a dataclass that has one, by name."""
+    hints = {name: get_args(hint) for name, hint in get_type_hints(kind, include_extras=True).items()}
+    return {name: (hint[0], hint[1]) for name, hint in hints.items() if hint and isinstance(hint[-1], Option)}
+
+
+def option_name(field: str) -> str:
+    """Return the option for a field, such as ``--max-outage`` for ``max_outage_s``."""
+    return f"--{field.removesuffix('_s').replace('_', '-')}"
+
+
+def command_line(*words: object, **options: object) -> str:
+    """Return an rmqkit command for a shell. None is left out, a boolean is a flag, and a tuple is repeated."""
+    line = ["rmqkit", *map(str, words)]
+    for name, values in options.items():
+        for value in values if isinstance(values, tuple) else [values]:
+            if isinstance(value, bool):
+                line.append(option_name(name if value else f"no_{name}"))
+            elif value is not None:
+                line += [option_name(name), f"{value:.15g}" if isinstance(value, float) else str(value)]
+    return shlex.join(line)
+
+
+def check_duration(option: str, seconds: float) -> float:
+    """Return ``seconds``. Raises UsageError unless it is positive and not absurdly long."""
+    if not 0 < seconds < 1e6:
+        raise UsageError(f"{option} {seconds:g} is not between 0 and 1000000 seconds", hint="for example 15s or 2m")
+    return seconds
+
+
+def broker_keys(options: Iterable[str] | None) -> dict[str, str]:
+    """Parse ``--config`` options into keys of broker.conf. Raises UsageError for an option without ``=``."""
+    keys = {}
+    for option in options or ():
+        key, equals, value = option.partition("=")
+        if not equals:
+            raise UsageError(f"--config {option!r} has no value", hint="for example --config minInSyncReplicas=1")
+        keys[key] = value
+    return keys

@@ -1,0 +1,177 @@
+"""The description of a run. Each field is an option of the commands, and is saved, replayed and repeated with it."""
+
+from __future__ import annotations
+
+import math
+import os
+from collections.abc import Callable, Mapping
+from contextlib import AbstractContextManager
+from dataclasses import asdict, dataclass, fields, replace
+from typing import Annotated, Any, Final, Self, get_args, get_origin
+
+from rmqkit.checks import Thresholds
+from rmqkit.cluster.cluster import Cluster
+from rmqkit.errors import FaultError, UsageError
+from rmqkit.faults import Schedule
+from rmqkit.faults.schedule import parse_kinds, random_schedule, split_supported
+from rmqkit.replication import mode_of
+from rmqkit.runs.options import Option, broker_keys, check_duration, declared_options, option_name
+from rmqkit.settings import DEFAULT_VERSION, MODE_NAMES, Settings
+from rmqkit.timing import heartbeat_ms
+
+OnProgress = Callable[[str], None]
+LiveProgress = Callable[[str], AbstractContextManager[OnProgress]]
+"""Takes the name of one of many runs. During the block, the function that it yields is called with each step."""
+_DEFAULTS: Final = Settings()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RunPlan:
+    """The cluster and the traffic of a run, and the limits for its verdict. Raises UsageError for an invalid value.
+
+    The fields are the options of ``rmqkit drill``; durations are in seconds. If ``version``, ``backend``, ``mode``,
+    ``timing`` or ``timeout_s`` is None, its ``RMQKIT_*`` environment variable or its default applies.
+    """
+
+    version: Annotated[
+        str | None,
+        Option(f"RocketMQ version: 4.9.8, a git ref, or image:NAME (default {DEFAULT_VERSION})", new_cluster=True),
+    ] = None
+    backend: Annotated[str | None, Option("docker, process (plain Java), or auto (default): Docker if it runs")] = None
+    mode: Annotated[str | None, Option(f"replication mode: {MODE_NAMES}", new_cluster=True)] = None
+    config: Annotated[
+        tuple[str, ...], Option("set a key of broker.conf; repeatable", metavar="KEY=VALUE", new_cluster=True)
+    ] = ()
+    timing: Annotated[
+        str | None,
+        Option(
+            "failover speed: stock (default, 6 s or more), fast (about 1 s), or a heartbeat interval such as 500ms",
+            new_cluster=True,
+        ),
+    ] = None
+    group: Annotated[str | None, Option("broker group (brokerName), if there are several", short="-g")] = None
+    rate: Annotated[float, Option("messages per second")] = 200.0
+    threads: Annotated[int, Option("number of sending threads")] = 4
+    acked: Annotated[int, Option("number of acknowledged messages to wait for, before and after the faults")] = 100
+    consume: Annotated[bool, Option("check that a consumer receives every message")] = True
+    max_outage_s: Annotated[float | None, Option("fail if an outage lasts longer than this, such as 15s")] = None
+    timeout_s: Annotated[float | None, Option(f"longest wait for each step (default {_DEFAULTS.timeout_s:g} s)")] = None
+
+    def __post_init__(self) -> None:
+        for name, value in asdict(self).items():
+            if isinstance(value, list):
+                object.__setattr__(self, name, tuple(value))
+        if not 0 < self.rate < math.inf or self.threads < 1:
+            raise UsageError("--rate and --threads must be positive", hint="for example --rate 200 --threads 4")
+        if self.acked < 1:
+            raise UsageError("--acked must be positive", hint="for example --acked 200")
+        if self.max_outage_s is not None:
+            check_duration("--max-outage", self.max_outage_s)
+        if self.timing is not None:
+            heartbeat_ms(self.timing)
+        broker_keys(self.config)
+        mode_of(Settings.read(environ={}, options=self._settings()).mode)
+
+    @classmethod
+    def parse(cls, saved: object) -> Self:
+        """Read the fields of a plan from JSON values. Raises UsageError for an unknown name or an invalid value.
+
+        A missing field gets its default, so that a new option leaves saved runs readable.
+        """
+        if not isinstance(saved, Mapping):
+            raise UsageError("the options are not a JSON object")
+        options = declared_options(cls)
+        for name, value in saved.items():
+            if name not in options:
+                raise UsageError(f"there is no option {name!r}")
+            if not _has_type(value, options[name][0]):
+                raise UsageError(f"the option {name!r} cannot have the value {value!r}")
+        return cls(**saved)
+
+    def changed(self) -> dict[str, Any]:
+        """Return the fields that differ from their defaults."""
+        return {item.name: value for item in fields(self) if (value := getattr(self, item.name)) != item.default}
+
+    def settings(self, base: Settings | None = None) -> Settings:
+        """Return ``base``, by default the settings of the environment, with the values that this plan sets."""
+        return replace(base or Settings.read(environ=os.environ), **self._settings())
+
+    def complete(self, settings: Settings | None = None, *, new_cluster: bool = True) -> Self:
+        """Return a copy with the values that ``settings`` add, so that it describes the run in any environment.
+
+        Without ``new_cluster``, the options for one are not added. Raises UsageError if the timeout is too short.
+        """
+        settings = self.settings(settings)
+        if (needed_s := self.acked / self.rate) > settings.timeout_s / 2:
+            raise UsageError(
+                f"{self.acked} messages at --rate {self.rate:g} take {needed_s:.0f} s, but the timeout is "
+                f"{settings.timeout_s:g} s",
+                hint="send faster, or allow more time with --timeout",
+            )
+        added = {
+            name: getattr(settings, name)
+            for name, (_, option) in declared_options(type(self)).items()
+            if getattr(settings, name, None) != getattr(_DEFAULTS, name, None)
+            and (new_cluster or not option.new_cluster)
+        }
+        return replace(self, **added)
+
+    def reject_cluster_options(self, reason: str) -> None:
+        """Raise UsageError if the plan sets an option for a new cluster. ``reason`` says why it must not."""
+        for name, (_, option) in declared_options(type(self)).items():
+            if option.new_cluster and name in self.changed():
+                raise UsageError(f"{option_name(name)} is for a new cluster, but {reason}", hint="leave it out")
+
+    def thresholds(self, replicas: int) -> Thresholds:
+        """Return the thresholds of the verdict. Half of the planned messages are enough, as machines may be slow."""
+        return Thresholds(
+            min_acked_before=self.acked // 2,
+            min_acked_after=self.acked // 2,
+            min_replicas=replicas,
+            max_outage_s=self.max_outage_s or 0.0,
+            offsets_may_move_back=True,  # only a note: every release does this when the leader changes (rocketmq #7790)
+        )
+
+    def _settings(self) -> dict[str, Any]:
+        return {name: value for name, value in self.changed().items() if hasattr(_DEFAULTS, name)}
+
+
+def _has_type(value: object, hint: Any) -> bool:
+    kinds = get_args(hint) or (hint,)
+    if get_origin(hint) is tuple:
+        return isinstance(value, list) and all(_has_type(item, kinds[0]) for item in value)
+    return type(value) in kinds or (type(value) is int and float in kinds)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RandomFaults:
+    """The options of ``rmqkit chaos`` that choose its faults. Raises UsageError for an invalid value."""
+
+    seed: Annotated[int | None, Option("seed for the random faults (default: a new one)")] = None
+    duration_s: Annotated[float, Option("total time of the faults and the gaps between them (default 60s)")] = 60.0
+    faults: Annotated[str, Option("comma-separated faults, or all; see docs/faults.md")] = "kill,stop,restart,pause"
+
+    def __post_init__(self) -> None:
+        check_duration("--duration", self.duration_s)
+        parse_kinds(self.faults)
+
+    def draw(self, cluster: Cluster, plan: RunPlan, *, on_progress: OnProgress) -> tuple[Self, Schedule]:
+        """Return a copy without the faults that the cluster does not support, and its schedule. The seed must be set.
+
+        A seed's schedule depends on the faults, so only the copy gives the same schedule on every cluster. Raises
+        FaultError if no fault is left.
+        """
+        assert self.seed is not None
+        group, messages = cluster.peer_set.group_name(plan.group), plan.rate * self.duration_s
+        kinds, left_out = split_supported(cluster, parse_kinds(self.faults), self.seed, group=group, messages=messages)
+        for line in left_out:
+            on_progress(line)
+        if not kinds:
+            what = "this cluster supports none of the chosen faults"
+            raise FaultError(what, details=left_out, hint="choose other faults with --faults")
+        schedule = random_schedule(cluster, self.seed, duration_s=self.duration_s, kinds=kinds, group=group)
+        return replace(self, faults=",".join(kind.kind for kind in kinds)), schedule
+
+
+Faults = Schedule | RandomFaults | None
+"""The faults of a run. None stands for a drill, which kills the leader once."""

@@ -1,0 +1,109 @@
+"""Read a saved run, and repeat it on a new cluster."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import Any
+
+from rmqkit.artifacts.collect import SCHEDULE, SPEC
+from rmqkit.artifacts.run_folder import SUMMARY, load
+from rmqkit.cluster.build import ignore
+from rmqkit.cluster.cluster import Cluster
+from rmqkit.cluster.ports import on_free_ports
+from rmqkit.cluster.start import print_to_stderr, start_cluster
+from rmqkit.errors import SpecError, UsageError
+from rmqkit.faults import Schedule
+from rmqkit.faults.schedule import read_schedule
+from rmqkit.history import History
+from rmqkit.runs.execution import RunResult
+from rmqkit.runs.plan import OnProgress, RunPlan
+from rmqkit.runs.recorder import RunRecorder
+from rmqkit.settings import BUILD_NEVER, Settings
+from rmqkit.spec.spec import ClusterSpec
+
+
+def replay_run(
+    directory: Path,
+    *,
+    folder: Path | None = None,
+    say: OnProgress = print_to_stderr,
+    on_progress: OnProgress = ignore,
+    **changes: Any,
+) -> RunResult:
+    """Repeat the saved run in ``directory`` on a new cluster, with the same settings, traffic and faults.
+
+    ``changes`` replace fields of its ``RunPlan``, except those for a new cluster. The other arguments and the errors
+    are those of ``run_plan``. Also raises UsageError if the folder does not say how to repeat the run.
+    """
+    RunPlan(**changes).reject_cluster_options("a replay starts the saved one")
+    replay = read_replay_plan(directory, **changes)
+    recorder = replay.recorder(folder=folder, say=say, on_progress=on_progress)
+    return recorder.run(replay.cluster(say=say, on_progress=on_progress))
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ReplayPlan:
+    """Everything that is needed to repeat a saved run. ``build`` is what its version was built from."""
+
+    command: str
+    plan: RunPlan
+    schedule: Schedule
+    spec: ClusterSpec
+    build: str
+    settings: Settings
+
+    def recorder(self, **options: Any) -> RunRecorder:
+        """Return a recorder for the new run. ``options`` are passed to it."""
+        return RunRecorder(self.plan, self.schedule, command=self.command, **options)
+
+    @contextmanager
+    def cluster(self, *, say: OnProgress, on_progress: OnProgress) -> Iterator[Cluster]:
+        """Start the saved cluster on free ports. Warns if its version is now built from another commit."""
+        settings = replace(self.settings, build=BUILD_NEVER)  # a saved run must not choose code to download and run
+        with (
+            on_free_ports(self.spec) as spec,
+            start_cluster(spec, settings=settings, say=say, on_progress=on_progress) as cluster,
+        ):
+            if self.build and str(build := cluster.build_info()) != self.build:
+                say(f"rmqkit: the run was recorded with {self.build}; this cluster runs {build}")
+            yield cluster
+
+
+def read_replay_plan(directory: Path, settings: Settings | None = None, **changes: Any) -> ReplayPlan:
+    """Read the folder of a run. ``changes`` replace fields of its plan, unless they are None. Raises UsageError."""
+    saved = load(directory, history=History())  # its operations are not needed, and may be millions
+    command = str(saved.summary["command"])
+    if command not in ("drill", "chaos"):
+        raise UsageError(
+            f"{directory} is from `{command}`, which cannot be replayed",
+            hint="name the folder of a run of drill, chaos or matrix",
+        )
+    hint = f"the command that wrote it: {shlex.join(saved.command)}"
+    for name in (SPEC, SCHEDULE):
+        if not (directory / name).is_file():
+            raise UsageError(f"{directory} has no {name}: its cluster did not start", hint=hint)
+    try:
+        spec = ClusterSpec.from_json((directory / SPEC).read_text(encoding="utf-8"))
+    except SpecError as error:
+        raise UsageError(
+            f"{directory / SPEC} is not the specification of a cluster: {error.what}", hint=error.hint
+        ) from error
+    try:
+        plan = RunPlan.parse(saved.summary.get("options"))
+    except UsageError as error:
+        hint = "correct the file, or replay it with the version of rmqkit that wrote it"
+        raise UsageError(f"{directory / SUMMARY} cannot be replayed: {error.what}", hint=hint) from error
+    plan = replace(plan, **{name: value for name, value in changes.items() if value is not None})
+    settings = plan.settings(settings)
+    return ReplayPlan(
+        command=command,
+        plan=plan.complete(settings, new_cluster=False),
+        schedule=read_schedule(directory / SCHEDULE),
+        spec=spec,
+        build=saved.about_cluster("build"),
+        settings=settings,
+    )

@@ -1,0 +1,196 @@
+"""Repeat a failed run with fewer and shorter faults, to find out which of them it needs."""
+
+from __future__ import annotations
+
+import time
+from collections import Counter
+from collections.abc import Callable, Sequence
+from contextlib import nullcontext
+from dataclasses import dataclass, field, replace
+from functools import cache
+from pathlib import Path
+
+from rmqkit.artifacts.saved_runs import recheck_run
+from rmqkit.checks import Finding
+from rmqkit.cluster.build import ignore
+from rmqkit.cluster.start import print_to_stderr
+from rmqkit.errors import MachineError, RmqkitError, UsageError, plural
+from rmqkit.faults import Schedule, Step
+from rmqkit.runs.plan import LiveProgress, OnProgress
+from rmqkit.runs.replay import read_replay_plan
+
+Steps = tuple[Step, ...]
+
+
+class _LimitReachedError(Exception):
+    """No further run may start."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ShrinkResult:
+    """The smallest ``schedule`` so far. It broke the rule ``finding`` in ``failures`` of its ``runs``.
+
+    ``folder`` has a saved run of it. ``finished`` is False if a limit, an error or Ctrl-C ended the search.
+    """
+
+    finding: str
+    failures: int
+    runs: int
+    finished: bool
+    schedule: Schedule
+    original_steps: int
+    folder: Path | None
+
+
+def shrink_run(
+    directory: Path,
+    *,
+    repeat: int = 5,
+    max_runs: int = 100,
+    max_time_s: float = 7200.0,
+    backend: str | None = None,
+    say: OnProgress = print_to_stderr,
+    on_progress: OnProgress = ignore,
+    live: LiveProgress = lambda _name: nullcontext(ignore),
+    on_end: Callable[[ShrinkResult], object] = lambda _result: None,
+) -> ShrinkResult:
+    """Find the fewest and shortest faults of the saved run in ``directory`` that still break the same rule.
+
+    Each schedule is tried up to ``repeat`` times, each time on a new cluster. No run starts after ``max_runs`` runs or
+    ``max_time_s`` seconds. ``on_progress`` is called with the outcome of each run, and ``on_end`` with the result, even
+    after an error or Ctrl-C. Raises UsageError if the run passed or cannot be replayed, and MachineError.
+    """
+    if repeat < 1 or max_runs < 1:
+        raise UsageError("--repeat and --max-runs must be positive", hint="for example --repeat 5 --max-runs 100")
+    failure, replay = _failure(directory), read_replay_plan(directory, backend=backend)
+    all_steps, deadline = replay.schedule.steps, time.monotonic() + max_time_s
+    folders = {all_steps: directory}
+    say_once = cache(say)  # every cluster has the same warnings
+
+    def fails(candidate: Steps, *, again: bool = False) -> bool:
+        number = shrinker.runs.total() + 1
+        if number > max_runs or time.monotonic() >= deadline:
+            raise _LimitReachedError
+        name = f"run {number}, {len(candidate)} of {plural(len(all_steps), 'fault')}"
+        try:
+            with live(name) as on_step:
+                recorder = replace(replay, schedule=Schedule(candidate)).recorder(say=say, on_progress=on_step)
+                result = recorder.run(replay.cluster(say=say_once, on_progress=on_step))
+        except MachineError as error:
+            if again:
+                raise  # the next run would end in the same way
+            on_progress(f"{name}: {error.what}; trying it once more")
+            return fails(candidate, again=True)
+        except RmqkitError as error:
+            on_progress(f"{name}: no verdict: {error.what}")
+            return False
+        status, findings = result.verdict.status, [*result.verdict.violations, *result.verdict.doubts]
+        if all(finding.kind != failure.kind for finding in findings):
+            on_progress(f"{name}: " + (f"another result, {status}: {findings[0].text}" if findings else status))
+            return False
+        on_progress(f"{name}: {failure.kind} again")
+        if result.folder is not None:
+            folders[candidate] = result.folder
+        return True
+
+    shrinker, finished = Shrinker(all_steps, fails, repeat=repeat), False
+    on_progress(f"looking for the faults that cause this: {failure.text}")
+    try:
+        shrinker.shrink()
+        finished = True
+    except _LimitReachedError:
+        on_progress("the limit of --max-runs or --max-time is reached")
+    finally:
+        smallest = shrinker.smallest
+        found = ShrinkResult(
+            finding=failure.kind,
+            failures=shrinker.failures[smallest],
+            runs=shrinker.runs[smallest],
+            finished=finished,
+            schedule=Schedule(smallest),
+            original_steps=len(all_steps),
+            folder=folders.get(smallest),
+        )
+        on_end(found)
+    return found
+
+
+def _failure(directory: Path) -> Finding:
+    """Return the reason for the verdict of a finished run. Raises UsageError if it passed or is incomplete."""
+    verdict = recheck_run(directory).verdict
+    if not (findings := [*verdict.violations, *verdict.doubts]):
+        raise UsageError(f"{directory} {verdict.status}: there is no failure", hint="name a run that did not pass")
+    if findings[0].kind == "incomplete":
+        raise UsageError(f"{directory}: {findings[0].text}", hint=f"repeat it: rmqkit replay {directory}")
+    return findings[0]
+
+
+# ---- the search ------------------------------------------------------------------------------------------------------
+
+
+@dataclass(slots=True)
+class Shrinker:
+    """Finds the fewest and shortest steps that still fail. ``smallest`` is the best result so far, at any time.
+
+    ``fails`` does one run, and returns whether it failed in the same way. One such run proves that the other steps are
+    not needed. The opposite takes ``repeat`` runs, because many failures do not occur every time.
+    """
+
+    smallest: Steps
+    fails: Callable[[Steps], bool]
+    repeat: int
+    runs: Counter[Steps] = field(default_factory=Counter, init=False)
+    failures: Counter[Steps] = field(default_factory=Counter, init=False)
+
+    def shrink(self) -> None:
+        """Remove steps, then shorten the rest, then count how often the result fails. Errors of ``fails`` propagate.
+
+        If the failure does not occur again, ``failures`` remains empty.
+        """
+        if self._remove_steps():
+            for name in ("gap_s", "hold_s"):
+                while self._reduce_to(self._shorter(name)):
+                    pass
+        while self.runs[self.smallest] < self.repeat:
+            self._run(self.smallest)
+
+    def _remove_steps(self) -> bool:
+        """Leave out half of the steps, then smaller parts, until every remaining step is needed.
+
+        This is the algorithm ddmin (Zeller and Hildebrandt, "Simplifying and isolating failure-inducing input", 2002).
+        Returns False if even the full schedule does not fail again.
+        """
+        size = (len(self.smallest) + 1) // 2
+        while size:
+            steps = self.smallest
+            parts = (steps[:index] + steps[index + size :] for index in range(0, len(steps), size))
+            if self._reduce_to([part for part in parts if part]):
+                size = min(size, (len(self.smallest) + 1) // 2)
+            elif self.failures[steps] or self._reduce_to([steps]):
+                size //= 2
+            else:
+                return False
+        return True
+
+    def _shorter(self, name: str) -> list[Steps]:
+        """Return two variants of the steps: without their gaps or holds, and with half of each."""
+        shorter = (
+            tuple(replace(step, **{name: getattr(step, name) * factor // 1}) for step in self.smallest)
+            for factor in (0, 0.5)
+        )
+        return [steps for steps in dict.fromkeys(shorter) if steps != self.smallest]
+
+    def _reduce_to(self, candidates: Sequence[Steps]) -> bool:
+        """Run the candidates in turn until one fails, which is then the smallest."""
+        for _ in range(self.repeat):
+            for candidate in candidates:
+                if self.runs[candidate] < self.repeat and self._run(candidate):
+                    self.smallest = candidate
+                    return True
+        return False
+
+    def _run(self, steps: Steps) -> bool:
+        failed = self.fails(steps)
+        self.runs[steps] += 1
+        self.failures[steps] += failed
+        return failed

@@ -1,0 +1,69 @@
+"""Start the cluster that a plan describes, and do a whole run on it."""
+
+from __future__ import annotations
+
+from contextlib import AbstractContextManager
+from pathlib import Path
+
+from rmqkit.cluster.build import ignore
+from rmqkit.cluster.cluster import Cluster
+from rmqkit.cluster.start import print_to_stderr, start_cluster
+from rmqkit.errors import UsageError
+from rmqkit.faults import Schedule
+from rmqkit.faults.schedule import parse_kinds
+from rmqkit.replication import mode_of
+from rmqkit.runs.execution import RunResult
+from rmqkit.runs.options import broker_keys
+from rmqkit.runs.plan import Faults, OnProgress, RunPlan
+from rmqkit.runs.recorder import RunRecorder
+from rmqkit.settings import Settings
+from rmqkit.timing import FAST, STOCK
+
+
+def run_plan(
+    plan: RunPlan = RunPlan(),
+    faults: Faults = None,
+    *,
+    folder: Path | None = None,
+    say: OnProgress = print_to_stderr,
+    on_progress: OnProgress = ignore,
+) -> RunResult:
+    """Start a cluster, inject faults under traffic, judge the run, and take the cluster down, as the commands do.
+
+    ``faults`` is a ``Schedule`` or ``RandomFaults``; by default the leader is killed once. The run is saved in the new
+    ``folder``. Without one, only a run that did not pass is saved, below ``rmqkit-runs``. ``on_progress`` is called
+    with each step, and ``say`` with warnings and the output of a build. Raises the errors of ``start_cluster`` and
+    ``run_schedule``.
+    """
+    settings = plan.settings()
+    recorder = RunRecorder(plan.complete(settings), faults, folder=folder, say=say, on_progress=on_progress)
+    return recorder.run(new_cluster(plan, faults, settings, say=say, on_progress=on_progress))
+
+
+def new_cluster(
+    plan: RunPlan, faults: Faults, settings: Settings, *, say: OnProgress, on_progress: OnProgress
+) -> AbstractContextManager[Cluster]:
+    """Return a context manager that starts the cluster of a plan, with the disks and clocks that the faults need.
+
+    Raises UsageError for a drill in a mode without elections.
+    """
+    settings = plan.settings(settings)
+    if faults is None and mode_of(settings.mode).no_election_reason:
+        raise UsageError(
+            f"a drill needs an election, and there is none in the mode {settings.mode}",
+            hint=f"break such a cluster with `rmqkit chaos --mode {settings.mode}`",
+        )
+    if isinstance(faults, Schedule):
+        kinds = [type(step.fault) for step in faults.steps]
+    else:
+        kinds = list(parse_kinds(faults.faults)) if faults else []
+    # A run sends no timed messages, and the timer wheel takes a fifth of the CPU time of a 5.x broker.
+    defaults = {"timerWheelEnable": "false"} if settings.timing == FAST else {}
+    return start_cluster(
+        settings=settings,
+        say=say,
+        on_progress=on_progress,
+        if_supported={name: value for kind in kinds for name, value in kind.spec_overrides.items()},
+        config={**defaults, **broker_keys(plan.config)},
+        timing=settings.timing or STOCK,
+    )

@@ -1,0 +1,211 @@
+"""What drill, chaos and matrix save is what replay and shrink read, and every option survives the round trip."""
+
+from __future__ import annotations
+
+import json
+import re
+import shlex
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from dataclasses import fields, replace
+from pathlib import Path
+from typing import Any
+
+import pytest
+from fake_runs import BUILD, FAILED, PASSED, FakeRuns
+
+import rmqkit
+from rmqkit.cli.output import EXIT_FAILED, EXIT_OK, EXIT_USAGE
+from rmqkit.cluster.cluster import Cluster
+from rmqkit.errors import UsageError
+from rmqkit.runs.options import declared_options, option_name
+from rmqkit.runs.plan import RandomFaults, RunPlan
+from rmqkit.settings import BUILD_NEVER, Settings
+from rmqkit.spec.spec import ClusterSpec
+
+RunRmqkit = Callable[..., tuple[int, str, str]]
+
+EXAMPLES = {
+    "version": "5.5.0",
+    "backend": "process",
+    "mode": "controller",
+    "config": ("flushDiskType=SYNC_FLUSH", "maxMessageSize=65536"),
+    "timing": "500ms",
+    "group": "RaftNode00",
+    "faults": "pause,kill",
+}
+"""A value for each option that takes text. Numbers and flags need none."""
+
+
+def unusual(kind: type) -> tuple[Any, list[str]]:
+    """Return an instance in which no field has its default, and the arguments that ask for it."""
+    values, argv = {}, []
+    for number, field in enumerate(fields(kind)):
+        name, (hint, _) = option_name(field.name), declared_options(kind)[field.name]
+        if hint is bool:
+            values[field.name] = not field.default
+            argv.append(name.replace("--", "--no-") if field.default else name)
+            continue
+        if "str" in str(hint):
+            value = EXAMPLES[field.name]
+        else:
+            value = (field.default or 20) + number + (1.25 if "float" in str(hint) else 1)
+        assert value != field.default
+        values[field.name] = value
+        argv += [word for item in (value if isinstance(value, tuple) else [value]) for word in (name, str(item))]
+    return kind(**values), argv
+
+
+PLAN, PLAN_ARGV = unusual(RunPlan)
+COMMANDS = {
+    "drill": PLAN_ARGV,
+    "chaos": [*unusual(RandomFaults)[1], *PLAN_ARGV],
+    "matrix": ["--faults", "leader-kill", *("--versions" if word == "--version" else word for word in PLAN_ARGV)],
+}
+
+
+def saved_run(folder: Path) -> Path:
+    return next(folder.rglob("summary.json")).parent
+
+
+def same_cluster(one: ClusterSpec, other: ClusterSpec) -> bool:
+    """Return whether two clusters differ only in their names and ports."""
+    return other == one.shifted(min(other.ports()) - min(one.ports())).replace(name=other.name)
+
+
+def repeat_command(folder: Path, err: str) -> list[str]:
+    """Return the arguments that a command printed for repeating it, or that a matrix wrote on its page."""
+    page = folder / "README.md"
+    lines = re.findall(r"(?:^|to repeat this run: )rmqkit (\w+ .*)", page.read_text() if page.exists() else err, re.M)
+    return shlex.split(lines[-1])
+
+
+@pytest.mark.parametrize("command", COMMANDS)
+def test_every_option_is_saved_replayed_and_repeated(
+    fake: FakeRuns, run_rmqkit: RunRmqkit, tmp_path: Path, command: str
+) -> None:
+    fake.verdict_of = lambda _run: FAILED
+    code, _, err = run_rmqkit(command, *COMMANDS[command], "--report", tmp_path / "first")
+    assert code == EXIT_FAILED, err
+    again = repeat_command(tmp_path / "first", err)
+    assert sorted(again) == sorted([command, *COMMANDS[command]])
+    assert run_rmqkit(*again, "--report", tmp_path / "repeated")[0] == EXIT_FAILED
+    assert run_rmqkit("replay", saved_run(tmp_path / "first"), "--report", tmp_path / "replayed")[0] == EXIT_FAILED
+    assert run_rmqkit("replay", tmp_path / "replayed")[0] == EXIT_FAILED
+    first, *others = fake.done
+    assert (first.plan, first.spec.version, first.spec.mode) == (PLAN, PLAN.version, PLAN.mode)
+    assert len(others) == 3
+    for run in others:
+        assert (run.plan, run.schedule) == (PLAN, first.schedule)
+        assert same_cluster(first.spec, run.spec)
+    assert {(settings.backend, settings.timeout_s) for settings in fake.settings} == {(PLAN.backend, PLAN.timeout_s)}
+
+
+@pytest.mark.parametrize(
+    "argv",
+    [
+        ["drill"],
+        ["chaos", "--seed", "1", "--duration", "30"],
+        ["matrix", "--versions", "4.9.8", "--faults", "pause", "--backend", "docker"],
+    ],
+    ids=lambda argv: argv[0],
+)
+def test_every_saved_run_can_be_shrunk(fake: FakeRuns, run_rmqkit: RunRmqkit, tmp_path: Path, argv: list[str]) -> None:
+    fake.verdict_of, fake.full_history = lambda _run: FAILED, True
+    assert run_rmqkit(*argv, "--rate", "150", "--report", tmp_path)[0] == EXIT_FAILED
+    fake.full_history = False
+    code, out, err = run_rmqkit("shrink", saved_run(tmp_path), "--repeat", "1", "--json")
+    assert code == EXIT_OK, err
+    found = json.loads(out)
+    assert [(step["gap_s"], step["hold_s"]) for step in found["schedule"]["steps"]] == [(0, 0)]
+    assert run_rmqkit("replay", found["folder"])[0] == EXIT_FAILED
+    assert fake.done[-1].schedule.as_dict() == found["schedule"]
+    assert {run.plan for run in fake.done} == {fake.done[0].plan}
+
+
+def test_python_runs_replays_shrinks_and_compares(fake: FakeRuns, tmp_path: Path) -> None:
+    fake.verdict_of, fake.full_history = lambda _run: FAILED, True
+    plan = rmqkit.RunPlan(backend="docker", rate=150)
+    folder = rmqkit.run_plan(plan, rmqkit.RandomFaults(seed=1, duration_s=30)).folder
+    fake.full_history = False
+    assert len(rmqkit.shrink_run(folder, repeat=1).schedule.steps) == 1
+    fake.verdict_of = lambda _run: PASSED
+    assert rmqkit.replay_run(folder, threads=1).folder is None
+    assert fake.done[-1].plan == replace(plan, threads=1)
+    with pytest.raises(UsageError, match="--version is for a new cluster"):
+        rmqkit.replay_run(folder, version="5.5.0")
+    matrix, code = rmqkit.run_matrix(tmp_path, plan, faults=["kill"], versions=["4.5.1", "4.9.8"])
+    assert (code, [run.status for run in matrix.runs]) == (EXIT_OK, [PASSED] * 2)
+
+
+def test_options_from_the_environment_are_saved_and_repeated(
+    fake: FakeRuns, run_rmqkit: RunRmqkit, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with monkeypatch.context() as environment:
+        environment.setenv("RMQKIT_VERSION", "4.9.7")
+        environment.setenv("RMQKIT_TIMEOUT", "77")
+        err = run_rmqkit("chaos", "--report", tmp_path)[2]
+    assert repeat_command(tmp_path, err)[-4:] == ["--version", "4.9.7", "--timeout", "77"]
+    monkeypatch.setenv("RMQKIT_MODE", "single")
+    run_rmqkit("replay", tmp_path)
+    assert [run.plan for run in fake.done] == [RunPlan(version="4.9.7", timeout_s=77)] * 2
+
+
+def test_a_run_on_a_running_cluster_is_replayed_on_a_new_one(
+    fake: FakeRuns, run_rmqkit: RunRmqkit, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    @contextmanager
+    def attach(_name: str, _settings: Settings) -> Iterator[Cluster]:
+        with fake.start_cluster(settings=Settings(version="4.9.7"), say=None, on_progress=None, peers=5) as cluster:
+            yield cluster
+
+    monkeypatch.setattr("rmqkit.cli.runs.attach_own_cluster", attach)
+    err = run_rmqkit("chaos", "--cluster", "mine", "--report", tmp_path)[2]
+    assert repeat_command(tmp_path, err)[-2:] == ["--cluster", "mine"]
+    assert run_rmqkit("replay", tmp_path)[0] == EXIT_OK
+    assert same_cluster(*fake.started)
+
+
+def test_a_replay_takes_other_limits_builds_nothing_and_warns_of_another_build(
+    fake: FakeRuns, run_rmqkit: RunRmqkit, tmp_path: Path
+) -> None:
+    folder = tmp_path / "a run"
+    run_rmqkit("chaos", "--max-outage", "20", "--report", folder)
+    assert "was recorded with" not in run_rmqkit("replay", folder)[2]
+    fake.engine.built_from = replace(BUILD, dledger_version="0.4")
+    given = ["--max-outage", "9", "--timeout", "44", "--backend", "process"]
+    err = run_rmqkit("replay", folder, *given)[2]
+    assert repeat_command(folder, err) == ["replay", str(folder), *given]
+    assert fake.done[-1].plan == RunPlan(max_outage_s=9, timeout_s=44, backend="process")
+    assert fake.settings[-1].build == BUILD_NEVER
+    assert f"the run was recorded with {BUILD}; this cluster runs {fake.engine.built_from}" in err
+
+
+@pytest.mark.parametrize(
+    ("file", "content", "expected"),
+    [
+        ("schedule.json", "{", "schedule.json is not JSON"),
+        ("spec.json", None, "has no spec.json"),
+        ("spec.json", "{}", "spec.json is not the specification of a cluster"),
+        ("summary.json", {"command": "produce"}, "is from `produce`, which cannot be replayed"),
+        ("summary.json", {"options": None}, "summary.json cannot be replayed: the options are not a JSON object"),
+        ("summary.json", {"options": {"speed": 3}}, "there is no option 'speed'"),
+        ("summary.json", {"options": {"rate": "fast"}}, "the option 'rate' cannot have the value 'fast'"),
+        ("summary.json", {"options": {"threads": True}}, "the option 'threads' cannot have the value True"),
+        ("summary.json", {"options": {"config": [1]}}, "the option 'config' cannot have the value [1]"),
+        ("summary.json", {"options": {"threads": 0}}, "--rate and --threads must be positive"),
+        ("summary.json", {"options": {"backend": "cloud"}}, "there is no backend 'cloud'"),
+    ],
+)
+def test_a_damaged_run_is_not_replayed(
+    fake: FakeRuns, run_rmqkit: RunRmqkit, tmp_path: Path, file: str, content: Any, expected: str
+) -> None:
+    rmqkit.run_plan(folder=tmp_path)
+    path = tmp_path / file
+    if content is None:
+        path.unlink()
+    else:
+        path.write_text(content if isinstance(content, str) else json.dumps(json.loads(path.read_text()) | content))
+    code, _, err = run_rmqkit("replay", tmp_path)
+    assert (code, len(fake.started)) == (EXIT_USAGE, 1)
+    assert expected in err

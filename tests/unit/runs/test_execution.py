@@ -1,0 +1,273 @@
+"""The steps of a run, with real clients on a scripted group. tests/cluster has real drills."""
+
+from __future__ import annotations
+
+import json
+import time
+from collections.abc import Callable, Iterator
+from dataclasses import replace
+from pathlib import Path
+from typing import cast
+
+import pytest
+from fake_engine import fake_cluster
+from loopback_group import LoopbackGroup
+from memory_broker import stored
+from scripted_group import GROUP, N2, ControlledGroup, ScriptedGroup
+from stored_bytes import encode_stored
+
+from rmqkit.checks import judge, longest_gap_s
+from rmqkit.cluster.cluster import Cluster
+from rmqkit.errors import FaultError, NotReadyError
+from rmqkit.faults import Kill, Schedule, Step
+from rmqkit.history import History, Outcome, SendRecord, load_history
+from rmqkit.load.runner import Load
+from rmqkit.load.statistics import SecondStats, Summary
+from rmqkit.protocol.codes import RequestCode
+from rmqkit.protocol.frames import Command
+from rmqkit.protocol.messages import StoredMessage
+from rmqkit.runs.execution import (
+    QUEUES,
+    RunResult,
+    drill_schedule,
+    kill_leader_during,
+    measure_throughput,
+    run_schedule,
+)
+from rmqkit.runs.plan import RunPlan
+
+SECOND = 1_000_000_000
+MASTER = b"brokerRole=SYNC_MASTER\nbrokerId=0"
+
+
+def history(*ends: tuple[float, Outcome]) -> History:
+    made = History()
+    for number, (end_s, outcome) in enumerate(ends):
+        made.add_send(SendRecord(f"m{number}", "T", 0, int(end_s * SECOND), outcome, 0, number, "", ""))
+    return made
+
+
+def test_the_outage_is_the_longest_time_between_two_acknowledgements() -> None:
+    """Threads finish their sends in any order, and a refused send does not end an outage."""
+    ok, no = Outcome.ACKNOWLEDGED, Outcome.REFUSED
+    assert longest_gap_s(history((7.0, ok), (1.0, ok), (3.0, no), (1.5, ok), (9.0, no))) == 5.5
+
+
+def test_an_offset_that_moves_back_in_a_failover_is_reported_but_does_not_fail_the_run() -> None:
+    recorded = Path(__file__).parents[2] / "histories" / "failed-offset-moved-back-after-the-fault.jsonl"
+    verdict = judge(load_history(recorded), RunPlan(acked=10).thresholds(3))
+    assert str(verdict.status) == "PASSED"
+    assert "offset-moved-back" in {note.kind for note in verdict.notes}
+
+
+class Brokers(LoopbackGroup):
+    """The topics and the log of a scripted group. Clients reach them over loopback, the cluster through its pool.
+
+    The readers in ``blind``, which are peers or "consumer", do not get the first message of a queue.
+    """
+
+    def __init__(self, group: ScriptedGroup) -> None:
+        super().__init__(queues=QUEUES)
+        self.group = group
+        self.topics: set[str] = set()
+        self.deleted_groups: set[str] = set()
+        self.blind: set[str] = set()
+        self.log: list[list[StoredMessage]] = [[] for _ in range(QUEUES)]
+        self.override = {
+            RequestCode.GET_ROUTEINTO_BY_TOPIC: self._route,
+            RequestCode.SEND_MESSAGE_V2: self._store,
+            RequestCode.PULL_MESSAGE: self._reader("consumer"),
+            RequestCode.GET_BROKER_CONFIG: lambda command: Command.answer(command, body=MASTER),
+            RequestCode.GET_ALL_CONSUMER_OFFSET: self._offsets,
+            RequestCode.GET_CONSUME_STATS: self._stats,
+        }
+        group.serve_table(self.address)
+        group.pool.on(self.address, RequestCode.GET_ROUTEINTO_BY_TOPIC, self._route)
+        for peer in group.peer_set.peers:
+            for code, handler in {
+                RequestCode.UPDATE_AND_CREATE_TOPIC: self._change(self.topics.add, "topic"),
+                RequestCode.DELETE_TOPIC_IN_BROKER: self._change(self.topics.discard, "topic"),
+                RequestCode.DELETE_SUBSCRIPTIONGROUP: self._change(self.deleted_groups.add, "groupName"),
+                RequestCode.GET_ALL_TOPIC_CONFIG: self._topic_configs,
+                RequestCode.GET_TOPIC_STATS_INFO: self._stats,
+                RequestCode.GET_MIN_OFFSET: lambda command: Command.answer(command, ext={"offset": 0}),
+                RequestCode.GET_MAX_OFFSET: lambda command: self._answer(command, None),
+                RequestCode.PULL_MESSAGE: self._reader(peer.id),
+            }.items():
+                group.pool.on(peer.address, code, handler)
+        self.cluster = fake_cluster(group)
+        self.cluster.nameservers, self.cluster.timeout_s = (self.address,), 60.0
+
+    def _change(self, change: Callable[[str], None], key: str) -> Callable[[Command], Command]:
+        return lambda command: change(command.ext[key]) or Command.answer(command)
+
+    def _route(self, command: Command) -> Command:
+        if command.ext["topic"] not in self.topics:
+            return Command.answer(command, code=17)
+        queues = [{"brokerName": GROUP, "readQueueNums": QUEUES, "writeQueueNums": QUEUES, "perm": 6}]
+        brokers = [{"brokerName": GROUP, "cluster": "C", "brokerAddrs": {"0": self.address}}]
+        return Command.answer(command, body=json.dumps({"queueDatas": queues, "brokerDatas": brokers}).encode())
+
+    def _topic_configs(self, command: Command) -> Command:
+        config = {"readQueueNums": QUEUES, "writeQueueNums": QUEUES, "perm": 6}
+        table = {name: {"topicName": name, **config} for name in self.topics}
+        return Command.answer(command, body=json.dumps({"topicConfigTable": table}).encode())
+
+    def _offsets(self, command: Command) -> Command:
+        table = {f"{topic}@{topic}_group": {"0": self.committed.get((topic, 0), 0)} for topic in self.topics}
+        return Command.answer(command, body=json.dumps({"offsetTable": table}).encode())
+
+    def _stats(self, command: Command) -> Command:
+        """Answer with the statistics of both a topic and a consumer group."""
+        items = (
+            json.dumps({"brokerName": GROUP, "queueId": queue, "topic": command.ext["topic"]})
+            + f':{{"minOffset":0,"maxOffset":{end},"lastUpdateTimestamp":1,"brokerOffset":{end},"consumerOffset":0}}'
+            for queue, end in (self.queues.items() if command.ext["topic"] in self.topics else ())
+        )
+        return Command.answer(command, body=('{"offsetTable":{' + ",".join(items) + "}}").encode())
+
+    def _store(self, command: Command) -> Command:
+        queue = int(command.ext["e"])
+        offset = len(self.log[queue])
+        message = stored(queue, offset, topic=command.ext["b"])
+        self.log[queue].append(replace(message, properties_bytes=command.ext["i"].encode()))
+        self.queues[queue] += 1
+        return Command.answer(command, ext={"msgId": "x", "queueId": queue, "queueOffset": offset})
+
+    def _reader(self, name: str) -> Callable[[Command], Command]:
+        def pull(command: Command) -> Command:
+            log, offset = list(self.log[int(command.ext["queueId"])]), int(command.ext["queueOffset"])
+            messages = log[max(offset, name in self.blind) :]
+            if name == "consumer" and not messages:
+                time.sleep(0.01)  # a broker holds such a pull
+            return Command.answer(
+                command,
+                code=0 if messages else 19,
+                remark="FOUND" if messages else "OFFSET_OVERFLOW_ONE",
+                ext={"nextBeginOffset": len(log) if messages else offset, "minOffset": 0, "maxOffset": len(log)},
+                body=b"".join(map(encode_stored, messages)),
+            )
+
+        return pull
+
+
+@pytest.fixture
+def brokers(request: pytest.FixtureRequest) -> Iterator[Brokers]:
+    brokers = Brokers(getattr(request, "param", ScriptedGroup)())
+    yield brokers
+    brokers.close()
+    assert not brokers.topics, "every topic is deleted"
+
+
+PLAN = RunPlan(threads=1, acked=2 * QUEUES)
+KILLS = Schedule((Step(Kill("n2"), gap_s=0, hold_s=0), Step(Kill("n1"), gap_s=0, hold_s=0)))
+
+
+@pytest.mark.parametrize(("blind", "violations"), [(set(), set()), ({"consumer"}, {"consumer-lost"})])
+def test_a_run_checks_its_replicas_and_its_consumer_group(
+    brokers: Brokers, blind: set[str], violations: set[str]
+) -> None:
+    brokers.blind = blind
+    result = run_schedule(brokers.cluster, KILLS, plan=PLAN)
+    assert {finding.kind for finding in result.verdict.violations} == violations
+    assert str(result.verdict.status) == ("FAILED" if violations else "PASSED"), str(result.verdict)
+    assert result.verdict.counts["read"] == 3 * sum(brokers.queues.values())
+    assert brokers.cluster.backend.calls == ["kill n2", "start n2", "kill n1", "start n1"]
+    assert result.history.offset_count, "the committed offsets are recorded"
+    assert brokers.deleted_groups == set(result.history.consumers)
+
+
+def test_a_drill_restarts_the_old_leader_when_a_new_one_serves() -> None:
+    assert drill_schedule(fake_cluster()).steps == (Step(Kill("leader"), gap_s=0, hold_s=0, failover=True),)
+
+
+def run_without_n2(brokers: Brokers, *, back_at_last: bool = False) -> RunResult:
+    """Run two faults. After the first, n2 follows no leader, or is outside the SyncStateSet with a complete log."""
+    group, cluster = brokers.group, brokers.cluster
+
+    def start(_container: str) -> None:
+        cluster.backend.down.clear()
+        cluster.timeout_s = 0.2
+        if isinstance(group, ControlledGroup):
+            group.behind = {N2}
+        else:
+            group.votes["n2"], group.positions["n2"] = None, 500
+
+    def on_progress(text: str) -> None:
+        if "no further faults" in text:
+            cluster.timeout_s = 60.0
+            if back_at_last:
+                group.votes["n2"], group.positions["n2"] = "n0", 1000
+        elif text.startswith("traffic ended") and not back_at_last:
+            cluster.timeout_s = 0.2
+
+    cluster.backend.start = start
+    result = run_schedule(cluster, KILLS, plan=replace(PLAN, consume=False), on_progress=on_progress)
+    assert cluster.backend.calls == ["kill n2"], "no further fault"
+    return result
+
+
+@pytest.mark.parametrize(("blind", "status"), [(set(), "INCONCLUSIVE"), ({"n1"}, "FAILED")])
+def test_a_replica_that_never_returns_is_reported_and_the_others_are_checked(
+    brokers: Brokers, blind: set[str], status: str
+) -> None:
+    brokers.blind = blind
+    result = run_without_n2(brokers)
+    assert (str(result.verdict.status), list(result.unread)) == (status, ["n2"])
+    assert (result.locations is not None) == bool(blind)
+    assert f"n2 was not read to its end: {result.unread['n2']}" in [doubt.text for doubt in result.verdict.doubts]
+
+
+@pytest.mark.parametrize("brokers", [ControlledGroup], indirect=True)
+def test_a_replica_that_stays_out_of_sync_is_reported_even_with_a_complete_log(brokers: Brokers) -> None:
+    brokers.cluster.peer_set = brokers.group.controlled
+    assert run_without_n2(brokers).unread == {"n2": "n2 is not in the SyncStateSet"}
+
+
+def test_a_run_does_not_pass_if_a_late_replica_caused_faults_to_be_skipped(brokers: Brokers) -> None:
+    with pytest.raises(NotReadyError):
+        run_without_n2(brokers, back_at_last=True)
+
+
+def test_traffic_that_ends_before_the_leader_kill_is_an_error() -> None:
+    class Ended:
+        def wait_for(self, at_s: float) -> bool:
+            assert at_s == 20.0
+            return False
+
+    with pytest.raises(FaultError, match="the traffic ended before 20 s: no leader was killed"):
+        kill_leader_during(cast("Cluster", None), at_s=20.0)(cast("Load", Ended()))
+
+
+@pytest.mark.parametrize(("bound_s", "status"), [(None, "PASSED"), (60.0, "PASSED"), (2.0, "FAILED")])
+def test_an_outage_limit_can_fail_a_drill(bound_s: float | None, status: str) -> None:
+    """In the recorded run, a 4.5.1 leader was killed, and nothing was acknowledged for about six seconds."""
+    recorded = Path(__file__).parents[2] / "histories" / "passed-drill-4.5.1-leader-killed.jsonl"
+    plan = RunPlan(acked=20, max_outage_s=bound_s)
+    verdict = judge(load_history(recorded), plan.thresholds(3))
+    assert str(verdict.status) == status, str(verdict)
+    assert {violation.kind for violation in verdict.violations} == (set() if status == "PASSED" else {"outage"})
+
+
+def summary(ended_by: str, *acknowledged: int) -> Summary:
+    windows = tuple(SecondStats(second=second, acknowledged=send) for second, send in enumerate(acknowledged))
+    return Summary(
+        command="produce", run_id="r", seed=0, started_at="", start_ns=0, duration_s=5.0, ended_by=ended_by, topic="T",
+        per_second=windows,
+    )  # fmt: skip
+
+
+def test_full_speed_is_the_median_second_excluding_warm_up_and_late_results(
+    brokers: Brokers, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(Load, "run", lambda _load: summary("duration", 5, 900, 1000, 400, 1100, 7))
+    assert measure_throughput(brokers.cluster) == 950
+
+
+def test_ctrl_c_during_the_speed_measurement_stops_the_whole_run(
+    brokers: Brokers, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A load treats the first Ctrl-C as a normal stop."""
+    monkeypatch.setattr(Load, "run", lambda _load: summary("interrupt", 5, 900))
+    with pytest.raises(KeyboardInterrupt):
+        measure_throughput(brokers.cluster)

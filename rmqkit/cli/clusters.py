@@ -15,16 +15,12 @@ from rmqkit.checks import timelines
 from rmqkit.cli.options import (
     AsJson,
     BackendName,
-    BrokerConfig,
     ClusterName,
     ClusterOptions,
     Engines,
     Group,
-    Mode,
     Project,
     Timeout,
-    Timing,
-    Version,
     Yes,
     read_settings,
 )
@@ -49,7 +45,7 @@ from rmqkit.ops.deployment import read_deployment
 from rmqkit.ops.site import attach_deployment, open_site, parse_engines, take_down
 from rmqkit.replication import MODES, mode_of
 from rmqkit.runs.options import broker_keys
-from rmqkit.settings import DEFAULT_VERSION
+from rmqkit.settings import DEFAULT_VERSION, MODE_NAMES
 from rmqkit.signals import signals_deferred, sigterm_as_exception
 from rmqkit.spec.spec import NET_SERVICE, AclSpec, TlsSpec
 
@@ -126,9 +122,13 @@ def build(
 
 def up(
     *,
-    version: Version = None,
-    mode: Mode = None,
-    config: BrokerConfig = None,
+    version: Annotated[
+        str | None, typer.Option(help=f"RocketMQ version: 4.9.8, a git ref, or image:NAME (default {DEFAULT_VERSION})")
+    ] = None,
+    mode: Annotated[str | None, typer.Option(help=f"replication mode: {MODE_NAMES}")] = None,
+    config: Annotated[
+        list[str] | None, typer.Option(metavar="KEY=VALUE", help="set a key of broker.conf; repeatable")
+    ] = None,
     peers: Annotated[int | None, typer.Option(help=f"brokers in each group (default: {_DEFAULT_PEERS})")] = None,
     groups: Annotated[int, typer.Option(help="number of broker groups (RaftNode00, RaftNode01, …)")] = 1,
     nameservers: Annotated[int, typer.Option(help="number of NameServers")] = 1,
@@ -138,7 +138,12 @@ def up(
     proxy: Annotated[
         bool, typer.Option("--proxy", help="also start RocketMQ's proxy, for gRPC clients (RocketMQ 5)")
     ] = False,
-    timing: Timing = None,
+    timing: Annotated[
+        str | None,
+        typer.Option(
+            help="failover speed: fast (default, about 1 s), stock (6 s or more), or a heartbeat such as 500ms"
+        ),
+    ] = None,
     timeout: Timeout = None,
     as_json: AsJson = False,
 ) -> int:

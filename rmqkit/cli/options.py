@@ -19,7 +19,7 @@ import typer
 
 from rmqkit.errors import UsageError
 from rmqkit.runs.options import check_duration, declared_options, option_name
-from rmqkit.settings import MODE_NAMES, Settings
+from rmqkit.settings import Settings
 from rmqkit.timing import heartbeat_ms
 
 _UNITS: Final = {"s": 1, "m": 60, "h": 3600, "d": 86400}
@@ -47,31 +47,9 @@ def timeout_option(default_s: float) -> Any:
 
 # ---- single options --------------------------------------------------------------------------------------------------
 
-Version = Annotated[
-    str | None,
-    typer.Option(
-        "--version", help="RocketMQ version: 4.9.8, 5.5.0, …, a git ref, or image:NAME (default store_with_dledger)"
-    ),
-]
 BackendName = Annotated[
     str | None,
     typer.Option("--backend", help="docker, process (plain Java), or auto (default): Docker if it is running"),
-]
-Timing = Annotated[
-    str | None,
-    typer.Option(
-        "--timing",
-        help="failover speed of a new cluster: stock (RocketMQ's default, 6 s or more), fast (about 1 s), or a "
-        "heartbeat interval such as 500ms (default: fast for up, otherwise stock)",
-    ),
-]
-Mode = Annotated[
-    str | None,
-    typer.Option("--mode", help=f"replication mode of a new cluster: {MODE_NAMES}"),
-]
-BrokerConfig = Annotated[
-    list[str] | None,
-    typer.Option("--config", metavar="KEY=VALUE", help="set a key of broker.conf in a new cluster; repeatable"),
 ]
 Namesrv = Annotated[
     str | None, typer.Option("--namesrv", "-n", help="NameServers of a running cluster: host:port;host:port")
@@ -107,12 +85,6 @@ MaxOutage = Annotated[
         help="fail if an outage lasts longer than this, such as 15s",
     ),
 ]
-HistoryFolder = Annotated[
-    Path | None, typer.Option("--history", help="write the history to this new folder (Parquet files)")
-]
-ReportFolder = Annotated[
-    Path | None, typer.Option("--report", help="write an HTML report and all data to this new folder")
-]
 Yes = Annotated[bool, typer.Option("--yes", "-y", help="do not ask for confirmation")]
 AsJson = Annotated[bool, typer.Option("--json", help="print JSON")]
 Verbose = Annotated[bool, typer.Option("--verbose", "-v", help="print all details")]
@@ -141,15 +113,18 @@ class ClusterOptions:
 class OutputOptions:
     """Where the results of a run or a load go. They are checked first, because it may take an hour."""
 
-    history: HistoryFolder = None
-    report: ReportFolder = None
+    history: Annotated[Path | None, typer.Option(help="write the history to this new folder (Parquet files)")] = None
+    report: Annotated[Path | None, typer.Option(help="write an HTML report and all data to this new folder")] = None
     as_json: AsJson = False
 
     def __post_init__(self) -> None:
         from rmqkit.report import prepare_report  # noqa: PLC0415 - most commands need none of it
 
-        if self.history is not None:
-            check_new(self.history)
+        if (path := self.history) is not None:
+            if path.exists():
+                raise UsageError(f"{path} already exists", hint="choose a new path")
+            if not os.access(path.parent, os.W_OK):
+                raise UsageError(f"{path.parent} is not a folder that you can write to", hint="choose another folder")
         if self.report is not None:
             prepare_report(self.report)
 
@@ -203,11 +178,3 @@ def read_settings(**options: object) -> Settings:
     if settings.timing is not None:
         heartbeat_ms(settings.timing)  # fail early, before a build that takes minutes
     return settings
-
-
-def check_new(path: Path) -> None:
-    """Raise UsageError unless ``path`` can be created."""
-    if path.exists():
-        raise UsageError(f"{path} already exists", hint="choose a new path")
-    if not os.access(path.parent, os.W_OK):
-        raise UsageError(f"{path.parent} is not a folder that you can write to", hint="choose another folder")

@@ -125,13 +125,7 @@ def _deployment_status(
 WATCH_INTERVAL_S = 1.0
 
 
-def watch_status(
-    fetch: Callable[[], ClusterStatus],
-    *,
-    pause: Callable[[float], None] = time.sleep,
-    console: Console | None = None,
-    wide: bool = False,
-) -> int:
+def watch_status(fetch: Callable[[], ClusterStatus], *, console: Console | None = None, wide: bool = False) -> int:
     """Poll every second until Ctrl-C. The last status decides the exit code; without one, Ctrl-C is re-raised.
 
     On a terminal the table is drawn in place, with the last changes below it. A pipe or a file gets only the changes.
@@ -140,7 +134,7 @@ def watch_status(
     try:
         with _open_display(console, wide=wide) as display:
             while display(status := fetch()):
-                pause(WATCH_INTERVAL_S)
+                time.sleep(WATCH_INTERVAL_S)
     except KeyboardInterrupt:
         if status is None:
             raise

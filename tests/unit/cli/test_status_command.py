@@ -6,9 +6,11 @@ import io
 import json
 import re
 import tarfile
+import time
 from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
+from types import SimpleNamespace
 from unittest.mock import MagicMock
 
 import pytest
@@ -137,8 +139,7 @@ def scripted(monkeypatch: pytest.MonkeyPatch) -> Callable[..., Script]:
         monkeypatch.setenv("RMQKIT_NAMESRV", NAMESRV)
         monkeypatch.setattr(command, "discover", lambda *_: PEER_SET)
         monkeypatch.setattr(command, "fetch_status", script.ask)
-        monkeypatch.setattr("rmqkit.cli.status.time.sleep", lambda _: None)
-        monkeypatch.setattr(watch_status, "__kwdefaults__", {"pause": script.pause, "console": None})
+        monkeypatch.setattr(command, "time", SimpleNamespace(**{**vars(time), "sleep": script.pause}))
         return script
 
     return use
@@ -169,9 +170,9 @@ def test_the_exit_code_follows_the_last_status(
     assert main(["status", "--watch"]) == code
 
 
-def test_a_terminal_shows_the_current_status_and_recent_changes() -> None:
-    script, console = Script(leader_dies, n1_leads), screen(200)
-    assert watch_status(script.ask, pause=script.pause, console=console) == EXIT_FAILED
+def test_a_terminal_shows_the_current_status_and_recent_changes(scripted: Callable[..., Script]) -> None:
+    script, console = scripted(leader_dies, n1_leads), screen(200)
+    assert watch_status(script.ask, console=console) == EXIT_FAILED
     first, *_, last = pictures(console)
     assert re.search(r"n0 +0 +127\.0\.0\.1:30911 .* SYNC_MASTER", first)
     assert "n1 leads" not in first
@@ -181,9 +182,9 @@ def test_a_terminal_shows_the_current_status_and_recent_changes() -> None:
     assert "DISAGREE" in changed[1]
 
 
-def test_a_low_terminal_shows_the_newest_changes() -> None:
-    script, console = Script(*(leader_dies, all_are_back) * 6, leader_dies, n1_leads), screen(100, height=24)
-    watch_status(script.ask, pause=script.pause, console=console)
+def test_a_low_terminal_shows_the_newest_changes(scripted: Callable[..., Script]) -> None:
+    script, console = scripted(*(leader_dies, all_are_back) * 6, leader_dies, n1_leads), screen(100, height=24)
+    watch_status(script.ask, console=console)
     changed = [line for line in pictures(console)[-1].splitlines() if re.match(STAMP + "RaftNode00", line)]
     assert "n1 leads" in changed[0]
 

@@ -257,7 +257,7 @@ def test_a_truncated_history_is_refused(tmp_path: Path) -> None:
             '{"type": "run", "format": 1, "wall_start": 1, "start_ns": 1}',
             "the first line, and no other, must be the run line",
         ),
-        pytest.param("[" * 1_000_000, "recursion", id="nested"),  # Python 3.14 nests as deep as the stack allows
+        pytest.param("[" * 1_000_000, "while decoding a JSON array", id="nested too deeply"),
     ],
 )
 def test_an_invalid_line_is_reported_with_its_number(tmp_path: Path, line: str, why: str) -> None:

@@ -74,7 +74,7 @@ class RecheckResult:
             "path": str(self.path),
             "title": self.saved.title,
             "verdict": self.verdict.as_dict(),
-            "recorded": self.saved.recorded,
+            "recorded_verdict": self.saved.recorded,
             "outages": [asdict(outage) for outage in self.outages],
             "timelines": [timeline.as_dict() for timeline in self.timelines],
             "remarks": self.remarks,

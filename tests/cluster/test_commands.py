@@ -59,7 +59,7 @@ def test_a_drill_prints_a_timeline_and_a_verdict_that_match_its_artifacts(
     assert "<html" in (artifacts / "index.html").read_text(encoding="utf-8")
     assert_has_all_artifacts(artifacts, healthy_cluster)
     checked = json.loads(rmqkit("check", str(artifacts), "--json").stdout)
-    assert (checked["verdict"], checked["recorded"]) == (output["verdict"], "PASSED")
+    assert (checked["verdict"], checked["recorded_verdict"]) == (output["verdict"], "PASSED")
     assert checked["timelines"] == recheck_run(artifacts).saved.summary["timelines"] == output["timelines"]
     assert (artifacts / "plots" / "phases-1.svg").stat().st_size > 0
 
@@ -255,7 +255,7 @@ def test_a_matrix_reports_the_cost_of_each_fault_with_matching_artifacts(rmq_ver
     assert killed["sends_per_s"] > 0
     assert transferred["status"] == "PASSED" or "4.8.0" in transferred["reason"]
     checked = json.loads(rmqkit("check", str(folder / killed["artifacts"]), "--json").stdout)
-    assert (checked["verdict"]["status"], checked["recorded"]) == ("PASSED", "PASSED")
+    assert (checked["verdict"]["status"], checked["recorded_verdict"]) == ("PASSED", "PASSED")
     assert f"{killed['metrics']['outage_s']:.2f} s" in (folder / "README.md").read_text(encoding="utf-8")
 
 

@@ -55,7 +55,7 @@ def test_details_and_json_have_the_whole_verdict(tmp_path: Path, run_rmqkit: Run
     assert str(verdict) in run_rmqkit("check", "--verbose", folder)[1]
     answer = json.loads(run_rmqkit("check", folder, "--json")[1])
     assert answer["verdict"] == json.loads(json.dumps(verdict.as_dict()))
-    assert answer["recorded"] == str(verdict.status)
+    assert answer["recorded_verdict"] == str(verdict.status)
 
 
 def test_the_locations_of_lost_messages_are_shown(tmp_path: Path, run_rmqkit: RunRmqkit) -> None:

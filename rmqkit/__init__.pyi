@@ -2,7 +2,7 @@
 from rmqkit.artifacts.locate import locate
 from rmqkit.artifacts.saved_runs import recheck_run
 from rmqkit.artifacts.store import read_store
-from rmqkit.checks import Thresholds, Verdict, VerdictStatus, judge, lost_ids
+from rmqkit.checks import Thresholds, VerdictStatus, judge, lost_ids
 from rmqkit.client.access import read_client_config
 from rmqkit.client.consumer import GroupConsumer
 from rmqkit.client.group import Sql92
@@ -13,21 +13,18 @@ from rmqkit.client.pull import FIRST, LAST, StartPosition, read_queue, read_topi
 from rmqkit.client.transactions import Decision, TransactionProducer
 from rmqkit.cluster.backends.docker import DockerBackend
 from rmqkit.cluster.cluster import Cluster
-from rmqkit.cluster.peers import Peer
 from rmqkit.cluster.start import attach_cluster, start_cluster
-from rmqkit.faults import inject, kill_leader, stop_leader
 from rmqkit.fixtures.helpers import RmqAdmin, RmqConsumer, RmqProducer
-from rmqkit.history import History, load_history, record_history
+from rmqkit.history import History, OffsetRecord, load_history, query, record_history
 from rmqkit.load import SteadyTraffic, read_back, record_check_backs, record_transaction
 from rmqkit.report import load_report, write_report
-from rmqkit.runs.execution import RunResult, replica_addresses, run_schedule
+from rmqkit.runs.execution import replica_addresses, run_schedule
 from rmqkit.runs.matrix import run_matrix
 from rmqkit.runs.plan import RandomFaults, RunPlan
 from rmqkit.runs.replay import replay_run
 from rmqkit.runs.shrink import shrink_run
 from rmqkit.runs.start import run_plan
 from rmqkit.spec.spec import AclSpec, ClusterSpec, TlsSpec
-from rmqkit.transport.connect import ClientSecurity
 from rmqkit.transport.pool import ChannelPool
 
 __all__ = [
@@ -36,16 +33,15 @@ __all__ = [
     "Acknowledged",
     "AclSpec",
     "ChannelPool",
-    "ClientSecurity",
     "Cluster",
     "ClusterSpec",
     "Decision",
     "DockerBackend",
     "GroupConsumer",
     "History",
+    "OffsetRecord",
     "OutcomeUnknown",
     "OutgoingMessage",
-    "Peer",
     "PipelinedProducer",
     "Producer",
     "RandomFaults",
@@ -54,23 +50,20 @@ __all__ = [
     "RmqConsumer",
     "RmqProducer",
     "RunPlan",
-    "RunResult",
     "Sql92",
     "StartPosition",
     "SteadyTraffic",
     "Thresholds",
     "TlsSpec",
     "TransactionProducer",
-    "Verdict",
     "VerdictStatus",
     "attach_cluster",
-    "inject",
     "judge",
-    "kill_leader",
     "load_history",
     "load_report",
     "locate",
     "lost_ids",
+    "query",
     "read_back",
     "read_client_config",
     "read_queue",
@@ -87,7 +80,6 @@ __all__ = [
     "run_schedule",
     "shrink_run",
     "start_cluster",
-    "stop_leader",
     "write_report",
 ]
 __version__: str

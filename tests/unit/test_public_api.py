@@ -12,6 +12,13 @@ import rmqkit
 
 ROOT = Path(__file__).resolve().parents[2]
 PAGE = (ROOT / "docs" / "api.md").read_text()
+MODULES = re.findall(r"^\| `(rmqkit\.\w+)`", PAGE, re.MULTILINE)
+TEXTS = {
+    str(file.relative_to(ROOT)): file.read_text()
+    for pattern in ("README*.md", "docs/*.md", "examples/**/*.py", "rmqkit/report/*.jinja")
+    for file in ROOT.glob(pattern)
+}
+"""Everything that shows users how to use the API."""
 
 
 def test_type_checkers_see_the_same_objects_as_programs() -> None:
@@ -24,14 +31,39 @@ def test_importing_the_package_loads_none_of_its_modules() -> None:
     assert subprocess.check_output([sys.executable, "-c", code], text=True, timeout=60) == "[]\n"
 
 
-def test_the_api_page_lists_every_name() -> None:
-    assert [name for name in rmqkit.__all__ if f"`{name}`" not in PAGE] == []
+def test_the_api_page_lists_exactly_the_public_names() -> None:
+    rows = re.findall(r"^\| [a-z].*? \| (.*?) \|", PAGE, re.MULTILINE)
+    assert sorted(re.findall(r"`(\w+)`", " ".join(rows))) == sorted(rmqkit.__all__)
 
 
-def test_documents_and_examples_import_only_public_modules() -> None:
-    public = {"rmqkit", *re.findall(r"^\| `(rmqkit\.\w+)`", PAGE, re.MULTILINE)}
-    files = [*ROOT.glob("README*.md"), *ROOT.glob("docs/*.md"), *ROOT.glob("examples/**/*.py")]
-    imported = {
-        (file.name, name) for file in files for name in re.findall(r"from (rmqkit\S*) import", file.read_text())
-    }
-    assert {(file, module) for file, module in imported if module not in public} == set()
+def test_every_public_name_has_a_documented_use() -> None:
+    """A public name cannot be taken back, so a guide or an example must use it. The tables in api.md do not count."""
+    texts = [re.sub(r"^\|.*", "", text, flags=re.MULTILINE) if text == PAGE else text for text in TEXTS.values()]
+    code = " ".join(
+        part for text in texts for part in re.findall(r"```.*?```|`[^`]+`|from rmqkit [^\n]+", text, re.DOTALL)
+    )
+    assert set(rmqkit.__all__) - set(re.findall(r"\w+", code)) == set()
+
+
+def test_no_name_can_be_imported_in_two_public_ways() -> None:
+    assert MODULES
+    assert [(module, name) for module in MODULES for name in rmqkit.__all__ if defines(module, name)] == []
+
+
+def defines(module: str, name: str) -> bool:
+    return getattr(getattr(rmqkit, name), "__module__", "").startswith(module)
+
+
+def test_documents_and_examples_import_only_public_names() -> None:
+    imports = [
+        (file, module, name)
+        for file, text in TEXTS.items()
+        for module, names in re.findall(r"from (rmqkit\S*) import ([\w, ]+)", text)
+        for name in re.findall(r"\w+", names)
+    ]
+    assert imports
+    assert [
+        (file, module, name)
+        for file, module, name in imports
+        if not (name in rmqkit.__all__ if module == "rmqkit" else module in MODULES)
+    ] == []

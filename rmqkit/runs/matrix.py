@@ -67,7 +67,7 @@ class Cell:
     @classmethod
     def parse(cls, data: Mapping[str, Any]) -> Self:
         """Read the plain values of ``matrix.json``."""
-        return cls(**{**data, "config": tuple(data.get("config", ()))})
+        return cls(**{**data, "config": tuple(data["config"])})
 
     @property
     def replication(self) -> str:

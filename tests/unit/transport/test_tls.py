@@ -51,7 +51,17 @@ def server(
         context.load_verify_locations(client_ca)
 
     def serve(stream: socket.socket) -> None:
-        with contextlib.suppress(ssl.SSLError), context.wrap_socket(stream, server_side=True) as secured:
+        with stream.dup() as raw:
+            try:
+                secured = context.wrap_socket(stream, server_side=True)
+            except ssl.SSLError:
+                # Closing with unread data would reset the connection, and the client might never see the alert.
+                raw.shutdown(socket.SHUT_WR)
+                raw.settimeout(5)
+                while raw.recv(65536):
+                    pass
+                return
+        with contextlib.suppress(ssl.SSLError), secured:
             behave(secured)
 
     return serve

@@ -11,8 +11,8 @@
 . "${ROOT:?}/scripts/lib/engine.sh"
 
 VENV=${RMQKIT_VENV:-$ROOT/.venv}
-# The current stage. The scripts report it if they exit early.
-STAGE=
+# The current step. The scripts report it if they exit early.
+STEP=
 
 say() { printf '\033[1m==> %s\033[0m\n' "$*" >&2; }
 
@@ -25,14 +25,14 @@ die() {
 # timed LABEL COMMAND...: runs a command and prints how long it took.
 timed() {
     local started_at=$SECONDS code=0
-    STAGE=$1
+    STEP=$1
     shift
-    say "$STAGE"
+    say "$STEP"
     "$@" || code=$?
     [ -z "$INTERRUPTED" ] || exit 130
     [ "$code" = 0 ] || return "$code"
-    printf '    %s: %d s\n' "$STAGE" $((SECONDS - started_at)) >&2
-    STAGE=
+    printf '    %s: %d s\n' "$STEP" $((SECONDS - started_at)) >&2
+    STEP=
 }
 
 # ---- signals ------------------------------------------------------------------------------------------------------
@@ -42,19 +42,19 @@ INTERRUPTED='' CHILD=
 RESET_SIGINT=()
 ! env --default-signal=INT true 2>/dev/null || RESET_SIGINT=(env --default-signal=INT)
 
-# Handles SIGINT, SIGTERM and SIGHUP, and passes them on to a program started by `run_interruptible`. Within a stage, the
-# script exits only after the current command, or at the end of the stage, so that no output is lost.
+# Handles SIGINT, SIGTERM and SIGHUP, and passes them on to a program started by `run_interruptible`. Within a step, the
+# script exits only after the current command, or at the end of the step, so that no output is lost.
 _on_signal() {
     INTERRUPTED=1
     if [ -n "$CHILD" ]; then
         kill -INT -- "-$CHILD" 2>/dev/null || true
-    elif [ -z "$STAGE" ]; then
+    elif [ -z "$STEP" ]; then
         exit 130
     fi
 }
 trap _on_signal INT TERM HUP
 
-# run_interruptible COMMAND...: runs a program (not a function) within a stage and returns its exit code. A signal to this
+# run_interruptible COMMAND...: runs a program (not a function) within a step and returns its exit code. A signal to this
 # script reaches the program once, as SIGINT, so that pytest cleans up. The script then exits with 130.
 run_interruptible() {
     local code=0
@@ -204,7 +204,13 @@ base_ensure() {
 docker_is_available() {
     [ "${RMQKIT_BACKEND:-}" != process ] || return 1
     [ "${RMQKIT_BACKEND:-}" != docker ] && [ -z "${DOCKER_HOST:-}${INSTALL_ENGINE:-}" ] || return 0
-    _engine_may_install Docker >/dev/null || { _engine_is_up && _compose_v2 && _buildx; }
+    ! _engine_may_install Docker >/dev/null || return 0
+    _engine_is_up && _compose_v2 && _buildx || return 1
+    # scripts/make-base-image needs root and debootstrap.
+    { [ "$(id -u)" = 0 ] && command -v debootstrap >/dev/null; } || bases_found || {
+        echo "    Docker cannot pull the base images" >&2
+        return 1
+    }
 }
 
 # have_java: succeeds if a JDK and Maven are installed. rmqkit checks whether the JDK suits a RocketMQ version.

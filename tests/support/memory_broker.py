@@ -14,6 +14,14 @@ from rmqkit.protocol.messages import StoredMessage, encode_properties
 
 HOST = host_bytes("127.0.0.1", 30_911)
 
+# A shortened response of 4.9.8 to request 203.
+ONLINE = (
+    b'{"connectionSet":[{"clientAddr":"127.0.0.1:5","clientId":"c1","language":"JAVA","version":401}],'
+    b'"consumeFromWhere":"CONSUME_FROM_LAST_OFFSET","consumeType":"CONSUME_PASSIVELY","messageModel":"CLUSTERING",'
+    b'"subscriptionTable":{"T":{"classFilterMode":false,"codeSet":[65],"expressionType":"TAG","subString":"A",'
+    b'"subVersion":17,"tagsSet":["A"],"topic":"T"}}}'
+)
+
 
 def stored(queue_id: int, queue_offset: int, *, topic: str = "T") -> StoredMessage:
     """Return a message whose body contains its position."""

@@ -7,7 +7,7 @@ from itertools import product
 
 import pytest
 from captured_answers import respond
-from memory_broker import stored
+from memory_broker import ONLINE, stored
 from scripted_pool import ScriptedPool
 
 from rmqkit.client.broker import BrokerClient
@@ -141,13 +141,6 @@ def test_an_unlisted_member_gets_no_queue() -> None:
 
 ADDRESS, OTHER = "127.0.0.1:30911", "127.0.0.1:30921"
 
-# A shortened response of 4.9.8 to request 203.
-ONLINE = (
-    b'{"connectionSet":[{"clientAddr":"127.0.0.1:5","clientId":"c1","language":"JAVA","version":401}],'
-    b'"consumeFromWhere":"CONSUME_FROM_LAST_OFFSET","consumeType":"CONSUME_PASSIVELY","messageModel":"CLUSTERING",'
-    b'"subscriptionTable":{"T":{"classFilterMode":false,"codeSet":[65],"expressionType":"TAG","subString":"A",'
-    b'"subVersion":17,"tagsSet":["A"],"topic":"T"}}}'
-)
 STATS = (
     b'{"consumeTps":0.0,"offsetTable":{{"brokerName":"b","queueId":1,"topic":"T"}:{"brokerOffset":9,"consumerOffset":4,'
     b'"lastTimestamp":0},{"brokerName":"b","queueId":0,"topic":"T"}:{"brokerOffset":5,"consumerOffset":5,'

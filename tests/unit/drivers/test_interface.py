@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 from loopback_group import LoopbackGroup
-from test_group import ONLINE
+from memory_broker import ONLINE
 
 from rmqkit.drivers import DRIVERS, Target, check_driver, open_consumer, open_producer
 from rmqkit.errors import OtherSubscriptionError, UsageError

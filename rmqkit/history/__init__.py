@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from rmqkit.history.database import QueryPool, Task, open_database, query
-from rmqkit.history.files import export_jsonl, load_history, record_history, save_history
+from rmqkit.history.files import load_history, record_history, save_history
 from rmqkit.history.history import (
     COMMIT,
     HALF,
@@ -38,7 +38,6 @@ __all__ = [
     "Task",
     "driver_of",
     "execute",
-    "export_jsonl",
     "insert",
     "load_history",
     "open_database",

@@ -1,8 +1,8 @@
 """Histories on disk.
 
 A history is saved as a folder: Parquet files with the operations (``table.py``), and ``history.jsonl`` with
-everything else and the number of rows of each Parquet file. :func:`export_jsonl` writes everything to one file of JSON
-lines, with a line for each operation.
+everything else and the number of rows of each Parquet file. That file can also stand alone, with a line for each
+operation, so that a history can be written by hand.
 
 The last line contains the number of lines. It is written last, so a missing line shows that the run was killed.
 """
@@ -14,7 +14,6 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import asdict
 from functools import partial
-from itertools import chain
 from pathlib import Path
 from shlex import quote
 from typing import Any
@@ -38,7 +37,7 @@ INDEX = "history.jsonl"
 
 
 def load_history(path: Path, *, incomplete_ok: bool = False) -> History:
-    """Load a folder written by :func:`save_history` or :func:`record_history`, or a file from :func:`export_jsonl`.
+    """Load a folder written by :func:`save_history` or :func:`record_history`, or one file of JSON lines.
 
     Raises :class:`UsageError` if it is damaged, or incomplete because the run was killed. With ``incomplete_ok``, loads
     the existing part of an incomplete folder and sets :attr:`History.incomplete`, so that it is judged as INCONCLUSIVE.
@@ -108,24 +107,6 @@ def record_history(folder: Path) -> Iterator[History]:
         write_index(complete=True)
 
 
-def export_jsonl(history: History, path: Path) -> None:
-    """Write a history to a new file of JSON lines. Raises :class:`UsageError` if that is not possible."""
-    try:
-        with path.open("x", encoding="utf-8") as file:
-            count = 0
-            for kind, record in chain(_metadata(history), _operations(history)):
-                file.write(_line(kind, record))
-                count += 1
-            file.write(_line("end", {"lines": count}))
-    except FileExistsError as error:
-        raise UsageError(f"{path} already exists", hint="name a file that does not exist yet") from error
-    except OSError as error:
-        with suppress(OSError):
-            path.unlink()  # an incomplete file is useless
-        hint = "name a file in an existing folder"
-        raise UsageError(f"{path} cannot be written: {error.strerror}", hint=hint) from error
-
-
 def _make_folder(folder: Path) -> None:
     try:
         folder.mkdir()
@@ -178,17 +159,6 @@ def _metadata(history: History) -> Iterator[tuple[str, dict[str, Any]]]:
         yield "range", asdict(offsets)
     for end in history.consumers.values():
         yield "consumer", asdict(end)
-
-
-def _operations(history: History) -> Iterator[tuple[str, dict[str, Any]]]:
-    for send in history.sends():
-        yield "send", {**asdict(send), "outcome": send.outcome.name}
-    for read in history.reads():
-        yield "read", asdict(read)
-    for receive in history.receives():
-        yield "receive", asdict(receive)
-    for offset in history.offsets():
-        yield "offset", asdict(offset)
 
 
 def _read_lines(history: History, path: Path, *, incomplete_ok: bool = False) -> None:

@@ -6,6 +6,7 @@ import json
 from pathlib import Path
 
 import pytest
+from history_lines import export_jsonl
 
 from rmqkit.artifacts.locate import MessageState, locate
 from rmqkit.checks import lost_ids
@@ -17,7 +18,7 @@ from rmqkit.cluster.sidecar import copy_store, run_beside
 from rmqkit.errors import EngineError
 from rmqkit.faults import Stop, inject, kill_peers
 from rmqkit.fixtures.helpers import RmqProducer
-from rmqkit.history import History, Outcome, ReceiveRecord, SendRecord, export_jsonl
+from rmqkit.history import History, Outcome, ReceiveRecord, SendRecord
 from rmqkit.spec.broker_conf import STORE_DIR
 from rmqkit.spec.layout import LABEL_CLUSTER, LABEL_PEER, LABEL_ROLE
 

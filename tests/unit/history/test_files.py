@@ -13,6 +13,7 @@ from typing import Any
 
 import duckdb
 import pytest
+from history_lines import export_jsonl
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 from records import OFFSET, RANGE, READ, RECEIVE, SEND, content, history_with, read_lists, receive_lists, send_lists
@@ -24,7 +25,6 @@ from rmqkit.history import (
     History,
     Outcome,
     SendRecord,
-    export_jsonl,
     files,
     load_history,
     query,

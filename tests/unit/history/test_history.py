@@ -9,6 +9,7 @@ from dataclasses import astuple
 from pathlib import Path
 
 import pytest
+from history_lines import export_jsonl
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from records import RANGE, READ, RECEIVE, SEND, content, faults, history_with, read_lists, receive_lists, send_lists
@@ -21,7 +22,6 @@ from rmqkit.history import (
     ReadRecord,
     ReceiveRecord,
     SendRecord,
-    export_jsonl,
     load_history,
     query,
 )
@@ -214,14 +214,6 @@ sys.exit(cli.main(["check", str(folder), "-v"]))
 
 
 # ---- the file
-
-
-def test_an_existing_file_is_never_overwritten(tmp_path: Path) -> None:
-    path = tmp_path / "h.jsonl"
-    path.write_text("precious", encoding="utf-8")
-    with pytest.raises(UsageError, match="already exists"):
-        export_jsonl(History(), path)
-    assert path.read_text(encoding="utf-8") == "precious"
 
 
 def test_a_truncated_history_is_refused(tmp_path: Path) -> None:

@@ -53,8 +53,9 @@ def start_cluster(
     ``say`` is called with the progress of a build, and with a warning if other machines can reach the cluster.
     ``on_progress`` is called when the start begins.
 
-    The defaults come from the ``RMQKIT_*`` environment variables. A caller that has read them already passes
-    ``settings``, which then also replaces ``version``, ``timeout_s`` and the name of the backend.
+    The defaults come from the ``RMQKIT_*`` environment variables, except ``RMQKIT_KEEP`` and ``RMQKIT_PROXY``, which
+    only the fixtures read. A caller that has read the variables already passes ``settings``, which then also replaces
+    ``version``, ``timeout_s`` and the name of the backend.
 
     Raises UsageError or SpecError (invalid arguments), MachineError (no backend, or a failed build), and the errors of
     :meth:`Cluster.start`.

@@ -299,6 +299,8 @@ def run_matrix(
         raise UsageError(f"--hold {hold_s:g} is not between 1 and 250 seconds", hint=hint)
     if not 1 <= repeat <= 1000:
         raise UsageError(f"--repeat {repeat} is not between 1 and 1000", hint="for example --repeat 5")
+    if not versions:
+        raise UsageError("a matrix needs at least one version", hint="for example 4.9.8")
     settings = plan.settings()
     plan = plan.complete(settings)
     names, modes = parse_step_names(",".join(faults)), modes or [settings.mode]

@@ -218,6 +218,7 @@ def test_a_topic_is_created_and_gets_more_queues(healthy_cluster: Cluster, rmq_t
 
 
 @pytest.mark.long
+@pytest.mark.docker
 def test_two_groups_and_three_nameservers_start_and_stop(rmq_version: str, rmq_backend: DockerBackend) -> None:
     wanted = ("--version", rmq_version, "--groups", "2", "--nameservers", "3", "--timeout", "240")
     said_up = rmqkit("up", *wanted, timeout_s=400).stdout
@@ -243,6 +244,7 @@ def test_two_groups_and_three_nameservers_start_and_stop(rmq_version: str, rmq_b
 
 
 @pytest.mark.long
+@pytest.mark.docker
 def test_a_matrix_reports_the_cost_of_each_fault_with_matching_artifacts(rmq_version: str, tmp_path: Path) -> None:
     """Uses two faults: one that this backend supports, and one that some versions do not."""
     folder = tmp_path / "matrix"

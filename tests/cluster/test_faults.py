@@ -234,6 +234,7 @@ def test_chaos_restarts_a_crashed_broker_and_reaches_a_verdict(healthy_cluster: 
 
 @pytest.mark.one_version
 @pytest.mark.long
+@pytest.mark.docker
 def test_replicas_are_read_even_if_nothing_is_acknowledged_after_the_faults(
     healthy_cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:

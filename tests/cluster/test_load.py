@@ -141,6 +141,7 @@ def test_a_leader_kill_shows_as_an_outage_and_loses_no_acknowledged_message(
 
 @pytest.mark.long
 @pytest.mark.failover
+@pytest.mark.docker
 def test_every_driver_sees_a_leader_kill_as_an_outage(
     load: Any, healthy_cluster: Cluster, copied_topic: str, tmp_path: Path
 ) -> None:

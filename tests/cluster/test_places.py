@@ -114,6 +114,7 @@ def test_messages_are_missing_only_on_a_stopped_follower_until_it_returns(
 
 @pytest.mark.long
 @pytest.mark.failover
+@pytest.mark.docker
 def test_a_message_in_the_log_but_in_no_queue_stays_undispatched_after_a_restart(
     healthy_cluster: Cluster, copied_topic: str, rmq_producer: RmqProducer
 ) -> None:

@@ -19,9 +19,9 @@ ON_THE_WALL = {
 MAY = {
     "cli/clusters.py": "a new value for each build that must not come from the cache",
     "cli/load.py": "the names of files that a load leaves behind",
-    "cli/matrix.py": "the date of a matrix",
-    "cli/results.py": "the date of a run",
-    "cli/status.py": "the age of the oldest message, which a broker gives as a date",
+    "runs/matrix.py": "the date of a matrix",
+    "runs/recorder.py": "the date of a run",
+    "cli/status_table.py": "the age of the oldest message, which a broker gives as a date",
     "client/group.py": "a client's id and a subscription's version, as Java's clients have them",
     "client/broker.py": "whether a date that a broker gives is plausible",
     "client/producer.py": "when a message was born, a field of it",

@@ -199,7 +199,8 @@ def missing_command() -> EngineError:
 def compose_error(engine: DockerCommand, what: str, output: str) -> ComposeError:
     """Return the error for a failed Compose command, with the last lines of its output."""
     hint = "`docker compose version` must be 2.20 or later on this machine"
-    if "is not a docker command" in output or "unknown shorthand flag" in output:
+    # Without the plugin, docker rejects the word "compose" or the option after it.
+    if any(text in output for text in ("is not a docker command", "unknown shorthand flag", "unknown flag")):
         hint = (
             "install the Compose plugin on this machine: `docker compose version` must report 2.20 or later "
             "(Debian 12's package docker-compose is v1 and does not work)"

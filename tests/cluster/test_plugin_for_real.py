@@ -37,7 +37,9 @@ def test_two_workers_hold_two_clusters_at_once(pytester: pytest.Pytester, rmq_ve
         from rmqkit.waiting import Pending, wait_until
 
         def meet(worker_id, cluster):
-            Path(f"at-{worker_id}").write_text(f"{cluster.name} {cluster.namesrv_addr}")
+            # Rename the file, so that the other worker never reads it while it is empty.
+            Path(worker_id).write_text(f"{cluster.name} {cluster.namesrv_addr}")
+            Path(worker_id).rename(f"at-{worker_id}")
             def both():
                 found = sorted(Path().glob("at-*"))
                 return found if len(found) == 2 else Pending(f"{len(found)} here")

@@ -92,7 +92,7 @@ _REF = re.compile(r"^[A-Za-z0-9][A-Za-z0-9._/-]*$")
 
 
 class Sources(NamedTuple):
-    """What a build uses. ``fallback`` is the release that replaces ``ref`` if that cannot be built, or ""."""
+    """The sources of a build. ``fallback`` is the release that replaces ``ref`` if that cannot be built, or ""."""
 
     kind: str
     release: str

@@ -37,7 +37,7 @@ def test_the_api_page_lists_exactly_the_public_names() -> None:
 
 
 def test_every_public_name_has_a_documented_use() -> None:
-    """A public name cannot be taken back, so a guide or an example must use it. The tables in api.md do not count."""
+    """Public names are hard to remove, so a guide or an example must use it. The tables in api.md do not count."""
     texts = [re.sub(r"^\|.*", "", text, flags=re.MULTILINE) if text == PAGE else text for text in TEXTS.values()]
     # The first alternative skips other code blocks, such as the output of a command.
     pattern = r"```(?!python).*?```|```python(.*?)```|`([^`]+)`|from rmqkit import ([^\n]+)"

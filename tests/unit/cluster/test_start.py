@@ -16,7 +16,7 @@ from rmqkit.errors import EngineError, UsageError
 
 
 class Planner(FakeEngine):
-    """A backend with disks but no containers. It has no builds, and fails when it is told to launch."""
+    """A backend with disks but no containers. It has no builds, and cannot launch a cluster."""
 
     def unsupported_reason(self, feature: Feature, cluster_name: str = "") -> str:
         return "no containers" if feature is Feature.CONTAINERS else ""

@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, contextmanager
 from typing import Any
 
 import pytest
 from known_bug import BugFinding, BugStatus, Check
 
 from rmqkit import start_cluster
+from rmqkit.artifacts.collect import copy_logs
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.backends.docker import DockerBackend
+from rmqkit.fixtures.failure import artifacts_root, create_folder
 from rmqkit.replication import DLEDGER
 from rmqkit.settings import Settings
 from rmqkit.timing import STOCK
@@ -48,18 +50,36 @@ def spec_overrides() -> Mapping[str, Any]:
 
 @pytest.fixture
 def new_cluster(
+    request: pytest.FixtureRequest,
     version: str,
     spec_overrides: Mapping[str, Any],
     config: Mapping[str, str],
     rmq_backend: DockerBackend,
     rmq_settings: Settings,
 ) -> NewCluster:
-    """Starts a private cluster of the release under test, so that a bug cannot affect other tests."""
+    """Starts a private cluster of the release under test, so that a bug cannot affect other tests.
+
+    If the block fails, the logs are saved first. An unexpected result may be a new bug that rarely shows.
+    """
     if spec_overrides.get("mode", DLEDGER.name) == DLEDGER.name:
         # RocketMQ's default. rmqkit's brokers use SLAVE, which prevents some of the bugs.
         config = {"brokerRole": "ASYNC_MASTER", **config}
     options = {"timing": STOCK, "config": config, **spec_overrides}
-    return lambda: start_cluster(version=version, backend=rmq_backend, timeout_s=rmq_settings.timeout_s, **options)
+
+    @contextmanager
+    def start() -> Iterator[Cluster]:
+        with start_cluster(
+            version=version, backend=rmq_backend, timeout_s=rmq_settings.timeout_s, **options
+        ) as cluster:
+            try:
+                yield cluster
+            except Exception as error:
+                if root := artifacts_root(request.config, rmq_settings.artifacts):
+                    folder = create_folder(root, request.node.nodeid)
+                    error.add_note("\n".join([f"the logs are in {folder}", *copy_logs(cluster, folder)]))
+                raise
+
+    return start
 
 
 @pytest.fixture
@@ -82,10 +102,11 @@ def check(
         for attempt in range(1, MOST_ATTEMPTS + 1):
             with new_cluster() as cluster:
                 finding = scenario(cluster, *args, **kwargs)
-            record_property(FINDING, f"{version}{f' (attempt {attempt})' if attempt > 1 else ''}: {finding}")
-            assert finding.evidence, "a finding without evidence says nothing"
-            if finding.seen in (expected, BugStatus.REPRODUCED):
-                break
-        assert finding.seen is expected, f"on {version}, {expected} was expected of {finding}"
+                record_property(FINDING, f"{version}{f' (attempt {attempt})' if attempt > 1 else ''}: {finding}")
+                assert finding.evidence, "a finding without evidence says nothing"
+                if finding.seen is BugStatus.NOT_SEEN and expected is BugStatus.REPRODUCED and attempt < MOST_ATTEMPTS:
+                    continue
+                assert finding.seen is expected, f"on {version}, {expected} was expected of {finding}"
+                return
 
     return check_scenario

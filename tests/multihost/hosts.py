@@ -75,12 +75,27 @@ class Host:
         for left in ("docker.pid", "docker.sock"):
             (self.folder / left).unlink(missing_ok=True)
         shutil.rmtree(self.folder / "exec", ignore_errors=True)  # stale sockets from a power cut
+        # Ignore the machine's daemon.json, containerd and systemd, which would run the containers outside this host.
+        (self.folder / "daemon.json").write_text("{}", encoding="utf-8")
+        hide_containerd = 'mkdir -p /run/containerd && mount -t tmpfs tmpfs /run/containerd && exec "$@"'
         command = [
             *("setpriv", "--pdeathsig", "KILL", "nsenter", f"--net=/run/netns/{self.namespace}"),
-            *("unshare", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"),
+            *(
+                "unshare",
+                "--mount",
+                "--pid",
+                "--fork",
+                "--kill-child",
+                "--mount-proc",
+                "sh",
+                "-c",
+                hide_containerd,
+                "sh",
+            ),
             *("dockerd", "--host", self.engine, "--data-root", str(self.folder / "data")),
             *("--exec-root", str(self.folder / "exec"), "--pidfile", str(self.folder / "docker.pid")),
-            f"--cgroup-parent={self.cgroup}",
+            *("--config-file", str(self.folder / "daemon.json")),
+            *("--exec-opt", "native.cgroupdriver=cgroupfs", f"--cgroup-parent={self.cgroup}"),
         ]
         if self.tcp:
             command += ["--host", f"tcp://{self.address}:2375", "--tls=false"]

@@ -93,6 +93,10 @@ def test_a_drill_passes_after_a_fallback(
     info = build_info(image_name(version))
     assert (info["version"], info["source"], info["rocketmq_version"]) == (BRANCH, "release", "4.5.1")
     assert info["note"].startswith(WARNING + reason)
+    # With -version, the JVM exits at once.
+    container = ["docker", "run", "--rm", "--env", "RMQ_JAVA_OPTS=-version", image_name(version), "namesrv"]
+    log = subprocess.run(container, capture_output=True, text=True, check=True).stderr
+    assert log.startswith(f"rmq: note: {WARNING}{reason}")
     command = [sys.executable, "-m", "rmqkit", "drill", "--backend", "docker", "--version", version]
     drill = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
     assert drill.returncode == 0, drill.stdout + drill.stderr

@@ -31,11 +31,11 @@ _engine_is_up() { timeout 20 docker info >/dev/null 2>&1; }
 # _engine_may_install NAME: succeeds if this run may install NAME. Otherwise prints advice and fails.
 _engine_may_install() {
     if [ "${INSTALL_ENGINE:-}" != 1 ] && [ "${CI:-}" != true ]; then
-        echo "install $1, or run again with --install-engine (root, on Debian or Ubuntu) to have it done"
+        echo "install $1, or run again with --install-engine (root, on Debian or Ubuntu) to install it"
     elif [ "$(id -u)" != 0 ]; then
         echo "run as root to have $1 installed, or install it yourself"
     elif [ -z "$(debian_id)" ]; then
-        echo "install $1: only Debian and Ubuntu are known to this script"
+        echo "install $1: this script supports only Debian and Ubuntu"
     else
         return 0
     fi
@@ -66,8 +66,11 @@ engine_ensure() {
     local seen
     seen=$(docker info 2>&1 | grep -i -E 'cannot connect|error|denied|not found' | head -n 3 || true)
     # The user chose that engine, so do not start a different one.
-    [ -z "${DOCKER_HOST:-}" ] || [ -n "${RMQKIT_DOCKERD_OPTIONS:-}" ] || _engine_die "the Docker Engine of DOCKER_HOST=$DOCKER_HOST does not answer" \
-        "$seen" "start that engine, or unset DOCKER_HOST to use this machine's"
+    local variable
+    for variable in DOCKER_HOST DOCKER_CONTEXT; do
+        [ -z "${!variable:-}" ] || [ -n "${RMQKIT_DOCKERD_OPTIONS:-}" ] || _engine_die "the Docker Engine of $variable=${!variable} does not answer" \
+            "$seen" "start that engine, or unset $variable to use this machine's"
+    done
     case "$seen" in
         *denied*) _engine_die "no permission to talk to Docker Engine" "$seen" \
             "add your user to the group 'docker' (and log in again), or run as root" ;;
@@ -176,7 +179,7 @@ _compose_from_debian() {
         apt-get -q "${own[@]}" download docker-compose docker-buildx) >"$root/log" 2>&1; then
         last=$(tail -n 8 "$root/log")
         rm -rf "$root"
-        _engine_die "the packages docker-compose and docker-buildx of Debian $suite could not be had" "$last" \
+        _engine_die "the packages docker-compose and docker-buildx of Debian $suite could not be downloaded" "$last" \
             "install the Docker plugins compose (v2) and buildx by hand into ~/.docker/cli-plugins"
     fi
     plugins=${DOCKER_CONFIG:-$HOME/.docker}/cli-plugins

@@ -11,6 +11,11 @@
 . "${ROOT:?}/scripts/lib/engine.sh"
 
 VENV=${RMQKIT_VENV:-$ROOT/.venv}
+# `sudo -E` keeps the user's home folder. Files that root leaves in the user's caches would break the user's next run.
+if [ "${SUDO_UID:-0}" != 0 ] && [ "$(id -u)" = 0 ]; then
+    VENV=${RMQKIT_VENV:-$ROOT/.venv-root}
+    export RMQKIT_CACHE=${RMQKIT_CACHE:-/var/cache/rmqkit} RUFF_CACHE_DIR=$VENV/ruff MYPY_CACHE_DIR=$VENV/mypy
+fi
 # The current step. The scripts report it if they exit early.
 STEP=
 
@@ -21,6 +26,9 @@ die() {
     [ $# -lt 2 ] || printf 'What to do: %s\n' "$2" >&2
     exit 4
 }
+
+[ "$(uname -s)" = Linux ] || die "the scripts in scripts/ need Linux" \
+    "start Docker, run 'pip install .' in a virtual environment, and then run 'rmqkit drill'"
 
 # timed LABEL COMMAND...: runs a command and prints how long it took.
 timed() {
@@ -83,15 +91,17 @@ run_interruptible() {
 find_python() {
     local advice
     _python_found && return
+    [ -z "${RMQKIT_PYTHON:-}" ] || die "RMQKIT_PYTHON=$RMQKIT_PYTHON is not Python 3.11 or later" "correct it, or unset it"
     advice=$(_engine_may_install "Python 3.11 or later") || die "no Python 3.11 or later in the PATH" "$advice"
     _engine_apt python3 python3-venv
-    _python_found || die "no Python 3.11 or later in the PATH, with this system's own installed: $(python3 --version 2>&1)" \
+    _python_found || die "no Python 3.11 or later in the PATH, and the system's Python is too old: $(python3 --version 2>&1)" \
         "install a later one and name it: RMQKIT_PYTHON=/path/to/python3"
 }
 
 _python_found() {
-    local candidate
-    for candidate in ${RMQKIT_PYTHON:+"$RMQKIT_PYTHON"} python3 python3.14 python3.13 python3.12 python3.11; do
+    local candidate candidates=(python3 python3.14 python3.13 python3.12 python3.11)
+    [ -z "${RMQKIT_PYTHON:-}" ] || candidates=("$RMQKIT_PYTHON")
+    for candidate in "${candidates[@]}"; do
         if "$candidate" -c 'import sys; raise SystemExit(sys.version_info < (3, 11))' 2>/dev/null; then
             PYTHON=$candidate
             return
@@ -121,6 +131,9 @@ venv_ensure() {
 }
 
 _venv_create() {
+    # --clear empties the folder. Python may already have cached bytecode there for scripts/test.
+    [ -f "$VENV/pyvenv.cfg" ] || [ -z "$(find "$VENV/" -mindepth 1 -maxdepth 1 ! -name bytecode 2>/dev/null)" ] ||
+        die "$VENV is not empty, and is not a virtual environment" "remove it, or name a new folder with RMQKIT_VENV"
     ! "$PYTHON" -m venv --clear "$VENV" >/dev/null 2>&1 || return 0
     # Debian and Ubuntu have ensurepip in a separate package, but any user can download their wheel of pip.
     local folder code=0
@@ -203,7 +216,7 @@ base_ensure() {
 # docker_is_available: succeeds if Docker is ready, may be installed, or was chosen by the user.
 docker_is_available() {
     [ "${RMQKIT_BACKEND:-}" != process ] || return 1
-    [ "${RMQKIT_BACKEND:-}" != docker ] && [ -z "${DOCKER_HOST:-}${INSTALL_ENGINE:-}" ] || return 0
+    [ "${RMQKIT_BACKEND:-}" != docker ] && [ -z "${DOCKER_HOST:-}${DOCKER_CONTEXT:-}${INSTALL_ENGINE:-}" ] || return 0
     ! _engine_may_install Docker >/dev/null || return 0
     _engine_is_up && _compose_v2 && _buildx || return 1
     # scripts/make-base-image needs root and debootstrap.

@@ -28,7 +28,7 @@ PYTHON = f"""#!/bin/bash
 case "$*" in
     '-c '*pick_java*) command -v java >/dev/null ;;
     '-c '*) exit 0 ;;
-    '-m venv '*) mkdir -p "${{@: -1}}/bin" && cp "$0" "${{@: -1}}/bin/python" ;;
+    '-m venv '*) mkdir -p "${{@: -1}}/bin" && cp "$0" "${{@: -1}}/bin/python" && touch "${{@: -1}}/pyvenv.cfg" ;;
     '-m pip '*)
         echo pip >>"$NOTES"
         [ -z "$INSTALLED" ] || echo "${{@: -1}}" >>"$INSTALLED"
@@ -184,6 +184,7 @@ class Machine:
         """Stub out the Docker setup, and install the tools where scripts/test expects them."""
         (self.root / "scripts/lib/engine.sh").write_text(ENGINE)
         (self.venv / "bin").mkdir(parents=True)
+        (self.venv / "pyvenv.cfg").touch()
         for name in ("ruff", "mypy", "shellcheck"):
             shutil.copy(self.stubs / name, self.venv / "bin" / name)
         return self

@@ -38,6 +38,27 @@ def test_a_broken_virtual_environment_is_created_again(machine: Machine) -> None
     assert machine.notes == ["pip", "pip"]
 
 
+def test_a_folder_with_other_files_is_not_emptied(machine: Machine) -> None:
+    (machine.venv / "another-project").mkdir(parents=True)
+    done = machine.with_setup("timed x venv_ensure")
+    assert (done.returncode, [path.name for path in machine.venv.iterdir()]) == (4, ["another-project"])
+    assert "is not a virtual environment" in done.stderr
+
+
+def test_sudo_leaves_the_environment_and_the_cache_of_the_user_alone(machine: Machine) -> None:
+    machine.program(machine.stubs / "id", "#!/bin/sh\necho 0\n")
+    done = machine.with_setup('echo "$VENV $RMQKIT_CACHE"', SUDO_UID="1000", RMQKIT_VENV="")
+    assert done.stdout.split() == [f"{machine.root}/.venv-root", "/var/cache/rmqkit"]
+
+
+@pytest.mark.parametrize("script", ["drill", "test"])
+def test_on_another_system_the_scripts_say_what_to_do(machine: Machine, script: str) -> None:
+    machine.program(machine.stubs / "uname", "#!/bin/sh\necho Darwin\n")
+    done = machine.script(script)
+    assert done.returncode == 4
+    assert "pip install ." in done.stderr
+
+
 def test_an_extra_is_installed_once_and_again_after_the_lock_file_changes(machine: Machine) -> None:
     def installations_after(extras: str) -> int:
         assert machine.with_setup(f"timed x venv_ensure {extras}").returncode == 0
@@ -88,9 +109,7 @@ def test_the_exit_code_of_a_drill_follows_the_verdict(machine: Machine, code: in
     [
         ({"PIP_CODE": "1"}, 4),
         ({"PIP_CODE": "2"}, 4),
-        ({"BUILD_CODE": "1"}, 4),
-        ({"BUILD_CODE": "127"}, 4),
-        ({"BUILD_CODE": "2"}, 2),
+        ({"RMQKIT_PYTHON": "python3.99"}, 4),
         ({"HAVE": "", "PULL_CODE": "1"}, 4),
     ],
     ids=str,
@@ -113,6 +132,7 @@ def test_a_failed_setup_is_not_a_verdict(machine: Machine, env: dict[str, str], 
         ([], {"HAVE": "", "PULL_CODE": "1"}, "process"),
         (["--install-engine"], {"NO_ENGINE": "1"}, "docker"),
         ([], {"NO_ENGINE": "1", "DOCKER_HOST": "unix:///x"}, "docker"),
+        ([], {"NO_ENGINE": "1", "DOCKER_CONTEXT": "remote"}, "docker"),
         (["--backend", "process"], {}, "process"),
         ([], {"RMQKIT_BACKEND": "process"}, "process"),
     ],
@@ -128,10 +148,8 @@ def test_a_drill_uses_docker_if_it_is_ready_or_asked_for(
     assert done.returncode == 0, done.stderr
     assert ("engine" in machine.notes) is (backend == "docker")
     assert not [note for note in machine.notes if note.startswith("apt ")], "something was installed"
-    assert argv_file.read_text().splitlines() == [
-        f"build --backend {backend} store_with_dledger",
-        f"drill --backend {backend} --version store_with_dledger",
-    ]
+    # No `rmqkit build`, which would replace the user's own build of that version.
+    assert argv_file.read_text().splitlines() == [f"drill --backend {backend}"]
 
 
 @pytest.mark.parametrize(

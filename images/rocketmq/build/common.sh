@@ -87,11 +87,11 @@ MVN_NETWORK="-Daether.connector.connectTimeout=20000 -Daether.connector.requestT
     -Dmaven.wagon.httpconnectionManager.ttlSeconds=25"
 
 # mvn_quiet LOG ARGS...: Maven with rmqkit's local repository. The whole output goes to LOG; the build shows only which
-# module it is at. A failed download is tried once more: what came stays in the cache.
+# module it is at. A failed download is retried once; finished downloads stay in the cache.
 mvn_quiet() {
     mvn_once "$@" && return 0
     grep -Eq 'Could not transfer artifact|Read timed out|Connection reset|Premature end of' "$1" || return 1
-    say "a download failed; once more"
+    say "a download failed; retrying"
     mvn_once "$@"
 }
 

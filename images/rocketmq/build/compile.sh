@@ -2,7 +2,7 @@
 # Builds /src/dledger and /src/rocketmq by Maven and leaves the distribution in /out/rocketmq. Published jars (/src/jars)
 # and a distribution that fetch.sh has built already (/src/built) are only copied there.
 # Proves that the DLedger jar in it is the one built here: the two builds are joined only by a local Maven repository,
-# and a version that differs by one digit would bring Maven Central's jar in silence.
+# and a version that differs by one digit would silently bring in Maven Central's jar.
 set -eu
 # shellcheck source-path=SCRIPTDIR source=common.sh
 . "${RMQKIT_ROOT:-}"/rmqkit/build/common.sh
@@ -52,7 +52,7 @@ if [ "$kind" != central ]; then
     version=$(basename "$built" .jar)
     version=${version#dledger-}
     [ "$version" = "$wanted" ] || die "RocketMQ's pom asks for DLedger $wanted, but the DLedger source builds $version" \
-        "Maven would take $wanted from Maven Central in silence, so the build stops here" \
+        "Maven would silently take $wanted from Maven Central, so the build stops here" \
         "name the ref that is version $wanted (--build-arg DLEDGER_REF=...), or a RocketMQ ref that asks for $version"
     built_sum=$(sum "$built")
 fi

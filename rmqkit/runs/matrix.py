@@ -312,7 +312,7 @@ def run_matrix(
         cells = tuple(dict.fromkeys(Cell(*values, config=plan.config) for values in combinations))
         common = replace(plan, version=None, backend=None, mode=None, config=(), timing=plan.timing or STOCK)
         matrix = open_matrix(folder, Matrix(cells=cells, repeat=repeat, plan=common, hold_s=hold_s))
-        runner = _Runner(matrix.retry_impossible(cells), folder, settings, say=say, live=live)
+        runner = _Runner(matrix.retry_impossible(cells), folder, say, live, settings)
         try:
             with runner:
                 runner.run_missing(cells)
@@ -333,22 +333,22 @@ def _backend_name(settings: Settings, version: str) -> str:
         return connected.name
 
 
+@dataclass
 class _Runner(Closing):
     """Does the runs of a matrix. The next run reuses the cluster if it is healthy and has the right configuration."""
 
-    def __init__(
-        self, matrix: Matrix, folder: Path, settings: Settings, *, say: OnProgress, live: LiveProgress
-    ) -> None:
-        self.matrix = matrix
-        self.folder = folder
-        self._settings, self._say, self._live = settings, say, live
-        self._stack = ExitStack()
-        self._clusters: dict[object, Cluster] = {}
-        """The running cluster, if there is one, by its configuration."""
+    matrix: Matrix
+    folder: Path
+    say: OnProgress
+    live: LiveProgress
+    settings: Settings
+    _stack: ExitStack = field(default_factory=ExitStack)
+    _healthy: dict[object, Cluster] = field(default_factory=dict)
+    """The cluster that the last run left healthy, if there is one, by its configuration."""
 
     def close(self) -> None:
         """Take the cluster down, if there is one."""
-        self._clusters.clear()
+        self._healthy.clear()
         self._stack.close()
 
     def run_missing(self, cells: Sequence[Cell]) -> None:
@@ -361,7 +361,7 @@ class _Runner(Closing):
         todo = missing()
         finished = sum(run.done for run in self.matrix.runs)
         prefix = f"{self.folder} already has {plural(finished, 'run')}; " if finished else ""
-        self._say(prefix + (f"{len(todo)} to do" if todo else "nothing to do; to measure again, name another folder"))
+        self.say(prefix + (f"{len(todo)} to do" if todo else "nothing to do; to measure again, name another folder"))
         if not self.matrix.runs:
             self._save()  # so that the command can continue if the first run is interrupted
         while todo:
@@ -374,12 +374,12 @@ class _Runner(Closing):
             self._save()
             todo = missing()
             time_left = _time_left(self.matrix, len(todo))
-            self._say(f"[{len(tried)}/{len(tried) + len(todo)}] {name}: {_outcome(run)}{time_left}")
+            self.say(f"[{len(tried)}/{len(tried) + len(todo)}] {name}: {_outcome(run)}{time_left}")
 
     def _save(self) -> None:
         """Save the matrix. If that fails, it moves to another folder."""
         name = timestamped_name("matrix", time.time())
-        if written := write_with_fallback(lambda to: save(self.matrix, to), self.folder, name=name, say=self._say):
+        if written := write_with_fallback(lambda to: save(self.matrix, to), self.folder, name=name, say=self.say):
             self.folder = written[0]
 
     def _run(self, cell: Cell, number: int, *, label: str) -> Run:
@@ -391,11 +391,11 @@ class _Runner(Closing):
         if cell.backend == PROCESS and (reason := step.fault.unsupported_by_processes()):
             return replace(run, status=IMPOSSIBLE, reason=reason)
         try:
-            with self._live(label) as on_progress:
+            with self.live(label) as on_progress:
                 try:
                     run = self._run_step(run, step, folder, on_progress)
                 finally:
-                    if run.status not in (PASSED, FAILED):  # else every replica was read, so the cluster is healthy
+                    if not self._healthy:
                         on_progress("taking the cluster down")
                         self.close()
         except RmqkitError as error:
@@ -405,11 +405,11 @@ class _Runner(Closing):
 
     def _run_step(self, run: Run, step: Step, folder: Path, on_progress: OnProgress) -> Run:
         plan, key = run.cell.plan(self.matrix.plan), (run.cell.cluster, *step.fault.spec_overrides.items())
-        if is_new := key not in self._clusters:
+        is_new = key not in self._healthy
+        if (cluster := self._healthy.pop(key, None)) is None:
             self.close()
-            starting = new_cluster(plan, Schedule((step,)), self._settings, say=self._say, on_progress=on_progress)
-            self._clusters[key] = self._stack.enter_context(starting)
-        cluster = self._clusters[key]
+            starting = new_cluster(plan, Schedule((step,)), self.settings, say=self.say, on_progress=on_progress)
+            cluster = self._stack.enter_context(starting)
         if info := cluster.build_info():
             run = replace(run, build=str(info), label=info.short)
         if reason := step.fault.unsupported_reason(cluster):
@@ -420,7 +420,7 @@ class _Runner(Closing):
         def measure(cluster: Cluster, result: RunResult) -> None:
             """Measure after the fault, because brokers are slower just after their start."""
             nonlocal run
-            if is_new:
+            if is_new and not result.unread:
                 on_progress("measuring throughput")
                 with suppress(RmqkitError):
                     speed = measure_throughput(cluster, group=result.group, threads=SPEED_THREADS)
@@ -432,10 +432,12 @@ class _Runner(Closing):
             folder=folder,
             title=run.cell.fault.capitalize(),
             keep_interrupted=False,
-            say=self._say,
+            say=self.say,
             on_progress=on_progress,
         )
         result = recorder.run(nullcontext(cluster), measure)
+        if result.verdict.status != INCONCLUSIVE and not result.unread:  # a FAILED run may leave a replica down, too
+            self._healthy[key] = cluster
         return replace(
             run,
             status=str(result.verdict.status),

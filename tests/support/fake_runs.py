@@ -59,6 +59,7 @@ class FakeRuns:
         self.verdict_of: Callable[[FakeRun], str] = lambda _run: PASSED
         self.on_start: Callable[[ClusterSpec], object] = lambda _spec: None
         self.full_history = False
+        self.replica_stays_down = False
         self.locations: LocationReport | None = None
         self.engine = _Engine()
 
@@ -107,7 +108,7 @@ class FakeRuns:
             _record(history, kinds, status)
         thresholds = (plan if self.full_history else RunPlan()).thresholds(len(REPLICAS))
         injections = tuple(Injection(step.fault, cluster.peers[:1], "n0", cluster.peer_set) for step in schedule.steps)
-        unread = {"n2": "it does not answer"} if status == INCONCLUSIVE else {}
+        unread = {"n2": "it does not answer"} if status == INCONCLUSIVE or self.replica_stays_down else {}
         verdict = _verdict(kinds, status, thresholds)
         return RunResult("RaftNode00", schedule, injections, verdict, history, unread, self.locations)
 

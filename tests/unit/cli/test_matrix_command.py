@@ -218,3 +218,12 @@ def test_a_cluster_is_used_again_unless_a_run_ended_with_an_error(
     versions = [spec.version for spec in fake.started]
     assert versions == ["4.5.1", "4.9.8", "4.9.8", "4.5.1", "4.9.8", "4.9.8"]
     assert fake.running == 0
+
+
+def test_a_cluster_with_an_unread_replica_is_neither_measured_nor_used_again(
+    fake: FakeRuns, runs: Runs, run_matrix: Callable[..., Result]
+) -> None:
+    runs.lost, fake.replica_stays_down = {("4.5.1", "kill")}, True
+    out = run_matrix("--versions", "4.5.1", "--faults", "kill", "--repeat", "2", "--json")[1]
+    assert [(run["status"], run["sends_per_s"]) for run in json.loads(out)["runs"]] == [(FAILED, None)] * 2
+    assert (len(fake.started), fake.running) == (2, 0)

@@ -10,8 +10,7 @@ import sys
 import textwrap
 import time
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import ExitStack, contextmanager
-from functools import cache
+from contextlib import contextmanager
 from itertools import zip_longest
 
 from rmqkit.errors import MachineError, printable
@@ -58,10 +57,8 @@ def live(name: str) -> Iterator[Callable[[str], None]]:
         return
     from rich.console import Console  # noqa: PLC0415 - costs 80 ms
 
-    with ExitStack() as stack:
-        # The line begins with the first step, because a build before it has a progress bar of its own.
-        status = cache(lambda: stack.enter_context(Console(stderr=True, highlight=False, markup=False).status(name)))
-        yield lambda text: status().update(f"{name}: {text}")
+    with Console(stderr=True, highlight=False, markup=False).status(name) as status:
+        yield lambda text: status.update(f"{name}: {text}")
 
 
 def show(lines: Sequence[str]) -> bool:

@@ -16,7 +16,7 @@ from typing import Any, Final, Self
 
 from rmqkit.artifacts.run_folder import check_format, check_target, environment, write_files
 from rmqkit.cluster.backends.backend import AUTO, PROCESS
-from rmqkit.cluster.backends.choice import connect_backend
+from rmqkit.cluster.backends.choice import build_if_missing, connect_backend
 from rmqkit.cluster.build import ignore
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.start import print_to_stderr
@@ -114,6 +114,9 @@ class Run:
     def done(self) -> bool:
         """Whether the run is complete: it has a verdict, or is not possible."""
         return self.status in (*JUDGED, IMPOSSIBLE)
+
+    def ended_by(self, error: RmqkitError) -> Self:
+        return replace(self, exit_code=error.exit_code, reason=error.what, error=str(error))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -239,10 +242,12 @@ def open_matrix(directory: Path, wanted: Matrix) -> Matrix:
         raise MachineError(
             f"{path} cannot be read: {error.strerror}", hint="check its owner and permissions"
         ) from error
+    if not matrix.runs:
+        return wanted
     # The timeout does not change what is measured.
     old, new = ({**asdict(item.plan), "hold_s": item.hold_s, "timeout_s": None} for item in (matrix, wanted))
     other = [f"{name} {old[name]}, not {value}" for name, value in new.items() if old[name] != value]
-    if other and matrix.runs:
+    if other:
         raise UsageError(
             f"the runs in {directory} were made with {'; '.join(other)}",
             hint="give the same options to continue them, or name a new folder with --report",
@@ -292,7 +297,7 @@ def run_matrix(
     run. ``on_end`` is called with the results and their folder, even after Ctrl-C.
 
     Returns all results of the folder, and the exit code of the worst requested run. Raises UsageError for invalid
-    arguments, and BackendError if the backend is ``auto`` and none works.
+    arguments or an unknown version, and BackendError if the backend is ``auto`` and none works.
     """
     if not 1 <= hold_s <= 250:
         hint = "20 s is enough to elect a new leader"
@@ -386,10 +391,16 @@ class _Runner(Closing):
         """Do one run and save its data. An error of the cluster or the machine is part of the result."""
         folder = artifacts_folder(self.folder, cell, number)
         step = named_step(cell.fault, gap_s=WARM_UP_S, hold_s=self.matrix.hold_s)
-        started = time.monotonic()
-        run = Run(cell=cell, number=number, status=ERROR, exit_code=0, load=round(os.getloadavg()[0], 1))
+        run = Run(cell=cell, number=number, status=ERROR, exit_code=0)
         if cell.backend == PROCESS and (reason := step.fault.unsupported_by_processes()):
             return replace(run, status=IMPOSSIBLE, reason=reason)
+        settings = cell.plan(self.matrix.plan).settings(self.settings)
+        try:
+            with connect_backend(settings, cell.version) as backend:
+                build_if_missing(settings, backend=backend, say=self.say)
+        except MachineError as error:  # a UsageError, such as a mistyped version, ends the matrix
+            return run.ended_by(error)
+        started, run = time.monotonic(), replace(run, load=round(os.getloadavg()[0], 1))
         try:
             with self.live(label) as on_progress:
                 try:
@@ -399,7 +410,7 @@ class _Runner(Closing):
                         on_progress("taking the cluster down")
                         self.close()
         except RmqkitError as error:
-            run = replace(run, exit_code=error.exit_code, reason=error.what, error=str(error))
+            run = run.ended_by(error)
         artifacts = f"{folder.parent.name}/{folder.name}" if folder.exists() else ""
         return replace(run, artifacts=artifacts, lasted_s=round(time.monotonic() - started, 1))
 

@@ -45,7 +45,7 @@ class FakeRun:
 
 
 class FakeRuns:
-    """Replaces ``start_cluster`` and ``run_schedule``.
+    """Replaces ``connect_backend``, ``start_cluster`` and ``run_schedule``.
 
     ``verdict_of`` returns the verdict of a run, or raises its error. ``on_start`` may raise the error of a start.
     A history has only one send, unless ``full_history`` is set: judging it again takes half a second.
@@ -62,6 +62,9 @@ class FakeRuns:
         self.replica_stays_down = False
         self.locations: LocationReport | None = None
         self.engine = _Engine()
+
+    def connect_backend(self, settings: Settings, version: str) -> _Engine:
+        return self.engine
 
     @contextmanager
     def start_cluster(
@@ -124,6 +127,9 @@ def raising(error: BaseException) -> Callable[..., Any]:
 
 class _Engine(FakeEngine):
     built_from = BUILD
+
+    def is_built(self, version: str) -> bool:
+        return True
 
     def build_info(self, version: str, **_: object) -> BuildInfo:
         info = self.built_from

@@ -4,17 +4,17 @@ from __future__ import annotations
 
 import json
 import shutil
+import time
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
 import pytest
-from fake_runs import FAILED, PASSED, FakeRun, FakeRuns
+from fake_runs import FAILED, PASSED, FakeRun, FakeRuns, raising
 
 from rmqkit.cli.output import EXIT_CLUSTER, EXIT_FAILED, EXIT_INTERRUPTED, EXIT_OK, EXIT_USAGE
 from rmqkit.errors import EngineError, ImageError, NotReadyError
 from rmqkit.faults import Isolate, SlowDisk, TransferLeadership
-from rmqkit.spec.spec import ClusterSpec
 
 Result = tuple[int, str, str]
 
@@ -97,20 +97,39 @@ def test_a_matrix_that_was_interrupted_in_its_first_run_is_continued(
     assert run_matrix(*one)[0] == EXIT_OK, "other options than those of no run"
 
 
-def test_an_error_only_ends_its_own_run(fake: FakeRuns, runs: Runs, run_matrix: Callable[..., Result]) -> None:
+def test_an_error_only_ends_its_own_run(
+    fake: FakeRuns, runs: Runs, run_matrix: Callable[..., Result], monkeypatch: pytest.MonkeyPatch
+) -> None:
     runs.errors[("4.5.1", "kill")] = NotReadyError("it did not come back", hint="look at its logs")
-
-    def build(spec: ClusterSpec) -> None:
-        if spec.version == "4.9.8":
-            raise ImageError("the build of 4.9.8 failed", hint="read its log")
-
-    fake.on_start = build
+    monkeypatch.setattr(fake.engine, "is_built", lambda version: version != "4.9.8")
+    monkeypatch.setattr(fake.engine, "build", raising(ImageError("the build of 4.9.8 failed", hint="read its log")))
     code, out, err = run_matrix(*TWO)
     assert runs.made == [("4.5.1", "kill"), ("4.5.1", "isolate")]
     assert code == EXIT_CLUSTER
     assert "leader-kill 4.5.1: ERROR: it did not come back" in out
     assert "partition 4.9.8: ERROR: the build of 4.9.8 failed" in out
     assert "look at its logs" in err
+
+
+def test_a_mistyped_version_ends_the_matrix(
+    fake: FakeRuns, runs: Runs, run_matrix: Callable[..., Result], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(fake.engine, "is_built", lambda version: version != "4.9.88")
+    code, _, err = run_matrix("--versions", "4.9.88,5.3.2", "--repeat", "5")
+    assert (code, runs.made, "ERROR" in err) == (EXIT_USAGE, [], False)
+    assert "4.9.88" not in run_matrix("--versions", "4.9.8", "--faults", "kill")[1]
+
+
+def test_a_build_does_not_count_as_run_time(
+    fake: FakeRuns, runs: Runs, run_matrix: Callable[..., Result], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    builds, clock = [], time.monotonic
+    monkeypatch.setattr(time, "monotonic", lambda: clock() + 1000 * len(builds))
+    monkeypatch.setattr(fake.engine, "is_built", lambda _version: bool(builds))
+    monkeypatch.setattr(fake.engine, "build", lambda request, **_: builds.append(request) or fake.engine.built_from)
+    (run,) = json.loads(run_matrix("--versions", "4.9.8", "--faults", "kill", "--json")[1])["runs"]
+    assert len(builds) == 1
+    assert run["lasted_s"] < 1000
 
 
 def test_the_exit_code_follows_the_worst_verdict(runs: Runs, run_matrix: Callable[..., Result]) -> None:

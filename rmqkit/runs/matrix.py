@@ -17,8 +17,10 @@ from typing import Any, Final, Self
 from rmqkit.artifacts.run_folder import check_format, check_target, environment, write_files
 from rmqkit.cluster.backends.backend import AUTO, PROCESS
 from rmqkit.cluster.backends.choice import build_if_missing, connect_backend
-from rmqkit.cluster.build import ignore
+from rmqkit.cluster.build import ignore, image_name
 from rmqkit.cluster.cluster import Cluster
+from rmqkit.cluster.peers import from_spec
+from rmqkit.cluster.ports import FIRST_PORT
 from rmqkit.cluster.start import print_to_stderr
 from rmqkit.errors import MachineError, RmqkitError, UsageError, plural
 from rmqkit.faults import Schedule, Step
@@ -32,7 +34,7 @@ from rmqkit.runs.recorder import RunRecorder, timestamped_name, write_with_fallb
 from rmqkit.runs.start import new_cluster
 from rmqkit.settings import DEFAULT_MODE, Settings
 from rmqkit.signals import sigterm_as_exception
-from rmqkit.spec.rules import check_mode
+from rmqkit.spec.spec import ClusterSpec
 from rmqkit.timing import STOCK
 
 DEFAULT_HOLD_S: Final = 20.0
@@ -310,7 +312,8 @@ def run_matrix(
     plan = plan.complete(settings)
     names, modes = parse_step_names(",".join(faults)), modes or [settings.mode]
     for version, mode in product(versions, modes):
-        check_mode(mode, version=version)
+        spec = ClusterSpec.local(base_port=FIRST_PORT, version=version, image=image_name(version), mode=mode)
+        from_spec(spec).of(plan.group)  # an unknown group would end every run with the same error
     with sigterm_as_exception():
         chosen = [replace(plan, backend=name).settings(settings) for name in backends or [settings.backend]]
         combinations = product(names, versions, [_backend_name(item, versions[0]) for item in chosen], modes)

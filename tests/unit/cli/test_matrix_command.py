@@ -164,6 +164,8 @@ def test_unsupported_combinations_are_skipped_with_a_message(
         (["--backend", "cloud"], "no backend 'cloud'"),
         (["--mode", "controler"], "controler"),
         (["--config", "minInSyncReplicas"], "has no value"),
+        (["--mode", "controller"], "Controller mode"),
+        (["--group", "x"], "there is no group 'x'"),
         (["--repeat", "0"], "--repeat 0"),
         (["--hold", "0"], "--hold 0 is"),
         (["--rate", "0"], "--rate and --threads"),

@@ -144,12 +144,10 @@ class Matrix:
                 "versions": ",".join(dict.fromkeys(cell.version for cell in cells)),
                 "faults": ",".join(dict.fromkeys(cell.fault for cell in cells)),
                 "backend": ",".join(dict.fromkeys(cell.backend for cell in cells)),
-                "repeat": self.repeat,
-                "hold_s": self.hold_s,
-                **replace(self.plan, mode=mode, config=config).changed(),
+                "repeat": None if self.repeat == 1 else self.repeat,
+                "hold_s": None if self.hold_s == DEFAULT_HOLD_S else self.hold_s,
             }
-            defaults = {"repeat": 1, "hold_s": DEFAULT_HOLD_S, "mode": DEFAULT_MODE, "timing": STOCK}
-            yield command_line("matrix", **{key: value for key, value in options.items() if value != defaults.get(key)})
+            yield command_line("matrix", **options, **replace(self.plan, mode=mode, config=config).changed())
 
     def of(self, cell: Cell) -> tuple[Run, ...]:
         """Return the runs of a cell, in order."""

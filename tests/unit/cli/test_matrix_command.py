@@ -205,7 +205,7 @@ def test_a_version_can_be_added_to_a_matrix(runs: Runs, run_matrix: Callable[...
     assert runs.made == [("4.5.1", "kill"), ("4.9.8", "kill")]
     found = json.loads(out)
     assert [cell["version"] for cell in found["cells"]] == ["4.5.1", "4.9.8"]
-    again = "rmqkit matrix --versions 4.5.1,4.9.8 --faults kill --backend docker --hold 7"
+    again = "rmqkit matrix --versions 4.5.1,4.9.8 --faults kill --backend docker --hold 7 --mode dledger --timing stock"
     assert found["commands"] == [again], "the command that makes all of it"
 
 
@@ -224,9 +224,9 @@ def test_replication_modes_and_their_settings_are_compared(
         assert f"| leader-kill | 5.5.0 | {mode} | PASSED |" in page
     command = "rmqkit matrix --versions 5.5.0 --faults leader-kill --backend docker"
     assert json.loads(out)["commands"] == [
-        command,
-        f"{command} --mode controller",
-        f"{command} --mode controller --config minInSyncReplicas=1",
+        f"{command} --mode dledger --timing stock",
+        f"{command} --mode controller --timing stock",
+        f"{command} --mode controller --config minInSyncReplicas=1 --timing stock",
     ]
 
 

@@ -156,7 +156,7 @@ def test_the_folder_contains_matrix_page_and_plots(tmp_path: Path) -> None:
     drawn = sorted(path.name for path in (tmp_path / "plots").iterdir())
     assert drawn == sorted(f"{name}.{kind}" for name in ("outage", "phases", "speed") for kind in ("png", "svg"))
     assert [text.count(f"(plots/{name}.png)") for name in ("outage", "phases", "speed")] == [1, 1, 1]
-    assert "--faults leader-kill,partition --backend docker,process --repeat 3\n" in text
+    assert "--faults leader-kill,partition --backend docker,process --repeat 3 --mode dledger --timing stock\n" in text
     for shown in ("not run", "not possible", "failed before a verdict"):
         assert shown in (tmp_path / "plots" / "outage.svg").read_text(encoding="utf-8")
     assert {path.name for path in tmp_path.iterdir()} == {"matrix.json", "README.md", "plots"}

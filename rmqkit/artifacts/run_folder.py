@@ -270,7 +270,7 @@ def load(directory: Path, *, history: History | None = None, incomplete_ok: bool
     Raises UsageError if a file is missing or damaged. For ``incomplete_ok`` see :func:`~rmqkit.history.load_history`.
     """
     values = _read_manifest(directory / MANIFEST)
-    summary = validate_summary(_read_json(directory / SUMMARY), where=str(directory / SUMMARY))
+    summary = validate_summary(read_json(directory / SUMMARY), where=str(directory / SUMMARY))
     if history is None:
         history = load_history(directory / HISTORY, incomplete_ok=incomplete_ok)
     return SavedRun(history=history, summary=summary, **values)
@@ -295,7 +295,8 @@ def _write_json(path: Path, value: Any) -> None:
         file.write("\n")
 
 
-def _read_json(path: Path) -> Any:
+def read_json(path: Path, *, hint: str = _COPY_HINT) -> Any:
+    """Read a file that rmqkit wrote. Raises MachineError, or UsageError with ``hint`` if it is damaged."""
     try:
         return json.loads(path.read_text(encoding="utf-8"))
     except (FileNotFoundError, NotADirectoryError) as error:
@@ -307,13 +308,13 @@ def _read_json(path: Path) -> Any:
         ) from error
     except (ValueError, RecursionError) as error:
         raise UsageError(
-            f"{path} is damaged or was not written by rmqkit: it is not valid JSON ({error})", hint=_COPY_HINT
+            f"{path} is damaged or was not written by rmqkit: it is not valid JSON ({error})", hint=hint
         ) from error
 
 
 def _read_manifest(path: Path) -> dict[str, Any]:
     """Return the fields of :class:`SavedRun` that the manifest has. Raises UsageError if one is invalid."""
-    data = _read_json(path)
+    data = read_json(path)
     check_format(data, FORMAT, where=str(path))
     try:
         thresholds = data["thresholds"]

@@ -14,7 +14,7 @@ from itertools import product
 from pathlib import Path
 from typing import Any, Final, Self
 
-from rmqkit.artifacts.run_folder import check_format, check_target, environment, write_files
+from rmqkit.artifacts.run_folder import check_format, check_target, environment, read_json, write_files
 from rmqkit.cluster.backends.backend import AUTO, PROCESS
 from rmqkit.cluster.backends.choice import build_if_missing, connect_backend
 from rmqkit.cluster.build import ignore, image_name
@@ -28,7 +28,7 @@ from rmqkit.faults.schedule import named_step, parse_step_names
 from rmqkit.resources import Closing
 from rmqkit.runs.execution import RunResult, measure_throughput
 from rmqkit.runs.metrics import RunMetrics, compute_metrics
-from rmqkit.runs.options import command_line
+from rmqkit.runs.options import command_line, option_name, option_words
 from rmqkit.runs.plan import LiveProgress, OnProgress, RunPlan
 from rmqkit.runs.recorder import RunRecorder, timestamped_name, write_with_fallback
 from rmqkit.runs.start import new_cluster
@@ -232,22 +232,12 @@ def open_matrix(directory: Path, wanted: Matrix) -> Matrix:
     if not path.exists():
         check_target(directory)
         return wanted
-    try:
-        matrix = Matrix.parse(json.loads(path.read_text(encoding="utf-8")), where=str(path))
-    except ValueError as error:
-        raise UsageError(
-            f"{path} is damaged or was not written by rmqkit: {error}", hint="name another folder"
-        ) from error
-    except OSError as error:
-        raise MachineError(
-            f"{path} cannot be read: {error.strerror}", hint="check its owner and permissions"
-        ) from error
+    matrix = Matrix.parse(read_json(path, hint="name another folder"), where=str(path))
     if not matrix.runs:
         return wanted
-    # The timeout does not change what is measured.
-    old, new = ({**asdict(item.plan), "hold_s": item.hold_s, "timeout_s": None} for item in (matrix, wanted))
-    other = [f"{name} {old[name]}, not {value}" for name, value in new.items() if old[name] != value]
-    if other:
+    # The timeout does not change what is measured, and each cluster has only one group.
+    old, new = (asdict(m.plan) | {"hold_s": m.hold_s, "timeout_s": None, "group": None} for m in (matrix, wanted))
+    if other := [f"{_option(key, old[key])}, not {_option(key, new[key])}" for key in new if old[key] != new[key]]:
         raise UsageError(
             f"the runs in {directory} were made with {'; '.join(other)}",
             hint="give the same options to continue them, or name a new folder with --report",
@@ -256,6 +246,10 @@ def open_matrix(directory: Path, wanted: Matrix) -> Matrix:
     return replace(
         matrix, cells=cells, repeat=max(wanted.repeat, matrix.repeat), plan=wanted.plan, hold_s=wanted.hold_s
     )
+
+
+def _option(name: str, value: object) -> str:
+    return f"no limit for {option_name(name)}" if value is None else " ".join(option_words(name, value))
 
 
 def save(matrix: Matrix, directory: Path) -> None:

@@ -36,16 +36,19 @@ def option_name(field: str) -> str:
     return f"--{field.removesuffix('_s').replace('_', '-')}"
 
 
+def option_words(name: str, value: object) -> list[str]:
+    """Return the arguments that set a field. None has none, a boolean is a flag, and a tuple is repeated."""
+    if isinstance(value, tuple):
+        return [word for item in value for word in option_words(name, item)]
+    if isinstance(value, bool):
+        return [option_name(name if value else f"no_{name}")]
+    return [] if value is None else [option_name(name), f"{value:.15g}" if isinstance(value, float) else str(value)]
+
+
 def command_line(*words: object, **options: object) -> str:
-    """Return an rmqkit command for a shell. None is left out, a boolean is a flag, and a tuple is repeated."""
-    line = ["rmqkit", *map(str, words)]
-    for name, values in options.items():
-        for value in values if isinstance(values, tuple) else [values]:
-            if isinstance(value, bool):
-                line.append(option_name(name if value else f"no_{name}"))
-            elif value is not None:
-                line += [option_name(name), f"{value:.15g}" if isinstance(value, float) else str(value)]
-    return shlex.join(line)
+    """Return an rmqkit command for a shell."""
+    arguments = (word for name, value in options.items() for word in option_words(name, value))
+    return shlex.join(["rmqkit", *map(str, words), *arguments])
 
 
 def check_duration(option: str, seconds: float) -> float:

@@ -170,9 +170,9 @@ def test_a_matrix_can_be_extended(tmp_path: Path) -> None:
 
 
 def test_runs_of_other_options_are_not_compared(tmp_path: Path) -> None:
-    matrix_folder.save(sample_matrix(), tmp_path)
-    with pytest.raises(UsageError, match=r"hold_s 20\.0, not 5\.0"):
-        matrix_folder.open_matrix(tmp_path, replace(sample_matrix(), hold_s=5.0))
+    matrix_folder.save(matrix := sample_matrix(), tmp_path)
+    with pytest.raises(UsageError, match="no limit for --max-outage, not --max-outage 15; --hold 20, not --hold 5"):
+        matrix_folder.open_matrix(tmp_path, replace(matrix, plan=replace(matrix.plan, max_outage_s=15.0), hold_s=5.0))
 
 
 @pytest.mark.parametrize(

@@ -21,20 +21,20 @@ if TYPE_CHECKING:
     from rmqkit.cluster.cluster import Cluster
 
 
-def running_clusters() -> list[RunningCluster]:
+def running_clusters(settings: Settings | None = None) -> list[RunningCluster]:
     """Return rmqkit's running clusters, ordered by name."""
     from rmqkit.cluster.backends.choice import list_running  # noqa: PLC0415 - not needed with --namesrv
 
-    return list_running(read_settings())
+    return list_running(settings or read_settings())
 
 
-def choose_cluster(cluster_name: str | None, *, question: str = "") -> RunningCluster:
+def choose_cluster(cluster_name: str | None, settings: Settings | None = None, *, question: str = "") -> RunningCluster:
     """Return the running cluster of that name, or else the only one that the user started from this folder.
 
     A cluster that was not named is announced, with ``question`` on a terminal. Raises NotFoundError, which lists the
     running clusters.
     """
-    clusters = {cluster.name: cluster for cluster in running_clusters()}
+    clusters = {cluster.name: cluster for cluster in running_clusters(settings)}
     if cluster_name in clusters:
         return clusters[cluster_name]
     if cluster_name is not None:
@@ -98,7 +98,7 @@ def attach_own_cluster(
     from rmqkit.cluster.sidecar import revert_orphaned  # noqa: PLC0415 - `rmqkit status` needs neither
     from rmqkit.cluster.start import attach_cluster  # noqa: PLC0415
 
-    running = choose_cluster(cluster_name, question=question)
+    running = choose_cluster(cluster_name, settings, question=question)
     with attach_cluster(running.name, settings=settings) as cluster:
         for fault in revert_orphaned(cluster) if revert_faults else ():
             say(f"reverted a fault that a killed run had left: {fault}")

@@ -11,7 +11,7 @@ from typing import Annotated, Any
 import typer
 
 from rmqkit.checks import VerdictStatus
-from rmqkit.cli.options import BackendName, MaxOutage, OutputOptions, Timeout, Verbose, read_settings
+from rmqkit.cli.options import BackendName, MaxOutage, OutputOptions, Timeout, Verbose
 from rmqkit.cli.output import progress_printer, say, show, show_json
 from rmqkit.cli.results import detail_lines, draw_page, result_lines
 from rmqkit.cli.running import attach_own_cluster
@@ -71,7 +71,7 @@ def replay(
     The verdict and the exit code are those of the new run.
     """
     changes: dict[str, Any] = {"max_outage_s": max_outage, "timeout_s": timeout, "backend": backend}
-    saved = read_replay_plan(directory, read_settings(), **changes)
+    saved = read_replay_plan(directory, **changes)
     recorder = saved.recorder(**_recorder_options(output))
     opening = saved.cluster(say=say, on_progress=recorder.on_progress)
     return _run(recorder, opening, lambda: command_line("replay", directory, **changes), output, verbose=verbose)
@@ -86,13 +86,12 @@ def _run_plan(
     output: OutputOptions,
     verbose: bool,
 ) -> int:
-    settings = read_settings()
-    recorder = RunRecorder(plan.complete(settings, new_cluster=cluster is None), faults, **_recorder_options(output))
+    recorder = RunRecorder(plan.complete(new_cluster=cluster is None), faults, **_recorder_options(output))
     if cluster is None:
-        opening = new_cluster(plan, faults, settings, say=say, on_progress=recorder.on_progress)
+        opening = new_cluster(plan, faults, say=say, on_progress=recorder.on_progress)
     else:
         plan.reject_cluster_options("--cluster names a running cluster")
-        opening = attach_own_cluster(cluster, plan.settings(settings))
+        opening = attach_own_cluster(cluster, plan.settings())
 
     def repeat() -> str:
         chosen = asdict(recorder.faults) if isinstance(recorder.faults, RandomFaults) else {"schedule": schedule}

@@ -300,19 +300,19 @@ def run_matrix(
         raise UsageError(f"--repeat {repeat} is not between 1 and 1000", hint="for example --repeat 5")
     if not versions:
         raise UsageError("a matrix needs at least one version", hint="for example 4.9.8")
-    settings = plan.settings()
-    plan = plan.complete(settings)
-    names, modes = parse_step_names(",".join(faults)), modes or [settings.mode]
+    plan = replace(plan, version=versions[0])
+    plans = [replace(plan, backend=name) for name in backends] or [plan]
+    names, modes = parse_step_names(",".join(faults)), modes or re.split(" *, *", plans[0].settings().mode)
+    plan = replace(plans[0], mode=modes[0]).complete()
     for version, mode in product(versions, modes):
         spec = ClusterSpec.local(base_port=FIRST_PORT, version=version, image=image_name(version), mode=mode)
         from_spec(spec).of(plan.group)  # an unknown group would end every run with the same error
     with sigterm_as_exception():
-        chosen = [replace(plan, backend=name).settings(settings) for name in backends or [settings.backend]]
-        combinations = product(names, versions, [_backend_name(item, versions[0]) for item in chosen], modes)
+        combinations = product(names, versions, [_backend_name(item.settings()) for item in plans], modes)
         cells = tuple(dict.fromkeys(Cell(*values, config=plan.config) for values in combinations))
         common = replace(plan, version=None, backend=None, mode=None, config=(), timing=plan.timing or STOCK)
         matrix = open_matrix(folder, Matrix(cells=cells, repeat=repeat, plan=common, hold_s=hold_s))
-        runner = _Runner(matrix.retry_impossible(cells), folder, say, live, settings)
+        runner = _Runner(matrix.retry_impossible(cells), folder, say, live)
         try:
             with runner:
                 runner.run_missing(cells)
@@ -325,11 +325,11 @@ def run_matrix(
     return runner.matrix, runner.matrix.exit_code(cells)
 
 
-def _backend_name(settings: Settings, version: str) -> str:
+def _backend_name(settings: Settings) -> str:
     """Return the backend of the settings; for ``auto`` the one that works here."""
     if settings.backend != AUTO:
         return settings.backend
-    with connect_backend(settings, version) as connected:
+    with connect_backend(settings, settings.version) as connected:
         return connected.name
 
 
@@ -341,7 +341,6 @@ class _Runner(Closing):
     folder: Path
     say: OnProgress
     live: LiveProgress
-    settings: Settings
     _stack: ExitStack = field(default_factory=ExitStack)
     _healthy: dict[object, Cluster] = field(default_factory=dict)
     """The cluster that the last run left healthy, if there is one, by its configuration."""
@@ -389,7 +388,7 @@ class _Runner(Closing):
         run = Run(cell=cell, number=number, status=ERROR, exit_code=0)
         if cell.backend == PROCESS and (reason := step.fault.unsupported_by_processes()):
             return replace(run, status=IMPOSSIBLE, reason=reason)
-        settings = cell.plan(self.matrix.plan).settings(self.settings)
+        settings = cell.plan(self.matrix.plan).settings()
         try:
             with connect_backend(settings, cell.version) as backend:
                 build_if_missing(settings, backend=backend, say=self.say)
@@ -414,7 +413,7 @@ class _Runner(Closing):
         is_new = key not in self._healthy
         if (cluster := self._healthy.pop(key, None)) is None:
             self.close()
-            starting = new_cluster(plan, Schedule((step,)), self.settings, say=self.say, on_progress=on_progress)
+            starting = new_cluster(plan, Schedule((step,)), say=self.say, on_progress=on_progress)
             cluster = self._stack.enter_context(starting)
         if info := cluster.build_info():
             run = replace(run, build=str(info), label=info.short)

@@ -92,16 +92,16 @@ class RunPlan:
         """Return the fields that differ from their defaults."""
         return {item.name: value for item in fields(self) if (value := getattr(self, item.name)) != item.default}
 
-    def settings(self, base: Settings | None = None) -> Settings:
-        """Return ``base``, by default the settings of the environment, with the values that this plan sets."""
-        return replace(base or Settings.read(environ=os.environ), **self._settings())
+    def settings(self) -> Settings:
+        """Return the settings of the environment, overridden by this plan. Raises UsageError for an invalid one."""
+        return Settings.read(environ=os.environ, options=self._settings())
 
-    def complete(self, settings: Settings | None = None, *, new_cluster: bool = True) -> Self:
-        """Return a copy with the values that ``settings`` add, so that it describes the run in any environment.
+    def complete(self, *, new_cluster: bool = True) -> Self:
+        """Return a copy with the values that the environment changes. Raises UsageError if the timeout is too short.
 
-        Without ``new_cluster``, the options for one are not added. Raises UsageError if the timeout is too short.
+        If ``new_cluster`` is False, options that apply only to a new cluster are left as they are.
         """
-        settings = self.settings(settings)
+        settings = self.settings()
         if (needed_s := self.acked / self.rate) > settings.timeout_s / 2:
             raise UsageError(
                 f"{self.acked} messages at --rate {self.rate:g} take {needed_s:.0f} s, but the timeout is "

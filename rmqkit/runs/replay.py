@@ -22,7 +22,7 @@ from rmqkit.history import History
 from rmqkit.runs.execution import RunResult
 from rmqkit.runs.plan import OnProgress, RunPlan
 from rmqkit.runs.recorder import RunRecorder
-from rmqkit.settings import BUILD_NEVER, Settings
+from rmqkit.settings import BUILD_NEVER
 from rmqkit.spec.spec import ClusterSpec
 
 
@@ -54,7 +54,6 @@ class ReplayPlan:
     schedule: Schedule
     spec: ClusterSpec
     build: str
-    settings: Settings
 
     def recorder(self, **options: Any) -> RunRecorder:
         """Return a recorder for the new run. ``options`` are passed to it."""
@@ -63,7 +62,7 @@ class ReplayPlan:
     @contextmanager
     def cluster(self, *, say: OnProgress, on_progress: OnProgress) -> Iterator[Cluster]:
         """Start the saved cluster on free ports. Warns if its version is now built from another commit."""
-        settings = replace(self.settings, build=BUILD_NEVER)  # a saved run must not choose code to download and run
+        settings = replace(self.plan.settings(), build=BUILD_NEVER)  # a saved run must not choose code to build
         with (
             on_free_ports(self.spec) as spec,
             start_cluster(spec, settings=settings, say=say, on_progress=on_progress) as cluster,
@@ -73,7 +72,7 @@ class ReplayPlan:
             yield cluster
 
 
-def read_replay_plan(directory: Path, settings: Settings | None = None, **changes: Any) -> ReplayPlan:
+def read_replay_plan(directory: Path, **changes: Any) -> ReplayPlan:
     """Read the folder of a run. ``changes`` replace fields of its plan, unless they are None. Raises UsageError."""
     saved = load(directory, history=History())  # its operations are not needed, and may be millions
     command = str(saved.summary["command"])
@@ -98,12 +97,10 @@ def read_replay_plan(directory: Path, settings: Settings | None = None, **change
         hint = "correct the file, or replay it with the version of rmqkit that wrote it"
         raise UsageError(f"{directory / SUMMARY} cannot be replayed: {error.what}", hint=hint) from error
     plan = replace(plan, **{name: value for name, value in changes.items() if value is not None})
-    settings = plan.settings(settings)
     return ReplayPlan(
         command=command,
-        plan=plan.complete(settings, new_cluster=False),
+        plan=plan.complete(new_cluster=False),
         schedule=read_schedule(directory / SCHEDULE),
         spec=spec,
         build=saved.about_cluster("build"),
-        settings=settings,
     )

@@ -16,7 +16,6 @@ from rmqkit.runs.execution import RunResult
 from rmqkit.runs.options import broker_keys
 from rmqkit.runs.plan import Faults, OnProgress, RunPlan
 from rmqkit.runs.recorder import RunRecorder
-from rmqkit.settings import Settings
 from rmqkit.timing import FAST, STOCK
 
 
@@ -35,19 +34,18 @@ def run_plan(
     with each step, and ``say`` with warnings and the output of a build. Raises the errors of ``start_cluster`` and
     ``run_schedule``.
     """
-    settings = plan.settings()
-    recorder = RunRecorder(plan.complete(settings), faults, folder=folder, say=say, on_progress=on_progress)
-    return recorder.run(new_cluster(plan, faults, settings, say=say, on_progress=on_progress))
+    recorder = RunRecorder(plan.complete(), faults, folder=folder, say=say, on_progress=on_progress)
+    return recorder.run(new_cluster(plan, faults, say=say, on_progress=on_progress))
 
 
 def new_cluster(
-    plan: RunPlan, faults: Faults, settings: Settings, *, say: OnProgress, on_progress: OnProgress
+    plan: RunPlan, faults: Faults, *, say: OnProgress, on_progress: OnProgress
 ) -> AbstractContextManager[Cluster]:
     """Return a context manager that starts the cluster of a plan, with the disks and clocks that the faults need.
 
     Raises UsageError for a drill in a mode without elections.
     """
-    settings = plan.settings(settings)
+    settings = plan.settings()
     if faults is None and mode_of(settings.mode).no_election_reason:
         raise UsageError(
             f"a drill needs an election, and there is none in the mode {settings.mode}",

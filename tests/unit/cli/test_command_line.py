@@ -360,7 +360,7 @@ def test_impossible_requests_are_refused_before_an_engine_is_needed(
 
 def test_a_cluster_is_chosen_by_its_exact_name(monkeypatch: pytest.MonkeyPatch) -> None:
     clusters = [RunningCluster(name, "4.9.8", "", "", True, str) for name in ("ab", "a")]
-    monkeypatch.setattr("rmqkit.cli.running.running_clusters", lambda: clusters)
+    monkeypatch.setattr("rmqkit.cli.running.running_clusters", lambda _settings: clusters)
     assert choose_cluster("a") is clusters[1]
     with pytest.raises(NotFoundError, match="there is no running cluster 'b'") as caught:
         choose_cluster("b")

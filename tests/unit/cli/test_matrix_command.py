@@ -210,11 +210,11 @@ def test_a_version_can_be_added_to_a_matrix(runs: Runs, run_matrix: Callable[...
 
 
 def test_replication_modes_and_their_settings_are_compared(
-    fake: FakeRuns, runs: Runs, run_matrix: Callable[..., Result]
+    fake: FakeRuns, runs: Runs, run_matrix: Callable[..., Result], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     kill = ("--versions", "5.5.0", "--faults", "leader-kill")
-    code, _, _ = run_matrix(*kill, "--mode", "dledger,controller")
-    assert code == EXIT_OK
+    monkeypatch.setenv("RMQKIT_MODE", "dledger,controller")
+    assert run_matrix(*kill)[0] == run_matrix(*kill, "--mode", "controller,dledger")[0] == EXIT_OK
     code, out, _ = run_matrix(*kill, "--mode", "controller", "--config", "minInSyncReplicas=1", "--json")
     assert code == EXIT_OK
     started = [(spec.mode, spec.config.get("minInSyncReplicas")) for spec in fake.started]

@@ -151,6 +151,16 @@ def test_options_from_the_environment_are_saved_and_repeated(
     assert [run.plan for run in fake.done] == [RunPlan(version="4.9.7", timeout_s=77)] * 2
 
 
+@pytest.mark.parametrize("command", COMMANDS)
+def test_options_override_invalid_environment_variables(
+    fake: FakeRuns, run_rmqkit: RunRmqkit, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, command: str
+) -> None:
+    for name in ("BACKEND", "MODE", "TIMING", "TIMEOUT"):
+        monkeypatch.setenv(f"RMQKIT_{name}", "podman")
+    assert run_rmqkit(command, *COMMANDS[command], "--report", tmp_path)[0] == EXIT_OK
+    assert run_rmqkit("replay", saved_run(tmp_path))[0] == EXIT_OK
+
+
 def test_a_run_on_a_running_cluster_is_replayed_on_a_new_one(
     fake: FakeRuns, run_rmqkit: RunRmqkit, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

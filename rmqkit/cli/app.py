@@ -83,7 +83,7 @@ def root(
 def run(argv: list[str]) -> int:
     """Parse and run a command. On misuse, raises UsageError, or prints click's message and returns 2."""
     try:
-        result = app(argv, standalone_mode=False)
+        result = app(argv, standalone_mode=False, obj=["rmqkit", *argv])  # saved runs record `context.obj`
     except typer.Exit as end:
         return int(end.exit_code)
     except typer.Abort as abort:

@@ -264,10 +264,9 @@ def _run(
         else:
             show([*summary_lines(summary, fault_timelines), *collector.problems])
         if output.report is not None:  # even if the load failed
+            data = {"history": history, "summary": record, "beside": collector.folder}
             name = timestamped_name("load", time.time())
-            draw_page(
-                save_run(output.report, name=name, say=say, history=history, summary=record, beside=collector.folder)
-            )
+            draw_page(save_run(output.report, name=name, argv=output.context.obj, say=say, **data))
     if load.failure is not None:
         raise load.failure
     return exit_code(summary, faulty=kill is not None)

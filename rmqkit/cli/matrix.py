@@ -17,6 +17,7 @@ from rmqkit.settings import MODE_NAMES
 
 
 def matrix(
+    context: typer.Context,
     *,
     version: Annotated[
         str, typer.Option("--versions", help="RocketMQ versions to compare; missing ones are built")
@@ -50,6 +51,7 @@ def matrix(
         modes=_split("--mode", mode),
         repeat=repeat,
         hold_s=hold,
+        argv=context.obj,
         say=say,
         live=live,
         on_end=_draw,

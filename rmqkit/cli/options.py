@@ -113,6 +113,7 @@ class ClusterOptions:
 class OutputOptions:
     """Where the results of a run or a load go. They are checked first, because it may take an hour."""
 
+    context: typer.Context
     history: Annotated[Path | None, typer.Option(help="write the history to this new folder (Parquet files)")] = None
     report: Annotated[Path | None, typer.Option(help="write an HTML report and all data to this new folder")] = None
     as_json: AsJson = False

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from contextlib import AbstractContextManager
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from dataclasses import asdict
+from functools import partial
 from pathlib import Path
 from typing import Annotated, Any
 
@@ -18,13 +19,12 @@ from rmqkit.cli.running import attach_own_cluster
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.errors import UsageError
 from rmqkit.faults.schedule import read_schedule
-from rmqkit.replication import mode_of
 from rmqkit.runs.execution import RunResult
 from rmqkit.runs.options import command_line
 from rmqkit.runs.plan import Faults, RandomFaults, RunPlan
-from rmqkit.runs.recorder import RunRecorder
-from rmqkit.runs.replay import read_replay_plan
-from rmqkit.runs.start import new_cluster
+from rmqkit.runs.recorder import OnResult, RunRecorder
+from rmqkit.runs.replay import replay_run
+from rmqkit.runs.start import run_plan
 
 RunningCluster = Annotated[
     str | None, typer.Option("--cluster", help="use this running rmqkit cluster instead of a new one")
@@ -35,7 +35,7 @@ def drill(*, plan: RunPlan, cluster: RunningCluster = None, output: OutputOption
     """Sends messages, kills the leader, restarts it, and reads every replica.
     Exit code: 0 PASSED, 1 FAILED, 3 INCONCLUSIVE.
     """
-    return _run_plan(plan, None, cluster=cluster, output=output, verbose=verbose)
+    return _run_plan(plan, None, cluster, output, verbose=verbose)
 
 
 def chaos(
@@ -55,7 +55,7 @@ def chaos(
     if schedule is not None and random != RandomFaults():
         raise UsageError("--seed, --duration and --faults cannot be used with --schedule", hint="leave them out")
     faults = random if schedule is None else read_schedule(schedule)
-    return _run_plan(plan, faults, schedule=schedule, cluster=cluster, output=output, verbose=verbose)
+    return _run_plan(plan, faults, cluster, output, schedule=schedule, verbose=verbose)
 
 
 def replay(
@@ -70,87 +70,71 @@ def replay(
     """Injects the same faults in the same order, with the same options, on a cluster of the same version and size.
     The verdict and the exit code are those of the new run.
     """
-    changes: dict[str, Any] = {"max_outage_s": max_outage, "timeout_s": timeout, "backend": backend}
-    saved = read_replay_plan(directory, **changes)
-    recorder = saved.recorder(**_recorder_options(output))
-    opening = saved.cluster(say=say, on_progress=recorder.on_progress)
-    return _run(recorder, opening, lambda: command_line("replay", directory, **changes), output, verbose=verbose)
+    given: dict[str, Any] = {"max_outage_s": max_outage, "timeout_s": timeout, "backend": backend}
+    run = partial(replay_run, directory, **{name: value for name, value in given.items() if value is not None})
+    return _run(run, lambda _recorder: command_line("replay", directory, **given), output, verbose=verbose)
 
 
 def _run_plan(
-    plan: RunPlan,
-    faults: Faults,
-    *,
-    schedule: Path | None = None,
-    cluster: str | None,
-    output: OutputOptions,
-    verbose: bool,
+    plan: RunPlan, faults: Faults, name: str | None, output: OutputOptions, *, verbose: bool, **more: object
 ) -> int:
-    recorder = RunRecorder(plan.complete(new_cluster=cluster is None), faults, **_recorder_options(output))
-    if cluster is None:
-        opening = new_cluster(plan, faults, say=say, on_progress=recorder.on_progress)
-    else:
-        plan.reject_cluster_options("--cluster names a running cluster")
-        opening = attach_own_cluster(cluster, plan.settings())
+    """Run a plan on the cluster ``name``, or on a new one. ``more`` has further options that repeat the run."""
 
-    def repeat() -> str:
-        chosen = asdict(recorder.faults) if isinstance(recorder.faults, RandomFaults) else {"schedule": schedule}
-        return command_line(recorder.command, **chosen, **recorder.plan.changed(), cluster=cluster)
+    def repeat(recorder: RunRecorder) -> str:
+        chosen = asdict(recorder.faults) if isinstance(recorder.faults, RandomFaults) else more
+        return command_line(recorder.command, **chosen, **recorder.plan.changed(), cluster=name)
 
-    return _run(recorder, opening, repeat, output, verbose=verbose, takes_down=cluster is None)
-
-
-def _recorder_options(output: OutputOptions) -> dict[str, Any]:
-    return {"folder": output.report, "history_folder": output.history, "say": say, "on_progress": progress_printer()}
+    cluster = None if name is None else attach_own_cluster(name, plan.settings())
+    last_step = "taking the cluster down" if name is None else "done; the cluster is still running"
+    return _run(partial(run_plan, plan, faults, cluster=cluster), repeat, output, verbose=verbose, last_step=last_step)
 
 
 def _run(
-    recorder: RunRecorder,
-    opening: AbstractContextManager[Cluster],
-    repeat: Callable[[], str],
+    run: Callable[..., RunResult],
+    repeat: Callable[[RunRecorder], str],
     output: OutputOptions,
     *,
     verbose: bool,
-    takes_down: bool = True,
+    last_step: str = "taking the cluster down",
 ) -> int:
-    """Do a run, print its result, and return the exit code.
+    """Call ``run``, print its result, and return the exit code.
 
     ``repeat`` returns the command that repeats the run. A drill prints it only if it does not pass.
     """
-    is_chaos = recorder.command == "chaos"
 
-    def on_result(cluster: Cluster, result: RunResult) -> None:
-        _show_result(cluster, result, as_json=output.as_json, verbose=verbose)
-        if is_chaos or result.verdict.status is not VerdictStatus.PASSED:
-            say(f"to repeat this run: {repeat()}")
-        recorder.on_progress("taking the cluster down" if takes_down else "done; the cluster is still running")
+    @contextmanager
+    def watch(recorder: RunRecorder) -> Iterator[OnResult]:
+        def on_result(cluster: Cluster, result: RunResult) -> None:
+            _show_result(cluster, result, as_json=output.as_json, verbose=verbose)
+            if is_chaos or result.verdict.status is not VerdictStatus.PASSED:
+                say(f"to repeat this run: {repeat(recorder)}")
+            recorder.on_progress(last_step)
 
-    if is_chaos:
-        recorder.on_progress(f"to repeat this run: {repeat()}")
-    try:
-        return recorder.run(opening, on_result).verdict.exit_code
-    except Exception as error:
-        if is_chaos:
-            error.add_note(f"To repeat this run: {repeat()}")
-        raise
-    finally:
-        if output.report is not None:
-            draw_page(recorder.saved)
+        if is_chaos := recorder.command == "chaos":
+            recorder.on_progress(f"to repeat this run: {repeat(recorder)}")
+        try:
+            yield on_result
+        except Exception as error:
+            if is_chaos:
+                error.add_note(f"To repeat this run: {repeat(recorder)}")
+            raise
+        finally:
+            if output.report is not None:
+                draw_page(recorder.saved)
+
+    saving = {"folder": output.report, "history_folder": output.history, "argv": output.context.obj}
+    return run(**saving, say=say, on_progress=progress_printer(), watch=watch).verdict.exit_code
 
 
 def _show_result(cluster: Cluster, result: RunResult, *, as_json: bool, verbose: bool) -> None:
-    timing, mode = cluster.timing, cluster.peer_set.replication.name
     if as_json:
-        show_json({"build": str(cluster.build_info()), "timing": timing, **result.as_dict()})
-    else:
-        lines = [
-            *result_lines(result.verdict, result.timelines),
-            "",
-            f"timing: {mode_of(mode).describe_timing(timing)}",
-        ]
-        if verbose:
-            lines.append(f"build: {cluster.build_info()}")
-            lines += detail_lines(
-                result.verdict, result.timelines, result.outages, locations=result.locations, unread=result.unread
-            )
-        show(lines)
+        show_json({"build": str(cluster.build_info()), "timing": cluster.timing, **result.as_dict()})
+        return
+    timing = cluster.peer_set.replication.describe_timing(cluster.timing)
+    lines = [*result_lines(result.verdict, result.timelines), "", f"timing: {timing}"]
+    if verbose:
+        lines.append(f"build: {cluster.build_info()}")
+        lines += detail_lines(
+            result.verdict, result.timelines, result.outages, locations=result.locations, unread=result.unread
+        )
+    show(lines)

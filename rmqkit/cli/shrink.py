@@ -16,6 +16,7 @@ from rmqkit.runs.shrink import ShrinkResult, shrink_run
 
 
 def shrink(
+    context: typer.Context,
     directory: Annotated[Path, typer.Argument(metavar="DIR", help="folder of a saved run that did not pass")],
     *,
     repeat: Annotated[int, typer.Option(help="try each set of faults up to this many times")] = 5,
@@ -51,6 +52,7 @@ def shrink(
         max_runs=max_runs,
         max_time_s=max_time,
         backend=backend,
+        argv=context.obj,
         say=say,
         on_progress=progress_printer(),
         live=live,

@@ -30,7 +30,7 @@ from rmqkit.runs.execution import RunResult, measure_throughput
 from rmqkit.runs.metrics import RunMetrics, compute_metrics
 from rmqkit.runs.options import command_line, option_name, option_words
 from rmqkit.runs.plan import LiveProgress, OnProgress, RunPlan
-from rmqkit.runs.recorder import RunRecorder, timestamped_name, write_with_fallback
+from rmqkit.runs.recorder import RunRecorder, timestamped_name, unused_folder, write_with_fallback
 from rmqkit.runs.start import new_cluster
 from rmqkit.settings import DEFAULT_MODE, Settings
 from rmqkit.signals import sigterm_as_exception
@@ -263,8 +263,7 @@ def artifacts_folder(directory: Path, cell: Cell, number: int) -> Path:
     name = re.sub(r"[^\w.=-]+", "_", "-".join(filter(None, words)))
     with suppress(MachineError):  # for example if the disk is full: the run then saves its data elsewhere
         write_files(directory / ARTIFACTS, {".gitignore": b"*\n"})
-    tries = (directory / ARTIFACTS / (name if again == 1 else f"{name}-{again}") for again in range(1, 1000))
-    return next(path for path in tries if not path.exists())
+    return unused_folder(directory / ARTIFACTS / name)
 
 
 # ---- the runs --------------------------------------------------------------------------------------------------------
@@ -280,6 +279,7 @@ def run_matrix(
     modes: Sequence[str] = (),
     repeat: int = 1,
     hold_s: float = DEFAULT_HOLD_S,
+    argv: Sequence[str] = (),
     say: OnProgress = print_to_stderr,
     live: LiveProgress = lambda _name: nullcontext(ignore),
     on_end: Callable[[Matrix, Path], object] = lambda _matrix, _folder: None,
@@ -312,7 +312,7 @@ def run_matrix(
         cells = tuple(dict.fromkeys(Cell(*values, config=plan.config) for values in combinations))
         common = replace(plan, version=None, backend=None, mode=None, config=(), timing=plan.timing or STOCK)
         matrix = open_matrix(folder, Matrix(cells=cells, repeat=repeat, plan=common, hold_s=hold_s))
-        runner = _Runner(matrix.retry_impossible(cells), folder, say, live)
+        runner = _Runner(matrix.retry_impossible(cells), folder, argv, say, live)
         try:
             with runner:
                 runner.run_missing(cells)
@@ -339,6 +339,7 @@ class _Runner(Closing):
 
     matrix: Matrix
     folder: Path
+    argv: Sequence[str]
     say: OnProgress
     live: LiveProgress
     _stack: ExitStack = field(default_factory=ExitStack)
@@ -431,16 +432,17 @@ class _Runner(Closing):
                     speed = measure_throughput(cluster, group=result.group, threads=SPEED_THREADS)
                     run = replace(run, sends_per_s=speed)
 
-        recorder = RunRecorder(
+        result = RunRecorder(
             plan,
             Schedule((step,)),
-            folder=folder,
+            self.say,
+            on_progress,
+            folder,
+            argv=self.argv,
+            watch=lambda _recorder: nullcontext(measure),
             title=run.cell.fault.capitalize(),
             keep_interrupted=False,
-            say=self.say,
-            on_progress=on_progress,
-        )
-        result = recorder.run(nullcontext(cluster), measure)
+        ).run(nullcontext(cluster))
         if result.verdict.status != INCONCLUSIVE and not result.unread:  # a FAILED run may leave a replica down, too
             self._healthy[key] = cluster
         return replace(

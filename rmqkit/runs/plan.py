@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 import os
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Container, Mapping
 from contextlib import AbstractContextManager
 from dataclasses import asdict, dataclass, fields, replace
 from typing import Annotated, Any, Final, Self, get_args, get_origin
@@ -116,12 +116,6 @@ class RunPlan:
         }
         return replace(self, **added)
 
-    def reject_cluster_options(self, reason: str) -> None:
-        """Raise UsageError if the plan sets an option for a new cluster. ``reason`` says why it must not."""
-        for name, (_, option) in declared_options(type(self)).items():
-            if option.new_cluster and name in self.changed():
-                raise UsageError(f"{option_name(name)} is for a new cluster, but {reason}", hint="leave it out")
-
     def thresholds(self, replicas: int) -> Thresholds:
         """Return the thresholds of the verdict. Half of the planned messages are enough, as machines may be slow."""
         return Thresholds(
@@ -134,6 +128,13 @@ class RunPlan:
 
     def _settings(self) -> dict[str, Any]:
         return {name: value for name, value in self.changed().items() if hasattr(_DEFAULTS, name)}
+
+
+def reject_cluster_options(names: Container[str], reason: str) -> None:
+    """Raise UsageError if one of these fields of a plan is only for a new cluster. ``reason`` says why it is wrong."""
+    for name, (_, option) in declared_options(RunPlan).items():
+        if option.new_cluster and name in names:
+            raise UsageError(f"{option_name(name)} is for a new cluster, but {reason}", hint="leave it out")
 
 
 def _has_type(value: object, hint: Any) -> bool:

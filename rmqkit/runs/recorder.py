@@ -6,9 +6,9 @@ import secrets
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
-from dataclasses import asdict, replace
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext, suppress
+from dataclasses import asdict, dataclass, replace
 from datetime import UTC, datetime
 from itertools import chain, count
 from pathlib import Path
@@ -29,63 +29,55 @@ T = TypeVar("T")
 
 RUNS_FOLDER: Final = Path("rmqkit-runs")
 """The default folder for results."""
+OnResult = Callable[[Cluster, RunResult], object]
+Watch = Callable[["RunRecorder"], AbstractContextManager[OnResult | None]]
+"""Wraps a run. The function that it yields gets the result before the cluster is closed, which is slow and may fail."""
 
 
+@dataclass
 class RunRecorder:
-    """Does one run, and saves it in ``folder``, even after an error. Raises UsageError unless that is new or empty.
+    """Executes one run and saves it. Raises UsageError if ``folder`` is neither new nor empty.
 
-    Without a ``folder``, only a run that did not pass is kept, below :data:`RUNS_FOLDER`. An interrupted run is kept
-    only in a ``folder``, and with ``keep_interrupted``. ``history_folder`` gets the history while it grows.
-    ``title`` says what is done to the cluster.
+    A run is saved even after an error, unless nothing was sent. Without a ``folder``, only a run that did not pass is
+    kept, below :data:`RUNS_FOLDER`. An interrupted run is kept only in a ``folder``, and with ``keep_interrupted``.
+    ``title`` says what is done to the cluster. ``run_plan`` describes the other arguments.
     """
 
-    def __init__(
-        self,
-        plan: RunPlan,
-        faults: Faults,
-        *,
-        say: OnProgress,
-        on_progress: OnProgress,
-        folder: Path | None = None,
-        history_folder: Path | None = None,
-        command: str = "",
-        title: str = "",
-        keep_interrupted: bool = True,
-    ) -> None:
-        if isinstance(faults, RandomFaults) and faults.seed is None:
-            faults = replace(faults, seed=secrets.randbelow(2**31))
-        self.plan = plan
-        self.faults = faults
-        """Random faults have a seed here. Once the cluster runs, those that it does not support are left out."""
-        self.command = command or ("drill" if faults is None else "chaos")
-        self.on_progress = on_progress
+    plan: RunPlan
+    faults: Faults
+    """Random faults get a seed here. Once the cluster runs, those that it does not support are left out."""
+    say: OnProgress
+    on_progress: OnProgress
+    folder: Path | None = None
+    history_folder: Path | None = None
+    argv: Sequence[str] = ()
+    watch: Watch | None = None
+    command: str = ""
+    title: str = ""
+    keep_interrupted: bool = True
+
+    def __post_init__(self) -> None:
+        if isinstance(self.faults, RandomFaults) and self.faults.seed is None:
+            self.faults = replace(self.faults, seed=secrets.randbelow(2**31))
+        self.command = self.command or ("drill" if self.faults is None else "chaos")
+        self.folder = self.folder and check_target(self.folder)
+        self.title = self.title or ("Leader kill" if self.command == "drill" else "Scheduled faults")
         self.saved: RunFolder | None = None
-        """The saved run, once :meth:`run` has returned or raised."""
-        self._say = say
-        self._folder = check_target(folder) if folder is not None else None
-        self._history_folder = history_folder
-        self._title = title or ("Leader kill" if self.command == "drill" else "Scheduled faults")
-        self._keep_interrupted = keep_interrupted
         self._history = History()
         self._cluster: dict[str, Any] = {}
         self._result: RunResult | None = None
         self._error: BaseException | None = None
 
-    def run(
-        self,
-        opening: AbstractContextManager[Cluster],
-        on_result: Callable[[Cluster, RunResult], object] = lambda _cluster, _result: None,
-    ) -> RunResult:
-        """Open a cluster, inject the faults under traffic, judge the run, close the cluster, and save the run.
-
-        ``on_result`` is called before the cluster is closed, which takes a while and may fail.
-        """
+    def run(self, opening: AbstractContextManager[Cluster]) -> RunResult:
+        """Open a cluster, inject the faults under traffic, judge the run, close the cluster, and save the run."""
         began, began_s = time.time(), time.monotonic()
-        with sigterm_as_exception(), artifact_folder() as collector:
+        watching = self.watch(self) if self.watch else nullcontext()
+        with watching as on_result, sigterm_as_exception(), artifact_folder() as collector:
             try:
                 with opening as cluster:
                     result = self._run_on(cluster, collector)
-                    on_result(cluster, result)
+                    if on_result:
+                        on_result(cluster, result)
             except BaseException as error:
                 self._error = error
                 raise
@@ -97,7 +89,7 @@ class RunRecorder:
     def _run_on(self, cluster: Cluster, collector: ArtifactCollector) -> RunResult:
         group, info = cluster.peer_set.group_name(self.plan.group), cluster.build_info()
         self.on_progress(f"{cluster.status().group(group).summary} ({info})")
-        self._title += f" on {info.short}" if info else ""
+        self.title += f" on {info.short}" if info else ""
         self._cluster = {
             "version": info.version if info else "unknown",
             "build": str(info) if info else "",
@@ -114,8 +106,8 @@ class RunRecorder:
         for line in schedule.lines() if self.command == "chaos" else ():
             self.on_progress(f"  {line}")
         with ExitStack() as stack:
-            if self._history_folder is not None:
-                self._history = stack.enter_context(recording_history(self._history_folder, say=self._say))
+            if self.history_folder is not None:
+                self._history = stack.enter_context(recording_history(self.history_folder, say=self.say))
             stack.enter_context(collecting_artifacts(cluster, collector, schedule=schedule, logs_wanted=self._is_kept))
             try:
                 self._result = run_schedule(
@@ -132,9 +124,9 @@ class RunRecorder:
         if self._history.send_count == 0:
             return False
         if isinstance(self._error, KeyboardInterrupt):
-            return self._folder is not None and self._keep_interrupted
+            return self.folder is not None and self.keep_interrupted
         passed = self._result is not None and self._result.verdict.status is VerdictStatus.PASSED
-        return self._folder is not None or not passed
+        return self.folder is not None or not passed
 
     def _unfinished(self) -> str:
         error = self._error
@@ -158,14 +150,15 @@ class RunRecorder:
             **facts,
         }
         self.saved = save_run(
-            self._folder,
+            self.folder,
             name=timestamped_name(self._cluster["name"] or self.command, began),
-            say=self._say,
+            argv=self.argv,
+            say=self.say,
             history=self._history,
             summary=summary,
             thresholds=self.plan.thresholds(len(self._cluster["peers"])),
             verdict=self._result.verdict if self._result is not None else None,
-            title=self._title,
+            title=self.title,
             beside=collector.folder,
         )
 
@@ -188,15 +181,13 @@ def recording_history(folder: Path, *, say: OnProgress) -> Iterator[History]:
                     say(f"history saved to {other[0]}")
 
 
-def save_run(preferred: Path | None, *, name: str, say: OnProgress, **artifacts: Any) -> RunFolder | None:
+def save_run(
+    preferred: Path | None, *, name: str, argv: Sequence[str], say: OnProgress, **artifacts: Any
+) -> RunFolder | None:
     """Save a run as :func:`write_with_fallback` does. ``artifacts`` are passed to ``write_artifacts``."""
-    program = Path(sys.argv[0])
-    command = [program.parent.name if program.name == "__main__.py" else program.name, *sys.argv[1:]]
+    command = argv or [Path(sys.argv[0]).name]  # the arguments of another program may contain secrets
     written = write_with_fallback(
-        lambda folder: write_artifacts(_unused_folder(folder), command=command, **artifacts),
-        preferred,
-        name=name,
-        say=say,
+        lambda to: write_artifacts(unused_folder(to), command=command, **artifacts), preferred, name=name, say=say
     )
     if written is None:
         return None
@@ -246,7 +237,7 @@ def timestamped_name(name: str, began: float) -> str:
     return f"{datetime.fromtimestamp(int(began), tz=UTC):%Y%m%dT%H%M%SZ}-{name}"
 
 
-def _unused_folder(folder: Path) -> Path:
+def unused_folder(folder: Path) -> Path:
     """Return ``folder``, or ``folder-2`` and so on if another run has written to it meanwhile."""
     numbered = (folder.with_name(f"{folder.name}-{number}") for number in count(2))
     return next(path for path in chain([folder], numbered) if not path.exists() or not any(path.iterdir()))

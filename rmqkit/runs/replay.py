@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import shlex
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -20,8 +20,8 @@ from rmqkit.faults import Schedule
 from rmqkit.faults.schedule import read_schedule
 from rmqkit.history import History
 from rmqkit.runs.execution import RunResult
-from rmqkit.runs.plan import OnProgress, RunPlan
-from rmqkit.runs.recorder import RunRecorder
+from rmqkit.runs.plan import OnProgress, RunPlan, reject_cluster_options
+from rmqkit.runs.recorder import RunRecorder, Watch
 from rmqkit.settings import BUILD_NEVER
 from rmqkit.spec.spec import ClusterSpec
 
@@ -30,8 +30,11 @@ def replay_run(
     directory: Path,
     *,
     folder: Path | None = None,
+    history_folder: Path | None = None,
+    argv: Sequence[str] = (),
     say: OnProgress = print_to_stderr,
     on_progress: OnProgress = ignore,
+    watch: Watch | None = None,
     **changes: Any,
 ) -> RunResult:
     """Repeat the saved run in ``directory`` on a new cluster, with the same settings, traffic and faults.
@@ -39,10 +42,8 @@ def replay_run(
     ``changes`` replace fields of its ``RunPlan``, except those for a new cluster. The other arguments and the errors
     are those of ``run_plan``. Also raises UsageError if the folder does not say how to repeat the run.
     """
-    RunPlan(**changes).reject_cluster_options("a replay starts the saved one")
     replay = read_replay_plan(directory, **changes)
-    recorder = replay.recorder(folder=folder, say=say, on_progress=on_progress)
-    return recorder.run(replay.cluster(say=say, on_progress=on_progress))
+    return replay.run(say, on_progress, folder=folder, history_folder=history_folder, argv=argv, watch=watch)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -55,12 +56,13 @@ class ReplayPlan:
     spec: ClusterSpec
     build: str
 
-    def recorder(self, **options: Any) -> RunRecorder:
-        """Return a recorder for the new run. ``options`` are passed to it."""
-        return RunRecorder(self.plan, self.schedule, command=self.command, **options)
+    def run(self, say: OnProgress, on_progress: OnProgress, **recording: Any) -> RunResult:
+        """Repeat the run. ``recording`` has further arguments of :class:`RunRecorder`."""
+        recorder = RunRecorder(self.plan, self.schedule, say, on_progress, command=self.command, **recording)
+        return recorder.run(self._cluster(say, on_progress))
 
     @contextmanager
-    def cluster(self, *, say: OnProgress, on_progress: OnProgress) -> Iterator[Cluster]:
+    def _cluster(self, say: OnProgress, on_progress: OnProgress) -> Iterator[Cluster]:
         """Start the saved cluster on free ports. Warns if its version is now built from another commit."""
         settings = replace(self.plan.settings(), build=BUILD_NEVER)  # a saved run must not choose code to build
         with (
@@ -73,7 +75,8 @@ class ReplayPlan:
 
 
 def read_replay_plan(directory: Path, **changes: Any) -> ReplayPlan:
-    """Read the folder of a run. ``changes`` replace fields of its plan, unless they are None. Raises UsageError."""
+    """Read the folder of a run. ``changes`` replace fields of its plan. Raises UsageError."""
+    reject_cluster_options(changes, "a replay starts the saved one")
     saved = load(directory, history=History())  # its operations are not needed, and may be millions
     command = str(saved.summary["command"])
     if command not in ("drill", "chaos"):
@@ -84,7 +87,7 @@ def read_replay_plan(directory: Path, **changes: Any) -> ReplayPlan:
     hint = f"the command that wrote it: {shlex.join(saved.command)}"
     for name in (SPEC, SCHEDULE):
         if not (directory / name).is_file():
-            raise UsageError(f"{directory} has no {name}: its cluster did not start", hint=hint)
+            raise UsageError(f"{directory} has no {name}", hint=hint)
     try:
         spec = ClusterSpec.from_json((directory / SPEC).read_text(encoding="utf-8"))
     except SpecError as error:
@@ -96,10 +99,9 @@ def read_replay_plan(directory: Path, **changes: Any) -> ReplayPlan:
     except UsageError as error:
         hint = "correct the file, or replay it with the version of rmqkit that wrote it"
         raise UsageError(f"{directory / SUMMARY} cannot be replayed: {error.what}", hint=hint) from error
-    plan = replace(plan, **{name: value for name, value in changes.items() if value is not None})
     return ReplayPlan(
         command=command,
-        plan=plan.complete(new_cluster=False),
+        plan=replace(plan, **changes).complete(new_cluster=False),
         schedule=read_schedule(directory / SCHEDULE),
         spec=spec,
         build=saved.about_cluster("build"),

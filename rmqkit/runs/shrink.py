@@ -49,6 +49,7 @@ def shrink_run(
     max_runs: int = 100,
     max_time_s: float = 7200.0,
     backend: str | None = None,
+    argv: Sequence[str] = (),
     say: OnProgress = print_to_stderr,
     on_progress: OnProgress = ignore,
     live: LiveProgress = lambda _name: nullcontext(ignore),
@@ -62,7 +63,7 @@ def shrink_run(
     """
     if repeat < 1 or max_runs < 1:
         raise UsageError("--repeat and --max-runs must be positive", hint="for example --repeat 5 --max-runs 100")
-    failure, replay = _failure(directory), read_replay_plan(directory, backend=backend)
+    failure, replay = _failure(directory), read_replay_plan(directory, **({"backend": backend} if backend else {}))
     all_steps, deadline = replay.schedule.steps, time.monotonic() + max_time_s
     folders = {all_steps: directory}
     say_once = cache(say)  # every cluster has the same warnings
@@ -74,8 +75,7 @@ def shrink_run(
         name = f"run {number}, {len(candidate)} of {plural(len(all_steps), 'fault')}"
         try:
             with live(name) as on_step:
-                recorder = replace(replay, schedule=Schedule(candidate)).recorder(say=say, on_progress=on_step)
-                result = recorder.run(replay.cluster(say=say_once, on_progress=on_step))
+                result = replace(replay, schedule=Schedule(candidate)).run(say_once, on_step, argv=argv)
         except MachineError as error:
             if again:
                 raise  # the next run would end in the same way

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from contextlib import AbstractContextManager
 from pathlib import Path
 
@@ -14,8 +15,8 @@ from rmqkit.faults.schedule import parse_kinds
 from rmqkit.replication import mode_of
 from rmqkit.runs.execution import RunResult
 from rmqkit.runs.options import broker_keys
-from rmqkit.runs.plan import Faults, OnProgress, RunPlan
-from rmqkit.runs.recorder import RunRecorder
+from rmqkit.runs.plan import Faults, OnProgress, RunPlan, reject_cluster_options
+from rmqkit.runs.recorder import RunRecorder, Watch
 from rmqkit.timing import FAST, STOCK
 
 
@@ -23,19 +24,27 @@ def run_plan(
     plan: RunPlan = RunPlan(),
     faults: Faults = None,
     *,
+    cluster: AbstractContextManager[Cluster] | None = None,
     folder: Path | None = None,
+    history_folder: Path | None = None,
+    argv: Sequence[str] = (),
     say: OnProgress = print_to_stderr,
     on_progress: OnProgress = ignore,
+    watch: Watch | None = None,
 ) -> RunResult:
     """Start a cluster, inject faults under traffic, judge the run, and take the cluster down, as the commands do.
 
-    ``faults`` is a ``Schedule`` or ``RandomFaults``; by default the leader is killed once. The run is saved in the new
-    ``folder``. Without one, only a run that did not pass is saved, below ``rmqkit-runs``. ``on_progress`` is called
-    with each step, and ``say`` with warnings and the output of a build. Raises the errors of ``start_cluster`` and
-    ``run_schedule``.
+    ``faults`` is a ``Schedule`` or ``RandomFaults``; by default the leader is killed once. ``cluster``, such as
+    ``attach_cluster(name)``, replaces the new cluster. The run is saved in the new ``folder``, with the command line
+    ``argv``. Without a folder, only a run that did not pass is saved, below ``rmqkit-runs``. ``history_folder`` gets
+    the history while it grows. ``on_progress`` is called with each step, and ``say`` with warnings and the output of a
+    build. ``watch`` lets the commands print the result. Raises the errors of ``start_cluster`` and ``run_schedule``.
     """
-    recorder = RunRecorder(plan.complete(), faults, folder=folder, say=say, on_progress=on_progress)
-    return recorder.run(new_cluster(plan, faults, say=say, on_progress=on_progress))
+    if cluster is not None:
+        reject_cluster_options(plan.changed(), "--cluster names a running cluster")
+    plan = plan.complete(new_cluster=cluster is None)
+    recorder = RunRecorder(plan, faults, say, on_progress, folder, history_folder, argv, watch)
+    return recorder.run(cluster or new_cluster(plan, faults, say=say, on_progress=on_progress))
 
 
 def new_cluster(

@@ -15,9 +15,11 @@ import pytest
 from fake_runs import BUILD, FAILED, PASSED, FakeRuns
 
 import rmqkit
+from rmqkit.artifacts.run_folder import load
 from rmqkit.cli.output import EXIT_FAILED, EXIT_OK, EXIT_USAGE
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.errors import UsageError
+from rmqkit.history import load_history
 from rmqkit.runs.options import declared_options, option_name
 from rmqkit.runs.plan import RandomFaults, RunPlan
 from rmqkit.settings import BUILD_NEVER, Settings
@@ -132,10 +134,34 @@ def test_python_runs_replays_shrinks_and_compares(fake: FakeRuns, tmp_path: Path
     fake.verdict_of = lambda _run: PASSED
     assert rmqkit.replay_run(folder, threads=1).folder is None
     assert fake.done[-1].plan == replace(plan, threads=1)
-    with pytest.raises(UsageError, match="--version is for a new cluster"):
-        rmqkit.replay_run(folder, version="5.5.0")
+    for name, value in (("version", "5.5.0"), ("config", ())):
+        with pytest.raises(UsageError, match=f"--{name} is for a new cluster"):
+            rmqkit.replay_run(folder, **{name: value})
     matrix, code = rmqkit.run_matrix(tmp_path, plan, faults=["kill"], versions=["4.5.1", "4.9.8"])
     assert (code, [run.status for run in matrix.runs]) == (EXIT_OK, [PASSED] * 2)
+
+
+def test_python_removes_a_limit_for_a_replay(fake: FakeRuns, tmp_path: Path) -> None:
+    rmqkit.run_plan(RunPlan(max_outage_s=15), folder=tmp_path)
+    rmqkit.replay_run(tmp_path, max_outage_s=None)
+    assert [run.plan.max_outage_s for run in fake.done] == [15, None]
+
+
+def test_python_runs_on_its_own_cluster_and_writes_a_history(fake: FakeRuns, tmp_path: Path) -> None:
+    cluster = fake.start_cluster(settings=Settings(version="4.9.7"), say=None, on_progress=None)
+    rmqkit.run_plan(cluster=cluster, history_folder=tmp_path / "history")
+    assert [spec.version for spec in fake.started] == ["4.9.7"]
+    assert load_history(tmp_path / "history").send_count == 1
+
+
+def test_only_the_arguments_of_rmqkit_are_saved(
+    fake: FakeRuns, run_rmqkit: RunRmqkit, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("sys.argv", ["/srv/deploy.py", "--password", "secret"])
+    assert load(rmqkit.run_plan(folder=tmp_path / "python").folder).command == ("deploy.py",)
+    for command, options in COMMANDS.items():
+        run_rmqkit(*(argv := [command, *options, "--report", str(tmp_path / command)]))
+        assert load(saved_run(tmp_path / command)).command == ("rmqkit", *argv)
 
 
 def test_options_from_the_environment_are_saved_and_repeated(

@@ -201,6 +201,6 @@ def test_artifacts_are_never_overwritten_and_ignored_by_git(tmp_path: Path) -> N
     strange = replace(KILL_OLD, version="feature/x y")
     first = matrix_folder.artifacts_folder(tmp_path, strange, 1)
     assert first == tmp_path / "artifacts" / "feature_x_y-docker-dledger-leader-kill-1"
-    first.mkdir()
+    (first / "history").mkdir(parents=True)
     assert matrix_folder.artifacts_folder(tmp_path, strange, 1).name == f"{first.name}-2"
     assert (tmp_path / "artifacts" / ".gitignore").read_text(encoding="utf-8") == "*\n"

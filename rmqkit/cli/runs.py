@@ -52,7 +52,8 @@ def chaos(
     """Sends messages, injects one fault at a time, and then reads every replica. A run prints the command that repeats
     its faults. Exit code: 0 PASSED, 1 FAILED, 3 INCONCLUSIVE.
     """
-    if schedule is not None and random != RandomFaults():
+    sources = filter(None, map(output.context.get_parameter_source, asdict(random)))
+    if schedule is not None and any(source.name == "COMMANDLINE" for source in sources):
         raise UsageError("--seed, --duration and --faults cannot be used with --schedule", hint="leave them out")
     faults = random if schedule is None else read_schedule(schedule)
     return _run_plan(plan, faults, cluster, output, schedule=schedule, verbose=verbose)

@@ -161,6 +161,7 @@ def test_every_command_that_connects_takes_a_client_configuration_and_none_takes
             ["chaos", "--schedule", "f.json", "--seed", "1"],
             "--seed, --duration and --faults cannot be used with --schedule",
         ),
+        (["chaos", "--schedule", "f.json", "--duration", "60s"], "cannot be used with --schedule"),
         (["chaos", "--schedule", __file__], "test_command_line.py is not JSON"),
         (["report", __file__], "A history by itself can only be judged: rmqkit check FILE"),
         (["report", str(Path(__file__).parent)], "report.json does not exist"),

@@ -76,11 +76,13 @@ class RunPlan:
     def parse(cls, saved: object) -> Self:
         """Read the fields of a plan from JSON values. Raises UsageError for an unknown name or an invalid value.
 
-        A missing field gets its default, so that a new option leaves saved runs readable.
+        A missing field gets its default, so that a new option leaves saved runs readable. The fields of
+        :class:`RandomFaults`, which a run saves with those of its plan, are ignored.
         """
         if not isinstance(saved, Mapping):
             raise UsageError("the options are not a JSON object")
         options = declared_options(cls)
+        saved = {name: value for name, value in saved.items() if name not in declared_options(RandomFaults)}
         for name, value in saved.items():
             if name not in options:
                 raise UsageError(f"there is no option {name!r}")

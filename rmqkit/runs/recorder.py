@@ -99,8 +99,16 @@ class RunRecorder:
             "peers": [f"{peer.id} {peer.address}" for peer in cluster.peer_set.of(group)],
             "nameservers": list(cluster.nameservers),
         }
+        self._options = asdict(self.plan) | {  # a replay must not depend on the defaults of its own environment
+            "version": cluster.spec.version if cluster.spec else None,
+            "backend": cluster.backend.name if cluster.backend else None,
+            "mode": cluster.peer_set.replication.name,
+            "timing": cluster.spec.timing if cluster.spec else None,
+            "timeout_s": cluster.timeout_s,
+        }
         if isinstance(self.faults, RandomFaults):
             self.faults, schedule = self.faults.draw(cluster, self.plan, on_progress=self.on_progress)
+            self._options |= asdict(self.faults)
         else:
             schedule = self.faults or drill_schedule(cluster, group)
         for line in schedule.lines() if self.command == "chaos" else ():
@@ -144,7 +152,7 @@ class RunRecorder:
             "started_at": datetime.fromtimestamp(int(began), tz=UTC).isoformat(),
             "duration_s": round(duration_s, 3),
             "ended_by": "verdict" if self._error is None else type(self._error).__name__,
-            "options": asdict(self.plan),
+            "options": self._options,
             "cluster": self._cluster,
             "notes": [note[:1].upper() + note[1:] for note in (*notes, *collector.problems)],
             **facts,

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import shlex
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -11,11 +11,12 @@ from typing import Any
 
 from rmqkit.artifacts.collect import SCHEDULE, SPEC
 from rmqkit.artifacts.run_folder import SUMMARY, load
+from rmqkit.cluster.backends.choice import connect_backend
 from rmqkit.cluster.build import ignore
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.ports import on_free_ports
 from rmqkit.cluster.start import print_to_stderr, start_cluster
-from rmqkit.errors import SpecError, UsageError
+from rmqkit.errors import MachineError, SpecError, UsageError
 from rmqkit.faults import Schedule
 from rmqkit.faults.schedule import read_schedule
 from rmqkit.history import History
@@ -42,19 +43,18 @@ def replay_run(
     ``changes`` replace fields of its ``RunPlan``, except those for a new cluster. The other arguments and the errors
     are those of ``run_plan``. Also raises UsageError if the folder does not say how to repeat the run.
     """
-    replay = read_replay_plan(directory, **changes)
+    replay = read_replay_plan(directory, changes, say=say)
     return replay.run(say, on_progress, folder=folder, history_folder=history_folder, argv=argv, watch=watch)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ReplayPlan:
-    """Everything that is needed to repeat a saved run. ``build`` is what its version was built from."""
+    """Everything that is needed to repeat a saved run."""
 
     command: str
     plan: RunPlan
     schedule: Schedule
     spec: ClusterSpec
-    build: str
 
     def run(self, say: OnProgress, on_progress: OnProgress, **recording: Any) -> RunResult:
         """Repeat the run. ``recording`` has further arguments of :class:`RunRecorder`."""
@@ -63,19 +63,19 @@ class ReplayPlan:
 
     @contextmanager
     def _cluster(self, say: OnProgress, on_progress: OnProgress) -> Iterator[Cluster]:
-        """Start the saved cluster on free ports. Warns if its version is now built from another commit."""
         settings = replace(self.plan.settings(), build=BUILD_NEVER)  # a saved run must not choose code to build
         with (
             on_free_ports(self.spec) as spec,
             start_cluster(spec, settings=settings, say=say, on_progress=on_progress) as cluster,
         ):
-            if self.build and str(build := cluster.build_info()) != self.build:
-                say(f"rmqkit: the run was recorded with {self.build}; this cluster runs {build}")
             yield cluster
 
 
-def read_replay_plan(directory: Path, **changes: Any) -> ReplayPlan:
-    """Read the folder of a run. ``changes`` replace fields of its plan. Raises UsageError."""
+def read_replay_plan(directory: Path, changes: Mapping[str, Any], *, say: OnProgress) -> ReplayPlan:
+    """Read the folder of a run, and warn if its version is now built from another commit.
+
+    ``changes`` replace fields of its plan. Raises UsageError, or MachineError if the backend or the build is missing.
+    """
     reject_cluster_options(changes, "a replay starts the saved one")
     saved = load(directory, history=History())  # its operations are not needed, and may be millions
     command = str(saved.summary["command"])
@@ -99,10 +99,14 @@ def read_replay_plan(directory: Path, **changes: Any) -> ReplayPlan:
     except UsageError as error:
         hint = "correct the file, or replay it with the version of rmqkit that wrote it"
         raise UsageError(f"{directory / SUMMARY} cannot be replayed: {error.what}", hint=hint) from error
-    return ReplayPlan(
-        command=command,
-        plan=replace(plan, **changes).complete(new_cluster=False),
-        schedule=read_schedule(directory / SCHEDULE),
-        spec=spec,
-        build=saved.about_cluster("build"),
-    )
+    plan, schedule = replace(plan, **changes).complete(new_cluster=False), read_schedule(directory / SCHEDULE)
+    try:
+        with connect_backend(plan.settings(), spec.version) as backend:
+            build = str(backend.build_info(spec.version, image=spec.image_ref))
+    except MachineError as error:
+        if "backend" not in changes:
+            error.add_note(f"The saved run used the backend {plan.backend}. To use another one, add --backend.")
+        raise
+    if (recorded := saved.about_cluster("build")) and recorded != build:
+        say(f"rmqkit: the run was recorded with {recorded}; the new cluster runs {build}")
+    return ReplayPlan(command=command, plan=plan, schedule=schedule, spec=spec)

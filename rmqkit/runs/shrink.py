@@ -63,7 +63,7 @@ def shrink_run(
     """
     if repeat < 1 or max_runs < 1:
         raise UsageError("--repeat and --max-runs must be positive", hint="for example --repeat 5 --max-runs 100")
-    failure, replay = _failure(directory), read_replay_plan(directory, **({"backend": backend} if backend else {}))
+    failure, replay = _failure(directory), read_replay_plan(directory, {"backend": backend} if backend else {}, say=say)
     all_steps, deadline = replay.schedule.steps, time.monotonic() + max_time_s
     folders = {all_steps: directory}
     say_once = cache(say)  # every cluster has the same warnings

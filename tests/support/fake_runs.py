@@ -62,8 +62,10 @@ class FakeRuns:
         self.replica_stays_down = False
         self.locations: LocationReport | None = None
         self.engine = _Engine()
+        self.auto_backend = "docker"
 
     def connect_backend(self, settings: Settings, version: str) -> _Engine:
+        _Engine.name = self.auto_backend if settings.backend == "auto" else settings.backend
         return self.engine
 
     @contextmanager
@@ -91,7 +93,8 @@ class FakeRuns:
                 nameservers=(NAMESRV,),
                 pool=cast("Any", ScriptedGroup(peer_set.peers).pool),
                 spec=spec,
-                backend=self.engine,
+                backend=self.connect_backend(settings, spec.version),
+                timeout_s=settings.timeout_s,
                 name=spec.name,
                 process_ids={service: service for service in services},
             )

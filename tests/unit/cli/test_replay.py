@@ -7,18 +7,18 @@ import re
 import shlex
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from dataclasses import fields, replace
+from dataclasses import asdict, fields, replace
 from pathlib import Path
 from typing import Any
 
 import pytest
-from fake_runs import BUILD, FAILED, PASSED, FakeRuns
+from fake_runs import BUILD, FAILED, PASSED, FakeRuns, raising
 
 import rmqkit
 from rmqkit.artifacts.run_folder import load
-from rmqkit.cli.output import EXIT_FAILED, EXIT_OK, EXIT_USAGE
+from rmqkit.cli.output import EXIT_FAILED, EXIT_MACHINE, EXIT_OK, EXIT_USAGE
 from rmqkit.cluster.cluster import Cluster
-from rmqkit.errors import UsageError
+from rmqkit.errors import ImageError, UsageError
 from rmqkit.history import load_history
 from rmqkit.runs.options import declared_options, option_name
 from rmqkit.runs.plan import RandomFaults, RunPlan
@@ -58,6 +58,7 @@ def unusual(kind: type) -> tuple[Any, list[str]]:
     return kind(**values), argv
 
 
+SAVED_DEFAULTS = RunPlan(version=Settings().version, backend="docker", mode="dledger", timing="stock", timeout_s=90)
 PLAN, PLAN_ARGV = unusual(RunPlan)
 COMMANDS = {
     "drill": PLAN_ARGV,
@@ -96,9 +97,14 @@ def test_every_option_is_saved_replayed_and_repeated(
     assert run_rmqkit("replay", tmp_path / "replayed")[0] == EXIT_FAILED
     first, *others = fake.done
     assert (first.plan, first.spec.version, first.spec.mode) == (PLAN, PLAN.version, PLAN.mode)
+    saved = load(saved_run(tmp_path / "first")).summary["options"]
+    assert command != "chaos" or saved.items() >= asdict(unusual(RandomFaults)[0]).items()
     assert len(others) == 3
     for run in others:
-        assert (run.plan, run.schedule) == (PLAN, first.schedule)
+        assert (replace(run.plan, timing=PLAN.timing), run.schedule) == (
+            PLAN,
+            first.schedule,
+        )  # only DLedger has timings
         assert same_cluster(first.spec, run.spec)
     assert {(settings.backend, settings.timeout_s) for settings in fake.settings} == {(PLAN.backend, PLAN.timeout_s)}
 
@@ -122,7 +128,7 @@ def test_every_saved_run_can_be_shrunk(fake: FakeRuns, run_rmqkit: RunRmqkit, tm
     assert [(step["gap_s"], step["hold_s"]) for step in found["schedule"]["steps"]] == [(0, 0)]
     assert run_rmqkit("replay", found["folder"])[0] == EXIT_FAILED
     assert fake.done[-1].schedule.as_dict() == found["schedule"]
-    assert {run.plan for run in fake.done} == {fake.done[0].plan}
+    assert {run.plan.rate for run in fake.done} == {150}
 
 
 def test_python_runs_replays_shrinks_and_compares(fake: FakeRuns, tmp_path: Path) -> None:
@@ -133,7 +139,7 @@ def test_python_runs_replays_shrinks_and_compares(fake: FakeRuns, tmp_path: Path
     assert len(rmqkit.shrink_run(folder, repeat=1).schedule.steps) == 1
     fake.verdict_of = lambda _run: PASSED
     assert rmqkit.replay_run(folder, threads=1).folder is None
-    assert fake.done[-1].plan == replace(plan, threads=1)
+    assert fake.done[-1].plan == replace(SAVED_DEFAULTS, rate=150, threads=1)
     for name, value in (("version", "5.5.0"), ("config", ())):
         with pytest.raises(UsageError, match=f"--{name} is for a new cluster"):
             rmqkit.replay_run(folder, **{name: value})
@@ -174,7 +180,30 @@ def test_options_from_the_environment_are_saved_and_repeated(
     assert repeat_command(tmp_path, err)[-4:] == ["--version", "4.9.7", "--timeout", "77"]
     monkeypatch.setenv("RMQKIT_MODE", "single")
     run_rmqkit("replay", tmp_path)
-    assert [run.plan for run in fake.done] == [RunPlan(version="4.9.7", timeout_s=77)] * 2
+    assert fake.done[-1].plan == replace(SAVED_DEFAULTS, version="4.9.7", timeout_s=77)
+
+
+def test_defaults_and_the_chosen_backend_are_saved_and_replayed(
+    fake: FakeRuns, run_rmqkit: RunRmqkit, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    fake.auto_backend = "process"
+    run_rmqkit("drill", "--report", tmp_path)
+    fake.auto_backend = "docker"
+    monkeypatch.setenv("RMQKIT_TIMEOUT", "20")
+    run_rmqkit("replay", tmp_path)
+    assert RunPlan.parse(load(tmp_path).summary["options"]) == replace(SAVED_DEFAULTS, backend="process")
+    assert (fake.settings[-1].backend, fake.settings[-1].timeout_s) == ("process", 90)
+
+
+@pytest.mark.parametrize("command", ["replay", "shrink"])
+def test_a_missing_build_is_reported_before_any_run(
+    fake: FakeRuns, run_rmqkit: RunRmqkit, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, command: str
+) -> None:
+    fake.verdict_of, fake.full_history = lambda _run: FAILED, True
+    rmqkit.run_plan(folder=tmp_path)
+    monkeypatch.setattr(fake.engine, "build_info", raising(ImageError("there is no image")))
+    note = "The saved run used the backend docker. To use another one, add --backend."
+    assert run_rmqkit(command, tmp_path) == (EXIT_MACHINE, "", f"rmqkit: there is no image\n{note}\n")
 
 
 @pytest.mark.parametrize("command", COMMANDS)
@@ -212,9 +241,9 @@ def test_a_replay_takes_other_limits_builds_nothing_and_warns_of_another_build(
     given = ["--max-outage", "9", "--timeout", "44", "--backend", "process"]
     err = run_rmqkit("replay", folder, *given)[2]
     assert repeat_command(folder, err) == ["replay", str(folder), *given]
-    assert fake.done[-1].plan == RunPlan(max_outage_s=9, timeout_s=44, backend="process")
+    assert fake.done[-1].plan == replace(SAVED_DEFAULTS, max_outage_s=9, timeout_s=44, backend="process")
     assert fake.settings[-1].build == BUILD_NEVER
-    assert f"the run was recorded with {BUILD}; this cluster runs {fake.engine.built_from}" in err
+    assert f"the run was recorded with {BUILD}; the new cluster runs {fake.engine.built_from}" in err
 
 
 @pytest.mark.parametrize(

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import secrets
+import shutil
 import sys
 import tempfile
 import time
@@ -115,7 +116,7 @@ class RunRecorder:
             self.on_progress(f"  {line}")
         with ExitStack() as stack:
             if self.history_folder is not None:
-                self._history = stack.enter_context(recording_history(self.history_folder, say=self.say))
+                self._history = stack.enter_context(recording_history(self.history_folder, self.say, needs_sends=True))
             stack.enter_context(collecting_artifacts(cluster, collector, schedule=schedule, logs_wanted=self._is_kept))
             try:
                 self._result = run_schedule(
@@ -172,7 +173,7 @@ class RunRecorder:
 
 
 @contextmanager
-def recording_history(folder: Path, *, say: OnProgress) -> Iterator[History]:
+def recording_history(folder: Path, say: OnProgress, *, needs_sends: bool = False) -> Iterator[History]:
     """Record a history in ``folder`` during the block. If that disk is full, save it elsewhere at the end."""
     with ExitStack() as stack:
         history = stack.enter_context(record_history(folder))
@@ -181,7 +182,10 @@ def recording_history(folder: Path, *, say: OnProgress) -> Iterator[History]:
         finally:
             try:
                 stack.close()
-                say(f"history saved to {folder}")
+                if needs_sends and not history.send_count:
+                    shutil.rmtree(folder, ignore_errors=True)
+                else:
+                    say(f"history saved to {folder}")
             except MachineError as error:
                 say(f"rmqkit: {error.what}")
                 name = timestamped_name("history", time.time())

@@ -12,7 +12,7 @@ import pytest
 from fake_runs import FakeRuns, raising
 
 from rmqkit.cli.output import EXIT_CLUSTER, EXIT_OK
-from rmqkit.errors import NotReadyError
+from rmqkit.errors import FaultError, NotReadyError
 from rmqkit.faults import ClockSkew, DiskFull, Kill, Pause, Schedule, TransferLeadership
 
 Result = tuple[int, str, str]
@@ -129,3 +129,12 @@ def test_every_failure_shows_the_repeat_command(fake: FakeRuns, run_chaos: Calla
     assert err.splitlines()[-1] == (
         "To repeat this run: rmqkit chaos --seed 5 --duration 60 --faults kill,stop,restart,pause"
     )
+
+
+def test_a_run_that_sent_nothing_leaves_no_history(
+    fake: FakeRuns, run_chaos: Callable[..., Result], tmp_path: Path
+) -> None:
+    fake.verdict_of, fake.full_history = raising(FaultError("the schedule is impossible")), True
+    code, _, err = run_chaos("--history", tmp_path / "history")
+    assert (code, list(tmp_path.iterdir())) == (EXIT_CLUSTER, [])
+    assert "history saved" not in err

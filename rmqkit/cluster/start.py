@@ -48,19 +48,19 @@ def start_cluster(
     ``if_supported`` has more of them, which are left out if the backend cannot provide them: a fault's
     ``spec_overrides``. Alternatively, ``spec`` describes the whole cluster, including its version and ports.
 
-    ``backend`` is ``docker``, ``process``, ``auto`` (Docker if it runs, otherwise Java processes) or an open backend.
+    ``backend`` is ``docker``, ``process``, ``auto`` (Docker if it is running, else Java processes) or an open backend.
     ``timeout_s`` limits each wait. With ``keep``, the cluster keeps running if the block ends without an error.
     ``say`` is called with the progress of a build, and with a warning if other machines can reach the cluster.
     ``on_progress`` is called when the start begins.
 
-    The defaults come from the ``RMQKIT_*`` environment variables, except ``RMQKIT_KEEP`` and ``RMQKIT_PROXY``, which
-    only the fixtures read. A caller that has read the variables already passes ``settings``, which then also replaces
-    ``version``, ``timeout_s`` and the name of the backend.
+    The ``RMQKIT_*`` environment variables set the default version, mode, timing, backend and timeout, and configure
+    builds and Java. Others, such as ``RMQKIT_KEEP``, ``RMQKIT_NAMESRV`` and the credentials, have no effect here.
+    ``settings`` replaces the variables, and also ``version``, ``timeout_s`` and the name of the backend.
 
     Raises UsageError or SpecError (invalid arguments), MachineError (no backend, or a failed build), and the errors of
     :meth:`Cluster.start`.
     """
-    if spec is not None and (version or spec_options):
+    if spec is not None and (version or spec_options or if_supported):
         raise UsageError("version and other options do not apply to a spec", hint="use spec.replace(…) instead")
     opened, name = (backend, None) if isinstance(backend, Backend) else (None, backend)
     settings = settings or _read_settings(version=version, backend=name, timeout_s=timeout_s)

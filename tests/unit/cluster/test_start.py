@@ -61,7 +61,12 @@ def test_options_that_the_backend_cannot_provide_are_left_out() -> None:
 
 
 @pytest.mark.parametrize(
-    "options", [{"version": "4.9.8", "mode": "controller"}, {"spec": ClusterSpec.local(base_port=20_000), "peers": 5}]
+    "options",
+    [
+        {"version": "4.9.8", "mode": "controller"},
+        {"spec": ClusterSpec.local(base_port=20_000), "peers": 5},
+        {"spec": ClusterSpec.local(base_port=20_000), "if_supported": {"own_clocks": True}},
+    ],
 )
 def test_invalid_arguments_are_rejected_before_the_build(options: dict[str, Any]) -> None:
     backend = Planner()

@@ -18,7 +18,7 @@ from typing import Annotated, Any, Final, get_type_hints
 import typer
 
 from rmqkit.errors import UsageError
-from rmqkit.runs.options import check_duration, declared_options, option_name
+from rmqkit.runs.options import BACKEND, GROUP, MAX_OUTAGE, check_duration, declared_options, option_name
 from rmqkit.settings import Settings
 from rmqkit.timing import heartbeat_ms
 
@@ -47,10 +47,7 @@ def timeout_option(default_s: float) -> Any:
 
 # ---- single options --------------------------------------------------------------------------------------------------
 
-BackendName = Annotated[
-    str | None,
-    typer.Option("--backend", help="docker, process (plain Java), or auto (default): Docker if it is running"),
-]
+BackendName = Annotated[str | None, typer.Option("--backend", help=BACKEND.help)]
 Namesrv = Annotated[
     str | None, typer.Option("--namesrv", "-n", help="NameServers of a running cluster: host:port;host:port")
 ]
@@ -71,19 +68,10 @@ Engines = Annotated[
         "--engine", metavar="HOST=ENGINE", help="a host's Docker engine (ssh://…, unix://… or a context); repeatable"
     ),
 ]
-Group = Annotated[
-    str | None,
-    typer.Option("--group", "-g", help="broker group (brokerName), such as RaftNode00, if there are several"),
-]
+Group = Annotated[str | None, typer.Option("--group", GROUP.short, help=GROUP.help)]
 Timeout = Annotated[float | None, timeout_option(Settings().timeout_s)]
 MaxOutage = Annotated[
-    float | None,
-    typer.Option(
-        "--max-outage",
-        parser=_max_outage,
-        metavar="<duration>",
-        help="fail if an outage lasts longer than this, such as 15s",
-    ),
+    float | None, typer.Option("--max-outage", parser=_max_outage, metavar="<duration>", help=MAX_OUTAGE.help)
 ]
 Yes = Annotated[bool, typer.Option("--yes", "-y", help="do not ask for confirmation")]
 AsJson = Annotated[bool, typer.Option("--json", help="print JSON")]

@@ -12,19 +12,19 @@ from rmqkit.cli.options import AsJson, BackendName, duration
 from rmqkit.cli.output import EXIT_INCONCLUSIVE, EXIT_OK, live, progress_printer, say, show, show_json
 from rmqkit.errors import plural
 from rmqkit.runs.options import command_line
-from rmqkit.runs.shrink import ShrinkResult, shrink_run
+from rmqkit.runs.shrink import DEFAULT_MAX_RUNS, DEFAULT_MAX_TIME_S, DEFAULT_REPEAT, ShrinkResult, shrink_run
 
 
 def shrink(
     context: typer.Context,
     directory: Annotated[Path, typer.Argument(metavar="DIR", help="folder of a saved run that did not pass")],
     *,
-    repeat: Annotated[int, typer.Option(help="try each set of faults up to this many times")] = 5,
-    max_runs: Annotated[int, typer.Option(help="start at most this many runs")] = 100,
+    repeat: Annotated[int, typer.Option(help="try each set of faults up to this many times")] = DEFAULT_REPEAT,
+    max_runs: Annotated[int, typer.Option(help="start at most this many runs")] = DEFAULT_MAX_RUNS,
     max_time: Annotated[
         float,
         typer.Option(parser=duration, show_default=False, help="do not start new runs after this time (default 2h)"),
-    ] = 7200.0,
+    ] = DEFAULT_MAX_TIME_S,
     backend: BackendName = None,
     as_json: AsJson = False,
 ) -> int:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import shlex
 from collections.abc import Iterable
 from dataclasses import dataclass
-from typing import Any, get_args, get_type_hints
+from typing import Any, Final, get_args, get_type_hints
 
 from rmqkit.errors import UsageError
 
@@ -23,6 +23,11 @@ class Option:
     short: str = ""
     metavar: str | None = None
     new_cluster: bool = False
+
+
+BACKEND: Final = Option("docker, process (plain Java), or auto (default): Docker if it is running")
+GROUP: Final = Option("broker group (brokerName), such as RaftNode00, if there are several", short="-g")
+MAX_OUTAGE: Final = Option("fail if an outage lasts longer than this, such as 15s")
 
 
 def declared_options(kind: type) -> dict[str, tuple[Any, Option]]:

@@ -15,7 +15,16 @@ from rmqkit.errors import FaultError, UsageError
 from rmqkit.faults import Schedule
 from rmqkit.faults.schedule import parse_kinds, random_schedule, split_supported
 from rmqkit.replication import mode_of
-from rmqkit.runs.options import Option, broker_keys, check_duration, declared_options, option_name
+from rmqkit.runs.options import (
+    BACKEND,
+    GROUP,
+    MAX_OUTAGE,
+    Option,
+    broker_keys,
+    check_duration,
+    declared_options,
+    option_name,
+)
 from rmqkit.settings import DEFAULT_VERSION, MODE_NAMES, Settings
 from rmqkit.timing import heartbeat_ms
 
@@ -37,7 +46,7 @@ class RunPlan:
         str | None,
         Option(f"RocketMQ version: 4.9.8, a git ref, or image:NAME (default {DEFAULT_VERSION})", new_cluster=True),
     ] = None
-    backend: Annotated[str | None, Option("docker, process (plain Java), or auto (default): Docker if it runs")] = None
+    backend: Annotated[str | None, BACKEND] = None
     mode: Annotated[str | None, Option(f"replication mode: {MODE_NAMES}", new_cluster=True)] = None
     config: Annotated[
         tuple[str, ...], Option("set a key of broker.conf; repeatable", metavar="KEY=VALUE", new_cluster=True)
@@ -49,12 +58,12 @@ class RunPlan:
             new_cluster=True,
         ),
     ] = None
-    group: Annotated[str | None, Option("broker group (brokerName), if there are several", short="-g")] = None
+    group: Annotated[str | None, GROUP] = None
     rate: Annotated[float, Option("messages per second")] = 200.0
     threads: Annotated[int, Option("number of sending threads")] = 4
     acked: Annotated[int, Option("number of acknowledged messages to wait for, before and after the faults")] = 100
     consume: Annotated[bool, Option("check that a consumer receives every message")] = True
-    max_outage_s: Annotated[float | None, Option("fail if an outage lasts longer than this, such as 15s")] = None
+    max_outage_s: Annotated[float | None, MAX_OUTAGE] = None
     timeout_s: Annotated[float | None, Option(f"longest wait for each step (default {_DEFAULTS.timeout_s:g} s)")] = None
 
     def __post_init__(self) -> None:

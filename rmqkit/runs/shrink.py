@@ -20,6 +20,7 @@ from rmqkit.runs.plan import LiveProgress, OnProgress
 from rmqkit.runs.replay import read_replay_plan
 
 Steps = tuple[Step, ...]
+DEFAULT_REPEAT, DEFAULT_MAX_RUNS, DEFAULT_MAX_TIME_S = 5, 100, 7200.0
 
 
 class _LimitReachedError(Exception):
@@ -45,9 +46,9 @@ class ShrinkResult:
 def shrink_run(
     directory: Path,
     *,
-    repeat: int = 5,
-    max_runs: int = 100,
-    max_time_s: float = 7200.0,
+    repeat: int = DEFAULT_REPEAT,
+    max_runs: int = DEFAULT_MAX_RUNS,
+    max_time_s: float = DEFAULT_MAX_TIME_S,
     backend: str | None = None,
     argv: Sequence[str] = (),
     say: OnProgress = print_to_stderr,

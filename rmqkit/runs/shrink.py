@@ -31,7 +31,7 @@ class _LimitReachedError(Exception):
 class ShrinkResult:
     """The smallest ``schedule`` so far. It broke the rule ``finding`` in ``failures`` of its ``runs``.
 
-    ``folder`` has a saved run of it. ``finished`` is False if a limit, an error or Ctrl-C ended the search.
+    ``folder`` contains one of those runs. ``finished`` is False if a limit, an error or Ctrl-C ended the search.
     """
 
     finding: str
@@ -87,7 +87,7 @@ def shrink_run(
             return False
         status, findings = result.verdict.status, [*result.verdict.violations, *result.verdict.doubts]
         if all(finding.kind != failure.kind for finding in findings):
-            on_progress(f"{name}: " + (f"another result, {status}: {findings[0].text}" if findings else status))
+            on_progress(f"{name}: " + (f"a different result, {status}: {findings[0].text}" if findings else status))
             return False
         on_progress(f"{name}: {failure.kind} again")
         if result.folder is not None:
@@ -100,7 +100,7 @@ def shrink_run(
         shrinker.shrink()
         finished = True
     except _LimitReachedError:
-        on_progress("the limit of --max-runs or --max-time is reached")
+        on_progress("the search stops because it has reached --max-runs or --max-time")
     finally:
         smallest = shrinker.smallest
         found = ShrinkResult(

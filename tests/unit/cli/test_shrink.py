@@ -105,7 +105,7 @@ def test_a_run_that_fails_in_another_way_does_not_count(
     assert cli.main(["shrink", failed, "--repeat", "1"]) == EXIT_INCONCLUSIVE
     out, err = capsys.readouterr()
     assert out.startswith("acknowledged-lost in 0 of 1 run with 15 of 15 faults:\n")
-    assert "run 1, 7 of 15 faults: another result, INCONCLUSIVE: " in err
+    assert "run 1, 7 of 15 faults: a different result, INCONCLUSIVE: " in err
     assert "run 3, 15 of 15 faults: no verdict: no leader" in err
 
 

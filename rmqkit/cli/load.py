@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import secrets
 import sys
-import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, replace
@@ -265,8 +264,7 @@ def _run(
             show([*summary_lines(summary, fault_timelines), *collector.problems])
         if output.report is not None:  # even if the load failed
             data = {"history": history, "summary": record, "beside": collector.folder}
-            name = timestamped_name("load", time.time())
-            draw_page(save_run(output.report, name=name, argv=output.context.obj, say=say, **data))
+            draw_page(save_run(output.report, name=timestamped_name("load"), argv=output.context.obj, say=say, **data))
     if load.failure is not None:
         raise load.failure
     return exit_code(summary, faulty=kill is not None)

@@ -50,7 +50,6 @@ FAILED, ERROR, INCONCLUSIVE, PASSED, IMPOSSIBLE = "FAILED", "ERROR", "INCONCLUSI
 STATUSES: Final = (FAILED, ERROR, INCONCLUSIVE, PASSED, IMPOSSIBLE)
 """How a run can end, from the worst to the best. ERROR means that it failed before a verdict, NOT POSSIBLE that the
 version or the backend does not support the fault."""
-JUDGED: Final = (FAILED, INCONCLUSIVE, PASSED)
 
 
 @dataclass(frozen=True, slots=True, order=True)
@@ -115,7 +114,7 @@ class Run:
     @property
     def done(self) -> bool:
         """Whether the run is complete: it has a verdict, or is not possible."""
-        return self.status in (*JUDGED, IMPOSSIBLE)
+        return self.status != ERROR
 
     def ended_by(self, error: RmqkitError) -> Self:
         return replace(self, exit_code=error.exit_code, reason=error.what, error=str(error))
@@ -378,7 +377,7 @@ class _Runner(Closing):
 
     def _save(self) -> None:
         """Save the matrix. If that fails, it moves to another folder."""
-        name = timestamped_name("matrix", time.time())
+        name = timestamped_name("matrix")
         if written := write_with_fallback(lambda to: save(self.matrix, to), self.folder, name=name, say=self.say):
             self.folder = written[0]
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import shlex
-from collections.abc import Iterable
+from collections.abc import Container, Iterable
 from dataclasses import dataclass
 from typing import Any, Final, get_args, get_type_hints
 
@@ -39,6 +39,13 @@ def declared_options(kind: type) -> dict[str, tuple[Any, Option]]:
 def option_name(field: str) -> str:
     """Return the option for a field, such as ``--max-outage`` for ``max_outage_s``."""
     return f"--{field.removesuffix('_s').replace('_', '-')}"
+
+
+def reject_cluster_options(kind: type, names: Container[str], reason: str) -> None:
+    """Raise UsageError if one of these fields is only for a new cluster. ``reason`` completes the message."""
+    for name, (_, option) in declared_options(kind).items():
+        if option.new_cluster and name in names:
+            raise UsageError(f"{option_name(name)} is for a new cluster, but {reason}", hint="leave it out")
 
 
 def option_words(name: str, value: object) -> list[str]:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 import os
-from collections.abc import Callable, Container, Mapping
+from collections.abc import Callable, Mapping
 from contextlib import AbstractContextManager
 from dataclasses import asdict, dataclass, fields, replace
 from typing import Annotated, Any, Final, Self, get_args, get_origin
@@ -15,16 +15,7 @@ from rmqkit.errors import FaultError, UsageError
 from rmqkit.faults import Schedule
 from rmqkit.faults.schedule import parse_kinds, random_schedule, split_supported
 from rmqkit.replication import mode_of
-from rmqkit.runs.options import (
-    BACKEND,
-    GROUP,
-    MAX_OUTAGE,
-    Option,
-    broker_keys,
-    check_duration,
-    declared_options,
-    option_name,
-)
+from rmqkit.runs.options import BACKEND, GROUP, MAX_OUTAGE, Option, broker_keys, check_duration, declared_options
 from rmqkit.settings import DEFAULT_VERSION, MODE_NAMES, Settings
 from rmqkit.timing import heartbeat_ms
 
@@ -139,13 +130,6 @@ class RunPlan:
 
     def _settings(self) -> dict[str, Any]:
         return {name: value for name, value in self.changed().items() if hasattr(_DEFAULTS, name)}
-
-
-def reject_cluster_options(names: Container[str], reason: str) -> None:
-    """Raise UsageError if one of these fields of a plan is only for a new cluster. ``reason`` says why it is wrong."""
-    for name, (_, option) in declared_options(RunPlan).items():
-        if option.new_cluster and name in names:
-            raise UsageError(f"{option_name(name)} is for a new cluster, but {reason}", hint="leave it out")
 
 
 def _has_type(value: object, hint: Any) -> bool:

@@ -188,7 +188,7 @@ def recording_history(folder: Path, say: OnProgress, *, needs_sends: bool = Fals
                     say(f"history saved to {folder}")
             except MachineError as error:
                 say(f"rmqkit: {error.what}")
-                name = timestamped_name("history", time.time())
+                name = timestamped_name("history")
                 if other := write_with_fallback(lambda to: save_history(history, to), None, name=name, say=say):
                     say(f"history saved to {other[0]}")
 
@@ -244,9 +244,9 @@ def write_with_fallback(
     return None
 
 
-def timestamped_name(name: str, began: float) -> str:
-    """Return ``name`` with the time ``began`` (in seconds since the epoch) as a prefix."""
-    return f"{datetime.fromtimestamp(int(began), tz=UTC):%Y%m%dT%H%M%SZ}-{name}"
+def timestamped_name(name: str, began: float | None = None) -> str:
+    """Return ``name`` with the time ``began`` (seconds since the epoch, by default now) as a prefix."""
+    return f"{datetime.fromtimestamp(began or time.time(), tz=UTC):%Y%m%dT%H%M%SZ}-{name}"
 
 
 def unused_folder(folder: Path) -> Path:

@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 import shlex
-from collections.abc import Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
@@ -13,7 +12,6 @@ from rmqkit.artifacts.collect import SCHEDULE, SPEC
 from rmqkit.artifacts.run_folder import SUMMARY, load
 from rmqkit.cluster.backends.choice import connect_backend
 from rmqkit.cluster.build import ignore
-from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.ports import on_free_ports
 from rmqkit.cluster.start import print_to_stderr, start_cluster
 from rmqkit.errors import MachineError, SpecError, UsageError
@@ -21,7 +19,8 @@ from rmqkit.faults import Schedule
 from rmqkit.faults.schedule import read_schedule
 from rmqkit.history import History
 from rmqkit.runs.execution import RunResult
-from rmqkit.runs.plan import OnProgress, RunPlan, reject_cluster_options
+from rmqkit.runs.options import reject_cluster_options
+from rmqkit.runs.plan import OnProgress, RunPlan
 from rmqkit.runs.recorder import RunRecorder, Watch
 from rmqkit.settings import BUILD_NEVER
 from rmqkit.spec.spec import ClusterSpec
@@ -57,18 +56,11 @@ class ReplayPlan:
     spec: ClusterSpec
 
     def run(self, say: OnProgress, on_progress: OnProgress, **recording: Any) -> RunResult:
-        """Repeat the run. ``recording`` has further arguments of :class:`RunRecorder`."""
+        """Repeat the run on free ports. ``recording`` has further arguments of :class:`RunRecorder`."""
         recorder = RunRecorder(self.plan, self.schedule, say, on_progress, command=self.command, **recording)
-        return recorder.run(self._cluster(say, on_progress))
-
-    @contextmanager
-    def _cluster(self, say: OnProgress, on_progress: OnProgress) -> Iterator[Cluster]:
         settings = replace(self.plan.settings(), build=BUILD_NEVER)  # a saved run must not choose code to build
-        with (
-            on_free_ports(self.spec) as spec,
-            start_cluster(spec, settings=settings, say=say, on_progress=on_progress) as cluster,
-        ):
-            yield cluster
+        with on_free_ports(self.spec) as spec:
+            return recorder.run(start_cluster(spec, settings=settings, say=say, on_progress=on_progress))
 
 
 def read_replay_plan(directory: Path, changes: Mapping[str, Any], *, say: OnProgress) -> ReplayPlan:
@@ -76,7 +68,7 @@ def read_replay_plan(directory: Path, changes: Mapping[str, Any], *, say: OnProg
 
     ``changes`` replace fields of its plan. Raises UsageError, or MachineError if the backend or the build is missing.
     """
-    reject_cluster_options(changes, "a replay starts the saved one")
+    reject_cluster_options(RunPlan, changes, "a replay starts the saved one")
     saved = load(directory, history=History())  # its operations are not needed, and may be millions
     command = str(saved.summary["command"])
     if command not in ("drill", "chaos"):

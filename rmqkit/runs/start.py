@@ -14,8 +14,8 @@ from rmqkit.faults import Schedule
 from rmqkit.faults.schedule import parse_kinds
 from rmqkit.replication import mode_of
 from rmqkit.runs.execution import RunResult
-from rmqkit.runs.options import broker_keys
-from rmqkit.runs.plan import Faults, OnProgress, RunPlan, reject_cluster_options
+from rmqkit.runs.options import broker_keys, reject_cluster_options
+from rmqkit.runs.plan import Faults, OnProgress, RunPlan
 from rmqkit.runs.recorder import RunRecorder, Watch
 from rmqkit.timing import FAST, STOCK
 
@@ -41,7 +41,7 @@ def run_plan(
     build. ``watch`` lets the commands print the result. Raises the errors of ``start_cluster`` and ``run_schedule``.
     """
     if cluster is not None:
-        reject_cluster_options(plan.changed(), "--cluster names a running cluster")
+        reject_cluster_options(RunPlan, plan.changed(), "--cluster names a running cluster")
     plan = plan.complete(new_cluster=cluster is None)
     recorder = RunRecorder(plan, faults, say, on_progress, folder, history_folder, argv, watch)
     return recorder.run(cluster or new_cluster(plan, faults, say=say, on_progress=on_progress))

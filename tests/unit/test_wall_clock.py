@@ -18,7 +18,6 @@ ON_THE_WALL = {
 
 MAY = {
     "cli/clusters.py": "a new value for each build that must not come from the cache",
-    "cli/load.py": "the names of files that a load leaves behind",
     "runs/matrix.py": "the date of a matrix",
     "runs/recorder.py": "the date of a run",
     "cli/status_table.py": "the age of the oldest message, which a broker gives as a date",

@@ -152,7 +152,7 @@ class Machine:
         few.mkdir()
         for folder in ("/bin", "/usr/bin"):
             for program in Path(folder).iterdir():
-                if program.name not in programs and not (few / program.name).exists():
+                if program.name not in programs and not (few / program.name).is_symlink():
                     (few / program.name).symlink_to(program)
         return f"{self.stubs}:{few}"
 

@@ -77,12 +77,18 @@ def replay(
 
 
 def _run_plan(
-    plan: RunPlan, faults: Faults, name: str | None, output: OutputOptions, *, verbose: bool, **more: object
+    plan: RunPlan,
+    faults: Faults,
+    name: str | None,
+    output: OutputOptions,
+    *,
+    verbose: bool,
+    schedule: Path | None = None,
 ) -> int:
-    """Run a plan on the cluster ``name``, or on a new one. ``more`` has further options that repeat the run."""
+    """Run a plan on the cluster ``name``, or on a new one. ``schedule`` is the file that ``faults`` came from."""
 
     def repeat(recorder: RunRecorder) -> str:
-        chosen = asdict(recorder.faults) if isinstance(recorder.faults, RandomFaults) else more
+        chosen = asdict(recorder.faults) if isinstance(recorder.faults, RandomFaults) else {"schedule": schedule}
         return command_line(recorder.command, **chosen, **recorder.plan.changed(), cluster=name)
 
     cluster = None if name is None else attach_own_cluster(name, plan.settings())
@@ -105,13 +111,15 @@ def _run(
 
     @contextmanager
     def watch(recorder: RunRecorder) -> Iterator[OnResult]:
+        is_chaos = recorder.command == "chaos"
+
         def on_result(cluster: Cluster, result: RunResult) -> None:
             _show_result(cluster, result, as_json=output.as_json, verbose=verbose)
             if is_chaos or result.verdict.status is not VerdictStatus.PASSED:
                 say(f"to repeat this run: {repeat(recorder)}")
             recorder.on_progress(last_step)
 
-        if is_chaos := recorder.command == "chaos":
+        if is_chaos:
             recorder.on_progress(f"to repeat this run: {repeat(recorder)}")
         try:
             yield on_result

@@ -99,12 +99,10 @@ def test_every_option_is_saved_replayed_and_repeated(
     assert (first.plan, first.spec.version, first.spec.mode) == (PLAN, PLAN.version, PLAN.mode)
     saved = load(saved_run(tmp_path / "first")).summary["options"]
     assert command != "chaos" or saved.items() >= asdict(unusual(RandomFaults)[0]).items()
-    assert len(others) == 3
+    replayed = replace(PLAN, timing=first.spec.timing)  # the timing in effect: only DLedger has other timings
+    assert [run.plan for run in others] == [PLAN, replayed, replayed]
     for run in others:
-        assert (replace(run.plan, timing=PLAN.timing), run.schedule) == (
-            PLAN,
-            first.schedule,
-        )  # only DLedger has timings
+        assert run.schedule == first.schedule
         assert same_cluster(first.spec, run.spec)
     assert {(settings.backend, settings.timeout_s) for settings in fake.settings} == {(PLAN.backend, PLAN.timeout_s)}
 
@@ -128,7 +126,9 @@ def test_every_saved_run_can_be_shrunk(fake: FakeRuns, run_rmqkit: RunRmqkit, tm
     assert [(step["gap_s"], step["hold_s"]) for step in found["schedule"]["steps"]] == [(0, 0)]
     assert run_rmqkit("replay", found["folder"])[0] == EXIT_FAILED
     assert fake.done[-1].schedule.as_dict() == found["schedule"]
-    assert {run.plan.rate for run in fake.done} == {150}
+    first, *replays = fake.done
+    assert {run.plan for run in replays} == {replace(SAVED_DEFAULTS, **first.plan.changed())}
+    assert first.plan.rate == 150
 
 
 def test_python_runs_replays_shrinks_and_compares(fake: FakeRuns, tmp_path: Path) -> None:

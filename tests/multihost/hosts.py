@@ -10,6 +10,7 @@ Needs root, iproute2, util-linux and dockerd. ``ip netns exec`` does not work he
 from __future__ import annotations
 
 import ctypes
+import itertools
 import os
 import re
 import shutil
@@ -29,7 +30,8 @@ from rmqkit.signals import signals_deferred, sigterm_as_exception
 from rmqkit.waiting import Pending, wait_until
 
 PREFIX: Final = "rmqkit-hosts-"
-"""Folder and namespace names consist of this prefix and the process that created them."""
+"""Folder and namespace names begin with this prefix and a mark: the creator's process id and a serial number."""
+_SERIALS = itertools.count(1)
 _NAMED = re.compile(rf"{PREFIX}(\d+)(?:-.*)?")
 _CGROUPS: Final = Path("/sys/fs/cgroup")
 _DETACH: Final = 2
@@ -165,7 +167,7 @@ class Host:
 def hosts(names: Sequence[str], *, tcp: bool = False) -> Iterator[tuple[Host, ...]]:
     """Start a host for each name, and always remove them afterwards."""
     remove_leftovers()
-    mark = f"{os.getpid()}"
+    mark = f"{os.getpid()}-{next(_SERIALS)}"
     with ExitStack() as stack:
         stack.enter_context(sigterm_as_exception())
         stack.callback(_remove_all, mark)
@@ -176,7 +178,7 @@ def hosts(names: Sequence[str], *, tcp: bool = False) -> Iterator[tuple[Host, ..
             _ip("netns", "add", switch)
             _ip("-n", switch, "link", "add", "br0", "type", "bridge")
             _ip("-n", switch, "link", "set", "br0", "up")
-            _plug(switch, port="root", inside=f"rmqh{mark}", namespace=None, address=f"{net}.254/24")
+            _plug(switch, port="root", inside=f"rmq{mark}-h", namespace=None, address=f"{net}.254/24")
             created = []
             for number, name in enumerate(names, 1):
                 namespace = f"{PREFIX}{mark}-{name}"
@@ -199,18 +201,18 @@ def remove_leftovers() -> None:
 
 
 def leftovers(mark: str) -> list[str]:
-    """List all resources that are named after a process that created hosts."""
+    """List the resources of one set of hosts, or of all sets of a process if the mark is only its id."""
     found = [f"folder {path}" for path in Path(tempfile.gettempdir()).glob(f"{PREFIX}{mark}-*")]
     found += [f"namespace {name}" for name in _namespaces() if name.startswith(f"{PREFIX}{mark}-")]
     found += [f"cgroup {path}" for path in _CGROUPS.glob(f"*/{PREFIX}{mark}-*")]
     found += [f"cgroup {path}" for path in _CGROUPS.glob(f"{PREFIX}{mark}-*")]
-    found += [f"link rmqh{mark}"] if Path(f"/sys/class/net/rmqh{mark}").exists() else []
+    found += [f"link {link}" for link in _links(mark)]
     mounts = Path("/proc/self/mounts").read_text(encoding="utf-8").splitlines()
     return found + [f"mount {line.split()[1]}" for line in mounts if f"{PREFIX}{mark}-" in line.split()[1]]
 
 
 def _remove_all(mark: str) -> None:
-    """Remove all resources named after a process. Its hosts must be off, or the process dead.
+    """Remove all resources with this mark. The hosts must be off, or their creator dead.
 
     Retries resources that a freshly killed host still holds.
     """
@@ -228,8 +230,9 @@ def _remove_once(mark: str) -> None:
     for namespace in _namespaces():
         if namespace.startswith(f"{PREFIX}{mark}-"):
             _ip("netns", "delete", namespace)
-    with suppress(subprocess.CalledProcessError):
-        _ip("link", "delete", f"rmqh{mark}")
+    for link in _links(mark):
+        with suppress(subprocess.CalledProcessError):
+            _ip("link", "delete", link)
     for group in [*_CGROUPS.glob(f"*/{PREFIX}{mark}-*"), *_CGROUPS.glob(f"{PREFIX}{mark}-*")]:
         for pid in _members(f"/{group.name}"):
             with suppress(ProcessLookupError):
@@ -284,6 +287,10 @@ def _free_network() -> str:
 
 def _namespaces() -> list[str]:
     return sorted(path.name for path in Path("/run/netns").glob(f"{PREFIX}*"))
+
+
+def _links(mark: str) -> list[str]:
+    return [path.name for path in Path("/sys/class/net").glob(f"rmq{mark}-*")]
 
 
 def _marks() -> set[str]:

@@ -23,6 +23,7 @@ from rmqkit.fixtures.helpers import RmqAdmin
 from rmqkit.fixtures.plugin import read_settings
 from rmqkit.settings import DEFAULT_MODE, Settings
 from rmqkit.spec.spec import ClusterSpec, local_ports_needed
+from rmqkit.waiting import Pending, wait_until
 
 NEEDS_OF_DRIVERS = {GRPC: "proxy", JAVA: "docker"}
 
@@ -92,14 +93,21 @@ def breakable_cluster(rmq_cluster: Cluster) -> Iterator[Cluster]:
 
 @pytest.fixture
 def transaction_topics(healthy_cluster: Cluster) -> None:
-    """Keep the results of transactions when a test's topic is deleted.
+    """Keep transactions and their results when a test's topic is deleted.
 
-    A 4.5 broker then deletes the queues of all topics that it has no configuration for, including these two. Finished
-    transactions would be open again, and hold up later changes of leader for a minute each (docs/known-bugs.md).
+    A 4.x broker then deletes the queues of all topics that it has no configuration for, including these two. Open
+    transactions would be dropped, and finished ones would be open again (docs/known-bugs.md).
     """
     for topic in ("RMQ_SYS_TRANS_HALF_TOPIC", "RMQ_SYS_TRANS_OP_HALF_TOPIC"):
         with suppress(RemoteError):  # later versions keep the results, and refuse to create system topics
             create_topic(healthy_cluster, topic, queues=1)
+    leader = healthy_cluster.broker(healthy_cluster.leader())
+    wait_until(
+        lambda: "RMQ_SYS_TRANS_HALF_TOPIC" in leader.topic_configs() or Pending("it has not"),
+        label="the leader has created the topic for half messages, at its first check of transactions",
+        timeout_s=90,
+        interval_s=0.5,
+    )
 
 
 @pytest.fixture

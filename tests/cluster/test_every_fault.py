@@ -38,6 +38,8 @@ NOBODY_IS_SERVED = {"cut-clients", "disk-full"}
 OPTIONS = {
     "stop": {"target": "follower"},
     "restart": {"target": "follower"},
+    # From 5.2.0 on, a leader can come back with damaged queues (tests/known_bugs/test_unreported_damaged_queues.py).
+    "power-cut": {"target": "follower"},
     "minority-partition": {"seed": 3},
     "ring": {"seed": 1},
     "slow-network": {"kbit": 512},

@@ -140,6 +140,7 @@ def test_a_graceful_leader_stop_loses_nothing_but_does_not_hand_over(
 
 
 @pytest.mark.long
+@pytest.mark.dledger  # a controller does not wait for heartbeats: it elects as soon as the connection closes
 def test_a_graceful_stop_adds_its_shutdown_time_to_the_election_time(
     healthy_cluster: Cluster,
 ) -> None:

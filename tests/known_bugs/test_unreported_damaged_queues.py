@@ -6,6 +6,7 @@ point to where the old ones were, so a pull there returns garbage.
 
 On 5.3.2, another bug usually hides this one: the broker underestimates the end of its log by 48 bytes per message in
 the last file (#9084), and truncates the queues there. That is only enough if the file has many committed messages.
+It also requires that the queues reached that far before the restart, which they often do not after a power failure.
 5.5.0 does not truncate the queues; see docs/known-bugs.md.
 
 Under steady traffic, only some kills leave unreplicated messages. So the test isolates the leader first.
@@ -19,6 +20,9 @@ Seen on 5.5.0 and 5.3.2:
 from __future__ import annotations
 
 import secrets
+from collections.abc import Mapping
+from contextlib import ExitStack
+from dataclasses import replace
 
 import pytest
 from by_verdict import SENDERS, finding_from, judge_topic, send_acked, senders
@@ -27,14 +31,19 @@ from known_bug import BugFinding, BugStatus, Check, raw_fault
 from rmqkit.checks import Thresholds
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.topics import create_topic, wait_topic_everywhere
-from rmqkit.faults import Isolate
+from rmqkit.faults import Fault, Isolate, Kill, PowerCut
 from rmqkit.history import History, Outcome
 from rmqkit.waiting import Pending, wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
 
-def kill_a_leader_with_unreplicated_messages(cluster: Cluster, *, committed: int) -> BugFinding:
+@pytest.fixture
+def spec_overrides(fault: Fault) -> Mapping[str, object]:
+    return fault.spec_overrides
+
+
+def kill_a_leader_with_unreplicated_messages(cluster: Cluster, *, committed: int, fault: Fault) -> BugFinding:
     topic, history = f"queues-{secrets.token_hex(4)}", History()
     create_topic(cluster, topic, queues=1)
     wait_topic_everywhere(cluster, topic)
@@ -47,13 +56,12 @@ def kill_a_leader_with_unreplicated_messages(cluster: Cluster, *, committed: int
         return count >= SENDERS or Pending(f"{count} have")
 
     history.add_fault_event("kill", "injected", str(old))
-    with raw_fault(cluster, Isolate(old.id)):
+    with ExitStack() as down, raw_fault(cluster, Isolate(old.id)):
         with senders(cluster, topic, old, history):
             wait_until(timed_out, label=f"{SENDERS} sends have timed out", timeout_s=30)
-        cluster.kill(old)
+        down.enter_context(raw_fault(cluster, replace(fault, target=old.id)))
         # These messages are longer, so they begin at other positions of the log.
         send_acked(cluster, topic, history, body=b"a longer message")
-    cluster.start_process(old)
     cluster.wait_ready()
     history.add_fault_event("kill", "undone", str(old))
     send_acked(cluster, topic, history)
@@ -69,13 +77,14 @@ def kill_a_leader_with_unreplicated_messages(cluster: Cluster, *, committed: int
 
 
 @pytest.mark.parametrize(
-    ("version", "committed", "expected"),
+    ("version", "committed", "fault", "expected"),
     [
-        pytest.param("5.5.0", 500, BugStatus.REPRODUCED, id="5.5.0-long-log-red"),
-        pytest.param("5.3.2", 500, BugStatus.NOT_SEEN, id="5.3.2-long-log-green"),
-        pytest.param("5.3.2", 20, BugStatus.REPRODUCED, id="5.3.2-short-log-red"),
-        pytest.param("4.9.8", 20, BugStatus.NOT_SEEN, id="4.9.8-short-log-green"),
+        pytest.param("5.5.0", 500, Kill(), BugStatus.REPRODUCED, id="5.5.0-long-log-red"),
+        pytest.param("5.3.2", 500, Kill(), BugStatus.NOT_SEEN, id="5.3.2-long-log-green"),
+        pytest.param("5.3.2", 20, Kill(), BugStatus.REPRODUCED, id="5.3.2-short-log-red"),
+        pytest.param("5.3.2", 500, PowerCut(), BugStatus.REPRODUCED, id="5.3.2-power-cut-red"),
+        pytest.param("4.9.8", 20, Kill(), BugStatus.NOT_SEEN, id="4.9.8-short-log-green"),
     ],
 )
-def test_a_killed_leader_comes_back_with_damaged_queues(check: Check, *, committed: int) -> None:
-    check(kill_a_leader_with_unreplicated_messages, committed=committed)
+def test_a_killed_leader_comes_back_with_damaged_queues(check: Check, *, committed: int, fault: Fault) -> None:
+    check(kill_a_leader_with_unreplicated_messages, committed=committed, fault=fault)

@@ -106,6 +106,8 @@ def restart_the_leader_at_once(cluster: Cluster) -> BugFinding:
         "acknowledged-lost",
         f"a leader was killed, started again, and elected again in its term: {again} times; the last was {leader}",
         *(places.lines(shown=0)[:1] if places is not None else ()),
+        # The late recount can also skip an offset. The next restart then gives the last offset to a second message.
+        allowed=("divergent",),
     )
 
 

@@ -576,7 +576,7 @@ class DockerBackend(Backend):
             log = undo.enter_context(BuildLog(on_line))
             try:
                 code = run_lines(command, log.add, env={**LOCAL.environment(), "DOCKER_BUILDKIT": "1"})
-            except FileNotFoundError as error:
+            except (FileNotFoundError, PermissionError) as error:
                 raise missing_command() from error
             if code != 0:
                 raise build_failure(ImageError, f"image {request.image}", log.last_lines, log=log.keep())

@@ -264,7 +264,11 @@ def test_symlinks_of_a_checkout_are_not_followed(
     assert links == {"checkout/loop": "-> .", "checkout/gone": "-> no-such-file", "checkout/out": "-> ../outside"}
 
 
-def test_a_build_without_the_docker_command_is_refused(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+@pytest.mark.parametrize("file", ["other", "docker"], ids=["absent", "not executable"])
+def test_a_build_without_the_docker_command_is_refused(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path, file: str
+) -> None:
+    (tmp_path / file).touch()
     monkeypatch.setenv("PATH", str(tmp_path))
     engine = NoImages()
     with pytest.raises(EngineError, match="there is no `docker` in the PATH"):

@@ -117,7 +117,9 @@ def test_an_unreachable_engine_is_reported_with_a_command_to_test_it(docker: Doc
     assert "--engine rmq-b=" in text
 
 
-def test_a_missing_docker_command_is_reported(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+@pytest.mark.parametrize("file", ["other", "docker"], ids=["absent", "not executable"])
+def test_a_missing_docker_command_is_reported(monkeypatch: pytest.MonkeyPatch, tmp_path: Path, file: str) -> None:
+    (tmp_path / file).touch()
     monkeypatch.setenv("PATH", str(tmp_path))
     with pytest.raises(EngineError, match="there is no `docker` in the PATH"):
         Engine("a", "x").facts()

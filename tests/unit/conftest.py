@@ -1,6 +1,9 @@
-"""Hides the container engine and the cache from unit tests, so that their results do not depend on the machine."""
+"""Hides Docker, its engine and the cache from unit tests, so that their results do not depend on the machine."""
 
 from __future__ import annotations
+
+import os
+from pathlib import Path
 
 import duckdb
 import nanoarrow
@@ -17,9 +20,27 @@ a second time."""
 settings.register_profile("rmqkit", deadline=None, max_examples=25)
 settings.load_profile("rmqkit")
 
+DOCKER_WITHOUT_ENGINE = """#!/bin/sh
+[ "$1" != --host ] || DOCKER_HOST=$2
+echo "Cannot connect to the Docker daemon at $DOCKER_HOST. Is the docker daemon running?" >&2
+exit 1
+"""
+
+
+@pytest.fixture(scope="session")
+def docker_folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """A folder with a ``docker`` command that reaches no engine."""
+    docker = tmp_path_factory.mktemp("docker") / "docker"
+    docker.write_text(DOCKER_WITHOUT_ENGINE, encoding="utf-8")
+    docker.chmod(0o755)
+    return docker.parent
+
 
 @pytest.fixture(autouse=True)
-def no_engine(monkeypatch: pytest.MonkeyPatch) -> None:
+def no_engine(monkeypatch: pytest.MonkeyPatch, docker_folder: Path) -> None:
+    """Docker is installed, but its engine does not answer. To test a machine without Docker, replace the PATH."""
+    monkeypatch.setenv("PATH", str(docker_folder), prepend=os.pathsep)
+    monkeypatch.delenv("DOCKER_CONTEXT", raising=False)  # it takes precedence over DOCKER_HOST
     monkeypatch.setenv("DOCKER_HOST", "unix:///nonexistent/rmqkit-test.sock")
     monkeypatch.setenv("RMQKIT_CACHE", "/nonexistent/rmqkit-test-cache")
     monkeypatch.delenv("RMQKIT_BACKEND", raising=False)

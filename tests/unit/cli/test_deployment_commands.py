@@ -80,8 +80,10 @@ def test_a_read_only_file_is_reported_before_the_upgrade(
 
 
 def test_an_unreachable_engine_stops_the_upgrade_before_any_change(
-    spec: Path, run_rmqkit: Callable[..., tuple[int, str, str]]
+    spec: Path, run_rmqkit: Callable[..., tuple[int, str, str]], monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    # Reading the rendered folders needs no engine, but it needs Compose.
+    monkeypatch.setattr("rmqkit.ops.site.read_desired_processes", lambda *_, **__: ())
     engines = [word for host in "abc" for word in ("--engine", f"{host}=unix:///nonexistent/docker.sock")]
     code, _, err = run_rmqkit("upgrade", str(spec), "--version", "4.9.8", *engines)
     assert code == 4, err

@@ -5,6 +5,7 @@ from __future__ import annotations
 from contextlib import AbstractContextManager, nullcontext
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from process_parts import fake_java
@@ -44,6 +45,17 @@ def test_auto_uses_docker_when_the_engine_answers(monkeypatch: pytest.MonkeyPatc
     monkeypatch.setattr(docker, "DockerBackend", AnEngine)
     with connect_backend(Settings(java=java_17), "4.9.8") as ground:
         assert ground == "the engine"
+
+
+def test_auto_uses_processes_when_the_engine_answers_but_its_command_is_missing(
+    monkeypatch: pytest.MonkeyPatch, java_17: Path, tmp_path: Path
+) -> None:
+    engine = Mock(spec=["close"])
+    monkeypatch.setattr(docker, "DockerBackend", Mock(connect=lambda: engine))
+    monkeypatch.setenv("PATH", "/nowhere")
+    with connect_backend(Settings(java=java_17, cache=tmp_path), "4.9.8") as ground:
+        assert isinstance(ground, ProcessBackend)
+    engine.close.assert_called_once_with()
 
 
 @pytest.mark.parametrize("name", ["auto", "process"])

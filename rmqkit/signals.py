@@ -16,7 +16,7 @@ class Terminated(KeyboardInterrupt):
 
 
 @contextmanager
-def _handling(*numbers: int, handler: Callable[[int, FrameType | None], None]) -> Iterator[None]:
+def signals_handled(*numbers: int, handler: Callable[[int, FrameType | None], None]) -> Iterator[None]:
     """Handle signals during the block. Does nothing outside the main thread, where signals never arrive."""
     in_main_thread = threading.current_thread() is threading.main_thread()
     before = {number: signal.signal(number, handler) for number in numbers if in_main_thread}
@@ -33,7 +33,7 @@ def sigterm_as_exception() -> AbstractContextManager[None]:
     def unwind(_signal: int, _frame: FrameType | None) -> None:
         raise Terminated
 
-    return _handling(signal.SIGTERM, handler=unwind)
+    return signals_handled(signal.SIGTERM, handler=unwind)
 
 
 @contextmanager
@@ -41,7 +41,7 @@ def signals_deferred() -> Iterator[None]:
     """Defer SIGINT and SIGTERM until the end of the block. For short, bounded clean-up only."""
     arrived: list[int] = []
     try:
-        with _handling(signal.SIGINT, signal.SIGTERM, handler=lambda number, _frame: arrived.append(number)):
+        with signals_handled(signal.SIGINT, signal.SIGTERM, handler=lambda number, _frame: arrived.append(number)):
             yield
     finally:
         if arrived:

@@ -7,7 +7,7 @@ import signal
 import threading
 import time
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack
 from dataclasses import asdict, dataclass, field
 from datetime import UTC, datetime
 from functools import partial
@@ -20,6 +20,7 @@ from rmqkit.load.clients import Consumers, OpenConsumer, WorkerPool
 from rmqkit.load.plan import MAX_DURATION_S, ReceivePlan, SendPlan
 from rmqkit.load.recording import CommittedOffsets, SendStatus, property_id, record_received, record_sends, unique_key
 from rmqkit.load.statistics import ConsumerSummary, DeliveryCounter, ProducerSummary, SecondStats, Statistics, Summary
+from rmqkit.signals import signals_handled
 from rmqkit.transport.connect import NO_SECURITY, ClientSecurity
 from rmqkit.waiting import Deadline, Pending, throttled, wait_until
 
@@ -119,7 +120,8 @@ class Load:
         config = self.config
         cpu_began_s = time.process_time()
         self.history.add_run_prefix(f"{config.run}-")
-        with self._signals(), ExitStack() as stack:
+        # The handler only counts the requests to end, so that no batch is lost halfway.
+        with signals_handled(signal.SIGINT, signal.SIGTERM, handler=lambda *_: self.stop()), ExitStack() as stack:
             if config.receive is not None:
                 self._open_consumers(stack, config.receive)
             if config.send is not None:
@@ -364,16 +366,3 @@ class Load:
             lag=lag,
             cpu_us_per_message=cpu_s * 1e6 / received if only_receives and received else None,
         )
-
-    @contextmanager
-    def _signals(self) -> Iterator[None]:
-        """Treat SIGINT and SIGTERM as requests to end. The handler only counts, so that no batch is lost halfway."""
-        if threading.current_thread() is not threading.main_thread():
-            yield
-            return
-        handlers = {number: signal.signal(number, lambda *_: self.stop()) for number in (signal.SIGINT, signal.SIGTERM)}
-        try:
-            yield
-        finally:
-            for number, handler in handlers.items():
-                signal.signal(number, handler)

@@ -72,32 +72,27 @@ def wait_until(
     """
     import tenacity  # noqa: PLC0415 - this import takes a tenth of the time of `rmqkit status`, which never waits
 
-    last = Pending("nothing yet")
     started = time.monotonic()
 
     def attempt() -> T | Pending:
-        nonlocal last
         try:
-            result = probe()
+            return probe()
         except tolerate as error:
-            result = Pending(f"{type(error).__name__}: {error_summary(error)}")
-        if isinstance(result, Pending):
-            last = result
-        return result
+            return Pending(f"{type(error).__name__}: {error_summary(error)}")
 
     retrying = tenacity.Retrying(
         stop=tenacity.stop_after_delay(timeout_s),
         wait=tenacity.wait_fixed(interval_s),
         retry=tenacity.retry_if_result(lambda value: isinstance(value, Pending)),
-        retry_error_callback=lambda state: state.outcome.result() if state.outcome else last,
+        retry_error_callback=lambda state: state.outcome and state.outcome.result(),
     )
     value = retrying(attempt)
     if isinstance(value, Pending):
         raise WaitTimeoutError(
             label,
             waited_s=time.monotonic() - started,
-            last_seen=last.seen,
+            last_seen=value.seen,
             hint=hint() if callable(hint) else hint,
-            details=(*last.details, *(details() if details else ())),
+            details=(*value.details, *(details() if details else ())),
         )
     return value

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field
 from functools import lru_cache, wraps
 from types import MappingProxyType
@@ -430,20 +430,24 @@ def parse_properties(text: str) -> Mapping[str, str]:
 
     Raises :class:`WireError` for a malformed ``\\uXXXX``, as Java does.
     """
-    properties: dict[str, str] = {}
-    lines = iter(re.split(r"\r\n|\r|\n", text))
-    for first in lines:
+    entries = (entry.groups() for _, entry in property_entries(text))
+    return MappingProxyType({_unescape_property(key): _unescape_property(value) for key, value in entries})
+
+
+def property_entries(text: str, *, first_line: int = 1) -> Iterator[tuple[int, re.Match[str]]]:
+    """Yield the line number of each property, and a match whose groups are its key and its value, still escaped."""
+    lines = enumerate(re.split(r"\r\n|\r|\n", text), first_line)
+    for number, first in lines:
         line = first.lstrip(_PROPERTY_BLANKS)
         if not line or line[0] in "#!":
             continue
         parts = []
         while (len(line) - len(line.rstrip("\\"))) % 2:  # continued on the next line
             parts.append(line[:-1])
-            line = next(lines, "").lstrip(_PROPERTY_BLANKS)
+            line = next(lines, (0, ""))[1].lstrip(_PROPERTY_BLANKS)
         entry = _PROPERTY.match("".join((*parts, line)))
         assert entry is not None, "every part of the expression may be empty"
-        properties[_unescape_property(entry[1])] = _unescape_property(entry[2])
-    return MappingProxyType(properties)
+        yield number, entry
 
 
 def _unescape_property(text: str) -> str:

@@ -23,6 +23,7 @@ from rmqkit.ops.doctor.model import (
     Setting,
     Source,
 )
+from rmqkit.protocol.bodies import property_entries
 from rmqkit.spec.broker_conf import CONF, DATA_DIR
 from rmqkit.spec.yaml_text import YAML_LOADER, bounded_yaml
 
@@ -57,19 +58,8 @@ def read_properties(text: str, filename: str, *, first_line: int = 1) -> tuple[d
     """
     settings: dict[str, Setting] = {}
     notes: list[ParseNote] = []
-    lines = iter(enumerate(re.split(r"\r\n|\r|\n", text), first_line))
-    for number, raw in lines:
-        line = raw.lstrip(" \t\f")
-        if not line or line[0] in "#!":
-            continue
-        parts = []
-        while (len(line) - len(line.rstrip("\\"))) % 2:  # the last backslash is not escaped
-            parts.append(line[:-1])
-            line = next(lines, (0, ""))[1].lstrip(" \t\f")
-        line = "".join((*parts, line))
-        match = re.match(r"((?:\\.|[^\\=: \t\f])*)[ \t\f]*[=:]?[ \t\f]*(.*)$", line, re.DOTALL)
-        assert match is not None
-        key, value = _unescape(match[1]), _unescape(match[2])
+    for number, match in property_entries(text, first_line=first_line):
+        line, key, value = match[0], _unescape(match[1]), _unescape(match[2])
         where = f"{filename}:{number}"
         if key in settings:
             notes.append(ParseNote("key-twice", where, f"{key}, also at {settings[key].where}"))

@@ -73,14 +73,11 @@ def version_compatibility(before: str, after: str) -> VersionCompatibility:
     """
     if note := TESTED_PAIRS.get(frozenset((before, after))):
         return VersionCompatibility(before, after, tested=True, note=note)
-    unnamed = [version for version in (before, after) if release(version) is None]
-    if unnamed:
-        return VersionCompatibility(
-            before, after, tested=False, note=f"not tested; {' and '.join(unnamed)} is not a release number"
-        )
-    return VersionCompatibility(
-        before, after, tested=False, note="not tested: do so in staging, under load, in both directions"
-    )
+    if unnamed := [version for version in (before, after) if release(version) is None]:
+        note = f"not tested; {' and '.join(unnamed)} is not a release number"
+    else:
+        note = "not tested: do so in staging, under load, in both directions"
+    return VersionCompatibility(before, after, tested=False, note=note)
 
 
 def check_version(field: str, value: str) -> None:

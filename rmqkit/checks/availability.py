@@ -178,18 +178,12 @@ class AckGap:
         return asdict(self)
 
 
-def ack_gaps(history: History, *, min_s: float = 1.0) -> tuple[AckGap, ...]:
+def query_ack_gaps(db: DuckDBPyConnection, *, min_s: float = 1.0) -> tuple[AckGap, ...]:
     """Return every gap of at least ``min_s`` seconds: first those of clients, then those of groups, each by time.
 
     At most the 1000 longest gaps of each client or group are included. If gaps of one driver's clients overlap, only
     the longest is included.
     """
-    with open_database(history) as db:
-        return query_ack_gaps(db, min_s=min_s)
-
-
-def query_ack_gaps(db: DuckDBPyConnection, *, min_s: float = 1.0) -> tuple[AckGap, ...]:
-    """Return the gaps of an open database, as :func:`ack_gaps` does."""
     gaps = _query_gaps(db, ("client", "group"), min_s=min_s)
     result: list[AckGap] = []
     for _, driver_gaps in sorted(_group_by_driver(gaps).items()):

@@ -19,7 +19,7 @@ from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.peers import Peer, PeerSet
 from rmqkit.cluster.readiness import POLL_INTERVAL_S, probe_write
 from rmqkit.cluster.status import fetch_peer_status
-from rmqkit.errors import FaultError, NoLeaderError, RmqkitError, UsageError, WaitTimeoutError
+from rmqkit.errors import FaultError, NoLeaderError, RmqkitError, WaitTimeoutError
 from rmqkit.faults.fault import Fault, Revert, ensure_reverted
 from rmqkit.faults.process import Kill, Stop
 from rmqkit.history import Event, History
@@ -374,24 +374,6 @@ def stop_leader(
     """Stop the leader of ``group`` with SIGTERM; otherwise the same as :func:`kill_leader`."""
     fault = Stop("leader", group=group)
     return inject(cluster, fault, history=history, timeout_s=timeout_s, failover=True, on_event=on_event, wait=wait)
-
-
-def kill_peers(
-    cluster: Cluster,
-    peers: Sequence[Peer],
-    *,
-    allow_quorum_loss: bool = False,
-    history: History | None = None,
-    timeout_s: float | None = None,
-) -> AbstractContextManager[Injection]:
-    """Kill peers of one group with SIGKILL, and start them again at the end. See :func:`inject`."""
-    groups = {peer.group for peer in peers}
-    if len(groups) != 1:
-        raise UsageError(
-            f"the peers to kill belong to {len(groups)} groups", hint="name one or more peers of one group"
-        )
-    fault = Kill(",".join(peer.id for peer in peers), group=groups.pop())
-    return inject(cluster, fault, history=history, allow_quorum_loss=allow_quorum_loss, timeout_s=timeout_s)
 
 
 def _wait_failover(

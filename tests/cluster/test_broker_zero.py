@@ -7,10 +7,10 @@ Before 4.6.0, a broker that starts as a master registers as broker 0 even if ano
 from __future__ import annotations
 
 import pytest
+from killed_peers import kill_peers
 
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.peers import Peer
-from rmqkit.faults import kill_peers
 from rmqkit.waiting import Pending, wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.failover]

@@ -7,12 +7,13 @@ from collections.abc import Iterator
 
 import pytest
 from consuming import gather, send_all
+from killed_peers import kill_peers
 
 from rmqkit.client.consumer import GroupConsumer
 from rmqkit.client.message import MessageQueue
 from rmqkit.cluster import Cluster
 from rmqkit.errors import NoLeaderError, RemoteError, TransportError
-from rmqkit.faults import kill_leader, kill_peers
+from rmqkit.faults import kill_leader
 from rmqkit.fixtures.helpers import RmqProducer
 from rmqkit.history import History, Outcome
 from rmqkit.load import SteadyTraffic

@@ -13,11 +13,12 @@ from dataclasses import dataclass
 import pytest
 from audits import shortest_outage_s
 from driver_traffic import DriverTraffic, drivers_of
+from killed_peers import kill_peers
 
 from rmqkit.checks import Outage, Thresholds, Verdict, VerdictStatus, judge, outages
 from rmqkit.cluster import Cluster
 from rmqkit.drivers import BUILT_IN, GRPC, JAVA, NATIVE, Target, message_id_of, open_producer
-from rmqkit.faults import kill_leader, kill_peers
+from rmqkit.faults import kill_leader
 from rmqkit.fixtures.helpers import RmqConsumer, RmqProducer
 from rmqkit.history import Outcome
 from rmqkit.load import read_back

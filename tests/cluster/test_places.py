@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 from history_lines import export_jsonl
+from killed_peers import kill_peers
 
 from rmqkit.artifacts.locate import MessageState, locate
 from rmqkit.checks import lost_ids
@@ -16,7 +17,7 @@ from rmqkit.cluster import Cluster
 from rmqkit.cluster.cluster import wait_exited
 from rmqkit.cluster.sidecar import copy_store, run_beside
 from rmqkit.errors import EngineError
-from rmqkit.faults import Stop, inject, kill_peers
+from rmqkit.faults import Stop, inject
 from rmqkit.fixtures.helpers import RmqProducer
 from rmqkit.history import History, Outcome, ReceiveRecord, SendRecord
 from rmqkit.spec.broker_conf import STORE_DIR

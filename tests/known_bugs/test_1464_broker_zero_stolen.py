@@ -19,9 +19,10 @@ from collections.abc import Mapping
 
 import pytest
 from by_verdict import MIN_ACKED, finding_from, judge_topic
+from history_gaps import ack_gaps
 from known_bug import ONCE_A_MINUTE, BugFinding, Check, StatusWatcher, red_and_green, wait_registered_for
 
-from rmqkit.checks import Thresholds, ack_gaps
+from rmqkit.checks import Thresholds
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.peers import Peer
 from rmqkit.cluster.topics import create_topic

@@ -16,6 +16,7 @@ import secrets
 from collections.abc import Mapping
 
 import pytest
+from killed_peers import kill_peers
 from known_bug import BugFinding, BugStatus, Check, red_and_green
 
 from rmqkit.client.outcomes import Acknowledged
@@ -23,7 +24,6 @@ from rmqkit.client.producer import Producer
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.topics import create_topic
 from rmqkit.errors import WaitTimeoutError
-from rmqkit.faults import kill_peers
 from rmqkit.waiting import Pending, wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]

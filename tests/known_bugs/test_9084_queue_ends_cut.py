@@ -23,6 +23,7 @@ from collections.abc import Mapping
 
 import pytest
 from by_verdict import finding_from, judge_topic, send_acked
+from killed_peers import kill_peers
 from known_bug import BugFinding, BugStatus, Check
 
 from rmqkit.checks import Thresholds
@@ -31,7 +32,6 @@ from rmqkit.cluster.peers import Peer
 from rmqkit.cluster.sidecar import run_beside
 from rmqkit.cluster.topics import create_topic, wait_topic_everywhere
 from rmqkit.errors import EngineError
-from rmqkit.faults import kill_peers
 from rmqkit.history import History
 from rmqkit.runs.execution import find_lost
 from rmqkit.spec.broker_conf import STORE_DIR

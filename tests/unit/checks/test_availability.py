@@ -6,11 +6,12 @@ import json
 from dataclasses import replace
 
 import pytest
+from history_gaps import ack_gaps
 from hypothesis import given
 from hypothesis import strategies as st
 from model_runs import REPLICAS, SECOND, TOPIC, Run, faults, plain_run, send
 
-from rmqkit.checks import AckGap, Thresholds, VerdictStatus, ack_gaps, judge
+from rmqkit.checks import AckGap, Thresholds, VerdictStatus, judge
 from rmqkit.history import History, Outcome, ReadRecord, SendRecord
 
 ACKED, REFUSED, UNKNOWN = Outcome.ACKNOWLEDGED, Outcome.REFUSED, Outcome.UNKNOWN

@@ -10,6 +10,7 @@ from typing import ClassVar
 
 import pytest
 from fake_engine import FakeEngine, fake_cluster
+from killed_peers import kill_peers
 from scripted_group import ScriptedGroup
 
 from rmqkit.checks import fault_intervals
@@ -28,7 +29,6 @@ from rmqkit.faults import (
     Stop,
     create_fault,
     inject,
-    kill_peers,
 )
 from rmqkit.faults.fault import PeerFault, Revert
 from rmqkit.history import History

@@ -9,11 +9,12 @@ from typing import Any
 
 import pytest
 from fake_engine import FakeEngine, fake_cluster
+from killed_peers import kill_peers
 
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.peers import PeerSet, from_spec
 from rmqkit.errors import FaultError, ReadOnlyClusterError, UsageError
-from rmqkit.faults import kill_leader, kill_peers, stop_leader
+from rmqkit.faults import kill_leader, stop_leader
 from rmqkit.replication.fixed_master import FixedMaster
 from rmqkit.spec.spec import ClusterSpec
 from rmqkit.transport.pool import ChannelPool

@@ -1131,10 +1131,10 @@ RULES = (
         "restarted",
         NOTE,
         """
-        -- A replica did not rejoin, so rmqkit restarted it or its leader. In production, an operator has to do that.
+        -- A replica stayed outside the SyncStateSet, so rmqkit restarted it. In production, an operator has to do that.
         SELECT target AS about FROM fault_events WHERE step = 'restarted'
         """,
-        text="restarted: rmqkit restarted {about}, because a replica did not rejoin the group by itself",
+        text="restarted: {about} did not rejoin the SyncStateSet by itself, so rmqkit restarted it",
     ),
     Rule(
         "trimmed",

@@ -393,8 +393,9 @@ class Cluster:
     def status(self, *, timeout_s: float = 2.0, metrics: bool = False) -> ClusterStatus:
         """Ask every peer, broker and NameServer for its current view.
 
-        Never writes, and does not fail if a server is down. With ``metrics``, also ask for each broker's version,
-        positions and rates, which takes twice as long. To find replicas that lack messages, use :meth:`wait_caught_up`.
+        Never writes, and does not fail if a server is down. With ``metrics``, also ask for each peer's term and for the
+        runtime metrics of its broker (version, positions, rates). This takes the brokers twice as long. A single
+        answer does not tell whether a replica lacks messages: see :meth:`wait_caught_up`.
         """
         return fetch_status(self.pool, self.peer_set, self.nameservers, timeout_s=timeout_s, metrics=metrics)
 
@@ -453,7 +454,7 @@ class Cluster:
             alive=self.check_alive,
             on_written=on_written,
             describe=self._last_log_lines,
-            restart=self._restart_for_rejoin if self.spec is not None else None,
+            restart=self._restart_out_of_sync if self.spec is not None else None,
             proxy=self.spec.grpc_endpoint if self.spec is not None and PROXY_SERVICE not in self.expected_down else "",
         )
 
@@ -474,7 +475,7 @@ class Cluster:
 
         If nobody writes, DLedger never fills an emptied replica. So one message is written to the topic
         ``rmqkit_probe`` if a replica stays behind for some seconds, unless the cluster is read-only. In a cluster that
-        rmqkit started, a broker is restarted, with a warning, if a replica does not rejoin (docs/known-bugs.md).
+        rmqkit started, a peer that stays outside the SyncStateSet is restarted, with a warning (docs/known-bugs.md).
         """
         name = self.peer_set.group_name(group)
         status = wait_caught_up(
@@ -485,14 +486,14 @@ class Cluster:
             timeout_s=timeout_s or self.timeout_s,
             write=bool(self._process_ids),
             alive=self.check_alive,
-            restart=self._restart_for_rejoin if self.spec is not None else None,
+            restart=self._restart_out_of_sync if self.spec is not None else None,
         )
         self._recovering.discard(name)
         return status
 
     @contextmanager
     def reporting_restarts(self, on_restart: Callable[[Peer], object]) -> Iterator[None]:
-        """During the block, call ``on_restart`` with each peer that was restarted to make a replica rejoin.
+        """During the block, call ``on_restart`` with each peer that was restarted to get it into the SyncStateSet.
 
         See :meth:`wait_caught_up`. If such blocks are nested, only the innermost function is called.
         """
@@ -502,22 +503,15 @@ class Cluster:
         finally:
             self._on_restart = outer
 
-    def _restart_for_rejoin(self, peer: Peer) -> None:
-        def replaced() -> bool | Pending:
-            return self.status().group(peer.group).reported_leader not in (None, peer) or Pending("none does")
-
-        reason = installed_paths("a replica does not rejoin the group, probably because of a bug (docs/known-bugs.md)")
+    def _restart_out_of_sync(self, peer: Peer) -> None:
+        reason = installed_paths("it is still not in the SyncStateSet, probably because of a bug (docs/known-bugs.md)")
         logging.getLogger("rmqkit").warning("restarting %s: %s", peer, reason)
         with signals_deferred():  # Ctrl-C in between would leave the peer down in a cluster that keeps running
             # SIGTERM first: a broker that is killed soon after truncating its log can lose messages (rocketmq #10666).
             with suppress(EngineError):  # the peer may have exited
                 self.terminate(peer)
-            try:
-                wait_exited(self, peer)
-                with suppress(WaitTimeoutError):  # a leader that is back too soon is elected again in its term
-                    wait_until(replaced, label=f"a broker other than {peer} leads", timeout_s=30, interval_s=0.2)
-            finally:
-                start_after_terminate(self, peer)
+            wait_exited(self, peer)
+            start_after_terminate(self, peer)
         self._on_restart(peer)
 
     def mark_recovering(self, group: str) -> None:

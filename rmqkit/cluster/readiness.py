@@ -29,7 +29,7 @@ LIVENESS_INTERVAL_S = 1.0
 """How often a wait checks that no process has exited. In Docker, this takes a request for each container."""
 
 RESTART_AFTER_S = 45.0
-"""How long a running replica may take to rejoin its group. Usually it takes six seconds."""
+"""How long a slave may take to get into the SyncStateSet. Usually it takes six seconds."""
 
 METRICS_TIMEOUT_S = 10.0
 """How long a broker may take to report its metrics. For each report, brokers of 5.x count all slots of their timer
@@ -52,11 +52,11 @@ def probe_write(pool: ChannelPool, leader: Peer, *, timeout_s: float = 3.0) -> A
     return Pending(f"probe write to {leader}: {outcome.reason}")
 
 
-class RejoinWatchdog:
-    """Restarts a broker if a running replica does not rejoin its group because of a known bug (docs/known-bugs.md).
+class SlaveRestarter:
+    """Restarts slaves that run, but do not get into the SyncStateSet of their group.
 
-    In Controller mode, a slave can continue to copy from the old master until it is restarted. With DLedger, a follower
-    in a higher term stays out until the leader is replaced, so the leader is restarted (dledger #325).
+    In Controller mode, a slave can continue to copy from the old master, or wait for a frozen one, until it is
+    restarted (docs/known-bugs.md).
     """
 
     def __init__(self, restart: Callable[[Peer], None] | None) -> None:
@@ -65,18 +65,15 @@ class RejoinWatchdog:
         self._restarted: set[Peer] = set()
 
     def check(self, group: GroupStatus) -> None:
-        """Call ``restart``, once for each replica that has stayed out for :data:`RESTART_AFTER_S`."""
-        leader = group.reported_leader
-        term = next((view.term for view in group.peers if view.peer == leader), None)
+        """Call ``restart``, once for each slave that has been out of sync for :data:`RESTART_AFTER_S`."""
         for view in group.peers:
-            stays_out = view.in_sync is False or view.is_ahead_of(term)
-            if not stays_out or view.leadership_error or view.broker_error or leader is None:
+            if view.in_sync is not False or view.leadership_error or view.broker_error or group.reported_leader is None:
                 self._since.pop(view.peer, None)
                 continue
             out_for_s = time.monotonic() - self._since.setdefault(view.peer, time.monotonic())
             if self._restart is not None and out_for_s >= RESTART_AFTER_S and view.peer not in self._restarted:
                 self._restarted.add(view.peer)
-                self._restart(view.peer if view.in_sync is False else leader)
+                self._restart(view.peer)
 
 
 def _http2_frame(kind: int, flags: int, stream: int, payload: bytes) -> bytes:
@@ -146,10 +143,10 @@ def wait_ready(
 
     ``alive`` is called every second and raises an error if a container has exited. ``on_written`` is called with
     the name of each group whose probe write was acknowledged. ``describe`` returns further lines for the error.
-    ``restart``: see :class:`RejoinWatchdog`. Raises NotReadyError with the condition that failed and the last view of
+    ``restart``: see :class:`SlaveRestarter`. Raises NotReadyError with the condition that failed and the last view of
     each peer.
     """
-    watchdog = RejoinWatchdog(restart)
+    out_of_sync = SlaveRestarter(restart)
     written: set[str] = set()
     last: list[ClusterStatus] = []
     check_alive = throttled(alive, interval_s=LIVENESS_INTERVAL_S)
@@ -159,7 +156,7 @@ def wait_ready(
         status = fetch_status(pool, peer_set, nameservers, timeout_s=1.0, metrics=False)
         last[:] = [status]
         for group in status.groups:
-            watchdog.check(group)
+            out_of_sync.check(group)
             if group.name in written or not write:
                 continue
             leader = group.reported_leader
@@ -212,9 +209,9 @@ def wait_caught_up(
 
     This works under traffic too: the position to reach is read once, when all views agree for the first time. With
     ``write``, a replica that stays behind gets filled even if nobody else writes (:func:`trigger_replication`).
-    ``restart``: see :class:`RejoinWatchdog`.
+    ``restart``: see :class:`SlaveRestarter`.
     """
-    lag_tracker, watchdog = LagTracker(), RejoinWatchdog(restart)
+    lag_tracker, out_of_sync = LagTracker(), SlaveRestarter(restart)
     written = False
     hint = "see `rmqkit status` and `rmqkit logs PEER`"
     check_alive = throttled(alive, interval_s=LIVENESS_INTERVAL_S)
@@ -226,7 +223,7 @@ def wait_caught_up(
         for metrics in (False, True):
             whole = fetch_status(pool, peer_set, nameservers, timeout_s=METRICS_TIMEOUT_S, metrics=metrics)
             status = whole.group(group)
-            watchdog.check(status)
+            out_of_sync.check(status)
             if not status.healthy:
                 return Pending(status.summary)
         behind = lag_tracker.behind(status)

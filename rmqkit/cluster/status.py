@@ -64,10 +64,6 @@ class PeerStatus:
             return None
         return self.position - self.runtime.dispatch_behind_bytes
 
-    def is_ahead_of(self, term: int | None) -> bool:
-        """Whether the peer has no leader, and rejects the leader of ``term`` because its own term is higher."""
-        return self.reported_leader is None and self.term is not None and term is not None and self.term > term
-
 
 @dataclass(frozen=True, slots=True)
 class NameServerStatus:
@@ -266,14 +262,16 @@ def fetch_peer_status(
     pool: ChannelPool, peer: Peer, peer_set: PeerSet, *, timeout_s: float, metrics: bool = True
 ) -> PeerStatus:
     """Ask one peer for its view. Errors are part of the result, never raised."""
-    view = _fetch_leader_view(pool, peer, peer_set, timeout_s=timeout_s)
+    view = _fetch_leader_view(pool, peer, peer_set, timeout_s=timeout_s, metrics=metrics)
     return replace(_fetch_broker_status(pool, peer, peer_set, timeout_s=timeout_s, metrics=metrics), **view)
 
 
-def _fetch_leader_view(pool: ChannelPool, peer: Peer, peer_set: PeerSet, *, timeout_s: float) -> dict[str, Any]:
+def _fetch_leader_view(
+    pool: ChannelPool, peer: Peer, peer_set: PeerSet, *, timeout_s: float, metrics: bool
+) -> dict[str, Any]:
     """Return the fields of :class:`PeerStatus` that tell who leads according to a peer."""
     try:
-        view = peer_set.replication.view(pool, peer, peer_set.of(peer.group), term=True, timeout_s=timeout_s)
+        view = peer_set.replication.view(pool, peer, peer_set.of(peer.group), term=metrics, timeout_s=timeout_s)
     except RmqkitError as error:
         return {"leadership_error": error_summary(error)}
     return {"reported_leader": view.leader_id, "term": view.term, "in_sync": view.in_sync}
@@ -320,11 +318,11 @@ def fetch_status(
     pool: ChannelPool, peer_set: PeerSet, nameservers: Sequence[str], *, timeout_s: float = 2.0, metrics: bool = True
 ) -> ClusterStatus:
     """Ask all peers and NameServers at once, so several that do not answer cost one ``timeout_s`` together."""
-    options: dict[str, Any] = {"peer_set": peer_set, "timeout_s": timeout_s}
+    options: dict[str, Any] = {"peer_set": peer_set, "timeout_s": timeout_s, "metrics": metrics}
     with ThreadPoolExecutor(2 * len(peer_set.peers) + len(nameservers) + 1, thread_name_prefix="rmqkit-ask") as threads:
         controllers = threads.submit(peer_set.replication.controllers, pool, peer_set.peers, timeout_s=timeout_s)
         leaders = threads.map(lambda peer: _fetch_leader_view(pool, peer, **options), peer_set.peers)
-        brokers = threads.map(lambda peer: _fetch_broker_status(pool, peer, metrics=metrics, **options), peer_set.peers)
+        brokers = threads.map(lambda peer: _fetch_broker_status(pool, peer, **options), peer_set.peers)
         tables = list(
             threads.map(lambda address: fetch_nameserver_status(pool, address, timeout_s=timeout_s), nameservers)
         )
@@ -465,7 +463,7 @@ def find_group_problems(
 
 def _describe_stray(view: PeerStatus, leader: Peer, term: int | None) -> str:
     """Describe a peer that does not follow ``leader``, the leader of ``term``."""
-    if not view.is_ahead_of(term):
+    if view.reported_leader is not None or view.term is None or term is None or view.term <= term:
         return f"{view.peer.id} follows {view.reported_leader or 'nobody'}"
     # It rejects the leader's heartbeats. If its log is shorter, the others reject its requests for votes without
     # looking at the term, so that nothing changes until they elect another leader (dledger #325).

@@ -320,7 +320,7 @@ def inject(
 
 
 def recording_restarts(cluster: Cluster, history: History) -> AbstractContextManager[None]:
-    """During the block, record each broker that is restarted because a replica does not rejoin its group.
+    """During the block, record each replica that is restarted because it stays outside the SyncStateSet.
 
     :func:`inject` does this by itself, but misses restarts after it has returned.
     """

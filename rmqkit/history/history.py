@@ -168,7 +168,7 @@ MEANING = {
     NO_EFFECT: "{who}: no packet was affected",
     EXITED: "{who} exited by itself",
     FAULT_UNDONE: "{who}: fault undone",
-    RESTARTED: "{who} restarted, because a replica did not rejoin",
+    RESTARTED: "{who} restarted, because it stayed outside the SyncStateSet",
     CAUGHT_UP: "{who} is back, and every replica has caught up",
 }
 """The text for each step. If two events have the same time, the one whose step comes first here is listed first."""

@@ -134,7 +134,7 @@ def run_schedule(
     first one runs. Raises the errors of that method and of :func:`~rmqkit.faults.inject`; faults are reverted in any
     case. Too little traffic after the faults, or an unread replica, makes the verdict INCONCLUSIVE. If a replica
     never recovers from a fault, no further faults are injected, and only the other replicas are judged. A process that
-    exits by itself is restarted once, and so is one that keeps a replica out of its group. The verdict notes both.
+    exits by itself is restarted once, and so is a replica that stays outside the SyncStateSet. The verdict notes both.
     """
     history = history if history is not None else History()
     peers = cluster.peer_set.of(plan.group)

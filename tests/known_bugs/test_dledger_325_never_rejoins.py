@@ -33,7 +33,6 @@ from known_bug import BugFinding, BugStatus, Check, raw_fault
 from rmqkit.checks import VerdictStatus
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.peers import Peer
-from rmqkit.cluster.readiness import RESTART_AFTER_S
 from rmqkit.errors import RmqkitError
 from rmqkit.faults import CutLink, Isolate, Schedule, Step
 from rmqkit.faults.process import freeze, thaw
@@ -106,11 +105,11 @@ def isolate_a_follower(cluster: Cluster, *, voted: bool) -> BugFinding:
     time.sleep(LEFT_ALONE_S)
     assert leader_of(cluster, follower) is None, "a restart helped"
     evidence.append(f"restarted, {follower} still followed nobody after {LEFT_ALONE_S:g} s")
-    # A wait that is long enough does what `rmqkit status` recommends: it stops the leader until another one is elected.
-    restarted: list[Peer] = []
-    with cluster.reporting_restarts(restarted.append):
-        cluster.wait_caught_up(timeout_s=RESTART_AFTER_S + 120)
-    assert (restarted, cluster.leader()) == ([leader], other)
+    # This is what `rmqkit status` recommends.
+    cluster.terminate(leader)
+    wait_names(cluster, follower, other.id)
+    cluster.start_process(leader)
+    cluster.wait_caught_up(timeout_s=60)
     evidence.append(f"{follower} caught up after {other} was elected")
     return BugFinding(*BUG, BugStatus.REPRODUCED, tuple(evidence))
 

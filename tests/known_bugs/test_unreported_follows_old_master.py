@@ -104,4 +104,4 @@ def test_rmqkit_restarts_the_slave_and_the_verdict_notes_it(cluster: Cluster) ->
     with inject(cluster, CutNameServer(f"{old.id},{new.id}"), timeout_s=150) as injection:
         transfer(cluster, old=old, new=new, slave=slave)
     assert len(cluster.status().groups[0].in_sync) == len(cluster.peers)
-    assert f"rmqkit restarted {slave}, because a replica did not rejoin" in str(judge(injection.history))
+    assert f"restarted: {slave} did not rejoin" in str(judge(injection.history))

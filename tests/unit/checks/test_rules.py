@@ -82,7 +82,7 @@ CASES = [
         "too-few-consumer-groups-drained", DOUBT, CONSUMED, text="only 1 ", thresholds=replace(ENOUGH, min_consumers=2)
     ),
     Case("too-few-consumer-groups-drained", DOUBT, RUN, text="; 2 needed", thresholds=replace(ENOUGH, min_consumers=2)),
-    Case("restarted", NOTE, RUN.plus(Event("recovery", "restarted", "n2", 20 * SECOND)), text="restarted n2, because"),
+    Case("restarted", NOTE, RUN.plus(Event("recovery", "restarted", "n2", 20 * SECOND)), text="n2 did not rejoin"),
     Case("recovered", NOTE, with_message(RUN, "unknown"), text="stored 1 of 1 send "),
     Case("redelivered", NOTE, CONSUMED.plus(ReceiveRecord("g/0", "a3", TOPIC, 0, 3, 50 * SECOND)), 1, ["a3"]),
 ]

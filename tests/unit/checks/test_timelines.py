@@ -223,7 +223,7 @@ def test_each_injection_has_its_own_timeline() -> None:
 def test_the_restart_of_a_replica_belongs_to_the_latest_fault() -> None:
     history = killed()
     history.fault_events.append(step("restarted", "n2", 70.0, kind="recovery"))
-    assert only(history).lines()[-1].endswith("n2 restarted, because a replica did not rejoin")
+    assert only(history).lines()[-1].endswith("n2 restarted, because it stayed outside the SyncStateSet")
 
 
 def test_events_of_overlapping_faults_are_kept_apart() -> None:

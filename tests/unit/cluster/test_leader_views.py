@@ -7,8 +7,6 @@ from dataclasses import replace
 import pytest
 from group_views import GROUP, N0, N1, N2, NAMESRV, NAMESRV2, follower, joined, leader, silent, table
 
-from rmqkit.cluster import readiness
-from rmqkit.cluster.peers import Peer
 from rmqkit.cluster.status import ClusterStatus, GroupStatus, NameServerStatus, PeerStatus, majority_leader
 
 FOLLOWERS = (follower(N1, reports="n0"), follower(N2, reports="n0"))
@@ -147,15 +145,3 @@ def test_a_cluster_is_healthy_only_with_every_group_and_every_nameserver() -> No
     assert not cluster(joined(VIEWS, TABLE, DEAF), TABLE, DEAF).healthy
     assert not cluster(joined(VIEWS, table(None)), table(None)).healthy
     assert not ClusterStatus((), (TABLE,)).healthy, "an empty cluster is not a healthy one"
-
-
-@pytest.mark.parametrize(("term", "expected"), [(5, [N0]), (4, [])], ids=["higher term", "same term"])
-def test_the_leader_is_restarted_only_for_a_follower_in_a_higher_term(
-    term: int, expected: list[Peer], monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(readiness, "RESTART_AFTER_S", -1.0)
-    candidate = replace(follower(N1, reports=None), term=term)
-    restarted: list[Peer] = []
-    watchdog = readiness.RejoinWatchdog(restarted.append)
-    watchdog.check(joined((replace(leader(N0), term=4), candidate, replace(FOLLOWERS[1], term=4)), TABLE))
-    assert restarted == expected

@@ -9,7 +9,7 @@ from scripted_group import GROUP, LEADING, N1, N2, NAMESRV, PEER_SET, Controlled
 
 from rmqkit.cluster import peers, readiness
 from rmqkit.cluster.peers import from_spec
-from rmqkit.cluster.readiness import RejoinWatchdog, wait_caught_up
+from rmqkit.cluster.readiness import SlaveRestarter, wait_caught_up
 from rmqkit.cluster.status import fetch_status
 from rmqkit.errors import WaitTimeoutError
 from rmqkit.protocol.codes import RequestCode
@@ -40,13 +40,13 @@ def test_a_slave_that_stays_outside_the_sync_state_set_is_restarted_once(monkeyp
     monkeypatch.setattr(readiness, "RESTART_AFTER_S", -1.0)
     group = ControlledGroup()
     restarted: list[str] = []
-    watchdog = RejoinWatchdog(lambda peer: restarted.append(peer.id))
-    watchdog.check(group.status())
+    out_of_sync = SlaveRestarter(lambda peer: restarted.append(peer.id))
+    out_of_sync.check(group.status())
     assert restarted == []
     group.behind = {N2}
     for silent in (set(), {"n2"}, set()):
         group.silent = silent
-        watchdog.check(group.status())
+        out_of_sync.check(group.status())
     assert restarted == ["n2"]
 
 

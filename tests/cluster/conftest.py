@@ -95,14 +95,14 @@ def breakable_cluster(rmq_cluster: Cluster) -> Iterator[Cluster]:
 def transaction_topics(healthy_cluster: Cluster) -> None:
     """Keep transactions and their results when a test's topic is deleted.
 
-    A 4.x broker then deletes the queues of all topics that it has no configuration for, including these two. Open
-    transactions would be dropped, and finished ones would be open again (docs/known-bugs.md).
+    A 4.x broker then deletes the queue of half messages if it has no configuration for that topic yet, which drops open
+    transactions. 4.5 also deletes the queue of their results, which reopens finished ones (docs/known-bugs.md).
     """
     for topic in ("RMQ_SYS_TRANS_HALF_TOPIC", "RMQ_SYS_TRANS_OP_HALF_TOPIC"):
         with suppress(RemoteError):  # later versions keep the results, and refuse to create system topics
             create_topic(healthy_cluster, topic, queues=1)
     leader = healthy_cluster.broker(healthy_cluster.leader())
-    wait_until(
+    wait_until(  # 5.x has this topic from the start
         lambda: "RMQ_SYS_TRANS_HALF_TOPIC" in leader.topic_configs() or Pending("it has not"),
         label="the leader has created the topic for half messages, at its first check of transactions",
         timeout_s=90,

@@ -105,11 +105,11 @@ def test_killing_a_follower_stops_no_client(healthy_cluster: Cluster, copied_top
 def test_nothing_is_acknowledged_until_the_quorum_returns(
     healthy_cluster: Cluster, copied_topic: str, rmq_producer: RmqProducer
 ) -> None:
-    leader = healthy_cluster.leader()
+    leader, followers = healthy_cluster.leader(), healthy_cluster.followers()
     assert leader.address is not None
     history = History()
     with (
-        kill_peers(healthy_cluster, healthy_cluster.followers(), allow_quorum_loss=True, history=history),
+        kill_peers(healthy_cluster, followers, allow_quorum_loss=True, history=history),
         SteadyTraffic(healthy_cluster.nameservers, topic=copied_topic, history=history, rate=50) as traffic,
     ):
 
@@ -120,8 +120,11 @@ def test_nothing_is_acknowledged_until_the_quorum_returns(
 
         # Until then, the leader accepts messages and times out waiting for its followers.
         wait_until(refused, label=f"{leader} refuses messages, because it is alone", timeout_s=30)
+        wait_until(lambda: history.send_count or Pending("none"), label="the traffic has tried a send", timeout_s=30)
         assert traffic.acknowledged == 0, "acknowledged without a quorum"
-    assert history.send_count > 0, "no traffic: nothing was tried while the quorum was gone"
+        # One follower is enough. If both return at the same time, one can end up in a higher term (dledger #325).
+        healthy_cluster.start_process(followers[0])
+        traffic.wait_acknowledged(1, timeout_s=healthy_cluster.timeout_s)
     healthy_cluster.wait_ready()
     assert isinstance(rmq_producer.send(copied_topic, b"back again", retries=3), Acknowledged)
 

@@ -162,9 +162,14 @@ def test_leadership_is_transferred_without_a_kill_if_supported(
     rmq_producer.send_acked(copied_topic, b"to the first leader")
     with SteadyTraffic(healthy_cluster.nameservers, topic=copied_topic, history=history, rate=200) as traffic:
         traffic.wait_acknowledged(100, timeout_s=30)
-        with inject(healthy_cluster, TransferLeadership(), history=history) as injection:
-            (successor,) = injection.targets
-            assert other_leader(healthy_cluster, before) == successor
+        # Rarely, a peer starts another election before the successor's first heartbeat reaches it, and wins.
+        for _ in range(3):
+            with inject(healthy_cluster, TransferLeadership(), history=history) as injection:
+                (successor,) = injection.targets
+            if healthy_cluster.leader() == successor != before:
+                break
+        else:
+            pytest.fail(f"three transfers did not last; {healthy_cluster.leader()} leads")
         assert traffic.wait_all_served(timeout_s=60), "a client stays with the former leader"
         traffic.wait_acknowledged(100, timeout_s=60)
     # Its connection stays open, so it only learns about the new leader from a response.

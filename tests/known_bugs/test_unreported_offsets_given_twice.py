@@ -98,6 +98,8 @@ def restart_the_leader_at_once(cluster: Cluster) -> BugFinding:
         )
     send_acked(cluster, topic, history)
     verdict = judge_topic(cluster, topic, history, Thresholds(min_replicas=3))
+    # The late recount can also skip an offset. The next restart then gives the last offset to a second message.
+    assert sum(found.count for found in verdict.violations if found.kind == "divergent") < RESTARTS, str(verdict)
     places = find_lost(cluster, verdict, history)
     return finding_from(
         "not reported",
@@ -106,7 +108,6 @@ def restart_the_leader_at_once(cluster: Cluster) -> BugFinding:
         "acknowledged-lost",
         f"a leader was killed, started again, and elected again in its term: {again} times; the last was {leader}",
         *(places.lines(shown=0)[:1] if places is not None else ()),
-        # The late recount can also skip an offset. The next restart then gives the last offset to a second message.
         allowed=("divergent",),
     )
 

@@ -1,4 +1,4 @@
-"""Kill peers that a test has as objects. rmqkit itself names the targets of a fault as text."""
+"""Kill peers given as ``Peer`` objects. rmqkit itself names the targets of a fault as text."""
 
 from __future__ import annotations
 

@@ -109,7 +109,7 @@ class DockerCommand:
                         os.killpg(process.pid, signal.SIGKILL)
                     raise
                 return subprocess.CompletedProcess(process.args, process.returncode, output, errors)
-        except (FileNotFoundError, PermissionError) as error:  # the latter also for a forbidden folder in the PATH
+        except (FileNotFoundError, PermissionError) as error:  # not executable, or in a folder we cannot search
             raise missing_command() from error
         except subprocess.TimeoutExpired as error:
             raise EngineTimeoutError(

@@ -5,9 +5,13 @@ in 5.2.0). It adds up the message sizes, but omits DLedger's 48-byte header of e
 the log's length and truncates the consume queues there: with 250-byte messages, the last sixth of the file. Only
 messages after the last checkpoint, which is up to 3 s old, are dispatched again. The rest stays in the log and never
 reaches a consumer. The 5.5.0 sources still have the defect. ``recheckReputOffsetFromCq=true``, which rmqkit sets on
-every broker, dispatches all of them again.
+every broker, usually dispatches all of them again.
 
-Seen on 5.3.2 without it; not seen with it, or on 4.9.8:
+It fails if the wrong end lies in the header of a message, and a queue has no message before that point. Such a queue
+reports the wrong end as its own (ConsumeQueue.truncateDirtyLogicFiles), and dispatching starts there. The broker finds
+no message, logs "[BUG]dispatch message to consume queue error", and skips the rest of the log.
+
+Seen on 5.3.2 without the setting:
     verdict: FAILED
     acknowledged-lost: n0 lacks 38 of 228 acknowledged messages
     acknowledged-lost: n1 lacks 38 of 228 acknowledged messages
@@ -24,7 +28,7 @@ from collections.abc import Mapping
 import pytest
 from by_verdict import finding_from, judge_topic, send_acked
 from killed_peers import kill_peers
-from known_bug import BugFinding, BugStatus, Check
+from known_bug import BugFinding, BugStatus, Check, red_and_green
 
 from rmqkit.checks import Thresholds
 from rmqkit.cluster import Cluster
@@ -40,6 +44,8 @@ from rmqkit.waiting import wait_until
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
 MESSAGES = 200
+KILLS = 10
+"""The headers are a fifth of the log, so about one kill in five hits one."""
 
 
 @pytest.fixture
@@ -90,3 +96,32 @@ def kill_all_while_idle(cluster: Cluster) -> BugFinding:
 )
 def test_killed_brokers_no_longer_deliver_their_last_messages(check: Check) -> None:
     check(kill_all_while_idle)
+
+
+def kill_a_follower_with_a_new_queue(cluster: Cluster) -> BugFinding:
+    bug = "rocketmq #9084", "a killed broker skips its last messages despite recheckReputOffsetFromCq"
+    topics = [f"queue-{number}" for number in range(KILLS + 1)]
+    for topic in topics:
+        create_topic(cluster, topic, queues=1)
+    wait_topic_everywhere(cluster, topics[-1])
+    send_acked(cluster, topics[0], History(), MESSAGES)
+    follower = cluster.followers()[0]
+    for kills, topic in enumerate(topics[1:], 1):
+        send_acked(cluster, topic, History(), 1)
+        cluster.wait_caught_up()
+        wait_checkpoint(cluster, follower)
+        before = cluster.broker(follower).max_offset(topic, 0)
+        assert before > 0
+        with kill_peers(cluster, [follower]):
+            pass
+        after = cluster.broker(follower).max_offset(topic, 0)
+        if after < before:
+            evidence = f"after kill {kills}, {follower} has {after} of the {before} messages of a new queue"
+            return BugFinding(*bug, BugStatus.REPRODUCED, (evidence,))
+    return BugFinding(*bug, BugStatus.NOT_SEEN, (f"{follower} kept its messages in {KILLS} kills",))
+
+
+@pytest.mark.parametrize("recheck", ["true"])
+@red_and_green("5.3.2", "4.9.8")
+def test_a_killed_broker_with_a_new_queue_can_skip_messages_despite_the_recheck(check: Check) -> None:
+    check(kill_a_follower_with_a_new_queue)

@@ -23,7 +23,7 @@ from __future__ import annotations
 
 import secrets
 import time
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 
 import pytest
 from by_verdict import finding_from, judge_topic, send_acked
@@ -31,21 +31,23 @@ from killed_peers import kill_peers
 from known_bug import BugFinding, BugStatus, Check, red_and_green
 
 from rmqkit.checks import Thresholds
+from rmqkit.client.pull import read_topic_from
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.peers import Peer
+from rmqkit.cluster.readiness import PROBE_TOPIC
 from rmqkit.cluster.sidecar import run_beside
 from rmqkit.cluster.topics import create_topic, wait_topic_everywhere
 from rmqkit.errors import EngineError
+from rmqkit.fixtures.helpers import RmqProducer
 from rmqkit.history import History
 from rmqkit.runs.execution import find_lost
 from rmqkit.spec.broker_conf import STORE_DIR
-from rmqkit.waiting import wait_until
+from rmqkit.waiting import Pending, wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
 MESSAGES = 200
-KILLS = 10
-"""The headers are a fifth of the log, so about one kill in five hits one."""
+HEADER_BYTES = 48
 
 
 @pytest.fixture
@@ -98,27 +100,41 @@ def test_killed_brokers_no_longer_deliver_their_last_messages(check: Check) -> N
     check(kill_all_while_idle)
 
 
+def wrong_end_is_in_a_header(cluster: Cluster, topics: Sequence[str]) -> bool:
+    """Whether the sum of the sizes of all messages, taken as a position in the log, lies in a DLedger header."""
+    cluster.wait_caught_up()
+    address = cluster.broker(cluster.leader()).address
+    stored = [message for topic in (PROBE_TOPIC, *topics) for message in read_topic_from(cluster.pool, address, topic)]
+    wrong_end = sum(message.stored_bytes for message in stored)
+    return any(0 <= message.physical_offset - wrong_end < HEADER_BYTES for message in stored)
+
+
 def kill_a_follower_with_a_new_queue(cluster: Cluster) -> BugFinding:
-    bug = "rocketmq #9084", "a killed broker skips its last messages despite recheckReputOffsetFromCq"
-    topics = [f"queue-{number}" for number in range(KILLS + 1)]
+    topics = old, new = "Orders", "Refund"
     for topic in topics:
         create_topic(cluster, topic, queues=1)
-    wait_topic_everywhere(cluster, topics[-1])
-    send_acked(cluster, topics[0], History(), MESSAGES)
+    wait_topic_everywhere(cluster, new)
+    send_acked(cluster, old, History(), MESSAGES)
+    with RmqProducer(cluster.nameservers) as producer:
+
+        def aimed() -> bool | Pending:
+            producer.send_acked(new, b"Test", retries=2)
+            return wrong_end_is_in_a_header(cluster, topics) or Pending("it lies in a message")
+
+        wait_until(aimed, label="the wrong end lies in a header", timeout_s=120)
     follower = cluster.followers()[0]
-    for kills, topic in enumerate(topics[1:], 1):
-        send_acked(cluster, topic, History(), 1)
-        cluster.wait_caught_up()
-        wait_checkpoint(cluster, follower)
-        before = cluster.broker(follower).max_offset(topic, 0)
-        assert before > 0
-        with kill_peers(cluster, [follower]):
-            pass
-        after = cluster.broker(follower).max_offset(topic, 0)
-        if after < before:
-            evidence = f"after kill {kills}, {follower} has {after} of the {before} messages of a new queue"
-            return BugFinding(*bug, BugStatus.REPRODUCED, (evidence,))
-    return BugFinding(*bug, BugStatus.NOT_SEEN, (f"{follower} kept its messages in {KILLS} kills",))
+    wait_checkpoint(cluster, follower)
+    before = cluster.broker(follower).max_offset(new, 0)
+    assert before > 0
+    with kill_peers(cluster, [follower]):
+        pass
+    after = cluster.broker(follower).max_offset(new, 0)
+    return BugFinding(
+        "rocketmq #9084",
+        "a killed broker skips its last messages despite recheckReputOffsetFromCq",
+        BugStatus.REPRODUCED if after < before else BugStatus.NOT_SEEN,
+        (f"{follower} has {after} of the {before} messages of a new queue",),
+    )
 
 
 @pytest.mark.parametrize("recheck", ["true"])

@@ -29,6 +29,17 @@ def test_a_temporary_refusal_is_retried() -> None:
         assert group.codes == []
 
 
+def test_a_third_peer_that_wins_the_election_is_asked_next(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("rmqkit.faults.process.TRANSFER_TIMEOUT_S", 5)
+    group = Transferring(418, 200)
+    group.on_transfer = lambda _target: group.lead(group.peer_set.one("n2"))
+    with inject(fake_cluster(group), TransferLeadership("n1")):
+        assert [(asked["transferId"], asked["transfereeId"]) for asked in group.transfers] == [
+            ("n0", "n1"),
+            ("n2", "n1"),
+        ]
+
+
 def test_a_transfer_without_effect_is_an_error(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("rmqkit.faults.process.TRANSFER_TIMEOUT_S", 0.3)
     with (

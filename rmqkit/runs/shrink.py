@@ -19,6 +19,7 @@ from rmqkit.faults import Schedule, Step
 from rmqkit.runs.options import command_line
 from rmqkit.runs.plan import LiveProgress, OnProgress
 from rmqkit.runs.replay import read_replay_plan
+from rmqkit.signals import sigterm_as_exception
 
 Steps = tuple[Step, ...]
 DEFAULT_REPEAT, DEFAULT_MAX_RUNS, DEFAULT_MAX_TIME_S = 5, 100, 7200.0
@@ -106,7 +107,8 @@ def shrink_run(
     shrinker, finished = Shrinker(all_steps, fails, repeat=repeat), False
     on_progress(f"looking for the faults that cause this: {marked_breaks(failure.text)}")
     try:
-        shrinker.shrink()
+        with sigterm_as_exception():  # also between two runs
+            shrinker.shrink()
         finished = shrinker.runs[shrinker.smallest] > 0
     except _LimitReachedError:
         on_progress("the search stops because it has reached --max-runs or --max-time")

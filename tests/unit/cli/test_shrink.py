@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 from fake_runs import FAILED, INCONCLUSIVE, PASSED, FakeRun, FakeRuns
+from interrupts import EACH_SIGNAL, interrupt_before
 
 from rmqkit import cli
 from rmqkit.cli.output import EXIT_INCONCLUSIVE, EXIT_INTERRUPTED, EXIT_OK, EXIT_USAGE
@@ -154,6 +155,16 @@ def test_the_best_result_so_far_is_printed_if_it_ends_early(
     assert out.startswith(f"acknowledged-lost in 1 of 1 run with {len(smallest)} of 15 faults:\n")
     assert f"not finished; to continue: rmqkit shrink {kept(1 + done.index(smallest))} --repeat 4" in out
     assert "Traceback" not in err
+
+
+@EACH_SIGNAL
+@pytest.mark.usefixtures("unhandled_signals_fail")
+def test_the_result_is_printed_after_a_signal_between_two_runs(
+    failed: str, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, number: int
+) -> None:
+    interrupt_before(monkeypatch, "rmqkit.runs.shrink._shows", number)
+    assert cli.main(["shrink", failed]) == EXIT_INTERRUPTED
+    assert "not finished; to continue" in capsys.readouterr().out
 
 
 def test_a_run_that_passed_is_refused(fake: FakeRuns, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:

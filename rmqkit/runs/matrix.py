@@ -7,7 +7,7 @@ import os
 import re
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import ExitStack, nullcontext, suppress
+from contextlib import AbstractContextManager, ExitStack, nullcontext, suppress
 from dataclasses import asdict, dataclass, field, replace
 from datetime import UTC, datetime
 from itertools import product
@@ -15,10 +15,11 @@ from pathlib import Path
 from typing import Any, Final, Self
 
 from rmqkit.artifacts.run_folder import check_format, check_target, environment, read_json, write_files
-from rmqkit.cluster.backends.backend import AUTO, PROCESS
+from rmqkit.cluster.backends.backend import AUTO, PROCESS, Backend
 from rmqkit.cluster.backends.choice import build_if_missing, connect_backend
 from rmqkit.cluster.build import ignore, image_name
 from rmqkit.cluster.cluster import Cluster
+from rmqkit.cluster.locks import try_lock
 from rmqkit.cluster.peers import from_spec
 from rmqkit.cluster.ports import FIRST_PORT
 from rmqkit.cluster.start import print_to_stderr
@@ -101,6 +102,7 @@ class Run:
     ``status``: one of :data:`STATUSES`. ``exit_code``: the exit code of the command line for it.
     ``reason``: what went wrong, in one sentence. ``error``: the whole message of an error.
     ``build``: what the version was built from. ``label``: the same in short (``store_with_dledger=4.5.1``).
+    ``sources``: the commits and checksums of that build.
     ``artifacts``: the folder with the run's data, relative to that of the matrix, if there is one.
     ``sends_per_s``: acknowledged sends per second at full speed after the fault.
     ``load``: the machine's load average over one minute when the run started.
@@ -114,6 +116,7 @@ class Run:
     error: str = ""
     build: str = ""
     label: str = ""
+    sources: str = ""
     artifacts: str = ""
     metrics: RunMetrics | None = None
     sends_per_s: float | None = None
@@ -160,6 +163,11 @@ class Matrix:
     def of(self, cell: Cell) -> tuple[Run, ...]:
         """Return the runs of a cell, in order."""
         return tuple(sorted((run for run in self.runs if run.cell == cell), key=lambda run: run.number))
+
+    def sources_of(self, cell: Cell) -> set[str]:
+        """Return the sources that the finished runs of a cell's version and backend were built from."""
+        runs = (run for run in self.runs if (run.cell.version, run.cell.backend) == (cell.version, cell.backend))
+        return {run.sources for run in runs if run.done and run.sources}
 
     def leader_changes(self, cell: Cell) -> list[RunMetrics]:
         """Return the numbers of those runs of a cell in which the leader changed."""
@@ -306,7 +314,8 @@ def run_matrix(
     run. ``on_end`` is called with the results and their folder, even after Ctrl-C.
 
     Returns all results of the folder, and the exit code of the worst requested run. Raises UsageError for invalid
-    arguments or an unknown version, and BackendError if the backend is ``auto`` and none works.
+    arguments, an unknown version, or a folder that is in use or has runs of another build, and BackendError if the
+    backend is ``auto`` and none works.
     """
     if not 1 <= hold_s <= 250:
         hint = "20 s is enough to elect a new leader"
@@ -322,12 +331,13 @@ def run_matrix(
     for version, mode in product(versions, modes):
         spec = ClusterSpec.local(base_port=FIRST_PORT, version=version, image=image_name(version), mode=mode)
         from_spec(spec).of(plan.group)  # an unknown group would end every run with the same error
-    with sigterm_as_exception():
+    with sigterm_as_exception(), _lock(folder):
         combinations = product(names, versions, [_backend_name(item.settings()) for item in plans], modes)
         config = tuple(map(hide_secrets, plan.config))
         cells = tuple(dict.fromkeys(Cell(*values, config=config) for values in combinations))
         common = replace(plan, version=None, backend=None, mode=None, config=(), timing=plan.timing or STOCK)
         matrix = open_matrix(folder, Matrix(cells=cells, repeat=repeat, plan=common, hold_s=hold_s))
+        _check_builds(matrix, cells, common)
         runner = _Runner(matrix.retry_impossible(cells), replace(common, config=plan.config), folder, argv, say, live)
         try:
             with runner:
@@ -340,6 +350,32 @@ def run_matrix(
         finally:
             on_end(runner.matrix, runner.folder)
     return runner.matrix, runner.matrix.exit_code(cells)
+
+
+def _lock(folder: Path) -> AbstractContextManager[object]:
+    """Keep other commands from overwriting the results in ``folder``."""
+    try:
+        return try_lock(f"matrix {os.path.realpath(folder)!a}")
+    except OSError as error:
+        hint = "wait until it has ended, or name another folder with --report"
+        raise UsageError(f"another rmqkit matrix is writing to {folder}", hint=hint) from error
+
+
+def _check_builds(matrix: Matrix, cells: Sequence[Cell], plan: RunPlan) -> None:
+    """Check each build that ``cells`` need and that exists. The others are checked when they have been built."""
+    for cell in {(cell.version, cell.backend): cell for cell in cells if matrix.sources_of(cell)}.values():
+        with suppress(MachineError), connect_backend(cell.plan(plan).settings(), cell.version) as backend:
+            if backend.is_built(cell.version):
+                _check_build(matrix, cell, backend)
+
+
+def _check_build(matrix: Matrix, cell: Cell, backend: Backend) -> None:
+    """Raise UsageError if the version of ``cell`` was rebuilt from other sources: its results no longer apply."""
+    if (earlier := matrix.sources_of(cell)) and backend.build_info(cell.version).sources not in earlier:
+        raise UsageError(
+            f"the finished runs of {cell.version} were made with a build from other sources",
+            hint="name a new folder with --report",
+        )
 
 
 def _backend_name(settings: Settings) -> str:
@@ -417,6 +453,7 @@ class _Runner(Closing):
         try:
             with connect_backend(settings, cell.version) as backend:
                 build_if_missing(settings, backend=backend, say=self.say)
+                _check_build(self.matrix, cell, backend)
         except MachineError as error:  # a UsageError, such as a mistyped version, ends the matrix
             self._add(run.ended_by(error))
             return
@@ -450,7 +487,7 @@ class _Runner(Closing):
             starting = new_cluster(plan, Schedule((step,)), say=self.say, on_progress=on_progress)
             cluster = self._stack.enter_context(starting)
         if info := cluster.build_info():
-            run = replace(run, build=str(info), label=info.short)
+            run = replace(run, build=str(info), label=info.short, sources=info.sources)
         if reason := step.fault.unsupported_reason(cluster):
             finish(replace(run, status=IMPOSSIBLE, reason=reason))
             return

@@ -17,8 +17,9 @@ from fake_runs import FAILED, PASSED, FakeRun, FakeRuns, raising
 
 from rmqkit.checks import Finding, Verdict, VerdictStatus
 from rmqkit.cli.output import EXIT_CLUSTER, EXIT_FAILED, EXIT_INCONCLUSIVE, EXIT_INTERRUPTED, EXIT_OK, EXIT_USAGE
-from rmqkit.errors import EngineError, ImageError, NotReadyError
+from rmqkit.errors import EngineError, ImageError, NotReadyError, UsageError
 from rmqkit.faults import Isolate, SlowDisk, TransferLeadership
+from rmqkit.runs import matrix
 
 Result = tuple[int, str, str]
 
@@ -93,6 +94,38 @@ def test_an_interrupted_matrix_is_continued(fake: FakeRuns, runs: Runs, run_matr
     code, out, err = run_matrix(*TWO)
     assert (code, runs.made, out.count("PASSED")) == (EXIT_OK, [], 4)
     assert "nothing to do" in err
+
+
+@pytest.mark.parametrize(("faults", "is_built"), [("kill", True), ("pause", True), ("pause", False)])
+def test_the_results_of_another_build_are_not_reused(
+    fake: FakeRuns,
+    runs: Runs,
+    run_matrix: Callable[..., Result],
+    monkeypatch: pytest.MonkeyPatch,
+    *,
+    faults: str,
+    is_built: bool,
+) -> None:
+    facts = {"rocketmq_commit": "c0ffee", "rocketmq_checksum": "sha256:1"}
+    monkeypatch.setattr(fake.engine, "built_from", replace(fake.engine.built_from, facts=facts))
+    assert run_matrix("--versions", "4.9.8", "--faults", "kill")[0] == EXIT_OK
+    rebuilt = replace(fake.engine.built_from, facts={**facts, "rocketmq_checksum": "sha256:2"})  # not committed
+    monkeypatch.setattr(fake.engine, "built_from", rebuilt)
+    monkeypatch.setattr(fake.engine, "is_built", lambda _version: is_built)
+    monkeypatch.setattr(fake.engine, "build", lambda _request, **_: rebuilt)
+    code, out, err = run_matrix("--versions", "4.9.8", "--faults", faults)
+    assert (code, len(runs.made), out) == (EXIT_USAGE, 1, "")
+    assert "the finished runs of 4.9.8 were made with a build from other sources" in err
+
+
+def test_a_folder_that_another_matrix_writes_to_is_refused(runs: Runs, run_matrix: Callable[..., Result]) -> None:
+    def start_another() -> None:
+        with pytest.raises(UsageError, match="another rmqkit matrix is writing to"):
+            matrix.run_matrix(Path("matrix").absolute(), faults=["pause"], versions=["4.9.8"], backends=["docker"])
+
+    runs.during_run = start_another
+    assert run_matrix("--versions", "4.9.8", "--faults", "kill")[0] == EXIT_OK
+    assert runs.made == [("4.9.8", "kill")]
 
 
 def test_a_matrix_that_was_interrupted_in_its_first_run_is_continued(

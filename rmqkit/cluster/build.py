@@ -62,7 +62,7 @@ class BuildInfo:
         return f"{self.version}{release}{'+' if commit else ''}{commit[:7]}"
 
     @property
-    def sources(self) -> str:
+    def fingerprint(self) -> str:
         """The commits and checksums of RocketMQ and DLedger. An uncommitted change in a checkout changes them, too."""
         names = ("rocketmq_commit", "rocketmq_checksum", "dledger_commit", "dledger_checksum")
         return " ".join(str(value) for name in names if (value := self.facts.get(name)))

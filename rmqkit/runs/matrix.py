@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import json
 import os
 import re
@@ -102,7 +103,7 @@ class Run:
     ``status``: one of :data:`STATUSES`. ``exit_code``: the exit code of the command line for it.
     ``reason``: what went wrong, in one sentence. ``error``: the whole message of an error.
     ``build``: what the version was built from. ``label``: the same in short (``store_with_dledger=4.5.1``).
-    ``sources``: the commits and checksums of that build.
+    ``fingerprint``: the commits and checksums of that build.
     ``artifacts``: the folder with the run's data, relative to that of the matrix, if there is one.
     ``sends_per_s``: acknowledged sends per second at full speed after the fault.
     ``load``: the machine's load average over one minute when the run started.
@@ -116,7 +117,7 @@ class Run:
     error: str = ""
     build: str = ""
     label: str = ""
-    sources: str = ""
+    fingerprint: str = ""
     artifacts: str = ""
     metrics: RunMetrics | None = None
     sends_per_s: float | None = None
@@ -164,10 +165,10 @@ class Matrix:
         """Return the runs of a cell, in order."""
         return tuple(sorted((run for run in self.runs if run.cell == cell), key=lambda run: run.number))
 
-    def sources_of(self, cell: Cell) -> set[str]:
-        """Return the sources that the finished runs of a cell's version and backend were built from."""
+    def fingerprints_of(self, cell: Cell) -> set[str]:
+        """Return the fingerprints of the builds that the finished runs of a cell's version and backend used."""
         runs = (run for run in self.runs if (run.cell.version, run.cell.backend) == (cell.version, cell.backend))
-        return {run.sources for run in runs if run.done and run.sources}
+        return {run.fingerprint for run in runs if run.done and run.fingerprint}
 
     def leader_changes(self, cell: Cell) -> list[RunMetrics]:
         """Return the numbers of those runs of a cell in which the leader changed."""
@@ -337,8 +338,9 @@ def run_matrix(
         cells = tuple(dict.fromkeys(Cell(*values, config=config) for values in combinations))
         common = replace(plan, version=None, backend=None, mode=None, config=(), timing=plan.timing or STOCK)
         matrix = open_matrix(folder, Matrix(cells=cells, repeat=repeat, plan=common, hold_s=hold_s))
-        _check_builds(matrix, cells, common)
-        runner = _Runner(matrix.retry_impossible(cells), replace(common, config=plan.config), folder, argv, say, live)
+        matrix = matrix.retry_impossible(cells)
+        _check_builds(matrix, cells, common, say=say)
+        runner = _Runner(matrix, replace(common, config=plan.config), folder, argv, say, live)
         try:
             with runner:
                 runner.run_missing(cells)
@@ -357,23 +359,27 @@ def _lock(folder: Path) -> AbstractContextManager[object]:
     try:
         return try_lock(f"matrix {os.path.realpath(folder)!a}")
     except OSError as error:
-        hint = "wait until it has ended, or name another folder with --report"
+        if error.errno != errno.EADDRINUSE:
+            raise MachineError(f"{folder} cannot be locked: {error}") from error
+        hint = "wait for it to finish, or name another folder with --report"
         raise UsageError(f"another rmqkit matrix is writing to {folder}", hint=hint) from error
 
 
-def _check_builds(matrix: Matrix, cells: Sequence[Cell], plan: RunPlan) -> None:
-    """Check each build that ``cells`` need and that exists. The others are checked when they have been built."""
-    for cell in {(cell.version, cell.backend): cell for cell in cells if matrix.sources_of(cell)}.values():
+def _check_builds(matrix: Matrix, cells: Sequence[Cell], plan: RunPlan, *, say: OnProgress) -> None:
+    """Check the builds of ``cells`` that have finished runs, and name those that are not available."""
+    for cell in {(cell.version, cell.backend): cell for cell in cells if matrix.fingerprints_of(cell)}.values():
         with suppress(MachineError), connect_backend(cell.plan(plan).settings(), cell.version) as backend:
             if backend.is_built(cell.version):
                 _check_build(matrix, cell, backend)
+                continue
+        say(f"the finished runs of {cell.version} ({cell.backend}) used a build that is not available here")
 
 
 def _check_build(matrix: Matrix, cell: Cell, backend: Backend) -> None:
-    """Raise UsageError if the version of ``cell`` was rebuilt from other sources: its results no longer apply."""
-    if (earlier := matrix.sources_of(cell)) and backend.build_info(cell.version).sources not in earlier:
+    """Raise UsageError if the version of ``cell`` was rebuilt from different sources: its results no longer apply."""
+    if (earlier := matrix.fingerprints_of(cell)) and backend.build_info(cell.version).fingerprint not in earlier:
         raise UsageError(
-            f"the finished runs of {cell.version} were made with a build from other sources",
+            f"the finished runs of {cell.version} used a build from different sources",
             hint="name a new folder with --report",
         )
 
@@ -487,7 +493,7 @@ class _Runner(Closing):
             starting = new_cluster(plan, Schedule((step,)), say=self.say, on_progress=on_progress)
             cluster = self._stack.enter_context(starting)
         if info := cluster.build_info():
-            run = replace(run, build=str(info), label=info.short, sources=info.sources)
+            run = replace(run, build=str(info), label=info.short, fingerprint=info.fingerprint)
         if reason := step.fault.unsupported_reason(cluster):
             finish(replace(run, status=IMPOSSIBLE, reason=reason))
             return

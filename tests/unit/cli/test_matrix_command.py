@@ -115,7 +115,8 @@ def test_the_results_of_another_build_are_not_reused(
     monkeypatch.setattr(fake.engine, "build", lambda _request, **_: rebuilt)
     code, out, err = run_matrix("--versions", "4.9.8", "--faults", faults)
     assert (code, len(runs.made), out) == (EXIT_USAGE, 1, "")
-    assert "the finished runs of 4.9.8 were made with a build from other sources" in err
+    assert "the finished runs of 4.9.8 used a build from different sources" in err
+    assert ("used a build that is not available here" in err) == (not is_built)
 
 
 def test_a_folder_that_another_matrix_writes_to_is_refused(runs: Runs, run_matrix: Callable[..., Result]) -> None:

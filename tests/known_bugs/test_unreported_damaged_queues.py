@@ -7,6 +7,8 @@ point to where the old ones were, so a pull there returns garbage.
 On 5.3.2, another bug usually hides this one: the broker underestimates the end of its log by 48 bytes per message in
 the last file (#9084), and truncates the queues there. That is only enough if the file has many committed messages.
 It also requires that the queues reached that far before the restart, which they often do not after a power failure.
+A queue is flushed when it has two pages, or 410 entries, of new data (flushConsumeQueueLeastPages), so the test with
+the power failure sends fewer messages than that.
 5.5.0 does not truncate the queues; see docs/known-bugs.md.
 
 Under steady traffic, only some kills leave unreplicated messages. So the test isolates the leader first.
@@ -80,9 +82,9 @@ def kill_a_leader_with_unreplicated_messages(cluster: Cluster, *, committed: int
     ("version", "committed", "fault", "expected"),
     [
         pytest.param("5.5.0", 500, Kill(), BugStatus.REPRODUCED, id="5.5.0-long-log-red"),
-        pytest.param("5.3.2", 500, Kill(), BugStatus.NOT_SEEN, id="5.3.2-long-log-green"),
+        pytest.param("5.3.2", 300, Kill(), BugStatus.NOT_SEEN, id="5.3.2-long-log-green"),
         pytest.param("5.3.2", 20, Kill(), BugStatus.REPRODUCED, id="5.3.2-short-log-red"),
-        pytest.param("5.3.2", 500, PowerCut(), BugStatus.REPRODUCED, id="5.3.2-power-cut-red"),
+        pytest.param("5.3.2", 300, PowerCut(), BugStatus.REPRODUCED, id="5.3.2-power-cut-red"),
         pytest.param("4.9.8", 20, Kill(), BugStatus.NOT_SEEN, id="4.9.8-short-log-green"),
     ],
 )

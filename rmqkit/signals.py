@@ -19,7 +19,8 @@ class Terminated(KeyboardInterrupt):
 
 
 Handler = Callable[[int, FrameType | None], None]
-_active_handlers: list[Handler] = []
+_blocks: dict[object, dict[int, Any]] = {}
+"""The handlers that each active block of :func:`signals_handled` has to restore, in the order in which they began."""
 
 
 @contextmanager
@@ -27,19 +28,24 @@ def signals_handled(*numbers: int, handler: Handler) -> Iterator[None]:
     """Handle signals during the block. Does nothing outside the main thread, where signals never arrive.
 
     SIGHUP stays ignored under ``nohup``. After :func:`ignore_repeated_hangup`, it does until the outermost block ends.
+    Blocks may end in any order, as those of pytest fixtures do.
     """
     if signal.getsignal(signal.SIGHUP) is signal.SIG_IGN:
         numbers = tuple(number for number in numbers if number != signal.SIGHUP)
-    in_main_thread = threading.current_thread() is threading.main_thread()
-    before = {number: signal.signal(number, handler) for number in numbers if in_main_thread}
-    _active_handlers.append(handler)
+    if threading.current_thread() is not threading.main_thread():
+        yield
+        return
+    block = object()
+    _blocks[block] = {number: signal.signal(number, handler) for number in numbers}
     try:
         yield
     finally:
-        _active_handlers.remove(handler)
-        for number, previous in before.items():
+        later = list(_blocks.values())[list(_blocks).index(block) + 1 :]
+        for number, previous in _blocks.pop(block).items():
             hung_up = number == signal.SIGHUP and signal.getsignal(number) is signal.SIG_IGN
-            if not (hung_up and previous in _active_handlers):
+            if successor := next((before for before in later if number in before), None):
+                successor[number] = previous
+            elif not (hung_up and any(number in before for before in _blocks.values())):
                 signal.signal(number, previous)
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import signal
 import threading
+from contextlib import ExitStack
 
 import pytest
 
@@ -63,6 +64,19 @@ def test_a_closed_terminal_stays_ignored_until_the_outermost_block_ends() -> Non
             signal.raise_signal(signal.SIGHUP)
         assert signal.getsignal(signal.SIGHUP) is signal.SIG_IGN
     assert signal.getsignal(signal.SIGHUP) is not signal.SIG_IGN
+
+
+@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGHUP])
+def test_a_signal_is_handled_until_the_last_of_two_overlapping_blocks_ends(number: signal.Signals) -> None:
+    """The cluster of a class fixture may start and end before that of the session."""
+    before = signal.getsignal(number)
+    with ExitStack() as first, ExitStack() as second:
+        first.enter_context(sigterm_as_exception())
+        second.enter_context(sigterm_as_exception())
+        first.close()
+        with pytest.raises(Terminated):
+            signal.raise_signal(number)
+    assert signal.getsignal(number) is before
 
 
 def test_signal_handling_does_nothing_outside_the_main_thread() -> None:

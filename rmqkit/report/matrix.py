@@ -13,6 +13,7 @@ from statistics import median
 from matplotlib.figure import Figure
 
 from rmqkit.artifacts.run_folder import escape_markdown, write_files
+from rmqkit.errors import marked_breaks, printable
 from rmqkit.replication import DLEDGER
 from rmqkit.report.analysis import NO_VALUE, TextTable, format_count, format_milliseconds, format_rate
 from rmqkit.report.figures import colour, fixed_settings, legend, row_panel, save_figure, series_colour
@@ -225,6 +226,7 @@ def page(matrix: Matrix, *, plots: Collection[str]) -> str:
     """Return the Markdown page. ``plots`` are the names of the existing figures."""
     environment = templates()
     environment.filters["text"] = escape_markdown
+    environment.filters["code"] = lambda text: marked_breaks(printable(text))  # no line can end its code block
     return environment.get_template("matrix.md.jinja").render(
         matrix=matrix,
         plots=plots,

@@ -129,6 +129,18 @@ def test_a_folder_that_another_matrix_writes_to_is_refused(runs: Runs, run_matri
     assert runs.made == [("4.9.8", "kill")]
 
 
+@pytest.mark.usefixtures("runs")
+def test_a_changed_file_cannot_end_the_code_block_of_the_page(run_matrix: Callable[..., Result]) -> None:
+    one = ("--versions", "4.9.8", "--faults", "kill")
+    run_matrix(*one)
+    results = json.loads(Path("matrix/matrix.json").read_text(encoding="utf-8"))
+    results["cells"].append({**results["cells"][0], "fault": "\n```\n<script>\x1b"})
+    Path("matrix/matrix.json").write_text(json.dumps(results), encoding="utf-8")
+    run_matrix(*one)
+    page = Path("matrix/README.md").read_text(encoding="utf-8")
+    assert "\n  | ```\n  | <script>\\u001b" in page
+
+
 def test_a_matrix_that_was_interrupted_in_its_first_run_is_continued(
     runs: Runs, run_matrix: Callable[..., Result]
 ) -> None:

@@ -175,9 +175,13 @@ TABLES = (
     DerivedTable(
         "locations",
         """
-        -- Each message at each position, and the replicas that have it there; none if it was cut off after it was read.
-        SELECT topic, queue, queue_offset, message, bit_or(if(queue_offset >= end_offset, 0, bit)) AS replica_mask
+        -- Each message at each position, and the replicas that have it there. A read does not count if the message was
+        -- cut off afterwards, or if the topic was read from that replica again.
+        SELECT topic, queue, queue_offset, message,
+          bit_or(if(queue_offset >= end_offset OR seq <= reads_before, 0, bit)) AS replica_mask
         FROM reads JOIN replicas USING (replica)
+        LEFT JOIN (SELECT replica, topic, max(reads_before) AS reads_before FROM ranges GROUP BY ALL)
+          USING (replica, topic)
         LEFT JOIN (SELECT replica, topic, queue, end_offset FROM queue_ranges WHERE shrank)
           USING (replica, topic, queue) GROUP BY ALL
         """,
@@ -989,6 +993,18 @@ RULES = (
         text="{about} was read too early to check {count:message} acknowledged later",
         advice="stop sending before you read the replicas back",
         needs_rows_in="missing",
+    ),
+    Rule(
+        "read-before-fault",
+        DOUBT,
+        """
+        -- A topic with acknowledged messages was last read from a replica before the last fault began.
+        SELECT topic AS about, replica AS example FROM read_times
+        WHERE has_acknowledged AND at_ns > 0 AND at_ns < (SELECT max(start_ns) FROM faults)
+        """,
+        text="{about} was not read back from {count:replica} after the last fault",
+        advice="read every topic back after the last fault",
+        needs_rows_in="faults",
     ),
     Rule(
         "delayed-pending",

@@ -63,7 +63,7 @@ CREATE TABLE sends (
   queue BIGINT, queue_offset BIGINT, address names, reason VARCHAR, sender names, attempts BIGINT,
   sharding_key VARCHAR, delay_ms BIGINT, transaction ENUM {steps}, log_position BIGINT);
 CREATE TABLE reads (
-  replica names, message {number}, topic names, queue BIGINT, queue_offset BIGINT, intact BOOLEAN);
+  replica names, message {number}, topic names, queue BIGINT, queue_offset BIGINT, intact BOOLEAN, seq BIGINT);
 CREATE TABLE receives (
   consumer names, message {number}, topic names, queue BIGINT, queue_offset BIGINT, at_ns BIGINT, seq BIGINT,
   consumer_group names);
@@ -72,7 +72,7 @@ CREATE TABLE committed_offsets (
   deliberate BOOLEAN, seq BIGINT);
 CREATE TABLE ranges (
   replica names, topic names, queue BIGINT, first_offset BIGINT, end_offset BIGINT, at_ns BIGINT, log_start BIGINT,
-  seq BIGINT);
+  reads_before BIGINT, seq BIGINT);
 CREATE TABLE fault_events (
   kind VARCHAR, step VARCHAR, target VARCHAR, at_ns BIGINT, within_ns BIGINT, took_ns BIGINT);
 CREATE TABLE readers (replica names, reached_end BOOLEAN, reason VARCHAR);
@@ -100,8 +100,8 @@ _INSERTS = {
           attempts, sharding_key, delay_ms, transaction, log_position
         FROM ({sends}) JOIN stems USING (id_stem)""",
     "reads": """
-        INSERT INTO reads SELECT replica, {message}, topic, queue, "offset", intact
-        FROM ({reads}) JOIN stems USING (id_stem)""",
+        INSERT INTO reads SELECT replica, {message}, topic, queue, "offset", intact, seq
+        FROM (SELECT *, row_number() OVER () AS seq FROM ({reads})) JOIN stems USING (id_stem)""",
     "receives": """
         INSERT INTO receives SELECT consumer, {message}, topic, queue, "offset", at_ns, seq,
           split_part(consumer, '/', 1)

@@ -116,6 +116,9 @@ class RangeRecord:
     If ``first`` is above 0, the beginning of the queue is gone. ``log_start`` is then the byte position at which the
     replica's commit log begins. It shows whether retention deleted the messages, or the queue lost them. If the broker
     deletes messages while the queue is read, or still lists deleted ones, there is a second record.
+
+    ``reads_before`` is :attr:`History.read_count` when the reading began. Earlier reads of this replica and topic are
+    out of date: they do not show that the replica still has a message.
     """
 
     replica: str
@@ -125,6 +128,7 @@ class RangeRecord:
     end: int
     at_ns: int
     log_start: int = 0
+    reads_before: int = 0
 
 
 @dataclass(frozen=True, slots=True)

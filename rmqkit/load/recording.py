@@ -303,7 +303,8 @@ def read_back(
     ``id_of`` returns a message's id as it is recorded in the history's sends; not every client sends it as UNIQ_KEY.
 
     This reads every queue that the replica has or that an acknowledged send went to. So a replica that lacks such a
-    queue counts as not read to its end, rather than as empty. Nothing more is read after ``deadline``.
+    queue counts as not read to its end, rather than as empty. Nothing more is read after ``deadline``. If a
+    topic is read from a replica more than once, the verdict requires its messages in the last reading.
     """
     sent_to = history.sent_to().get(topic, set())
     errors: dict[str, str] = {}
@@ -371,13 +372,13 @@ def _record_ranges(
     wait_s = CATCH_UP_TIMEOUT_S if deadline is None else min(CATCH_UP_TIMEOUT_S, deadline.left_s)
     with suppress(WaitTimeoutError):  # the verdict judges any missing messages
         wait_until(caught_up, label=f"{replica} has caught up with the other replicas", timeout_s=wait_s)
-    records, log_start = {}, _log_start(broker, ranges)
+    records, empty = {}, RangeRecord(replica, topic, 0, 0, 0, asked_ns, _log_start(broker, ranges), history.read_count)
     for queue, offsets in ranges.items():
         first = max(offsets.min_offset, 0)
-        records[queue] = RangeRecord(replica, topic, queue, first, max(offsets.max_offset, first), asked_ns, log_start)
+        records[queue] = replace(empty, queue=queue, first=first, end=max(offsets.max_offset, first))
         history.add_range(records[queue])
     if not records:  # without a range, the verdict would assume that the replica was never asked for this topic
-        history.add_range(RangeRecord(replica, topic, 0, 0, 0, asked_ns))
+        history.add_range(empty)
     return records
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import replace
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -11,7 +12,17 @@ from model_runs import REPLICAS, SECOND, TOPIC, Run, plain_run, send
 from verdict_helpers import ENOUGH, FAILED, INCONCLUSIVE, PASSED, doubts, kinds
 
 from rmqkit.checks import judge, lost_ids
-from rmqkit.history import COMMIT, HALF, History, Outcome, RangeRecord, ReadRecord, ReceiveRecord
+from rmqkit.history import (
+    COMMIT,
+    HALF,
+    History,
+    Outcome,
+    RangeRecord,
+    ReadRecord,
+    ReceiveRecord,
+    load_history,
+    save_history,
+)
 
 ACKED, UNKNOWN = Outcome.ACKNOWLEDGED, Outcome.UNKNOWN
 OTHER = "U"
@@ -147,6 +158,28 @@ def test_the_last_reading_of_a_replica_counts() -> None:
     assert judge(whole, ENOUGH).status is PASSED
     cut = asked(asked(run.history(), TOPIC, *log_of(run)), TOPIC, *log_of(run)[:8], at_s=90)
     assert (kinds(judge(cut, ENOUGH)), lost_ids(cut)) == ({"acknowledged-lost"}, ("b8", "b9"))
+
+
+@pytest.mark.parametrize("gone", [["a0", "a1"], ["a3"], log_of(plain_run())], ids=["start", "middle", "all"])
+def test_an_earlier_reading_does_not_hide_a_loss(gone: list[str], tmp_path: Path) -> None:
+    run = plain_run()
+    history = asked(run.history(), TOPIC, end=10)
+    for name in REPLICAS:
+        history.add_range(RangeRecord(name, TOPIC, 0, 0, 10, 90 * SECOND, reads_before=history.read_count))
+        for read in run.reads:
+            if read.replica == name and read.message_id not in gone:
+                history.add_read(read)
+    save_history(history, tmp_path / "saved")
+    for each in (history, load_history(tmp_path / "saved")):
+        assert (kinds(judge(each, ENOUGH)), lost_ids(each)) == ({"acknowledged-lost"}, tuple(gone))
+
+
+def test_a_topic_that_was_only_read_before_the_fault_is_not_checked() -> None:
+    history = asked(asked(with_other(at_s=2).history(), TOPIC, end=10), OTHER, "x", at_s=5)
+    result = judge(history, ENOUGH)
+    assert (result.status, doubts(result)) == (INCONCLUSIVE, {"read-before-fault"}), result
+    assert "U was not read back from 3 replicas after the last fault" in str(result)
+    assert judge(asked(history, OTHER, "x"), ENOUGH).status is PASSED
 
 
 @pytest.mark.parametrize(("at_s", "result"), [(70, set()), (50, {"divergent"})])

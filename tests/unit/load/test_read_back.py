@@ -9,7 +9,7 @@ import pytest
 from memory_broker import MemoryBroker, stored
 from scripted_pool import ScriptedPool
 
-from rmqkit.checks import Thresholds, VerdictStatus, judge
+from rmqkit.checks import Thresholds, VerdictStatus, judge, lost_ids
 from rmqkit.history import History, Outcome, RangeRecord, ReadRecord, SendRecord
 from rmqkit.load import read_back
 from rmqkit.protocol.codes import RequestCode, ResponseCode
@@ -197,6 +197,17 @@ def test_messages_in_a_gap_or_damaged_beyond_decoding_are_named(pool: ScriptedPo
         "corrupt": ("a message without an id at T queue 0 offset 4 on n1",),
         "divergent": ("T queue 0 offset 4: ID0.4 on n0 / a message without an id on n1",),
     }
+
+
+def test_a_message_that_only_an_earlier_read_back_found_is_lost(pool: ScriptedPool) -> None:
+    messages, history = [stored(0, offset) for offset in range(4)], History()
+    broker = MemoryBroker(pool, REPLICAS["n0"], queues={0: messages})
+    for offset in range(4):
+        history.add_send(SendRecord(f"ID0.{offset}", "T", 1, 2, Outcome.ACKNOWLEDGED, 0, offset, "", ""))
+    for kept, lost in ((messages, ()), (messages, ()), (messages[2:], ("ID0.0", "ID0.1"))):
+        broker.queues = {0: kept}
+        assert read_back(pool, {"n0": REPLICAS["n0"]}, topic="T", history=history) == {}
+        assert lost_ids(history) == lost
 
 
 def test_a_message_found_by_the_second_read_is_not_missing(pool: ScriptedPool) -> None:

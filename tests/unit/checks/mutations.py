@@ -81,6 +81,16 @@ def one_message_is_missing_on_one_replica(run: SimulatedRun, random: Random) -> 
 
 
 @mutation("acknowledged-lost")
+def only_an_earlier_reading_has_a_message(run: SimulatedRun, random: Random) -> SimulatedRun | None:
+    earlier = list(run.reads)
+    if one_message_is_missing_on_one_replica(run, random) is None:
+        return None
+    run.reads = earlier + run.reads
+    run.ranges += [replace(item, at_ns=item.at_ns + S, reads_before=len(earlier)) for item in run.ranges]
+    return run
+
+
+@mutation("acknowledged-lost")
 def the_tail_of_a_queue_is_missing_on_one_replica(run: SimulatedRun, random: Random) -> SimulatedRun | None:
     choices = [
         (r, s) for r in complete_replicas(run) for s in plain_acked(run) if s.offset >= 0 and is_retained(run, r, s)
@@ -293,6 +303,13 @@ def a_fault_had_no_effect(run: SimulatedRun, random: Random) -> SimulatedRun | N
 def a_disk_was_slow_while_nothing_was_sent(run: SimulatedRun, random: Random) -> SimulatedRun | None:
     at_ns = max(send.end_ns for send in run.sends) + S
     run.faults = [Event("slow-disk", "injected", "n0", at_ns), Event("slow-disk", "undone", "n0", at_ns + 5 * S)]
+    return run
+
+
+@mutation("read-before-fault", registry=DOUBT_MUTATIONS)
+def a_fault_followed_the_read_back(run: SimulatedRun, random: Random) -> SimulatedRun | None:
+    at_ns = max(queue_range.at_ns for queue_range in run.ranges) + S
+    run.faults = [*run.faults, Event("kill", "injected", "n0", at_ns), Event("kill", "undone", "n0", at_ns + 5 * S)]
     return run
 
 

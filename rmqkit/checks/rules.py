@@ -998,9 +998,9 @@ RULES = (
         "read-before-fault",
         DOUBT,
         """
-        -- A topic with acknowledged messages was last read from a replica before the last fault began.
+        -- A topic with acknowledged messages was last read from a replica before every fault had ended.
         SELECT topic AS about, replica AS example FROM read_times
-        WHERE has_acknowledged AND at_ns > 0 AND at_ns < (SELECT max(start_ns) FROM faults)
+        WHERE has_acknowledged AND at_ns > 0 AND at_ns < (SELECT max(coalesce(end_ns, start_ns)) FROM faults)
         """,
         text="{about} was not read back from {count:replica} after the last fault",
         advice="read every topic back after the last fault",

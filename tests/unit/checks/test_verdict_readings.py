@@ -174,8 +174,9 @@ def test_an_earlier_reading_does_not_hide_a_loss(gone: list[str], tmp_path: Path
         assert (kinds(judge(each, ENOUGH)), lost_ids(each)) == ({"acknowledged-lost"}, tuple(gone))
 
 
-def test_a_topic_that_was_only_read_before_the_fault_is_not_checked() -> None:
-    history = asked(asked(with_other(at_s=2).history(), TOPIC, end=10), OTHER, "x", at_s=5)
+@pytest.mark.parametrize("at_s", [5, 12], ids=["before", "during"])
+def test_a_topic_that_was_not_read_after_the_fault_is_not_checked(at_s: float) -> None:
+    history = asked(asked(with_other(at_s=2).history(), TOPIC, end=10), OTHER, "x", at_s=at_s)
     result = judge(history, ENOUGH)
     assert (result.status, doubts(result)) == (INCONCLUSIVE, {"read-before-fault"}), result
     assert "U was not read back from 3 replicas after the last fault" in str(result)

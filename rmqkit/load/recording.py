@@ -289,7 +289,7 @@ def read_back(
     *,
     topic: str,
     history: History,
-    id_of: Callable[[StoredMessage], str] = unique_key,
+    id_of: Callable[[StoredMessage], str] = property_id,
     deadline: Deadline | None = None,
 ) -> dict[str, str]:
     """Read ``topic`` from each replica (name to address). Returns the reason for each one that was not read completely.
@@ -300,7 +300,7 @@ def read_back(
     a damaged message without an id. The first offset of each queue is recorded, too, and where the commit log begins:
     messages that a broker deleted by its retention rules are not lost.
 
-    ``id_of`` returns a message's id as it is recorded in the history's sends; not every client sends it as UNIQ_KEY.
+    ``id_of`` returns a message's id as it is recorded in the history's sends. The default fits every driver.
 
     This reads every queue that the replica has or that an acknowledged send went to. So a replica that lacks such a
     queue counts as not read to its end, rather than as empty. Nothing more is read after ``deadline``. If a
@@ -334,7 +334,7 @@ def read_back(
                 _record_still_listed([ranges[queue] for queue in sorted(with_gaps)], broker, read, history)
         except RmqkitError as error:
             errors[name] = error_summary(error)
-        except KeyboardInterrupt:  # after an earlier read of this replica, the unread messages would count as lost
+        except BaseException:  # such as Ctrl-C or a test's time limit: the unread messages must not count as lost
             history.incomplete = "reading the replicas was interrupted"
             raise
         history.add_read_end(name, reached_end=name not in errors, reason=errors.get(name, ""))

@@ -17,7 +17,7 @@ from killed_peers import kill_peers
 
 from rmqkit.checks import Outage, Thresholds, Verdict, VerdictStatus, judge, outages
 from rmqkit.cluster import Cluster
-from rmqkit.drivers import BUILT_IN, GRPC, JAVA, NATIVE, Target, message_id_of, open_producer
+from rmqkit.drivers import BUILT_IN, GRPC, JAVA, NATIVE, Target, open_producer
 from rmqkit.faults import kill_leader
 from rmqkit.fixtures.helpers import RmqConsumer, RmqProducer
 from rmqkit.history import Outcome
@@ -136,13 +136,7 @@ def audit(cluster: Cluster, traffic: Sequence[DriverTraffic]) -> list[DriverResu
     for sender in traffic:
         if sender is not traffic[0]:
             sender.history.fault_events.extend(traffic[0].history.fault_events)
-        unread = read_back(
-            cluster.pool,
-            replicas,
-            topic=sender.topic,
-            history=sender.history,
-            id_of=lambda message: message_id_of(message.properties),
-        )
+        unread = read_back(cluster.pool, replicas, topic=sender.topic, history=sender.history)
         assert unread == {}
         verdict = judge(sender.history, Thresholds(min_acked_before=30, min_acked_after=30, min_replicas=3))
         assert verdict.status is VerdictStatus.PASSED, f"{sender.producer.name}: {verdict}"

@@ -10,10 +10,12 @@ from memory_broker import MemoryBroker, stored
 from scripted_pool import ScriptedPool
 
 from rmqkit.checks import Thresholds, VerdictStatus, judge, lost_ids
+from rmqkit.drivers import RMQKIT_ID
 from rmqkit.history import History, Outcome, RangeRecord, ReadRecord, SendRecord
 from rmqkit.load import read_back
 from rmqkit.protocol.codes import RequestCode, ResponseCode
 from rmqkit.protocol.frames import Command
+from rmqkit.protocol.messages import encode_properties
 
 REPLICAS = {"n0": "127.0.0.1:30911", "n1": "127.0.0.1:30921"}
 
@@ -44,6 +46,14 @@ def test_every_message_of_every_queue_and_replica_is_recorded(pool: ScriptedPool
         for replica in REPLICAS
         for queue, offset in places
     ]
+
+
+def test_a_message_of_a_client_that_sets_its_own_unique_key_is_recognized(pool: ScriptedPool) -> None:
+    properties = encode_properties({"UNIQ_KEY": "the client's", RMQKIT_ID: "m"}).encode()
+    MemoryBroker(pool, REPLICAS["n0"], queues={0: [replace(stored(0, 0), properties_bytes=properties)]})
+    history = History()
+    read_back(pool, {"n0": REPLICAS["n0"]}, topic="T", history=history)
+    assert [read.message_id for read in history.reads()] == ["m"]
 
 
 def test_followers_may_catch_up_while_they_are_read(pool: ScriptedPool) -> None:
@@ -260,14 +270,15 @@ def test_a_missing_topic_is_reported_with_the_message_of_the_broker(
     assert "topic[T] not exist" in failed["n0"]
 
 
+@pytest.mark.parametrize("error", [KeyboardInterrupt, SystemExit, pytest.fail.Exception, MemoryError])
 def test_an_interrupted_read_back_makes_the_history_incomplete(
-    pool: ScriptedPool, monkeypatch: pytest.MonkeyPatch
+    pool: ScriptedPool, monkeypatch: pytest.MonkeyPatch, error: type[BaseException]
 ) -> None:
     def interrupt(*_args: object, **_options: object) -> None:
-        raise KeyboardInterrupt
+        raise error
 
     monkeypatch.setattr("rmqkit.load.recording._record_ranges", interrupt)
     history = History()
-    with pytest.raises(KeyboardInterrupt):
+    with pytest.raises(error):
         read_back(pool, {"n0": "127.0.0.1:1"}, topic="T", history=history)
     assert history.incomplete == "reading the replicas was interrupted"

@@ -35,7 +35,7 @@ from rmqkit.history.history import (
     RESTARTED,
     SERVING,
 )
-from rmqkit.signals import signals_deferred
+from rmqkit.signals import signals_deferred, sigterm_as_exception
 from rmqkit.transport.pool import ChannelPool
 from rmqkit.waiting import Pending, throttled, wait_until
 
@@ -311,12 +311,16 @@ def inject(
     NotFoundError for an unknown name; UsageError for invalid targets; NotReadyError if the cluster does not recover.
     """
     history = history if history is not None else History()
+    if len(cluster.peer_set.groups) > 1 and not history.peers:  # or messages of another group would seem to be lost
+        for peer in cluster.peers:
+            if peer.address is not None:
+                history.add_peer(peer.address, peer.group)
     with recording_restarts(cluster, history):  # the recovery from an earlier fault may need one
         targets, leaders = _check_injectable(cluster, fault, allow_quorum_loss=allow_quorum_loss, failover=failover)
     groups = [leader.group for leader in leaders]
     target = fault.target_text(cluster, targets)
     injection = Injection(fault, targets, target, cluster.peer_set, history)
-    with ExitStack() as stack:
+    with sigterm_as_exception(), ExitStack() as stack:
         stack.enter_context(cluster.reporting_restarts(lambda peer: injection.record(RESTARTED, str(peer))))
         stack.enter_context(_out_of_service(cluster, fault, targets))
         watched = leaders if watch or failover else []

@@ -39,7 +39,7 @@ from rmqkit.history.history import (
 )
 from rmqkit.history.table import DAMAGED, Part, Table, connect, is_plain_path, write_parquet
 from rmqkit.resources import refuse_links, replacing
-from rmqkit.signals import signals_deferred
+from rmqkit.signals import signals_deferred, sigterm_as_exception
 
 INDEX = "history.jsonl"
 _CHECKSUM = re.compile(rb'\{"type": "end", "lines": \d+, "sha256": "(\w+)"\}\n')
@@ -94,9 +94,9 @@ def save_history(history: History, folder: Path) -> None:
 def record_history(folder: Path) -> Iterator[History]:
     """Create a history that is written to a new folder while it grows, so that it needs little memory.
 
-    The folder is complete when the block ends, even with an exception. While the disk is full, operations stay in
-    memory. If it is still full at the end, raises :class:`MachineError`; the history can then be saved elsewhere. Other
-    errors are those of :func:`save_history`.
+    The folder is complete when the block ends, even after an exception, SIGTERM or SIGHUP. While the disk is full,
+    operations stay in memory. If it is still full at the end, raises :class:`MachineError`; the history can then be
+    saved elsewhere. Other errors are those of :func:`save_history`.
     """
     with connect():  # load DuckDB and nanoarrow now, because that would delay sends later
         import nanoarrow  # noqa: F401, PLC0415
@@ -111,13 +111,14 @@ def record_history(folder: Path) -> Iterator[History]:
     history.storage.folder, history.storage.write_index = folder, write_index
     with suppress(MachineError):
         write_index()
-    try:
-        yield history
-    finally:
-        with signals_deferred():
-            history.storage.write_index = lambda: None
-            history.write()
-            write_index(complete=True)
+    with sigterm_as_exception():
+        try:
+            yield history
+        finally:
+            with signals_deferred():
+                history.storage.write_index = lambda: None
+                history.write()
+                write_index(complete=True)
 
 
 def _make_folder(folder: Path) -> None:

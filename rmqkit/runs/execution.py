@@ -42,7 +42,7 @@ from rmqkit.history.history import EXITED, LOG_CUT
 from rmqkit.load import SteadyTraffic, read_back
 from rmqkit.load.clients import SteadyConsumer
 from rmqkit.load.plan import SendPlan
-from rmqkit.load.recording import CommittedOffsets
+from rmqkit.load.recording import CommittedOffsets, unique_key
 from rmqkit.load.runner import Load, LoadConfig
 from rmqkit.runs.plan import OnProgress, RunPlan
 from rmqkit.signals import signals_deferred
@@ -341,7 +341,7 @@ def _read_all_back(
         on_progress(f"{consumer.consumer_group} did not receive everything in time")
     replicas = replica_addresses(tuple(peer for peer in peers if peer.id not in unread))
     on_progress(f"reading {plural(len(replicas), 'replica')} back")
-    unread |= read_back(cluster.pool, replicas, topic=topic, history=history)
+    unread |= read_back(cluster.pool, replicas, topic=topic, history=history, id_of=unique_key)  # faster
     return unread
 
 
@@ -406,5 +406,9 @@ def _lagging_replicas(cluster: Cluster, group: str) -> dict[str, str]:
 
 
 def replica_addresses(peers: tuple[Peer, ...]) -> dict[str, str]:
-    """Return the address of each peer by its id, without peers whose address is unknown."""
-    return {peer.id: peer.address for peer in peers if peer.address is not None}
+    """Return the address of each peer by its id, without peers whose address is unknown.
+
+    Every group has the same ids, so peers of several groups are named like ``RaftNode00/n0``.
+    """
+    one_group = len({peer.group for peer in peers}) == 1
+    return {peer.id if one_group else f"{peer.group}/{peer.id}": peer.address for peer in peers if peer.address}

@@ -6,6 +6,7 @@ import signal
 import time
 from collections.abc import Sequence
 from dataclasses import dataclass
+from pathlib import Path
 from random import Random
 from typing import ClassVar
 
@@ -16,7 +17,7 @@ from scripted_group import ScriptedGroup
 
 from rmqkit.checks import fault_intervals
 from rmqkit.cluster.cluster import Cluster
-from rmqkit.cluster.peers import Peer
+from rmqkit.cluster.peers import Peer, from_spec
 from rmqkit.errors import EngineError, FaultError, NoLeaderError, NotFoundError, NotReadyError, ReadOnlyClusterError
 from rmqkit.faults import (
     FAULTS,
@@ -33,7 +34,10 @@ from rmqkit.faults import (
 )
 from rmqkit.faults.fault import PeerFault, Revert
 from rmqkit.faults.schedule import named_step
-from rmqkit.history import History, RangeRecord
+from rmqkit.history import History, RangeRecord, load_history, record_history
+from rmqkit.runs.execution import replica_addresses
+from rmqkit.signals import Terminated
+from rmqkit.spec.spec import ClusterSpec
 
 
 @pytest.fixture
@@ -408,3 +412,29 @@ def test_a_peer_that_cannot_be_resumed_is_an_error(cluster: Cluster, engine: Fak
     engine.failing_calls = {"unpause n1"}
     with pytest.raises(EngineError, match="refused: unpause n1"), inject(cluster, Pause("n1")):
         pass
+
+
+@pytest.mark.usefixtures("unhandled_signals_fail")
+@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGHUP])
+def test_a_signal_reverts_a_fault_and_completes_the_history_in_any_script(
+    cluster: Cluster, tmp_path: Path, number: int
+) -> None:
+    """Nothing else handles the signal if the script has not started the cluster itself."""
+    history = History()
+    with pytest.raises(Terminated), inject(cluster, Kill(), history=history):
+        signal.raise_signal(number)
+    assert history.fault_events[-1].step == "undone"
+    with pytest.raises(Terminated), record_history(tmp_path / "history"):
+        signal.raise_signal(number)
+    assert not load_history(tmp_path / "history").incomplete
+
+
+def test_the_peers_of_several_groups_are_kept_apart(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Otherwise the messages of one group count as lost on the other."""
+    cluster.peer_set, history = from_spec(ClusterSpec.local(base_port=20000, name="t", groups=2)), History()
+    monkeypatch.setattr("rmqkit.faults.injection.wait_healthy", lambda _cluster, group: cluster.peer_set.of(group)[0])
+    with inject(cluster, NameServerKill(), history=history, wait=False):
+        pass
+    replicas = replica_addresses(cluster.peers)
+    assert len(replicas) == 6
+    assert history.peers == {address: name.partition("/")[0] for name, address in replicas.items()}

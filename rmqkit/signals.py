@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import signal
 import subprocess
+import sys
 import threading
+import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, ExitStack, contextmanager
 from types import FrameType
@@ -56,13 +58,26 @@ def ignore_repeated_hangup(number: int) -> None:
 
 
 def sigterm_as_exception() -> AbstractContextManager[None]:
-    """Raise :class:`Terminated` in the main thread on SIGTERM or SIGHUP, so that every ``finally`` runs."""
+    """Raise :class:`Terminated` in the main thread on SIGTERM or SIGHUP, so that every ``finally`` runs.
 
-    def unwind(number: int, _frame: FrameType | None) -> None:
-        ignore_repeated_hangup(number)
-        raise Terminated
+    Signals that arrive together count as one: systemd sends SIGHUP right after SIGTERM. The second one would interrupt
+    a clean-up before it can defer signals.
+    """
+    ctrl_c = (signal.SIGINT,) if signal.getsignal(signal.SIGINT) is signal.default_int_handler else ()
+    return signals_handled(signal.SIGTERM, signal.SIGHUP, *ctrl_c, handler=_unwind)
 
-    return signals_handled(signal.SIGTERM, signal.SIGHUP, handler=unwind)
+
+_TOGETHER_S = 0.2
+_raised_at = 0.0
+
+
+def _unwind(number: int, _frame: FrameType | None) -> None:
+    global _raised_at  # noqa: PLW0603 - signals belong to the whole process
+    ignore_repeated_hangup(number)
+    if isinstance(sys.exception(), KeyboardInterrupt) and time.monotonic() - _raised_at < _TOGETHER_S:
+        return
+    _raised_at = time.monotonic()
+    raise KeyboardInterrupt if number == signal.SIGINT else Terminated
 
 
 @contextmanager

@@ -5,10 +5,11 @@ from __future__ import annotations
 import signal
 import threading
 from contextlib import ExitStack
+from itertools import permutations
 
 import pytest
 
-from rmqkit.signals import Terminated, signals_deferred, sigterm_as_exception
+from rmqkit.signals import INTERRUPTS, Terminated, signals_deferred, sigterm_as_exception
 
 pytestmark = pytest.mark.usefixtures("unhandled_signals_fail")
 
@@ -48,6 +49,27 @@ def test_a_signal_during_cleanup_waits_until_it_is_done(number: signal.Signals, 
     with pytest.raises(KeyboardInterrupt) as caught:
         interrupted()
     assert (caught.type, steps) == (error, ["cleaned up"])
+
+
+@pytest.mark.parametrize(("first", "second"), list(permutations(INTERRUPTS, 2)))
+@pytest.mark.parametrize("together", [True, False])
+def test_only_a_later_signal_interrupts_an_unprotected_clean_up(
+    monkeypatch: pytest.MonkeyPatch, first: signal.Signals, second: signal.Signals, *, together: bool
+) -> None:
+    monkeypatch.setattr("rmqkit.signals._TOGETHER_S", 60 if together else 0)
+    steps = []
+
+    def interrupted() -> None:
+        with sigterm_as_exception():
+            try:
+                signal.raise_signal(first)
+            finally:
+                signal.raise_signal(second)
+                steps.append("cleaned up")
+
+    with pytest.raises(KeyboardInterrupt):
+        interrupted()
+    assert bool(steps) == together
 
 
 def test_a_closed_terminal_interrupts_only_once() -> None:

@@ -308,7 +308,7 @@ def read_back(
     """
     sent_to = history.sent_to().get(topic, set())
     errors: dict[str, str] = {}
-    end_offsets: dict[int, int] = {}
+    end_offsets = _end_offsets(pool, replicas.values(), topic, deadline)
     for name, address in replicas.items():
         try:
             broker = BrokerClient(pool, address, timeout_s=READ_TIMEOUT_S)
@@ -339,6 +339,17 @@ def read_back(
             raise
         history.add_read_end(name, reached_end=name not in errors, reason=errors.get(name, ""))
     return errors
+
+
+def _end_offsets(pool: ChannelPool, addresses: Iterable[str], topic: str, deadline: Deadline | None) -> dict[int, int]:
+    """Return the highest end of each queue, so that a follower can catch up even if it is read before its leader."""
+    ends: dict[int, int] = {}
+    for address in addresses:
+        with suppress(RmqkitError):  # reported when the replica is read
+            _check_time(deadline)
+            for queue, offsets in BrokerClient(pool, address, timeout_s=CATCH_UP_TIMEOUT_S).topic_stats(topic).items():
+                ends[queue] = max(ends.get(queue, 0), offsets.max_offset)
+    return ends
 
 
 def _check_time(deadline: Deadline | None) -> None:

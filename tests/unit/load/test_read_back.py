@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
-from itertools import chain, repeat
+from itertools import chain, count, repeat
 
 import pytest
 from memory_broker import MemoryBroker, stored
@@ -56,20 +56,21 @@ def test_a_message_of_a_client_that_sets_its_own_unique_key_is_recognized(pool: 
     assert [read.message_id for read in history.reads()] == ["m"]
 
 
-def test_followers_may_catch_up_while_they_are_read(pool: ScriptedPool) -> None:
+@pytest.mark.parametrize("order", [("n0", "n1"), ("n1", "n0")])
+def test_followers_may_catch_up_while_they_are_read(pool: ScriptedPool, order: tuple[str, str]) -> None:
     """Without further traffic, followers show the last message a second after their leader."""
     MemoryBroker(pool, REPLICAS["n0"], queues={0: [stored(0, 0), stored(0, 1)]})
-    follower = MemoryBroker(pool, REPLICAS["n1"], queues={0: [stored(0, 0)]})
+    follower, requests = MemoryBroker(pool, REPLICAS["n1"], queues={0: [stored(0, 0)]}), count()
 
     def a_moment_later(command: Command) -> Command:
-        answer = follower._stats(command)
-        follower.queues = {0: [stored(0, 0), stored(0, 1)]}
-        return answer
+        if next(requests) == 3:
+            follower.queues = {0: [stored(0, 0), stored(0, 1)]}
+        return follower._stats(command)
 
     pool.on(REPLICAS["n1"], RequestCode.GET_TOPIC_STATS_INFO, a_moment_later)
     history = History()
-    assert read_back(pool, REPLICAS, topic="T", history=history) == {}
-    assert [(record.replica, record.end) for record in history.ranges] == [("n0", 2), ("n1", 2)]
+    assert read_back(pool, {name: REPLICAS[name] for name in order}, topic="T", history=history) == {}
+    assert {record.replica: record.end for record in history.ranges} == {"n0": 2, "n1": 2}
     assert history.read_count == 4
 
 

@@ -26,7 +26,7 @@ class Thresholds:
     * ``min_acked_before`` and ``min_acked_after``: messages acknowledged before the first fault and after the last one.
       A message that a replica has deleted by its own retention does not count.
     * ``min_replicas``: replicas that were read to their ends. 0 means one for each broker address in the history
-      (``History.add_peer``), and at least one.
+      (``inject`` and the fixture ``rmq_history`` record them all), and at least one.
     * ``min_consumers``: consumer groups that received everything.
     * ``ordered``: consumers must receive the messages of a queue, and of a sharding key, in order.
     * ``offsets_may_move_back``: a committed offset that moves back is only noted.
@@ -931,7 +931,7 @@ RULES = (
         FROM replicas WHERE complete IS NOT TRUE
         """,
         text="{about}",
-        advice="repair the replica or wait until it responds, then read it again",
+        advice="repair the replica or wait until it responds, then repeat the run",
     ),
     Rule(
         "too-few-replicas",
@@ -980,7 +980,7 @@ RULES = (
         FROM shown WHERE shown < end_offset - last_first_offset
         """,
         text="{about} returned fewer messages than it reported to have",
-        advice="repair the replica or wait until it responds, then read it again",
+        advice="repair the replica or wait until it responds, then repeat the run",
         needs_rows_in="queue_ranges",
     ),
     Rule(

@@ -49,6 +49,10 @@ class PeerSet:
         """Return ``group``, or with None the name of the only group. Raises NotFoundError."""
         return self.of(group)[0].group
 
+    def name_of(self, group: str, peer_id: str) -> str:
+        """Return a peer's name in a history. Every group has the same ids, so with several it is ``RaftNode00/n0``."""
+        return f"{group}/{peer_id}" if len(self.groups) > 1 else peer_id
+
     def of(self, group: str | None) -> tuple[Peer, ...]:
         """Return the peers of one group; with None, of the only group. Raises NotFoundError."""
         if group is None:

@@ -14,6 +14,7 @@ from rmqkit.faults.fault import select as select
 from rmqkit.faults.injection import Injection as Injection
 from rmqkit.faults.injection import inject as inject
 from rmqkit.faults.injection import kill_leader as kill_leader
+from rmqkit.faults.injection import record_peers as record_peers
 from rmqkit.faults.injection import recording_restarts as recording_restarts
 from rmqkit.faults.injection import stop_leader as stop_leader
 from rmqkit.faults.network import CutClients as CutClients

@@ -45,9 +45,11 @@ _POLL_TIMEOUT_S = 0.5
 """Timeout of a poll. After a timeout, the process is polled again over a new connection."""
 
 
-def _event_target(peer_set: PeerSet, group: str, name: str) -> str:
-    """Return the name of a peer or controller in events: with its group if there are several groups."""
-    return f"{group}/{name}" if len(peer_set.groups) > 1 else name
+def record_peers(history: History, peers: Iterable[Peer]) -> None:
+    """Record the group of each peer, so that the verdict knows which replicas must have a message."""
+    for peer in peers:
+        if peer.address is not None:
+            history.add_peer(peer.address, peer.group)
 
 
 class ElectionWatcher:
@@ -142,7 +144,7 @@ class ElectionWatcher:
                 record(answer)
                 lost = [(LEADER_LOST, voter) for voter, vote in votes.items() if vote not in (None, self._votes[voter])]
                 for step, subject in (*lost, *self._steps()):
-                    target = _event_target(self._peer_set, self._group, subject)
+                    target = self._peer_set.name_of(self._group, subject)
                     self._on_event(step, target, at_ns=now_ns, within_s=(now_ns - answered_ns) / 1e9)
             answered_ns = asked_ns if answer else answered_ns
             self._stopping.wait(max(0.0, WATCH_INTERVAL_S - (now_ns - asked_ns) / 1e9))
@@ -311,10 +313,8 @@ def inject(
     NotFoundError for an unknown name; UsageError for invalid targets; NotReadyError if the cluster does not recover.
     """
     history = history if history is not None else History()
-    if len(cluster.peer_set.groups) > 1 and not history.peers:  # or messages of another group would seem to be lost
-        for peer in cluster.peers:
-            if peer.address is not None:
-                history.add_peer(peer.address, peer.group)
+    if not history.peers:
+        record_peers(history, cluster.peers)
     with recording_restarts(cluster, history):  # the recovery from an earlier fault may need one
         targets, leaders = _check_injectable(cluster, fault, allow_quorum_loss=allow_quorum_loss, failover=failover)
     groups = [leader.group for leader in leaders]
@@ -438,7 +438,7 @@ def _wait_failover(
         now_ns = time.monotonic_ns()  # later than every event that was seen
         injection.record(
             PROBE_ACKED,
-            _event_target(cluster.peer_set, successor.group, successor.id),
+            cluster.peer_set.name_of(successor.group, successor.id),
             at_ns=now_ns,
             within_s=(now_ns - began_ns) / 1e9,
         )

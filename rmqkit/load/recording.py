@@ -308,9 +308,11 @@ def read_back(
     """
     sent_to = history.sent_to().get(topic, set())
     errors: dict[str, str] = {}
-    end_offsets = _end_offsets(pool, replicas.values(), topic, deadline)
+    end_offsets = None
     for name, address in replicas.items():
         try:
+            if end_offsets is None:
+                end_offsets = _end_offsets(pool, replicas.values(), topic, deadline)
             broker = BrokerClient(pool, address, timeout_s=READ_TIMEOUT_S)
             ranges = _record_ranges(name, broker, topic, history, end_offsets, deadline=deadline)
             gaps: list[OffsetGap] = []

@@ -25,7 +25,7 @@ from rmqkit.checks import (
     timelines,
 )
 from rmqkit.cluster.cluster import Cluster
-from rmqkit.cluster.peers import Peer
+from rmqkit.cluster.peers import Peer, PeerSet
 from rmqkit.cluster.status import find_group_problems
 from rmqkit.cluster.topics import (
     create_topic,
@@ -35,7 +35,7 @@ from rmqkit.cluster.topics import (
     wait_topic_everywhere,
 )
 from rmqkit.errors import NotReadyError, RmqkitError, WaitTimeoutError, plural
-from rmqkit.faults import ClockSkew, DiskFull, Injection, Kill, Schedule, Step, inject, recording_restarts
+from rmqkit.faults import ClockSkew, DiskFull, Injection, Kill, Schedule, Step, inject, record_peers, recording_restarts
 from rmqkit.faults.disk_clock import FORCED_DELETION_RATIO
 from rmqkit.history import History
 from rmqkit.history.history import EXITED, LOG_CUT
@@ -155,9 +155,7 @@ def run_schedule(
     name = peers[0].group
     schedule.check(cluster)
     schedule.check_affects(cluster, name)
-    for peer in peers:  # so that outages can be counted for each group
-        if peer.address is not None:
-            history.add_peer(peer.address, peer.group)
+    record_peers(history, peers)
 
     def exited(service: str, text: str) -> None:
         history.add_fault_event("exit", EXITED, service)
@@ -410,5 +408,4 @@ def replica_addresses(peers: tuple[Peer, ...]) -> dict[str, str]:
 
     Every group has the same ids, so peers of several groups are named like ``RaftNode00/n0``.
     """
-    one_group = len({peer.group for peer in peers}) == 1
-    return {peer.id if one_group else f"{peer.group}/{peer.id}": peer.address for peer in peers if peer.address}
+    return {PeerSet(peers).name_of(peer.group, peer.id): peer.address for peer in peers if peer.address}

@@ -360,7 +360,7 @@ def _lock(folder: Path) -> AbstractContextManager[object]:
         return try_lock(f"matrix {os.path.realpath(folder)!a}")
     except OSError as error:
         if error.errno != errno.EADDRINUSE:
-            raise MachineError(f"{folder} cannot be locked: {error}") from error
+            raise MachineError(f"{folder} cannot be locked: {error}", hint="check the limit on open files") from error
         hint = "wait for it to finish, or name another folder with --report"
         raise UsageError(f"another rmqkit matrix is writing to {folder}", hint=hint) from error
 

@@ -429,12 +429,13 @@ def test_a_signal_reverts_a_fault_and_completes_the_history_in_any_script(
     assert not load_history(tmp_path / "history").incomplete
 
 
-def test_the_peers_of_several_groups_are_kept_apart(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Otherwise the messages of one group count as lost on the other."""
-    cluster.peer_set, history = from_spec(ClusterSpec.local(base_port=20000, name="t", groups=2)), History()
+@pytest.mark.parametrize("groups", [1, 2])
+def test_the_history_knows_every_replica(cluster: Cluster, monkeypatch: pytest.MonkeyPatch, groups: int) -> None:
+    """Otherwise one replica is enough to pass, and the messages of one group count as lost on the other."""
+    cluster.peer_set, history = from_spec(ClusterSpec.local(base_port=20000, name="t", groups=groups)), History()
     monkeypatch.setattr("rmqkit.faults.injection.wait_healthy", lambda _cluster, group: cluster.peer_set.of(group)[0])
     with inject(cluster, NameServerKill(), history=history, wait=False):
         pass
     replicas = replica_addresses(cluster.peers)
-    assert len(replicas) == 6
-    assert history.peers == {address: name.partition("/")[0] for name, address in replicas.items()}
+    assert len(replicas) == 3 * groups
+    assert history.peers == {peer.address: peer.group for peer in cluster.peers}

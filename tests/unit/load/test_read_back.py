@@ -272,13 +272,14 @@ def test_a_missing_topic_is_reported_with_the_message_of_the_broker(
 
 
 @pytest.mark.parametrize("error", [KeyboardInterrupt, SystemExit, pytest.fail.Exception, MemoryError])
+@pytest.mark.parametrize("step", ["_end_offsets", "_record_ranges"])
 def test_an_interrupted_read_back_makes_the_history_incomplete(
-    pool: ScriptedPool, monkeypatch: pytest.MonkeyPatch, error: type[BaseException]
+    pool: ScriptedPool, monkeypatch: pytest.MonkeyPatch, step: str, error: type[BaseException]
 ) -> None:
     def interrupt(*_args: object, **_options: object) -> None:
         raise error
 
-    monkeypatch.setattr("rmqkit.load.recording._record_ranges", interrupt)
+    monkeypatch.setattr(f"rmqkit.load.recording.{step}", interrupt)
     history = History()
     with pytest.raises(error):
         read_back(pool, {"n0": "127.0.0.1:1"}, topic="T", history=history)

@@ -26,6 +26,7 @@ from rmqkit.fixtures.helpers import RmqConsumer, RmqProducer
 from rmqkit.history import History
 from rmqkit.load import read_back
 from rmqkit.protocol.messages import FLAG_COMPRESSED, StoredMessage
+from rmqkit.runs.execution import replica_addresses
 from rmqkit.waiting import Pending, wait_until
 
 pytestmark = pytest.mark.cluster
@@ -160,7 +161,11 @@ def test_a_delayed_message_arrives_after_its_delay_and_an_unknown_level_is_rejec
     # The fixtures recorded the send with its delay, and the time of delivery to the group.
     assert [send.delay_ms for send in rmq_history.sends()] == [1000]
     rmq_history.add_consumer_end(rmq_consumer.consumer_group, drained=True, topics=[rmq_topic])
-    unread = read_back(healthy_cluster.pool, {"leader": leader}, topic=rmq_topic, history=rmq_history)
+    wait_topic_everywhere(healthy_cluster, rmq_topic)
+    healthy_cluster.wait_caught_up()
+    unread = read_back(
+        healthy_cluster.pool, replica_addresses(healthy_cluster.peers), topic=rmq_topic, history=rmq_history
+    )
     verdict = judge(rmq_history, Thresholds(min_acked_before=1, min_consumers=1, fault_required=False))
     assert verdict.status is VerdictStatus.PASSED, f"{verdict}\n{unread}"
 

@@ -1,0 +1,130 @@
+"""A sandbox for the user's service: a new cluster with its topics, behind the interceptor."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass, fields
+from typing import Annotated, Any, Final
+
+from rmqkit.client.broker import MESSAGE_TYPES
+from rmqkit.client.message import check_topic
+from rmqkit.cluster.build import ignore
+from rmqkit.cluster.cluster import Cluster
+from rmqkit.cluster.interception import intercept
+from rmqkit.cluster.start import print_to_stderr, start_cluster
+from rmqkit.cluster.topics import create_topic, wait_topic_everywhere
+from rmqkit.errors import UsageError
+from rmqkit.faults import Fault, MessageFault
+from rmqkit.faults.process import NameServerFault
+from rmqkit.history import History
+from rmqkit.replication import mode_of
+from rmqkit.runs.options import BACKEND, Option, broker_keys
+from rmqkit.runs.plan import OnProgress
+from rmqkit.settings import Settings
+from rmqkit.spec.layout import LOOPBACK
+from rmqkit.timing import FAST, heartbeat_ms
+
+VERSION: Final = "4.9.7"
+PROXY_VERSION: Final = "5.5.1"
+"""The default versions without and with the proxy. Their jars are published, so they need no compiling."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SandboxPlan:
+    """The cluster that a service is tested with. Raises UsageError for an invalid value.
+
+    For a field that is None, its ``RMQKIT_*`` environment variable or its default applies.
+    """
+
+    version: Annotated[
+        str | None, Option(f"RocketMQ version, such as 4.9.8 (default {VERSION}; with --proxy {PROXY_VERSION})")
+    ] = None
+    backend: Annotated[str | None, BACKEND] = None
+    mode: Annotated[
+        str | None,
+        Option("replication mode: single (default), dledger (default for a broker fault), controller or master-slave"),
+    ] = None
+    config: Annotated[tuple[str, ...], Option("set a key of broker.conf; repeatable", metavar="KEY=VALUE")] = ()
+    timing: Annotated[
+        str | None, Option("failover speed: fast (default, with a stable master address) or stock (as in production)")
+    ] = None
+    topic: Annotated[
+        tuple[str, ...],
+        Option("create this topic; repeatable. TYPE is DELAY, FIFO or TRANSACTION (RocketMQ 5)", metavar="NAME[:TYPE]"),
+    ] = ()
+    proxy: Annotated[bool, Option("add RocketMQ's proxy for gRPC clients")] = False
+    advertise: Annotated[
+        str, Option("IPv4 address of this machine for clients, if they run in containers", metavar="ADDRESS")
+    ] = LOOPBACK
+    timeout_s: Annotated[float | None, Option(f"longest wait for the cluster (default {Settings().timeout_s:g} s)")] = (
+        None
+    )
+
+    def __post_init__(self) -> None:
+        for name in ("config", "topic"):
+            object.__setattr__(self, name, tuple(getattr(self, name)))
+        broker_keys(self.config)
+        self.topics()
+        heartbeat_ms(self.timing or FAST)
+        mode_of(self.mode or "single")
+
+    def topics(self) -> dict[str, str]:
+        """Return the message type of each topic; "" if none was given."""
+        topics = {}
+        for option in self.topic:
+            name, _, kind = option.partition(":")
+            if kind.upper() not in ("", *MESSAGE_TYPES):
+                hint = f"use one of {', '.join(MESSAGE_TYPES)}"
+                raise UsageError(f"--topic {option}: there is no message type {kind!r}", hint=hint)
+            topics[check_topic(name)] = kind.upper()
+        return topics
+
+    def changed(self) -> dict[str, Any]:
+        """Return the fields that differ from their defaults."""
+        return {item.name: value for item in fields(self) if (value := getattr(self, item.name)) != item.default}
+
+    def settings(self, faults: Sequence[Fault] = ()) -> Settings:
+        """Return the settings of the environment, overridden by this plan. Faults of brokers get a DLedger group."""
+        options = {name: value for name, value in self.changed().items() if hasattr(Settings, name)}
+        defaults = {
+            "version": PROXY_VERSION if Settings.read(environ=os.environ, options=options).proxy else VERSION,
+            "mode": "single" if all(isinstance(each, MessageFault | NameServerFault) for each in faults) else "dledger",
+            "timing": FAST,
+        }
+        return Settings.read(environ=os.environ, options=options, ini=defaults)
+
+
+@contextmanager
+def start_sandbox(
+    plan: SandboxPlan,
+    *,
+    faults: Sequence[Fault] = (),
+    history: History | None = None,
+    say: OnProgress = print_to_stderr,
+    on_progress: OnProgress = ignore,
+) -> Iterator[Cluster]:
+    """Start a cluster with the plan's topics and an interceptor, and remove it at the end of the block.
+
+    ``faults`` are not injected: they choose the default mode, and the disks and clocks of the brokers. As in
+    production, brokers do not create topics by themselves. The interceptor records in ``history``. Raises the errors of
+    ``start_cluster``.
+    """
+    settings = plan.settings(faults)
+    with start_cluster(
+        settings=settings,
+        say=say,
+        on_progress=on_progress,
+        if_supported={name: value for fault in faults for name, value in fault.spec_overrides.items()},
+        config={"autoCreateTopicEnable": "false", **broker_keys(plan.config)},
+    ) as cluster:
+        for name, message_type in plan.topics().items():
+            create_topic(cluster, name, message_type=message_type)
+        for name in plan.topics():  # a follower that lacks a topic refuses its messages after an election
+            wait_topic_everywhere(cluster, name)
+        is_fast = settings.timing == FAST
+        with intercept(
+            cluster, history=history, stable_address=is_fast, advertise=plan.advertise, grpc=settings.proxy, say=say
+        ):
+            yield cluster

@@ -1,0 +1,29 @@
+<?xml version="1.0" encoding="UTF-8"?>
+<project xmlns="http://maven.apache.org/POM/4.0.0">
+  <modelVersion>4.0.0</modelVersion>
+  <groupId>rmqkit</groupId>
+  <artifactId>rmqkit-junit5</artifactId>
+  <version>0.1.0</version>
+  <description>A JUnit 5 extension for the HTTP API of rmqkit. See docs/http-api.md.</description>
+
+  <properties>
+    <maven.compiler.source>1.8</maven.compiler.source>
+    <maven.compiler.target>1.8</maven.compiler.target>
+    <project.build.sourceEncoding>UTF-8</project.build.sourceEncoding>
+  </properties>
+
+  <dependencies>
+    <dependency>
+      <groupId>org.junit.jupiter</groupId>
+      <artifactId>junit-jupiter-api</artifactId>
+      <version>5.8.2</version>
+      <scope>provided</scope>
+    </dependency>
+    <!-- Not Jackson or Gson: on the class path, they change how Spring Boot configures the service under test. -->
+    <dependency>
+      <groupId>com.grack</groupId>
+      <artifactId>nanojson</artifactId>
+      <version>1.9</version>
+    </dependency>
+  </dependencies>
+</project>

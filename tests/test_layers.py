@@ -30,20 +30,22 @@ DIRECT: Mapping[str, frozenset[str]] = {
         "timing": "errors",
         "transport": "errors waiting resources protocol",
         "client": "errors waiting settings history protocol transport",
+        "interceptor": "client",
         "replication": "timing client",
         "spec": "replication",
-        "cluster": "errors waiting resources settings spec client",
+        "cluster": "errors waiting resources settings spec client interceptor",
         "ops": "spec cluster",
         "drivers": "spec cluster",
-        "faults": "spec cluster history",
+        "faults": "spec cluster history checks",
         "load": "client history drivers",
-        "checks": "errors history",
+        "checks": "errors history protocol",
         "artifacts": "cluster faults load checks",
         "runs": "settings artifacts",
         "report": "runs",
         "testcontainers": "cluster",
+        "api": "faults",
         "fixtures": "ops report",
-        "cli": "ops report",
+        "cli": "api ops report",
         "__main__": "cli",
         "__init__": "",
     }.items()
@@ -229,10 +231,10 @@ def test_the_table_has_no_cycle_and_nothing_imports_the_plugin_or_the_command_li
     for package in DIRECT:
         assert package not in allowed_below(package), f"{package} is below itself"
     assert {package for package in DIRECT if {"fixtures", "cli"} & allowed_below(package)} == {"__main__"}
-    assert allowed_below("checks") == {"errors", "history", "resources", "signals"}
+    assert allowed_below("checks") == {"errors", "history", "protocol", "resources", "signals"}
     assert allowed_below("protocol") == {"errors"}
     assert (
-        allowed_below("fixtures")
+        allowed_below("fixtures") | {"api"}
         == allowed_below("cli")
         == set(DIRECT) - {"testcontainers", "fixtures", "cli", "__main__", "__init__"}
     )

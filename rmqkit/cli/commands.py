@@ -36,6 +36,7 @@ COMMANDS: Final[Mapping[str, Mapping[str, Subcommand]]] = {
     },
     "Run a cluster": {
         "up": Subcommand("clusters", "up", "Start a cluster on this machine."),
+        "serve": Subcommand("serve", "serve", "Start a cluster with an HTTP API that injects faults."),
         "status": Subcommand("status", "status", "Show brokers, the leader and the health of a cluster."),
         "logs": Subcommand("clusters", "logs", "Print the logs of a cluster."),
         "create-topic": Subcommand("clusters", "create_topic", "Create a topic, or change its number of queues."),

@@ -1,0 +1,244 @@
+"""The requests of the HTTP API, and its errors. The docstrings here are part of the OpenAPI description."""
+
+from __future__ import annotations
+
+import secrets
+import traceback
+from collections.abc import Mapping
+from typing import Annotated, Any
+
+from fastapi import APIRouter, Depends, FastAPI, Query, Request
+from fastapi.exceptions import RequestValidationError
+from fastapi.responses import JSONResponse
+from fastapi.security import HTTPBearer
+from pydantic import BaseModel, Field
+from starlette.exceptions import HTTPException
+from starlette.types import ASGIApp, Receive, Scope, Send
+
+from rmqkit import __version__
+from rmqkit.api.session import Addresses, FaultStatus, Session
+from rmqkit.checks import judge_clients, traces
+from rmqkit.client.outcomes import Acknowledged
+from rmqkit.client.producer import Producer
+from rmqkit.cluster import topics
+from rmqkit.cluster.consumer_groups import Inspector
+from rmqkit.errors import ClusterError, FaultError, NotFoundError, RmqkitError, UsageError, WaitTimeoutError
+from rmqkit.faults import FAULTS, MESSAGE_FAULTS, Step, create_fault
+
+_STATUS = {NotFoundError: 404, UsageError: 400, FaultError: 409, WaitTimeoutError: 504, RmqkitError: 500}
+
+
+# -- Bodies
+
+
+class Body(BaseModel, extra="forbid", strict=True):
+    """A request body. A misspelled field is an error."""
+
+
+class NewTopic(Body):
+    name: str
+    queues: int | None = Field(default=None, ge=1, description="8 for a new topic, otherwise unchanged")
+    message_type: str = Field(default="", description="for gRPC clients: NORMAL, DELAY, FIFO or TRANSACTION")
+
+
+class NewConsumerGroup(Body):
+    name: str
+
+
+class Wait(Body):
+    consumer_group: str | None = Field(default=None, description="by default all groups")
+    timeout_s: float = Field(default=30, gt=0, le=3600)
+
+
+class WaitForMembers(Wait):
+    members: int = Field(default=1, ge=1)
+
+
+class NewFault(Body, extra="allow"):
+    """A step of a schedule, without gap_s and hold_s. Further properties are fields of the fault, such as topic."""
+
+    fault: str = Field(description=", ".join([*MESSAGE_FAULTS, *FAULTS]))
+    failover: bool = Field(default=False, description="answer when a new leader has acknowledged a message")
+    allow_quorum_loss: bool = False
+
+
+class NewMessage(Body):
+    topic: str
+    body: str
+    keys: list[str] = []
+    tags: str = ""
+    properties: dict[str, str] = {}
+    sharding_key: str = ""
+
+
+class Error(BaseModel):
+    """What went wrong, what was seen, what to do, and all of that as one text."""
+
+    error: str
+    details: list[str]
+    hint: str
+    text: str
+
+
+# -- Requests
+
+
+def _session(request: Request) -> Any:
+    return request.app.state.session
+
+
+CurrentSession = Annotated[Session, Depends(_session)]
+router = APIRouter(
+    dependencies=[Depends(HTTPBearer())],  # for the description; _require_token checks the token
+    responses={"default": {"model": Error, "description": "The request failed."}},
+    generate_unique_id_function=lambda route: route.name,
+)
+
+
+@router.get("/addresses")
+def get_addresses(session: CurrentSession) -> Addresses:
+    """Return the addresses for clients."""
+    return session.addresses
+
+
+@router.post("/topics")
+def create_topic(session: CurrentSession, topic: NewTopic) -> dict[str, Any]:
+    """Create a topic, and wait until it has a route. Returns its `name` and its number of `queues`."""
+    queues = topics.create_topic(session.cluster, **topic.model_dump())
+    return {"name": topic.name, "queues": queues}
+
+
+@router.post("/consumer-groups")
+def create_consumer_group(session: CurrentSession, group: NewConsumerGroup) -> dict[str, Any]:
+    """Create a consumer group unless it exists. Returns its `name`, and whether it was `created`."""
+    return {"name": group.name, "created": topics.create_consumer_group(session.cluster, group.name)}
+
+
+@router.get("/consumer-groups/{name}")
+def get_consumer_group(session: CurrentSession, name: str) -> dict[str, Any]:
+    """Return the `members`, `queues`, `lag`, `retries`, `dead_letters` and `problems` of a consumer group."""
+    return Inspector(session.cluster.pool, session.cluster.nameservers).consumer_group(name).as_dict()
+
+
+@router.post("/wait/consuming")
+def wait_consuming(session: CurrentSession, wait: WaitForMembers | None = None) -> dict[str, Any]:
+    """Wait until a consumer group has so many members and reads all its queues."""
+    session.interceptor.wait_consuming(**(wait or WaitForMembers()).model_dump())
+    return {}
+
+
+@router.post("/wait/consumed")
+def wait_consumed(session: CurrentSession, wait: Wait | None = None) -> dict[str, Any]:
+    """Wait until a consumer group has committed every message, including copies and retries."""
+    session.interceptor.wait_consumed(**(wait or Wait()).model_dump())
+    return {}
+
+
+@router.post("/faults")
+def inject_fault(session: CurrentSession, step: NewFault) -> FaultStatus:
+    """Inject a fault. It lasts until it is undone."""
+    fields = step.model_extra or {}
+    if fields.keys() & {"gap_s", "hold_s"}:
+        raise UsageError("gap_s and hold_s apply only to schedules", hint="end the fault with DELETE /faults/{id}")
+    fault = create_fault(step.fault, **fields)
+    return session.inject(Step(fault, failover=step.failover, allow_quorum_loss=step.allow_quorum_loss))
+
+
+@router.get("/faults")
+def list_faults(session: CurrentSession) -> dict[str, list[FaultStatus]]:
+    """Return all `faults` that were injected through the API."""
+    return {"faults": session.faults()}
+
+
+@router.get("/faults/{fault_id}")
+def get_fault(session: CurrentSession, fault_id: int) -> FaultStatus:
+    """Return a fault and its hits, also after it was undone."""
+    return session.fault(fault_id)
+
+
+@router.delete("/faults/{fault_id}")
+def undo_fault(session: CurrentSession, fault_id: int) -> FaultStatus:
+    """Undo a fault if it is active, and wait until the cluster has recovered."""
+    session.undo([fault_id])
+    return session.fault(fault_id)
+
+
+@router.post("/messages")
+def send_message(session: CurrentSession, message: NewMessage) -> dict[str, Any]:
+    """Send a message straight to the broker, past all faults of sends. Returns `message_id`, `queue` and `offset`."""
+    producer = Producer(session.cluster.pool, session.cluster.nameservers)
+    outcome = producer.send(body=message.body.encode(), **message.model_dump(exclude={"body"}))
+    if not isinstance(outcome, Acknowledged):
+        hint = "check that the topic exists, and that its broker is running"
+        raise ClusterError(f"the message to {message.topic} was not acknowledged: {outcome.reason}", hint=hint)
+    return {"message_id": outcome.message_id, "queue": outcome.queue_id, "offset": outcome.queue_offset}
+
+
+@router.get("/messages")
+def trace_messages(
+    session: CurrentSession, key: str | None = None, topic: str | None = None, limit: Annotated[int, Query(ge=1)] = 100
+) -> dict[str, Any]:
+    """Return the `messages` whose id, keys or body have the key, with their events since the reset, also as `text`."""
+    found = traces(session.view(), key=key, topic=topic, limit=limit)
+    text = "\n".join(line for trace in found for line in trace.lines()) or "no client sent or received such a message"
+    return {"messages": [trace.as_dict() for trace in found], "text": text}
+
+
+@router.get("/verdict")
+def get_verdict(session: CurrentSession) -> dict[str, Any]:
+    """Judge the clients since the reset. Returns `status`, `violations`, `doubts`, `notes`, `counts` and `text`."""
+    verdict = judge_clients(session.view())
+    addressing = session.addresses.addressing
+    return {**verdict.as_dict(), "addressing": addressing, "text": f"{verdict}\nmaster address: {addressing}"}
+
+
+@router.post("/reset")
+def reset(session: CurrentSession) -> dict[str, Any]:
+    """Undo the faults that were injected through the API. From now on, messages and verdict cover only new events."""
+    session.reset()
+    return {}
+
+
+# -- The application
+
+
+def create_app(session: Session, token: str) -> ASGIApp:
+    """Return the application. It lacks FastAPI's documentation pages, which load scripts from the internet."""
+    app = FastAPI(title="rmqkit", version=__version__, docs_url=None, redoc_url=None)
+    app.state.session = session
+    app.include_router(router)
+    for kind in (RmqkitError, RequestValidationError, HTTPException, Exception):
+        app.add_exception_handler(kind, _explain)
+    return _require_token(app, token)
+
+
+def _require_token(app: ASGIApp, token: str) -> ASGIApp:
+    """Refuse requests without the token. A dependency would run only after FastAPI has read the whole body."""
+    error = UsageError("the token is missing or wrong", hint="send `Authorization: Bearer $RMQKIT_API_TOKEN`")
+    refusal = _answer(401, error, {"WWW-Authenticate": "Bearer"})
+
+    async def checked(scope: Scope, receive: Receive, send: Send) -> None:
+        scheme, _, given = dict(scope["headers"]).get(b"authorization", b"").partition(b" ")
+        allowed = scheme.lower() == b"bearer" and secrets.compare_digest(given, token.encode())
+        await (app if allowed else refusal)(scope, receive, send)
+
+    return checked
+
+
+def _explain(request: Request, error: Exception) -> JSONResponse:
+    asked = f"{request.method} {request.url.path}"
+    if isinstance(error, RmqkitError):
+        return _answer(next(status for kind, status in _STATUS.items() if isinstance(error, kind)), error)
+    if isinstance(error, RequestValidationError):
+        details = [f"{'.'.join(map(str, item['loc']))}: {item['msg']}" for item in error.errors()]
+        hint = "see docs/http-api.md; a body is a JSON object with Content-Type: application/json"
+        return _answer(400, UsageError(f"{asked} is invalid", details=details, hint=hint))
+    if isinstance(error, HTTPException):
+        return _answer(error.status_code, UsageError(f"{asked}: {error.detail}", hint="see docs/http-api.md"))
+    details = "".join(traceback.format_exception(error)).splitlines()
+    return _answer(500, RmqkitError(f"{asked} hit a bug in rmqkit", details=details, hint="please report it"))
+
+
+def _answer(status: int, error: RmqkitError, headers: Mapping[str, str] | None = None) -> JSONResponse:
+    body = Error(error=error.what, details=list(error.details), hint=error.hint, text=str(error))
+    return JSONResponse(body.model_dump(), status, headers)

@@ -1,0 +1,78 @@
+"""Serve the HTTP API on loopback, in a thread."""
+
+from __future__ import annotations
+
+import secrets
+import socket
+import threading
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
+from dataclasses import dataclass, field
+
+from rmqkit.api.session import Addresses, Session
+from rmqkit.cluster.cluster import Cluster
+from rmqkit.errors import PortInUseError
+from rmqkit.waiting import Pending, wait_until
+
+_HOST = "127.0.0.1"
+
+
+@dataclass(frozen=True, slots=True)
+class ApiServer:
+    """A running HTTP API, and the addresses of its cluster."""
+
+    url: str
+    token: str = field(repr=False)
+    addresses: Addresses
+
+    def environment(self) -> dict[str, str]:
+        """Return the variables from which bindings read the address and the token."""
+        return {"RMQKIT_API_URL": self.url, "RMQKIT_API_TOKEN": self.token}
+
+
+@contextmanager
+def serve_api(cluster: Cluster, *, port: int = 0) -> Iterator[ApiServer]:
+    """Serve the API during the block, by default on a free port. Then undo the faults that were injected through it.
+
+    Raises UsageError if the cluster has no interceptor, and PortInUseError.
+    """
+    import uvicorn  # noqa: PLC0415 - both are slow to import
+
+    from rmqkit.api.routes import create_app  # noqa: PLC0415
+
+    token = secrets.token_hex(24)
+    with closing(Session(cluster)) as session, _listen(port) as listener:
+        config = uvicorn.Config(
+            create_app(session, token),
+            loop="asyncio",
+            ws="none",
+            lifespan="off",
+            log_config=None,
+            log_level="critical",  # errors go to the client
+            timeout_keep_alive=3600,  # clients do not repeat a POST that crosses the closing of its connection
+            timeout_graceful_shutdown=1,  # a request may be in a long wait
+        )
+        server = uvicorn.Server(config)
+        thread = threading.Thread(target=server.run, args=([listener],), name="rmqkit-api", daemon=True)
+        thread.start()
+        try:
+            wait_until(
+                lambda: server.started or Pending("it has not started"),
+                label="the HTTP API accepts requests",
+                timeout_s=cluster.timeout_s,
+                interval_s=0.01,
+            )
+            yield ApiServer(f"http://{_HOST}:{listener.getsockname()[1]}", token, session.addresses)
+        finally:
+            server.should_exit = True
+            thread.join(timeout=5)
+
+
+def _listen(port: int) -> socket.socket:
+    try:
+        listener = socket.create_server((_HOST, port))
+    except OSError as error:
+        what = f"the HTTP API cannot listen on port {port}: {error.strerror}"
+        raise PortInUseError(what, hint="choose another --port, or leave it out to get a free one") from error
+    listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)  # or the body of each answer waits 40 ms
+    return listener

@@ -1,0 +1,129 @@
+"""The state behind the HTTP API: the faults that were injected through it, and the events since its last reset."""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections.abc import Iterable
+from contextlib import ExitStack
+from dataclasses import dataclass
+
+from rmqkit.cluster.cluster import Cluster
+from rmqkit.errors import FaultError, NotFoundError, UsageError
+from rmqkit.faults import Injection, Step, inject
+from rmqkit.history import History
+from rmqkit.history.history import NO_EFFECT
+
+_JAVA_PROPERTIES = ("rocketmq.namesrv.addr", "rocketmq.name-server", "spring.cloud.stream.rocketmq.binder.name-server")
+
+
+@dataclass(frozen=True, slots=True)
+class Addresses:
+    """The addresses for clients, and the variables and Java system properties from which clients read them."""
+
+    namesrv_addr: str
+    grpc_endpoint: str
+    addressing: str
+    environment: dict[str, str]
+    java_properties: dict[str, str]
+
+
+@dataclass(frozen=True, slots=True)
+class FaultStatus:
+    """A fault that was injected through the API. It is active until it is undone. Only message faults have hits."""
+
+    id: int
+    fault: str
+    description: str
+    target: str
+    active: bool
+    hits: int | None
+
+
+class Session:
+    """Injects and undoes faults for any number of threads. Raises UsageError if the cluster has no interceptor."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        if (interceptor := cluster.interceptor) is None:
+            raise UsageError("the HTTP API needs an interceptor", hint="start it inside `with intercept(cluster):`")
+        self.cluster = cluster
+        self.interceptor = interceptor
+        self.addresses = Addresses(
+            interceptor.namesrv_addr,
+            interceptor.grpc_endpoint,
+            interceptor.addressing,
+            interceptor.environment(),
+            dict.fromkeys(_JAVA_PROPERTIES, interceptor.namesrv_addr),
+        )
+        self._injections: dict[int, Injection] = {}
+        self._active: dict[int, ExitStack] = {}
+        self._lock = threading.Lock()
+        self._closed = False
+        self._reset_ns = interceptor.history.start_ns
+
+    def inject(self, step: Step) -> FaultStatus:
+        """Inject the fault of a step until it is undone. Raises the errors of :func:`~rmqkit.faults.inject`."""
+        injecting = inject(
+            self.cluster,
+            step.fault,
+            history=self.interceptor.history,
+            allow_quorum_loss=step.allow_quorum_loss,
+            failover=step.failover,
+            wait=False,
+        )
+        with self._lock, ExitStack() as stack:
+            if self._closed:
+                raise FaultError(f"cannot {step.fault}: rmqkit is ending")
+            fault_id = len(self._injections) + 1
+            self._injections[fault_id] = stack.enter_context(injecting)
+            self._active[fault_id] = stack.pop_all()
+        return self.fault(fault_id)
+
+    def fault(self, fault_id: int) -> FaultStatus:
+        """Return the status of a fault. Raises NotFoundError."""
+        if (injection := self._injections.get(fault_id)) is None:
+            raise NotFoundError(f"there is no fault with the id {fault_id}", hint="GET /faults lists the faults")
+        fault = injection.fault
+        return FaultStatus(fault_id, fault.kind, str(fault), injection.target, fault_id in self._active, injection.hits)
+
+    def faults(self) -> list[FaultStatus]:
+        """Return all faults, including those that were undone."""
+        return [self.fault(fault_id) for fault_id in list(self._injections)]
+
+    def undo(self, ids: Iterable[int], *, wait: bool = True) -> None:
+        """Undo the faults that are active, the last one first. ``wait`` for the recovery unless another prevents it."""
+        with self._lock, ExitStack() as stack:
+            was_broken = self._has_cluster_fault()
+            for fault_id in sorted(self._active.keys() & ids):
+                stack.push(self._active.pop(fault_id))
+            recovers = was_broken and not self._has_cluster_fault()
+        if wait and recovers:
+            self.cluster.wait_recovered()
+
+    def _has_cluster_fault(self) -> bool:
+        return any(self._injections[fault_id].hits is None for fault_id in self._active)
+
+    def reset(self) -> None:
+        """Undo all faults of this session, and begin a new :meth:`view`. The interceptor keeps its history."""
+        self.undo(self._active)
+        self._reset_ns = time.monotonic_ns()
+        self.interceptor.record_to(self.interceptor.history)  # records the present members of groups again
+
+    def view(self) -> History:
+        """Return the events of clients and faults since the last reset."""
+        whole, since_ns = self.interceptor.history, self._reset_ns
+        view = History()
+        view.start_ns, view.incomplete = since_ns, whole.incomplete
+        view.fault_events += [event for event in whole.fault_events if event.at_ns >= since_ns]
+        for fault in self.faults():
+            if fault.active and fault.hits == 0:  # the history says so only after the fault has ended
+                view.add_fault_event(fault.fault, NO_EFFECT, fault.target)
+        for event in whole.client_events():
+            if event.at_ns >= since_ns:
+                view.add_client_event(event)
+        return view
+
+    def close(self) -> None:
+        """Undo all faults, including one that is being injected, and refuse further ones."""
+        self._closed = True
+        self.undo(self._active, wait=False)

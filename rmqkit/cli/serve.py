@@ -1,0 +1,53 @@
+"""``serve``: run a cluster, its interceptor and the HTTP API for tests that rmqkit does not start."""
+
+from __future__ import annotations
+
+import json
+import os
+import signal
+import threading
+import time
+from contextlib import suppress
+from dataclasses import asdict
+from typing import Annotated
+
+import typer
+
+from rmqkit.api import serve_api
+from rmqkit.cli.output import EXIT_OK, progress_printer, say, show_unwrapped
+from rmqkit.runs.sandbox import SandboxPlan, start_sandbox
+from rmqkit.signals import sigterm_as_exception
+
+
+def serve(
+    *,
+    plan: SandboxPlan,
+    port: Annotated[int, typer.Option(min=0, max=65535, help="port of the API on 127.0.0.1; 0 is any free port")] = 0,
+    until_stdin_closes: Annotated[
+        bool, typer.Option("--until-stdin-closes", help="end when standard input closes; for other programs")
+    ] = False,
+) -> int:
+    """Prints the addresses and the token as one line of JSON, and runs until Ctrl-C. See docs/http-api.md."""
+    on_progress = progress_printer()
+    ending = threading.Event()
+    with sigterm_as_exception():
+        if until_stdin_closes:
+            threading.Thread(target=_watch_stdin, args=(ending,), name="rmqkit-stdin", daemon=True).start()
+        with start_sandbox(plan, say=say, on_progress=on_progress) as cluster, serve_api(cluster, port=port) as api:
+            with suppress(KeyboardInterrupt):
+                on_progress(f"ready; master address: {api.addresses.addressing}")
+                show_unwrapped([json.dumps({"url": api.url, "token": api.token, **asdict(api.addresses)})])
+                while True:
+                    time.sleep(1)  # not signal.pause, which misses a signal that another thread receives
+            ending.set()
+            on_progress("taking the cluster down")
+    return EXIT_OK
+
+
+def _watch_stdin(ending: threading.Event) -> None:
+    """Send SIGTERM to this process at the end of its input. A signal also interrupts a build or a start."""
+    with suppress(OSError):
+        while os.read(0, 4096):
+            pass
+    if not ending.is_set():  # Ctrl-C also ends the parent
+        os.kill(os.getpid(), signal.SIGTERM)
